@@ -142,7 +142,10 @@ fn main() -> ExitCode {
 }
 
 fn report(error: &anyhow::Error) {
+    let stderr = io::stderr().lock();
     eprintln!("error: {}", one_line(&format!("{error:#}")));
+    // Tasks can still log until the process exits. Keeping the lock makes the error the last line.
+    std::mem::forget(stderr);
 }
 
 /// With huge pages, the mostly unused ring buffers of a Raft group would take 2 MiB of memory each.
