@@ -16,6 +16,7 @@ fn main() -> Result<(), Box<dyn Error>> {
             "quipu/v1/quipu.proto",
             "quipu/v1/groups.proto",
             "quipu/v1/health.proto",
+            "quipu/v1/queues.proto",
             "quipu/internal/v1/metadata.proto",
             "quipu/peer/v1/controller.proto",
             "quipu/peer/v1/health.proto",

@@ -8,6 +8,7 @@ mod groups;
 mod queues;
 mod records;
 mod session;
+mod share_groups;
 mod topics;
 
 use std::{net::IpAddr, sync::Arc};
@@ -18,17 +19,21 @@ pub use self::{records::ChargedProduce, session::Session};
 pub use crate::{
     core::{
         Appended, ClusterDescription, EpochEnd, Fetch, FetchStream, Fetched, ListedOffset,
-        ManagedOffsets, NodeDescription, NodeLoad, OffsetQuery, PartitionDescription, Payload,
-        PlannedMove, Prepared, Produce, QueueAction, QueueOffsets, QueueProgress,
-        QueueRequestError, RebalancePlan, Receive, Received,
+        ManagedOffsets, NewQueue, NodeDescription, NodeLoad, OffsetQuery, PartitionDescription,
+        Payload, PlannedMove, Prepared, Produce, QueueAction, QueueOffsets, QueueProgress,
+        QueueReceiver, QueueRequestError, RebalancePlan, Receive, Received, Taken,
     },
     error::GroupRequestError,
     groups::{MemberSession, StandaloneCoordinator},
     health::{ClusterHealth, HealthProblem, ProblemKind},
     memory::{ClientMemory, MAX_SMALL_REQUEST_BYTES, MAX_TINY_REQUEST_BYTES, MemoryPermit},
     metadata::{
-        Assignment, GroupConfig, GroupSetting, MIN_INSYNC_REPLICAS, NewTopic, OffsetReset, Quota,
-        QuotaChange, Topic, Traffic, check_setting_name, majority,
+        Assignment, GroupConfig, GroupSetting, LABEL_PREFIX, MIN_INSYNC_REPLICAS, NewTopic,
+        OffsetReset, Quota, QuotaChange, Topic, Traffic, check_setting_name, majority,
+    },
+    queues::{
+        Cron, PublishTime, QueueLength, QueueMember, QueueMessage, QueueName, Receipt, Settlement,
+        StandaloneQueues, decode_record, encode_pending, encode_record,
     },
 };
 pub use quipu_coordinator::group::{
@@ -40,7 +45,7 @@ pub use quipu_coordinator::group::{
 };
 pub use quipu_coordinator::queue::{
     AcknowledgeKind, Acknowledgement, AcquireMode, Acquired, GroupSettings, OffsetRange,
-    QueueError, SessionEnd,
+    PendingRecords, PendingState, QueueError, SessionEnd, SettleAction,
 };
 pub use quipu_replication::Acks;
 

@@ -4,7 +4,7 @@ mod wire;
 
 use std::fmt;
 
-use quipu_coordinator::group::GroupError;
+use quipu_coordinator::{group::GroupError, queue::QueueError};
 use quipu_model::{ConfigError, InvalidTopicName, NodeId, PartitionKey, batch::BatchError};
 use quipu_replication::AppendError;
 use quipu_storage::{PartitionDamage, ReadError, ReserveError, StorageFailure};
@@ -53,6 +53,10 @@ pub enum Reason {
     QuorumLost,
     /// The client expects a different cluster.
     OtherCluster,
+    /// A queue of the topic has reached its maximum length.
+    QueueFull,
+    /// The member does not hold the message.
+    NotLocked,
 }
 
 impl Reason {
@@ -70,6 +74,7 @@ impl Reason {
                 | Self::NotCoordinator
                 | Self::CoordinatorLoading
                 | Self::QuorumLost
+                | Self::QueueFull
         )
     }
 }
@@ -199,6 +204,21 @@ impl From<GroupError> for BrokerError {
                 Reason::OtherGroupKind
             }
             GroupError::RebalanceInProgress => Reason::RebalanceInProgress,
+        };
+        Self::new(reason, error.to_string())
+    }
+}
+
+impl From<QueueError> for BrokerError {
+    fn from(error: QueueError) -> Self {
+        let reason = match &error {
+            QueueError::UnknownGroup(_) => Reason::UnknownGroup,
+            QueueError::RecordsHeld(_) | QueueError::DeadLettersPending(_) => Reason::GroupNotEmpty,
+            QueueError::NotHeld(_) | QueueError::NotPending(_) => Reason::NotLocked,
+            QueueError::InvalidRange(_) => Reason::InvalidRequest,
+            QueueError::Superseded => Reason::NotCoordinator,
+            QueueError::TooManyGroups { .. } => Reason::GroupLimit,
+            QueueError::OutOfMemory { .. } => Reason::Overloaded,
         };
         Self::new(reason, error.to_string())
     }

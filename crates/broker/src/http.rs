@@ -65,6 +65,7 @@ async fn metrics(State(shared): State<Arc<Shared>>) -> TextReply {
     core.metrics
         .count_partitions(running.map(|running| &running.partition));
     shared.health.update(core).await;
+    core.update_queue_metrics().await;
     let mut body = String::new();
     match text::encode(&mut body, &shared.registry.lock()) {
         Ok(()) => reply(

@@ -30,7 +30,7 @@ use crate::{
     error::NodeFailure,
     health::HealthMetrics,
     http,
-    partitions::{PartitionTable, stop_partitions},
+    partitions::stop_partitions,
     startup::{BootstrapConfig, StartError, Startup},
 };
 
@@ -230,7 +230,7 @@ impl Broker {
         // This must come first. Otherwise, other nodes return leadership to this one if it is the
         // preferred leader.
         self.core.replicator.drain();
-        step_down(&self.core.table, self.shutdown_grace).await;
+        step_down(&self.core, self.shutdown_grace).await;
         self.core.stop.cancel();
         let deadline = Instant::now() + self.shutdown_grace;
         for mut server in self.client_servers {
@@ -337,12 +337,13 @@ fn spawn_http(
 }
 
 /// Transfers the leadership of all partitions that this node leads to other nodes.
-async fn step_down(table: &PartitionTable, timeout: Duration) {
-    let topics = table.snapshot();
+async fn step_down(core: &Core, timeout: Duration) {
+    let topics = core.table.snapshot();
     let led = topics.values().flat_map(|topic| topic.running());
     let led = led.filter(|running| running.partition.is_leader());
     let transfers = led.map(|running| async {
         let partition = &running.partition;
+core.queues.drain(partition.key()).await;
         if let Err(error) = partition.step_down(timeout).await {
             tracing::info!(topic_id = %partition.key().topic, partition = %partition.key().partition, %error, "could not transfer leadership before the shutdown");
         }

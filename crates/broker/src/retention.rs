@@ -65,7 +65,11 @@ async fn enforce(core: &Core, topic: &TopicPartitions) {
         }
         let before = partition.start_offset();
         let (policy, now) = policy(config, &*core.clock);
-        match partition.enforce_retention(policy, now).await {
+        let keep_from = core.retained_by_queues(partition.key()).await;
+        match partition
+            .enforce_retention_keeping(policy, now, keep_from)
+            .await
+        {
             Ok(start) if start > before => {
                 tracing::info!(topic = %topic.topic.name, partition = %partition.key().partition, log_start_offset = %start, previous_log_start_offset = %before, "old records were deleted");
             }

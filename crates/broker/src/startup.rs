@@ -274,6 +274,7 @@ impl Startup {
             core,
             retention::run(Arc::clone(core), self.retention_interval),
         ));
+        spawn(until_stopped(core, Arc::clone(core).forward_queues()));
         let groups = Arc::clone(&core.groups);
         spawn(until_stopped(
             core,

@@ -3,13 +3,13 @@
 use bytes::Bytes;
 use quipu_broker::{
     BrokerError,
-    api::{Fetch, Fetched},
+    api::{Fetch, Fetched, encode_record},
 };
 use quipu_model::{
-    Offset, TimestampMs,
+    Offset,
     batch::{Compression, Record, split_batches},
 };
-use quipu_proto::v1::{FetchRequest, FetchedRecord, Header, PlainRecord};
+use quipu_proto::v1::{FetchRequest, FetchedRecord};
 use tokio::sync::Semaphore;
 
 use crate::convert;
@@ -67,7 +67,10 @@ impl DecodedRecords {
                     return Ok(decoded);
                 }
                 decoded.bytes += size;
-                decoded.records.push(to_fetched_record(record));
+                decoded.records.push(FetchedRecord {
+                    offset: record.offset.get(),
+                    record: Some(encode_record(record)),
+                });
             }
             decoded.next = batch.header().next_offset().max(from);
         }
@@ -82,22 +85,4 @@ fn size(record: &Record) -> usize {
         .map(|header| header.key.len() + length(&header.value))
         .sum();
     length(&record.key) + length(&record.value) + headers
-}
-
-fn to_fetched_record(record: Record) -> FetchedRecord {
-    let headers = record.headers.into_iter().map(|header| Header {
-        key: String::from_utf8_lossy(&header.key).into_owned(),
-        value: header.value,
-    });
-    FetchedRecord {
-        offset: record.offset.get(),
-        record: Some(PlainRecord {
-            key: record.key,
-            value: record.value,
-            headers: headers.collect(),
-            timestamp_ms: Some(record.timestamp)
-                .filter(|timestamp| *timestamp != TimestampMs::NONE)
-                .map(TimestampMs::get),
-        }),
-    }
 }

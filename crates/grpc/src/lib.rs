@@ -12,6 +12,8 @@ mod groups_service;
 mod log_service;
 mod member_stream;
 mod produce_stream;
+mod queue_service;
+mod receive_stream;
 mod server;
 mod session;
 mod throttle;

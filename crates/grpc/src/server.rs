@@ -5,13 +5,14 @@ use quipu_proto::v1::{
     admin_server::{self, AdminServer},
     groups_server::{self, GroupsServer},
     log_server::{self, LogServer},
+    queue_server::{self, QueueServer},
 };
 use quipu_transport::{GrpcServer, GrpcService, MAX_ADMIN_MESSAGE_BYTES, MAX_MESSAGE_BYTES};
 use tonic_health::{ServingStatus, server::HealthReporter};
 
 use crate::{
     admin_service::AdminService, cluster_id_check::ClusterIdCheck, groups_service::GroupsService,
-    log_service::LogService, throttle::ThrottledService,
+    log_service::LogService, queue_service::QueueService, throttle::ThrottledService,
 };
 
 /// Serves the public API on the gRPC port, until the node stops and the last request has ended.
@@ -27,11 +28,14 @@ pub async fn serve(api: BrokerApi, server: GrpcServer) {
         .max_decoding_message_size(MAX_ADMIN_MESSAGE_BYTES);
     let groups = GroupsServer::new(GroupsService { api: api.clone() })
         .max_decoding_message_size(MAX_ADMIN_MESSAGE_BYTES);
+    let queue = QueueServer::new(QueueService { api: api.clone() })
+        .max_decoding_message_size(MAX_ADMIN_MESSAGE_BYTES);
     let (reporter, health) = tonic_health::server::health_reporter();
     let server = server
         .add_client_service(checked(&api, log))
         .add_client_service(checked(&api, admin))
         .add_client_service(checked(&api, groups))
+        .add_client_service(checked(&api, queue))
         .add_client_service(checked(&api, health));
     let server = match (reflection().build_v1(), reflection().build_v1alpha()) {
         (Ok(v1), Ok(v1alpha)) => server
@@ -62,6 +66,7 @@ async fn report_health(reporter: &HealthReporter, status: ServingStatus) {
         log_server::SERVICE_NAME,
         admin_server::SERVICE_NAME,
         groups_server::SERVICE_NAME,
+        queue_server::SERVICE_NAME,
     ] {
         reporter.set_service_status(service, status).await;
     }

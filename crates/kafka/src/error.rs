@@ -110,7 +110,8 @@ impl From<&BrokerError> for ErrorCode {
             Reason::DiskFull | Reason::StorageFailed | Reason::PartitionDamaged => {
                 Self::KafkaStorageError
             }
-            Reason::Overloaded | Reason::TimedOut => Self::RequestTimedOut,
+            Reason::Overloaded | Reason::TimedOut | Reason::QueueFull => Self::RequestTimedOut,
+            Reason::NotLocked => Self::InvalidRecordState,
             Reason::NotCoordinator => Self::NotCoordinator,
             Reason::CoordinatorLoading => Self::CoordinatorLoadInProgress,
             Reason::UnknownGroup => Self::GroupIdNotFound,

@@ -66,8 +66,10 @@ pub(crate) fn group_settings(settings: Vec<GroupSetting>) -> Vec<Setting> {
         name: setting.name,
         value: setting.value,
         kind: match setting.name {
+            name if name.ends_with(".enable") => ConfigType::Boolean,
             "share.auto.offset.reset" | "share.isolation.level" => ConfigType::String,
-            _ => ConfigType::Int,
+            name if name.starts_with("share.") => ConfigType::Int,
+            _ => ConfigType::String,
         },
         source: match setting.is_own {
             true => ConfigSource::Group,

@@ -81,6 +81,25 @@ impl fmt::Display for TopicName {
     }
 }
 
+/// Converts the name of a group to a part of a topic name. The result contains no dot, so two
+/// groups never share a topic. Each invalid byte becomes `_` and two hex digits.
+pub fn escape_group(group: &str) -> String {
+    let bytes = group.as_bytes();
+    let is_hex = |byte: &u8| byte.is_ascii_digit() || (b'a'..=b'f').contains(byte);
+    let mut name = String::new();
+    for (at, byte) in bytes.iter().enumerate() {
+        let looks_escaped = bytes
+            .get(at + 1..at + 3)
+            .is_some_and(|next| next.iter().all(is_hex));
+        match byte {
+            b'_' if !looks_escaped => name.push('_'),
+            b'-' | b'a'..=b'z' | b'A'..=b'Z' | b'0'..=b'9' => name.push(char::from(*byte)),
+            _ => name.push_str(&format!("_{byte:02x}")),
+        }
+    }
+    name
+}
+
 /// The id of a topic. If a topic is deleted and created again, it has a different id.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct TopicId(Uuid);

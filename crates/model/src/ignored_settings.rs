@@ -62,6 +62,11 @@ const SETTINGS: &[IgnoredSetting] = &[
     setting("compression.lz4.level", "9", SettingValues::Int(1)),
     setting("compression.type", "producer", SettingValues::OneOf(CODECS)),
     setting("compression.zstd.level", "3", SettingValues::Int(-131_072)),
+    setting(
+        "errors.deadletterqueue.group.enable",
+        "true",
+        SettingValues::Boolean,
+    ),
     setting("file.delete.delay.ms", "60000", SettingValues::Long(0)),
     setting("flush.messages", "1", SettingValues::Long(1)),
     setting("flush.ms", "9223372036854775807", SettingValues::Long(0)),

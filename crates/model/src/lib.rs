@@ -6,19 +6,24 @@
 #![forbid(unsafe_code)]
 
 pub mod batch;
+pub mod headers;
 mod ids;
 mod ignored_settings;
 mod numbers;
+mod partitioner;
 mod rfc3339;
 mod topic_config;
 mod topic_values;
 
 pub use batch::RecordBatch;
-pub use ids::{InvalidTopicName, NodeId, PartitionId, PartitionKey, TopicId, TopicName};
+pub use ids::{
+    InvalidTopicName, NodeId, PartitionId, PartitionKey, TopicId, TopicName, escape_group,
+};
 pub use ignored_settings::{IgnoredSetting, SettingValues};
 pub use numbers::{
     LeaderEpoch, LogId, Offset, Position, ProducerEpoch, ProducerId, RaftIndex, Sequence, Term,
     TimestampMs, Vote,
 };
+pub use partitioner::{murmur2, partition_for_key};
 pub use topic_config::{ConfigError, TopicConfig};
 pub use topic_values::{CleanupPolicy, Ratio, TimestampType};

@@ -1,6 +1,6 @@
 //! Newtypes for the numbers of a log.
 
-use std::fmt;
+use std::{fmt, time::Duration};
 
 macro_rules! number {
     ($(#[$doc:meta])* $name:ident($inner:ty)) => {
@@ -133,6 +133,19 @@ impl Sequence {
 impl TimestampMs {
     /// The absence of a timestamp.
     pub const NONE: Self = Self(-1);
+
+    /// Returns a later time. The duration is rounded down to milliseconds, and the sum saturates.
+    pub fn plus(self, duration: Duration) -> Self {
+        Self(
+            self.0
+                .saturating_add(i64::try_from(duration.as_millis()).unwrap_or(i64::MAX)),
+        )
+    }
+
+    /// Returns the time since an earlier one, or zero if that time is later.
+    pub fn since(self, earlier: Self) -> Duration {
+        Duration::from_millis(self.0.saturating_sub(earlier.0).max(0).cast_unsigned())
+    }
 }
 
 /// Identifies a Raft entry by the term of the leader that created it and by its index.

@@ -31,11 +31,37 @@ impl Partition {
         policy: RetentionPolicy,
         now: TimestampMs,
     ) -> Result<Offset, AppendError> {
+        self.enforce_retention_keeping(policy, now, None).await
+    }
+
+    /// Like [`Partition::enforce_retention`], but deletes no record from `keep_from` on because of
+    /// its age. The limits on size and number still apply.
+    ///
+    /// # Errors
+    /// Returns the same errors as [`Partition::enforce_retention`].
+    pub async fn enforce_retention_keeping(
+        &self,
+        policy: RetentionPolicy,
+        now: TimestampMs,
+        keep_from: Option<Offset>,
+    ) -> Result<Offset, AppendError> {
         let (raft_handle, term) = self.leading()?;
         let log = Arc::clone(self.log());
+        let start = self.start_offset();
         let asking = blocking(self.store(), move || {
             log.roll_if_due(now)?;
-            Ok(log.retention_point(policy, now))
+            let point = log.retention_point(policy, now);
+            if keep_from.is_none() || point <= keep_from {
+                return Ok(point);
+            }
+            let by_size = log.retention_point(
+                RetentionPolicy {
+                    max_age_ms: None,
+                    ..policy
+                },
+                now,
+            );
+            Ok(by_size.max(keep_from).filter(|point| *point > start))
         });
         let point = match asking.await {
             Ok(Ok(point)) => point,

@@ -1,196 +1,270 @@
-//! Share groups: their members, and the records that queue groups deliver to them.
+//! Queues. Any node serves these requests and forwards them to the leaders of the partitions.
+//!
+//! Each request fails if its queue or topic does not exist, or if a partition that it needs has no
+//! leader for 10 seconds.
 
-use std::{sync::Arc, time::Duration};
-
-use quipu_coordinator::{
-    group::{GroupId, MemberId, ShareHeartbeat, ShareHeartbeatResponse},
-    queue::{Acknowledgement, SessionEnd},
+use std::{
+    collections::{BTreeMap, HashMap},
+    sync::Arc,
 };
-use quipu_model::{PartitionId, PartitionKey};
-use quipu_proto::peer::v1::{AlterGroup, change_request::Change};
+
+use futures::future::join_all;
+use quipu_coordinator::{
+    group::MemberId,
+    queue::{PendingRecords, QueueError},
+};
+use quipu_model::{Offset, PartitionId, batch::Record, partition_for_key};
+use quipu_proto::{peer::v1::queue_call, v1};
 
 use super::session::{Operation, Resource, Session};
 use crate::{
-    core::{ManagedOffsets, QueueAction, QueueProgress, QueueRequestError, Receive, Received},
-    error::{BrokerError, GroupRequestError},
-    metadata::{GroupConfig, GroupSetting, Topic, validate_change},
+    core::{Core, NewQueue, QueueReceiver, build_batch},
+    error::BrokerError,
+    metadata::Traffic,
+    queues::{
+        Cron, PublishTime, QueueLength, QueueMember, QueueMessage, QueueName, Settlement,
+        check_lock_duration, decode_pending, record_bytes,
+    },
 };
 
 impl Session {
-    /// Processes the heartbeat of a share group member, which may also add the member.
-    ///
-    /// # Errors
-    /// Returns an error if the request is invalid, if the member is unknown, or if this node does
-    /// not coordinate the group.
-    pub async fn share_group_heartbeat(
+    /// Authorizes an operation on a queue, and checks that the topic has queues.
+    fn authorize_queue(
         &self,
-        group: GroupId,
-        heartbeat: ShareHeartbeat,
-    ) -> Result<ShareHeartbeatResponse, GroupRequestError> {
-        let core = self.authorize(Operation::Read, Resource::Group(&group))?;
-        let result = core.call_coordinator(group, move |groups, group, now, effects| {
-            groups.share_heartbeat(now, group, &heartbeat, effects)
-        });
-        Ok(result.await??)
+        operation: Operation,
+        queue: &QueueName,
+    ) -> Result<&Arc<Core>, BrokerError> {
+        self.authorize(operation, Resource::Group(&queue.group))?;
+        let core = self.authorize(operation, Resource::Topic(queue.topic.as_str()))?;
+        core.queue_topic(queue)?;
+        Ok(core)
     }
 
-    /// Creates a share group without members, unless it exists.
+    /// Creates a queue, and its topic if necessary. If the queue exists, only changes its settings.
     ///
     /// # Errors
-    /// Returns an error if the group has members or is of another kind, or if this node does not
-    /// coordinate it.
-    pub async fn create_share_group(&self, group: GroupId) -> Result<(), GroupRequestError> {
-        let core = self.authorize(Operation::Read, Resource::Group(&group))?;
-        let creating = core.call_coordinator(group, |groups, group, now, effects| {
-            groups.create_share_group(now, group, effects)
-        });
-        Ok(creating.await??)
+    /// Returns an error if a setting is invalid, or if the cluster cannot store the queue now.
+    pub async fn create_queue(&self, queue: &QueueName, new: NewQueue) -> Result<(), BrokerError> {
+        self.authorize(Operation::AlterConfigs, Resource::Group(&queue.group))?;
+        self.authorize(Operation::Create, Resource::Topic(queue.topic.as_str()))?
+            .create_queue(queue, new)
+            .await
     }
 
-    /// Removes a member of a share group.
+    /// Returns all queues with their lengths, including Kafka's share groups.
     ///
     /// # Errors
-    /// Returns an error if the member is unknown, or if this node does not coordinate the group.
-    pub async fn share_group_leave(
+    /// Returns an error if a partition is unavailable.
+    pub async fn list_queues(&self) -> Result<BTreeMap<QueueName, QueueLength>, BrokerError> {
+        let mut queues = self.unrestricted().list_queues().await?;
+        queues.retain(|queue, _| self.authorize_queue(Operation::Describe, queue).is_ok());
+        Ok(queues)
+    }
+
+    /// Returns the settings that were given for a queue, including its labels. This needs no other
+    /// node.
+    ///
+    /// # Errors
+    /// Returns an error if the queue was not created with [`Session::create_queue`].
+    pub fn queue_settings(
         &self,
-        group: GroupId,
-        member: MemberId,
-    ) -> Result<(), GroupRequestError> {
-        let core = self.authorize(Operation::Read, Resource::Group(&group))?;
-        let result = core.call_coordinator(group, move |groups, group, now, effects| {
-            groups.share_leave(now, group, &member, effects)
-        });
-        Ok(result.await??)
+        queue: &QueueName,
+    ) -> Result<HashMap<String, String>, BrokerError> {
+        let core = self.authorize_queue(Operation::DescribeConfigs, queue)?;
+        let given = core.metadata.image().group_configs.given(&queue.group);
+        Some(given)
+            .filter(|given| !given.is_empty())
+            .ok_or_else(|| queue.unknown_error())
     }
 
-    /// Locks records of a partition for a member of a queue group and returns them. Returns nothing
-    /// if no records can be delivered now. Creates the group in the partition if it does not exist.
+    /// Counts the unfinished messages of a queue.
     ///
     /// # Errors
-    /// Returns an error if this node does not lead the partition.
-    pub async fn receive(&self, request: Receive<'_>) -> Result<Received, BrokerError> {
-        self.authorize(Operation::Read, Resource::Group(request.group))?;
-        let core = self.authorize(Operation::Read, Resource::Topic(request.topic))?;
-        core.receive(request).await
+    /// Returns an error if the queue is unknown or unavailable.
+    pub async fn queue_length(&self, queue: &QueueName) -> Result<QueueLength, BrokerError> {
+        self.authorize_queue(Operation::Describe, queue)?
+            .queue_length(queue)
+            .await
     }
 
-    /// Resolves when [`Session::receive`] may find records that it did not find before, or when
-    /// this node no longer leads the partition.
-    pub async fn queue_changed(
+    /// Finishes all messages of a queue, except dead letters. The records stay in the topic.
+    ///
+    /// # Errors
+    /// Returns an error if the queue is unknown or unavailable.
+    pub async fn purge_queue(&self, queue: &QueueName) -> Result<(), BrokerError> {
+        self.authorize_queue(Operation::Read, queue)?
+            .purge_queue(queue)
+            .await
+    }
+
+    /// Deletes a queue. The topic stays.
+    ///
+    /// # Errors
+    /// Returns an error if the queue is unknown or has dead letters that are not stored yet, or if
+    /// any queue is unavailable.
+    pub async fn delete_queue(&self, queue: &QueueName) -> Result<(), BrokerError> {
+        self.authorize_queue(Operation::Delete, queue)?
+            .delete_queue(queue)
+            .await
+    }
+
+    /// Waits until the client's quota allows more records, and charges them.
+    async fn throttle_records(&self, records: &[Record]) {
+        let throttle = self.throttle_time(Traffic::Produce);
+        self.charge_produce(records.iter().map(record_bytes).sum());
+        if !throttle.is_zero() {
+            tokio::time::sleep(throttle).await;
+        }
+    }
+
+    /// Appends records to a topic. Their keys select the partitions, and their offsets are ignored.
+    /// Returns the position or the error of each record, in the same order.
+    ///
+    /// # Errors
+    /// Returns an error if the topic does not exist.
+    pub async fn send(
         &self,
         topic: &str,
+        records: &[Record],
+    ) -> Result<Vec<Result<(PartitionId, Offset), BrokerError>>, BrokerError> {
+        let core = self.authorize(Operation::Write, Resource::Topic(topic))?;
+        let topic = &Arc::clone(&core.topic(topic)?.topic);
+        self.throttle_records(records).await;
+        let partitions = topic.assignments.len() as u32;
+        let any = rand::random_range(0..partitions);
+        let mut by_partition = BTreeMap::<_, Vec<usize>>::new();
+        for (index, record) in records.iter().enumerate() {
+            let partition = record
+                .key
+                .as_ref()
+                .map_or(any, |key| partition_for_key(key, partitions));
+            by_partition
+                .entry(PartitionId::new(partition))
+                .or_default()
+                .push(index);
+        }
+        let appending = by_partition
+            .into_iter()
+            .map(|(partition, indexes)| async move {
+                let batch = build_batch(indexes.iter().map(|index| &records[*index]));
+                let base =
+                    async { core.append_anywhere(&topic.name, partition, batch?).await }.await;
+                let positions = (0..).map(|number| Ok((partition, base.clone()?.plus(number))));
+                indexes.into_iter().zip(positions).collect::<Vec<_>>()
+            });
+        let results: BTreeMap<_, _> = join_all(appending).await.into_iter().flatten().collect();
+        Ok(results.into_values().collect())
+    }
+
+    /// Returns a receiver that locks messages for a member.
+    ///
+    /// # Errors
+    /// Returns an error if the queue is unknown or the lock is too long.
+    pub fn queue_receiver(&self, member: QueueMember) -> Result<QueueReceiver, BrokerError> {
+        let core = self.authorize_queue(Operation::Read, &member.queue)?;
+        QueueReceiver::new(Arc::clone(core), member, self.client_id(), self.memory())
+    }
+
+    /// Stores the outcomes of deliveries. Returns one result for each, in the same order.
+    ///
+    /// # Errors
+    /// Returns an error if the queue is unknown.
+    pub async fn settle(
+        &self,
+        queue: &QueueName,
+        member: &MemberId,
+        settlements: Vec<Settlement>,
+    ) -> Result<Vec<Result<(), BrokerError>>, BrokerError> {
+        Ok(self
+            .authorize_queue(Operation::Read, queue)?
+            .settle(queue, member, settlements)
+            .await)
+    }
+
+    /// Returns up to 1,000 ranges of messages that were delivered and are not finished.
+    ///
+    /// # Errors
+    /// Returns an error if the partition is unknown or unavailable.
+    pub async fn list_pending(
+        &self,
+        queue: &QueueName,
         partition: PartitionId,
-        seen: Option<QueueProgress>,
-    ) {
-        self.unrestricted()
-            .queue_changed(topic, partition, seen)
-            .await;
+        from: Offset,
+    ) -> Result<Vec<PendingRecords>, BrokerError> {
+        let core = self.authorize_queue(Operation::Describe, queue)?;
+        let reply = core
+            .on_leader(
+                queue,
+                partition,
+                queue_call::Operation::ListPending(from.get()),
+            )
+            .await?;
+        reply.pending.into_iter().map(decode_pending).collect()
     }
 
-    /// Applies acknowledgements of a member: all of them or, after an error, none.
+    /// Locks a pending message for a member, even if another member holds it.
     ///
     /// # Errors
-    /// Returns an error if the member does not hold a record, or if this node does not lead the
-    /// partition.
-    pub async fn acknowledge(
+    /// Returns an error if the message is not pending or its partition is unavailable.
+    pub async fn claim(
         &self,
-        group: &GroupId,
-        member: &MemberId,
-        partition: (&str, PartitionId),
-        acknowledgements: Vec<Acknowledgement>,
-    ) -> Result<(), QueueRequestError> {
-        self.authorize(Operation::Read, Resource::Group(group))?;
-        let core = self.authorize(Operation::Read, Resource::Topic(partition.0))?;
-        let acknowledging = core.acknowledge(group, member, partition, acknowledgements);
-        acknowledging.await
+        member: &QueueMember,
+        partition: PartitionId,
+        offset: Offset,
+    ) -> Result<QueueMessage, BrokerError> {
+        let core = self.authorize_queue(Operation::Read, &member.queue)?;
+        check_lock_duration(member.lock_duration)?;
+        let claim = v1::ClaimRequest {
+            member: Some(member.into()),
+            partition: partition.get(),
+            offset: offset.get(),
+        };
+        let mut reply = core
+            .on_leader(
+                &member.queue,
+                partition,
+                queue_call::Operation::Claim(claim),
+            )
+            .await?;
+        Ok(reply
+            .messages
+            .pop()
+            .ok_or(QueueError::NotPending(offset))?
+            .into())
     }
 
-    /// Releases the records that a member of a queue group holds in the given partitions.
-    pub async fn end_queue_session(
-        &self,
-        group: &GroupId,
-        member: &MemberId,
-        partitions: impl IntoIterator<Item = PartitionKey>,
-        end: SessionEnd,
-    ) {
-        if let Ok(core) = self.authorize(Operation::Read, Resource::Group(group)) {
-            core.end_queue_session(group, member, partitions, end).await;
-        }
-    }
-
-    /// Returns the topics that queue groups have read, sorted by name.
-    pub fn queue_topics(&self) -> Vec<Arc<Topic>> {
-        let mut topics = self.unrestricted().queue_topics();
-        topics.retain(|topic| self.may_describe(Resource::Topic(topic.name.as_str())));
-        topics
-    }
-
-    /// Describes or changes a queue group in several partitions, whichever nodes lead them. Returns
-    /// one result for each partition, in the same order.
-    pub async fn manage_queues(
-        &self,
-        group: &GroupId,
-        actions: &[(PartitionKey, QueueAction)],
-    ) -> Vec<ManagedOffsets> {
-        let authorized = actions.iter().try_for_each(|(key, action)| {
-            let (on_group, on_topic) = match action {
-                QueueAction::Describe => (Operation::Describe, Operation::Describe),
-                QueueAction::Reset(_) => (Operation::Read, Operation::Read),
-                QueueAction::Delete => (Operation::Delete, Operation::Read),
-            };
-            self.authorize(on_group, Resource::Group(group))?;
-            self.authorize(on_topic, Resource::TopicId(key.topic))
-                .map(drop)
-        });
-        match authorized {
-            Ok(()) => self.unrestricted().manage_queues(group, actions).await,
-            Err(error) => vec![Err(error); actions.len()],
-        }
-    }
-
-    /// Returns the effective settings of a group.
-    pub fn group_config(&self, group: &GroupId) -> GroupConfig {
-        self.unrestricted()
-            .metadata
-            .image()
-            .group_configs
-            .config(group)
-    }
-
-    /// Returns all settings of a group, sorted by name.
+    /// Stores a record of at most 1 MiB that the cluster appends to a topic later.
     ///
     /// # Errors
-    /// Returns an error if the caller is not authorized.
-    pub fn group_settings(&self, group: &GroupId) -> Result<Vec<GroupSetting>, BrokerError> {
-        let core = self.authorize(Operation::DescribeConfigs, Resource::Group(group))?;
-        Ok(core.metadata.image().group_configs.list(group))
-    }
-
-    /// Changes settings of a group, or only validates the change.
-    ///
-    /// # Errors
-    /// Returns an error if the change is rejected or the cluster metadata cannot be changed now.
-    pub async fn alter_group(
+    /// Returns an error if the topic is unknown, or if the record or its schedule is invalid.
+    pub async fn create_schedule(
         &self,
-        group: &GroupId,
-        set: impl IntoIterator<Item = (String, String)>,
-        reset: Vec<String>,
-        validate_only: bool,
+        topic: &str,
+        record: Record,
+        time: PublishTime,
     ) -> Result<(), BrokerError> {
-        let core = self.authorize(Operation::AlterConfigs, Resource::Group(group))?;
-        let change = Change::AlterGroup(AlterGroup {
-            group: group.to_string(),
-            set: set.into_iter().collect(),
-            reset,
-        });
-        match validate_only {
-            true => validate_change(&core.metadata.image(), change),
-            false => core.controller()?.change_and_wait(change).await,
-        }
+        let core = self.authorize(Operation::Write, Resource::Topic(topic))?;
+        self.throttle_records(std::slice::from_ref(&record)).await;
+        core.create_schedule(topic, record, time).await
     }
 
-    /// Returns how long a record stays locked for the member that acquired it.
-    pub fn lock_duration(&self, group: &GroupId) -> Duration {
-        self.group_config(group).queue.lock_duration
+    /// Returns the periodic schedules of a topic, sorted by name.
+    ///
+    /// # Errors
+    /// Returns an error if the topic is unknown or its schedules are unavailable.
+    pub async fn list_schedules(&self, topic: &str) -> Result<Vec<Cron>, BrokerError> {
+        self.authorize(Operation::Describe, Resource::Topic(topic))?
+            .update_schedules(topic, None)
+            .await
+    }
+
+    /// Deletes a periodic schedule. Returns whether it existed.
+    ///
+    /// # Errors
+    /// Returns an error if the topic is unknown or its schedules are unavailable.
+    pub async fn delete_schedule(&self, topic: &str, name: &str) -> Result<bool, BrokerError> {
+        let core = self.authorize(Operation::Write, Resource::Topic(topic))?;
+        let before = core.update_schedules(topic, Some(name.to_owned())).await?;
+        Ok(before.iter().any(|schedule| schedule.name == name))
     }
 }

@@ -185,6 +185,7 @@ impl ReassignmentController {
         if members.voters != target || members.changing {
             partition.change_voters(&voters, Self::TIMEOUT).await?;
         }
+        self.core.queues.drain(partition.key()).await;
         partition.transfer_leader(next, Self::TIMEOUT).await?;
         Ok(())
     }
@@ -259,6 +260,7 @@ impl ReassignmentController {
                     && self.may_vote(assignment, partition, preferred)
                     && !entry.topic.is_hidden()
                 {
+                    self.core.queues.drain(partition.key()).await;
                     let result = partition.transfer_leader(preferred, Self::TIMEOUT).await;
                     if let Err(error) = result {
                         tracing::info!(topic = %entry.topic.name, partition = %partition.key().partition, node = %preferred, %error, "could not transfer leadership to the preferred leader yet");

@@ -123,30 +123,54 @@ impl<S: StateMachine> CoordinatorHandle<S> {
         }
     }
 
-    /// Applies an event. Returns its result after all records on which the result depends are
-    /// stored.
+    /// Enqueues an event at once. The future returns its result after all records on which the
+    /// result depends are stored.
     ///
     /// # Errors
     /// Returns an error if this node is not the coordinator, is overloaded, or could not store the
     /// records.
-    pub(crate) async fn call<T: Send + 'static>(
+    pub(crate) fn call<T: Send + 'static>(
         &self,
         event: impl FnOnce(&mut S, Now, &mut EffectsOf<S>) -> T + Send + 'static,
-    ) -> Result<T, BrokerError> {
+    ) -> impl Future<Output = Result<T, BrokerError>> {
         let (sender, receiver) = oneshot::channel();
-        let operation: Operation<S> = Box::new(move |state_machine, now, effects| {
+        let enqueued = self.enqueue(Box::new(move |state_machine, now, effects| {
             let answer = event(state_machine, now, effects);
             // The caller may have stopped waiting.
             Box::new(move |stored| drop(sender.send(stored.map(|()| answer))))
-        });
-        match self.active()?.events.try_send(operation) {
+        }));
+        async {
+            enqueued?;
             // If the operation was dropped, it is unknown whether its records are stored.
-            Ok(()) => receiver.await.unwrap_or_else(|_| {
+            receiver.await.unwrap_or_else(|_| {
                 Err(BrokerError {
                     outcome: Outcome::Indefinite,
                     ..not_coordinator_error()
                 })
-            }),
+            })
+        }
+    }
+
+    /// Applies an event and returns its result before it is stored. The result must not reach a
+    /// client.
+    ///
+    /// # Errors
+    /// Returns an error if this node is not the coordinator or is overloaded.
+    pub(crate) async fn call_unstored<T: Send + 'static>(
+        &self,
+        event: impl FnOnce(&mut S, Now, &mut EffectsOf<S>) -> T + Send + 'static,
+    ) -> Result<T, BrokerError> {
+        let (sender, receiver) = oneshot::channel();
+        self.enqueue(Box::new(move |state_machine, now, effects| {
+            drop(sender.send(event(state_machine, now, effects)));
+            Box::new(drop)
+        }))?;
+        receiver.await.map_err(|_| not_coordinator_error())
+    }
+
+    fn enqueue(&self, operation: Operation<S>) -> Result<(), BrokerError> {
+        match self.active()?.events.try_send(operation) {
+            Ok(()) => Ok(()),
             Err(mpsc::error::TrySendError::Full(_)) => Err(BrokerError::new(
                 Reason::Overloaded,
                 "the coordinator has too many requests waiting: retry shortly",

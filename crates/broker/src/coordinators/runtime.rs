@@ -185,7 +185,6 @@ impl<S: StateMachine> Runtime<S> {
         self.apply(writer, |now, effects| {
             state_machine.on_loaded(now, first, effects);
         });
-        let mut operations: Vec<Operation<S>> = Vec::new();
         loop {
             writer.flush()?;
             let due = state_machine.next_deadline().map(|due| self.started + due);
@@ -206,8 +205,10 @@ impl<S: StateMachine> Runtime<S> {
                         state_machine.topics_changed(now, view, effects);
                     });
                 }
-                _ = events.recv_many(&mut operations, Self::MAX_EVENTS_PER_BATCH), if writer.has_capacity() => {
-                    self.run_operations(&mut state_machine, &mut operations, writer);
+                Some(first) = events.recv(), if writer.has_capacity() => {
+                    let queued = std::iter::from_fn(|| events.try_recv().ok());
+                    let operations = std::iter::once(first).chain(queued);
+                    self.run_operations(&mut state_machine, operations, writer);
                 }
             }
         }
@@ -224,14 +225,14 @@ impl<S: StateMachine> Runtime<S> {
     fn run_operations(
         &self,
         state_machine: &mut S,
-        operations: &mut Vec<Operation<S>>,
+        operations: impl Iterator<Item = Operation<S>>,
         writer: &mut Writer,
     ) {
         let now = self.now();
         // A leader without a quorum may have been deposed without knowing it, so its state may be
         // outdated.
         let has_quorum = self.partition.has_quorum();
-        for operation in operations.drain(..) {
+        for operation in operations.take(Self::MAX_EVENTS_PER_BATCH) {
             if !has_quorum {
                 // The caller of a dropped operation receives the error that this node is not the
                 // coordinator.
@@ -244,6 +245,9 @@ impl<S: StateMachine> Runtime<S> {
             // receives its assignment.
             writer.when_stored(answer);
             self.deliver_when_stored(effects, writer);
+            if !writer.has_capacity() {
+                return;
+            }
         }
     }
 

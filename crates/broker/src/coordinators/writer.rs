@@ -57,10 +57,9 @@ impl Writer {
         }
     }
 
-    /// Returns whether the writer accepts more records at present.
+    /// Returns whether the open batch accepts more records.
     pub(super) fn has_capacity(&self) -> bool {
-        self.completions.len() < Self::MAX_IN_FLIGHT_WRITES
-            || self.batch_builder.len_bytes() < Self::TARGET_BATCH_BYTES
+        self.batch_builder.len_bytes() < Self::TARGET_BATCH_BYTES
     }
 
     /// Adds the records of an event.

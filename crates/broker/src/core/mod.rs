@@ -29,7 +29,10 @@ pub use offsets::{EpochEnd, ListedOffset, OffsetQuery};
 pub use produce::{Appended, Payload, Prepared, Produce};
 pub(crate) use queue_admin::QueuesService;
 pub use queue_admin::{ManagedOffsets, QueueAction, QueueOffsets};
-pub use queues::{QueueProgress, QueueRequestError, Receive, Received};
+pub(crate) use queues::build_batch;
+pub use queues::{
+    NewQueue, QueueProgress, QueueReceiver, QueueRequestError, Receive, Received, Taken,
+};
 pub(crate) use quotas::Quotas;
 pub(crate) use rebalance::plan;
 pub use rebalance::{PlannedMove, RebalancePlan};
@@ -126,7 +129,7 @@ impl Core {
     }
 
     /// Finds a topic by name. Some internal topics are not visible to clients.
-    fn topic(&self, name: &str) -> Result<Arc<TopicPartitions>, BrokerError> {
+    pub(crate) fn topic(&self, name: &str) -> Result<Arc<TopicPartitions>, BrokerError> {
         self.check_member()?;
         match self.table.topic(name) {
             Ok(entry) if entry.topic.is_hidden() => Err(BrokerError::unknown_topic(name)),

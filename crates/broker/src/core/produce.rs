@@ -34,6 +34,9 @@ pub enum Payload {
     Encoded(Bytes),
     /// Unchecked bytes for which the caller has reserved memory until the append ends.
     Reserved(Bytes),
+    /// Unchecked bytes with dead letters or scheduled records. `max.message.bytes` does not apply,
+    /// because another topic has already accepted the records.
+    Forwarded(Bytes),
     /// A batch that this broker built.
     Built(RecordBatch),
 }
@@ -82,7 +85,10 @@ impl Core {
             return Err(internal_topic_error(&topic.name));
         }
         let size = request.payload.size();
-        let max_bytes = topic.config.max_message_bytes;
+        let max_bytes = match request.payload {
+            Payload::Forwarded(_) => TopicConfig::MAX_MESSAGE_BYTES_LIMIT,
+            _ => topic.config.max_message_bytes,
+        };
         if size > max_bytes as usize {
             return Err(BrokerError::new(
                 Reason::BatchTooLarge,
@@ -92,6 +98,7 @@ impl Core {
                 ),
             ));
         }
+        self.check_queue_length(&topic.name, &found.running.partition)?;
         let memory = match &request.payload {
             Payload::Reserved(_) => None,
             _ => Some(self.produce_memory.take(size)?),
@@ -113,14 +120,14 @@ impl Payload {
     /// Returns the size of the batch in bytes.
     pub fn size(&self) -> usize {
         match self {
-            Self::Encoded(bytes) | Self::Reserved(bytes) => bytes.len(),
+            Self::Encoded(bytes) | Self::Reserved(bytes) | Self::Forwarded(bytes) => bytes.len(),
             Self::Built(batch) => batch.bytes().len(),
         }
     }
 
     fn check(self, config: &TopicConfig, now: TimestampMs) -> Result<RecordBatch, BrokerError> {
         let (batch, is_validated) = match self {
-            Self::Encoded(bytes) | Self::Reserved(bytes) => {
+            Self::Encoded(bytes) | Self::Reserved(bytes) | Self::Forwarded(bytes) => {
                 (RecordBatch::from_bytes(bytes)?, false)
             }
             Self::Built(batch) => (batch, true),

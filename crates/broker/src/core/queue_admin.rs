@@ -178,7 +178,7 @@ impl Core {
         })?;
         let (log_start, end) = (data.start_offset(), *data.high_watermark().borrow());
         let group = group.clone();
-        let acting = queue.call(&self.metadata, move |queues, now, effects: &mut Effects| {
+        let acting = queue.call(move |queues, now, effects: &mut Effects| {
             queues.log_start_moved(now, log_start, effects);
             match action {
                 QueueAction::Describe => {}
@@ -190,13 +190,7 @@ impl Core {
         let (start, lag) = match acting.await? {
             Ok(progress) => progress,
             Err(QueueError::UnknownGroup(_)) => return Ok(None),
-            Err(error) => {
-                let reason = match error {
-                    QueueError::RecordsHeld(_) => Reason::GroupNotEmpty,
-                    _ => Reason::GroupLimit,
-                };
-                return Err(BrokerError::new(reason, error.to_string()));
-            }
+            Err(error) => return Err(error.into()),
         };
         Ok(Some(QueueOffsets {
             start,
@@ -265,6 +259,13 @@ fn managed_offsets(result: ManagedQueue) -> ManagedOffsets {
     }))
 }
 
+fn unknown_action_error() -> BrokerError {
+    BrokerError::new(
+        Reason::InvalidRequest,
+        "this version does not know the requested action: upgrade this broker first",
+    )
+}
+
 /// The gRPC service `quipu.peer.v1.Queues`.
 #[derive(Clone, Debug)]
 pub(crate) struct QueuesService {
@@ -293,18 +294,35 @@ impl QueuesService {
             ))
         });
         let actions: Option<Vec<_>> = actions.collect();
-        let actions = actions.ok_or_else(|| {
-            BrokerError::new(
-                Reason::InvalidRequest,
-                "this version does not know the requested action: upgrade this broker first",
-            )
-        })?;
+        let actions = actions.ok_or_else(unknown_action_error)?;
         Ok(self.core.manage_own_queues(&group, &actions).await)
     }
 }
 
 #[tonic::async_trait]
 impl QueuesApi for QueuesService {
+    async fn call(
+        &self,
+        request: Request<v1::QueueCall>,
+    ) -> Result<Response<v1::QueueReply>, Status> {
+        if let Some(permit) = request.extensions().get::<Arc<ConnectionPermit>>() {
+            permit.mark_as_peer()?;
+        }
+        let call = request.into_inner();
+        let performing = async {
+            let queue = call.queue.unwrap_or_default().try_into()?;
+            let operation = call.operation.ok_or_else(unknown_action_error)?;
+            self.core
+                .perform(&queue, PartitionId::new(call.partition), operation)
+                .await
+        };
+        let reply = performing.await.unwrap_or_else(|error| v1::QueueReply {
+            error: Some(error.into()),
+            ..v1::QueueReply::default()
+        });
+        Ok(Response::new(reply))
+    }
+
     async fn manage(
         &self,
         request: Request<ManageQueuesRequest>,

@@ -1,24 +1,36 @@
 //! Delivers records to the members of queue groups, and applies their acknowledgements.
 
+mod acquire;
+mod batches;
+mod forward;
+mod leader;
+mod lifecycle;
+mod observe;
+mod receiver;
+mod route;
+mod schedules;
+
 use std::{sync::Arc, time::Duration};
 
 use bytes::Bytes;
 use quipu_coordinator::{
     group::{GroupId, MemberId},
-    queue::{
-        Acknowledgement, Acquire, AcquireMode, Acquired, OffsetRange, QueueError, ReadRange,
-        SessionEnd,
-    },
+    queue::{Acknowledgement, AcquireMode, Acquired, QueueError, SessionEnd},
 };
-use quipu_model::{Offset, PartitionId, PartitionKey, TimestampMs, batch::BatchHeader};
+use quipu_model::{Offset, PartitionId, PartitionKey};
 use quipu_proto::peer::v1::{CreateQueueState, change_request::Change};
 use quipu_replication::{AppendError, Partition};
 use tokio::time::Instant;
 
+pub(crate) use self::route::build_batch;
+pub use self::{
+    lifecycle::NewQueue,
+    receiver::{QueueReceiver, Taken},
+};
 use super::{Core, RequestPartition};
 use crate::{
     error::{BrokerError, Outcome, Reason},
-    metadata::{OffsetReset, queue_state_key},
+    metadata::{GroupConfig, Topic, queue_state_key},
     queues::QueuePartition,
 };
 
@@ -26,9 +38,6 @@ use crate::{
 const STATE_POLL_INTERVAL: Duration = Duration::from_millis(20);
 /// How long an acknowledgement waits until this node leads the state partition.
 const STATE_LEADER_TIMEOUT: Duration = Duration::from_secs(1);
-/// The maximum number of reads for one request. Another read is necessary if compaction has removed
-/// the records that the previous read requested.
-const MAX_READS: usize = 16;
 
 /// The request of a queue group's member for records of a partition.
 #[derive(Clone, Debug)]
@@ -82,134 +91,81 @@ pub enum QueueRequestError {
     Node(#[from] BrokerError),
 }
 
+/// A partition that this node leads, with its queue groups.
+struct LedQueue<'a> {
+    core: &'a Arc<Core>,
+    topic: Arc<Topic>,
+    data: Partition,
+    queue: Arc<QueuePartition>,
+}
+
+impl LedQueue<'_> {
+    fn high_watermark(&self) -> Offset {
+        *self.data.high_watermark().borrow()
+    }
+
+    fn progress(&self) -> QueueProgress {
+        QueueProgress {
+            high_watermark: self.high_watermark(),
+            available: *self.queue.available().borrow(),
+        }
+    }
+}
+
 impl Core {
     /// Locks records for a member of a queue group and returns them. Returns nothing if no records
     /// can be delivered now.
     ///
     /// # Errors
     /// Returns an error if this node does not lead the partition.
-    pub(crate) async fn receive(&self, request: Receive<'_>) -> Result<Received, BrokerError> {
+    pub(crate) async fn receive(
+        self: &Arc<Self>,
+        request: Receive<'_>,
+    ) -> Result<Received, BrokerError> {
         let started = Instant::now();
-        let found = self.find_led(request.topic, request.partition)?;
-        let data = &found.running.partition;
-        let Some(queue) = self.queue(data.key()).await? else {
-            return Ok(Received::nothing(None));
-        };
-        let progress = QueueProgress {
-            high_watermark: *data.high_watermark().borrow(),
-            available: *queue.available().borrow(),
-        };
-        let turn = queue.turn(request.group);
-        let _turn = turn.lock().await;
-        match self.acquire(&queue, data, &request).await {
-            Ok(Some((batches, acquired))) => {
-                self.metrics
-                    .fetched(started.elapsed(), batches.len() as u64);
-                Ok(Received {
-                    batches,
-                    acquired,
-                    progress: Some(progress),
-                })
+        let receiving = async {
+            let led = self.led_queue(request.topic, request.partition).await?;
+            if !led.queue.admit_kafka_client() {
+                return Ok(Received::nothing(None));
             }
-            Ok(None) => Ok(Received::nothing(Some(progress))),
+            led.receive(&request)
+                .await
+                .map_err(|error| self.with_partition_name(led.data.key(), error))
+        };
+        match receiving.await {
+            Ok(received) if !received.acquired.is_empty() => {
+                self.metrics
+                    .fetched(started.elapsed(), received.batches.len() as u64);
+                Ok(received)
+            }
             // Another node leads the state partition, or this one is loading it.
             Err(error) if is_state_unavailable(&error) => Ok(Received::nothing(None)),
-            Err(error) => Err(error),
+            received => received,
         }
     }
 
-    /// Reads records that can be delivered and locks them.
-    async fn acquire(
-        &self,
-        queue: &QueuePartition,
-        data: &Partition,
-        request: &Receive<'_>,
-    ) -> Result<Option<(Bytes, Vec<Acquired>)>, BrokerError> {
-        for _ in 0..MAX_READS {
-            let Some(wanted) = self.deliverable(queue, data, request).await? else {
-                continue;
-            };
-            let read = read_records(data, &wanted, request.max_bytes).await;
-            let mut read = read.map_err(|error| self.with_partition_name(data.key(), error))?;
-            if read.ranges.is_empty() {
-                return Ok(None);
-            }
-            let (group, member) = (request.group.clone(), request.member.clone());
-            let (max_records, mode) = (request.max_records, request.mode);
-            let ranges = std::mem::take(&mut read.ranges);
-            let acquiring = queue.call(&self.metadata, move |queues, now, effects| {
-                let acquire = Acquire {
-                    member: &member,
-                    max_records,
-                    mode,
-                    read: &ranges,
-                };
-                queues.acquire(now, &group, &acquire, effects)
-            });
-            match acquiring.await? {
-                Ok(acquired) if acquired.is_empty() => {}
-                Ok(acquired) => return Ok(Some((read.batches_of(&acquired), acquired))),
-                // The group was deleted in the meantime.
-                Err(QueueError::UnknownGroup(_)) => {}
-                Err(error) => {
-                    return Err(BrokerError::new(Reason::Overloaded, error.to_string()));
-                }
-            }
-        }
-        Ok(None)
+    pub(crate) fn group_config(&self, group: &GroupId) -> Arc<GroupConfig> {
+        self.metadata.image().group_configs.config(group)
     }
 
-    /// Returns the offsets to deliver next. Returns `None` if the group was created just now.
-    async fn deliverable(
-        &self,
-        queue: &QueuePartition,
-        data: &Partition,
-        request: &Receive<'_>,
-    ) -> Result<Option<Vec<OffsetRange>>, BrokerError> {
-        let (group, member) = (request.group.clone(), request.member.clone());
-        let (log_start, end) = (data.start_offset(), *data.high_watermark().borrow());
-        let max_records = request.max_records;
-        let asking = queue.call(&self.metadata, move |queues, now, effects| {
-            queues.log_start_moved(now, log_start, effects);
-            queues.deliverable(&group, &member, max_records, end)
-        });
-        match asking.await? {
-            Ok(ranges) => return Ok(Some(ranges)),
-            Err(QueueError::UnknownGroup(_)) => {}
-            Err(error) => return Err(BrokerError::new(Reason::Internal, error.to_string())),
-        }
-        let start = self.first_offset(request.group, data).await?;
-        let group = request.group.clone();
-        let creating = queue.call(&self.metadata, move |queues, now, effects| {
-            queues.create(now, &group, start, effects)
-        });
-        let created = creating.await?;
-        created.map_err(|error| BrokerError::new(Reason::GroupLimit, error.to_string()))?;
-        Ok(None)
-    }
-
-    /// Returns the offset at which a new group begins.
-    async fn first_offset(&self, group: &GroupId, data: &Partition) -> Result<Offset, BrokerError> {
-        let end = *data.high_watermark().borrow();
-        match self
-            .metadata
-            .image()
-            .group_configs
-            .config(group)
-            .offset_reset
-        {
-            OffsetReset::Earliest => Ok(data.start_offset()),
-            OffsetReset::Latest => Ok(end),
-            OffsetReset::MaxAge(age) => {
-                let age = i64::try_from(age.as_millis()).unwrap_or(i64::MAX);
-                let oldest = TimestampMs::new(self.now().get().saturating_sub(age));
-                let record = data.offset_for_timestamp(oldest).await;
-                let record = record.map_err(|error| {
-                    self.with_partition_name(data.key(), BrokerError::from(error))
-                })?;
-                Ok(record.map_or(end, |record| record.offset))
-            }
-        }
+    /// Finds the queues of a partition that this node leads.
+    async fn led_queue(
+        self: &Arc<Self>,
+        topic: &str,
+        partition: PartitionId,
+    ) -> Result<LedQueue<'_>, BrokerError> {
+        let found = self.find_led(topic, partition)?;
+        let data = found.running.partition;
+        let queue = self
+            .queue(data.key())
+            .await?
+            .ok_or_else(|| loading_error(topic, partition))?;
+        Ok(LedQueue {
+            core: self,
+            topic: Arc::clone(&found.topic.topic),
+            data,
+            queue,
+        })
     }
 
     /// Applies acknowledgements of a member: all of them or, after an error, none.
@@ -234,7 +190,7 @@ impl Core {
             };
             let (group, member) = (group.clone(), member.clone());
             let acknowledgements = Arc::clone(&acknowledgements);
-            let settling = queue.call(&self.metadata, move |queues, now, effects| {
+            let settling = queue.call(move |queues, now, effects| {
                 queues.acknowledge(now, &group, &member, &acknowledgements, effects)
             });
             match settling.await {
@@ -264,7 +220,7 @@ impl Core {
                 continue;
             };
             let (group, member) = (group.clone(), member.clone());
-            let ending = queue.call(&self.metadata, move |queues, now, effects| {
+            let ending = queue.call(move |queues, now, effects| {
                 queues.end_session(now, &group, &member, end, effects);
             });
             if let Err(error) = ending.await {
@@ -296,6 +252,7 @@ impl Core {
             _ = available.wait_for(|now| *now != seen.available) => {}
             _ = leadership.changed() => {}
             () = found.running.stopped.cancelled() => {}
+            () = self.stop.cancelled() => {}
         }
     }
 
@@ -335,7 +292,7 @@ impl Core {
         if self.metadata.image().assignment(state).is_none() {
             let topic_id = data.topic.as_bytes().to_vec().into();
             let create = Change::CreateQueueState(CreateQueueState { topic_id });
-            self.controller()?.change_and_wait(create).await?;
+            Box::pin(self.controller()?.change_and_wait(create)).await?;
         }
         Ok(self.queues.partition(data))
     }
@@ -349,106 +306,9 @@ fn is_state_unavailable(error: &BrokerError) -> bool {
     )
 }
 
-/// The place of a batch in the bytes that were read.
-#[derive(Debug)]
-struct BatchPlace {
-    offsets: OffsetRange,
-    /// The index in [`ReadRecords::chunks`].
-    chunk: usize,
-    start: usize,
-    end: usize,
-}
-
-/// The data read from the log for a request.
-#[derive(Debug, Default)]
-struct ReadRecords {
-    ranges: Vec<ReadRange>,
-    chunks: Vec<Bytes>,
-    batches: Vec<BatchPlace>,
-}
-
-impl ReadRecords {
-    /// Returns the batches that contain acquired records. They are copied only if they are not
-    /// consecutive in the log.
-    fn batches_of(&self, acquired: &[Acquired]) -> Bytes {
-        let mut parts: Vec<(usize, usize, usize)> = Vec::new();
-        let mut acquired = acquired.iter().map(|acquired| acquired.range).peekable();
-        for batch in &self.batches {
-            // Both lists are in ascending order.
-            while acquired
-                .next_if(|it| it.end <= batch.offsets.first)
-                .is_some()
-            {}
-            if acquired
-                .peek()
-                .is_none_or(|it| it.first >= batch.offsets.end)
-            {
-                continue;
-            }
-            match parts.last_mut() {
-                Some((chunk, _, end)) if *chunk == batch.chunk && *end == batch.start => {
-                    *end = batch.end;
-                }
-                _ => parts.push((batch.chunk, batch.start, batch.end)),
-            }
-        }
-        let parts = parts.into_iter();
-        let parts = parts.map(|(chunk, start, end)| self.chunks[chunk].slice(start..end));
-        match &parts.collect::<Vec<_>>()[..] {
-            [all] => all.clone(),
-            parts => parts.concat().into(),
-        }
-    }
-}
-
-/// Reads the batches that contain the wanted offsets, in ascending order.
-async fn read_records(
-    partition: &Partition,
-    wanted: &[OffsetRange],
-    max_bytes: usize,
-) -> Result<ReadRecords, BrokerError> {
-    let mut read = ReadRecords::default();
-    let mut left = max_bytes;
-    // The end of the last batch. One batch can contain several wanted ranges.
-    let mut position = Offset::ZERO;
-    for (ranges_left, range) in (1..=wanted.len()).rev().zip(wanted) {
-        position = position.max(range.first);
-        while position < range.end {
-            // Divide the byte limit among the remaining ranges, because a read scans up to its
-            // limit. With the full limit, many short ranges would scan the same part of the log
-            // repeatedly.
-            let bytes = partition.read(position, left / ranges_left).await?.bytes;
-            let chunk = read.chunks.len();
-            let (mut start, mut batches, first) = (0, Vec::new(), position);
-            while let Some(Ok(header)) = bytes.get(start..).map(BatchHeader::parse) {
-                let end = start + header.total_len();
-                let is_first = read.batches.is_empty() && batches.is_empty();
-                // If the range is a gap, the next batch shows where the gap ends.
-                let is_needed = header.base_offset < range.end || start == 0;
-                if !is_needed || (end - start > left && !is_first) {
-                    break;
-                }
-                let offsets = OffsetRange::new(header.base_offset, header.next_offset());
-                if !header.is_control() {
-                    batches.push(offsets);
-                    read.batches.push(BatchPlace {
-                        offsets,
-                        chunk,
-                        start,
-                        end,
-                    });
-                }
-                left = left.saturating_sub(end - start);
-                position = offsets.end;
-                start = end;
-            }
-            if position == first {
-                return Ok(read);
-            }
-            read.chunks.push(bytes);
-            let range = OffsetRange::new(first, position);
-            read.ranges.push(ReadRange { range, batches });
-        }
-    }
-    Ok(read)
+fn loading_error(topic: &str, partition: PartitionId) -> BrokerError {
+    BrokerError::new(
+        Reason::CoordinatorLoading,
+        format!("the queues of partition {partition} of {topic} are being loaded: retry shortly"),
+    )
 }

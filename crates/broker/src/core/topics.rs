@@ -361,6 +361,7 @@ impl Core {
         to: NodeId,
     ) -> Result<(), BrokerError> {
         let found = self.find(topic, partition)?;
+        self.queues.drain(found.running.partition.key()).await;
         let transferring = found
             .running
             .partition

@@ -46,6 +46,8 @@ impl From<Reason> for v1::ErrorReason {
             Reason::RebalanceInProgress => Self::RebalanceInProgress,
             Reason::QuorumLost => Self::QuorumLost,
             Reason::OtherCluster => Self::OtherCluster,
+            Reason::QueueFull => Self::QueueFull,
+            Reason::NotLocked => Self::NotLocked,
         }
     }
 }
@@ -89,6 +91,8 @@ impl From<v1::Error> for BrokerError {
             v1::ErrorReason::RebalanceInProgress => Reason::RebalanceInProgress,
             v1::ErrorReason::QuorumLost => Reason::QuorumLost,
             v1::ErrorReason::OtherCluster => Reason::OtherCluster,
+            v1::ErrorReason::QueueFull => Reason::QueueFull,
+            v1::ErrorReason::NotLocked => Reason::NotLocked,
             v1::ErrorReason::Internal | v1::ErrorReason::Unspecified => Reason::Internal,
         };
         let outcome = match error.outcome() {
@@ -128,8 +132,11 @@ fn code(reason: Reason) -> Code {
         | Reason::GroupNotEmpty
         | Reason::OtherGroupKind
         | Reason::RebalanceInProgress
+        | Reason::NotLocked
         | Reason::OtherCluster => Code::FailedPrecondition,
-        Reason::DiskFull | Reason::Overloaded | Reason::GroupLimit => Code::ResourceExhausted,
+        Reason::DiskFull | Reason::Overloaded | Reason::GroupLimit | Reason::QueueFull => {
+            Code::ResourceExhausted
+        }
         Reason::NotLeader
         | Reason::ShuttingDown
         | Reason::StorageFailed

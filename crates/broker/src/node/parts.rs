@@ -5,7 +5,6 @@ use std::{
     sync::{Arc, OnceLock},
 };
 
-use parking_lot::RwLock;
 use prometheus_client::registry::Registry;
 use quipu_coordinator::group::{Limits, MemberMemory};
 use quipu_model::NodeId;
@@ -15,10 +14,10 @@ use quipu_proto::peer::v1::{
 use quipu_replication::Replicator;
 use quipu_storage::Store;
 use quipu_transport::{
-    ClusterClock, GrpcLimits, GrpcServer, MAX_ADMIN_MESSAGE_BYTES,
+    ClusterClock, GrpcLimits, GrpcServer, MAX_ADMIN_MESSAGE_BYTES, MAX_MESSAGE_BYTES,
     peer::{self, PeerLinks, Throttle},
 };
-use tokio::{net::TcpListener, sync::watch, time::Instant};
+use tokio::{net::TcpListener, sync::watch};
 use tokio_util::sync::CancellationToken;
 
 use crate::{
@@ -67,16 +66,14 @@ impl Parts<'_> {
         let groups = Groups::new(config.node_id, Arc::clone(clock) as _, group_limits(config));
         let table = Arc::new(PartitionTable::new(config.node_id));
         let leaders = Arc::<LeaderTable>::default();
-        let queues = Queues {
-            node: config.node_id,
-            clock: Arc::clone(clock) as _,
-            table: Arc::clone(&table),
-            leaders: Arc::clone(&leaders),
-            metadata: Arc::clone(&metadata),
-            partitions: RwLock::default(),
-            topics: watch::Sender::default(),
-            started: Instant::now(),
-        };
+        let queues = Queues::new(
+            config,
+            Arc::clone(clock) as _,
+            Arc::clone(&table),
+            Arc::clone(&leaders),
+            Arc::clone(&metadata),
+            registry,
+        );
         let produce_memory =
             MemoryBudget::with_reserve(config.memory_bytes / 2 - member_memory_bytes(config));
         let fetch_memory = MemoryBudget::new(config.memory_bytes / 2);
@@ -155,7 +152,7 @@ pub(super) fn grpc_server(
     let open_connections = core.metrics.connections.clone();
     GrpcServer::new(listener, limits, links, open_connections, core.stop.clone())
         .add_node_service(controller.max_decoding_message_size(MAX_ADMIN_MESSAGE_BYTES))
-        .add_node_service(queues.max_decoding_message_size(MAX_ADMIN_MESSAGE_BYTES))
+        .add_node_service(queues.max_decoding_message_size(MAX_MESSAGE_BYTES))
         .add_node_service(health)
 }
 

@@ -5,8 +5,18 @@
 //! replica of a state partition. The leader of a partition must also lead its state partition to
 //! serve the groups, so the leader of the state partition transfers its leadership to that node.
 
+mod dead_letter;
+mod inspect;
 mod leadership;
+mod messages;
+mod metrics;
+mod pages;
+mod partition;
+mod peers;
+pub(crate) mod scheduled;
+mod standalone;
 mod upkeep;
+mod wire;
 
 use std::{
     collections::HashMap,
@@ -14,40 +24,73 @@ use std::{
     sync::{Arc, Weak},
 };
 
+use futures::future::{BoxFuture, WeakShared};
 use parking_lot::{Mutex, RwLock};
+use prometheus_client::registry::Registry;
 use quipu_coordinator::{
-    Now, TopicsView,
-    group::GroupId,
-    queue::{Effects, QueueCoordinator, QueueLimits, QueueNotification},
+    TopicsView,
+    queue::{QueueCoordinator, QueueLimits},
 };
 use quipu_model::{NodeId, PartitionKey};
+use quipu_proto::peer::v1::QueueProgress;
 use quipu_storage::io::Clock;
 use tokio::{
-    sync::{mpsc, watch},
+    sync::{Notify, mpsc, watch},
     time::Instant,
 };
+use tokio_util::sync::CancellationToken;
 
-use self::{leadership::LeadershipFollower, upkeep::Upkeep};
+pub(crate) use self::{
+    dead_letter::dead_letter,
+    inspect::inspect,
+    messages::check_lock_duration,
+    pages::{DecodedRecords, record_bytes},
+    partition::QueuePartition,
+    wire::decode_pending,
+};
+use self::{
+    leadership::LeadershipFollower, metrics::QueueMetrics, pages::PageCache,
+    peers::PeerConnections, upkeep::Upkeep,
+};
+pub use self::{
+    messages::{
+        Cron, PublishTime, QueueLength, QueueMember, QueueMessage, QueueName, Receipt, Settlement,
+    },
+    standalone::StandaloneQueues,
+    wire::{decode_record, encode_pending, encode_record},
+};
 use crate::{
-    coordinators::{CoordinatorHandle, NotificationHandler, Runtime},
-    error::BrokerError,
+    config::BrokerConfig,
+    coordinators::Runtime,
     metadata::{Metadata, queue_data_key},
     partitions::{PartitionTable, RunningReplica},
     routing::LeaderTable,
 };
 
+/// A data partition, its queue groups, and the token that is cancelled when their replica stops.
+type StartedPartition = (PartitionKey, Arc<QueuePartition>, CancellationToken);
+/// A request that waits until the progress of a partition differs from this one.
+type SharedWait = (QueueProgress, WeakShared<BoxFuture<'static, ()>>);
+
 /// The queue groups whose state is stored on this node.
 pub(crate) struct Queues {
-    pub(crate) node: NodeId,
-    pub(crate) clock: Arc<dyn Clock>,
-    pub(crate) table: Arc<PartitionTable>,
-    pub(crate) leaders: Arc<LeaderTable>,
-    pub(crate) metadata: Arc<Metadata>,
+    node: NodeId,
+    clock: Arc<dyn Clock>,
+    table: Arc<PartitionTable>,
+    leaders: Arc<LeaderTable>,
+    metadata: Arc<Metadata>,
     /// The queue groups of each partition. They exist until the state partition stops.
-    pub(crate) partitions: RwLock<HashMap<PartitionKey, Weak<QueuePartition>>>,
+    partitions: RwLock<HashMap<PartitionKey, Weak<QueuePartition>>>,
+    newly_started: Mutex<Vec<StartedPartition>>,
+    has_started: Notify,
     /// The runtime requires a view of the topics, but queue coordinators do not use it.
-    pub(crate) topics: watch::Sender<Arc<TopicsView>>,
-    pub(crate) started: Instant,
+    topics: watch::Sender<Arc<TopicsView>>,
+    started: Instant,
+    pub(crate) limits: QueueLimits,
+    pub(crate) pages: PageCache,
+    pub(crate) peers: PeerConnections,
+    pub(crate) waits: Mutex<HashMap<PartitionKey, SharedWait>>,
+    pub(crate) metrics: QueueMetrics,
 }
 
 impl fmt::Debug for Queues {
@@ -60,6 +103,36 @@ impl Queues {
     /// The name of the state topics in log messages.
     const TOPIC: &str = "__queue_state";
 
+    pub(crate) fn new(
+        config: &BrokerConfig,
+        clock: Arc<dyn Clock>,
+        table: Arc<PartitionTable>,
+        leaders: Arc<LeaderTable>,
+        metadata: Arc<Metadata>,
+        registry: &mut Registry,
+    ) -> Self {
+        Self {
+            node: config.node_id,
+            clock,
+            table,
+            leaders,
+            metadata,
+            partitions: RwLock::default(),
+            newly_started: Mutex::default(),
+            has_started: Notify::new(),
+            topics: watch::Sender::default(),
+            started: Instant::now(),
+            limits: QueueLimits {
+                bytes: config.memory_bytes / 4,
+                ..QueueLimits::default()
+            },
+            pages: PageCache::new(config.memory_bytes / 8),
+            peers: PeerConnections::default(),
+            waits: Mutex::default(),
+            metrics: QueueMetrics::new(registry),
+        }
+    }
+
     /// Called when a replica starts. If it stores the state of queue groups, this node serves them
     /// while the replica leads.
     pub(crate) fn on_replica_started(self: &Arc<Self>, running: &RunningReplica) {
@@ -68,20 +141,16 @@ impl Queues {
             return;
         };
         let (upkeep, requests) = mpsc::unbounded_channel();
-        let events = Arc::new(QueueEvents {
-            available: watch::Sender::default(),
-            upkeep,
-        });
-        let partition = Arc::new(QueuePartition {
-            coordinator: Arc::new(CoordinatorHandle::new(Arc::clone(&events) as _)),
-            events,
-            turns: Mutex::default(),
-        });
+        let partition = Arc::new(QueuePartition::new(Arc::clone(&self.metadata), upkeep));
         let mut partitions = self.partitions.write();
         partitions.retain(|_, known| known.strong_count() > 0);
         partitions.insert(data, Arc::downgrade(&partition));
         drop(partitions);
-        let metadata = Arc::clone(&self.metadata);
+        self.newly_started
+            .lock()
+            .push((data, Arc::clone(&partition), running.stopped.clone()));
+        self.has_started.notify_one();
+        let (metadata, limits) = (Arc::clone(&self.metadata), self.limits.clone());
         let runtime = Runtime {
             node: self.node,
             topic: Self::TOPIC,
@@ -90,14 +159,14 @@ impl Queues {
             clock: Arc::clone(&self.clock),
             create: Box::new(move || {
                 let settings = metadata.image().group_configs.queues();
-                QueueCoordinator::new(QueueLimits::default(), settings)
+                QueueCoordinator::new(limits.clone(), settings)
             }),
             handle: Arc::clone(&partition.coordinator),
             topics: self.topics.subscribe(),
             started: self.started,
         };
         let upkeep = Upkeep {
-            partition,
+            coordinator: Arc::clone(&partition.coordinator),
             state: state.clone(),
             requests,
         };
@@ -121,72 +190,23 @@ impl Queues {
     pub(crate) fn partition(&self, data: PartitionKey) -> Option<Arc<QueuePartition>> {
         self.partitions.read().get(&data)?.upgrade()
     }
-}
 
-/// The queue groups of one partition.
-#[derive(Debug)]
-pub(crate) struct QueuePartition {
-    coordinator: Arc<CoordinatorHandle<QueueCoordinator>>,
-    events: Arc<QueueEvents>,
-    /// For each group, the lock of the request that reads records for it. Without the lock, several
-    /// requests would read the same records, and only one of them could acquire them.
-    turns: Mutex<HashMap<GroupId, Arc<tokio::sync::Mutex<()>>>>,
-}
-
-impl QueuePartition {
-    /// Applies an event with the newest settings of the groups.
-    ///
-    /// # Errors
-    /// Returns an error if this node does not lead the state partition, or could not store the
-    /// result.
-    pub(crate) async fn call<T: Send + 'static>(
-        &self,
-        metadata: &Metadata,
-        event: impl FnOnce(&mut QueueCoordinator, Now, &mut Effects) -> T + Send + 'static,
-    ) -> Result<T, BrokerError> {
-        let settings = metadata.image().group_configs.queues();
-        let calling = self.coordinator.call(move |queues, now, effects| {
-            queues.settings_changed(settings);
-            event(queues, now, effects)
-        });
-        calling.await
+    /// Returns the partitions whose state this node stores.
+    pub(crate) fn keys(&self) -> Vec<PartitionKey> {
+        self.partitions.read().keys().copied().collect()
     }
 
-    /// Returns a receiver that changes whenever more records of a group can be delivered.
-    pub(crate) fn available(&self) -> watch::Receiver<u64> {
-        self.events.available.subscribe()
+    /// Waits until state partitions have started, and returns each of them once.
+    pub(crate) async fn started_partitions(&self) -> Vec<StartedPartition> {
+        self.has_started.notified().await;
+        std::mem::take(&mut self.newly_started.lock())
     }
 
-    /// Returns the lock for requests that read records for a group.
-    pub(crate) fn turn(&self, group: &GroupId) -> Arc<tokio::sync::Mutex<()>> {
-        let mut turns = self.turns.lock();
-        // Keeps only the locks that are in use.
-        if !turns.contains_key(group) {
-            turns.retain(|_, turn| Arc::strong_count(turn) > 1);
+    /// Prepares a planned transfer of a partition's leadership: waits up to 2 seconds until Kafka's
+    /// share consumers have acknowledged their records.
+    pub(crate) async fn drain(&self, data: PartitionKey) {
+        if let Some(partition) = self.partition(data) {
+            partition.drain().await;
         }
-        Arc::clone(turns.entry(group.clone()).or_default())
-    }
-}
-
-/// Receives the notifications of a coordinator.
-#[derive(Debug)]
-struct QueueEvents {
-    /// The number of times that records became available.
-    available: watch::Sender<u64>,
-    upkeep: mpsc::UnboundedSender<QueueNotification>,
-}
-
-impl NotificationHandler<QueueNotification> for QueueEvents {
-    fn notify(&self, notification: QueueNotification) {
-        match notification {
-            QueueNotification::Available(_) => self.available.send_modify(|count| *count += 1),
-            // Ignore send errors: the upkeep task ends only when the replica stops.
-            notification => drop(self.upkeep.send(notification)),
-        }
-    }
-
-    fn coordinator_stopped(&self) {
-        // Waiting requests must find out where the coordinator is now.
-        self.available.send_modify(|count| *count += 1);
     }
 }

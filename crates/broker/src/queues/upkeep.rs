@@ -2,15 +2,15 @@
 
 use std::sync::Arc;
 
-use quipu_coordinator::queue::QueueNotification;
+use quipu_coordinator::queue::{QueueCoordinator, QueueNotification};
 use quipu_replication::Partition;
 use tokio::sync::mpsc;
 
-use super::QueuePartition;
+use crate::coordinators::CoordinatorHandle;
 
 /// Keeps a state partition small.
 pub(super) struct Upkeep {
-    pub(super) partition: Arc<QueuePartition>,
+    pub(super) coordinator: Arc<CoordinatorHandle<QueueCoordinator>>,
     pub(super) state: Partition,
     pub(super) requests: mpsc::UnboundedReceiver<QueueNotification>,
 }
@@ -23,7 +23,6 @@ impl Upkeep {
                 QueueNotification::SnapshotDue => {
                     let end = *self.state.high_watermark().borrow();
                     let beginning = self
-                        .partition
                         .coordinator
                         .call(move |queues, _, _| queues.begin_snapshot(end));
                     beginning.await.map_err(|error| error.to_string())
@@ -32,7 +31,7 @@ impl Upkeep {
                     let deleted = self.state.delete_before(offset).await;
                     deleted.map(drop).map_err(|error| error.to_string())
                 }
-                QueueNotification::Available(_) => Ok(()),
+                _ => Ok(()),
             };
             if let Err(error) = done {
                 // No retry is needed, because further changes trigger another snapshot.

@@ -14,8 +14,8 @@ use parking_lot::{Mutex, RwLock};
 use quipu_model::{TimestampMs, batch::BatchBuilder};
 use tokio::{sync::Semaphore, time::Instant};
 
-use super::{ProducerConfig, Record, delivery::BatchState, partitioner::partition_for_key};
-use crate::{Result, error::Error};
+use super::{ProducerConfig, Record, delivery::BatchState};
+use crate::{Result, error::Error, partition_for_key};
 
 /// The buffer, shared by the callers that send records and the producer's background task.
 #[derive(Debug)]

@@ -11,7 +11,6 @@ mod connection;
 mod delivery;
 mod event;
 pub(crate) mod identity;
-mod partitioner;
 mod pipeline;
 mod record;
 mod sender;
@@ -26,10 +25,11 @@ use tokio::{
 };
 
 use self::{accumulator::Accumulator, sender::Command};
+pub use quipu_model::{murmur2, partition_for_key};
+
 pub use self::{
     config::{Acks, ProducerConfig},
     delivery::{DeliveryFuture, RecordMetadata},
-    partitioner::{murmur2, partition_for_key},
     record::{Payload, Record},
     sequenced::SequencedProducer,
 };

@@ -1,8 +1,8 @@
 //! The names of retry, delay and dead-letter topics.
 
-use std::{fmt::Write, time::Duration};
+use std::time::Duration;
 
-use quipu_model::TopicName;
+use quipu_model::{TopicName, escape_group};
 
 use crate::{Result, error::Error};
 
@@ -36,26 +36,6 @@ fn checked_topic_name(name: String) -> Result<String> {
             "{error}; the name contains the topic and the group: shorten one of them"
         ))),
     }
-}
-
-/// Converts the name of a group to a part of a topic name. The result contains no dot, so two
-/// groups never share a topic. Each invalid byte becomes `_` and two hex digits.
-fn escape_group(group: &str) -> String {
-    let bytes = group.as_bytes();
-    let is_hex = |byte: &u8| byte.is_ascii_digit() || (b'a'..=b'f').contains(byte);
-    let mut name = String::new();
-    for (at, byte) in bytes.iter().enumerate() {
-        let looks_escaped = bytes
-            .get(at + 1..at + 3)
-            .is_some_and(|next| next.iter().all(is_hex));
-        match byte {
-            b'_' if !looks_escaped => name.push('_'),
-            b'-' | b'a'..=b'z' | b'A'..=b'Z' | b'0'..=b'9' => name.push(char::from(*byte)),
-            // Writing to a string cannot fail.
-            _ => drop(write!(name, "_{byte:02x}")),
-        }
-    }
-    name
 }
 
 /// Formats a duration in the largest unit that represents it exactly.

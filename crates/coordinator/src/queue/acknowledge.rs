@@ -1,16 +1,23 @@
-//! Computes the changes that follow from acknowledgements, ended sessions and expired locks.
+//! The events with which members end or extend their deliveries.
+
+use std::time::Duration;
 
 use quipu_model::Offset;
 
 use super::{
-    change::Change,
+    coordinator::{Effects, QueueCoordinator},
     error::QueueError,
     group::Group,
-    locks::Tenths,
-    range::{OffsetRange, push_range},
-    settings::GroupSettings,
+    range::OffsetRange,
+    settlement::Settlement,
 };
-use crate::group::MemberId;
+use crate::{
+    Now,
+    group::{GroupId, MemberId},
+};
+
+const RELEASED: &str = "the consumer released the record";
+const REJECTED: &str = "the consumer rejected the record";
 
 /// The acknowledgement of records that a member holds.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -42,64 +49,158 @@ pub enum SessionEnd {
     Lost,
 }
 
-/// The locked records that an event renews, finishes or returns.
-#[derive(Debug, Default)]
-pub(super) struct Settlement {
-    renewed: Vec<OffsetRange>,
-    finished: Vec<OffsetRange>,
-    returned: Vec<OffsetRange>,
+/// The outcome of one delivery of a record.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Settle {
+    pub offset: Offset,
+    /// The number of the delivery, from 1.
+    pub delivery: u16,
+    pub action: SettleAction,
 }
 
-impl Settlement {
-    pub(super) fn into_changes(self, failed: bool, settings: &GroupSettings) -> Vec<Change> {
-        let renewed = Change::Renew {
-            duration: Tenths::ceil(settings.lock_duration),
-            ranges: self.renewed,
-        };
-        let returned = Change::Return {
-            failed,
-            ranges: self.returned,
-        };
-        let changes = [renewed, Change::Finish(self.finished), returned];
-        let needed = changes.into_iter().filter(|change| !change.is_empty());
-        needed.collect()
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum SettleAction {
+    /// The record is processed. This also succeeds if the record is already finished, or if its
+    /// lock has expired and it was not delivered again.
+    Accept,
+    /// The delivery has failed. Without a delay, the backoff of the group applies.
+    Retry {
+        delay: Option<Duration>,
+        cause: String,
+    },
+    /// The record cannot be processed and becomes a dead letter.
+    Reject { cause: String },
+    /// The member did not try to process the record. This does not count as a failure.
+    Requeue,
+    /// The lock restarts, with this duration or that of the group.
+    Extend(Option<Duration>),
+}
+
+impl QueueCoordinator {
+    /// Applies a member's acknowledgements: all of them or, after an error, none. Those for offsets
+    /// before the start of the group are ignored.
+    ///
+    /// # Errors
+    /// Returns an error if the group does not exist, the ranges are not in ascending order, or the
+    /// member does not hold a record.
+    pub fn acknowledge(
+        &mut self,
+        now: Now,
+        group: &GroupId,
+        member: &MemberId,
+        acknowledgements: &[Acknowledgement],
+        effects: &mut Effects,
+    ) -> Result<(), QueueError> {
+        self.settle_with(now, group, effects, |settlement| {
+            let start = settlement.group.start();
+            let mut end = Offset::ZERO;
+            for Acknowledgement { range, kind } in acknowledgements {
+                if range.is_empty() || range.first < end {
+                    return Err(QueueError::InvalidRange(range.first));
+                }
+                end = range.end;
+                let range = range.starting_at(start);
+                settlement.group.check_held(range, member)?;
+                match kind {
+                    AcknowledgeKind::Gap => settlement.skip(range),
+                    AcknowledgeKind::Accept => settlement.accept(range),
+                    AcknowledgeKind::Reject => settlement.reject(range, REJECTED),
+                    AcknowledgeKind::Renew => settlement.renew(range, None),
+                    AcknowledgeKind::Release => settlement.retry(range, None, RELEASED),
+                }
+            }
+            Ok(())
+        })
     }
+
+    /// Releases all records that a member holds, because its session has ended.
+    pub fn end_session(
+        &mut self,
+        now: Now,
+        group: &GroupId,
+        member: &MemberId,
+        end: SessionEnd,
+        effects: &mut Effects,
+    ) {
+        // A group that does not exist has no records to release.
+        let _ = self.settle_with(now, group, effects, |settlement| {
+            for range in settlement.group.locks.held_by(member) {
+                match end {
+                    SessionEnd::Closed => settlement.requeue(range),
+                    SessionEnd::Lost => {
+                        settlement.retry(range, None, "the connection of the consumer broke")
+                    }
+                }
+            }
+            Ok(())
+        });
+    }
+
+    /// Settles single deliveries of a member. Returns one result for each, in the same order.
+    ///
+    /// # Errors
+    /// Returns an error if the group does not exist.
+    pub fn settle(
+        &mut self,
+        now: Now,
+        group: &GroupId,
+        member: &MemberId,
+        requests: &[Settle],
+        effects: &mut Effects,
+    ) -> Result<Vec<Result<(), QueueError>>, QueueError> {
+        let mut results = vec![Ok(()); requests.len()];
+        let mut sorted: Vec<_> = requests.iter().zip(&mut results).collect();
+        sorted.sort_by_key(|(request, _)| request.offset);
+        // A second request for a record must see the effect of the first.
+        for distinct in sorted.chunk_by_mut(|a, b| a.0.offset < b.0.offset) {
+            self.settle_with(now, group, effects, |settlement| {
+                for (request, result) in distinct {
+                    **result = settle_one(settlement, member, request);
+                }
+                Ok(())
+            })?;
+        }
+        Ok(results)
+    }
+}
+
+fn settle_one(
+    settlement: &mut Settlement<'_>,
+    member: &MemberId,
+    request: &Settle,
+) -> Result<(), QueueError> {
+    let (group, offset) = (settlement.group, request.offset);
+    let range = OffsetRange::from(offset);
+    let accepts = request.action == SettleAction::Accept;
+    match group.counts(offset) {
+        Some(counts) if counts.deliveries == request.delivery && request.delivery > 0 => {}
+        None if accepts
+            && offset < group.next
+            && !group.is_scheduled(offset)
+            && group.dead.get(offset).is_none() =>
+        {
+            return Ok(());
+        }
+        _ => return Err(QueueError::NotHeld(offset)),
+    }
+    if !accepts || group.locks.overlapping(range).next().is_some() {
+        group.check_held(range, member)?;
+    }
+    match &request.action {
+        SettleAction::Accept => settlement.accept(range),
+        SettleAction::Retry { delay, cause } if cause.is_empty() => {
+            settlement.retry(range, *delay, RELEASED)
+        }
+        SettleAction::Retry { delay, cause } => settlement.retry(range, *delay, cause),
+        SettleAction::Reject { cause } if cause.is_empty() => settlement.reject(range, REJECTED),
+        SettleAction::Reject { cause } => settlement.reject(range, cause),
+        SettleAction::Requeue => settlement.requeue(range),
+        SettleAction::Extend(duration) => settlement.renew(range, *duration),
+    }
+    Ok(())
 }
 
 impl Group {
-    /// Checks the acknowledgements of a member. Those for offsets before the start are ignored: the
-    /// records are finished, or retention has deleted them.
-    ///
-    /// # Errors
-    /// Returns an error if the ranges are not in ascending order, or if the member does not hold a
-    /// record.
-    pub(super) fn settle(
-        &self,
-        member: &MemberId,
-        acknowledgements: &[Acknowledgement],
-        settings: &GroupSettings,
-    ) -> Result<Settlement, QueueError> {
-        let start = self.start();
-        let mut settlement = Settlement::default();
-        let mut end = Offset::ZERO;
-        for Acknowledgement { range, kind } in acknowledgements {
-            if range.is_empty() || range.first < end {
-                return Err(QueueError::InvalidRange(range.first));
-            }
-            end = range.end;
-            let range = range.starting_at(start);
-            self.check_held(range, member)?;
-            match kind {
-                AcknowledgeKind::Gap | AcknowledgeKind::Accept | AcknowledgeKind::Reject => {
-                    push_range(&mut settlement.finished, range);
-                }
-                AcknowledgeKind::Renew => push_range(&mut settlement.renewed, range),
-                AcknowledgeKind::Release => self.give_back(range, settings, &mut settlement),
-            }
-        }
-        Ok(settlement)
-    }
-
     /// Checks that a member holds all records of a range.
     fn check_held(&self, range: OffsetRange, member: &MemberId) -> Result<(), QueueError> {
         let holder = self.locks.holder(member);
@@ -114,56 +215,5 @@ impl Group {
             true => Err(QueueError::NotHeld(position)),
             false => Ok(()),
         }
-    }
-
-    /// Makes locked records available again after a failed delivery. Records that reach
-    /// `max_failures` are finished instead.
-    pub(super) fn give_back(
-        &self,
-        range: OffsetRange,
-        settings: &GroupSettings,
-        settlement: &mut Settlement,
-    ) {
-        for (run, lock) in self.locks.overlapping(range) {
-            let ranges = match lock.counts.failed().failures < settings.max_failures {
-                true => &mut settlement.returned,
-                false => &mut settlement.finished,
-            };
-            push_range(ranges, run);
-        }
-    }
-
-    /// Returns the changes for the end of a member's session.
-    pub(super) fn end_session(
-        &self,
-        member: &MemberId,
-        end: SessionEnd,
-        settings: &GroupSettings,
-    ) -> Vec<Change> {
-        let held = self.locks.held_by(member);
-        let mut settlement = Settlement::default();
-        match end {
-            SessionEnd::Closed => settlement.returned = held,
-            SessionEnd::Lost => {
-                for range in held {
-                    self.give_back(range, settings, &mut settlement);
-                }
-            }
-        }
-        settlement.into_changes(end == SessionEnd::Lost, settings)
-    }
-
-    /// Returns the changes that end expired locks, for at most `max_runs` runs of records.
-    pub(super) fn expire(
-        &self,
-        now: Tenths,
-        max_runs: usize,
-        settings: &GroupSettings,
-    ) -> Vec<Change> {
-        let mut settlement = Settlement::default();
-        for range in self.locks.expired(now, max_runs) {
-            self.give_back(range, settings, &mut settlement);
-        }
-        settlement.into_changes(true, settings)
     }
 }

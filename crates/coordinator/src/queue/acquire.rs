@@ -1,13 +1,22 @@
 //! Chooses the records that a member receives.
 
-use quipu_model::Offset;
+use std::time::Duration;
+
+use quipu_model::{Offset, TimestampMs};
 
 use super::{
+    change::Change,
+    coordinator::{Effects, QueueCoordinator},
+    error::QueueError,
     group::Group,
-    range::{OffsetRange, push_range},
+    locks::Tenths,
+    range::{OffsetRange, covers, push_range},
     settings::GroupSettings,
 };
-use crate::group::MemberId;
+use crate::{
+    Now,
+    group::{GroupId, MemberId},
+};
 
 /// A request for records.
 #[derive(Clone, Debug)]
@@ -15,7 +24,10 @@ pub struct Acquire<'a> {
     pub member: &'a MemberId,
     pub max_records: u32,
     pub mode: AcquireMode,
-    /// The ranges that the caller has read from the log, in ascending order.
+    /// The duration of the locks, if it differs from that of the group.
+    pub lock_duration: Option<Duration>,
+    /// The ranges that the caller has read from the log, in ascending order. If the group scans,
+    /// they must contain only the records that were deliverable, or priorities have no effect.
     pub read: &'a [ReadRange],
 }
 
@@ -27,6 +39,8 @@ pub enum AcquireMode {
     WholeBatches,
     /// The member receives at most `max_records`.
     Strict,
+    /// Like `Strict`, but the member can receive several records with the same key.
+    KeyBatches,
 }
 
 /// A part of the log that was read completely.
@@ -40,26 +54,162 @@ pub struct ReadRange {
     pub batches: Vec<OffsetRange>,
 }
 
-/// Records that a member has acquired. They all have the same number of deliveries.
+/// Records that a member has acquired. They all have the same history.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Acquired {
     pub range: OffsetRange,
     /// How often the records were delivered, including this time.
     pub deliveries: u16,
+    /// The number of earlier deliveries that failed.
+    pub failures: u16,
+    pub first_failed_at: Option<TimestampMs>,
 }
 
 /// The result of [`Group::choose`].
 #[derive(Debug, Default, PartialEq, Eq)]
-pub(super) struct Choice {
+struct Choice {
     /// The records to deliver.
-    pub(super) records: Vec<OffsetRange>,
+    records: Vec<OffsetRange>,
     /// The offsets without a record.
-    pub(super) gaps: Vec<OffsetRange>,
+    gaps: Vec<OffsetRange>,
+}
+
+impl QueueCoordinator {
+    /// The maximum number of expired records that one request removes.
+    const MAX_EXPIRED_RECORDS: u64 = 4096;
+
+    /// Returns the offsets to read from the log for [`QueueCoordinator::acquire`], in ascending
+    /// order. `request.read` is ignored. If the result is empty, wait for
+    /// [`Available`](super::QueueNotification::Available) or a higher high watermark. Returns `None`
+    /// after removing expired records; the caller must ask again then.
+    ///
+    /// # Errors
+    /// Returns an error if the group does not exist.
+    pub fn deliverable(
+        &mut self,
+        now: Now,
+        group: &GroupId,
+        request: &Acquire<'_>,
+        high_watermark: Offset,
+        effects: &mut Effects,
+    ) -> Result<Option<Vec<OffsetRange>>, QueueError> {
+        let (known, settings) = (self.find(group)?, self.settings.of(group));
+        let free = known.free_locks(request.member, settings);
+        let max_records = free.min(request.max_records.into());
+        let mut ranges = known.order.select(max_records, known.delivered);
+        if request.mode == AcquireMode::KeyBatches {
+            ranges = known.order.with_followers(ranges, max_records, |_| true);
+        }
+        let is_expired =
+            |at: Option<TimestampMs>| now.confirmed && at.is_some_and(|at| at <= now.wall);
+        let expired = ranges
+            .iter()
+            .flat_map(|range| known.order.attributes(*range))
+            .find(|(_, it)| is_expired(it.expires_at));
+        if let Some((first, _)) = expired {
+            // The neighbors of an expired record have often expired too.
+            let nearby = OffsetRange::new(first, first.plus(Self::MAX_EXPIRED_RECORDS));
+            return self.settle_with(now, group, effects, |settlement| {
+                for (offset, attributes) in settlement.group.order.attributes(nearby) {
+                    if is_expired(attributes.expires_at)
+                        && settlement.group.waiting.get(offset).is_some()
+                    {
+                        settlement.expire(offset);
+                    }
+                }
+                Ok(None)
+            });
+        }
+        let has_memory = self.has_memory();
+        if has_memory && known.allows_new(settings) {
+            let left = max_records - ranges.iter().map(|range| range.len()).sum::<u64>();
+            push_range(
+                &mut ranges,
+                OffsetRange::new(known.next, high_watermark).take(left),
+            );
+        }
+        self.find_mut(group)?.short_of_locks |= free < request.max_records.into() || !has_memory;
+        Ok(Some(ranges))
+    }
+
+    /// Locks records for a member. Returns them in ascending order. The result is empty if other
+    /// members were faster or a limit on locks is reached.
+    ///
+    /// # Errors
+    /// Returns an error if the group does not exist or the groups need too much memory.
+    pub fn acquire(
+        &mut self,
+        now: Now,
+        group: &GroupId,
+        request: &Acquire<'_>,
+        effects: &mut Effects,
+    ) -> Result<Vec<Acquired>, QueueError> {
+        let (known, settings) = (self.find(group)?, self.settings.of(group));
+        // Waiting records can always be locked, because only finishing them frees their memory.
+        if !self.has_memory() && known.waiting.records() == 0 {
+            return Err(QueueError::OutOfMemory {
+                max: self.limits.bytes,
+            });
+        }
+        let Choice { mut records, gaps } = known.choose(request, settings);
+        if request.mode == AcquireMode::KeyBatches {
+            let read: Vec<_> = request
+                .read
+                .iter()
+                .flat_map(|it| &it.batches)
+                .copied()
+                .collect();
+            let max = known
+                .free_locks(request.member, settings)
+                .min(request.max_records.into());
+            records = known
+                .order
+                .with_followers(records, max, |offset| covers(&read, offset));
+        }
+        let lock = Change::Lock {
+            member: request.member.clone(),
+            duration: Tenths::ceil(request.lock_duration.unwrap_or(settings.lock_duration)),
+            ranges: records.clone(),
+        };
+        // The locks come first, because finishing a gap also finishes all new records before it.
+        self.store(now, group, vec![lock, Change::Finish(gaps)], effects);
+        let known = self.find_mut(group)?;
+        known.delivered += records.iter().map(|range| range.len()).sum::<u64>();
+        Ok(known.acquired(&records))
+    }
+
+    /// Locks a record that was delivered before, even if it is delayed or another member holds it.
+    ///
+    /// # Errors
+    /// Returns an error if the group does not exist or the record is not pending.
+    pub fn claim(
+        &mut self,
+        now: Now,
+        group: &GroupId,
+        (member, lock_duration): (&MemberId, Option<Duration>),
+        offset: Offset,
+        effects: &mut Effects,
+    ) -> Result<Vec<Acquired>, QueueError> {
+        if self
+            .find(group)?
+            .counts(offset)
+            .is_none_or(|counts| counts.deliveries == 0)
+        {
+            return Err(QueueError::NotPending(offset));
+        }
+        let lock = Change::Lock {
+            member: member.clone(),
+            duration: Tenths::ceil(lock_duration.unwrap_or(self.settings.of(group).lock_duration)),
+            ranges: vec![offset.into()],
+        };
+        self.store(now, group, vec![lock], effects);
+        Ok(self.find(group)?.acquired(&[offset.into()]))
+    }
 }
 
 impl Group {
     /// Returns how many more records a member may lock.
-    pub(super) fn free_locks(&self, member: &MemberId, settings: &GroupSettings) -> u64 {
+    fn free_locks(&self, member: &MemberId, settings: &GroupSettings) -> u64 {
         let group = u64::from(settings.max_locks).saturating_sub(self.locks.records());
         let held = self.locks.held_records(member);
         group.min(u64::from(settings.max_member_locks).saturating_sub(held))
@@ -67,44 +217,44 @@ impl Group {
 
     /// Returns whether the group may deliver new records, in addition to redeliveries.
     ///
-    /// The limit on returned records bounds the group's memory. It cannot stall the group, because
-    /// returned records can always be redelivered.
+    /// The limit on waiting records bounds the group's memory. It cannot stall the group, because
+    /// waiting records can always be redelivered.
     fn allows_new(&self, settings: &GroupSettings) -> bool {
-        self.returned.records() < u64::from(settings.max_locks)
+        !settings.scans && self.waiting.records() < u64::from(settings.max_locks)
     }
 
-    /// Returns the first records that can be delivered, in order.
-    pub(super) fn deliverable(
-        &self,
-        max_records: u64,
-        high_watermark: Offset,
-        settings: &GroupSettings,
-    ) -> Vec<OffsetRange> {
-        let mut left = max_records;
-        let mut ranges = Vec::new();
-        let returned = OffsetRange::new(Offset::ZERO, self.next);
-        let returned = self.returned.overlapping(returned).map(|(run, _)| run);
-        let new = OffsetRange::new(self.next, high_watermark);
-        let new = Some(new).filter(|_| self.allows_new(settings));
-        for range in returned.chain(new) {
-            if left == 0 {
-                break;
+    /// Describes locked records.
+    fn acquired(&self, ranges: &[OffsetRange]) -> Vec<Acquired> {
+        let mut acquired = Vec::new();
+        for (mut rest, lock) in ranges
+            .iter()
+            .flat_map(|range| self.locks.overlapping(*range))
+        {
+            while !rest.is_empty() {
+                let (range, first_failed_at) = match self.first_failures.overlapping(rest).next() {
+                    Some((failed, at)) if failed.first == rest.first => (failed, Some(at)),
+                    _ => (rest, None),
+                };
+                rest.first = range.end;
+                acquired.push(Acquired {
+                    range,
+                    deliveries: lock.counts.deliveries,
+                    failures: lock.counts.failures,
+                    first_failed_at,
+                });
             }
-            let part = range.take(left);
-            left -= part.len();
-            push_range(&mut ranges, part);
         }
-        ranges
+        acquired
     }
 
-    /// Chooses records from the ranges that the caller has read. The offsets of returned records
-    /// are lower than those of new ones, so returned records come first, and the oldest before the
+    /// Chooses records from the ranges that the caller has read. The offsets of waiting records
+    /// are lower than those of new ones, so waiting records come first, and the oldest before the
     /// others.
-    pub(super) fn choose(&self, request: &Acquire<'_>, settings: &GroupSettings) -> Choice {
+    fn choose(&self, request: &Acquire<'_>, settings: &GroupSettings) -> Choice {
         let free = self.free_locks(request.member, settings);
         let requested = u64::from(request.max_records).min(free);
         let max_records = match request.mode {
-            AcquireMode::Strict => requested,
+            AcquireMode::Strict | AcquireMode::KeyBatches => requested,
             AcquireMode::WholeBatches => free,
         };
         let mut chooser = Chooser {
@@ -150,7 +300,7 @@ struct Chooser<'a> {
 impl Chooser<'_> {
     /// Chooses the deliverable records of a batch.
     fn take(&mut self, batch: OffsetRange) {
-        for (run, _) in self.group.returned.overlapping(batch) {
+        for run in self.group.order.eligible_in(batch) {
             let run = run.take(self.left);
             self.left -= run.len();
             push_range(&mut self.choice.records, run);
@@ -166,7 +316,7 @@ impl Chooser<'_> {
 
     /// Finishes the offsets of a range that contains no record.
     fn skip(&mut self, gap: OffsetRange) {
-        for (run, _) in self.group.returned.overlapping(gap) {
+        for (run, _) in self.group.waiting.overlapping(gap) {
             push_range(&mut self.choice.gaps, run);
         }
         if gap.contains(self.next) {

@@ -1,10 +1,15 @@
 //! The changes of a group's state, as they are stored.
 
-use quipu_model::Offset;
+use std::sync::Arc;
+
+use quipu_model::{Offset, PartitionId, ProducerEpoch, ProducerId, TimestampMs};
 
 use super::{
     locks::{Counts, Tenths},
+    message_ids::MessageId,
+    order::Attributes,
     range::OffsetRange,
+    schedule::WakeUp,
 };
 use crate::group::MemberId;
 
@@ -27,6 +32,29 @@ pub(super) enum Change {
         failed: bool,
         ranges: Vec<OffsetRange>,
     },
+    Delay {
+        failed: bool,
+        until: TimestampMs,
+        ranges: Vec<OffsetRange>,
+    },
+    Dead {
+        failed: bool,
+        cause: Arc<str>,
+        ranges: Vec<OffsetRange>,
+    },
+    FirstFailure {
+        at: TimestampMs,
+        ranges: Vec<OffsetRange>,
+    },
+    Scan {
+        /// These records are finished, unless they are waiting or scheduled.
+        scanned: Vec<OffsetRange>,
+        waiting: Vec<OffsetRange>,
+        details: Box<Details>,
+    },
+    /// Removes the message ids of the records before this offset.
+    ForgetIds(Offset),
+    Forward(Forwarding),
     Delete,
     Snapshot(Chunk),
 }
@@ -38,18 +66,28 @@ impl Change {
             Self::Lock { ranges, .. }
             | Self::Renew { ranges, .. }
             | Self::Finish(ranges)
+            | Self::Delay { ranges, .. }
+            | Self::Dead { ranges, .. }
+            | Self::FirstFailure { ranges, .. }
+            | Self::Scan {
+                scanned: ranges, ..
+            }
             | Self::Return { ranges, .. } => ranges.is_empty(),
-            Self::Start(_) | Self::Delete | Self::Snapshot(_) => false,
+            Self::Start(_)
+            | Self::ForgetIds(_)
+            | Self::Forward(_)
+            | Self::Delete
+            | Self::Snapshot(_) => false,
         }
     }
 }
 
-/// A run of records that were delivered and are not finished.
+/// A run of records that are locked or waiting.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Unfinished {
     pub(super) range: OffsetRange,
     pub(super) counts: Counts,
-    /// The member that holds the records, and the end of the lock. `None` if they were returned.
+    /// The member that holds the records, and the end of the lock. `None` if they are waiting.
     pub(super) lock: Option<(MemberId, Tenths)>,
 }
 
@@ -57,8 +95,46 @@ pub(super) struct Unfinished {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Chunk {
     pub(super) range: OffsetRange,
-    /// The first offset that was never delivered.
+    /// The offset of the first new record.
     pub(super) next: Offset,
     /// The unfinished records of the range. The end of a lock is stored as the time that was left.
     pub(super) runs: Vec<Unfinished>,
+    pub(super) details: Box<Details>,
+}
+
+/// The state of records apart from being locked or waiting. Each list is in ascending order.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub(super) struct Details {
+    pub(super) attributes: Vec<(Offset, Attributes)>,
+    pub(super) soon: Vec<WakeUp>,
+    pub(super) later: Vec<WakeUp>,
+    pub(super) ids: Vec<(Offset, MessageId)>,
+    pub(super) delayed: Vec<(OffsetRange, (Counts, TimestampMs))>,
+    pub(super) dead: Vec<(OffsetRange, (Counts, Arc<str>))>,
+    pub(super) first_failures: Vec<(OffsetRange, TimestampMs)>,
+}
+
+impl Details {
+    /// Returns the approximate size of the encoded details.
+    pub(super) fn approximate_bytes(&self) -> usize {
+        let times =
+            self.soon.len() + self.later.len() + self.delayed.len() + self.first_failures.len();
+        let dead: usize = self
+            .dead
+            .iter()
+            .map(|(_, (_, cause))| 8 + cause.len())
+            .sum();
+        8 * times + 14 * self.attributes.len() + 24 * self.ids.len() + dead
+    }
+}
+
+/// A batch that a group forwards to another topic.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Forwarding {
+    pub producer: ProducerId,
+    pub epoch: ProducerEpoch,
+    /// The partition of the other topic.
+    pub partition: PartitionId,
+    /// The records. Empty after the other topic has stored them.
+    pub ranges: Vec<OffsetRange>,
 }

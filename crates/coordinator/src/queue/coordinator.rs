@@ -1,26 +1,25 @@
 //! The state machine of the queue groups of one partition.
 
-use std::{collections::BTreeMap, convert::Infallible, sync::Arc, time::Duration};
+use std::{
+    collections::BTreeMap,
+    convert::Infallible,
+    sync::{Arc, atomic::Ordering},
+    time::Duration,
+};
 
-use quipu_model::Offset;
+use quipu_model::{Offset, TimestampMs};
 
 use super::{
-    acknowledge::{Acknowledgement, SessionEnd},
-    acquire::{Acquire, Acquired},
     change::Change,
     error::QueueError,
     group::Group,
     locks::Tenths,
-    range::OffsetRange,
     records::QueueRecord,
-    settings::{QueueLimits, QueueSettings},
+    settings::{Overflow, QueueLimits, QueueSettings},
+    settlement::Settlement,
     snapshot::{Snapshots, Step},
 };
-use crate::{
-    Now, StateMachine,
-    group::{GroupId, MemberId},
-    topics::TopicsView,
-};
+use crate::{Now, StateMachine, group::GroupId, topics::TopicsView};
 
 /// The effects of an event.
 pub type Effects = crate::Effects<QueueRecord, Infallible, QueueNotification>;
@@ -31,6 +30,11 @@ pub enum QueueNotification {
     /// More records of the group can be delivered than before. Members that wait for records must
     /// try again.
     Available(GroupId),
+    /// A group may have records to forward. See [`QueueCoordinator::outbox`].
+    ForwardingDue,
+    /// A group reaches its maximum length at this high watermark, so the partition must reject
+    /// records from then on. `None` if no group has such a limit.
+    FullAt(Option<(Offset, GroupId)>),
     /// The log has grown much since the last snapshot. Call [`QueueCoordinator::begin_snapshot`].
     SnapshotDue,
     /// A snapshot is complete. The records before this offset are no longer needed.
@@ -40,12 +44,16 @@ pub enum QueueNotification {
 /// The queue groups of one partition.
 #[derive(Debug)]
 pub struct QueueCoordinator {
-    limits: QueueLimits,
-    settings: Arc<QueueSettings>,
+    pub(super) limits: QueueLimits,
+    pub(super) settings: Arc<QueueSettings>,
     pub(super) groups: BTreeMap<GroupId, Group>,
     /// The approximate memory of all groups.
     bytes: usize,
     loaded_at: Duration,
+    /// The time of the last change or tick. It relates times of day to the monotonic clock.
+    last_time: (Duration, TimestampMs),
+    /// The last limit that was reported.
+    full_at: Option<(Offset, GroupId)>,
     pub(super) snapshots: Snapshots,
 }
 
@@ -61,34 +69,40 @@ impl StateMachine for QueueCoordinator {
         }
     }
 
-    fn on_loaded(&mut self, now: Now, _: Arc<TopicsView>, _: &mut Effects) {
+    fn on_loaded(&mut self, now: Now, _: Arc<TopicsView>, effects: &mut Effects) {
         self.loaded_at = now.elapsed;
+        self.last_time = (now.elapsed, now.wall);
+        self.report_length_limit(effects);
+        effects.notifications.push(QueueNotification::ForwardingDue);
     }
 
     /// Does nothing: the groups belong to a partition, which is deleted with its topic.
     fn topics_changed(&mut self, _: Now, _: Arc<TopicsView>, _: &mut Effects) {}
 
     fn next_deadline(&self) -> Option<Duration> {
-        let deadlines = self
-            .groups
+        self.groups
             .values()
-            .filter_map(|it| it.locks.next_deadline());
-        let next = deadlines.min()?;
-        Some(self.loaded_at + next.duration())
+            .filter_map(|group| self.deadline(group))
+            .min()
     }
 
     fn tick(&mut self, now: Now, effects: &mut Effects) {
-        let time = Tenths::floor(self.elapsed(now));
-        let expired = |group: &Group| group.locks.next_deadline().is_some_and(|due| due <= time);
-        let groups = self.groups.iter().filter(|(_, group)| expired(group));
-        let groups: Vec<_> = groups.map(|(id, _)| id.clone()).collect();
-        for id in groups {
-            if let Some(group) = self.groups.get(&id) {
-                let settings = self.settings.of(&id);
-                let changes = group.expire(time, Self::MAX_EXPIRED_RUNS, settings);
-                self.store(now, &id, changes, effects);
-            }
+        self.last_time = (now.elapsed, now.wall);
+        let groups = self.groups.iter();
+        let due =
+            groups.filter(|(_, group)| self.deadline(group).is_some_and(|due| due <= now.elapsed));
+        for id in due.map(|(id, _)| id.clone()).collect::<Vec<_>>() {
+            // This cannot fail, because the group exists.
+            let _ = self.tick_group(now, &id, effects);
         }
+    }
+}
+
+impl Drop for QueueCoordinator {
+    fn drop(&mut self) {
+        self.limits
+            .used_bytes
+            .fetch_sub(self.bytes, Ordering::Relaxed);
     }
 }
 
@@ -96,6 +110,13 @@ impl QueueCoordinator {
     /// The maximum number of runs of expired locks that one tick releases in each group. If more
     /// have expired, the next tick is due at once.
     const MAX_EXPIRED_RUNS: usize = 10_000;
+    /// The maximum time between two ticks while records are delayed. The time of day can jump.
+    const MAX_TICK_INTERVAL: Duration = Duration::from_secs(5);
+    /// The memory that a partition may use even if other partitions have used up the limit.
+    const RESERVED_BYTES: usize = 64 << 10;
+    /// A change advances a snapshot by one more chunk for each this many bytes, so that the
+    /// snapshot overtakes a growing group.
+    const BYTES_PER_CHUNK: usize = 2048;
 
     pub fn new(limits: QueueLimits, settings: Arc<QueueSettings>) -> Self {
         Self {
@@ -104,18 +125,46 @@ impl QueueCoordinator {
             groups: BTreeMap::new(),
             bytes: 0,
             loaded_at: Duration::ZERO,
+            last_time: (Duration::ZERO, TimestampMs::NONE),
+            full_at: None,
             snapshots: Snapshots::default(),
         }
     }
 
     /// Replaces the settings. Existing locks keep their duration.
-    pub fn settings_changed(&mut self, settings: Arc<QueueSettings>) {
-        self.settings = settings;
+    pub fn settings_changed(&mut self, settings: Arc<QueueSettings>, effects: &mut Effects) {
+        if Arc::ptr_eq(&self.settings, &settings) {
+            return;
+        }
+        let before = std::mem::replace(&mut self.settings, settings);
+        let changed = self
+            .groups
+            .keys()
+            .filter(|id| before.of(id) != self.settings.of(id));
+        effects
+            .notifications
+            .extend(changed.cloned().map(QueueNotification::Available));
+        self.report_length_limit(effects);
     }
 
     /// Returns the approximate memory of all groups, in bytes.
     pub fn memory_bytes(&self) -> usize {
         self.bytes
+    }
+
+    /// Returns whether the groups may take new records.
+    pub(super) fn has_memory(&self) -> bool {
+        let QueueLimits {
+            bytes: max,
+            used_bytes,
+            ..
+        } = &self.limits;
+        self.bytes < Self::RESERVED_BYTES.min(*max) || used_bytes.load(Ordering::Relaxed) < *max
+    }
+
+    /// Returns whether the groups may scan records that no member needs yet.
+    pub(super) fn has_memory_to_scan(&self) -> bool {
+        self.limits.used_bytes.load(Ordering::Relaxed) < self.limits.bytes / 2
     }
 
     /// Creates a group that begins at `start`, unless it exists.
@@ -173,114 +222,6 @@ impl QueueCoordinator {
         Ok(())
     }
 
-    /// Returns the offsets to read from the log for [`QueueCoordinator::acquire`], in the order of
-    /// delivery: records that were returned, and then new ones up to the high watermark. If the
-    /// result is empty, wait for [`QueueNotification::Available`] or a higher high watermark.
-    ///
-    /// # Errors
-    /// Returns an error if the group does not exist.
-    pub fn deliverable(
-        &mut self,
-        group: &GroupId,
-        member: &MemberId,
-        max_records: u32,
-        high_watermark: Offset,
-    ) -> Result<Vec<OffsetRange>, QueueError> {
-        let settings = self.settings.of(group);
-        let known = self.groups.get_mut(group);
-        let known = known.ok_or_else(|| QueueError::UnknownGroup(group.clone()))?;
-        let free = known.free_locks(member, settings);
-        known.short_of_locks |= free < max_records.into();
-        Ok(known.deliverable(free.min(max_records.into()), high_watermark, settings))
-    }
-
-    /// Locks records for a member. Returns them in ascending order. The result is empty if other
-    /// members were faster or a limit on locks is reached.
-    ///
-    /// # Errors
-    /// Returns an error if the group does not exist or the groups need too much memory.
-    pub fn acquire(
-        &mut self,
-        now: Now,
-        group: &GroupId,
-        request: &Acquire<'_>,
-        effects: &mut Effects,
-    ) -> Result<Vec<Acquired>, QueueError> {
-        if self.bytes >= self.limits.bytes {
-            let max = self.limits.bytes;
-            return Err(QueueError::OutOfMemory { max });
-        }
-        let settings = self.settings.of(group);
-        let choice = self.find(group)?.choose(request, settings);
-        let lock = Change::Lock {
-            member: request.member.clone(),
-            duration: Tenths::ceil(settings.lock_duration),
-            ranges: choice.records.clone(),
-        };
-        // The locks come first, because finishing a gap also finishes all new records before it.
-        let mut changes = vec![lock, Change::Finish(choice.gaps)];
-        changes.retain(|change| !change.is_empty());
-        self.store(now, group, changes, effects);
-        let known = self.find(group)?;
-        let locked = choice.records.iter();
-        let locked = locked.flat_map(|range| known.locks.overlapping(*range));
-        let acquired = locked.map(|(range, lock)| Acquired {
-            range,
-            deliveries: lock.counts.deliveries,
-        });
-        Ok(acquired.collect())
-    }
-
-    /// Applies a member's acknowledgements: all of them or, after an error, none. Those for offsets
-    /// before the start of the group are ignored.
-    ///
-    /// # Errors
-    /// Returns an error if the group does not exist, the ranges are not in ascending order, or the
-    /// member does not hold a record.
-    pub fn acknowledge(
-        &mut self,
-        now: Now,
-        group: &GroupId,
-        member: &MemberId,
-        acknowledgements: &[Acknowledgement],
-        effects: &mut Effects,
-    ) -> Result<(), QueueError> {
-        let settings = self.settings.of(group);
-        let known = self.find(group)?;
-        let settlement = known.settle(member, acknowledgements, settings)?;
-        let changes = settlement.into_changes(true, settings);
-        self.store(now, group, changes, effects);
-        Ok(())
-    }
-
-    /// Releases all records that a member holds, because its session has ended.
-    pub fn end_session(
-        &mut self,
-        now: Now,
-        group: &GroupId,
-        member: &MemberId,
-        end: SessionEnd,
-        effects: &mut Effects,
-    ) {
-        if let Some(known) = self.groups.get(group) {
-            let changes = known.end_session(member, end, self.settings.of(group));
-            self.store(now, group, changes, effects);
-        }
-    }
-
-    /// Finishes all records before `log_start`, because retention has deleted them.
-    pub fn log_start_moved(&mut self, now: Now, log_start: Offset, effects: &mut Effects) {
-        let groups = self.groups.iter();
-        let behind = groups.filter(|(_, group)| group.start() < log_start);
-        let behind: Vec<_> = behind.map(|(id, _)| id.clone()).collect();
-        for id in behind {
-            let deleted = OffsetRange::new(Offset::ZERO, log_start);
-            self.store(now, &id, vec![Change::Finish(vec![deleted])], effects);
-            // A member may be waiting for a record that no longer exists.
-            effects.notifications.push(QueueNotification::Available(id));
-        }
-    }
-
     /// Begins a snapshot after [`QueueNotification::SnapshotDue`]. Later events write the snapshot
     /// in chunks. `log_end` is the end of the partition in which the records are stored, or a lower
     /// offset.
@@ -293,11 +234,60 @@ impl QueueCoordinator {
         known.ok_or_else(|| QueueError::UnknownGroup(group.clone()))
     }
 
+    pub(super) fn find_mut(&mut self, group: &GroupId) -> Result<&mut Group, QueueError> {
+        let known = self.groups.get_mut(group);
+        known.ok_or_else(|| QueueError::UnknownGroup(group.clone()))
+    }
+
     fn check_unlocked(&self, group: &GroupId) -> Result<(), QueueError> {
-        match self.find(group)?.locks.records() {
+        let known = self.find(group)?;
+        match known.locks.records() {
+            0 if known.dead.records() > 0 => Err(QueueError::DeadLettersPending(group.clone())),
             0 => Ok(()),
             _ => Err(QueueError::RecordsHeld(group.clone())),
         }
+    }
+
+    /// Returns the time at which a lock or a delay of a group ends, as [`Now::elapsed`].
+    fn deadline(&self, group: &Group) -> Option<Duration> {
+        let lock = group
+            .locks
+            .next_deadline()
+            .map(|until| self.loaded_at + until.duration());
+        let (elapsed, wall) = self.last_time;
+        let times = [group.delays.next_time(), group.next_wake_up()]
+            .into_iter()
+            .flatten();
+        let delays = times.map(|time| elapsed + time.since(wall).min(Self::MAX_TICK_INTERVAL));
+        delays.chain(lock).min()
+    }
+
+    fn tick_group(
+        &mut self,
+        now: Now,
+        id: &GroupId,
+        effects: &mut Effects,
+    ) -> Result<(), QueueError> {
+        let time = Tenths::floor(self.elapsed(now));
+        self.settle_with(now, id, effects, |settlement| {
+            for range in settlement.group.locks.expired(time, Self::MAX_EXPIRED_RUNS) {
+                settlement.retry(range, None, "the lock expired");
+            }
+            for range in settlement
+                .group
+                .delays
+                .due(now.wall, Self::MAX_EXPIRED_RUNS)
+            {
+                settlement.requeue(range);
+            }
+            Ok(())
+        })?;
+        let group = self.find_mut(id)?;
+        if group.next_wake_up().is_some_and(|time| time <= now.wall) {
+            group.is_scan_requested = true;
+            self.report_available(id, effects);
+        }
+        Ok(())
     }
 
     /// Returns the time since the state was loaded.
@@ -305,8 +295,32 @@ impl QueueCoordinator {
         now.elapsed.saturating_sub(self.loaded_at)
     }
 
+    /// Stores the changes that `settle` collects, unless it fails.
+    pub(super) fn settle_with<T>(
+        &mut self,
+        now: Now,
+        id: &GroupId,
+        effects: &mut Effects,
+        settle: impl FnOnce(&mut Settlement<'_>) -> Result<T, QueueError>,
+    ) -> Result<T, QueueError> {
+        let mut settlement = Settlement::new(self.find(id)?, self.settings.of(id), now.wall);
+        let result = settle(&mut settlement)?;
+        let (changes, outcomes) = settlement.finish();
+        self.find_mut(id)?.outcomes = outcomes;
+        self.store(now, id, changes, effects);
+        Ok(result)
+    }
+
     /// Applies the changes of an event and stores them.
-    fn store(&mut self, now: Now, id: &GroupId, changes: Vec<Change>, effects: &mut Effects) {
+    pub(super) fn store(
+        &mut self,
+        now: Now,
+        id: &GroupId,
+        mut changes: Vec<Change>,
+        effects: &mut Effects,
+    ) {
+        self.last_time = (now.elapsed, now.wall);
+        changes.retain(|change| !change.is_empty());
         if changes.is_empty() {
             return;
         }
@@ -315,27 +329,73 @@ impl QueueCoordinator {
             self.apply(id, change, time);
         }
         if self.makes_available(id, &changes) {
-            let available = QueueNotification::Available(id.clone());
-            effects.notifications.push(available);
+            self.report_available(id, effects);
+        }
+        if changes
+            .iter()
+            .any(|change| matches!(change, Change::Dead { .. }))
+        {
+            effects.notifications.push(QueueNotification::ForwardingDue);
+        }
+        if self.full_at.is_some() || self.settings.of(id).max_length.is_some() {
+            self.report_length_limit(effects);
         }
         let record = QueueRecord {
             group: id.clone(),
             changes,
         };
-        self.snapshots.count_change(record.approximate_bytes());
+        let bytes = record.approximate_bytes();
+        self.snapshots.count_change(bytes);
         effects.records.push(record);
-        self.continue_snapshot(now, effects);
+        for _ in 0..=bytes / Self::BYTES_PER_CHUNK {
+            self.continue_snapshot(now, effects);
+        }
+    }
+
+    fn report_available(&self, id: &GroupId, effects: &mut Effects) {
+        effects
+            .notifications
+            .push(match self.settings.of(id).publishes {
+                true => QueueNotification::ForwardingDue,
+                false => QueueNotification::Available(id.clone()),
+            });
+    }
+
+    fn report_length_limit(&mut self, effects: &mut Effects) {
+        let limits = self.groups.iter().filter_map(|(id, group)| {
+            let settings = self.settings.of(id);
+            let max = settings
+                .max_length
+                .filter(|_| settings.overflow == Overflow::Reject)?;
+            Some((
+                group.next.plus(max.saturating_sub(group.tracked_records())),
+                id.clone(),
+            ))
+        });
+        let full_at = limits.min();
+        if full_at != self.full_at {
+            self.full_at.clone_from(&full_at);
+            effects
+                .notifications
+                .push(QueueNotification::FullAt(full_at));
+        }
     }
 
     /// Returns whether more records can be delivered after the changes than before.
     fn makes_available(&mut self, id: &GroupId, changes: &[Change]) -> bool {
-        let returned = |change: &Change| matches!(change, Change::Return { .. } | Change::Start(_));
-        let unlocked = |change: &Change| matches!(change, Change::Finish(_));
         let Some(group) = self.groups.get_mut(id) else {
             return false;
         };
-        let available =
-            changes.iter().any(returned) || group.short_of_locks && changes.iter().any(unlocked);
+        let available = changes.iter().any(|change| match change {
+            Change::Return { .. } | Change::Start(_) => true,
+            // This notification replaces the tick for scheduled records that a scan finds first.
+            Change::Scan { waiting, .. } => !waiting.is_empty(),
+            Change::Finish(_) | Change::Dead { .. } => {
+                group.short_of_locks || group.order.has_waiting_keys()
+            }
+            Change::Delay { .. } => group.short_of_locks,
+            _ => false,
+        });
         group.short_of_locks &= !available;
         available
     }
@@ -362,6 +422,9 @@ impl QueueCoordinator {
         }
         let after = self.groups.get(id).map_or(0, Group::memory_bytes);
         self.bytes = self.bytes + after - before;
+        self.limits
+            .used_bytes
+            .fetch_add(after.wrapping_sub(before), Ordering::Relaxed);
     }
 
     /// Writes the next chunk of a snapshot, or reports that one is due.
@@ -371,7 +434,14 @@ impl QueueCoordinator {
             Step::None => {}
             Step::Due => effects.notifications.push(QueueNotification::SnapshotDue),
             Step::Chunk(group, chunk) => {
-                let changes = vec![Change::Snapshot(chunk)];
+                let is_first = chunk.range.first == Offset::ZERO;
+                let mut changes = vec![Change::Snapshot(chunk)];
+                let forwarding = self
+                    .groups
+                    .get(&group)
+                    .filter(|_| is_first)
+                    .and_then(|it| it.forwarding.clone());
+                changes.extend(forwarding.map(Change::Forward));
                 let record = QueueRecord { group, changes };
                 self.snapshots.count_chunk(record.approximate_bytes());
                 effects.records.push(record);

@@ -21,10 +21,18 @@ pub enum QueueError {
         "the range at offset {0} is empty or does not follow the previous range: acknowledge ranges in ascending order"
     )]
     InvalidRange(Offset),
+    #[error(
+        "group {0} has dead letters that are not stored yet: make its dead-letter topic accept them, or unset that topic"
+    )]
+    DeadLettersPending(GroupId),
+    #[error("the record at offset {0} is not pending: list the pending records again")]
+    NotPending(Offset),
+    #[error("another leader has forwarded records of the group in the meantime: retry")]
+    Superseded,
     #[error("a partition may have at most {max} queue groups: delete groups that are not needed")]
     TooManyGroups { max: usize },
     #[error(
-        "the queue groups of the partition use their {max} bytes of memory: retry after members have acknowledged records"
+        "the queue groups of this node use their {max} bytes of memory: retry after members have acknowledged records"
     )]
     OutOfMemory { max: usize },
 }

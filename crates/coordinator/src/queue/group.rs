@@ -1,63 +1,146 @@
-//! The state of one group. Only [`Group::apply`] changes it, both when an event happens and when
-//! the stored records are replayed.
+//! The state of one group. Only [`Group::apply`] changes its stored parts, both when an event
+//! happens and when the stored records are replayed.
 
-use quipu_model::Offset;
+use std::sync::Arc;
+
+use quipu_model::{Offset, TimestampMs};
 
 use super::{
-    change::{Change, Chunk, Unfinished},
+    change::{Change, Chunk, Details, Forwarding, Unfinished},
+    delays::Delays,
     locks::{Counts, Locks, Tenths},
+    message_ids::MessageIds,
+    order::Order,
     range::OffsetRange,
     runs::Runs,
+    schedule::Schedule,
 };
 use crate::group::MemberId;
 
+/// The maximum length of the cause of a dead letter, in bytes.
+pub(super) const MAX_CAUSE_BYTES: usize = 1024;
+
+/// The numbers of records with each outcome. They are not stored.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Outcomes {
+    pub accepted: u64,
+    /// Failed deliveries. A record can count several times.
+    pub failed: u64,
+    /// Records that were stored in the dead-letter topic.
+    pub dead_letters: u64,
+    /// Records that exceeded the maximum length, and dead letters of a group without a dead-letter
+    /// topic.
+    pub dropped: u64,
+    /// Unfinished records that retention has deleted.
+    pub lost: u64,
+}
+
 /// The state of the records for one group.
 ///
-/// Records at or after `next` were never delivered. Each earlier record is locked, returned or
-/// finished. Finished records take no memory, because only locked and returned records are tracked.
-#[derive(Debug)]
+/// Records at or after `next` are new. Each earlier record is waiting, locked, delayed, scheduled,
+/// dead or finished. Finished records take no memory, because only the others are tracked.
+#[derive(Debug, Default)]
 pub(super) struct Group {
     pub(super) next: Offset,
+    pub(super) waiting: Runs<Counts>,
     pub(super) locks: Locks,
-    /// The records that were delivered and can be delivered again.
-    pub(super) returned: Runs<Counts>,
+    pub(super) delays: Delays,
+    /// The records that are scheduled for the next minutes, and those for later. They are separate
+    /// because a distant time reduces the precision of its neighbors.
+    pub(super) soon: Schedule,
+    pub(super) later: Schedule,
+    /// The dead letters that are not forwarded yet, with their causes.
+    pub(super) dead: Runs<(Counts, Arc<str>)>,
+    pub(super) first_failures: Runs<TimestampMs>,
+    pub(super) order: Order,
+    pub(super) ids: MessageIds,
+    pub(super) forwarding: Option<Forwarding>,
     /// Whether a member received fewer records than it could because of a limit on locks.
     pub(super) short_of_locks: bool,
+    /// Whether the members were notified of scheduled records that are due.
+    pub(super) is_scan_requested: bool,
+    /// The number of deliveries since the state was loaded.
+    pub(super) delivered: u64,
+    pub(super) outcomes: Outcomes,
 }
 
 impl Group {
     /// The approximate memory of a group without records, in bytes.
     const OVERHEAD_BYTES: usize = 512;
-    /// The approximate memory of a run of returned records, in bytes.
-    const RETURNED_RUN_BYTES: usize = 40;
+    /// The approximate memory of a run with a small value, in bytes.
+    const RUN_BYTES: usize = 36;
 
     pub(super) fn new(next: Offset) -> Self {
         Self {
             next,
-            locks: Locks::default(),
-            returned: Runs::default(),
-            short_of_locks: false,
+            ..Self::default()
         }
     }
 
     /// Returns the first offset that is not finished.
     pub(super) fn start(&self) -> Offset {
-        let first = [self.locks.first_offset(), self.returned.first_offset()];
+        let scheduled = |schedule: &Schedule| Some(schedule.within(OffsetRange::ALL).next()?.0);
+        let first = [
+            self.locks.first_offset(),
+            self.waiting.first_offset(),
+            self.delays.runs().first_offset(),
+            self.dead.first_offset(),
+            scheduled(&self.soon),
+            scheduled(&self.later),
+        ];
         first.into_iter().flatten().fold(self.next, Offset::min)
+    }
+
+    /// Returns the number of records that wait for a retry or for their delivery time.
+    pub(super) fn delayed_records(&self) -> u64 {
+        self.delays.runs().records() + self.soon.records() + self.later.records()
+    }
+
+    /// Returns the number of unfinished records before `next`.
+    pub(super) fn tracked_records(&self) -> u64 {
+        self.waiting.records() + self.locks.records() + self.delayed_records() + self.dead.records()
+    }
+
+    /// Returns the time at which the members must be notified of scheduled records.
+    pub(super) fn next_wake_up(&self) -> Option<TimestampMs> {
+        let times = [self.soon.next_time(), self.later.next_time()];
+        times
+            .into_iter()
+            .flatten()
+            .min()
+            .filter(|_| !self.is_scan_requested)
+    }
+
+    pub(super) fn is_scheduled(&self, offset: Offset) -> bool {
+        self.soon.contains(offset) || self.later.contains(offset)
+    }
+
+    /// Returns the counts of a record that is waiting, locked or delayed.
+    pub(super) fn counts(&self, offset: Offset) -> Option<Counts> {
+        let locked = self.locks.overlapping(offset.into()).next();
+        let counts = locked
+            .map(|(_, lock)| lock.counts)
+            .or_else(|| self.waiting.get(offset));
+        counts.or_else(|| Some(self.delays.runs().get(offset)?.0))
     }
 
     pub(super) fn memory_bytes(&self) -> usize {
         Self::OVERHEAD_BYTES
             + self.locks.memory_bytes()
-            + self.returned.len() * Self::RETURNED_RUN_BYTES
+            + self.delays.memory_bytes()
+            + self.soon.memory_bytes()
+            + self.later.memory_bytes()
+            + self.order.memory_bytes()
+            + self.ids.memory_bytes()
+            + (self.waiting.len() + self.first_failures.len()) * Self::RUN_BYTES
+            + self.dead.len() * MAX_CAUSE_BYTES
     }
 
-    /// Returns the first runs of delivered, unfinished records from `from` on, in order.
-    pub(super) fn unfinished(&self, from: Offset, max_runs: usize) -> Vec<Unfinished> {
-        let rest = OffsetRange::new(from, OffsetRange::MAX_END);
+    /// Returns the locked and the waiting records of a range, in order.
+    pub(super) fn unfinished(&self, within: OffsetRange) -> Vec<Unfinished> {
         let locked = self
             .locks
-            .overlapping(rest)
+            .overlapping(within)
             .map(|(range, lock)| Unfinished {
                 range,
                 counts: lock.counts,
@@ -66,18 +149,14 @@ impl Group {
                     .holder_id(lock)
                     .map(|member| (member.clone(), lock.until)),
             });
-        let returned = self.returned.overlapping(rest);
-        let returned = returned.map(|(range, counts)| Unfinished {
+        let waiting = self.waiting.overlapping(within);
+        let waiting = waiting.map(|(range, counts)| Unfinished {
             range,
             counts,
             lock: None,
         });
-        let mut runs: Vec<_> = locked
-            .take(max_runs)
-            .chain(returned.take(max_runs))
-            .collect();
+        let mut runs: Vec<_> = locked.chain(waiting).collect();
         runs.sort_unstable_by_key(|run| run.range.first);
-        runs.truncate(max_runs);
         runs
     }
 
@@ -90,63 +169,148 @@ impl Group {
                 member,
                 duration,
                 ranges,
-            } => {
-                for range in ranges {
-                    self.lock(*range, member, now.plus(*duration));
-                }
-            }
+            } => self.lock(ranges, member, now.plus(*duration)),
             Change::Renew { duration, ranges } => {
                 for range in ranges {
                     self.locks.renew(*range, now.plus(*duration));
                 }
             }
-            Change::Finish(ranges) => {
-                for range in ranges {
-                    self.locks.remove(*range);
-                    self.returned.remove(*range);
-                    self.next = self.next.max(range.end);
-                }
-            }
+            Change::Finish(ranges) => self.finish(ranges),
             Change::Return { failed, ranges } => {
-                for (run, lock) in ranges.iter().flat_map(|range| self.locks.remove(*range)) {
-                    let counts = match failed {
-                        true => lock.counts.failed(),
-                        false => lock.counts,
-                    };
-                    self.returned.insert(run, counts);
+                for (run, counts) in self.take(ranges, *failed) {
+                    self.put_waiting(run, counts);
                 }
             }
+            Change::Delay {
+                failed,
+                until,
+                ranges,
+            } => {
+                for (run, counts) in self.take(ranges, *failed) {
+                    self.put_delayed(run, counts, *until);
+                }
+            }
+            Change::Dead {
+                failed,
+                cause,
+                ranges,
+            } => {
+                for (run, counts) in self.take(ranges, *failed) {
+                    self.dead.insert(run, (counts, Arc::clone(cause)));
+                }
+            }
+            Change::FirstFailure { at, ranges } => {
+                for range in ranges {
+                    self.first_failures.remove(*range);
+                    self.first_failures.insert(*range, *at);
+                }
+            }
+            Change::Scan {
+                scanned,
+                waiting,
+                details,
+            } => {
+                self.finish(scanned);
+                self.add_details(details);
+                for range in waiting {
+                    self.put_waiting(*range, Counts::default());
+                }
+            }
+            Change::ForgetIds(end) => self.ids.remove(OffsetRange::new(Offset::ZERO, *end)),
+            Change::Forward(forwarding) => self.forwarding = Some(forwarding.clone()),
             Change::Snapshot(chunk) => self.restore(chunk, now),
             // The owner of the group removes it.
             Change::Delete => {}
         }
     }
 
-    /// Locks the returned records in a range and those that were never delivered.
-    fn lock(&mut self, range: OffsetRange, member: &MemberId, until: Tenths) {
-        for (run, counts) in self.returned.remove(range) {
-            self.locks.insert(run, member, until, counts.delivered());
+    /// Removes records from the states waiting, locked and delayed. Returns them with their counts.
+    fn take(&mut self, ranges: &[OffsetRange], failed: bool) -> Vec<(OffsetRange, Counts)> {
+        let mut taken = Vec::new();
+        for range in ranges {
+            let locked = self.locks.remove(*range).into_iter();
+            let locked = locked.map(|(run, lock)| (run, lock.counts));
+            for (run, counts) in locked.chain(self.delays.remove(*range)) {
+                self.order.set_busy(run, false);
+                taken.push((run, if failed { counts.failed() } else { counts }));
+            }
+            for (run, counts) in self.waiting.remove(*range) {
+                self.order.set_waiting(run, false);
+                taken.push((run, counts));
+            }
         }
-        let new = range.starting_at(self.next);
-        if !new.is_empty() {
-            let counts = Counts::default().delivered();
-            self.locks.insert(new, member, until, counts);
-            self.next = new.end;
+        taken
+    }
+
+    fn put_waiting(&mut self, run: OffsetRange, counts: Counts) {
+        self.waiting.insert(run, counts);
+        self.order.set_waiting(run, true);
+    }
+
+    fn put_delayed(&mut self, run: OffsetRange, counts: Counts, until: TimestampMs) {
+        self.delays.insert(run, counts, until);
+        self.order.set_busy(run, true);
+    }
+
+    fn put_locked(&mut self, run: OffsetRange, counts: Counts, member: &MemberId, until: Tenths) {
+        self.locks.insert(run, member, until, counts);
+        self.order.set_busy(run, true);
+    }
+
+    fn lock(&mut self, ranges: &[OffsetRange], member: &MemberId, until: Tenths) {
+        let mut runs = self.take(ranges, false);
+        for range in ranges {
+            let new = range.starting_at(self.next);
+            if !new.is_empty() {
+                runs.push((new, Counts::default()));
+                self.next = new.end;
+            }
+        }
+        for (run, counts) in runs {
+            self.put_locked(run, counts.delivered(), member, until);
+        }
+    }
+
+    fn finish(&mut self, ranges: &[OffsetRange]) {
+        self.take(ranges, false);
+        self.soon.remove(ranges);
+        self.later.remove(ranges);
+        for range in ranges {
+            self.dead.remove(*range);
+            self.first_failures.remove(*range);
+            self.order.forget(*range);
+            self.next = self.next.max(range.end);
+        }
+    }
+
+    fn add_details(&mut self, details: &Details) {
+        self.order.describe(&details.attributes);
+        self.soon.insert(&details.soon);
+        self.later.insert(&details.later);
+        self.ids.insert(&details.ids);
+        for (run, (counts, until)) in &details.delayed {
+            self.put_delayed(*run, *counts, *until);
+        }
+        for (run, letter) in &details.dead {
+            self.dead.insert(*run, letter.clone());
+        }
+        for (run, at) in &details.first_failures {
+            self.first_failures.insert(*run, *at);
         }
     }
 
     /// Replaces the state of the records that a chunk of a snapshot describes.
     fn restore(&mut self, chunk: &Chunk, now: Tenths) {
-        self.locks.remove(chunk.range);
-        self.returned.remove(chunk.range);
+        self.finish(&[chunk.range]);
+        self.ids.remove(chunk.range);
         self.next = chunk.next;
+        self.add_details(&chunk.details);
         for run in &chunk.runs {
             match &run.lock {
                 Some((member, left)) => {
-                    let until = now.plus(*left);
-                    self.locks.insert(run.range, member, until, run.counts);
+                    self.put_locked(run.range, run.counts, member, now.plus(*left))
                 }
-                None => drop(self.returned.insert(run.range, run.counts)),
+                None => self.put_waiting(run.range, run.counts),
             }
         }
     }

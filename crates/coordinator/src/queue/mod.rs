@@ -8,13 +8,15 @@
 //! To a group, a record is in one of these states:
 //!
 //! ```text
-//!                acquire                 accept, reject, gap,
-//!   never    ───────────────▶  locked  ──────────────────────▶  finished
-//!   delivered                   │  ▲     too many failures
-//!                      release, │  │
-//!                lock expired   ▼  │ acquire
-//!                             returned
+//!         scan            acquire           accept
+//!   new ───────▶ waiting ─────────▶ locked ─────────▶ finished
+//!    │            ▲   ▲              │  │                ▲
+//!    ▼     due    │   │      retry,  │  │ reject,        │ forward
+//!   scheduled ────┘   │  lock expiry ▼  │ last failure   │
+//!                     └──────── delayed └────────────▶ dead
 //! ```
+//!
+//! A group that needs no headers or keys does not scan. It acquires new records directly.
 //!
 //! Only the number of locked records is limited, not their distance from the first unfinished one.
 //! A record that is never acknowledged therefore does not stop the others.
@@ -24,25 +26,40 @@ mod acquire;
 mod change;
 mod codec;
 mod coordinator;
+mod delays;
+mod discard;
 mod error;
+mod fields;
+mod forward;
 mod group;
 mod locks;
+mod message_ids;
+mod order;
 mod range;
 mod records;
 mod runs;
+mod scan;
+mod schedule;
 mod settings;
+mod settlement;
 mod snapshot;
 #[cfg(test)]
 mod tests;
 mod view;
 
 pub use self::{
-    acknowledge::{AcknowledgeKind, Acknowledgement, SessionEnd},
+    acknowledge::{AcknowledgeKind, Acknowledgement, SessionEnd, Settle, SettleAction},
     acquire::{Acquire, AcquireMode, Acquired, ReadRange},
+    change::Forwarding,
     coordinator::{Effects, QueueCoordinator, QueueNotification},
     error::QueueError,
-    range::OffsetRange,
+    forward::{Outbox, Outgoing},
+    group::Outcomes,
+    message_ids::MessageId,
+    order::{Attributes, KeyHash},
+    range::{OffsetRange, push_range},
     records::QueueRecord,
-    settings::{GroupSettings, QueueLimits, QueueSettings},
-    view::{PendingRecords, QueueView},
+    scan::{ScanPlan, ScannedRecord},
+    settings::{GroupSettings, Overflow, QueueLimits, QueueSettings},
+    view::{PendingRecords, PendingState, QueueView},
 };

@@ -1,5 +1,7 @@
 //! Ranges of offsets.
 
+use std::ops::Range;
+
 use quipu_model::Offset;
 
 /// The offsets from `first` up to `end`, which is not included.
@@ -12,6 +14,7 @@ pub struct OffsetRange {
 impl OffsetRange {
     /// An offset after all records.
     pub(super) const MAX_END: Offset = Offset::new(u64::MAX);
+    pub const ALL: Self = Self::new(Offset::ZERO, Self::MAX_END);
 
     pub const fn new(first: Offset, end: Offset) -> Self {
         Self { first, end }
@@ -30,13 +33,21 @@ impl OffsetRange {
         self.first <= offset && offset < self.end
     }
 
+    pub fn offsets(self) -> impl Iterator<Item = Offset> {
+        (self.first.get()..self.end.get()).map(Offset::new)
+    }
+
+    pub(super) fn bounds(self) -> Range<Offset> {
+        self.first..self.end.max(self.first)
+    }
+
     /// Returns the part of the range that begins at `offset` or later.
     pub(super) fn starting_at(self, offset: Offset) -> Self {
         Self::new(self.first.max(offset), self.end)
     }
 
     /// Returns the offsets that are in both ranges.
-    pub(super) fn intersection(self, other: Self) -> Self {
+    pub fn intersection(self, other: Self) -> Self {
         Self::new(self.first.max(other.first), self.end.min(other.end))
     }
 
@@ -46,8 +57,35 @@ impl OffsetRange {
     }
 }
 
+impl From<Offset> for OffsetRange {
+    fn from(offset: Offset) -> Self {
+        Self::new(offset, offset.plus(1))
+    }
+}
+
+/// Sorts disjoint ranges and joins those that touch.
+pub(super) fn sort_ranges(mut ranges: Vec<OffsetRange>) -> Vec<OffsetRange> {
+    ranges.sort_unstable_by_key(|range| range.first);
+    ranges.dedup_by(|next, last| {
+        let touches = last.end == next.first;
+        if touches {
+            last.end = next.end;
+        }
+        touches
+    });
+    ranges
+}
+
+/// Returns whether an ascending list of ranges contains an offset.
+pub(super) fn covers(ranges: &[OffsetRange], offset: Offset) -> bool {
+    let index = ranges.partition_point(|range| range.end <= offset);
+    ranges
+        .get(index)
+        .is_some_and(|range| range.contains(offset))
+}
+
 /// Adds a range to an ascending list. Joins it with the last one if they touch.
-pub(super) fn push_range(ranges: &mut Vec<OffsetRange>, range: OffsetRange) {
+pub fn push_range(ranges: &mut Vec<OffsetRange>, range: OffsetRange) {
     match ranges.last_mut() {
         _ if range.is_empty() => {}
         Some(last) if last.end == range.first => last.end = range.end,

@@ -5,7 +5,8 @@
 //! the partition must not be compacted. Snapshots make earlier records superfluous.
 //!
 //! Numbers are variable-length integers (LEB128) unless their size is given. Durations are in
-//! tenths of a second.
+//! tenths of a second, and times in milliseconds since the Unix epoch. [`fields`](super::fields)
+//! describes the remaining fields.
 //!
 //! ```text
 //! format u8 = 1 | change …
@@ -21,6 +22,13 @@
 //!             | members: count | member …
 //!             | runs: count | (distance | length | deliveries | failures
 //!                              | 0, or 1 + index of the member that holds them | time left) …
+//! 8 snapshot  the same | details                   replaces 7, which is no longer written
+//! 9 delay     failed u8 | time | ranges            these records can be delivered at this time
+//! 10 dead     failed u8 | cause | ranges           these records are dead letters
+//! 11 failure  time | ranges                        these records failed for the first time
+//! 12 scan     ranges | waiting ranges | details    the result of a scan of these records
+//! 13 forget   offset                               removes the message ids before this offset
+//! 14 forward  forwarding                           a batch for another topic begins or ends
 //!
 //! a member:   length | UTF-8 bytes
 //! ranges:     count | (distance from the end of the range before | length) …
@@ -31,6 +39,7 @@ use quipu_model::Offset;
 use super::{
     change::{Change, Chunk, Unfinished},
     codec::{Reader, Writer},
+    fields::{Field, decode_range, decode_ranges, encode_range, encode_ranges},
     locks::{Counts, Tenths},
     range::OffsetRange,
 };
@@ -46,17 +55,32 @@ impl Change {
     const FINISH: u8 = 4;
     const RETURN: u8 = 5;
     const DELETE: u8 = 6;
-    const SNAPSHOT: u8 = 7;
+    const SNAPSHOT_WITHOUT_DETAILS: u8 = 7;
+    const SNAPSHOT: u8 = 8;
+    const DELAY: u8 = 9;
+    const DEAD: u8 = 10;
+    const FIRST_FAILURE: u8 = 11;
+    const SCAN: u8 = 12;
+    const FORGET_IDS: u8 = 13;
+    const FORWARD: u8 = 14;
 
     /// Returns the approximate size of the encoded change.
     fn approximate_bytes(&self) -> usize {
         match self {
-            Self::Start(_) | Self::Delete => 8,
+            Self::Start(_) | Self::ForgetIds(_) | Self::Delete => 8,
+            Self::Delay { ranges, .. } | Self::FirstFailure { ranges, .. } => 12 + 4 * ranges.len(),
+            Self::Dead { cause, ranges, .. } => 8 + cause.len() + 4 * ranges.len(),
+            Self::Scan {
+                scanned,
+                waiting,
+                details,
+            } => 16 + 4 * (scanned.len() + waiting.len()) + details.approximate_bytes(),
+            Self::Forward(batch) => 16 + 4 * batch.ranges.len(),
             Self::Lock { ranges, .. } => 40 + 4 * ranges.len(),
             Self::Renew { ranges, .. } | Self::Finish(ranges) | Self::Return { ranges, .. } => {
                 8 + 4 * ranges.len()
             }
-            Self::Snapshot(chunk) => 64 + 8 * chunk.runs.len(),
+            Self::Snapshot(chunk) => 64 + 8 * chunk.runs.len() + chunk.details.approximate_bytes(),
         }
     }
 
@@ -90,10 +114,54 @@ impl Change {
                 writer.byte((*failed).into());
                 encode_ranges(ranges, writer);
             }
+            Self::Delay {
+                failed,
+                until,
+                ranges,
+            } => {
+                writer.byte(Self::DELAY);
+                writer.byte((*failed).into());
+                until.write(writer);
+                encode_ranges(ranges, writer);
+            }
+            Self::Dead {
+                failed,
+                cause,
+                ranges,
+            } => {
+                writer.byte(Self::DEAD);
+                writer.byte((*failed).into());
+                cause.write(writer);
+                encode_ranges(ranges, writer);
+            }
+            Self::FirstFailure { at, ranges } => {
+                writer.byte(Self::FIRST_FAILURE);
+                at.write(writer);
+                encode_ranges(ranges, writer);
+            }
+            Self::Scan {
+                scanned,
+                waiting,
+                details,
+            } => {
+                writer.byte(Self::SCAN);
+                encode_ranges(scanned, writer);
+                encode_ranges(waiting, writer);
+                details.write(writer);
+            }
+            Self::ForgetIds(end) => {
+                writer.byte(Self::FORGET_IDS);
+                writer.number(end.get());
+            }
+            Self::Forward(batch) => {
+                writer.byte(Self::FORWARD);
+                batch.write(writer);
+            }
             Self::Delete => writer.byte(Self::DELETE),
             Self::Snapshot(chunk) => {
                 writer.byte(Self::SNAPSHOT);
                 encode_chunk(chunk, writer);
+                chunk.details.write(writer);
             }
         }
     }
@@ -116,7 +184,33 @@ impl Change {
                 ranges: decode_ranges(reader)?,
             },
             Self::DELETE => Self::Delete,
-            Self::SNAPSHOT => Self::Snapshot(decode_chunk(reader)?),
+            Self::SNAPSHOT_WITHOUT_DETAILS => Self::Snapshot(decode_chunk(reader)?),
+            Self::SNAPSHOT => {
+                let mut chunk = decode_chunk(reader)?;
+                chunk.details = Field::read(reader)?;
+                Self::Snapshot(chunk)
+            }
+            Self::DELAY => Self::Delay {
+                failed: reader.byte()? != 0,
+                until: Field::read(reader)?,
+                ranges: decode_ranges(reader)?,
+            },
+            Self::DEAD => Self::Dead {
+                failed: reader.byte()? != 0,
+                cause: Field::read(reader)?,
+                ranges: decode_ranges(reader)?,
+            },
+            Self::FIRST_FAILURE => Self::FirstFailure {
+                at: Field::read(reader)?,
+                ranges: decode_ranges(reader)?,
+            },
+            Self::SCAN => Self::Scan {
+                scanned: decode_ranges(reader)?,
+                waiting: decode_ranges(reader)?,
+                details: Field::read(reader)?,
+            },
+            Self::FORGET_IDS => Self::ForgetIds(Offset::new(reader.number()?)),
+            Self::FORWARD => Self::Forward(Field::read(reader)?),
             _ => return Err(DecodeError::UnknownFormat),
         })
     }
@@ -170,36 +264,6 @@ impl StoredRecord for QueueRecord {
     }
 }
 
-fn encode_ranges(ranges: &[OffsetRange], writer: &mut Writer) {
-    writer.number(ranges.len() as u64);
-    let mut end = Offset::ZERO;
-    for range in ranges {
-        encode_range(*range, &mut end, writer);
-    }
-}
-
-fn decode_ranges(reader: &mut Reader<'_>) -> Result<Vec<OffsetRange>, DecodeError> {
-    let count = reader.number()?;
-    let mut end = Offset::ZERO;
-    (0..count).map(|_| decode_range(&mut end, reader)).collect()
-}
-
-/// Encodes a range relative to the end of the one before it.
-fn encode_range(range: OffsetRange, end: &mut Offset, writer: &mut Writer) {
-    writer.number(range.first.since(*end));
-    writer.number(range.len());
-    *end = range.end;
-}
-
-fn decode_range(end: &mut Offset, reader: &mut Reader<'_>) -> Result<OffsetRange, DecodeError> {
-    let first = end.plus(reader.number()?);
-    *end = first.plus(reader.number()?);
-    match *end < OffsetRange::MAX_END {
-        true => Ok(OffsetRange::new(first, *end)),
-        false => Err(DecodeError::InvalidField("an offset")),
-    }
-}
-
 fn decode_member(reader: &mut Reader<'_>) -> Result<MemberId, DecodeError> {
     let member = MemberId::new(reader.text()?);
     member.map_err(|_| DecodeError::InvalidField("the member id"))
@@ -243,7 +307,12 @@ fn decode_chunk(reader: &mut Reader<'_>) -> Result<Chunk, DecodeError> {
     let mut end = range.first;
     let runs = (0..reader.number()?).map(|_| decode_run(&mut end, &members, reader));
     let runs = runs.collect::<Result<_, _>>()?;
-    Ok(Chunk { range, next, runs })
+    Ok(Chunk {
+        range,
+        next,
+        runs,
+        details: Box::default(),
+    })
 }
 
 fn decode_run(

@@ -37,7 +37,7 @@ impl<T> Default for Runs<T> {
     }
 }
 
-impl<T: Copy + PartialEq> Runs<T> {
+impl<T: Clone + PartialEq> Runs<T> {
     /// Returns the number of offsets in all runs.
     pub(super) fn records(&self) -> u64 {
         self.records
@@ -50,6 +50,12 @@ impl<T: Copy + PartialEq> Runs<T> {
 
     pub(super) fn first_offset(&self) -> Option<Offset> {
         self.runs.first_key_value().map(|(first, _)| *first)
+    }
+
+    pub(super) fn get(&self, offset: Offset) -> Option<T> {
+        self.overlapping(offset.into())
+            .next()
+            .map(|(_, value)| value)
     }
 
     /// Adds offsets that are in no run. Returns whether they form a new run. Otherwise, they extend
@@ -75,16 +81,21 @@ impl<T: Copy + PartialEq> Runs<T> {
         let (first, run) = self.runs.range_mut(..offset).next_back()?;
         let before = u32::try_from(offset.since(*first)).ok()?;
         let after = run.length.checked_sub(before).filter(|after| *after > 0)?;
-        let value = run.value;
+        let value = run.value.clone();
         run.length = before;
-        let length = after;
-        self.runs.insert(offset, Run { length, value });
+        self.runs.insert(
+            offset,
+            Run {
+                length: after,
+                value: value.clone(),
+            },
+        );
         Some(value)
     }
 
     /// Removes all offsets of a range. Returns the removed runs in order.
     pub(super) fn remove(&mut self, range: OffsetRange) -> Vec<(OffsetRange, T)> {
-        if range.is_empty() {
+        if range.is_empty() || self.runs.is_empty() {
             return Vec::new();
         }
         self.split(range.first);
@@ -118,7 +129,7 @@ impl<T: Copy + PartialEq> Runs<T> {
         let first = before.map_or(range.first, |(first, _)| *first);
         self.runs
             .range(first..range.end.max(first))
-            .map(move |(first, run)| (run.range(*first).intersection(range), run.value))
+            .map(move |(first, run)| (run.range(*first).intersection(range), run.value.clone()))
             .filter(|(part, _)| !part.is_empty())
     }
 }

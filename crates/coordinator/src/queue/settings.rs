@@ -1,6 +1,10 @@
 //! The settings and limits of queue groups.
 
-use std::{collections::HashMap, time::Duration};
+use std::{
+    collections::HashMap,
+    sync::{Arc, atomic::AtomicUsize},
+    time::Duration,
+};
 
 use crate::group::GroupId;
 
@@ -10,20 +14,51 @@ pub struct GroupSettings {
     /// How long an acquired record stays locked. It is rounded up to a tenth of a second.
     pub lock_duration: Duration,
     /// The number of failed deliveries after which a record is not delivered again.
-    pub max_failures: u16,
+    pub max_failures: Option<u16>,
     /// The maximum number of locked records in one partition.
     pub max_locks: u32,
     /// The maximum number of records that one member may hold in one partition.
     pub max_member_locks: u32,
+    /// The delays after the first, the second and further failures. The last delay repeats. Each
+    /// is extended by up to 20 %, so that records that failed together do not return together.
+    pub backoff: Arc<[Duration]>,
+    /// Whether records that cannot be processed become dead letters. Otherwise, they are finished.
+    pub has_dead_letters: bool,
+    /// Whether the group delivers only records that the caller has scanned.
+    pub scans: bool,
+    /// Whether the caller forwards the waiting records to another topic. The group then has no
+    /// members.
+    pub publishes: bool,
+    /// The time within which a record with the id of an earlier record is a duplicate.
+    pub dedup_window: Duration,
+    /// The maximum number of unfinished records in one partition.
+    pub max_length: Option<u64>,
+    pub overflow: Overflow,
+}
+
+/// The behavior of a group at its maximum length.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Overflow {
+    /// The partition rejects new records.
+    Reject,
+    /// The group finishes its oldest waiting records without delivering them.
+    DropOldest,
 }
 
 impl Default for GroupSettings {
     fn default() -> Self {
         Self {
             lock_duration: Duration::from_secs(30),
-            max_failures: 5,
+            max_failures: Some(5),
             max_locks: 2_000,
-            max_member_locks: 2_000,
+            max_member_locks: 1_000_000,
+            backoff: Arc::default(),
+            has_dead_letters: false,
+            scans: false,
+            publishes: false,
+            dedup_window: Duration::ZERO,
+            max_length: None,
+            overflow: Overflow::Reject,
         }
     }
 }
@@ -42,13 +77,16 @@ impl QueueSettings {
     }
 }
 
-/// The limits of the queue groups of one partition.
+/// The limits of queue groups. The coordinators of a node use clones of the same limits.
 #[derive(Clone, Debug)]
 pub struct QueueLimits {
+    /// The maximum number of groups in one partition.
     pub groups: usize,
-    /// The approximate maximum memory of all groups, in bytes. When it is reached, no more records
-    /// are locked.
+    /// The approximate maximum memory of the groups of all partitions, in bytes. When it is
+    /// reached, groups deliver no new records.
     pub bytes: usize,
+    /// The memory that the groups of all partitions use, in bytes.
+    pub used_bytes: Arc<AtomicUsize>,
 }
 
 impl Default for QueueLimits {
@@ -56,6 +94,7 @@ impl Default for QueueLimits {
         Self {
             groups: 1_000,
             bytes: 128 << 20,
+            used_bytes: Arc::default(),
         }
     }
 }

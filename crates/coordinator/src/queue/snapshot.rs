@@ -1,7 +1,7 @@
 //! Writes snapshots, so that the records before them can be deleted.
 //!
-//! A snapshot is written in chunks, one after each change, so it never delays an event for long. A
-//! chunk contains the state of some records of one group at the time when the chunk is written.
+//! A snapshot is written in chunks, a few after each change, so it never delays an event for long.
+//! A chunk contains the state of some records of one group at the time when the chunk is written.
 //! Changes can lie between the chunks. If an earlier chunk contains the changed records, the change
 //! applies to that state. Otherwise, a later chunk replaces the result. A replay therefore ends
 //! with the same state, whether it begins with the first chunk of a complete snapshot or with the
@@ -11,7 +11,12 @@ use std::collections::BTreeMap;
 
 use quipu_model::Offset;
 
-use super::{change::Chunk, group::Group, locks::Tenths, range::OffsetRange};
+use super::{
+    change::{Chunk, Details},
+    group::Group,
+    locks::Tenths,
+    range::OffsetRange,
+};
 use crate::group::GroupId;
 
 /// Decides when a snapshot is due, and writes it.
@@ -19,7 +24,7 @@ use crate::group::GroupId;
 pub(super) struct Snapshots {
     /// The size of changes up to which no snapshot is written.
     pub(super) min_changed_bytes: usize,
-    /// The maximum number of runs in a chunk.
+    /// The maximum number of entries of each kind in a chunk.
     pub(super) max_chunk_runs: usize,
     /// The approximate size of all changes since a snapshot was last due. After the state was
     /// loaded, it is the size of everything that was read.
@@ -56,7 +61,6 @@ impl Default for Snapshots {
     fn default() -> Self {
         Self {
             min_changed_bytes: 1 << 20,
-            // About 4 KiB.
             max_chunk_runs: 512,
             changed_bytes: 0,
             last_bytes: 0,
@@ -134,19 +138,56 @@ impl Progress {
     }
 }
 
-/// Describes the state of a group from an offset on, up to a maximum number of runs.
-fn describe(group: &Group, from: Offset, max_runs: usize, now: Tenths) -> Chunk {
-    let mut runs = group.unfinished(from, max_runs);
+/// Describes the state of a group from an offset on, up to a maximum number of entries.
+fn describe(group: &Group, from: Offset, max: usize, now: Tenths) -> Chunk {
+    let rest = OffsetRange::ALL.starting_at(from);
+    let ends = [
+        group.locks.overlapping(rest).nth(max).map(|it| it.0.first),
+        group
+            .waiting
+            .overlapping(rest)
+            .nth(max)
+            .map(|it| it.0.first),
+        group
+            .delays
+            .runs()
+            .overlapping(rest)
+            .nth(max)
+            .map(|it| it.0.first),
+        // A dead letter is large, because it has a cause.
+        group
+            .dead
+            .overlapping(rest)
+            .nth(max.div_ceil(16))
+            .map(|it| it.0.first),
+        group
+            .first_failures
+            .overlapping(rest)
+            .nth(max)
+            .map(|it| it.0.first),
+        group.order.attributes(rest).nth(max).map(|it| it.0),
+        group.soon.within(rest).nth(max).map(|it| it.0),
+        group.later.within(rest).nth(max).map(|it| it.0),
+        group.ids.within(rest).nth(max).map(|it| it.0),
+    ];
+    let range = OffsetRange::new(from, ends.into_iter().flatten().fold(rest.end, Offset::min));
+    let mut runs = group.unfinished(range);
     for (_, until) in runs.iter_mut().filter_map(|run| run.lock.as_mut()) {
         *until = until.since(now);
     }
-    let end = match runs.last() {
-        Some(last) if runs.len() == max_runs => last.range.end,
-        _ => OffsetRange::MAX_END,
-    };
+    let details = Box::new(Details {
+        attributes: group.order.attributes(range).collect(),
+        soon: group.soon.within(range).collect(),
+        later: group.later.within(range).collect(),
+        ids: group.ids.within(range).collect(),
+        delayed: group.delays.runs().overlapping(range).collect(),
+        dead: group.dead.overlapping(range).collect(),
+        first_failures: group.first_failures.overlapping(range).collect(),
+    });
     Chunk {
-        range: OffsetRange::new(from, end),
+        range,
         next: group.next,
         runs,
+        details,
     }
 }

@@ -1,11 +1,13 @@
 //! Descriptions of queue groups.
 
-use std::time::Duration;
+use std::{sync::Arc, time::Duration};
 
-use quipu_model::Offset;
+use quipu_model::{Offset, TimestampMs};
 
 use super::{
-    change::Unfinished, coordinator::QueueCoordinator, error::QueueError, group::Group,
+    coordinator::QueueCoordinator,
+    error::QueueError,
+    group::{Group, Outcomes},
     range::OffsetRange,
 };
 use crate::{
@@ -18,18 +20,25 @@ use crate::{
 pub struct QueueView {
     /// The first offset that is not finished.
     pub start: Offset,
-    /// The first offset that was never delivered.
+    /// The first offset that was neither delivered nor scanned.
     pub next: Offset,
     /// The number of records that members hold.
     pub locked: u64,
-    /// The number of records that wait for another delivery.
-    pub returned: u64,
+    /// The number of records that wait for a member, without the new ones.
+    pub waiting: u64,
+    /// The number of records that wait for a retry or for their delivery time.
+    pub delayed: u64,
+    /// The number of dead letters that are not forwarded yet.
+    pub dead: u64,
+    /// The first offset that is locked, waiting or new.
+    pub oldest: Offset,
+    pub first_dead: Option<Offset>,
 }
 
 impl QueueView {
     /// Returns the number of records that are not finished.
     pub fn lag(&self, high_watermark: Offset) -> u64 {
-        high_watermark.since(self.next) + self.locked + self.returned
+        high_watermark.since(self.next) + self.locked + self.waiting + self.delayed + self.dead
     }
 }
 
@@ -39,7 +48,14 @@ impl From<&Group> for QueueView {
             start: group.start(),
             next: group.next,
             locked: group.locks.records(),
-            returned: group.returned.records(),
+            waiting: group.waiting.records(),
+            delayed: group.delayed_records(),
+            dead: group.dead.records(),
+            oldest: [group.locks.first_offset(), group.waiting.first_offset()]
+                .into_iter()
+                .flatten()
+                .fold(group.next, Offset::min),
+            first_dead: group.dead.first_offset(),
         }
     }
 }
@@ -50,9 +66,18 @@ pub struct PendingRecords {
     pub range: OffsetRange,
     pub deliveries: u16,
     pub failures: u16,
-    /// The member that holds the records, and the time until the lock expires. `None` if the
-    /// records wait for another delivery.
-    pub holder: Option<(MemberId, Duration)>,
+    pub state: PendingState,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum PendingState {
+    Waiting,
+    /// The member that holds the records, and the time until the lock expires.
+    Locked(MemberId, Duration),
+    /// The time of the retry.
+    Delayed(TimestampMs),
+    /// The cause of dead letters that are not forwarded yet.
+    Dead(Arc<str>),
 }
 
 impl QueueCoordinator {
@@ -60,6 +85,39 @@ impl QueueCoordinator {
     pub fn groups(&self) -> impl Iterator<Item = (&GroupId, QueueView)> {
         let groups = self.groups.iter();
         groups.map(|(id, group)| (id, group.into()))
+    }
+
+    /// Returns the outcomes of each group since the last call.
+    pub fn take_outcomes(&mut self) -> Vec<(GroupId, Outcomes)> {
+        let groups = self.groups.iter_mut();
+        groups
+            .map(|(id, group)| (id.clone(), std::mem::take(&mut group.outcomes)))
+            .collect()
+    }
+
+    /// Returns all records that are waiting, delayed or scheduled, in ascending order.
+    ///
+    /// # Errors
+    /// Returns an error if the group does not exist.
+    pub fn undelivered(&self, group: &GroupId) -> Result<Vec<Offset>, QueueError> {
+        let (known, all) = (self.find(group)?, OffsetRange::ALL);
+        let scheduled = known.soon.within(all).chain(known.later.within(all));
+        let mut offsets: Vec<_> = scheduled.map(|(offset, _)| offset).collect();
+        offsets.extend(
+            known
+                .waiting
+                .overlapping(all)
+                .flat_map(|(run, _)| run.offsets()),
+        );
+        offsets.extend(
+            known
+                .delays
+                .runs()
+                .overlapping(all)
+                .flat_map(|(run, _)| run.offsets()),
+        );
+        offsets.sort_unstable();
+        Ok(offsets)
     }
 
     /// Describes a group.
@@ -82,20 +140,41 @@ impl QueueCoordinator {
         from: Offset,
         max_entries: usize,
     ) -> Result<Vec<PendingRecords>, QueueError> {
-        let time = self.elapsed(now);
-        let runs = self.find(group)?.unfinished(from, max_entries);
-        let pending = runs.into_iter().map(
-            |Unfinished {
-                 range,
-                 counts,
-                 lock,
-             }| PendingRecords {
+        let (known, rest) = (self.find(group)?, OffsetRange::ALL.starting_at(from));
+        let locked = known.locks.overlapping(rest).filter_map(|(run, lock)| {
+            let left = lock.until.duration().saturating_sub(self.elapsed(now));
+            Some((
+                run,
+                lock.counts,
+                PendingState::Locked(known.locks.holder_id(lock)?.clone(), left),
+            ))
+        });
+        let mut runs: Vec<_> = locked.take(max_entries).collect();
+        let waiting = known
+            .waiting
+            .overlapping(rest)
+            .filter(|(_, counts)| counts.deliveries > 0);
+        runs.extend(
+            waiting
+                .take(max_entries)
+                .map(|(run, counts)| (run, counts, PendingState::Waiting)),
+        );
+        let delayed = known.delays.runs().overlapping(rest).take(max_entries);
+        runs.extend(
+            delayed.map(|(run, (counts, until))| (run, counts, PendingState::Delayed(until))),
+        );
+        let dead = known.dead.overlapping(rest).take(max_entries);
+        runs.extend(dead.map(|(run, (counts, cause))| (run, counts, PendingState::Dead(cause))));
+        runs.sort_unstable_by_key(|(run, ..)| run.first);
+        let pending = runs
+            .into_iter()
+            .take(max_entries)
+            .map(|(range, counts, state)| PendingRecords {
                 range,
                 deliveries: counts.deliveries,
                 failures: counts.failures,
-                holder: lock.map(|(member, until)| (member, until.duration().saturating_sub(time))),
-            },
-        );
+                state,
+            });
         Ok(pending.collect())
     }
 }

@@ -173,6 +173,21 @@ fn parse_type(kind: i8) -> Result<AcknowledgeKind, ApiError> {
     })
 }
 
+/// Returns an error if the acknowledgements renew a lock, and the group does not allow that.
+fn check_renewal(client: &Client, group: &GroupId, given: &[Acknowledgement]) -> Acknowledged {
+    let renews = given.iter().any(|it| it.kind == AcknowledgeKind::Renew);
+    if !renews || client.session.group_config(group).allows_renewal {
+        return Ok(());
+    }
+    Err(PartitionError {
+        code: ErrorCode::InvalidRecordState,
+        message: format!(
+            "group {group} does not allow the renewal of locks: set share.renew.acknowledge.enable=true"
+        ),
+        leader: -1,
+    })
+}
+
 /// Applies the acknowledgements of a request.
 pub(super) async fn acknowledge_all(
     client: &Client,
@@ -182,6 +197,7 @@ pub(super) async fn acknowledge_all(
     let acknowledging = acknowledgements.into_iter().map(async |(key, given)| {
         let acknowledged = async {
             let topic = topic_name_by_id(&client.session, key.topic.as_bytes())?;
+            check_renewal(client, group, &given)?;
             let partition = (&*topic, key.partition);
             let acknowledging = client.session.acknowledge(group, member, partition, given);
             Ok(acknowledging.await?)

@@ -24,7 +24,7 @@ const UNSUPPORTED_VERSION_MARKER: &str = "\0";
 
 /// The features and levels that announce support for groups in which the coordinator assigns the
 /// partitions, and for share groups.
-const FEATURES: [(&str, i16); 2] = [("group.version", 1), ("share.version", 1)];
+const FEATURES: [(&str, i16); 2] = [("group.version", 1), ("share.version", 2)];
 
 /// Creates the request that represents an unsupported version.
 pub(crate) fn unsupported_version_request() -> ApiVersionsRequest {

@@ -33,6 +33,7 @@ const VERSION: i16 = 2;
 const GROUP: i8 = 32;
 const ACCEPT: i8 = 1;
 const RELEASE: i8 = 2;
+const RENEW: i8 = 4;
 /// An offset and the number of its deliveries.
 type Delivery = (i64, i16);
 
@@ -283,6 +284,23 @@ fn records_are_delivered_until_they_are_accepted() {
         // The connection breaks, so another member receives the record.
         drop(first);
         assert_eq!(second.fetch().await, [(2, 2)]);
+    });
+}
+
+#[test]
+fn group_setting_disables_renewal() {
+    with_node(KafkaConfig::default(), |address| async move {
+        let mut admin = connect(address).await;
+        admin.prepare(1).await;
+        let mut member = Member::join(address, "m").await;
+        assert_eq!(member.fetch().await, [(0, 1)]);
+        assert_eq!(member.acknowledge(0, RENEW).await, 0);
+        admin
+            .configure_group("share.renew.acknowledge.enable", "false")
+            .await;
+        let refused = ErrorCode::InvalidRecordState.code();
+        assert_eq!(member.acknowledge(0, RENEW).await, refused);
+        assert_eq!(member.acknowledge(0, ACCEPT).await, 0);
     });
 }
 

@@ -68,7 +68,7 @@ fn ranges_must_ascend() {
 fn a_record_is_given_up_after_too_many_failures() {
     let a = member("a");
     let mut harness = Harness::with_group(GroupSettings {
-        max_failures: 3,
+        max_failures: Some(3),
         ..GroupSettings::default()
     });
     for delivery in 1..=3 {
@@ -89,8 +89,8 @@ fn renewal_extends_a_lock_by_its_whole_duration() {
     harness.advance(duration / 2);
     harness.acknowledge(&a, &[(2, 4, Renew)]).unwrap();
     harness.advance(duration / 2);
-    assert_eq!((harness.view().locked, harness.view().returned), (2, 8));
+    assert_eq!((harness.view().locked, harness.view().waiting), (2, 8));
     harness.acknowledge(&a, &[(2, 3, Accept)]).unwrap();
     harness.advance(duration / 2);
-    assert_eq!((harness.view().locked, harness.view().returned), (0, 9));
+    assert_eq!((harness.view().locked, harness.view().waiting), (0, 9));
 }

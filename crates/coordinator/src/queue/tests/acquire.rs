@@ -91,7 +91,7 @@ fn returned_records_that_compaction_removed_are_finished() {
         harness.acquire_read(&a, 10, AcquireMode::Strict, &read),
         [(4, 6, 2)]
     );
-    assert_eq!((harness.start(), harness.view().returned), (4, 0));
+    assert_eq!((harness.start(), harness.view().waiting), (4, 0));
 }
 
 #[test]

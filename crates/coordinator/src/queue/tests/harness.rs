@@ -103,7 +103,7 @@ impl Harness {
                     self.log.drain(..superseded as usize);
                     self.log_start = offset.get();
                 }
-                QueueNotification::Available(_) => {}
+                _ => {}
             }
             self.notifications.push(notification);
         }
@@ -168,6 +168,7 @@ impl Harness {
         read: &[ReadRange],
     ) -> Vec<(u64, u64, u16)> {
         let request = Acquire {
+            lock_duration: None,
             member,
             max_records,
             mode,
@@ -181,9 +182,27 @@ impl Harness {
 
     pub(super) fn deliverable(&mut self, member: &MemberId, max_records: u32) -> Vec<(u64, u64)> {
         let end = Offset::new(Self::HIGH_WATERMARK);
-        let ranges = self.queues.deliverable(&group(), member, max_records, end);
-        let ranges = ranges.unwrap().into_iter();
+        let ranges = self.wanted(&group(), member, max_records, end).into_iter();
         ranges.map(|it| (it.first.get(), it.end.get())).collect()
+    }
+
+    pub(super) fn wanted(
+        &mut self,
+        group: &GroupId,
+        member: &MemberId,
+        max_records: u32,
+        end: Offset,
+    ) -> Vec<OffsetRange> {
+        let request = Acquire {
+            member,
+            max_records,
+            mode: AcquireMode::Strict,
+            lock_duration: None,
+            read: &[],
+        };
+        let wanted =
+            self.event(|queues, now, fx| queues.deliverable(now, group, &request, end, fx));
+        wanted.unwrap().unwrap()
     }
 
     /// Acknowledges ranges, each given by its first offset, its end and the kind.

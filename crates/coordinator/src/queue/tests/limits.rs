@@ -77,6 +77,7 @@ fn no_records_are_locked_without_memory() {
     let limits = QueueLimits {
         groups: 1,
         bytes: 700,
+        ..QueueLimits::default()
     };
     let mut harness = Harness::new(GroupSettings::default());
     harness.queues = QueueCoordinator::new(limits, Arc::default());
@@ -88,6 +89,7 @@ fn no_records_are_locked_without_memory() {
     let a = member("a");
     assert_eq!(harness.acquire(&a, 5), [(0, 5, 1)]);
     let request = Acquire {
+        lock_duration: None,
         member: &a,
         max_records: 1,
         mode: AcquireMode::Strict,

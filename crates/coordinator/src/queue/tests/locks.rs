@@ -20,7 +20,7 @@ const MOMENT: Duration = Duration::from_millis(100);
 fn an_expired_lock_returns_the_records_as_failed() {
     let (a, b) = (member("a"), member("b"));
     let mut harness = Harness::with_group(GroupSettings {
-        max_failures: 2,
+        max_failures: Some(2),
         ..GroupSettings::default()
     });
     harness.acquire(&a, 10);
@@ -40,7 +40,7 @@ fn an_expired_lock_returns_the_records_as_failed() {
 fn a_closed_session_returns_its_records_without_a_failure() {
     let a = member("a");
     let mut harness = Harness::with_group(GroupSettings {
-        max_failures: 2,
+        max_failures: Some(2),
         ..GroupSettings::default()
     });
     harness.acquire(&member("b"), 1);
@@ -105,9 +105,9 @@ fn many_expired_locks_end_in_several_ticks() {
     harness.acknowledge(&a, &singles).unwrap();
     harness.elapsed += DURATION;
     harness.event(|queues, now, effects| queues.tick(now, effects));
-    assert_eq!(harness.view().returned, 10_000);
+    assert_eq!(harness.view().waiting, 10_000);
     assert_eq!(harness.queues.next_deadline(), Some(harness.elapsed));
     harness.advance(Duration::ZERO);
-    assert_eq!(harness.view().returned, 25_000);
+    assert_eq!(harness.view().waiting, 25_000);
     assert_eq!(harness.queues.describe(&group()).unwrap().locked, 0);
 }

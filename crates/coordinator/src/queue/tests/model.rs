@@ -17,7 +17,7 @@ use crate::{
     group::{GroupId, MemberId},
     queue::{
         AcknowledgeKind, Acknowledgement, Acquire, AcquireMode, Effects, GroupSettings,
-        OffsetRange, ReadRange, SessionEnd,
+        OffsetRange, PendingState, ReadRange, SessionEnd,
     },
 };
 
@@ -28,9 +28,10 @@ const TENTH: Duration = Duration::from_millis(100);
 fn settings() -> GroupSettings {
     GroupSettings {
         lock_duration: 30 * TENTH,
-        max_failures: 3,
+        max_failures: Some(3),
         max_locks: 20,
         max_member_locks: 12,
+        ..GroupSettings::default()
     }
 }
 
@@ -116,7 +117,7 @@ impl ModelGroup {
             .min(settings.max_member_locks as usize - self.held_by(request.member).len());
         let requested = free.min(request.max_records as usize);
         let limit = match request.mode {
-            AcquireMode::Strict => requested,
+            AcquireMode::Strict | AcquireMode::KeyBatches => requested,
             AcquireMode::WholeBatches => free,
         };
         let (mut acquired, mut position) = (Vec::new(), 0);
@@ -162,7 +163,7 @@ impl ModelGroup {
             AcknowledgeKind::Release => {
                 record.holder = None;
                 record.failures += 1;
-                record.finished = record.failures == settings().max_failures;
+                record.finished = Some(record.failures) == settings().max_failures;
             }
             _ => (record.holder, record.finished) = (None, true),
         }
@@ -225,8 +226,7 @@ impl Driver {
     fn fetch(&mut self, group: &GroupId, member: &MemberId) {
         let max_records = self.random.random_range(1..15);
         let end = Offset::new(self.log.end);
-        let queues = &mut self.harness.queues;
-        let wanted = queues.deliverable(group, member, max_records, end).unwrap();
+        let wanted = self.harness.wanted(group, member, max_records, end);
         let mut read: Vec<_> = wanted.into_iter().map(|it| self.log.read(it)).collect();
         // The response may have no space for everything.
         let kept = self.random.random_range(0..2 * read.len() + 1);
@@ -236,6 +236,7 @@ impl Driver {
             false => AcquireMode::WholeBatches,
         };
         let request = Acquire {
+            lock_duration: None,
             member,
             max_records,
             mode,
@@ -380,6 +381,7 @@ impl Driver {
     /// Crashes after an event whose records are lost, so its result was never sent.
     fn restart(&mut self, group: &GroupId, member: &MemberId) {
         let request = Acquire {
+            lock_duration: None,
             member,
             max_records: 5,
             mode: AcquireMode::Strict,
@@ -395,7 +397,7 @@ impl Driver {
                 .queues
                 .pending(now, id, Offset::ZERO, usize::MAX);
             for run in all.unwrap() {
-                let Some((_, left)) = run.holder else {
+                let PendingState::Locked(_, left) = run.state else {
                     continue;
                 };
                 assert!(left <= settings().lock_duration);
@@ -421,7 +423,7 @@ impl Driver {
             );
             assert_eq!(view.locked, model.locked() as u64);
             assert!(view.locked <= settings().max_locks.into());
-            assert!(view.returned < 2 * u64::from(settings().max_locks));
+            assert!(view.waiting < 2 * u64::from(settings().max_locks));
             let mut pending = Vec::new();
             let mut from = Offset::ZERO;
             loop {
@@ -432,9 +434,12 @@ impl Driver {
                     let record = Record {
                         deliveries: run.deliveries,
                         failures: run.failures,
-                        holder: run
-                            .holder
-                            .map(|(member, left)| (member, now.elapsed + left)),
+                        holder: match run.state {
+                            PendingState::Locked(member, left) => {
+                                Some((member, now.elapsed + left))
+                            }
+                            _ => None,
+                        },
                         finished: false,
                     };
                     let offsets = run.range.first.get()..run.range.end.get();
@@ -445,7 +450,7 @@ impl Driver {
                 .unfinished()
                 .map(|(offset, record)| (offset, record.clone()));
             assert_eq!(pending, expected.collect::<Vec<_>>());
-            max_bytes += 1_200 + 100 * (view.locked + view.returned) as usize;
+            max_bytes += 1_200 + 100 * (view.locked + view.waiting) as usize;
         }
         assert!(self.harness.queues.memory_bytes() <= max_bytes);
     }

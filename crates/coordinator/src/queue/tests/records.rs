@@ -38,6 +38,7 @@ fn full_record() -> QueueRecord {
         range: range(5, u64::MAX),
         next: Offset::new(600),
         runs,
+        details: Box::default(),
     };
     let changes = vec![
         Change::Start(Offset::new(300)),
@@ -93,7 +94,7 @@ fn the_format_is_stable() {
         &[1, 1, 0],
         // Member "a" locks one range, from 0 on, of 10 records, for 300 tenths of a second.
         &[1, 2, 1, b'a', 0xac, 2, 1, 0, 10],
-        &[1, 4, 1, 0, 2, 5, 1, 1, 4, 1],
+        &[1, 4, 1, 0, 2, 5, 1, 1, 4, 1, 11, 0xc0, 0x84, 0x3d, 1, 4, 1],
     ];
     assert_eq!(values, expected);
 }

@@ -1,0 +1,192 @@
+//! Share groups: their members, and the records that queue groups deliver to them.
+
+use std::{sync::Arc, time::Duration};
+
+use quipu_coordinator::{
+    group::{GroupId, MemberId, ShareHeartbeat, ShareHeartbeatResponse},
+    queue::{Acknowledgement, SessionEnd},
+};
+use quipu_model::{PartitionId, PartitionKey};
+use quipu_proto::peer::v1::{AlterGroup, change_request::Change};
+
+use super::session::{Operation, Resource, Session};
+use crate::{
+    core::{ManagedOffsets, QueueAction, QueueProgress, QueueRequestError, Receive, Received},
+    error::{BrokerError, GroupRequestError},
+    metadata::{GroupConfig, GroupSetting, Topic, validate_change},
+};
+
+impl Session {
+    /// Processes the heartbeat of a share group member, which may also add the member.
+    ///
+    /// # Errors
+    /// Returns an error if the request is invalid, if the member is unknown, or if this node does
+    /// not coordinate the group.
+    pub async fn share_group_heartbeat(
+        &self,
+        group: GroupId,
+        heartbeat: ShareHeartbeat,
+    ) -> Result<ShareHeartbeatResponse, GroupRequestError> {
+        let core = self.authorize(Operation::Read, Resource::Group(&group))?;
+        let result = core.call_coordinator(group, move |groups, group, now, effects| {
+            groups.share_heartbeat(now, group, &heartbeat, effects)
+        });
+        Ok(result.await??)
+    }
+
+    /// Creates a share group without members, unless it exists.
+    ///
+    /// # Errors
+    /// Returns an error if the group has members or is of another kind, or if this node does not
+    /// coordinate it.
+    pub async fn create_share_group(&self, group: GroupId) -> Result<(), GroupRequestError> {
+        let core = self.authorize(Operation::Read, Resource::Group(&group))?;
+        let creating = core.call_coordinator(group, |groups, group, now, effects| {
+            groups.create_share_group(now, group, effects)
+        });
+        Ok(creating.await??)
+    }
+
+    /// Removes a member of a share group.
+    ///
+    /// # Errors
+    /// Returns an error if the member is unknown, or if this node does not coordinate the group.
+    pub async fn share_group_leave(
+        &self,
+        group: GroupId,
+        member: MemberId,
+    ) -> Result<(), GroupRequestError> {
+        let core = self.authorize(Operation::Read, Resource::Group(&group))?;
+        let result = core.call_coordinator(group, move |groups, group, now, effects| {
+            groups.share_leave(now, group, &member, effects)
+        });
+        Ok(result.await??)
+    }
+
+    /// Locks records of a partition for a member of a queue group and returns them. Returns nothing
+    /// if no records can be delivered now. Creates the group in the partition if it does not exist.
+    ///
+    /// # Errors
+    /// Returns an error if this node does not lead the partition.
+    pub async fn receive(&self, request: Receive<'_>) -> Result<Received, BrokerError> {
+        self.authorize(Operation::Read, Resource::Group(request.group))?;
+        let core = self.authorize(Operation::Read, Resource::Topic(request.topic))?;
+        core.receive(request).await
+    }
+
+    /// Resolves when [`Session::receive`] may find records that it did not find before, or when
+    /// this node no longer leads the partition.
+    pub async fn queue_changed(
+        &self,
+        topic: &str,
+        partition: PartitionId,
+        seen: Option<QueueProgress>,
+    ) {
+        self.unrestricted()
+            .queue_changed(topic, partition, seen)
+            .await;
+    }
+
+    /// Applies acknowledgements of a member: all of them or, after an error, none.
+    ///
+    /// # Errors
+    /// Returns an error if the member does not hold a record, or if this node does not lead the
+    /// partition.
+    pub async fn acknowledge(
+        &self,
+        group: &GroupId,
+        member: &MemberId,
+        partition: (&str, PartitionId),
+        acknowledgements: Vec<Acknowledgement>,
+    ) -> Result<(), QueueRequestError> {
+        self.authorize(Operation::Read, Resource::Group(group))?;
+        let core = self.authorize(Operation::Read, Resource::Topic(partition.0))?;
+        let acknowledging = core.acknowledge(group, member, partition, acknowledgements);
+        acknowledging.await
+    }
+
+    /// Releases the records that a member of a queue group holds in the given partitions.
+    pub async fn end_queue_session(
+        &self,
+        group: &GroupId,
+        member: &MemberId,
+        partitions: impl IntoIterator<Item = PartitionKey>,
+        end: SessionEnd,
+    ) {
+        if let Ok(core) = self.authorize(Operation::Read, Resource::Group(group)) {
+            core.end_queue_session(group, member, partitions, end).await;
+        }
+    }
+
+    /// Returns the topics that queue groups have read, sorted by name.
+    pub fn queue_topics(&self) -> Vec<Arc<Topic>> {
+        let mut topics = self.unrestricted().queue_topics();
+        topics.retain(|topic| self.may_describe(Resource::Topic(topic.name.as_str())));
+        topics
+    }
+
+    /// Describes or changes a queue group in several partitions, whichever nodes lead them. Returns
+    /// one result for each partition, in the same order.
+    pub async fn manage_queues(
+        &self,
+        group: &GroupId,
+        actions: &[(PartitionKey, QueueAction)],
+    ) -> Vec<ManagedOffsets> {
+        let authorized = actions.iter().try_for_each(|(key, action)| {
+            let (on_group, on_topic) = match action {
+                QueueAction::Describe => (Operation::Describe, Operation::Describe),
+                QueueAction::Reset(_) => (Operation::Read, Operation::Read),
+                QueueAction::Delete => (Operation::Delete, Operation::Read),
+            };
+            self.authorize(on_group, Resource::Group(group))?;
+            self.authorize(on_topic, Resource::TopicId(key.topic))
+                .map(drop)
+        });
+        match authorized {
+            Ok(()) => self.unrestricted().manage_queues(group, actions).await,
+            Err(error) => vec![Err(error); actions.len()],
+        }
+    }
+
+    /// Returns the effective settings of a group.
+    pub fn group_config(&self, group: &GroupId) -> Arc<GroupConfig> {
+        self.unrestricted().group_config(group)
+    }
+
+    /// Returns all settings of a group, sorted by name.
+    ///
+    /// # Errors
+    /// Returns an error if the caller is not authorized.
+    pub fn group_settings(&self, group: &GroupId) -> Result<Vec<GroupSetting>, BrokerError> {
+        let core = self.authorize(Operation::DescribeConfigs, Resource::Group(group))?;
+        Ok(core.metadata.image().group_configs.list(group))
+    }
+
+    /// Changes settings of a group, or only validates the change.
+    ///
+    /// # Errors
+    /// Returns an error if the change is rejected or the cluster metadata cannot be changed now.
+    pub async fn alter_group(
+        &self,
+        group: &GroupId,
+        set: impl IntoIterator<Item = (String, String)>,
+        reset: Vec<String>,
+        validate_only: bool,
+    ) -> Result<(), BrokerError> {
+        let core = self.authorize(Operation::AlterConfigs, Resource::Group(group))?;
+        let change = Change::AlterGroup(AlterGroup {
+            group: group.to_string(),
+            set: set.into_iter().collect(),
+            reset,
+        });
+        match validate_only {
+            true => validate_change(&core.metadata.image(), change),
+            false => core.controller()?.change_and_wait(change).await,
+        }
+    }
+
+    /// Returns how long a record stays locked for the member that acquired it.
+    pub fn lock_duration(&self, group: &GroupId) -> Duration {
+        self.group_config(group).queue.lock_duration
+    }
+}

@@ -1,0 +1,354 @@
+//! Scans, reads and locks the records of a partition that this node leads.
+
+use std::{cmp::Reverse, time::Duration};
+
+use quipu_coordinator::{
+    group::{GroupId, MemberId},
+    queue::{
+        Acquire, AcquireMode, Acquired, OffsetRange, QueueError, ReadRange, ScanPlan, push_range,
+    },
+};
+use quipu_model::{Offset, PartitionId, TimestampMs, batch::Record, headers};
+
+use super::{LedQueue, Receive, Received, batches::read_records};
+use crate::{
+    error::{BrokerError, Reason},
+    metadata::{DeliveryOrder, OffsetReset},
+    queues::{DecodedRecords, QueueMember, QueueMessage, Receipt, inspect},
+};
+
+/// The maximum number of reads for one request. Another read is necessary if compaction has removed
+/// the records that the previous read requested.
+const MAX_READS: usize = 16;
+/// The maximum number of scans for one request. It bounds the latency of a large backlog.
+const MAX_SCANS: usize = 32;
+const MAX_SCAN_BYTES: usize = 4 << 20;
+/// The maximum size of the messages that a member takes at once, unless there is only one.
+pub(super) const MAX_TAKE_BYTES: usize = 1 << 20;
+
+/// The parts of a request for records that events need.
+#[derive(Clone, Debug)]
+struct Demand {
+    group: GroupId,
+    member: MemberId,
+    max_records: u32,
+    mode: AcquireMode,
+    lock_duration: Option<Duration>,
+}
+
+impl Demand {
+    fn acquire<'a>(&'a self, read: &'a [ReadRange]) -> Acquire<'a> {
+        Acquire {
+            member: &self.member,
+            max_records: self.max_records,
+            mode: self.mode,
+            lock_duration: self.lock_duration,
+            read,
+        }
+    }
+}
+
+/// The next step of a request.
+enum Step {
+    Scan(ScanPlan),
+    /// The offsets to deliver, or `None` after expired records were removed.
+    Read(Option<Vec<OffsetRange>>),
+}
+
+impl LedQueue<'_> {
+    /// Locks records and returns their batches as they are stored.
+    pub(super) async fn receive(&self, request: &Receive<'_>) -> Result<Received, BrokerError> {
+        let demand = Demand {
+            group: request.group.clone(),
+            member: request.member.clone(),
+            max_records: request.max_records,
+            mode: request.mode,
+            lock_duration: None,
+        };
+        let scans = self.core.group_config(request.group).queue.scans;
+        for _ in 0..MAX_READS {
+            let turn = self.queue.turn(request.group).lock_owned().await;
+            let progress = Some(self.progress());
+            let Some(wanted) = self.deliverable(&demand).await? else {
+                break;
+            };
+            let mut read = read_records(&self.data, &wanted, request.max_bytes).await?;
+            if read.ranges.is_empty() {
+                return Ok(Received::nothing(progress));
+            }
+            let ranges = std::mem::take(&mut read.ranges);
+            let locking = self.lock(
+                demand.clone(),
+                if scans {
+                    only_wanted(&ranges, &wanted)
+                } else {
+                    ranges
+                },
+            );
+            // The next request can read while these locks are being stored.
+            drop(turn);
+            let acquired = locking.await?;
+            if !acquired.is_empty() {
+                return Ok(Received {
+                    batches: read.batches_of(&acquired),
+                    acquired,
+                    progress,
+                });
+            }
+        }
+        Ok(Received::nothing(None))
+    }
+
+    /// Locks records and returns them as messages. Returns `None` if the search is incomplete.
+    pub(super) async fn take(
+        &self,
+        member: &QueueMember,
+        max_records: u32,
+    ) -> Result<Option<Vec<QueueMessage>>, BrokerError> {
+        let group = &member.queue.group;
+        let mode = if member.batch_keys {
+            AcquireMode::KeyBatches
+        } else {
+            AcquireMode::Strict
+        };
+        let demand = Demand {
+            group: group.clone(),
+            member: member.id.clone(),
+            max_records,
+            mode,
+            lock_duration: member.lock_duration,
+        };
+        for _ in 0..MAX_READS {
+            let turn = self.queue.turn(group).lock_owned().await;
+            let Some(wanted) = self.deliverable(&demand).await? else {
+                break;
+            };
+            let read = self
+                .core
+                .queues
+                .pages
+                .read(&self.data, &wanted, MAX_TAKE_BYTES)
+                .await?;
+            if read.ranges.is_empty() {
+                return Ok(Some(Vec::new()));
+            }
+            let locking = self.lock(demand.clone(), read_ranges(&read));
+            drop(turn);
+            let mut messages = messages(self.data.key().partition, read.records, &locking.await?);
+            if messages.len() > 1 && self.core.group_config(group).order == DeliveryOrder::None {
+                messages.sort_by_key(|it| {
+                    Reverse(headers::parse(&it.record.headers, headers::PRIORITY).unwrap_or(0_u64))
+                });
+            }
+            if !messages.is_empty() {
+                return Ok(Some(messages));
+            }
+        }
+        Ok(None)
+    }
+
+    /// Enqueues the event that locks records. The future resolves when the locks are stored.
+    fn lock(
+        &self,
+        demand: Demand,
+        read: Vec<ReadRange>,
+    ) -> impl Future<Output = Result<Vec<Acquired>, BrokerError>> {
+        let locking = self.queue.call(move |queues, now, effects| {
+            match queues.acquire(now, &demand.group, &demand.acquire(&read), effects) {
+                // The group was deleted in the meantime.
+                Err(QueueError::UnknownGroup(_)) => Ok(Vec::new()),
+                acquired => acquired,
+            }
+        });
+        async { Ok(locking.await??) }
+    }
+
+    /// Returns the offsets to deliver next. Creates the group and scans records if necessary.
+    /// Returns `None` if the search is incomplete.
+    async fn deliverable(&self, demand: &Demand) -> Result<Option<Vec<OffsetRange>>, BrokerError> {
+        let (log_start, end) = (self.data.start_offset(), self.high_watermark());
+        for is_last in (0..=MAX_SCANS).map(|round| round == MAX_SCANS) {
+            let own = demand.clone();
+            let planning = self.queue.prepare(move |queues, now, effects| {
+                queues.log_start_moved(now, log_start, effects);
+                queues.drop_overflow(now, &own.group, end, effects)?;
+                match queues.plan_scan(now, &own.group, end, effects)? {
+                    Some(plan) if !is_last => Ok(Step::Scan(plan)),
+                    _ => queues
+                        .deliverable(now, &own.group, &own.acquire(&[]), end, effects)
+                        .map(Step::Read),
+                }
+            });
+            match planning.await? {
+                Ok(Step::Scan(plan)) => self.scan(&demand.group, plan).await?,
+                Ok(Step::Read(Some(wanted))) if !(is_last && wanted.is_empty()) => {
+                    return Ok(Some(wanted));
+                }
+                Ok(Step::Read(_)) => {}
+                Err(QueueError::UnknownGroup(_)) => self.open(&demand.group, None).await?,
+                Err(error) => return Err(error.into()),
+            }
+        }
+        Ok(None)
+    }
+
+    /// Scans the records that are new or due. Returns whether none remain.
+    pub(super) async fn catch_up(&self, group: &GroupId) -> Result<bool, BrokerError> {
+        let (log_start, end) = (self.data.start_offset(), self.high_watermark());
+        for _ in 0..MAX_SCANS {
+            let _turn = self.queue.turn(group).lock_owned().await;
+            let own = group.clone();
+            let planning = self.queue.prepare(move |queues, now, effects| {
+                queues.log_start_moved(now, log_start, effects);
+                queues.drop_overflow(now, &own, end, effects)?;
+                queues.plan_scan(now, &own, end, effects)
+            });
+            match planning.await? {
+                Ok(Some(plan)) => self.scan(group, plan).await?,
+                Ok(None) | Err(QueueError::UnknownGroup(_)) => return Ok(true),
+                Err(error) => return Err(error.into()),
+            }
+        }
+        Ok(false)
+    }
+
+    async fn scan(&self, group: &GroupId, plan: ScanPlan) -> Result<(), BrokerError> {
+        let read = self
+            .core
+            .queues
+            .pages
+            .read(&self.data, &plan.ranges, MAX_SCAN_BYTES)
+            .await?;
+        let (config, queue) = (
+            self.core.group_config(group),
+            (self.topic.name.as_str(), group),
+        );
+        let records = read
+            .records
+            .iter()
+            .filter_map(|record| inspect(record, queue, &config, plan.time));
+        let records: Vec<_> = records.collect();
+        let (group, read) = (
+            group.clone(),
+            ScanPlan {
+                ranges: read.ranges,
+                ..plan
+            },
+        );
+        Ok(self
+            .queue
+            .prepare(move |queues, now, effects| queues.scan(now, &group, &read, &records, effects))
+            .await??)
+    }
+
+    /// Creates a group, unless it exists. Without `start`, the settings of the group determine it.
+    pub(super) async fn open(
+        &self,
+        group: &GroupId,
+        start: Option<Offset>,
+    ) -> Result<(), BrokerError> {
+        let (log_start, end) = (self.data.start_offset(), self.high_watermark());
+        let start = match (start, self.core.group_config(group).offset_reset) {
+            (Some(start), _) => start.max(log_start).min(end),
+            (None, OffsetReset::Earliest) => log_start,
+            (None, OffsetReset::Latest) => end,
+            (None, OffsetReset::MaxAge(age)) => {
+                let age = i64::try_from(age.as_millis()).unwrap_or(i64::MAX);
+                let oldest = TimestampMs::new(self.core.now().get().saturating_sub(age));
+                let record = self.data.offset_for_timestamp(oldest).await?;
+                record.map_or(end, |record| record.offset)
+            }
+        };
+        let group = group.clone();
+        Ok(self
+            .queue
+            .call(move |queues, now, effects| queues.create(now, &group, start, effects))
+            .await??)
+    }
+
+    /// Locks a pending record for a member.
+    pub(super) async fn claim(
+        &self,
+        member: QueueMember,
+        offset: Offset,
+    ) -> Result<Vec<QueueMessage>, BrokerError> {
+        let record = match self.core.queues.pages.record(&self.data, offset).await {
+            Err(error) if error.reason == Reason::OffsetOutOfRange => None,
+            record => record?,
+        };
+        let record = record.ok_or(QueueError::NotPending(offset))?;
+        let claiming = self.queue.call(move |queues, now, effects| {
+            queues.claim(
+                now,
+                &member.queue.group,
+                (&member.id, member.lock_duration),
+                offset,
+                effects,
+            )
+        });
+        Ok(messages(
+            self.data.key().partition,
+            vec![record],
+            &claiming.await??,
+        ))
+    }
+}
+
+/// Removes the neighbors of the wanted records from whole batches.
+fn only_wanted(read: &[ReadRange], wanted: &[OffsetRange]) -> Vec<ReadRange> {
+    let mut parts = Vec::new();
+    for whole in read {
+        let wanted = &wanted[wanted.partition_point(|it| it.end <= whole.range.first)..];
+        for range in wanted
+            .iter()
+            .map(|it| it.intersection(whole.range))
+            .take_while(|it| !it.is_empty())
+        {
+            let batches = whole.batches.iter().map(|batch| batch.intersection(range));
+            parts.push(ReadRange {
+                range,
+                batches: batches.filter(|batch| !batch.is_empty()).collect(),
+            });
+        }
+    }
+    parts
+}
+
+/// Describes which of the offsets that were read have a record.
+fn read_ranges(read: &DecodedRecords) -> Vec<ReadRange> {
+    let mut offsets = read.records.iter().map(|record| record.offset).peekable();
+    let ranges = read.ranges.iter().map(|range| {
+        let mut batches = Vec::new();
+        while let Some(offset) = offsets.next_if(|offset| range.contains(*offset)) {
+            push_range(&mut batches, offset.into());
+        }
+        ReadRange {
+            range: *range,
+            batches,
+        }
+    });
+    ranges.collect()
+}
+
+/// Returns the acquired records as messages.
+fn messages(
+    partition: PartitionId,
+    records: Vec<Record>,
+    acquired: &[Acquired],
+) -> Vec<QueueMessage> {
+    let messages = records.into_iter().filter_map(|record| {
+        let offset = record.offset;
+        let run = acquired.get(acquired.partition_point(|run| run.range.end <= offset))?;
+        run.range.contains(offset).then_some(QueueMessage {
+            receipt: Receipt {
+                partition,
+                offset,
+                delivery: run.deliveries,
+            },
+            record,
+            failures: run.failures,
+            first_failed_at: run.first_failed_at,
+        })
+    });
+    messages.collect()
+}

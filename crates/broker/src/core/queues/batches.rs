@@ -1,0 +1,112 @@
+//! Reads whole batches for Kafka's share consumers, without decoding their records.
+
+use bytes::Bytes;
+use quipu_coordinator::queue::{Acquired, OffsetRange, ReadRange};
+use quipu_model::{Offset, batch::BatchHeader};
+use quipu_replication::Partition;
+
+use crate::error::BrokerError;
+
+/// The place of a batch in the bytes that were read.
+#[derive(Debug)]
+struct BatchPlace {
+    offsets: OffsetRange,
+    /// The index in [`ReadRecords::chunks`].
+    chunk: usize,
+    start: usize,
+    end: usize,
+}
+
+/// The data read from the log for a request.
+#[derive(Debug, Default)]
+pub(super) struct ReadRecords {
+    pub(super) ranges: Vec<ReadRange>,
+    chunks: Vec<Bytes>,
+    batches: Vec<BatchPlace>,
+}
+
+impl ReadRecords {
+    /// Returns the batches that contain acquired records. They are copied only if they are not
+    /// consecutive in the log.
+    pub(super) fn batches_of(&self, acquired: &[Acquired]) -> Bytes {
+        let mut parts: Vec<(usize, usize, usize)> = Vec::new();
+        let mut acquired = acquired.iter().map(|acquired| acquired.range).peekable();
+        for batch in &self.batches {
+            // Both lists are in ascending order.
+            while acquired
+                .next_if(|it| it.end <= batch.offsets.first)
+                .is_some()
+            {}
+            if acquired
+                .peek()
+                .is_none_or(|it| it.first >= batch.offsets.end)
+            {
+                continue;
+            }
+            match parts.last_mut() {
+                Some((chunk, _, end)) if *chunk == batch.chunk && *end == batch.start => {
+                    *end = batch.end;
+                }
+                _ => parts.push((batch.chunk, batch.start, batch.end)),
+            }
+        }
+        let parts = parts.into_iter();
+        let parts = parts.map(|(chunk, start, end)| self.chunks[chunk].slice(start..end));
+        match &parts.collect::<Vec<_>>()[..] {
+            [all] => all.clone(),
+            parts => parts.concat().into(),
+        }
+    }
+}
+
+/// Reads the batches that contain the wanted offsets, in ascending order.
+pub(super) async fn read_records(
+    partition: &Partition,
+    wanted: &[OffsetRange],
+    max_bytes: usize,
+) -> Result<ReadRecords, BrokerError> {
+    let mut read = ReadRecords::default();
+    let mut left = max_bytes;
+    // The end of the last batch. One batch can contain several wanted ranges.
+    let mut position = Offset::ZERO;
+    for (ranges_left, range) in (1..=wanted.len()).rev().zip(wanted) {
+        position = position.max(range.first);
+        while position < range.end {
+            // Divide the byte limit among the remaining ranges, because a read scans up to its
+            // limit. With the full limit, many short ranges would scan the same part of the log
+            // repeatedly.
+            let bytes = partition.read(position, left / ranges_left).await?.bytes;
+            let chunk = read.chunks.len();
+            let (mut start, mut batches, first) = (0, Vec::new(), position);
+            while let Some(Ok(header)) = bytes.get(start..).map(BatchHeader::parse) {
+                let end = start + header.total_len();
+                let is_first = read.batches.is_empty() && batches.is_empty();
+                // If the range is a gap, the next batch shows where the gap ends.
+                let is_needed = header.base_offset < range.end || start == 0;
+                if !is_needed || (end - start > left && !is_first) {
+                    break;
+                }
+                let offsets = OffsetRange::new(header.base_offset, header.next_offset());
+                if !header.is_control() {
+                    batches.push(offsets);
+                    read.batches.push(BatchPlace {
+                        offsets,
+                        chunk,
+                        start,
+                        end,
+                    });
+                }
+                left = left.saturating_sub(end - start);
+                position = offsets.end;
+                start = end;
+            }
+            if position == first {
+                return Ok(read);
+            }
+            read.chunks.push(bytes);
+            let range = OffsetRange::new(first, position);
+            read.ranges.push(ReadRange { range, batches });
+        }
+    }
+    Ok(read)
+}

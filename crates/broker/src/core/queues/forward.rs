@@ -1,0 +1,284 @@
+//! Appends dead letters and scheduled records to their target topics. A failed append is retried
+//! until it succeeds.
+
+use std::{collections::HashMap, sync::Arc, time::Duration};
+
+use quipu_coordinator::{
+    group::GroupId,
+    queue::{Forwarding, Outbox, Outgoing, push_range},
+};
+use quipu_model::{
+    Offset, PartitionId, PartitionKey, ProducerEpoch, Sequence, TimestampMs, batch::Record,
+    headers, partition_for_key,
+};
+use tokio::{task::JoinSet, time::sleep};
+
+use super::{LedQueue, route::build_batch};
+use crate::{
+    core::Core,
+    error::{BrokerError, Reason},
+    metadata::Topic,
+    queues::{Cron, QueueName, QueuePartition, dead_letter, record_bytes, scheduled},
+};
+
+const MIN_RETRY_BACKOFF: Duration = Duration::from_millis(20);
+const MAX_RETRY_BACKOFF: Duration = Duration::from_secs(5);
+/// The maximum size of a batch with more than one record.
+const MAX_BATCH_BYTES: usize = 1 << 20;
+
+impl Core {
+    /// Runs a task that forwards records for each state partition that starts on this node.
+    pub(crate) async fn forward_queues(self: Arc<Self>) {
+        let mut tasks = JoinSet::new();
+        loop {
+            for (key, queue, stopped) in self.queues.started_partitions().await {
+                tasks
+                    .spawn(stopped.run_until_cancelled_owned(
+                        Arc::clone(&self).forward_partition(key, queue),
+                    ));
+            }
+            while tasks.try_join_next().is_some() {}
+        }
+    }
+
+    async fn forward_partition(self: Arc<Self>, key: PartitionKey, queue: Arc<QueuePartition>) {
+        let mut backoff = MIN_RETRY_BACKOFF;
+        while let Some(topic) = self.topic_name(key.topic) {
+            if !queue.is_active() {
+                // The coordinator sends this notification when it has loaded its state.
+                queue.forwarding_due().await;
+                continue;
+            }
+            let forwarding = async {
+                self.led_queue(topic.as_str(), key.partition)
+                    .await?
+                    .forward_or_wait()
+                    .await
+            };
+            let Err(error) = Box::pin(forwarding).await else {
+                backoff = MIN_RETRY_BACKOFF;
+                continue;
+            };
+            if backoff == MAX_RETRY_BACKOFF
+                && !matches!(error.reason, Reason::NotLeader | Reason::NotCoordinator)
+            {
+                tracing::warn!(%topic, partition = %key.partition, %error, "dead letters or scheduled records are not stored yet; the broker keeps them and retries");
+            }
+            sleep(backoff).await;
+            backoff = (2 * backoff).min(MAX_RETRY_BACKOFF);
+        }
+    }
+}
+
+/// A record for the target topic. It has the offset of the original.
+struct Copied {
+    record: Record,
+    /// The next time of a periodic record.
+    repeat_at: Option<TimestampMs>,
+}
+
+impl LedQueue<'_> {
+    /// Forwards one batch of each group. If no group has one, waits until that may have changed.
+    async fn forward_or_wait(&self) -> Result<(), BrokerError> {
+        let (mut appended, mut metadata) =
+            (self.data.high_watermark(), self.core.metadata.applied());
+        appended.mark_unchanged();
+        metadata.mark_unchanged();
+        let (mut is_busy, mut failure) = (false, Ok(()));
+        let target = scheduled::target_of(&self.topic.name);
+        if let Some(target) = target {
+            if self.core.topic_name(target).is_none() {
+                return self
+                    .core
+                    .controller()?
+                    .delete_topic(self.topic.name.as_str())
+                    .await;
+            }
+            let group = scheduled::queue_of(target)?.group;
+            self.open(&group, Some(Offset::ZERO)).await?;
+            is_busy = !self.catch_up(&group).await?;
+        }
+        for group in self.groups().await? {
+            match self.forward_batch(group).await {
+                Ok(forwarded) => is_busy |= forwarded,
+                Err(error) => failure = Err(error),
+            }
+        }
+        if !is_busy {
+            failure?;
+            tokio::select! {
+                () = self.queue.forwarding_due() => {}
+                Ok(()) = appended.changed(), if target.is_some() => {}
+                // The next event also passes changed settings to the coordinator.
+                Ok(()) = metadata.changed() => {}
+            }
+        }
+        Ok(())
+    }
+
+    /// Forwards the next batch of a group. Returns `false` if there is none.
+    async fn forward_batch(&self, group: GroupId) -> Result<bool, BrokerError> {
+        let (own, log_start) = (group.clone(), self.data.start_offset());
+        let listing = self.queue.call(move |queues, now, effects| {
+            queues.log_start_moved(now, log_start, effects);
+            queues.outbox(&own)
+        });
+        let Some(Outbox { last, records }) = listing.await? else {
+            return Ok(false);
+        };
+        let Some(target) = self.target(&group).await? else {
+            self.queue
+                .call(move |queues, now, effects| queues.drop_dead_letters(now, &group, effects))
+                .await??;
+            return Ok(false);
+        };
+        let partitions = target.assignments.len() as u32;
+        let in_flight = last.clone().filter(|last| !last.ranges.is_empty());
+        let max_bytes = if in_flight.is_some() {
+            usize::MAX
+        } else {
+            MAX_BATCH_BYTES
+        };
+        let mut copies = self.copy(&group, &records, max_bytes).await?;
+        let batch = match in_flight {
+            Some(batch) => batch,
+            None => {
+                self.begin(group.clone(), last, &mut copies, partitions)
+                    .await?
+            }
+        };
+        if !copies.is_empty() {
+            let built = build_batch(copies.iter().map(|copy| &copy.record))?;
+            let built = built.with_producer(batch.producer, batch.epoch, Sequence::new(0));
+            // The group may have received another dead-letter topic since the batch began.
+            let partition = PartitionId::new(batch.partition.get() % partitions);
+            match self
+                .core
+                .append_anywhere(&target.name, partition, built)
+                .await
+            {
+                // An earlier attempt stored these records and some that were deleted since.
+                Err(error) if error.reason == Reason::DuplicateSequence => {}
+                appended => drop(appended?),
+            }
+        }
+        let repeats: Vec<_> = copies
+            .iter()
+            .filter_map(|copy| Some((copy.record.offset, copy.repeat_at?)))
+            .collect();
+        self.queue
+            .call(move |queues, now, effects| {
+                queues.end_forwarding(now, &group, batch, &repeats, effects)
+            })
+            .await??;
+        Ok(true)
+    }
+
+    /// Returns the topic to which a group forwards records. Creates a missing dead-letter topic.
+    async fn target(&self, group: &GroupId) -> Result<Option<Arc<Topic>>, BrokerError> {
+        let config = self.core.group_config(group);
+        if config.queue.publishes {
+            let target = scheduled::target_of(&self.topic.name);
+            return Ok(target.and_then(|id| self.core.metadata.image().topic_by_id(id).cloned()));
+        }
+        let Some(name) = config.dead_letter_topic(&self.topic.name, group)? else {
+            return Ok(None);
+        };
+        let settings = HashMap::from([("retention.ms".to_owned(), "-1".to_owned())]);
+        self.core
+            .ensure_topic(&name, None, settings)
+            .await
+            .map(Some)
+    }
+
+    /// Builds the records for the target topic, up to `max_bytes` and at least one.
+    async fn copy(
+        &self,
+        group: &GroupId,
+        records: &[Outgoing],
+        max_bytes: usize,
+    ) -> Result<Vec<Copied>, BrokerError> {
+        let (config, now) = (self.core.group_config(group), self.core.now());
+        let queue = QueueName {
+            topic: self.topic.name.clone(),
+            group: group.clone(),
+        };
+        let origin = (&queue, self.data.key().partition);
+        let (mut copies, mut bytes) = (Vec::new(), 0);
+        for outgoing in records {
+            let copy = match self
+                .core
+                .queues
+                .pages
+                .record(&self.data, outgoing.offset)
+                .await?
+            {
+                Some(mut record) if config.queue.publishes => {
+                    let repeat_at = Cron::of(&record).and_then(|cron| cron.next_time(now).ok());
+                    record.headers.retain(|it| {
+                        ![headers::DELIVER_AT, scheduled::EXPRESSION_HEADER].contains(&it.key_str())
+                    });
+                    record.timestamp = now;
+                    Copied { record, repeat_at }
+                }
+                original => Copied {
+                    record: dead_letter(
+                        origin,
+                        outgoing,
+                        original,
+                        config.copies_dead_letters,
+                        now,
+                    ),
+                    repeat_at: None,
+                },
+            };
+            bytes += record_bytes(&copy.record);
+            if bytes > max_bytes && !copies.is_empty() {
+                break;
+            }
+            copies.push(copy);
+        }
+        Ok(copies)
+    }
+
+    /// Stores a new batch. Keeps the copies that belong to the same partition as the first one.
+    async fn begin(
+        &self,
+        group: GroupId,
+        last: Option<Forwarding>,
+        copies: &mut Vec<Copied>,
+        partitions: u32,
+    ) -> Result<Forwarding, BrokerError> {
+        let partition_of =
+            |copy: &Copied| Some(partition_for_key(copy.record.key.as_ref()?, partitions));
+        let partition = copies
+            .iter()
+            .find_map(partition_of)
+            .unwrap_or_else(|| rand::random_range(0..partitions));
+        copies.retain(|copy| partition_of(copy).is_none_or(|own| own == partition));
+        let mut ranges = Vec::new();
+        for copy in copies.iter() {
+            push_range(&mut ranges, copy.record.offset.into());
+        }
+        let (producer, epoch) = match last
+            .as_ref()
+            .and_then(|last| Some((last.producer, last.epoch.get().checked_add(1)?)))
+        {
+            Some(next) => next,
+            None => (self.core.controller()?.next_producer_id().await?, 0),
+        };
+        let batch = Forwarding {
+            producer,
+            epoch: ProducerEpoch::new(epoch),
+            partition: PartitionId::new(partition),
+            ranges,
+        };
+        let next = batch.clone();
+        self.queue
+            .call(move |queues, now, effects| {
+                queues.begin_forwarding(now, &group, last.as_ref(), next, effects)
+            })
+            .await??;
+        Ok(batch)
+    }
+}

@@ -1,0 +1,230 @@
+//! Creates, describes, purges and deletes queues.
+
+use std::{
+    collections::{BTreeMap, HashMap},
+    sync::Arc,
+};
+
+use futures::{StreamExt, TryStreamExt, stream};
+use quipu_model::{Offset, PartitionId, PartitionKey, TopicName};
+use quipu_proto::peer::v1::{
+    AlterGroup, CreateQueueState, OpenQueue, QueueReply, change_request::Change,
+    queue_call::Operation,
+};
+
+use crate::{
+    core::Core,
+    error::{BrokerError, Reason},
+    metadata::{NewTopic, Topic, internal_topic_error, queue_state_key, validate_change},
+    queues::{QueueLength, QueueName, scheduled},
+};
+
+/// The maximum number of partitions that one request addresses at the same time.
+const MAX_CONCURRENT_PARTITIONS: usize = 64;
+
+/// The parameters of a new queue.
+#[derive(Clone, Debug, Default)]
+pub struct NewQueue {
+    /// The number of partitions if the topic is created. `None` means one.
+    pub partitions: Option<u32>,
+    /// The settings of the topic if it is created.
+    pub topic_settings: HashMap<String, String>,
+    /// The settings of the group.
+    pub settings: HashMap<String, String>,
+    /// The first offsets. In other partitions, `share.auto.offset.reset` applies.
+    pub start_offsets: HashMap<PartitionId, Offset>,
+}
+
+impl Core {
+    /// Returns the topic of a queue.
+    ///
+    /// # Errors
+    /// Returns an error if the topic does not exist or has never had a queue.
+    pub(crate) fn queue_topic(&self, name: &QueueName) -> Result<Arc<Topic>, BrokerError> {
+        self.check_ready()?;
+        let topic = &self.topic(name.topic.as_str())?.topic;
+        let first = PartitionKey {
+            topic: topic.id,
+            partition: PartitionId::default(),
+        };
+        match self.metadata.image().assignment(queue_state_key(first)) {
+            Some(_) => Ok(Arc::clone(topic)),
+            None => Err(name.unknown_error()),
+        }
+    }
+
+    /// Returns a topic. Creates it if it does not exist.
+    pub(super) async fn ensure_topic(
+        &self,
+        name: &TopicName,
+        partitions: Option<u32>,
+        settings: HashMap<String, String>,
+    ) -> Result<Arc<Topic>, BrokerError> {
+        if name.is_internal() {
+            return Err(internal_topic_error(name));
+        }
+        if let Ok(known) = self.topic(name.as_str()) {
+            return Ok(Arc::clone(&known.topic));
+        }
+        let new = NewTopic {
+            name: name.to_string(),
+            partitions,
+            replication_factor: None,
+            placement: Vec::new(),
+            settings,
+        };
+        match self.create_topic(new).await {
+            Err(error) if error.reason == Reason::TopicAlreadyExists => {
+                let known = self.metadata.image().topic(name).cloned();
+                known.ok_or_else(|| {
+                    BrokerError::new(
+                        Reason::CoordinatorLoading,
+                        format!("topic {name} is being created: retry shortly"),
+                    )
+                })
+            }
+            created => created,
+        }
+    }
+
+    /// Creates a queue and its topic. If the queue exists, only changes its settings.
+    ///
+    /// # Errors
+    /// Returns an error if a setting is invalid, or if the cluster cannot store the queue now.
+    pub(crate) async fn create_queue(
+        self: &Arc<Self>,
+        name: &QueueName,
+        new: NewQueue,
+    ) -> Result<(), BrokerError> {
+        self.check_ready()?;
+        let image = self.metadata.image();
+        let set = image
+            .group_configs
+            .settings_for_queue(&name.topic, &name.group, new.settings)?;
+        let alter = Change::AlterGroup(AlterGroup {
+            group: name.group.as_str().to_owned(),
+            set,
+            reset: Vec::new(),
+        });
+        validate_change(&image, alter.clone())?;
+        let topic = self
+            .ensure_topic(&name.topic, new.partitions, new.topic_settings)
+            .await?;
+        self.controller()?.change_and_wait(alter).await?;
+        let topic_id = topic.id.as_bytes().to_vec().into();
+        self.controller()?
+            .change_and_wait(Change::CreateQueueState(CreateQueueState { topic_id }))
+            .await?;
+        let open = |partition| {
+            Operation::Open(OpenQueue {
+                start_offset: new.start_offsets.get(&partition).map(|it| it.get()),
+            })
+        };
+        self.in_all_partitions(name, &open).await.map(drop)
+    }
+
+    async fn in_all_partitions(
+        self: &Arc<Self>,
+        name: &QueueName,
+        operation: &(dyn Fn(PartitionId) -> Operation + Sync),
+    ) -> Result<Vec<QueueReply>, BrokerError> {
+        let partitions =
+            (0..self.queue_topic(name)?.assignments.len() as u32).map(PartitionId::new);
+        let calls =
+            partitions.map(|partition| self.on_leader(name, partition, operation(partition)));
+        stream::iter(calls)
+            .buffer_unordered(MAX_CONCURRENT_PARTITIONS)
+            .try_collect()
+            .await
+    }
+
+    /// Returns the length of one queue of a topic, or of all its queues.
+    async fn lengths(
+        self: &Arc<Self>,
+        name: &QueueName,
+        all: bool,
+    ) -> Result<BTreeMap<QueueName, QueueLength>, BrokerError> {
+        let replies = self
+            .in_all_partitions(name, &|_| Operation::Describe(all))
+            .await?;
+        let mut lengths = BTreeMap::<_, QueueLength>::new();
+        for (group, length) in replies.into_iter().flat_map(|reply| reply.lengths) {
+            lengths
+                .entry(QueueName::new(name.topic.as_str(), &group)?)
+                .or_default()
+                .add(length.into());
+        }
+        Ok(lengths)
+    }
+
+    pub(crate) async fn queue_length(
+        self: &Arc<Self>,
+        name: &QueueName,
+    ) -> Result<QueueLength, BrokerError> {
+        self.lengths(name, false)
+            .await?
+            .remove(name)
+            .ok_or_else(|| name.unknown_error())
+    }
+
+    pub(crate) async fn list_queues(
+        self: &Arc<Self>,
+    ) -> Result<BTreeMap<QueueName, QueueLength>, BrokerError> {
+        self.check_ready()?;
+        let mut queues = BTreeMap::new();
+        for topic in self.queue_topics() {
+            if scheduled::target_of(&topic.name).is_some() {
+                continue;
+            }
+            match self
+                .lengths(&QueueName::new(topic.name.as_str(), "")?, true)
+                .await
+            {
+                // The topic was deleted in the meantime.
+                Err(error)
+                    if matches!(error.reason, Reason::UnknownTopic | Reason::UnknownGroup) => {}
+                lengths => queues.extend(lengths?),
+            }
+        }
+        Ok(queues)
+    }
+
+    pub(crate) async fn purge_queue(self: &Arc<Self>, name: &QueueName) -> Result<(), BrokerError> {
+        self.queue_length(name).await?;
+        self.in_all_partitions(name, &|_| Operation::Purge(false))
+            .await
+            .map(drop)
+    }
+
+    /// Deletes a queue. Also deletes the settings of its group, unless the group reads other topics.
+    pub(crate) async fn delete_queue(
+        self: &Arc<Self>,
+        name: &QueueName,
+    ) -> Result<(), BrokerError> {
+        let mut others = self.list_queues().await?;
+        others.remove(name).ok_or_else(|| name.unknown_error())?;
+        self.in_all_partitions(name, &|_| Operation::Purge(true))
+            .await?;
+        if others.keys().all(|other| other.group != name.group) {
+            let reset = self
+                .metadata
+                .image()
+                .group_configs
+                .given(&name.group)
+                .into_keys()
+                .collect();
+            let alter = AlterGroup {
+                group: name.group.as_str().to_owned(),
+                set: HashMap::new(),
+                reset,
+            };
+            self.controller()?
+                .change_and_wait(Change::AlterGroup(alter))
+                .await?;
+            // Until now, a member could create the group again.
+            self.in_all_partitions(name, &|_| Operation::Purge(true))
+                .await?;
+        }
+        Ok(())
+    }
+}

@@ -1,0 +1,231 @@
+//! Receives the messages of a queue from all partitions of its topic.
+
+use std::{collections::VecDeque, fmt, sync::Arc, time::Duration};
+
+use futures::{FutureExt, StreamExt, future::BoxFuture, stream::FuturesUnordered};
+use quipu_model::PartitionId;
+use quipu_proto::peer::v1::{QueueProgress, QueueReply, TakeMessages, queue_call::Operation};
+use tokio::time::{Instant, sleep, sleep_until};
+use tokio_util::task::AbortOnDropHandle;
+
+use super::{STATE_POLL_INTERVAL, acquire::MAX_TAKE_BYTES, route::is_transient};
+use crate::{
+    core::Core,
+    error::{BrokerError, Reason},
+    memory::{ClientMemory, MemoryPermit},
+    metadata::Traffic,
+    queues::{QueueMember, QueueMessage, check_lock_duration, record_bytes},
+};
+
+/// The maximum number of messages that a member takes at once.
+const MAX_MESSAGES: u32 = 4096;
+/// The time after which a receiver gives up if no partition can be reached.
+const OUTAGE_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// Messages of one partition.
+#[derive(Debug, Default)]
+pub struct Taken {
+    pub messages: Vec<QueueMessage>,
+    /// The memory of the response. Keep it until the messages are sent.
+    pub memory: Option<MemoryPermit>,
+}
+
+/// Locks messages for one member. It visits the partitions in turn, whichever nodes lead them.
+pub struct QueueReceiver {
+    core: Arc<Core>,
+    member: QueueMember,
+    client_id: Arc<str>,
+    memory: ClientMemory,
+    partitions: u32,
+    /// The partitions that may have messages.
+    candidates: VecDeque<PartitionId>,
+    /// The other partitions. Each future resolves when its partition may have messages again.
+    idle: FuturesUnordered<BoxFuture<'static, PartitionId>>,
+    throttled_until: Instant,
+    /// The time since which all requests have failed.
+    failing_since: Option<Instant>,
+}
+
+impl fmt::Debug for QueueReceiver {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("QueueReceiver")
+            .field("member", &self.member)
+            .finish_non_exhaustive()
+    }
+}
+
+impl QueueReceiver {
+    pub(crate) fn new(
+        core: Arc<Core>,
+        member: QueueMember,
+        client_id: Arc<str>,
+        memory: ClientMemory,
+    ) -> Result<Self, BrokerError> {
+        check_lock_duration(member.lock_duration)?;
+        let throttled_until =
+            Instant::now() + core.quotas.throttle_time(&client_id, Traffic::Fetch);
+        let mut receiver = Self {
+            core,
+            member,
+            client_id,
+            memory,
+            partitions: 0,
+            candidates: VecDeque::new(),
+            idle: FuturesUnordered::new(),
+            throttled_until,
+            failing_since: None,
+        };
+        receiver.find_partitions()?;
+        // Short-lived receivers must not all prefer the first partition.
+        receiver.candidates.rotate_left(rand::random_range(
+            0..=receiver.candidates.len().saturating_sub(1),
+        ));
+        Ok(receiver)
+    }
+
+    fn find_partitions(&mut self) -> Result<(), BrokerError> {
+        let queue = &self.member.queue;
+        let partitions = self.core.queue_topic(queue)?.assignments.len() as u32;
+        if !self
+            .core
+            .metadata
+            .image()
+            .group_configs
+            .contains(&queue.group)
+        {
+            return Err(queue.unknown_error());
+        }
+        self.candidates
+            .extend((self.partitions..partitions).map(PartitionId::new));
+        self.partitions = partitions;
+        Ok(())
+    }
+
+    /// Resolves when [`QueueReceiver::take`] may find messages. This method is cancel safe.
+    pub async fn ready(&mut self) {
+        if self.throttled_until > Instant::now() {
+            sleep_until(self.throttled_until).await;
+        }
+        if self.candidates.is_empty() {
+            self.candidates.extend(self.idle.next().await);
+        }
+        while let Some(Some(partition)) = self.idle.next().now_or_never() {
+            self.candidates.push_front(partition);
+        }
+    }
+
+    /// Locks messages in the next partition that has any, and charges them to the client's quota.
+    /// Does not wait for messages. If the future is dropped, messages may stay locked until their
+    /// locks expire.
+    ///
+    /// # Errors
+    /// Returns an error if the queue no longer exists, or if all its partitions have been
+    /// unreachable for 10 seconds.
+    pub async fn take(&mut self, max_messages: u32) -> Result<Taken, BrokerError> {
+        self.find_partitions()?;
+        while let Some(partition) = self.candidates.pop_front() {
+            let take = Operation::Take(TakeMessages {
+                member: Some((&self.member).into()),
+                max_messages: max_messages.min(MAX_MESSAGES),
+            });
+            let started = Instant::now();
+            let reply = match self
+                .core
+                .try_on_leader(&self.member.queue, partition, take)
+                .await
+            {
+                Ok(reply) => {
+                    self.failing_since = None;
+                    reply
+                }
+                // A corrupt partition must not stop the others.
+                Err(error)
+                    if (is_transient(&error) || error.reason == Reason::PartitionDamaged)
+                        && self.failing_since.get_or_insert(started).elapsed() < OUTAGE_TIMEOUT =>
+                {
+                    QueueReply::default()
+                }
+                Err(error) => return Err(error),
+            };
+            if !reply.messages.is_empty() {
+                self.candidates.push_back(partition);
+                return self
+                    .charge(
+                        reply.messages.into_iter().map(Into::into).collect(),
+                        started,
+                    )
+                    .await;
+            }
+            let changed = self.changed(partition, reply.progress)?;
+            self.idle.push(changed.map(move |()| partition).boxed());
+        }
+        Ok(Taken::default())
+    }
+
+    async fn charge(
+        &mut self,
+        messages: Vec<QueueMessage>,
+        started: Instant,
+    ) -> Result<Taken, BrokerError> {
+        let bytes: usize = messages
+            .iter()
+            .map(|message| record_bytes(&message.record))
+            .sum();
+        self.core.metrics.fetched(started.elapsed(), bytes as u64);
+        self.throttled_until = Instant::now()
+            + self
+                .core
+                .quotas
+                .charge(&self.client_id, Traffic::Fetch, bytes);
+        let memory = self
+            .memory
+            .reserve_for_response(bytes.min(MAX_TAKE_BYTES))
+            .await?;
+        Ok(Taken {
+            messages,
+            memory: Some(memory),
+        })
+    }
+
+    /// Returns a future that resolves when a partition may have more messages. All receivers of the
+    /// node share one request to the leader.
+    fn changed(
+        &self,
+        partition: PartitionId,
+        seen: Option<QueueProgress>,
+    ) -> Result<BoxFuture<'static, ()>, BrokerError> {
+        let Some(seen) = seen else {
+            return Ok(sleep(STATE_POLL_INTERVAL).boxed());
+        };
+        let (core, queue) = (Arc::clone(&self.core), self.member.queue.clone());
+        let key = core.partition_key(queue.topic.as_str(), partition.get())?;
+        let mut waits = self.core.queues.waits.lock();
+        let known = waits.get(&key).filter(|(progress, _)| *progress == seen);
+        if let Some(wait) = known
+            .and_then(|(_, wait)| wait.upgrade())
+            .filter(|wait| wait.peek().is_none())
+        {
+            return Ok(wait.boxed());
+        }
+        let wait = async move {
+            // The next `take` reports the error.
+            if core
+                .try_on_leader(&queue, partition, Operation::Wait(seen))
+                .await
+                .is_err()
+            {
+                sleep(STATE_POLL_INTERVAL).await;
+            }
+        };
+        // A receiver without credit polls nothing, so the request needs a task of its own.
+        let wait = AbortOnDropHandle::new(tokio::spawn(wait))
+            .map(drop)
+            .boxed()
+            .shared();
+        if waits.len() == waits.capacity() {
+            waits.retain(|_, (_, wait)| wait.upgrade().is_some());
+        }
+        waits.extend(wait.downgrade().map(|wait| (key, (seen, wait))));
+        Ok(wait.boxed())
+    }
+}

@@ -1,0 +1,160 @@
+//! Creates, lists and deletes the schedules of a topic.
+
+use std::{
+    collections::{BTreeMap, HashMap},
+    sync::Arc,
+};
+
+use quipu_coordinator::group::GroupId;
+use quipu_model::{batch::Record, headers};
+use quipu_proto::{
+    peer::v1::{UpdateSchedules, queue_call::Operation},
+    v1,
+};
+
+use super::{LedQueue, lifecycle::NewQueue, route::build_batch};
+use crate::{
+    core::Core,
+    error::{BrokerError, Reason},
+    metadata::internal_topic_error,
+    queues::{Cron, PublishTime, scheduled},
+};
+
+/// The maximum number of periodic schedules of a topic.
+const MAX_SCHEDULES: usize = 1000;
+
+impl Core {
+    /// Stores a record that is published to a topic later.
+    pub(crate) async fn create_schedule(
+        self: &Arc<Self>,
+        topic: &str,
+        mut record: Record,
+        time: PublishTime,
+    ) -> Result<(), BrokerError> {
+        let target = Arc::clone(&self.topic(topic)?.topic);
+        if target.name.is_internal() {
+            return Err(internal_topic_error(&target.name));
+        }
+        record.timestamp = self.now();
+        record.headers.retain(|it| {
+            ![scheduled::NAME_HEADER, scheduled::EXPRESSION_HEADER].contains(&it.key_str())
+        });
+        let (partition, first) = match time {
+            PublishTime::At(at) => (scheduled::ONCE_PARTITION, at),
+            PublishTime::Cron(cron) => {
+                let others = self.update_schedules(topic, None).await?;
+                if others
+                    .iter()
+                    .filter(|other| other.name != cron.name)
+                    .count()
+                    >= MAX_SCHEDULES
+                {
+                    return Err(BrokerError::new(
+                        Reason::GroupLimit,
+                        format!(
+                            "topic {topic} has {MAX_SCHEDULES} periodic schedules: delete one first"
+                        ),
+                    ));
+                }
+                let first = cron.next_time(self.now())?;
+                record
+                    .headers
+                    .push(headers::new(scheduled::NAME_HEADER, cron.name));
+                record
+                    .headers
+                    .push(headers::new(scheduled::EXPRESSION_HEADER, cron.expression));
+                (scheduled::CRON_PARTITION, first)
+            }
+        };
+        record.headers.insert(
+            0,
+            headers::new(headers::DELIVER_AT, first.get().to_string()),
+        );
+        let batch = build_batch([&record])?;
+        // When the record is due, an error could no longer be reported to the client.
+        if target.config.cleanup.compact {
+            batch.validate_keyed_records()?;
+        }
+        let queue = scheduled::queue_of(target.id)?;
+        if self.queue_topic(&queue).is_err() {
+            // Retention keeps unpublished records, so this time applies only to published ones.
+            let retention = ("retention.ms".to_owned(), "3600000".to_owned());
+            self.create_queue(
+                &queue,
+                NewQueue {
+                    partitions: Some(2),
+                    topic_settings: HashMap::from([retention]),
+                    ..NewQueue::default()
+                },
+            )
+            .await?;
+        }
+        self.append_anywhere(&queue.topic, partition, batch).await?;
+        if partition == scheduled::CRON_PARTITION {
+            self.update_schedules(topic, None).await?;
+        }
+        Ok(())
+    }
+
+    /// Returns the periodic schedules of a topic, and deletes the one with the given name.
+    pub(crate) async fn update_schedules(
+        self: &Arc<Self>,
+        topic: &str,
+        delete: Option<String>,
+    ) -> Result<Vec<Cron>, BrokerError> {
+        self.check_ready()?;
+        let queue = scheduled::queue_of(self.topic(topic)?.topic.id)?;
+        if self.queue_topic(&queue).is_err() {
+            return Ok(Vec::new());
+        }
+        let update = Operation::UpdateSchedules(UpdateSchedules { delete });
+        let schedules = self
+            .on_leader(&queue, scheduled::CRON_PARTITION, update)
+            .await?
+            .schedules;
+        Ok(schedules
+            .into_iter()
+            .map(|v1::Cron { name, expression }| Cron { name, expression })
+            .collect())
+    }
+}
+
+impl LedQueue<'_> {
+    /// Returns the newest schedule of each name. Removes the older ones, and the one to delete.
+    pub(super) async fn update_schedules(
+        &self,
+        group: &GroupId,
+        delete: Option<String>,
+    ) -> Result<Vec<v1::Cron>, BrokerError> {
+        self.open(group, None).await?;
+        self.catch_up(group).await?;
+        let own = group.clone();
+        let (mut newest, mut obsolete) = (BTreeMap::new(), Vec::new());
+        for offset in self
+            .queue
+            .call(move |queues, _, _| queues.undelivered(&own))
+            .await??
+        {
+            let record = self.core.queues.pages.record(&self.data, offset).await?;
+            if let Some(cron) = record.as_ref().and_then(Cron::of) {
+                obsolete.extend(
+                    newest
+                        .insert(cron.name, (offset, cron.expression))
+                        .map(|older| older.0),
+                );
+            }
+        }
+        obsolete.extend(delete.and_then(|name| Some(newest.get(&name)?.0)));
+        let own = group.clone();
+        let purging = self.queue.call(move |queues, now, effects| {
+            obsolete
+                .into_iter()
+                .try_for_each(|offset| queues.purge(now, &own, offset.into(), effects))
+        });
+        purging.await??;
+        Ok(newest
+            .into_iter()
+            .map(|(name, (_, expression))| v1::Cron { name, expression })
+            .collect())
+    }
+}

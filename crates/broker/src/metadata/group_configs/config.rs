@@ -1,0 +1,395 @@
+//! The settings of one group. `docs/queues.md` describes them.
+
+use std::{collections::HashMap, ops::RangeInclusive, str::FromStr, sync::Arc, time::Duration};
+
+use quipu_coordinator::{
+    group::GroupId,
+    queue::{GroupSettings, Overflow},
+};
+use quipu_model::{TopicName, escape_group};
+
+use super::filter::{Filter, Pattern};
+use crate::error::{BrokerError, Reason};
+
+/// The built-in group that publishes scheduled records.
+pub(crate) const SCHEDULER_GROUP: &str = "__scheduler";
+/// The prefix of settings that have no effect. Applications and protocols store data in them.
+pub const LABEL_PREFIX: &str = "quipu.label.";
+/// The maximum size of the names and values of a group's settings.
+const MAX_SETTINGS_BYTES: usize = 64 << 10;
+
+const COPY_RECORD: &str = "errors.deadletterqueue.copy.record.enable";
+const DEAD_LETTER_TOPIC: &str = "errors.deadletterqueue.topic.name";
+const BACKOFF: &str = "quipu.share.backoff.ms";
+const DEDUP_WINDOW: &str = "quipu.share.dedup.window.ms";
+const HEADER_FILTER: &str = "quipu.share.filter.header";
+const KEY_FILTER: &str = "quipu.share.filter.key";
+const HEADERS: &str = "quipu.share.headers";
+const MAX_LENGTH: &str = "quipu.share.max.length";
+const MAX_MEMBER_LOCKS: &str = "quipu.share.member.max.locks";
+const ORDER: &str = "quipu.share.order";
+const OVERFLOW: &str = "quipu.share.overflow";
+const RETAIN: &str = "quipu.share.retain.unfinished";
+const OFFSET_RESET: &str = "share.auto.offset.reset";
+const MAX_FAILURES: &str = "share.delivery.count.limit";
+const HEARTBEAT_INTERVAL: &str = "share.heartbeat.interval.ms";
+const ISOLATION_LEVEL: &str = "share.isolation.level";
+const MAX_LOCKS: &str = "share.partition.max.record.locks";
+const LOCK_DURATION: &str = "share.record.lock.duration.ms";
+const RENEWAL: &str = "share.renew.acknowledge.enable";
+const SESSION_TIMEOUT: &str = "share.session.timeout.ms";
+
+/// All settings and their default values.
+pub(super) const DEFAULTS: [(&str, &str); 20] = [
+    (COPY_RECORD, "false"),
+    (DEAD_LETTER_TOPIC, ""),
+    (BACKOFF, ""),
+    (DEDUP_WINDOW, "0"),
+    (HEADER_FILTER, ""),
+    (KEY_FILTER, ""),
+    (HEADERS, "false"),
+    (MAX_LENGTH, "-1"),
+    (MAX_MEMBER_LOCKS, "1000000"),
+    (ORDER, "none"),
+    (OVERFLOW, "reject"),
+    (RETAIN, "false"),
+    (OFFSET_RESET, "latest"),
+    (MAX_FAILURES, "5"),
+    (HEARTBEAT_INTERVAL, "5000"),
+    (ISOLATION_LEVEL, "read_uncommitted"),
+    (MAX_LOCKS, "2000"),
+    (LOCK_DURATION, "30000"),
+    (RENEWAL, "true"),
+    (SESSION_TIMEOUT, "45000"),
+];
+
+/// The settings of a new queue. Unlike Kafka's defaults, they never skip or discard a record.
+pub(super) const QUEUE_DEFAULTS: [(&str, &str); 6] = [
+    (COPY_RECORD, "true"),
+    (DEAD_LETTER_TOPIC, "{topic}.{group}.dead"),
+    (HEADERS, "true"),
+    (RETAIN, "true"),
+    (OFFSET_RESET, "earliest"),
+    (MAX_LOCKS, "120000"),
+];
+
+/// The records that a group delivers one after another.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum DeliveryOrder {
+    None,
+    Key,
+    Partition,
+}
+
+/// The position at which a queue group begins to read a partition.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum OffsetReset {
+    Earliest,
+    Latest,
+    /// With the first record that is not older than this.
+    MaxAge(Duration),
+}
+
+/// The effective settings of a group.
+#[derive(Clone, Debug, PartialEq)]
+pub struct GroupConfig {
+    pub offset_reset: OffsetReset,
+    pub session_timeout: Duration,
+    pub heartbeat_interval: Duration,
+    /// Whether Kafka clients may renew their locks.
+    pub allows_renewal: bool,
+    pub queue: GroupSettings,
+    pub(crate) order: DeliveryOrder,
+    pub(crate) filter: Filter,
+    /// Whether headers control delivery times, expiry and priorities.
+    pub(crate) reads_headers: bool,
+    /// Whether retention by age keeps the group's unfinished records.
+    pub(crate) retains_unfinished: bool,
+    /// Whether a dead letter contains the key, the value and the headers of its record.
+    pub(crate) copies_dead_letters: bool,
+    /// The name of the dead-letter topic with placeholders. Empty if there is none.
+    dead_letter_template: String,
+}
+
+impl Default for GroupConfig {
+    fn default() -> Self {
+        Self {
+            offset_reset: OffsetReset::Latest,
+            session_timeout: Duration::from_secs(45),
+            heartbeat_interval: Duration::from_secs(5),
+            allows_renewal: true,
+            queue: GroupSettings::default(),
+            order: DeliveryOrder::None,
+            filter: Filter::default(),
+            reads_headers: false,
+            retains_unfinished: false,
+            copies_dead_letters: false,
+            dead_letter_template: String::new(),
+        }
+    }
+}
+
+impl GroupConfig {
+    /// Parses the settings that a client has given.
+    pub(super) fn checked(given: &HashMap<String, String>) -> Result<Self, BrokerError> {
+        if given
+            .iter()
+            .map(|(name, value)| name.len() + value.len())
+            .sum::<usize>()
+            > MAX_SETTINGS_BYTES
+        {
+            return Err(invalid(format!(
+                "the settings of the group exceed {MAX_SETTINGS_BYTES} bytes: remove some labels"
+            )));
+        }
+        let mut config = Self::default();
+        for (name, value) in given {
+            config.set(name, value)?;
+        }
+        if config.heartbeat_interval >= config.session_timeout {
+            return Err(invalid(format!(
+                "{HEARTBEAT_INTERVAL} must be less than {SESSION_TIMEOUT}"
+            )));
+        }
+        Ok(config)
+    }
+
+    /// Parses the settings of a metadata record.
+    pub(super) fn stored(group: &GroupId, given: &HashMap<String, String>) -> Self {
+        let mut config = Self::default();
+        for (name, value) in given {
+            // A setting of a later version has no effect here.
+            let _ = config.set(name, value);
+        }
+        config.queue.has_dead_letters = !config.dead_letter_template.is_empty();
+        config.queue.publishes = group.as_str() == SCHEDULER_GROUP;
+        config.queue.scans = config.reads_headers
+            || config.order != DeliveryOrder::None
+            || config.filter != Filter::default()
+            || !config.queue.dedup_window.is_zero();
+        config
+    }
+
+    /// Returns the topic for the dead letters from `topic`, if the group has one.
+    ///
+    /// # Errors
+    /// Returns an error if the name is invalid or that of `topic` itself.
+    pub(crate) fn dead_letter_topic(
+        &self,
+        topic: &TopicName,
+        group: &GroupId,
+    ) -> Result<Option<TopicName>, BrokerError> {
+        match expand(&self.dead_letter_template, topic.as_str(), group.as_str())? {
+            Some(name) if name == *topic => Err(invalid_value(
+                DEAD_LETTER_TOPIC,
+                name.as_str(),
+                "a topic that the group does not read",
+            )),
+            name => Ok(name),
+        }
+    }
+
+    /// Parses the value of one setting and changes it.
+    pub(super) fn set(&mut self, name: &str, value: &str) -> Result<(), BrokerError> {
+        match name {
+            OFFSET_RESET => self.offset_reset = parse_offset_reset(value)?,
+            MAX_FAILURES => self.queue.max_failures = parse_limit(name, value, 1..=10_000)?,
+            HEARTBEAT_INTERVAL => {
+                self.heartbeat_interval = parse_milliseconds(name, value, 100..=600_000)?;
+            }
+            ISOLATION_LEVEL => check_isolation_level(value)?,
+            MAX_LOCKS => self.queue.max_locks = parse(name, value, 1..=1_000_000)?,
+            // The maximum is that of SQS.
+            LOCK_DURATION => {
+                self.queue.lock_duration = parse_milliseconds(name, value, 1000..=43_200_000)?;
+            }
+            SESSION_TIMEOUT => {
+                self.session_timeout = parse_milliseconds(name, value, 1000..=3_600_000)?;
+            }
+            RENEWAL => self.allows_renewal = choose(name, value, &BOOLEANS)?,
+            COPY_RECORD => self.copies_dead_letters = choose(name, value, &BOOLEANS)?,
+            DEAD_LETTER_TOPIC => {
+                expand(value, "topic", "group")?;
+                self.dead_letter_template = value.to_owned();
+            }
+            _ => self.set_extension(name, value)?,
+        }
+        Ok(())
+    }
+
+    /// Changes a setting that Kafka does not have.
+    fn set_extension(&mut self, name: &str, value: &str) -> Result<(), BrokerError> {
+        let pattern = |text| {
+            Pattern::new(text).ok_or_else(|| invalid_value(name, value, "a regular expression"))
+        };
+        match name {
+            BACKOFF => self.queue.backoff = parse_backoff(value)?,
+            DEDUP_WINDOW => {
+                self.queue.dedup_window = parse_milliseconds(name, value, 0..=7 * DAY_MS)?
+            }
+            HEADER_FILTER | KEY_FILTER if value.is_empty() => {}
+            HEADER_FILTER => {
+                let (header, text) = value
+                    .split_once('=')
+                    .ok_or_else(|| invalid_value(name, value, "NAME=PATTERN"))?;
+                self.filter.header = Some((header.to_owned(), pattern(text)?));
+            }
+            KEY_FILTER => self.filter.key = Some(pattern(value)?),
+            HEADERS => self.reads_headers = choose(name, value, &BOOLEANS)?,
+            MAX_LENGTH => self.queue.max_length = parse_limit(name, value, 1..=i32::MAX as u64)?,
+            MAX_MEMBER_LOCKS => self.queue.max_member_locks = parse(name, value, 1..=1_000_000)?,
+            ORDER => self.order = choose(name, value, &ORDERS)?,
+            OVERFLOW => self.queue.overflow = choose(name, value, &OVERFLOWS)?,
+            RETAIN => self.retains_unfinished = choose(name, value, &BOOLEANS)?,
+            _ if name.starts_with(LABEL_PREFIX) => {}
+            _ => {
+                let name: String = name.chars().take(64).collect();
+                let names = DEFAULTS.map(|(name, _)| name).join(", ");
+                return Err(invalid(format!(
+                    "unknown group setting {name:?}: the settings are {names}"
+                )));
+            }
+        }
+        Ok(())
+    }
+}
+
+const DAY_MS: u64 = 86_400_000;
+const BOOLEANS: [(&str, bool); 2] = [("true", true), ("false", false)];
+const ORDERS: [(&str, DeliveryOrder); 3] = [
+    ("none", DeliveryOrder::None),
+    ("key", DeliveryOrder::Key),
+    ("partition", DeliveryOrder::Partition),
+];
+const OVERFLOWS: [(&str, Overflow); 2] = [
+    ("reject", Overflow::Reject),
+    ("drop-oldest", Overflow::DropOldest),
+];
+
+fn choose<T: Copy>(name: &str, value: &str, choices: &[(&str, T)]) -> Result<T, BrokerError> {
+    let chosen = choices
+        .iter()
+        .find(|(word, _)| word.eq_ignore_ascii_case(value.trim()));
+    chosen.map(|(_, choice)| *choice).ok_or_else(|| {
+        let words: Vec<_> = choices.iter().map(|(word, _)| *word).collect();
+        invalid_value(name, value, &words.join(" or "))
+    })
+}
+
+/// Replaces the placeholders in the name of a dead-letter topic.
+fn expand(template: &str, topic: &str, group: &str) -> Result<Option<TopicName>, BrokerError> {
+    let name = template
+        .replace("{topic}", topic)
+        .replace("{group}", &escape_group(group));
+    match TopicName::new(&name) {
+        _ if template.is_empty() => Ok(None),
+        Ok(name) if !name.is_internal() => Ok(Some(name)),
+        _ => Err(invalid_value(
+            DEAD_LETTER_TOPIC,
+            &name,
+            "a topic name of at most 249 letters, digits, dots, dashes and underscores",
+        )),
+    }
+}
+
+fn parse_backoff(value: &str) -> Result<Arc<[Duration]>, BrokerError> {
+    value
+        .split_terminator(',')
+        .map(|delay| parse_milliseconds(BACKOFF, delay, 0..=366 * DAY_MS))
+        .collect()
+}
+
+/// Parses a number, or -1 for no limit.
+fn parse_limit<T>(
+    name: &str,
+    value: &str,
+    range: RangeInclusive<T>,
+) -> Result<Option<T>, BrokerError>
+where
+    T: FromStr + PartialOrd + std::fmt::Display,
+{
+    (value.trim() != "-1")
+        .then(|| parse(name, value, range))
+        .transpose()
+}
+
+pub(super) fn invalid(message: String) -> BrokerError {
+    BrokerError::new(Reason::InvalidConfig, message)
+}
+
+fn invalid_value(name: &str, value: &str, expected: &str) -> BrokerError {
+    let value: String = value.chars().take(64).collect();
+    invalid(format!("{name}={value:?} is invalid: use {expected}"))
+}
+
+fn parse<T>(name: &str, value: &str, range: RangeInclusive<T>) -> Result<T, BrokerError>
+where
+    T: FromStr + PartialOrd + std::fmt::Display,
+{
+    let number = value.trim().parse().ok();
+    number
+        .filter(|number| range.contains(number))
+        .ok_or_else(|| {
+            let expected = format!("{} to {}", range.start(), range.end());
+            invalid_value(name, value, &expected)
+        })
+}
+
+fn parse_milliseconds(
+    name: &str,
+    value: &str,
+    range: RangeInclusive<u64>,
+) -> Result<Duration, BrokerError> {
+    parse(name, value, range).map(Duration::from_millis)
+}
+
+fn parse_offset_reset(value: &str) -> Result<OffsetReset, BrokerError> {
+    let max_age = |text: &str| parse_iso_duration(text).map(OffsetReset::MaxAge);
+    let reset = match value.trim() {
+        "earliest" => Some(OffsetReset::Earliest),
+        "latest" => Some(OffsetReset::Latest),
+        value => value.strip_prefix("by_duration:").and_then(max_age),
+    };
+    reset.ok_or_else(|| {
+        let expected = "earliest, latest, or by_duration: and a duration such as P1DT12H";
+        invalid_value(OFFSET_RESET, value, expected)
+    })
+}
+
+/// Both levels have the same effect, because there are no transactions.
+fn check_isolation_level(value: &str) -> Result<(), BrokerError> {
+    match value.trim() {
+        "read_uncommitted" | "read_committed" => Ok(()),
+        _ => Err(invalid_value(
+            ISOLATION_LEVEL,
+            value,
+            "read_uncommitted or read_committed",
+        )),
+    }
+}
+
+/// Parses a duration of ISO 8601 with days, hours, minutes and seconds, such as `P1DT2H30M0.5S`.
+fn parse_iso_duration(text: &str) -> Option<Duration> {
+    let text = text.strip_prefix('P')?;
+    let (mut days, mut time) = text.split_once('T').unwrap_or((text, ""));
+    if days.is_empty() && time.is_empty() {
+        return None;
+    }
+    let seconds = take_unit(&mut days, 'D')? * 86_400.0
+        + take_unit(&mut time, 'H')? * 3600.0
+        + take_unit(&mut time, 'M')? * 60.0
+        + take_unit(&mut time, 'S')?;
+    let is_complete = days.is_empty() && time.is_empty();
+    let duration = Duration::try_from_secs_f64(seconds).ok();
+    duration.filter(|_| is_complete)
+}
+
+/// Removes a number and its unit from the start of a text. Returns 0 if the unit is missing.
+fn take_unit(text: &mut &str, unit: char) -> Option<f64> {
+    let Some((number, rest)) = text.split_once(unit) else {
+        return Some(0.0);
+    };
+    *text = rest;
+    let is_number = number.chars().all(|c| c.is_ascii_digit() || c == '.');
+    number.parse().ok().filter(|_| is_number)
+}

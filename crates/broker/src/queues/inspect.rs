@@ -1,0 +1,65 @@
+//! Derives the attributes of a record from its key and its headers.
+
+use quipu_coordinator::{
+    group::GroupId,
+    queue::{Attributes, KeyHash, MessageId, ScannedRecord},
+};
+use quipu_model::{TimestampMs, batch::Record, headers};
+use twox_hash::{XxHash3_64, XxHash3_128};
+
+use crate::metadata::{DeliveryOrder, GroupConfig};
+
+/// Returns the attributes of a record, or `None` if the group skips the record. A malformed header
+/// has no effect, because the record is already stored.
+pub(crate) fn inspect(
+    record: &Record,
+    (topic, group): (&str, &GroupId),
+    config: &GroupConfig,
+    now: TimestampMs,
+) -> Option<ScannedRecord> {
+    if !config.filter.matches(record) {
+        return None;
+    }
+    let given = if config.reads_headers {
+        &record.headers[..]
+    } else {
+        &[]
+    };
+    let is_redriven = headers::text(given, headers::REDRIVEN_TO) == Some(topic);
+    if is_redriven
+        && headers::text(given, headers::REDRIVEN_FOR).is_some_and(|it| it != group.as_str())
+    {
+        return None;
+    }
+    // A dead letter and its redriven copy have the id of the original record.
+    let is_copy = is_redriven || headers::value(given, headers::ORIGIN_TOPIC).is_some();
+    let id = headers::value(&record.headers, headers::MESSAGE_ID).filter(|_| !is_copy);
+    let id = id.map(|id| MessageId {
+        hash: XxHash3_128::oneshot(id).to_le_bytes(),
+        timestamp: match record.timestamp {
+            TimestampMs::NONE => now,
+            timestamp => timestamp.min(now),
+        },
+    });
+    let key = match config.order {
+        DeliveryOrder::None => None,
+        DeliveryOrder::Key => record
+            .key
+            .as_deref()
+            .map(|key| KeyHash::MIN | XxHash3_64::oneshot(key)),
+        DeliveryOrder::Partition => Some(KeyHash::MIN),
+    };
+    let time = |name| headers::parse(given, name).map(TimestampMs::new);
+    let priority = headers::parse::<u64>(given, headers::PRIORITY).unwrap_or(0);
+    let attributes = Attributes {
+        key,
+        priority: priority.min(headers::MAX_PRIORITY.into()) as u8,
+        expires_at: time(headers::EXPIRES_AT),
+    };
+    Some(ScannedRecord {
+        offset: record.offset,
+        attributes,
+        deliver_at: time(headers::DELIVER_AT),
+        id,
+    })
+}

@@ -1,0 +1,216 @@
+//! A cache of decoded records. Without it, each delivery of one message would decode a whole batch.
+
+use std::{
+    collections::{BTreeMap, VecDeque},
+    sync::Arc,
+};
+
+use bytes::{Bytes, BytesMut};
+use parking_lot::Mutex;
+use quipu_coordinator::queue::{OffsetRange, push_range};
+use quipu_model::{
+    Offset, PartitionKey,
+    batch::{Record, RecordHeader, split_batches},
+};
+use quipu_replication::Partition;
+
+use crate::error::BrokerError;
+
+/// The size of a read from the log. The first batch is read whatever its size.
+const READ_BYTES: usize = 32 << 10;
+/// The size at which a page ends, even within a batch.
+const MAX_PAGE_BYTES: usize = 2 << 20;
+
+/// Returns the approximate memory of a decoded record.
+pub(crate) fn record_bytes(record: &Record) -> usize {
+    let length = |bytes: &Option<Bytes>| bytes.as_ref().map_or(0, Bytes::len);
+    let headers = record
+        .headers
+        .iter()
+        .map(|header| size_of::<RecordHeader>() + header.key.len() + length(&header.value));
+    size_of::<Record>() + length(&record.key) + length(&record.value) + headers.sum::<usize>()
+}
+
+/// All records of a range of offsets.
+#[derive(Debug)]
+struct Page {
+    range: OffsetRange,
+    records: Vec<Record>,
+    bytes: usize,
+}
+
+impl Page {
+    /// The approximate memory of an empty page in the cache.
+    const OVERHEAD_BYTES: usize = 256;
+
+    fn decode(batches: Bytes, from: Offset) -> Result<Self, BrokerError> {
+        let mut page = Self {
+            range: OffsetRange::new(from, from),
+            records: Vec::new(),
+            bytes: Self::OVERHEAD_BYTES,
+        };
+        'batches: for batch in split_batches(batches) {
+            let batch = batch?;
+            for record in batch.records()?.filter(|_| !batch.header().is_control()) {
+                let record = record?;
+                if page.bytes >= MAX_PAGE_BYTES {
+                    page.range.end = record.offset;
+                    break 'batches;
+                }
+                if record.offset >= from {
+                    page.bytes += record_bytes(&record);
+                    page.records.push(record);
+                }
+            }
+            page.range.end = batch.header().next_offset().max(from);
+        }
+        page.detach();
+        Ok(page)
+    }
+
+    /// Copies the contents of the records. They would otherwise keep a deleted segment on disk, or
+    /// a large decompressed batch in memory.
+    fn detach(&mut self) {
+        self.records.shrink_to_fit();
+        let fields = self.records.iter_mut().flat_map(|record| {
+            let headers = record
+                .headers
+                .iter_mut()
+                .flat_map(|header| header.value.iter_mut().chain([&mut header.key]));
+            record
+                .key
+                .iter_mut()
+                .chain(&mut record.value)
+                .chain(headers)
+        });
+        let fields: Vec<_> = fields.collect();
+        let mut buffer = BytesMut::with_capacity(fields.iter().map(|field| field.len()).sum());
+        for field in fields {
+            buffer.extend_from_slice(field);
+            *field = buffer.split().freeze();
+        }
+    }
+}
+
+/// The records of the first part of the requested ranges.
+#[derive(Debug, Default)]
+pub(crate) struct DecodedRecords {
+    /// The offsets that were read. Some may have no record.
+    pub(crate) ranges: Vec<OffsetRange>,
+    pub(crate) records: Vec<Record>,
+}
+
+/// The pages that were decoded last. Committed records never change, so pages stay valid.
+#[derive(Debug)]
+pub(crate) struct PageCache {
+    max_bytes: usize,
+    pages: Mutex<Pages>,
+}
+
+#[derive(Debug, Default)]
+struct Pages {
+    by_offset: BTreeMap<(PartitionKey, Offset), Arc<Page>>,
+    by_age: VecDeque<(PartitionKey, Offset)>,
+    bytes: usize,
+}
+
+impl PageCache {
+    pub(crate) fn new(max_bytes: usize) -> Self {
+        Self {
+            max_bytes,
+            pages: Mutex::default(),
+        }
+    }
+
+    /// Reads records in ascending order, up to `max_bytes`. The first record is returned whatever
+    /// its size.
+    ///
+    /// # Errors
+    /// Returns an error if the log cannot be read.
+    pub(crate) async fn read(
+        &self,
+        partition: &Partition,
+        wanted: &[OffsetRange],
+        max_bytes: usize,
+    ) -> Result<DecodedRecords, BrokerError> {
+        let (mut read, mut bytes, mut pages) = (DecodedRecords::default(), 0, 0);
+        let mut last = Offset::ZERO;
+        for mut rest in wanted.iter().copied() {
+            while !rest.is_empty() {
+                let page = self.page(partition, rest.first).await?;
+                let mut part = page.range.intersection(rest);
+                // A record keeps its whole page in memory, so scattered records count more.
+                pages +=
+                    usize::from(std::mem::replace(&mut last, page.range.end) != last) * page.bytes;
+                if part.is_empty() || pages / 8 > max_bytes && !read.records.is_empty() {
+                    return Ok(read);
+                }
+                let first = page
+                    .records
+                    .partition_point(|record| record.offset < part.first);
+                for record in page.records[first..]
+                    .iter()
+                    .take_while(|record| record.offset < rest.end)
+                {
+                    bytes += record_bytes(record);
+                    if bytes > max_bytes && !read.records.is_empty() {
+                        part.end = record.offset;
+                        push_range(&mut read.ranges, part);
+                        return Ok(read);
+                    }
+                    read.records.push(record.clone());
+                }
+                push_range(&mut read.ranges, part);
+                rest.first = part.end;
+            }
+        }
+        Ok(read)
+    }
+
+    /// Returns the record at an offset, or `None` if compaction has removed it.
+    ///
+    /// # Errors
+    /// Returns an error if the log cannot be read.
+    pub(crate) async fn record(
+        &self,
+        partition: &Partition,
+        offset: Offset,
+    ) -> Result<Option<Record>, BrokerError> {
+        Ok(self
+            .read(partition, &[offset.into()], 0)
+            .await?
+            .records
+            .pop())
+    }
+
+    /// Returns a page that contains an offset, or an empty page at the end of the log.
+    async fn page(&self, partition: &Partition, offset: Offset) -> Result<Arc<Page>, BrokerError> {
+        let key = partition.key();
+        if let Some((_, page)) = self
+            .pages
+            .lock()
+            .by_offset
+            .range((key, Offset::ZERO)..=(key, offset))
+            .next_back()
+            && page.range.contains(offset)
+        {
+            return Ok(Arc::clone(page));
+        }
+        let page = Arc::new(Page::decode(
+            partition.read(offset, READ_BYTES).await?.bytes,
+            offset,
+        )?);
+        let mut pages = self.pages.lock();
+        if !page.range.is_empty() && !pages.by_offset.contains_key(&(key, offset)) {
+            pages.by_offset.insert((key, offset), Arc::clone(&page));
+            pages.by_age.push_back((key, offset));
+            pages.bytes += page.bytes;
+        }
+        while pages.bytes > self.max_bytes
+            && let Some(oldest) = pages.by_age.pop_front()
+        {
+            pages.bytes -= pages.by_offset.remove(&oldest).map_or(0, |page| page.bytes);
+        }
+        Ok(page)
+    }
+}

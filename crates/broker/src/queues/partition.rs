@@ -1,0 +1,196 @@
+//! The handle of the queue groups of one partition.
+
+use std::{collections::HashMap, sync::Arc, time::Duration};
+
+use parking_lot::Mutex;
+use quipu_coordinator::{
+    Now,
+    group::GroupId,
+    queue::{Effects, QueueCoordinator, QueueNotification},
+};
+use quipu_model::Offset;
+use tokio::{
+    sync::{Notify, mpsc, watch},
+    time::Instant,
+};
+
+use crate::{
+    coordinators::{CoordinatorHandle, NotificationHandler},
+    error::BrokerError,
+    metadata::Metadata,
+};
+
+/// How long a leader waits for acknowledgements before a planned leadership transfer.
+const DRAIN_TIMEOUT: Duration = Duration::from_secs(2);
+const DRAIN_POLL_INTERVAL: Duration = Duration::from_millis(10);
+/// How long deliveries stay paused after the drain, to cover the transfer itself.
+const TRANSFER_PAUSE: Duration = Duration::from_millis(500);
+
+/// The deliveries to Kafka clients. These clients discard their acknowledgements when the leader
+/// changes.
+#[derive(Clone, Copy, Debug)]
+enum KafkaDeliveries {
+    Never,
+    Active,
+    PausedUntil(Instant),
+}
+
+/// The queue groups of one partition.
+#[derive(Debug)]
+pub(crate) struct QueuePartition {
+    pub(super) coordinator: Arc<CoordinatorHandle<QueueCoordinator>>,
+    metadata: Arc<Metadata>,
+    events: Arc<QueueEvents>,
+    /// For each group, the lock of the request that reads records for it. Without the lock, several
+    /// requests would read the same records, and only one of them could acquire them.
+    turns: Mutex<HashMap<GroupId, Arc<tokio::sync::Mutex<()>>>>,
+    kafka: Mutex<KafkaDeliveries>,
+}
+
+impl QueuePartition {
+    pub(super) fn new(
+        metadata: Arc<Metadata>,
+        upkeep: mpsc::UnboundedSender<QueueNotification>,
+    ) -> Self {
+        let events = Arc::new(QueueEvents {
+            // A random start keeps the counts of different nodes apart.
+            available: watch::Sender::new(rand::random::<u64>() >> 1),
+            forwarding_due: Notify::new(),
+            full_at: Mutex::default(),
+            upkeep,
+        });
+        Self {
+            coordinator: Arc::new(CoordinatorHandle::new(Arc::clone(&events) as _)),
+            metadata,
+            events,
+            turns: Mutex::default(),
+            kafka: Mutex::new(KafkaDeliveries::Never),
+        }
+    }
+
+    /// Enqueues an event at once, with the newest settings of the groups. The future resolves when
+    /// the event is stored.
+    ///
+    /// # Errors
+    /// Returns an error if this node does not lead the state partition, or could not store the
+    /// result.
+    pub(crate) fn call<T: Send + 'static>(
+        &self,
+        event: impl FnOnce(&mut QueueCoordinator, Now, &mut Effects) -> T + Send + 'static,
+    ) -> impl Future<Output = Result<T, BrokerError>> {
+        let metadata = Arc::clone(&self.metadata);
+        self.coordinator.call(move |queues, now, effects| {
+            queues.settings_changed(metadata.image().group_configs.queues(), effects);
+            event(queues, now, effects)
+        })
+    }
+
+    /// Like [`QueuePartition::call`], but does not wait until the event is stored. The result may
+    /// only prepare another event.
+    ///
+    /// # Errors
+    /// Returns an error if this node does not lead the state partition.
+    pub(crate) async fn prepare<T: Send + 'static>(
+        &self,
+        event: impl FnOnce(&mut QueueCoordinator, Now, &mut Effects) -> T + Send + 'static,
+    ) -> Result<T, BrokerError> {
+        let metadata = Arc::clone(&self.metadata);
+        let applying = self.coordinator.call_unstored(move |queues, now, effects| {
+            queues.settings_changed(metadata.image().group_configs.queues(), effects);
+            event(queues, now, effects)
+        });
+        applying.await
+    }
+
+    /// Returns whether this node leads the state partition and has loaded it.
+    pub(crate) fn is_active(&self) -> bool {
+        self.coordinator.while_active(|| ()).is_ok()
+    }
+
+    /// Returns a receiver that changes whenever more records of a group can be delivered.
+    pub(crate) fn available(&self) -> watch::Receiver<u64> {
+        self.events.available.subscribe()
+    }
+
+    /// Resolves when a group may have records to forward.
+    pub(crate) async fn forwarding_due(&self) {
+        self.events.forwarding_due.notified().await;
+    }
+
+    /// Returns a group that has reached its maximum length and rejects new records.
+    pub(crate) fn full_group(&self, high_watermark: Offset) -> Option<GroupId> {
+        let full_at = self.events.full_at.lock();
+        let (offset, group) = full_at.as_ref()?;
+        (high_watermark >= *offset).then(|| group.clone())
+    }
+
+    /// Returns the lock for requests that read records for a group.
+    pub(crate) fn turn(&self, group: &GroupId) -> Arc<tokio::sync::Mutex<()>> {
+        let mut turns = self.turns.lock();
+        // Keeps only the locks that are in use.
+        if !turns.contains_key(group) {
+            turns.retain(|_, turn| Arc::strong_count(turn) > 1);
+        }
+        Arc::clone(turns.entry(group.clone()).or_default())
+    }
+
+    /// Notes a request of a Kafka client. Returns `false` while deliveries are paused.
+    pub(crate) fn admit_kafka_client(&self) -> bool {
+        let mut kafka = self.kafka.lock();
+        if matches!(*kafka, KafkaDeliveries::PausedUntil(end) if Instant::now() < end) {
+            return false;
+        }
+        *kafka = KafkaDeliveries::Active;
+        true
+    }
+
+    /// Pauses deliveries to Kafka clients, and waits a limited time for their acknowledgements.
+    pub(super) async fn drain(&self) {
+        let deadline = Instant::now() + DRAIN_TIMEOUT;
+        match &mut *self.kafka.lock() {
+            kafka @ KafkaDeliveries::Active => {
+                *kafka = KafkaDeliveries::PausedUntil(deadline + TRANSFER_PAUSE)
+            }
+            _ => return,
+        }
+        let draining = async {
+            while let Ok(true) = self
+                .call(|queues, _, _| queues.groups().any(|(_, it)| it.locked > 0))
+                .await
+            {
+                tokio::time::sleep(DRAIN_POLL_INTERVAL).await;
+            }
+        };
+        // Records that are still locked are delivered again when their locks expire.
+        let _ = tokio::time::timeout_at(deadline, draining).await;
+        *self.kafka.lock() = KafkaDeliveries::PausedUntil(Instant::now() + TRANSFER_PAUSE);
+    }
+}
+
+/// Receives the notifications of a coordinator.
+#[derive(Debug)]
+struct QueueEvents {
+    /// Increases whenever records become available.
+    available: watch::Sender<u64>,
+    forwarding_due: Notify,
+    full_at: Mutex<Option<(Offset, GroupId)>>,
+    upkeep: mpsc::UnboundedSender<QueueNotification>,
+}
+
+impl NotificationHandler<QueueNotification> for QueueEvents {
+    fn notify(&self, notification: QueueNotification) {
+        match notification {
+            QueueNotification::Available(_) => self.available.send_modify(|count| *count += 1),
+            QueueNotification::ForwardingDue => self.forwarding_due.notify_one(),
+            QueueNotification::FullAt(limit) => *self.full_at.lock() = limit,
+            // Ignore send errors: the upkeep task ends only when the replica stops.
+            notification => drop(self.upkeep.send(notification)),
+        }
+    }
+
+    fn coordinator_stopped(&self) {
+        *self.full_at.lock() = None;
+        // Waiting requests must find out where the coordinator is now.
+        self.available.send_modify(|count| *count += 1);
+    }
+}

@@ -1,0 +1,72 @@
+//! The connections over which a node forwards queue operations to leaders.
+
+use std::{collections::HashMap, sync::Arc};
+
+use parking_lot::Mutex;
+use quipu_proto::peer::v1::{QueueCall, QueueReply, queues_client::QueuesClient};
+use tokio::time::Instant;
+use tonic::transport::Channel;
+
+use crate::{
+    error::{BrokerError, NodeAddress, Reason},
+    routing::connect,
+};
+
+/// The maximum number of calls on one connection. A node accepts 256, and further calls would wait
+/// behind long polls.
+const MAX_CALLS: usize = 200;
+
+type Connections = tokio::sync::Mutex<Vec<Arc<Channel>>>;
+
+/// The connections by address. Each call holds a reference to its connection.
+#[derive(Debug, Default)]
+pub(crate) struct PeerConnections(Mutex<HashMap<String, Arc<Connections>>>);
+
+impl PeerConnections {
+    /// Sends an operation to another node.
+    ///
+    /// # Errors
+    /// Returns the error of that node, or a retryable error if the node is unreachable.
+    pub(crate) async fn call(
+        &self,
+        node: &NodeAddress,
+        call: QueueCall,
+        deadline: Instant,
+    ) -> Result<QueueReply, BrokerError> {
+        let unreachable =
+            |cause: &str| format!("the leader, {node}, does not answer ({cause}): retry shortly");
+        let connections = Arc::clone(self.0.lock().entry(node.address.clone()).or_default());
+        let mut open = connections.lock().await;
+        let channel = match open.iter().find(|it| Arc::strong_count(it) <= MAX_CALLS) {
+            Some(channel) => Arc::clone(channel),
+            None => {
+                let connected = connect(&node.address, deadline).await;
+                let channel =
+                    Arc::new(connected.map_err(|cause| {
+                        BrokerError::new(Reason::NotLeader, unreachable(&cause))
+                    })?);
+                open.push(Arc::clone(&channel));
+                channel
+            }
+        };
+        drop(open);
+        let mut client =
+            QueuesClient::new((*channel).clone()).max_decoding_message_size(usize::MAX);
+        match client.call(call).await.map(tonic::Response::into_inner) {
+            Ok(QueueReply {
+                error: Some(error), ..
+            }) => Err(error.into()),
+            Ok(reply) => Ok(reply),
+            Err(status) => {
+                connections
+                    .lock()
+                    .await
+                    .retain(|it| !Arc::ptr_eq(it, &channel));
+                Err(BrokerError::indefinite(
+                    Reason::NotLeader,
+                    unreachable(status.message()),
+                ))
+            }
+        }
+    }
+}

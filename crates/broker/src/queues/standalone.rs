@@ -1,0 +1,104 @@
+//! A queue coordinator that runs without a broker, for the simulator.
+
+use std::sync::Arc;
+
+use quipu_coordinator::{
+    Now,
+    queue::{Effects, QueueCoordinator, QueueNotification},
+};
+use quipu_model::NodeId;
+use quipu_replication::Partition;
+use quipu_storage::io::Clock;
+use tokio::{
+    sync::{mpsc, watch},
+    time::Instant,
+};
+use tokio_util::sync::{CancellationToken, DropGuard};
+
+use super::{Queues, upkeep::Upkeep};
+use crate::{
+    coordinators::{CoordinatorHandle, NotificationHandler, Runtime},
+    error::BrokerError,
+};
+
+/// Coordinates the queue groups of a replica of a state partition while that replica leads. Stops
+/// when it is dropped.
+#[derive(Debug)]
+pub struct StandaloneQueues {
+    coordinator: Arc<CoordinatorHandle<QueueCoordinator>>,
+    _stop_guard: DropGuard,
+}
+
+impl StandaloneQueues {
+    /// Starts the coordinator. It calls `create` each time before it loads its state.
+    pub fn start(
+        node: NodeId,
+        state: Partition,
+        clock: Arc<dyn Clock>,
+        create: impl Fn() -> QueueCoordinator + Send + Sync + 'static,
+    ) -> Self {
+        let (sender, requests) = mpsc::unbounded_channel();
+        let coordinator = Arc::new(CoordinatorHandle::new(Arc::new(UpkeepSender(sender))));
+        let stopped = CancellationToken::new();
+        let runtime = Runtime {
+            node,
+            topic: Queues::TOPIC,
+            partition: state.clone(),
+            stopped: stopped.clone(),
+            clock,
+            create: Box::new(create),
+            handle: Arc::clone(&coordinator),
+            topics: watch::Sender::default().subscribe(),
+            started: Instant::now(),
+        };
+        let upkeep = Upkeep {
+            coordinator: Arc::clone(&coordinator),
+            state,
+            requests,
+        };
+        tokio::spawn(runtime.run());
+        tokio::spawn(stopped.clone().run_until_cancelled_owned(upkeep.run()));
+        Self {
+            coordinator,
+            _stop_guard: stopped.drop_guard(),
+        }
+    }
+
+    /// Returns whether the replica leads and has loaded its state.
+    pub fn is_active(&self) -> bool {
+        self.coordinator.while_active(|| ()).is_ok()
+    }
+
+    /// Applies an event and returns its result after it is stored.
+    ///
+    /// # Errors
+    /// Returns an error if this replica is not the leader or could not store the event.
+    pub async fn call<T: Send + 'static>(
+        &self,
+        event: impl FnOnce(&mut QueueCoordinator, Now, &mut Effects) -> T + Send + 'static,
+    ) -> Result<T, BrokerError> {
+        self.coordinator.call(event).await
+    }
+
+    /// Applies an event and returns its result before it is stored.
+    ///
+    /// # Errors
+    /// Returns an error if this replica is not the leader.
+    pub async fn prepare<T: Send + 'static>(
+        &self,
+        event: impl FnOnce(&mut QueueCoordinator, Now, &mut Effects) -> T + Send + 'static,
+    ) -> Result<T, BrokerError> {
+        self.coordinator.call_unstored(event).await
+    }
+}
+
+struct UpkeepSender(mpsc::UnboundedSender<QueueNotification>);
+
+impl NotificationHandler<QueueNotification> for UpkeepSender {
+    fn notify(&self, notification: QueueNotification) {
+        // The upkeep task ends only when the coordinator stops.
+        drop(self.0.send(notification));
+    }
+
+    fn coordinator_stopped(&self) {}
+}

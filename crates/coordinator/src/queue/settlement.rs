@@ -1,0 +1,166 @@
+//! Collects the changes with which an event ends or extends deliveries.
+
+use std::time::Duration;
+
+use quipu_model::{Offset, TimestampMs};
+
+use super::{
+    change::Change,
+    group::{Group, MAX_CAUSE_BYTES, Outcomes},
+    locks::Tenths,
+    range::{OffsetRange, push_range},
+    settings::GroupSettings,
+};
+
+/// The changes of one event. Ranges must be added in ascending order.
+#[derive(Debug)]
+pub(super) struct Settlement<'a> {
+    pub(super) group: &'a Group,
+    settings: &'a GroupSettings,
+    now: TimestampMs,
+    changes: Vec<Change>,
+    finished: Vec<OffsetRange>,
+    returned: Vec<OffsetRange>,
+    requeued: Vec<OffsetRange>,
+    first_failures: Vec<OffsetRange>,
+    outcomes: Outcomes,
+}
+
+impl<'a> Settlement<'a> {
+    pub(super) fn new(group: &'a Group, settings: &'a GroupSettings, now: TimestampMs) -> Self {
+        Self {
+            group,
+            settings,
+            now,
+            changes: Vec::new(),
+            finished: Vec::new(),
+            returned: Vec::new(),
+            requeued: Vec::new(),
+            first_failures: Vec::new(),
+            outcomes: group.outcomes,
+        }
+    }
+
+    pub(super) fn accept(&mut self, range: OffsetRange) {
+        self.outcomes.accepted += range.len();
+        self.skip(range);
+    }
+
+    /// Finishes offsets that have no record.
+    pub(super) fn skip(&mut self, range: OffsetRange) {
+        push_range(&mut self.finished, range);
+    }
+
+    /// Finishes records that were not processed.
+    pub(super) fn discard(&mut self, range: OffsetRange) {
+        self.outcomes.dropped += range.len();
+        self.skip(range);
+    }
+
+    /// Makes records available again without counting a failure.
+    pub(super) fn requeue(&mut self, range: OffsetRange) {
+        push_range(&mut self.requeued, range);
+    }
+
+    pub(super) fn renew(&mut self, range: OffsetRange, duration: Option<Duration>) {
+        let new = Tenths::ceil(duration.unwrap_or(self.settings.lock_duration));
+        match self.changes.last_mut() {
+            _ if range.is_empty() => {}
+            Some(Change::Renew { duration, ranges }) if *duration == new => {
+                push_range(ranges, range)
+            }
+            _ => self.changes.push(Change::Renew {
+                duration: new,
+                ranges: vec![range],
+            }),
+        }
+    }
+
+    /// Counts a failure of locked records, and makes them available again after a delay. Records
+    /// that reach the maximum number of failures become dead letters instead.
+    pub(super) fn retry(&mut self, range: OffsetRange, delay: Option<Duration>, cause: &str) {
+        for (run, lock) in self.group.locks.overlapping(range) {
+            let failures = lock.counts.failed().failures;
+            if self
+                .settings
+                .max_failures
+                .is_some_and(|max| failures >= max)
+            {
+                self.reject(run, cause);
+                continue;
+            }
+            self.outcomes.failed += run.len();
+            if failures == 1 {
+                push_range(&mut self.first_failures, run);
+            }
+            match delay.unwrap_or_else(|| self.backoff(run.first, failures)) {
+                Duration::ZERO => push_range(&mut self.returned, run),
+                delay => self.changes.push(Change::Delay {
+                    failed: true,
+                    // The current time is rounded down, and the delay must not end early.
+                    until: self.now.plus(delay).plus(Duration::from_millis(1)),
+                    ranges: vec![run],
+                }),
+            }
+        }
+    }
+
+    fn backoff(&self, offset: Offset, failures: u16) -> Duration {
+        let delay = self
+            .settings
+            .backoff
+            .iter()
+            .take(failures.into())
+            .next_back();
+        // The offset replaces a random number, which keeps the state machine deterministic.
+        let jitter_per_mille = (offset.get() % 201 * 124 % 201) as u32;
+        delay.map_or(Duration::ZERO, |delay| {
+            *delay + *delay / 1000 * jitter_per_mille
+        })
+    }
+
+    /// Counts a failure of locked records, and makes them dead letters.
+    pub(super) fn reject(&mut self, range: OffsetRange, cause: &str) {
+        self.outcomes.failed += range.len();
+        self.make_dead(range, true, cause);
+    }
+
+    /// Makes a waiting record a dead letter.
+    pub(super) fn expire(&mut self, offset: Offset) {
+        self.make_dead(offset.into(), false, "the message expired");
+    }
+
+    fn make_dead(&mut self, range: OffsetRange, failed: bool, cause: &str) {
+        if !self.settings.has_dead_letters || range.is_empty() {
+            return self.discard(range);
+        }
+        let cause = cause[..cause.floor_char_boundary(MAX_CAUSE_BYTES)].into();
+        self.changes.push(Change::Dead {
+            failed,
+            cause,
+            ranges: vec![range],
+        });
+    }
+
+    /// Returns the changes, and the outcomes of the group after them.
+    pub(super) fn finish(mut self) -> (Vec<Change>, Outcomes) {
+        let last = [
+            Change::Finish(self.finished),
+            Change::Return {
+                failed: true,
+                ranges: self.returned,
+            },
+            Change::Return {
+                failed: false,
+                ranges: self.requeued,
+            },
+            Change::FirstFailure {
+                at: self.now,
+                ranges: self.first_failures,
+            },
+        ];
+        self.changes
+            .extend(last.into_iter().filter(|change| !change.is_empty()));
+        (self.changes, self.outcomes)
+    }
+}

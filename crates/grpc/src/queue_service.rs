@@ -1,0 +1,205 @@
+//! The service `quipu.v1.Queue`.
+
+use futures::{StreamExt, stream::BoxStream};
+use quipu_broker::BrokerError;
+use quipu_broker::api::{
+    BrokerApi, Cron, MemberId, NewQueue, PublishTime, QueueName, Settlement, decode_record,
+    encode_pending,
+};
+use quipu_model::{Offset, PartitionId, TimestampMs};
+use quipu_proto::v1::{self, create_schedule_request::When, queue_server::Queue};
+use tonic::{Request, Response, Status, Streaming};
+
+use crate::{convert::invalid_request_error, receive_stream, session::accept};
+
+const MAX_SETTLEMENTS: usize = 10_000;
+
+type Reply<T> = Result<Response<T>, Status>;
+
+/// Serves the queue API.
+#[derive(Clone, Debug)]
+pub(crate) struct QueueService {
+    pub(crate) api: BrokerApi,
+}
+
+#[tonic::async_trait]
+impl Queue for QueueService {
+    async fn create_queue(
+        &self,
+        request: Request<v1::CreateQueueRequest>,
+    ) -> Reply<v1::CreateQueueResponse> {
+        let (session, request) = accept(&self.api, request)?;
+        let starts = request.start_offsets.into_iter();
+        let new = NewQueue {
+            partitions: Some(request.partitions).filter(|partitions| *partitions > 0),
+            settings: request.settings,
+            start_offsets: starts
+                .map(|(partition, offset)| (PartitionId::new(partition), Offset::new(offset)))
+                .collect(),
+            ..NewQueue::default()
+        };
+        session
+            .create_queue(&request.queue.unwrap_or_default().try_into()?, new)
+            .await?;
+        Ok(Response::new(v1::CreateQueueResponse {}))
+    }
+
+    async fn list_queues(
+        &self,
+        request: Request<v1::ListQueuesRequest>,
+    ) -> Reply<v1::ListQueuesResponse> {
+        let (session, _) = accept(&self.api, request)?;
+        let queues = session
+            .list_queues()
+            .await?
+            .into_iter()
+            .map(|(name, length)| v1::QueueDescription {
+                queue: Some((&name).into()),
+                length: Some(length.into()),
+                ..v1::QueueDescription::default()
+            });
+        Ok(Response::new(v1::ListQueuesResponse {
+            queues: queues.collect(),
+        }))
+    }
+
+    async fn describe_queue(&self, request: Request<v1::QueueName>) -> Reply<v1::QueueDescription> {
+        let (session, name) = accept(&self.api, request)?;
+        let name = QueueName::try_from(name)?;
+        let length = session.queue_length(&name).await?;
+        let settings = session.group_settings(&name.group)?.into_iter();
+        Ok(Response::new(v1::QueueDescription {
+            queue: Some((&name).into()),
+            length: Some(length.into()),
+            settings: settings
+                .map(|setting| (setting.name.to_owned(), setting.value))
+                .collect(),
+        }))
+    }
+
+    async fn purge_queue(&self, request: Request<v1::QueueName>) -> Reply<v1::PurgeQueueResponse> {
+        let (session, name) = accept(&self.api, request)?;
+        session.purge_queue(&name.try_into()?).await?;
+        Ok(Response::new(v1::PurgeQueueResponse {}))
+    }
+
+    async fn delete_queue(
+        &self,
+        request: Request<v1::QueueName>,
+    ) -> Reply<v1::DeleteQueueResponse> {
+        let (session, name) = accept(&self.api, request)?;
+        session.delete_queue(&name.try_into()?).await?;
+        Ok(Response::new(v1::DeleteQueueResponse {}))
+    }
+
+    type ReceiveStream = BoxStream<'static, Result<v1::ReceiveResponse, Status>>;
+
+    async fn receive(
+        &self,
+        request: Request<Streaming<v1::ReceiveRequest>>,
+    ) -> Reply<Self::ReceiveStream> {
+        let (session, requests) = accept(&self.api, request)?;
+        Ok(Response::new(
+            receive_stream::serve(session, requests).boxed(),
+        ))
+    }
+
+    async fn settle(&self, request: Request<v1::SettleRequest>) -> Reply<v1::SettleResponse> {
+        let (session, request) = accept(&self.api, request)?;
+        if request.settlements.len() > MAX_SETTLEMENTS {
+            return Err(invalid_request_error(format!(
+                "the request has more than {MAX_SETTLEMENTS} settlements: split it"
+            ))
+            .into());
+        }
+        let queue = request.queue.unwrap_or_default().try_into()?;
+        let member = MemberId::new(&request.member_id).map_err(BrokerError::from)?;
+        let settlements = request
+            .settlements
+            .into_iter()
+            .map(Settlement::try_from)
+            .collect::<Result<_, _>>()?;
+        let results = session.settle(&queue, &member, settlements).await?;
+        let errors = (0..)
+            .zip(results)
+            .filter_map(|(index, result)| Some((index, result.err()?.into())));
+        Ok(Response::new(v1::SettleResponse {
+            errors: errors.collect(),
+        }))
+    }
+
+    async fn list_pending(
+        &self,
+        request: Request<v1::ListPendingRequest>,
+    ) -> Reply<v1::ListPendingResponse> {
+        let (session, request) = accept(&self.api, request)?;
+        let queue = request.queue.unwrap_or_default().try_into()?;
+        let pending = session
+            .list_pending(
+                &queue,
+                PartitionId::new(request.partition),
+                Offset::new(request.from_offset),
+            )
+            .await?;
+        Ok(Response::new(v1::ListPendingResponse {
+            ranges: pending.into_iter().map(encode_pending).collect(),
+        }))
+    }
+
+    async fn claim(&self, request: Request<v1::ClaimRequest>) -> Reply<v1::QueueMessage> {
+        let (session, request) = accept(&self.api, request)?;
+        let member = request.member.unwrap_or_default().try_into()?;
+        let message = session
+            .claim(
+                &member,
+                PartitionId::new(request.partition),
+                Offset::new(request.offset),
+            )
+            .await?;
+        Ok(Response::new(message.into()))
+    }
+
+    async fn create_schedule(
+        &self,
+        request: Request<v1::CreateScheduleRequest>,
+    ) -> Reply<v1::CreateScheduleResponse> {
+        let (session, request) = accept(&self.api, request)?;
+        let time = match request
+            .when
+            .ok_or_else(|| invalid_request_error("the schedule has no time: set at_ms or cron"))?
+        {
+            When::AtMs(at) => PublishTime::At(TimestampMs::new(at)),
+            When::Cron(v1::Cron { name, expression }) => {
+                PublishTime::Cron(Cron { name, expression })
+            }
+        };
+        let record = decode_record(request.record.unwrap_or_default(), Offset::ZERO);
+        session
+            .create_schedule(&request.topic, record, time)
+            .await?;
+        Ok(Response::new(v1::CreateScheduleResponse {}))
+    }
+
+    async fn list_schedules(
+        &self,
+        request: Request<v1::ListSchedulesRequest>,
+    ) -> Reply<v1::ListSchedulesResponse> {
+        let (session, request) = accept(&self.api, request)?;
+        let schedules = session.list_schedules(&request.topic).await?.into_iter();
+        let schedules = schedules.map(|Cron { name, expression }| v1::Cron { name, expression });
+        Ok(Response::new(v1::ListSchedulesResponse {
+            schedules: schedules.collect(),
+        }))
+    }
+
+    async fn delete_schedule(
+        &self,
+        request: Request<v1::DeleteScheduleRequest>,
+    ) -> Reply<v1::DeleteScheduleResponse> {
+        let (session, request) = accept(&self.api, request)?;
+        let deleted = session
+            .delete_schedule(&request.topic, &request.name)
+            .await?;
+        Ok(Response::new(v1::DeleteScheduleResponse { deleted }))
+    }
+}

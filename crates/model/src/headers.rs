@@ -1,0 +1,94 @@
+//! The record headers that queues read and write. Numbers are decimal text, and times are
+//! milliseconds since the Unix epoch.
+
+use std::str::FromStr;
+
+use bytes::Bytes;
+
+use crate::batch::RecordHeader;
+
+/// The earliest time at which a queue delivers the record.
+pub const DELIVER_AT: &str = "quipu-deliver-at-ms";
+/// The time after which a queue no longer delivers the record.
+pub const EXPIRES_AT: &str = "quipu-expires-at-ms";
+/// 0 to [`MAX_PRIORITY`]. A queue delivers higher priorities first.
+pub const PRIORITY: &str = "quipu-priority";
+/// The id by which a queue recognizes duplicates.
+pub const MESSAGE_ID: &str = "quipu-message-id";
+
+/// The highest priority.
+pub const MAX_PRIORITY: u8 = 9;
+
+/// The topic from which a dead letter came.
+pub const ORIGIN_TOPIC: &str = "quipu-origin-topic";
+/// The partition from which a dead letter came.
+pub const ORIGIN_PARTITION: &str = "quipu-origin-partition";
+/// The original offset of a dead letter.
+pub const ORIGIN_OFFSET: &str = "quipu-origin-offset";
+/// The original timestamp of a dead letter.
+pub const ORIGIN_TIMESTAMP: &str = "quipu-origin-timestamp-ms";
+/// The group that failed to process a dead letter.
+pub const GROUP: &str = "quipu-group";
+/// The number of failed deliveries of a dead letter.
+pub const ATTEMPTS: &str = "quipu-attempts";
+/// The time of a dead letter's first failure.
+pub const FIRST_FAILED: &str = "quipu-first-failed-ms";
+/// The time at which a dead letter was written.
+pub const FAILED: &str = "quipu-failed-ms";
+/// The cause of a dead letter's last failure.
+pub const CAUSE: &str = "quipu-cause";
+/// Marks a dead letter without the value and the headers of the original record.
+pub const VALUE_OMITTED: &str = "quipu-value-left";
+/// The prefix of the dead-letter headers that Kafka defines in KIP-1191.
+pub const KAFKA_DEAD_LETTER_PREFIX: &str = "__dlq.errors.";
+/// The dead letter from which a record was redriven, as `topic/partition/offset`.
+pub const REDRIVEN: &str = "quipu-redriven";
+/// The group for which a record was redriven. Other queues of the topic skip the record.
+pub const REDRIVEN_FOR: &str = "quipu-redriven-for";
+/// The topic to which a record was redriven. [`REDRIVEN_FOR`] applies only in this topic, because
+/// applications copy headers to new records.
+pub const REDRIVEN_TO: &str = "quipu-redriven-to";
+
+/// Returns whether a header describes the failure of a dead letter.
+pub fn is_failure_metadata(name: &str) -> bool {
+    let own = [
+        ORIGIN_TOPIC,
+        ORIGIN_PARTITION,
+        ORIGIN_OFFSET,
+        ORIGIN_TIMESTAMP,
+        GROUP,
+        ATTEMPTS,
+        FIRST_FAILED,
+        FAILED,
+        CAUSE,
+        VALUE_OMITTED,
+    ];
+    own.contains(&name) || name.starts_with(KAFKA_DEAD_LETTER_PREFIX)
+}
+
+/// Creates a header with a value.
+pub fn new(name: impl Into<Bytes>, value: impl Into<Bytes>) -> RecordHeader {
+    RecordHeader {
+        key: name.into(),
+        value: Some(value.into()),
+    }
+}
+
+/// Returns the value of the first header with this name.
+pub fn value<'a>(headers: &'a [RecordHeader], name: &str) -> Option<&'a [u8]> {
+    headers
+        .iter()
+        .find(|header| header.key == name)?
+        .value
+        .as_deref()
+}
+
+/// Returns the value of the first header with this name, if it is UTF-8.
+pub fn text<'a>(headers: &'a [RecordHeader], name: &str) -> Option<&'a str> {
+    str::from_utf8(value(headers, name)?).ok()
+}
+
+/// Returns the value of the first header with this name, if it can be parsed.
+pub fn parse<T: FromStr>(headers: &[RecordHeader], name: &str) -> Option<T> {
+    text(headers, name)?.parse().ok()
+}
