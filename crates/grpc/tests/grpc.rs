@@ -4,6 +4,7 @@ mod admin;
 mod cleanup;
 mod groups;
 mod listener;
+mod queues;
 mod quotas;
 mod support;
 

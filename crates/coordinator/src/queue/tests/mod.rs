@@ -8,3 +8,5 @@ mod locks;
 mod model;
 mod offsets;
 mod records;
+mod replay;
+mod scanning;

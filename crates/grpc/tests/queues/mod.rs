@@ -1,0 +1,260 @@
+//! Queues.
+
+mod client;
+
+use std::time::Duration;
+
+use quipu_model::headers::{ATTEMPTS, CAUSE, DELIVER_AT, EXPIRES_AT, MESSAGE_ID, PRIORITY};
+use quipu_proto::v1::{
+    self, ErrorReason,
+    SettleAction::{Accept, Extend, Reject, Retry},
+    create_schedule_request::When,
+};
+
+use self::client::{Queue, eventually, header, keys, record};
+use crate::support::{Node, error_of, fetch};
+
+const YEAR_2200: &str = "7258118400000";
+
+#[tokio::test]
+async fn locks_and_failures_survive_a_restart() {
+    let node = Node::start().await;
+    let jobs = Queue::create(&node, "jobs", &[("share.delivery.count.limit", "2")]).await;
+    jobs.send(vec![record("good", &[]), record("bad", &[("own", "kept")])])
+        .await
+        .unwrap();
+    let first = jobs.receive(2).await;
+    jobs.settle(&first[1], Retry, Some(50)).await.unwrap();
+    drop(jobs);
+
+    let node = node.restart().await;
+    let jobs = Queue::create(&node, "jobs", &[]).await;
+    let again = jobs.receive(1).await;
+    assert_eq!((keys(&again), again[0].failures), (vec!["bad"], 1));
+    jobs.settle(&first[0], Accept, None).await.unwrap();
+    jobs.settle(&again[0], Retry, None).await.unwrap();
+    eventually(async || jobs.length().await == [0; 4]).await;
+    let dead = Queue::create(&node, "jobs.jobs.dead", &[]).await;
+    let letter = &dead.receive(1).await[0];
+    let headers = [CAUSE, ATTEMPTS, "__dlq.errors.offset", "own"].map(|name| header(letter, name));
+    assert_eq!(headers, ["broken", "2", "1", "kept"].map(Some));
+    assert_eq!(dead.length().await, [0, 1, 0, 0]);
+    let (_, metrics) = node.http("/metrics").await;
+    assert!(
+        metrics.contains("quipu_dead_letters_total{topic=\"jobs\",group=\"jobs\"} 1"),
+        "{metrics}"
+    );
+}
+
+#[tokio::test]
+async fn headers_and_filters_control_the_delivery() {
+    let node = Node::start().await;
+    let settings = [
+        ("quipu.share.dedup.window.ms", "3600000"),
+        ("quipu.share.filter.key", "[a-z]+"),
+        ("errors.deadletterqueue.topic.name", ""),
+    ];
+    let jobs = Queue::create(&node, "jobs", &settings).await;
+    let records = vec![
+        record("first", &[(MESSAGE_ID, "1")]),
+        record("duplicate", &[(MESSAGE_ID, "1")]),
+        record("later", &[(DELIVER_AT, YEAR_2200)]),
+        record("expired", &[(EXPIRES_AT, "1")]),
+        record("filtered-out", &[]),
+        record("malformed", &[(DELIVER_AT, "soon"), (PRIORITY, "-1")]),
+        record("urgent", &[(PRIORITY, "9")]),
+    ];
+    jobs.send(records).await.unwrap();
+    assert_eq!(
+        keys(&jobs.receive(3).await),
+        ["urgent", "first", "malformed"]
+    );
+    assert_eq!(jobs.length().await, [0, 3, 1, 0]);
+    jobs.client().purge_queue(jobs.name.clone()).await.unwrap();
+    assert_eq!(jobs.length().await, [0; 4]);
+    jobs.client().delete_queue(jobs.name.clone()).await.unwrap();
+    let gone = jobs
+        .client()
+        .describe_queue(jobs.name.clone())
+        .await
+        .unwrap_err();
+    assert_eq!(error_of(&gone).reason(), ErrorReason::UnknownGroup);
+}
+
+#[tokio::test]
+async fn a_full_dead_letter_topic_loses_nothing_and_stops_nothing() {
+    let node = Node::start().await;
+    let dead = Queue::create(&node, "dead", &[("quipu.share.max.length", "1")]).await;
+    dead.send(vec![record("old", &[])]).await.unwrap();
+    assert_eq!(
+        dead.send(vec![record("excess", &[])]).await,
+        Err(ErrorReason::QueueFull)
+    );
+    let jobs = Queue::create(
+        &node,
+        "jobs",
+        &[
+            ("errors.deadletterqueue.topic.name", "dead"),
+            ("quipu.share.order", "key"),
+        ],
+    )
+    .await;
+    jobs.send(vec![record("k", &[]), record("k", &[])])
+        .await
+        .unwrap();
+    for action in [Reject, Accept] {
+        jobs.settle(&jobs.receive(1).await[0], action, None)
+            .await
+            .unwrap();
+    }
+    jobs.client().purge_queue(jobs.name.clone()).await.unwrap();
+    assert_eq!(jobs.length().await, [0, 0, 0, 1]);
+    dead.settle(&dead.receive(1).await[0], Accept, None)
+        .await
+        .unwrap();
+    assert_eq!(keys(&dead.receive(1).await), ["k"]);
+}
+
+#[tokio::test]
+async fn a_length_limit_can_drop_the_oldest_messages() {
+    let node = Node::start().await;
+    let jobs = Queue::create(
+        &node,
+        "jobs",
+        &[
+            ("quipu.share.max.length", "2"),
+            ("quipu.share.overflow", "drop-oldest"),
+        ],
+    )
+    .await;
+    jobs.send(["a", "b", "c", "d"].map(|key| record(key, &[])).into())
+        .await
+        .unwrap();
+    assert_eq!(keys(&jobs.receive(2).await), ["c", "d"]);
+}
+
+#[tokio::test]
+async fn only_the_holder_settles_a_message() {
+    let node = Node::start().await;
+    let jobs = Queue::create(&node, "jobs", &[]).await;
+    jobs.send(vec![record("a", &[])]).await.unwrap();
+    let mut message = jobs.receive(1).await.remove(0);
+    for action in [Retry, Extend] {
+        assert_eq!(
+            jobs.settle(&message, action, Some(u64::MAX)).await,
+            Err(ErrorReason::InvalidRequest)
+        );
+    }
+    let claim = |offset| v1::ClaimRequest {
+        member: jobs.member("b"),
+        partition: 0,
+        offset,
+    };
+    let claimed = jobs.client().claim(claim(0)).await.unwrap().into_inner();
+    for message in [&message, &claimed] {
+        assert_eq!(
+            jobs.settle(message, Accept, None).await,
+            Err(ErrorReason::NotLocked)
+        );
+    }
+    for offset in [1, 99, u64::MAX] {
+        let refused = jobs.client().claim(claim(offset)).await.unwrap_err();
+        assert_eq!(error_of(&refused).reason(), ErrorReason::NotLocked);
+    }
+    message.receipt.as_mut().unwrap().partition = 7;
+    assert_eq!(
+        jobs.settle(&message, Accept, None).await,
+        Err(ErrorReason::UnknownPartition)
+    );
+}
+
+#[tokio::test]
+async fn retention_by_age_keeps_unfinished_messages() {
+    let node =
+        Node::start_with(|config| config.retention_interval = Duration::from_millis(50)).await;
+    let config = [("retention.ms".to_owned(), "1".to_owned())].into();
+    node.admin()
+        .await
+        .create_topic(v1::CreateTopicRequest {
+            name: "jobs".to_owned(),
+            config,
+            ..Default::default()
+        })
+        .await
+        .unwrap();
+    let jobs = Queue::create(&node, "jobs", &[]).await;
+    jobs.send(vec![record("done", &[]), record("open", &[])])
+        .await
+        .unwrap();
+    jobs.settle(&jobs.receive(1).await[0], Accept, None)
+        .await
+        .unwrap();
+    eventually(async || node.log().await.fetch(fetch("jobs", 0, 0)).await.is_err()).await;
+    assert_eq!(keys(&jobs.receive(1).await), ["open"]);
+}
+
+#[tokio::test]
+async fn schedules_publish_once_or_periodically() {
+    let node = Node::start().await;
+    let ticks = Queue::create(&node, "ticks", &[]).await;
+    let topic = || "ticks".to_owned();
+    let create = async |key, when| {
+        let request = v1::CreateScheduleRequest {
+            topic: topic(),
+            record: Some(record(key, &[])),
+            when: Some(when),
+        };
+        ticks.client().create_schedule(request).await
+    };
+    let cron = |expression: &str| v1::Cron {
+        name: "tick".to_owned(),
+        expression: expression.to_owned(),
+    };
+    create("never", When::AtMs(i64::MAX)).await.unwrap();
+    create("once", When::AtMs(0)).await.unwrap();
+    assert_eq!(keys(&ticks.receive(1).await), ["once"]);
+    for invalid in ["often", "0 0 30 2 *"] {
+        assert!(create("invalid", When::Cron(cron(invalid))).await.is_err());
+    }
+    create("replaced", When::Cron(cron("0 0 29 2 *")))
+        .await
+        .unwrap();
+    create("tick", When::Cron(cron("* * * * * *")))
+        .await
+        .unwrap();
+    assert_eq!(keys(&ticks.receive(3).await), ["tick"; 3]);
+    let listed = ticks
+        .client()
+        .list_schedules(v1::ListSchedulesRequest { topic: topic() })
+        .await;
+    assert_eq!(
+        listed.unwrap().into_inner().schedules,
+        [cron("* * * * * *")]
+    );
+    for existed in [true, false] {
+        let request = v1::DeleteScheduleRequest {
+            topic: topic(),
+            name: "tick".to_owned(),
+        };
+        assert_eq!(
+            ticks
+                .client()
+                .delete_schedule(request)
+                .await
+                .unwrap()
+                .into_inner()
+                .deleted,
+            existed
+        );
+    }
+    node.delete("ticks").await;
+    eventually(async || {
+        let listed = node
+            .admin()
+            .await
+            .list_topics(v1::ListTopicsRequest::default())
+            .await;
+        listed.unwrap().into_inner().topics.is_empty()
+    })
+    .await;
+}
