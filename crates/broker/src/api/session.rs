@@ -6,7 +6,12 @@ use parking_lot::Mutex;
 use quipu_coordinator::group::GroupId;
 use quipu_model::TopicId;
 
-use crate::{core::Core, error::BrokerError};
+use crate::{
+    core::Core,
+    error::{BrokerError, Reason},
+    metadata::SCHEDULER_GROUP,
+    queues::scheduled,
+};
 
 /// An operation of Kafka's ACL model.
 #[derive(Clone, Copy, Debug)]
@@ -83,12 +88,26 @@ impl Session {
     }
 
     /// Returns the core if the client may perform the operation. There are no ACLs, so every
-    /// operation is allowed.
+    /// operation is allowed, except those that would interfere with schedules.
     pub(super) fn authorize(
         &self,
         operation: Operation,
         resource: Resource<'_>,
     ) -> Result<&Arc<Core>, BrokerError> {
+        let is_reserved = match (resource, operation) {
+            (Resource::Group(group), _) => group.as_str() == SCHEDULER_GROUP,
+            (
+                Resource::Topic(name),
+                Operation::Write | Operation::Create | Operation::AlterConfigs,
+            ) => name.starts_with(scheduled::TOPIC_PREFIX),
+            _ => false,
+        };
+        if is_reserved {
+            return Err(BrokerError::new(
+                Reason::InvalidRequest,
+                format!("{resource} is reserved for schedules: use another name"),
+            ));
+        }
         tracing::trace!(
             peer = %self.address,
             client_id = &*self.client_id(),

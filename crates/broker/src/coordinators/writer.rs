@@ -1,8 +1,8 @@
 //! Writes the records of a coordinator in order, and sends the replies when the records are stored.
 
-use std::{collections::VecDeque, fmt, mem, time::Duration};
+use std::{fmt, mem, time::Duration};
 
-use futures::{FutureExt, StreamExt, future::BoxFuture, stream::FuturesOrdered};
+use futures::{FutureExt, future::BoxFuture};
 use quipu_coordinator::StoredRecord;
 use quipu_model::{
     LeaderEpoch, TimestampMs,
@@ -25,23 +25,20 @@ pub(super) struct Writer {
     batch_builder: BatchBuilder,
     /// The completions that wait for the open batch.
     batch_completions: Vec<Completion>,
-    writes: FuturesOrdered<Write>,
-    /// The completions that wait for each in-flight write.
-    completions: VecDeque<Vec<Completion>>,
+    /// The write in flight and its completions. There is only one, because a later write could
+    /// succeed after an earlier one has failed, which would leave a gap in the state.
+    in_flight: Option<(Write, Vec<Completion>)>,
 }
 
 impl fmt::Debug for Writer {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("Writer")
             .field("epoch", &self.epoch)
-            .field("writes", &self.completions.len())
             .finish_non_exhaustive()
     }
 }
 
 impl Writer {
-    /// The maximum number of in-flight batches. While one is synced, the next ones are filled.
-    const MAX_IN_FLIGHT_WRITES: usize = 4;
     /// The size at which a batch is full, in bytes.
     const TARGET_BATCH_BYTES: usize = 512 << 10;
     const WRITE_TIMEOUT: Duration = Duration::from_secs(10);
@@ -52,8 +49,7 @@ impl Writer {
             epoch,
             batch_builder: BatchBuilder::new(Compression::None),
             batch_completions: Vec::new(),
-            writes: FuturesOrdered::new(),
-            completions: VecDeque::new(),
+            in_flight: None,
         }
     }
 
@@ -75,19 +71,19 @@ impl Writer {
     pub(super) fn when_stored(&mut self, completion: Completion) {
         if !self.batch_builder.is_empty() {
             self.batch_completions.push(completion);
-        } else if let Some(last) = self.completions.back_mut() {
+        } else if let Some((_, last)) = &mut self.in_flight {
             last.push(completion);
         } else {
             completion(Ok(()));
         }
     }
 
-    /// Starts to write the open batch, unless it is empty or too many writes are in flight.
+    /// Starts to write the open batch, unless it is empty or a write is in flight.
     ///
     /// # Errors
     /// Returns an error if the batch cannot be built.
     pub(super) fn flush(&mut self) -> Result<(), BrokerError> {
-        if self.batch_builder.is_empty() || self.completions.len() >= Self::MAX_IN_FLIGHT_WRITES {
+        if self.batch_builder.is_empty() || self.in_flight.is_some() {
             return Ok(());
         }
         let batch_builder = mem::replace(
@@ -102,9 +98,7 @@ impl Writer {
                 .await
                 .map(drop)
         };
-        self.writes.push_back(write.boxed());
-        self.completions
-            .push_back(mem::take(&mut self.batch_completions));
+        self.in_flight = Some((write.boxed(), mem::take(&mut self.batch_completions)));
         Ok(())
     }
 
@@ -115,24 +109,23 @@ impl Writer {
     /// Returns an error if the write failed or its outcome is unknown. Later records are then not
     /// stored either.
     pub(super) async fn complete_next(&mut self) -> Result<(), AppendError> {
-        match self.writes.next().await {
-            Some(Ok(())) => {
-                for completion in self.completions.pop_front().unwrap_or_default() {
-                    completion(Ok(()));
-                }
-                Ok(())
-            }
-            Some(Err(error)) => Err(error),
-            None => std::future::pending().await,
+        let Some((write, completions)) = &mut self.in_flight else {
+            return std::future::pending().await;
+        };
+        write.await?;
+        for completion in completions.drain(..) {
+            completion(Ok(()));
         }
+        self.in_flight = None;
+        Ok(())
     }
 
     /// Fails all completions whose records are not stored yet.
     pub(super) fn fail(self, error: &BrokerError) {
         for completion in self
-            .completions
+            .in_flight
             .into_iter()
-            .flatten()
+            .flat_map(|(_, completions)| completions)
             .chain(self.batch_completions)
         {
             completion(Err(error.clone()));

@@ -17,7 +17,7 @@ use quipu_coordinator::{
     group::{GroupId, MemberId},
     queue::{Acknowledgement, AcquireMode, Acquired, QueueError, SessionEnd},
 };
-use quipu_model::{Offset, PartitionId, PartitionKey};
+use quipu_model::{Offset, PartitionId, PartitionKey, TopicId};
 use quipu_proto::peer::v1::{CreateQueueState, change_request::Change};
 use quipu_replication::{AppendError, Partition};
 use tokio::time::Instant;
@@ -142,6 +142,14 @@ impl Core {
             Err(error) if is_state_unavailable(&error) => Ok(Received::nothing(None)),
             received => received,
         }
+    }
+
+    /// Creates the state topic of a topic, unless it exists.
+    async fn create_queue_state(&self, topic: TopicId) -> Result<(), BrokerError> {
+        let topic_id = topic.as_bytes().to_vec().into();
+        self.controller()?
+            .change_and_wait(Change::CreateQueueState(CreateQueueState { topic_id }))
+            .await
     }
 
     pub(crate) fn group_config(&self, group: &GroupId) -> Arc<GroupConfig> {
@@ -290,9 +298,7 @@ impl Core {
         }
         let state = queue_state_key(data);
         if self.metadata.image().assignment(state).is_none() {
-            let topic_id = data.topic.as_bytes().to_vec().into();
-            let create = Change::CreateQueueState(CreateQueueState { topic_id });
-            Box::pin(self.controller()?.change_and_wait(create)).await?;
+            Box::pin(self.create_queue_state(data.topic)).await?;
         }
         Ok(self.queues.partition(data))
     }

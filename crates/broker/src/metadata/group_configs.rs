@@ -4,18 +4,18 @@ mod config;
 mod filter;
 
 use std::{
-    collections::{BTreeMap, HashMap},
+    collections::{BTreeMap, BTreeSet, HashMap},
     sync::Arc,
 };
 
 use quipu_coordinator::{group::GroupId, queue::QueueSettings};
-use quipu_model::TopicName;
+use quipu_model::{TopicId, TopicName};
 use quipu_proto::{
     internal::v1::{GroupConfigChanged, metadata_record::Record},
     peer::v1::AlterGroup,
 };
 
-use self::config::{DEFAULTS, QUEUE_DEFAULTS, invalid};
+use self::config::{DEFAULTS, QUEUE_DEFAULTS, TOPIC_PREFIX, invalid};
 pub(crate) use self::config::{DeliveryOrder, SCHEDULER_GROUP};
 pub use self::config::{GroupConfig, LABEL_PREFIX, OffsetReset};
 use crate::error::BrokerError;
@@ -40,13 +40,56 @@ struct OwnConfig {
 }
 
 /// The settings of all groups.
-#[derive(Clone, Debug, Default)]
+#[derive(Clone, Debug)]
 pub(crate) struct GroupConfigs {
+    /// The groups that were created as queues of each topic.
+    by_topic: HashMap<TopicId, BTreeSet<GroupId>>,
     by_group: BTreeMap<GroupId, OwnConfig>,
     queues: Arc<QueueSettings>,
 }
 
+/// Returns the name of the setting that makes a group a queue of a topic.
+pub(crate) fn queue_setting(topic: TopicId) -> String {
+    format!("{TOPIC_PREFIX}{topic}")
+}
+
+/// Returns the topics of the queues that a group's settings name.
+pub(crate) fn queue_topics(given: &HashMap<String, String>) -> impl Iterator<Item = TopicId> {
+    given
+        .keys()
+        .filter_map(|name| TopicId::parse(name.strip_prefix(TOPIC_PREFIX)?))
+}
+
+impl Default for GroupConfigs {
+    fn default() -> Self {
+        let mut configs = Self {
+            by_topic: HashMap::new(),
+            by_group: BTreeMap::new(),
+            queues: Arc::default(),
+        };
+        let config = QUEUE_DEFAULTS
+            .map(|(name, value)| (name.to_owned(), value.to_owned()))
+            .into();
+        configs.apply(GroupConfigChanged {
+            group: SCHEDULER_GROUP.to_owned(),
+            config,
+        });
+        configs
+    }
+}
+
 impl GroupConfigs {
+    /// Returns the groups that were created as queues of a topic.
+    pub(crate) fn queues_of(&self, topic: TopicId) -> impl Iterator<Item = &GroupId> {
+        self.by_topic.get(&topic).into_iter().flatten()
+    }
+
+    pub(crate) fn is_queue(&self, topic: TopicId, group: &GroupId) -> bool {
+        self.by_topic
+            .get(&topic)
+            .is_some_and(|groups| groups.contains(group))
+    }
+
     /// Returns the effective settings of a group.
     pub(crate) fn config(&self, group: &GroupId) -> Arc<GroupConfig> {
         let own = self.by_group.get(group);
@@ -141,6 +184,16 @@ impl GroupConfigs {
             return;
         };
         let config = Arc::new(GroupConfig::stored(&group, &changed.config));
+        self.by_topic.retain(|_, groups| {
+            groups.remove(&group);
+            !groups.is_empty()
+        });
+        for topic in queue_topics(&changed.config) {
+            self.by_topic
+                .entry(topic)
+                .or_default()
+                .insert(group.clone());
+        }
         let queues = Arc::make_mut(&mut self.queues);
         if changed.config.is_empty() {
             queues.groups.remove(&group);
@@ -223,7 +276,7 @@ mod tests {
 
         assert!(alter(&mut configs, &[], &set.map(|it| it.0)).unwrap());
         assert_eq!(*configs.config(&group()), GroupConfig::default());
-        assert!(configs.queues().groups.is_empty());
+        assert!(!configs.queues().groups.contains_key(&group()));
     }
 
     #[test]

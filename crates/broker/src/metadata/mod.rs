@@ -22,7 +22,7 @@ pub(crate) use decide::{
     default_replication_factor, directory_mismatch_error, internal_topic_error, node_removed_error,
     validate_change,
 };
-pub(crate) use group_configs::{DeliveryOrder, SCHEDULER_GROUP};
+pub(crate) use group_configs::{DeliveryOrder, SCHEDULER_GROUP, queue_setting, queue_topics};
 pub use group_configs::{GroupConfig, GroupSetting, LABEL_PREFIX, OffsetReset};
 pub use image::Topic;
 pub(crate) use image::{METADATA_KEY, MetadataImage, RegisteredNode};

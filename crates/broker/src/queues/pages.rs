@@ -10,9 +10,10 @@ use parking_lot::Mutex;
 use quipu_coordinator::queue::{OffsetRange, push_range};
 use quipu_model::{
     Offset, PartitionKey,
-    batch::{Record, RecordHeader, split_batches},
+    batch::{Compression, Record, RecordBatch, RecordHeader, split_batches},
 };
 use quipu_replication::Partition;
+use tokio::sync::Semaphore;
 
 use crate::error::BrokerError;
 
@@ -20,6 +21,9 @@ use crate::error::BrokerError;
 const READ_BYTES: usize = 32 << 10;
 /// The size at which a page ends, even within a batch.
 const MAX_PAGE_BYTES: usize = 2 << 20;
+
+/// Limits the number of batches that are decompressed at the same time. Each can take 64 MiB.
+static DECOMPRESSION_PERMITS: Semaphore = Semaphore::const_new(2);
 
 /// Returns the approximate memory of a decoded record.
 pub(crate) fn record_bytes(record: &Record) -> usize {
@@ -43,14 +47,30 @@ impl Page {
     /// The approximate memory of an empty page in the cache.
     const OVERHEAD_BYTES: usize = 256;
 
-    fn decode(batches: Bytes, from: Offset) -> Result<Self, BrokerError> {
+    async fn read(partition: &Partition, from: Offset) -> Result<Self, BrokerError> {
+        let batches = split_batches(partition.read(from, READ_BYTES).await?.bytes);
+        let batches = batches.collect::<Result<Vec<_>, _>>()?;
+        if batches
+            .iter()
+            .all(|batch| batch.header().compression() == Compression::None)
+        {
+            return Self::decode(batches, from);
+        }
+        let permit = DECOMPRESSION_PERMITS.acquire().await;
+        let decoding = tokio::task::spawn_blocking(move || {
+            let _permit = permit;
+            Self::decode(batches, from)
+        });
+        decoding.await.map_err(|_| BrokerError::shutting_down())?
+    }
+
+    fn decode(batches: Vec<RecordBatch>, from: Offset) -> Result<Self, BrokerError> {
         let mut page = Self {
             range: OffsetRange::new(from, from),
             records: Vec::new(),
             bytes: Self::OVERHEAD_BYTES,
         };
-        'batches: for batch in split_batches(batches) {
-            let batch = batch?;
+        'batches: for batch in batches {
             for record in batch.records()?.filter(|_| !batch.header().is_control()) {
                 let record = record?;
                 if page.bytes >= MAX_PAGE_BYTES {
@@ -196,10 +216,7 @@ impl PageCache {
         {
             return Ok(Arc::clone(page));
         }
-        let page = Arc::new(Page::decode(
-            partition.read(offset, READ_BYTES).await?.bytes,
-            offset,
-        )?);
+        let page = Arc::new(Page::read(partition, offset).await?);
         let mut pages = self.pages.lock();
         if !page.range.is_empty() && !pages.by_offset.contains_key(&(key, offset)) {
             pages.by_offset.insert((key, offset), Arc::clone(&page));

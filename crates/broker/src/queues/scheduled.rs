@@ -16,7 +16,7 @@ use crate::{
     metadata::SCHEDULER_GROUP,
 };
 
-const TOPIC_PREFIX: &str = "__scheduled-";
+pub(crate) const TOPIC_PREFIX: &str = "__scheduled-";
 pub(crate) const ONCE_PARTITION: PartitionId = PartitionId::new(0);
 pub(crate) const CRON_PARTITION: PartitionId = PartitionId::new(1);
 

@@ -49,7 +49,7 @@ pub struct QueueCoordinator {
     pub(super) groups: BTreeMap<GroupId, Group>,
     /// The approximate memory of all groups.
     bytes: usize,
-    loaded_at: Duration,
+    pub(super) loaded_at: Duration,
     /// The time of the last change or tick. It relates times of day to the monotonic clock.
     last_time: (Duration, TimestampMs),
     /// The last limit that was reported.
@@ -368,7 +368,9 @@ impl QueueCoordinator {
                 .max_length
                 .filter(|_| settings.overflow == Overflow::Reject)?;
             Some((
-                group.next.plus(max.saturating_sub(group.tracked_records())),
+                group
+                    .next
+                    .plus(max.saturating_sub(group.tracked_records() - group.dead.records())),
                 id.clone(),
             ))
         });

@@ -111,7 +111,7 @@ impl QueueCoordinator {
         self.settle_with(now, group, effects, |settlement| {
             let known = settlement.group;
             let new = OffsetRange::new(known.next, end);
-            let mut excess = (known.tracked_records() + new.len()).saturating_sub(max);
+            let mut excess = (known.waiting.records() + new.len()).saturating_sub(max);
             let waiting = known
                 .waiting
                 .overlapping(OffsetRange::ALL)

@@ -1,7 +1,7 @@
 //! The state of one group. Only [`Group::apply`] changes its stored parts, both when an event
 //! happens and when the stored records are replayed.
 
-use std::sync::Arc;
+use std::{sync::Arc, time::Duration};
 
 use quipu_model::{Offset, TimestampMs};
 
@@ -59,6 +59,8 @@ pub(super) struct Group {
     pub(super) short_of_locks: bool,
     /// Whether the members were notified of scheduled records that are due.
     pub(super) is_scan_requested: bool,
+    /// The time of the last scan that found a message id, as [`Now::elapsed`](crate::Now).
+    pub(super) last_id_at: Duration,
     /// The number of deliveries since the state was loaded.
     pub(super) delivered: u64,
     pub(super) outcomes: Outcomes,

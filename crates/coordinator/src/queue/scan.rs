@@ -97,6 +97,9 @@ impl QueueCoordinator {
         effects: &mut Effects,
     ) -> Result<(), QueueError> {
         let known = self.find(group)?;
+        let window = self.settings.of(group).dedup_window;
+        // A producer can send a record with an old timestamp and repeat it a moment later.
+        let is_idle = now.elapsed > known.last_id_at.max(self.loaded_at) + window;
         let last = if !self.has_memory() {
             let oldest = known
                 .ids
@@ -106,8 +109,8 @@ impl QueueCoordinator {
             oldest.map(|(offset, _)| offset).inspect(|_| {
                 tracing::warn!(%group, "the queue forgot message ids early and may deliver duplicates: raise --memory, or shorten the deduplication window");
             })
-        } else if known.next >= high_watermark && now.confirmed {
-            known.last_id_outside(self.settings.of(group).dedup_window, now.wall)
+        } else if known.next >= high_watermark && is_idle && now.confirmed {
+            known.last_id_outside(window, now.wall)
         } else {
             None
         };
@@ -138,6 +141,9 @@ impl QueueCoordinator {
             .iter()
             .filter_map(|record| Some(record.id?.timestamp))
             .min();
+        if oldest.is_some() {
+            known.last_id_at = now.elapsed;
+        }
         let outdated = oldest.and_then(|oldest| known.last_id_outside(window, oldest));
         changes.extend(outdated.map(|last| Change::ForgetIds(last.plus(1))));
         self.store(now, group, changes, effects);

@@ -31,7 +31,8 @@ pub struct GroupSettings {
     pub publishes: bool,
     /// The time within which a record with the id of an earlier record is a duplicate.
     pub dedup_window: Duration,
-    /// The maximum number of unfinished records in one partition.
+    /// The maximum number of records in one partition: unfinished ones for [`Overflow::Reject`],
+    /// and waiting ones for [`Overflow::DropOldest`].
     pub max_length: Option<u64>,
     pub overflow: Overflow,
 }

@@ -12,7 +12,7 @@ use quipu_proto::v1::{
 };
 
 use self::client::{Queue, eventually, header, keys, record};
-use crate::support::{Node, error_of, fetch};
+use crate::support::{Node, error_of, fetch, records_request};
 
 const YEAR_2200: &str = "7258118400000";
 
@@ -257,4 +257,76 @@ async fn schedules_publish_once_or_periodically() {
         listed.unwrap().into_inner().topics.is_empty()
     })
     .await;
+}
+
+#[tokio::test]
+async fn large_messages_do_not_hold_back_a_higher_priority() {
+    let node = Node::start().await;
+    let jobs = Queue::create(&node, "jobs", &[]).await;
+    let large = v1::PlainRecord {
+        value: Some(vec![0; 300_000].into()),
+        ..record("large", &[])
+    };
+    for _ in 0..4 {
+        jobs.send(vec![large.clone(); 3]).await.unwrap();
+    }
+    jobs.send(vec![record("urgent", &[(PRIORITY, "9")])])
+        .await
+        .unwrap();
+    assert_eq!(keys(&jobs.receive(10).await)[0], "urgent");
+}
+
+#[tokio::test]
+async fn a_queue_includes_added_partitions_from_their_start() {
+    let node = Node::start().await;
+    let jobs = Queue::create(&node, "jobs", &[("share.auto.offset.reset", "latest")]).await;
+    node.admin()
+        .await
+        .add_partitions(v1::AddPartitionsRequest {
+            name: "jobs".to_owned(),
+            partitions: 2,
+        })
+        .await
+        .unwrap();
+    node.log()
+        .await
+        .produce(records_request("jobs", 1, &["a"]))
+        .await
+        .unwrap();
+    assert_eq!(jobs.length().await, [1, 0, 0, 0]);
+}
+
+#[tokio::test]
+async fn a_deleted_queue_stays_deleted_while_its_group_reads_another_topic() {
+    let node = Node::start().await;
+    let jobs = Queue::create(&node, "jobs", &[]).await;
+    let other = |group: &str| v1::CreateQueueRequest {
+        queue: Some(v1::QueueName {
+            topic: "other".to_owned(),
+            group: group.to_owned(),
+        }),
+        ..Default::default()
+    };
+    assert!(
+        jobs.client()
+            .create_queue(other("__scheduler"))
+            .await
+            .is_err()
+    );
+    jobs.client().create_queue(other("jobs")).await.unwrap();
+    jobs.client().delete_queue(jobs.name.clone()).await.unwrap();
+    let requests = futures::stream::iter([v1::ReceiveRequest {
+        member: jobs.member("a"),
+        credit: 1,
+    }]);
+    let refused = jobs
+        .client()
+        .receive(requests)
+        .await
+        .unwrap()
+        .into_inner()
+        .message()
+        .await
+        .unwrap_err();
+    assert_eq!(error_of(&refused).reason(), ErrorReason::UnknownGroup);
 }

@@ -19,7 +19,7 @@ use crate::{
 
 /// The maximum number of reads for one request. Another read is necessary if compaction has removed
 /// the records that the previous read requested.
-const MAX_READS: usize = 16;
+const MAX_READS: usize = 32;
 /// The maximum number of scans for one request. It bounds the latency of a large backlog.
 const MAX_SCANS: usize = 32;
 const MAX_SCAN_BYTES: usize = 4 << 20;
@@ -34,9 +34,25 @@ struct Demand {
     max_records: u32,
     mode: AcquireMode,
     lock_duration: Option<Duration>,
+    /// Whether a missing group is created, as Kafka's clients expect.
+    creates_group: bool,
 }
 
 impl Demand {
+    /// Lowers the demand if the byte limit ended a read at `end`. Returns whether the records must
+    /// be selected again: a read keeps the lowest offsets, not the highest priorities.
+    fn shrink_to(&mut self, wanted: &[OffsetRange], end: Offset) -> bool {
+        let is_cut = wanted.len() > 1 && wanted.last().is_some_and(|last| last.end > end);
+        if is_cut {
+            let fitting: u64 = wanted
+                .iter()
+                .map(|range| range.end.min(end).since(range.first))
+                .sum();
+            self.max_records = (fitting as u32).min(self.max_records / 2).max(1);
+        }
+        is_cut
+    }
+
     fn acquire<'a>(&'a self, read: &'a [ReadRange]) -> Acquire<'a> {
         Acquire {
             member: &self.member,
@@ -58,12 +74,13 @@ enum Step {
 impl LedQueue<'_> {
     /// Locks records and returns their batches as they are stored.
     pub(super) async fn receive(&self, request: &Receive<'_>) -> Result<Received, BrokerError> {
-        let demand = Demand {
+        let mut demand = Demand {
             group: request.group.clone(),
             member: request.member.clone(),
             max_records: request.max_records,
             mode: request.mode,
             lock_duration: None,
+            creates_group: true,
         };
         let scans = self.core.group_config(request.group).queue.scans;
         for _ in 0..MAX_READS {
@@ -73,8 +90,11 @@ impl LedQueue<'_> {
                 break;
             };
             let mut read = read_records(&self.data, &wanted, request.max_bytes).await?;
-            if read.ranges.is_empty() {
+            let Some(last) = read.ranges.last() else {
                 return Ok(Received::nothing(progress));
+            };
+            if scans && demand.shrink_to(&wanted, last.range.end) {
+                continue;
             }
             let ranges = std::mem::take(&mut read.ranges);
             let locking = self.lock(
@@ -111,12 +131,13 @@ impl LedQueue<'_> {
         } else {
             AcquireMode::Strict
         };
-        let demand = Demand {
+        let mut demand = Demand {
             group: group.clone(),
             member: member.id.clone(),
             max_records,
             mode,
             lock_duration: member.lock_duration,
+            creates_group: false,
         };
         for _ in 0..MAX_READS {
             let turn = self.queue.turn(group).lock_owned().await;
@@ -129,8 +150,11 @@ impl LedQueue<'_> {
                 .pages
                 .read(&self.data, &wanted, MAX_TAKE_BYTES)
                 .await?;
-            if read.ranges.is_empty() {
+            let Some(last) = read.ranges.last() else {
                 return Ok(Some(Vec::new()));
+            };
+            if demand.shrink_to(&wanted, last.end) {
+                continue;
             }
             let locking = self.lock(demand.clone(), read_ranges(&read));
             drop(turn);
@@ -185,7 +209,11 @@ impl LedQueue<'_> {
                     return Ok(Some(wanted));
                 }
                 Ok(Step::Read(_)) => {}
-                Err(QueueError::UnknownGroup(_)) => self.open(&demand.group, None).await?,
+                Err(QueueError::UnknownGroup(_))
+                    if self.groups().await?.contains(&demand.group) => {}
+                Err(QueueError::UnknownGroup(_)) if demand.creates_group => {
+                    self.open(&demand.group, None).await?
+                }
                 Err(error) => return Err(error.into()),
             }
         }

@@ -8,9 +8,11 @@ use quipu_coordinator::{
     queue::{Forwarding, Outbox, Outgoing, push_range},
 };
 use quipu_model::{
-    Offset, PartitionId, PartitionKey, ProducerEpoch, Sequence, TimestampMs, batch::Record,
-    headers, partition_for_key,
+    PartitionId, PartitionKey, ProducerEpoch, Sequence, TimestampMs, batch::Record, headers,
+    partition_for_key,
 };
+use quipu_storage::io::Clock as _;
+use quipu_transport::ClockProblem;
 use tokio::{task::JoinSet, time::sleep};
 
 use super::{LedQueue, route::build_batch};
@@ -94,9 +96,7 @@ impl LedQueue<'_> {
                     .delete_topic(self.topic.name.as_str())
                     .await;
             }
-            let group = scheduled::queue_of(target)?.group;
-            self.open(&group, Some(Offset::ZERO)).await?;
-            is_busy = !self.catch_up(&group).await?;
+            is_busy = !self.find_due(&scheduled::queue_of(target)?.group).await?;
         }
         for group in self.groups().await? {
             match self.forward_batch(group).await {
@@ -114,6 +114,23 @@ impl LedQueue<'_> {
             }
         }
         Ok(())
+    }
+
+    /// Scans the records of a schedule topic. Returns whether none remain.
+    async fn find_due(&self, group: &GroupId) -> Result<bool, BrokerError> {
+        let clock = &self.core.clock;
+        // A node whose own clock differs uses the time of the majority.
+        if clock.confirmed().is_none() && !matches!(clock.problem(), Some(ClockProblem::Differs(_)))
+        {
+            let message = "no majority of the nodes agrees on the time: check their clocks";
+            return Err(BrokerError::new(Reason::CoordinatorLoading, message));
+        }
+        match self.data.key().partition {
+            // This completes the replacement of a schedule if its request was interrupted.
+            scheduled::CRON_PARTITION => drop(self.update_schedules(group, None).await?),
+            _ => self.open(group, None).await?,
+        }
+        self.catch_up(group).await
     }
 
     /// Forwards the next batch of a group. Returns `false` if there is none.
@@ -134,12 +151,9 @@ impl LedQueue<'_> {
         };
         let partitions = target.assignments.len() as u32;
         let in_flight = last.clone().filter(|last| !last.ranges.is_empty());
-        let max_bytes = if in_flight.is_some() {
-            usize::MAX
-        } else {
-            MAX_BATCH_BYTES
-        };
-        let mut copies = self.copy(&group, &records, max_bytes).await?;
+        let mut copies = self
+            .copy(&group, &records, &target, in_flight.is_some())
+            .await?;
         let batch = match in_flight {
             Some(batch) => batch,
             None => {
@@ -191,12 +205,13 @@ impl LedQueue<'_> {
             .map(Some)
     }
 
-    /// Builds the records for the target topic, up to `max_bytes` and at least one.
+    /// Builds the records for the target topic. A batch that is sent again keeps all its records.
     async fn copy(
         &self,
         group: &GroupId,
         records: &[Outgoing],
-        max_bytes: usize,
+        target: &Topic,
+        is_resent: bool,
     ) -> Result<Vec<Copied>, BrokerError> {
         let (config, now) = (self.core.group_config(group), self.core.now());
         let queue = QueueName {
@@ -206,7 +221,9 @@ impl LedQueue<'_> {
         let origin = (&queue, self.data.key().partition);
         let (mut copies, mut bytes) = (Vec::new(), 0);
         for outgoing in records {
-            let copy = match self
+            // A batch that is sent again must stay small, even if copying was enabled in between.
+            let copies_record = config.copies_dead_letters && bytes <= 2 * MAX_BATCH_BYTES;
+            let mut copy = match self
                 .core
                 .queues
                 .pages
@@ -222,18 +239,16 @@ impl LedQueue<'_> {
                     Copied { record, repeat_at }
                 }
                 original => Copied {
-                    record: dead_letter(
-                        origin,
-                        outgoing,
-                        original,
-                        config.copies_dead_letters,
-                        now,
-                    ),
+                    record: dead_letter(origin, outgoing, original, copies_record, now),
                     repeat_at: None,
                 },
             };
+            if target.config.cleanup.compact && copy.record.key.is_none() {
+                copy.record.key =
+                    Some(format!("{}/{}/{}", queue.topic, origin.1, outgoing.offset).into());
+            }
             bytes += record_bytes(&copy.record);
-            if bytes > max_bytes && !copies.is_empty() {
+            if bytes > MAX_BATCH_BYTES && !is_resent && !copies.is_empty() {
                 break;
             }
             copies.push(copy);

@@ -36,13 +36,7 @@ impl Core {
         operation: Operation,
     ) -> Result<QueueReply, BrokerError> {
         let (topic, group) = (name.topic.as_str(), &name.group);
-        // These operations can create the group. The settings that they need may still be on their
-        // way to this node.
-        if matches!(operation, Operation::Open(_) | Operation::Take(_))
-            && !self.metadata.image().group_configs.contains(group)
-        {
-            return Err(loading_error(topic, partition));
-        }
+        self.check_metadata(name, partition, &operation)?;
         let led = || self.led_queue(topic, partition);
         let mut reply = QueueReply::default();
         match operation {
@@ -113,6 +107,30 @@ impl Core {
             }
         }
         Ok(reply)
+    }
+
+    /// Checks that this node has applied the metadata that the sender of an operation has seen.
+    fn check_metadata(
+        &self,
+        name: &QueueName,
+        partition: PartitionId,
+        operation: &Operation,
+    ) -> Result<(), BrokerError> {
+        let image = self.metadata.image();
+        let is_queue = || {
+            image
+                .topic(&name.topic)
+                .is_some_and(|topic| image.group_configs.is_queue(topic.id, &name.group))
+        };
+        let is_current = match operation {
+            Operation::Open(_) => image.group_configs.contains(&name.group),
+            Operation::Take(_) => is_queue(),
+            Operation::Purge(true) => !is_queue(),
+            _ => true,
+        };
+        is_current
+            .then_some(())
+            .ok_or_else(|| loading_error(name.topic.as_str(), partition))
     }
 
     async fn append_here(
@@ -198,10 +216,21 @@ impl LedQueue<'_> {
         }
     }
 
+    /// Returns the groups of the partition. If the partition was added to a topic with queues,
+    /// creates their groups first.
     pub(super) async fn groups(&self) -> Result<Vec<GroupId>, BrokerError> {
-        self.queue
-            .prepare(|queues, _, _| queues.groups().map(|(id, _)| id.clone()).collect())
-            .await
+        let (metadata, topic, start) = (
+            Arc::clone(&self.core.metadata),
+            self.topic.id,
+            self.data.start_offset(),
+        );
+        let listing = self.queue.prepare(move |queues, now, effects| {
+            for group in metadata.image().group_configs.queues_of(topic) {
+                queues.create(now, group, start, effects)?;
+            }
+            Ok(queues.groups().map(|(id, _)| id.clone()).collect())
+        });
+        listing.await?
     }
 
     /// Returns the length of one group, or of all groups.

@@ -6,16 +6,19 @@ use std::{
 };
 
 use futures::{StreamExt, TryStreamExt, stream};
+use quipu_coordinator::queue::QueueError;
 use quipu_model::{Offset, PartitionId, PartitionKey, TopicName};
 use quipu_proto::peer::v1::{
-    AlterGroup, CreateQueueState, OpenQueue, QueueReply, change_request::Change,
-    queue_call::Operation,
+    AlterGroup, OpenQueue, QueueReply, change_request::Change, queue_call::Operation,
 };
 
 use crate::{
     core::Core,
     error::{BrokerError, Reason},
-    metadata::{NewTopic, Topic, internal_topic_error, queue_state_key, validate_change},
+    metadata::{
+        NewTopic, Topic, internal_topic_error, queue_setting, queue_state_key, queue_topics,
+        validate_change,
+    },
     queues::{QueueLength, QueueName, scheduled},
 };
 
@@ -101,26 +104,29 @@ impl Core {
         let set = image
             .group_configs
             .settings_for_queue(&name.topic, &name.group, new.settings)?;
-        let alter = Change::AlterGroup(AlterGroup {
-            group: name.group.as_str().to_owned(),
-            set,
-            reset: Vec::new(),
-        });
+        let deleted = queue_topics(&image.group_configs.given(&name.group))
+            .filter(|id| image.topic_by_id(*id).is_none())
+            .map(queue_setting)
+            .collect();
+        let alter = alter_group(name, set, deleted);
         validate_change(&image, alter.clone())?;
         let topic = self
             .ensure_topic(&name.topic, new.partitions, new.topic_settings)
             .await?;
         self.controller()?.change_and_wait(alter).await?;
-        let topic_id = topic.id.as_bytes().to_vec().into();
-        self.controller()?
-            .change_and_wait(Change::CreateQueueState(CreateQueueState { topic_id }))
-            .await?;
+        self.create_queue_state(topic.id).await?;
+
         let open = |partition| {
             Operation::Open(OpenQueue {
                 start_offset: new.start_offsets.get(&partition).map(|it| it.get()),
             })
         };
-        self.in_all_partitions(name, &open).await.map(drop)
+        self.in_all_partitions(name, &open).await?;
+        // This comes last, so that no member receives messages before the start offsets are stored.
+        let set = HashMap::from([(queue_setting(topic.id), topic.name.to_string())]);
+        self.controller()?
+            .change_and_wait(alter_group(name, set, Vec::new()))
+            .await
     }
 
     async fn in_all_partitions(
@@ -196,35 +202,46 @@ impl Core {
             .map(drop)
     }
 
-    /// Deletes a queue. Also deletes the settings of its group, unless the group reads other topics.
+    /// Deletes a queue and the settings of its group. The settings stay if
+    /// the group reads other topics.
     pub(crate) async fn delete_queue(
         self: &Arc<Self>,
         name: &QueueName,
     ) -> Result<(), BrokerError> {
         let mut others = self.list_queues().await?;
-        others.remove(name).ok_or_else(|| name.unknown_error())?;
+        if others
+            .remove(name)
+            .ok_or_else(|| name.unknown_error())?
+            .dead
+            > 0
+        {
+            return Err(QueueError::DeadLettersPending(name.group.clone()).into());
+        }
+        // This comes first, so that the leaders do not create the group again.
+        let reset = vec![queue_setting(self.queue_topic(name)?.id)];
+        self.controller()?
+            .change_and_wait(alter_group(name, HashMap::new(), reset))
+            .await?;
         self.in_all_partitions(name, &|_| Operation::Purge(true))
             .await?;
-        if others.keys().all(|other| other.group != name.group) {
-            let reset = self
-                .metadata
-                .image()
-                .group_configs
-                .given(&name.group)
-                .into_keys()
-                .collect();
-            let alter = AlterGroup {
-                group: name.group.as_str().to_owned(),
-                set: HashMap::new(),
-                reset,
-            };
-            self.controller()?
-                .change_and_wait(Change::AlterGroup(alter))
-                .await?;
-            // Until now, a member could create the group again.
-            self.in_all_partitions(name, &|_| Operation::Purge(true))
-                .await?;
+        if others.keys().any(|other| other.group == name.group) {
+            return Ok(());
         }
-        Ok(())
+        let given = self.metadata.image().group_configs.given(&name.group);
+        self.controller()?
+            .change_and_wait(alter_group(
+                name,
+                HashMap::new(),
+                given.into_keys().collect(),
+            ))
+            .await
     }
+}
+
+fn alter_group(name: &QueueName, set: HashMap<String, String>, reset: Vec<String>) -> Change {
+    Change::AlterGroup(AlterGroup {
+        group: name.group.as_str().to_owned(),
+        set,
+        reset,
+    })
 }

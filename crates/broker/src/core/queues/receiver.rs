@@ -85,13 +85,14 @@ impl QueueReceiver {
 
     fn find_partitions(&mut self) -> Result<(), BrokerError> {
         let queue = &self.member.queue;
-        let partitions = self.core.queue_topic(queue)?.assignments.len() as u32;
+        let topic = self.core.queue_topic(queue)?;
+        let partitions = topic.assignments.len() as u32;
         if !self
             .core
             .metadata
             .image()
             .group_configs
-            .contains(&queue.group)
+            .is_queue(topic.id, &queue.group)
         {
             return Err(queue.unknown_error());
         }
@@ -123,6 +124,12 @@ impl QueueReceiver {
     /// unreachable for 10 seconds.
     pub async fn take(&mut self, max_messages: u32) -> Result<Taken, BrokerError> {
         self.find_partitions()?;
+        // Locks must not expire while the response waits for memory.
+        drop(
+            self.memory
+                .reserve_for_response(MAX_TAKE_BYTES.min(self.core.fetch_memory.total()))
+                .await?,
+        );
         while let Some(partition) = self.candidates.pop_front() {
             let take = Operation::Take(TakeMessages {
                 member: Some((&self.member).into()),

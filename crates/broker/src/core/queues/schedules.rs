@@ -12,7 +12,7 @@ use quipu_proto::{
     v1,
 };
 
-use super::{LedQueue, lifecycle::NewQueue, route::build_batch};
+use super::{LedQueue, route::build_batch};
 use crate::{
     core::Core,
     error::{BrokerError, Reason},
@@ -79,15 +79,10 @@ impl Core {
         if self.queue_topic(&queue).is_err() {
             // Retention keeps unpublished records, so this time applies only to published ones.
             let retention = ("retention.ms".to_owned(), "3600000".to_owned());
-            self.create_queue(
-                &queue,
-                NewQueue {
-                    partitions: Some(2),
-                    topic_settings: HashMap::from([retention]),
-                    ..NewQueue::default()
-                },
-            )
-            .await?;
+            let created = self
+                .ensure_topic(&queue.topic, Some(2), HashMap::from([retention]))
+                .await?;
+            self.create_queue_state(created.id).await?;
         }
         self.append_anywhere(&queue.topic, partition, batch).await?;
         if partition == scheduled::CRON_PARTITION {

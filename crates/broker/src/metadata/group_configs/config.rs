@@ -15,6 +15,8 @@ use crate::error::{BrokerError, Reason};
 pub(crate) const SCHEDULER_GROUP: &str = "__scheduler";
 /// The prefix of settings that have no effect. Applications and protocols store data in them.
 pub const LABEL_PREFIX: &str = "quipu.label.";
+/// The prefix of the settings that name the topics of a group's queues. The topic id follows it.
+pub(super) const TOPIC_PREFIX: &str = "quipu.queue.";
 /// The maximum size of the names and values of a group's settings.
 const MAX_SETTINGS_BYTES: usize = 64 << 10;
 
@@ -174,7 +176,7 @@ impl GroupConfig {
     ///
     /// # Errors
     /// Returns an error if the name is invalid or that of `topic` itself.
-    pub(crate) fn dead_letter_topic(
+    pub fn dead_letter_topic(
         &self,
         topic: &TopicName,
         group: &GroupId,
@@ -241,7 +243,7 @@ impl GroupConfig {
             ORDER => self.order = choose(name, value, &ORDERS)?,
             OVERFLOW => self.queue.overflow = choose(name, value, &OVERFLOWS)?,
             RETAIN => self.retains_unfinished = choose(name, value, &BOOLEANS)?,
-            _ if name.starts_with(LABEL_PREFIX) => {}
+            _ if name.starts_with(LABEL_PREFIX) || name.starts_with(TOPIC_PREFIX) => {}
             _ => {
                 let name: String = name.chars().take(64).collect();
                 let names = DEFAULTS.map(|(name, _)| name).join(", ");

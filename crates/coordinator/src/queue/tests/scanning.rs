@@ -326,3 +326,15 @@ fn many_distinct_keys_stay_within_the_memory_limit() {
         }
     }
 }
+
+#[test]
+fn a_record_with_an_old_timestamp_is_deduplicated() {
+    let mut queue = Queue::new(settings());
+    for expected in [vec![0], vec![]] {
+        queue.append(0, 0).id = Some(MessageId {
+            hash: [1; 16],
+            timestamp: TimestampMs::new(1),
+        });
+        assert_eq!(queue.take(10), expected);
+    }
+}
