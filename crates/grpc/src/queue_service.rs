@@ -33,6 +33,7 @@ impl Queue for QueueService {
         let new = NewQueue {
             partitions: Some(request.partitions).filter(|partitions| *partitions > 0),
             settings: request.settings,
+            keep_existing_settings: request.keep_existing_settings,
             start_offsets: starts
                 .map(|(partition, offset)| (PartitionId::new(partition), Offset::new(offset)))
                 .collect(),

@@ -10,7 +10,7 @@ use std::{
 
 use futures::future::join_all;
 use quipu_coordinator::{
-    group::MemberId,
+    group::{GroupId, MemberId},
     queue::{PendingRecords, QueueError},
 };
 use quipu_model::{Offset, PartitionId, batch::Record, partition_for_key};
@@ -71,10 +71,16 @@ impl Session {
         queue: &QueueName,
     ) -> Result<HashMap<String, String>, BrokerError> {
         let core = self.authorize_queue(Operation::DescribeConfigs, queue)?;
-        let given = core.metadata.image().group_configs.given(&queue.group);
-        Some(given)
-            .filter(|given| !given.is_empty())
-            .ok_or_else(|| queue.unknown_error())
+        let (topic, image) = (core.queue_topic(queue)?, core.metadata.image());
+        match image.group_configs.is_queue(topic.id, &queue.group) {
+            true => Ok(image.group_configs.given(&queue.group)),
+            false => Err(queue.unknown_error()),
+        }
+    }
+
+    /// Returns whether a group was created as a queue of any existing topic.
+    pub fn has_queues(&self, group: &GroupId) -> bool {
+        self.may_describe(Resource::Group(group)) && self.unrestricted().has_queues(group)
     }
 
     /// Counts the unfinished messages of a queue.
@@ -100,8 +106,7 @@ impl Session {
     /// Deletes a queue. The topic stays.
     ///
     /// # Errors
-    /// Returns an error if the queue is unknown or has dead letters that are not stored yet, or if
-    /// any queue is unavailable.
+    /// Returns an error if the queue is unknown, is unavailable, or has pending dead letters.
     pub async fn delete_queue(&self, queue: &QueueName) -> Result<(), BrokerError> {
         self.authorize_queue(Operation::Delete, queue)?
             .delete_queue(queue)

@@ -72,12 +72,13 @@ impl Page {
         };
         'batches: for batch in batches {
             for record in batch.records()?.filter(|_| !batch.header().is_control()) {
-                let record = record?;
+                let mut record = record?;
                 if page.bytes >= MAX_PAGE_BYTES {
                     page.range.end = record.offset;
                     break 'batches;
                 }
                 if record.offset >= from {
+                    record.headers.shrink_to_fit();
                     page.bytes += record_bytes(&record);
                     page.records.push(record);
                 }
@@ -201,6 +202,27 @@ impl PageCache {
             .await?
             .records
             .pop())
+    }
+
+    /// Removes the pages that end within a range.
+    pub(crate) fn evict(&self, key: PartitionKey, range: OffsetRange) {
+        let Pages {
+            by_offset,
+            by_age,
+            bytes,
+        } = &mut *self.pages.lock();
+        let before = by_offset
+            .range((key, Offset::ZERO)..=(key, range.first))
+            .next_back();
+        let first = before.map_or((key, range.first), |(first, _)| *first);
+        for (place, page) in by_offset.extract_if(first..(key, range.end), |_, page| {
+            range.first < page.range.end && page.range.end <= range.end
+        }) {
+            *bytes -= page.bytes;
+            if let Some(index) = by_age.iter().rposition(|it| *it == place) {
+                by_age.remove(index);
+            }
+        }
     }
 
     /// Returns a page that contains an offset, or an empty page at the end of the log.

@@ -80,8 +80,8 @@ impl QueueCoordinator {
 
     /// Returns the offsets to read from the log for [`QueueCoordinator::acquire`], in ascending
     /// order. `request.read` is ignored. If the result is empty, wait for
-    /// [`Available`](super::QueueNotification::Available) or a higher high watermark. Returns `None`
-    /// after removing expired records; the caller must ask again then.
+    /// [`Available`](super::QueueNotification::Available) or a higher high watermark. Returns
+    /// `None` after removing expired records; the caller must ask again then.
     ///
     /// # Errors
     /// Returns an error if the group does not exist.

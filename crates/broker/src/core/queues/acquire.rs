@@ -256,6 +256,14 @@ impl LedQueue<'_> {
             .iter()
             .filter_map(|record| inspect(record, queue, &config, plan.time));
         let records: Vec<_> = records.collect();
+        // Records that no member needs soon must not displace others from the cache.
+        if let [range] = read.ranges[..]
+            && records
+                .iter()
+                .all(|record| record.deliver_at > Some(plan.time))
+        {
+            self.core.queues.pages.evict(self.data.key(), range);
+        }
         let (group, read) = (
             group.clone(),
             ScanPlan {

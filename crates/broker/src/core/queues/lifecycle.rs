@@ -6,7 +6,7 @@ use std::{
 };
 
 use futures::{StreamExt, TryStreamExt, stream};
-use quipu_coordinator::queue::QueueError;
+use quipu_coordinator::{group::GroupId, queue::QueueError};
 use quipu_model::{Offset, PartitionId, PartitionKey, TopicName};
 use quipu_proto::peer::v1::{
     AlterGroup, OpenQueue, QueueReply, change_request::Change, queue_call::Operation,
@@ -34,6 +34,8 @@ pub struct NewQueue {
     pub topic_settings: HashMap<String, String>,
     /// The settings of the group.
     pub settings: HashMap<String, String>,
+    /// Whether the values that the group already has take precedence over `settings`.
+    pub keep_existing_settings: bool,
     /// The first offsets. In other partitions, `share.auto.offset.reset` applies.
     pub start_offsets: HashMap<PartitionId, Offset>,
 }
@@ -97,14 +99,17 @@ impl Core {
     pub(crate) async fn create_queue(
         self: &Arc<Self>,
         name: &QueueName,
-        new: NewQueue,
+        mut new: NewQueue,
     ) -> Result<(), BrokerError> {
         self.check_ready()?;
         let image = self.metadata.image();
+        let given = image.group_configs.given(&name.group);
+        new.settings
+            .retain(|setting, _| !(new.keep_existing_settings && given.contains_key(setting)));
         let set = image
             .group_configs
             .settings_for_queue(&name.topic, &name.group, new.settings)?;
-        let deleted = queue_topics(&image.group_configs.given(&name.group))
+        let deleted = queue_topics(&given)
             .filter(|id| image.topic_by_id(*id).is_none())
             .map(queue_setting)
             .collect();
@@ -195,6 +200,13 @@ impl Core {
         Ok(queues)
     }
 
+    /// Returns whether a group was created as a queue of any existing topic.
+    pub(crate) fn has_queues(&self, group: &GroupId) -> bool {
+        let image = self.metadata.image();
+        queue_topics(&image.group_configs.given(group))
+            .any(|topic| image.topic_by_id(topic).is_some())
+    }
+
     pub(crate) async fn purge_queue(self: &Arc<Self>, name: &QueueName) -> Result<(), BrokerError> {
         self.queue_length(name).await?;
         self.in_all_partitions(name, &|_| Operation::Purge(false))
@@ -203,18 +215,12 @@ impl Core {
     }
 
     /// Deletes a queue and the settings of its group. The settings stay if
-    /// the group reads other topics.
+    /// the group has other queues.
     pub(crate) async fn delete_queue(
         self: &Arc<Self>,
         name: &QueueName,
     ) -> Result<(), BrokerError> {
-        let mut others = self.list_queues().await?;
-        if others
-            .remove(name)
-            .ok_or_else(|| name.unknown_error())?
-            .dead
-            > 0
-        {
+        if self.queue_length(name).await?.dead > 0 {
             return Err(QueueError::DeadLettersPending(name.group.clone()).into());
         }
         // This comes first, so that the leaders do not create the group again.
@@ -224,7 +230,7 @@ impl Core {
             .await?;
         self.in_all_partitions(name, &|_| Operation::Purge(true))
             .await?;
-        if others.keys().any(|other| other.group == name.group) {
+        if self.has_queues(&name.group) {
             return Ok(());
         }
         let given = self.metadata.image().group_configs.given(&name.group);
