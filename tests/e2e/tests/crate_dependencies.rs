@@ -6,7 +6,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use serde_json::Value;
 
-const ALLOWED_DEPENDENCIES: [(&str, &[&str]); 12] = [
+const ALLOWED_DEPENDENCIES: [(&str, &[&str]); 13] = [
     // Replaces a dependency of openraft.
     ("base2histogram", &[]),
     ("quipu-model", &[]),
@@ -36,6 +36,10 @@ const ALLOWED_DEPENDENCIES: [(&str, &[&str]); 12] = [
         ],
     ),
     (
+        "quipu-sqs",
+        &["quipu-broker", "quipu-transport", "quipu-model"],
+    ),
+    (
         "quipu-kafka",
         &["quipu-broker", "quipu-transport", "quipu-model"],
     ),
@@ -54,6 +58,7 @@ const ALLOWED_DEPENDENCIES: [(&str, &[&str]); 12] = [
             "quipu-broker",
             "quipu-grpc",
             "quipu-kafka",
+            "quipu-sqs",
             "quipu-client",
             "quipu-storage",
             "quipu-model",

@@ -1,0 +1,109 @@
+//! The actions that start, list and cancel message move tasks.
+
+use serde_json::{Value, json};
+use uuid::Uuid;
+
+use crate::{
+    error::{Code, Result, invalid},
+    move_task::{MoveTask, Status},
+    params::Params,
+    queue::{Caller, Queue},
+};
+
+/// The number of tasks that a queue remembers.
+const MAX_TASKS: usize = 10;
+
+fn handle(source: &Queue, task: &MoveTask) -> String {
+    format!("{}:{}", source.name(), task.id)
+}
+
+pub(super) async fn start(caller: &Caller, params: Params<'_>) -> Result<Value> {
+    let source = caller.queue_with_arn(params.required("SourceArn")?)?;
+    let destination = params.text("DestinationArn")?.filter(|arn| !arn.is_empty());
+    let destination = destination
+        .map(|arn| caller.queue_with_arn(arn))
+        .transpose()?;
+    if destination
+        .as_ref()
+        .is_some_and(|it| it.id == source.id || it.is_fifo() != source.is_fifo())
+    {
+        return Err(invalid(
+            "the destination must be another queue of the same type as the source",
+        ));
+    }
+    let now = caller.session.now();
+    let earlier = MoveTask::all(&source, now);
+    if earlier
+        .iter()
+        .any(|it| matches!(it.status, Status::Running | Status::Cancelling))
+    {
+        return Err(Code::UnsupportedOperation.error(format!(
+            "queue {} has an active move task: wait for it, or cancel it",
+            source.name()
+        )));
+    }
+    let mut task = MoveTask {
+        id: Uuid::new_v4().to_string(),
+        status: Status::Running,
+        destination: destination.map(|it| it.name().to_owned()),
+        max_per_second: params.number("MaxNumberOfMessagesPerSecond", 1..=500)?,
+        moved: 0,
+        total: caller.session.queue_length(&source.id).await?.waiting,
+        failure: None,
+        started_at_ms: now.get(),
+        reported_at_ms: now.get(),
+    };
+    let obsolete = earlier
+        .iter()
+        .skip(MAX_TASKS - 1)
+        .flat_map(|it| [it.state_setting(), it.cancel_setting()])
+        .collect();
+    task.report(caller, &source, obsolete).await?;
+    let response = json!({"TaskHandle": handle(&source, &task)});
+    tokio::spawn(task.run(caller.clone(), source.name().to_owned()));
+    Ok(response)
+}
+
+pub(super) fn list(caller: &Caller, params: Params<'_>) -> Result<Value> {
+    let source = caller.queue_with_arn(params.required("SourceArn")?)?;
+    let max = params
+        .number("MaxResults", 1..=MAX_TASKS as u64)?
+        .unwrap_or(1);
+    let tasks = MoveTask::all(&source, caller.session.now());
+    let results = tasks.iter().take(max as usize).map(|task| {
+        json!({
+            "TaskHandle": (task.status == Status::Running).then(|| handle(&source, task)),
+            "Status": task.status,
+            "SourceArn": caller.arn(source.name()),
+            "DestinationArn": task.destination.as_ref().map(|it| caller.arn(it)),
+            "MaxNumberOfMessagesPerSecond": task.max_per_second,
+            "ApproximateNumberOfMessagesMoved": task.moved,
+            "ApproximateNumberOfMessagesToMove": task.total,
+            "FailureReason": task.failure,
+            "StartedTimestamp": task.started_at_ms,
+        })
+    });
+    Ok(json!({"Results": results.collect::<Value>()}))
+}
+
+pub(super) async fn cancel(caller: &Caller, params: Params<'_>) -> Result<Value> {
+    let unknown = || Code::ResourceNotFoundException.error("no running task has this handle");
+    let (name, id) = params
+        .required("TaskHandle")?
+        .split_once(':')
+        .ok_or_else(unknown)?;
+    let source = caller.queue_named(name).map_err(|_| unknown())?;
+    let tasks = MoveTask::all(&source, caller.session.now());
+    let task = tasks
+        .iter()
+        .find(|it| it.id == id && it.status == Status::Running)
+        .ok_or_else(unknown)?;
+    caller
+        .alter(
+            &source,
+            [(task.cancel_setting(), "true".to_owned())].into(),
+            Vec::new(),
+        )
+        .await?;
+    Ok(json!({"ApproximateNumberOfMessagesMoved": task.moved}))
+}

@@ -1,0 +1,80 @@
+//! `GetQueueAttributes` and `SetQueueAttributes`.
+
+use std::collections::BTreeMap;
+
+use quipu_broker::api::NewQueue;
+use serde_json::{Value, json};
+
+use crate::{
+    attributes::Changes,
+    error::{Code, Result},
+    params::Params,
+    queue::{Caller, Queue},
+    wire::unless_empty,
+};
+
+const COUNTS: [&str; 3] = [
+    "ApproximateNumberOfMessages",
+    "ApproximateNumberOfMessagesNotVisible",
+    "ApproximateNumberOfMessagesDelayed",
+];
+
+pub(super) async fn get(caller: &Caller, params: Params<'_>) -> Result<Value> {
+    let queue = caller.queue(params)?;
+    let names = params.text_list("AttributeNames")?;
+    let is_wanted = |name: &str| names.contains(&"All") || names.contains(&name);
+    let mut attributes = queue.attributes(caller);
+    if COUNTS.into_iter().any(is_wanted) {
+        let length = caller.session.queue_length(&queue.id).await?;
+        let counts = [length.waiting, length.locked, length.delayed].map(|it| it.to_string());
+        attributes.extend(COUNTS.into_iter().zip(counts));
+    }
+    if let Some(name) = names
+        .iter()
+        .find(|it| **it != "All" && !attributes.contains_key(**it))
+    {
+        return Err(
+            Code::InvalidAttributeName.error(format!("queues have no attribute {name:.80}"))
+        );
+    }
+    attributes.retain(|name, value| is_wanted(name) && !value.is_empty());
+    Ok(json!({"Attributes": unless_empty(attributes)}))
+}
+
+pub(super) async fn set(caller: &Caller, params: Params<'_>) -> Result<Value> {
+    change(
+        caller,
+        &caller.queue(params)?,
+        params.text_map("Attributes")?,
+    )
+    .await
+}
+
+pub(super) async fn change(
+    caller: &Caller,
+    queue: &Queue,
+    given: BTreeMap<&str, &str>,
+) -> Result<Value> {
+    let changes = Changes::parse(caller, queue.is_fifo(), &given)?;
+    if !queue.owns_topic() {
+        changes.check_foreign_topic(&queue.topic)?;
+    }
+    // Unlike a change of the group, this also checks the settings against the topic.
+    caller
+        .session
+        .create_queue(
+            &queue.id,
+            NewQueue {
+                settings: changes.group,
+                ..NewQueue::default()
+            },
+        )
+        .await?;
+    if queue.owns_topic() && !changes.topic.is_empty() {
+        caller
+            .session
+            .alter_topic(queue.name(), changes.topic, Vec::new())
+            .await?;
+    }
+    Ok(Value::Null)
+}

@@ -1,0 +1,105 @@
+//! `DeleteMessage`, `ChangeMessageVisibility` and their batches.
+
+use std::{collections::HashMap, time::Duration};
+
+use futures::future::try_join_all;
+use quipu_broker::{
+    BrokerError, Reason,
+    api::{MemberId, SettleAction, Settlement},
+};
+use serde_json::Value;
+
+use super::batch::{entries, response, single};
+use crate::{
+    attributes::MAX_VISIBILITY_SECONDS,
+    error::{Code, Result, SqsError, missing},
+    params::Params,
+    queue::{Caller, Queue},
+    receipt,
+};
+
+#[derive(Clone, Copy, Debug)]
+pub(super) enum Intent {
+    Delete,
+    ChangeVisibility,
+}
+
+impl Intent {
+    fn parse(self, queue: &Queue, params: Params<'_>) -> Result<(MemberId, Settlement)> {
+        let Some((member, receipt)) =
+            receipt::decode(queue.topic.id, params.required("ReceiptHandle")?)
+        else {
+            return Err(Code::ReceiptHandleIsInvalid.error(format!(
+                "queue {} has not issued this receipt handle",
+                queue.name()
+            )));
+        };
+        let action = match self {
+            Self::Delete => SettleAction::Accept,
+            Self::ChangeVisibility => {
+                let seconds = params.number("VisibilityTimeout", 0..=MAX_VISIBILITY_SECONDS)?;
+                visible_after(seconds.ok_or_else(|| missing("VisibilityTimeout"))?)
+            }
+        };
+        Ok((member, Settlement { receipt, action }))
+    }
+
+    fn error(self, error: BrokerError) -> SqsError {
+        match (self, error.reason) {
+            (Self::Delete, Reason::NotLocked) => Code::ReceiptHandleIsInvalid
+                .error("the receipt handle has expired: use a longer visibility timeout"),
+            _ => error.into(),
+        }
+    }
+}
+
+pub(super) fn visible_after(seconds: u64) -> SettleAction {
+    match seconds {
+        // Every delivery counts towards `maxReceiveCount`, so this is not a requeue.
+        0 => SettleAction::Retry {
+            delay: Some(Duration::ZERO),
+            cause: "the visibility timeout was set to 0".to_owned(),
+        },
+        _ => SettleAction::Extend(Some(Duration::from_secs(seconds))),
+    }
+}
+
+pub(super) async fn one(caller: &Caller, params: Params<'_>, intent: Intent) -> Result<Value> {
+    single(settle(caller, &caller.queue(params)?, &[params], intent).await?)
+}
+
+pub(super) async fn batch(caller: &Caller, params: Params<'_>, intent: Intent) -> Result<Value> {
+    let (queue, entries) = (caller.queue(params)?, entries(params)?);
+    response(&entries, settle(caller, &queue, &entries, intent).await?)
+}
+
+async fn settle(
+    caller: &Caller,
+    queue: &Queue,
+    entries: &[Params<'_>],
+    intent: Intent,
+) -> Result<Vec<Result<Value>>> {
+    let mut results = vec![Ok(Value::Null); entries.len()];
+    let mut by_member = HashMap::<_, (Vec<_>, Vec<_>)>::new();
+    for (index, entry) in entries.iter().enumerate() {
+        match intent.parse(queue, *entry) {
+            Ok((member, settlement)) => by_member
+                .entry(member)
+                .or_default()
+                .extend([(index, settlement)]),
+            Err(error) => results[index] = Err(error),
+        }
+    }
+    let calls = by_member
+        .into_iter()
+        .map(|(member, (indexes, settlements))| async move {
+            let outcomes = caller.session.settle(&queue.id, &member, settlements).await;
+            outcomes.map(|outcomes| indexes.into_iter().zip(outcomes))
+        });
+    for (index, outcome) in try_join_all(calls).await?.into_iter().flatten() {
+        if let Err(error) = outcome {
+            results[index] = Err(intent.error(error));
+        }
+    }
+    Ok(results)
+}

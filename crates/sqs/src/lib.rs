@@ -1,0 +1,25 @@
+//! The server for clients of Amazon SQS. `docs/sqs.md` describes its behavior.
+//!
+//! An SQS queue is a topic and a group of the same name. The server stores nothing itself, so any
+//! node serves any request. `exchange` reads and authenticates a request, `wire` translates both
+//! protocols from and to JSON values, and `actions` calls the broker.
+#![forbid(unsafe_code)]
+
+mod actions;
+mod attributes;
+mod config;
+mod digests;
+mod error;
+mod exchange;
+mod message;
+mod message_attributes;
+mod move_task;
+mod params;
+mod queue;
+mod receipt;
+mod server;
+mod signature;
+mod wire;
+
+pub use config::{AccessKey, SqsConfig};
+pub use server::SqsListener;

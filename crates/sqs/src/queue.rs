@@ -1,0 +1,133 @@
+//! Finds queues by their names, URLs and ARNs, and stores data in the labels of their groups.
+
+use std::{
+    collections::{BTreeMap, HashMap},
+    sync::Arc,
+};
+
+use quipu_broker::api::{LABEL_PREFIX, QueueName, Session, Topic};
+
+use crate::{
+    error::{Code, Result, invalid},
+    params::Params,
+};
+
+/// The account in URLs and ARNs. Requests may name any account.
+pub(crate) const ACCOUNT: &str = "123456789012";
+pub(crate) const FIFO_SUFFIX: &str = ".fifo";
+pub(crate) const ORDER: &str = "quipu.share.order";
+/// The label with the id of the topic, if `CreateQueue` has created the topic.
+pub(crate) const OWNED_TOPIC: &str = "topic";
+
+/// The sender of a request.
+#[derive(Clone, Debug)]
+pub(crate) struct Caller {
+    pub(crate) session: Arc<Session>,
+    /// The scheme and the host by which the client has reached this node.
+    pub(crate) endpoint: String,
+    pub(crate) region: String,
+}
+
+impl Caller {
+    pub(crate) fn url(&self, queue: &str) -> String {
+        format!("{}/{ACCOUNT}/{queue}", self.endpoint)
+    }
+
+    pub(crate) fn arn(&self, queue: &str) -> String {
+        format!("arn:aws:sqs:{}:{ACCOUNT}:{queue}", self.region)
+    }
+
+    pub(crate) fn queue_named(&self, name: &str) -> Result<Queue> {
+        let find = || {
+            let id = QueueName::new(name, "")?;
+            let settings = self.session.queue_settings(&id)?;
+            self.session.describe_topic(name).map(|(topic, _)| Queue {
+                id,
+                topic,
+                settings,
+            })
+        };
+        find().map_err(|error| match error.reason.is_retryable() {
+            true => error.into(),
+            false => Code::QueueDoesNotExist
+                .error(format!("queue {name:.250} does not exist: create it first")),
+        })
+    }
+
+    /// Returns the queue in the parameter `QueueUrl`.
+    pub(crate) fn queue(&self, params: Params<'_>) -> Result<Queue> {
+        let url = params.required("QueueUrl")?.trim_end_matches('/');
+        self.queue_named(url.rsplit('/').next().unwrap_or(url))
+    }
+
+    pub(crate) fn queue_with_arn(&self, arn: &str) -> Result<Queue> {
+        let ["arn", _, "sqs", _, _, name] = arn.splitn(6, ':').collect::<Vec<_>>()[..] else {
+            return Err(invalid(format!("{arn:.300} is not the ARN of a queue")));
+        };
+        self.queue_named(name).map_err(|error| match error.code {
+            Code::QueueDoesNotExist => Code::ResourceNotFoundException.error(error.message),
+            _ => error,
+        })
+    }
+
+    /// Sets and resets settings of a queue's group.
+    pub(crate) async fn alter(
+        &self,
+        queue: &Queue,
+        set: HashMap<String, String>,
+        reset: Vec<String>,
+    ) -> Result<()> {
+        Ok(self
+            .session
+            .alter_group(&queue.id.group, set, reset, false)
+            .await?)
+    }
+}
+
+/// A queue with its settings at the time of a request.
+#[derive(Debug)]
+pub(crate) struct Queue {
+    pub(crate) id: QueueName,
+    pub(crate) topic: Arc<Topic>,
+    pub(crate) settings: HashMap<String, String>,
+}
+
+impl Queue {
+    pub(crate) fn name(&self) -> &str {
+        self.id.topic.as_str()
+    }
+
+    pub(crate) fn setting(&self, name: &str) -> Option<&str> {
+        self.settings
+            .get(name)
+            .map(String::as_str)
+            .filter(|it| !it.is_empty())
+    }
+
+    pub(crate) fn label(&self, name: &str) -> Option<&str> {
+        self.setting(&label(name))
+    }
+
+    /// Returns the labels whose names start with a prefix, without that prefix.
+    pub(crate) fn labels(&self, prefix: &str) -> BTreeMap<&str, &str> {
+        let prefix = label(prefix);
+        self.settings
+            .iter()
+            .filter_map(|(name, value)| Some((name.strip_prefix(&prefix)?, value.as_str())))
+            .collect()
+    }
+
+    pub(crate) fn is_fifo(&self) -> bool {
+        self.name().ends_with(FIFO_SUFFIX) && self.setting(ORDER).is_some_and(|it| it != "none")
+    }
+
+    /// Returns whether SQS requests may change and delete the topic.
+    pub(crate) fn owns_topic(&self) -> bool {
+        self.label(OWNED_TOPIC) == Some(&self.topic.id.to_string())
+    }
+}
+
+/// Returns the name of the group setting that stores a label.
+pub(crate) fn label(name: &str) -> String {
+    format!("{LABEL_PREFIX}sqs.{name}")
+}
