@@ -5,8 +5,8 @@ use std::io::{Write, stdout};
 use anyhow::{Result, bail, ensure};
 use clap::{Args, Subcommand};
 use quipu_client::{
-    Client, DeadLetter, DeadLetterFilter, DeadLetterQueue, ErrorReason, Offset, StoredRecord,
-    TimestampMs, dead_letter_topic,
+    Client, DeadLetter, DeadLetterFilter, DeadLetterQueue, ErrorReason, Offset, Queue, QueueName,
+    StoredRecord, TimestampMs, dead_letter_topic,
 };
 use serde_json::{Value, json};
 
@@ -23,6 +23,7 @@ enum DlqCommand {
     /// List dead-letter records and why they failed
     #[command(after_help = "\
 Examples:
+  quipu dlq list jobs
   quipu dlq list orders --group billing
   quipu dlq list orders --group billing --key ada --all --json
   quipu dlq list orders.billing.dead")]
@@ -76,9 +77,9 @@ Examples:
 
 #[derive(Debug, Args)]
 struct Source {
-    /// With --group, the topic that the records came from. Without --group, the dead-letter topic
+    /// The topic of the queue. Without --group, it can also be a dead-letter topic
     topic: String,
-    /// The consumer group whose worker failed to process the records
+    /// The group of the queue [default: the name of the topic]
     #[arg(long, short, value_name = "GROUP")]
     group: Option<String>,
     #[command(flatten)]
@@ -86,35 +87,56 @@ struct Source {
 }
 
 impl Source {
-    /// Returns the dead-letter queue, or `None` if the group has no dead-letter topic yet.
+    /// Returns the dead-letter topic, and the queue if the arguments name one.
     ///
     /// # Errors
-    /// Returns an error if the given topic does not exist or contains other records.
-    async fn open(&self, client: &Client) -> Result<Option<DeadLetterQueue>> {
-        let Some(group) = &self.group else {
-            let letters = DeadLetterQueue::new(client, &self.topic);
+    /// Returns an error if the given topic does not exist, or has neither a queue nor dead letters.
+    async fn resolve(&self, client: &Client) -> Result<(String, Option<QueueName>)> {
+        let topic = self.topic.clone();
+        client.admin().describe_topic(&topic).await?;
+        let mut first = None;
+        if self.group.is_none() {
             let everything = DeadLetterFilter {
                 include_redriven: true,
                 ..DeadLetterFilter::default()
             };
-            let (first, _) = read(&letters, &everything, 1).await?;
-            ensure!(
-                first.first().is_none_or(|letter| letter.failure.is_some()),
-                "topic {:?} holds no dead letters: give the consumer group that failed with --group",
-                self.topic
-            );
-            return Ok(Some(letters));
-        };
-        let topic = dead_letter_topic(&self.topic, group)?;
-        let admin = client.admin();
-        match admin.describe_topic(&topic).await {
-            Ok(_) => Ok(Some(DeadLetterQueue::new(client, topic))),
-            Err(error) if error.is(ErrorReason::UnknownTopic) => {
-                admin.describe_topic(&self.topic).await?;
-                Ok(None)
-            }
-            Err(error) => Err(error.into()),
+            first = read(&DeadLetterQueue::new(client, &topic), &everything, 1)
+                .await?
+                .0
+                .pop();
         }
+        if first.as_ref().is_some_and(|it| it.failure.is_some()) {
+            return Ok((topic, None));
+        }
+        let group = self.group.as_ref().unwrap_or(&topic).clone();
+        let letters = match Queue::with_group(client, &topic, &group)
+            .dead_letter_topic()
+            .await
+        {
+            Ok(Some(letters)) => letters,
+            Ok(None) => bail!(
+                "group {group:?} drops its dead letters: keep them with quipu queue create --dead-letter-topic"
+            ),
+            // Dead letters outlast their queue.
+            Err(error) if error.is_unknown_resource() => {
+                let letters = dead_letter_topic(&topic, &group)?;
+                ensure!(
+                    first.is_none() || exists(client, &letters).await?,
+                    "topic {topic:?} holds no dead letters: give the group that failed with --group"
+                );
+                letters
+            }
+            Err(error) => return Err(error.into()),
+        };
+        Ok((letters, Some(QueueName { topic, group })))
+    }
+}
+
+async fn exists(client: &Client, topic: &str) -> Result<bool> {
+    match client.admin().describe_topic(topic).await {
+        Ok(_) => Ok(true),
+        Err(error) if error.is(ErrorReason::UnknownTopic) => Ok(false),
+        Err(error) => Err(error.into()),
     }
 }
 
@@ -135,8 +157,9 @@ struct Filter {
 }
 
 impl Filter {
-    fn letters(self, redriven: bool) -> DeadLetterFilter {
+    fn letters(self, queue: Option<QueueName>, redriven: bool) -> DeadLetterFilter {
         DeadLetterFilter {
+            queue,
             partition: self.partition,
             from: self.from.map(Offset::new),
             to: self.to.map(Offset::new),
@@ -151,10 +174,12 @@ pub(crate) async fn run(args: DlqArgs) -> Result<()> {
     | DlqCommand::Show { source, .. }
     | DlqCommand::Redrive { source, .. }) = &args.command;
     let client = source.connect.connect().await?;
-    let Some(letters) = source.open(&client).await? else {
+    let (topic, queue) = source.resolve(&client).await?;
+    if !exists(&client, &topic).await? {
         eprintln!("no dead letters");
         return Ok(());
-    };
+    }
+    let letters = DeadLetterQueue::new(&client, topic);
     match args.command {
         DlqCommand::List {
             filter,
@@ -162,14 +187,16 @@ pub(crate) async fn run(args: DlqArgs) -> Result<()> {
             limit,
             json,
             ..
-        } => list(&letters, &filter.letters(all), limit, json).await,
+        } => list(&letters, &filter.letters(queue, all), limit, json).await,
         DlqCommand::Show {
             partition,
             offset,
             json,
             ..
         } => show(&letters, partition, offset, json).await,
-        DlqCommand::Redrive { filter, .. } => redrive(&letters, &filter.letters(false)).await,
+        DlqCommand::Redrive { filter, .. } => {
+            redrive(&letters, &filter.letters(queue, false)).await
+        }
     }
 }
 
@@ -244,7 +271,7 @@ fn row(letter: &DeadLetter) -> [String; 7] {
 
 /// Returns the first `max_chars` characters, escaped so that they cannot break the line or control
 /// the terminal.
-fn printable(bytes: &[u8], max_chars: usize) -> String {
+pub(crate) fn printable(bytes: &[u8], max_chars: usize) -> String {
     let text = String::from_utf8_lossy(bytes);
     let mut printable = String::new();
     for (at, c) in text.chars().enumerate() {
@@ -266,6 +293,7 @@ async fn show(letters: &DeadLetterQueue, partition: u32, offset: u64, json: bool
         from: Some(Offset::new(offset)),
         to: Some(Offset::new(offset.saturating_add(1))),
         key: None,
+        queue: None,
         include_redriven: true,
     };
     let (found, _) = read(letters, &which, 1).await?;
@@ -303,7 +331,7 @@ async fn show(letters: &DeadLetterQueue, partition: u32, offset: u64, json: bool
         writeln!(out, "{:13} {name}: {value}", "header")?;
     }
     let value = match letter.value_omitted {
-        true => "too large for the dead-letter topic: read it from the original topic".to_owned(),
+        true => "not in the dead-letter topic: read it from the original topic".to_owned(),
         false => bytes(letter.value.as_deref()),
     };
     writeln!(out, "{:13} {value}", "value")?;
@@ -350,7 +378,7 @@ async fn redrive(letters: &DeadLetterQueue, filter: &DeadLetterFilter) -> Result
     if redriven.skipped > 0 {
         write!(
             out,
-            "; skipped: {}, whose value was too large for the dead-letter topic or which no worker wrote",
+            "; skipped: {}, whose value is not in the dead-letter topic or which no queue wrote",
             redriven.skipped
         )?;
     }

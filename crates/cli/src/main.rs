@@ -18,7 +18,9 @@ mod open_files;
 mod output;
 mod produce;
 mod progress;
+mod queue;
 mod quota;
+mod schedule;
 mod settings;
 mod shell;
 mod signals;
@@ -71,6 +73,10 @@ enum Command {
     Topic(topic::TopicArgs),
     /// Show consumer groups and their lag, and change their offsets
     Group(group::GroupArgs),
+    /// Manage work queues, and send and receive their messages
+    Queue(queue::QueueArgs),
+    /// Publish records later or periodically
+    Schedule(schedule::ScheduleArgs),
     /// List dead-letter records and send them back for processing
     Dlq(dlq::DlqArgs),
     /// Show the state of the cluster, move partitions and remove nodes
@@ -111,6 +117,8 @@ impl Command {
             Self::Server(args) => node::server(args).await,
             Self::Topic(args) => topic::run(args).await,
             Self::Group(args) => group::run(args).await,
+            Self::Queue(args) => queue::run(args).await,
+            Self::Schedule(args) => schedule::run(args).await,
             Self::Dlq(args) => dlq::run(args).await,
             Self::Cluster(args) => cluster::run(args).await,
             Self::Quota(args) => quota::run(args).await,
@@ -310,9 +318,14 @@ mod tests {
         for line in lines {
             let (_, command) = line.split_once("quipu ").unwrap();
             let command = command.split(['<', '>', '|']).next().unwrap_or_default();
+            // Every second part is in quotes, and is one word.
             let words = command
-                .split_whitespace()
-                .map(|word| word.trim_matches('\''));
+                .split('\'')
+                .enumerate()
+                .flat_map(|(index, part)| match index % 2 {
+                    0 => part.split_whitespace().collect(),
+                    _ => vec![part],
+                });
             if let Err(error) = Cli::try_parse_from(["quipu"].into_iter().chain(words)) {
                 panic!("{line}: {error}");
             }

@@ -1,7 +1,7 @@
 //! `quipu dev` and `quipu server`: run a node.
 
 use std::{
-    io::{Write, stdout},
+    io::{self, Write, stdout},
     net::SocketAddr,
     path::{Path, PathBuf},
 };
@@ -11,6 +11,7 @@ use clap::Args;
 use quipu_broker::{Broker, BrokerConfig};
 use quipu_kafka::KafkaListener;
 use quipu_model::NodeId;
+use quipu_sqs::SqsListener;
 
 use crate::{
     open_files::limit_connections,
@@ -21,6 +22,7 @@ use crate::{
 const KAFKA_PORT: u16 = 9092;
 const GRPC_PORT: u16 = 9093;
 const HTTP_PORT: u16 = 9094;
+const SQS_PORT: u16 = 9324;
 
 #[derive(Debug, Args)]
 #[command(after_help = "\
@@ -59,15 +61,22 @@ pub(crate) async fn dev(args: DevArgs) -> Result<()> {
         kafka_listen: Some(SocketAddr::from(([127, 0, 0, 1], KAFKA_PORT))),
         grpc_listen: Some(SocketAddr::from(([127, 0, 0, 1], GRPC_PORT))),
         http_listen: Some(SocketAddr::from(([127, 0, 0, 1], HTTP_PORT))),
+        sqs_listen: Some(SocketAddr::from(([127, 0, 0, 1], SQS_PORT))),
         ..NodeSettings::default()
     };
+    let is_sqs_optional = args.settings.sqs_listen.is_none();
     let settings = args.settings.or(defaults);
     let mut config = broker_config(NodeId::new(1), &settings)?;
     let data_dir = config.data_dir.clone();
     let kafka = bind_kafka_listener(&settings, &mut config).await?;
-    let address = kafka.address();
-    serve(config, kafka, |broker| {
-        print_startup_message(broker, address, &data_dir)
+    let sqs = match bind_sqs_listener(&settings, &config).await {
+        // Several development nodes can run on one machine.
+        Err(error) if is_sqs_optional && error.is::<io::Error>() => None,
+        bound => bound?,
+    };
+    let (kafka_address, sqs_address) = (kafka.address(), sqs.as_ref().map(SqsListener::address));
+    serve(config, kafka, sqs, |broker| {
+        print_startup_message(broker, kafka_address, sqs_address, &data_dir)
     })
     .await
 }
@@ -90,7 +99,8 @@ pub(crate) async fn server(args: ServerArgs) -> Result<()> {
     let settings = args.settings.or(file.node).or(defaults);
     let mut config = broker_config(NodeId::new(node_id), &settings)?;
     let kafka = bind_kafka_listener(&settings, &mut config).await?;
-    serve(config, kafka, |_| ()).await
+    let sqs = bind_sqs_listener(&settings, &config).await?;
+    serve(config, kafka, sqs, |_| ()).await
 }
 
 #[allow(
@@ -122,6 +132,21 @@ async fn bind_kafka_listener(
     Ok(listener)
 }
 
+async fn bind_sqs_listener(
+    settings: &NodeSettings,
+    config: &BrokerConfig,
+) -> Result<Option<SqsListener>> {
+    let Some(address) = settings.sqs_listen else {
+        return Ok(None);
+    };
+    let bound = SqsListener::bind(address, settings.sqs(config.max_connections)?).await;
+    bound.map(Some).with_context(|| {
+        format!(
+            "cannot listen for SQS clients on {address}: choose another address with --sqs-listen"
+        )
+    })
+}
+
 fn broker_config(node_id: NodeId, settings: &NodeSettings) -> Result<BrokerConfig> {
     let memory = settings.memory_bytes()?;
     let catch_up_rate = settings.catch_up_bytes()?;
@@ -145,7 +170,8 @@ fn broker_config(node_id: NodeId, settings: &NodeSettings) -> Result<BrokerConfi
     config.rack = settings.rack.clone().unwrap_or_default();
     config.advertised_grpc = settings.advertised_grpc.clone();
     let connections = settings.max_connections.unwrap_or(config.max_connections);
-    config.max_connections = limit_connections(connections);
+    let listeners = 2 + u64::from(settings.sqs_listen.is_some());
+    config.max_connections = limit_connections(connections, listeners);
     if let Some(memory) = memory {
         config.memory_bytes = memory;
     }
@@ -161,6 +187,7 @@ fn broker_config(node_id: NodeId, settings: &NodeSettings) -> Result<BrokerConfi
 async fn serve(
     config: BrokerConfig,
     kafka: KafkaListener,
+    sqs: Option<SqsListener>,
     ready: impl FnOnce(&Broker),
 ) -> Result<()> {
     let mut signals = Signals::new()?;
@@ -169,6 +196,9 @@ async fn serve(
         _ = signals.next() => return Ok(()),
     };
     broker.attach(|api| kafka.serve(api));
+    if let Some(sqs) = sqs {
+        broker.attach(|api| sqs.serve(api));
+    }
     ready(&broker);
     tokio::select! {
         _ = signals.next() => {}
@@ -180,14 +210,23 @@ async fn serve(
     }
 }
 
-fn print_startup_message(broker: &Broker, kafka: SocketAddr, data_dir: &Path) {
+fn print_startup_message(
+    broker: &Broker,
+    kafka: SocketAddr,
+    sqs: Option<SocketAddr>,
+    data_dir: &Path,
+) {
     let addresses = broker.addresses();
     let broker_flag = match addresses.grpc.port() {
         GRPC_PORT => String::new(),
         _ => format!(" --broker {}", addresses.grpc),
     };
+    let sqs = match sqs {
+        Some(address) => format!("http://{address}"),
+        None => format!("off, because port {SQS_PORT} is in use: choose another with --sqs-listen"),
+    };
     let text = format!(
-        "quipu {} is ready; data in {}\n  Kafka    {kafka}\n  gRPC     {}\n  metrics  http://{}/metrics\n\nTry, in another terminal:\n  quipu topic create hello --partitions 3{broker_flag}\n  echo 'first knot' | quipu produce hello{broker_flag}\n  quipu consume hello{broker_flag}\n",
+        "quipu {} is ready; data in {}\n  Kafka    {kafka}\n  gRPC     {}\n  SQS      {sqs}\n  metrics  http://{}/metrics\n\nTry, in another terminal:\n  quipu topic create hello --partitions 3{broker_flag}\n  echo 'first knot' | quipu produce hello{broker_flag}\n  quipu consume hello{broker_flag}\n",
         env!("CARGO_PKG_VERSION"),
         data_dir.display(),
         addresses.grpc,

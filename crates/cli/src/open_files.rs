@@ -15,11 +15,11 @@ pub(crate) fn raise_limit() {
     }
 }
 
-/// Returns the maximum number of connections for each of the two client listeners. It is
+/// Returns the maximum number of connections for each of the client listeners. It is
 /// `requested`, unless the connections could then take more than half of the process's open files.
-pub(crate) fn limit_connections(requested: usize) -> usize {
+pub(crate) fn limit_connections(requested: usize, listeners: u64) -> usize {
     let limit = getrlimit(Resource::Nofile).current;
-    let max = limit.map_or(usize::MAX, |limit| (limit / 4) as usize);
+    let max = limit.map_or(usize::MAX, |limit| (limit / 2 / listeners) as usize);
     if max < requested {
         tracing::warn!(
             max_connections = max,

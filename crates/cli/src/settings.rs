@@ -8,6 +8,7 @@ use clap::Args;
 use quipu_broker::{Membership, NodeAddress};
 use quipu_kafka::KafkaConfig;
 use quipu_model::NodeId;
+use quipu_sqs::SqsConfig;
 use serde::Deserialize;
 
 use crate::units::parse_bytes;
@@ -45,6 +46,17 @@ pub(crate) struct NodeSettings {
         value_name = "true|false"
     )]
     pub(crate) kafka_auto_create_topics: Option<bool>,
+    /// The listen address for SQS clients [default: none, for dev 127.0.0.1:9324]
+    #[arg(long, env = "QUIPU_SQS_LISTEN", value_name = "ADDRESS:PORT")]
+    pub(crate) sqs_listen: Option<SocketAddr>,
+    /// The key with which SQS clients must sign their requests [default: accept all requests]
+    #[arg(
+        long,
+        env = "QUIPU_SQS_ACCESS_KEY",
+        hide_env_values = true,
+        value_name = "ID:SECRET"
+    )]
+    pub(crate) sqs_access_key: Option<String>,
     /// The initial nodes of a new cluster, including this one. Use the same value on each node
     #[arg(long, env = "QUIPU_VOTERS", value_name = "ID@HOST:PORT,…")]
     pub(crate) voters: Option<String>,
@@ -56,7 +68,7 @@ pub(crate) struct NodeSettings {
     /// racks
     #[arg(long, env = "QUIPU_RACK", value_name = "NAME")]
     pub(crate) rack: Option<String>,
-    /// The maximum number of gRPC connections. The same limit applies to Kafka connections
+    /// The maximum number of gRPC connections. The same limit applies to Kafka and SQS connections
     /// [default: 4096]
     #[arg(long, env = "QUIPU_MAX_CONNECTIONS", value_name = "N")]
     pub(crate) max_connections: Option<usize>,
@@ -91,6 +103,8 @@ impl NodeSettings {
             kafka_auto_create_topics: self
                 .kafka_auto_create_topics
                 .or(other.kafka_auto_create_topics),
+            sqs_listen: self.sqs_listen.or(other.sqs_listen),
+            sqs_access_key: self.sqs_access_key.or(other.sqs_access_key),
             memory: self.memory.or(other.memory),
             catch_up_rate: self.catch_up_rate.or(other.catch_up_rate),
             compaction_rate: self.compaction_rate.or(other.compaction_rate),
@@ -131,6 +145,18 @@ impl NodeSettings {
                 .unwrap_or(defaults.auto_create_topics),
             ..defaults
         }
+    }
+
+    /// Returns the configuration of the SQS listener.
+    pub(crate) fn sqs(&self, max_connections: usize) -> Result<SqsConfig> {
+        let key = self.sqs_access_key.as_deref().map(str::parse).transpose();
+        Ok(SqsConfig {
+            max_connections,
+            access_key: key
+                .map_err(anyhow::Error::msg)
+                .context("--sqs-access-key")?,
+            ..SqsConfig::default()
+        })
     }
 
     pub(crate) fn memory_bytes(&self) -> Result<Option<usize>> {

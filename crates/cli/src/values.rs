@@ -113,6 +113,11 @@ fn parse_time(text: &str, now: TimestampMs) -> Result<TimestampMs, String> {
     })
 }
 
+/// A time in RFC 3339 or in milliseconds since 1970.
+pub(crate) fn parse_timestamp(text: &str) -> Result<TimestampMs, String> {
+    parse_time(text, now())
+}
+
 fn now() -> TimestampMs {
     let since_epoch = std::time::SystemTime::UNIX_EPOCH.elapsed();
     TimestampMs::new(since_epoch.map_or(0, |elapsed| elapsed.as_millis() as i64))

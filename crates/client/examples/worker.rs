@@ -17,7 +17,7 @@ async fn main() -> Result<()> {
     let worker = Worker::start(&client, config, ship).await?;
     // If the signal handler cannot be installed, the worker stops immediately.
     let _ = tokio::signal::ctrl_c().await;
-    // Finishes the records in progress and commits their offsets.
+    // Finishes the records in progress and requeues the others.
     worker.close().await
 }
 

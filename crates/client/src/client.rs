@@ -1,6 +1,6 @@
 //! The entry point: connects to a cluster and creates producers, consumers and admin clients.
 
-use std::{collections::HashSet, sync::Arc, time::Duration};
+use std::{sync::Arc, time::Duration};
 
 use quipu_model::ProducerId;
 use tonic::transport::Channel;
@@ -130,18 +130,11 @@ impl Client {
     /// Returns an error if the configuration is invalid. If the group cannot be joined, the
     /// consumer returns the error instead of a record.
     pub fn group_consumer(&self, config: GroupConfig) -> Result<GroupConsumer> {
-        self.group_consumer_with_earliest(config, HashSet::new())
+        GroupConsumer::start(Arc::clone(&self.cluster), config)
     }
 
-    /// Like [`Client::group_consumer`], but [`GroupConfig::start`] does not apply to
-    /// `earliest_topics`. If a partition of these topics has no committed offset, the consumer
-    /// starts at its first record.
-    pub(crate) fn group_consumer_with_earliest(
-        &self,
-        config: GroupConfig,
-        earliest_topics: HashSet<Arc<str>>,
-    ) -> Result<GroupConsumer> {
-        GroupConsumer::start(Arc::clone(&self.cluster), config, earliest_topics)
+    pub(crate) fn cluster(&self) -> Arc<Cluster> {
+        Arc::clone(&self.cluster)
     }
 
     /// Returns a client for topics, offsets, groups, quotas and the cluster itself.

@@ -15,7 +15,7 @@ use parking_lot::Mutex;
 use quipu_model::TopicConfig;
 use quipu_proto::v1::{
     self, DescribeTopicRequest, admin_client::AdminClient, groups_client::GroupsClient,
-    log_client::LogClient,
+    log_client::LogClient, queue_client::QueueClient,
 };
 use tokio::time::{Instant, timeout_at};
 use tonic::{
@@ -37,10 +37,13 @@ use crate::{
 /// allow, and 64 KiB for the fields around it.
 const MAX_MESSAGE_BYTES: usize = TopicConfig::MAX_MESSAGE_BYTES_LIMIT as usize + (64 << 10);
 
+/// The queue service accepts requests of 1 MiB. This leaves 4 KiB for the names in a request.
+pub(crate) const MAX_QUEUE_PAYLOAD_BYTES: usize = 1020 << 10;
+
 /// How long the client waits for a new leader. This is longer than any election.
 pub(crate) const LEADER_WAIT_TIMEOUT: Duration = Duration::from_secs(5);
 /// How long a broker may take to answer an idempotent call before the client tries another one.
-const LOOKUP_TIMEOUT: Duration = Duration::from_secs(1);
+pub(crate) const LOOKUP_TIMEOUT: Duration = Duration::from_secs(1);
 /// The maximum number of brokers that the client remembers in addition to the configured ones.
 const MAX_DISCOVERED_BROKERS: usize = 32;
 /// The maximum number of brokers that the client tries in one attempt of a call.
@@ -109,6 +112,27 @@ pub(crate) fn log_client(channel: BrokerChannel) -> LogClient<BrokerChannel> {
 pub(crate) fn groups_client(channel: BrokerChannel) -> GroupsClient<BrokerChannel> {
     GroupsClient::new(channel).max_decoding_message_size(MAX_MESSAGE_BYTES)
 }
+
+pub(crate) fn queue_client(channel: BrokerChannel) -> QueueClient<BrokerChannel> {
+    // A response can have 1 MiB of other messages before the largest record.
+    QueueClient::new(channel).max_decoding_message_size(MAX_MESSAGE_BYTES + (2 << 20))
+}
+
+/// Calls `$method` of the queue service through `$retry`, one of the `call_` methods of `Cluster`.
+macro_rules! call_queue {
+    ($cluster:expr, $retry:ident, $method:ident, $request:expr) => {{
+        let call = |channel| {
+            let request = $cluster.with_client_id($request.clone());
+            async move {
+                $crate::cluster::queue_client(channel)
+                    .$method(request)
+                    .await
+            }
+        };
+        $cluster.$retry(call).await
+    }};
+}
+pub(crate) use call_queue;
 
 impl Cluster {
     /// # Errors
@@ -353,16 +377,25 @@ impl Cluster {
             .await
     }
 
-    /// Requests the description of a topic. A broker may not know a new topic yet, so the topic
+    /// Like [`Cluster::call_idempotent`]. A broker may not know a new topic or queue yet, so it
     /// counts as missing only if no broker knows it.
-    pub(crate) async fn describe_topic(&self, topic: &str) -> Result<v1::DescribeTopicResponse> {
-        let should_try_next =
-            |error: &Error| error.is_retryable() || error.is(ErrorReason::UnknownTopic);
+    pub(crate) async fn call_where_known<T, F>(
+        &self,
+        call: impl Fn(BrokerChannel) -> F,
+    ) -> Result<T>
+    where
+        F: Future<Output = Result<tonic::Response<T>, tonic::Status>>,
+    {
+        let should_try_next = |error: &Error| error.is_retryable() || error.is_unknown_resource();
         let time = self.config.request_timeout;
-        self.call_any(time, is_transient, should_try_next, |channel| {
-            describe(channel, topic.to_owned())
-        })
-        .await
+        self.call_any(time, is_transient, should_try_next, call)
+            .await
+    }
+
+    /// Requests the description of a topic from any broker that knows it.
+    pub(crate) async fn describe_topic(&self, topic: &str) -> Result<v1::DescribeTopicResponse> {
+        self.call_where_known(|channel| describe(channel, topic.to_owned()))
+            .await
     }
 
     /// Requests a node's description of a topic. If other brokers are known, the node has only

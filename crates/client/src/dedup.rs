@@ -19,9 +19,10 @@ type MessageIdFn = Box<dyn Fn(&Work) -> Option<Bytes> + Send + Sync>;
 /// id are always processed. If a duplicate arrives while the first message is being processed, the
 /// duplicate fails with a [transient failure](Failure::Transient) and is retried.
 ///
-/// The ids are kept in memory. After a restart, or when a partition moves to another member,
-/// records after the committed offset are processed again. If that is not acceptable, store the id
-/// together with the result of the processing, in one transaction.
+/// The ids are kept in memory, so a duplicate is processed again if it reaches another process or
+/// arrives after a restart. The queue itself skips duplicates for all workers: see
+/// [`NewMessage::id`](crate::NewMessage::id). To cover crashes too, store the id together with the
+/// result of the processing, in one transaction.
 #[derive(Debug)]
 pub struct DedupHandler<H> {
     handler: H,

@@ -80,6 +80,11 @@ impl Error {
         self.kind == ErrorKind::Broker(reason)
     }
 
+    /// Returns whether the topic or the group of the call does not exist.
+    pub fn is_unknown_resource(&self) -> bool {
+        self.is(ErrorReason::UnknownTopic) || self.is(ErrorReason::UnknownGroup)
+    }
+
     /// The address of the node that can handle the call, if the broker named one.
     pub(crate) fn leader(&self) -> Option<&str> {
         self.leader.as_deref()

@@ -9,7 +9,8 @@
 //! | Read partitions of your choice | [`consumer`] | [`Consumer`] |
 //! | Share the partitions of a topic between processes | [`groups`] | [`GroupConsumer`] |
 //! | Process records in parallel, with retries and dead letters | [`worker`] | [`Worker`] |
-//! | Deliver records at a later time | [`delay`] | [`DelayedProducer`] |
+//! | Send, receive and settle single messages | [`queue`] | [`Queue`] |
+//! | Publish records later or periodically | [`schedule`] | [`Scheduler`] |
 //! | Send requests and wait for replies | [`request_reply`] | [`Requester`], [`Responder`] |
 //! | Manage topics, groups, nodes and quotas | [`admin`] | [`Admin`] |
 //!
@@ -103,7 +104,7 @@
 //! - A record that a [`Producer`] acknowledges with the default settings is on disk on a majority
 //!   of the partition's replicas. It is stored once, even if it was sent several times.
 //! - A [`GroupConsumer`] or a [`Worker`] processes each record at least once. After a crash, the
-//!   records since the last committed offset are processed again.
+//!   records that were not committed or accepted are processed again.
 #![forbid(unsafe_code)]
 
 pub mod admin;
@@ -115,15 +116,16 @@ mod config;
 pub mod consumer;
 pub mod dead_letters;
 pub mod dedup;
-pub mod delay;
 mod duration;
 pub mod envelope;
 mod error;
 pub mod groups;
 mod leaders;
 pub mod producer;
+pub mod queue;
 pub mod request_reply;
 mod retry;
+pub mod schedule;
 mod topics;
 pub mod worker;
 mod wrong_port;
@@ -139,9 +141,11 @@ pub use consumer::{
     Assignment, Consumer, ConsumerBatch, ConsumerConfig, ConsumerRecord, EndOffset, OffsetReset,
     StartOffset,
 };
-pub use dead_letters::{DeadLetter, DeadLetterFilter, DeadLetterQueue, RedriveSummary};
+pub use dead_letters::{
+    DeadLetter, DeadLetterFilter, DeadLetterQueue, FailureMetadata, RedriveSummary,
+    dead_letter_topic,
+};
 pub use dedup::DedupHandler;
-pub use delay::{DelayRelay, DelayedProducer};
 pub use envelope::{Envelope, EnvelopeError, TraceContext, borrow_headers};
 pub use error::{Error, ErrorKind, ErrorReason, Outcome, Result};
 pub use groups::{
@@ -152,12 +156,17 @@ pub use producer::{
     Acks, DeliveryFuture, Payload, Producer, ProducerConfig, Record, RecordMetadata,
     SequencedProducer, murmur2, partition_for_key,
 };
+pub use queue::{
+    Message, NewMessage, PendingLock, PendingRange, PendingState, Queue, QueueConfig,
+    QueueDescription, QueueLength, QueueName, Receiver, ReceiverConfig, SettleFuture,
+};
 pub use quipu_model::{
     LeaderEpoch, Offset, ProducerId, TimestampMs,
     batch::{Compression, Record as StoredRecord, RecordHeader},
 };
 pub use request_reply::{Reply, RequestError, Requester, RequesterConfig, Responder};
+pub use schedule::{Cron, Scheduler};
 pub use worker::{
-    CircuitBreakerConfig, Failure, FailureMetadata, Handler, ProcessingOrder, Work, Worker,
-    WorkerConfig, dead_letter_topic, exponential_delays,
+    CircuitBreakerConfig, Failure, Handler, ProcessingOrder, Work, Worker, WorkerConfig,
+    exponential_delays,
 };

@@ -4,7 +4,10 @@ use std::{collections::HashMap, sync::Arc, time::Duration};
 
 use bytes::Bytes;
 use parking_lot::Mutex;
-use quipu_model::batch::{Record as StoredRecord, RecordHeader};
+use quipu_model::{
+    batch::{Record as StoredRecord, RecordHeader},
+    headers,
+};
 use tokio::{
     sync::oneshot,
     task::JoinHandle,
@@ -15,7 +18,6 @@ use crate::{
     Assignment, Client, Consumer, ConsumerConfig, Failure, OffsetReset, Payload, Producer,
     ProducerConfig, Record, Result, StartOffset, Work, Worker, WorkerConfig, borrow_headers,
     error::Error,
-    worker::{header, header_text},
 };
 
 const REPLY_TOPIC: &str = "quipu-reply-topic";
@@ -224,14 +226,14 @@ async fn read_replies(mut consumer: Consumer, pending: Pending) {
 }
 
 fn deliver_reply(record: StoredRecord, pending: &Pending) {
-    let id = header_text(&record.headers, CORRELATION_ID);
+    let id = headers::text(&record.headers, CORRELATION_ID);
     let Some(id) = id.and_then(|id| u128::from_str_radix(id, 16).ok()) else {
         return;
     };
     let Some(waiting) = pending.lock().remove(&id) else {
         return;
     };
-    let reply = match header_text(&record.headers, REFUSED) {
+    let reply = match headers::text(&record.headers, REFUSED) {
         Some(cause) => Err(RequestError::Rejected {
             cause: cause.to_owned(),
         }),
@@ -251,7 +253,7 @@ pub struct Responder;
 impl Responder {
     /// Starts to process requests.
     ///
-    /// A reply is acknowledged before the offset of its request is committed, so each request is
+    /// A reply is acknowledged before the worker accepts its request, so each request is
     /// answered at least once. If the handler returns [`Failure::Permanent`], the requester
     /// receives the cause, and the request is moved to the dead-letter topic. After a transient
     /// failure, the request is retried, as in every worker. Records that do not ask for a reply are
@@ -275,7 +277,7 @@ impl Responder {
                     Err(Failure::Permanent(cause)) => {
                         let refusal = Reply {
                             value: None,
-                            headers: vec![header(REFUSED, cause.clone().into())],
+                            headers: vec![headers::new(REFUSED, cause.clone())],
                         };
                         send_reply(producer, &work, refusal).await?;
                         Err(Failure::Permanent(cause))
@@ -292,14 +294,15 @@ impl Responder {
 async fn send_reply(producer: &Producer, work: &Work, reply: Reply) -> Result<(), Failure> {
     let request_headers = &work.record.headers;
     let (Some(topic), Some(partition), Some(id)) = (
-        header_text(request_headers, REPLY_TOPIC),
-        header_text(request_headers, REPLY_PARTITION).and_then(|partition| partition.parse().ok()),
-        header_text(request_headers, CORRELATION_ID),
+        headers::text(request_headers, REPLY_TOPIC),
+        headers::text(request_headers, REPLY_PARTITION)
+            .and_then(|partition| partition.parse().ok()),
+        headers::text(request_headers, CORRELATION_ID),
     ) else {
         return Ok(());
     };
     let mut headers = reply.headers;
-    headers.push(header(
+    headers.push(headers::new(
         CORRELATION_ID,
         Bytes::copy_from_slice(id.as_bytes()),
     ));

@@ -3,39 +3,47 @@
 
 mod fake;
 
-use std::{
-    sync::{
-        Arc,
-        atomic::{AtomicU64, Ordering},
-    },
-    time::Duration,
+use std::sync::{
+    Arc,
+    atomic::{AtomicU64, Ordering},
 };
 
 use fake::{Broker, ProduceBehavior, TOPIC};
 use quipu_client::{
-    DeadLetterFilter, DeadLetterQueue, ErrorReason, Failure, ProducerConfig, Record, Work, Worker,
-    WorkerConfig,
+    DeadLetterFilter, DeadLetterQueue, ErrorReason, NewTopic, ProducerConfig, Record,
 };
-use tokio::time::sleep;
+use quipu_model::headers;
 
 const LETTERS: usize = 5;
 
-/// Processes records that always fail, until all of them are dead letters.
 async fn fill_queue(broker: &Arc<Broker>) -> DeadLetterQueue {
     let client = broker.client();
     let producer = client.producer(ProducerConfig::default()).await.unwrap();
+    client
+        .admin()
+        .create_topic(NewTopic::new("t.g.dead").partitions(1))
+        .await
+        .unwrap();
+    let failure = [
+        (headers::ORIGIN_TOPIC, TOPIC),
+        (headers::ORIGIN_PARTITION, "0"),
+        (headers::ORIGIN_OFFSET, "0"),
+        (headers::ORIGIN_TIMESTAMP, "1"),
+        (headers::GROUP, "g"),
+        (headers::ATTEMPTS, "1"),
+        (headers::FIRST_FAILED, "2"),
+        (headers::FAILED, "2"),
+        (headers::CAUSE, "bad"),
+        ("__dlq.errors.group", "g"),
+        (headers::REDRIVEN, "earlier"),
+        ("quipu-mine", "x"),
+    ];
+    let failure = failure.map(|(name, value)| (name, Some(value.as_bytes())));
     // The records are so large that each gets its own batch.
     for _ in 0..LETTERS {
-        let record = Record::new(TOPIC).value(vec![b'x'; 40 << 10]);
-        producer.send(record).await.unwrap();
+        let record = Record::new("t.g.dead").value(vec![b'x'; 40 << 10]);
+        producer.send(record.headers(&failure)).await.unwrap();
     }
-    let config = WorkerConfig::new("g", TOPIC);
-    let handler = |_: Arc<Work>| async { Err(Failure::permanent("bad")) };
-    let worker = Worker::start(&client, config, handler).await.unwrap();
-    while broker.records("t.g.dead", 0).len() < LETTERS {
-        sleep(Duration::from_millis(10)).await;
-    }
-    worker.close().await.unwrap();
     DeadLetterQueue::new(&client, "t.g.dead")
 }
 
@@ -52,10 +60,24 @@ async fn failed_redrive_does_not_send_acknowledged_records_again() {
     rejected_from.store(broker.requests() + 2, Ordering::Relaxed);
     let error = letters.redrive(&everything).await.unwrap_err();
     assert!(error.is(ErrorReason::BatchTooLarge));
-    assert_eq!(broker.records(TOPIC, 0).len(), LETTERS + 2);
+    assert_eq!(broker.records(TOPIC, 0).len(), 2);
 
     rejected_from.store(u64::MAX, Ordering::Relaxed);
     let summary = letters.redrive(&everything).await.unwrap();
     assert_eq!(summary.sent, LETTERS as u64 - 2);
-    assert_eq!(broker.records(TOPIC, 0).len(), 2 * LETTERS);
+    assert_eq!(broker.records(TOPIC, 0).len(), LETTERS);
+}
+
+#[tokio::test(start_paused = true)]
+async fn redriven_record_keeps_own_headers_and_names_its_queue() {
+    let broker = Broker::start(1, |_| ProduceBehavior::Normal);
+    let letters = fill_queue(&broker).await;
+    letters.redrive(&DeadLetterFilter::default()).await.unwrap();
+    let expected = [
+        headers::new("quipu-mine", "x"),
+        headers::new(headers::REDRIVEN, "t.g.dead/0/0"),
+        headers::new(headers::REDRIVEN_FOR, "g"),
+        headers::new(headers::REDRIVEN_TO, TOPIC),
+    ];
+    assert_eq!(broker.records(TOPIC, 0)[0].headers, expected);
 }

@@ -85,7 +85,7 @@ async fn rejection_arrives_at_once_and_missing_reply_times_out() {
     let next = requester.request(Record::new(TOPIC).value(b"next")).await;
     assert_eq!(next.unwrap().value.unwrap(), "NEXT");
     responder.close().await.unwrap();
-    assert_eq!(broker.records("t.echo.dead", 0).len(), 1);
+    assert_eq!(broker.queue().dead.len(), 1);
 }
 
 #[tokio::test(start_paused = true)]

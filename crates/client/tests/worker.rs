@@ -8,7 +8,7 @@ use std::{
     collections::HashMap,
     sync::{
         Arc,
-        atomic::{AtomicBool, AtomicUsize, Ordering},
+        atomic::{AtomicUsize, Ordering},
     },
     time::Duration,
 };
@@ -16,10 +16,10 @@ use std::{
 use fake::{Broker, ProduceBehavior, TOPIC};
 use parking_lot::Mutex;
 use quipu_client::{
-    DedupHandler, Envelope, ErrorReason, Failure, Handler, OffsetReset, ProcessingOrder,
-    ProducerConfig, Record, StartOffset, StoredRecord, Work, Worker, WorkerConfig, borrow_headers,
+    DedupHandler, Envelope, ErrorReason, Failure, Handler, ProcessingOrder, ProducerConfig, Record,
+    Work, Worker, WorkerConfig, borrow_headers,
 };
-use quipu_model::Offset;
+use quipu_model::headers;
 use tokio::time::{Instant, sleep, timeout};
 
 const GROUP: &str = "g";
@@ -66,14 +66,6 @@ async fn wait_until(what: &str, is: impl Fn() -> bool) {
         .unwrap_or_else(|_| panic!("timed out waiting for {what}"));
 }
 
-#[allow(
-    clippy::disallowed_methods,
-    reason = "retries are due at a system time"
-)]
-fn time_of_day() -> Duration {
-    std::time::SystemTime::UNIX_EPOCH.elapsed().unwrap()
-}
-
 fn value(work: &Work) -> String {
     String::from_utf8(work.record.value.clone().unwrap().to_vec()).unwrap()
 }
@@ -94,18 +86,8 @@ fn recording_handler(
     }
 }
 
-fn text(record: &StoredRecord, header: &str) -> String {
-    let found = record
-        .headers
-        .iter()
-        .find(|found| found.key_str() == header);
-    let value = found.unwrap_or_else(|| panic!("no {header}")).value.clone();
-    String::from_utf8(value.unwrap().to_vec()).unwrap()
-}
-
 #[tokio::test(start_paused = true)]
-async fn failed_record_is_retried_without_blocking_others() {
-    let began_at = time_of_day();
+async fn failed_record_is_retried_without_blocking_other_keys() {
     let broker = Broker::start(1, |_| ProduceBehavior::Normal);
     send(&broker, &[("a", "bad"), ("a", "1"), ("b", "2"), ("", "3")]).await;
     let seen = HandledRecords::default();
@@ -120,24 +102,20 @@ async fn failed_record_is_retried_without_blocking_others() {
         attempts.insert((value.clone(), *attempt), *at);
     }
     let at = |value: &str, attempt| attempts[&(value.to_owned(), attempt)];
-    for other in ["1", "2", "3"] {
+    assert!(at("1", 1) >= at("bad", 4));
+    for other in ["2", "3"] {
         let behind = at(other, 1) - at("bad", 1);
         assert!(behind < Duration::from_millis(500), "{other}: {behind:?}");
     }
-    // The system time continues while tokio's clock is paused.
-    let meanwhile = time_of_day() - began_at;
     for (attempt, least) in [(1, 1), (2, 5), (3, 25)] {
         let waited = at("bad", attempt + 1) - at("bad", attempt);
         let least = Duration::from_secs(least);
-        // Up to 20 % of jitter, and the time to pass through the retry topic.
-        let most = least.mul_f64(1.2) + Duration::from_millis(500);
-        let around = least.saturating_sub(meanwhile)..most;
+        let around = least..least + Duration::from_millis(500);
         assert!(around.contains(&waited), "attempt {attempt}: {waited:?}");
     }
     worker.close().await.unwrap();
-    assert_eq!(broker.group_offset(GROUP, TOPIC, 0), Some(4));
-    assert_eq!(broker.group_offset(GROUP, "t.g.retry.25s", 0), Some(1));
-    assert!(!broker.topics().contains(&"t.g.dead".to_owned()));
+    assert_eq!(broker.queue().accepted, 4);
+    assert!(broker.queue().dead.is_empty());
 }
 
 #[tokio::test(start_paused = true)]
@@ -154,27 +132,10 @@ async fn permanently_failed_record_becomes_dead_letter_with_cause() {
         ..config()
     };
     let worker = start(&broker, config, handler).await;
-    let dead = || broker.records("t.g.dead", 0);
+    let dead = || broker.queue().dead.clone();
     wait_until("two dead letters", || dead().len() == 2).await;
     worker.close().await.unwrap();
-    let dead = dead();
-    for (letter, value, attempts, cause, offset) in [
-        (&dead[0], "wrong", "1", "no sense", "1"),
-        (&dead[1], "weak", "3", "no strength", "0"),
-    ] {
-        assert_eq!(letter.value.as_deref(), Some(value.as_bytes()));
-        assert_eq!(text(letter, "quipu-attempts"), attempts);
-        assert_eq!(text(letter, "quipu-cause"), cause);
-        assert_eq!(text(letter, "quipu-origin-topic"), TOPIC);
-        assert_eq!(text(letter, "quipu-origin-partition"), "0");
-        assert_eq!(text(letter, "quipu-origin-offset"), offset);
-        assert_eq!(text(letter, "quipu-group"), GROUP);
-        let times = ["quipu-first-failed-ms", "quipu-failed-ms"].map(|name| text(letter, name));
-        assert!(times[0].parse::<u64>().unwrap() <= times[1].parse().unwrap());
-    }
-    assert_eq!(broker.records("t.g.retry.1s", 0).len(), 2);
-    assert_eq!(broker.records("t.g.retry.1s", 1).len(), 0);
-    assert_eq!(broker.group_offset(GROUP, TOPIC, 0), Some(2));
+    assert_eq!(dead(), [("no sense".into(), 1), ("no strength".into(), 3)]);
     assert_eq!(seen.lock().len(), 4);
 }
 
@@ -195,44 +156,17 @@ async fn panic_or_timeout_counts_as_one_failure() {
         }
     };
     let worker = start(&broker, config, handler).await;
-    wait_until("both dead letters", || {
-        broker.records("t.g.dead", 0).len() == 2
-    })
-    .await;
+    wait_until("both dead letters", || broker.queue().dead.len() == 2).await;
     worker.close().await.unwrap();
-    let dead = broker.records("t.g.dead", 0);
-    assert_eq!(text(&dead[0], "quipu-cause"), "the handler panicked: of 7");
+    let causes = [
+        "the handler panicked: of 7",
+        "the handler took longer than 10s",
+    ];
     assert_eq!(
-        text(&dead[1], "quipu-cause"),
-        "the handler took longer than 10s"
+        broker.queue().dead,
+        causes.map(|cause| (cause.to_owned(), 1))
     );
-    assert_eq!(broker.group_offset(GROUP, TOPIC, 0), Some(3));
-}
-
-#[tokio::test(start_paused = true)]
-async fn offset_waits_until_failed_record_is_stored() {
-    let stuck = Arc::new(AtomicBool::new(false));
-    let is_stuck = Arc::clone(&stuck);
-    let broker = Broker::start(1, move |_| match is_stuck.load(Ordering::Relaxed) {
-        true => ProduceBehavior::Refused(ErrorReason::Overloaded, true),
-        false => ProduceBehavior::Normal,
-    });
-    send(&broker, &[("a", "bad"), ("b", "good")]).await;
-    stuck.store(true, Ordering::Relaxed);
-    let seen = HandledRecords::default();
-    let handler = recording_handler(&seen, |work| match value(work).as_str() {
-        "bad" => Err(Failure::permanent("bad")),
-        _ => Ok(()),
-    });
-    let worker = start(&broker, config(), handler).await;
-    wait_until("both attempts", || seen.lock().len() == 2).await;
-    sleep(Duration::from_secs(60)).await;
-    assert_eq!(broker.group_offset(GROUP, TOPIC, 0), None);
-    stuck.store(false, Ordering::Relaxed);
-    let offset = || broker.group_offset(GROUP, TOPIC, 0);
-    wait_until("the offset to be stored", || offset() == Some(2)).await;
-    assert_eq!(broker.records("t.g.dead", 0).len(), 1);
-    worker.close().await.unwrap();
+    assert_eq!(broker.queue().accepted, 1);
 }
 
 /// Measures how many handlers run at the same time for each key, and in which order.
@@ -286,7 +220,7 @@ async fn measure_concurrency(
         ..config()
     };
     let worker = start(&broker, config, handler).await;
-    wait_until("all", || broker.group_offset(GROUP, TOPIC, 0) == Some(60)).await;
+    wait_until("all", || broker.queue().accepted == 60).await;
     worker.close().await.unwrap();
     Arc::try_unwrap(meter).ok().unwrap().into_inner()
 }
@@ -304,6 +238,8 @@ async fn records_with_same_key_are_processed_in_order() {
     assert_eq!(meter.most[""], 1);
     let meter = measure_concurrency(ProcessingOrder::Key, &[""], 8).await;
     assert_eq!(meter.most[""], 8, "the limit is respected");
+    let meter = measure_concurrency(ProcessingOrder::None, &["a"], 8).await;
+    assert_eq!(meter.most["a"], 8);
 }
 
 #[tokio::test(start_paused = true)]
@@ -335,22 +271,23 @@ async fn closed_worker_leaves_no_records_to_repeat() {
     wait_until("the first", || begun.load(Ordering::Relaxed) == 10).await;
     worker.close().await.unwrap();
     assert_eq!(finished.lock().len(), 10);
-    assert_eq!(broker.group_offset(GROUP, TOPIC, 0), Some(10));
+    assert_eq!(broker.queue().accepted, 10);
 
     let worker = start(&broker, config(), handler()).await;
-    wait_until("all", || broker.group_offset(GROUP, TOPIC, 0) == Some(100)).await;
+    wait_until("all", || broker.queue().accepted == 100).await;
     worker.close().await.unwrap();
     let mut values: Vec<u64> = finished
         .lock()
         .iter()
         .map(|(v, _, _)| v.parse().unwrap())
         .collect();
+    assert_eq!(broker.queue().failures, 0);
     values.sort_unstable();
     assert_eq!(values, (0..100).collect::<Vec<_>>());
 }
 
 #[tokio::test(start_paused = true)]
-async fn hanging_record_blocks_offset_and_limits_read_ahead() {
+async fn hanging_record_keeps_its_lock_and_blocks_no_other() {
     let broker = Broker::start(1, |_| ProduceBehavior::Normal);
     let values: Vec<String> = (0..5000).map(|n| n.to_string()).collect();
     let records: Vec<_> = values.iter().map(|value| ("", value.as_str())).collect();
@@ -370,164 +307,95 @@ async fn hanging_record_blocks_offset_and_limits_read_ahead() {
         }
     };
     let config = WorkerConfig {
-        max_uncommitted_records: 500,
         attempt_timeout: Duration::from_secs(100),
         ..config()
     };
     let worker = start(&broker, config, handler).await;
     sleep(Duration::from_secs(50)).await;
-    assert_eq!(broker.group_offset(GROUP, TOPIC, 0), Some(7));
-    let read = seen.lock().len();
-    // All records of a batch are read together, so the limit can be exceeded.
-    assert!((500..700).contains(&read), "{read}");
-    wait_until("the rest", || {
-        broker.group_offset(GROUP, TOPIC, 0) == Some(5000)
-    })
-    .await;
+    assert_eq!(broker.queue().accepted, 4999);
+    assert_eq!(broker.queue().failures, 0);
+    wait_until("the rest", || broker.queue().accepted == 5000).await;
     wait_until("the one", || seen.lock().len() == 5001).await;
     worker.close().await.unwrap();
 }
 
 #[tokio::test(start_paused = true)]
-async fn worker_starting_at_latest_still_retries_failures() {
+async fn records_of_crashed_worker_return_after_lock_duration() {
     let broker = Broker::start(1, |_| ProduceBehavior::Normal);
-    send(&broker, &[("a", "before")]).await;
+    send(&broker, &[("a", "1")]).await;
+    let crashing = start(&broker, config(), |_: Arc<Work>| std::future::pending()).await;
+    sleep(Duration::from_secs(30)).await;
+    drop(crashing);
     let seen = HandledRecords::default();
-    let handler = recording_handler(&seen, |work| match work.attempt {
-        1 => Err(Failure::transient("not yet")),
-        _ => Ok(()),
-    });
-    let mut config = config();
-    config.group.start = StartOffset::Latest;
-    let worker = start(&broker, config, handler).await;
-    sleep(Duration::from_secs(10)).await;
-    send(&broker, &[("a", "bad")]).await;
-    wait_until("another attempt", || seen.lock().len() == 2).await;
-    worker.close().await.unwrap();
-    let seen: Vec<_> = seen
-        .lock()
-        .iter()
-        .map(|(v, a, _)| (v.clone(), *a))
-        .collect();
-    assert_eq!(seen, [("bad".to_owned(), 1), ("bad".to_owned(), 2)]);
+    let _worker = start(&broker, config(), recording_handler(&seen, |_| Ok(()))).await;
+    wait_until("the record", || seen.lock().len() == 1).await;
+    let (_, attempt, at) = seen.lock()[0];
+    assert_eq!(attempt, 2);
+    assert!(at <= config().lock_duration + config().retry_delays[0]);
 }
 
 #[tokio::test(start_paused = true)]
-async fn records_redriven_for_another_group_are_skipped() {
+async fn handler_does_not_see_the_queue_of_a_redrive() {
     let broker = Broker::start(1, |_| ProduceBehavior::Normal);
     let producer = broker.client().producer(ProducerConfig::default()).await;
-    let producer = producer.unwrap();
-    for (group, dead_letter, value) in [
-        ("other", "t.other.dead/0/0", "1"),
-        (GROUP, "t.g.dead/0/0", "2"),
-        // A handler of the other group copied the headers of a redriven record to a new one.
-        ("other", "orders.other.dead/0/0", "3"),
-    ] {
-        let headers = [
-            ("quipu-redriven", Some(dead_letter.as_bytes())),
-            ("quipu-redriven-for", Some(group.as_bytes())),
-        ];
-        let record = Record::new(TOPIC).partition(0).value(value.as_bytes());
-        drop(producer.enqueue(record.headers(&headers)).await.unwrap());
-    }
-    producer.close().await.unwrap();
-    let seen = HandledRecords::default();
-    let handler = recording_handler(&seen, |work| {
+    let marks = [
+        headers::REDRIVEN,
+        headers::REDRIVEN_FOR,
+        headers::REDRIVEN_TO,
+    ]
+    .map(|name| (name, None));
+    producer
+        .unwrap()
+        .send(Record::new(TOPIC).headers(&marks))
+        .await
+        .unwrap();
+    let handler = move |work: Arc<Work>| async move {
         // A handler may copy these headers to a new record in the same topic.
-        assert_eq!(work.record.headers.len(), 1);
-        assert_eq!(work.record.headers[0].key_str(), "quipu-redriven");
+        assert_eq!(borrow_headers(&work.record.headers), marks[..1]);
         Ok(())
-    });
-    let worker = start(&broker, config(), handler).await;
-    wait_until("all", || broker.group_offset(GROUP, TOPIC, 0) == Some(3)).await;
-    worker.close().await.unwrap();
-    let values: Vec<_> = seen
-        .lock()
-        .iter()
-        .map(|(value, _, _)| value.clone())
-        .collect();
-    assert_eq!(values, ["2", "3"]);
-    assert!(!broker.topics().contains(&"t.g.retry.1s".to_owned()));
+    };
+    let _worker = start(&broker, config(), handler).await;
+    wait_until("the record", || broker.queue().accepted == 1).await;
 }
 
 #[tokio::test(start_paused = true)]
 async fn stopped_worker_returns_its_error_from_each_call() {
     let broker = Broker::start(1, |_| ProduceBehavior::Normal);
-    send(&broker, &[("a", "1")]).await;
-    let mut config = config();
-    config.group.start = StartOffset::Offset(Offset::new(99));
-    config.group.consumer.offset_reset = OffsetReset::Fail;
-    let mut worker = start(&broker, config, |_: Arc<Work>| async { Ok(()) }).await;
+    let mut worker = start(&broker, config(), |_: Arc<Work>| async { Ok(()) }).await;
+    broker.queue().settings = None;
     for _ in 0..2 {
-        let error = worker.wait().await.unwrap_err();
-        assert!(error.is(ErrorReason::OffsetOutOfRange));
+        assert!(
+            worker
+                .wait()
+                .await
+                .unwrap_err()
+                .is(ErrorReason::UnknownGroup)
+        );
     }
-    let error = worker.close().await.unwrap_err();
-    assert!(error.is(ErrorReason::OffsetOutOfRange));
+    assert!(
+        worker
+            .close()
+            .await
+            .unwrap_err()
+            .is(ErrorReason::UnknownGroup)
+    );
 }
 
 #[tokio::test(start_paused = true)]
-async fn close_ends_soon_after_drain_timeout_during_an_outage() {
-    let is_outage = Arc::new(AtomicBool::new(false));
-    let is_down = Arc::clone(&is_outage);
-    let broker = Broker::start(1, move |_| match is_down.load(Ordering::Relaxed) {
-        true => ProduceBehavior::Ignored,
-        false => ProduceBehavior::Normal,
-    });
-    send(&broker, &[("a", "bad")]).await;
-    is_outage.store(true, Ordering::Relaxed);
-    let seen = HandledRecords::default();
-    let handler = recording_handler(&seen, |_| Err(Failure::permanent("bad")));
-    let config = WorkerConfig {
-        drain_timeout: Duration::from_secs(20),
-        ..config()
-    };
-    let worker = start(&broker, config, handler).await;
-    wait_until("the attempt", || seen.lock().len() == 1).await;
-    let closed_at = Instant::now();
-    worker.close().await.unwrap();
-    assert!(closed_at.elapsed() <= Duration::from_secs(30));
-    assert_eq!(broker.group_offset(GROUP, TOPIC, 0), None);
-}
-
-#[tokio::test(start_paused = true)]
-async fn slow_partitions_do_not_stop_others_on_the_same_connection() {
-    let broker = Broker::start(5, |_| ProduceBehavior::Normal);
-    let producer = broker.client().producer(ProducerConfig::default()).await;
-    let producer = producer.unwrap();
-    // The unread data of four streams exceeds the flow-control window of their connection.
-    let large = vec![b'x'; 200 << 10];
-    for _ in 0..20 {
-        for partition in 0..4 {
-            let record = Record::new(TOPIC).partition(partition).value(&large);
-            drop(producer.enqueue(record).await.unwrap());
+async fn close_ends_soon_after_drain_timeout_even_during_an_outage() {
+    for is_outage in [false, true] {
+        let broker = Broker::start(1, |_| ProduceBehavior::Normal);
+        send(&broker, &[("a", "hangs")]).await;
+        let worker = start(&broker, config(), |_: Arc<Work>| std::future::pending()).await;
+        sleep(Duration::from_secs(1)).await;
+        if is_outage {
+            broker.stop_responding();
         }
+        let limit = config().drain_timeout + Duration::from_secs(11);
+        let closed = timeout(limit, worker.close()).await.unwrap();
+        assert_eq!(closed.is_err(), is_outage);
+        assert_eq!(broker.queue().locked(), usize::from(is_outage));
     }
-    producer.flush().await.unwrap();
-    let handled = Arc::new(AtomicUsize::new(0));
-    let counter = Arc::clone(&handled);
-    let handler = move |work: Arc<Work>| {
-        let counter = Arc::clone(&counter);
-        async move {
-            if work.record.partition < 4 {
-                std::future::pending::<()>().await;
-            }
-            counter.fetch_add(1, Ordering::Relaxed);
-            Ok(())
-        }
-    };
-    let mut config = config();
-    config.buffer_bytes = 1 << 20;
-    config.drain_timeout = Duration::ZERO;
-    let worker = start(&broker, config, handler).await;
-    sleep(Duration::from_secs(5)).await;
-    for _ in 0..20 {
-        let record = Record::new(TOPIC).partition(4).value(&large);
-        producer.send(record).await.unwrap();
-    }
-    sleep(Duration::from_secs(5)).await;
-    assert_eq!(handled.load(Ordering::Relaxed), 20);
-    worker.close().await.unwrap();
 }
 
 #[tokio::test(start_paused = true)]
@@ -572,6 +440,6 @@ async fn duplicate_message_is_handled_once_unless_it_failed() {
         .iter()
         .map(|(value, _, _)| value.clone())
         .collect();
-    assert_eq!(seen, ["0 is s/1", "1 is s/2", "3 is s/2", "4 is other/1"]);
-    assert_eq!(broker.group_offset(GROUP, "t.g.retry.1s", 0), Some(1));
+    assert_eq!(seen, ["0 is s/1", "1 is s/2", "1 is s/2", "4 is other/1"]);
+    assert_eq!(broker.queue().accepted, 5);
 }

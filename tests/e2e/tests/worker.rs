@@ -11,7 +11,8 @@ use std::{
 };
 
 use quipu_client::{
-    Client, Failure, NewTopic, Producer, ProducerConfig, Record, Work, Worker, WorkerConfig,
+    Client, Failure, GroupOffset, NewTopic, Offset, Producer, ProducerConfig, Queue, QueueConfig,
+    Record, Work, Worker, WorkerConfig,
 };
 use quipu_tests::{Broker, Launch, scratch};
 use serde_json::Value;
@@ -195,7 +196,7 @@ async fn poison_records_go_to_dlq_and_are_redriven() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn moved_partitions_process_each_record_once() {
+async fn workers_that_come_and_go_process_each_record_once() {
     let directory = scratch().unwrap();
     let broker = Launch::dev(&directory.path().join("data")).start().unwrap();
     let (client, producer) = orders(&broker).await;
@@ -232,13 +233,90 @@ async fn moved_partitions_process_each_record_once() {
     first.close().await.unwrap();
     wait_until("all", || ledger.count() == 3000).await;
     second.close().await.unwrap();
-    let stored = client.admin().list_group_offsets("g").await.unwrap();
-    let stored: u64 = stored.iter().map(|offset| offset.offset.get()).sum();
-    assert_eq!(stored, 3000);
+    let queue = Queue::with_group(&client, "orders", "g");
+    assert_eq!(
+        queue.describe().await.unwrap().length,
+        Some(Default::default())
+    );
     let done = ledger.done.lock().unwrap();
     let twice: Vec<_> = done.iter().filter(|(_, times)| **times > 1).collect();
     assert!(twice.is_empty(), "processed more than once: {twice:?}");
     for (key, numbers) in &*ledger.by_key.lock().unwrap() {
         assert!(numbers.is_sorted(), "{key} is out of order");
+    }
+}
+
+/// Starts a worker that notes each record in the ledger.
+async fn start_noting(client: &Client, config: WorkerConfig, ledger: &Arc<Ledger>) -> Worker {
+    let ledger = Arc::clone(ledger);
+    let handler = move |work: Arc<Work>| {
+        ledger.note(&work);
+        async { Ok(()) }
+    };
+    Worker::start(client, config, handler).await.unwrap()
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn new_queue_starts_at_committed_offsets_or_as_configured() {
+    let directory = scratch().unwrap();
+    let broker = Launch::dev(&directory.path().join("data")).start().unwrap();
+    let (client, producer) = orders(&broker).await;
+    let record = |value| Record::new("orders").partition(0).key("k").value(value);
+    for value in ["fine-0", "fine-1"] {
+        producer.send(record(value)).await.unwrap();
+    }
+    let committed = [GroupOffset::new("orders", 0, Offset::new(1))];
+    client
+        .admin()
+        .alter_group_offsets("old", &committed)
+        .await
+        .unwrap();
+    for (group, value, expected) in [
+        ("old", "fine-2", vec![1, 2]),
+        ("old", "fine-3", vec![3]),
+        ("new", "fine-4", vec![4]),
+    ] {
+        let mut config = WorkerConfig::new(group, "orders");
+        config
+            .settings
+            .insert("share.auto.offset.reset".into(), "latest".into());
+        let ledger = Arc::default();
+        let worker = start_noting(&client, config, &ledger).await;
+        producer.send(record(value)).await.unwrap();
+        wait_until("the records", || ledger.count() >= expected.len()).await;
+        worker.close().await.unwrap();
+        assert_eq!(ledger.by_key.lock().unwrap()["k"], expected);
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn worker_changes_settings_of_operator_only_on_request() {
+    let directory = scratch().unwrap();
+    let broker = Launch::dev(&directory.path().join("data")).start().unwrap();
+    let client = Client::connect(broker.grpc()).await.unwrap();
+    let (queue, limit) = (
+        Queue::with_group(&client, "orders", "g"),
+        "share.delivery.count.limit",
+    );
+    queue
+        .create(QueueConfig::default().setting(limit, "9"))
+        .await
+        .unwrap();
+    for (topic, overwrite_settings, expected) in [
+        ("orders", false, "9"),
+        ("other", false, "9"),
+        ("orders", true, "1"),
+    ] {
+        let config = WorkerConfig {
+            overwrite_settings,
+            retry_delays: Vec::new(),
+            ..WorkerConfig::new("g", topic)
+        };
+        start_noting(&client, config, &Arc::default())
+            .await
+            .close()
+            .await
+            .unwrap();
+        assert_eq!(queue.describe().await.unwrap().settings[limit], expected);
     }
 }

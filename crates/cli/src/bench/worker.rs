@@ -7,7 +7,7 @@ use std::sync::{
 
 use anyhow::{Result, bail};
 use clap::Args;
-use quipu_client::{OffsetSpec, Work, Worker, WorkerConfig};
+use quipu_client::{OffsetSpec, Queue, Work, Worker, WorkerConfig};
 use tokio::{
     sync::Notify,
     time::{Duration, Instant, timeout},
@@ -28,12 +28,15 @@ pub(crate) struct BenchWorkerArgs {
     /// The topic to process, from its start to its current end
     #[arg(long, default_value = "bench")]
     topic: String,
-    /// The consumer group [default: a new one]
+    /// The group of the queue [default: a new one, which is deleted afterwards]
     #[arg(long)]
     group: Option<String>,
     /// The number of records processed at a time
     #[arg(long, default_value_t = 64, value_name = "N")]
     concurrency: usize,
+    /// The number of records received in advance
+    #[arg(long, default_value_t = 4096, value_name = "N")]
+    prefetch: usize,
     /// Print JSON
     #[arg(long)]
     json: bool,
@@ -64,11 +67,12 @@ pub(crate) async fn run(args: BenchWorkerArgs) -> Result<()> {
         goal,
         ..Count::default()
     });
-    let group = args.group;
+    let group = args.group.clone();
     let group = group.unwrap_or_else(|| format!("bench-{:016x}", rand::random::<u64>()));
     let config = WorkerConfig {
         concurrency: args.concurrency,
-        ..WorkerConfig::new(group, args.topic.as_str())
+        prefetch: Some(args.prefetch),
+        ..WorkerConfig::new(&group, args.topic.as_str())
     };
     let counting = Arc::clone(&count);
     let started = Instant::now();
@@ -87,6 +91,12 @@ pub(crate) async fn run(args: BenchWorkerArgs) -> Result<()> {
         bytes: count.bytes.load(Ordering::Relaxed),
         elapsed: started.elapsed(),
     };
+    if args.group.is_none() {
+        // An unused queue would keep retention from deleting records.
+        Queue::with_group(&client, &args.topic, &group)
+            .delete()
+            .await?;
+    }
     report::print(args.json, &throughput, None)
 }
 

@@ -11,7 +11,7 @@ const BLOCK_BYTES: usize = 1 << 20;
 
 /// Reads standard input in a separate thread. Each block contains complete lines. The last line
 /// does not need a newline.
-pub(super) fn read_blocks(max_line_bytes: usize) -> mpsc::Receiver<Result<Bytes>> {
+pub(crate) fn read_blocks(max_line_bytes: usize) -> mpsc::Receiver<Result<Bytes>> {
     let (sender, blocks) = mpsc::channel(2);
     std::thread::spawn(move || {
         let mut lines = LineBlocks::new(io::stdin().lock(), max_line_bytes);
@@ -81,7 +81,7 @@ fn read_retrying(input: &mut impl Read, buffer: &mut [u8]) -> io::Result<usize> 
 }
 
 /// Splits a block into lines without their newlines.
-pub(super) fn lines(block: &[u8]) -> impl Iterator<Item = &[u8]> {
+pub(crate) fn lines(block: &[u8]) -> impl Iterator<Item = &[u8]> {
     let mut rest = block;
     std::iter::from_fn(move || {
         if rest.is_empty() {

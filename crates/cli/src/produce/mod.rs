@@ -1,7 +1,7 @@
 //! `quipu produce`.
 
 mod acknowledgements;
-mod lines;
+pub(crate) mod lines;
 
 use std::{
     io::{IsTerminal, stdin},

@@ -109,8 +109,6 @@ struct AssignedPartition {
     position: Offset,
     end: Option<Offset>,
     paused: bool,
-    /// Whether received records stay buffered instead of being returned to the application.
-    suspended: bool,
     /// `None` while paused, and after the end is reached.
     fetch_task: Option<FetchTask>,
     batches: VecDeque<RecordBatch>,
@@ -183,7 +181,6 @@ impl Consumer {
                 partition: *partition,
                 topic: assignment.topic.into(),
                 paused: false,
-                suspended: false,
                 fetch_task: None,
                 batches: VecDeque::new(),
             });
@@ -289,14 +286,6 @@ impl Consumer {
         partitions.map(|assigned| (Arc::clone(&assigned.topic), assigned.partition))
     }
 
-    /// Suspends or continues a partition if it is assigned. Unlike [`Consumer::pause`], this keeps
-    /// the buffered records.
-    pub(crate) fn set_suspended(&mut self, topic: &str, partition: u32, suspended: bool) {
-        if let Ok(assigned) = self.assigned(topic, partition) {
-            assigned.suspended = suspended;
-        }
-    }
-
     pub(crate) fn has_partitions(&self) -> bool {
         !self.partitions.is_empty()
     }
@@ -310,7 +299,6 @@ impl Consumer {
             position,
             end: None,
             paused: false,
-            suspended: false,
             fetch_task: None,
             batches: VecDeque::new(),
         };
@@ -444,9 +432,9 @@ pub(crate) async fn resolve_start(
 
 impl AssignedPartition {
     /// Returns the records of the next batch, or `Ready(None)` at the end. While the partition is
-    /// paused or suspended, this is always `Pending`.
+    /// paused, this is always `Pending`.
     fn poll_records(&mut self, cx: &mut Context<'_>) -> Poll<Option<Result<Vec<StoredRecord>>>> {
-        if self.paused || self.suspended {
+        if self.paused {
             return Poll::Pending;
         }
         loop {

@@ -1,7 +1,9 @@
 //! Reading and redriving of dead letters.
 
+mod failure_metadata;
 mod redrive;
 mod redriven_offsets;
+mod topic_name;
 
 use std::collections::HashMap;
 
@@ -9,15 +11,17 @@ use bytes::Bytes;
 use quipu_model::{
     Offset, TimestampMs,
     batch::{Record as StoredRecord, RecordHeader},
+    headers,
 };
 
+pub use self::{failure_metadata::FailureMetadata, topic_name::dead_letter_topic};
 use self::{redrive::PartitionRedrive, redriven_offsets::RedrivenOffsets};
 use crate::{
-    Assignment, Client, ConsumerConfig, EndOffset, ErrorReason, FailureMetadata, OffsetSpec,
-    ProducerConfig, Result, StartOffset, error::Error, worker::is_value_omitted,
+    Assignment, Client, ConsumerConfig, EndOffset, ErrorReason, OffsetSpec, ProducerConfig,
+    QueueName, Result, StartOffset, error::Error,
 };
 
-/// A record from a dead-letter topic: a [`Worker`](crate::Worker) could not process it.
+/// A record from a dead-letter topic: the consumers of a queue could not process it.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct DeadLetter {
     /// The partition of the dead-letter topic.
@@ -26,7 +30,7 @@ pub struct DeadLetter {
     pub offset: Offset,
     /// The time at which the record was added to the dead-letter topic.
     pub timestamp: TimestampMs,
-    /// The origin of the record and the reason of the failure, or `None` if no worker wrote it.
+    /// The origin of the record and the reason of the failure, or `None` if no queue wrote it.
     pub failure: Option<FailureMetadata>,
     /// The key of the record.
     pub key: Option<Bytes>,
@@ -34,8 +38,8 @@ pub struct DeadLetter {
     pub value: Option<Bytes>,
     /// The headers of the original record.
     pub headers: Vec<RecordHeader>,
-    /// Whether the value and headers are missing because they were too large. They are available in
-    /// the original topic, as long as it retains them.
+    /// Whether the value and headers are missing, because they were too large or the queue does not
+    /// copy them. They are available in the original topic, as long as it retains them.
     pub value_omitted: bool,
     /// Whether the dead letter was already redriven.
     pub redriven: bool,
@@ -45,6 +49,8 @@ pub struct DeadLetter {
 /// redriven.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct DeadLetterFilter {
+    /// No dead letters of other queues. Several queues can share a dead-letter topic.
+    pub queue: Option<QueueName>,
     /// Only this partition.
     pub partition: Option<u32>,
     /// Only offsets from this one on.
@@ -57,17 +63,27 @@ pub struct DeadLetterFilter {
     pub include_redriven: bool,
 }
 
+impl DeadLetterFilter {
+    fn matches(&self, letter: &DeadLetter) -> bool {
+        let origin = self.queue.as_ref().zip(letter.failure.as_ref());
+        origin.is_none_or(|(queue, from)| *queue.topic == *from.topic && queue.group == from.group)
+            && (self.key.is_none() || self.key == letter.key)
+            && (self.include_redriven || !letter.redriven)
+    }
+}
+
 /// The result of [`DeadLetterQueue::redrive`].
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct RedriveSummary {
     /// The number of redriven dead letters.
     pub sent: u64,
     /// The number of dead letters that cannot be redriven, because their value was omitted or no
-    /// worker wrote them.
+    /// queue wrote them.
     pub skipped: u64,
 }
 
-/// A dead-letter topic. [`dead_letter_topic`](crate::dead_letter_topic) returns its name.
+/// A dead-letter topic. [`Queue::dead_letter_topic`](crate::Queue::dead_letter_topic) returns its
+/// name.
 ///
 /// Redriving does not delete dead letters. The offsets of the redriven ones are stored as the
 /// committed offsets of the group `<topic>.redrive`.
@@ -109,8 +125,9 @@ impl DeadLetterQueue {
 
     /// Sends the selected dead letters back to the topic and partition from which they came.
     ///
-    /// The records get a new timestamp and two more headers: `quipu-redriven` identifies the dead
-    /// letter, and `quipu-redriven-for` contains the group. Workers of other groups skip them.
+    /// The records get a new timestamp and three more headers: `quipu-redriven` identifies the dead
+    /// letter, and `quipu-redriven-to` and `quipu-redriven-for` name its queue. Other queues of the
+    /// topic skip them.
     ///
     /// Progress is committed every thousand records, and after an error. If the process ends during
     /// a redrive that is then repeated, up to that many records are sent twice.
@@ -225,9 +242,9 @@ impl DeadLetterReader<'_> {
                     return Ok(None);
                 }
                 let redriven = self.redriven_offsets.contains(record.offset.get());
-                let wanted = self.filter.key.is_none() || self.filter.key == record.key;
-                if wanted && (self.filter.include_redriven || !redriven) {
-                    return Ok(Some(letter(self.partition, record, redriven)));
+                let letter = letter(self.partition, record, redriven);
+                if self.filter.matches(&letter) {
+                    return Ok(Some(letter));
                 }
             }
             match self.consumer.next_batch().await {
@@ -239,8 +256,10 @@ impl DeadLetterReader<'_> {
 }
 
 fn letter(partition: u32, record: StoredRecord, redriven: bool) -> DeadLetter {
-    let value_omitted = is_value_omitted(&record.headers);
-    let (failure, headers) = FailureMetadata::read(record.headers);
+    let mut headers = record.headers;
+    let value_omitted = headers::value(&headers, headers::VALUE_OMITTED).is_some();
+    let failure = FailureMetadata::parse(&headers);
+    headers.retain(|header| !headers::is_failure_metadata(header.key_str()));
     DeadLetter {
         partition,
         offset: record.offset,

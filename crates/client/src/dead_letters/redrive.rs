@@ -1,11 +1,11 @@
 //! Sends the dead letters of one partition back to their original topics.
 
-use quipu_model::Offset;
+use quipu_model::{Offset, headers};
 
 use super::{DeadLetter, DeadLetterFilter, DeadLetterQueue, RedriveSummary, RedrivenOffsets};
 use crate::{
     DeliveryFuture, FailureMetadata, GroupOffset, Payload, Producer, Record, Result,
-    borrow_headers, error::Error, worker::redriven_headers,
+    borrow_headers, error::Error,
 };
 
 /// The number of dead letters after which the progress of a redrive is committed.
@@ -93,8 +93,16 @@ impl<'a> PartitionRedrive<'a> {
             "{}/{}/{}",
             self.queue.topic, letter.partition, letter.offset
         );
-        let headers = redriven_headers(letter.headers.clone(), from, &failure.group);
-        let headers = borrow_headers(&headers);
+        let marks = [
+            (headers::REDRIVEN, from.as_str()),
+            (headers::REDRIVEN_FOR, &failure.group),
+            (headers::REDRIVEN_TO, &failure.topic),
+        ];
+        let mut headers = borrow_headers(&letter.headers);
+        for (name, value) in marks {
+            headers.retain(|(other, _)| *other != name);
+            headers.push((name, Some(value.as_bytes())));
+        }
         let record = Record {
             key: letter.key.as_ref().map(Payload::from),
             value: letter.value.as_ref().map(Payload::from),

@@ -1,7 +1,6 @@
 //! A consumer that shares partitions with the other members of its group.
 
 use std::{
-    collections::HashSet,
     future::poll_fn,
     pin::Pin,
     sync::Arc,
@@ -78,27 +77,8 @@ pub struct GroupConsumer {
     is_finished: bool,
 }
 
-/// A change of the assignment, or records. The reader must handle these events in order.
-#[derive(Debug)]
-pub(crate) enum GroupEvent {
-    /// Records of these partitions follow.
-    Assigned(Vec<TopicPartition>),
-    /// No more records of these partitions follow. They belong to the member until
-    /// [`GroupConsumer::release`].
-    Revoked(Vec<TopicPartition>),
-    /// No more records of these partitions follow. They may already belong to another member.
-    Lost(Vec<TopicPartition>),
-    Records(ConsumerBatch),
-}
-
 impl GroupConsumer {
-    /// Starts a consumer. [`GroupConfig::start`] does not apply to `earliest_topics`: a partition
-    /// of these topics without a committed offset is read from its first record.
-    pub(crate) fn start(
-        cluster: Arc<Cluster>,
-        config: GroupConfig,
-        earliest_topics: HashSet<Arc<str>>,
-    ) -> Result<Self> {
+    pub(crate) fn start(cluster: Arc<Cluster>, config: GroupConfig) -> Result<Self> {
         config.check()?;
         let progress = Progress::new(Arc::clone(&cluster), config.group.clone());
         let progress = Arc::new(progress);
@@ -106,19 +86,13 @@ impl GroupConsumer {
         let (commands, command_receiver) = mpsc::unbounded_channel();
         let consumer = Consumer::for_group_member(Arc::clone(&cluster), config.consumer.clone());
         let auto_commit = config.auto_commit_interval.is_some();
-        let named = config
-            .topics
-            .iter()
-            .filter(|topic| !earliest_topics.contains(topic.as_str()));
-        let named = named.cloned().collect();
         tokio::spawn(warn_missing_topics(
             Arc::clone(&cluster),
             config.group.clone(),
-            named,
+            config.topics.clone(),
         ));
         let membership = MembershipManager::new(
             Arc::new(config),
-            earliest_topics,
             Arc::clone(&progress),
             event_sender,
             command_receiver,
@@ -220,62 +194,26 @@ impl GroupConsumer {
     /// This method is cancel safe. If it is cancelled, no record is lost.
     pub async fn next_batch(&mut self) -> Option<Result<ConsumerBatch>> {
         loop {
-            match self.next_event().await? {
-                Ok(GroupEvent::Records(chunk)) => return Some(Ok(chunk)),
-                Ok(GroupEvent::Revoked(partitions)) => self.release(partitions),
-                Ok(GroupEvent::Assigned(_) | GroupEvent::Lost(_)) => {}
-                Err(error) => return Some(Err(error)),
+            self.on_poll();
+            if self.is_finished {
+                return None;
             }
-        }
-    }
-
-    /// Returns the next event, or `None` after the group could not be joined. This method is cancel
-    /// safe.
-    pub(crate) async fn next_event(&mut self) -> Option<Result<GroupEvent>> {
-        self.on_poll();
-        if self.is_finished {
-            return None;
-        }
-        tokio::select! {
-            biased;
-            event = self.events.recv() => self.handle_event(event),
-            chunk = self.consumer.next_batch(), if self.consumer.has_partitions() => match chunk {
-                Some(Ok(chunk)) => {
-                    if let Some(last) = chunk.records.last() {
+            let event = tokio::select! {
+                biased;
+                event = self.events.recv() => event,
+                // If all partitions are at their end, only an event can change that.
+                Some(chunk) = self.consumer.next_batch(), if self.consumer.has_partitions() => {
+                    if let Ok(chunk) = &chunk && let Some(last) = chunk.records.last() {
                         let partition = (Arc::clone(&chunk.topic), chunk.partition);
                         self.set_last_returned(partition, last.offset.plus(1));
                     }
-                    Some(Ok(GroupEvent::Records(chunk)))
+                    return Some(chunk);
                 }
-                Some(Err(error)) => Some(Err(error)),
-                // All partitions are at their end. Only an event can change that.
-                None => {
-                    let event = self.events.recv().await;
-                    self.handle_event(event)
-                }
-            },
+            };
+            if let Some(error) = self.apply_event(event) {
+                return Some(Err(error));
+            }
         }
-    }
-
-    /// Releases revoked partitions, so that they can move to other members.
-    pub(crate) fn release(&self, partitions: Vec<TopicPartition>) {
-        // If this fails, the membership has already ended.
-        let _ = self.commands.send(Command::Released(partitions));
-    }
-
-    /// Suspends or continues a partition. Received records are kept.
-    pub(crate) fn set_suspended(&mut self, topic: &str, partition: u32, suspended: bool) {
-        self.consumer.set_suspended(topic, partition, suspended);
-    }
-
-    /// Returns a future that commits offsets while reading continues. It uses the member's epoch at
-    /// the time of the commit.
-    pub(crate) fn commit_future(
-        &self,
-        offsets: Vec<(TopicPartition, Offset)>,
-    ) -> impl Future<Output = Result<()>> + Send + 'static {
-        let progress = Arc::clone(&self.progress);
-        async move { progress.commit_offsets(&offsets).await }
     }
 
     /// Leaves the group. Before that, commits the offsets of all returned records, unless
@@ -319,42 +257,25 @@ impl GroupConsumer {
     /// Handles an event of the membership. If it returns an error, that is the last item of the
     /// stream.
     fn apply_event(&mut self, event: Option<Event>) -> Option<Error> {
-        match self.handle_event(event)? {
-            Ok(GroupEvent::Revoked(partitions)) => self.release(partitions),
-            Ok(_) => {}
-            Err(error) => return Some(error),
-        }
-        None
-    }
-
-    fn handle_event(&mut self, event: Option<Event>) -> Option<Result<GroupEvent>> {
         match event {
             Some(Event::Assigned(assigned)) => {
-                let mut partitions = Vec::new();
-                for (partition, offset) in assigned {
-                    let (topic, number) = &partition;
-                    self.consumer.add(Arc::clone(topic), *number, offset);
-                    partitions.push(partition);
+                for ((topic, partition), offset) in assigned {
+                    self.consumer.add(topic, partition, offset);
                 }
-                Some(Ok(GroupEvent::Assigned(partitions)))
             }
             Some(Event::Revoked(partitions)) => {
                 self.remove(&partitions);
-                Some(Ok(GroupEvent::Revoked(partitions)))
+                // If this fails, the membership has already ended.
+                let _ = self.commands.send(Command::Released(partitions));
             }
-            Some(Event::Lost(partitions)) => {
-                self.remove(&partitions);
-                Some(Ok(GroupEvent::Lost(partitions)))
-            }
+            Some(Event::Lost(partitions)) => self.remove(&partitions),
             Some(Event::Failed(error)) => {
                 self.is_finished = true;
-                Some(Err(error))
+                return Some(error);
             }
-            None => {
-                self.is_finished = true;
-                None
-            }
+            None => self.is_finished = true,
         }
+        None
     }
 
     fn remove(&mut self, partitions: &[TopicPartition]) {

@@ -4,7 +4,7 @@
 mod partitions;
 
 use std::{
-    collections::{BTreeSet, HashMap, HashSet, VecDeque},
+    collections::{BTreeSet, HashMap, VecDeque},
     sync::Arc,
     time::Duration,
 };
@@ -105,8 +105,6 @@ enum SessionEnd {
 
 pub(super) struct MembershipManager {
     config: Arc<GroupConfig>,
-    /// Topics whose partitions start at the first record if there is no committed offset.
-    earliest_topics: HashSet<Arc<str>>,
     progress: Arc<Progress>,
     events: mpsc::UnboundedSender<Event>,
     commands: mpsc::UnboundedReceiver<Command>,
@@ -148,7 +146,6 @@ const LEAVE_TIMEOUT: Duration = Duration::from_secs(5);
 impl MembershipManager {
     pub(super) fn new(
         config: Arc<GroupConfig>,
-        earliest_topics: HashSet<Arc<str>>,
         progress: Arc<Progress>,
         events: mpsc::UnboundedSender<Event>,
         commands: mpsc::UnboundedReceiver<Command>,
@@ -156,7 +153,6 @@ impl MembershipManager {
         Self {
             session_timeout: config.session_timeout,
             config,
-            earliest_topics,
             progress,
             events,
             commands,

@@ -19,4 +19,3 @@ pub use self::{
     config::{Assignor, GroupConfig, RebalanceListener, TopicPartition},
     consumer::GroupConsumer,
 };
-pub(crate) use self::{consumer::GroupEvent, progress::is_membership_lost};

@@ -178,7 +178,7 @@ impl Progress {
 
 /// Returns whether a commit was rejected because the partition no longer belongs to the member. The
 /// new owner continues at the last committed offset.
-pub(crate) fn is_membership_lost(error: &Error) -> bool {
+pub(super) fn is_membership_lost(error: &Error) -> bool {
     [
         ErrorReason::PartitionNotOwned,
         ErrorReason::MemberFenced,

@@ -186,7 +186,7 @@ impl Topic {
 
     /// Chooses the partition of a record.
     pub(crate) fn partition_for(&self, record: &Record<'_>) -> Result<&Arc<Partition>> {
-        let id = match (record.partition, record.key.as_deref()) {
+        let id = match (record.partition, record.partitioning_key()) {
             (Some(id), _) => id,
             (None, Some(key)) => partition_for_key(key, self.sticky.partitions),
             (None, None) => self.sticky.current.load(Ordering::Relaxed),

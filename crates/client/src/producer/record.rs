@@ -3,7 +3,7 @@
 use std::ops::Deref;
 
 use bytes::Bytes;
-use quipu_model::{TimestampMs, batch::BatchBuilder};
+use quipu_model::{TimestampMs, batch::BatchBuilder, headers};
 
 /// The bytes of a key or a value, borrowed or owned.
 ///
@@ -94,8 +94,8 @@ impl<'a> Record<'a> {
     /// Sets the partition.
     ///
     /// By default, [`partition_for_key`](crate::partition_for_key) maps the key to a partition.
-    /// Records without a key go to one partition until its batch is complete, and then to the next
-    /// one.
+    /// Without a key, it maps the header `quipu-message-id`. Other records go to one partition
+    /// until its batch is complete, and then to the next one.
     #[must_use]
     pub fn partition(mut self, partition: u32) -> Self {
         self.partition = Some(partition);
@@ -130,6 +130,17 @@ impl<'a> Record<'a> {
     pub fn timestamp(mut self, timestamp: TimestampMs) -> Self {
         self.timestamp = Some(timestamp);
         self
+    }
+
+    /// Returns the key, or else the message id: queues find duplicates only within a partition.
+    pub(crate) fn partitioning_key(&self) -> Option<&[u8]> {
+        let id = || {
+            self.headers
+                .iter()
+                .find(|it| it.0 == headers::MESSAGE_ID)?
+                .1
+        };
+        self.key.as_deref().or_else(id)
     }
 
     /// Returns an upper bound for the size of the encoded record, in bytes.

@@ -1,54 +1,34 @@
-//! One attempt to process a record, and the handling of its failure.
+//! One attempt to process a record.
 
-use std::{any::Any, panic::AssertUnwindSafe, sync::Arc};
+use std::{sync::Arc, time::Duration};
 
-use futures::FutureExt;
-use tokio::time::timeout;
+use tokio::{task::JoinError, time::timeout};
 
-use super::{
-    DynHandler, WorkerConfig,
-    router::Router,
-    work::{Failure, Work},
-};
+use super::work::{Failure, Handler, Work};
 
-/// The state that all attempts share.
-pub(super) struct Shared {
-    pub(super) handle: DynHandler,
-    pub(super) router: Router,
-    pub(super) config: WorkerConfig,
+/// Runs the handler for at most `limit`.
+pub(super) async fn attempt(
+    handler: Arc<impl Handler>,
+    work: Work,
+    limit: Duration,
+) -> Result<(), Failure> {
+    let outcome = timeout(limit, handler.handle(Arc::new(work))).await;
+    outcome.unwrap_or_else(|_| {
+        Err(Failure::transient(format_args!(
+            "the handler took longer than {limit:?}"
+        )))
+    })
 }
 
-impl Shared {
-    /// Processes a record. If that fails, sends it to a retry topic or the dead-letter topic.
-    /// Returns `true` after a transient failure.
-    pub(super) async fn process(&self, work: &Arc<Work>) -> bool {
-        match self.attempt(work).await {
-            Ok(()) => false,
-            Err(failure) => {
-                self.router.route_failed(work, &failure).await;
-                matches!(failure, Failure::Transient(_))
-            }
-        }
-    }
-
-    async fn attempt(&self, work: &Arc<Work>) -> Result<(), Failure> {
-        let limit = self.config.attempt_timeout;
-        let attempt = async { (self.handle)(Arc::clone(work)).await };
-        match timeout(limit, AssertUnwindSafe(attempt).catch_unwind()).await {
-            Ok(Ok(outcome)) => outcome,
-            Ok(Err(panic)) => Err(Failure::transient(format_args!(
-                "the handler panicked: {}",
-                panic_message(panic.as_ref())
-            ))),
-            Err(_) => Err(Failure::transient(format_args!(
-                "the handler took longer than {limit:?}"
-            ))),
-        }
-    }
-}
-
-fn panic_message(panic: &(dyn Any + Send)) -> &str {
-    let text = panic.downcast_ref::<&str>().copied();
-    text.or_else(|| panic.downcast_ref::<String>().map(String::as_str))
-        .unwrap_or("without a message")
+/// Describes an attempt whose task has not returned.
+pub(super) fn panic_failure(error: JoinError) -> Failure {
+    let Ok(panic) = error.try_into_panic() else {
+        return Failure::transient("the handler was cancelled");
+    };
+    let text = panic
+        .downcast_ref::<&str>()
+        .copied()
+        .or_else(|| panic.downcast_ref::<String>().map(String::as_str))
+        .unwrap_or("without a message");
+    Failure::transient(format_args!("the handler panicked: {text}"))
 }

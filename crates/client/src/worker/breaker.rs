@@ -11,12 +11,13 @@ use crate::duration::bounded;
 /// The settings of the circuit breaker, which pauses a worker while most records fail, for example
 /// because a service that the handler needs is unavailable.
 ///
-/// Without a breaker, an outage moves every record to the retry topics and finally to the
+/// Without a breaker, an outage uses up the attempts of every record and moves it to the
 /// dead-letter topic. With one, the worker stops after some failures and then tries a few records
 /// at a time until one succeeds.
 ///
 /// Only the first attempt of each record counts. Records that failed before and fail again neither
-/// open the breaker nor extend a pause.
+/// open the breaker nor extend a pause. The worker tries them during an outage only if the queue
+/// delivers no new record, for example because a failed record holds back each key.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct CircuitBreakerConfig {
     /// The breaker opens when the failures outnumber the successes by this value, at least 1. Only
@@ -205,8 +206,7 @@ impl Breaker {
                 has_new_failure,
             } if attempt.round == Some(round.number) => {
                 let has_new_failure = has_new_failure || attempt.is_first;
-                // The round continues while probes are running or have yet to start. A probe may be
-                // waiting for an earlier record with the same key.
+                // The round continues while probes are running or have yet to start.
                 if probes_running > 1 || probes_left > 0 {
                     self.state = State::Probing {
                         round,

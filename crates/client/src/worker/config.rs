@@ -1,11 +1,11 @@
 //! The settings of a worker.
 
-use std::time::Duration;
+use std::{collections::HashMap, time::Duration};
 
 use super::CircuitBreakerConfig;
-use crate::{GroupConfig, ProducerConfig, Result, error::Error};
+use crate::{ReceiverConfig, Result, error::Error};
 
-/// Which records a worker processes one after another. All others are processed in parallel.
+/// Which records the workers process one after another. All others are processed in parallel.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum ProcessingOrder {
     /// Records with the same key, in the order of their partition. Records without a key have no
@@ -14,20 +14,21 @@ pub enum ProcessingOrder {
     Key,
     /// All records of a partition. At most one record of each partition is processed at a time.
     Partition,
+    /// No records. A failed record never holds back another.
+    None,
 }
 
 /// The settings of a [`Worker`](crate::Worker).
 ///
-/// Timeouts depend on each other: `attempt_timeout` must be less than the group's
-/// `rebalance_timeout`, so that a partition can move to another member in time.
+/// `order`, `retry_delays` and `settings` become settings of the group. If the group already has
+/// its own values, those apply and the worker logs a warning for
+/// each difference, unless [`overwrite_settings`](Self::overwrite_settings) is set.
 #[derive(Clone, Debug)]
 pub struct WorkerConfig {
-    /// The consumer group and its topics. The topics must be listed by name, because a pattern
-    /// would also match the worker's retry topics.
-    ///
-    /// `auto_commit_interval` has no effect. The worker commits offsets itself, every
-    /// [`commit_interval`](Self::commit_interval).
-    pub group: GroupConfig,
+    /// The group. Workers of the same group share the records.
+    pub group: String,
+    /// The topic.
+    pub topic: String,
     /// Which records are processed one after another. Default: [`ProcessingOrder::Key`].
     pub order: ProcessingOrder,
     /// The maximum number of records that are processed at the same time, at least 1. Default: 64.
@@ -39,38 +40,35 @@ pub struct WorkerConfig {
     ///
     /// After the last attempt, the record is moved to the dead-letter topic. Without any delays,
     /// that happens after the first failure. Actual delays are up to 20 % longer, so that records
-    /// that failed together are not retried together. Each delay has its own retry topic.
-    /// [`exponential_delays`] creates such a list.
+    /// that failed together are not retried together. [`exponential_delays`] creates such a list.
     pub retry_delays: Vec<Duration>,
+    /// Other settings of the queue, such as `share.auto.offset.reset`. They take precedence over
+    /// `order` and `retry_delays`. Default: none.
+    pub settings: HashMap<String, String>,
+    /// Whether the worker changes the settings of an existing queue. Default: `false`.
+    pub overwrite_settings: bool,
     /// The maximum time for one attempt. Default: 1 min.
     ///
     /// After this time, the handler is cancelled and the attempt counts as a transient failure.
-    /// Must be less than the group's [`rebalance_timeout`](GroupConfig::rebalance_timeout).
     pub attempt_timeout: Duration,
     /// When the worker pauses because most records fail, or `None` to continue regardless.
     /// Default: [`CircuitBreakerConfig::default`].
     pub breaker: Option<CircuitBreakerConfig>,
-    /// How often offsets are committed. Default: 500 ms.
+    /// How long records stay locked after the worker has crashed or lost the cluster, from 1 s to
+    /// 12 h. It does not limit the handler, because the worker extends its locks. Default: 10 s.
+    pub lock_duration: Duration,
+    /// The number of records that the worker holds in addition to `concurrency`. Default: as many
+    /// as `concurrency`.
     ///
-    /// With a longer interval, more records are processed again after a crash.
-    pub commit_interval: Duration,
-    /// The maximum number of records that are read from a partition beyond its first unfinished
-    /// one, at least 1. Default: 2000.
-    ///
-    /// If one record takes long, the others continue until this limit. After a crash, up to this
-    /// many records of each partition are processed again.
-    pub max_uncommitted_records: usize,
-    /// The maximum size of buffered keys and values, in bytes over all partitions. Default: 64 MiB.
-    ///
-    /// Each partition has an equal share of at least 64 KiB, and may exceed it by one batch.
+    /// Increase it for fast handlers. Use 0 for long jobs, so that none waits at a busy worker.
+    pub prefetch: Option<usize>,
+    /// The maximum size of the records that the worker holds, in bytes. The last record may exceed
+    /// it. Default: 64 MiB.
     pub buffer_bytes: usize,
     /// How long the worker waits for unfinished records when it is closed. Default: 30 s.
     ///
-    /// Records that are still unfinished then are processed again by another member. The same time
-    /// applies to the unstarted records of a partition that moves to another member.
+    /// Records that are still unfinished then are processed again by another worker.
     pub drain_timeout: Duration,
-    /// The settings of the producer that writes to the retry topics and the dead-letter topic.
-    pub producer: ProducerConfig,
 }
 
 impl WorkerConfig {
@@ -82,38 +80,56 @@ impl WorkerConfig {
     /// Returns the default settings for a group and a topic.
     pub fn new(group: impl Into<String>, topic: impl Into<String>) -> Self {
         Self {
-            group: GroupConfig::new(group, topic),
+            group: group.into(),
+            topic: topic.into(),
             order: ProcessingOrder::default(),
             concurrency: 64,
             retry_delays: exponential_delays(Duration::from_secs(1), 5, 4),
+            settings: HashMap::new(),
+            overwrite_settings: false,
             attempt_timeout: Duration::from_secs(60),
             breaker: Some(CircuitBreakerConfig::default()),
-            commit_interval: Duration::from_millis(500),
-            max_uncommitted_records: 2000,
+            lock_duration: Duration::from_secs(10),
+            prefetch: None,
             buffer_bytes: 64 << 20,
             drain_timeout: Duration::from_secs(30),
-            producer: ProducerConfig::default(),
         }
+    }
+
+    pub(super) fn receiver(&self) -> ReceiverConfig {
+        ReceiverConfig {
+            prefetch: self
+                .concurrency
+                .saturating_add(self.prefetch.unwrap_or(self.concurrency)),
+            buffer_bytes: self.buffer_bytes,
+            lock_duration: Some(self.lock_duration),
+            extend_locks: true,
+        }
+    }
+
+    pub(super) fn queue_settings(&self) -> HashMap<String, String> {
+        let order = match self.order {
+            ProcessingOrder::Key => "key",
+            ProcessingOrder::Partition => "partition",
+            ProcessingOrder::None => "none",
+        };
+        let delays = self.retry_delays.iter();
+        let delays: Vec<_> = delays.map(|delay| delay.as_millis().to_string()).collect();
+        let own = [
+            ("quipu.share.order", order.to_owned()),
+            ("quipu.share.backoff.ms", delays.join(",")),
+            ("share.delivery.count.limit", (delays.len() + 1).to_string()),
+        ];
+        let own = own.map(|(name, value)| (name.to_owned(), value));
+        own.into_iter().chain(self.settings.clone()).collect()
     }
 
     pub(super) fn check(&self) -> Result<()> {
         let refused = |message: &str| Err(Error::invalid(message));
-        if self.group.pattern.is_some() {
-            return refused(
-                "a worker needs the names of its topics: a pattern would match its own retry topics",
-            );
+        if self.concurrency == 0 || self.attempt_timeout.is_zero() {
+            return refused("concurrency and attempt_timeout must be greater than 0");
         }
-        if self.concurrency == 0 || self.max_uncommitted_records == 0 {
-            return refused("concurrency and max_uncommitted_records must be at least 1");
-        }
-        if self.commit_interval.is_zero() || self.attempt_timeout.is_zero() {
-            return refused("commit_interval and attempt_timeout must be greater than 0");
-        }
-        if self.attempt_timeout >= self.group.rebalance_timeout {
-            return refused(
-                "attempt_timeout must be less than the group's rebalance_timeout: partitions could not be released in time",
-            );
-        }
+        self.receiver().check()?;
         let waits = &self.retry_delays;
         let bounds = Duration::from_millis(1)..=Self::MAX_RETRY_DELAY;
         if waits.len() > Self::MAX_RETRIES || !waits.iter().all(|wait| bounds.contains(wait)) {
@@ -164,15 +180,13 @@ mod tests {
     fn invalid_config_is_rejected() {
         let good = || WorkerConfig::new("g", "t");
         assert!(good().check().is_ok());
-        let wrong: [fn(&mut WorkerConfig); 9] = [
+        let wrong: [fn(&mut WorkerConfig); 7] = [
             |config| config.concurrency = 0,
-            |config| config.max_uncommitted_records = 0,
-            |config| config.commit_interval = Duration::ZERO,
+            |config| config.buffer_bytes = 0,
+            |config| config.lock_duration = Duration::ZERO,
             |config| config.attempt_timeout = Duration::ZERO,
-            |config| config.attempt_timeout = config.group.rebalance_timeout,
             |config| config.retry_delays = vec![Duration::ZERO],
             |config| config.retry_delays = vec![Duration::from_secs(1); 17],
-            |config| config.group.pattern = Some(".*".to_owned()),
             |config| {
                 config.breaker = Some(CircuitBreakerConfig {
                     failure_threshold: 0,

@@ -1,72 +1,48 @@
-//! Workers, which process the records of a consumer group in parallel.
+//! Workers, which process the messages of a queue in parallel.
 //!
-//! [`Worker::start`] joins a group and calls a [`Handler`] for each record. By default, records
-//! with the same key are processed in order. The worker commits offsets, retries transient
-//! [`Failure`]s, and moves records that keep failing to a dead-letter topic (see
-//! [`dead_letters`](crate::dead_letters)).
+//! [`Worker::start`] calls a [`Handler`] for each record. By default, records with the same key are
+//! processed in order. The queue retries transient [`Failure`]s, and moves records that keep
+//! failing to a dead-letter topic (see [`dead_letters`](crate::dead_letters)).
 
 mod attempt;
 mod breaker;
 mod config;
-mod failure_metadata;
-mod router;
-mod schedule;
-mod subscription;
+mod setup;
 mod task;
-mod topic_names;
 mod work;
 
-use std::sync::Arc;
-
-use futures::future::BoxFuture;
 use tokio::{sync::oneshot, task::JoinHandle};
 
+use self::task::WorkerTask;
 pub use self::{
     breaker::CircuitBreakerConfig,
     config::{ProcessingOrder, WorkerConfig, exponential_delays},
-    failure_metadata::FailureMetadata,
-    topic_names::dead_letter_topic,
     work::{Failure, Handler, Work},
 };
-pub(crate) use self::{
-    failure_metadata::{
-        deliver_at, deliver_at_header, due_at, due_at_header, header, header_text,
-        is_value_omitted, redriven_headers,
-    },
-    router::{Destination, OutgoingRecord, RetryProducer},
-    subscription::Subscription,
-    topic_names::delay_topic,
-};
-use self::{router::Router, task::WorkerTask};
 use crate::{Client, Result, error::Error};
 
-/// A handler of any type.
-type DynHandler = Arc<dyn Fn(Arc<Work>) -> BoxFuture<'static, Result<(), Failure>> + Send + Sync>;
-
-/// Processes the records of a consumer group with a [`Handler`] of the application.
+/// Processes the messages of a [`Queue`](crate::Queue) with a [`Handler`] of the application.
 ///
-/// A worker processes up to [`WorkerConfig::concurrency`] records at the same time. Records with
-/// the same key are processed one after another.
+/// A worker processes up to [`WorkerConfig::concurrency`] records at the same time, and extends
+/// their locks until they are finished. Any number of workers can share a partition.
 ///
 /// # Failures
 ///
-/// A failed record does not block the ones behind it. The worker stores it in a retry topic of the
-/// group (`orders.billing.retry.5s`) and processes it again after the delay. After the last
-/// attempt, or immediately after a [permanent failure](Failure::Permanent), the record is moved to
-/// the dead-letter topic (`orders.billing.dead`). Use `quipu dlq` or
-/// [`DeadLetterQueue`](crate::DeadLetterQueue) to read it or send it back. The worker creates these
-/// topics when it first needs them.
+/// The queue delivers a failed record again after a delay. After the last attempt, or immediately
+/// after a [permanent failure](Failure::Permanent), the broker copies the record to the dead-letter
+/// topic (`orders.billing.dead`). Use `quipu dlq` or [`DeadLetterQueue`](crate::DeadLetterQueue) to
+/// read it or send it back.
 ///
 /// A panic or a timeout of the handler counts as a transient failure. If most records fail, the
 /// worker pauses and then tries a few records at a time. See [`CircuitBreakerConfig`].
 ///
 /// # Guarantees
 ///
-/// Each record is processed at least once. The committed offset moves past a record only when it
-/// and all records before it are processed, or safely stored in a retry or dead-letter topic.
+/// Each record is processed at least once, or becomes a dead letter. If a worker crashes, its
+/// records return after [`WorkerConfig::lock_duration`], and each has used up one attempt.
 ///
-/// A retried record loses its place in the order. Later records with the same key may be processed
-/// before it or at the same time.
+/// With [`ProcessingOrder::Key`], a record that waits for a retry holds back later records with its
+/// key, and no others.
 ///
 /// # Example
 ///
@@ -102,47 +78,22 @@ pub struct Worker {
 }
 
 impl Worker {
-    /// Starts a worker. It joins its consumer group in the background.
+    /// Starts a worker. Creates its queue if necessary, and a missing topic with one partition. If
+    /// a consumer group with the same name has committed offsets, a new queue starts there.
     ///
     /// # Errors
-    /// Returns an error if the configuration is invalid, if the names of a topic and the group are
-    /// too long for a retry topic, or if no broker assigns a producer id.
+    /// Returns an error if the configuration is invalid, if the names of the topic and the group
+    /// are too long for a dead-letter topic, or if the queue is unavailable.
     pub async fn start(
         client: &Client,
         config: WorkerConfig,
         handler: impl Handler,
     ) -> Result<Self> {
         config.check()?;
-        let subscription = Subscription::with_retries(&config)?;
-        Self::start_on(client, config, subscription, handler).await
-    }
-
-    /// Starts a worker for the topics of `subscription`.
-    pub(crate) async fn start_on(
-        client: &Client,
-        mut config: WorkerConfig,
-        subscription: Subscription,
-        handler: impl Handler,
-    ) -> Result<Self> {
-        config.check()?;
-        let producer = client.producer(config.producer.clone()).await?;
-        let router = Router {
-            retry_producer: RetryProducer::new(client.admin(), producer),
-            group: config.group.group.clone(),
-            retry_delays: config.retry_delays.clone(),
-        };
-        config.group.topics = subscription.topics();
-        config.group.auto_commit_interval = None;
-        let earliest_topics = subscription.delayed_topics();
-        let consumer =
-            client.group_consumer_with_earliest(config.group.clone(), earliest_topics)?;
-        let handler = Arc::new(handler);
-        let handle: DynHandler = Arc::new(move |work| {
-            let handler = Arc::clone(&handler);
-            Box::pin(async move { handler.handle(work).await })
-        });
+        let queue = setup::open_queue(client, &config).await?;
+        let receiver = queue.receiver(config.receiver()).await?;
         let (close, closed) = oneshot::channel();
-        let task = WorkerTask::new(config, subscription, consumer, router, handle);
+        let task = WorkerTask::new(config, receiver, handler);
         Ok(Self {
             close: Some(close),
             task: tokio::spawn(task.run(closed)),
@@ -150,8 +101,8 @@ impl Worker {
         })
     }
 
-    /// Waits until the worker stops because of an error, for example because it cannot join the
-    /// group or read a partition. Later calls return the same error.
+    /// Waits until the worker stops because of an error, for example because its queue was
+    /// deleted. Later calls return the same error.
     ///
     /// # Errors
     /// Returns the error that stopped the worker.
@@ -169,12 +120,12 @@ impl Worker {
     }
 
     /// Stops the worker. It starts no more records, waits up to [`WorkerConfig::drain_timeout`] for
-    /// those in progress, commits the offsets, and leaves the group. If the cluster does not
-    /// respond, this takes up to 10 s longer.
+    /// those in progress, and requeues the others. If the cluster does not respond, this takes up
+    /// to 10 s longer.
     ///
     /// # Errors
-    /// Returns an error if the worker had already stopped, or if the offsets could not be
-    /// committed. In that case, records since the last commit are processed again.
+    /// Returns an error if the worker had already stopped, or if its last records could not be
+    /// settled. These records are then processed again.
     pub async fn close(mut self) -> Result<()> {
         if let Some(close) = self.close.take() {
             // If the task has already ended, its result contains the reason.

@@ -9,11 +9,9 @@ use crate::ConsumerRecord;
 /// A record to process.
 #[derive(Clone, Debug)]
 pub struct Work {
-    /// The original record. In a retry, it still has its original topic, partition, offset and
-    /// timestamp.
+    /// The record.
     pub record: ConsumerRecord,
-    /// The number of this attempt, starting at 1. After a crash, an attempt may be repeated with
-    /// the same number.
+    /// The number of this attempt, starting at 1. An expired lock counts as an attempt.
     pub attempt: u32,
     /// The time of the first failure, or `None` for the first attempt.
     pub first_failed_at: Option<TimestampMs>,
@@ -67,9 +65,9 @@ impl<E: Into<Box<dyn Error + Send + Sync>>> From<E> for Failure {
 /// Processes records. Every closure of the form `|work: Arc<Work>| async move { … }` implements
 /// this trait.
 ///
-/// A record may be processed more than once, for example after a crash or when its partition moves
-/// to another member. So the handler must be idempotent. [`DedupHandler`](crate::DedupHandler) can
-/// help with that. A panic counts as a transient failure.
+/// A record may be processed more than once, for example after a crash. So the handler must be
+/// idempotent. [`DedupHandler`](crate::DedupHandler) can help with that. A panic counts as a
+/// transient failure.
 pub trait Handler: Send + Sync + 'static {
     /// Processes a record.
     fn handle(&self, work: Arc<Work>) -> impl Future<Output = Result<(), Failure>> + Send;

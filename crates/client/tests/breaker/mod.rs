@@ -13,8 +13,8 @@ use quipu_client::{CircuitBreakerConfig, Failure, Handler, Work, WorkerConfig};
 use tokio::time::{Instant, sleep};
 
 use crate::{
-    GROUP, HandledRecords, config,
-    fake::{Broker, ProduceBehavior, TOPIC},
+    HandledRecords, config,
+    fake::{Broker, ProduceBehavior},
     recording_handler, send, start, value, wait_until,
 };
 
@@ -65,7 +65,7 @@ async fn outage_pauses_worker_without_dead_letters() {
     let behind = back_at.elapsed();
     assert!(behind < Duration::from_secs(70), "{behind:?}");
     worker.close().await.unwrap();
-    assert!(!broker.topics().contains(&"t.g.dead".to_owned()));
+    assert!(broker.queue().dead.is_empty());
     let attempts = processed
         .lock()
         .iter()
@@ -89,7 +89,7 @@ async fn poison_records_become_dead_letters_without_longer_pauses() {
     };
     let began = Instant::now();
     let worker = start(&broker, config, handler).await;
-    let dead = || broker.records("t.g.dead", 0).len();
+    let dead = || broker.queue().dead.len();
     wait_until("some dead letters", || dead() > 10).await;
     let sent_at = Instant::now();
     send_numbered(&broker, "fine", 1).await;
@@ -123,11 +123,9 @@ async fn records_behind_poison_records_wait_minutes_at_most() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn breaker_probes_records_of_one_key_one_by_one() {
+async fn pauses_and_probes_double_and_paused_worker_holds_no_records() {
     let broker = Broker::start(1, |_| ProduceBehavior::Normal);
-    let values: Vec<String> = (0..100).map(|n| n.to_string()).collect();
-    let records: Vec<_> = values.iter().map(|value| ("a", value.as_str())).collect();
-    send(&broker, &records).await;
+    send_numbered(&broker, "fine", 100).await;
     let outage = Arc::new(AtomicBool::new(true));
     let is_outage = Arc::clone(&outage);
     let seen = HandledRecords::default();
@@ -136,6 +134,7 @@ async fn breaker_probes_records_of_one_key_one_by_one() {
         false => Ok(()),
     });
     let config = WorkerConfig {
+        concurrency: 8,
         breaker: Some(CircuitBreakerConfig {
             failure_threshold: 5,
             pause: Duration::from_secs(10),
@@ -144,14 +143,19 @@ async fn breaker_probes_records_of_one_key_one_by_one() {
         ..config()
     };
     let worker = start(&broker, config, handler).await;
-    // Five failures, then 1, 2, 4 and 8 probes after 10, 20, 40 and 40 seconds.
-    sleep(Duration::from_secs(120)).await;
-    assert_eq!(seen.lock().len(), 5 + 15);
+    sleep(Duration::from_secs(5)).await;
+    // Other attempts are already running when the fifth one fails.
+    let failed = seen.lock().len();
+    assert!((5..5 + 8).contains(&failed), "{failed}");
+    // 1, 2, 4 and 8 probes follow after 10, 20, 40 and 40 seconds.
+    sleep(Duration::from_secs(115)).await;
+    assert_eq!(seen.lock().len(), failed + 15);
+    assert_eq!(broker.queue().locked(), 0);
     outage.store(false, Ordering::Relaxed);
     // Each record is processed once more, without further failures.
-    wait_until("all records", || seen.lock().len() == 20 + 100).await;
+    wait_until("all records", || seen.lock().len() == failed + 15 + 100).await;
     sleep(Duration::from_secs(60)).await;
-    assert_eq!(seen.lock().len(), 20 + 100);
-    assert_eq!(broker.group_offset(GROUP, TOPIC, 0), Some(100));
+    assert_eq!(seen.lock().len(), failed + 15 + 100);
+    assert_eq!(broker.queue().accepted, 100);
     worker.close().await.unwrap();
 }

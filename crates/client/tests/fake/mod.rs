@@ -12,6 +12,8 @@
 mod admin;
 mod groups;
 mod log;
+mod queue;
+mod queue_service;
 
 use std::{
     collections::{BTreeMap, HashMap, VecDeque},
@@ -96,6 +98,7 @@ pub struct Broker {
 #[derive(Default)]
 struct State {
     topics: BTreeMap<String, Vec<Partition>>,
+    queue: queue::FakeQueue,
     next_producer: i64,
     fetches: u64,
     /// The committed offsets by group, topic and partition.
@@ -172,8 +175,11 @@ impl Broker {
         let service = Services(Arc::clone(&broker));
         tokio::spawn(async move {
             let log = LogServer::new(service.clone()).max_decoding_message_size(64 << 20);
+            let queue =
+                queue_server::QueueServer::new(service.clone()).max_decoding_message_size(1 << 20);
             Server::builder()
                 .add_service(log)
+                .add_service(queue)
                 .add_service(AdminServer::new(service.clone()))
                 .add_service(GroupsServer::new(service))
                 .serve_with_incoming(ReceiverStream::new(incoming))
@@ -320,10 +326,6 @@ impl Broker {
         let batches = partitions[partition as usize].batches.iter();
         let records = batches.flat_map(|batch| batch.records().unwrap());
         records.map(Result::unwrap).collect()
-    }
-
-    pub fn topics(&self) -> Vec<String> {
-        self.state.lock().topics.keys().cloned().collect()
     }
 
     pub fn group_offset(&self, group: &str, topic: &str, partition: u32) -> Option<u64> {

@@ -8,11 +8,13 @@
 )]
 
 mod dead_letters;
+mod delays;
 mod delivery_guarantees;
 mod event_sourcing;
 mod fan_out_fan_in;
 mod idempotency;
 mod ordering;
+mod priorities;
 mod publish_subscribe;
 mod queue;
 mod request_reply;
@@ -24,8 +26,9 @@ use quipu_tests::{Launch, repository, scratch};
 use tokio::time::timeout;
 
 /// The pages and the source files that they show.
-const PAGES: [(&str, &str); 10] = [
+const PAGES: [(&str, &str); 12] = [
     ("dead-letters", include_str!("dead_letters.rs")),
+    ("delays", include_str!("delays.rs")),
     (
         "delivery-guarantees",
         include_str!("delivery_guarantees.rs"),
@@ -36,6 +39,7 @@ const PAGES: [(&str, &str); 10] = [
     ("ordering", include_str!("ordering.rs")),
     // This example needs a database. `tests/outbox/run` runs it.
     ("outbox", include_str!("../../../outbox/src/outbox.rs")),
+    ("priorities", include_str!("priorities.rs")),
     ("publish-subscribe", include_str!("publish_subscribe.rs")),
     ("queue", include_str!("queue.rs")),
     ("request-reply", include_str!("request_reply.rs")),
@@ -72,6 +76,14 @@ async fn examples_work_as_documented() {
         for (subscriber, prices) in publish_subscribe::run(&client).await.unwrap() {
             assert_eq!(prices, ["10", "12", "11"], "{subscriber}");
         }
+
+        assert_eq!(
+            delays::run(&client).await.unwrap(),
+            ["delayed", "scheduled"]
+        );
+
+        let mails = priorities::run(&client).await.unwrap();
+        assert_eq!(mails, ["password reset", "receipt", "newsletter"]);
 
         let replies = request_reply::run(&client).await.unwrap();
         assert_eq!(replies[0].as_deref().unwrap(), "APPLES");

@@ -57,10 +57,7 @@ impl MembershipManager {
     /// have failed.
     fn look_up_start(&mut self, partition: TopicPartition, number: u64, failures: u32) {
         let progress = Arc::clone(&self.progress);
-        let start = match self.earliest_topics.contains(&partition.0) {
-            true => StartOffset::Earliest,
-            false => self.config.start,
-        };
+        let start = self.config.start;
         let finding = async move {
             if failures > 0 {
                 sleep(backoff(failures, INITIAL_BACKOFF, MAX_START_BACKOFF)).await;

@@ -1,0 +1,85 @@
+//! `quipu queue create`.
+
+use std::{
+    io::{Write, stdout},
+    time::Duration,
+};
+
+use anyhow::{Result, ensure};
+use clap::Args;
+use quipu_client::QueueConfig;
+
+use super::Target;
+use crate::{
+    units::parse_duration,
+    values::{parse_setting, to_map},
+};
+
+#[derive(Debug, Args)]
+#[command(after_help = "\
+Examples:
+  quipu queue create jobs
+  quipu queue create orders --group billing --order key --backoff 1s,10s,5m --max-attempts 4
+  quipu queue create jobs --config quipu.share.max.length=100000")]
+pub(super) struct CreateArgs {
+    #[command(flatten)]
+    target: Target,
+    /// The number of partitions if the topic is created [default: 1]
+    #[arg(long, value_name = "N", value_parser = clap::value_parser!(u32).range(1..))]
+    partitions: Option<u32>,
+    /// The first record of a new queue [default: earliest]
+    #[arg(long, value_parser = ["earliest", "latest"])]
+    from: Option<String>,
+    /// Which messages are delivered one after another [default: none]
+    #[arg(long, value_parser = ["none", "key", "partition"])]
+    order: Option<String>,
+    /// How long a delivered message stays locked [default: 30s]
+    #[arg(long, value_name = "TIME", value_parser = parse_duration)]
+    lock: Option<Duration>,
+    /// The number of failures that makes a dead letter, or -1 for no limit [default: 5]
+    #[arg(long, value_name = "N", allow_negative_numbers = true)]
+    max_attempts: Option<i32>,
+    /// The delays after failures, separated by commas. The last one repeats
+    #[arg(long, value_name = "TIME", value_delimiter = ',', value_parser = parse_duration)]
+    backoff: Option<Vec<Duration>>,
+    /// The topic for dead letters. If it is empty, they are dropped [default: TOPIC.GROUP.dead]
+    #[arg(long, value_name = "TOPIC")]
+    dead_letter_topic: Option<String>,
+    /// Skip messages whose id was seen within this time
+    #[arg(long, value_name = "TIME", value_parser = parse_duration)]
+    dedup_window: Option<Duration>,
+    /// A setting of the group; quipu queue describe lists them. Can be repeated
+    #[arg(long, value_name = "NAME=VALUE", value_parser = parse_setting)]
+    config: Vec<(String, String)>,
+}
+
+pub(super) async fn run(args: CreateArgs) -> Result<()> {
+    let millis = |duration: Duration| duration.as_millis().to_string();
+    let list = |delays: Vec<_>| delays.into_iter().map(millis).collect::<Vec<_>>().join(",");
+    let mut settings = to_map(args.config);
+    for (name, value) in [
+        ("share.auto.offset.reset", args.from),
+        ("quipu.share.order", args.order),
+        ("share.record.lock.duration.ms", args.lock.map(millis)),
+        (
+            "share.delivery.count.limit",
+            args.max_attempts.map(|limit| limit.to_string()),
+        ),
+        ("quipu.share.backoff.ms", args.backoff.map(list)),
+        ("errors.deadletterqueue.topic.name", args.dead_letter_topic),
+        ("quipu.share.dedup.window.ms", args.dedup_window.map(millis)),
+    ] {
+        let replaced = value.and_then(|value| settings.insert(name.to_owned(), value));
+        ensure!(
+            replaced.is_none(),
+            "both --config and another option set {name}: remove one of them"
+        );
+    }
+    let config = QueueConfig {
+        partitions: args.partitions,
+        settings,
+        ..QueueConfig::default()
+    };
+    args.target.open().await?.create(config).await?;
+    Ok(writeln!(stdout(), "{} is ready", args.target)?)
+}

@@ -1,0 +1,187 @@
+//! `quipu queue list`, `describe` and `pending`.
+
+use std::io::{self, Write, stdout};
+
+use anyhow::Result;
+use clap::Args;
+use quipu_client::{
+    Client, Offset, PendingRange, PendingState, Queue, QueueDescription, TimestampMs,
+};
+use serde_json::{Value, json};
+
+use super::Target;
+use crate::{dlq::printable, table};
+
+#[derive(Debug, Args)]
+#[command(after_help = "Examples:\n  quipu queue pending jobs --partition 0")]
+pub(super) struct PendingArgs {
+    #[command(flatten)]
+    target: Target,
+    /// Only messages of this partition
+    #[arg(long, value_name = "P")]
+    partition: Option<u32>,
+    /// List at most N ranges of messages
+    #[arg(long, default_value_t = 100, value_name = "N")]
+    limit: usize,
+    /// Print JSON
+    #[arg(long)]
+    json: bool,
+}
+
+pub(super) async fn list(client: &Client, json: bool) -> Result<()> {
+    let queues = Queue::list(client).await?;
+    match json {
+        true => writeln!(
+            stdout(),
+            "{}",
+            queues.iter().map(queue_json).collect::<Value>()
+        )?,
+        false => write_lengths(&queues)?,
+    }
+    Ok(())
+}
+
+pub(super) async fn describe(queue: &Queue, json: bool) -> Result<()> {
+    let queue = queue.describe().await?;
+    if json {
+        let mut object = queue_json(&queue);
+        object["settings"] = json!(queue.settings);
+        return Ok(writeln!(stdout(), "{object}")?);
+    }
+    write_lengths(std::slice::from_ref(&queue))?;
+    let mut settings: Vec<[String; 2]> = queue.settings.into_iter().map(Into::into).collect();
+    settings.sort();
+    writeln!(stdout())?;
+    Ok(table::write(
+        &mut stdout(),
+        ["SETTING", "VALUE"],
+        &settings,
+    )?)
+}
+
+fn write_lengths(queues: &[QueueDescription]) -> io::Result<()> {
+    let row = |queue: &QueueDescription| {
+        let name = queue.queue.clone().unwrap_or_default();
+        let length = queue.length.unwrap_or_default();
+        [
+            name.topic,
+            printable(name.group.as_bytes(), usize::MAX),
+            length.waiting.to_string(),
+            length.locked.to_string(),
+            length.delayed.to_string(),
+            length.dead.to_string(),
+            time(length.oldest_timestamp_ms),
+        ]
+    };
+    let headings = [
+        "TOPIC",
+        "GROUP",
+        "WAITING",
+        "LOCKED",
+        "DELAYED",
+        "UNSTORED-DEAD",
+        "OLDEST",
+    ];
+    table::write(
+        &mut stdout(),
+        headings,
+        &queues.iter().map(row).collect::<Vec<_>>(),
+    )
+}
+
+fn time(ms: Option<i64>) -> String {
+    ms.and_then(|ms| TimestampMs::new(ms).to_rfc3339())
+        .unwrap_or_else(|| "-".to_owned())
+}
+
+fn queue_json(queue: &QueueDescription) -> Value {
+    let name = queue.queue.clone().unwrap_or_default();
+    let length = queue.length.unwrap_or_default();
+    json!({
+        "topic": name.topic,
+        "group": name.group,
+        "waiting": length.waiting,
+        "locked": length.locked,
+        "delayed": length.delayed,
+        "unstored_dead": length.dead,
+        "oldest_timestamp": length.oldest_timestamp_ms,
+    })
+}
+
+pub(super) async fn pending(args: PendingArgs) -> Result<()> {
+    let client = args.target.connect.connect().await?;
+    let queue = args.target.queue(&client);
+    // A misspelled group would otherwise appear to have no pending messages.
+    queue.describe().await?;
+    let partitions = match args.partition {
+        Some(partition) => vec![partition],
+        None => {
+            let topic = client.admin().describe_topic(&args.target.topic).await?;
+            topic.partitions.iter().map(|it| it.partition).collect()
+        }
+    };
+    let mut found = Vec::new();
+    for partition in partitions {
+        let mut from = Offset::ZERO;
+        while found.len() <= args.limit {
+            let ranges = queue.pending(partition, from).await?;
+            let Some(last) = ranges.last() else { break };
+            from = Offset::new(last.end_offset);
+            found.extend(ranges.into_iter().map(|range| (partition, range)));
+        }
+    }
+    let shown = found.iter().take(args.limit);
+    if args.json {
+        writeln!(stdout(), "{}", shown.map(pending_json).collect::<Value>())?;
+    } else {
+        let headings = ["PARTITION", "OFFSETS", "DELIVERIES", "FAILURES", "STATE"];
+        table::write(
+            &mut stdout(),
+            headings,
+            &shown.map(pending_row).collect::<Vec<_>>(),
+        )?;
+    }
+    if found.len() > args.limit {
+        eprintln!("There are more: use --limit");
+    }
+    Ok(())
+}
+
+fn pending_row((partition, range): &(u32, PendingRange)) -> [String; 5] {
+    let offsets = match range.end_offset.saturating_sub(1) {
+        last if last == range.first_offset => last.to_string(),
+        last => format!("{}-{last}", range.first_offset),
+    };
+    let state = match &range.state {
+        None => "waiting".to_owned(),
+        Some(PendingState::Locked(lock)) => {
+            format!("locked for {} ms by {}", lock.remaining_ms, lock.member_id)
+        }
+        Some(PendingState::DelayedUntilMs(ms)) => format!("delayed until {}", time(Some(*ms))),
+        Some(PendingState::Dead(cause)) => format!("dead: {cause}"),
+    };
+    [
+        partition.to_string(),
+        offsets,
+        range.deliveries.to_string(),
+        range.failures.to_string(),
+        printable(state.as_bytes(), 100),
+    ]
+}
+
+fn pending_json((partition, range): &(u32, PendingRange)) -> Value {
+    let mut object = match &range.state {
+        None => json!({"state": "waiting"}),
+        Some(PendingState::Locked(lock)) => {
+            json!({"state": "locked", "member": lock.member_id, "remaining_ms": lock.remaining_ms})
+        }
+        Some(PendingState::DelayedUntilMs(ms)) => json!({"state": "delayed", "until": ms}),
+        Some(PendingState::Dead(cause)) => json!({"state": "dead", "cause": cause}),
+    };
+    object["partition"] = json!(partition);
+    object["first_offset"] = range.first_offset.into();
+    object["end_offset"] = range.end_offset.into();
+    object["deliveries"] = range.deliveries.into();
+    object["failures"] = range.failures.into();
+    object
+}

@@ -1,0 +1,131 @@
+//! `quipu queue`.
+
+mod create;
+mod inspect;
+mod receive;
+mod send;
+
+use std::{
+    fmt,
+    io::{Write, stdout},
+};
+
+use anyhow::Result;
+use clap::{Args, Subcommand};
+use quipu_client::{Client, Queue};
+
+use crate::{confirm::ConfirmArgs, connect::ConnectArgs};
+
+#[derive(Debug, Args)]
+pub(crate) struct QueueArgs {
+    #[command(subcommand)]
+    command: QueueCommand,
+}
+
+#[derive(Debug, Subcommand)]
+enum QueueCommand {
+    /// Create a queue and its topic, or change the settings of a queue
+    Create(create::CreateArgs),
+    /// List all queues with their lengths
+    #[command(after_help = "Examples:\n  quipu queue list")]
+    List {
+        /// Print JSON
+        #[arg(long)]
+        json: bool,
+        #[command(flatten)]
+        connect: ConnectArgs,
+    },
+    /// Show the length and the settings of a queue
+    #[command(after_help = "Examples:\n  quipu queue describe orders --group billing")]
+    Describe {
+        #[command(flatten)]
+        target: Target,
+        /// Print JSON
+        #[arg(long)]
+        json: bool,
+    },
+    /// Send messages, one for each line of standard input
+    Send(send::SendArgs),
+    /// Print and accept messages until no more arrive
+    Receive(receive::ReceiveArgs),
+    /// List the messages that were delivered and are not finished
+    Pending(inspect::PendingArgs),
+    /// Print and settle a pending message, even if a consumer holds it
+    Claim(receive::ClaimArgs),
+    /// Finish all messages without delivering them. The records stay in the topic
+    #[command(after_help = "Examples:\n  quipu queue purge jobs")]
+    Purge {
+        #[command(flatten)]
+        target: Target,
+        #[command(flatten)]
+        confirm: ConfirmArgs,
+    },
+    /// Delete a queue. The topic and its records stay
+    #[command(after_help = "Examples:\n  quipu queue delete jobs --yes")]
+    Delete {
+        #[command(flatten)]
+        target: Target,
+        #[command(flatten)]
+        confirm: ConfirmArgs,
+    },
+}
+
+#[derive(Debug, Args)]
+struct Target {
+    /// The topic of the queue
+    topic: String,
+    /// The group of the queue [default: the name of the topic]
+    #[arg(long, short, value_name = "GROUP")]
+    group: Option<String>,
+    #[command(flatten)]
+    connect: ConnectArgs,
+}
+
+impl Target {
+    fn queue(&self, client: &Client) -> Queue {
+        Queue::with_group(
+            client,
+            &self.topic,
+            self.group.as_ref().unwrap_or(&self.topic),
+        )
+    }
+
+    async fn open(&self) -> Result<Queue> {
+        Ok(self.queue(&self.connect.connect().await?))
+    }
+}
+
+impl fmt::Display for Target {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match &self.group {
+            Some(group) => write!(f, "queue {} of group {group}", self.topic),
+            None => write!(f, "queue {}", self.topic),
+        }
+    }
+}
+
+pub(crate) async fn run(args: QueueArgs) -> Result<()> {
+    match args.command {
+        QueueCommand::Create(args) => create::run(args).await,
+        QueueCommand::List { json, connect } => {
+            inspect::list(&connect.connect().await?, json).await
+        }
+        QueueCommand::Describe { target, json } => {
+            inspect::describe(&target.open().await?, json).await
+        }
+        QueueCommand::Send(args) => send::run(args).await,
+        QueueCommand::Receive(args) => receive::run(args).await,
+        QueueCommand::Pending(args) => inspect::pending(args).await,
+        QueueCommand::Claim(args) => receive::claim(args).await,
+        QueueCommand::Purge { target, confirm } => {
+            confirm.ask(&format!("Discard all messages of {target}?"))?;
+            target.open().await?.purge().await?;
+            Ok(writeln!(stdout(), "purged {target}")?)
+        }
+        QueueCommand::Delete { target, confirm } => {
+            confirm.ask(&format!("Delete {target}?"))?;
+            target.open().await?.delete().await?;
+            Ok(writeln!(stdout(), "deleted {target}")?)
+        }
+    }
+}

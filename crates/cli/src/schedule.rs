@@ -1,0 +1,143 @@
+//! `quipu schedule`.
+
+use std::{
+    io::{Write, stdout},
+    time::Duration,
+};
+
+use anyhow::{Result, ensure};
+use clap::{ArgGroup, Args, Subcommand};
+use quipu_client::{Cron, Record, Scheduler, TimestampMs};
+use serde_json::{Value, json};
+
+use crate::{
+    connect::ConnectArgs,
+    table,
+    units::parse_duration,
+    values::{parse_pair, parse_timestamp},
+};
+
+#[derive(Debug, Args)]
+pub(crate) struct ScheduleArgs {
+    #[command(subcommand)]
+    command: ScheduleCommand,
+}
+
+#[derive(Debug, Subcommand)]
+enum ScheduleCommand {
+    /// Store a record that the cluster appends to a topic later, once or periodically
+    Create(CreateArgs),
+    /// List the periodic schedules of a topic
+    #[command(after_help = "Examples:\n  quipu schedule list jobs")]
+    List {
+        /// The topic
+        topic: String,
+        /// Print JSON
+        #[arg(long)]
+        json: bool,
+        #[command(flatten)]
+        connect: ConnectArgs,
+    },
+    /// Delete a periodic schedule
+    #[command(after_help = "Examples:\n  quipu schedule delete jobs nightly")]
+    Delete {
+        /// The topic
+        topic: String,
+        /// The name of the schedule
+        name: String,
+        #[command(flatten)]
+        connect: ConnectArgs,
+    },
+}
+
+#[derive(Debug, Args)]
+#[command(group = ArgGroup::new("when").required(true), after_help = "\
+Examples:
+  quipu schedule create jobs 'remind ada' --delay 30d
+  quipu schedule create jobs 'open the sale' --at 2027-01-01T09:00:00Z
+  quipu schedule create jobs 'make a backup' --cron '0 3 * * *' --name nightly")]
+struct CreateArgs {
+    /// The topic
+    topic: String,
+    /// The value of the record
+    value: String,
+    /// The key of the record
+    #[arg(long)]
+    key: Option<String>,
+    /// Add a header to the record. Can be repeated
+    #[arg(long, value_name = "NAME=VALUE", value_parser = parse_pair)]
+    header: Vec<(String, String)>,
+    /// Publish the record once, after this time
+    #[arg(long, group = "when", value_name = "TIME", value_parser = parse_duration)]
+    delay: Option<Duration>,
+    /// Publish the record once, at this time
+    #[arg(long, group = "when", value_name = "TIME", value_parser = parse_timestamp)]
+    at: Option<TimestampMs>,
+    /// Publish the record periodically: five fields, or six with leading seconds, in UTC
+    #[arg(long, group = "when", value_name = "EXPRESSION", requires = "name")]
+    cron: Option<String>,
+    /// The name of the periodic schedule. It replaces the topic's schedule with the same name
+    #[arg(long, conflicts_with_all = ["delay", "at"])]
+    name: Option<String>,
+    #[command(flatten)]
+    connect: ConnectArgs,
+}
+
+pub(crate) async fn run(args: ScheduleArgs) -> Result<()> {
+    match args.command {
+        ScheduleCommand::Create(args) => create(args).await,
+        ScheduleCommand::List {
+            topic,
+            json,
+            connect,
+        } => {
+            let scheduler = Scheduler::new(&connect.connect().await?);
+            print(scheduler.list(&topic).await?, json)
+        }
+        ScheduleCommand::Delete {
+            topic,
+            name,
+            connect,
+        } => {
+            let scheduler = Scheduler::new(&connect.connect().await?);
+            ensure!(
+                scheduler.delete(&topic, &name).await?,
+                "topic {topic} has no schedule {name:?}: quipu schedule list shows its schedules"
+            );
+            Ok(writeln!(stdout(), "deleted schedule {name}")?)
+        }
+    }
+}
+
+async fn create(args: CreateArgs) -> Result<()> {
+    let scheduler = Scheduler::new(&args.connect.connect().await?);
+    let headers: Vec<_> = args
+        .header
+        .iter()
+        .map(|(name, value)| (name.as_str(), Some(value.as_bytes())))
+        .collect();
+    let mut record = Record::new(&args.topic).value(args.value).headers(&headers);
+    if let Some(key) = args.key {
+        record = record.key(key);
+    }
+    match (args.name.zip(args.cron), args.at) {
+        (Some((name, cron)), _) => scheduler.send_periodically(record, &name, &cron).await?,
+        (None, Some(time)) => scheduler.send_at(record, time).await?,
+        (None, None) => {
+            scheduler
+                .send_after(record, args.delay.unwrap_or_default())
+                .await?
+        }
+    }
+    Ok(writeln!(stdout(), "scheduled a record for {}", args.topic)?)
+}
+
+fn print(schedules: Vec<Cron>, json: bool) -> Result<()> {
+    let schedules = schedules.into_iter();
+    if json {
+        let objects = schedules.map(|it| json!({"name": it.name, "cron": it.expression}));
+        return Ok(writeln!(stdout(), "{}", objects.collect::<Value>())?);
+    }
+    let rows: Vec<_> = schedules.map(|it| [it.name, it.expression]).collect();
+    Ok(table::write(&mut stdout(), ["NAME", "CRON"], &rows)?)
+}

@@ -1,0 +1,134 @@
+//! Schedules, which append records to a topic later.
+
+use std::{sync::Arc, time::Duration};
+
+use bytes::Bytes;
+use quipu_model::TimestampMs;
+pub use quipu_proto::v1::Cron;
+use quipu_proto::v1::{self, create_schedule_request::When};
+
+use crate::{
+    Client, Record, Result,
+    cluster::{Cluster, MAX_QUEUE_PAYLOAD_BYTES, call_queue},
+    error::Error,
+    producer::now,
+};
+
+/// Stores records that the cluster publishes later, exactly once for each due time.
+///
+/// No reader of the topic sees a record before it is due. The key selects the partition, and the
+/// timestamp is the time of publication. To delay a message only for queues, use
+/// [`NewMessage::delay`](crate::NewMessage::delay).
+#[derive(Clone, Debug)]
+pub struct Scheduler {
+    cluster: Arc<Cluster>,
+}
+
+impl Scheduler {
+    /// Creates a scheduler for all topics of a cluster.
+    pub fn new(client: &Client) -> Self {
+        Self {
+            cluster: client.cluster(),
+        }
+    }
+
+    /// Publishes a record once, at the given time. Returns when the schedule is stored.
+    ///
+    /// # Errors
+    /// Returns an error if the topic does not exist, or if the record names a partition or exceeds
+    /// 1,020 KiB. Repeating the call after an [indefinite](Error::outcome) error may create a
+    /// second schedule.
+    pub async fn send_at(&self, record: Record<'_>, time: TimestampMs) -> Result<()> {
+        self.create(record, When::AtMs(time.get())).await
+    }
+
+    /// Publishes a record once, after a delay by the caller's clock.
+    ///
+    /// # Errors
+    /// Returns the errors of [`Scheduler::send_at`].
+    pub async fn send_after(&self, record: Record<'_>, delay: Duration) -> Result<()> {
+        self.send_at(record, now().plus(delay)).await
+    }
+
+    /// Publishes a record periodically. Replaces the topic's schedule with the same name.
+    ///
+    /// The cron expression has five fields, or six with leading seconds. Times are in UTC.
+    ///
+    /// # Errors
+    /// Returns an error if the expression is invalid, and the errors of [`Scheduler::send_at`].
+    pub async fn send_periodically(
+        &self,
+        record: Record<'_>,
+        name: &str,
+        expression: &str,
+    ) -> Result<()> {
+        let cron = Cron {
+            name: name.to_owned(),
+            expression: expression.to_owned(),
+        };
+        self.create(record, When::Cron(cron)).await
+    }
+
+    /// Returns the periodic schedules of a topic, sorted by name.
+    ///
+    /// # Errors
+    /// Returns an error if the topic is unknown or its schedules are unavailable.
+    pub async fn list(&self, topic: &str) -> Result<Vec<Cron>> {
+        let request = v1::ListSchedulesRequest {
+            topic: topic.to_owned(),
+        };
+        Ok(call_queue!(self.cluster, call_where_known, list_schedules, request)?.schedules)
+    }
+
+    /// Deletes a periodic schedule. Returns whether it existed.
+    ///
+    /// # Errors
+    /// Returns an error if the topic is unknown or its schedules are unavailable.
+    pub async fn delete(&self, topic: &str, name: &str) -> Result<bool> {
+        let request = v1::DeleteScheduleRequest {
+            topic: topic.to_owned(),
+            name: name.to_owned(),
+        };
+        Ok(call_queue!(self.cluster, call_non_idempotent, delete_schedule, request)?.deleted)
+    }
+
+    async fn create(&self, record: Record<'_>, when: When) -> Result<()> {
+        let request = v1::CreateScheduleRequest {
+            topic: record.topic.to_owned(),
+            record: Some(plain_record(&record)?),
+            when: Some(when),
+        };
+        match call_queue!(self.cluster, call_non_idempotent, create_schedule, request) {
+            Err(error) if error.is_unknown_resource() => {
+                // If the topic is new, this makes the client prefer a broker that knows it.
+                self.cluster.describe_topic(record.topic).await?;
+                call_queue!(self.cluster, call_non_idempotent, create_schedule, request).map(drop)
+            }
+            created => created.map(drop),
+        }
+    }
+}
+
+fn plain_record(record: &Record<'_>) -> Result<v1::PlainRecord> {
+    if record.partition.is_some() {
+        return Err(Error::invalid(
+            "a scheduled record cannot name a partition: give it a key instead",
+        ));
+    }
+    if record.size() > MAX_QUEUE_PAYLOAD_BYTES {
+        return Err(Error::invalid(format_args!(
+            "a scheduled record of {} bytes exceeds the limit of {MAX_QUEUE_PAYLOAD_BYTES} bytes: store the data elsewhere and send a reference",
+            record.size()
+        )));
+    }
+    let headers = record.headers.iter().map(|(key, value)| v1::Header {
+        key: (*key).to_owned(),
+        value: value.map(Bytes::copy_from_slice),
+    });
+    Ok(v1::PlainRecord {
+        key: record.key.as_deref().map(Bytes::copy_from_slice),
+        value: record.value.as_deref().map(Bytes::copy_from_slice),
+        headers: headers.collect(),
+        timestamp_ms: None,
+    })
+}
