@@ -83,9 +83,9 @@ class Single:
 
 
 class Cluster:
-    """A cluster of three nodes."""
+    """A cluster of three nodes. `flags` returns further flags for the node with a number."""
 
-    def __init__(self, binary):
+    def __init__(self, binary, flags=lambda number: ()):
         self.binary = binary
         self.directory = tempfile.mkdtemp(prefix="quipu-interop-")
         grpc = {number: free_port() for number in (1, 2, 3)}
@@ -95,7 +95,7 @@ class Cluster:
                 binary,
                 f"{self.directory}/{number}",
                 grpc=port,
-                arguments=("server", "--node-id", str(number), "--voters", voters),
+                arguments=("server", "--node-id", str(number), "--voters", voters, *flags(number)),
             )
             for number, port in grpc.items()
         }

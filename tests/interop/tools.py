@@ -11,6 +11,7 @@ TOPICS = "TopicCommand"
 PRODUCER = "ConsoleProducer"
 CONSUMER = "consumer.ConsoleConsumer"
 GROUPS = "consumer.group.ConsumerGroupCommand"
+SHARE_GROUPS = "consumer.group.ShareGroupCommand"
 
 
 def name(kind):
@@ -29,11 +30,11 @@ class Kafka:
     def __init__(self, jars, node):
         self.jars, self.bootstrap = jars, node.bootstrap
 
-    def __call__(self, tool, *arguments, lines=""):
+    def __call__(self, tool, *arguments, lines="", subcommand=()):
         """Runs a tool and returns its output. Raises an error if the tool fails."""
         main = tool if tool.startswith("kafka.") else f"org.apache.kafka.tools.{tool}"
         java = ["java", "-XX:+UseSerialGC", "-XX:TieredStopAtLevel=1", "-cp", f"{self.jars}/*", main]
-        command = [*java, *arguments, "--bootstrap-server", self.bootstrap]
+        command = [*java, *arguments, "--bootstrap-server", self.bootstrap, *subcommand]
         done = subprocess.run(command, input=lines, capture_output=True, text=True, timeout=TIMEOUT)
         require(done.returncode == 0, f"{tool} ended with {done.returncode}: {done.stderr[-300:]} {done.stdout[-300:]}")
         return done.stdout
@@ -50,6 +51,16 @@ class Kafka:
 
     def read(self, topic, count, *options):
         return self(CONSUMER, "--topic", topic, "--from-beginning", "--max-messages", str(count), *options).splitlines()
+
+    def new_share_group(self):
+        """Returns the name of a new group that begins with the first record."""
+        group = name("share")
+        self("kafka.admin.ConfigCommand", "--group", group, "--alter", "--add-config", "share.auto.offset.reset=earliest")
+        return group
+
+    def receive(self, topic, group, count, *options):
+        what = ["--topic", topic, "--group", group, "--max-messages", str(count)]
+        return self("consumer.ConsoleShareConsumer", *what, *options).splitlines()
 
 
 def in_file(content):
@@ -209,6 +220,61 @@ def cluster_id(kafka):
     require("Cluster ID: " in shown, shown)
 
 
+def features(kafka):
+    shown = kafka("FeatureCommand", subcommand=["describe"])
+    require(any("share.version" in line and "FinalizedVersionLevel: 2" in line for line in shown.splitlines()), shown)
+
+
+def group_configs(kafka):
+    command = ["kafka.admin.ConfigCommand", "--group", kafka.new_share_group()]
+    settings = "share.renew.acknowledge.enable=false,quipu.share.backoff.ms=[1000,5000]"
+    kafka(*command, "--alter", "--add-config", settings, "--delete-config", "share.auto.offset.reset")
+    shown = kafka(*command, "--describe")
+    require("share.renew.acknowledge.enable=false" in shown and "quipu.share.backoff.ms=1000,5000" in shown, shown)
+    require("share.auto.offset.reset" not in shown, shown)
+
+
+def console_share_consumer(kafka):
+    topic, group = kafka.filled("share", 1), kafka.new_share_group()
+    require(kafka.receive(topic, group, 1, "--release") == ["line 0"], "another record was received")
+    require(kafka.receive(topic, group, 1) == ["line 0"], "the released record was not delivered again")
+
+
+def share_groups(kafka):
+    topic, group = kafka.filled("share"), kafka.new_share_group()
+
+    def require_start_and_lag(*wanted):
+        shown = kafka(SHARE_GROUPS, "--describe", "--group", group)
+        require([group, topic, "0", *wanted] in [line.split() for line in shown.splitlines()], shown)
+
+    kafka.receive(topic, group, 20)
+    require(group in kafka(SHARE_GROUPS, "--list").split(), "it is not listed")
+    require("Empty" in kafka(SHARE_GROUPS, "--describe", "--group", group, "--state"), "it is not empty")
+    require_start_and_lag("20", "0")
+    kafka(SHARE_GROUPS, "--reset-offsets", "--group", group, "--topic", topic, "--to-earliest", "--execute")
+    require_start_and_lag("0", "20")
+    shown = kafka(SHARE_GROUPS, "--delete-offsets", "--group", group, "--topic", topic)
+    require("Successful" in shown, shown)
+    kafka(SHARE_GROUPS, "--delete", "--group", group)
+    require(group not in kafka(SHARE_GROUPS, "--list").split(), "it is still there")
+
+
+def verifiable_share_consumer(kafka):
+    topic = kafka.filled("share", 300)
+    group = ["--group-id", name("share"), "--offset-reset-strategy", "earliest", "--acknowledgement-mode", "sync"]
+    shown = kafka("VerifiableShareConsumer", "--topic", topic, *group, "--max-messages", "300")
+    events = [json.loads(line) for line in shown.splitlines()]
+    require(sum(event["count"] for event in events if event["name"] == "records_consumed") == 300, shown)
+    acknowledged = [event for event in events if event["name"] == "offsets_acknowledged" and event["success"]]
+    require(sum(event["count"] for event in acknowledged) == 300, shown)
+
+
+def share_consumer_performance(kafka):
+    topic, group = kafka.filled("perf", 5000), kafka.new_share_group()
+    shown = kafka("ShareConsumerPerformance", "--topic", topic, "--group", group, "--num-records", "5000")
+    require(", 5000, " in shown, shown)
+
+
 TOOLS = {
     "kafka-topics": ("create, list, more partitions, describe, delete", topics),
     "kafka-configs": ("alter, describe and unset a topic's settings; describe a broker's", configs),
@@ -228,6 +294,12 @@ TOOLS = {
     "kafka-log-dirs": ("describe", log_dirs),
     "kafka-broker-api-versions": ("list", broker_api_versions),
     "kafka-cluster": ("cluster-id", cluster_id),
+    "kafka-features": ("describe: `share.version` is 2", features),
+    "kafka-configs --group": ("alter, describe and unset a share group's settings", group_configs),
+    "kafka-console-share-consumer": ("release, accept", console_share_consumer),
+    "kafka-share-groups": ("list, describe, reset offsets, delete offsets, delete", share_groups),
+    "kafka-verifiable-share-consumer": ("300 records, received and acknowledged", verifiable_share_consumer),
+    "kafka-share-consumer-perf-test": ("5,000 records", share_consumer_performance),
 }
 
 

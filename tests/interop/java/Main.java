@@ -23,7 +23,7 @@ import org.apache.kafka.common.serialization.ByteArraySerializer;
 
 /** The test program for kafka-clients. */
 public final class Main {
-    private static final Admin ADMIN = Admin.create(Map.of("bootstrap.servers", Features.BOOTSTRAP));
+    static final Admin ADMIN = Admin.create(Map.of("bootstrap.servers", Features.BOOTSTRAP));
 
     static Map<String, Object> consumer() {
         return new HashMap<>(Map.of(
@@ -255,9 +255,6 @@ public final class Main {
         Features.check("new group protocol: commits and resumes", newProtocol::resumes);
         Features.check("new group protocol: static member", newProtocol::staticMember);
         Features.check("new group protocol: regex", newProtocol::byPattern);
-        Share share = new Share(ADMIN);
-        Features.check("share group: members share records", share::shares);
-        Features.check("share group: acknowledgements", share::acknowledges);
         ADMIN.close();
     }
 }

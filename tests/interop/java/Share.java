@@ -1,9 +1,10 @@
 import java.time.Duration;
+import java.util.ArrayList;
 import java.util.HashMap;
 import java.util.List;
 import java.util.Map;
 import java.util.TreeMap;
-import org.apache.kafka.clients.admin.Admin;
+import java.util.function.Function;
 import org.apache.kafka.clients.admin.AlterConfigOp;
 import org.apache.kafka.clients.admin.ConfigEntry;
 import org.apache.kafka.clients.admin.GroupListing;
@@ -14,26 +15,41 @@ import org.apache.kafka.clients.consumer.KafkaShareConsumer;
 import org.apache.kafka.common.config.ConfigResource;
 import org.apache.kafka.common.serialization.ByteArrayDeserializer;
 
-/** Tests share groups. */
-final class Share {
+/** The test program for the share consumer of kafka-clients. */
+public final class Share {
     private static final int RECORDS = 200;
-    private final Admin admin;
-
-    Share(Admin admin) {
-        this.admin = admin;
-    }
 
     /** Returns the name of a new group that begins with the first record. */
-    private String newGroup() throws Exception {
+    static String newGroup(Map<String, String> settings) throws Exception {
         String group = Features.topic("share");
+        Map<String, String> all = new HashMap<>(settings);
+        all.put("share.auto.offset.reset", "earliest");
+        List<AlterConfigOp> changes = all.entrySet().stream()
+                .map(it -> new AlterConfigOp(new ConfigEntry(it.getKey(), it.getValue()), AlterConfigOp.OpType.SET))
+                .toList();
         ConfigResource resource = new ConfigResource(ConfigResource.Type.GROUP, group);
-        ConfigEntry earliest = new ConfigEntry("share.auto.offset.reset", "earliest");
-        AlterConfigOp change = new AlterConfigOp(earliest, AlterConfigOp.OpType.SET);
-        admin.incrementalAlterConfigs(Map.of(resource, List.of(change))).all().get();
+        Main.ADMIN.incrementalAlterConfigs(Map.of(resource, changes)).all().get();
         return group;
     }
 
-    private static KafkaShareConsumer<byte[], byte[]> consumer(String group, String topic, String mode) {
+    /** Acknowledges the next deliveries as the handler decides. Returns at least `count` of them. */
+    static List<ConsumerRecord<byte[], byte[]>> handle(
+            KafkaShareConsumer<byte[], byte[]> consumer,
+            int count,
+            Function<ConsumerRecord<byte[], byte[]>, AcknowledgeType> handler) {
+        List<ConsumerRecord<byte[], byte[]>> handled = new ArrayList<>();
+        for (long end = System.currentTimeMillis() + 60_000; handled.size() < count; ) {
+            Features.require(System.currentTimeMillis() < end, "only " + handled.size() + " of " + count + " deliveries");
+            for (var record : consumer.poll(Duration.ofMillis(200))) {
+                consumer.acknowledge(record, handler.apply(record));
+                handled.add(record);
+            }
+            consumer.commitSync().forEach((partition, error) -> Features.require(error.isEmpty(), error.toString()));
+        }
+        return handled;
+    }
+
+    static KafkaShareConsumer<byte[], byte[]> consumer(String group, String topic, String mode) {
         KafkaShareConsumer<byte[], byte[]> consumer = new KafkaShareConsumer<>(new HashMap<>(Map.of(
                 "bootstrap.servers", Features.BOOTSTRAP,
                 "key.deserializer", ByteArrayDeserializer.class.getName(),
@@ -45,9 +61,9 @@ final class Share {
     }
 
     /** Two members process all records, and each record is accepted once. */
-    void shares() throws Exception {
+    private static void shares() throws Exception {
         String topic = Main.newTopic("share", 2, Map.of());
-        String group = newGroup();
+        String group = newGroup(Map.of());
         Main.produce(topic, RECORDS, Map.of());
         Map<String, Integer> seen = new TreeMap<>();
         try (var first = consumer(group, topic, "implicit"); var second = consumer(group, topic, "implicit")) {
@@ -62,41 +78,52 @@ final class Share {
             }
         }
         Features.require(seen.values().stream().allMatch(count -> count == 1), "a record was delivered twice");
-        Features.same(admin.listGroups().all().get().stream()
+        Features.same(Main.ADMIN.listGroups().all().get().stream()
                 .filter(it -> it.groupId().equals(group)).findFirst().flatMap(GroupListing::type).get().toString(), "Share");
-        var offsets = admin.listShareGroupOffsets(Map.of(group, new ListShareGroupOffsetsSpec()));
+        var offsets = Main.ADMIN.listShareGroupOffsets(Map.of(group, new ListShareGroupOffsetsSpec()));
         var partitions = offsets.partitionsToOffsetInfo(group).get();
         Features.same(partitions.size(), 2);
         partitions.values().forEach(it -> Features.same(it.lag().get(), 0L));
-        admin.deleteShareGroups(List.of(group)).all().get();
+        Main.ADMIN.deleteShareGroups(List.of(group)).all().get();
     }
 
     /** Released records come again, rejected ones do not. */
-    void acknowledges() throws Exception {
+    private static void acknowledges() throws Exception {
         String topic = Main.newTopic("share", 1, Map.of());
-        String group = newGroup();
         Main.produce(topic, RECORDS, Map.of());
-        Map<Long, Integer> accepted = new TreeMap<>();
-        try (var consumer = consumer(group, topic, "explicit")) {
-            int finished = 0;
-            for (long end = System.currentTimeMillis() + 30_000; finished < RECORDS; ) {
-                Features.require(System.currentTimeMillis() < end, "only " + finished + " records are finished");
-                for (ConsumerRecord<byte[], byte[]> record : consumer.poll(Duration.ofMillis(200))) {
-                    boolean again = record.deliveryCount().get() > 1;
-                    if (record.offset() % 3 == 0 && !again) {
-                        consumer.acknowledge(record, AcknowledgeType.RELEASE);
-                    } else if (record.offset() % 3 == 1) {
-                        consumer.acknowledge(record, AcknowledgeType.REJECT);
-                        finished++;
-                    } else {
-                        consumer.acknowledge(record, AcknowledgeType.ACCEPT);
-                        accepted.merge(record.offset(), (int) record.deliveryCount().get(), Integer::sum);
-                        finished++;
-                    }
-                }
-                consumer.commitSync().forEach((partition, error) -> Features.require(error.isEmpty(), error.toString()));
-            }
+        var types = List.of(AcknowledgeType.ACCEPT, AcknowledgeType.REJECT, AcknowledgeType.RELEASE);
+        Map<Long, Integer> seen = new TreeMap<>();
+        try (var consumer = consumer(newGroup(Map.of()), topic, "explicit")) {
+            handle(consumer, RECORDS + RECORDS / 3, record -> {
+                int delivery = seen.merge(record.offset(), 1, Integer::sum);
+                Features.same((int) record.deliveryCount().get(), delivery);
+                return delivery > 1 ? AcknowledgeType.ACCEPT : types.get((int) record.offset() % 3);
+            });
         }
-        accepted.forEach((offset, deliveries) -> Features.same(deliveries, offset % 3 == 0 ? 2 : 1));
+        seen.forEach((offset, deliveries) -> Features.same(deliveries, offset % 3 == 2 ? 2 : 1));
+    }
+
+    /** A renewed record stays with its member, as the same delivery. */
+    private static void renews() throws Exception {
+        String topic = Main.newTopic("share", 1, Map.of());
+        Main.produce(topic, 1, Map.of());
+        try (var consumer = consumer(newGroup(Map.of()), topic, "explicit")) {
+            handle(consumer, 2, record -> AcknowledgeType.RENEW);
+            var accepted = handle(consumer, 1, record -> AcknowledgeType.ACCEPT);
+            Features.same((int) accepted.get(0).deliveryCount().get(), 1);
+        }
+    }
+
+    public static void main(String[] arguments) {
+        Features.check("members share records", Share::shares);
+        Features.check("accept, release and reject", Share::acknowledges);
+        Features.check("lock renewal", Share::renews);
+        Features.check("dead letters with records", () -> QueueSettings.deadLetters(true));
+        Features.check("dead letters without records", () -> QueueSettings.deadLetters(false));
+        Features.check("backoff", QueueSettings::backoff);
+        Features.check("delivery time", QueueSettings::deliveryTime);
+        Features.check("order by key", QueueSettings::keyOrder);
+        Features.check("idempotent producer and a full queue", QueueSettings::fullQueue);
+        Main.ADMIN.close();
     }
 }
