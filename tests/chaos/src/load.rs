@@ -7,7 +7,7 @@ use std::{
         Arc,
         atomic::{AtomicBool, AtomicU32, Ordering},
     },
-    time::Duration,
+    time::{Duration, UNIX_EPOCH},
 };
 
 use anyhow::{Context, Result, ensure};
@@ -16,8 +16,9 @@ use quipu_client::{
     Admin, Assignment, Client, ClientConfig, Consumer, ConsumerConfig, EndOffset, NewTopic, Offset,
     Outcome, Producer, ProducerConfig, Record, StartOffset, partition_for_key,
 };
+use quipu_model::headers;
 use tokio::{
-    runtime::Runtime,
+    runtime::{Handle, Runtime},
     task::JoinSet,
     time::{Instant, sleep, timeout},
 };
@@ -40,6 +41,13 @@ const MAX_UNACKNOWLEDGED: u32 = 2000;
 const MAX_RANGE_RECORDS: u64 = 2000;
 /// The maximum time without progress of a reader.
 const READ_TIMEOUT: Duration = Duration::from_secs(60);
+/// The maximum time until the delivery time of a record.
+const MAX_DELAY_MS: i64 = 5000;
+
+/// Returns the time in milliseconds since the Unix epoch.
+pub(crate) fn now_ms() -> i64 {
+    UNIX_EPOCH.elapsed().unwrap_or_default().as_millis() as i64
+}
 
 /// The amount of load and its target.
 #[derive(Clone, Debug)]
@@ -51,6 +59,8 @@ pub(crate) struct Plan {
     pub(crate) rate: u32,
     /// The minimum size of a value in bytes.
     pub(crate) value_bytes: usize,
+    /// Whether a tenth of the records have a delivery time.
+    pub(crate) delays: bool,
     /// Whether consumers read during the whole run.
     pub(crate) consume: bool,
     /// Lists of the nodes' addresses. Each client uses a list that starts with a different node.
@@ -168,6 +178,14 @@ impl Load {
             self.consumers.spawn_on(read_ranges(ranges), &handle);
         }
         Ok(())
+    }
+
+    pub(crate) fn runtime(&self) -> Handle {
+        self.runtime.handle().clone()
+    }
+
+    pub(crate) fn client(&self) -> Client {
+        self.client.clone()
     }
 
     pub(crate) fn shared(&self) -> Arc<Shared> {
@@ -304,7 +322,7 @@ impl Load {
 }
 
 /// Creates the topic. Retries because a cluster that has just started may reject the request.
-async fn create(admin: &Admin, topic: NewTopic) -> Result<()> {
+pub(crate) async fn create(admin: &Admin, topic: NewTopic) -> Result<()> {
     let deadline = Instant::now() + READ_TIMEOUT;
     loop {
         match admin.create_topic(topic.clone()).await {
@@ -375,7 +393,15 @@ async fn send(
 ) {
     let sent = shared.history.lock().send(number);
     let value = sent.value(shared.plan.value_bytes);
-    let record = Record::new(TOPIC).key(key).value(&value);
+    let is_delayed = shared.plan.delays && rand::random_ratio(1, 10);
+    let time = is_delayed.then(|| (now_ms() + rand::random_range(0..MAX_DELAY_MS)).to_string());
+    let header = time
+        .as_ref()
+        .map(|time| (headers::DELIVER_AT, Some(time.as_bytes())));
+    let record = Record::new(TOPIC)
+        .key(key)
+        .value(&value)
+        .headers(header.as_slice());
     match producer.enqueue(record).await {
         Ok(delivery) => {
             open.fetch_add(1, Ordering::Relaxed);

@@ -20,6 +20,7 @@ mod network;
 mod node;
 mod outages;
 mod proxy;
+mod queues;
 mod rounds;
 mod shell;
 mod trials;
@@ -73,6 +74,10 @@ enum Scenario {
     Groups,
     /// Measure the pause of a group when its coordinator is killed
     CoordinatorKill,
+    /// Inject rounds of faults while queues and schedules are active, and check their history
+    Queues,
+    /// Measure the time from the election of a partition's leader to its queue's next delivery
+    QueueFailover,
     /// Kill a majority of the nodes, and check that errors name them
     LostQuorum,
     /// Start a node on an older copy of its data directory, and check that it is rejected
@@ -113,11 +118,12 @@ struct Args {
     /// The number of consumer groups
     #[arg(long, default_value_t = 2, value_parser = clap::value_parser!(u16).range(1..))]
     groups: u16,
-    /// The maximum number of members of each group
+    /// The maximum number of members of each group or queue
     #[arg(long, default_value_t = 4, value_parser = clap::value_parser!(u16).range(1..))]
     members: u16,
     /// The number of trials for each failure in leader-kill, of trials in coordinator-kill,
-    /// lost-quorum and rollback, and of restarts of all nodes in rolling-restart and upkeep
+    /// queue-failover, lost-quorum and rollback, and of restarts of all nodes in rolling-restart
+    /// and upkeep
     #[arg(long, default_value_t = 3)]
     trials: u32,
     /// The node failures of leader-kill and groups; default: all
@@ -154,7 +160,7 @@ fn start() -> Result<bool> {
     }
     end_on_signals()?;
     let faults = match args.scenario {
-        Scenario::Rounds => available_faults(&args, isolated)?,
+        Scenario::Rounds | Scenario::Queues => available_faults(&args, isolated)?,
         _ => Vec::new(),
     };
     let directory = quipu
@@ -264,6 +270,10 @@ fn run(args: &Args, config: ClusterConfig, faults: &[Fault]) -> Result<bool> {
             let (size, losses) = (size(args), losses(args, isolated));
             groups::run(&mut cluster, &mut load, size, &losses, rounds, args.seed)?
         }
+        Scenario::Queues => queues::run(&mut cluster, &mut load, args.members, |cluster, load| {
+            run_rounds(args, cluster, load, faults)
+        })?,
+        Scenario::QueueFailover => queues::failover::run(&mut cluster, &load, args.trials)?,
         Scenario::CoordinatorKill => {
             groups::lose_coordinators(&mut cluster, &mut load, size(args), args.trials)?
         }
@@ -311,15 +321,22 @@ fn plan(args: &Args, cluster: &Cluster) -> Plan {
     let count = cluster.nodes.len();
     // Use one producer and one partition, because acknowledgements of other producers would hide
     // the pauses.
-    let alone = args.scenario == Scenario::LeaderKill;
+    let alone = matches!(
+        args.scenario,
+        Scenario::LeaderKill | Scenario::QueueFailover
+    );
     Plan {
         partitions: if alone { 1 } else { args.partitions },
         replication_factor: REPLICAS as u32,
         producers: if alone { 1 } else { args.producers },
         rate: args.rate,
         value_bytes: 40,
+        delays: args.scenario == Scenario::Queues,
         consume: args.scenario == Scenario::Rounds,
         addresses: (0..count).map(|first| cluster.addresses(first)).collect(),
-        default_timeouts: !matches!(args.scenario, Scenario::Rounds | Scenario::Groups),
+        default_timeouts: !matches!(
+            args.scenario,
+            Scenario::Rounds | Scenario::Groups | Scenario::Queues
+        ),
     }
 }

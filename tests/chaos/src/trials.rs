@@ -17,7 +17,7 @@ use crate::{
 };
 
 /// The time between two trials in which the producers catch up.
-const SETTLE_DELAY: Duration = Duration::from_secs(3);
+pub(crate) const SETTLE_DELAY: Duration = Duration::from_secs(3);
 /// The maximum time until the next acknowledgement.
 const RECOVERY_TIMEOUT: Duration = Duration::from_secs(60);
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
@@ -121,7 +121,8 @@ pub(crate) fn print_quantiles(name: &str, mut pauses: Vec<Duration>) {
     );
 }
 
-fn leader(load: &Load) -> Result<u8> {
+/// Returns the leader of the topic's first partition.
+pub(crate) fn leader(load: &Load) -> Result<u8> {
     let deadline = Instant::now() + RECOVERY_TIMEOUT;
     loop {
         let topic = load.call_admin(|admin| async move { admin.describe_topic(TOPIC).await });

@@ -34,6 +34,7 @@ use crate::{
     mutants::Mutant,
     network::Network,
     placement::Placement,
+    queues::{self, history::History},
     replicas,
     rng::Rng,
     trace::{Trace, note},
@@ -63,6 +64,8 @@ pub(crate) struct ClusterConfig {
     pub(crate) compacts: bool,
     /// Whether there is an additional partition for a consumer group.
     pub(crate) groups: bool,
+    /// Whether there are additional partitions for queues.
+    pub(crate) queues: bool,
     /// Whether records are deleted by age while clocks are wrong.
     pub(crate) clocks: bool,
 }
@@ -87,6 +90,7 @@ pub(crate) struct Cluster {
     pub(crate) mutant: Option<Mutant>,
     pub(crate) placement: Placement,
     pub(crate) corruption: Corruption,
+    pub(crate) queue_history: Arc<Mutex<History>>,
     /// Whether the producers' topic is compacted.
     compacts: bool,
     /// Whether retention goes by the age of records instead of their number.
@@ -137,6 +141,8 @@ pub(crate) struct RunningNode {
     pub(crate) replicas: Replicas,
     /// The group coordinator, if the node has a replica of its partition.
     pub(crate) groups: Arc<Mutex<Option<Arc<StandaloneCoordinator>>>>,
+    /// The queue coordinator, if the node has a replica of its partition.
+    pub(crate) queues: Arc<Mutex<Option<Arc<queues::Coordinator>>>>,
 }
 
 pub(crate) type Replicas = Arc<Mutex<BTreeMap<PartitionKey, Partition>>>;
@@ -171,6 +177,7 @@ impl Cluster {
         });
         let keys: Vec<PartitionKey> = keys
             .chain(config.groups.then_some(GROUP_PARTITION))
+            .chain(queues::PARTITIONS.into_iter().filter(|_| config.queues))
             .collect();
         let start = Instant::now();
         let states = nodes.iter().map(|node| {
@@ -187,6 +194,7 @@ impl Cluster {
             states: Arc::new(Mutex::new(states.collect())),
             placement: Placement::new(&nodes, &keys, config.replicas),
             corruption: Corruption::default(),
+            queue_history: Arc::default(),
             compacts: config.compacts,
             deletes_by_age: config.clocks,
             producer_clock: Arc::new(NodeClock::new(start)),
@@ -229,10 +237,7 @@ impl Cluster {
 
     /// Returns the partitions that producers write to.
     pub(crate) fn producer_partitions(&self) -> impl Iterator<Item = PartitionKey> + use<'_> {
-        self.keys
-            .iter()
-            .copied()
-            .filter(|key| *key != GROUP_PARTITION)
+        self.keys.iter().copied().filter(|key| key.topic == TOPIC)
     }
 
     pub(crate) fn is_compacted(&self, key: PartitionKey) -> bool {
@@ -244,10 +249,12 @@ impl Cluster {
         self.up(node)?.groups.lock().clone()
     }
 
-    /// Stops the group coordinator of a node if its partition is `key`.
-    pub(crate) fn stop_groups(&self, up: &RunningNode, key: PartitionKey) {
+    /// Stops the coordinator that runs beside a replica, if there is one.
+    pub(crate) fn stop_coordinator(&self, up: &RunningNode, key: PartitionKey) {
         if key == GROUP_PARTITION {
             up.groups.lock().take();
+        } else if key == queues::STATE_PARTITION {
+            up.queues.lock().take();
         }
     }
 
@@ -264,10 +271,14 @@ impl Cluster {
         Some(self.states.lock().get(&node)?.clock.now())
     }
 
+    pub(crate) fn true_time(&self) -> TimestampMs {
+        self.producer_clock.now()
+    }
+
     /// Returns the timestamp of a new record.
     pub(crate) fn record_timestamp(&self) -> TimestampMs {
         match self.deletes_by_age {
-            true => self.producer_clock.now(),
+            true => self.true_time(),
             false => TimestampMs::new(EPOCH_MS),
         }
     }
@@ -319,6 +330,7 @@ impl Cluster {
                 .catch_up_threshold_bytes(CATCH_UP_THRESHOLD_BYTES),
             replicas: Replicas::default(),
             groups: Arc::default(),
+            queues: Arc::default(),
         };
         for key in &self.keys {
             // On a full disk, creating a new replica fails. `replicas::reconcile` retries it.
@@ -397,6 +409,8 @@ impl Cluster {
         let partition = starting.await?;
         if key == GROUP_PARTITION {
             *up.groups.lock() = groups::serve(self, node, &partition);
+        } else if key == queues::STATE_PARTITION {
+            *up.queues.lock() = queues::Coordinator::start(self, node, &partition);
         }
         self.network.serve(node, partition.clone());
         up.replicas.lock().insert(key, partition);
@@ -495,6 +509,7 @@ impl Cluster {
         match std::mem::replace(&mut state.status, NodeStatus::Starting) {
             NodeStatus::Running(up) => {
                 up.groups.lock().take();
+                up.queues.lock().take();
                 Some(up)
             }
             other => {

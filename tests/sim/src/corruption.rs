@@ -124,7 +124,8 @@ pub(crate) async fn inject_corruption(
     }
     corrupt_random_byte(cluster, node, false, &mut rng);
     sleep(duration / 4).await;
-    if rng.per_mille(500) {
+    // The check of retention by age would report the trimmed records as deleted too early.
+    if rng.per_mille(500) && !cluster.deletes_by_age {
         trim_other_replicas(cluster, node).await;
     }
     cluster.start(node).await;

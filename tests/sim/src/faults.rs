@@ -246,7 +246,8 @@ async fn disk(cluster: &Cluster, fault: Fault, node: NodeId, duration: Duration,
         Fault::FailingWrite => faulty_disk.fail_write_at(1 + number % 40),
         Fault::FullDisk | Fault::FullDiskRestart => {
             let used = u64::MAX - faulty_disk.free_bytes().unwrap_or(u64::MAX);
-            faulty_disk.set_capacity(used + number % (128 << 10));
+            // The sum can wrap if the disk is already full. It then stays full.
+            faulty_disk.set_capacity(used.wrapping_add(number % (128 << 10)));
             tokio::time::sleep(duration / 2).await;
             if fault == Fault::FullDiskRestart {
                 let kind = match number.is_multiple_of(3) {

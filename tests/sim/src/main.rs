@@ -21,6 +21,7 @@ mod load;
 mod mutants;
 mod network;
 mod placement;
+mod queues;
 mod readers;
 mod reassignments;
 mod replicas;
@@ -82,6 +83,10 @@ struct Options {
     /// Start older copies of data directories, which other nodes must reject.
     #[arg(long)]
     rollbacks: bool,
+    /// Run queues instead of a consumer group and compaction. With `--mutants`, run the mutants of
+    /// queues instead of the others.
+    #[arg(long)]
+    queues: bool,
     /// Run every mutant until an invariant detects it, for at most `--seeds` seeds each.
     #[arg(long)]
     mutants: bool,
@@ -104,13 +109,14 @@ impl Options {
         };
         // Corruption could hide the effects of other mutants.
         let corrupts = self.corrupts || (self.mutant.is_none() && seed % 5 == 2);
+        let queues = self.queues || self.mutant.is_some_and(Mutant::needs_queues);
         let compacts = match self.mutant {
             Some(mutant) => mutant.needs_compaction(),
-            None => seed.is_multiple_of(COMPACTED_SEED_INTERVAL),
+            None => !queues && seed.is_multiple_of(COMPACTED_SEED_INTERVAL),
         };
         let groups = match self.mutant {
             Some(mutant) => mutant.needs_groups(),
-            None => seed % 3 != 1,
+            None => !queues && seed % 3 != 1,
         };
         Plan {
             seed,
@@ -125,6 +131,7 @@ impl Options {
             rollbacks: self.rollbacks,
             compacts,
             groups,
+            queues,
             print: self.print,
         }
     }

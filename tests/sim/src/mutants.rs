@@ -77,6 +77,26 @@ pub(crate) enum Mutant {
     IgnoresCommitErrors,
     /// A leader deletes by age without comparing its clock with those of the other nodes.
     TrustsOwnClock,
+    /// A queue releases its locks when it has loaded its state.
+    ForgetsLocks,
+    /// A queue responds before its changes are committed.
+    AnswersBeforeCommit,
+    /// A queue keeps some accepts only in memory.
+    ForgetsAccepts,
+    /// A queue delivers some messages although their key is busy.
+    IgnoresBusyKey,
+    /// A queue keeps the latest time of day that it has seen, even if the clock is set back.
+    IgnoresClockSetBack,
+    /// A queue finishes scheduled messages when they are due.
+    DropsScheduled,
+    /// A queue finishes dead letters even if their append has failed.
+    FinishesUnstoredDeadLetters,
+    /// A queue uses a new producer epoch when it retries a batch of dead letters.
+    RenumbersDeadLetters,
+    /// A queue limits the distance from its first unfinished message, as Kafka does.
+    LimitsOffsetWindow,
+    /// A queue takes new messages although its memory is used up.
+    IgnoresMemoryLimit,
 }
 
 impl Mutant {
@@ -95,6 +115,23 @@ impl Mutant {
         matches!(
             self,
             Self::KeepsRevokedPartitions | Self::IgnoresCommitErrors
+        )
+    }
+
+    /// Returns whether the mutant has an effect only if there are queues.
+    pub(crate) fn needs_queues(self) -> bool {
+        matches!(
+            self,
+            Self::ForgetsLocks
+                | Self::AnswersBeforeCommit
+                | Self::ForgetsAccepts
+                | Self::IgnoresBusyKey
+                | Self::IgnoresClockSetBack
+                | Self::DropsScheduled
+                | Self::FinishesUnstoredDeadLetters
+                | Self::RenumbersDeadLetters
+                | Self::LimitsOffsetWindow
+                | Self::IgnoresMemoryLimit
         )
     }
 
@@ -164,6 +201,27 @@ impl Mutant {
             Self::KeepsRevokedPartitions => &["exclusive"],
             Self::IgnoresCommitErrors => &["committed"],
             Self::TrustsOwnClock => &["retained"],
+            Self::ForgetsLocks => &["held"],
+            // If the epoch of a batch of dead letters is lost, the next leader uses a fenced epoch.
+            // The queue then never becomes empty.
+            Self::AnswersBeforeCommit => &[
+                "counted",
+                "settled",
+                "held",
+                "due",
+                "dead",
+                "keyed",
+                "kept",
+                "independent",
+            ],
+            Self::ForgetsAccepts => &["settled", "dead"],
+            Self::IgnoresBusyKey => &["keyed"],
+            Self::IgnoresClockSetBack => &["due"],
+            Self::DropsScheduled => &["kept"],
+            Self::FinishesUnstoredDeadLetters => &["dead", "kept"],
+            Self::RenumbersDeadLetters => &["dead"],
+            Self::LimitsOffsetWindow => &["independent"],
+            Self::IgnoresMemoryLimit => &["bounded"],
         }
     }
 }

@@ -56,7 +56,7 @@ async fn remove(cluster: &Cluster, node: NodeId, up: &RunningNode, key: Partitio
     cluster.network.stop_serving(node, key);
     let replica = up.replicas.lock().remove(&key);
     if let Some(replica) = replica {
-        cluster.stop_groups(up, key);
+        cluster.stop_coordinator(up, key);
         replica.shutdown().await;
     }
     match up.store.remove_partition(key) {

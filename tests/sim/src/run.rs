@@ -33,6 +33,7 @@ use crate::{
     liveness,
     load::{Producer, Progress},
     mutants::{self, Mutant},
+    queues::{self, QueueLoad},
     readers::Reader,
     reassignments, retention,
     rng::Rng,
@@ -64,6 +65,8 @@ pub(crate) struct Plan {
     pub(crate) compacts: bool,
     /// Whether there is an additional partition for a consumer group.
     pub(crate) groups: bool,
+    /// Whether there are additional partitions for queues.
+    pub(crate) queues: bool,
     /// Whether the trace is printed to standard error.
     pub(crate) print: bool,
 }
@@ -145,6 +148,7 @@ async fn simulate(plan: Plan, trace_sender: &mpsc::Sender<Trace>) -> Outcome {
         replicas: plan.replicas,
         compacts: plan.compacts,
         groups: plan.groups,
+        queues: plan.queues,
         clocks: plan.clocks,
     };
     let cluster = Cluster::new(plan.seed, config, trace.clone(), plan.mutant);
@@ -227,6 +231,10 @@ impl Simulation {
         }
         let producers = self.start_producers();
         let members = self.start_members();
+        let queues = match self.plan.queues {
+            true => Some(QueueLoad::start(cluster, self.plan.seed).await),
+            false => None,
+        };
         let cleanup = self.for_each_key(20_000, clean_up);
         let mut fault_tasks = self.for_each_key(30_000, reassignments::request_reassignments);
         fault_tasks.extend(self.for_each_key(40_000, transfers::run));
@@ -247,6 +255,9 @@ impl Simulation {
         end_members(members).await;
         corruption::wait_repaired(cluster).await;
         steady_state::finish_reassignments(cluster, self.plan.replicas).await;
+        if let Some(queues) = queues {
+            cluster.invariants.note(queues.finish().await);
+        }
         steady_state::transfer_leaders(cluster).await;
         let down = steady_state::quiesce_and_wake(cluster).await;
         self.wait_for_producers(&producers).await;
@@ -476,6 +487,7 @@ impl Simulation {
 /// Removes old records by compaction or retention.
 async fn clean_up(cluster: Cluster, key: PartitionKey, rng: Rng) {
     match cluster.is_compacted(key) {
+        _ if queues::PARTITIONS.contains(&key) => {}
         true => compaction::run(cluster, key, rng).await,
         false if cluster.deletes_by_age => wrong_clocks::enforce_retention(cluster, key, rng).await,
         false => retention::run(cluster, key, rng).await,

@@ -109,6 +109,7 @@ fn arguments(options: &Options, seed: u64, mutant: Option<Mutant>) -> Vec<String
     arguments.extend(options.corrupts.then(|| "--rot".to_owned()));
     arguments.extend(options.clocks.then(|| "--clocks".to_owned()));
     arguments.extend(options.rollbacks.then(|| "--rollbacks".to_owned()));
+    arguments.extend(options.queues.then(|| "--queues".to_owned()));
     let name = mutant.and_then(|mutant| mutant.to_possible_value());
     arguments.extend(name.map(|name| format!("--mutant={}", name.get_name())));
     arguments
@@ -210,7 +211,8 @@ fn show(options: &Options, seed: u64, report: Report) -> Report {
 pub(crate) fn mutants(options: &Options) -> anyhow::Result<bool> {
     let mut all_caught = true;
     for mutant in Mutant::value_variants() {
-        if mutant.needs_corruption() && !options.corrupts {
+        if mutant.needs_corruption() && !options.corrupts || mutant.needs_queues() != options.queues
+        {
             continue;
         }
         let mut caught = None;

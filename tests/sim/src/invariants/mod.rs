@@ -13,6 +13,7 @@ mod no_duplicates;
 mod one_leader;
 mod order;
 pub(crate) mod progress;
+pub(crate) mod queues;
 pub(crate) mod quiescence;
 mod removed;
 pub(crate) mod repaired;
