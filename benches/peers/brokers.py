@@ -11,6 +11,8 @@ import time
 from tools import sh
 
 TIMEOUT = 180
+# The start script in Debian's package. The wrapper in the PATH would change to another user.
+RABBITMQ = pathlib.Path("/usr/lib/rabbitmq/bin/rabbitmq-server")
 # The same JVM options as in Kafka's start script.
 JVM = [
     "-Xms1G",
@@ -22,9 +24,10 @@ JVM = [
     "-XX:+ExplicitGCInvokesConcurrent",
     "-Djava.awt.headless=true",
 ]
-# Kafka's defaults, except for the replication factors, which must be 1 on a single node, and two
+# Kafka's defaults, except for the replication factors, which must be 1 on a single node, and three
 # delays that are not part of the measurement: the wait for more group members before the first
-# rebalance, and the minute before files of deleted topics are removed.
+# rebalance, the wait for a share group's first assignment, and the minute before files of deleted
+# topics are removed.
 PROPERTIES = """process.roles=broker,controller
 node.id=1
 controller.quorum.voters=1@{controller}
@@ -38,6 +41,8 @@ transaction.state.log.min.isr=1
 share.coordinator.state.topic.replication.factor=1
 share.coordinator.state.topic.min.isr=1
 group.initial.rebalance.delay.ms=0
+group.share.min.heartbeat.interval.ms=500
+group.share.heartbeat.interval.ms=500
 log.segment.delete.delay.ms=1000
 """
 
@@ -115,3 +120,32 @@ def kafka(folder, jars):
     cluster = sh(*storage, "random-uuid").split()[-1]
     sh(*storage, "format", "-t", cluster, "-c", properties)
     return Broker("Kafka", folder, bootstrap, ["java", *JVM, "-cp", jars, "kafka.Kafka", properties])
+
+
+def epmd(folder):
+    """Starts Erlang's port mapper. Otherwise, RabbitMQ would start one that outlives it."""
+    folder.mkdir()
+    address = free_address()
+    host, port = address.split(":")
+    return Broker("epmd", folder, address, ["epmd", "-address", host, "-port", port])
+
+
+def rabbitmq(folder, port_mapper):
+    """Starts RabbitMQ with its default settings and without plugins."""
+    folder.mkdir()
+    address = free_address()
+    (folder / "rabbitmq.conf").write_text(f"listeners.tcp.1 = {address}\n")
+    environment = {
+        "HOME": folder,
+        "ERL_EPMD_PORT": port_mapper.bootstrap.split(":")[1],
+        "RABBITMQ_NODENAME": "bench@localhost",
+        "RABBITMQ_DIST_PORT": free_address().split(":")[1],
+        "RABBITMQ_CONFIG_FILE": folder / "rabbitmq.conf",
+        "RABBITMQ_ENABLED_PLUGINS_FILE": folder / "plugins",
+        "RABBITMQ_MNESIA_BASE": folder / "data",
+        "RABBITMQ_LOG_BASE": folder,
+        # With this variable, the start script replaces itself with the broker instead of forking.
+        "RUNNING_UNDER_SYSTEMD": "true",
+        "RABBITMQ_SERVER_ADDITIONAL_ERL_ARGS": "-kernel inet_dist_use_interface {127,0,0,1}",
+    }
+    return Broker("RabbitMQ", folder, address, ["env", *(f"{name}={value}" for name, value in environment.items()), RABBITMQ])

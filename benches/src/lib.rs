@@ -1,5 +1,6 @@
 //! Compares Quipu with the limits of the machine in the same run: the throughput of a bare gRPC
 //! stream and of synced writes to a bare disk. The program is `src/bin/end_to_end.rs`.
+//! `src/bin/queues.rs` measures queues.
 #![forbid(unsafe_code)]
 #![allow(
     clippy::disallowed_methods,
@@ -12,5 +13,6 @@ pub mod broker;
 pub mod disk;
 pub mod load;
 pub mod process;
+pub mod queues;
 pub mod report;
 pub mod scenarios;

@@ -71,6 +71,11 @@ impl Outcome {
 /// # Errors
 /// Returns an error if no server listens at the address.
 pub async fn connect(address: &str) -> Result<Client> {
+    Ok(LogClient::new(channel(address).await?).max_decoding_message_size(64 << 20))
+}
+
+/// Opens a connection like [`connect`], for any service.
+pub(crate) async fn channel(address: &str) -> Result<Channel> {
     let channel = Endpoint::from_shared(format!("http://{address}"))?
         .max_frame_size(MAX_FRAME)
         .initial_stream_window_size(STREAM_WINDOW)
@@ -78,7 +83,7 @@ pub async fn connect(address: &str) -> Result<Client> {
         .tcp_nodelay(true)
         .connect()
         .await?;
-    Ok(LogClient::new(channel).max_decoding_message_size(64 << 20))
+    Ok(channel)
 }
 
 fn request(load: &Load, number: u64) -> ProduceRequest {
