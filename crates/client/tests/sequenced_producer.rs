@@ -61,7 +61,7 @@ async fn batch_resent_after_process_kill_is_stored_once() {
         let stored = send(&restarted_producer(&broker, id), first, &values).await;
         assert_eq!(stored.unwrap(), Some(Offset::new(first)));
     }
-    // Store the batch of the killed process that was still in flight.
+    // The killed process had a batch in flight. Let it reach the broker now.
     assert_eq!(broker.append_late_requests(), [None]);
     assert_eq!(broker.values(0), ["a", "b", "c", "d"]);
 }

@@ -27,7 +27,7 @@ use crate::{
     routing::connect,
 };
 
-/// The time limit for the leaders of all partitions.
+/// How long to wait until the leaders of all partitions have answered.
 const TIMEOUT: Duration = Duration::from_secs(10);
 /// How long a leader waits until it also leads the state partitions. It is shorter than
 /// [`TIMEOUT`], so that the results for the other partitions arrive in time.

@@ -26,7 +26,8 @@ const MAX_CONNECTIONS: usize = 64;
 /// reconnect. The value is not a multiple of the usual scrape intervals, so that connections do not
 /// end during a scrape.
 const MAX_AGE: Duration = Duration::from_secs(67);
-/// The time limit for a new connection to receive the first bytes of a response. It includes the
+/// The maximum time from accepting a connection until the broker starts its first response. It
+/// includes the
 /// time to send the request.
 const FIRST_RESPONSE_TIMEOUT: Duration = Duration::from_secs(30);
 /// The pause after a connection could not be accepted, usually because there are no free file

@@ -123,7 +123,7 @@ pub(crate) enum ImageError {
     )]
     StaleReassignment { id: TopicId, partition: PartitionId },
     #[error(
-        "a record reserves producer ids from {next} on, but an earlier one reserved ids from {reserved} on"
+        "a record reserves producer ids below {next}, but an earlier one reserved ids below {reserved}"
     )]
     ProducerIdsNotIncreasing { next: i64, reserved: i64 },
     #[error(transparent)]

@@ -47,7 +47,7 @@ const LEAVE_GROUP_STATIC_MEMBER_EPOCH: i32 = -2;
 const UNCHANGED_TIMEOUT: i32 = -1;
 /// The first version in which members create their own ids.
 const CLIENT_MEMBER_ID_MIN_VERSION: i16 = 1;
-/// The type of members that consume topics.
+/// The type of members that use the consumer protocol.
 const CONSUMER_MEMBER: i8 = 1;
 
 /// Converts an epoch to the 31 bits of the protocol.

@@ -100,7 +100,7 @@ pub(crate) async fn metadata(
         }
     }
     for topic in &mut topics {
-        // There are no operations for a topic whose id is unknown.
+        // A topic that was requested by an unknown id has no name. Omit its authorized operations.
         let requested = request.include_topic_authorized_operations && topic.name.is_some();
         topic.topic_authorized_operations = operations_if_requested(requested, TOPIC_OPERATIONS);
     }

@@ -59,7 +59,8 @@ pub(super) async fn change(
     if !queue.owns_topic() {
         changes.check_foreign_topic(&queue.topic)?;
     }
-    // Unlike a change of the group, this also checks the settings against the topic.
+    // Use `create_queue`, because it checks the settings against the topic. Changing the group's
+    // settings directly would skip that check.
     caller
         .session
         .create_queue(

@@ -28,8 +28,7 @@ pub struct ClassicJoin {
     /// Whether a new member first receives its id and then joins again with it. This prevents a
     /// client that retries after lost responses from creating unused members.
     pub requires_known_member_id: bool,
-    /// Whether the member supports a response that makes it the leader without an assignment to
-    /// compute.
+    /// Whether the member, as the group leader, can skip computing the assignment.
     pub supports_skip_assignment: bool,
     /// The client id, for display only.
     pub client: Box<str>,

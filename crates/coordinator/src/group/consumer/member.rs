@@ -23,7 +23,7 @@ pub(super) struct Revocation {
 }
 
 impl Revocation {
-    /// The deadline of a revocation that a heartbeat response has not delivered yet. The timeout
+    /// A placeholder deadline, used until a heartbeat response delivers the revocation. The timeout
     /// starts with the delivery.
     pub(super) const NOT_DELIVERED: Duration = Duration::MAX;
 }

@@ -48,7 +48,7 @@ fn a_closed_session_returns_its_records_without_a_failure() {
         assert_eq!(harness.acquire(&a, 3), [(1, 4, delivery)]);
         harness.end_session(&a, SessionEnd::Closed);
     }
-    // A lost session counts, because a record may have crashed the member.
+    // A lost session counts as a failed delivery, because a record may have crashed the member.
     for delivery in 6..=7 {
         assert_eq!(harness.acquire(&a, 3), [(1, 4, delivery)]);
         harness.end_session(&a, SessionEnd::Lost);
