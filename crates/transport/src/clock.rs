@@ -240,7 +240,15 @@ impl ClusterClock {
             let differs = ClockProblem::Differs(own.saturating_sub(median));
             (agreement, (!agree(own, median)).then_some(differs))
         };
-        *self.agreement.write() = agreement;
+        let previous = *self.agreement.read();
+        *self.agreement.write() = match (agreement, previous) {
+            // The last agreement no longer confirms a time, but it still corrects a wrong clock.
+            (Agreement::None, Agreement::Majority { base_ms, .. }) => Agreement::Majority {
+                base_ms,
+                until: now,
+            },
+            _ => agreement,
+        };
         let before = std::mem::replace(&mut others.problem, problem);
         match (before, problem) {
             (None, Some(problem)) => tracing::warn!("{problem}"),
@@ -374,5 +382,16 @@ mod tests {
         own.advance(Duration::from_secs(10));
         clock.note(NodeId::new(2), TimestampMs::new(NOW + 10_000), asked);
         assert_eq!(clock.confirmed(), None);
+    }
+
+    #[test]
+    fn last_majority_corrects_the_clock_while_no_majority_agrees() {
+        let hours = |count: i64| TimestampMs::new(1_700_000_000_000 + count * 3_600_000);
+        let clock = ClusterClock::new(Arc::new(ManualClock::new(hours(1))));
+        clock.set_others(&[2, 3].map(NodeId::new).into());
+        for (node, time) in [(2, hours(0)), (3, hours(0)), (3, hours(2))] {
+            clock.note(NodeId::new(node), time, clock.monotonic());
+        }
+        assert_eq!((clock.now(), clock.confirmed()), (hours(0), None));
     }
 }
