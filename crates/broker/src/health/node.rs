@@ -64,6 +64,8 @@ fn own_problems(core: &Core) -> Vec<NodeProblem> {
         add(ProblemKind::NodeDiskFailed, failure.to_string());
     }
     if let Some(reason) = out_of_service(core) {
+        // A rejected node may be the missing voter, or the leader that this node still remembers.
+        let reason = core.node_addresses.with_rejections(&reason);
         add(ProblemKind::NodeNotReady, reason);
     }
     for (memory, requests) in [
@@ -97,8 +99,7 @@ fn out_of_service(core: &Core) -> Option<String> {
     } else if *core.removed.borrow() {
         Some("the node was removed from the cluster: it may be shut down".to_owned())
     } else if core.metadata_leader().is_none() {
-        let reason = "the metadata partition has no known leader";
-        Some(core.node_addresses.with_rejections(reason))
+        Some("the metadata partition has no known leader".to_owned())
     } else if !*core.ready.borrow() {
         Some("the node is not registered with its cluster yet".to_owned())
     } else if starting > 0 {
