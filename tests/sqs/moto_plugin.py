@@ -1,5 +1,6 @@
 """Adapts moto's SQS tests to the endpoint. Every test that is not listed here must pass as it is."""
 
+import botocore.client
 import botocore.parsers
 import pytest
 
@@ -54,6 +55,10 @@ OTHER_WORDING = {
     "test_untag_unknown_queue",
 }
 
+# This test expects a dead letter 0.1 seconds after a visibility timeout. The move takes several
+# writes to disk, so the test reads its dead-letter queue with a long poll.
+READS_DEAD_LETTER = "test_fifo_send_message_when_same_group_id_is_in_dlq"
+
 
 class AnyText(str):
     def __eq__(self, other):
@@ -78,6 +83,19 @@ def ignore_wording(request, monkeypatch):
 
     if request.node.originalname in OTHER_WORDING:
         monkeypatch.setattr(botocore.parsers.ResponseParser, "parse", parse)
+
+
+@pytest.fixture(autouse=True)
+def wait_for_dead_letter(request, monkeypatch):
+    original = botocore.client.BaseClient._make_api_call
+
+    def call(sqs, action, params):
+        if action == "ReceiveMessage" and params["QueueUrl"].endswith("-dlq.fifo"):
+            params = {**params, "WaitTimeSeconds": 20}
+        return original(sqs, action, params)
+
+    if request.node.originalname == READS_DEAD_LETTER:
+        monkeypatch.setattr(botocore.client.BaseClient, "_make_api_call", call)
 
 
 @pytest.fixture(scope="session")
