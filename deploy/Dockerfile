@@ -2,8 +2,11 @@
 #
 # Build the image:
 #   deploy/build-static && docker build -t quipu -f deploy/Dockerfile target/image
-# Run a single node:
-#   docker run -d -v quipu-data:/var/lib/quipu quipu server --node-id 1
+# Create the certificates and run a single node, which does not get the volume with the CA's key:
+#   docker run --rm -v quipu-ca:/certs -v quipu-node:/certs/nodes/localhost \
+#     quipu cert init /certs --node localhost
+#   docker run -d -v quipu-data:/var/lib/quipu -v quipu-node:/etc/quipu/certs:ro \
+#     -e QUIPU_CERTS_DIR=/etc/quipu/certs quipu server --node-id 1
 # Run a client command:
 #   docker exec CONTAINER /quipu topic list
 #
@@ -11,8 +14,11 @@
 # deploy/compose.yaml and deploy/helm/quipu.
 FROM scratch
 COPY quipu /quipu
-# A new volume that is mounted here inherits the owner of this directory.
+# A new volume that is mounted on one of these empty directories inherits its owner.
 COPY --chown=65532:65532 data /var/lib/quipu
+COPY --chown=65532:65532 data /certs
+COPY --chown=65532:65532 data /certs/nodes
+COPY --chown=65532:65532 data /certs/nodes/localhost
 USER 65532:65532
 ENV QUIPU_DATA_DIR=/var/lib/quipu
 VOLUME /var/lib/quipu

@@ -6,17 +6,22 @@
 #
 # The brokers advertise names that only resolve in this network. Run clients with `exec` as above,
 # or in the same network:
-#   docker run -i --rm --network quipu quipu topic list --broker broker-1:9093
-x-broker: &broker
+#   docker compose -f deploy/compose.yaml run --rm admin topic list
+x-container: &container
   image: quipu
+  read_only: true
+  cap_drop: [ALL]
+  security_opt: ["no-new-privileges:true"]
+
+x-broker: &broker
+  <<: *container
+  depends_on:
+    admin: {condition: service_completed_successfully}
   # Restart a broker that was killed or whose disk failed, but not one that was stopped manually.
   restart: unless-stopped
   # After SIGTERM, the broker transfers its leaderships, completes requests in flight and writes a
   # checkpoint.
   stop_grace_period: 60s
-  read_only: true
-  cap_drop: [ALL]
-  security_opt: ["no-new-privileges:true"]
   ulimits:
     nofile: 16384
   # This only checks that the broker responds. For the health of the cluster, use `quipu cluster
@@ -31,8 +36,19 @@ x-broker: &broker
 x-environment: &environment
   QUIPU_VOTERS: 1@broker-1:9093,2@broker-2:9093,3@broker-3:9093
   QUIPU_MEMORY: 256MiB
+  # The broker, its health check and commands in its container use this certificate.
+  QUIPU_CERTS_DIR: /etc/quipu/certs
 
 services:
+  # Creates the certificates at the first start, and exits. Only this service has the key of the CA.
+  # The brokers share a machine, so they also share a certificate.
+  admin:
+    <<: *container
+    command: cert init /certs --if-missing --node localhost,broker-1,broker-2,broker-3
+    environment:
+      QUIPU_BROKER: broker-1:9093,broker-2:9093,broker-3:9093
+      QUIPU_CERTS_DIR: /certs/users/admin
+    volumes: ["ca:/certs", "node-certs:/certs/nodes/localhost"]
   broker-1:
     <<: *broker
     environment:
@@ -40,7 +56,7 @@ services:
       QUIPU_NODE_ID: 1
       QUIPU_ADVERTISED_GRPC: broker-1:9093
       QUIPU_KAFKA_ADVERTISE: broker-1:9092
-    volumes: ["data-1:/var/lib/quipu"]
+    volumes: ["data-1:/var/lib/quipu", "node-certs:/etc/quipu/certs:ro"]
   broker-2:
     <<: *broker
     environment:
@@ -48,7 +64,7 @@ services:
       QUIPU_NODE_ID: 2
       QUIPU_ADVERTISED_GRPC: broker-2:9093
       QUIPU_KAFKA_ADVERTISE: broker-2:9092
-    volumes: ["data-2:/var/lib/quipu"]
+    volumes: ["data-2:/var/lib/quipu", "node-certs:/etc/quipu/certs:ro"]
   broker-3:
     <<: *broker
     environment:
@@ -56,9 +72,11 @@ services:
       QUIPU_NODE_ID: 3
       QUIPU_ADVERTISED_GRPC: broker-3:9093
       QUIPU_KAFKA_ADVERTISE: broker-3:9092
-    volumes: ["data-3:/var/lib/quipu"]
+    volumes: ["data-3:/var/lib/quipu", "node-certs:/etc/quipu/certs:ro"]
 
 volumes:
+  ca:
+  node-certs:
   data-1:
   data-2:
   data-3:

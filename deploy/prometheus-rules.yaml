@@ -1,5 +1,5 @@
 # Prometheus alert rules for a Quipu cluster. They expect the job name "quipu" for the brokers
-# (http://HOST:9094/metrics). docs/operations.md explains each alert and what to do.
+# (see prometheus.yaml). docs/operations.md explains each alert and what to do.
 groups:
   - name: quipu
     rules:
@@ -72,3 +72,37 @@ groups:
         labels: {severity: ticket}
         annotations:
           summary: "a replica on {{ $labels.instance }} failed and was restarted: the broker's log has the reason"
+      - alert: QuipuCertificateExpires
+        expr: quipu_tls_certificate_expiry_timestamp_seconds - time() < 14 * 86400
+        labels: {severity: page}
+        annotations:
+          summary: "the certificate of {{ $labels.instance }} or its CA expires within 14 days: renew it"
+      - alert: QuipuCertificateReloadFailed
+        expr: increase(quipu_tls_reload_failures_total[15m]) > 0
+        labels: {severity: ticket}
+        annotations:
+          summary: "{{ $labels.instance }} could not load changed certificates or revocations: its log has the reason"
+      - alert: QuipuHandshakesFail
+        expr: rate(quipu_tls_handshake_failures_total[5m]) > 1
+        for: 15m
+        labels: {severity: ticket}
+        annotations:
+          summary: "clients of {{ $labels.instance }} use plaintext, another CA, or an invalid certificate"
+      - alert: QuipuClientsRefused
+        expr: sum by (event) (rate(quipu_audit_events_total{event=~"authentication_failed|refused"}[5m])) > 0.5
+        for: 15m
+        labels: {severity: ticket}
+        annotations:
+          summary: "the audit log has many {{ $labels.event }} events: it names the users and addresses"
+      - alert: QuipuUnauthenticatedFlood
+        expr: rate(quipu_unauthenticated_evictions_total[5m]) > 0
+        for: 10m
+        labels: {severity: ticket}
+        annotations:
+          summary: "{{ $labels.instance }} has too many connections that do not authenticate"
+      - alert: QuipuPlaintextConnections
+        expr: quipu_plaintext_connections > 0
+        for: 1d
+        labels: {severity: ticket}
+        annotations:
+          summary: "{{ $labels.instance }} still serves plaintext: complete the migration to TLS"

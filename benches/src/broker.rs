@@ -24,6 +24,7 @@ pub struct Broker {
     address: String,
     http: String,
     kafka: String,
+    is_secure: bool,
     child: Option<Child>,
 }
 
@@ -39,8 +40,19 @@ impl Broker {
             address: free_address()?,
             http: free_address()?,
             kafka: free_address()?,
+            is_secure: false,
             child: None,
         })
+    }
+
+    /// Makes the broker require TLS. The methods that connect in plaintext then fail.
+    pub(crate) fn secure(mut self) -> Self {
+        self.is_secure = true;
+        self
+    }
+
+    pub(crate) fn data_dir(&self) -> PathBuf {
+        self.directory.path().join("data")
     }
 
     /// Starts the process without waiting until it serves clients.
@@ -52,7 +64,8 @@ impl Broker {
         let child = Command::new(&self.binary)
             .arg("dev")
             .arg("--data-dir")
-            .arg(self.directory.path().join("data"))
+            .arg(self.data_dir())
+            .args(self.is_secure.then_some("--secure"))
             .args(["--grpc-listen", &self.address, "--http-listen", &self.http])
             .args(["--kafka-listen", &self.kafka])
             .stdin(Stdio::null())

@@ -71,19 +71,24 @@ impl Outcome {
 /// # Errors
 /// Returns an error if no server listens at the address.
 pub async fn connect(address: &str) -> Result<Client> {
-    Ok(LogClient::new(channel(address).await?).max_decoding_message_size(64 << 20))
+    channel(address).await.map(client)
+}
+
+pub(crate) fn client(channel: Channel) -> Client {
+    LogClient::new(channel).max_decoding_message_size(64 << 20)
 }
 
 /// Opens a connection like [`connect`], for any service.
 pub(crate) async fn channel(address: &str) -> Result<Channel> {
-    let channel = Endpoint::from_shared(format!("http://{address}"))?
+    Ok(endpoint(address)?.connect().await?)
+}
+
+pub(crate) fn endpoint(address: &str) -> Result<Endpoint> {
+    Ok(Endpoint::from_shared(format!("http://{address}"))?
         .max_frame_size(MAX_FRAME)
         .initial_stream_window_size(STREAM_WINDOW)
         .initial_connection_window_size(CONNECTION_WINDOW)
-        .tcp_nodelay(true)
-        .connect()
-        .await?;
-    Ok(channel)
+        .tcp_nodelay(true))
 }
 
 fn request(load: &Load, number: u64) -> ProduceRequest {

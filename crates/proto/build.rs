@@ -14,6 +14,7 @@ fn main() -> Result<(), Box<dyn Error>> {
     let files = protox::compile(
         [
             "quipu/v1/quipu.proto",
+            "quipu/v1/access.proto",
             "quipu/v1/groups.proto",
             "quipu/v1/health.proto",
             "quipu/v1/queues.proto",

@@ -1,6 +1,8 @@
 # Tests the Helm chart: renders it with several configurations and validates the result with the
 # schemas of Kubernetes.
 
+source tests/deploy/chart_certificates.sh
+
 chart=deploy/helm/quipu
 
 try_chart() {
@@ -11,12 +13,16 @@ try_chart() {
   check "the chart passes helm lint" quietly "$helm" lint --strict --kube-version "$KUBERNETES" "$chart"
   check "three brokers are rendered" render three
   check "five brokers are rendered" render five --set replicas=5 --set antiAffinity=preferred --set rack=r1
-  check "a release that joins is rendered" render more --set firstNodeId=6 --set replicas=2 --set join=three-1.three-nodes:9093
+  check "an insecure release that joins is rendered" render more --set firstNodeId=6 --set replicas=2 \
+    --set join=three-1.three-nodes:9093 --set security.insecure=true
+  check "a release with cert-manager is rendered" render managed --set security.issuerRef.name=quipu
+  check "joining with a new CA is refused" refuses_with security.caSecret template x --set join=three:9093
   check "fewer brokers than voters are refused" refuses_with "must be at least voters" template x --set replicas=2
   check "two voters are refused" refuses_with voters template x --set voters=2
   check_rendered
   check_schemas
-  skip "installing the chart: needs a Kubernetes cluster"
+  if find_python; then check_certificates; else skip "the chart's certificates: PyYAML is not available"; fi
+  skip "installing the chart, and its Certificate for cert-manager: needs a Kubernetes cluster"
 }
 
 # Uses the installed helm or builds one.
@@ -40,6 +46,10 @@ check_rendered() {
   check "pods are numbered from 1" file_contains "start: 1" "$scratch/three.yaml"
   check "a second release starts at a higher id" file_contains "start: 6" "$scratch/more.yaml"
   check "and has no voters" refuses grep -q QUIPU_VOTERS "$scratch/more.yaml"
+  check "all probes use HTTPS" output_is 3 grep -c "scheme: HTTPS" "$scratch/three.yaml"
+  check "an insecure release says so" file_contains QUIPU_INSECURE "$scratch/more.yaml"
+  check "and has no certificates" refuses grep -qE "certs|Secret|HTTPS" "$scratch/more.yaml"
+  check "with cert-manager, the chart creates no keys" refuses grep -q "kind: Secret" "$scratch/managed.yaml"
 }
 
 check_schemas() {

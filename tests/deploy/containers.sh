@@ -23,6 +23,8 @@ try_containers() {
   check "the cluster is healthy" within 30 quipu_in 1 cluster status
   check "a topic with three replicas is created" quietly quipu_in 1 topic create orders --partitions 3 --replication-factor 3
   check "1,000 records are produced" produce 1 1 1000
+  check "the brokers do not have the key of the CA" refuses docker cp "$(container 1):/certs/ca.key" -
+  check "the administrator's container reaches them" quietly compose run --rm -T admin user list
   lose_a_broker
   check "a broker whose process dies is started again" dies_and_returns 2
   check "each is restarted in turn" rolling_restart

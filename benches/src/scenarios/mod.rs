@@ -52,11 +52,11 @@ pub struct Settings {
 }
 
 impl Settings {
-    fn amount(&self, full: u64) -> u64 {
+    pub(crate) fn amount(&self, full: u64) -> u64 {
         (full / self.divisor).max(1)
     }
 
-    async fn broker(&self) -> Result<Broker> {
+    pub(crate) async fn broker(&self) -> Result<Broker> {
         Broker::start(&self.quipu, &self.data).await
     }
 
@@ -96,14 +96,14 @@ fn milliseconds(time: Duration) -> String {
 }
 
 /// Measures the processor time of server and client per gigabyte, from `start` to `per_gb`.
-struct CpuMeter {
+pub(crate) struct CpuMeter {
     server: u32,
     server_before: Duration,
     client_before: Duration,
 }
 
 impl CpuMeter {
-    fn start(server: u32) -> Result<Self> {
+    pub(crate) fn start(server: u32) -> Result<Self> {
         Ok(Self {
             server,
             server_before: process::cpu_time(server)?,
@@ -112,7 +112,7 @@ impl CpuMeter {
     }
 
     /// Returns the seconds per 10⁹ bytes, of the server and of this process.
-    fn per_gb(&self, bytes: u64) -> Result<(f64, f64)> {
+    pub(crate) fn per_gb(&self, bytes: u64) -> Result<(f64, f64)> {
         let gb = bytes as f64 / 1e9;
         let server = process::cpu_time(self.server)? - self.server_before;
         let client = process::cpu_time(std::process::id())? - self.client_before;

@@ -2,8 +2,10 @@
 
 use std::{net::SocketAddr, num::NonZeroU64, path::PathBuf, time::Duration};
 
-use quipu_model::NodeId;
+use quipu_auth::{SecretString, TokenRules};
+use quipu_model::{NodeId, acl::Principal};
 use quipu_storage::StoreConfig;
+use quipu_transport::tls::TlsConfig;
 
 use crate::error::NodeAddress;
 
@@ -68,6 +70,8 @@ pub struct BrokerConfig {
     pub offsets_retention: Duration,
     /// The configuration of the storage.
     pub store: StoreConfig,
+    /// `None` makes the node insecure: it uses plaintext and allows every client everything.
+    pub security: Option<SecurityConfig>,
 }
 
 impl BrokerConfig {
@@ -94,6 +98,60 @@ impl BrokerConfig {
             retention_interval: Duration::from_secs(30),
             offsets_retention: Duration::from_secs(7 * 24 * 60 * 60),
             store: StoreConfig::default(),
+            security: None,
         }
     }
+}
+
+/// The settings of a node that encrypts, authenticates and authorizes.
+#[derive(Clone, Debug)]
+pub struct SecurityConfig {
+    pub tls: TlsConfig,
+    pub enforcement: Enforcement,
+    /// The users that need no ACLs. A token never proves a super user.
+    pub super_users: Vec<Principal>,
+    /// The time after which a Kafka client must repeat its SASL authentication.
+    pub max_session: Option<Duration>,
+    /// The first password of the user `admin`. It applies only if this node forms the cluster.
+    pub admin_password: Option<SecretString>,
+    /// `None` if the node accepts no tokens.
+    pub oidc: Option<OidcConfig>,
+}
+
+impl SecurityConfig {
+    /// Creates settings that enforce the ACLs, with `admin` as the super user.
+    pub fn new(tls: TlsConfig) -> Self {
+        Self {
+            tls,
+            enforcement: Enforcement::Enforce,
+            super_users: vec![Principal::admin()],
+            max_session: None,
+            admin_password: None,
+            oidc: None,
+        }
+    }
+}
+
+/// The treatment of requests that the ACLs do not allow.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Enforcement {
+    /// The node refuses them.
+    Enforce,
+    /// The node serves and logs them, and accepts clients without credentials. For migrations.
+    Log,
+}
+
+/// The identity provider whose tokens the node accepts.
+#[derive(Clone, Debug)]
+pub struct OidcConfig {
+    pub rules: TokenRules,
+    pub keys: KeySource,
+}
+
+/// The location of a JSON Web Key Set.
+#[derive(Clone, Debug)]
+pub enum KeySource {
+    File(PathBuf),
+    /// An `https` URL.
+    Url(String),
 }

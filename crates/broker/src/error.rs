@@ -5,7 +5,9 @@ mod wire;
 use std::fmt;
 
 use quipu_coordinator::{group::GroupError, queue::QueueError};
-use quipu_model::{ConfigError, InvalidTopicName, NodeId, PartitionKey, batch::BatchError};
+use quipu_model::{
+    ConfigError, InvalidTopicName, NodeId, PartitionKey, acl::InvalidAcl, batch::BatchError,
+};
 use quipu_replication::AppendError;
 use quipu_storage::{PartitionDamage, ReadError, ReserveError, StorageFailure};
 
@@ -57,6 +59,17 @@ pub enum Reason {
     QueueFull,
     /// The member does not hold the message.
     NotLocked,
+    /// The credentials are missing, wrong, expired or revoked.
+    Unauthenticated,
+    TopicForbidden,
+    GroupForbidden,
+    ClusterForbidden,
+    /// The request needs a node that was started with certificates.
+    SecurityDisabled,
+    UnknownUser,
+    UserAlreadyExists,
+    /// The change needs a newer version on some nodes.
+    UpgradeRequired,
 }
 
 impl Reason {
@@ -167,6 +180,12 @@ impl From<BatchError> for BrokerError {
 impl From<InvalidTopicName> for BrokerError {
     fn from(error: InvalidTopicName) -> Self {
         Self::new(Reason::InvalidTopicName, error.to_string())
+    }
+}
+
+impl From<InvalidAcl> for BrokerError {
+    fn from(error: InvalidAcl) -> Self {
+        Self::new(Reason::InvalidRequest, error.to_string())
     }
 }
 

@@ -1,24 +1,38 @@
 //! The HTTP listener for metrics and health checks.
+//!
+//! On a secure node, the metrics and the reason for a failed check need Describe on the cluster.
+//! The status of a check is public, because probes have no credentials.
 
+mod client;
 mod connections;
 
 use std::{io, sync::Arc};
 
-use axum::{Router, extract::State, routing::get};
-use http::{StatusCode, header};
+use axum::{
+    Router,
+    extract::{ConnectInfo, State},
+    middleware::map_response,
+    response::{IntoResponse, Response},
+    routing::get,
+};
+use http::{HeaderMap, StatusCode, header};
 use parking_lot::Mutex;
 use prometheus_client::{encoding::text, registry::Registry};
+use quipu_model::acl::Operation;
 use tokio::net::TcpListener;
 use tokio_util::sync::CancellationToken;
 
-use self::connections::LimitedListener;
+use self::{client::Client, connections::LimitedListener};
 use crate::{
+    api::{BrokerApi, Resource},
     core::Core,
+    error::{BrokerError, Reason},
     health::{HealthMetrics, not_ready_reason},
 };
 
 #[derive(Debug)]
 struct Shared {
+    api: BrokerApi,
     core: Arc<Core>,
     registry: Mutex<Registry>,
     health: HealthMetrics,
@@ -35,7 +49,9 @@ pub(crate) async fn serve(
     health: HealthMetrics,
     stop: CancellationToken,
 ) -> io::Result<()> {
+    let listener = LimitedListener::new(listener, core.acceptor());
     let shared = Arc::new(Shared {
+        api: BrokerApi::new(Arc::clone(&core)),
         core,
         registry: Mutex::new(registry),
         health,
@@ -44,21 +60,57 @@ pub(crate) async fn serve(
         .route("/metrics", get(metrics))
         .route("/healthz", get(healthz))
         .route("/readyz", get(readyz))
-        .with_state(shared);
-    axum::serve(LimitedListener::new(listener), router)
+        .layer(map_response(async |response: Response| {
+            ([(header::X_CONTENT_TYPE_OPTIONS, "nosniff")], response)
+        }))
+        .with_state(shared)
+        .into_make_service_with_connect_info::<Client>();
+    axum::serve(listener, router)
         .with_graceful_shutdown(stop.cancelled_owned())
         .await
 }
 
-type TextReply = (StatusCode, [(header::HeaderName, &'static str); 1], String);
-
-fn reply(status: StatusCode, content_type: &'static str, body: String) -> TextReply {
-    (status, [(header::CONTENT_TYPE, content_type)], body)
+fn reply(status: StatusCode, content_type: &'static str, body: String) -> Response {
+    (status, [(header::CONTENT_TYPE, content_type)], body).into_response()
 }
 
 const TEXT_PLAIN: &str = "text/plain; charset=utf-8";
 
-async fn metrics(State(shared): State<Arc<Shared>>) -> TextReply {
+fn refusal(error: &BrokerError) -> Response {
+    let body = format!("{error}\n");
+    match error.reason {
+        Reason::Unauthenticated => {
+            let challenge = [(header::WWW_AUTHENTICATE, "Basic realm=\"quipu\"")];
+            (StatusCode::UNAUTHORIZED, challenge, body).into_response()
+        }
+        Reason::ClusterForbidden => reply(StatusCode::FORBIDDEN, TEXT_PLAIN, body),
+        _ => reply(StatusCode::SERVICE_UNAVAILABLE, TEXT_PLAIN, body),
+    }
+}
+
+async fn failed_check(
+    api: &BrokerApi,
+    client: &Client,
+    headers: &HeaderMap,
+    reason: String,
+) -> Response {
+    let session = client.session(api, headers).await;
+    let body = match session.is_ok_and(|it| it.may(Operation::Describe, Resource::Cluster)) {
+        true => format!("{reason}\n"),
+        false => "unavailable\n".to_owned(),
+    };
+    reply(StatusCode::SERVICE_UNAVAILABLE, TEXT_PLAIN, body)
+}
+
+async fn metrics(
+    State(shared): State<Arc<Shared>>,
+    ConnectInfo(client): ConnectInfo<Client>,
+    headers: HeaderMap,
+) -> Response {
+    let session = client.session(&shared.api, &headers).await;
+    if let Err(error) = session.and_then(|it| it.check(Operation::Describe, Resource::Cluster)) {
+        return refusal(&error);
+    }
     let core = &shared.core;
     let topics = core.table.snapshot();
     let running = topics.values().flat_map(|topic| topic.running());
@@ -82,25 +134,25 @@ async fn metrics(State(shared): State<Arc<Shared>>) -> TextReply {
 }
 
 /// Reports whether the process is alive and can write to its disk.
-async fn healthz(State(shared): State<Arc<Shared>>) -> TextReply {
+async fn healthz(
+    State(shared): State<Arc<Shared>>,
+    ConnectInfo(client): ConnectInfo<Client>,
+    headers: HeaderMap,
+) -> Response {
     match shared.core.store.failure() {
         None => reply(StatusCode::OK, TEXT_PLAIN, "ok\n".to_owned()),
-        Some(failure) => reply(
-            StatusCode::SERVICE_UNAVAILABLE,
-            TEXT_PLAIN,
-            format!("{failure}\n"),
-        ),
+        Some(failure) => failed_check(&shared.api, &client, &headers, failure.to_string()).await,
     }
 }
 
 /// Reports whether the node serves clients.
-async fn readyz(State(shared): State<Arc<Shared>>) -> TextReply {
+async fn readyz(
+    State(shared): State<Arc<Shared>>,
+    ConnectInfo(client): ConnectInfo<Client>,
+    headers: HeaderMap,
+) -> Response {
     match not_ready_reason(&shared.core) {
         None => reply(StatusCode::OK, TEXT_PLAIN, "ready\n".to_owned()),
-        Some(reason) => reply(
-            StatusCode::SERVICE_UNAVAILABLE,
-            TEXT_PLAIN,
-            format!("{reason}\n"),
-        ),
+        Some(reason) => failed_check(&shared.api, &client, &headers, reason).await,
     }
 }

@@ -4,6 +4,7 @@
 //! down, or until [`Broker::failed`] reports that the process must exit.
 #![forbid(unsafe_code)]
 
+mod access;
 pub mod api;
 mod cluster;
 mod config;
@@ -24,9 +25,13 @@ mod retention;
 mod routing;
 mod startup;
 
-pub use config::{BrokerConfig, Membership};
+pub use config::{BrokerConfig, Enforcement, KeySource, Membership, OidcConfig, SecurityConfig};
 pub use error::{BrokerError, NodeAddress, NodeFailure, Outcome, Reason};
+pub use metadata::contains_credentials;
 pub use node::{Addresses, Broker};
-pub use quipu_transport::ClusterClock;
+pub use quipu_transport::{
+    ClusterClock,
+    tls::{TlsConfig, TlsMode},
+};
 pub use retention::policy as retention_policy;
 pub use startup::StartError;

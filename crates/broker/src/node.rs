@@ -2,7 +2,15 @@
 
 mod parts;
 
-use std::{net::SocketAddr, sync::Arc, time::Duration};
+use std::{
+    fs::{self, Permissions},
+    io,
+    net::SocketAddr,
+    os::unix::fs::PermissionsExt,
+    path::Path,
+    sync::Arc,
+    time::Duration,
+};
 
 use prometheus_client::registry::Registry;
 use quipu_storage::{
@@ -10,7 +18,7 @@ use quipu_storage::{
     io::{Clock, RealDisk, SystemClock},
 };
 use quipu_transport::{
-    ClusterClock, GrpcServer,
+    ClusterClock, Connector, GrpcServer,
     peer::{self, PeerLinks},
 };
 use tokio::{
@@ -21,7 +29,7 @@ use tokio::{
 };
 use tokio_util::{sync::CancellationToken, task::TaskTracker};
 
-use self::parts::{Parts, grpc_server};
+use self::parts::{Parts, grpc_server, transport_security};
 use crate::{
     api::BrokerApi,
     cluster::older_copy_error,
@@ -69,8 +77,8 @@ impl Broker {
     /// the server of that port and runs it.
     ///
     /// # Errors
-    /// Returns an error if an address is in use, the settings contradict each other, the data
-    /// directory cannot be opened, or the cluster metadata cannot be read.
+    /// Returns an error if an address is in use, the settings contradict each other, a certificate
+    /// is unusable, the data directory cannot be opened, or the cluster metadata cannot be read.
     pub async fn start<S>(
         config: BrokerConfig,
         serve_grpc: impl FnOnce(BrokerApi, GrpcServer) -> S,
@@ -78,15 +86,14 @@ impl Broker {
     where
         S: Future<Output = ()> + Send + 'static,
     {
-        let grpc_listener = listen("gRPC", config.grpc_listen).await?;
-        let http_listener = listen("HTTP", config.http_listen).await?;
-        let addresses = Addresses {
-            grpc: local_address(&grpc_listener, config.grpc_listen)?,
-            http: local_address(&http_listener, config.http_listen)?,
-        };
+        let (grpc_listener, grpc) = listen("gRPC", config.grpc_listen)?;
+        let (http_listener, http) = listen("HTTP", config.http_listen)?;
+        let addresses = Addresses { grpc, http };
         let advertised = advertised(&config, addresses.grpc);
-        let bootstrap = BootstrapConfig::new(&config, advertised)?;
         let clock = Arc::new(ClusterClock::new(Arc::new(SystemClock::default())));
+        let mut registry = Registry::with_prefix("quipu");
+        let security = transport_security(&config, &advertised, &clock, &mut registry)?;
+        let bootstrap = BootstrapConfig::new(&config, advertised)?;
         let (store, recovery) = open_store(&config, Arc::clone(&clock) as _).await?;
         let (failure_sender, failure) = watch::channel(None);
         let failed = failure_sender.clone();
@@ -95,13 +102,14 @@ impl Broker {
             failed.send_replace(Some(cause.into()));
         }));
 
-        let mut registry = Registry::with_prefix("quipu");
-        let links = PeerLinks::new(config.node_id, peer::max_link_bytes(config.memory_bytes));
+        let link_bytes = peer::max_link_bytes(config.memory_bytes);
+        let links = PeerLinks::new(config.node_id, link_bytes, Connector::new(security.clone()));
         let parts = Parts {
             config: &config,
             bootstrap: &bootstrap,
             store,
             clock,
+            security,
             connected_nodes: watch::Sender::default(),
             rejected_nodes: watch::Sender::default(),
         };
@@ -143,6 +151,12 @@ impl Broker {
     /// Runs the startup. A single node waits for it. Other nodes run it in the background, because
     /// it may depend on nodes that are not started yet.
     async fn run_startup(self, startup: Startup) -> Result<Self, StartError> {
+        // A node may need new certificates to join its cluster, so reloading starts first.
+        if let Some(security) = self.core.transport_security.clone() {
+            let stop = self.core.stop.clone();
+            self.background
+                .spawn(stop.run_until_cancelled_owned(security.maintain()));
+        }
         if startup.bootstrap.is_single_node() {
             if let Err(error) = startup.run().await {
                 self.abort_start().await;
@@ -197,6 +211,14 @@ impl Broker {
     {
         let api = BrokerApi::new(Arc::clone(&self.core));
         self.client_servers.push(tokio::spawn(serve(api)));
+    }
+
+    /// Starts to reload the certificates now instead of within 30 s. If the new ones are unusable,
+    /// the node logs the reason and keeps the previous ones. An insecure node does nothing.
+    pub fn reload_certificates(&self) {
+        if let Some(security) = &self.core.transport_security {
+            security.request_reload();
+        }
     }
 
     /// Returns the result of the recovery of the data directory.
@@ -256,22 +278,19 @@ impl Broker {
     }
 }
 
-async fn listen(what: &'static str, address: SocketAddr) -> Result<TcpListener, StartError> {
-    TcpListener::bind(address)
-        .await
-        .map_err(|error| StartError::Listen {
-            what,
-            address,
-            error,
-        })
-}
-
-fn local_address(listener: &TcpListener, address: SocketAddr) -> Result<SocketAddr, StartError> {
-    listener.local_addr().map_err(|error| StartError::Listen {
-        what: "its own address",
+/// Returns a listener and its actual address.
+fn listen(
+    what: &'static str,
+    address: SocketAddr,
+) -> Result<(TcpListener, SocketAddr), StartError> {
+    let failed = |error| StartError::Listen {
+        what,
         address,
         error,
-    })
+    };
+    let listener = quipu_transport::bind(address).map_err(failed)?;
+    let actual = listener.local_addr().map_err(failed)?;
+    Ok((listener, actual))
 }
 
 /// Returns the address at which clients reach the gRPC listener. If the node listens on all
@@ -286,6 +305,16 @@ fn advertised(config: &BrokerConfig, listening: SocketAddr) -> String {
     })
 }
 
+/// A new data directory is private, because it will contain records and credentials.
+fn open_disk(path: &Path) -> io::Result<RealDisk> {
+    let is_new = !path.exists();
+    let disk = RealDisk::new(path)?;
+    if is_new {
+        fs::set_permissions(path, Permissions::from_mode(0o700))?;
+    }
+    Ok(disk)
+}
+
 async fn open_store(
     config: &BrokerConfig,
     clock: Arc<dyn Clock>,
@@ -293,7 +322,7 @@ async fn open_store(
     let (node, path) = (config.node_id, config.data_dir.clone());
     let store = config.store.clone();
     tokio::task::spawn_blocking(move || {
-        let disk = match RealDisk::new(&path) {
+        let disk = match open_disk(&path) {
             Ok(disk) => Arc::new(disk),
             Err(error) => return Err(StartError::DataDirectory { path, error }),
         };
@@ -343,7 +372,7 @@ async fn step_down(core: &Core, timeout: Duration) {
     let led = led.filter(|running| running.partition.is_leader());
     let transfers = led.map(|running| async {
         let partition = &running.partition;
-core.queues.drain(partition.key()).await;
+        core.queues.drain(partition.key()).await;
         if let Err(error) = partition.step_down(timeout).await {
             tracing::info!(topic_id = %partition.key().topic, partition = %partition.key().partition, %error, "could not transfer leadership before the shutdown");
         }

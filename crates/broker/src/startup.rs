@@ -4,11 +4,11 @@ use std::{collections::HashSet, io, net::SocketAddr, path::PathBuf, sync::Arc, t
 
 use futures::future::BoxFuture;
 use prometheus_client::metrics::counter::Counter;
-use quipu_model::{NodeId, TopicConfig};
-use quipu_proto::peer::v1::RegisterNode;
+use quipu_model::{NodeId, TopicConfig, acl::Principal};
+use quipu_proto::peer::v1::{AlterUser, RegisterNode};
 use quipu_replication::{Partition, Replicator, StartMode};
 use quipu_storage::{OpenError, PartitionDamage};
-use quipu_transport::peer::PeerLinks;
+use quipu_transport::{peer::PeerLinks, tls::TlsError};
 use tokio::sync::{Notify, watch};
 use tokio_util::task::TaskTracker;
 
@@ -20,7 +20,10 @@ use crate::{
     config::{BrokerConfig, Membership},
     core::Core,
     error::{BrokerError, NodeAddress, NodeFailure, Reason},
-    metadata::{Controller, ControllerChannel, METADATA_KEY, MetadataImage, ReplayError, Replayer},
+    metadata::{
+        Controller, ControllerChannel, FEATURE_LEVEL, METADATA_KEY, MetadataImage, ReplayError,
+        Replayer, derive_credentials,
+    },
     partitions::Reconciler,
     retention,
 };
@@ -38,6 +41,8 @@ pub enum StartError {
     DataDirectory { path: PathBuf, error: io::Error },
     #[error(transparent)]
     Open(#[from] OpenError),
+    #[error(transparent)]
+    Tls(#[from] TlsError),
     #[error("the cluster metadata is damaged: {0}")]
     MetadataDamaged(Arc<PartitionDamage>),
     #[error("the cluster metadata cannot be read: {0}")]
@@ -160,9 +165,10 @@ impl Startup {
         reconciler.insert_metadata_partition(partition.clone());
         reconciler.reconcile().await;
         let controller_channel: Arc<dyn ControllerChannel> = Arc::new(GrpcControllerChannel {
+            connector: self.core.connector(),
             node_addresses: Arc::clone(&core.node_addresses),
         });
-        let registration = Arc::new(self.registration(Arc::clone(&controller_channel)));
+        let registration = Arc::new(self.registration(Arc::clone(&controller_channel)).await?);
         let controller = Controller::new(
             core.node,
             partition.clone(),
@@ -190,6 +196,10 @@ impl Startup {
         reconciler.caught_up().await;
         core.ready.send_replace(true);
         core.set_peers(&self.links);
+        self.background.spawn(until_stopped(
+            core,
+            publish_feature_level(Arc::clone(core), registration),
+        ));
         Ok(())
     }
 
@@ -275,10 +285,15 @@ impl Startup {
             retention::run(Arc::clone(core), self.retention_interval),
         ));
         spawn(until_stopped(core, Arc::clone(core).forward_queues()));
+        if let Some(access) = &core.access {
+            spawn(until_stopped(core, Arc::clone(access).run()));
+        }
         let groups = Arc::clone(&core.groups);
+        let enforcement = core.access.as_ref().map(|it| it.config.enforcement);
+        let enforces_acls = enforcement == Some(crate::config::Enforcement::Enforce);
         spawn(until_stopped(
             core,
-            groups.follow_topics(Arc::clone(&core.metadata)),
+            groups.follow_topics(Arc::clone(&core.metadata), enforces_acls),
         ));
         let renewal = renew_revisions(Arc::clone(core), Arc::clone(&self.links));
         spawn(until_stopped(core, renewal));
@@ -310,19 +325,33 @@ impl Startup {
         self.background.spawn(removal.run());
     }
 
-    fn registration(&self, controller_channel: Arc<dyn ControllerChannel>) -> Registration {
-        Registration {
+    async fn registration(
+        &self,
+        controller_channel: Arc<dyn ControllerChannel>,
+    ) -> Result<Registration, BrokerError> {
+        let access = self.core.access.as_ref();
+        let first_user = match access.and_then(|access| access.config.admin_password.clone()) {
+            Some(password) => Some(AlterUser {
+                name: Principal::admin().name().to_owned(),
+                set_scram: derive_credentials(password).await?,
+                ..AlterUser::default()
+            }),
+            None => None,
+        };
+        Ok(Registration {
             node: RegisterNode {
                 node_id: self.bootstrap.node.get(),
                 address: self.bootstrap.advertised.clone(),
                 directory_id: self.core.store.directory_id().to_vec().into(),
                 rack: self.bootstrap.rack.clone(),
                 kafka_address: self.bootstrap.advertised_kafka.clone(),
+                feature_level: FEATURE_LEVEL,
+                first_user,
             },
             seeds: self.bootstrap.seeds.clone(),
             node_addresses: Arc::clone(&self.core.node_addresses),
             controller_channel,
-        }
+        })
     }
 
     /// Registers the node and waits until the local image includes the registration.
@@ -349,6 +378,14 @@ fn until_stopped(core: &Arc<Core>, task: impl Future<Output = ()> + Send + 'stat
             () = task => {}
         }
     })
+}
+
+async fn publish_feature_level(core: Arc<Core>, registration: Arc<Registration>) {
+    if let Ok(controller) = core.controller() {
+        registration
+            .publish_feature_level(controller, &core.metadata)
+            .await;
+    }
 }
 
 async fn follow_metadata(replayer: Replayer, failure: watch::Sender<Option<NodeFailure>>) {

@@ -6,7 +6,7 @@ use anyhow::Result;
 use clap::Args;
 use quipu_client::{Client, ClientConfig};
 
-use crate::units::parse_timeout;
+use crate::{login::LoginArgs, units::parse_timeout};
 
 /// The section of `--help` for options that most commands have.
 pub(crate) const GLOBAL_OPTIONS: &str = "Global options";
@@ -27,6 +27,8 @@ pub(crate) struct ConnectArgs {
     /// number of seconds, or with a unit such as 2m [default: 30, or 120 for produced records]
     #[arg(long, value_name = "TIME", value_parser = parse_timeout, help_heading = GLOBAL_OPTIONS)]
     pub(crate) timeout: Option<Duration>,
+    #[command(flatten)]
+    pub(crate) login: LoginArgs,
 }
 
 impl ConnectArgs {
@@ -40,6 +42,8 @@ impl ConnectArgs {
         let config = ClientConfig {
             client_id: client_id.to_owned(),
             request_timeout: self.timeout.unwrap_or(defaults.request_timeout),
+            tls: self.login.tls(),
+            credentials: self.login.credentials()?,
             ..defaults
         };
         Ok(Client::connect(config).await?)

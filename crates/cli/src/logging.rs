@@ -8,10 +8,12 @@ use tracing_subscriber::EnvFilter;
 
 use crate::connect::GLOBAL_OPTIONS;
 
+const AUDIT_TARGET: &str = "quipu::audit";
+
 #[derive(Debug, Args)]
 pub(crate) struct LogArgs {
     /// The log level: error, warn, info, debug, trace or off. It can be set for each crate:
-    /// info,quipu_storage=debug
+    /// info,quipu_storage=debug. Only quipu::audit=off turns off the audit log of a node
     #[arg(
         id = "log_filter",
         long = "log",
@@ -42,13 +44,18 @@ enum LogFormat {
     Json,
 }
 
-pub(crate) fn init(args: &LogArgs, default: &str) -> Result<()> {
+/// With `has_audit_log`, the audit log is on at every level, unless the filter names its target.
+pub(crate) fn init(args: &LogArgs, default: &str, has_audit_log: bool) -> Result<()> {
     let filter = args.filter.as_deref().unwrap_or(default);
-    let filter = EnvFilter::try_new(filter).with_context(|| {
+    let adds_audit_log = has_audit_log && !filter.contains(AUDIT_TARGET);
+    let mut filter = EnvFilter::try_new(filter).with_context(|| {
         format!(
             "--log {filter:?} is not a log level: use a level or CRATE=LEVEL, separated by commas"
         )
     })?;
+    if adds_audit_log {
+        filter = filter.add_directive(format!("{AUDIT_TARGET}=info").parse()?);
+    }
     let subscriber = tracing_subscriber::fmt()
         .with_writer(std::io::stderr)
         .with_ansi(std::io::stderr().is_terminal())

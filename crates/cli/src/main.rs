@@ -1,21 +1,26 @@
 //! `quipu`: the broker, the command line and the load tester in one binary.
 #![forbid(unsafe_code)]
 
+mod acl;
 mod bench;
+mod cert;
 mod cluster;
 mod confirm;
 mod connect;
 mod consume;
 mod demo;
 mod dlq;
+mod files;
 mod format;
 mod group;
 mod json;
 mod log;
 mod logging;
+mod login;
 mod node;
 mod open_files;
 mod output;
+mod password;
 mod produce;
 mod progress;
 mod queue;
@@ -27,6 +32,7 @@ mod signals;
 mod table;
 mod topic;
 mod units;
+mod user;
 mod values;
 
 use std::{io, process::ExitCode};
@@ -83,6 +89,12 @@ enum Command {
     Cluster(cluster::ClusterArgs),
     /// Limit the bytes per second that clients write and read
     Quota(quota::QuotaArgs),
+    /// Create, renew and revoke the certificates of nodes and users
+    Cert(cert::CertArgs),
+    /// Manage users with their passwords, access keys and roles
+    User(user::UserArgs),
+    /// Allow and deny operations on topics, groups and the cluster
+    Acl(acl::AclArgs),
     /// Write records to a topic, one for each line of standard input
     Produce(produce::ProduceArgs),
     /// Print the records of a topic
@@ -110,6 +122,14 @@ impl Command {
         }
     }
 
+    fn has_audit_log(&self) -> bool {
+        match self {
+            Self::Server(_) => true,
+            Self::Dev(args) => args.is_secure(),
+            _ => false,
+        }
+    }
+
     async fn run(self) -> Result<()> {
         match self {
             Self::Dev(args) => node::dev(args).await,
@@ -122,6 +142,9 @@ impl Command {
             Self::Dlq(args) => dlq::run(args).await,
             Self::Cluster(args) => cluster::run(args).await,
             Self::Quota(args) => quota::run(args).await,
+            Self::Cert(args) => cert::run(args),
+            Self::User(args) => user::run(args).await,
+            Self::Acl(args) => acl::run(args).await,
             Self::Produce(args) => produce::run(args).await,
             Self::Consume(args) => consume::run(args).await,
             Self::Bench(args) => bench::run(args).await,
@@ -163,7 +186,11 @@ fn disable_huge_pages() {
 }
 
 fn start(cli: Cli) -> Result<()> {
-    logging::init(&cli.log, cli.command.default_log())?;
+    logging::init(
+        &cli.log,
+        cli.command.default_log(),
+        cli.command.has_audit_log(),
+    )?;
     open_files::raise_limit();
     let runtime = tokio::runtime::Builder::new_multi_thread()
         .enable_all()
@@ -294,6 +321,12 @@ mod tests {
             "quipu quota set billing --default --produce 1MiB",
             "quipu quota set billing --produce 0",
             "quipu quota remove",
+            "quipu acl allow ada --read",
+            "quipu acl allow ada --topic t",
+            "quipu acl allow role:x --read --topic t",
+            "quipu user roles ada",
+            "quipu topic list --password-file f",
+            "quipu topic list --user ada --token-file f",
         ] {
             assert!(parse(line).is_err(), "{line}");
         }

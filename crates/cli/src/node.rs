@@ -1,6 +1,9 @@
 //! `quipu dev` and `quipu server`: run a node.
 
+mod secure_dev;
+
 use std::{
+    future::pending,
     io::{self, Write, stdout},
     net::SocketAddr,
     path::{Path, PathBuf},
@@ -8,11 +11,14 @@ use std::{
 
 use anyhow::{Context, Result, anyhow, ensure};
 use clap::Args;
-use quipu_broker::{Broker, BrokerConfig};
+use quipu_broker::{Broker, BrokerConfig, Enforcement, TlsMode};
 use quipu_kafka::KafkaListener;
 use quipu_model::NodeId;
 use quipu_sqs::SqsListener;
+use rustix::{fs::Mode, process::umask};
+use tokio::signal::unix::{SignalKind, signal};
 
+use self::secure_dev::SecureDev;
 use crate::{
     open_files::limit_connections,
     settings::{FileSettings, NodeSettings},
@@ -28,19 +34,30 @@ const SQS_PORT: u16 = 9324;
 #[command(after_help = "\
 Examples:
   quipu dev
+  quipu dev --secure
   quipu dev --data-dir /tmp/scratch --kafka-listen 127.0.0.1:19092")]
 pub(crate) struct DevArgs {
+    /// Turn on TLS, authentication and ACLs. The certificates and the password of the user admin
+    /// are created in DATA_DIR/certs
+    #[arg(long)]
+    secure: bool,
     #[command(flatten)]
     settings: NodeSettings,
+}
+
+impl DevArgs {
+    pub(crate) fn is_secure(&self) -> bool {
+        self.secure || self.settings.security.has_certificates()
+    }
 }
 
 #[derive(Debug, Args)]
 #[command(after_help = "\
 Examples:
-  quipu server --node-id 1 --data-dir /var/lib/quipu
+  quipu server --node-id 1 --data-dir /var/lib/quipu --certs-dir /etc/quipu/certs
   quipu server --config /etc/quipu/quipu.toml
-  quipu server --node-id 1 --data-dir n1 --voters 1@host1:9093,2@host2:9093,3@host3:9093
-  quipu server --node-id 4 --data-dir n4 --join host1:9093")]
+  quipu server --node-id 1 --data-dir n1 --certs-dir certs --voters 1@host1:9093,2@host2:9093,3@host3:9093
+  quipu server --node-id 4 --data-dir n4 --certs-dir certs --join host1:9093")]
 pub(crate) struct ServerArgs {
     /// The id of this node, from 1. It must differ from the ids of all other nodes, including
     /// removed ones
@@ -65,7 +82,12 @@ pub(crate) async fn dev(args: DevArgs) -> Result<()> {
         ..NodeSettings::default()
     };
     let is_sqs_optional = args.settings.sqs_listen.is_none();
-    let settings = args.settings.or(defaults);
+    let scheme = if args.is_secure() { "https" } else { "http" };
+    let mut settings = args.settings.or(defaults);
+    let secure = args
+        .secure
+        .then(|| SecureDev::prepare(&mut settings))
+        .transpose()?;
     let mut config = broker_config(NodeId::new(1), &settings)?;
     let data_dir = config.data_dir.clone();
     let kafka = bind_kafka_listener(&settings, &mut config).await?;
@@ -75,8 +97,15 @@ pub(crate) async fn dev(args: DevArgs) -> Result<()> {
         bound => bound?,
     };
     let (kafka_address, sqs_address) = (kafka.address(), sqs.as_ref().map(SqsListener::address));
-    serve(config, kafka, sqs, |broker| {
-        print_startup_message(broker, kafka_address, sqs_address, &data_dir)
+    serve(config, kafka, sqs, async |broker| {
+        let grpc = broker.addresses().grpc;
+        let mut text = describe_node(broker, kafka_address, sqs_address, scheme, &data_dir);
+        if let Some(secure) = &secure {
+            text += &format!("\n{}", secure.kafka_settings(grpc).await);
+        }
+        text += &first_commands(grpc, secure.as_ref());
+        // The node continues to run if standard output is closed.
+        let _ = stdout().write_all(text.as_bytes());
     })
     .await
 }
@@ -100,7 +129,7 @@ pub(crate) async fn server(args: ServerArgs) -> Result<()> {
     let mut config = broker_config(NodeId::new(node_id), &settings)?;
     let kafka = bind_kafka_listener(&settings, &mut config).await?;
     let sqs = bind_sqs_listener(&settings, &config).await?;
-    serve(config, kafka, sqs, |_| ()).await
+    serve(config, kafka, sqs, async |_| ()).await
 }
 
 #[allow(
@@ -166,6 +195,8 @@ fn broker_config(node_id: NodeId, settings: &NodeSettings) -> Result<BrokerConfi
             .http_listen
             .with_context(|| missing("--http-listen"))?,
     );
+    config.security = settings.security_config()?;
+    warn_if_open(&config, settings);
     config.membership = membership;
     config.rack = settings.rack.clone().unwrap_or_default();
     config.advertised_grpc = settings.advertised_grpc.clone();
@@ -184,13 +215,41 @@ fn broker_config(node_id: NodeId, settings: &NodeSettings) -> Result<BrokerConfi
     Ok(config)
 }
 
+fn warn_if_open(config: &BrokerConfig, settings: &NodeSettings) {
+    let Some(security) = &config.security else {
+        if settings.security.is_insecure() {
+            tracing::warn!(
+                "--insecure is set: any host that reaches this node can read, change and delete all data"
+            );
+        }
+        return;
+    };
+    if matches!(security.tls.mode, TlsMode::Optional) {
+        tracing::warn!(
+            "--tls is optional, so the ports also serve plaintext: remove the setting after the migration"
+        );
+    }
+    if security.enforcement == Enforcement::Log {
+        tracing::warn!(
+            "--authorize is log, so clients need no credentials or ACLs: remove the setting after the migration"
+        );
+    }
+}
+
 async fn serve(
     config: BrokerConfig,
     kafka: KafkaListener,
     sqs: Option<SqsListener>,
-    ready: impl FnOnce(&Broker),
+    ready: impl AsyncFnOnce(&Broker),
 ) -> Result<()> {
     let mut signals = Signals::new()?;
+    // SIGHUP keeps its default effect on a node without certificates.
+    let mut hangups = None;
+    if config.security.is_some() {
+        hangups = Some(signal(SignalKind::hangup())?);
+        // The data files contain credentials, so other users of the machine must not read them.
+        umask(Mode::RWXG | Mode::RWXO);
+    }
     let mut broker = tokio::select! {
         broker = Broker::start(config, quipu_grpc::serve) => broker?,
         _ = signals.next() => return Ok(()),
@@ -199,8 +258,17 @@ async fn serve(
     if let Some(sqs) = sqs {
         broker.attach(|api| sqs.serve(api));
     }
-    ready(&broker);
+    let running = async {
+        ready(&broker).await;
+        while let Some(hangups) = &mut hangups
+            && hangups.recv().await.is_some()
+        {
+            broker.reload_certificates();
+        }
+        pending().await
+    };
     tokio::select! {
+        () = running => {}
         _ = signals.next() => {}
         failure = broker.failed() => return Err(anyhow!("{failure}")),
     }
@@ -210,28 +278,35 @@ async fn serve(
     }
 }
 
-fn print_startup_message(
+fn describe_node(
     broker: &Broker,
     kafka: SocketAddr,
     sqs: Option<SocketAddr>,
+    scheme: &str,
     data_dir: &Path,
-) {
+) -> String {
     let addresses = broker.addresses();
-    let broker_flag = match addresses.grpc.port() {
-        GRPC_PORT => String::new(),
-        _ => format!(" --broker {}", addresses.grpc),
-    };
     let sqs = match sqs {
-        Some(address) => format!("http://{address}"),
+        Some(address) => format!("{scheme}://{address}"),
         None => format!("off, because port {SQS_PORT} is in use: choose another with --sqs-listen"),
     };
-    let text = format!(
-        "quipu {} is ready; data in {}\n  Kafka    {kafka}\n  gRPC     {}\n  SQS      {sqs}\n  metrics  http://{}/metrics\n\nTry, in another terminal:\n  quipu topic create hello --partitions 3{broker_flag}\n  echo 'first knot' | quipu produce hello{broker_flag}\n  quipu consume hello{broker_flag}\n",
+    format!(
+        "quipu {} is ready; data in {}\n  Kafka    {kafka}\n  gRPC     {}\n  SQS      {sqs}\n  metrics  {scheme}://{}/metrics\n",
         env!("CARGO_PKG_VERSION"),
         data_dir.display(),
         addresses.grpc,
         addresses.http,
-    );
-    // The node continues to run if standard output is closed.
-    let _ = stdout().write_all(text.as_bytes());
+    )
+}
+
+fn first_commands(grpc: SocketAddr, secure: Option<&SecureDev>) -> String {
+    let broker_flag = match grpc.port() {
+        GRPC_PORT => String::new(),
+        port if grpc.ip().is_unspecified() => format!(" --broker localhost:{port}"),
+        _ => format!(" --broker {grpc}"),
+    };
+    let export = secure.map_or_else(String::new, |secure| format!("  {}\n", secure.export()));
+    format!(
+        "\nTry, in another terminal:\n{export}  quipu topic create hello --partitions 3{broker_flag}\n  echo 'first knot' | quipu produce hello{broker_flag}\n  quipu consume hello{broker_flag}\n"
+    )
 }

@@ -4,7 +4,7 @@ use std::io::{Write, stdout};
 
 use anyhow::Result;
 use clap::{Args, Subcommand};
-use quipu_client::{Quota, QuotaChange};
+use quipu_client::{Quota, QuotaChange, QuotaUser};
 use serde_json::{Value, json};
 
 use crate::{connect::ConnectArgs, table, units::parse_bytes};
@@ -17,12 +17,14 @@ pub(crate) struct QuotaArgs {
 
 #[derive(Debug, Subcommand)]
 enum QuotaCommand {
-    /// Set the quota of a client id, or the default quota
+    /// Set the quota of a user or a client id, or a default quota
     #[command(after_help = "\
 Examples:
   quipu quota set billing --produce 10MiB --fetch 50MiB
   quipu quota set billing --fetch none
-  quipu quota set --default --produce 1MiB")]
+  quipu quota set --default --produce 1MiB
+  quipu quota set --for-user ada --produce 10MiB
+  quipu quota set --default-user --fetch 5MiB")]
     Set {
         #[command(flatten)]
         entity: QuotaEntity,
@@ -39,11 +41,12 @@ Examples:
         #[command(flatten)]
         shared: Shared,
     },
-    /// Remove the quota of a client id, or the default quota
+    /// Remove the quota of a user or a client id, or a default quota
     #[command(after_help = "\
 Examples:
   quipu quota remove billing
-  quipu quota remove --default")]
+  quipu quota remove --default
+  quipu quota remove --for-user ada")]
     Remove {
         #[command(flatten)]
         entity: QuotaEntity,
@@ -54,19 +57,33 @@ Examples:
 
 /// The owner of a quota.
 #[derive(Debug, Args)]
-#[group(required = true, multiple = false)]
+#[group(required = true, multiple = true)]
 struct QuotaEntity {
     /// The client id, which clients set in their configuration
     client_id: Option<String>,
     /// The default quota, which applies to each client id without its own quota
-    #[arg(long)]
+    #[arg(long, conflicts_with = "client_id")]
     default: bool,
+    /// The user. All its clients share the quota, unless you also give a client id or --default
+    #[arg(long, value_name = "NAME")]
+    for_user: Option<String>,
+    /// Like --for-user, for each user without its own quota
+    #[arg(long, conflicts_with = "for_user")]
+    default_user: bool,
 }
 
 impl QuotaEntity {
-    /// `None` for the default quota.
-    fn client_id(self) -> Option<String> {
-        self.client_id.filter(|_| !self.default)
+    fn change(self, produce: Option<Rate>, fetch: Option<Rate>) -> QuotaChange {
+        let user = QuotaUser {
+            name: self.for_user,
+            per_client_id: self.default || self.client_id.is_some(),
+        };
+        QuotaChange {
+            user: Some(user).filter(|user| self.default_user || user.name.is_some()),
+            client_id: self.client_id,
+            produce_bytes_per_second: produce.map(|rate| rate.0),
+            fetch_bytes_per_second: fetch.map(|rate| rate.0),
+        }
     }
 }
 
@@ -113,11 +130,7 @@ pub(crate) async fn run(args: QuotaArgs) -> Result<()> {
             rates,
             shared,
         } => {
-            let change = QuotaChange {
-                client_id: entity.client_id(),
-                produce_bytes_per_second: rates.produce.map(|rate| rate.0),
-                fetch_bytes_per_second: rates.fetch.map(|rate| rate.0),
-            };
+            let change = entity.change(rates.produce, rates.fetch);
             let admin = shared.connect.connect().await?.admin();
             let quota = admin.alter_quota(change).await?;
             match shared.json {
@@ -139,11 +152,7 @@ pub(crate) async fn run(args: QuotaArgs) -> Result<()> {
             Ok(())
         }
         QuotaCommand::Remove { entity, connect } => {
-            let change = QuotaChange {
-                client_id: entity.client_id(),
-                produce_bytes_per_second: Some(0),
-                fetch_bytes_per_second: Some(0),
-            };
+            let change = entity.change(Some(Rate(0)), Some(Rate(0)));
             let admin = connect.connect().await?.admin();
             let quota = admin.alter_quota(change).await?;
             writeln!(stdout(), "removed the quota of {}", entity_name(&quota))?;
@@ -168,16 +177,26 @@ fn print(quotas: &[Quota]) -> Result<()> {
 }
 
 fn entity_name(quota: &Quota) -> String {
-    match &quota.client_id {
-        Some(client_id) => client_id.escape_debug().to_string(),
+    let name = |name: &Option<String>| match name {
+        Some(name) => name.escape_debug().to_string(),
         None => "(default)".to_owned(),
+    };
+    let client_id = name(&quota.client_id);
+    match &quota.user {
+        None => client_id,
+        Some(user) if user.per_client_id => format!("{client_id} of user {}", name(&user.name)),
+        Some(user) => format!("all clients of user {}", name(&user.name)),
     }
 }
 
 fn quota_json(quota: &Quota) -> Value {
-    json!({
+    let mut fields = json!({
         "client_id": quota.client_id,
         "produce_bytes_per_second": quota.produce_bytes_per_second,
         "fetch_bytes_per_second": quota.fetch_bytes_per_second,
-    })
+    });
+    if let Some(user) = &quota.user {
+        fields["user"] = json!({"name": user.name, "per_client_id": user.per_client_id});
+    }
+    fields
 }

@@ -1,16 +1,19 @@
 //! The settings of a node. Options override environment variables, which override the configuration
 //! file.
 
+mod security;
+
 use std::{net::SocketAddr, num::NonZeroU64, path::PathBuf};
 
 use anyhow::{Context, Result, ensure};
 use clap::Args;
-use quipu_broker::{Membership, NodeAddress};
+use quipu_broker::{Membership, NodeAddress, SecurityConfig};
 use quipu_kafka::KafkaConfig;
 use quipu_model::NodeId;
 use quipu_sqs::SqsConfig;
 use serde::Deserialize;
 
+use self::security::SecuritySettings;
 use crate::units::parse_bytes;
 
 /// The settings that can come from options, environment variables or the configuration file. A
@@ -49,7 +52,8 @@ pub(crate) struct NodeSettings {
     /// The listen address for SQS clients [default: none, for dev 127.0.0.1:9324]
     #[arg(long, env = "QUIPU_SQS_LISTEN", value_name = "ADDRESS:PORT")]
     pub(crate) sqs_listen: Option<SocketAddr>,
-    /// The key with which SQS clients must sign their requests [default: accept all requests]
+    /// The key with which SQS clients must sign their requests to a node without certificates
+    /// [default: accept all requests]
     #[arg(
         long,
         env = "QUIPU_SQS_ACCESS_KEY",
@@ -83,6 +87,9 @@ pub(crate) struct NodeSettings {
     /// compaction [default: 32MiB]
     #[arg(long, env = "QUIPU_COMPACTION_RATE", value_name = "BYTES")]
     pub(crate) compaction_rate: Option<String>,
+    #[command(flatten)]
+    #[serde(flatten)]
+    pub(crate) security: SecuritySettings,
 }
 
 impl NodeSettings {
@@ -110,9 +117,42 @@ impl NodeSettings {
             compaction_rate: self.compaction_rate.or(other.compaction_rate),
             rack: self.rack.or(other.rack),
             max_connections: self.max_connections.or(other.max_connections),
+            security: self.security.or(other.security),
             voters,
             join,
         }
+    }
+
+    /// Returns the option and the address of each listener.
+    pub(crate) fn listeners(&self) -> impl Iterator<Item = (&'static str, SocketAddr)> {
+        let listeners = [
+            ("--kafka-listen", self.kafka_listen),
+            ("--grpc-listen", self.grpc_listen),
+            ("--http-listen", self.http_listen),
+            ("--sqs-listen", self.sqs_listen),
+        ];
+        listeners
+            .into_iter()
+            .filter_map(|(name, address)| Some((name, address?)))
+    }
+
+    /// Returns `None` for an insecure node, which needs `--insecure` to listen on the network.
+    pub(crate) fn security_config(&self) -> Result<Option<SecurityConfig>> {
+        let config = self.security.config()?;
+        if config.is_some() {
+            ensure!(
+                self.sqs_access_key.is_none(),
+                "--sqs-access-key does not apply to a node with certificates: remove it, and create keys with `quipu user access-key`"
+            );
+        } else if !self.security.is_insecure() {
+            for (name, address) in self.listeners() {
+                ensure!(
+                    address.ip().to_canonical().is_loopback(),
+                    "{name} is {address} and the node has no certificates, so anyone on the network could read and delete its data: create certificates with `quipu cert init` and add --certs-dir, listen on 127.0.0.1, or add --insecure"
+                );
+            }
+        }
+        Ok(config)
     }
 
     /// Returns how `node` becomes a member of the cluster.
@@ -296,6 +336,48 @@ mod tests {
         assert!(matches!(first, Membership::Voters(_)));
         let further = shared.membership(NodeId::new(3)).unwrap();
         assert_eq!(further, Membership::Join(vec!["a:9093".to_owned()]));
+    }
+
+    #[test]
+    fn unsafe_and_contradictory_security_settings_are_refused() {
+        let config = |text: &str| {
+            FileSettings::parse(&text.replace("; ", "\n"))?
+                .node
+                .security_config()
+        };
+        for text in [
+            "grpc_listen='[::1]:1'",
+            "grpc_listen='0.0.0.0:1'; insecure=true",
+        ] {
+            assert!(config(text).unwrap().is_none(), "{text}");
+        }
+        for text in [
+            "certs_dir='d'; tls='optional'; authorize='log'; max_session='1m'",
+            "tls_cert='c'; tls_key='k'; tls_ca='a'; insecure=false",
+        ] {
+            assert!(config(text).unwrap().is_some(), "{text}");
+        }
+        let oidc = "certs_dir='d'; oidc_issuer='i'; oidc_audience='a'";
+        for (text, expected) in [
+            ("kafka_listen='0.0.0.0:1'", "--kafka-listen"),
+            ("grpc_listen='[::]:1'", "--grpc-listen"),
+            ("http_listen='192.0.2.1:1'", "--http-listen"),
+            ("sqs_listen='0.0.0.0:1'; insecure=false", "--sqs-listen"),
+            ("insecure=true; authorize='enforce'", "--authorize needs"),
+            ("insecure=true; certs_dir='d'", "both"),
+            ("tls_cert='c'; tls_key='k'", "--tls-ca is missing"),
+            ("certs_dir='d'; tls_crl='missing'", "--tls-crl"),
+            ("certs_dir='d'; max_session='59s'", "at least 1m"),
+            ("certs_dir='d'; sqs_access_key='a:b'", "user access-key"),
+            ("certs_dir='d'; admin_password='a'", "unknown field"),
+            ("certs_dir='d'; admin_password_file='/dev/zero'", "larger"),
+            (oidc, "together"),
+            (&format!("{oidc}; oidc_keys='http://a'"), "https"),
+            (&format!("{oidc}; oidc_keys='missing'"), "cannot read"),
+        ] {
+            let error = format!("{:#}", config(text).unwrap_err());
+            assert!(error.contains(expected), "{text}: {error}");
+        }
     }
 
     #[test]

@@ -5,6 +5,7 @@ use std::{collections::HashMap, str::FromStr};
 use bytes::Bytes;
 use clap::ValueEnum;
 use quipu_client::{Acks, Compression};
+use quipu_model::acl::{InvalidAcl, Principal};
 use quipu_model::{Offset, TimestampMs};
 
 use crate::units::{parse_bytes, parse_duration, split_number};
@@ -118,9 +119,17 @@ pub(crate) fn parse_timestamp(text: &str) -> Result<TimestampMs, String> {
     parse_time(text, now())
 }
 
-fn now() -> TimestampMs {
+pub(crate) fn now() -> TimestampMs {
     let since_epoch = std::time::SystemTime::UNIX_EPOCH.elapsed();
     TimestampMs::new(since_epoch.map_or(0, |elapsed| elapsed.as_millis() as i64))
+}
+
+/// `User:NAME`, `Role:NAME`, or the name of a user without a colon.
+pub(crate) fn parse_principal(text: &str) -> Result<Principal, InvalidAcl> {
+    match text.contains(':') {
+        true => text.parse(),
+        false => Principal::user(text),
+    }
 }
 
 /// `name=value`.

@@ -19,7 +19,7 @@ pub use quipu_proto::v1::{
     AlterQuotaRequest as QuotaChange, CheckHealthResponse as ClusterHealth,
     DescribeClusterResponse as ClusterDescription, DescribeTopicResponse as TopicDescription,
     HealthProblem, Node, NodeState, PartitionDescription, PlanRebalanceResponse as RebalancePlan,
-    PlannedMove, ProblemKind, Quota, Topic,
+    PlannedMove, ProblemKind, Quota, QuotaUser, Topic,
 };
 
 use tokio::time::Instant;
@@ -335,18 +335,18 @@ impl Admin {
 
     /// Sets or removes a quota, and returns the resulting one.
     ///
-    /// A quota limits the bytes per second that a client id may produce to and fetch from each
-    /// node. The default quota applies to client ids without their own.
+    /// A quota limits the bytes per second that a user or a client id may produce to and fetch from
+    /// each node. A quota of the user takes precedence over one of the default user, and both take
+    /// precedence over a quota of the client id alone.
     ///
     /// # Errors
-    /// Returns an error if the client id is too long, or if the maximum number of quotas exists.
+    /// Returns an error if a name is too long, or if the maximum number of quotas exists.
     pub async fn alter_quota(&self, change: QuotaChange) -> Result<Quota> {
         let answer = call!(self, call_non_idempotent, alter_quota, change)?;
         Ok(answer.quota.unwrap_or_default())
     }
 
-    /// Returns all quotas: the default quota first if there is one, then the others sorted by
-    /// client id.
+    /// Returns all quotas, sorted by user and client id. Defaults come before names.
     ///
     /// # Errors
     /// Returns an error if no broker responds.

@@ -1,4 +1,4 @@
-//! A connection to a broker that adds the cluster id to each call.
+//! A connection to a broker that adds the credentials and the cluster id to each call.
 //!
 //! Every response of a broker contains the id of its cluster. The client remembers the first one
 //! and sends it with all later calls. If the address later leads to another cluster, because the
@@ -12,12 +12,14 @@ use std::{
     task::{Context, Poll},
 };
 
-use http::{HeaderValue, Request, Response};
-use tonic::{
-    body::Body,
-    transport::{Channel, Error},
+use http::{HeaderValue, Request, Response, header::AUTHORIZATION};
+use tonic::{body::Body, transport::Channel};
+use tower::{BoxError, Service, ServiceExt};
+
+use crate::{
+    credentials::Credentials,
+    error::{CHALLENGE_HEADER, Error},
 };
-use tower::Service;
 
 /// The header with the cluster id, in requests and responses.
 const CLUSTER_ID: &str = "quipu-cluster-id";
@@ -29,29 +31,55 @@ pub(crate) type ClusterId = Arc<OnceLock<HeaderValue>>;
 pub(crate) struct BrokerChannel {
     pub(crate) channel: Channel,
     pub(crate) cluster_id: ClusterId,
+    pub(crate) credentials: Option<Credentials>,
+}
+
+impl BrokerChannel {
+    async fn send(self, mut request: Request<Body>) -> Result<Response<Body>, BoxError> {
+        if let Some(id) = self.cluster_id.get() {
+            request.headers_mut().insert(CLUSTER_ID, id.clone());
+        }
+        let response = match &self.credentials {
+            Some(credentials) => send_with(credentials, self.channel, request).await?,
+            None => self.channel.oneshot(request).await?,
+        };
+        if let Some(id) = response.headers().get(CLUSTER_ID) {
+            self.cluster_id.get_or_init(|| id.clone());
+        }
+        Ok(response)
+    }
+}
+
+async fn send_with(
+    credentials: &Credentials,
+    channel: Channel,
+    mut request: Request<Body>,
+) -> Result<Response<Body>, BoxError> {
+    let authorization = credentials.authorization().await?;
+    request
+        .headers_mut()
+        .insert(AUTHORIZATION, authorization.header.clone());
+    let response = channel.oneshot(request).await?;
+    if response.headers().contains_key(CHALLENGE_HEADER) {
+        credentials.discard(&authorization);
+        if authorization.may_be_outdated {
+            return Err(Error::outdated_token().into());
+        }
+    }
+    Ok(response)
 }
 
 impl Service<Request<Body>> for BrokerChannel {
     type Response = Response<Body>;
-    type Error = Error;
-    type Future = Pin<Box<dyn Future<Output = Result<Response<Body>, Error>> + Send>>;
+    type Error = BoxError;
+    type Future = Pin<Box<dyn Future<Output = Result<Response<Body>, BoxError>> + Send>>;
 
-    fn poll_ready(&mut self, cx: &mut Context<'_>) -> Poll<Result<(), Error>> {
-        Service::poll_ready(&mut self.channel, cx)
+    /// Each call waits for the channel itself, after it has its credentials.
+    fn poll_ready(&mut self, _: &mut Context<'_>) -> Poll<Result<(), BoxError>> {
+        Poll::Ready(Ok(()))
     }
 
-    fn call(&mut self, mut request: Request<Body>) -> Self::Future {
-        if let Some(id) = self.cluster_id.get() {
-            request.headers_mut().insert(CLUSTER_ID, id.clone());
-        }
-        let answer = Service::call(&mut self.channel, request);
-        let cluster_id = Arc::clone(&self.cluster_id);
-        Box::pin(async move {
-            let answer = answer.await?;
-            if let Some(id) = answer.headers().get(CLUSTER_ID) {
-                cluster_id.get_or_init(|| id.clone());
-            }
-            Ok(answer)
-        })
+    fn call(&mut self, request: Request<Body>) -> Self::Future {
+        Box::pin(self.clone().send(request))
     }
 }

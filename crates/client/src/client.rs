@@ -6,10 +6,11 @@ use quipu_model::ProducerId;
 use tonic::transport::Channel;
 
 use crate::{
-    Admin, ClientConfig, Consumer, ConsumerConfig, GroupConfig, GroupConsumer, Producer,
+    Access, Admin, ClientConfig, Consumer, ConsumerConfig, GroupConfig, GroupConsumer, Producer,
     ProducerConfig, Result, SequencedProducer,
-    cluster::{Cluster, Dial, dial_tcp},
-    error::Error,
+    cluster::Cluster,
+    dial::{Dial, dial_tcp},
+    error::{Error, ErrorKind},
     producer::identity,
     wrong_port::{self, OtherPort},
 };
@@ -31,15 +32,21 @@ impl Client {
     /// Connects to a cluster. `config` is an address such as `"host:9093"`, or a [`ClientConfig`].
     ///
     /// # Errors
-    /// Returns an error if an address or the client id is invalid, or if no broker is reachable for
-    /// 3 s.
+    /// Returns an error if a setting or a file is invalid, if the TLS handshake or the
+    /// authentication fails, or if no broker is reachable for 3 s.
     pub async fn connect(config: impl Into<ClientConfig>) -> Result<Self> {
         let config = config.into();
-        let dial = dial_tcp(&config);
-        let client = Self::from_dial(config, dial)?;
+        let client = Self::from_dial(config.clone(), dial_tcp(&config))?;
+        // Later, the client retries if a file or a token is unavailable.
+        if let Some(tls) = &config.tls {
+            tls.load().await?;
+        }
+        if let Some(credentials) = &config.credentials {
+            credentials.authorization().await?;
+        }
         let described = match client.cluster.describe(INITIAL_CONNECT_TIMEOUT).await {
             Ok(described) => described,
-            Err(error) => return Err(client.explain_connect_error(error).await),
+            Err(error) => return Err(Self::explain_connect_error(&config, error).await),
         };
         let nodes = described.nodes.iter().map(|node| node.address.as_str());
         client
@@ -49,9 +56,12 @@ impl Client {
     }
 
     /// Returns a more helpful error if one of the addresses belongs to a listener other than gRPC.
-    async fn explain_connect_error(&self, error: Error) -> Error {
-        for address in self.cluster.brokers() {
-            let purpose = match wrong_port::probe(&address).await {
+    async fn explain_connect_error(config: &ClientConfig, error: Error) -> Error {
+        if matches!(error.kind(), ErrorKind::Broker(_) | ErrorKind::Tls) {
+            return error;
+        }
+        for address in &config.brokers {
+            let purpose = match wrong_port::probe(address).await {
                 Some(OtherPort::Kafka) => "for Kafka clients",
                 Some(OtherPort::Http) => "for metrics and health checks",
                 None => continue,
@@ -66,23 +76,35 @@ impl Client {
 
     /// Creates a client that opens its connections with `dial`, which receives `host:port`.
     ///
-    /// Use this for TLS, proxies and in-memory transports. A channel must reconnect by itself after
+    /// Use this for proxies and in-memory transports. A channel must reconnect by itself after
     /// its connection breaks, as those of tonic do. [`ClientConfig::connect_timeout`] and
     /// [`ClientConfig::keep_alive_interval`] have no effect: configure both on the channels. Unlike
     /// [`Client::connect`], this function does not check whether a broker is reachable.
     ///
     /// # Errors
-    /// Returns an error if the configuration contains no broker address, or an invalid client id.
+    /// Returns an error if the configuration contains no broker address, an invalid client id, TLS
+    /// settings or credentials. The client cannot know whether these channels are encrypted.
     pub fn with_channels(
         config: impl Into<ClientConfig>,
         dial: impl Fn(&str) -> Channel + Send + Sync + 'static,
     ) -> Result<Self> {
-        Self::from_dial(config.into(), Arc::new(move |address| Ok(dial(address))))
+        let config = config.into();
+        if config.tls.is_some() {
+            return Err(Error::invalid(
+                "TLS settings do not apply to custom channels: use Client::connect",
+            ));
+        }
+        Self::from_dial(config, Arc::new(move |address| Ok(dial(address))))
     }
 
     fn from_dial(config: ClientConfig, dial: Dial) -> Result<Self> {
         if config.brokers.is_empty() {
             return Err(Error::invalid("no broker address was given: use host:port"));
+        }
+        if config.credentials.is_some() && config.tls.is_none() {
+            return Err(Error::invalid(
+                "passwords and tokens require TLS: give the client the ca.crt of the cluster",
+            ));
         }
         let cluster = Arc::new(Cluster::new(config, dial)?);
         Ok(Self { cluster })
@@ -135,6 +157,11 @@ impl Client {
 
     pub(crate) fn cluster(&self) -> Arc<Cluster> {
         Arc::clone(&self.cluster)
+    }
+
+    /// Returns a client for users, ACLs and the history of the cluster.
+    pub fn access(&self) -> Access {
+        Access::new(Arc::clone(&self.cluster))
     }
 
     /// Returns a client for topics, offsets, groups, quotas and the cluster itself.

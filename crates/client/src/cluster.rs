@@ -21,14 +21,14 @@ use tokio::time::{Instant, timeout_at};
 use tonic::{
     Status,
     metadata::{Ascii, MetadataValue},
-    transport::{Channel, Endpoint},
 };
 
 use crate::{
     ClientConfig,
     broker_channel::{BrokerChannel, ClusterId},
+    dial::Dial,
     duration::bounded,
-    error::{Error, ErrorKind, ErrorReason, Result},
+    error::{Error, ErrorKind, ErrorReason, Outcome, Result},
     retry::{is_safe_to_retry, is_transient, retry},
     topics::CachedTopic,
 };
@@ -48,15 +48,6 @@ pub(crate) const LOOKUP_TIMEOUT: Duration = Duration::from_secs(1);
 const MAX_DISCOVERED_BROKERS: usize = 32;
 /// The maximum number of brokers that the client tries in one attempt of a call.
 const MAX_BROKERS_TRIED: usize = 8;
-
-/// The flow-control window of a connection: how many bytes of all its streams a broker may send
-/// before the client reads them. It exceeds the window of a stream, 2 MiB, so that a few unread
-/// streams do not stop the others.
-const CONNECTION_WINDOW_BYTES: u32 = 32 << 20;
-
-/// Creates a channel to `host:port`. The channel connects when it is first used, and reconnects
-/// after its connection breaks.
-pub(crate) type Dial = Arc<dyn Fn(&str) -> Result<Channel> + Send + Sync>;
 
 /// The metadata key of the client id.
 const CLIENT_ID: &str = "quipu-client-id";
@@ -81,27 +72,6 @@ impl fmt::Debug for Cluster {
             .field("config", &self.config)
             .finish_non_exhaustive()
     }
-}
-
-pub(crate) fn dial_tcp(config: &ClientConfig) -> Dial {
-    let connect_timeout = bounded(config.connect_timeout);
-    let keep_alive_interval = bounded(config.keep_alive_interval);
-    Arc::new(move |address| {
-        let endpoint = Endpoint::from_shared(format!("http://{address}")).map_err(|e| {
-            Error::invalid(format_args!(
-                "{address:?} is not a broker address ({e}): use host:port"
-            ))
-        })?;
-        Ok(endpoint
-            .connect_timeout(connect_timeout)
-            // The receiver's frame size determines the throughput of downloads. HTTP/2's default of
-            // 16 KiB halves it.
-            .max_frame_size(1 << 20)
-            .initial_connection_window_size(CONNECTION_WINDOW_BYTES)
-            .http2_keep_alive_interval(keep_alive_interval)
-            .keep_alive_timeout(keep_alive_interval)
-            .connect_lazy())
-    })
 }
 
 pub(crate) fn log_client(channel: BrokerChannel) -> LogClient<BrokerChannel> {
@@ -213,6 +183,7 @@ impl Cluster {
         Ok(BrokerChannel {
             channel: (self.dial)(address)?,
             cluster_id: Arc::clone(&self.cluster_id),
+            credentials: self.config.credentials.clone(),
         })
     }
 
@@ -332,6 +303,7 @@ impl Cluster {
         let brokers = self.brokers_to_try();
         let is_single = brokers.len() == 1;
         let mut best_error: Option<Error> = None;
+        let mut outcome = Outcome::Definite;
         for (index, address) in brokers {
             // Start with this broker next time, to skip those that did not respond.
             self.prefer_broker(index);
@@ -341,21 +313,31 @@ impl Cluster {
             };
             let error = match self.call_at(&address, broker_deadline, call).await {
                 Ok(response) => return Ok(response),
-                Err(error) => error,
+                Err(error) => error.after(outcome),
             };
+            outcome = error.outcome();
             if let Some(leader) = error.leader() {
-                return self.call_at(leader, deadline, call).await;
+                return self
+                    .call_at(leader, deadline, call)
+                    .await
+                    .map_err(|error| error.after(outcome));
             }
             // Another address may still lead to the client's cluster.
             if !should_try_next(&error) && !error.is(ErrorReason::OtherCluster) {
                 return Err(error);
             }
             // An error that a broker returned is more informative than a failed connection.
-            if best_error.is_none() || matches!(error.kind(), ErrorKind::Broker(_)) {
+            let is_better = match (best_error.as_ref().map(Error::kind), error.kind()) {
+                (None, _) | (_, ErrorKind::Broker(_)) => true,
+                (Some(ErrorKind::Broker(_)), _) => false,
+                (Some(_), kind) => kind == ErrorKind::Tls,
+            };
+            if is_better {
                 best_error = Some(error);
             }
         }
-        Err(best_error.unwrap_or_else(|| Error::invalid("no broker address was given")))
+        let error = best_error.unwrap_or_else(|| Error::invalid("no broker address was given"));
+        Err(error.after(outcome))
     }
 
     /// Returns the nodes of the cluster. Fails early if no broker is reachable for
@@ -367,6 +349,7 @@ impl Cluster {
         let began = Instant::now();
         let should_retry = |error: &Error| {
             error.is_retryable()
+                && error.kind() != ErrorKind::Tls
                 && (error.kind() != ErrorKind::Unreachable || began.elapsed() < unreachable_timeout)
         };
         let call = |channel| async move {

@@ -2,10 +2,12 @@
 
 use std::time::Duration;
 
+use crate::{credentials::Credentials, tls::TlsConfig};
+
 /// The settings of a [`Client`](crate::Client).
 ///
 /// All producers and consumers of the client share these settings.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug)]
 pub struct ClientConfig {
     /// The gRPC addresses of one or more brokers, as `host:port`.
     ///
@@ -15,7 +17,8 @@ pub struct ClientConfig {
     /// The maximum time for one attempt to open a connection. Default: 1 s.
     ///
     /// With a shorter timeout, the client tries the next broker sooner if one is unreachable. On a
-    /// slow network, a short timeout may prevent all connections.
+    /// slow network, a short timeout may prevent all connections. A TLS handshake has 5 s more, or
+    /// this time if it is longer.
     pub connect_timeout: Duration,
     /// The maximum time for one call, including retries. Default: 30 s.
     ///
@@ -35,6 +38,10 @@ pub struct ClientConfig {
     ///
     /// Brokers apply quotas by this name. All clients without a name share one quota.
     pub client_id: String,
+    /// The settings for encrypted connections. Default: `None`, which selects plaintext.
+    pub tls: Option<TlsConfig>,
+    /// The password or the tokens of the client. They require [`tls`](Self::tls). Default: `None`.
+    pub credentials: Option<Credentials>,
 }
 
 impl ClientConfig {
@@ -56,6 +63,8 @@ impl ClientConfig {
             request_timeout: Duration::from_secs(30),
             keep_alive_interval: Duration::from_secs(1),
             client_id: String::new(),
+            tls: None,
+            credentials: None,
         }
     }
 }

@@ -7,6 +7,10 @@ use quipu_proto::v1::{self, Node};
 use tonic::Code;
 use tonic_types::StatusExt;
 
+/// The header of a response that refuses the credentials of a new call. Without it,
+/// `Unauthenticated` means that accepted credentials have ended, and a new call may succeed.
+pub(crate) const CHALLENGE_HEADER: &str = "www-authenticate";
+
 /// The result of a call to Quipu.
 pub type Result<T, E = Error> = std::result::Result<T, E>;
 
@@ -17,6 +21,9 @@ pub enum ErrorKind {
     Broker(ErrorReason),
     /// No broker responded, or the connection broke.
     Unreachable,
+    /// The TLS handshake failed. Running producers and consumers treat this as an outage of the
+    /// broker, unless the broker rejected the client certificate.
+    Tls,
     /// The call did not complete within its timeout.
     TimedOut,
     /// The producer is closed.
@@ -85,6 +92,13 @@ impl Error {
         self.is(ErrorReason::UnknownTopic) || self.is(ErrorReason::UnknownGroup)
     }
 
+    /// Returns whether the ACLs do not allow the call. The client does not retry such a call.
+    pub fn is_forbidden(&self) -> bool {
+        self.is(ErrorReason::TopicForbidden)
+            || self.is(ErrorReason::GroupForbidden)
+            || self.is(ErrorReason::ClusterForbidden)
+    }
+
     /// The address of the node that can handle the call, if the broker named one.
     pub(crate) fn leader(&self) -> Option<&str> {
         self.leader.as_deref()
@@ -94,7 +108,7 @@ impl Error {
     /// be out of date.
     pub(crate) fn is_stale_metadata(&self) -> bool {
         match self.kind {
-            ErrorKind::Unreachable => true,
+            ErrorKind::Unreachable | ErrorKind::Tls => true,
             ErrorKind::Broker(reason) => matches!(
                 reason,
                 ErrorReason::NotLeader
@@ -113,6 +127,49 @@ impl Error {
             outcome: Outcome::Indefinite,
             ..self
         }
+    }
+
+    /// Combines the outcome with that of the earlier attempts of the same call.
+    pub(crate) fn after(self, earlier: Outcome) -> Self {
+        match earlier {
+            Outcome::Definite => self,
+            Outcome::Indefinite => self.into_indefinite(),
+        }
+    }
+
+    /// The error for a call that the client cannot send at present.
+    pub(crate) fn unsent(message: impl fmt::Display) -> Self {
+        Self::definite(ErrorKind::Unreachable, true, message)
+    }
+
+    pub(crate) fn tls(message: impl fmt::Display) -> Self {
+        Self::definite(ErrorKind::Tls, true, message)
+    }
+
+    pub(crate) fn certificate_rejected(message: impl fmt::Display) -> Self {
+        Self::definite(ErrorKind::Tls, false, message)
+    }
+
+    /// The error for a refused token that the next attempt replaces.
+    pub(crate) fn outdated_token() -> Self {
+        let kind = ErrorKind::Broker(ErrorReason::Unauthenticated);
+        Self::definite(
+            kind,
+            true,
+            "the broker refused the token: retry with a new one",
+        )
+    }
+
+    /// The error for a queue whose settings the broker has omitted.
+    pub(crate) fn settings_forbidden(group: &str) -> Self {
+        let message = format_args!(
+            "the client is not authorized for DescribeConfigs on group {group:?}: an administrator can grant it with `quipu acl allow`"
+        );
+        Self::definite(
+            ErrorKind::Broker(ErrorReason::GroupForbidden),
+            false,
+            message,
+        )
     }
 
     pub(crate) fn invalid(message: impl fmt::Display) -> Self {
@@ -193,7 +250,8 @@ impl Error {
         };
         Self {
             kind: ErrorKind::Broker(error.reason()),
-            retryable: error.retryable,
+            // The broker accepted the credentials when the stream began. A new one may have others.
+            retryable: error.retryable || error.reason() == ErrorReason::Unauthenticated,
             outcome,
             leader: error.leader.and_then(node_address),
             message: error.message.into(),
@@ -202,6 +260,9 @@ impl Error {
 
     /// Converts the status of a failed call to `address`.
     pub(crate) fn from_status(address: &str, status: &tonic::Status) -> Self {
+        if let Some(own) = find_cause::<Self>(status) {
+            return own.clone();
+        }
         let details = status.get_details_error_info();
         let Some(info) = details.filter(|info| info.domain == "quipu.dev") else {
             return Self::from_status_without_details(address, status);
@@ -211,11 +272,13 @@ impl Error {
             Some("definite") => Outcome::Definite,
             _ => Outcome::Indefinite,
         };
+        let has_session_ended = status.code() == Code::Unauthenticated
+            && !status.metadata().contains_key(CHALLENGE_HEADER);
         Self {
             kind: ErrorKind::Broker(
                 ErrorReason::from_str_name(&info.reason).unwrap_or(ErrorReason::Unspecified),
             ),
-            retryable: field("retryable") == Some("true"),
+            retryable: field("retryable") == Some("true") || has_session_ended,
             outcome,
             message: status.message().into(),
             leader: field("leader_address")
@@ -249,31 +312,22 @@ impl Error {
                 let cause = std::error::Error::source(status)
                     .map(root_cause)
                     .unwrap_or_else(|| text.to_owned());
-                let error = Self::unreachable(format_args!(
+                let message = format!(
                     "no response from {address} ({cause}): check that the broker is running"
-                ));
-                match is_unsent(status) {
-                    true => Self {
-                        outcome: Outcome::Definite,
-                        ..error
-                    },
-                    false => error,
+                );
+                match find_cause::<tonic::ConnectError>(status) {
+                    Some(_) => Self::unsent(message),
+                    None => Self::unreachable(message),
                 }
             }
         }
     }
 }
 
-/// Returns whether the call failed before it was sent, because no connection could be opened.
-fn is_unsent(status: &tonic::Status) -> bool {
-    let mut next = std::error::Error::source(status);
-    while let Some(error) = next {
-        if error.is::<tonic::ConnectError>() {
-            return true;
-        }
-        next = error.source();
-    }
-    false
+/// Returns the first cause of a status that has the type `E`.
+fn find_cause<E: std::error::Error + 'static>(status: &tonic::Status) -> Option<&E> {
+    std::iter::successors(std::error::Error::source(status), |error| error.source())
+        .find_map(|error| error.downcast_ref())
 }
 
 pub(crate) fn node_address(node: Node) -> Option<Box<str>> {

@@ -13,6 +13,7 @@
 //! | Publish records later or periodically | [`schedule`] | [`Scheduler`] |
 //! | Send requests and wait for replies | [`request_reply`] | [`Requester`], [`Responder`] |
 //! | Manage topics, groups, nodes and quotas | [`admin`] | [`Admin`] |
+//! | Manage users and ACLs | [`access`] | [`Access`] |
 //!
 //! The items of these modules are also exported from the crate root.
 //!
@@ -92,6 +93,11 @@
 //! # }
 //! ```
 //!
+//! # Security
+//!
+//! A secure cluster needs [`ClientConfig::tls`], and either a client certificate or
+//! [`ClientConfig::credentials`]. `docs/authorization.md` lists the rights that each feature needs.
+//!
 //! # Errors and retries
 //!
 //! The client retries by itself after lost connections, broker restarts and changes of a leader. A
@@ -107,6 +113,7 @@
 //!   records that were not committed or accepted are processed again.
 #![forbid(unsafe_code)]
 
+pub mod access;
 pub mod admin;
 mod backoff;
 mod broker_channel;
@@ -114,8 +121,10 @@ mod client;
 mod cluster;
 mod config;
 pub mod consumer;
+mod credentials;
 pub mod dead_letters;
 pub mod dedup;
+mod dial;
 mod duration;
 pub mod envelope;
 mod error;
@@ -126,14 +135,16 @@ pub mod queue;
 pub mod request_reply;
 mod retry;
 pub mod schedule;
+mod tls;
 mod topics;
 pub mod worker;
 mod wrong_port;
 
+pub use access::{Access, AccessDecision, HistoryEntry, HistoryPage, UserChange, UserDescription};
 pub use admin::{
     Admin, ClusterDescription, ClusterHealth, HealthProblem, ListedOffset, NewTopic, Node,
     NodeState, OffsetSpec, PartitionDescription, PlannedMove, ProblemKind, Quota, QuotaChange,
-    RebalancePlan, Topic, TopicDescription,
+    QuotaUser, RebalancePlan, Topic, TopicDescription,
 };
 pub use client::Client;
 pub use config::ClientConfig;
@@ -141,6 +152,7 @@ pub use consumer::{
     Assignment, Consumer, ConsumerBatch, ConsumerConfig, ConsumerRecord, EndOffset, OffsetReset,
     StartOffset,
 };
+pub use credentials::Credentials;
 pub use dead_letters::{
     DeadLetter, DeadLetterFilter, DeadLetterQueue, FailureMetadata, RedriveSummary,
     dead_letter_topic,
@@ -161,11 +173,13 @@ pub use queue::{
     QueueDescription, QueueLength, QueueName, Receiver, ReceiverConfig, SettleFuture,
 };
 pub use quipu_model::{
-    LeaderEpoch, Offset, ProducerId, TimestampMs,
+    LeaderEpoch, Offset, ProducerId, TimestampMs, acl,
     batch::{Compression, Record as StoredRecord, RecordHeader},
 };
 pub use request_reply::{Reply, RequestError, Requester, RequesterConfig, Responder};
 pub use schedule::{Cron, Scheduler};
+pub use secrecy::{ExposeSecret, SecretString};
+pub use tls::{TlsConfig, TlsIdentity};
 pub use worker::{
     CircuitBreakerConfig, Failure, Handler, ProcessingOrder, Work, Worker, WorkerConfig,
     exponential_delays,

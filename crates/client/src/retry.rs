@@ -66,7 +66,7 @@ where
         deadline: Instant::now() + time,
         last: None,
     };
-    let mut is_indefinite = false;
+    let mut outcome = Outcome::Definite;
     loop {
         let error = match timeout_at(attempt.deadline, call(attempt.clone())).await {
             Ok(Ok(done)) => return Ok(done),
@@ -78,12 +78,8 @@ where
                 return Err(last.unwrap_or_else(|| Error::no_response("any broker", time)));
             }
         };
-        is_indefinite |= error.outcome() == Outcome::Indefinite;
-        let error = if is_indefinite {
-            error.into_indefinite()
-        } else {
-            error
-        };
+        let error = error.after(outcome);
+        outcome = error.outcome();
         attempt.number += 1;
         let pause = backoff(attempt.number, INITIAL_BACKOFF, MAX_BACKOFF);
         if !should_retry(&error) || Instant::now() + pause >= attempt.deadline {

@@ -221,6 +221,8 @@ async fn rejected_retry_leaves_first_attempt_indefinite() {
     for (refused, retryable) in [
         (ErrorReason::NotLeader, true),
         (ErrorReason::UnknownTopic, false),
+        (ErrorReason::TopicForbidden, false),
+        (ErrorReason::Unauthenticated, false),
     ] {
         let broker = Broker::start(1, move |n| match n {
             0 => ProduceBehavior::DisconnectAfterAppend,

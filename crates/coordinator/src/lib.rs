@@ -13,7 +13,7 @@ mod topics;
 
 pub use self::{
     state_machine::{DecodeError, Effects, EffectsOf, Now, RequestId, StateMachine, StoredRecord},
-    topics::{TopicView, TopicsView},
+    topics::{Subscriber, TopicAcls, TopicView, TopicsView},
 };
 
 /// The encoding of stored records.

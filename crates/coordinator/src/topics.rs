@@ -2,10 +2,12 @@
 
 use std::{
     collections::{BTreeMap, HashMap},
+    fmt::Debug,
+    net::IpAddr,
     sync::Arc,
 };
 
-use quipu_model::{PartitionId, PartitionKey, TopicId};
+use quipu_model::{PartitionId, PartitionKey, TopicId, acl::Principal};
 
 /// A topic that members can subscribe to.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -27,11 +29,35 @@ impl TopicView {
     }
 }
 
+/// The client of a member, as far as ACLs depend on it.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Subscriber {
+    pub principal: Principal,
+    pub address: IpAddr,
+}
+
+/// A snapshot of the ACLs. Its answers never change.
+pub trait TopicAcls: Debug + Send + Sync {
+    /// Returns a test for the names of the topics that a subscriber may describe.
+    fn visible_to(&self, subscriber: &Subscriber) -> Box<dyn Fn(&str) -> bool>;
+}
+
+/// A snapshot equals only itself.
+impl PartialEq for dyn TopicAcls {
+    fn eq(&self, other: &Self) -> bool {
+        std::ptr::addr_eq(self, other)
+    }
+}
+
+impl Eq for dyn TopicAcls {}
+
 /// A snapshot of all topics, except internal ones.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct TopicsView {
     by_name: BTreeMap<Box<str>, TopicView>,
     names: HashMap<TopicId, Box<str>>,
+    /// `None` if all members may describe all topics.
+    acls: Option<Arc<dyn TopicAcls>>,
 }
 
 impl TopicsView {
@@ -42,6 +68,32 @@ impl TopicsView {
         Self {
             names: names.collect(),
             by_name,
+            acls: None,
+        }
+    }
+
+    /// Limits the topics that the patterns of members find.
+    #[must_use]
+    pub fn with_acls(self, acls: Arc<dyn TopicAcls>) -> Self {
+        Self {
+            acls: Some(acls),
+            ..self
+        }
+    }
+
+    /// Returns a test for the topics that a member may describe.
+    pub(crate) fn visible_to(
+        &self,
+        subscriber: Option<&Subscriber>,
+    ) -> impl Fn(TopicId) -> bool + use<'_> {
+        let test = self
+            .acls
+            .as_ref()
+            .zip(subscriber)
+            .map(|(acls, it)| acls.visible_to(it));
+        move |id| {
+            test.as_ref()
+                .is_none_or(|test| self.names.get(&id).is_some_and(|name| test(name)))
         }
     }
 

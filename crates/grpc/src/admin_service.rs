@@ -2,9 +2,9 @@
 
 use quipu_broker::{
     BrokerError, Reason,
-    api::{BrokerApi, NewTopic, QuotaChange, check_setting_name},
+    api::{NewTopic, QuotaChange, Resource, check_setting_name},
 };
-use quipu_model::{NodeId, Offset, PartitionId};
+use quipu_model::{NodeId, Offset, PartitionId, acl::Operation};
 use quipu_proto::v1::{
     AddPartitionsRequest, AddPartitionsResponse, AlterQuotaRequest, AlterQuotaResponse,
     AlterTopicConfigRequest, AlterTopicConfigResponse, CheckHealthRequest, CheckHealthResponse,
@@ -18,13 +18,14 @@ use quipu_proto::v1::{
 };
 use tonic::{Request, Response, Status};
 
-use crate::{convert, session::accept};
+use crate::{
+    convert,
+    session::{accept, filtered},
+};
 
 /// Implements the admin API.
 #[derive(Clone, Debug)]
-pub(crate) struct AdminService {
-    pub(crate) api: BrokerApi,
-}
+pub(crate) struct AdminService;
 
 /// Converts a number of a request, in which 0 means unset.
 fn non_zero(value: u32) -> Option<u32> {
@@ -37,7 +38,7 @@ impl Admin for AdminService {
         &self,
         request: Request<CreateTopicRequest>,
     ) -> Result<Response<CreateTopicResponse>, Status> {
-        let (session, request) = accept(&self.api, request)?;
+        let (session, request) = accept(request)?;
         let new = NewTopic {
             name: request.name,
             partitions: non_zero(request.partitions),
@@ -47,7 +48,7 @@ impl Admin for AdminService {
         };
         let topic = session.create_topic(new).await?;
         Ok(Response::new(CreateTopicResponse {
-            topic: Some(convert::topic(&topic)),
+            topic: Some(convert::topic(&session, &topic)),
         }))
     }
 
@@ -55,34 +56,44 @@ impl Admin for AdminService {
         &self,
         request: Request<ListTopicsRequest>,
     ) -> Result<Response<ListTopicsResponse>, Status> {
-        let (session, request) = accept(&self.api, request)?;
+        let (session, request) = accept(request)?;
         let mut topics = session.topics()?;
         topics.retain(|topic| request.include_internal || !topic.name.is_internal());
-        Ok(Response::new(ListTopicsResponse {
-            topics: topics.iter().map(|topic| convert::topic(topic)).collect(),
-        }))
+        filtered(
+            &session,
+            ListTopicsResponse {
+                topics: topics
+                    .iter()
+                    .map(|topic| convert::topic(&session, topic))
+                    .collect(),
+            },
+        )
     }
 
     async fn describe_topic(
         &self,
         request: Request<DescribeTopicRequest>,
     ) -> Result<Response<DescribeTopicResponse>, Status> {
-        let (session, request) = accept(&self.api, request)?;
+        let (session, request) = accept(request)?;
         let (topic, partitions) = session.describe_topic(&request.name)?;
-        Ok(Response::new(DescribeTopicResponse {
-            topic: Some(convert::topic(&topic)),
-            partitions: partitions
-                .into_iter()
-                .map(convert::partition_description)
-                .collect(),
-        }))
+        filtered(
+            &session,
+            DescribeTopicResponse {
+                topic: Some(convert::topic(&session, &topic)),
+                partitions: partitions
+                    .into_iter()
+                    .map(convert::partition_description)
+                    .collect(),
+            },
+        )
     }
 
     async fn alter_topic_config(
         &self,
         request: Request<AlterTopicConfigRequest>,
     ) -> Result<Response<AlterTopicConfigResponse>, Status> {
-        let (session, request) = accept(&self.api, request)?;
+        let (session, request) = accept(request)?;
+        session.check(Operation::AlterConfigs, Resource::Topic(&request.name))?;
         for name in &request.reset {
             check_setting_name(name).map_err(BrokerError::from)?;
         }
@@ -90,7 +101,7 @@ impl Admin for AdminService {
             .alter_topic(&request.name, request.set, request.reset)
             .await?;
         Ok(Response::new(AlterTopicConfigResponse {
-            topic: Some(convert::topic(&topic)),
+            topic: Some(convert::topic(&session, &topic)),
         }))
     }
 
@@ -98,7 +109,7 @@ impl Admin for AdminService {
         &self,
         request: Request<DeleteTopicRequest>,
     ) -> Result<Response<DeleteTopicResponse>, Status> {
-        let (session, request) = accept(&self.api, request)?;
+        let (session, request) = accept(request)?;
         session.delete_topic(&request.name).await?;
         Ok(Response::new(DeleteTopicResponse {}))
     }
@@ -107,7 +118,7 @@ impl Admin for AdminService {
         &self,
         request: Request<DescribeClusterRequest>,
     ) -> Result<Response<DescribeClusterResponse>, Status> {
-        let (session, _) = accept(&self.api, request)?;
+        let (session, _) = accept(request)?;
         let cluster = session.cluster();
         let loads = session.node_loads();
         let states = cluster.nodes.iter().map(|node| {
@@ -134,7 +145,7 @@ impl Admin for AdminService {
         &self,
         request: Request<CheckHealthRequest>,
     ) -> Result<Response<CheckHealthResponse>, Status> {
-        let (session, _) = accept(&self.api, request)?;
+        let (session, _) = accept(request)?;
         let health = session.check_health().await?;
         Ok(Response::new(convert::health_response(health)))
     }
@@ -143,12 +154,12 @@ impl Admin for AdminService {
         &self,
         request: Request<AddPartitionsRequest>,
     ) -> Result<Response<AddPartitionsResponse>, Status> {
-        let (session, request) = accept(&self.api, request)?;
+        let (session, request) = accept(request)?;
         let topic = session
             .add_partitions(&request.name, request.partitions)
             .await?;
         Ok(Response::new(AddPartitionsResponse {
-            topic: Some(convert::topic(&topic)),
+            topic: Some(convert::topic(&session, &topic)),
         }))
     }
 
@@ -156,7 +167,7 @@ impl Admin for AdminService {
         &self,
         request: Request<ReassignPartitionRequest>,
     ) -> Result<Response<ReassignPartitionResponse>, Status> {
-        let (session, request) = accept(&self.api, request)?;
+        let (session, request) = accept(request)?;
         let partition = PartitionId::new(request.partition);
         let replicas: Vec<_> = request.replicas.into_iter().map(NodeId::new).collect();
         session
@@ -169,7 +180,7 @@ impl Admin for AdminService {
         &self,
         request: Request<PlanRebalanceRequest>,
     ) -> Result<Response<PlanRebalanceResponse>, Status> {
-        let (session, request) = accept(&self.api, request)?;
+        let (session, request) = accept(request)?;
         let plan = session.plan_rebalance(request.leaders_only).await?;
         Ok(Response::new(PlanRebalanceResponse {
             moves: plan.moves.iter().map(convert::planned_move).collect(),
@@ -181,7 +192,7 @@ impl Admin for AdminService {
         &self,
         request: Request<TransferLeaderRequest>,
     ) -> Result<Response<TransferLeaderResponse>, Status> {
-        let (session, request) = accept(&self.api, request)?;
+        let (session, request) = accept(request)?;
         let partition = PartitionId::new(request.partition);
         let to = NodeId::new(request.to);
         session
@@ -194,7 +205,8 @@ impl Admin for AdminService {
         &self,
         request: Request<DeleteRecordsRequest>,
     ) -> Result<Response<DeleteRecordsResponse>, Status> {
-        let (session, request) = accept(&self.api, request)?;
+        let (session, request) = accept(request)?;
+        session.check(Operation::Delete, Resource::Topic(&request.topic))?;
         let before = match request.before {
             Some(Before::Offset(offset)) => Some(Offset::new(offset)),
             Some(Before::HighWatermark(_)) => None,
@@ -214,7 +226,7 @@ impl Admin for AdminService {
         &self,
         request: Request<DrainNodeRequest>,
     ) -> Result<Response<DrainNodeResponse>, Status> {
-        let (session, request) = accept(&self.api, request)?;
+        let (session, request) = accept(request)?;
         session.drain_node(NodeId::new(request.node_id)).await?;
         Ok(Response::new(DrainNodeResponse {}))
     }
@@ -223,7 +235,7 @@ impl Admin for AdminService {
         &self,
         request: Request<RemoveNodeRequest>,
     ) -> Result<Response<RemoveNodeResponse>, Status> {
-        let (session, request) = accept(&self.api, request)?;
+        let (session, request) = accept(request)?;
         session.remove_node(NodeId::new(request.node_id)).await?;
         Ok(Response::new(RemoveNodeResponse {}))
     }
@@ -232,8 +244,9 @@ impl Admin for AdminService {
         &self,
         request: Request<AlterQuotaRequest>,
     ) -> Result<Response<AlterQuotaResponse>, Status> {
-        let (session, request) = accept(&self.api, request)?;
+        let (session, request) = accept(request)?;
         let change = QuotaChange {
+            user: request.user.map(Into::into),
             client_id: request.client_id,
             produce_bytes_per_second: request.produce_bytes_per_second,
             fetch_bytes_per_second: request.fetch_bytes_per_second,
@@ -246,7 +259,7 @@ impl Admin for AdminService {
         &self,
         request: Request<ListQuotasRequest>,
     ) -> Result<Response<ListQuotasResponse>, Status> {
-        let (session, _) = accept(&self.api, request)?;
+        let (session, _) = accept(request)?;
         let quotas = session.quotas()?.into_iter().map(convert::quota).collect();
         Ok(Response::new(ListQuotasResponse { quotas }))
     }

@@ -6,11 +6,13 @@ use quipu_broker::{
     BrokerError, Reason,
     api::{
         Acks, Appended, ClusterHealth, Fetched, ListedOffset, NodeDescription, NodeLoad,
-        OffsetQuery, PartitionDescription, Payload, PlannedMove, Produce, Quota, Topic,
+        OffsetQuery, PartitionDescription, Payload, PlannedMove, Produce, Quota, Resource, Session,
+        Topic,
     },
 };
 use quipu_model::{
     PartitionId, RecordBatch, TimestampMs,
+    acl::Operation,
     batch::{BatchBuilder, Compression},
 };
 use quipu_proto::v1;
@@ -178,20 +180,24 @@ pub(crate) fn offset_query(
     }
 }
 
-pub(crate) fn topic(topic: &Topic) -> v1::Topic {
+/// Converts a topic. Its settings are omitted unless the client may describe them.
+pub(crate) fn topic(session: &Session, topic: &Topic) -> v1::Topic {
+    let mut config = HashMap::new();
+    if session.may(
+        Operation::DescribeConfigs,
+        Resource::Topic(topic.name.as_str()),
+    ) {
+        config.clone_from(&topic.settings);
+        // The effective values come last, so that they replace the text that the client gave.
+        let in_force = topic.config.settings().into_iter();
+        config.extend(in_force.map(|(name, value)| (name.to_owned(), value)));
+    }
     v1::Topic {
         name: topic.name.to_string(),
         id: topic.id.to_string(),
         partitions: topic.assignments.len() as u32,
         replication_factor: topic.replication_factor() as u32,
-        config: {
-            // The effective values come last, so that they replace the text that the client
-            // gave.
-            let mut config = HashMap::clone(&topic.settings);
-            let in_force = topic.config.settings().into_iter();
-            config.extend(in_force.map(|(name, value)| (name.to_owned(), value)));
-            config
-        },
+        config,
         internal: topic.name.is_internal(),
     }
 }
@@ -255,6 +261,7 @@ pub(crate) fn planned_move(planned: &PlannedMove) -> v1::PlannedMove {
 
 pub(crate) fn quota(quota: Quota) -> v1::Quota {
     v1::Quota {
+        user: quota.user.map(Into::into),
         client_id: quota.client_id,
         produce_bytes_per_second: quota.produce_bytes_per_second,
         fetch_bytes_per_second: quota.fetch_bytes_per_second,

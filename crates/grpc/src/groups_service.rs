@@ -6,11 +6,11 @@ use futures::{StreamExt, stream::BoxStream};
 use quipu_broker::{
     BrokerError,
     api::{
-        BrokerApi, CommittedOffset, CommittedPosition, Committer, GroupDescription, GroupId,
-        GroupKind, GroupSummary, MemberId, MemberView, Session,
+        CommittedOffset, CommittedPosition, Committer, GroupDescription, GroupId, GroupKind,
+        GroupSummary, MemberId, MemberView, Resource, Session,
     },
 };
-use quipu_model::{LeaderEpoch, Offset, PartitionKey, TimestampMs};
+use quipu_model::{LeaderEpoch, Offset, PartitionKey, TimestampMs, acl::Operation};
 use quipu_proto::v1::{
     self, CommitOffsetsRequest, CommitOffsetsResponse, DeleteGroupRequest, DeleteGroupResponse,
     DeleteOffsetsRequest, DeleteOffsetsResponse, DescribeGroupRequest, DescribeGroupResponse,
@@ -21,13 +21,14 @@ use quipu_proto::v1::{
 };
 use tonic::{Request, Response, Status, Streaming};
 
-use crate::{member_stream, session::accept};
+use crate::{
+    member_stream,
+    session::{accept, filtered},
+};
 
 /// Implements the consumer group API.
 #[derive(Clone, Debug)]
-pub(crate) struct GroupsService {
-    pub(crate) api: BrokerApi,
-}
+pub(crate) struct GroupsService;
 
 fn group_id(name: &str) -> Result<GroupId, BrokerError> {
     Ok(GroupId::new(name)?)
@@ -39,7 +40,7 @@ impl groups_server::Groups for GroupsService {
         &self,
         request: Request<FindCoordinatorRequest>,
     ) -> Result<Response<FindCoordinatorResponse>, Status> {
-        let (session, request) = accept(&self.api, request)?;
+        let (session, request) = accept(request)?;
         let group = group_id(&request.group)?;
         let coordinator = session.wait_for_coordinator(&group).await?;
         Ok(Response::new(FindCoordinatorResponse {
@@ -51,7 +52,7 @@ impl groups_server::Groups for GroupsService {
         &self,
         request: Request<CommitOffsetsRequest>,
     ) -> Result<Response<CommitOffsetsResponse>, Status> {
-        let (session, request) = accept(&self.api, request)?;
+        let (session, request) = accept(request)?;
         let refused = commit(&session, request).await?;
         Ok(Response::new(CommitOffsetsResponse { refused }))
     }
@@ -60,23 +61,28 @@ impl groups_server::Groups for GroupsService {
         &self,
         request: Request<FetchOffsetsRequest>,
     ) -> Result<Response<FetchOffsetsResponse>, Status> {
-        let (session, request) = accept(&self.api, request)?;
+        let (session, request) = accept(request)?;
         let group = group_id(&request.group)?;
+        session.check(Operation::Describe, Resource::Group(&group))?;
         let wanted = match request.topics.is_empty() {
             true => None,
             false => Some(partition_keys(&session, &request.topics)?),
         };
         let fetch = session.fetch_offsets(group, None, wanted);
         let topics = topic_offsets(&session, fetch.await.map_err(BrokerError::from)?);
-        Ok(Response::new(FetchOffsetsResponse { topics }))
+        // A right that was removed meanwhile must not look like a missing offset.
+        check_topics(&session, Operation::Describe, &request.topics)?;
+        filtered(&session, FetchOffsetsResponse { topics })
     }
 
     async fn delete_offsets(
         &self,
         request: Request<DeleteOffsetsRequest>,
     ) -> Result<Response<DeleteOffsetsResponse>, Status> {
-        let (session, request) = accept(&self.api, request)?;
+        let (session, request) = accept(request)?;
         let group = group_id(&request.group)?;
+        session.check(Operation::Delete, Resource::Group(&group))?;
+        check_topics(&session, Operation::Read, &request.topics)?;
         let partitions = partition_keys(&session, &request.topics)?;
         let deleting = session.delete_offsets(group, partitions);
         deleting.await.map_err(BrokerError::from)?;
@@ -87,41 +93,47 @@ impl groups_server::Groups for GroupsService {
         &self,
         request: Request<ListGroupsRequest>,
     ) -> Result<Response<ListGroupsResponse>, Status> {
-        let (session, _) = accept(&self.api, request)?;
+        let (session, _) = accept(request)?;
         session.check_coordinator_quorums().await?;
         let (groups, loading) = session.list_groups().await?;
-        Ok(Response::new(ListGroupsResponse {
-            groups: groups.into_iter().map(group_listing).collect(),
-            loading,
-        }))
+        filtered(
+            &session,
+            ListGroupsResponse {
+                groups: groups.into_iter().map(group_listing).collect(),
+                loading,
+            },
+        )
     }
 
     async fn describe_group(
         &self,
         request: Request<DescribeGroupRequest>,
     ) -> Result<Response<DescribeGroupResponse>, Status> {
-        let (session, request) = accept(&self.api, request)?;
+        let (session, request) = accept(request)?;
         let group = group_id(&request.group)?;
         let coordinator = session.wait_for_coordinator(&group).await?;
         let describing = session.describe_group(group);
         let described: GroupDescription = describing.await.map_err(BrokerError::from)?;
         let members = described.members.iter();
-        Ok(Response::new(DescribeGroupResponse {
-            members: members
-                .map(|member| member_description(&session, member))
-                .collect(),
-            group: Some(group_listing(described.summary)),
-            epoch: described.epoch,
-            assignor: described.assignor,
-            coordinator: Some(coordinator.into()),
-        }))
+        filtered(
+            &session,
+            DescribeGroupResponse {
+                members: members
+                    .map(|member| member_description(&session, member))
+                    .collect(),
+                group: Some(group_listing(described.summary)),
+                epoch: described.epoch,
+                assignor: described.assignor,
+                coordinator: Some(coordinator.into()),
+            },
+        )
     }
 
     async fn delete_group(
         &self,
         request: Request<DeleteGroupRequest>,
     ) -> Result<Response<DeleteGroupResponse>, Status> {
-        let (session, request) = accept(&self.api, request)?;
+        let (session, request) = accept(request)?;
         let group = group_id(&request.group)?;
         let deleting = session.delete_group(group);
         deleting.await.map_err(BrokerError::from)?;
@@ -134,7 +146,7 @@ impl groups_server::Groups for GroupsService {
         &self,
         request: Request<Streaming<SessionRequest>>,
     ) -> Result<Response<Self::SessionStream>, Status> {
-        let (session, request) = accept(&self.api, request)?;
+        let (session, request) = accept(request)?;
         let responses = member_stream::serve(session, request);
         Ok(Response::new(responses.boxed()))
     }
@@ -145,6 +157,7 @@ async fn commit(
     request: CommitOffsetsRequest,
 ) -> Result<Vec<RefusedOffset>, BrokerError> {
     let group = group_id(&request.group)?;
+    session.check(Operation::Read, Resource::Group(&group))?;
     let committer = committer(request.member)?;
     let (mut offsets, mut refused) = (Vec::new(), Vec::new());
     for topic in request.topics {
@@ -155,6 +168,11 @@ async fn commit(
                 Err(error) => refused.push(refused_offset(&topic.topic, number, error)),
             }
         }
+    }
+    // An error of the coordinator would hide that the client may commit nothing.
+    let mut errors = refused.iter().filter_map(|it| it.error.as_ref());
+    if offsets.is_empty() && errors.any(|it| it.reason() == v1::ErrorReason::TopicForbidden) {
+        return Ok(refused);
     }
     let committing = session.commit_offsets(group, committer, offsets);
     for (key, error) in committing.await? {
@@ -170,6 +188,7 @@ async fn committed(
     topic: &str,
     partition: PartitionOffset,
 ) -> Result<(PartitionKey, CommittedOffset), BrokerError> {
+    session.check(Operation::Read, Resource::Topic(topic))?;
     let key = session.partition_key(topic, partition.partition)?;
     let offset = Offset::new(partition.offset);
     session.check_not_past_end(key, offset).await?;
@@ -183,6 +202,16 @@ async fn committed(
             committed_at: TimestampMs::NONE,
         },
     ))
+}
+
+fn check_topics(
+    session: &Session,
+    operation: Operation,
+    topics: &[TopicPartitions],
+) -> Result<(), BrokerError> {
+    topics
+        .iter()
+        .try_for_each(|it| session.check(operation, Resource::Topic(&it.topic)))
 }
 
 fn partition_keys(

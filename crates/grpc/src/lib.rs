@@ -4,6 +4,7 @@
 //! The entry point is [`serve`]. Pass it to [`Broker::start`](quipu_broker::Broker::start).
 #![forbid(unsafe_code)]
 
+mod access_service;
 mod admin_service;
 mod cluster_id_check;
 mod convert;

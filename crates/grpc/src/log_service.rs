@@ -5,9 +5,9 @@ use std::time::Duration;
 use futures::{StreamExt, stream, stream::BoxStream};
 use quipu_broker::{
     BrokerError,
-    api::{BrokerApi, Fetch, FetchStream, Fetched, Session},
+    api::{Fetch, FetchStream, Fetched, Resource, Session},
 };
-use quipu_model::{Offset, PartitionId};
+use quipu_model::{Offset, PartitionId, acl::Operation};
 use quipu_proto::v1::{
     FetchRecordsResponse, FetchRequest, FetchResponse, FetchStreamRequest, InitProducerIdRequest,
     InitProducerIdResponse, ListOffsetsRequest, ListOffsetsResponse, ProduceRequest,
@@ -22,9 +22,7 @@ use crate::{
 
 /// Serves the log API.
 #[derive(Clone, Debug)]
-pub(crate) struct LogService {
-    pub(crate) api: BrokerApi,
-}
+pub(crate) struct LogService;
 
 #[tonic::async_trait]
 impl Log for LogService {
@@ -34,7 +32,7 @@ impl Log for LogService {
         &self,
         request: Request<Streaming<ProduceRequest>>,
     ) -> Result<Response<ProduceStream>, Status> {
-        let (session, request) = accept(&self.api, request)?;
+        let (session, request) = accept(request)?;
         let stream = ProduceStream::new(session, request);
         Ok(Response::new(stream))
     }
@@ -43,8 +41,9 @@ impl Log for LogService {
         &self,
         request: Request<ProduceRequest>,
     ) -> Result<Response<ProduceResponse>, Status> {
-        let (session, request) = accept(&self.api, request)?;
+        let (session, request) = accept(request)?;
         let (correlation_id, topic, fields) = convert::split_produce_request(request);
+        session.check(Operation::Write, Resource::Topic(&topic))?;
         let produce = convert::produce(&topic, fields, session.now())?;
         let charged = session.charge_produce(produce.payload.size());
         let appended = charged.prepare(produce)?.append().await?;
@@ -58,7 +57,7 @@ impl Log for LogService {
         &self,
         request: Request<FetchStreamRequest>,
     ) -> Result<Response<Self::FetchStreamStream>, Status> {
-        let (session, request) = accept(&self.api, request)?;
+        let (session, request) = accept(request)?;
         let stream = session.fetch_stream(
             &request.topic,
             PartitionId::new(request.partition),
@@ -74,7 +73,7 @@ impl Log for LogService {
         &self,
         request: Request<FetchRequest>,
     ) -> Result<Response<FetchResponse>, Status> {
-        let (session, request) = accept(&self.api, request)?;
+        let (session, request) = accept(request)?;
         let fetched = read(&session, &request).await?;
         let bytes = fetched.batches.len();
         let memory = ResponseMemory::from(session.take_response_memory(bytes)?);
@@ -88,7 +87,7 @@ impl Log for LogService {
         &self,
         request: Request<FetchRequest>,
     ) -> Result<Response<FetchRecordsResponse>, Status> {
-        let (session, request) = accept(&self.api, request)?;
+        let (session, request) = accept(request)?;
         let fetched = read(&session, &request).await?;
         let _read = session.take_response_memory(fetched.batches.len())?;
         let decoded = DecodedRecords::new(&fetched, &request).await?;
@@ -109,7 +108,8 @@ impl Log for LogService {
         &self,
         request: Request<ListOffsetsRequest>,
     ) -> Result<Response<ListOffsetsResponse>, Status> {
-        let (session, request) = accept(&self.api, request)?;
+        let (session, request) = accept(request)?;
+        session.check(Operation::Describe, Resource::Topic(&request.topic))?;
         let query = convert::offset_query(request.at)?;
         let partition = PartitionId::new(request.partition);
         let listed = session
@@ -122,7 +122,7 @@ impl Log for LogService {
         &self,
         request: Request<InitProducerIdRequest>,
     ) -> Result<Response<InitProducerIdResponse>, Status> {
-        let (session, _) = accept(&self.api, request)?;
+        let (session, _) = accept(request)?;
         let id = session.next_producer_id().await?;
         Ok(Response::new(InitProducerIdResponse {
             producer_id: id.get(),

@@ -75,9 +75,11 @@ impl SessionHandler {
         loop {
             let sent = tokio::select! {
                 () = self.session.stopping() => return Err(BrokerError::shutting_down()),
-                notification = member.notification() => match notification {
+                notification = member.notification() => match notification? {
                     Some(MemberNotification::Assigned(assignment)) => {
                         let assignment = self.assignment(assignment);
+                        // After the authentication has ended, the assignment lacks all topics.
+                        self.session.caller().check_authenticated()?;
                         self.respond(Response::Assignment(assignment)).await
                     }
                     Some(MemberNotification::Fenced(error)) => return Err(error.into()),
@@ -158,7 +160,7 @@ impl SessionHandler {
             heartbeat_interval_ms: milliseconds(join.spec.heartbeat_interval()),
             session_timeout_ms: milliseconds(join.spec.session_timeout),
         };
-        member.join(join).await?;
+        member.join(&self.session, join).await?;
         Ok(self.respond(Response::Joined(joined)).await)
     }
 
@@ -209,6 +211,7 @@ fn spec(join: JoinGroup) -> Result<MemberSpec, BrokerError> {
     Ok(MemberSpec {
         instance: some(join.instance_id),
         client: join.client_id.into(),
+        subscriber: None,
         client_host: "".into(),
         rack: join.rack.into(),
         topics: join.topics.into_iter().map(Into::into).collect(),

@@ -10,10 +10,10 @@ use std::{
 
 use futures::{FutureExt, Stream, StreamExt, future::BoxFuture, stream::FuturesUnordered};
 use quipu_broker::{
-    BrokerError,
-    api::{Appended, Prepared, Session},
+    BrokerError, Reason,
+    api::{Appended, Prepared, Resource, Session},
 };
-use quipu_model::PartitionKey;
+use quipu_model::{PartitionKey, acl::Operation};
 use quipu_proto::v1::{ProduceRequest, ProduceResponse};
 use tokio::time::{Sleep, sleep};
 use tonic::{Status, Streaming};
@@ -93,7 +93,11 @@ impl<R: Stream<Item = Result<ProduceRequest, Status>> + Unpin> ProduceStream<R> 
     fn begin(&mut self, request: ProduceRequest, cx: &mut Context<'_>) {
         let (correlation_id, topic, fields) = convert::split_produce_request(request);
         let mut throttle = Duration::ZERO;
-        let prepared = convert::produce(&topic, fields, self.session.now()).and_then(|produce| {
+        let authorized = self
+            .session
+            .check(Operation::Write, Resource::Topic(&topic));
+        let prepared = authorized.and_then(|()| {
+            let produce = convert::produce(&topic, fields, self.session.now())?;
             let charged = self.session.charge_produce(produce.payload.size());
             throttle = charged.throttle;
             charged.prepare(produce)
@@ -107,6 +111,11 @@ impl<R: Stream<Item = Result<ProduceRequest, Status>> + Unpin> ProduceStream<R> 
         };
         match prepared {
             Ok(prepared) => self.in_flight.begin(header, prepared, cx),
+            // Only a new stream can have new credentials. The earlier requests get their responses
+            // first, so the client knows that the others had no effect.
+            Err(error) if error.reason == Reason::Unauthenticated => {
+                self.input = InputState::Ended(Some(error.into()));
+            }
             Err(error) => {
                 let response = header.into_response(Err(error));
                 self.in_flight.ready.push_back(response);

@@ -3,14 +3,18 @@
 use futures::{StreamExt, stream::BoxStream};
 use quipu_broker::BrokerError;
 use quipu_broker::api::{
-    BrokerApi, Cron, MemberId, NewQueue, PublishTime, QueueName, Settlement, decode_record,
+    Cron, MemberId, NewQueue, PublishTime, QueueName, Resource, Settlement, decode_record,
     encode_pending,
 };
-use quipu_model::{Offset, PartitionId, TimestampMs};
+use quipu_model::{Offset, PartitionId, TimestampMs, acl::Operation};
 use quipu_proto::v1::{self, create_schedule_request::When, queue_server::Queue};
 use tonic::{Request, Response, Status, Streaming};
 
-use crate::{convert::invalid_request_error, receive_stream, session::accept};
+use crate::{
+    convert::invalid_request_error,
+    receive_stream,
+    session::{accept, filtered},
+};
 
 const MAX_SETTLEMENTS: usize = 10_000;
 
@@ -18,9 +22,7 @@ type Reply<T> = Result<Response<T>, Status>;
 
 /// Serves the queue API.
 #[derive(Clone, Debug)]
-pub(crate) struct QueueService {
-    pub(crate) api: BrokerApi,
-}
+pub(crate) struct QueueService;
 
 #[tonic::async_trait]
 impl Queue for QueueService {
@@ -28,7 +30,7 @@ impl Queue for QueueService {
         &self,
         request: Request<v1::CreateQueueRequest>,
     ) -> Reply<v1::CreateQueueResponse> {
-        let (session, request) = accept(&self.api, request)?;
+        let (session, request) = accept(request)?;
         let starts = request.start_offsets.into_iter();
         let new = NewQueue {
             partitions: Some(request.partitions).filter(|partitions| *partitions > 0),
@@ -49,7 +51,7 @@ impl Queue for QueueService {
         &self,
         request: Request<v1::ListQueuesRequest>,
     ) -> Reply<v1::ListQueuesResponse> {
-        let (session, _) = accept(&self.api, request)?;
+        let (session, _) = accept(request)?;
         let queues = session
             .list_queues()
             .await?
@@ -59,27 +61,37 @@ impl Queue for QueueService {
                 length: Some(length.into()),
                 ..v1::QueueDescription::default()
             });
-        Ok(Response::new(v1::ListQueuesResponse {
-            queues: queues.collect(),
-        }))
+        filtered(
+            &session,
+            v1::ListQueuesResponse {
+                queues: queues.collect(),
+            },
+        )
     }
 
     async fn describe_queue(&self, request: Request<v1::QueueName>) -> Reply<v1::QueueDescription> {
-        let (session, name) = accept(&self.api, request)?;
+        let (session, name) = accept(request)?;
         let name = QueueName::try_from(name)?;
         let length = session.queue_length(&name).await?;
-        let settings = session.group_settings(&name.group)?.into_iter();
-        Ok(Response::new(v1::QueueDescription {
-            queue: Some((&name).into()),
-            length: Some(length.into()),
-            settings: settings
-                .map(|setting| (setting.name.to_owned(), setting.value))
-                .collect(),
-        }))
+        let settings = match session.may(Operation::DescribeConfigs, Resource::Group(&name.group)) {
+            true => session.group_settings(&name.group)?,
+            false => Vec::new(),
+        };
+        filtered(
+            &session,
+            v1::QueueDescription {
+                queue: Some((&name).into()),
+                length: Some(length.into()),
+                settings: settings
+                    .into_iter()
+                    .map(|setting| (setting.name.to_owned(), setting.value))
+                    .collect(),
+            },
+        )
     }
 
     async fn purge_queue(&self, request: Request<v1::QueueName>) -> Reply<v1::PurgeQueueResponse> {
-        let (session, name) = accept(&self.api, request)?;
+        let (session, name) = accept(request)?;
         session.purge_queue(&name.try_into()?).await?;
         Ok(Response::new(v1::PurgeQueueResponse {}))
     }
@@ -88,7 +100,7 @@ impl Queue for QueueService {
         &self,
         request: Request<v1::QueueName>,
     ) -> Reply<v1::DeleteQueueResponse> {
-        let (session, name) = accept(&self.api, request)?;
+        let (session, name) = accept(request)?;
         session.delete_queue(&name.try_into()?).await?;
         Ok(Response::new(v1::DeleteQueueResponse {}))
     }
@@ -99,14 +111,14 @@ impl Queue for QueueService {
         &self,
         request: Request<Streaming<v1::ReceiveRequest>>,
     ) -> Reply<Self::ReceiveStream> {
-        let (session, requests) = accept(&self.api, request)?;
+        let (session, requests) = accept(request)?;
         Ok(Response::new(
             receive_stream::serve(session, requests).boxed(),
         ))
     }
 
     async fn settle(&self, request: Request<v1::SettleRequest>) -> Reply<v1::SettleResponse> {
-        let (session, request) = accept(&self.api, request)?;
+        let (session, request) = accept(request)?;
         if request.settlements.len() > MAX_SETTLEMENTS {
             return Err(invalid_request_error(format!(
                 "the request has more than {MAX_SETTLEMENTS} settlements: split it"
@@ -133,7 +145,7 @@ impl Queue for QueueService {
         &self,
         request: Request<v1::ListPendingRequest>,
     ) -> Reply<v1::ListPendingResponse> {
-        let (session, request) = accept(&self.api, request)?;
+        let (session, request) = accept(request)?;
         let queue = request.queue.unwrap_or_default().try_into()?;
         let pending = session
             .list_pending(
@@ -148,7 +160,7 @@ impl Queue for QueueService {
     }
 
     async fn claim(&self, request: Request<v1::ClaimRequest>) -> Reply<v1::QueueMessage> {
-        let (session, request) = accept(&self.api, request)?;
+        let (session, request) = accept(request)?;
         let member = request.member.unwrap_or_default().try_into()?;
         let message = session
             .claim(
@@ -164,7 +176,8 @@ impl Queue for QueueService {
         &self,
         request: Request<v1::CreateScheduleRequest>,
     ) -> Reply<v1::CreateScheduleResponse> {
-        let (session, request) = accept(&self.api, request)?;
+        let (session, request) = accept(request)?;
+        session.check(Operation::Write, Resource::Topic(&request.topic))?;
         let time = match request
             .when
             .ok_or_else(|| invalid_request_error("the schedule has no time: set at_ms or cron"))?
@@ -185,7 +198,7 @@ impl Queue for QueueService {
         &self,
         request: Request<v1::ListSchedulesRequest>,
     ) -> Reply<v1::ListSchedulesResponse> {
-        let (session, request) = accept(&self.api, request)?;
+        let (session, request) = accept(request)?;
         let schedules = session.list_schedules(&request.topic).await?.into_iter();
         let schedules = schedules.map(|Cron { name, expression }| v1::Cron { name, expression });
         Ok(Response::new(v1::ListSchedulesResponse {
@@ -197,7 +210,7 @@ impl Queue for QueueService {
         &self,
         request: Request<v1::DeleteScheduleRequest>,
     ) -> Reply<v1::DeleteScheduleResponse> {
-        let (session, request) = accept(&self.api, request)?;
+        let (session, request) = accept(request)?;
         let deleted = session
             .delete_schedule(&request.topic, &request.name)
             .await?;

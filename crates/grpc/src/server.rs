@@ -2,6 +2,7 @@
 
 use quipu_broker::api::BrokerApi;
 use quipu_proto::v1::{
+    access_server::{self, AccessServer},
     admin_server::{self, AdminServer},
     groups_server::{self, GroupsServer},
     log_server::{self, LogServer},
@@ -11,32 +12,37 @@ use quipu_transport::{GrpcServer, GrpcService, MAX_ADMIN_MESSAGE_BYTES, MAX_MESS
 use tonic_health::{ServingStatus, server::HealthReporter};
 
 use crate::{
-    admin_service::AdminService, cluster_id_check::ClusterIdCheck, groups_service::GroupsService,
-    log_service::LogService, queue_service::QueueService, throttle::ThrottledService,
+    access_service::AccessService, admin_service::AdminService, cluster_id_check::ClusterIdCheck,
+    groups_service::GroupsService, log_service::LogService, queue_service::QueueService,
+    session::Authenticated, throttle::ThrottledService,
 };
+
+/// Health checks need no authentication. Their requests contain only the name of a service.
+const MAX_HEALTH_MESSAGE_BYTES: usize = 1 << 10;
 
 /// Serves the public API on the gRPC port, until the node stops and the last request has ended.
 pub async fn serve(api: BrokerApi, server: GrpcServer) {
-    let log = LogServer::new(LogService { api: api.clone() })
+    let log = LogServer::new(LogService)
         .max_decoding_message_size(MAX_MESSAGE_BYTES)
         .max_encoding_message_size(MAX_MESSAGE_BYTES);
     let log = ThrottledService {
         api: api.clone(),
         service: log,
     };
-    let admin = AdminServer::new(AdminService { api: api.clone() })
-        .max_decoding_message_size(MAX_ADMIN_MESSAGE_BYTES);
-    let groups = GroupsServer::new(GroupsService { api: api.clone() })
-        .max_decoding_message_size(MAX_ADMIN_MESSAGE_BYTES);
-    let queue = QueueServer::new(QueueService { api: api.clone() })
-        .max_decoding_message_size(MAX_ADMIN_MESSAGE_BYTES);
+    let admin = AdminServer::new(AdminService).max_decoding_message_size(MAX_ADMIN_MESSAGE_BYTES);
+    let groups =
+        GroupsServer::new(GroupsService).max_decoding_message_size(MAX_ADMIN_MESSAGE_BYTES);
+    let queue = QueueServer::new(QueueService).max_decoding_message_size(MAX_ADMIN_MESSAGE_BYTES);
+    let access =
+        AccessServer::new(AccessService).max_decoding_message_size(MAX_ADMIN_MESSAGE_BYTES);
     let (reporter, health) = tonic_health::server::health_reporter();
     let server = server
         .add_client_service(checked(&api, log))
         .add_client_service(checked(&api, admin))
         .add_client_service(checked(&api, groups))
         .add_client_service(checked(&api, queue))
-        .add_client_service(checked(&api, health));
+        .add_client_service(checked(&api, access))
+        .add_client_service(health.max_decoding_message_size(MAX_HEALTH_MESSAGE_BYTES));
     let server = match (reflection().build_v1(), reflection().build_v1alpha()) {
         (Ok(v1), Ok(v1alpha)) => server
             .add_client_service(checked(&api, v1))
@@ -54,10 +60,14 @@ pub async fn serve(api: BrokerApi, server: GrpcServer) {
     tokio::join!(report_stop, server.serve());
 }
 
-fn checked<S: GrpcService>(api: &BrokerApi, service: S) -> ClusterIdCheck<S> {
-    ClusterIdCheck {
+/// Authentication comes first, because the cluster id is hidden from unknown clients.
+fn checked<S: GrpcService>(api: &BrokerApi, service: S) -> Authenticated<ClusterIdCheck<S>> {
+    Authenticated {
         api: api.clone(),
-        service,
+        service: ClusterIdCheck {
+            api: api.clone(),
+            service,
+        },
     }
 }
 
@@ -67,6 +77,7 @@ async fn report_health(reporter: &HealthReporter, status: ServingStatus) {
         admin_server::SERVICE_NAME,
         groups_server::SERVICE_NAME,
         queue_server::SERVICE_NAME,
+        access_server::SERVICE_NAME,
     ] {
         reporter.set_service_status(service, status).await;
     }

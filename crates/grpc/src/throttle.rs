@@ -13,12 +13,10 @@ use bytes::Bytes;
 use futures::future::BoxFuture;
 use http::{Request, Response};
 use http_body::{Frame, SizeHint};
-use quipu_broker::api::{BrokerApi, MemoryPermit, Traffic};
+use quipu_broker::api::{BrokerApi, MemoryPermit, Session, Traffic};
 use tokio::time::sleep;
 use tonic::{Status, body::Body, server::NamedService};
 use tower::Service;
-
-use crate::session;
 
 /// Returns the quota that delays a call. Fetch streams are delayed between their messages instead.
 fn traffic(path: &str) -> Option<Traffic> {
@@ -123,11 +121,12 @@ where
 
     fn call(&mut self, request: Request<Body>) -> Self::Future {
         let traffic = traffic(request.uri().path());
-        let throttle_time = traffic.map_or(Duration::ZERO, |traffic| {
-            // The service rejects a call without a session.
-            let session = session::open(&self.api, request.headers(), request.extensions());
-            session.map_or(Duration::ZERO, |session| session.throttle_time(traffic))
-        });
+        let session = request.extensions().get::<Arc<Session>>();
+        let throttle_time = session
+            .zip(traffic)
+            .map_or(Duration::ZERO, |(session, traffic)| {
+                session.throttle_time(traffic)
+            });
         // `poll_ready` was called on the original service, so the original must handle this call.
         // The clone takes its place.
         let copy = self.service.clone();

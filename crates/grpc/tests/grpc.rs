@@ -6,6 +6,7 @@ mod groups;
 mod listener;
 mod queues;
 mod quotas;
+mod security;
 mod support;
 
 use futures::{StreamExt, stream};

@@ -1,18 +1,23 @@
-//! The input and output that all request handlers share.
+//! The state that all request handlers share.
 
 use std::{net::SocketAddr, sync::Arc, time::Duration};
 
 use parking_lot::Mutex;
-use quipu_broker::api::{ClientMemory, MemoryPermit, Session};
+use quipu_broker::api::{BrokerApi, Caller, ClientMemory, Session};
+use quipu_model::acl::Principal;
 use tokio::time::Instant;
 
-use crate::{config::KafkaConfig, fetch_sessions::FetchSessions, share_sessions::ShareSessions};
+use crate::{
+    config::KafkaConfig, fetch_sessions::FetchSessions, sasl::Sasl, share_sessions::ShareSessions,
+};
 
 /// The state that the requests of a connection share.
 #[derive(Debug)]
 pub(crate) struct Client {
     pub(crate) peer: SocketAddr,
+    pub(crate) api: BrokerApi,
     pub(crate) session: Session,
+    pub(crate) sasl: tokio::sync::Mutex<Sasl>,
     pub(crate) memory: ClientMemory,
     pub(crate) config: Arc<KafkaConfig>,
     pub(crate) fetch_sessions: Mutex<FetchSessions>,
@@ -27,12 +32,17 @@ pub(crate) struct Client {
 impl Client {
     pub(crate) fn new(
         peer: SocketAddr,
-        session: Session,
+        api: BrokerApi,
+        caller: Arc<Caller>,
+        sasl: Sasl,
         config: Arc<KafkaConfig>,
         share_sessions: Arc<ShareSessions>,
     ) -> Self {
+        let session = api.session(caller, "");
         Self {
             peer,
+            api,
+            sasl: sasl.into(),
             memory: session.memory(),
             session,
             config,
@@ -41,6 +51,16 @@ impl Client {
             share_sessions,
             muted_until: Mutex::default(),
         }
+    }
+
+    /// Returns the authenticated user.
+    pub(crate) fn user(&self) -> &Principal {
+        self.session.caller().principal()
+    }
+
+    /// Returns `false` if the session has expired or its credential was revoked.
+    pub(crate) fn is_authenticated(&self) -> bool {
+        self.session.caller().check_authenticated().is_ok()
     }
 
     /// Returns the address of the client in Kafka's format.
@@ -63,23 +83,5 @@ impl Client {
     pub(crate) fn muted_until(&self) -> Option<Instant> {
         let until = *self.muted_until.lock();
         until.filter(|until| *until > Instant::now())
-    }
-}
-
-/// The result of a handler.
-#[derive(Debug)]
-pub(crate) enum Outcome<R> {
-    Response(R),
-    /// A response that holds memory of the node until it is sent.
-    ResponseWithPermit(R, MemoryPermit),
-    /// The client does not expect a response.
-    NoResponse,
-    /// Closing the connection is the only way to report the error.
-    Close,
-}
-
-impl<R> From<R> for Outcome<R> {
-    fn from(response: R) -> Self {
-        Self::Response(response)
     }
 }

@@ -7,23 +7,23 @@
 
 use std::{collections::VecDeque, future, io, sync::Arc, time::Duration};
 
-use bytes::Bytes;
 use futures::{
     FutureExt, StreamExt,
     future::{BoxFuture, Either},
     stream::FuturesOrdered,
 };
-use quipu_broker::api::MemoryPermit;
+use quipu_broker::{BrokerError, api::MemoryPermit};
 use tokio::{
-    io::{AsyncRead, AsyncWrite, AsyncWriteExt},
+    io::{AsyncRead, AsyncWrite},
     time::{Instant, sleep_until, timeout},
 };
 
 use crate::{
     client::Client,
     config::KafkaConfig,
-    dispatch::{Reply, Request, RequestError},
+    dispatch::{Request, RequestError},
     frame::{Frame, FrameError, FrameReader},
+    reply::{Reply, write_all},
 };
 
 /// How long a request may wait for the memory that it needs in addition to its frame.
@@ -38,8 +38,14 @@ pub(crate) enum ConnectionError {
     Request(#[from] RequestError),
     #[error("not enough memory to decode the request: send smaller requests")]
     NoMemory,
-    #[error("a request failed, and no response can report the error")]
-    Unacknowledged,
+    #[error("a request failed with an error that ends the connection")]
+    RequestFailed,
+    #[error(transparent)]
+    Unauthenticated(#[from] BrokerError),
+    #[error("the client sent {0} requests without authenticating")]
+    TooManyRequests(usize),
+    #[error("the connection limit is reached (total or per address): raise --max-connections")]
+    NoSlot,
     #[error("the responses could not be sent: {0}")]
     Write(io::Error),
 }
@@ -51,7 +57,7 @@ impl ConnectionError {
             self,
             Self::Frame(FrameError::Io(_) | FrameError::Idle(_))
                 | Self::Write(_)
-                | Self::Unacknowledged
+                | Self::RequestFailed
         )
     }
 }
@@ -63,9 +69,8 @@ type CompletedRequest = (Reply, Option<MemoryPermit>);
 type RequestFuture = BoxFuture<'static, CompletedRequest>;
 
 /// A connection and its requests in progress.
-pub(crate) struct Connection<R, W> {
-    frames: FrameReader<R>,
-    write: W,
+pub(crate) struct Connection<S> {
+    frames: FrameReader<S>,
     config: Arc<KafkaConfig>,
     client: Arc<Client>,
     in_flight: FuturesOrdered<Either<future::Ready<CompletedRequest>, RequestFuture>>,
@@ -80,11 +85,10 @@ pub(crate) struct Connection<R, W> {
     closing: bool,
 }
 
-impl<R: AsyncRead + Unpin, W: AsyncWrite + Unpin> Connection<R, W> {
-    pub(crate) fn new(read: R, write: W, client: Arc<Client>) -> Self {
+impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
+    pub(crate) fn new(frames: FrameReader<S>, client: Arc<Client>) -> Self {
         Self {
-            frames: FrameReader::new(read),
-            write,
+            frames,
             config: Arc::clone(&client.config),
             client,
             in_flight: FuturesOrdered::new(),
@@ -137,7 +141,7 @@ impl<R: AsyncRead + Unpin, W: AsyncWrite + Unpin> Connection<R, W> {
     }
 
     async fn accept_frame(&mut self, frame: Frame) -> Result<(), ConnectionError> {
-        let request = Request::decode(frame.bytes, &self.client)?;
+        let request = Request::decode(frame.bytes, self.client.peer)?;
         let mut memory = frame.memory;
         if let Some(extra) = request.extra_memory() {
             // The request already holds memory. Without a timeout, such requests could wait for
@@ -175,24 +179,20 @@ impl<R: AsyncRead + Unpin, W: AsyncWrite + Unpin> Connection<R, W> {
     async fn send_responses(&mut self, first: CompletedRequest) -> Result<(), ConnectionError> {
         let mut parts = VecDeque::new();
         let mut held = Vec::new();
+        let mut is_last = false;
         let mut next = Some(first);
         while let Some((reply, request_memory)) = next {
             drop(request_memory);
-            match reply {
-                Reply::Frame {
-                    parts: more,
-                    memory,
-                } => {
-                    parts.extend(more);
-                    held.push(memory);
-                }
-                Reply::None => {}
-                Reply::Close => return Err(ConnectionError::Unacknowledged),
-            }
-            next = self.ready();
+            parts.extend(reply.parts);
+            held.push(reply.memory);
+            is_last = reply.is_last;
+            next = if is_last { None } else { self.ready() };
         }
-        let written = write_all(&mut self.write, parts, self.config.request_timeout).await;
+        let written = write_all(self.frames.stream(), parts, self.config.request_timeout).await;
         written.map_err(ConnectionError::Write)?;
+        if is_last {
+            return Err(ConnectionError::RequestFailed);
+        }
         self.frames.touch();
         Ok(())
     }
@@ -201,36 +201,4 @@ impl<R: AsyncRead + Unpin, W: AsyncWrite + Unpin> Connection<R, W> {
         let polled = self.in_flight.next().now_or_never();
         polled.flatten()
     }
-}
-
-/// Writes all parts. Fails if the client accepts no data for `write_timeout`.
-async fn write_all(
-    write: &mut (impl AsyncWrite + Unpin),
-    mut parts: VecDeque<Bytes>,
-    write_timeout: Duration,
-) -> io::Result<()> {
-    /// The maximum number of slices in one system call.
-    const MAX_SLICES: usize = 64;
-    while !parts.is_empty() {
-        let slices: Vec<io::IoSlice<'_>> = parts
-            .iter()
-            .take(MAX_SLICES)
-            .map(|part| io::IoSlice::new(part))
-            .collect();
-        let written = timeout(write_timeout, write.write_vectored(&slices)).await;
-        let mut written = written.map_err(|_| io::ErrorKind::TimedOut)??;
-        if written == 0 {
-            return Err(io::ErrorKind::WriteZero.into());
-        }
-        while let Some(part) = parts.front_mut() {
-            let taken = written.min(part.len());
-            let _ = part.split_to(taken);
-            written -= taken;
-            if !part.is_empty() {
-                break;
-            }
-            parts.pop_front();
-        }
-    }
-    Ok(())
 }

@@ -1,18 +1,18 @@
 //! Decoding of requests, and selection of their handlers.
 
-use std::sync::Arc;
+use std::{net::SocketAddr, sync::Arc};
 
 use bytes::Bytes;
-use quipu_broker::api::MemoryPermit;
 
 use crate::{
     api,
-    client::{Client, Outcome},
+    client::Client,
+    reply::{Outcome, Reply, ResponseFormat},
     wire::{
-        DecodeError, Reader, Text, Writer,
+        DecodeError, Reader, Text,
         messages::{
             api_versions_request::ApiVersionsRequest, api_versions_response::ApiVersionsResponse,
-            request_header::RequestHeader, response_header::ResponseHeader,
+            request_header::RequestHeader,
         },
     },
 };
@@ -32,29 +32,14 @@ pub(crate) enum RequestError {
     },
 }
 
-/// The result of a request.
-#[derive(Debug)]
-pub(crate) enum Reply {
-    Frame {
-        parts: Vec<Bytes>,
-        /// Holds memory of the node until the response is sent.
-        memory: Option<MemoryPermit>,
-    },
-    /// The client does not expect a response.
-    None,
-    /// The connection must be closed, because the client would not notice an error otherwise.
-    Close,
-}
-
 /// A decoded request.
 #[derive(Debug)]
 pub(crate) struct Request {
-    version: i16,
-    correlation_id: i32,
+    pub(crate) format: ResponseFormat,
     /// The memory of the array elements in bytes. It does not include the frame.
     element_bytes: usize,
     client_id: Option<Text>,
-    body: Body,
+    pub(crate) body: Body,
 }
 
 /// Defines the supported requests. Each entry contains the name, the module and type of the
@@ -62,7 +47,7 @@ pub(crate) struct Request {
 macro_rules! requests {
     ($($name:ident $module:ident::$message:ident $response_module:ident::$response_type:ident $handler:path,)*) => {
         #[derive(Debug)]
-        enum Body {
+        pub(crate) enum Body {
             $($name(crate::wire::messages::$module::$message),)*
         }
 
@@ -74,6 +59,23 @@ macro_rules! requests {
                 crate::wire::messages::$module::$message::VERSIONS.1,
             ),)*
         ];
+
+        $(
+            #[cfg(test)]
+            impl crate::wire::Call for crate::wire::messages::$module::$message {
+                type Response = crate::wire::messages::$response_module::$response_type;
+                const NAME: &str = stringify!($name);
+                const API: (i16, (i16, i16), i16) = (Self::KEY, Self::VERSIONS, Self::FLEXIBLE_FROM);
+
+                fn write(&self, writer: &mut crate::wire::Writer, version: i16) {
+                    self.encode(writer, version);
+                }
+
+                fn read(reader: &mut Reader, version: i16) -> Result<Self::Response, DecodeError> {
+                    <Self::Response>::decode(reader, version)
+                }
+            }
+        )*
 
         impl Request {
             fn read(key: i16, version: i16, frame: Bytes) -> Result<Self, RequestError> {
@@ -92,9 +94,15 @@ macro_rules! requests {
                         );
                         let (header, message) = read
                             .map_err(|error| RequestError::Malformed { name, version, error })?;
+                        // The response to ApiVersions always has the oldest header, because the
+                        // client does not know the supported versions yet.
+                        let is_plain = header_version == 1 || key == ApiVersionsRequest::KEY;
                         return Ok(Self {
-                            version,
-                            correlation_id: header.correlation_id,
+                            format: ResponseFormat {
+                                version,
+                                header_version: if is_plain { 0 } else { 1 },
+                                correlation_id: header.correlation_id,
+                            },
                             client_id: header.client_id,
                             element_bytes: reader.element_bytes(),
                             body: Body::$name(message),
@@ -104,32 +112,14 @@ macro_rules! requests {
                 Err(RequestError::UnknownApiKey { key })
             }
 
-            /// Processes the request and encodes the response.
-            pub(crate) async fn handle(self, client: &Arc<Client>) -> Reply {
-                let version = self.version;
+            async fn call_handler(self, client: &Arc<Client>) -> Reply {
                 client.session.set_client_id(&self.client_id.unwrap_or_default());
                 match self.body {
                     $(Body::$name(request) => {
-                        let flexible =
-                            version >= crate::wire::messages::$module::$message::FLEXIBLE_FROM;
-                        let outcome: Outcome<crate::wire::messages::$response_module::$response_type> =
-                            $handler(client, request, version).await.into();
-                        let (response, memory) = match outcome {
-                            Outcome::Response(response) => (response, None),
-                            Outcome::ResponseWithPermit(response, memory) => (response, Some(memory)),
-                            Outcome::NoResponse => return Reply::None,
-                            Outcome::Close => return Reply::Close,
-                        };
-                        let mut writer = Writer::default();
-                        let header = ResponseHeader {
-                            correlation_id: self.correlation_id,
-                        };
-                        // The response to ApiVersions always has the oldest header, because the
-                        // client does not know the supported versions yet.
-                        let plain = !flexible || stringify!($name) == "ApiVersions";
-                        header.encode(&mut writer, if plain { 0 } else { 1 });
-                        response.encode(&mut writer, version);
-                        Reply::Frame { parts: writer.into_frame(), memory }
+                        type Response = crate::wire::messages::$response_module::$response_type;
+                        let outcome: Outcome<Response> =
+                            $handler(client, request, self.format.version).await.into();
+                        self.format.reply(outcome, Response::encode)
                     })*
                 }
             }
@@ -174,6 +164,10 @@ requests! {
     DescribeAcls describe_acls_request::DescribeAclsRequest describe_acls_response::DescribeAclsResponse api::acls::describe_acls,
     CreateAcls create_acls_request::CreateAclsRequest create_acls_response::CreateAclsResponse api::acls::create_acls,
     DeleteAcls delete_acls_request::DeleteAclsRequest delete_acls_response::DeleteAclsResponse api::acls::delete_acls,
+    SaslHandshake sasl_handshake_request::SaslHandshakeRequest sasl_handshake_response::SaslHandshakeResponse api::sasl::sasl_handshake,
+    SaslAuthenticate sasl_authenticate_request::SaslAuthenticateRequest sasl_authenticate_response::SaslAuthenticateResponse api::sasl::sasl_authenticate,
+    DescribeUserScramCredentials describe_user_scram_credentials_request::DescribeUserScramCredentialsRequest describe_user_scram_credentials_response::DescribeUserScramCredentialsResponse api::users::describe_user_scram_credentials,
+    AlterUserScramCredentials alter_user_scram_credentials_request::AlterUserScramCredentialsRequest alter_user_scram_credentials_response::AlterUserScramCredentialsResponse api::users::alter_user_scram_credentials,
     DescribeCluster describe_cluster_request::DescribeClusterRequest describe_cluster_response::DescribeClusterResponse api::cluster::describe_cluster,
     DescribeTopicPartitions describe_topic_partitions_request::DescribeTopicPartitionsRequest describe_topic_partitions_response::DescribeTopicPartitionsResponse api::cluster::describe_topic_partitions,
     DescribeLogDirs describe_log_dirs_request::DescribeLogDirsRequest describe_log_dirs_response::DescribeLogDirsResponse api::cluster::describe_log_dirs,
@@ -186,7 +180,7 @@ requests! {
 }
 
 async fn api_versions(client: &Client, request: ApiVersionsRequest, _: i16) -> ApiVersionsResponse {
-    api::versions::api_versions(client, &request, SUPPORTED_APIS)
+    api::versions::api_versions(&client.api, client.peer, &request, SUPPORTED_APIS)
 }
 
 /// Returns the supported requests: API key, first version and last version.
@@ -213,16 +207,50 @@ impl Request {
     /// # Errors
     /// Returns an error if the request is malformed, or if it is not supported and the protocol has
     /// no response for this case.
-    pub(crate) fn decode(frame: Bytes, client: &Client) -> Result<Self, RequestError> {
+    pub(crate) fn decode(frame: Bytes, peer: SocketAddr) -> Result<Self, RequestError> {
         let (key, version) = Self::key_and_version(&frame);
         let read = Self::read(key, version, frame.clone());
         match read {
             Err(RequestError::UnsupportedVersion { .. }) if key == ApiVersionsRequest::KEY => {
-                tracing::debug!(peer = %client.peer, api_version = version, "a client sent an ApiVersions request in an unsupported version");
+                tracing::debug!(%peer, api_version = version, "a client sent an ApiVersions request in an unsupported version");
                 Ok(Self::unsupported_api_versions(&frame))
             }
             read => read,
         }
+    }
+
+    /// Processes the request and encodes the response. After the end of the session, all requests
+    /// except those that renew it close the connection.
+    pub(crate) async fn handle(self, client: &Arc<Client>) -> Reply {
+        let is_sasl = matches!(
+            self.body,
+            Body::SaslHandshake(_) | Body::SaslAuthenticate(_)
+        );
+        if !is_sasl && !client.is_authenticated() {
+            return Reply::close();
+        }
+        let outlasts_session = is_sasl || self.outlasts_session();
+        let reply = self.call_handler(client).await;
+        match outlasts_session || client.is_authenticated() {
+            true => reply,
+            false => Reply::close(),
+        }
+    }
+
+    /// Returns whether the response is right even if the session ends during the request. Other
+    /// responses could omit resources then, and the client would conclude that they do not exist.
+    fn outlasts_session(&self) -> bool {
+        self.waits_for_others()
+            || matches!(
+                self.body,
+                Body::Produce(_)
+                    | Body::Fetch(_)
+                    | Body::ShareFetch(_)
+                    | Body::CreateTopics(_)
+                    | Body::CreatePartitions(_)
+                    | Body::DeleteTopics(_)
+                    | Body::AlterUserScramCredentials(_)
+            )
     }
 
     /// Returns the API key and the version at the start of a frame, or -1 if the frame is too
@@ -243,8 +271,11 @@ impl Request {
             None => 0,
         };
         Self {
-            version: 0,
-            correlation_id,
+            format: ResponseFormat {
+                version: 0,
+                header_version: 0,
+                correlation_id,
+            },
             client_id: None,
             element_bytes: 0,
             body: Body::ApiVersions(api::versions::unsupported_version_request()),

@@ -31,7 +31,12 @@ pub(crate) enum ErrorCode {
     UnknownMemberId = 25,
     InvalidSessionTimeout = 26,
     RebalanceInProgress = 27,
+    TopicAuthorizationFailed = 29,
+    GroupAuthorizationFailed = 30,
+    ClusterAuthorizationFailed = 31,
     InvalidTimestamp = 32,
+    UnsupportedSaslMechanism = 33,
+    IllegalSaslState = 34,
     UnsupportedVersion = 35,
     TopicAlreadyExists = 36,
     InvalidPartitions = 37,
@@ -45,6 +50,7 @@ pub(crate) enum ErrorCode {
     TransactionalIdAuthorizationFailed = 53,
     SecurityDisabled = 54,
     KafkaStorageError = 56,
+    SaslAuthenticationFailed = 58,
     NonEmptyGroup = 68,
     GroupIdNotFound = 69,
     FetchSessionIdNotFound = 70,
@@ -59,6 +65,9 @@ pub(crate) enum ErrorCode {
     ElectionNotNeeded = 84,
     NoReassignmentInProgress = 85,
     InvalidRecord = 87,
+    ResourceNotFound = 91,
+    DuplicateResource = 92,
+    UnacceptableCredential = 93,
     UnknownTopicId = 100,
     FencedMemberEpoch = 110,
     UnreleasedInstanceId = 111,
@@ -125,6 +134,15 @@ impl From<&BrokerError> for ErrorCode {
             Reason::QuorumLost => Self::LeaderNotAvailable,
             Reason::OtherCluster => Self::RebootstrapRequired,
             Reason::Internal => Self::UnknownServerError,
+            // The session has ended during the request. The client retries with a new session.
+            Reason::Unauthenticated => Self::NotLeaderOrFollower,
+            Reason::TopicForbidden => Self::TopicAuthorizationFailed,
+            Reason::GroupForbidden => Self::GroupAuthorizationFailed,
+            Reason::ClusterForbidden => Self::ClusterAuthorizationFailed,
+            Reason::SecurityDisabled => Self::SecurityDisabled,
+            Reason::UnknownUser => Self::ResourceNotFound,
+            Reason::UserAlreadyExists => Self::DuplicateResource,
+            Reason::UpgradeRequired => Self::UnsupportedVersion,
         }
     }
 }
@@ -188,7 +206,9 @@ impl ErrorCode {
     pub(crate) fn from_coordinator_error(error: &BrokerError) -> Self {
         match error.reason {
             Reason::NotLeader | Reason::ShuttingDown | Reason::NodeRemoved => Self::NotCoordinator,
-            Reason::Overloaded | Reason::TimedOut => Self::CoordinatorLoadInProgress,
+            Reason::Overloaded | Reason::TimedOut | Reason::Unauthenticated => {
+                Self::CoordinatorLoadInProgress
+            }
             Reason::QuorumLost => Self::CoordinatorNotAvailable,
             _ => error.into(),
         }

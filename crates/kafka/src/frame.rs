@@ -12,7 +12,12 @@ use tokio::{
     time::{Instant, timeout_at},
 };
 
-use crate::{config::KafkaConfig, wire::messages::produce_request::ProduceRequest};
+use crate::{
+    config::KafkaConfig,
+    wire::messages::{
+        produce_request::ProduceRequest, sasl_authenticate_request::SaslAuthenticateRequest,
+    },
+};
 
 /// A request without its length prefix.
 #[derive(Debug)]
@@ -139,13 +144,15 @@ impl IncomingFrame {
 }
 
 /// The size of the length, the API key and the version. The key determines the maximum length.
-const HEADER_BYTES: usize = 8;
+pub(crate) const HEADER_BYTES: usize = 8;
 /// The minimum number of bytes to reserve for a read.
 const MIN_READ_BYTES: usize = 2 << 10;
 /// The lowest rate at which a client may send a large request, in bytes per second.
 const MIN_BYTES_PER_SECOND: usize = 64 << 10;
 /// The maximum size of all requests except Produce. They contain only names and numbers.
 const MAX_NON_PRODUCE_BYTES: usize = 4 << 20;
+/// The maximum size of SASL messages, and of all requests before authentication.
+pub(crate) const MAX_AUTHENTICATION_BYTES: usize = 64 << 10;
 
 impl<S: AsyncRead + Unpin> FrameReader<S> {
     pub(crate) fn new(stream: S) -> Self {
@@ -156,6 +163,20 @@ impl<S: AsyncRead + Unpin> FrameReader<S> {
             has_received: false,
             incoming: None,
         }
+    }
+
+    /// Continues after the authentication, which has read the bytes `received` of the next request.
+    pub(crate) fn after_authentication(stream: S, received: &[u8]) -> Self {
+        Self {
+            buffer: received.into(),
+            has_received: true,
+            ..Self::new(stream)
+        }
+    }
+
+    /// Returns the stream for writing. Splitting it would need a lock.
+    pub(crate) fn stream(&mut self) -> &mut S {
+        &mut self.stream
     }
 
     /// Restarts the idle timeout. Has no effect while a request is arriving.
@@ -255,7 +276,7 @@ impl<S: AsyncRead + Unpin> FrameReader<S> {
 
 /// Returns the length of a request from its first bytes. Fails if the length is invalid or the
 /// client uses another protocol.
-fn check_length(mut head: &[u8], max: usize) -> Result<usize, FrameError> {
+pub(crate) fn check_length(mut head: &[u8], max: usize) -> Result<usize, FrameError> {
     const METHODS: [&[u8]; 7] = [
         b"GET ", b"POST", b"PUT ", b"HEAD", b"OPTI", b"DELE", b"PRI ",
     ];
@@ -268,6 +289,7 @@ fn check_length(mut head: &[u8], max: usize) -> Result<usize, FrameError> {
     let length = head.get_i32();
     let max = match head.get_i16() {
         ProduceRequest::KEY => max,
+        SaslAuthenticateRequest::KEY => max.min(MAX_AUTHENTICATION_BYTES),
         _ => max.min(MAX_NON_PRODUCE_BYTES),
     };
     match usize::try_from(length) {

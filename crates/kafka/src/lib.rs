@@ -14,11 +14,15 @@ mod dispatch;
 mod error;
 mod fetch_sessions;
 mod frame;
+mod log_limit;
+mod reply;
+mod sasl;
 mod server;
 mod settings;
 mod share_sessions;
 #[cfg(test)]
 mod tests;
+mod unauthenticated;
 mod wire;
 
 pub use config::KafkaConfig;

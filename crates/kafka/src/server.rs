@@ -3,14 +3,22 @@
 use std::{io, net::SocketAddr, sync::Arc, time::Duration};
 
 use quipu_broker::api::BrokerApi;
-use quipu_transport::ConnectionSlots;
+use quipu_transport::{Alpn, ConnectionSlot, ConnectionSlots, PendingConnection, Stream};
 use tokio::{
     net::{TcpListener, TcpStream},
     task::JoinSet,
+    time::Instant,
 };
 
 use crate::{
-    client::Client, config::KafkaConfig, connection::Connection, share_sessions::ShareSessions,
+    client::Client,
+    config::KafkaConfig,
+    connection::{Connection, ConnectionError},
+    frame::{FrameError, FrameReader},
+    log_limit::LogLimit,
+    sasl::Sasl,
+    share_sessions::ShareSessions,
+    unauthenticated::Unauthenticated,
 };
 
 /// A bound listener for Kafka clients.
@@ -27,7 +35,7 @@ impl KafkaListener {
     /// # Errors
     /// Returns an error if the address is not available.
     pub async fn bind(address: SocketAddr, config: KafkaConfig) -> io::Result<Self> {
-        let listener = TcpListener::bind(address).await?;
+        let listener = quipu_transport::bind(address)?;
         Ok(Self {
             address: listener.local_addr()?,
             listener,
@@ -51,9 +59,14 @@ impl KafkaListener {
 
     /// Serves clients until the node stops. Requests that have started are still answered.
     pub async fn serve(self, api: BrokerApi) {
-        let slots = ConnectionSlots::new(self.config.max_connections);
-        let config = Arc::new(self.config);
-        let share_sessions = Arc::<ShareSessions>::default();
+        let shared = Arc::new(Shared {
+            api: api.clone(),
+            slots: ConnectionSlots::new(self.config.max_connections),
+            config: Arc::new(self.config),
+            share_sessions: Arc::default(),
+            refusals: LogLimit::new(),
+        });
+        let acceptor = api.acceptor();
         let mut connections = JoinSet::new();
         let stopping = api.stopping();
         tokio::pin!(stopping);
@@ -73,44 +86,120 @@ impl KafkaListener {
                     continue;
                 }
             };
-            let Some(slot) = slots.take(peer.ip()) else {
-                tracing::warn!(%peer, "Kafka connection limit reached (total or per address): closing the new connection");
-                continue;
-            };
             // Close the connection if the node is not ready, so that the client tries another
             // broker.
             if !api.is_ready() {
                 tracing::debug!(%peer, "a Kafka client connected before the node was ready");
                 continue;
             }
-            let (config, share_sessions) = (Arc::clone(&config), Arc::clone(&share_sessions));
-            let session = api.session(peer.ip(), "");
-            let client = Arc::new(Client::new(peer, session, config, share_sessions));
-            connections.spawn(async move {
-                serve_connection(stream, client).await;
-                drop(slot);
-            });
+            // An insecure node has no separate limit for new connections.
+            let slot = (!api.is_secure()).then(|| shared.take_slot(peer));
+            match slot.transpose() {
+                Ok(slot) => {
+                    let pending = acceptor.admit(peer.ip()).await;
+                    connections.spawn(Arc::clone(&shared).serve(Accepted {
+                        stream,
+                        peer,
+                        pending,
+                        slot,
+                    }));
+                }
+                Err(error) => shared.log_refusal(peer, &error),
+            }
         }
         while connections.join_next().await.is_some() {}
     }
 }
 
-async fn serve_connection(stream: TcpStream, client: Arc<Client>) {
-    let peer = client.peer;
-    if let Err(error) = stream.set_nodelay(true) {
-        tracing::debug!(%peer, %error, "a Kafka connection ended before the first request");
-        return;
-    }
-    let (read, write) = stream.into_split();
-    let served = Connection::new(read, write, Arc::clone(&client))
-        .serve()
-        .await;
-    client.end_share_sessions().await;
-    match served {
-        Ok(()) => {}
-        Err(error) if error.is_expected() => {
-            tracing::debug!(%peer, %error, "a Kafka connection ended");
+/// The state that all connections of a listener share.
+struct Shared {
+    api: BrokerApi,
+    config: Arc<KafkaConfig>,
+    slots: ConnectionSlots,
+    share_sessions: Arc<ShareSessions>,
+    /// Anyone who reaches the port can cause refusals.
+    refusals: LogLimit,
+}
+
+/// A new connection.
+struct Accepted {
+    stream: TcpStream,
+    peer: SocketAddr,
+    pending: PendingConnection,
+    /// On a secure node, only an authenticated client gets a slot.
+    slot: Option<ConnectionSlot>,
+}
+
+/// A connection whose client is known.
+type Authenticated = (FrameReader<Stream>, Arc<Client>, ConnectionSlot);
+
+impl Shared {
+    async fn serve(self: Arc<Self>, accepted: Accepted) {
+        let peer = accepted.peer;
+        let (frames, client, _slot) = tokio::select! {
+            () = self.api.stopping() => return,
+            // The box keeps the state of the handshakes out of the memory of idle connections.
+            result = Box::pin(self.authenticate(accepted)) => match result {
+                Ok(authenticated) => authenticated,
+                Err(error) => return self.log_refusal(peer, &error),
+            },
+        };
+        let served = Connection::new(frames, Arc::clone(&client)).serve().await;
+        client.end_share_sessions().await;
+        match served {
+            Ok(()) => {}
+            Err(error) if error.is_expected() => {
+                tracing::debug!(%peer, %error, "a Kafka connection ended");
+            }
+            Err(error) => tracing::warn!(%peer, %error, "a Kafka connection was closed"),
         }
-        Err(error) => tracing::warn!(%peer, %error, "a Kafka connection was closed"),
+    }
+
+    async fn authenticate(&self, accepted: Accepted) -> Result<Authenticated, ConnectionError> {
+        let Accepted {
+            stream,
+            peer,
+            pending,
+            mut slot,
+        } = accepted;
+        let (api, config) = (&self.api, &self.config);
+        let handshake = api.acceptor().handshake(stream, Alpn::None, &pending).await;
+        let (mut stream, origin) = handshake.map_err(FrameError::Io)?;
+        // A client with a certificate may stay idle after ApiVersions, before it is clear whether
+        // it also uses SASL.
+        if origin.certificate.is_some() {
+            slot = Some(self.take_slot(peer)?);
+            pending.authenticated();
+        }
+        let mut sasl = Sasl::new(api.authenticator(origin));
+        let (caller, frames) = if api.is_secure() {
+            let connection = Unauthenticated {
+                stream: &mut stream,
+                sasl: &mut sasl,
+                peer,
+                api,
+                config,
+            };
+            let (caller, received) = connection.authenticate().await?;
+            (caller, FrameReader::after_authentication(stream, &received))
+        } else {
+            (sasl.skip()?, FrameReader::new(stream))
+        };
+        let slot = slot.map_or_else(|| self.take_slot(peer), Ok)?;
+        pending.authenticated();
+        let (config, share_sessions) = (Arc::clone(config), Arc::clone(&self.share_sessions));
+        let client = Client::new(peer, api.clone(), caller, sasl, config, share_sessions);
+        Ok((frames, Arc::new(client), slot))
+    }
+
+    fn take_slot(&self, peer: SocketAddr) -> Result<ConnectionSlot, ConnectionError> {
+        self.slots.take(peer.ip()).ok_or(ConnectionError::NoSlot)
+    }
+
+    fn log_refusal(&self, peer: SocketAddr, error: &ConnectionError) {
+        match !error.is_expected() && self.refusals.allows(Instant::now()) {
+            true => tracing::warn!(%peer, %error, "a Kafka connection was refused"),
+            false => tracing::debug!(%peer, %error, "a Kafka connection ended without a session"),
+        }
     }
 }

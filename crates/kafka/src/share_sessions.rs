@@ -1,17 +1,18 @@
 //! Share sessions: the partitions from which the members of share groups fetch.
 //!
 //! A member has one session on each node. Its ShareFetch and ShareAcknowledge requests can arrive
-//! on different connections. The session ends with the connection that opened it.
+//! on different connections. The session ends with the connection that opened it. Only the user
+//! that opened it can use, replace or close it.
 
 use std::{
-    collections::{BTreeSet, HashMap},
+    collections::{BTreeSet, HashMap, hash_map::Entry},
     ops::Bound::{Excluded, Unbounded},
     sync::atomic::{AtomicU64, Ordering},
 };
 
 use parking_lot::Mutex;
 use quipu_broker::api::{GroupId, MemberId};
-use quipu_model::PartitionKey;
+use quipu_model::{PartitionKey, acl::Principal};
 
 use crate::error::ErrorCode;
 
@@ -35,8 +36,9 @@ pub(crate) struct ShareSessions {
     sessions: Mutex<HashMap<SessionKey, ShareSession>>,
 }
 
-#[derive(Debug, Default)]
+#[derive(Debug)]
 struct ShareSession {
+    owner: Principal,
     /// The connection that opened the session.
     connection: u64,
     /// The epoch of the next request.
@@ -59,23 +61,30 @@ impl ShareSessions {
     /// which the member may hold records of the earlier session.
     ///
     /// # Errors
-    /// Returns an error if there are too many sessions, or if the session has too many partitions.
+    /// Returns an error if there are too many sessions, if the session has too many partitions, or
+    /// if the earlier session belongs to another user.
     pub(crate) fn open(
         &self,
         key: &SessionKey,
+        user: &Principal,
         connection: u64,
         partitions: BTreeSet<PartitionKey>,
     ) -> Result<BTreeSet<PartitionKey>, ErrorCode> {
         let mut sessions = self.sessions.lock();
+        if sessions.get(key).is_some_and(|it| it.owner != *user) {
+            return Err(ErrorCode::GroupAuthorizationFailed);
+        }
         let is_new = !sessions.contains_key(key);
         if partitions.len() > MAX_PARTITIONS || is_new && sessions.len() >= MAX_SESSIONS {
             return Err(ErrorCode::ShareSessionLimitReached);
         }
         let session = ShareSession {
+            owner: user.clone(),
             connection,
             next_epoch: INITIAL_EPOCH + 1,
             partitions,
-            ..ShareSession::default()
+            used: BTreeSet::new(),
+            last_served: None,
         };
         let replaced = sessions.insert(key.clone(), session);
         Ok(replaced.map(|session| session.used).unwrap_or_default())
@@ -88,12 +97,13 @@ impl ShareSessions {
     pub(crate) fn advance(
         &self,
         key: &SessionKey,
+        user: &Principal,
         epoch: i32,
         added: BTreeSet<PartitionKey>,
         forgotten: &BTreeSet<PartitionKey>,
     ) -> Result<Vec<PartitionKey>, ErrorCode> {
         let mut sessions = self.sessions.lock();
-        let session = sessions.get_mut(key);
+        let session = sessions.get_mut(key).filter(|it| it.owner == *user);
         let session = session.ok_or(ErrorCode::ShareSessionNotFound)?;
         if epoch != session.next_epoch {
             return Err(ErrorCode::InvalidShareSessionEpoch);
@@ -119,10 +129,15 @@ impl ShareSessions {
     ///
     /// # Errors
     /// Returns an error if the session does not exist.
-    pub(crate) fn close(&self, key: &SessionKey) -> Result<BTreeSet<PartitionKey>, ErrorCode> {
-        let closed = self.sessions.lock().remove(key);
-        let closed = closed.ok_or(ErrorCode::ShareSessionNotFound)?;
-        Ok(closed.used)
+    pub(crate) fn close(
+        &self,
+        key: &SessionKey,
+        user: &Principal,
+    ) -> Result<BTreeSet<PartitionKey>, ErrorCode> {
+        match self.sessions.lock().entry(key.clone()) {
+            Entry::Occupied(entry) if entry.get().owner == *user => Ok(entry.remove().used),
+            _ => Err(ErrorCode::ShareSessionNotFound),
+        }
     }
 
     /// Closes all sessions that a connection opened. Returns them with the partitions in which
@@ -154,10 +169,14 @@ mod tests {
     use std::collections::BTreeSet;
 
     use quipu_broker::api::{GroupId, MemberId};
-    use quipu_model::{PartitionId, PartitionKey, TopicId};
+    use quipu_model::{PartitionId, PartitionKey, TopicId, acl::Principal};
 
     use super::{SessionKey, ShareSessions};
     use crate::error::ErrorCode;
+
+    fn user() -> Principal {
+        Principal::user("ada").unwrap()
+    }
 
     fn key() -> SessionKey {
         (GroupId::new("g").unwrap(), MemberId::new("m").unwrap())
@@ -177,9 +196,17 @@ mod tests {
     #[test]
     fn session_remembers_and_rotates_partitions() {
         let sessions = ShareSessions::default();
-        sessions.open(&key(), 0, partitions(&[0, 1])).unwrap();
+        sessions
+            .open(&key(), &user(), 0, partitions(&[0, 1]))
+            .unwrap();
         let advance = |epoch, added: &[u32], forgotten: &[u32]| {
-            sessions.advance(&key(), epoch, partitions(added), &partitions(forgotten))
+            sessions.advance(
+                &key(),
+                &user(),
+                epoch,
+                partitions(added),
+                &partitions(forgotten),
+            )
         };
         assert_eq!(advance(1, &[2], &[]), Ok([0, 1, 2].map(partition).to_vec()));
         sessions.served(&key(), partition(1));
@@ -188,20 +215,42 @@ mod tests {
             advance(2, &[], &[]),
             Err(ErrorCode::InvalidShareSessionEpoch)
         );
-        assert_eq!(sessions.close(&key()), Ok(partitions(&[1])));
+        assert_eq!(sessions.close(&key(), &user()), Ok(partitions(&[1])));
         assert_eq!(advance(3, &[], &[]), Err(ErrorCode::ShareSessionNotFound));
+    }
+
+    #[test]
+    fn another_user_cannot_use_replace_or_close_a_session() {
+        let (sessions, other) = (ShareSessions::default(), Principal::admin());
+        sessions.open(&key(), &user(), 0, partitions(&[0])).unwrap();
+        let advance = |user| sessions.advance(&key(), user, 1, partitions(&[]), &partitions(&[]));
+        assert_eq!(advance(&other), Err(ErrorCode::ShareSessionNotFound));
+        assert_eq!(
+            sessions.close(&key(), &other),
+            Err(ErrorCode::ShareSessionNotFound)
+        );
+        assert_eq!(
+            sessions.open(&key(), &other, 1, partitions(&[])),
+            Err(ErrorCode::GroupAuthorizationFailed)
+        );
+        assert_eq!(advance(&user()), Ok(vec![partition(0)]));
     }
 
     #[test]
     fn replaced_session_does_not_end_the_next_one() {
         let sessions = ShareSessions::default();
         let (first, second) = (sessions.connection_id(), sessions.connection_id());
-        sessions.open(&key(), first, partitions(&[0])).unwrap();
+        sessions
+            .open(&key(), &user(), first, partitions(&[0]))
+            .unwrap();
         sessions.served(&key(), partition(0));
-        let replaced = sessions.open(&key(), second, partitions(&[0]));
+        let replaced = sessions.open(&key(), &user(), second, partitions(&[0]));
         assert_eq!(replaced, Ok(partitions(&[0])));
         assert!(sessions.close_all(first).is_empty());
         assert_eq!(sessions.close_all(second), [(key(), BTreeSet::new())]);
-        assert_eq!(sessions.close(&key()), Err(ErrorCode::ShareSessionNotFound));
+        assert_eq!(
+            sessions.close(&key(), &user()),
+            Err(ErrorCode::ShareSessionNotFound)
+        );
     }
 }

@@ -10,7 +10,7 @@ use quipu_model::{
 };
 use tempfile::TempDir;
 use tokio::{
-    io::{AsyncReadExt, AsyncWriteExt},
+    io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt},
     net::TcpStream,
 };
 
@@ -51,6 +51,7 @@ mod admin;
 mod bad_input;
 mod consumer_groups;
 mod limits;
+mod security;
 mod settings;
 mod share_groups;
 
@@ -116,11 +117,11 @@ async fn connect(address: SocketAddr) -> Client {
     }
 }
 
-struct Client {
-    stream: TcpStream,
+struct Client<S = TcpStream> {
+    stream: S,
 }
 
-impl Client {
+impl<S: AsyncRead + AsyncWrite + Unpin> Client<S> {
     async fn send(
         &mut self,
         key_and_version: (i16, i16),
@@ -161,6 +162,7 @@ impl Client {
             .write_all(&writer.into_frame().concat())
             .await
             .unwrap();
+        self.stream.flush().await.unwrap();
     }
 
     async fn receive(&mut self) -> (i32, Bytes) {

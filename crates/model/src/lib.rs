@@ -5,6 +5,7 @@
 //! the position of a byte in a file, and a [`RaftIndex`] the position of an entry in the Raft log.
 #![forbid(unsafe_code)]
 
+pub mod acl;
 pub mod batch;
 pub mod headers;
 mod ids;

@@ -12,6 +12,7 @@ use crate::{
     error::{Code, Result, invalid, missing},
     params::Params,
     queue::{Caller, ORDER, Queue, label},
+    rights::Rights,
     wire::decode_json,
 };
 
@@ -228,11 +229,15 @@ impl Changes {
         let policy = decode_json(text.as_bytes())?;
         let parse = |policy: Params<'_>| -> Result<_> {
             let count = policy.number("maxReceiveCount", 1..=1000)?;
-            let target = caller.queue_with_arn(policy.required("deadLetterTargetArn")?)?;
+            let target =
+                caller.queue_with_arn(policy.required("deadLetterTargetArn")?, Rights::FIND)?;
             Ok((target, count.ok_or_else(|| missing("maxReceiveCount"))?))
         };
-        let (target, count) = parse(Params(&policy))
-            .map_err(|error| invalid(format!("RedrivePolicy is invalid: {}", error.message)))?;
+        let (target, count) =
+            parse(Params(&policy)).map_err(|error| match error.code.is_refusal() {
+                true => error,
+                false => invalid(format!("RedrivePolicy is invalid: {}", error.message)),
+            })?;
         if target.is_fifo() != is_fifo {
             return Err(invalid(
                 "a queue and its dead-letter queue must both be FIFO or standard",

@@ -11,6 +11,7 @@ pub struct SqsConfig {
     /// response to the headers of the next request.
     pub client_timeout: Duration,
     /// The key with which clients must sign requests. Without it, signatures are not checked.
+    /// A secure node ignores it and uses the access keys of its users.
     pub access_key: Option<AccessKey>,
 }
 

@@ -11,6 +11,7 @@ pub(crate) type Result<T> = std::result::Result<T, SqsError>;
 /// The type of an error. The variants have the names that the JSON protocol uses.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Code {
+    AccessDeniedException,
     BatchEntryIdsNotDistinct,
     BatchRequestTooLong,
     EmptyBatchRequest,
@@ -56,6 +57,7 @@ impl Code {
     pub(crate) fn query_name(self) -> String {
         match self {
             Self::QueueDoesNotExist => "AWS.SimpleQueueService.NonExistentQueue".to_owned(),
+            Self::AccessDeniedException => "AccessDenied".to_owned(),
             Self::QueueNameExists => "QueueAlreadyExists".to_owned(),
             Self::BatchEntryIdsNotDistinct
             | Self::BatchRequestTooLong
@@ -70,7 +72,8 @@ impl Code {
 
     pub(crate) fn status(self) -> StatusCode {
         match self {
-            Self::InvalidClientTokenId
+            Self::AccessDeniedException
+            | Self::InvalidClientTokenId
             | Self::MissingAuthenticationToken
             | Self::OverLimit
             | Self::RequestThrottled
@@ -82,6 +85,14 @@ impl Code {
             Self::ServiceUnavailable => StatusCode::SERVICE_UNAVAILABLE,
             _ => StatusCode::BAD_REQUEST,
         }
+    }
+
+    /// Returns whether the client lacks a right or has lost its credential.
+    pub(crate) fn is_refusal(self) -> bool {
+        matches!(
+            self,
+            Self::AccessDeniedException | Self::InvalidClientTokenId
+        )
     }
 
     /// Returns whether the client must change its request before a retry.
@@ -108,6 +119,10 @@ impl From<BrokerError> for SqsError {
     fn from(error: BrokerError) -> Self {
         let code = match error.reason {
             Reason::UnknownTopic | Reason::UnknownGroup => Code::QueueDoesNotExist,
+            Reason::TopicForbidden | Reason::GroupForbidden | Reason::ClusterForbidden => {
+                Code::AccessDeniedException
+            }
+            Reason::Unauthenticated => Code::InvalidClientTokenId,
             Reason::NotLocked => Code::MessageNotInflight,
             Reason::QueueFull | Reason::Overloaded => Code::RequestThrottled,
             Reason::GroupLimit => Code::OverLimit,

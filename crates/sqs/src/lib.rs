@@ -1,12 +1,14 @@
 //! The server for clients of Amazon SQS. `docs/sqs.md` describes its behavior.
 //!
 //! An SQS queue is a topic and a group of the same name. The server stores nothing itself, so any
-//! node serves any request. `exchange` reads and authenticates a request, `wire` translates both
+//! node serves any request. `client` reads and authenticates a request, `wire` translates both
 //! protocols from and to JSON values, and `actions` calls the broker.
 #![forbid(unsafe_code)]
 
 mod actions;
 mod attributes;
+mod body;
+mod client;
 mod config;
 mod digests;
 mod error;
@@ -17,6 +19,7 @@ mod move_task;
 mod params;
 mod queue;
 mod receipt;
+mod rights;
 mod server;
 mod signature;
 mod wire;

@@ -5,14 +5,15 @@
 
 use std::{cmp::Reverse, time::Duration};
 
-use quipu_broker::api::{MemberId, QueueMember, QueueMessage, SettleAction, Settlement};
-use quipu_model::{TimestampMs, batch::Record, headers};
+use quipu_broker::api::{MemberId, QueueMember, QueueMessage, Resource, SettleAction, Settlement};
+use quipu_model::{TimestampMs, acl::Operation, batch::Record, headers};
 use serde::{Deserialize, Serialize};
 use tokio::time::{Instant, sleep, sleep_until};
 
 use crate::{
     error::{Code, Result, invalid},
     queue::{Caller, Queue, label},
+    rights::Rights,
 };
 
 const STATE_PREFIX: &str = "move.";
@@ -37,6 +38,9 @@ pub(crate) enum Status {
 #[derive(Debug, Serialize, Deserialize)]
 pub(crate) struct MoveTask {
     pub(crate) id: String,
+    /// The principal that has started the task. Empty for tasks of older versions.
+    #[serde(default)]
+    pub(crate) owner: String,
     pub(crate) status: Status,
     /// `None` returns each message to the queue from which it came.
     pub(crate) destination: Option<String>,
@@ -58,13 +62,19 @@ impl MoveTask {
             .collect();
         for task in tasks.iter_mut().filter(|it| it.status == Status::Running) {
             if now.since(TimestampMs::new(task.reported_at_ms)) > REPORT_TIMEOUT {
-                task.fail("the node of the task has stopped: start a new task".to_owned());
+                task.fail("the task has lost its node or its rights: start a new task".to_owned());
             } else if source.settings.contains_key(&task.cancel_setting()) {
                 task.status = Status::Cancelling;
             }
         }
         tasks.sort_by_key(|task| Reverse(task.started_at_ms));
         tasks
+    }
+
+    /// Returns whether a caller has started the task or administers the cluster.
+    pub(crate) fn is_visible_to(&self, Caller { session, .. }: &Caller) -> bool {
+        self.owner == session.caller().principal().as_str()
+            || session.may(Operation::Alter, Resource::Cluster)
     }
 
     pub(crate) fn state_setting(&self) -> String {
@@ -91,7 +101,7 @@ impl MoveTask {
         caller.alter(source, [state].into(), obsolete).await
     }
 
-    /// Runs the task until it ends or the node stops.
+    /// Runs the task until it ends, the caller loses a right, or the node stops.
     pub(crate) async fn run(mut self, caller: Caller, source: String) {
         tokio::select! {
             () = caller.session.stopping() => {}
@@ -130,7 +140,7 @@ impl MoveTask {
 
     /// Returns the source queue, unless another queue has taken its name.
     fn source(&self, caller: &Caller, name: &str) -> Result<Queue> {
-        Some(caller.queue_named(name)?)
+        Some(caller.queue_named(name, Rights::DESCRIBE)?)
             .filter(|queue| queue.settings.contains_key(&self.state_setting()))
             .ok_or_else(|| Code::QueueDoesNotExist.error("the queue was deleted"))
     }
@@ -140,6 +150,7 @@ impl MoveTask {
             self.status = Status::Cancelled;
             return Ok(());
         }
+        Rights::MOVE.check(&caller.session, &source.id)?;
         let remaining = self.total.saturating_sub(self.moved);
         if remaining == 0 || caller.session.queue_length(&source.id).await?.waiting == 0 {
             self.status = Status::Completed;

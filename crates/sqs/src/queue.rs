@@ -10,6 +10,7 @@ use quipu_broker::api::{LABEL_PREFIX, QueueName, Session, Topic};
 use crate::{
     error::{Code, Result, invalid},
     params::Params,
+    rights::Rights,
 };
 
 /// The account in URLs and ARNs. Requests may name any account.
@@ -37,37 +38,43 @@ impl Caller {
         format!("arn:aws:sqs:{}:{ACCOUNT}:{queue}", self.region)
     }
 
-    pub(crate) fn queue_named(&self, name: &str) -> Result<Queue> {
-        let find = || {
+    /// Returns a queue on which the caller has `rights`. A refusal does not show whether it exists.
+    pub(crate) fn queue_named(&self, name: &str, rights: Rights) -> Result<Queue> {
+        let find = || -> Result<Queue> {
             let id = QueueName::new(name, "")?;
+            rights.check(&self.session, &id)?;
             let settings = self.session.queue_settings(&id)?;
-            self.session.describe_topic(name).map(|(topic, _)| Queue {
+            let (topic, _) = self.session.describe_topic(name)?;
+            Ok(Queue {
                 id,
                 topic,
                 settings,
             })
         };
-        find().map_err(|error| match error.reason.is_retryable() {
-            true => error.into(),
-            false => Code::QueueDoesNotExist
-                .error(format!("queue {name:.250} does not exist: create it first")),
-        })
+        find().map_err(
+            |error| match error.code.is_refusal() || !error.code.is_sender_fault() {
+                true => error,
+                false => Code::QueueDoesNotExist
+                    .error(format!("queue {name:.250} does not exist: create it first")),
+            },
+        )
     }
 
     /// Returns the queue in the parameter `QueueUrl`.
-    pub(crate) fn queue(&self, params: Params<'_>) -> Result<Queue> {
+    pub(crate) fn queue(&self, params: Params<'_>, rights: Rights) -> Result<Queue> {
         let url = params.required("QueueUrl")?.trim_end_matches('/');
-        self.queue_named(url.rsplit('/').next().unwrap_or(url))
+        self.queue_named(url.rsplit('/').next().unwrap_or(url), rights)
     }
 
-    pub(crate) fn queue_with_arn(&self, arn: &str) -> Result<Queue> {
+    pub(crate) fn queue_with_arn(&self, arn: &str, rights: Rights) -> Result<Queue> {
         let ["arn", _, "sqs", _, _, name] = arn.splitn(6, ':').collect::<Vec<_>>()[..] else {
             return Err(invalid(format!("{arn:.300} is not the ARN of a queue")));
         };
-        self.queue_named(name).map_err(|error| match error.code {
-            Code::QueueDoesNotExist => Code::ResourceNotFoundException.error(error.message),
-            _ => error,
-        })
+        self.queue_named(name, rights)
+            .map_err(|error| match error.code {
+                Code::QueueDoesNotExist => Code::ResourceNotFoundException.error(error.message),
+                _ => error,
+            })
     }
 
     /// Sets and resets settings of a queue's group.

@@ -1,11 +1,18 @@
 //! The listener and its connections.
 
-use std::{io, net::SocketAddr, pin::pin, sync::Arc, time::Duration};
+use std::{
+    io,
+    net::SocketAddr,
+    pin::pin,
+    sync::{Arc, OnceLock},
+    time::Duration,
+};
 
+use http::{HeaderValue, header::X_CONTENT_TYPE_OPTIONS};
 use hyper::{server::conn::http1, service::service_fn};
 use hyper_util::rt::TokioIo;
 use quipu_broker::api::BrokerApi;
-use quipu_transport::ConnectionSlots;
+use quipu_transport::{Alpn, ConnectionSlot, PendingConnection, Stream};
 use tokio::{
     net::{TcpListener, TcpStream},
     sync::watch,
@@ -13,7 +20,10 @@ use tokio::{
     time::{sleep, timeout},
 };
 
-use crate::{config::SqsConfig, exchange::Client};
+use crate::{
+    client::{Client, Shared},
+    config::SqsConfig,
+};
 
 /// The size of a connection's buffer, which limits the URL and the headers of a request.
 const MAX_HEAD_BYTES: usize = 32 << 10;
@@ -26,7 +36,7 @@ const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(2);
 pub struct SqsListener {
     listener: TcpListener,
     address: SocketAddr,
-    config: Arc<SqsConfig>,
+    config: SqsConfig,
 }
 
 impl SqsListener {
@@ -35,11 +45,11 @@ impl SqsListener {
     /// # Errors
     /// Returns an error if the address is not available.
     pub async fn bind(address: SocketAddr, config: SqsConfig) -> io::Result<Self> {
-        let listener = TcpListener::bind(address).await?;
+        let listener = quipu_transport::bind(address)?;
         Ok(Self {
             address: listener.local_addr()?,
             listener,
-            config: Arc::new(config),
+            config,
         })
     }
 
@@ -50,7 +60,8 @@ impl SqsListener {
 
     /// Serves clients until the node stops. Requests that have started get 2 more seconds.
     pub async fn serve(self, api: BrokerApi) {
-        let slots = ConnectionSlots::new(self.config.max_connections);
+        let shared = Arc::new(Shared::new(api.clone(), self.config));
+        let acceptor = api.acceptor();
         let mut connections = JoinSet::new();
         let mut stopping = pin!(api.stopping());
         loop {
@@ -67,18 +78,19 @@ impl SqsListener {
                     continue;
                 }
             };
-            let Some(slot) = slots.take(peer.ip()) else {
-                tracing::warn!(%peer, "SQS connection limit reached (total or per address): closing the new connection");
-                continue;
+            let slot = match api.is_secure() {
+                true => OnceLock::new(),
+                false => {
+                    let Some(slot) = shared.slots.take(peer.ip()) else {
+                        tracing::warn!(%peer, "SQS connection limit reached (total or per address): closing the new connection");
+                        continue;
+                    };
+                    OnceLock::from(slot)
+                }
             };
-            let client = Arc::new(Client {
-                api: api.clone(),
-                config: Arc::clone(&self.config),
-                address: peer.ip(),
-                _slot: slot,
-            });
+            let (shared, pending) = (Arc::clone(&shared), acceptor.admit(peer.ip()).await);
             connections.spawn(async move {
-                if let Err(error) = serve_connection(stream, client).await {
+                if let Err(error) = serve_connection(stream, shared, pending, slot).await {
                     tracing::debug!(%peer, %error, "an SQS connection ended");
                 }
             });
@@ -88,14 +100,40 @@ impl SqsListener {
     }
 }
 
-async fn serve_connection(stream: TcpStream, client: Arc<Client>) -> io::Result<()> {
-    stream.set_nodelay(true)?;
+async fn serve_connection(
+    stream: TcpStream,
+    shared: Arc<Shared>,
+    pending: PendingConnection,
+    slot: OnceLock<ConnectionSlot>,
+) -> io::Result<()> {
+    let acceptor = shared.api.acceptor();
+    let (stream, origin) = tokio::select! {
+        accepted = acceptor.handshake(stream, Alpn::Http1, &pending) => accepted?,
+        () = shared.api.stopping() => return Ok(()),
+    };
+    let client = Client {
+        address: origin.address,
+        is_encrypted: origin.is_encrypted,
+        authenticator: shared.api.authenticator(origin),
+        shared,
+        pending,
+        slot,
+    };
+    serve_requests(stream, Arc::new(client)).await
+}
+
+async fn serve_requests(stream: Stream, client: Arc<Client>) -> io::Result<()> {
     let is_busy = watch::Sender::new(false);
     let service = service_fn(|request| async {
         is_busy.send_replace(true);
         let response = client.respond(request).await;
         is_busy.send_replace(false);
-        response
+        response.map(|mut response| {
+            response
+                .headers_mut()
+                .insert(X_CONTENT_TYPE_OPTIONS, HeaderValue::from_static("nosniff"));
+            response
+        })
     });
     let mut connection = pin!(
         http1::Builder::new()
@@ -104,10 +142,10 @@ async fn serve_connection(stream: TcpStream, client: Arc<Client>) -> io::Result<
     );
     tokio::select! {
         served = &mut connection => return served.map_err(io::Error::other),
-        () = stalled(is_busy.subscribe(), client.config.client_timeout) => {
+        () = stalled(is_busy.subscribe(), client.shared.config.client_timeout) => {
             return Err(io::ErrorKind::TimedOut.into());
         }
-        () = client.api.stopping() => {}
+        () = client.shared.api.stopping() => {}
     }
     connection.as_mut().graceful_shutdown();
     timeout(SHUTDOWN_TIMEOUT, connection)

@@ -9,7 +9,7 @@ use sha2::Sha256;
 use crate::{
     config::AccessKey,
     digests::{parse_hex, sha256},
-    error::{Code, Result},
+    error::{Code, Result, SqsError},
     wire::{TARGET_HEADER, form, header},
 };
 
@@ -48,6 +48,16 @@ impl<'a> Signature<'a> {
             signed_headers: field("SignedHeaders=")?.split(';').collect(),
             mac: parse_hex(field("Signature=")?)?,
         })
+    }
+
+    /// Returns the signature of a request that must have one.
+    pub(crate) fn require(headers: &'a HeaderMap) -> Result<Self> {
+        if !headers.contains_key("authorization") {
+            return Err(missing());
+        }
+        Self::parse(headers)
+            .filter(|it| it.is_complete(headers))
+            .ok_or_else(incomplete)
     }
 
     /// Returns whether the signature covers the host and the action. Repeated names are invalid,
@@ -95,42 +105,60 @@ impl<'a> Signature<'a> {
         Some(lines.join("\n"))
     }
 
-    fn expected_mac(&self, secret: &str, head: &Parts, body: &[u8]) -> Option<Hmac<Sha256>> {
+    /// Checks the time of the signature, and returns a constant-time test for a secret. The body is
+    /// hashed first, so that the duration of a refusal does not show whether the user exists.
+    pub(crate) fn verifier(
+        &self,
+        head: &Parts,
+        body: &[u8],
+        now: TimestampMs,
+    ) -> Result<impl Fn(&str) -> bool + use<'_, 'a>> {
+        let signed_at = self.signed_at().ok_or_else(incomplete)?;
+        if signed_at.get().abs_diff(now.get()) > MAX_CLOCK_DIFFERENCE_MS {
+            let message =
+                "the time of the signature is off by more than 15 minutes: check the clocks";
+            return Err(Code::RequestExpired.error(message));
+        }
+        let request = sha256(self.canonical_request(head, body).ok_or_else(incomplete)?);
+        Ok(move |secret: &str| {
+            self.expected_mac(secret, &request)
+                .is_some_and(|mac| mac.verify_slice(&self.mac).is_ok())
+        })
+    }
+
+    fn expected_mac(&self, secret: &str, request_hash: &str) -> Option<Hmac<Sha256>> {
         let scope = [self.time.get(..8)?, self.region, "sqs", "aws4_request"];
         let mut mac = Hmac::<Sha256>::new_from_slice(format!("AWS4{secret}").as_bytes()).ok()?;
         for part in scope {
             mac = Hmac::new_from_slice(&mac.chain_update(part).finalize().into_bytes()).ok()?;
         }
-        let request = sha256(self.canonical_request(head, body)?);
-        Some(mac.chain_update([ALGORITHM, self.time, &scope.join("/"), &request].join("\n")))
+        Some(mac.chain_update([ALGORITHM, self.time, &scope.join("/"), request_hash].join("\n")))
     }
 }
 
 /// Checks that a request was signed with the key within 15 minutes of `now`.
 pub(crate) fn verify(key: &AccessKey, head: &Parts, body: &[u8], now: TimestampMs) -> Result<()> {
-    if !head.headers.contains_key("authorization") {
-        let message = "the request has no Authorization header: configure the access key";
-        return Err(Code::MissingAuthenticationToken.error(message));
-    }
-    let incomplete =
-        || Code::IncompleteSignature.error("the signature is malformed: use Signature Version 4");
-    let signature = Signature::parse(&head.headers)
-        .filter(|it| it.is_complete(&head.headers))
-        .ok_or_else(incomplete)?;
+    let signature = Signature::require(&head.headers)?;
     if signature.key_id != key.id {
         let message = "the access key id is unknown: use the id in --sqs-access-key";
         return Err(Code::InvalidClientTokenId.error(message));
     }
-    let signed_at = signature.signed_at().ok_or_else(incomplete)?;
-    if signed_at.get().abs_diff(now.get()) > MAX_CLOCK_DIFFERENCE_MS {
-        let message = "the time of the signature is off by more than 15 minutes: check the clocks";
-        return Err(Code::RequestExpired.error(message));
-    }
-    let expected = signature
-        .expected_mac(&key.secret, head, body)
-        .ok_or_else(incomplete)?;
-    let message = "the signature is wrong: check the secret, and that no proxy changes the request";
-    expected
-        .verify_slice(&signature.mac)
-        .map_err(|_| Code::SignatureDoesNotMatch.error(message))
+    let is_signed_with = signature.verifier(head, body, now)?;
+    is_signed_with(&key.secret)
+        .then_some(())
+        .ok_or_else(mismatch)
+}
+
+pub(crate) fn missing() -> SqsError {
+    Code::MissingAuthenticationToken
+        .error("the request has no Authorization header: configure the access key")
+}
+
+fn incomplete() -> SqsError {
+    Code::IncompleteSignature.error("the signature is malformed: use Signature Version 4")
+}
+
+pub(crate) fn mismatch() -> SqsError {
+    Code::SignatureDoesNotMatch
+        .error("the signature is wrong: check the key, and that no proxy changes the request")
 }

@@ -1,5 +1,7 @@
-//! Sends requests that no SDK would send.
+//! Sends requests that no SDK would send, and requests that the node must refuse.
 #![cfg(test)]
+
+mod access;
 
 use std::{net::SocketAddr, time::Duration};
 

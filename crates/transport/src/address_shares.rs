@@ -31,7 +31,7 @@ impl AddressShares {
 
     /// Returns the share of a client's address.
     pub fn of(&self, client: IpAddr) -> AddressShare {
-        let client = network(client);
+        let client = client_network(client);
         let mut used = self.used.lock();
         let known = used.get(&client).and_then(Weak::upgrade);
         let semaphore = known.unwrap_or_else(|| {
@@ -51,7 +51,7 @@ impl AddressShares {
 
 /// Returns the address that identifies a client. IPv6 addresses are grouped by /64 prefix, because
 /// a host usually has the whole prefix.
-fn network(client: IpAddr) -> IpAddr {
+pub fn client_network(client: IpAddr) -> IpAddr {
     match client.to_canonical() {
         IpAddr::V6(address) => {
             let network = address.to_bits() & !u128::from(u64::MAX);

@@ -89,7 +89,7 @@ impl<S: Service<Request<Body>>> Service<Request<Body>> for LimitedArrivals<S> {
 
     fn call(&mut self, request: Request<Body>) -> S::Future {
         let connection = request.extensions().get::<Arc<ConnectionPermit>>();
-        let Some(client) = connection.map(|connection| connection.address()) else {
+        let Some(client) = connection.map(|connection| connection.origin().address) else {
             return self.service.call(request);
         };
         let limits = Arc::clone(&self.limits);

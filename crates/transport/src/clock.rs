@@ -95,8 +95,10 @@ impl fmt::Display for Span {
 
 #[derive(Debug, Default)]
 struct Others {
-    /// The latest reading of each other node. `None` until the nodes of the cluster are known.
-    readings: Option<HashMap<NodeId, Option<Reading>>>,
+    /// `None` until the nodes of the cluster are known.
+    nodes: Option<HashSet<NodeId>>,
+    /// The latest reading of each node. The hellos bring the first ones before `nodes` is known.
+    readings: HashMap<NodeId, Reading>,
     problem: Option<ClockProblem>,
 }
 
@@ -151,11 +153,8 @@ impl ClusterClock {
     /// A node without other nodes confirms its own clock.
     pub fn set_others(&self, nodes: &HashSet<NodeId>) {
         let mut others = self.others.lock();
-        let mut before = others.readings.take().unwrap_or_default();
-        let readings = nodes
-            .iter()
-            .map(|node| (*node, before.remove(node).flatten()));
-        others.readings = Some(readings.collect());
+        others.readings.retain(|node, _| nodes.contains(node));
+        others.nodes = Some(nodes.clone());
         self.update_agreement(&mut others);
     }
 
@@ -169,8 +168,8 @@ impl ClusterClock {
         }
         let base_ms = time.get().saturating_sub(millis(at - error));
         let mut others = self.others.lock();
-        if let Some(known) = others.readings.as_mut().and_then(|all| all.get_mut(&node)) {
-            *known = Some(Reading { base_ms, at });
+        if others.nodes.as_ref().is_none_or(|all| all.contains(&node)) {
+            others.readings.insert(node, Reading { base_ms, at });
             self.update_agreement(&mut others);
         }
     }
@@ -208,13 +207,13 @@ impl ClusterClock {
     /// Updates the agreement and the problem from the current readings. If a majority agrees on the
     /// time, the median of all readings is within that majority.
     fn update_agreement(&self, others: &mut Others) {
-        let Some(known) = &others.readings else {
+        let Some(known) = &others.nodes else {
             return;
         };
         let now = self.own.monotonic();
-        let fresh = known
+        let fresh = others
+            .readings
             .values()
-            .flatten()
             .filter(|reading| now.saturating_sub(reading.at) < READING_LIFETIME);
         let own = self.own_base_ms();
         let mut readings: Vec<_> = fresh.map(|reading| reading.base_ms).collect();
@@ -373,6 +372,18 @@ mod tests {
         assert_eq!(clock.confirmed(), None);
         clock.set_others(&HashSet::new());
         assert_eq!(clock.confirmed(), Some(TimestampMs::new(NOW)));
+    }
+
+    #[test]
+    fn early_readings_count_once_their_nodes_are_known() {
+        let now = TimestampMs::new(NOW);
+        for (sender, confirmed) in [(2, Some(now)), (9, None)] {
+            let clock = ClusterClock::new(Arc::new(ManualClock::new(now)));
+            note(&clock, sender, NOW);
+            assert_eq!(clock.confirmed(), None);
+            clock.set_others(&[2, 3].map(NodeId::new).into());
+            assert_eq!(clock.confirmed(), confirmed);
+        }
     }
 
     #[test]

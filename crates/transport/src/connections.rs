@@ -5,54 +5,50 @@
 //! fails with the reason. Clients cannot lock out other nodes, because such a connection stays open
 //! long enough for a node to identify itself in its first message. Every connection is treated as a
 //! client connection until then. Afterwards, the client limit no longer applies to it.
+//!
+//! On a secure node, a connection counts as a client's or a node's only after its authentication.
+
+mod frame_budget;
+mod permit;
 
 use std::{
     collections::VecDeque,
     convert::Infallible,
     io,
-    net::{IpAddr, SocketAddr},
     pin::Pin,
-    sync::{
-        Arc,
-        atomic::{AtomicBool, Ordering},
-    },
+    sync::Arc,
     task::{Context, Poll},
     time::Duration,
 };
 
 use futures::{
-    Stream,
     future::{AbortHandle, Abortable, abortable},
     stream,
 };
-use parking_lot::Mutex;
 use prometheus_client::metrics::gauge::Gauge;
+use quipu_auth::Origin;
 use tokio::{
     io::{AsyncRead, AsyncWrite, ReadBuf},
-    net::{TcpListener, TcpStream},
     time::{Instant, Sleep},
 };
-use tonic::{Request, Status, transport::server::Connected};
+use tonic::transport::server::Connected;
 
-use crate::{
-    connection_slots::{ConnectionSlot, ConnectionSlots},
-    status::overloaded,
+pub use self::permit::ConnectionPermit;
+use self::{
+    frame_budget::{FrameBudget, PREFACE_BYTES},
+    permit::{ConnectionLimits, PermitState},
 };
+use crate::{listener::Listener, stream::Stream};
 
 /// How long a connection beyond the limit stays open. The client then retries with a new
 /// connection, which may be accepted.
 const REJECTED_CONNECTION_TIMEOUT: Duration = Duration::from_secs(1);
 /// The maximum number of open connections beyond the limit. A new one replaces the oldest.
 const MAX_REJECTED_CONNECTIONS: usize = 32;
-/// The maximum number of connections from other nodes. Each node needs three, and one for each
-/// metadata change that it forwards.
-const MAX_PEER_CONNECTIONS: usize = 512;
 /// The time after which a silent connection of another node is closed. Nodes send a ping after each
 /// second without traffic.
 const PEER_IDLE_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// The size of the fixed bytes with which each HTTP/2 connection starts.
-const PREFACE_BYTES: usize = 24;
 /// The time limit for a client to send the HTTP/2 preface. From then on, the server sends pings to
 /// detect dead connections.
 const PREFACE_TIMEOUT: Duration = Duration::from_secs(10);
@@ -60,7 +56,9 @@ const PREFACE_TIMEOUT: Duration = Duration::from_secs(10);
 /// An accepted connection with its permit.
 #[derive(Debug)]
 pub(crate) struct Connection {
-    stream: TcpStream,
+    stream: Stream,
+    /// `None` once the connection is authenticated.
+    budget: Option<FrameBudget>,
     permit: Arc<ConnectionPermit>,
     /// The time at which a connection beyond the limit is closed.
     expiry: Option<Pin<Box<Abortable<Sleep>>>>,
@@ -116,182 +114,55 @@ impl Connection {
     }
 }
 
-#[derive(Debug)]
-enum PermitState {
-    /// The connection counts against the client limit.
-    Client { _slot: ConnectionSlot },
-    /// The connection is beyond the limit. The handle closes it.
-    Rejected(AbortHandle),
-    /// The connection belongs to another node.
-    Peer { _slot: ConnectionSlot },
-}
-
-/// The permit of a connection. The extensions of each request contain the permit of its connection.
-#[derive(Debug)]
-pub struct ConnectionPermit {
-    limits: Arc<ConnectionLimits>,
-    address: IpAddr,
-    is_peer: AtomicBool,
-    state: Mutex<PermitState>,
-}
-
-impl ConnectionPermit {
-    /// Returns the address of the client.
-    pub fn address(&self) -> IpAddr {
-        self.address
-    }
-
-    fn is_peer(&self) -> bool {
-        self.is_peer.load(Ordering::Acquire)
-    }
-
-    /// Marks the connection as another node's, so that it no longer counts against the client
-    /// limit.
-    ///
-    /// # Errors
-    /// Returns an error if the connection is beyond the client limit and the limit for other nodes
-    /// is reached too.
-    pub fn mark_as_peer(&self) -> Result<(), Status> {
-        let mut state = self.state.lock();
-        if let PermitState::Peer { .. } = *state {
-            return Ok(());
-        }
-        match (self.limits.peers.take(self.address), &*state) {
-            (Some(slot), before) => {
-                self.is_peer.store(true, Ordering::Release);
-                match before {
-                    PermitState::Rejected(expiry) => expiry.abort(),
-                    _ => drop(self.limits.open_connections.dec()),
-                }
-                *state = PermitState::Peer { _slot: slot };
-                Ok(())
-            }
-            (None, PermitState::Rejected(_)) => Err(overloaded(format!(
-                "the limit of {MAX_PEER_CONNECTIONS} connections from other nodes, or half of it from one address, is reached: retry shortly"
-            ))),
-            (None, _) => Ok(()),
-        }
-    }
-}
-
-impl Drop for ConnectionPermit {
-    fn drop(&mut self) {
-        match self.state.get_mut() {
-            PermitState::Client { .. } => drop(self.limits.open_connections.dec()),
-            PermitState::Rejected(expiry) => expiry.abort(),
-            PermitState::Peer { .. } => {}
-        }
-    }
-}
-
-/// Accepts a client's request unless its connection is beyond the limit.
-///
-/// # Errors
-/// Returns an error if the connection is beyond the limit. The request then had no effect.
-pub(crate) fn check_connection_limit(request: Request<()>) -> Result<Request<()>, Status> {
-    if let Some(permit) = request.extensions().get::<Arc<ConnectionPermit>>()
-        && matches!(*permit.state.lock(), PermitState::Rejected(_))
-    {
-        let max_clients = permit.limits.max_clients;
-        return Err(overloaded(format!(
-            "the broker serves {max_clients} connections, at most half of them from one address, and none is free: retry shortly, or let clients share connections"
-        )));
-    }
-    Ok(request)
-}
-
-/// The connection limits.
-#[derive(Debug)]
-struct ConnectionLimits {
-    /// The maximum number of client connections.
-    max_clients: usize,
-    clients: ConnectionSlots,
-    peers: ConnectionSlots,
-    /// The number of open client connections.
-    open_connections: Gauge,
-}
-
-struct Acceptor {
-    listener: TcpListener,
+struct Admission {
+    listener: Listener,
     limits: Arc<ConnectionLimits>,
     /// The open connections beyond the limit, the oldest first.
     rejected: VecDeque<AbortHandle>,
 }
 
-/// Returns the connections of the listener. [`check_connection_limit`] rejects the requests of
-/// connections beyond the limit.
+/// Returns the connections of the listener. [`ConnectionPermit::check_limit`] rejects the requests
+/// of connections beyond the limit.
 pub(crate) fn accept(
-    listener: TcpListener,
+    listener: Listener,
     max_clients: usize,
     open_connections: Gauge,
-) -> impl Stream<Item = Result<Connection, Infallible>> {
-    let limits = ConnectionLimits {
-        max_clients,
-        clients: ConnectionSlots::new(max_clients),
-        peers: ConnectionSlots::new(MAX_PEER_CONNECTIONS),
-        open_connections,
-    };
-    let acceptor = Acceptor {
+) -> impl futures::Stream<Item = Result<Connection, Infallible>> {
+    let admission = Admission {
         listener,
-        limits: Arc::new(limits),
+        limits: Arc::new(ConnectionLimits::new(max_clients, open_connections)),
         rejected: VecDeque::new(),
     };
-    stream::unfold(acceptor, |mut acceptor| async {
-        let connection = acceptor.next().await;
-        Some((Ok(connection), acceptor))
+    stream::unfold(admission, |mut admission| async {
+        let (stream, origin) = admission.listener.accept().await;
+        Some((Ok(admission.admit(stream, origin)), admission))
     })
 }
 
-impl Acceptor {
-    async fn next(&mut self) -> Connection {
-        loop {
-            let (stream, peer) = match self.listener.accept().await {
-                Ok(accepted) => accepted,
-                Err(error) => {
-                    // Usually, the process has too many open files, which lasts until a connection
-                    // is closed.
-                    tracing::warn!(%error, "could not accept a connection");
-                    tokio::time::sleep(Duration::from_millis(100)).await;
-                    continue;
-                }
-            };
-            if let Some(connection) = self.admit(stream, peer) {
-                return connection;
-            }
-        }
-    }
-
-    fn admit(&mut self, stream: TcpStream, peer: SocketAddr) -> Option<Connection> {
-        if let Err(error) = stream.set_nodelay(true) {
-            tracing::debug!(%peer, %error, "a connection was closed before its setup");
-            return None;
-        }
-        let (state, expiry) = match self.limits.clients.take(peer.ip()) {
-            Some(slot) => {
-                self.limits.open_connections.inc();
-                (PermitState::Client { _slot: slot }, None)
-            }
-            None => {
-                let (expiry, handle) = abortable(tokio::time::sleep(REJECTED_CONNECTION_TIMEOUT));
-                self.reject(handle.clone());
-                (PermitState::Rejected(handle), Some(Box::pin(expiry)))
-            }
+impl Admission {
+    fn admit(&mut self, stream: Stream, origin: Origin) -> Connection {
+        let pending = stream.pending().clone();
+        let (state, expiry) = if pending.is_pending() {
+            (PermitState::Pending, None)
+        } else if let Some(client) = self.limits.admit_client(&origin) {
+            (client, None)
+        } else {
+            let (expiry, handle) = abortable(tokio::time::sleep(REJECTED_CONNECTION_TIMEOUT));
+            self.reject(handle.clone());
+            (PermitState::Rejected(handle), Some(Box::pin(expiry)))
         };
-        let permit = ConnectionPermit {
-            limits: Arc::clone(&self.limits),
-            address: peer.ip(),
-            is_peer: AtomicBool::new(false),
-            state: Mutex::new(state),
-        };
-        Some(Connection {
+        let permit = ConnectionPermit::new(Arc::clone(&self.limits), origin, pending, state);
+        let calls = permit.unauthenticated_call();
+        Connection {
             stream,
+            budget: calls.map(|calls| FrameBudget::new(Arc::downgrade(&calls))),
             permit: Arc::new(permit),
             expiry,
             preface_deadline: Some(Box::pin(tokio::time::sleep(PREFACE_TIMEOUT))),
             preface_bytes: 0,
             last_activity: Instant::now(),
             idle_check: None,
-        })
+        }
     }
 
     fn reject(&mut self, connection: AbortHandle) {
@@ -325,7 +196,12 @@ impl AsyncRead for Connection {
             return Poll::Ready(Err(io::ErrorKind::TimedOut.into()));
         }
         let filled = buffer.filled().len();
-        let polled = Pin::new(&mut self.stream).poll_read(cx, buffer);
+        let Self { stream, budget, .. } = &mut *self;
+        budget.take_if(|budget| !stream.pending().is_pending() && !budget.holds_bytes());
+        let polled = match budget {
+            Some(budget) => budget.poll_read(stream, cx, buffer),
+            None => Pin::new(stream).poll_read(cx, buffer),
+        };
         self.count_preface(buffer.filled().len() - filled);
         self.record_activity(polled)
     }
@@ -365,26 +241,31 @@ impl AsyncWrite for Connection {
 
 #[cfg(test)]
 mod tests {
+    use std::net::SocketAddr;
+
     use futures::StreamExt;
     use tokio::{
         io::{AsyncReadExt, AsyncWriteExt},
+        net::{TcpListener, TcpStream},
         time::timeout,
     };
 
     use super::*;
+    use crate::acceptor::Acceptor;
 
     /// Longer than any timeout of the listener.
     const TEST_TIMEOUT: Duration = Duration::from_secs(60);
 
     struct TestListener {
         address: SocketAddr,
-        accepted: Pin<Box<dyn Stream<Item = Result<Connection, Infallible>>>>,
+        accepted: Pin<Box<dyn futures::Stream<Item = Result<Connection, Infallible>>>>,
         open_connections: Gauge,
     }
 
     impl TestListener {
         async fn with_limit(max_clients: usize) -> Self {
             let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+            let listener = Listener::grpc(listener, Acceptor::new(None));
             let open_connections = Gauge::default();
             Self {
                 address: listener.local_addr().unwrap(),
@@ -401,9 +282,7 @@ mod tests {
     }
 
     fn is_served(connection: &Connection) -> bool {
-        let mut request = Request::new(());
-        request.extensions_mut().insert(connection.connect_info());
-        check_connection_limit(request).is_ok()
+        connection.permit.check_limit().is_ok()
     }
 
     /// Returns whether the broker closes the connection while the client keeps it open.

@@ -6,16 +6,15 @@ use http::{Request, Response};
 use prometheus_client::metrics::gauge::Gauge;
 use tokio::net::TcpListener;
 use tokio_util::sync::CancellationToken;
-use tonic::{
-    body::Body,
-    server::NamedService,
-    service::{Routes, interceptor::InterceptedService},
-};
+use tonic::{body::Body, server::NamedService, service::Routes};
 use tower::Service;
 
 use crate::{
+    acceptor::Acceptor,
     arrivals::{ArrivalLimits, LimitedArrivals},
-    connections::{self, check_connection_limit},
+    connections,
+    guard::{Audience, Guarded},
+    listener::Listener,
     peer::PeerService,
 };
 
@@ -62,6 +61,7 @@ pub struct GrpcLimits {
 #[derive(Debug)]
 pub struct GrpcServer {
     listener: TcpListener,
+    acceptor: Acceptor,
     max_connections: usize,
     open_connections: Gauge,
     arrivals: Arc<ArrivalLimits>,
@@ -74,6 +74,7 @@ impl GrpcServer {
     /// the number of client connections in `open_connections`.
     pub fn new(
         listener: TcpListener,
+        acceptor: Acceptor,
         limits: GrpcLimits,
         links: PeerService,
         open_connections: Gauge,
@@ -81,37 +82,45 @@ impl GrpcServer {
     ) -> Self {
         Self {
             listener,
+            acceptor,
             max_connections: limits.max_connections,
             open_connections,
             arrivals: Arc::new(ArrivalLimits::new(limits.max_arriving_bytes)),
-            routes: Routes::new(links),
+            routes: Routes::default(),
             stop,
         }
+        .route(Audience::Links, links)
     }
 
-    /// Adds a service for other nodes. It stays reachable if clients use all connections.
+    /// Adds a service for other nodes. It stays reachable if clients use all connections. On a
+    /// secure node, its callers need the certificate of a node.
     #[must_use]
-    pub fn add_node_service(mut self, service: impl GrpcService) -> Self {
+    pub fn add_node_service(self, service: impl GrpcService) -> Self {
         let limits = Arc::clone(&self.arrivals);
-        self.routes = self.routes.add_service(LimitedArrivals { limits, service });
-        self
+        self.route(Audience::Nodes, LimitedArrivals { limits, service })
     }
 
     /// Adds a service for clients. Requests on connections beyond the limit fail with a retryable
     /// error.
     #[must_use]
-    pub fn add_client_service(mut self, service: impl GrpcService) -> Self {
+    pub fn add_client_service(self, service: impl GrpcService) -> Self {
         let limits = Arc::clone(&self.arrivals);
-        let limited = LimitedArrivals { limits, service };
-        let checked = InterceptedService::new(limited, check_connection_limit);
-        self.routes = self.routes.add_service(checked);
+        self.route(Audience::Clients, LimitedArrivals { limits, service })
+    }
+
+    fn route(mut self, audience: Audience, service: impl GrpcService) -> Self {
+        self.routes = self.routes.add_service(Guarded {
+            acceptor: self.acceptor.clone(),
+            audience,
+            service,
+        });
         self
     }
 
     /// Serves requests until the node stops and the last request has ended.
     pub async fn serve(self) {
-        let incoming =
-            connections::accept(self.listener, self.max_connections, self.open_connections);
+        let listener = Listener::grpc(self.listener, self.acceptor);
+        let incoming = connections::accept(listener, self.max_connections, self.open_connections);
         let serving = tonic::transport::Server::builder()
             .max_frame_size(MAX_FRAME_BYTES)
             .initial_stream_window_size(STREAM_WINDOW_BYTES)

@@ -1,23 +1,46 @@
-//! The network layer of a node: listeners, connection limits, and the links between brokers.
+//! The network layer of a node: listeners, TLS, connection limits, and the links between brokers.
 //!
 //! [`GrpcServer`] accepts the connections of clients and of other nodes. [`peer::PeerLinks`]
 //! connects to other nodes and carries the messages of all Raft groups. The links also compare the
 //! clocks of the nodes ([`ClusterClock`]).
+//!
+//! Every port sets up its connections with an [`Acceptor`], and a [`Connector`] opens those to
+//! other nodes. On a secure node, both use the certificates and limits of [`TransportSecurity`].
 #![forbid(unsafe_code)]
 
+mod acceptor;
 mod address_shares;
 mod arrivals;
+mod audit;
 mod clock;
 mod connection_slots;
 mod connections;
+mod connector;
+mod cutoff;
 mod grpc_server;
+mod guard;
+mod listener;
 pub mod peer;
+mod pending;
+mod security;
+mod socket;
 mod status;
+mod stream;
+#[cfg(test)]
+mod tests;
+pub mod tls;
 
-pub use address_shares::{AddressShare, AddressShares};
+pub use acceptor::Acceptor;
+pub use address_shares::{AddressShare, AddressShares, client_network};
 pub use arrivals::MAX_MESSAGE_BYTES;
 pub use clock::{ClockProblem, ClusterClock};
 pub use connection_slots::{ConnectionSlot, ConnectionSlots};
 pub use connections::ConnectionPermit;
+pub use connector::Connector;
 pub use grpc_server::{GrpcLimits, GrpcServer, GrpcService, MAX_ADMIN_MESSAGE_BYTES};
-pub use status::error_status;
+pub use listener::{Listener, bind};
+pub use pending::PendingConnection;
+pub use security::{SecuritySettings, TransportSecurity};
+pub use status::{error_status, unauthenticated};
+pub use stream::Stream;
+pub use tls::Alpn;

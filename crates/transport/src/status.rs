@@ -5,7 +5,7 @@ use std::collections::HashMap;
 use prost::Message;
 use prost_types::Any;
 use quipu_proto::v1;
-use tonic::{Code, Status};
+use tonic::{Code, Status, metadata::MetadataValue};
 use tonic_types::pb;
 
 /// The `domain` of the `ErrorInfo` detail.
@@ -13,14 +13,40 @@ const DOMAIN: &str = "quipu.dev";
 
 /// Creates the status of a request that exceeds a limit. The request had no effect.
 pub(crate) fn overloaded(message: String) -> Status {
+    refusal(
+        Code::ResourceExhausted,
+        v1::ErrorReason::Overloaded,
+        message,
+    )
+}
+
+/// Creates the status of a call that lacks authentication.
+pub fn unauthenticated(message: String) -> Status {
+    let reason = v1::ErrorReason::Unauthenticated;
+    let mut status = refusal(Code::Unauthenticated, reason, message);
+    // Without this header, clients conclude that their credentials expired during the call.
+    let challenge = MetadataValue::from_static(r#"Basic realm="quipu", Bearer"#);
+    status.metadata_mut().insert("www-authenticate", challenge);
+    status
+}
+
+pub(crate) fn forbidden(message: String) -> Status {
+    refusal(
+        Code::PermissionDenied,
+        v1::ErrorReason::ClusterForbidden,
+        message,
+    )
+}
+
+fn refusal(code: Code, reason: v1::ErrorReason, message: String) -> Status {
     let error = v1::Error {
-        reason: v1::ErrorReason::Overloaded.into(),
-        retryable: true,
+        reason: reason.into(),
+        retryable: reason == v1::ErrorReason::Overloaded,
         outcome: v1::Outcome::Definite.into(),
         leader: None,
         message,
     };
-    error_status(Code::ResourceExhausted, &error)
+    error_status(code, &error)
 }
 
 /// Creates a status with a `google.rpc.ErrorInfo` and a `quipu.v1.Error` as details.

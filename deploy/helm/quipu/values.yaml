@@ -22,6 +22,26 @@ firstNodeId: 1
 # release with `join` and a firstNodeId that is greater than all previous ids.
 join: ""
 
+# TLS, authentication and ACLs. All brokers share one certificate with the common name `quipu-node`.
+# Every certificate of the CA with this name has all rights, so use a separate CA for each cluster.
+security:
+  # If true, every client may do everything, and the values below are ignored.
+  insecure: false
+  # The `issuerRef` of a cert-manager issuer, such as {kind: Issuer, name: quipu}. If empty, the
+  # chart creates a CA in the Secret NAME-ca, and finds it there at each upgrade. Tools that use
+  # `helm template`, such as Argo CD, cannot find it and need cert-manager.
+  issuerRef: {}
+  # An existing Secret with the CA (tls.crt and tls.key) that the chart uses instead of its own. A
+  # release with `join` needs the CA of the first release.
+  caSecret: ""
+  # The trusted CA certificates in PEM. If empty, only the CA of the brokers is trusted.
+  caBundle: ""
+  # The content of crl.pem from `quipu cert revoke`.
+  crl: ""
+  # `optional` and `log` migrate an insecure cluster: see docs/security.md.
+  tls: required
+  authorize: enforce
+
 # The memory limit for requests in flight. For the limit of the container, see "Size" in
 # docs/operations.md.
 memory: 512MiB

@@ -2,8 +2,7 @@
 
 use std::{
     fs::{self, File},
-    io::{Read, Write},
-    net::{TcpListener, TcpStream},
+    net::TcpListener,
     path::{Path, PathBuf},
     process::{Child, Command, ExitStatus, Output, Stdio},
     sync::atomic::{AtomicU32, Ordering},
@@ -13,7 +12,7 @@ use std::{
 
 use anyhow::{Context, Result, bail, ensure};
 
-use crate::{quipu, run};
+use crate::{http, quipu, run};
 
 /// The maximum time for starting or stopping a broker. It is far more than needed, even if the
 /// machine is compiling at the same time.
@@ -32,6 +31,7 @@ pub struct Launch {
     /// Shell commands that run in the broker's process before the broker, for example to set
     /// limits.
     prelude: String,
+    ca: Option<PathBuf>,
     log: PathBuf,
 }
 
@@ -44,6 +44,7 @@ impl Launch {
             grpc: None,
             arguments: Vec::new(),
             prelude: String::new(),
+            ca: None,
             log: data.with_extension("log"),
         }
     }
@@ -68,6 +69,12 @@ impl Launch {
     /// Runs shell commands first, in the broker's process.
     pub fn prelude(mut self, shell: &str) -> Self {
         self.prelude = shell.to_owned();
+        self
+    }
+
+    /// Makes HTTP requests to the broker use TLS, with the CA certificates in a file.
+    pub fn trust(mut self, ca: &Path) -> Self {
+        self.ca = Some(ca.to_owned());
         self
     }
 
@@ -118,6 +125,7 @@ impl Launch {
             grpc,
             http,
             kafka,
+            ca: self.ca,
             log: self.log,
         })
     }
@@ -130,6 +138,7 @@ pub struct Broker {
     grpc: String,
     http: String,
     kafka: String,
+    ca: Option<PathBuf>,
     log: PathBuf,
 }
 
@@ -211,11 +220,21 @@ impl Broker {
     /// # Errors
     /// Returns an error if the broker does not exit.
     pub fn terminate(mut self) -> Result<ExitStatus> {
+        self.signal("TERM")?;
+        self.wait()
+    }
+
+    /// Sends a signal, such as `HUP`.
+    ///
+    /// # Errors
+    /// Returns an error if the broker has exited.
+    pub fn signal(&self, name: &str) -> Result<()> {
         let status = Command::new("kill")
+            .args(["-s", name])
             .arg(self.child.id().to_string())
             .status()?;
         ensure!(status.success(), "the process has already ended");
-        self.wait()
+        Ok(())
     }
 
     /// Waits until the broker exits by itself.
@@ -269,8 +288,16 @@ impl Broker {
         Ok(kib.parse::<u64>()? * 1024)
     }
 
+    /// Returns the whole response to an HTTP request with an optional user name and password.
+    ///
+    /// # Errors
+    /// Returns an error if the broker does not respond.
+    pub fn get(&self, path: &str, login: Option<(&str, &str)>) -> Result<String> {
+        http::get(&self.http, self.ca.as_deref(), path, login)
+    }
+
     fn is_ready(&self) -> bool {
-        http_get(&self.http, "/readyz").is_ok_and(|answer| is_ok(&answer))
+        self.get("/readyz", None).is_ok_and(|answer| is_ok(&answer))
     }
 
     /// Waits until the broker reports that it is not ready, with a text that contains `reason`.
@@ -281,7 +308,7 @@ impl Broker {
         let deadline = Instant::now() + PROCESS_TIMEOUT;
         loop {
             ensure!(!self.has_ended()?, "it ended: {}", self.log()?);
-            let answer = http_get(&self.http, "/readyz").unwrap_or_default();
+            let answer = self.get("/readyz", None).unwrap_or_default();
             if !is_ok(&answer) && answer.contains(reason) {
                 return Ok(());
             }
@@ -300,7 +327,7 @@ impl Broker {
     /// # Errors
     /// Returns an error if the broker does not respond.
     pub fn metric(&self, name: &str) -> Result<f64> {
-        let answer = http_get(&self.http, "/metrics")?;
+        let answer = self.get("/metrics", None)?;
         let values = answer.lines().filter_map(|line| {
             let rest = line.strip_prefix(name)?;
             let value = match rest.strip_prefix('{') {
@@ -323,18 +350,6 @@ impl Drop for Broker {
 
 fn is_ok(answer: &str) -> bool {
     answer.starts_with("HTTP/1.1 200 ")
-}
-
-fn http_get(address: &str, path: &str) -> Result<String> {
-    let mut stream = TcpStream::connect(address)?;
-    stream.set_read_timeout(Some(Duration::from_secs(10)))?;
-    write!(
-        stream,
-        "GET {path} HTTP/1.1\r\nHost: localhost\r\nConnection: close\r\n\r\n"
-    )?;
-    let mut answer = String::new();
-    stream.read_to_string(&mut answer)?;
-    Ok(answer)
 }
 
 /// Returns a loopback address with an unused port. The port is below the range that the kernel uses

@@ -50,6 +50,11 @@ impl Cluster {
         Ok(cluster)
     }
 
+    /// Returns the gRPC address of each node.
+    pub fn addresses(&self) -> &BTreeMap<u64, String> {
+        &self.addresses
+    }
+
     /// Returns a node's data directory.
     pub fn data(&self, node: u64) -> PathBuf {
         self.directory.join(format!("node-{node}"))
@@ -82,7 +87,15 @@ impl Cluster {
     /// # Errors
     /// Returns an error if the process can't be created.
     pub fn spawn(&mut self, node: u64) -> Result<()> {
-        let broker = self.launch(node)?.spawn()?;
+        self.spawn_with(node, |launch| launch)
+    }
+
+    /// Starts a node with further settings, without waiting.
+    ///
+    /// # Errors
+    /// Returns an error if the process can't be created.
+    pub fn spawn_with(&mut self, node: u64, adjust: impl FnOnce(Launch) -> Launch) -> Result<()> {
+        let broker = adjust(self.launch(node)?).spawn()?;
         self.running.insert(node, broker);
         Ok(())
     }

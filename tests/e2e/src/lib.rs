@@ -6,6 +6,7 @@
 
 mod broker;
 mod cluster;
+mod http;
 
 pub use broker::{Broker, Launch};
 pub use cluster::Cluster;

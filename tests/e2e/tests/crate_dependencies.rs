@@ -6,7 +6,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use serde_json::Value;
 
-const ALLOWED_DEPENDENCIES: [(&str, &[&str]); 13] = [
+const ALLOWED_DEPENDENCIES: [(&str, &[&str]); 14] = [
     // Replaces a dependency of openraft.
     ("base2histogram", &[]),
     ("quipu-model", &[]),
@@ -14,9 +14,11 @@ const ALLOWED_DEPENDENCIES: [(&str, &[&str]); 13] = [
     ("quipu-storage", &["quipu-model"]),
     ("quipu-replication", &["quipu-storage", "quipu-model"]),
     ("quipu-coordinator", &["quipu-model"]),
+    ("quipu-auth", &["quipu-model"]),
     (
         "quipu-transport",
         &[
+            "quipu-auth",
             "quipu-replication",
             "quipu-storage",
             "quipu-proto",
@@ -27,6 +29,7 @@ const ALLOWED_DEPENDENCIES: [(&str, &[&str]); 13] = [
     (
         "quipu-broker",
         &[
+            "quipu-auth",
             "quipu-replication",
             "quipu-storage",
             "quipu-coordinator",
@@ -59,6 +62,7 @@ const ALLOWED_DEPENDENCIES: [(&str, &[&str]); 13] = [
             "quipu-grpc",
             "quipu-kafka",
             "quipu-sqs",
+            "quipu-auth",
             "quipu-client",
             "quipu-storage",
             "quipu-model",
@@ -77,7 +81,8 @@ const TEST_CRATES: [&str; 6] = [
 ];
 
 /// The libraries that a crate must not use, not even through other dependencies.
-const FORBIDDEN_DEPENDENCIES: [(&str, &[&str]); 4] = [
+const FORBIDDEN_DEPENDENCIES: [(&str, &[&str]); 5] = [
+    ("quipu-auth", &["tokio", "tonic", "prost", "rustls"]),
     (
         "quipu-model",
         &["tokio", "tonic", "prost", "openraft", "rustix", "memmap2"],

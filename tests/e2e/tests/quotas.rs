@@ -217,3 +217,21 @@ fn quotas_apply_to_all_nodes() -> Result<()> {
     }
     Ok(())
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn user_quota_overrides_client_ids_and_survives_a_restart() -> Result<()> {
+    let dir = scratch()?;
+    let run = |broker: &Broker, line: &str| broker.client_ok(&Vec::from_iter(line.split(' ')), b"");
+    let broker = Launch::dev(dir.path()).start()?;
+    run(&broker, "topic create t")?;
+    run(&broker, "quota set quick --produce 1GiB")?;
+    run(&broker, "quota set --for-user ANONYMOUS --produce 100000")?;
+    assert!(broker.terminate()?.success());
+
+    let broker = Launch::dev(dir.path()).start()?;
+    assert_eq!(quotas(&broker)?[1]["user"]["name"], "ANONYMOUS");
+    assert!(produce_at_once(&broker, "quick", "t").await? > 0);
+    run(&broker, "quota remove --for-user ANONYMOUS")?;
+    assert_eq!(produce_at_once(&broker, "quick", "t").await?, 0);
+    Ok(())
+}

@@ -10,12 +10,15 @@
 )]
 
 mod batch;
+mod conversations;
+mod credentials;
 mod kafka;
 mod kafka_listener;
 mod mutate;
 mod produce;
 mod recovery;
 mod samples;
+mod unauthenticated;
 
 use std::{
     panic,
@@ -36,7 +39,16 @@ static INPUT: AtomicU64 = AtomicU64::new(0);
 const MAX_MEMORY_BYTES: u64 = 1 << 30;
 
 /// The names of the targets, in the order in which they run.
-const NAMES: [&str; 6] = ["batch", "kafka", "front", "produce", "wal", "segments"];
+const NAMES: [&str; 8] = [
+    "batch",
+    "kafka",
+    "front",
+    "credentials",
+    "unauthenticated",
+    "produce",
+    "wal",
+    "segments",
+];
 
 #[derive(Parser)]
 struct Arguments {
@@ -79,6 +91,8 @@ fn target(name: &str) -> Result<Box<dyn Target>> {
         "batch" => Box::new(batch::Batches::new()?),
         "kafka" => Box::new(kafka::Frames),
         "front" => Box::new(kafka_listener::Listener::new()?),
+        "credentials" => Box::new(credentials::Parsers::new()?),
+        "unauthenticated" => Box::new(unauthenticated::Ports::new()?),
         "produce" => Box::new(produce::ProducePath::new()?),
         "wal" => Box::new(recovery::Recovery::new(recovery::DamagedFiles::Wal)?),
         "segments" => Box::new(recovery::Recovery::new(recovery::DamagedFiles::Segments)?),

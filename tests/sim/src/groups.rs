@@ -203,6 +203,7 @@ impl Member {
             epoch: self.epoch,
             instance: None,
             client: "".into(),
+            subscriber: None,
             client_host: "".into(),
             rack: None,
             rebalance_timeout: Some(SESSION_TIMEOUT),

@@ -2,10 +2,10 @@
 
 use std::collections::HashMap;
 
-use quipu_model::{NodeId, PartitionId, TimestampMs};
+use quipu_model::{NodeId, PartitionId, TimestampMs, acl::Operation};
 use quipu_proto::peer::v1::{DrainNode, Reassign, RemoveNode, change_request::Change};
 
-use super::session::{Operation, Resource, Session};
+use super::session::{Resource, Session};
 use crate::{
     core::{ClusterDescription, NodeLoad, RebalancePlan},
     error::BrokerError,
@@ -41,8 +41,9 @@ impl Session {
 
     /// Returns the most severe problem of this node.
     pub fn node_problem(&self) -> Option<String> {
-        let core = self.authorize(Operation::Describe, Resource::Cluster);
-        most_severe_problem(core.ok()?)
+        // Every client asks when it connects, so a missing right is no event for the audit log.
+        self.may_describe(Resource::Cluster)
+            .then(|| most_severe_problem(self.unrestricted()))?
     }
 
     /// Checks all nodes and all partitions.
@@ -80,7 +81,9 @@ impl Session {
             partition: partition.get(),
             replicas: replicas.iter().map(|node| node.get()).collect(),
         });
-        core.controller()?.change_and_wait(reassign).await
+        core.controller()?
+            .change_and_wait(reassign, self.author())
+            .await
     }
 
     /// Transfers the leadership of a partition from this node to another replica.
@@ -106,7 +109,9 @@ impl Session {
         let core = self.authorize(Operation::Alter, Resource::Cluster)?;
         let node_id = node.get();
         let drain = Change::DrainNode(DrainNode { node_id });
-        core.controller()?.change_and_wait(drain).await
+        core.controller()?
+            .change_and_wait(drain, self.author())
+            .await
     }
 
     /// Removes a drained node from the cluster.
@@ -117,10 +122,12 @@ impl Session {
         let core = self.authorize(Operation::Alter, Resource::Cluster)?;
         let node_id = node.get();
         let remove = Change::RemoveNode(RemoveNode { node_id });
-        core.controller()?.change_and_wait(remove).await
+        core.controller()?
+            .change_and_wait(remove, self.author())
+            .await
     }
 
-    /// Returns all quotas, sorted by client id. The default quota comes first if there is one.
+    /// Returns all quotas, sorted by user and client id. Defaults come before names.
     ///
     /// # Errors
     /// Returns an error if the caller is not authorized.
@@ -139,12 +146,12 @@ impl Session {
         image.quotas.decide(change.into()).map(drop)
     }
 
-    /// Changes the quota of a client or the default quota. Returns the new quota.
+    /// Changes a quota. Returns the new quota.
     ///
     /// # Errors
     /// Returns an error if the change is rejected or the cluster metadata cannot be changed now.
     pub async fn alter_quota(&self, change: QuotaChange) -> Result<Quota, BrokerError> {
         let core = self.authorize(Operation::AlterConfigs, Resource::Cluster)?;
-        core.controller()?.alter_quota(change).await
+        core.controller()?.alter_quota(change, self.author()).await
     }
 }

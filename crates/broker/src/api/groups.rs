@@ -1,19 +1,35 @@
 //! Requests of consumer groups.
 
-use quipu_coordinator::group::{
-    ClassicDescription, ClassicJoin, ClassicMember, ClassicSync, Commit, CommittedOffset,
-    Committer, ConsumerHeartbeat, ConsumerHeartbeatResponse, GroupDescription, GroupError, GroupId,
-    GroupSummary, Joined, MemberId, Reply, Synced,
+use quipu_coordinator::{
+    Subscriber,
+    group::{
+        ClassicDescription, ClassicJoin, ClassicMember, ClassicSync, Commit, CommittedOffset,
+        Committer, ConsumerHeartbeat, ConsumerHeartbeatResponse, GroupDescription, GroupError,
+        GroupId, GroupKind, GroupSummary, Joined, MemberId, MemberView, Reply, Synced,
+    },
 };
-use quipu_model::{NodeId, Offset, PartitionKey, TopicId, TopicName};
+use quipu_model::{
+    NodeId, Offset, PartitionKey, TopicId, TopicName,
+    acl::{Operation, ResourceType},
+};
 
-use super::session::{Operation, Resource, Session};
-use crate::{
-    error::{BrokerError, GroupRequestError, NodeAddress, Reason},
-    groups::MemberSession,
+use super::{
+    session::{Resource, Session},
+    streams::MemberSession,
 };
+use crate::error::{BrokerError, GroupRequestError, NodeAddress, Reason};
 
 impl Session {
+    /// Returns the client as the coordinator stores it, or `None` if ACLs do not apply to it.
+    pub(super) fn subscriber(&self) -> Result<Option<Subscriber>, BrokerError> {
+        let caller = self.caller();
+        let is_unrestricted = caller.evaluate(|_| false)?;
+        Ok((!is_unrestricted).then(|| Subscriber {
+            principal: caller.principal().clone(),
+            address: caller.address(),
+        }))
+    }
+
     /// Returns the node that coordinates a group.
     ///
     /// # Errors
@@ -43,7 +59,10 @@ impl Session {
         member: &MemberId,
     ) -> Result<MemberSession, BrokerError> {
         let core = self.authorize(Operation::Read, Resource::Group(group))?;
-        core.open_session(group, member).await
+        Ok(MemberSession {
+            member: core.open_session(group, member).await?,
+            grant: self.grant(&[(ResourceType::Group, group.as_str())]),
+        })
     }
 
     /// Returns the error for a [`MemberSession`] that has ended. It names the new coordinator.
@@ -142,9 +161,11 @@ impl Session {
     pub async fn consumer_group_heartbeat(
         &self,
         group: GroupId,
-        heartbeat: ConsumerHeartbeat,
+        mut heartbeat: ConsumerHeartbeat,
     ) -> Result<ConsumerHeartbeatResponse, GroupRequestError> {
         let core = self.authorize(Operation::Read, Resource::Group(&group))?;
+        self.authorize_subscription(heartbeat.topics.iter().flatten())?;
+        heartbeat.subscriber = self.subscriber()?;
         let result = core.call_coordinator(group, move |groups, group, now, effects| {
             groups.consumer_heartbeat(now, group, &heartbeat, effects)
         });
@@ -276,25 +297,57 @@ impl Session {
     /// Returns an error if the node is overloaded.
     pub async fn list_groups(&self) -> Result<(Vec<GroupSummary>, bool), BrokerError> {
         let (mut groups, loading) = self.unrestricted().groups.list().await?;
-        groups.retain(|summary| self.may_describe(Resource::Group(&summary.group)));
+        if !self.may_describe(Resource::Cluster) {
+            groups.retain(|summary| self.may_describe(Resource::Group(&summary.group)));
+        }
         Ok((groups, loading))
     }
 
-    /// Describes a group of any kind.
+    /// Describes a group of any kind, without the topics that the client may not describe.
     ///
     /// # Errors
-    /// Returns an error if the group does not exist, or if this node does not coordinate it.
+    /// Returns an error if the group does not exist, or if this node does not coordinate it. As in
+    /// Kafka, the client must be allowed to describe all topics that the coordinator has assigned.
     pub async fn describe_group(
         &self,
         group: GroupId,
     ) -> Result<GroupDescription, GroupRequestError> {
         let core = self.authorize(Operation::Describe, Resource::Group(&group))?;
         let describing = core.call_coordinator(group, |groups, group, _, _| groups.describe(group));
-        Ok(describing.await??)
+        let mut description = describing.await??;
+        for member in &mut description.members {
+            if description.summary.kind != GroupKind::Classic {
+                for key in member.assignment.owned.iter().chain(&member.target) {
+                    self.check(Operation::Describe, Resource::TopicId(key.topic))?;
+                }
+            }
+            self.hide_topics(member);
+        }
+        Ok(description)
+    }
+
+    /// Removes the topics that the client may not describe. Returns whether there were any.
+    fn hide_topics(&self, member: &mut MemberView) -> bool {
+        let (topics, owned) = (&mut member.spec.topics, &mut member.assignment.owned);
+        let before = topics.len() + owned.len();
+        topics.retain(|name| self.may_describe(Resource::Topic(name)));
+        owned.retain(|key| self.may_describe(Resource::TopicId(key.topic)));
+        topics.len() + owned.len() < before
+    }
+
+    /// Returns the kind and the state of a group. The client needs no rights on its topics.
+    ///
+    /// # Errors
+    /// Returns an error if the group does not exist, or if this node does not coordinate it.
+    pub async fn group_summary(&self, group: GroupId) -> Result<GroupSummary, GroupRequestError> {
+        let core = self.authorize(Operation::Describe, Resource::Group(&group))?;
+        let describing = core.call_coordinator(group, |groups, group, _, _| groups.describe(group));
+        Ok(describing.await??.summary)
     }
 
     /// Describes a classic group. A group that only has committed offsets is described as a group
-    /// without members.
+    /// without members. The metadata and the assignment of a consumer are empty if they name a
+    /// topic that the client may not describe.
     ///
     /// # Errors
     /// Returns an error if the group does not exist or is of another kind, or if this node does not
@@ -304,9 +357,17 @@ impl Session {
         group: GroupId,
     ) -> Result<ClassicDescription, GroupRequestError> {
         let core = self.authorize(Operation::Describe, Resource::Group(&group))?;
-        let describing =
-            core.call_coordinator(group, |groups, group, _, _| groups.describe_classic(group));
-        Ok(describing.await??)
+        let describing = core.call_coordinator(group, |groups, group, _, _| {
+            Ok::<_, GroupError>((groups.describe_classic(group)?, groups.describe(group)?))
+        });
+        let (mut description, parsed) = describing.await??;
+        for (member, mut parsed) in description.members.iter_mut().zip(parsed.members) {
+            if &*description.protocol_type == "consumer" && self.hide_topics(&mut parsed) {
+                member.metadata.clear();
+                member.assignment.clear();
+            }
+        }
+        Ok(description)
     }
 
     /// Returns the key of a partition, given the name of its topic.
@@ -320,8 +381,8 @@ impl Session {
 
     /// Returns the name of a topic, or `None` if the topic was deleted.
     pub fn topic_name(&self, topic: TopicId) -> Option<TopicName> {
-        let core = self.authorize(Operation::Describe, Resource::TopicId(topic));
-        core.ok()?.topic_name(topic)
+        let name = self.unrestricted().topic_name(topic);
+        name.filter(|name| self.may_describe(Resource::Topic(name.as_str())))
     }
 }
 

@@ -13,12 +13,20 @@ use quipu_coordinator::{
     group::{GroupId, MemberId},
     queue::{PendingRecords, QueueError},
 };
-use quipu_model::{Offset, PartitionId, batch::Record, partition_for_key};
+use quipu_model::{
+    Offset, PartitionId,
+    acl::{Operation, ResourceType},
+    batch::Record,
+    partition_for_key,
+};
 use quipu_proto::{peer::v1::queue_call, v1};
 
-use super::session::{Operation, Resource, Session};
+use super::{
+    session::{Resource, Session},
+    streams::QueueReceiver,
+};
 use crate::{
-    core::{Core, NewQueue, QueueReceiver, build_batch},
+    core::{self, NewQueue, build_batch},
     error::BrokerError,
     metadata::Traffic,
     queues::{
@@ -28,27 +36,26 @@ use crate::{
 };
 
 impl Session {
-    /// Authorizes an operation on a queue, and checks that the topic has queues.
-    fn authorize_queue(
-        &self,
-        operation: Operation,
-        queue: &QueueName,
-    ) -> Result<&Arc<Core>, BrokerError> {
-        self.authorize(operation, Resource::Group(&queue.group))?;
-        let core = self.authorize(operation, Resource::Topic(queue.topic.as_str()))?;
-        core.queue_topic(queue)?;
-        Ok(core)
-    }
-
     /// Creates a queue, and its topic if necessary. If the queue exists, only changes its settings.
     ///
     /// # Errors
     /// Returns an error if a setting is invalid, or if the cluster cannot store the queue now.
     pub async fn create_queue(&self, queue: &QueueName, new: NewQueue) -> Result<(), BrokerError> {
-        self.authorize(Operation::AlterConfigs, Resource::Group(&queue.group))?;
-        self.authorize(Operation::Create, Resource::Topic(queue.topic.as_str()))?
-            .create_queue(queue, new)
-            .await
+        self.authorize(Operation::Read, Resource::Topic(queue.topic.as_str()))?;
+        let group = Resource::Group(&queue.group);
+        // Each worker declares its queue when it starts. That needs no right to change it.
+        if !self.may(Operation::AlterConfigs, group)
+            && self.may(Operation::Read, group)
+            && self.is_declared(queue, &new)
+        {
+            return Ok(());
+        }
+        let core = self.authorize(Operation::AlterConfigs, group)?;
+        self.authorize_group_settings(&queue.group, &new.settings)?;
+        if core.topic(queue.topic.as_str()).is_err() {
+            self.authorize_new_topic(queue.topic.as_str())?;
+        }
+        core.create_queue(queue, new, self.author()).await
     }
 
     /// Returns all queues with their lengths, including Kafka's share groups.
@@ -56,13 +63,15 @@ impl Session {
     /// # Errors
     /// Returns an error if a partition is unavailable.
     pub async fn list_queues(&self) -> Result<BTreeMap<QueueName, QueueLength>, BrokerError> {
-        let mut queues = self.unrestricted().list_queues().await?;
-        queues.retain(|queue, _| self.authorize_queue(Operation::Describe, queue).is_ok());
+        // Hidden topics are not queried, because an error would name them.
+        let is_visible = |topic: &str| self.may_describe(Resource::Topic(topic));
+        let mut queues = self.unrestricted().list_queues(is_visible).await?;
+        queues.retain(|queue, _| self.may_describe(Resource::Group(&queue.group)));
         Ok(queues)
     }
 
     /// Returns the settings that were given for a queue, including its labels. This needs no other
-    /// node.
+    /// node. `Write` on the topic is sufficient, because the settings apply to new messages.
     ///
     /// # Errors
     /// Returns an error if the queue was not created with [`Session::create_queue`].
@@ -70,7 +79,10 @@ impl Session {
         &self,
         queue: &QueueName,
     ) -> Result<HashMap<String, String>, BrokerError> {
-        let core = self.authorize_queue(Operation::DescribeConfigs, queue)?;
+        let core = match self.may(Operation::Write, Resource::Topic(queue.topic.as_str())) {
+            true => self.unrestricted(),
+            false => self.authorize_queue(Operation::Describe, queue)?,
+        };
         let (topic, image) = (core.queue_topic(queue)?, core.metadata.image());
         match image.group_configs.is_queue(topic.id, &queue.group) {
             true => Ok(image.group_configs.given(&queue.group)),
@@ -100,7 +112,11 @@ impl Session {
     pub async fn purge_queue(&self, queue: &QueueName) -> Result<(), BrokerError> {
         self.authorize_queue(Operation::Read, queue)?
             .purge_queue(queue)
-            .await
+            .await?;
+        let (group, topic) = (queue.group.as_str(), &queue.topic);
+        self.caller()
+            .audit_change(format_args!("purged queue {group:?} of {topic}"));
+        Ok(())
     }
 
     /// Deletes a queue. The topic stays.
@@ -109,7 +125,7 @@ impl Session {
     /// Returns an error if the queue is unknown, is unavailable, or has pending dead letters.
     pub async fn delete_queue(&self, queue: &QueueName) -> Result<(), BrokerError> {
         self.authorize_queue(Operation::Delete, queue)?
-            .delete_queue(queue)
+            .delete_queue(queue, self.author())
             .await
     }
 
@@ -167,7 +183,14 @@ impl Session {
     /// Returns an error if the queue is unknown or the lock is too long.
     pub fn queue_receiver(&self, member: QueueMember) -> Result<QueueReceiver, BrokerError> {
         let core = self.authorize_queue(Operation::Read, &member.queue)?;
-        QueueReceiver::new(Arc::clone(core), member, self.client_id(), self.memory())
+        let QueueName { topic, group } = &member.queue;
+        let grant = self.grant(&[
+            (ResourceType::Group, group.as_str()),
+            (ResourceType::Topic, topic.as_str()),
+        ]);
+        let receiver =
+            core::QueueReceiver::new(Arc::clone(core), member, self.quota_client(), self.memory())?;
+        Ok(QueueReceiver { receiver, grant })
     }
 
     /// Stores the outcomes of deliveries. Returns one result for each, in the same order.
@@ -250,7 +273,21 @@ impl Session {
     ) -> Result<(), BrokerError> {
         let core = self.authorize(Operation::Write, Resource::Topic(topic))?;
         self.throttle_records(std::slice::from_ref(&record)).await;
-        core.create_schedule(topic, record, time).await
+        let PublishTime::Cron(Cron { name, expression }) = &time else {
+            return core.create_schedule(topic, record, time).await;
+        };
+        // No quota limits the repetitions.
+        if core
+            .quotas
+            .max_burst_bytes(&self.quota_client(), Traffic::Produce)
+            < usize::MAX
+        {
+            self.check(Operation::Alter, Resource::Topic(topic))?;
+        }
+        let description = format!("stored schedule {name:?} of {topic}: {expression:?}");
+        core.create_schedule(topic, record, time).await?;
+        self.caller().audit_change(description);
+        Ok(())
     }
 
     /// Returns the periodic schedules of a topic, sorted by name.
@@ -270,6 +307,11 @@ impl Session {
     pub async fn delete_schedule(&self, topic: &str, name: &str) -> Result<bool, BrokerError> {
         let core = self.authorize(Operation::Write, Resource::Topic(topic))?;
         let before = core.update_schedules(topic, Some(name.to_owned())).await?;
-        Ok(before.iter().any(|schedule| schedule.name == name))
+        let existed = before.iter().any(|schedule| schedule.name == name);
+        if existed {
+            self.caller()
+                .audit_change(format_args!("deleted schedule {name:?} of {topic}"));
+        }
+        Ok(existed)
     }
 }

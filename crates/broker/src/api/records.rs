@@ -2,11 +2,17 @@
 
 use std::time::Duration;
 
-use quipu_model::{LeaderEpoch, Offset, PartitionId, ProducerId};
+use quipu_model::{
+    LeaderEpoch, Offset, PartitionId, ProducerId,
+    acl::{Operation, ResourceType},
+};
 
-use super::session::{Operation, Resource, Session};
+use super::{
+    session::{Resource, Session},
+    streams::FetchStream,
+};
 use crate::{
-    core::{EpochEnd, Fetch, FetchStream, Fetched, ListedOffset, OffsetQuery, Prepared, Produce},
+    core::{EpochEnd, Fetch, Fetched, ListedOffset, OffsetQuery, Prepared, Produce, QuotaClient},
     error::BrokerError,
     memory::{ClientMemory, MemoryPermit},
     metadata::Traffic,
@@ -36,13 +42,20 @@ impl ChargedProduce<'_> {
 }
 
 impl Session {
+    pub(super) fn quota_client(&self) -> QuotaClient {
+        QuotaClient {
+            user: self.caller().principal().clone(),
+            id: self.client_id(),
+        }
+    }
+
     /// Charges the batches of a produce request to the client's quota. Pass each batch to
     /// [`ChargedProduce::prepare`] afterwards.
     pub fn charge_produce(&self, bytes: usize) -> ChargedProduce<'_> {
         let quotas = &self.unrestricted().quotas;
         ChargedProduce {
             session: self,
-            throttle: quotas.charge(&self.client_id(), Traffic::Produce, bytes),
+            throttle: quotas.charge(&self.quota_client(), Traffic::Produce, bytes),
         }
     }
 
@@ -53,26 +66,28 @@ impl Session {
     /// before it responds.
     pub fn charge_fetch(&self, bytes: usize) -> Duration {
         let quotas = &self.unrestricted().quotas;
-        quotas.charge(&self.client_id(), Traffic::Fetch, bytes)
+        quotas.charge(&self.quota_client(), Traffic::Fetch, bytes)
     }
 
     /// Returns the remaining throttle time of the client, at most 30 s.
     pub fn throttle_time(&self, traffic: Traffic) -> Duration {
         let quotas = &self.unrestricted().quotas;
-        quotas.throttle_time(&self.client_id(), traffic)
+        quotas.throttle_time(&self.quota_client(), traffic)
     }
 
     /// Returns the maximum size of a fetch response, in bytes. It depends on the client's quota and
     /// the memory of the node.
     pub fn max_fetch_bytes(&self) -> usize {
-        let (core, client_id) = (self.unrestricted(), self.client_id());
-        let quota = core.quotas.max_burst_bytes(&client_id, Traffic::Fetch);
+        let (core, client) = (self.unrestricted(), self.quota_client());
+        let quota = core.quotas.max_burst_bytes(&client, Traffic::Fetch);
         quota.min(core.fetch_memory.total())
     }
 
     /// Returns the memory budget that all clients with this IP address share.
     pub fn memory(&self) -> ClientMemory {
-        self.unrestricted().client_shares.of(self.address())
+        self.unrestricted()
+            .client_shares
+            .of(self.caller().address())
     }
 
     /// Takes memory for a fetch response. The caller keeps the permit until the response is sent.
@@ -90,7 +105,12 @@ impl Session {
     /// Returns an error if this node does not serve the partition or the offset is out of range.
     pub async fn fetch(&self, request: Fetch<'_>) -> Result<Fetched, BrokerError> {
         let core = self.authorize(Operation::Read, Resource::Topic(request.topic))?;
-        core.fetch(request).await
+        let (topic, may_wait) = (request.topic, !request.max_wait.is_zero());
+        let fetched = core.fetch(request).await?;
+        if may_wait {
+            self.check(Operation::Read, Resource::Topic(topic))?;
+        }
+        Ok(fetched)
     }
 
     /// Streams a partition from an offset on, up to `end` if it is given. A message has at most
@@ -108,7 +128,17 @@ impl Session {
         end: Option<Offset>,
     ) -> Result<FetchStream, BrokerError> {
         let core = self.authorize(Operation::Read, Resource::Topic(topic))?;
-        core.fetch_stream(self.client_id(), topic, partition, offset, max_bytes, end)
+        Ok(FetchStream {
+            stream: core.fetch_stream(
+                self.quota_client(),
+                topic,
+                partition,
+                offset,
+                max_bytes,
+                end,
+            )?,
+            grant: self.grant(&[(ResourceType::Topic, topic)]),
+        })
     }
 
     /// Resolves when the high watermark of a partition differs from `seen`, or when this node no
@@ -162,15 +192,26 @@ impl Session {
         before: Option<Offset>,
     ) -> Result<Offset, BrokerError> {
         let core = self.authorize(Operation::Delete, Resource::Topic(topic))?;
-        core.delete_records(topic, partition, before).await
+        let start = core.delete_records(topic, partition, before).await?;
+        self.caller().audit_change(format_args!(
+            "deleted the records before offset {start} in partition {partition} of {topic}"
+        ));
+        Ok(start)
     }
 
-    /// Returns a new producer id. Each id is assigned only once.
+    /// Returns a new producer id. Each id is assigned only once. The client needs `Write` on any
+    /// topic, or `IdempotentWrite` on the cluster.
     ///
     /// # Errors
     /// Returns an error if the cluster metadata cannot be changed now.
     pub async fn next_producer_id(&self) -> Result<ProducerId, BrokerError> {
-        let core = self.authorize(Operation::IdempotentWrite, Resource::Cluster)?;
+        let core = match self
+            .caller()
+            .evaluate(|rights| rights.allows_any(Operation::Write, ResourceType::Topic))?
+        {
+            true => self.unrestricted(),
+            false => self.authorize(Operation::IdempotentWrite, Resource::Cluster)?,
+        };
         core.controller()?.next_producer_id().await
     }
 }

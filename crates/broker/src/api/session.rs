@@ -1,35 +1,26 @@
 //! The identity of a client, and the authorization of its requests.
 
-use std::{fmt, net::IpAddr, sync::Arc};
+use std::{fmt, sync::Arc};
 
 use parking_lot::Mutex;
 use quipu_coordinator::group::GroupId;
-use quipu_model::TopicId;
+use quipu_model::{
+    TopicId, TopicName,
+    acl::{CLUSTER_NAME, Operation, ResourceType},
+};
 
 use crate::{
+    access::{Caller, Grant},
+    config::Enforcement,
     core::Core,
     error::{BrokerError, Reason},
-    metadata::SCHEDULER_GROUP,
+    metadata::{Author, MetadataImage, SCHEDULER_GROUP},
     queues::scheduled,
 };
 
-/// An operation of Kafka's ACL model.
-#[derive(Clone, Copy, Debug)]
-pub(super) enum Operation {
-    Read,
-    Write,
-    Create,
-    Delete,
-    Alter,
-    Describe,
-    DescribeConfigs,
-    AlterConfigs,
-    IdempotentWrite,
-}
-
 /// The resource that a request uses.
 #[derive(Clone, Copy, Debug)]
-pub(super) enum Resource<'a> {
+pub enum Resource<'a> {
     Cluster,
     Topic(&'a str),
     TopicId(TopicId),
@@ -39,8 +30,10 @@ pub(super) enum Resource<'a> {
 impl fmt::Display for Resource<'_> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Self::Cluster => f.write_str("cluster"),
-            Self::Topic(name) => write!(f, "topic {name:?}"),
+            Self::Cluster => f.write_str("the cluster"),
+            Self::Topic(name) if TopicName::new(name).is_ok() => write!(f, "topic {name:?}"),
+            // The client may send a name of any length, and a response may repeat the error.
+            Self::Topic(_) => f.write_str("a topic with an invalid name"),
             Self::TopicId(id) => write!(f, "topic {id}"),
             Self::Group(group) => write!(f, "group {:?}", group.as_str()),
         }
@@ -57,21 +50,26 @@ pub struct Session {
     /// Private to this file, so that other modules must call `authorize` or `unrestricted` to reach
     /// the core.
     core: Arc<Core>,
-    address: IpAddr,
+    caller: Arc<Caller>,
     client_id: Mutex<Arc<str>>,
 }
 
 impl Session {
-    pub(super) fn new(core: Arc<Core>, address: IpAddr, client_id: &str) -> Self {
+    pub(super) fn new(core: Arc<Core>, caller: Arc<Caller>, client_id: &str) -> Self {
         Self {
             core,
-            address,
+            caller,
             client_id: Mutex::new(client_id.into()),
         }
     }
 
-    pub(super) fn address(&self) -> IpAddr {
-        self.address
+    /// Returns the authenticated client.
+    pub fn caller(&self) -> &Arc<Caller> {
+        &self.caller
+    }
+
+    pub(super) fn author(&self) -> Author<'_> {
+        Some(self.caller.principal())
     }
 
     /// Returns the name that the client has chosen for itself. It selects the client's quota.
@@ -87,44 +85,135 @@ impl Session {
         }
     }
 
-    /// Returns the core if the client may perform the operation. There are no ACLs, so every
-    /// operation is allowed, except those that would interfere with schedules.
+    /// Returns the core if the client may perform the operation. Refusals go to the audit log.
     pub(super) fn authorize(
         &self,
         operation: Operation,
         resource: Resource<'_>,
     ) -> Result<&Arc<Core>, BrokerError> {
-        let is_reserved = match (resource, operation) {
-            (Resource::Group(group), _) => group.as_str() == SCHEDULER_GROUP,
-            (
-                Resource::Topic(name),
-                Operation::Write | Operation::Create | Operation::AlterConfigs,
-            ) => name.starts_with(scheduled::TOPIC_PREFIX),
-            _ => false,
-        };
-        if is_reserved {
-            return Err(BrokerError::new(
-                Reason::InvalidRequest,
-                format!("{resource} is reserved for schedules: use another name"),
-            ));
-        }
-        tracing::trace!(
-            peer = %self.address,
-            client_id = &*self.client_id(),
-            ?operation,
-            %resource,
-            "a request was authorized"
-        );
+        self.with_name(resource, |named| {
+            self.caller
+                .authorize(operation, named, &resource, self.caller.enforcement())?;
+            // The ACLs of a topic do not match the name of the topic with its schedules.
+            if named.1.starts_with(scheduled::TOPIC_PREFIX)
+                && matches!(operation, Operation::Delete | Operation::Alter)
+            {
+                self.check(Operation::Alter, Resource::Cluster)?;
+            }
+            check_not_reserved(operation, named)
+        })
+        .unwrap_or_else(|| self.caller.check_authenticated())?;
         Ok(&self.core)
+    }
+
+    /// Authorizes an operation in advance. A server calls this before it validates a request, so
+    /// that no other error reveals something about the resource.
+    ///
+    /// # Errors
+    /// Returns an error if the client may not perform the operation.
+    pub fn check(&self, operation: Operation, resource: Resource<'_>) -> Result<(), BrokerError> {
+        self.authorize(operation, resource).map(drop)
+    }
+
+    /// Returns whether the client may perform an operation. The audit log gets no entry.
+    pub fn may(&self, operation: Operation, resource: Resource<'_>) -> bool {
+        self.with_name(resource, |(resource_type, name)| {
+            let allowed = self
+                .caller
+                .evaluate(|rights| rights.allows(operation, resource_type, name));
+            allowed
+                .is_ok_and(|is_allowed| is_allowed || self.caller.enforcement() == Enforcement::Log)
+                && check_not_reserved(operation, (resource_type, name)).is_ok()
+        })
+        .unwrap_or(false)
     }
 
     /// Returns whether the client may know that a resource exists.
     pub(super) fn may_describe(&self, resource: Resource<'_>) -> bool {
-        self.authorize(Operation::Describe, resource).is_ok()
+        self.may(Operation::Describe, resource)
+    }
+
+    /// Calls `check` with the name that ACLs match. Returns `None` for the id of an unknown topic.
+    fn with_name<T>(
+        &self,
+        resource: Resource<'_>,
+        check: impl FnOnce((ResourceType, &str)) -> T,
+    ) -> Option<T> {
+        Some(match resource {
+            Resource::Cluster => check((ResourceType::Cluster, CLUSTER_NAME)),
+            Resource::Topic(name) => check((ResourceType::Topic, name)),
+            Resource::TopicId(id) => {
+                check((ResourceType::Topic, self.core.topic_name(id)?.as_str()))
+            }
+            Resource::Group(group) => check((ResourceType::Group, group.as_str())),
+        })
+    }
+
+    /// Authorizes the creation of a topic. `Create` on the cluster applies to all names.
+    pub(super) fn authorize_new_topic(&self, name: &str) -> Result<&Arc<Core>, BrokerError> {
+        let create = Operation::Create;
+        if self
+            .caller
+            .evaluate(|rights| rights.allows(create, ResourceType::Cluster, CLUSTER_NAME))?
+        {
+            return check_not_reserved(create, (ResourceType::Topic, name)).map(|()| &self.core);
+        }
+        self.authorize(create, Resource::Topic(name))
+    }
+
+    /// Checks that a group member may describe the topics that it names.
+    pub(super) fn authorize_subscription<'a>(
+        &self,
+        topics: impl IntoIterator<Item = &'a Box<str>>,
+    ) -> Result<(), BrokerError> {
+        topics
+            .into_iter()
+            .try_for_each(|topic| self.check(Operation::Describe, Resource::Topic(topic)))
+    }
+
+    /// Returns the grant of a stream that reads these resources.
+    pub(super) fn grant(&self, resources: &[(ResourceType, &str)]) -> Grant {
+        Grant {
+            caller: Arc::clone(&self.caller),
+            resources: resources
+                .iter()
+                .map(|(resource_type, name)| (*resource_type, Box::from(*name)))
+                .collect(),
+        }
     }
 
     /// Returns the core for a request that needs no permission, or whose results are filtered.
     pub(super) fn unrestricted(&self) -> &Arc<Core> {
         &self.core
     }
+}
+
+/// Refuses operations that no ACL can allow. The core hides the other internal topics completely.
+fn check_not_reserved(
+    operation: Operation,
+    (resource_type, name): (ResourceType, &str),
+) -> Result<(), BrokerError> {
+    let is_schedule_topic = name.starts_with(scheduled::TOPIC_PREFIX);
+    let is_reserved = match (resource_type, operation) {
+        (ResourceType::Topic, Operation::Read)
+            if is_schedule_topic || name == MetadataImage::OFFSETS_TOPIC =>
+        {
+            return Err(BrokerError::new(
+                Reason::TopicForbidden,
+                "clients cannot read internal topics: use `quipu group` or `quipu schedule` instead",
+            ));
+        }
+        (ResourceType::Topic, Operation::Write | Operation::Create | Operation::AlterConfigs) => {
+            is_schedule_topic
+        }
+        (ResourceType::Group, _) => name == SCHEDULER_GROUP,
+        _ => false,
+    };
+    if is_reserved {
+        return Err(BrokerError::new(
+            Reason::InvalidRequest,
+            format!("{resource_type} {name:.64} is reserved for schedules: use another name"),
+        ));
+    }
+    Ok(())
 }

@@ -6,10 +6,10 @@ use quipu_coordinator::{
     group::{GroupId, MemberId, ShareHeartbeat, ShareHeartbeatResponse},
     queue::{Acknowledgement, SessionEnd},
 };
-use quipu_model::{PartitionId, PartitionKey};
+use quipu_model::{PartitionId, PartitionKey, acl::Operation};
 use quipu_proto::peer::v1::{AlterGroup, change_request::Change};
 
-use super::session::{Operation, Resource, Session};
+use super::session::{Resource, Session};
 use crate::{
     core::{ManagedOffsets, QueueAction, QueueProgress, QueueRequestError, Receive, Received},
     error::{BrokerError, GroupRequestError},
@@ -28,6 +28,7 @@ impl Session {
         heartbeat: ShareHeartbeat,
     ) -> Result<ShareHeartbeatResponse, GroupRequestError> {
         let core = self.authorize(Operation::Read, Resource::Group(&group))?;
+        self.authorize_subscription(heartbeat.topics.iter().flatten())?;
         let result = core.call_coordinator(group, move |groups, group, now, effects| {
             groups.share_heartbeat(now, group, &heartbeat, effects)
         });
@@ -106,6 +107,9 @@ impl Session {
     }
 
     /// Releases the records that a member of a queue group holds in the given partitions.
+    ///
+    /// This needs no right, because a client that has lost its rights must return its records too.
+    /// The server must pass only partitions from which this user has received as this member.
     pub async fn end_queue_session(
         &self,
         group: &GroupId,
@@ -113,9 +117,8 @@ impl Session {
         partitions: impl IntoIterator<Item = PartitionKey>,
         end: SessionEnd,
     ) {
-        if let Ok(core) = self.authorize(Operation::Read, Resource::Group(group)) {
-            core.end_queue_session(group, member, partitions, end).await;
-        }
+        let core = self.unrestricted();
+        core.end_queue_session(group, member, partitions, end).await;
     }
 
     /// Returns the topics that queue groups have read, sorted by name.
@@ -148,6 +151,24 @@ impl Session {
         }
     }
 
+    /// Deletes the state of a queue group in all topics. The client needs no rights on the topics.
+    ///
+    /// # Errors
+    /// Returns an error if the leader of a partition does not answer.
+    pub async fn delete_queue_state(&self, group: &GroupId) -> Result<(), BrokerError> {
+        let core = self.authorize(Operation::Delete, Resource::Group(group))?;
+        let mut actions = Vec::new();
+        for topic in core.queue_topics() {
+            let keys = (0..topic.assignments.len() as u32).map(|number| PartitionKey {
+                topic: topic.id,
+                partition: PartitionId::new(number),
+            });
+            actions.extend(keys.map(|key| (key, QueueAction::Delete)));
+        }
+        let results = core.manage_queues(group, &actions).await;
+        results.into_iter().try_for_each(|result| result.map(drop))
+    }
+
     /// Returns the effective settings of a group.
     pub fn group_config(&self, group: &GroupId) -> Arc<GroupConfig> {
         self.unrestricted().group_config(group)
@@ -174,14 +195,20 @@ impl Session {
         validate_only: bool,
     ) -> Result<(), BrokerError> {
         let core = self.authorize(Operation::AlterConfigs, Resource::Group(group))?;
+        let set = set.into_iter().collect();
+        self.authorize_group_settings(group, &set)?;
         let change = Change::AlterGroup(AlterGroup {
             group: group.to_string(),
-            set: set.into_iter().collect(),
+            set,
             reset,
         });
         match validate_only {
             true => validate_change(&core.metadata.image(), change),
-            false => core.controller()?.change_and_wait(change).await,
+            false => {
+                core.controller()?
+                    .change_and_wait(change, self.author())
+                    .await
+            }
         }
     }
 

@@ -2,10 +2,10 @@
 
 use std::{collections::HashMap, sync::Arc};
 
-use quipu_model::{TopicId, TopicName};
+use quipu_model::{TopicId, TopicName, acl::Operation};
 use quipu_proto::peer::v1::{AlterTopic, change_request::Change};
 
-use super::session::{Operation, Resource, Session};
+use super::session::{Resource, Session};
 use crate::{
     core::PartitionDescription,
     error::BrokerError,
@@ -23,15 +23,52 @@ impl Session {
         Ok(topics)
     }
 
-    /// Returns the topic with an id.
-    pub fn topic_by_id(&self, id: TopicId) -> Option<Arc<Topic>> {
-        let topic = self
-            .unrestricted()
-            .metadata
-            .image()
-            .topic_by_id(id)
-            .cloned();
-        topic.filter(|topic| !topic.is_hidden() && self.may_describe(Resource::TopicId(id)))
+    /// Returns the topic with an id, if there is one, for a client that is about to perform
+    /// `operation` on it.
+    ///
+    /// # Errors
+    /// Returns an error if the client may not perform the operation. It does not name the topic.
+    pub fn topic_by_id(
+        &self,
+        operation: Operation,
+        id: TopicId,
+    ) -> Result<Option<Arc<Topic>>, BrokerError> {
+        let image = self.unrestricted().metadata.image();
+        let topic = image.topic_by_id(id).filter(|topic| !topic.is_hidden());
+        if topic.is_some() {
+            self.check(operation, Resource::TopicId(id))?;
+        }
+        Ok(topic.cloned())
+    }
+
+    /// Returns a topic for a client that is about to perform `operation` on it.
+    ///
+    /// # Errors
+    /// Returns an error if the client may not perform the operation or the topic does not exist.
+    pub fn topic_for(&self, operation: Operation, name: &str) -> Result<Arc<Topic>, BrokerError> {
+        let core = self.authorize(operation, Resource::Topic(name))?;
+        Ok(core.describe_topic(name)?.0)
+    }
+
+    /// Returns all topics for an operator of the cluster. This needs no rights on the topics.
+    ///
+    /// # Errors
+    /// Returns an error if the client may not describe the cluster.
+    pub fn cluster_topics(&self) -> Result<Vec<Arc<Topic>>, BrokerError> {
+        self.authorize(Operation::Describe, Resource::Cluster)?
+            .list_topics()
+    }
+
+    /// Returns the partitions of a topic for an operator of the cluster.
+    ///
+    /// # Errors
+    /// Returns an error if the client may not describe the cluster or the topic does not exist.
+    pub fn cluster_partitions(
+        &self,
+        topic: &str,
+    ) -> Result<Vec<PartitionDescription>, BrokerError> {
+        let core = self.authorize(Operation::Describe, Resource::Cluster)?;
+        Ok(core.describe_topic(topic)?.1)
     }
 
     /// Returns a topic and the state of its partitions.
@@ -56,15 +93,27 @@ impl Session {
     /// # Errors
     /// Returns an error if the topic is rejected or the cluster metadata cannot be changed now.
     pub async fn create_topic(&self, new: NewTopic) -> Result<Arc<Topic>, BrokerError> {
-        let core = self.authorize(Operation::Create, Resource::Topic(&new.name))?;
-        core.create_topic(new).await
+        let core = self.authorize_new_topic(&new.name)?;
+        core.create_topic(new, self.author()).await
     }
 
-    /// Returns the topic whose name differs from this one only in `.` and `_`, if there is one.
+    /// Authorizes the creation of a topic in advance, like [`Session::check`].
+    ///
+    /// # Errors
+    /// Returns an error if the client has `Create` neither on the topic nor on the cluster.
+    pub fn check_create(&self, name: &str) -> Result<(), BrokerError> {
+        self.authorize_new_topic(name).map(drop)
+    }
+
+    /// Returns a topic whose name differs from this one only in `.` and `_`. Ignores the topics
+    /// that the client may not describe.
     pub fn colliding_topic(&self, name: &TopicName) -> Option<TopicName> {
         let image = self.unrestricted().metadata.image();
-        let mut names = image.topics().map(|topic| &topic.name);
-        names.find(|other| other.collides_with(name)).cloned()
+        let names = image.topics().map(|topic| &topic.name);
+        names
+            .filter(|other| other.collides_with(name))
+            .find(|other| self.may_describe(Resource::Topic(other.as_str())))
+            .cloned()
     }
 
     /// Validates a new topic without creating it.
@@ -72,7 +121,7 @@ impl Session {
     /// # Errors
     /// Returns an error if the topic would be rejected.
     pub fn check_new_topic(&self, new: NewTopic) -> Result<(), BrokerError> {
-        let core = self.authorize(Operation::Create, Resource::Topic(&new.name))?;
+        let core = self.authorize_new_topic(&new.name)?;
         validate_change(&core.metadata.image(), Change::CreateTopic(new.into()))
     }
 
@@ -105,7 +154,9 @@ impl Session {
     ) -> Result<Arc<Topic>, BrokerError> {
         let core = self.authorize(Operation::AlterConfigs, Resource::Topic(name))?;
         let controller = core.controller()?;
-        controller.alter_topic(name, set, reset).await
+        controller
+            .alter_topic(name, set, reset, self.author())
+            .await
     }
 
     /// Increases the number of partitions of a topic to `partitions`.
@@ -118,7 +169,7 @@ impl Session {
         partitions: u32,
     ) -> Result<Arc<Topic>, BrokerError> {
         let core = self.authorize(Operation::Alter, Resource::Topic(name))?;
-        core.add_partitions(name, partitions).await
+        core.add_partitions(name, partitions, self.author()).await
     }
 
     /// Deletes a topic and waits until its files on this node are deleted.
@@ -127,6 +178,6 @@ impl Session {
     /// Returns an error if the deletion is rejected or the cluster metadata cannot be changed now.
     pub async fn delete_topic(&self, name: &str) -> Result<(), BrokerError> {
         let core = self.authorize(Operation::Delete, Resource::Topic(name))?;
-        core.controller()?.delete_topic(name).await
+        core.controller()?.delete_topic(name, self.author()).await
     }
 }

@@ -5,17 +5,18 @@ use std::sync::Arc;
 use quipu_model::NodeId;
 use quipu_proto::{
     peer::v1::{
-        ChangeRequest, ChangeResponse, controller_client::ControllerClient,
+        ChangeRequest, ChangeResponse, WaitAppliedRequest, WaitAppliedResponse,
+        change_request::Change, controller_client::ControllerClient,
         controller_server::Controller as ControllerApi,
     },
     v1,
 };
-use quipu_transport::ConnectionPermit;
-use tokio::time::{Instant, timeout_at};
+use quipu_transport::Connector;
+use tokio::time::{Instant, timeout, timeout_at};
 use tonic::{Request, Response, Status};
 
 use crate::{
-    core::Core,
+    core::{Core, PROPAGATION_TIMEOUT},
     error::{BrokerError, NodeAddress, Reason},
     metadata::ControllerChannel,
     quorum::QuorumLost,
@@ -27,6 +28,7 @@ use crate::{
 #[derive(Debug)]
 pub(crate) struct GrpcControllerChannel {
     pub(crate) node_addresses: Arc<NodeAddresses>,
+    pub(crate) connector: Connector,
 }
 
 #[tonic::async_trait]
@@ -46,12 +48,14 @@ impl ControllerChannel for GrpcControllerChannel {
         deadline: Instant,
     ) -> Result<ChangeResponse, BrokerError> {
         // Nothing was sent yet, so the caller may try another node.
-        let channel = connect(address, deadline).await.map_err(|error| {
-            BrokerError::new(
-                Reason::NotLeader,
-                format!("cannot connect to {address}: {error}"),
-            )
-        })?;
+        let channel = connect(&self.connector, address, deadline)
+            .await
+            .map_err(|error| {
+                BrokerError::new(
+                    Reason::NotLeader,
+                    format!("cannot connect to {address}: {error}"),
+                )
+            })?;
         let mut client = ControllerClient::new(channel);
         match timeout_at(deadline, client.change(request)).await {
             Ok(Ok(response)) => Ok(response.into_inner()),
@@ -79,7 +83,9 @@ impl ControllerService {
     async fn apply_change(&self, request: ChangeRequest) -> Result<ChangeResponse, BrokerError> {
         let own = self.core.metadata.image().cluster_id;
         let other = own.is_some_and(|own| request.cluster_id[..] != own.as_bytes()[..]);
-        if other && !request.cluster_id.is_empty() {
+        let is_joining = request.cluster_id.is_empty()
+            && matches!(request.change, Some(Change::RegisterNode(_)));
+        if other && !is_joining {
             return Err(BrokerError::new(
                 Reason::InvalidRequest,
                 "the request comes from a node of another cluster: check --voters and --join",
@@ -92,7 +98,10 @@ impl ControllerService {
             )
         })?;
         let controller = self.core.controller()?;
-        let changed = controller.change_or_forward(change, request.hops).await?;
+        let author = request.principal.parse().ok();
+        let changed = controller
+            .change_or_forward(change, request.hops, author.as_ref())
+            .await?;
         Ok(ChangeResponse {
             error: None,
             offset: changed.offset.get(),
@@ -103,13 +112,23 @@ impl ControllerService {
 
 #[tonic::async_trait]
 impl ControllerApi for ControllerService {
+    async fn wait_applied(
+        &self,
+        request: Request<WaitAppliedRequest>,
+    ) -> Result<Response<WaitAppliedResponse>, Status> {
+        let (mut applied, offset) = (self.core.metadata.applied(), request.get_ref().offset);
+        let _ = timeout(
+            PROPAGATION_TIMEOUT,
+            applied.wait_for(|applied| applied.get() >= offset),
+        )
+        .await;
+        Ok(Response::new(WaitAppliedResponse {}))
+    }
+
     async fn change(
         &self,
         request: Request<ChangeRequest>,
     ) -> Result<Response<ChangeResponse>, Status> {
-        if let Some(permit) = request.extensions().get::<Arc<ConnectionPermit>>() {
-            permit.mark_as_peer()?;
-        }
         let made = self.apply_change(request.into_inner()).await;
         Ok(Response::new(made.unwrap_or_else(|error| ChangeResponse {
             error: Some(v1::Error::from(error)),

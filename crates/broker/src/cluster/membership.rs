@@ -63,6 +63,23 @@ impl Registration {
         }
     }
 
+    /// Repeats the registration until the metadata has this node's feature level. A controller of
+    /// an older version does not store the level.
+    pub(crate) async fn publish_feature_level(&self, controller: &Controller, metadata: &Metadata) {
+        let id = NodeId::new(self.node.node_id);
+        while metadata
+            .image()
+            .nodes
+            .get(&id)
+            .is_some_and(|known| known.feature_level < self.node.feature_level)
+        {
+            tokio::time::sleep(Self::MAX_BACKOFF).await;
+            let _ = controller
+                .change(Change::RegisterNode(self.node.clone()))
+                .await;
+        }
+    }
+
     /// Returns whether the cluster reports that this node was removed.
     pub(crate) async fn was_removed(&self, metadata: &Metadata) -> bool {
         let result = self.register_with_seeds(metadata, no_leader_error()).await;
@@ -87,6 +104,7 @@ impl Registration {
                     .map_or_else(Vec::new, |id| id.as_bytes().to_vec())
                     .into(),
                 hops: 1,
+                principal: String::new(),
                 change: Some(Change::RegisterNode(self.node.clone())),
             };
             let deadline = Instant::now() + Self::TIMEOUT;
@@ -206,6 +224,7 @@ mod tests {
         let mut image = MetadataImage::empty(&[]);
         let registered = (1..=nodes).map(|node_id| {
             Record::Node(NodeRegistered {
+                feature_level: 1,
                 node_id,
                 address: "localhost:9093".to_owned(),
                 directory_id: vec![1; 16].into(),

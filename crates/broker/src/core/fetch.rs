@@ -9,7 +9,7 @@ use quipu_storage::{ReadBatches, ReadError};
 use tokio::{sync::watch, time::Instant};
 use tokio_util::task::AbortOnDropHandle;
 
-use super::{Core, RequestPartition};
+use super::{Core, QuotaClient, RequestPartition};
 use crate::{
     error::{BrokerError, Reason},
     memory::MemoryPermit,
@@ -137,7 +137,7 @@ impl Core {
     /// the first message reports it.
     pub(crate) fn fetch_stream(
         self: &Arc<Self>,
-        client: Arc<str>,
+        client: QuotaClient,
         topic: &str,
         partition: PartitionId,
         offset: Offset,
@@ -177,10 +177,10 @@ const LEADERSHIP_CONFIRMATION_TIMEOUT: Duration = Duration::from_secs(1);
 /// message. While the consumer catches up, and if the memory budget allows it, it also holds the
 /// memory of the next message.
 #[derive(Debug)]
-pub struct FetchStream {
+pub(crate) struct FetchStream {
     core: Arc<Core>,
-    /// The client id whose quota is charged.
-    client: Arc<str>,
+    /// The client whose quota is charged.
+    client: QuotaClient,
     found: RequestPartition,
     high_watermark: watch::Receiver<Offset>,
     leadership: watch::Receiver<Leadership>,
@@ -210,7 +210,7 @@ impl FetchStream {
     /// # Errors
     /// Returns an error if the partition is no longer served or no longer contains the offset. The
     /// stream then ends.
-    pub async fn next(&mut self) -> Result<Option<(Fetched, Duration)>, BrokerError> {
+    pub(crate) async fn next(&mut self) -> Result<Option<(Fetched, Duration)>, BrokerError> {
         self.memory = None;
         if self.end.is_some_and(|end| self.next >= end) {
             return Ok(None);

@@ -42,7 +42,7 @@ impl Core {
             Some(count) => count,
             None => {
                 let create = Change::CreateOffsetsTopic(CreateOffsetsTopic {});
-                self.controller()?.change_and_wait(create).await?;
+                self.controller()?.change_and_wait(create, None).await?;
                 partitions().ok_or_else(not_coordinator_error)?
             }
         };

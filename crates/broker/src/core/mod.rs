@@ -1,5 +1,6 @@
 //! Serves client requests independently of the client's protocol.
 
+mod access;
 mod fetch;
 mod groups;
 mod lag;
@@ -19,26 +20,27 @@ use std::{
 use quipu_model::{NodeId, PartitionId, PartitionKey, TimestampMs, TopicId};
 use quipu_replication::{AppendError, Partition, Replicator};
 use quipu_storage::{Store, io::Clock as _};
-use quipu_transport::{ClusterClock, peer::PeerLinks};
+use quipu_transport::{Acceptor, ClusterClock, Connector, TransportSecurity, peer::PeerLinks};
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 
-pub use fetch::{Fetch, FetchStream, Fetched};
+pub(crate) use access::PROPAGATION_TIMEOUT;
+pub(crate) use fetch::FetchStream;
+pub use fetch::{Fetch, Fetched};
 pub(crate) use lag::{entries_behind, is_nearly_caught_up};
 pub use offsets::{EpochEnd, ListedOffset, OffsetQuery};
 pub use produce::{Appended, Payload, Prepared, Produce};
 pub(crate) use queue_admin::QueuesService;
 pub use queue_admin::{ManagedOffsets, QueueAction, QueueOffsets};
-pub(crate) use queues::build_batch;
-pub use queues::{
-    NewQueue, QueueProgress, QueueReceiver, QueueRequestError, Receive, Received, Taken,
-};
-pub(crate) use quotas::Quotas;
+pub use queues::{NewQueue, QueueProgress, QueueRequestError, Receive, Received, Taken};
+pub(crate) use queues::{QueueReceiver, build_batch};
+pub(crate) use quotas::{QuotaClient, Quotas};
 pub(crate) use rebalance::plan;
 pub use rebalance::{PlannedMove, RebalancePlan};
 pub use topics::{ClusterDescription, NodeDescription, NodeLoad, PartitionDescription};
 
 use crate::{
+    access::Access,
     error::{BrokerError, Outcome, Reason},
     groups::Groups,
     memory::{ClientShares, MemoryBudget},
@@ -78,6 +80,10 @@ pub(crate) struct Core {
     /// Limits the memory that the clients of one address may use.
     pub(crate) client_shares: ClientShares,
     pub(crate) quotas: Quotas,
+    /// `None` on an insecure node.
+    pub(crate) access: Option<Arc<Access>>,
+    /// `None` on an insecure node.
+    pub(crate) transport_security: Option<Arc<TransportSecurity>>,
     /// Whether the node was removed from the cluster.
     pub(crate) removed: watch::Sender<bool>,
     /// Cancelled when the node stops.
@@ -97,6 +103,14 @@ impl Core {
     /// Returns the time for new records and metadata. See [`ClusterClock`].
     pub(crate) fn now(&self) -> TimestampMs {
         self.clock.now()
+    }
+
+    pub(crate) fn acceptor(&self) -> Acceptor {
+        Acceptor::new(self.transport_security.clone())
+    }
+
+    pub(crate) fn connector(&self) -> Connector {
+        Connector::new(self.transport_security.clone())
     }
 
     /// Connects to all known nodes. Once this node is ready, also checks its clock against their

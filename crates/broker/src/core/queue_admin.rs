@@ -16,7 +16,7 @@ use quipu_proto::{
     },
     v1::Error,
 };
-use quipu_transport::ConnectionPermit;
+use quipu_transport::Connector;
 use tokio::time::{Instant, timeout_at};
 use tonic::{Request, Response, Status};
 
@@ -110,7 +110,7 @@ impl Core {
     ) -> Vec<ManagedOffsets> {
         let leader = leader.and_then(|leader| self.node_addresses.address_of(leader));
         let answer = match leader {
-            Some(leader) => request(&leader, group, actions).await,
+            Some(leader) => request(&self.connector(), &leader, group, actions).await,
             None => Err(BrokerError::new(
                 Reason::NotLeader,
                 "the partition has no known leader: retry shortly",
@@ -211,6 +211,7 @@ fn describe(
 
 /// Sends actions to the leader of their partitions.
 async fn request(
+    connector: &Connector,
     leader: &NodeAddress,
     group: &GroupId,
     actions: &[(PartitionKey, QueueAction)],
@@ -220,7 +221,7 @@ async fn request(
         let message = format!("{leader} does not answer: {error}");
         BrokerError::indefinite(Reason::TimedOut, message)
     };
-    let channel = connect(&leader.address, deadline).await;
+    let channel = connect(connector, &leader.address, deadline).await;
     let mut client = QueuesClient::new(channel.map_err(unreachable)?);
     let partitions = actions.iter().map(|(key, action)| ManagedPartition {
         topic_id: key.topic.as_bytes().to_vec().into(),
@@ -305,9 +306,6 @@ impl QueuesApi for QueuesService {
         &self,
         request: Request<v1::QueueCall>,
     ) -> Result<Response<v1::QueueReply>, Status> {
-        if let Some(permit) = request.extensions().get::<Arc<ConnectionPermit>>() {
-            permit.mark_as_peer()?;
-        }
         let call = request.into_inner();
         let performing = async {
             let queue = call.queue.unwrap_or_default().try_into()?;
@@ -327,9 +325,6 @@ impl QueuesApi for QueuesService {
         &self,
         request: Request<ManageQueuesRequest>,
     ) -> Result<Response<ManageQueuesResponse>, Status> {
-        if let Some(permit) = request.extensions().get::<Arc<ConnectionPermit>>() {
-            permit.mark_as_peer()?;
-        }
         let results = self.manage_own(request.into_inner()).await?.into_iter();
         let results = results.map(|result| match result {
             Ok(offsets) => ManagedQueue {

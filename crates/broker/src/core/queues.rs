@@ -22,11 +22,9 @@ use quipu_proto::peer::v1::{CreateQueueState, change_request::Change};
 use quipu_replication::{AppendError, Partition};
 use tokio::time::Instant;
 
+pub(crate) use self::receiver::QueueReceiver;
 pub(crate) use self::route::build_batch;
-pub use self::{
-    lifecycle::NewQueue,
-    receiver::{QueueReceiver, Taken},
-};
+pub use self::{lifecycle::NewQueue, receiver::Taken};
 use super::{Core, RequestPartition};
 use crate::{
     error::{BrokerError, Outcome, Reason},
@@ -148,7 +146,10 @@ impl Core {
     async fn create_queue_state(&self, topic: TopicId) -> Result<(), BrokerError> {
         let topic_id = topic.as_bytes().to_vec().into();
         self.controller()?
-            .change_and_wait(Change::CreateQueueState(CreateQueueState { topic_id }))
+            .change_and_wait(
+                Change::CreateQueueState(CreateQueueState { topic_id }),
+                None,
+            )
             .await
     }
 

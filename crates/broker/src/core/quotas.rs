@@ -12,9 +12,10 @@ use prometheus_client::{
     metrics::{counter::Counter, family::Family},
     registry::{Registry, Unit},
 };
+use quipu_model::acl::Principal;
 use tokio::time::{Instant, sleep};
 
-use crate::metadata::{MAX_CLIENT_ID_BYTES, Metadata, Rate, Traffic};
+use crate::metadata::{MAX_CLIENT_ID_BYTES, Metadata, Rate, SharedBy, Traffic};
 
 /// The maximum throttle time. Debt beyond it is dropped, which limits the effect of a single large
 /// request.
@@ -23,9 +24,11 @@ const MAX_THROTTLE_TIME: Duration = Duration::from_secs(30);
 const BURST_WINDOW: Duration = Duration::from_secs(1);
 /// The time after which an idle client has a full bucket and can be forgotten.
 const CLIENT_EXPIRY: Duration = MAX_THROTTLE_TIME.saturating_add(BURST_WINDOW);
-/// The maximum number of client ids that are tracked separately, in addition to those with their
-/// own quota. All other clients share one bucket.
-const MAX_TRACKED_CLIENTS: usize = 4096;
+/// The maximum number of client ids without their own quota for which one user gets buckets. The
+/// user's other clients share one bucket.
+const MAX_CLIENT_IDS_PER_USER: usize = 1024;
+/// The same limit for the anonymous user, to which all clients of an insecure node belong.
+const MAX_ANONYMOUS_CLIENT_IDS: usize = 4096;
 /// The minimum interval between two removals of idle clients.
 const SWEEP_INTERVAL: Duration = Duration::from_secs(1);
 
@@ -57,43 +60,89 @@ impl TokenBucket {
     }
 }
 
+/// The names that select the quota of a client.
+#[derive(Clone, Debug)]
+pub(crate) struct QuotaClient {
+    pub(crate) user: Principal,
+    pub(crate) id: Arc<str>,
+}
+
+/// The names that the clients of a bucket have in common. Creating a key allocates nothing.
+#[derive(Debug, PartialEq, Eq, Hash)]
+struct BucketKey {
+    user: Option<Principal>,
+    client_id: Option<Arc<str>>,
+}
+
+impl BucketKey {
+    fn new(client: &QuotaClient, shared_by: SharedBy) -> Self {
+        Self {
+            user: (shared_by != SharedBy::ClientId).then(|| client.user.clone()),
+            client_id: (shared_by != SharedBy::User).then(|| Arc::clone(&client.id)),
+        }
+    }
+}
+
 /// The buckets of all clients for one kind of traffic.
 #[derive(Debug)]
 struct ClientBuckets {
-    by_client: HashMap<Box<str>, TokenBucket>,
-    /// The bucket of the clients that are not tracked separately.
-    shared: TokenBucket,
+    by_key: HashMap<BucketKey, TokenBucket>,
+    /// The buckets that each user has created by choosing client ids. Each user has its own limit,
+    /// so that it cannot displace other users.
+    chosen: HashMap<Principal, Vec<BucketKey>>,
+    anonymous: Principal,
     sweep_at: Instant,
 }
 
 impl ClientBuckets {
     fn new(now: Instant) -> Self {
         Self {
-            by_client: HashMap::new(),
-            shared: TokenBucket::full(now),
+            by_key: HashMap::new(),
+            chosen: HashMap::new(),
+            anonymous: Principal::anonymous(),
             sweep_at: now,
         }
     }
 
-    fn bucket(&mut self, client: &str, rate: Rate, now: Instant) -> &mut TokenBucket {
-        if !self.by_client.contains_key(client) {
-            let has_room = self.has_room(now) && client.len() <= MAX_CLIENT_ID_BYTES;
-            if has_room || rate.own {
-                self.by_client.insert(client.into(), TokenBucket::full(now));
-            }
+    fn take(&mut self, client: &QuotaClient, rate: Rate, bytes: usize, now: Instant) -> Duration {
+        let mut key = BucketKey::new(client, rate.shared_by);
+        if let Some(bucket) = self.by_key.get_mut(&key) {
+            return bucket.take(rate, bytes, now);
         }
-        let own = self.by_client.get_mut(client);
-        own.unwrap_or(&mut self.shared)
+        self.remove_idle(now);
+        if rate.for_any_client_id && !self.admit(client, rate.shared_by) {
+            // No quota uses this bucket while a default for client ids applies to the user.
+            key = BucketKey::new(client, SharedBy::User);
+        }
+        let bucket = self.by_key.entry(key).or_insert(TokenBucket::full(now));
+        bucket.take(rate, bytes, now)
     }
 
-    fn has_room(&mut self, now: Instant) -> bool {
-        if self.by_client.len() >= MAX_TRACKED_CLIENTS && now >= self.sweep_at {
-            self.sweep_at = now + SWEEP_INTERVAL;
-            let is_quiet =
-                |bucket: &TokenBucket| now.duration_since(bucket.updated_at) >= CLIENT_EXPIRY;
-            self.by_client.retain(|_, bucket| !is_quiet(bucket));
+    /// Counts a new client id against the limit of its user. Returns whether it gets a bucket.
+    fn admit(&mut self, client: &QuotaClient, shared_by: SharedBy) -> bool {
+        let max = match client.user == self.anonymous {
+            true => MAX_ANONYMOUS_CLIENT_IDS,
+            false => MAX_CLIENT_IDS_PER_USER,
+        };
+        let chosen = self.chosen.entry(client.user.clone()).or_default();
+        let has_room = chosen.len() < max && client.id.len() <= MAX_CLIENT_ID_BYTES;
+        if has_room {
+            chosen.push(BucketKey::new(client, shared_by));
         }
-        self.by_client.len() < MAX_TRACKED_CLIENTS
+        has_room
+    }
+
+    fn remove_idle(&mut self, now: Instant) {
+        if now < self.sweep_at {
+            return;
+        }
+        self.sweep_at = now + SWEEP_INTERVAL;
+        self.by_key
+            .retain(|_, bucket| now.duration_since(bucket.updated_at) < CLIENT_EXPIRY);
+        self.chosen.retain(|_, keys| {
+            keys.retain(|key| self.by_key.contains_key(key));
+            !keys.is_empty()
+        });
     }
 }
 
@@ -156,7 +205,7 @@ impl Quotas {
 
     /// Counts bytes that a client sent or receives. Returns how long the client has to wait before
     /// its next request of the same kind, in whole milliseconds and at most 30 s.
-    pub(crate) fn charge(&self, client: &str, traffic: Traffic, bytes: usize) -> Duration {
+    pub(crate) fn charge(&self, client: &QuotaClient, traffic: Traffic, bytes: usize) -> Duration {
         let wait = self.take(client, traffic, bytes);
         if !wait.is_zero() {
             let meter = self.meter(traffic);
@@ -167,13 +216,13 @@ impl Quotas {
     }
 
     /// Returns the remaining throttle time of a client.
-    pub(crate) fn throttle_time(&self, client: &str, traffic: Traffic) -> Duration {
+    pub(crate) fn throttle_time(&self, client: &QuotaClient, traffic: Traffic) -> Duration {
         self.take(client, traffic, 0)
     }
 
     /// Waits until a client no longer exceeds its quota. The wait gets longer if other connections
-    /// with the same client id continue to send or receive.
-    pub(crate) async fn wait_for_quota(&self, client: &str, traffic: Traffic) {
+    /// with the same bucket continue to send or receive.
+    pub(crate) async fn wait_for_quota(&self, client: &QuotaClient, traffic: Traffic) {
         loop {
             let throttle_time = self.throttle_time(client, traffic);
             if throttle_time.is_zero() {
@@ -185,21 +234,21 @@ impl Quotas {
 
     /// Returns the maximum number of bytes to send to a client at once. A larger message would
     /// exceed the burst size and delay the client unnecessarily.
-    pub(crate) fn max_burst_bytes(&self, client: &str, traffic: Traffic) -> usize {
-        let rate = self.metadata.rate(client, traffic);
+    pub(crate) fn max_burst_bytes(&self, client: &QuotaClient, traffic: Traffic) -> usize {
+        let rate = self.metadata.rate(client.user.name(), &client.id, traffic);
         rate.map_or(usize::MAX, |rate| {
             let rate = rate.bytes_per_second.get() as f64;
             (rate * BURST_WINDOW.as_secs_f64()) as usize
         })
     }
 
-    fn take(&self, client: &str, traffic: Traffic, bytes: usize) -> Duration {
-        let Some(rate) = self.metadata.rate(client, traffic) else {
+    fn take(&self, client: &QuotaClient, traffic: Traffic, bytes: usize) -> Duration {
+        let Some(rate) = self.metadata.rate(client.user.name(), &client.id, traffic) else {
             return Duration::ZERO;
         };
         let now = Instant::now();
         let mut buckets = self.meter(traffic).buckets.lock();
-        buckets.bucket(client, rate, now).take(rate, bytes, now)
+        buckets.take(client, rate, bytes, now)
     }
 }
 

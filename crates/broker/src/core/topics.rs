@@ -9,7 +9,7 @@ use tokio::time::Instant;
 use super::Core;
 use crate::{
     error::{BrokerError, NodeAddress, Reason},
-    metadata::{Assignment, METADATA_KEY, NewTopic, RegisteredNode, Topic},
+    metadata::{Assignment, Author, METADATA_KEY, NewTopic, RegisteredNode, Topic},
     partitions::TopicPartitions,
 };
 
@@ -132,8 +132,12 @@ impl Core {
     /// # Errors
     /// Returns an error if the request is rejected, or if the cluster metadata cannot be changed
     /// now.
-    pub(crate) async fn create_topic(&self, new: NewTopic) -> Result<Arc<Topic>, BrokerError> {
-        let topic = self.controller()?.create_topic(new).await?;
+    pub(crate) async fn create_topic(
+        &self,
+        new: NewTopic,
+        author: Author<'_>,
+    ) -> Result<Arc<Topic>, BrokerError> {
+        let topic = self.controller()?.create_topic(new, author).await?;
         self.wait_for_leaders(&topic).await;
         Ok(topic)
     }
@@ -148,8 +152,12 @@ impl Core {
         &self,
         name: &str,
         partitions: u32,
+        author: Author<'_>,
     ) -> Result<Arc<Topic>, BrokerError> {
-        let topic = self.controller()?.add_partitions(name, partitions).await?;
+        let topic = self
+            .controller()?
+            .add_partitions(name, partitions, author)
+            .await?;
         self.wait_for_leaders(&topic).await;
         Ok(topic)
     }

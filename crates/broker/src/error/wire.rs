@@ -48,6 +48,14 @@ impl From<Reason> for v1::ErrorReason {
             Reason::OtherCluster => Self::OtherCluster,
             Reason::QueueFull => Self::QueueFull,
             Reason::NotLocked => Self::NotLocked,
+            Reason::Unauthenticated => Self::Unauthenticated,
+            Reason::TopicForbidden => Self::TopicForbidden,
+            Reason::GroupForbidden => Self::GroupForbidden,
+            Reason::ClusterForbidden => Self::ClusterForbidden,
+            Reason::SecurityDisabled => Self::SecurityDisabled,
+            Reason::UnknownUser => Self::UnknownUser,
+            Reason::UserAlreadyExists => Self::UserAlreadyExists,
+            Reason::UpgradeRequired => Self::UpgradeRequired,
         }
     }
 }
@@ -93,6 +101,14 @@ impl From<v1::Error> for BrokerError {
             v1::ErrorReason::OtherCluster => Reason::OtherCluster,
             v1::ErrorReason::QueueFull => Reason::QueueFull,
             v1::ErrorReason::NotLocked => Reason::NotLocked,
+            v1::ErrorReason::Unauthenticated => Reason::Unauthenticated,
+            v1::ErrorReason::TopicForbidden => Reason::TopicForbidden,
+            v1::ErrorReason::GroupForbidden => Reason::GroupForbidden,
+            v1::ErrorReason::ClusterForbidden => Reason::ClusterForbidden,
+            v1::ErrorReason::SecurityDisabled => Reason::SecurityDisabled,
+            v1::ErrorReason::UnknownUser => Reason::UnknownUser,
+            v1::ErrorReason::UserAlreadyExists => Reason::UserAlreadyExists,
+            v1::ErrorReason::UpgradeRequired => Reason::UpgradeRequired,
             v1::ErrorReason::Internal | v1::ErrorReason::Unspecified => Reason::Internal,
         };
         let outcome = match error.outcome() {
@@ -119,8 +135,13 @@ fn code(reason: Reason) -> Code {
         | Reason::BatchTooLarge
         | Reason::InvalidTopicName
         | Reason::InvalidConfig => Code::InvalidArgument,
-        Reason::UnknownTopic | Reason::UnknownPartition | Reason::UnknownGroup => Code::NotFound,
-        Reason::TopicAlreadyExists | Reason::DuplicateSequence => Code::AlreadyExists,
+        Reason::UnknownTopic
+        | Reason::UnknownPartition
+        | Reason::UnknownGroup
+        | Reason::UnknownUser => Code::NotFound,
+        Reason::TopicAlreadyExists | Reason::DuplicateSequence | Reason::UserAlreadyExists => {
+            Code::AlreadyExists
+        }
         Reason::OffsetOutOfRange => Code::OutOfRange,
         Reason::EarlierBatchMissing
         | Reason::OutOfOrderSequence
@@ -133,7 +154,9 @@ fn code(reason: Reason) -> Code {
         | Reason::OtherGroupKind
         | Reason::RebalanceInProgress
         | Reason::NotLocked
-        | Reason::OtherCluster => Code::FailedPrecondition,
+        | Reason::OtherCluster
+        | Reason::SecurityDisabled
+        | Reason::UpgradeRequired => Code::FailedPrecondition,
         Reason::DiskFull | Reason::Overloaded | Reason::GroupLimit | Reason::QueueFull => {
             Code::ResourceExhausted
         }
@@ -145,7 +168,11 @@ fn code(reason: Reason) -> Code {
         | Reason::QuorumLost => Code::Unavailable,
         Reason::PartitionDamaged => Code::DataLoss,
         Reason::TimedOut => Code::DeadlineExceeded,
-        Reason::InternalTopic => Code::PermissionDenied,
+        Reason::InternalTopic
+        | Reason::TopicForbidden
+        | Reason::GroupForbidden
+        | Reason::ClusterForbidden => Code::PermissionDenied,
+        Reason::Unauthenticated => Code::Unauthenticated,
         Reason::Internal => Code::Internal,
     }
 }

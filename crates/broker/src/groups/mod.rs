@@ -10,15 +10,19 @@ mod standalone;
 use std::{collections::HashMap, fmt, sync::Arc};
 
 use parking_lot::RwLock;
+use quipu_auth::Policy;
 use quipu_coordinator::{
-    TopicView, TopicsView,
+    Subscriber, TopicAcls, TopicView, TopicsView,
     group::{GroupCoordinator, GroupId, GroupSummary, Limits, MemberId},
 };
-use quipu_model::{NodeId, PartitionId};
+use quipu_model::{
+    NodeId, PartitionId,
+    acl::{Operation, ResourceType},
+};
 use quipu_storage::io::Clock;
 use tokio::{sync::watch, time::Instant};
 
-pub use self::session::MemberSession;
+pub(crate) use self::session::MemberSession;
 use self::session::Sessions;
 pub use self::standalone::StandaloneCoordinator;
 use crate::{
@@ -99,12 +103,24 @@ impl Groups {
         tokio::spawn(runtime.run());
     }
 
-    /// Informs the coordinators of changed topics, until the node stops.
-    pub(crate) async fn follow_topics(self: Arc<Self>, metadata: Arc<Metadata>) {
+    /// Informs the coordinators of changed topics and ACLs, until the node stops.
+    pub(crate) async fn follow_topics(
+        self: Arc<Self>,
+        metadata: Arc<Metadata>,
+        enforces_acls: bool,
+    ) {
+        let mut acls = Arc::new(PolicyAcls(metadata.policy()));
         let mut applied = metadata.applied();
         loop {
             applied.mark_unchanged();
-            let view = topics_view(&metadata.image());
+            let image = metadata.image();
+            if !Arc::ptr_eq(&acls.0, &image.policy) {
+                acls = Arc::new(PolicyAcls(Arc::clone(&image.policy)));
+            }
+            let mut view = topics_view(&image);
+            if enforces_acls {
+                view = view.with_acls(Arc::clone(&acls) as _);
+            }
             self.topics.send_if_modified(|known| {
                 let changed = **known != view;
                 if changed {
@@ -162,6 +178,19 @@ impl Groups {
         partition: PartitionId,
     ) -> Option<Arc<CoordinatorHandle<GroupCoordinator>>> {
         Some(self.partition(partition)?.coordinator)
+    }
+}
+
+/// One version of the ACLs, for the coordinators.
+#[derive(Debug)]
+struct PolicyAcls(Arc<Policy>);
+
+impl TopicAcls for PolicyAcls {
+    fn visible_to(&self, subscriber: &Subscriber) -> Box<dyn Fn(&str) -> bool> {
+        let rights = self
+            .0
+            .rights(&subscriber.principal, Some(subscriber.address));
+        Box::new(move |topic| rights.allows(Operation::Describe, ResourceType::Topic, topic))
     }
 }
 

@@ -68,7 +68,7 @@ async fn fetch_report(core: &Core, member: &NodeAddress) -> Report {
         return Ok(report(core).await);
     }
     let deadline = Instant::now() + REPORT_TIMEOUT;
-    let channel = connect(&member.address, deadline).await?;
+    let channel = connect(&core.connector(), &member.address, deadline).await?;
     let mut client = HealthClient::new(channel);
     let asking = timeout_at(deadline, client.check_node(CheckNodeRequest {}));
     let report = asking

@@ -34,11 +34,13 @@ struct NodeProblem {
 
 impl NodeProblem {
     /// Whether clients should use other nodes. A node with a full disk still serves reads, and a
-    /// node with a wrong clock serves all requests.
+    /// node with a wrong clock or a warning about its certificate serves all requests.
     fn stops_service(&self) -> bool {
         !matches!(
             self.kind,
-            ProblemKind::NodeDiskFull | ProblemKind::NodeClockDiffers
+            ProblemKind::NodeDiskFull
+                | ProblemKind::NodeClockDiffers
+                | ProblemKind::NodeCertificate
         )
     }
 }
@@ -86,6 +88,9 @@ fn own_problems(core: &Core) -> Vec<NodeProblem> {
     }
     if let Some(problem) = core.clock.problem() {
         add(ProblemKind::NodeClockDiffers, problem.to_string());
+    }
+    for warning in core.transport_security.iter().flat_map(|it| it.warnings()) {
+        add(ProblemKind::NodeCertificate, warning);
     }
     problems
 }

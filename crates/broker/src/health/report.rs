@@ -52,6 +52,7 @@ pub enum ProblemKind {
     PartitionMoving,
     NodeClockDiffers,
     NodeRejected,
+    NodeCertificate,
 }
 
 impl From<v1::HealthProblem> for HealthProblem {
@@ -71,6 +72,7 @@ impl From<v1::HealthProblem> for HealthProblem {
             v1::ProblemKind::PartitionMoving => ProblemKind::PartitionMoving,
             v1::ProblemKind::NodeClockDiffers => ProblemKind::NodeClockDiffers,
             v1::ProblemKind::NodeRejected => ProblemKind::NodeRejected,
+            v1::ProblemKind::NodeCertificate => ProblemKind::NodeCertificate,
         };
         Self {
             kind,
@@ -103,6 +105,7 @@ impl From<HealthProblem> for v1::HealthProblem {
             ProblemKind::PartitionMoving => v1::ProblemKind::PartitionMoving,
             ProblemKind::NodeClockDiffers => v1::ProblemKind::NodeClockDiffers,
             ProblemKind::NodeRejected => v1::ProblemKind::NodeRejected,
+            ProblemKind::NodeCertificate => v1::ProblemKind::NodeCertificate,
         };
         Self {
             kind: kind.into(),

@@ -5,7 +5,6 @@ use std::sync::Arc;
 use quipu_proto::peer::v1::{
     CheckNodeRequest, CheckNodeResponse, health_server::Health as HealthApi,
 };
-use quipu_transport::ConnectionPermit;
 use tonic::{Request, Response, Status};
 
 use super::cluster::report;
@@ -21,11 +20,8 @@ pub(crate) struct HealthService {
 impl HealthApi for HealthService {
     async fn check_node(
         &self,
-        request: Request<CheckNodeRequest>,
+        _: Request<CheckNodeRequest>,
     ) -> Result<Response<CheckNodeResponse>, Status> {
-        if let Some(permit) = request.extensions().get::<Arc<ConnectionPermit>>() {
-            permit.mark_as_peer()?;
-        }
         Ok(Response::new(report(&self.core).await))
     }
 }

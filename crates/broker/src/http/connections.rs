@@ -5,7 +5,7 @@ use std::{
     cmp::Reverse,
     collections::VecDeque,
     io,
-    net::{IpAddr, SocketAddr},
+    net::IpAddr,
     pin::Pin,
     task::{Context, Poll},
     time::Duration,
@@ -13,9 +13,11 @@ use std::{
 
 use axum::serve::Listener;
 use futures::future::{AbortHandle, Abortable, abortable};
+use quipu_auth::Origin;
+use quipu_transport::{Acceptor, Stream};
 use tokio::{
     io::{AsyncRead, AsyncWrite, ReadBuf},
-    net::{TcpListener, TcpStream},
+    net::TcpListener,
     time::Sleep,
 };
 
@@ -27,30 +29,26 @@ const MAX_CONNECTIONS: usize = 64;
 /// end during a scrape.
 const MAX_AGE: Duration = Duration::from_secs(67);
 /// The maximum time from accepting a connection until the broker starts its first response. It
-/// includes the
-/// time to send the request.
+/// includes the time to send the request.
 const FIRST_RESPONSE_TIMEOUT: Duration = Duration::from_secs(30);
-/// The pause after a connection could not be accepted, usually because there are no free file
-/// descriptors.
-const ACCEPT_BACKOFF: Duration = Duration::from_millis(100);
 
 /// The listener of the HTTP port.
 #[derive(Debug)]
 pub(super) struct LimitedListener {
-    listener: TcpListener,
+    listener: quipu_transport::Listener,
     /// The open connections, the oldest first. The handles of closed connections are aborted.
     open: VecDeque<(IpAddr, AbortHandle)>,
 }
 
 impl LimitedListener {
-    pub(super) fn new(listener: TcpListener) -> Self {
+    pub(super) fn new(listener: TcpListener, acceptor: Acceptor) -> Self {
         Self {
-            listener,
+            listener: quipu_transport::Listener::http(listener, acceptor),
             open: VecDeque::new(),
         }
     }
 
-    fn admit(&mut self, stream: TcpStream, peer: SocketAddr) -> Connection {
+    fn admit(&mut self, stream: Stream, origin: Origin) -> Connection {
         self.open.retain(|(_, connection)| !connection.is_aborted());
         if self.open.len() == MAX_CONNECTIONS
             && let Some((_, replaced)) = self.open.remove(self.eviction_candidate())
@@ -58,9 +56,10 @@ impl LimitedListener {
             replaced.abort();
         }
         let (end, handle) = abortable(tokio::time::sleep(MAX_AGE));
-        self.open.push_back((peer.ip(), handle.clone()));
+        self.open.push_back((origin.address, handle.clone()));
         Connection {
             stream,
+            origin,
             end: Box::pin(end),
             response_deadline: Some(Box::pin(tokio::time::sleep(FIRST_RESPONSE_TIMEOUT))),
             handle,
@@ -81,29 +80,24 @@ impl LimitedListener {
 
 impl Listener for LimitedListener {
     type Io = Connection;
-    type Addr = SocketAddr;
+    type Addr = IpAddr;
 
-    async fn accept(&mut self) -> (Connection, SocketAddr) {
-        loop {
-            match self.listener.accept().await {
-                Ok((stream, peer)) => return (self.admit(stream, peer), peer),
-                Err(error) => {
-                    tracing::warn!(%error, "could not accept an HTTP connection");
-                    tokio::time::sleep(ACCEPT_BACKOFF).await;
-                }
-            }
-        }
+    async fn accept(&mut self) -> (Connection, IpAddr) {
+        let (stream, origin) = self.listener.accept().await;
+        let address = origin.address;
+        (self.admit(stream, origin), address)
     }
 
-    fn local_addr(&self) -> io::Result<SocketAddr> {
-        self.listener.local_addr()
+    fn local_addr(&self) -> io::Result<IpAddr> {
+        Ok(self.listener.local_addr()?.ip())
     }
 }
 
 /// A connection that ends when it reaches its maximum age, is replaced, or sends no request.
 #[derive(Debug)]
 pub(super) struct Connection {
-    stream: TcpStream,
+    pub(super) stream: Stream,
+    pub(super) origin: Origin,
     end: Pin<Box<Abortable<Sleep>>>,
     /// `None` after the first response.
     response_deadline: Option<Pin<Box<Sleep>>>,
@@ -154,8 +148,13 @@ impl AsyncWrite for Connection {
 
 #[cfg(test)]
 mod tests {
+    use std::net::SocketAddr;
+
     use axum::{Router, routing::get};
-    use tokio::io::{AsyncReadExt, AsyncWriteExt};
+    use tokio::{
+        io::{AsyncReadExt, AsyncWriteExt},
+        net::TcpStream,
+    };
 
     use super::*;
 
@@ -163,7 +162,9 @@ mod tests {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let address = listener.local_addr().unwrap();
         let router = Router::new().route("/", get(|| async { "ok" }));
-        tokio::spawn(async move { axum::serve(LimitedListener::new(listener), router).await });
+        tokio::spawn(async move {
+            axum::serve(LimitedListener::new(listener, Acceptor::new(None)), router).await
+        });
         address
     }
 
@@ -216,7 +217,10 @@ mod tests {
 
     #[tokio::test]
     async fn connections_of_the_busiest_address_are_replaced_first() {
-        let mut listener = LimitedListener::new(TcpListener::bind("127.0.0.1:0").await.unwrap());
+        let mut listener = LimitedListener::new(
+            TcpListener::bind("127.0.0.1:0").await.unwrap(),
+            Acceptor::new(None),
+        );
         for host in [1, 2, 3, 2, 3, 2] {
             let (handle, _) = AbortHandle::new_pair();
             listener.open.push_back(([10, 0, 0, host].into(), handle));

@@ -6,7 +6,9 @@
 
 use std::{collections::HashMap, ops::Range, sync::Arc, time::Duration};
 
-use quipu_model::{LeaderEpoch, NodeId, Offset, ProducerId, TopicName};
+use quipu_model::{
+    LeaderEpoch, NodeId, Offset, ProducerId, TopicName, acl::Principal, batch::split_batches,
+};
 use quipu_proto::{
     internal::v1::metadata_record::Record,
     peer::v1::{
@@ -24,8 +26,9 @@ use tokio::{
 use super::{
     Metadata, MetadataImage, Topic,
     decide::{decide, find_mutable_topic},
+    history::{self, HistoryEntry, HistoryPage},
     quotas::{Quota, QuotaChange},
-    records,
+    records::{self, Author},
 };
 use crate::{
     error::{BrokerError, NodeAddress, Outcome, Reason},
@@ -124,6 +127,9 @@ impl Controller {
     const FORWARD_BACKOFF: Duration = Duration::from_millis(50);
     /// The maximum time to wait until earlier changes are committed.
     const PENDING_CHANGE_TIMEOUT: Duration = Duration::from_secs(1);
+    /// A larger change could not be forwarded.
+    const MAX_CHANGE_BYTES: usize = 1_000_000;
+    const HISTORY_PAGE_BYTES: usize = 256 << 10;
     const PRODUCER_ID_BLOCK_SIZE: u32 = 1000;
 
     pub(crate) fn new(
@@ -148,9 +154,13 @@ impl Controller {
     }
 
     /// Creates a topic and waits until its partitions on this node have started.
-    pub(crate) async fn create_topic(&self, new: NewTopic) -> Result<Arc<Topic>, BrokerError> {
+    pub(crate) async fn create_topic(
+        &self,
+        new: NewTopic,
+        author: Author<'_>,
+    ) -> Result<Arc<Topic>, BrokerError> {
         let name = TopicName::new(&new.name)?;
-        self.change_and_wait(Change::CreateTopic(new.into()))
+        self.change_and_wait(Change::CreateTopic(new.into()), author)
             .await?;
         let topic = find_mutable_topic(&self.metadata.image(), name.as_str())?;
         tracing::info!(topic = %name, topic_id = %topic.id, partitions = topic.assignments.len(), "topic created");
@@ -164,6 +174,7 @@ impl Controller {
         name: &str,
         set: HashMap<String, String>,
         reset: Vec<String>,
+        author: Author<'_>,
     ) -> Result<Arc<Topic>, BrokerError> {
         let sets_size = set.contains_key(MAX_MESSAGE_BYTES);
         let alter = AlterTopic {
@@ -171,7 +182,8 @@ impl Controller {
             set,
             reset,
         };
-        self.change_and_wait(Change::AlterTopic(alter)).await?;
+        self.change_and_wait(Change::AlterTopic(alter), author)
+            .await?;
         let topic = find_mutable_topic(&self.metadata.image(), name)?;
         if sets_size {
             warn_if_lowered(&topic);
@@ -184,31 +196,46 @@ impl Controller {
         &self,
         name: &str,
         partitions: u32,
+        author: Author<'_>,
     ) -> Result<Arc<Topic>, BrokerError> {
         let add = AddPartitions {
             name: name.to_owned(),
             partitions,
         };
-        self.change_and_wait(Change::AddPartitions(add)).await?;
+        self.change_and_wait(Change::AddPartitions(add), author)
+            .await?;
         find_mutable_topic(&self.metadata.image(), name)
     }
 
     /// Deletes a topic and waits until its files on this node are removed.
-    pub(crate) async fn delete_topic(&self, name: &str) -> Result<(), BrokerError> {
+    pub(crate) async fn delete_topic(
+        &self,
+        name: &str,
+        author: Author<'_>,
+    ) -> Result<(), BrokerError> {
         let delete = DeleteTopic {
             name: name.to_owned(),
         };
-        self.change_and_wait(Change::DeleteTopic(delete)).await?;
+        self.change_and_wait(Change::DeleteTopic(delete), author)
+            .await?;
         tracing::info!(topic = name, "topic deleted");
         Ok(())
     }
 
-    /// Changes the quota of a client id, or the default quota. Returns the new quota.
-    pub(crate) async fn alter_quota(&self, alter: QuotaChange) -> Result<Quota, BrokerError> {
-        let client_id = alter.client_id.clone();
-        self.change_and_wait(Change::AlterQuota(alter.into()))
-            .await?;
-        Ok(self.metadata.image().quotas.quota(client_id.as_deref()))
+    /// Changes a quota. Returns the new quota.
+    pub(crate) async fn alter_quota(
+        &self,
+        alter: QuotaChange,
+        author: Author<'_>,
+    ) -> Result<Quota, BrokerError> {
+        let (user, client_id) = (alter.user.clone(), alter.client_id.clone());
+        let change = match user {
+            Some(_) => Change::AlterUserQuota(alter.into()),
+            None => Change::AlterQuota(alter.into()),
+        };
+        self.change_and_wait(change, author).await?;
+        let image = self.metadata.image();
+        Ok(image.quotas.quota(user.as_ref(), client_id.as_deref()))
     }
 
     /// Returns a producer id that was never used and will not be used again.
@@ -232,20 +259,55 @@ impl Controller {
         Ok(ProducerId::new(id))
     }
 
+    /// Reads the changes that this node has applied, from an offset on.
+    pub(crate) async fn history(&self, from: Offset) -> Result<HistoryPage, BrokerError> {
+        let end = *self.metadata.applied().borrow();
+        if from >= end {
+            return Ok(HistoryPage::default());
+        }
+        let read = self.partition.read(from, Self::HISTORY_PAGE_BYTES).await?;
+        let (image, mut entries) = (self.metadata.image(), Vec::new());
+        for batch in split_batches(read.bytes) {
+            let stored = records::from_batch(&batch?)
+                .map_err(|error| BrokerError::new(Reason::Internal, error.to_string()))?;
+            for it in stored.iter().filter(|it| (from..end).contains(&it.offset)) {
+                let lines = it
+                    .message
+                    .record
+                    .iter()
+                    .flat_map(|record| history::describe(record, &image));
+                entries.extend(lines.map(|description| HistoryEntry {
+                    offset: it.offset,
+                    timestamp: it.timestamp,
+                    principal: it.principal.clone(),
+                    description,
+                }));
+            }
+        }
+        Ok(HistoryPage {
+            entries,
+            next: Some(read.next_offset).filter(|next| *next < end),
+        })
+    }
+
     /// Returns whether the leader of the metadata partition is known.
     pub(crate) fn knows_leader(&self) -> bool {
         self.partition.leadership().borrow().leader.is_some()
     }
 
     /// Makes a change and waits until it is effective on this node.
-    pub(crate) async fn change_and_wait(&self, change: Change) -> Result<(), BrokerError> {
-        let changed = self.change(change).await?;
+    pub(crate) async fn change_and_wait(
+        &self,
+        change: Change,
+        author: Author<'_>,
+    ) -> Result<(), BrokerError> {
+        let changed = Box::pin(self.change_or_forward(change, 0, author)).await?;
         wait_for(self.reconciled.clone(), changed.offset).await
     }
 
-    /// Makes a change on this node or on the leader.
+    /// Makes a change that no client has requested, on this node or on the leader.
     pub(crate) async fn change(&self, change: Change) -> Result<Changed, BrokerError> {
-        Box::pin(self.change_or_forward(change, 0)).await
+        Box::pin(self.change_or_forward(change, 0, None)).await
     }
 
     /// Makes a change that was already forwarded `hops` times. During an election, waits for the
@@ -258,7 +320,14 @@ impl Controller {
         &self,
         change: Change,
         hops: u32,
+        author: Author<'_>,
     ) -> Result<Changed, BrokerError> {
+        if change.encoded_len() > Self::MAX_CHANGE_BYTES {
+            return Err(BrokerError::new(
+                Reason::InvalidRequest,
+                "the change exceeds 1 MB: split it into several requests",
+            ));
+        }
         let deadline = Instant::now() + Self::TIMEOUT;
         let mut leadership = self.partition.leadership();
         // A lost quorum only interrupts waiting. It never interrupts a change that may take effect.
@@ -270,9 +339,10 @@ impl Controller {
                 error = &mut lost => return Err(error),
             };
             let tried = match leader {
-                Leader::Local(epoch) => self.change_as_leader(epoch, change.clone()).await,
+                Leader::Local(epoch) => self.change_as_leader(epoch, change.clone(), author).await,
                 Leader::Remote(node) if hops < Self::MAX_HOPS => {
-                    self.forward(&node, change.clone(), hops, deadline).await
+                    self.forward(&node, change.clone(), hops, deadline, author)
+                        .await
                 }
                 Leader::Remote(node) => {
                     return Err(BrokerError {
@@ -358,6 +428,7 @@ impl Controller {
         &self,
         epoch: LeaderEpoch,
         change: Change,
+        author: Author<'_>,
     ) -> Result<Changed, BrokerError> {
         let planned = match &change {
             Change::DrainNode(_) => self.plan_early(change.clone()).await,
@@ -384,8 +455,17 @@ impl Controller {
                 first_producer_id,
             });
         }
+        // The line comes first, because the write may take effect although the request is dropped.
+        if let Some(principal) = author.map(Principal::as_str) {
+            for description in records
+                .iter()
+                .flat_map(|record| history::describe(record, &image))
+            {
+                tracing::info!(target: "quipu::audit", event = "changed", principal, "{description}");
+            }
+        }
         let count = records.len() as u64;
-        let batch = records::to_batch(records, self.clock.now())?;
+        let batch = records::to_batch(records, author, self.clock.now())?;
         let appended = self
             .partition
             .append_in_epoch(epoch, batch, Self::TIMEOUT)
@@ -418,13 +498,19 @@ impl Controller {
         change: Change,
         hops: u32,
         deadline: Instant,
+        author: Author<'_>,
     ) -> Result<Changed, BrokerError> {
         let cluster_id = self.metadata.image().cluster_id;
+        // The leader accepts other changes only from a node that names its cluster.
+        if cluster_id.is_none() && !matches!(change, Change::RegisterNode(_)) {
+            return Err(no_leader_error());
+        }
         let request = ChangeRequest {
             cluster_id: cluster_id
                 .map_or_else(Vec::new, |id| id.as_bytes().to_vec())
                 .into(),
             hops: hops + 1,
+            principal: author.map(Principal::to_string).unwrap_or_default(),
             change: Some(change),
         };
         let response = self

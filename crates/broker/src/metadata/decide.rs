@@ -5,23 +5,24 @@ use std::{collections::HashMap, sync::Arc};
 use quipu_model::{NodeId, TopicId, TopicName};
 use quipu_proto::{
     internal::v1::{
-        ClusterFormed, MetadataRecord, NodeDraining, NodeRegistered, NodeRemoved,
-        PartitionAssignment, PartitionsAdded, ProducerIdsReserved, ReassignmentBegun,
-        ReassignmentDone, TopicConfigChanged, TopicCreated, TopicDeleted, metadata_record::Record,
+        MetadataRecord, NodeDraining, NodeRemoved, PartitionAssignment, PartitionsAdded,
+        ProducerIdsReserved, ReassignmentBegun, ReassignmentDone, TopicConfigChanged, TopicCreated,
+        TopicDeleted, metadata_record::Record,
     },
     peer::v1::{
         AddPartitions, AlterTopic, CreateTopic, FinishReassignment, PartitionPlacement, Reassign,
-        RegisterNode, ReserveProducerIds, change_request::Change,
+        ReserveProducerIds, change_request::Change,
     },
 };
 use uuid::Uuid;
 
 use super::{
-    MetadataImage, Topic,
+    MetadataImage, Topic, access,
     assignment::node_ids,
     balance::plan_moves,
     placement::Placement,
     queue_state::{create_queue_state, with_state_topics},
+    registration::{check_feature_level, register_node},
     settings::{StoredSettings, check_min_insync_replicas},
 };
 use crate::error::{BrokerError, Reason};
@@ -36,15 +37,12 @@ const DEFAULT_REPLICATION_FACTOR: usize = 3;
 /// group's name selects its partition.
 const OFFSETS_PARTITIONS: u32 = 16;
 
-/// The upper limit of a cluster's first producer id. It leaves room for later ids below 2^53, so
-/// that programs that store numbers as doubles represent them exactly.
-const FIRST_PRODUCER_ID_LIMIT: u128 = 1 << 52;
-
 type Decided = Result<Vec<Record>, BrokerError>;
 
 /// Returns the records for a change. Returns no records if the change is already in effect.
 pub(super) fn decide(image: &MetadataImage, change: Change) -> Decided {
     let records = decide_change(image, change)?;
+    check_feature_level(image, &records)?;
     Ok(with_state_topics(image, records))
 }
 
@@ -54,7 +52,10 @@ fn decide_change(image: &MetadataImage, change: Change) -> Decided {
         Change::AlterTopic(alter) => alter_topic(image, alter),
         Change::DeleteTopic(delete) => {
             let topic_id = id_of(&*find_mutable_topic(image, &delete.name)?);
-            Ok(vec![Record::TopicDeleted(TopicDeleted { topic_id })])
+            Ok(vec![Record::TopicDeleted(TopicDeleted {
+                topic_id,
+                name: delete.name,
+            })])
         }
         Change::RegisterNode(node) => register_node(image, &node),
         Change::ReserveProducerIds(wanted) => Ok(vec![reserve_producer_ids(image, &wanted)]),
@@ -64,8 +65,13 @@ fn decide_change(image: &MetadataImage, change: Change) -> Decided {
         Change::DrainNode(drain) => drain_node(image, NodeId::new(drain.node_id)),
         Change::RemoveNode(remove) => remove_node(image, NodeId::new(remove.node_id)),
         Change::CreateOffsetsTopic(_) => create_offsets_topic(image),
-        Change::AlterQuota(alter) => Ok(image.quotas.decide(alter)?.into_iter().collect()),
+        Change::AlterQuota(alter) | Change::AlterUserQuota(alter) => {
+            Ok(image.quotas.decide(alter)?.into_iter().collect())
+        }
         Change::CreateQueueState(create) => create_queue_state(image, &create),
+        Change::AlterUser(alter) => access::alter_user(&image.policy, alter),
+        Change::DeleteUser(delete) => access::delete_user(&image.policy, &delete.name),
+        Change::AlterAcls(change) => access::alter_acls(&image.policy, &change),
         Change::AlterGroup(alter) => Ok(image.group_configs.decide(alter)?.into_iter().collect()),
     }
 }
@@ -289,77 +295,6 @@ fn alter_topic(image: &MetadataImage, alter: AlterTopic) -> Decided {
         config: settings.config,
         as_given: settings.as_given,
     })])
-}
-
-/// Registers a node. A node id belongs to one data directory, because another directory lacks the
-/// data that the node has acknowledged.
-fn register_node(image: &MetadataImage, node: &RegisterNode) -> Decided {
-    let id = NodeId::new(node.node_id);
-    if image.removed_nodes.contains(&id) {
-        return Err(node_removed_error(id));
-    }
-    let mut records = match image.cluster_id {
-        Some(_) => Vec::new(),
-        None => form_cluster(node.node_id),
-    };
-    match image.nodes.get(&id) {
-        Some(known) if known.directory_id[..] != node.directory_id[..] => {
-            return Err(directory_mismatch_error(id));
-        }
-        Some(known)
-            if known.address == node.address
-                && known.rack == node.rack
-                && known.kafka_address == node.kafka_address => {}
-        _ => records.push(Record::Node(NodeRegistered {
-            node_id: node.node_id,
-            address: node.address.clone(),
-            directory_id: node.directory_id.clone(),
-            rack: node.rack.clone(),
-            kafka_address: node.kafka_address.clone(),
-        })),
-    }
-    Ok(records)
-}
-
-/// Forms a new cluster. Its first producer id is random. A producer may outlive its cluster if the
-/// data is deleted or the address leads to another cluster. If all clusters started with the same
-/// id, the old producer could share its id with a new producer, whose batches would then be treated
-/// as duplicates.
-fn form_cluster(node_id: u64) -> Vec<Record> {
-    let cluster_id = Uuid::new_v4();
-    let first_id = cluster_id.as_u128() & (FIRST_PRODUCER_ID_LIMIT - 1);
-    vec![
-        Record::ClusterFormed(ClusterFormed {
-            cluster_id: cluster_id.as_bytes().to_vec().into(),
-        }),
-        Record::ProducerIdsReserved(ProducerIdsReserved {
-            node_id,
-            // Never 0, because clusters that were formed by earlier versions start there.
-            next_id: first_id as i64 + 1,
-        }),
-    ]
-}
-
-/// The error for a decommissioned node. Its id cannot be reused, not even with an empty data
-/// directory. A replica that was disconnected may still count the old node as a voter, and the new
-/// directory does not contain the votes that the old node gave.
-pub(crate) fn node_removed_error(node: NodeId) -> BrokerError {
-    refused(
-        Reason::NodeRemoved,
-        format!(
-            "node {node} was removed from the cluster: shut it down; to join again, start with an empty data directory and a --node-id that was never used"
-        ),
-    )
-}
-
-/// The error for a node whose data directory is not the registered one.
-pub(crate) fn directory_mismatch_error(node: NodeId) -> BrokerError {
-    refused(
-        Reason::InvalidRequest,
-        format!(
-            "node {node} is known with another data directory: restore that directory, or start this one with a --node-id that was never used, --join the cluster, and `quipu cluster decommission {node}`"
-        ),
-    )
 }
 
 fn reserve_producer_ids(image: &MetadataImage, wanted: &ReserveProducerIds) -> Record {

@@ -16,7 +16,7 @@ use quipu_proto::{
 };
 
 use self::config::{DEFAULTS, QUEUE_DEFAULTS, TOPIC_PREFIX, invalid};
-pub(crate) use self::config::{DeliveryOrder, SCHEDULER_GROUP};
+pub(crate) use self::config::{DeadLetterTarget, DeliveryOrder, SCHEDULER_GROUP};
 pub use self::config::{GroupConfig, LABEL_PREFIX, OffsetReset};
 use crate::error::BrokerError;
 

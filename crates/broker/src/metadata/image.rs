@@ -5,6 +5,7 @@ use std::{
     sync::Arc,
 };
 
+use quipu_auth::Policy;
 use quipu_model::{
     ConfigError, InvalidTopicName, NodeId, PartitionId, PartitionKey, TopicConfig, TopicId,
     TopicName,
@@ -17,11 +18,14 @@ use quipu_proto::internal::v1::{
 use uuid::Uuid;
 
 use super::{
+    access,
     assignment::{self, Assignment},
+    features,
     group_configs::GroupConfigs,
     quotas::ClientQuotas,
     settings::StoredSettings,
 };
+use crate::error::BrokerError;
 
 /// A topic with the assignments of its partitions.
 #[derive(Clone, Debug, PartialEq)]
@@ -79,6 +83,7 @@ pub(crate) struct RegisteredNode {
     pub(crate) rack: String,
     /// Whether the node is being drained.
     pub(crate) draining: bool,
+    pub(crate) feature_level: u32,
 }
 
 /// The state after all records up to some offset. Clones share the topics.
@@ -92,6 +97,9 @@ pub(crate) struct MetadataImage {
     pub(crate) next_producer_id: i64,
     pub(crate) quotas: Arc<ClientQuotas>,
     pub(crate) group_configs: Arc<GroupConfigs>,
+    pub(crate) policy: Arc<Policy>,
+    /// The lowest feature level that knows all applied records.
+    pub(crate) used_feature_level: u32,
     by_name: HashMap<TopicName, Arc<Topic>>,
     by_id: HashMap<TopicId, Arc<Topic>>,
 }
@@ -130,6 +138,8 @@ pub(crate) enum ImageError {
     Name(#[from] InvalidTopicName),
     #[error(transparent)]
     Config(#[from] ConfigError),
+    #[error(transparent)]
+    Access(#[from] BrokerError),
 }
 
 impl ImageError {
@@ -172,6 +182,8 @@ impl MetadataImage {
             next_producer_id: 0,
             quotas: Arc::default(),
             group_configs: Arc::default(),
+            policy: Arc::default(),
+            used_feature_level: 0,
             by_name: HashMap::from([(topic.name.clone(), Arc::clone(&topic))]),
             by_id: HashMap::from([(topic.id, topic)]),
         }
@@ -207,7 +219,9 @@ impl MetadataImage {
     /// # Errors
     /// Returns an error if the record contradicts earlier ones. The image is then unchanged.
     pub(crate) fn apply(&mut self, record: MetadataRecord) -> Result<(), ImageError> {
-        match record.record.ok_or(ImageError::UnknownKind)? {
+        let record = record.record.ok_or(ImageError::UnknownKind)?;
+        self.used_feature_level = self.used_feature_level.max(features::level_of(&record));
+        match record {
             Record::Node(node) => self.register_node(&node),
             Record::TopicCreated(topic) => self.create_topic(topic),
             Record::TopicConfigChanged(change) => self.change_config(change),
@@ -219,10 +233,22 @@ impl MetadataImage {
             Record::ReassignmentDone(done) => self.end_reassignment(&done),
             Record::NodeDraining(node) => self.drain_node(NodeId::new(node.node_id)),
             Record::NodeRemoved(node) => self.remove_node(NodeId::new(node.node_id)),
+            Record::UserQuotaChanged(quota) => {
+                Arc::make_mut(&mut self.quotas).set(quota);
+                Ok(())
+            }
             Record::ClientQuotaChanged(changed) => {
                 Arc::make_mut(&mut self.quotas).apply(changed);
                 Ok(())
             }
+            Record::UserChanged(changed) => Ok(access::apply_user(
+                Arc::make_mut(&mut self.policy),
+                changed,
+            )?),
+            Record::AclsChanged(changed) => Ok(access::apply_acls(
+                Arc::make_mut(&mut self.policy),
+                &changed,
+            )?),
             Record::GroupConfigChanged(changed) => {
                 Arc::make_mut(&mut self.group_configs).apply(changed);
                 Ok(())
@@ -247,6 +273,7 @@ impl MetadataImage {
             kafka_address: node.kafka_address.clone(),
             directory_id,
             rack: node.rack.clone(),
+            feature_level: node.feature_level,
             draining: self.nodes.get(&id).is_some_and(|known| known.draining),
         };
         self.nodes.insert(id, registered);

@@ -113,6 +113,7 @@ mod tests {
         let mut image = MetadataImage::empty(&[NodeId::new(1)]);
         for (node_id, rack) in (1..).zip(racks) {
             let node = Record::Node(NodeRegistered {
+                feature_level: 1,
                 node_id,
                 address: "localhost:9093".to_owned(),
                 directory_id: vec![1; 16].into(),

@@ -135,6 +135,7 @@ fn for_state_topic(image: &MetadataImage, record: &Record) -> Option<Record> {
     };
     match record {
         Record::TopicDeleted(deleted) => Some(Record::TopicDeleted(TopicDeleted {
+            name: String::new(),
             topic_id: state(&deleted.topic_id)?,
         })),
         Record::PartitionsAdded(added) => Some(Record::PartitionsAdded(PartitionsAdded {
@@ -182,6 +183,8 @@ mod tests {
         let mut image = MetadataImage::empty(&[NodeId::new(1)]);
         for node_id in 1..=4 {
             let node = RegisterNode {
+                feature_level: 1,
+                first_user: None,
                 node_id,
                 directory_id: vec![node_id as u8; 16].into(),
                 ..RegisterNode::default()

@@ -1,15 +1,16 @@
-//! The client quotas in the metadata.
+//! The quotas of users and client ids in the metadata.
 
 use std::{collections::BTreeMap, num::NonZeroU64};
 
+use quipu_model::acl::Principal;
 use quipu_proto::{
     internal::v1::{ClientQuotaChanged, metadata_record::Record},
-    v1::AlterQuotaRequest,
+    v1::{self, AlterQuotaRequest},
 };
 
 use crate::error::{BrokerError, Reason};
 
-/// The maximum number of client ids with their own quota.
+/// The maximum number of quotas that name a user or a client id.
 pub(crate) const MAX_QUOTAS: usize = 4096;
 /// The maximum length of a client id with its own quota, in bytes.
 pub(crate) const MAX_CLIENT_ID_BYTES: usize = 255;
@@ -23,9 +24,40 @@ pub enum Traffic {
     Fetch,
 }
 
-/// The rate limits of a client id on each node. If a rate is `None`, the default quota applies.
+/// The user of a quota.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct QuotaUser {
+    /// `None` for the default, which applies to each user without its own quota.
+    pub name: Option<String>,
+    /// Whether each client id of the user has the rates for itself. Otherwise, all clients of the
+    /// user share them, and the quota has no client id.
+    pub per_client_id: bool,
+}
+
+impl From<v1::QuotaUser> for QuotaUser {
+    fn from(user: v1::QuotaUser) -> Self {
+        Self {
+            name: user.name,
+            per_client_id: user.per_client_id,
+        }
+    }
+}
+
+impl From<QuotaUser> for v1::QuotaUser {
+    fn from(user: QuotaUser) -> Self {
+        Self {
+            name: user.name,
+            per_client_id: user.per_client_id,
+        }
+    }
+}
+
+/// The rate limits of a user or a client id on each node. If a rate is `None`, the next quota in
+/// the order of precedence applies.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Quota {
+    /// `None` if the quota applies to a client id, whichever users have it.
+    pub user: Option<QuotaUser>,
     /// `None` for the default quota.
     pub client_id: Option<String>,
     pub produce_bytes_per_second: Option<u64>,
@@ -35,6 +67,8 @@ pub struct Quota {
 /// A change of a [`Quota`]. `None` keeps a rate, and 0 removes it.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct QuotaChange {
+    /// `None` if the quota applies to a client id, whichever users have it.
+    pub user: Option<QuotaUser>,
     /// At most 255 bytes. `None` for the default quota.
     pub client_id: Option<String>,
     pub produce_bytes_per_second: Option<u64>,
@@ -45,6 +79,7 @@ pub struct QuotaChange {
 impl From<QuotaChange> for AlterQuotaRequest {
     fn from(change: QuotaChange) -> Self {
         Self {
+            user: change.user.map(Into::into),
             client_id: change.client_id,
             produce_bytes_per_second: change.produce_bytes_per_second,
             fetch_bytes_per_second: change.fetch_bytes_per_second,
@@ -67,8 +102,9 @@ impl Rates {
         }
     }
 
-    fn into_quota(self, client_id: Option<&str>) -> Quota {
+    fn into_quota(self, user: Option<&QuotaUser>, client_id: Option<&str>) -> Quota {
         Quota {
+            user: user.cloned(),
             client_id: client_id.map(str::to_owned),
             produce_bytes_per_second: self.produce.map(NonZeroU64::get),
             fetch_bytes_per_second: self.fetch.map(NonZeroU64::get),
@@ -76,75 +112,164 @@ impl Rates {
     }
 }
 
+/// The clients that share a rate.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum SharedBy {
+    User,
+    UserAndClientId,
+    ClientId,
+}
+
 /// The rate limit of a client.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Rate {
     pub(crate) bytes_per_second: NonZeroU64,
-    /// Whether the client id has its own quota.
-    pub(crate) own: bool,
+    pub(crate) shared_by: SharedBy,
+    /// Whether the rate applies separately to any client id that a client chooses.
+    pub(crate) for_any_client_id: bool,
+}
+
+/// A value for each name, and a default, whose name is `None`.
+#[derive(Clone, Debug, Default, PartialEq)]
+struct ByName<T> {
+    default: T,
+    named: BTreeMap<Box<str>, T>,
+}
+
+impl<T: Default + PartialEq> ByName<T> {
+    fn get(&self, name: Option<&str>) -> Option<&T> {
+        name.map_or(Some(&self.default), |name| self.named.get(name))
+    }
+
+    fn iter(&self) -> impl Iterator<Item = (Option<&str>, &T)> {
+        let named = self
+            .named
+            .iter()
+            .map(|(name, value)| (Some(&**name), value));
+        [(None, &self.default)].into_iter().chain(named)
+    }
+
+    /// Changes a value, and removes it if it becomes empty.
+    fn update(&mut self, name: Option<&str>, change: impl FnOnce(&mut T)) {
+        let Some(name) = name else {
+            return change(&mut self.default);
+        };
+        let value = self.named.entry(name.into()).or_default();
+        change(value);
+        if *value == T::default() {
+            self.named.remove(name);
+        }
+    }
+}
+
+impl ByName<Rates> {
+    fn rate(&self, client_id: &str, traffic: Traffic, shared_by: SharedBy) -> Option<Rate> {
+        [Some(client_id), None].into_iter().find_map(|name| {
+            Some(Rate {
+                bytes_per_second: self.get(name)?.for_traffic(traffic)?,
+                shared_by,
+                for_any_client_id: name.is_none(),
+            })
+        })
+    }
+}
+
+/// The quotas of one user, or of the default user.
+#[derive(Clone, Debug, Default, PartialEq)]
+struct UserRates {
+    total: Rates,
+    by_client: ByName<Rates>,
+}
+
+impl UserRates {
+    fn rate(&self, client_id: &str, traffic: Traffic) -> Option<Rate> {
+        let of_client = self
+            .by_client
+            .rate(client_id, traffic, SharedBy::UserAndClientId);
+        of_client.or_else(|| {
+            Some(Rate {
+                bytes_per_second: self.total.for_traffic(traffic)?,
+                shared_by: SharedBy::User,
+                for_any_client_id: false,
+            })
+        })
+    }
 }
 
 /// All quotas.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct ClientQuotas {
-    default: Rates,
-    by_client: BTreeMap<Box<str>, Rates>,
+    by_user: ByName<UserRates>,
+    by_client: ByName<Rates>,
+    /// The number of quotas that name a user or a client id.
+    named: usize,
 }
 
 impl ClientQuotas {
-    /// Returns the rate limit of a client: its own, or the default.
-    pub(crate) fn rate(&self, client: &str, traffic: Traffic) -> Option<Rate> {
-        let own = self
-            .by_client
-            .get(client)
-            .and_then(|own| own.for_traffic(traffic));
-        let bytes_per_second = own.or(self.default.for_traffic(traffic))?;
-        Some(Rate {
-            bytes_per_second,
-            own: own.is_some(),
-        })
+    /// Returns the rate limit of a client. The order of precedence is Kafka's: the quotas of the
+    /// user, of the default user, and of the client id alone.
+    pub(crate) fn rate(&self, user: &str, client_id: &str, traffic: Traffic) -> Option<Rate> {
+        [Some(user), None]
+            .into_iter()
+            .find_map(|name| self.by_user.get(name)?.rate(client_id, traffic))
+            .or_else(|| self.by_client.rate(client_id, traffic, SharedBy::ClientId))
     }
 
-    /// Returns all quotas: first the default, if there is one, then those of client ids in
-    /// alphabetical order.
+    /// Returns all quotas, sorted by user and client id. Defaults come before names.
     pub(crate) fn list(&self) -> Vec<Quota> {
-        let default = Some(self.default).filter(|default| *default != Rates::default());
-        let default = default.map(|default| default.into_quota(None));
-        let own = self.by_client.iter();
-        let own = own.map(|(client, rates)| rates.into_quota(Some(client)));
-        default.into_iter().chain(own).collect()
-    }
-
-    /// Returns the quota of a client id, or the default quota for `None`.
-    pub(crate) fn quota(&self, client_id: Option<&str>) -> Quota {
-        self.rates(client_id).into_quota(client_id)
-    }
-
-    fn rates(&self, client_id: Option<&str>) -> Rates {
-        match client_id {
-            None => self.default,
-            Some(client) => self.by_client.get(client).copied().unwrap_or_default(),
+        let of_clients = self.by_client.iter();
+        let mut quotas: Vec<_> = of_clients
+            .map(|(id, rates)| rates.into_quota(None, id))
+            .collect();
+        for (name, UserRates { total, by_client }) in self.by_user.iter() {
+            let user = |per_client_id| QuotaUser {
+                name: name.map(str::to_owned),
+                per_client_id,
+            };
+            quotas.push(total.into_quota(Some(&user(false)), None));
+            quotas.extend(
+                by_client
+                    .iter()
+                    .map(|(id, rates)| rates.into_quota(Some(&user(true)), id)),
+            );
         }
+        quotas.retain(|it| {
+            it.produce_bytes_per_second
+                .or(it.fetch_bytes_per_second)
+                .is_some()
+        });
+        quotas
+    }
+
+    /// Returns the quota with exactly this user and client id.
+    pub(crate) fn quota(&self, user: Option<&QuotaUser>, client_id: Option<&str>) -> Quota {
+        self.rates(user, client_id).into_quota(user, client_id)
+    }
+
+    fn rates(&self, user: Option<&QuotaUser>, client_id: Option<&str>) -> Rates {
+        let rates =
+            match user {
+                None => self.by_client.get(client_id),
+                Some(user) => self.by_user.get(user.name.as_deref()).and_then(|rates| {
+                    match user.per_client_id {
+                        true => rates.by_client.get(client_id),
+                        false => Some(&rates.total),
+                    }
+                }),
+            };
+        rates.copied().unwrap_or_default()
     }
 
     /// Returns the record for a change, or `None` if the change is already in effect.
     ///
     /// # Errors
-    /// Returns an error if there are too many quotas, or if the client id is too long.
+    /// Returns an error if there are too many quotas, or if the user or the client id is invalid.
     pub(crate) fn decide(&self, alter: AlterQuotaRequest) -> Result<Option<Record>, BrokerError> {
-        let refused = |message| Err(BrokerError::new(Reason::InvalidRequest, message));
-        let client_id = alter.client_id.as_deref();
-        let length = client_id.map_or(0, str::len);
-        if length > MAX_CLIENT_ID_BYTES {
-            return refused(format!(
-                "the client id has {length} bytes: use at most {MAX_CLIENT_ID_BYTES}"
-            ));
-        }
-        let before = self.rates(client_id);
-        let changed = |given: Option<u64>, before| match given {
-            None => before,
-            Some(rate) => NonZeroU64::new(rate),
-        };
+        let refused = |message: String| BrokerError::new(Reason::InvalidRequest, message);
+        let (user, client_id) = (alter.user.map(QuotaUser::from), alter.client_id.as_deref());
+        check_owner(user.as_ref(), client_id).map_err(refused)?;
+        let before = self.rates(user.as_ref(), client_id);
+        let changed = |given: Option<u64>, before| given.map_or(before, NonZeroU64::new);
         let after = Rates {
             produce: changed(alter.produce_bytes_per_second, before.produce),
             fetch: changed(alter.fetch_bytes_per_second, before.fetch),
@@ -152,111 +277,81 @@ impl ClientQuotas {
         if after == before {
             return Ok(None);
         }
-        let is_new = client_id.is_some() && before == Rates::default();
-        if is_new && self.by_client.len() >= MAX_QUOTAS {
-            return refused(format!(
-                "the limit of {MAX_QUOTAS} client ids with quotas is reached: remove some, or set the default"
-            ));
+        let is_new = is_named(user.as_ref(), client_id) && before == Rates::default();
+        if is_new && self.named >= MAX_QUOTAS {
+            return Err(refused(format!(
+                "the limit of {MAX_QUOTAS} quotas is reached: remove some, or set a default"
+            )));
         }
-        let written = |rate: Option<NonZeroU64>| rate.map_or(0, NonZeroU64::get);
-        Ok(Some(Record::ClientQuotaChanged(ClientQuotaChanged {
-            produce_bytes_per_second: written(after.produce),
-            fetch_bytes_per_second: written(after.fetch),
-            client_id: alter.client_id,
-        })))
+        let [produce, fetch] = [after.produce, after.fetch].map(|rate| rate.map(NonZeroU64::get));
+        Ok(Some(match user {
+            Some(user) => Record::UserQuotaChanged(v1::Quota {
+                user: Some(user.into()),
+                client_id: alter.client_id,
+                produce_bytes_per_second: produce,
+                fetch_bytes_per_second: fetch,
+            }),
+            None => Record::ClientQuotaChanged(ClientQuotaChanged {
+                client_id: alter.client_id,
+                produce_bytes_per_second: produce.unwrap_or(0),
+                fetch_bytes_per_second: fetch.unwrap_or(0),
+            }),
+        }))
     }
 
     pub(crate) fn apply(&mut self, changed: ClientQuotaChanged) {
+        self.set(v1::Quota {
+            user: None,
+            client_id: changed.client_id,
+            produce_bytes_per_second: Some(changed.produce_bytes_per_second),
+            fetch_bytes_per_second: Some(changed.fetch_bytes_per_second),
+        });
+    }
+
+    /// Replaces a quota. A quota without rates is removed.
+    pub(crate) fn set(&mut self, quota: v1::Quota) {
         let rates = Rates {
-            produce: NonZeroU64::new(changed.produce_bytes_per_second),
-            fetch: NonZeroU64::new(changed.fetch_bytes_per_second),
+            produce: NonZeroU64::new(quota.produce_bytes_per_second()),
+            fetch: NonZeroU64::new(quota.fetch_bytes_per_second()),
         };
-        match changed.client_id {
-            None => self.default = rates,
-            Some(client) if rates == Rates::default() => {
-                self.by_client.remove(&*client);
-            }
-            Some(client) => {
-                self.by_client.insert(client.into(), rates);
+        let (user, client_id) = (quota.user.map(QuotaUser::from), quota.client_id.as_deref());
+        if is_named(user.as_ref(), client_id) {
+            self.named += usize::from(rates != Rates::default());
+            self.named -= usize::from(self.rates(user.as_ref(), client_id) != Rates::default());
+        }
+        match user {
+            None => self.by_client.update(client_id, |it| *it = rates),
+            Some(user) => {
+                self.by_user
+                    .update(user.name.as_deref(), |known| match user.per_client_id {
+                        true => known.by_client.update(client_id, |it| *it = rates),
+                        false => known.total = rates,
+                    })
             }
         }
     }
+}
+
+fn is_named(user: Option<&QuotaUser>, client_id: Option<&str>) -> bool {
+    client_id.is_some() || user.is_some_and(|user| user.name.is_some())
+}
+
+fn check_owner(user: Option<&QuotaUser>, client_id: Option<&str>) -> Result<(), String> {
+    let length = client_id.map_or(0, str::len);
+    if length > MAX_CLIENT_ID_BYTES {
+        return Err(format!(
+            "the client id has {length} bytes: use at most {MAX_CLIENT_ID_BYTES}"
+        ));
+    }
+    if client_id.is_some() && user.is_some_and(|user| !user.per_client_id) {
+        return Err("the quota has a user and a client id: set per_client_id".to_owned());
+    }
+    let name = user.and_then(|user| user.name.as_deref());
+    name.map(Principal::user)
+        .transpose()
+        .map(drop)
+        .map_err(|error| error.to_string())
 }
 
 #[cfg(test)]
-mod tests {
-    use quipu_proto::{internal::v1::metadata_record::Record, v1::AlterQuotaRequest};
-
-    use super::{ClientQuotas, MAX_QUOTAS, Quota, Traffic};
-
-    fn alter(client: Option<&str>, produce: Option<u64>, fetch: Option<u64>) -> AlterQuotaRequest {
-        AlterQuotaRequest {
-            client_id: client.map(str::to_owned),
-            produce_bytes_per_second: produce,
-            fetch_bytes_per_second: fetch,
-        }
-    }
-
-    /// Applies a change. Returns whether it changed anything.
-    fn apply_change(quotas: &mut ClientQuotas, alter: AlterQuotaRequest) -> bool {
-        match quotas.decide(alter).unwrap() {
-            Some(Record::ClientQuotaChanged(changed)) => {
-                quotas.apply(changed);
-                true
-            }
-            None => false,
-            Some(other) => panic!("{other:?}"),
-        }
-    }
-
-    fn rate(quotas: &ClientQuotas, client: &str, traffic: Traffic) -> Option<(u64, bool)> {
-        let rate = quotas.rate(client, traffic)?;
-        Some((rate.bytes_per_second.get(), rate.own))
-    }
-
-    #[test]
-    fn client_quota_overrides_the_default() {
-        let mut quotas = ClientQuotas::default();
-        assert_eq!(rate(&quotas, "a", Traffic::Produce), None);
-        assert!(apply_change(&mut quotas, alter(None, Some(100), Some(200))));
-        assert!(apply_change(&mut quotas, alter(Some("a"), Some(7), None)));
-        assert!(!apply_change(
-            &mut quotas,
-            alter(Some("a"), Some(7), Some(0))
-        ));
-        assert_eq!(rate(&quotas, "a", Traffic::Produce), Some((7, true)));
-        assert_eq!(rate(&quotas, "a", Traffic::Fetch), Some((200, false)));
-        assert_eq!(rate(&quotas, "b", Traffic::Produce), Some((100, false)));
-        let listed: Vec<_> = quotas.list().into_iter().map(|it| it.client_id).collect();
-        assert_eq!(listed, [None, Some("a".to_owned())]);
-
-        assert!(apply_change(
-            &mut quotas,
-            alter(Some("a"), Some(0), Some(0))
-        ));
-        assert!(apply_change(&mut quotas, alter(None, Some(0), None)));
-        let left = Quota {
-            fetch_bytes_per_second: Some(200),
-            ..Quota::default()
-        };
-        assert_eq!(quotas.list(), [left]);
-    }
-
-    #[test]
-    fn number_of_quotas_is_limited() {
-        let mut quotas = ClientQuotas::default();
-        for number in 0..MAX_QUOTAS {
-            apply_change(&mut quotas, alter(Some(&number.to_string()), Some(1), None));
-        }
-        for refused in ["new", &"x".repeat(256)] {
-            assert!(quotas.decide(alter(Some(refused), Some(1), None)).is_err());
-        }
-        assert!(apply_change(
-            &mut quotas,
-            alter(Some("0"), Some(0), Some(5))
-        ));
-        assert!(apply_change(&mut quotas, alter(None, Some(1), None)));
-        assert!(apply_change(&mut quotas, alter(Some("1"), Some(0), None)));
-        assert!(apply_change(&mut quotas, alter(Some("new"), Some(1), None)));
-    }
-}
+mod tests;

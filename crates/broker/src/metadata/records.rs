@@ -3,9 +3,25 @@
 use prost::Message;
 use quipu_model::{
     Offset, RecordBatch, TimestampMs,
+    acl::Principal,
     batch::{BatchBuilder, BatchError, Compression},
 };
 use quipu_proto::internal::v1::{MetadataRecord, metadata_record::Record};
+
+/// The header that names the [`Author`] of a record.
+const PRINCIPAL_HEADER: &str = "principal";
+
+/// The client that requests a change. `None` if the cluster makes the change by itself.
+pub(crate) type Author<'a> = Option<&'a Principal>;
+
+/// A record of the metadata log.
+pub(crate) struct StoredRecord {
+    pub(crate) offset: Offset,
+    pub(crate) timestamp: TimestampMs,
+    /// Empty if the record has no [`Author`].
+    pub(crate) principal: String,
+    pub(crate) message: MetadataRecord,
+}
 
 /// The reason why a metadata record cannot be decoded.
 #[derive(Debug, thiserror::Error)]
@@ -22,21 +38,24 @@ pub(crate) enum DecodeError {
 }
 
 /// Encodes `records` as one batch, so that they are stored atomically.
-pub(crate) fn to_batch(records: Vec<Record>, now: TimestampMs) -> Result<RecordBatch, BatchError> {
+pub(crate) fn to_batch(
+    records: Vec<Record>,
+    author: Author<'_>,
+    now: TimestampMs,
+) -> Result<RecordBatch, BatchError> {
     let mut builder = BatchBuilder::new(Compression::None);
+    let headers = Vec::from_iter(author.map(|it| (PRINCIPAL_HEADER, Some(it.as_str().as_bytes()))));
     for record in records {
         let message = MetadataRecord {
             record: Some(record),
         };
-        builder.append(now, None, Some(&message.encode_to_vec()), &[]);
+        builder.append(now, None, Some(&message.encode_to_vec()), &headers);
     }
     builder.build()
 }
 
-/// Decodes the records of a batch, with their offsets.
-pub(crate) fn from_batch(
-    batch: &RecordBatch,
-) -> Result<Vec<(Offset, MetadataRecord)>, DecodeError> {
+/// Decodes the records of a batch.
+pub(crate) fn from_batch(batch: &RecordBatch) -> Result<Vec<StoredRecord>, DecodeError> {
     batch
         .records()?
         .map(|record| {
@@ -45,9 +64,30 @@ pub(crate) fn from_batch(
             let value = record.value.ok_or(DecodeError::NoValue { offset })?;
             let message = MetadataRecord::decode(value)
                 .map_err(|error| DecodeError::Message { offset, error })?;
-            Ok((offset, message))
+            let header = record
+                .headers
+                .into_iter()
+                .find(|it| it.key_str() == PRINCIPAL_HEADER);
+            let principal = header.and_then(|it| it.value).unwrap_or_default();
+            Ok(StoredRecord {
+                offset,
+                timestamp: record.timestamp,
+                principal: String::from_utf8_lossy(&principal).into_owned(),
+                message,
+            })
         })
         .collect()
+}
+
+/// Returns whether the value of a record is a user with a password or an access key. The content
+/// decides, so that tools also recognize a segment that was copied out of the metadata partition.
+pub fn contains_credentials(value: &[u8]) -> bool {
+    match MetadataRecord::decode(value).map(|message| message.record) {
+        Ok(Some(Record::UserChanged(user))) => {
+            !user.scram.is_empty() || !user.access_key.is_empty()
+        }
+        _ => false,
+    }
 }
 
 #[cfg(test)]
@@ -65,10 +105,10 @@ mod tests {
                 next_id,
             })
         };
-        let batch = to_batch(vec![block(1000), block(2000)], TimestampMs::new(5)).unwrap();
+        let batch = to_batch(vec![block(1000), block(2000)], None, TimestampMs::new(5)).unwrap();
         let records = from_batch(&batch).unwrap();
-        let offsets: Vec<_> = records.iter().map(|(offset, _)| *offset).collect();
+        let offsets: Vec<_> = records.iter().map(|record| record.offset).collect();
         assert_eq!(offsets, [Offset::new(0), Offset::new(1)]);
-        assert_eq!(records[1].1.record, Some(block(2000)));
+        assert_eq!(records[1].message.record, Some(block(2000)));
     }
 }

@@ -1,8 +1,12 @@
 //! Replays the metadata partition into the image, up to its high watermark.
 
-use std::{collections::HashSet, sync::Arc};
+use std::{
+    collections::HashSet,
+    sync::{Arc, Weak},
+};
 
 use arc_swap::ArcSwap;
+use quipu_auth::Policy;
 use quipu_model::{NodeId, Offset, TopicId, batch::split_batches};
 use quipu_proto::internal::v1::metadata_record::Record;
 use quipu_replication::Partition;
@@ -44,9 +48,19 @@ impl Metadata {
         self.image.load_full()
     }
 
+    /// Returns the newest users and ACLs.
+    pub(crate) fn policy(&self) -> Arc<Policy> {
+        Arc::clone(&self.image.load().policy)
+    }
+
+    /// Returns whether a version of the users and ACLs is the newest one.
+    pub(crate) fn is_current_policy(&self, policy: &Weak<Policy>) -> bool {
+        std::ptr::eq(policy.as_ptr(), &*self.image.load().policy)
+    }
+
     /// Returns the rate limit of a client, if it has one.
-    pub(crate) fn rate(&self, client: &str, traffic: Traffic) -> Option<Rate> {
-        self.image.load().quotas.rate(client, traffic)
+    pub(crate) fn rate(&self, user: &str, client_id: &str, traffic: Traffic) -> Option<Rate> {
+        self.image.load().quotas.rate(user, client_id, traffic)
     }
 
     /// Returns the offset after the last applied record. The image is at least as new as this
@@ -106,8 +120,8 @@ impl Replayer {
             let read = self.read().await?;
             for batch in split_batches(read.bytes) {
                 let batch = batch.map_err(DecodeError::from)?;
-                for (offset, record) in records::from_batch(&batch)? {
-                    self.apply_record(offset, record)?;
+                for record in records::from_batch(&batch)? {
+                    self.apply_record(record.offset, record.message)?;
                 }
             }
             self.next = read.next_offset;

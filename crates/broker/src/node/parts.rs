@@ -15,14 +15,17 @@ use quipu_replication::Replicator;
 use quipu_storage::Store;
 use quipu_transport::{
     ClusterClock, GrpcLimits, GrpcServer, MAX_ADMIN_MESSAGE_BYTES, MAX_MESSAGE_BYTES,
+    SecuritySettings, TransportSecurity,
     peer::{self, PeerLinks, Throttle},
+    tls::TlsError,
 };
 use tokio::{net::TcpListener, sync::watch};
 use tokio_util::sync::CancellationToken;
 
 use crate::{
+    access::Access,
     cluster::{ControllerService, NodeHost},
-    config::BrokerConfig,
+    config::{BrokerConfig, Enforcement},
     core::{Core, QueuesService, Quotas},
     error::NodeFailure,
     groups::Groups,
@@ -43,6 +46,7 @@ pub(super) struct Parts<'a> {
     pub(super) bootstrap: &'a BootstrapConfig,
     pub(super) store: Arc<Store>,
     pub(super) clock: Arc<ClusterClock>,
+    pub(super) security: Option<Arc<TransportSecurity>>,
     pub(super) connected_nodes: watch::Sender<HashSet<NodeId>>,
     pub(super) rejected_nodes: watch::Sender<BTreeMap<NodeId, String>>,
 }
@@ -82,6 +86,15 @@ impl Parts<'_> {
             store: Arc::clone(store),
             clock: Arc::clone(clock),
             table,
+            access: config.security.clone().map(|security| {
+                Arc::new(Access::new(
+                    security,
+                    Arc::clone(&metadata),
+                    Arc::clone(clock) as _,
+                    registry,
+                ))
+            }),
+            transport_security: self.security.clone(),
             quotas: Quotas::new(Arc::clone(&metadata), registry),
             metadata,
             leaders,
@@ -127,6 +140,29 @@ impl Parts<'_> {
     }
 }
 
+/// Loads the certificates of a secure node.
+pub(super) fn transport_security(
+    config: &BrokerConfig,
+    advertised_grpc: &str,
+    clock: &Arc<ClusterClock>,
+    registry: &mut Registry,
+) -> Result<Option<Arc<TransportSecurity>>, TlsError> {
+    let Some(security) = &config.security else {
+        return Ok(None);
+    };
+    let addresses = [advertised_grpc]
+        .into_iter()
+        .chain(config.advertised_kafka.as_deref());
+    let hosts = addresses.map(|address| address.rsplit_once(':').map_or(address, |(host, _)| host));
+    let settings = SecuritySettings {
+        tls: security.tls.clone(),
+        hosts: hosts.map(str::to_owned).collect(),
+        enforces_acls: security.enforcement == Enforcement::Enforce,
+        max_connections: config.max_connections,
+    };
+    TransportSecurity::load(settings, Arc::clone(clock) as _, registry).map(Some)
+}
+
 /// Creates the gRPC server with the services for other nodes.
 pub(super) fn grpc_server(
     core: &Arc<Core>,
@@ -150,10 +186,17 @@ pub(super) fn grpc_server(
         core: Arc::clone(core),
     });
     let open_connections = core.metrics.connections.clone();
-    GrpcServer::new(listener, limits, links, open_connections, core.stop.clone())
-        .add_node_service(controller.max_decoding_message_size(MAX_ADMIN_MESSAGE_BYTES))
-        .add_node_service(queues.max_decoding_message_size(MAX_MESSAGE_BYTES))
-        .add_node_service(health)
+    GrpcServer::new(
+        listener,
+        core.acceptor(),
+        limits,
+        links,
+        open_connections,
+        core.stop.clone(),
+    )
+    .add_node_service(controller.max_decoding_message_size(MAX_ADMIN_MESSAGE_BYTES))
+    .add_node_service(queues.max_decoding_message_size(MAX_MESSAGE_BYTES))
+    .add_node_service(health)
 }
 
 /// The part of the memory that is reserved for the members of groups.

@@ -4,6 +4,7 @@ use std::{collections::HashMap, sync::Arc};
 
 use parking_lot::Mutex;
 use quipu_proto::peer::v1::{QueueCall, QueueReply, queues_client::QueuesClient};
+use quipu_transport::Connector;
 use tokio::time::Instant;
 use tonic::transport::Channel;
 
@@ -29,6 +30,7 @@ impl PeerConnections {
     /// Returns the error of that node, or a retryable error if the node is unreachable.
     pub(crate) async fn call(
         &self,
+        connector: &Connector,
         node: &NodeAddress,
         call: QueueCall,
         deadline: Instant,
@@ -40,7 +42,7 @@ impl PeerConnections {
         let channel = match open.iter().find(|it| Arc::strong_count(it) <= MAX_CALLS) {
             Some(channel) => Arc::clone(channel),
             None => {
-                let connected = connect(&node.address, deadline).await;
+                let connected = connect(connector, &node.address, deadline).await;
                 let channel =
                     Arc::new(connected.map_err(|cause| {
                         BrokerError::new(Reason::NotLeader, unreachable(&cause))

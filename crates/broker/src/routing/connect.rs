@@ -2,6 +2,7 @@
 
 use std::{error::Error, time::Duration};
 
+use quipu_transport::Connector;
 use tokio::time::{Instant, timeout_at};
 use tonic::transport::{Channel, Endpoint};
 
@@ -13,12 +14,16 @@ const PING_INTERVAL: Duration = Duration::from_secs(1);
 ///
 /// # Errors
 /// Returns an error if the node does not accept the connection before the deadline.
-pub(crate) async fn connect(address: &str, deadline: Instant) -> Result<Channel, String> {
+pub(crate) async fn connect(
+    connector: &Connector,
+    address: &str,
+    deadline: Instant,
+) -> Result<Channel, String> {
     let endpoint = Endpoint::from_shared(format!("http://{address}"))
         .map_err(|error| error.to_string())?
         .connect_timeout(CONNECT_TIMEOUT)
         .http2_keep_alive_interval(PING_INTERVAL);
-    let connecting = timeout_at(deadline, endpoint.connect()).await;
+    let connecting = timeout_at(deadline, connector.connect(endpoint)).await;
     let connected = connecting.map_err(|_| "the connection timed out".to_owned())?;
     connected.map_err(|error| root_cause(&error))
 }

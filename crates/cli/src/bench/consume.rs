@@ -3,7 +3,7 @@
 use anyhow::{Context, Result, ensure};
 use bytes::Bytes;
 use clap::Args;
-use quipu_client::{Assignment, Client, ConsumerConfig, EndOffset, StartOffset};
+use quipu_client::{Assignment, ConsumerConfig, EndOffset, StartOffset};
 use tokio::time::Instant;
 
 use super::report::{self, Throughput};
@@ -44,8 +44,7 @@ pub(crate) async fn run(args: BenchConsumeArgs) -> Result<()> {
                     Assignment::new(&args.topic, p, StartOffset::Earliest).until(EndOffset::Latest)
                 })
                 .collect();
-            let broker = args.connect.broker.clone();
-            tokio::spawn(consume(broker, assignments, args.records))
+            tokio::spawn(consume(args.connect.clone(), assignments, args.records))
         })
         .collect();
     let (mut records, mut bytes) = (0, 0);
@@ -65,11 +64,11 @@ pub(crate) async fn run(args: BenchConsumeArgs) -> Result<()> {
 /// Reads the assigned partitions. Returns the number of records and the bytes of their keys and
 /// values.
 async fn consume(
-    broker: String,
+    connect: ConnectArgs,
     assignments: Vec<Assignment>,
     max_records: Option<u64>,
 ) -> Result<(u64, u64)> {
-    let client = Client::connect(broker.as_str()).await?;
+    let client = connect.connect().await?;
     let mut consumer = client.consumer(ConsumerConfig::default());
     consumer.assign(assignments).await?;
     let (mut records, mut bytes) = (0, 0);

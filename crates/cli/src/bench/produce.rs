@@ -6,9 +6,7 @@ use anyhow::{Context, Result, ensure};
 use clap::Args;
 use futures::FutureExt;
 use parking_lot::Mutex;
-use quipu_client::{
-    Client, DeliveryFuture, ErrorReason, NewTopic, Producer, ProducerConfig, Record,
-};
+use quipu_client::{DeliveryFuture, ErrorReason, NewTopic, Producer, ProducerConfig, Record};
 use rand::{Rng, SeedableRng, rngs::SmallRng};
 use tokio::time::{Instant, sleep_until};
 
@@ -134,13 +132,18 @@ async fn create_topic(args: &BenchProduceArgs) -> Result<()> {
     let client = args.connect.connect().await?;
     let topic = NewTopic::new(&args.topic).partitions(args.partitions);
     match client.admin().create_topic(topic).await {
+        // A user that may write to an existing topic needs no right to create it.
+        Err(error) if error.is_forbidden() => {
+            let existing = client.admin().describe_topic(&args.topic).await;
+            existing.map(drop).map_err(|_| error.into())
+        }
         Err(error) if !error.is(ErrorReason::TopicAlreadyExists) => Err(error.into()),
         _ => Ok(()),
     }
 }
 
 async fn producer(args: &BenchProduceArgs) -> Result<Producer> {
-    let client = Client::connect(args.connect.broker.as_str()).await?;
+    let client = args.connect.connect().await?;
     let config = ProducerConfig {
         acks: args.acks.into(),
         compression: args.compression.into(),

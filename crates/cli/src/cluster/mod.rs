@@ -1,5 +1,6 @@
 //! `quipu cluster`.
 
+mod history;
 mod rebalance;
 mod status;
 
@@ -54,6 +55,8 @@ Examples:
         #[arg(long)]
         json: bool,
     },
+    /// List all changes of topics, users, ACLs and nodes, with their times and principals
+    History(history::HistoryArgs),
     /// Move the replicas of a partition to other nodes
     #[command(after_help = "\
 Examples:
@@ -133,6 +136,7 @@ pub(crate) async fn run(args: ClusterArgs) -> Result<()> {
             }
             wait_for_move(&admin, &topic, partition).await
         }
+        ClusterCommand::History(args) => history::run(args).await,
         ClusterCommand::Rebalance(args) => rebalance::run(args).await,
         ClusterCommand::TransferLeader {
             topic,

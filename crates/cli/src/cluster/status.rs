@@ -6,7 +6,7 @@ use std::{
 };
 
 use anyhow::{Result, ensure};
-use quipu_client::{ClusterHealth, HealthProblem};
+use quipu_client::{ClusterHealth, HealthProblem, ProblemKind};
 use serde_json::{Value, json};
 use tokio::time::Instant;
 
@@ -29,7 +29,7 @@ pub(super) async fn run(connect: &ConnectArgs, wait: Option<Duration>, json: boo
         let health = check(connect).await;
         let is_healthy = health
             .as_ref()
-            .is_ok_and(|health| health.problems.is_empty());
+            .is_ok_and(|health| count_faults(health) == 0);
         if is_healthy || Instant::now() + CHECK_INTERVAL > deadline {
             break health?;
         }
@@ -43,12 +43,21 @@ pub(super) async fn run(connect: &ConnectArgs, wait: Option<Duration>, json: boo
     } else {
         print(&mut out, &health)?;
     }
-    let problems = health.problems.len();
+    let problems = count_faults(&health);
     ensure!(
         problems == 0,
         "the cluster is not healthy: {problems} problem(s)"
     );
     Ok(())
+}
+
+/// Counts the problems that make the cluster unhealthy. A warning about a certificate can last for
+/// weeks, and must not block scripts that wait for a healthy cluster.
+fn count_faults(health: &ClusterHealth) -> usize {
+    let kinds = health.problems.iter().map(HealthProblem::kind);
+    kinds
+        .filter(|kind| *kind != ProblemKind::NodeCertificate)
+        .count()
 }
 
 async fn check(connect: &ConnectArgs) -> Result<ClusterHealth> {
@@ -66,7 +75,7 @@ fn to_json(health: &ClusterHealth) -> Value {
         })
     });
     json!({
-        "healthy": health.problems.is_empty(),
+        "healthy": count_faults(health) == 0,
         "cluster_id": health.cluster_id,
         "metadata_leader": (health.metadata_leader > 0).then_some(health.metadata_leader),
         "nodes": health.nodes,
@@ -98,7 +107,7 @@ fn print(out: &mut impl Write, health: &ClusterHealth) -> Result<()> {
         )?;
     }
     match health.problems.len() {
-        0 => writeln!(out, "the cluster is healthy")?,
+        _ if count_faults(health) == 0 => writeln!(out, "the cluster is healthy")?,
         count if count > MAX_PROBLEMS => {
             let more = count - MAX_PROBLEMS;
             writeln!(out, "{more} more problem(s): --json lists all")?;
@@ -165,6 +174,20 @@ mod tests {
         let text = printed(vec![behind; 25]);
         assert!(
             text.ends_with("\n5 more problem(s): --json lists all\n"),
+            "{text}"
+        );
+    }
+
+    #[test]
+    fn certificate_warning_leaves_the_cluster_healthy() {
+        let text = printed(vec![HealthProblem {
+            kind: ProblemKind::NodeCertificate.into(),
+            node: 1,
+            message: "expires soon".to_owned(),
+            ..HealthProblem::default()
+        }]);
+        assert!(
+            text.ends_with("node 1: expires soon\nthe cluster is healthy\n"),
             "{text}"
         );
     }

@@ -6,6 +6,7 @@ use std::{
 };
 
 use anyhow::{Context, Result, ensure};
+use quipu_broker::contains_credentials;
 use quipu_model::{Position, RecordBatch, batch::BatchHeader};
 use quipu_storage::{
     inspect::{DumpItem, dump},
@@ -44,8 +45,12 @@ fn show(out: &mut impl Write, item: &DumpItem, file: Option<&dyn DiskFile>) -> R
     writeln!(out, "{item}")?;
     if let (DumpItem::Batch { position, header }, Some(file)) = (item, file) {
         for record in read_batch(file, *position, header)?.records()? {
+            let mut record = record?;
+            if record.value.as_deref().is_some_and(contains_credentials) {
+                record.value = Some("(redacted: the credentials of a user)".into());
+            }
             out.write_all(b"  ")?;
-            json::write(out, "", 0, &record?)?;
+            json::write(out, "", 0, &record)?;
         }
     }
     Ok(())

@@ -25,7 +25,7 @@ Examples:
     Dump {
         /// The file to print
         file: PathBuf,
-        /// Include the records of a segment's batches
+        /// Include the records of a segment's batches, except for the credentials of users
         #[arg(long)]
         records: bool,
     },

@@ -1,6 +1,9 @@
 //! Administration of consumer groups and their committed offsets.
 
-use std::collections::{BTreeMap, HashSet};
+use std::{
+    collections::{BTreeMap, HashSet},
+    sync::atomic::{AtomicU32, Ordering},
+};
 
 use quipu_model::{LeaderEpoch, Offset, TimestampMs};
 use quipu_proto::v1::{
@@ -227,10 +230,18 @@ pub(super) async fn commit_offsets(
         member,
         topics: topics.collect(),
     };
-    let answer = call_coordinator!(cluster, group, coordinator, commit_offsets, request)?;
+    let calls = AtomicU32::new(0);
+    let call = |channel| {
+        calls.fetch_add(1, Ordering::Relaxed);
+        let request = request.clone();
+        async move { groups_client(channel).commit_offsets(request).await }
+    };
+    let answer = coordinator::call(cluster, group, coordinator, call).await?;
     let refused = answer.refused.into_iter().find_map(|refused| refused.error);
     match refused {
         None => Ok(()),
+        // An earlier attempt may have stored the offset.
+        Some(error) if calls.into_inner() > 1 => Err(Error::from_proto(error).into_indefinite()),
         Some(error) => Err(Error::from_proto(error)),
     }
 }

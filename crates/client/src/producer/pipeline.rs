@@ -365,10 +365,16 @@ impl PartitionPipeline {
         queue.position(|entry| entry.request.as_ref().is_some_and(same))
     }
 
-    /// Handles a lost connection. The result of each in-flight batch is unknown.
+    /// Handles a lost connection. The result of each in-flight batch is usually unknown.
     pub(super) fn on_disconnected(&mut self, error: &Error, now: Instant) {
+        // Before it ends a stream with this error, a broker responds to all requests that it read.
+        let is_unread = error.is(ErrorReason::Unauthenticated);
         for entry in &mut self.queue {
-            entry.request = None;
+            if let Some(request) = entry.request.take()
+                && is_unread
+            {
+                entry.may_be_stored = request.is_resend;
+            }
         }
         self.leader = None;
         self.throttled_until = None;

@@ -26,7 +26,12 @@ use super::{
     identity::{self, Identity},
     pipeline::{Acknowledgement, LeaderSearch, PartitionPipeline, Phase},
 };
-use crate::{Result, cluster::Cluster, error::Error, topics::PartitionLeader};
+use crate::{
+    Result,
+    cluster::Cluster,
+    error::{Error, ErrorReason},
+    topics::PartitionLeader,
+};
 
 /// The minimum number of pipelines at which the abandoned ones are removed.
 const MIN_PIPELINES_TO_CLEAN_UP: usize = 64;
@@ -303,7 +308,10 @@ impl Sender {
 
     /// Closes a connection and returns its in-flight batches to their pipelines.
     fn disconnect(&mut self, address: &str, error: &Error) {
-        tracing::warn!(address, %error, "the connection to a broker was lost");
+        // Tokens expire routinely. If the credentials are refused, the records fail.
+        if !error.is(ErrorReason::Unauthenticated) {
+            tracing::warn!(address, %error, "the connection to a broker was lost");
+        }
         self.connections.remove(address);
         let now = Instant::now();
         let mut affected = Vec::new();

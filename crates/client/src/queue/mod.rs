@@ -31,6 +31,7 @@ use crate::{
     Client, DeliveryFuture, Payload, Producer, ProducerConfig, Record, RecordMetadata, Result,
     borrow_headers,
     cluster::{Cluster, call_queue},
+    error::Error,
 };
 
 /// The parameters of [`Queue::create`].
@@ -142,7 +143,8 @@ impl Queue {
         call_queue!(self.cluster, call_idempotent, create_queue, request).map(drop)
     }
 
-    /// Returns the length and the settings of the queue.
+    /// Returns the length and the settings of the queue. The settings are empty unless the client
+    /// has `DescribeConfigs` on the group.
     ///
     /// # Errors
     /// Returns an error if the queue is unknown or unavailable.
@@ -154,9 +156,13 @@ impl Queue {
     /// topic may not exist before the first dead letter.
     ///
     /// # Errors
-    /// Returns an error if the queue is unknown or unavailable.
+    /// Returns an error if the queue is unknown or unavailable, or if the client lacks
+    /// `DescribeConfigs` on the group.
     pub async fn dead_letter_topic(&self) -> Result<Option<String>> {
         let settings = self.describe().await?.settings;
+        if settings.is_empty() {
+            return Err(Error::settings_forbidden(&self.name.group));
+        }
         let template = settings.get("errors.deadletterqueue.topic.name");
         Ok(template.filter(|name| !name.is_empty()).map(|name| {
             name.replace("{topic}", &self.name.topic)

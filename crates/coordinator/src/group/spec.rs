@@ -12,7 +12,7 @@ use super::{
     assign::Assignor,
     names::{GroupError, MAX_NAME_BYTES},
 };
-use crate::topics::TopicsView;
+use crate::topics::{Subscriber, TopicsView};
 
 /// The properties of a member.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -30,6 +30,9 @@ pub struct MemberSpec {
     pub topics: BTreeSet<Box<str>>,
     /// A regular expression. The member also subscribes to each topic whose complete name matches.
     pub pattern: Option<Box<str>>,
+    /// The pattern finds only topics that this client may describe. `None` if ACLs do not apply to
+    /// the member. The broker overwrites it with the authenticated client.
+    pub subscriber: Option<Subscriber>,
     pub assignor: Assignor,
     /// The member is removed if the coordinator receives no heartbeat for this time.
     pub session_timeout: Duration,
@@ -54,6 +57,7 @@ impl MemberSpec {
         Self {
             instance: None,
             client: "".into(),
+            subscriber: None,
             client_host: "".into(),
             rack: "".into(),
             topics: BTreeSet::new(),
@@ -103,7 +107,12 @@ impl MemberSpec {
             }
             let matches = |name: &str| patterns.get(pattern).is_some_and(|p| p.is_match(name));
             let found = topics.iter().filter(|(name, _)| matches(name));
-            resolved.extend(found.map(|(_, topic)| topic.id));
+            let is_visible = topics.visible_to(self.subscriber.as_ref());
+            resolved.extend(
+                found
+                    .map(|(_, topic)| topic.id)
+                    .filter(|id| is_visible(*id)),
+            );
         }
         Ok(resolved)
     }
@@ -200,6 +209,7 @@ mod tests {
         MemberSpec {
             instance: None,
             client: "".into(),
+            subscriber: None,
             client_host: "".into(),
             rack: "".into(),
             topics: topics.iter().map(|topic| Box::from(*topic)).collect(),

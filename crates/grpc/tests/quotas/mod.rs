@@ -22,6 +22,7 @@ fn with_client_id<T>(client: &'static str, message: T) -> Request<T> {
 
 fn quota(client: Option<&str>, produce: Option<u64>, fetch: Option<u64>) -> v1::AlterQuotaRequest {
     v1::AlterQuotaRequest {
+        user: None,
         client_id: client.map(str::to_owned),
         produce_bytes_per_second: produce,
         fetch_bytes_per_second: fetch,

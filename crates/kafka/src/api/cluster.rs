@@ -6,7 +6,7 @@ use quipu_broker::api::PartitionDescription;
 
 use super::{
     metadata::{self, controller, endpoints},
-    operations::{CLUSTER_OPERATIONS, TOPIC_OPERATIONS, operations_if_requested},
+    operations::{cluster_operations, topic_operations},
 };
 use crate::{
     client::Client,
@@ -62,9 +62,9 @@ pub(crate) async fn describe_cluster(
         cluster_id: cluster.cluster_id.into(),
         controller_id,
         brokers: brokers.collect(),
-        cluster_authorized_operations: operations_if_requested(
+        cluster_authorized_operations: cluster_operations(
+            &client.session,
             request.include_cluster_authorized_operations,
-            CLUSTER_OPERATIONS,
         ),
         ..DescribeClusterResponse::default()
     }
@@ -135,9 +135,9 @@ fn describe_topic(
         topic_id: topic.as_ref().map_or([0; 16], |topic| *topic.id.as_bytes()),
         is_internal: topic.is_some_and(|topic| topic.name.is_internal()),
         partitions: shown.map(describe_partition).collect(),
-        name: Some(name),
         // This request always asks for the authorized operations.
-        topic_authorized_operations: TOPIC_OPERATIONS,
+        topic_authorized_operations: topic_operations(&client.session, true, &name),
+        name: Some(name),
     };
     (described, partitions.len() > first + max_partitions)
 }
@@ -165,7 +165,15 @@ pub(crate) async fn describe_log_dirs(
     request: DescribeLogDirsRequest,
     _version: i16,
 ) -> DescribeLogDirsResponse {
-    let all = client.session.topics().unwrap_or_default();
+    let all = match client.session.cluster_topics() {
+        Ok(all) => all,
+        Err(error) => {
+            return DescribeLogDirsResponse {
+                error_code: ErrorCode::from(&error).code(),
+                ..DescribeLogDirsResponse::default()
+            };
+        }
+    };
     let mut topics = Vec::new();
     for topic in all {
         let name = topic.name.as_str();
@@ -176,7 +184,7 @@ pub(crate) async fn describe_log_dirs(
                 None => continue,
             },
         };
-        let Ok((_, partitions)) = client.session.describe_topic(name) else {
+        let Ok(partitions) = client.session.cluster_partitions(name) else {
             continue;
         };
         let here = partitions.iter().filter(|partition| {

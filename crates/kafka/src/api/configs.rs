@@ -2,10 +2,13 @@
 
 use std::{collections::HashMap, sync::Arc};
 
-use quipu_broker::api::{GroupId, Topic};
-use quipu_model::TopicConfig;
+use quipu_broker::api::Topic;
+use quipu_model::{TopicConfig, acl::Operation};
 
-use super::{api_error, broker_id, metadata::endpoints};
+use super::{
+    api_error, broker_id, check_cluster, error_fields, groups::authorized_group,
+    metadata::endpoints,
+};
 use crate::{
     client::Client,
     error::ErrorCode,
@@ -50,12 +53,7 @@ fn describe(
     resource: DescribeConfigsResource,
     synonyms: bool,
 ) -> DescribeConfigsResult {
-    let settings = match resource.resource_type {
-        TOPIC => topic(client, &resource.resource_name).map(|topic| topic_settings(&topic)),
-        BROKER => broker_settings(client, &resource.resource_name),
-        GROUP => group(client, &resource.resource_name).map(|(_, settings)| settings),
-        _ => Err(unsupported_resource()),
-    };
+    let settings = settings(client, resource.resource_type, &resource.resource_name);
     let (error, message, settings) = match settings {
         Ok(settings) => (ErrorCode::None, None, settings),
         Err((error, message)) => (error, Some(Text::from(message)), Vec::new()),
@@ -92,17 +90,42 @@ fn result(setting: Setting, synonyms: bool) -> DescribeConfigsResourceResult {
     }
 }
 
-fn topic(client: &Arc<Client>, name: &str) -> Result<Arc<Topic>, ApiError> {
-    let described = client.session.describe_topic(name);
-    described.map(|(topic, _)| topic).map_err(api_error)
+/// Returns the settings of a resource. A group need not exist.
+fn settings(client: &Arc<Client>, resource_type: i8, name: &str) -> Result<Vec<Setting>, ApiError> {
+    let operation = Operation::DescribeConfigs;
+    match resource_type {
+        TOPIC => topic(client, operation, name).map(|topic| topic_settings(&topic)),
+        GROUP => {
+            let group = authorized_group(client, operation, name)?;
+            client
+                .session
+                .group_settings(&group)
+                .map(group_settings)
+                .map_err(api_error)
+        }
+        BROKER => {
+            check_cluster(&client.session, operation).and_then(|()| broker_settings(client, name))
+        }
+        _ => refuse(client, operation, resource_type, name),
+    }
 }
 
-/// Returns the name and the settings of a group. The group need not exist.
-fn group(client: &Client, name: &str) -> Result<(GroupId, Vec<Setting>), ApiError> {
-    let group = super::groups::group(name);
-    let group = group.map_err(|error| (error, "the group id is invalid".to_owned()))?;
-    let settings = group_settings(client.session.group_settings(&group).map_err(api_error)?);
-    Ok((group, settings))
+fn topic(client: &Client, operation: Operation, name: &str) -> Result<Arc<Topic>, ApiError> {
+    client.session.topic_for(operation, name).map_err(api_error)
+}
+
+/// Refuses an operation that a resource does not support. A missing right takes precedence.
+fn refuse<T>(
+    client: &Client,
+    operation: Operation,
+    resource_type: i8,
+    name: &str,
+) -> Result<T, ApiError> {
+    match resource_type {
+        GROUP => authorized_group(client, operation, name).map(drop)?,
+        _ => check_cluster(&client.session, operation)?,
+    }
+    Err(unsupported_resource())
 }
 
 /// Returns the settings of this node under Kafka's names. They are set when the node starts and are
@@ -123,16 +146,12 @@ fn broker_settings(client: &Arc<Client>, name: &str) -> Result<Vec<Setting>, Api
         read_only: true,
     };
     let config = &client.config;
-    let here = broker_id(client.session.node());
-    let advertised_listeners = endpoints(&client.session.cluster())
-        .into_iter()
-        .filter(|endpoint| endpoint.id == here)
-        .map(|endpoint| format!("PLAINTEXT://{}:{}", &*endpoint.host, endpoint.port))
-        .collect();
+    let max_session = client.api.max_session().unwrap_or_default();
+
     Ok(vec![
         setting(
             "advertised.listeners",
-            advertised_listeners,
+            advertised_listener(client),
             ConfigType::String,
         ),
         setting(
@@ -148,6 +167,11 @@ fn broker_settings(client: &Arc<Client>, name: &str) -> Result<Vec<Setting>, Api
         setting(
             "connections.max.idle.ms",
             config.idle_timeout.as_millis().to_string(),
+            ConfigType::Long,
+        ),
+        setting(
+            "connections.max.reauth.ms",
+            max_session.as_millis().to_string(),
             ConfigType::Long,
         ),
         setting(
@@ -172,6 +196,19 @@ fn broker_settings(client: &Arc<Client>, name: &str) -> Result<Vec<Setting>, Api
             ConfigType::Int,
         ),
     ])
+}
+
+fn advertised_listener(client: &Client) -> String {
+    let here = broker_id(client.session.node());
+    let protocol = match client.api.is_secure() {
+        true => "SASL_SSL",
+        false => "PLAINTEXT",
+    };
+    endpoints(&client.session.cluster())
+        .into_iter()
+        .filter(|endpoint| endpoint.id == here)
+        .map(|endpoint| format!("{protocol}://{}:{}", &*endpoint.host, endpoint.port))
+        .collect()
 }
 
 fn unsupported_resource() -> ApiError {
@@ -201,9 +238,14 @@ pub(crate) async fn alter_configs(
                 )
                 .await
             }
-            _ => Err(unsupported_resource()),
+            other => refuse(
+                client,
+                Operation::AlterConfigs,
+                other,
+                &resource.resource_name,
+            ),
         };
-        let (error_code, error_message) = error_fields(replaced);
+        let (error_code, error_message) = error_fields(&replaced);
         responses.push(AlterConfigsResourceResponse {
             error_code,
             error_message,
@@ -217,13 +259,6 @@ pub(crate) async fn alter_configs(
     }
 }
 
-fn error_fields(done: Result<(), ApiError>) -> (i16, Option<Text>) {
-    match done {
-        Ok(()) => (ErrorCode::None.code(), None),
-        Err((error, message)) => (error.code(), Some(message.into())),
-    }
-}
-
 /// Replaces all settings of a topic.
 async fn replace(
     client: &Arc<Client>,
@@ -231,7 +266,7 @@ async fn replace(
     set: HashMap<String, String>,
     validate_only: bool,
 ) -> Result<(), ApiError> {
-    let topic = topic(client, name)?;
+    let topic = topic(client, Operation::AlterConfigs, name)?;
     let reset = topic
         .settings
         .keys()
@@ -275,10 +310,15 @@ pub(crate) async fn incremental_alter_configs(
                 let name = &resource.resource_name;
                 alter_group(client, name, resource.configs, request.validate_only).await
             }
-            BROKER => alter_broker(&resource.configs),
-            _ => Err(unsupported_resource()),
+            BROKER => alter_broker(client, &resource.configs),
+            other => refuse(
+                client,
+                Operation::AlterConfigs,
+                other,
+                &resource.resource_name,
+            ),
         };
-        let (error_code, error_message) = error_fields(altered);
+        let (error_code, error_message) = error_fields(&altered);
         responses.push(IncrementalResult {
             error_code,
             error_message,
@@ -303,7 +343,7 @@ async fn alter(
     changes: Vec<AlterableConfig>,
     validate_only: bool,
 ) -> Result<(), ApiError> {
-    let topic = topic(client, name)?;
+    let topic = topic(client, Operation::AlterConfigs, name)?;
     let (set, reset) = parse_changes(&topic_settings(&topic), changes)?;
     change(client, &topic, set, reset, validate_only).await
 }
@@ -314,8 +354,9 @@ async fn alter_group(
     changes: Vec<AlterableConfig>,
     validate_only: bool,
 ) -> Result<(), ApiError> {
-    let (group, settings) = group(client, name)?;
-    let (set, reset) = parse_changes(&settings, changes)?;
+    let group = authorized_group(client, Operation::AlterConfigs, name)?;
+    // Only changes of lists need the current settings, and groups have no lists.
+    let (set, reset) = parse_changes(&[], changes)?;
     let altered = client
         .session
         .alter_group(&group, set, reset, validate_only);
@@ -351,7 +392,8 @@ fn parse_changes(
 
 /// Settings of brokers cannot be changed. Deleting a setting succeeds without an effect, because
 /// Kafka's tools delete their throttles after a reassignment.
-fn alter_broker(changes: &[AlterableConfig]) -> Result<(), ApiError> {
+fn alter_broker(client: &Client, changes: &[AlterableConfig]) -> Result<(), ApiError> {
+    check_cluster(&client.session, Operation::AlterConfigs)?;
     let unsets = changes
         .iter()
         .all(|change| change.config_operation == DELETE);

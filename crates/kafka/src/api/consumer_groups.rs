@@ -8,15 +8,15 @@ use std::{
 };
 
 use quipu_broker::api::{
-    ConsumerHeartbeat, GroupDescription, GroupError, GroupKind, GroupRequestError, MemberId,
-    MemberView,
+    ConsumerHeartbeat, GroupDescription, GroupError, GroupId, GroupKind, GroupRequestError,
+    MemberId, MemberView,
 };
-use quipu_model::{PartitionId, PartitionKey, TopicId};
+use quipu_model::{PartitionId, PartitionKey, TopicId, acl::Operation};
 
 use super::{
-    groups::{copy_text, group, state},
-    milliseconds,
-    operations::{GROUP_OPERATIONS, operations_if_requested},
+    groups::{authorized_group, copy_text, group, state},
+    invalid_request, milliseconds,
+    operations::group_operations,
 };
 use crate::{
     client::Client,
@@ -70,10 +70,6 @@ pub(crate) async fn consumer_group_heartbeat(
     }
 }
 
-pub(super) fn invalid_request(message: &str) -> ApiError {
-    (ErrorCode::InvalidRequest, message.to_owned())
-}
-
 pub(super) fn api_error(failure: GroupRequestError) -> ApiError {
     let error = match &failure {
         // Kafka returns the same error if the group has members of the classic protocol.
@@ -83,13 +79,23 @@ pub(super) fn api_error(failure: GroupRequestError) -> ApiError {
     (error, failure.to_string())
 }
 
+/// Returns the group of a heartbeat.
+///
+/// # Errors
+/// Returns an error if the name is invalid or the client may not read the group.
+pub(super) fn heartbeat_group(client: &Client, name: &str) -> Result<GroupId, ApiError> {
+    authorized_group(client, Operation::Read, name).map_err(|error| match error {
+        (ErrorCode::InvalidGroupId, message) => (ErrorCode::InvalidRequest, message),
+        error => error,
+    })
+}
+
 async fn heartbeat(
     client: &Arc<Client>,
     request: ConsumerGroupHeartbeatRequest,
     version: i16,
 ) -> Result<ConsumerGroupHeartbeatResponse, ApiError> {
-    let group = group(&request.group_id)
-        .map_err(|_| invalid_request("the group id must have 1 to 255 bytes"))?;
+    let group = heartbeat_group(client, &request.group_id)?;
     let member = member(client, &request, version)?;
     let response = ConsumerGroupHeartbeatResponse {
         member_id: Some(member.as_str().into()),
@@ -164,6 +170,7 @@ fn parse_heartbeat(
         epoch: epoch.map_err(|_| invalid_request("the member epoch is invalid"))?,
         instance: copy_text(&request.instance_id),
         client: (&*client.session.client_id()).into(),
+        subscriber: None,
         client_host: client.host(),
         rack: copy_text(&request.rack_id),
         rebalance_timeout: match request.rebalance_timeout_ms {
@@ -247,8 +254,8 @@ pub(crate) async fn consumer_group_describe(
         };
         let requested = request.include_authorized_operations && described.error_code == 0;
         groups.push(DescribedGroup {
+            authorized_operations: group_operations(&client.session, requested, &name),
             group_id: name,
-            authorized_operations: operations_if_requested(requested, GROUP_OPERATIONS),
             ..described
         });
     }

@@ -2,9 +2,10 @@
 
 use std::sync::Arc;
 
-use quipu_broker::api::GroupId;
+use quipu_model::acl::Operation;
 
 use super::{
+    groups::authorized_group,
     metadata::{Endpoint, endpoints},
     transactions,
 };
@@ -69,12 +70,9 @@ pub(crate) async fn find_coordinator(
 }
 
 async fn find_group_coordinator(client: &Arc<Client>, group: &str) -> Result<Endpoint, ApiError> {
-    let with_code = |error: ErrorCode| move |message: String| (error, message);
-    let group = GroupId::new(group).map_err(|error| error.to_string());
-    let group = group.map_err(with_code(ErrorCode::InvalidGroupId))?;
+    let group = authorized_group(client, Operation::Describe, group)?;
     let node = client.session.find_coordinator(&group).await;
-    let node = node.map_err(|error| error.to_string());
-    let node = node.map_err(with_code(ErrorCode::CoordinatorNotAvailable))?;
+    let node = node.map_err(|error| (ErrorCode::CoordinatorNotAvailable, error.to_string()))?;
     let mut up = endpoints(&client.session.cluster()).into_iter();
     let found = up.find(|endpoint| endpoint.id == super::broker_id(node));
     found.ok_or_else(|| {

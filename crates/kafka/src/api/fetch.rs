@@ -8,14 +8,15 @@ use quipu_broker::{
     BrokerError,
     api::{Fetch, Fetched},
 };
-use quipu_model::{Offset, PartitionId};
+use quipu_model::{Offset, PartitionId, acl::Operation};
 use tokio::time::Instant;
 
-use super::{broker_id, metadata::endpoints, partition, topic_name_by_id};
+use super::{broker_id, check_topic, metadata::endpoints, partition, topic_name_by_id};
 use crate::{
-    client::{Client, Outcome},
+    client::Client,
     error::ErrorCode,
     fetch_sessions::{FetchPlan, FetchSessions, RequestedPartition},
+    reply::Outcome,
     wire::{
         Text, Uuid,
         messages::{
@@ -120,7 +121,7 @@ fn resolve_topics(
         _ if version < TOPIC_ID_MIN_VERSION => Ok(requested.topic.clone()),
         Some((id, name)) if *id == requested.id => name.clone(),
         _ => {
-            let name = topic_name_by_id(&client.session, &requested.id);
+            let name = topic_name_by_id(&client.session, Operation::Read, &requested.id);
             found.insert((requested.id, name)).1.clone()
         }
     };
@@ -130,6 +131,11 @@ fn resolve_topics(
             let name = name(&requested);
             ResolvedPartition {
                 partition: match &name {
+                    // An invalid request does not reach the session, which authorizes the others.
+                    Ok(name) if requested.index < 0 || requested.offset < 0 => {
+                        check_topic(&client.session, Operation::Read, name)
+                            .and(partition(requested.index))
+                    }
                     Ok(_) => partition(requested.index),
                     Err(error) => Err(*error),
                 },
@@ -151,7 +157,7 @@ async fn read_until(
     let stopping = client.session.stopping();
     tokio::pin!(stopping);
     loop {
-        let fetched = read(client, resolved, max_bytes).await;
+        let mut fetched = read(client, resolved, max_bytes).await;
         let bytes: usize = fetched.iter().map(PartitionResult::len).sum();
         let has_error = fetched
             .iter()
@@ -179,6 +185,15 @@ async fn read_until(
             Some(()) = moves.next() => {}
             () = tokio::time::sleep_until(deadline) => {}
             () = &mut stopping => return fetched,
+        }
+        // An empty response lets the client renew its session without an error.
+        if !client.is_authenticated() {
+            for result in &mut fetched {
+                if let PartitionResult::Batches(fetched) = result {
+                    fetched.batches = Bytes::new();
+                }
+            }
+            return fetched;
         }
     }
 }

@@ -5,10 +5,11 @@ use std::sync::Arc;
 use quipu_broker::api::{
     ClassicDescription, ClassicMemberView, GroupError, GroupKind, GroupRequestError, GroupSummary,
 };
+use quipu_model::acl::Operation;
 
 use super::{
-    groups::{group, state},
-    operations::{GROUP_OPERATIONS, operations_if_requested},
+    groups::{authorized_group, group, state},
+    operations::group_operations,
     share_offsets::delete_share_state,
 };
 use crate::{
@@ -60,8 +61,8 @@ pub(crate) async fn describe_groups(
         };
         let requested = request.include_authorized_operations && described.error_code == 0;
         groups.push(DescribedGroup {
+            authorized_operations: group_operations(&client.session, requested, &name),
             group_id: name,
-            authorized_operations: operations_if_requested(requested, GROUP_OPERATIONS),
             ..described
         });
     }
@@ -148,16 +149,7 @@ pub(crate) async fn delete_groups(
 ) -> DeleteGroupsResponse {
     let mut results = Vec::with_capacity(request.groups_names.len());
     for name in request.groups_names {
-        let deleted = match group(&name) {
-            Ok(group) => match delete_share_state(client, &name).await {
-                Ok(()) => {
-                    let deleted = client.session.delete_group(group).await;
-                    deleted.map_err(|failure| ErrorCode::from(&failure))
-                }
-                Err(error) => Err(error),
-            },
-            Err(error) => Err(error),
-        };
+        let deleted = delete(client, &name).await;
         results.push(DeletableGroupResult {
             group_id: name,
             error_code: deleted.err().unwrap_or(ErrorCode::None).code(),
@@ -167,4 +159,11 @@ pub(crate) async fn delete_groups(
         results,
         ..DeleteGroupsResponse::default()
     }
+}
+
+async fn delete(client: &Client, name: &str) -> Result<(), ErrorCode> {
+    let group = authorized_group(client, Operation::Delete, name).map_err(|(error, _)| error)?;
+    delete_share_state(client, &group).await?;
+    let deleted = client.session.delete_group(group).await;
+    deleted.map_err(|failure| ErrorCode::from(&failure))
 }

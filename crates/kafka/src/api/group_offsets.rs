@@ -2,11 +2,12 @@
 
 use std::{collections::HashMap, sync::Arc};
 
-use quipu_broker::api::{CommittedOffset, CommittedPosition, Committer};
-use quipu_model::{LeaderEpoch, PartitionKey, TimestampMs, TopicId};
+use quipu_broker::api::{CommittedOffset, CommittedPosition, Committer, GroupId};
+use quipu_model::{LeaderEpoch, PartitionKey, TimestampMs, TopicId, acl::Operation};
 
 use super::{
-    groups::{group, member},
+    check_topic,
+    groups::{group, member, readable_group},
     topic_name_by_id,
 };
 use crate::{
@@ -44,7 +45,10 @@ const FETCH_ERROR_CODE_MIN_VERSION: i16 = 2;
 fn key(client: &Client, topic: &str, index: i32) -> Result<PartitionKey, ErrorCode> {
     let number = super::partition(index)?.get();
     let key = client.session.partition_key(topic, number);
-    key.map_err(|_| ErrorCode::UnknownTopicOrPartition)
+    key.map_err(|error| match ErrorCode::from(&error) {
+        refusal @ ErrorCode::TopicAuthorizationFailed => refusal,
+        _ => ErrorCode::UnknownTopicOrPartition,
+    })
 }
 
 pub(crate) async fn offset_commit(
@@ -52,12 +56,15 @@ pub(crate) async fn offset_commit(
     request: OffsetCommitRequest,
     version: i16,
 ) -> OffsetCommitResponse {
+    let group = readable_group(client, &request.group_id);
     let mut offsets = Vec::new();
     let mut topics = Vec::with_capacity(request.topics.len());
     for topic in &request.topics {
-        let name = match version < COMMIT_TOPIC_ID_MIN_VERSION {
-            true => Ok(topic.name.clone()),
-            false => topic_name_by_id(&client.session, &topic.topic_id),
+        let (session, read) = (&client.session, Operation::Read);
+        let name = match (&group, version < COMMIT_TOPIC_ID_MIN_VERSION) {
+            (Err(error), _) => Err(*error),
+            (_, true) => check_topic(session, read, &topic.name).map(|()| topic.name.clone()),
+            (_, false) => topic_name_by_id(session, read, &topic.topic_id),
         };
         let mut partitions = Vec::with_capacity(topic.partitions.len());
         for requested in &topic.partitions {
@@ -71,7 +78,7 @@ pub(crate) async fn offset_commit(
         }
         topics.push(partitions);
     }
-    let errors = commit(client, &request, offsets).await;
+    let errors = async { commit(client, group?, &request, offsets).await }.await;
     let error = |key: Result<PartitionKey, ErrorCode>| match (key, &errors) {
         (Err(error), _) => error,
         (Ok(_), Err(error)) => *error,
@@ -121,10 +128,10 @@ fn committed(
 /// Commits the offsets. Returns the errors of those that were rejected.
 async fn commit(
     client: &Client,
+    group: GroupId,
     request: &OffsetCommitRequest,
     offsets: Vec<(PartitionKey, CommittedOffset)>,
 ) -> Result<HashMap<PartitionKey, ErrorCode>, ErrorCode> {
-    let group = group(&request.group_id)?;
     let (id, instance) = (&request.member_id, &request.group_instance_id);
     let generation = request.generation_id_or_member_epoch;
     // A consumer that assigns partitions to itself may still send its instance id.
@@ -271,8 +278,14 @@ async fn fetch(
         let named = requested
             .into_iter()
             .map(|topic| match version < FETCH_TOPIC_ID_MIN_VERSION {
-                true => (Ok(topic.name.clone()), topic),
-                false => (topic_name_by_id(&client.session, &topic.topic_id), topic),
+                true => {
+                    let checked = check_topic(&client.session, Operation::Describe, &topic.name);
+                    (checked.map(|()| topic.name.clone()), topic)
+                }
+                false => (
+                    topic_name_by_id(&client.session, Operation::Describe, &topic.topic_id),
+                    topic,
+                ),
             });
         named.collect()
     });
@@ -292,13 +305,13 @@ async fn fetch(
     let topics = topics.into_iter().map(|(name, topic)| {
         let partitions = topic.partition_indexes.iter().map(|index| {
             let found = match (&name, error) {
-                (Err(error), _) => Err(*error),
-                (Ok(name), ErrorCode::None) => {
+                (Err(error), ErrorCode::None) => Err(*error),
+                (Ok(name), ErrorCode::None) => match key(client, name, *index) {
                     // A partition that does not exist has no committed offset.
-                    let key = key(client, name, *index).ok();
-                    Ok(key.and_then(|key| offsets.get(&key).cloned()))
-                }
-                (Ok(_), error) => Err(error),
+                    Err(ErrorCode::UnknownTopicOrPartition) => Ok(None),
+                    key => key.map(|key| offsets.get(&key).cloned()),
+                },
+                (_, error) => Err(error),
             };
             (*index, found)
         });
@@ -355,8 +368,9 @@ pub(crate) async fn offset_delete(
     let mut known = Vec::new();
     let mut topics = Vec::with_capacity(request.topics.len());
     for topic in request.topics {
+        let allowed = check_topic(&client.session, Operation::Read, &topic.name);
         let partitions = topic.partitions.iter().map(|requested| {
-            let key = key(client, &topic.name, requested.partition_index);
+            let key = allowed.and_then(|()| key(client, &topic.name, requested.partition_index));
             known.extend(key.ok());
             OffsetDeleteResponsePartition {
                 partition_index: requested.partition_index,

@@ -5,12 +5,14 @@ use std::{sync::Arc, time::Duration};
 use bytes::Bytes;
 use quipu_broker::api::{
     ClassicJoin, ClassicMember, ClassicSync, GroupError, GroupId, GroupRequestError, GroupSummary,
-    Joined, JoinedMember, MemberId, Protocol,
+    Joined, JoinedMember, MemberId, Protocol, Resource,
 };
+use quipu_model::acl::Operation;
 
 use crate::{
     client::Client,
     error::ErrorCode,
+    settings::ApiError,
     wire::{
         Text,
         messages::{
@@ -41,6 +43,31 @@ const BATCH_LEAVE_MIN_VERSION: i16 = 3;
 /// Returns an error if the name is invalid.
 pub(super) fn group(name: &str) -> Result<GroupId, ErrorCode> {
     GroupId::new(name).map_err(|_| ErrorCode::InvalidGroupId)
+}
+
+/// Parses the name of a group, and authorizes an operation before the request is validated.
+///
+/// # Errors
+/// Returns an error if the name is invalid or the client may not perform the operation.
+pub(super) fn authorized_group(
+    client: &Client,
+    operation: Operation,
+    name: &str,
+) -> Result<GroupId, ApiError> {
+    let group =
+        group(name).map_err(|error| (error, "the group id must have 1 to 255 bytes".to_owned()))?;
+    match client.session.check(operation, Resource::Group(&group)) {
+        Ok(()) => Ok(group),
+        Err(error) => Err((ErrorCode::from_coordinator_error(&error), error.message)),
+    }
+}
+
+/// Returns the group that a member names in a request whose response has no error message.
+///
+/// # Errors
+/// Returns an error if the name is invalid or the client may not read the group.
+pub(super) fn readable_group(client: &Client, name: &str) -> Result<GroupId, ErrorCode> {
+    authorized_group(client, Operation::Read, name).map_err(|(error, _)| error)
 }
 
 /// Returns Kafka's name for the state of a group.
@@ -106,7 +133,7 @@ pub(crate) async fn join_group(
         member_id,
         ..JoinGroupResponse::default()
     };
-    let parsed = group(&request.group_id)
+    let parsed = readable_group(client, &request.group_id)
         .and_then(|group| Ok((group, parse_join(client, &request, version)?)));
     let (group, join) = match parsed {
         Ok(parsed) => parsed,
@@ -180,7 +207,7 @@ pub(crate) async fn sync_group(
         error_code: error.code(),
         ..SyncGroupResponse::default()
     };
-    let parsed = group(&request.group_id).and_then(|group| {
+    let parsed = readable_group(client, &request.group_id).and_then(|group| {
         let (id, instance) = (&request.member_id, &request.group_instance_id);
         Ok((group, member(id, instance, request.generation_id)?))
     });
@@ -217,7 +244,7 @@ pub(crate) async fn heartbeat(
     _version: i16,
 ) -> HeartbeatResponse {
     let beat = async {
-        let group = group(&request.group_id)?;
+        let group = readable_group(client, &request.group_id)?;
         let (id, instance) = (&request.member_id, &request.group_instance_id);
         let member = member(id, instance, request.generation_id)?;
         let beat = client.session.heartbeat_group(group, member).await;
@@ -234,6 +261,14 @@ pub(crate) async fn leave_group(
     request: LeaveGroupRequest,
     version: i16,
 ) -> LeaveGroupResponse {
+    let error_response = |error: ErrorCode| LeaveGroupResponse {
+        error_code: error.code(),
+        ..LeaveGroupResponse::default()
+    };
+    let group = match readable_group(client, &request.group_id) {
+        Ok(group) => group,
+        Err(error) => return error_response(error),
+    };
     let members = match version < BATCH_LEAVE_MIN_VERSION {
         true => vec![MemberIdentity {
             member_id: request.member_id,
@@ -243,19 +278,12 @@ pub(crate) async fn leave_group(
     };
     let mut response = LeaveGroupResponse::default();
     for member in members {
-        let error = match leave(client, &request.group_id, &member).await {
+        let error = match leave(client, group.clone(), &member).await {
             Ok(()) => ErrorCode::None,
             // These errors apply to all members. The client searches for the coordinator again and
             // retries.
-            Err(
-                error @ (ErrorCode::NotCoordinator
-                | ErrorCode::CoordinatorLoadInProgress
-                | ErrorCode::InvalidGroupId),
-            ) => {
-                return LeaveGroupResponse {
-                    error_code: error.code(),
-                    ..LeaveGroupResponse::default()
-                };
+            Err(error @ (ErrorCode::NotCoordinator | ErrorCode::CoordinatorLoadInProgress)) => {
+                return error_response(error);
             }
             Err(error) => error,
         };
@@ -273,10 +301,9 @@ pub(crate) async fn leave_group(
 
 async fn leave(
     client: &Arc<Client>,
-    group_id: &str,
+    group: GroupId,
     member: &MemberIdentity,
 ) -> Result<(), ErrorCode> {
-    let group = group(group_id)?;
     let id = member_id(&member.member_id)?;
     let instance = copy_text(&member.group_instance_id);
     match client.session.leave_group(group, id, instance).await {

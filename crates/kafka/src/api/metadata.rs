@@ -6,11 +6,11 @@ use quipu_broker::{
     Reason,
     api::{ClusterDescription, NewTopic, NodeDescription, PartitionDescription},
 };
-use quipu_model::{NodeId, TopicName};
+use quipu_model::{NodeId, TopicName, acl::Operation};
 
 use super::{
-    broker_id, check_new_name,
-    operations::{CLUSTER_OPERATIONS, TOPIC_OPERATIONS, operations_if_requested},
+    broker_id, check_new_name, check_topic,
+    operations::{cluster_operations, topic_operations},
     topic_name_by_id,
 };
 use crate::{
@@ -102,16 +102,17 @@ pub(crate) async fn metadata(
     for topic in &mut topics {
         // A topic that was requested by an unknown id has no name. Omit its authorized operations.
         let requested = request.include_topic_authorized_operations && topic.name.is_some();
-        topic.topic_authorized_operations = operations_if_requested(requested, TOPIC_OPERATIONS);
+        let name = topic.name.as_deref().unwrap_or_default();
+        topic.topic_authorized_operations = topic_operations(session, requested, name);
     }
     MetadataResponse {
         controller_id: controller(&cluster, &up, session.node()),
         brokers: up.into_iter().map(broker).collect(),
         cluster_id: Some(cluster.cluster_id.into()),
         topics,
-        cluster_authorized_operations: operations_if_requested(
+        cluster_authorized_operations: cluster_operations(
+            &client.session,
             request.include_cluster_authorized_operations,
-            CLUSTER_OPERATIONS,
         ),
         ..MetadataResponse::default()
     }
@@ -135,7 +136,7 @@ async fn named_topic(
     let name = match topic.name {
         // The Java client sends an empty name together with the id.
         Some(name) if !name.is_empty() || !is_id => name,
-        _ => match topic_name_by_id(&client.session, &topic.topic_id) {
+        _ => match topic_name_by_id(&client.session, Operation::Describe, &topic.topic_id) {
             Ok(name) => name,
             Err(error) => {
                 return MetadataResponseTopic {
@@ -146,7 +147,8 @@ async fn named_topic(
         },
     };
     if TopicName::new(&name).is_err() {
-        return topic_response(Some(name), ErrorCode::InvalidTopic);
+        let refusal = check_topic(&client.session, Operation::Describe, &name).err();
+        return topic_response(Some(name), refusal.unwrap_or(ErrorCode::InvalidTopic));
     }
     let found = describe(client, name.clone());
     if found.error_code != ErrorCode::UnknownTopicOrPartition.code() || !auto_create {
@@ -196,7 +198,7 @@ fn describe(client: &Arc<Client>, name: Text) -> MetadataResponseTopic {
         },
         Err(error) => {
             let code = match error.reason {
-                Reason::UnknownTopic => ErrorCode::UnknownTopicOrPartition,
+                Reason::UnknownTopic | Reason::TopicForbidden => ErrorCode::from(&error),
                 // The node is still starting.
                 _ => ErrorCode::LeaderNotAvailable,
             };

@@ -15,18 +15,23 @@ pub(crate) mod operations;
 pub(crate) mod produce;
 pub(crate) mod quotas;
 pub(crate) mod reassignments;
+pub(crate) mod sasl;
 pub(crate) mod share_acknowledge;
 pub(crate) mod share_fetch;
 pub(crate) mod share_groups;
 pub(crate) mod share_offsets;
 pub(crate) mod topics;
 pub(crate) mod transactions;
+pub(crate) mod users;
 pub(crate) mod versions;
 
 use std::time::Duration;
 
-use quipu_broker::{BrokerError, api::Session};
-use quipu_model::{PartitionId, TopicId, TopicName};
+use quipu_broker::{
+    BrokerError,
+    api::{Resource, Session},
+};
+use quipu_model::{PartitionId, TopicId, TopicName, acl::Operation};
 
 use crate::{
     error::ErrorCode,
@@ -42,6 +47,41 @@ pub(crate) fn broker_id(node: quipu_model::NodeId) -> i32 {
 /// Converts an error of the broker for the response.
 pub(crate) fn api_error(error: BrokerError) -> ApiError {
     (ErrorCode::from(&error), error.message)
+}
+
+pub(crate) fn invalid_request(message: &str) -> ApiError {
+    (ErrorCode::InvalidRequest, message.to_owned())
+}
+
+/// Returns the error code and the error message of a response.
+pub(crate) fn error_fields<T>(result: &Result<T, ApiError>) -> (i16, Option<Text>) {
+    match result {
+        Ok(_) => (ErrorCode::None.code(), None),
+        Err((error, message)) => (error.code(), Some(message.as_str().into())),
+    }
+}
+
+/// Authorizes an operation on a topic before the request is validated.
+///
+/// # Errors
+/// Returns an error if the client may not perform the operation.
+pub(crate) fn check_topic(
+    session: &Session,
+    operation: Operation,
+    name: &str,
+) -> Result<(), ErrorCode> {
+    let checked = session.check(operation, Resource::Topic(name));
+    checked.map_err(|error| ErrorCode::from(&error))
+}
+
+/// Authorizes an operation on the cluster before the request is validated.
+///
+/// # Errors
+/// Returns an error if the client may not perform the operation.
+pub(crate) fn check_cluster(session: &Session, operation: Operation) -> Result<(), ApiError> {
+    session
+        .check(operation, Resource::Cluster)
+        .map_err(api_error)
 }
 
 /// Converts a duration for the response.
@@ -64,8 +104,10 @@ pub(crate) fn partition(index: i32) -> Result<PartitionId, ErrorCode> {
 /// names with both characters.
 ///
 /// # Errors
-/// Returns an error if the name is invalid or collides with an existing topic.
+/// Returns an error if the client may not create the topic, or if the name is invalid or collides
+/// with an existing topic.
 pub(crate) fn check_new_name(session: &Session, name: &str) -> Result<(), ApiError> {
+    session.check_create(name).map_err(api_error)?;
     let invalid_topic = |message| (ErrorCode::InvalidTopic, message);
     let name = TopicName::new(name).map_err(|error| invalid_topic(error.to_string()))?;
     match session.colliding_topic(&name) {
@@ -79,9 +121,14 @@ pub(crate) fn check_new_name(session: &Session, name: &str) -> Result<(), ApiErr
 /// Returns the name of the topic with this id.
 ///
 /// # Errors
-/// Returns an error if there is no such topic.
-pub(crate) fn topic_name_by_id(session: &Session, id: &Uuid) -> Result<Text, ErrorCode> {
-    let topic = session.topic_by_id(TopicId::from_bytes(*id));
+/// Returns an error if there is no such topic, or if the client may not perform the operation.
+pub(crate) fn topic_name_by_id(
+    session: &Session,
+    operation: Operation,
+    id: &Uuid,
+) -> Result<Text, ErrorCode> {
+    let topic = session.topic_by_id(operation, TopicId::from_bytes(*id));
+    let topic = topic.map_err(|error| ErrorCode::from(&error))?;
     let topic = topic.ok_or(ErrorCode::UnknownTopicId)?;
     Ok(Text::from(topic.name.as_str()))
 }

@@ -3,9 +3,9 @@
 use std::sync::Arc;
 
 use quipu_broker::api::OffsetQuery;
-use quipu_model::{LeaderEpoch, TimestampMs};
+use quipu_model::{LeaderEpoch, TimestampMs, acl::Operation};
 
-use super::partition;
+use super::{check_topic, partition};
 use crate::{
     client::Client,
     error::ErrorCode,
@@ -59,10 +59,12 @@ async fn list(
     topic: &str,
     requested: &ListOffsetsPartition,
 ) -> ListOffsetsPartitionResponse {
-    let found = match query(requested.timestamp) {
-        None if TIERED_TIMESTAMPS.contains(&requested.timestamp) => Ok((-1, -1)),
-        Some(query) => find(client, topic, requested.partition_index, query).await,
-        None => Err(ErrorCode::InvalidRequest),
+    let allowed = check_topic(&client.session, Operation::Describe, topic);
+    let found = match (allowed, query(requested.timestamp)) {
+        (Err(error), _) => Err(error),
+        (_, Some(query)) => find(client, topic, requested.partition_index, query).await,
+        _ if TIERED_TIMESTAMPS.contains(&requested.timestamp) => Ok((-1, -1)),
+        _ => Err(ErrorCode::InvalidRequest),
     };
     let (error, timestamp, offset) = match found {
         Ok((timestamp, offset)) => (ErrorCode::None, timestamp, offset),
@@ -139,6 +141,7 @@ async fn end_offset_for_epoch(
     topic: &str,
     requested: &OffsetForLeaderPartition,
 ) -> Result<(i32, i64), ErrorCode> {
+    check_topic(&client.session, Operation::Describe, topic)?;
     let partition = partition(requested.partition)?;
     let epoch = LeaderEpoch::new(requested.leader_epoch);
     let found = client

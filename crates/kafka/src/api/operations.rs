@@ -1,36 +1,49 @@
-//! The operations that a client is authorized to perform, as Kafka's bit sets. There is no access
-//! control, so all operations are allowed.
+//! The operations that a client is authorized to perform, as Kafka's bit sets.
 
-const READ: i32 = 1 << 3;
-const WRITE: i32 = 1 << 4;
-const CREATE: i32 = 1 << 5;
-const DELETE: i32 = 1 << 6;
-const ALTER: i32 = 1 << 7;
-const DESCRIBE: i32 = 1 << 8;
-const CLUSTER_ACTION: i32 = 1 << 9;
-const DESCRIBE_CONFIGS: i32 = 1 << 10;
-const ALTER_CONFIGS: i32 = 1 << 11;
-const IDEMPOTENT_WRITE: i32 = 1 << 12;
+use quipu_broker::api::{GroupId, Resource, Session};
+use quipu_model::acl::Operation::{
+    self, Alter, AlterConfigs, ClusterAction, Create, Delete, Describe, DescribeConfigs,
+    IdempotentWrite, Read, Write,
+};
 
-/// The value if the client has not requested the operations.
+/// The value if the response does not report the operations.
 const UNKNOWN: i32 = i32::MIN;
 
-/// The operations on topics.
-pub(crate) const TOPIC_OPERATIONS: i32 =
-    READ | WRITE | CREATE | DELETE | ALTER | DESCRIBE | DESCRIBE_CONFIGS | ALTER_CONFIGS;
-/// The operations on groups.
-pub(crate) const GROUP_OPERATIONS: i32 =
-    READ | DELETE | DESCRIBE | DESCRIBE_CONFIGS | ALTER_CONFIGS;
-/// The operations on the cluster.
-pub(crate) const CLUSTER_OPERATIONS: i32 = CREATE
-    | ALTER
-    | DESCRIBE
-    | CLUSTER_ACTION
-    | DESCRIBE_CONFIGS
-    | ALTER_CONFIGS
-    | IDEMPOTENT_WRITE;
+/// Returns the operations on a topic, if the client has requested them and may describe it.
+pub(crate) fn topic_operations(session: &Session, requested: bool, name: &str) -> i32 {
+    let topic = Resource::Topic(name);
+    match requested && session.may(Describe, topic) {
+        true => allowed(session, topic, &[Read, Write, Create, Delete, Alter]),
+        false => UNKNOWN,
+    }
+}
 
-/// Returns the operations if the client has requested them.
-pub(crate) fn operations_if_requested(requested: bool, operations: i32) -> i32 {
-    if requested { operations } else { UNKNOWN }
+/// Returns the operations on a group, if the client has requested them.
+pub(crate) fn group_operations(session: &Session, requested: bool, name: &str) -> i32 {
+    match GroupId::new(name) {
+        Ok(group) if requested => allowed(session, Resource::Group(&group), &[Read, Delete]),
+        _ => UNKNOWN,
+    }
+}
+
+/// Returns the operations on the cluster, if the client has requested them. As in Kafka, the set is
+/// empty for a client that may not describe the cluster.
+pub(crate) fn cluster_operations(session: &Session, requested: bool) -> i32 {
+    let specific = [Create, Alter, ClusterAction, IdempotentWrite];
+    match requested {
+        true if session.may(Describe, Resource::Cluster) => {
+            allowed(session, Resource::Cluster, &specific)
+        }
+        true => 0,
+        false => UNKNOWN,
+    }
+}
+
+/// Checks the operations of all resources, and those that are specific to this type.
+fn allowed(session: &Session, resource: Resource<'_>, specific: &[Operation]) -> i32 {
+    [Describe, DescribeConfigs, AlterConfigs]
+        .iter()
+        .chain(specific)
+        .filter(|operation| session.may(**operation, resource))
+        .fold(0, |set, operation| set | (1 << operation.code()))
 }

@@ -8,12 +8,13 @@ use quipu_broker::{
     BrokerError, Reason,
     api::{Acks, Appended, ChargedProduce, Payload, Produce},
 };
-use quipu_model::TimestampMs;
+use quipu_model::{TimestampMs, acl::Operation};
 
-use super::{metadata::endpoints, partition, topic_name_by_id, transactions};
+use super::{check_topic, metadata::endpoints, partition, topic_name_by_id, transactions};
 use crate::{
-    client::{Client, Outcome},
+    client::Client,
     error::ErrorCode,
+    reply::Outcome,
     wire::{
         Text,
         messages::{
@@ -125,7 +126,9 @@ async fn produce_to_topic(
     options: ProduceOptions<'_>,
 ) -> TopicProduceResponse {
     let name = match options.version {
-        TOPIC_ID_MIN_VERSION.. => topic_name_by_id(&client.session, &topic.topic_id),
+        TOPIC_ID_MIN_VERSION.. => {
+            topic_name_by_id(&client.session, Operation::Write, &topic.topic_id)
+        }
         _ => Ok(topic.name.clone()),
     };
     let partitions = topic.partition_data.into_iter();
@@ -134,7 +137,7 @@ async fn produce_to_topic(
         async move {
             let index = data.index;
             let appended = match name {
-                Ok(name) => append(&name, data, options).await,
+                Ok(name) => append(client, &name, data, options).await,
                 Err(error) => Err(AppendError::from(error)),
             };
             response(client, index, appended, options.version)
@@ -169,10 +172,15 @@ impl From<BrokerError> for AppendError {
 }
 
 async fn append(
+    client: &Client,
     topic: &str,
     data: PartitionProduceData,
     options: ProduceOptions<'_>,
 ) -> Result<Appended, AppendError> {
+    // An invalid request does not reach the session, which authorizes the others.
+    if data.index < 0 || matches!(options.acks, Err(ErrorCode::InvalidRequiredAcks)) {
+        check_topic(&client.session, Operation::Write, topic)?;
+    }
     let acks = options.acks?;
     let partition = partition(data.index)?;
     let records = data.records.unwrap_or_default();
@@ -256,6 +264,7 @@ pub(crate) async fn init_producer_id(
             producer_epoch: 0,
             ..InitProducerIdResponse::default()
         },
+        Err(error) if error.reason == Reason::ClusterForbidden => error_response((&error).into()),
         Err(error) => {
             tracing::info!(%error, "no producer id could be assigned");
             error_response(ErrorCode::CoordinatorNotAvailable)

@@ -2,7 +2,8 @@
 
 use std::sync::Arc;
 
-use quipu_broker::api::{Quota, QuotaChange};
+use quipu_broker::api::{Quota, QuotaChange, QuotaUser, Resource};
+use quipu_model::acl::Operation;
 
 use super::api_error;
 use crate::{
@@ -25,10 +26,13 @@ use crate::{
     },
 };
 
-/// The entity type that can have quotas.
+const USER: &str = "user";
 const CLIENT_ID: &str = "client-id";
-/// Entity types that can have quotas in Kafka, but not in Quipu.
-const UNSUPPORTED_ENTITY_TYPES: [&str; 2] = ["user", "ip"];
+/// An entity type that can have quotas in Kafka, but not in Quipu.
+const IP: &str = "ip";
+const MATCH_NAME: i8 = 0;
+const MATCH_DEFAULT: i8 = 1;
+const MATCH_ANY: i8 = 2;
 const PRODUCER_BYTE_RATE: &str = "producer_byte_rate";
 const CONSUMER_BYTE_RATE: &str = "consumer_byte_rate";
 
@@ -47,10 +51,10 @@ pub(crate) async fn describe_client_quotas(
     _version: i16,
 ) -> DescribeClientQuotasResponse {
     let quotas = client.session.quotas().map_err(api_error);
-    match quotas.and_then(|quotas| Ok((quotas, filter(&request)?))) {
-        Ok((quotas, quota_filter)) => {
+    match quotas.and_then(|quotas| check_filter(&request).map(|()| quotas)) {
+        Ok(quotas) => {
             let quotas = quotas.into_iter();
-            let quotas = quotas.filter(|quota| quota_filter.matches(quota.client_id.as_deref()));
+            let quotas = quotas.filter(|quota| is_selected(&request, quota));
             DescribeClientQuotasResponse {
                 error_message: None,
                 entries: Some(quotas.map(described).collect()),
@@ -66,78 +70,56 @@ pub(crate) async fn describe_client_quotas(
     }
 }
 
-/// The quotas that a request selects.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum QuotaFilter<'a> {
-    Named(&'a str),
-    Default,
-    All,
-    None,
+/// Returns the types and names of a quota's entity. The name of a default is `None`.
+fn entity(quota: &Quota) -> impl Iterator<Item = (&str, Option<&str>)> {
+    let user = quota.user.as_ref();
+    let has_client_id = user.is_none_or(|user| user.per_client_id);
+    let client_id = has_client_id.then_some((CLIENT_ID, quota.client_id.as_deref()));
+    user.map(|user| (USER, user.name.as_deref()))
+        .into_iter()
+        .chain(client_id)
 }
 
-impl QuotaFilter<'_> {
-    fn matches(self, client_id: Option<&str>) -> bool {
-        match self {
-            Self::Named(name) => client_id == Some(name),
-            Self::Default => client_id.is_none(),
-            Self::All => true,
-            Self::None => false,
-        }
-    }
+/// Returns whether a quota matches all components of a valid filter. A strict filter also excludes
+/// quotas with other entity types.
+fn is_selected(request: &DescribeClientQuotasRequest, quota: &Quota) -> bool {
+    let matches = |component: &ComponentData| {
+        entity(quota).any(|(kind, name)| {
+            kind == &*component.entity_type
+                && (component.match_type == MATCH_ANY || component.r#match.as_deref() == name)
+        })
+    };
+    request.components.iter().all(matches)
+        && (!request.strict || entity(quota).count() == request.components.len())
 }
 
-/// Returns the components of the request with this entity type.
-fn components_of_type<'a>(
-    request: &'a DescribeClientQuotasRequest,
-    kind: &'a str,
-) -> impl Iterator<Item = &'a ComponentData> {
-    let components = request.components.iter();
-    components.filter(move |component| &*component.entity_type == kind)
-}
-
-/// Parses the filter of a request.
+/// Checks the filter of a request.
 ///
 /// # Errors
 /// Returns an error if the request is contradictory or contains an unknown entity type.
-fn filter(request: &DescribeClientQuotasRequest) -> Result<QuotaFilter<'_>, ApiError> {
+fn check_filter(request: &DescribeClientQuotasRequest) -> Result<(), ApiError> {
     for component in &request.components {
         let kind = &*component.entity_type;
-        if kind != CLIENT_ID && !UNSUPPORTED_ENTITY_TYPES.contains(&kind) {
+        if ![USER, CLIENT_ID, IP].contains(&kind) {
             let line = format!(
-                "{:?} is not a supported entity type: use {CLIENT_ID}",
+                "{:?} is not a supported entity type: use {USER} or {CLIENT_ID}",
                 truncate(kind)
             );
             return Err((ErrorCode::UnsupportedVersion, line));
         }
-        if components_of_type(request, kind).count() > 1 {
+        let components = request.components.iter();
+        if components.filter(|it| &*it.entity_type == kind).count() > 1 {
             return Err(invalid_request(format!("{kind} occurs more than once")));
         }
+        match (component.match_type, &component.r#match) {
+            (MATCH_NAME, Some(_)) | (MATCH_DEFAULT | MATCH_ANY, None) => {}
+            (kind, _) => {
+                let line = format!("match type {kind} is unknown or does not fit the match value");
+                return Err(invalid_request(line));
+            }
+        }
     }
-    let quota_filter = match components_of_type(request, CLIENT_ID).next() {
-        Some(component) => parse_match(component)?,
-        None if request.strict => QuotaFilter::None,
-        None => QuotaFilter::All,
-    };
-    // Quotas for a combination of client id and user or address do not exist.
-    let others = UNSUPPORTED_ENTITY_TYPES
-        .iter()
-        .any(|other| components_of_type(request, other).next().is_some());
-    Ok(if others {
-        QuotaFilter::None
-    } else {
-        quota_filter
-    })
-}
-
-fn parse_match(component: &ComponentData) -> Result<QuotaFilter<'_>, ApiError> {
-    match (component.match_type, &component.r#match) {
-        (0, Some(name)) => Ok(QuotaFilter::Named(name)),
-        (1, None) => Ok(QuotaFilter::Default),
-        (2, None) => Ok(QuotaFilter::All),
-        (kind, _) => Err(invalid_request(format!(
-            "match type {kind} is unknown or does not fit the match value"
-        ))),
-    }
+    Ok(())
 }
 
 fn described(quota: Quota) -> Described {
@@ -152,10 +134,12 @@ fn described(quota: Quota) -> Described {
         value(CONSUMER_BYTE_RATE, quota.fetch_bytes_per_second),
     ];
     Described {
-        entity: vec![DescribedEntity {
-            entity_type: CLIENT_ID.into(),
-            entity_name: quota.client_id.map(Text::from),
-        }],
+        entity: entity(&quota)
+            .map(|(kind, name)| DescribedEntity {
+                entity_type: kind.into(),
+                entity_name: name.map(Text::from),
+            })
+            .collect(),
         values: values.into_iter().flatten().collect(),
     }
 }
@@ -190,6 +174,10 @@ pub(crate) async fn alter_client_quotas(
 }
 
 async fn alter(client: &Client, entry: &EntryData, validate_only: bool) -> Result<(), ApiError> {
+    client
+        .session
+        .check(Operation::AlterConfigs, Resource::Cluster)
+        .map_err(api_error)?;
     let change = change(entry)?;
     let altered = match validate_only {
         true => client.session.check_quota(change),
@@ -201,17 +189,22 @@ async fn alter(client: &Client, entry: &EntryData, validate_only: bool) -> Resul
 /// Parses a change of a quota.
 ///
 /// # Errors
-/// Returns an error if the entity is not a client id or the rate is invalid.
+/// Returns an error if the entity or the rate is invalid.
 fn change(entry: &EntryData) -> Result<QuotaChange, ApiError> {
-    let entity = match &entry.entity[..] {
-        [entity] if &*entity.entity_type == CLIENT_ID => entity,
-        _ => {
-            let line = format!("a quota must name exactly one {CLIENT_ID}, or its default");
-            return Err(invalid_request(line));
-        }
-    };
+    let [user, client_id] = [USER, CLIENT_ID].map(|kind| {
+        let found = entry.entity.iter().find(|it| &*it.entity_type == kind);
+        found.map(|it| it.entity_name.as_deref().map(str::to_owned))
+    });
+    if entry.entity.is_empty() || user.iter().chain(&client_id).count() != entry.entity.len() {
+        let line = format!("a quota must name one {USER}, one {CLIENT_ID}, or one of each");
+        return Err(invalid_request(line));
+    }
     let mut change = QuotaChange {
-        client_id: entity.entity_name.as_ref().map(|name| name.to_string()),
+        user: user.map(|name| QuotaUser {
+            name,
+            per_client_id: client_id.is_some(),
+        }),
+        client_id: client_id.flatten(),
         ..QuotaChange::default()
     };
     for op in &entry.ops {
@@ -275,31 +268,34 @@ mod tests {
 
     #[test]
     fn quota_filters_match_as_in_kafka() {
-        for (components, strict, quota_filter) in [
-            (vec![], false, QuotaFilter::All),
-            (vec![], true, QuotaFilter::None),
-            (
-                vec![component(CLIENT_ID, 0, Some("a"))],
-                true,
-                QuotaFilter::Named("a"),
-            ),
-            (
-                vec![component(CLIENT_ID, 1, None)],
-                false,
-                QuotaFilter::Default,
-            ),
-            (vec![component(CLIENT_ID, 2, None)], true, QuotaFilter::All),
-            (vec![component("user", 2, None)], false, QuotaFilter::None),
-            (
-                vec![component(CLIENT_ID, 2, None), component("ip", 1, None)],
-                false,
-                QuotaFilter::None,
-            ),
+        let quotas = [&[CLIENT_ID][..], &[USER], &[CLIENT_ID, USER]].map(|kinds| {
+            let change = change(&entry(kinds, CONSUMER_BYTE_RATE, 5.0)).unwrap();
+            Quota {
+                user: change.user,
+                client_id: change.client_id,
+                ..Quota::default()
+            }
+        });
+        let quotas = [&quotas[..], &[Quota::default()]].concat();
+        let any = |kind| component(kind, MATCH_ANY, None);
+        let named = |kind, name| component(kind, MATCH_NAME, Some(name));
+        for (components, strict, expected) in [
+            (vec![], false, &[0, 1, 2, 3][..]),
+            (vec![], true, &[]),
+            (vec![named(CLIENT_ID, "a")], true, &[0]),
+            (vec![named(CLIENT_ID, "a")], false, &[0, 2]),
+            (vec![component(CLIENT_ID, MATCH_DEFAULT, None)], false, &[3]),
+            (vec![any(CLIENT_ID)], true, &[0, 3]),
+            (vec![any(USER)], false, &[1, 2]),
+            (vec![named(USER, "a")], true, &[1]),
+            (vec![named(USER, "b")], false, &[]),
+            (vec![any(USER), any(CLIENT_ID)], true, &[2]),
+            (vec![any(CLIENT_ID), any(IP)], false, &[]),
         ] {
-            assert_eq!(
-                filter(&describe_request(components, strict)),
-                Ok(quota_filter)
-            );
+            let request = describe_request(components, strict);
+            assert_eq!(check_filter(&request), Ok(()));
+            let selected = (0..4).filter(|index| is_selected(&request, &quotas[*index]));
+            assert_eq!(selected.collect::<Vec<_>>(), expected);
         }
         for components in [
             vec![component("colour", 2, None)],
@@ -307,7 +303,7 @@ mod tests {
             vec![component(CLIENT_ID, 9, None)],
             vec![component(CLIENT_ID, 2, None), component(CLIENT_ID, 1, None)],
         ] {
-            assert!(filter(&describe_request(components, false)).is_err());
+            assert!(check_filter(&describe_request(components, false)).is_err());
         }
     }
 
@@ -332,8 +328,8 @@ mod tests {
         assert_eq!(made.fetch_bytes_per_second, Some(5));
         for (kinds, key, value) in [
             (&[][..], CONSUMER_BYTE_RATE, 5.0),
-            (&["user"][..], CONSUMER_BYTE_RATE, 5.0),
-            (&["user", CLIENT_ID][..], CONSUMER_BYTE_RATE, 5.0),
+            (&[IP][..], CONSUMER_BYTE_RATE, 5.0),
+            (&[USER, USER][..], CONSUMER_BYTE_RATE, 5.0),
             (&[CLIENT_ID][..], "request_percentage", 5.0),
             (&[CLIENT_ID][..], PRODUCER_BYTE_RATE, 0.0),
             (&[CLIENT_ID][..], PRODUCER_BYTE_RATE, 1.5),

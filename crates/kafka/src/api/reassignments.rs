@@ -3,9 +3,9 @@
 use std::sync::Arc;
 
 use quipu_broker::api::PartitionDescription;
-use quipu_model::NodeId;
+use quipu_model::{NodeId, acl::Operation};
 
-use super::{api_error, broker_id, partition};
+use super::{api_error, broker_id, check_cluster, error_fields, partition};
 use crate::{
     client::Client,
     error::ErrorCode,
@@ -39,7 +39,7 @@ const PREFERRED: i8 = 0;
 
 /// Returns all topics that are not internal, with their partition numbers.
 fn all_partitions(client: &Arc<Client>) -> Vec<(Text, Vec<i32>)> {
-    let topics = client.session.topics().unwrap_or_default();
+    let topics = client.session.cluster_topics().unwrap_or_default();
     topics
         .iter()
         .filter(|topic| !topic.name.is_internal())
@@ -60,7 +60,10 @@ fn describe(
         (ErrorCode::UnknownTopicOrPartition, line)
     };
     let number = partition(index).map_err(|_| unknown())?;
-    let (_, partitions) = client.session.describe_topic(topic).map_err(api_error)?;
+    let partitions = client
+        .session
+        .cluster_partitions(topic)
+        .map_err(api_error)?;
     let mut partitions = partitions.into_iter();
     partitions
         .find(|partition| partition.partition == number)
@@ -72,12 +75,14 @@ pub(crate) async fn elect_leaders(
     request: ElectLeadersRequest,
     _version: i16,
 ) -> ElectLeadersResponse {
+    let allowed = check_cluster(&client.session, Operation::Alter);
     let everywhere = request.topic_partitions.is_none();
     let requested = match request.topic_partitions {
         Some(topics) => topics
             .into_iter()
             .map(|topic| (topic.topic, topic.partitions))
             .collect(),
+        None if allowed.is_err() => Vec::new(),
         None => all_partitions(client),
     };
     let mut results = Vec::new();
@@ -85,6 +90,7 @@ pub(crate) async fn elect_leaders(
         let mut partition_result = Vec::new();
         for index in partitions {
             let elected = match request.election_type {
+                _ if allowed.is_err() => allowed.clone(),
                 PREFERRED => elect(client, &topic, index).await,
                 _ => Err((
                     ErrorCode::EligibleLeadersNotAvailable,
@@ -95,6 +101,8 @@ pub(crate) async fn elect_leaders(
                 Ok(()) => (ErrorCode::None, None),
                 // If the request includes all partitions, only those with a change are reported.
                 Err((ErrorCode::ElectionNotNeeded, _)) if everywhere => continue,
+                // A client without rights must not get a long message for every four bytes.
+                Err((error, _)) if allowed.is_err() => (error, None),
                 Err((error, message)) => (error, Some(message.into())),
             };
             partition_result.push(PartitionResult {
@@ -109,6 +117,7 @@ pub(crate) async fn elect_leaders(
         });
     }
     ElectLeadersResponse {
+        error_code: error_fields(&allowed).0,
         replica_election_results: results,
         ..ElectLeadersResponse::default()
     }
@@ -145,19 +154,20 @@ pub(crate) async fn alter_partition_reassignments(
     request: AlterPartitionReassignmentsRequest,
     _version: i16,
 ) -> AlterPartitionReassignmentsResponse {
+    let allowed = check_cluster(&client.session, Operation::Alter);
     let mut responses = Vec::with_capacity(request.topics.len());
     for topic in request.topics {
         let mut partitions = Vec::with_capacity(topic.partitions.len());
         for requested in topic.partitions {
             let index = requested.partition_index;
-            let (error, message) = match reassign(client, &topic.name, requested).await {
-                Ok(()) => (ErrorCode::None, None),
-                Err((error, message)) => (error, Some(message.into())),
+            let (error_code, error_message) = match &allowed {
+                Ok(()) => error_fields(&reassign(client, &topic.name, requested).await),
+                Err((error, _)) => (error.code(), None),
             };
             partitions.push(ReassignablePartitionResponse {
                 partition_index: index,
-                error_code: error.code(),
-                error_message: message,
+                error_code,
+                error_message,
             });
         }
         responses.push(ReassignableTopicResponse {
@@ -165,8 +175,10 @@ pub(crate) async fn alter_partition_reassignments(
             partitions,
         });
     }
+    let (error_code, error_message) = error_fields(&allowed);
     AlterPartitionReassignmentsResponse {
-        error_message: None,
+        error_code,
+        error_message,
         responses,
         ..AlterPartitionReassignmentsResponse::default()
     }
@@ -219,6 +231,13 @@ pub(crate) async fn list_partition_reassignments(
     request: ListPartitionReassignmentsRequest,
     _version: i16,
 ) -> ListPartitionReassignmentsResponse {
+    if let Err((error, message)) = check_cluster(&client.session, Operation::Describe) {
+        return ListPartitionReassignmentsResponse {
+            error_code: error.code(),
+            error_message: Some(message.into()),
+            ..ListPartitionReassignmentsResponse::default()
+        };
+    }
     let requested = match request.topics {
         Some(topics) => topics
             .into_iter()
@@ -228,7 +247,7 @@ pub(crate) async fn list_partition_reassignments(
     };
     let mut topics = Vec::new();
     for (name, indexes) in requested {
-        let Ok((_, partitions)) = client.session.describe_topic(&name) else {
+        let Ok(partitions) = client.session.cluster_partitions(&name) else {
             continue;
         };
         let moving = partitions.iter().filter(|partition| {

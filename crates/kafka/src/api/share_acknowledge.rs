@@ -12,9 +12,12 @@ use quipu_broker::{
         QueueRequestError, SessionEnd,
     },
 };
-use quipu_model::{Offset, PartitionId, PartitionKey, TopicId};
+use quipu_model::{Offset, PartitionId, PartitionKey, TopicId, acl::Operation};
 
-use super::{broker_id, groups::group, metadata::endpoints, milliseconds, topic_name_by_id};
+use super::{
+    broker_id, groups::authorized_group, invalid_request, metadata::endpoints, milliseconds,
+    topic_name_by_id,
+};
 use crate::{
     client::Client,
     error::ErrorCode,
@@ -48,7 +51,9 @@ impl From<BrokerError> for PartitionError {
     fn from(error: BrokerError) -> Self {
         Self {
             code: match ErrorCode::from(&error) {
-                code @ (ErrorCode::UnknownTopicOrPartition | ErrorCode::KafkaStorageError) => code,
+                code @ (ErrorCode::UnknownTopicOrPartition
+                | ErrorCode::KafkaStorageError
+                | ErrorCode::TopicAuthorizationFailed) => code,
                 // The client finds the leader again and retries.
                 _ => ErrorCode::NotLeaderOrFollower,
             },
@@ -60,9 +65,13 @@ impl From<BrokerError> for PartitionError {
 
 impl From<ErrorCode> for PartitionError {
     fn from(code: ErrorCode) -> Self {
+        let message = match code {
+            ErrorCode::TopicAuthorizationFailed => "the client is not authorized to read the topic",
+            _ => "the partition does not exist",
+        };
         Self {
             code,
-            message: "the partition does not exist".to_owned(),
+            message: message.to_owned(),
             leader: -1,
         }
     }
@@ -83,15 +92,14 @@ impl From<QueueRequestError> for PartitionError {
     }
 }
 
-pub(super) fn invalid_request(message: &str) -> ApiError {
-    (ErrorCode::InvalidRequest, message.to_owned())
-}
-
 /// Adds a message to an error of a share session.
 pub(super) fn session_error(error: ErrorCode) -> ApiError {
     let message = match error {
         ErrorCode::ShareSessionLimitReached => {
             "the broker has too many share sessions, or the session has too many partitions"
+        }
+        ErrorCode::GroupAuthorizationFailed => {
+            "the member belongs to another user: use another member id"
         }
         _ => "open another share session",
     };
@@ -101,13 +109,17 @@ pub(super) fn session_error(error: ErrorCode) -> ApiError {
 /// Returns the key of a request's session.
 ///
 /// # Errors
-/// Returns an error if the group or the member is missing or invalid.
+/// Returns an error if the group or the member is invalid, or the client may not read the group.
 pub(super) fn session_key(
+    client: &Client,
     group_id: &Option<Text>,
     member_id: &Option<Text>,
 ) -> Result<SessionKey, ApiError> {
-    let group: Result<GroupId, _> = group(group_id.as_deref().unwrap_or_default());
-    let group = group.map_err(|error| (error, "the group id is invalid".to_owned()))?;
+    let group = authorized_group(
+        client,
+        Operation::Read,
+        group_id.as_deref().unwrap_or_default(),
+    )?;
     let member = MemberId::new(member_id.as_deref().unwrap_or_default());
     let member = member.map_err(|error| invalid_request(&error.to_string()))?;
     Ok((group, member))
@@ -196,7 +208,7 @@ pub(super) async fn acknowledge_all(
 ) -> BTreeMap<PartitionKey, Acknowledged> {
     let acknowledging = acknowledgements.into_iter().map(async |(key, given)| {
         let acknowledged = async {
-            let topic = topic_name_by_id(&client.session, key.topic.as_bytes())?;
+            let topic = topic_name_by_id(&client.session, Operation::Read, key.topic.as_bytes())?;
             check_renewal(client, group, &given)?;
             let partition = (&*topic, key.partition);
             let acknowledging = client.session.acknowledge(group, member, partition, given);
@@ -215,7 +227,9 @@ impl Client {
         key: &SessionKey,
         partitions: BTreeSet<PartitionKey>,
     ) -> Result<(), ErrorCode> {
-        let replaced = self.share_sessions.open(key, self.connection, partitions)?;
+        let replaced = self
+            .share_sessions
+            .open(key, self.user(), self.connection, partitions)?;
         // The member has lost the records that it received in an earlier session.
         self.return_records(key, replaced, SessionEnd::Lost).await;
         Ok(())
@@ -227,7 +241,7 @@ impl Client {
         key: &SessionKey,
         acknowledgements: BTreeMap<PartitionKey, Vec<Acknowledgement>>,
     ) -> Result<BTreeMap<PartitionKey, Acknowledged>, ErrorCode> {
-        let used = self.share_sessions.close(key)?;
+        let used = self.share_sessions.close(key, self.user())?;
         let acknowledged = acknowledge_all(self, key, acknowledgements).await;
         self.return_records(key, used, SessionEnd::Closed).await;
         Ok(acknowledged)
@@ -273,7 +287,7 @@ async fn acknowledge(
     client: &Arc<Client>,
     request: ShareAcknowledgeRequest,
 ) -> Result<ShareAcknowledgeResponse, ApiError> {
-    let key = session_key(&request.group_id, &request.member_id)?;
+    let key = session_key(client, &request.group_id, &request.member_id)?;
     let mut acknowledgements = BTreeMap::new();
     for topic in &request.topics {
         for partition in &topic.partitions {
@@ -294,9 +308,10 @@ async fn acknowledge(
         }
         epoch => {
             let (added, forgotten) = (BTreeSet::new(), BTreeSet::new());
-            let advanced = client
-                .share_sessions
-                .advance(&key, epoch, added, &forgotten);
+            let advanced =
+                client
+                    .share_sessions
+                    .advance(&key, client.user(), epoch, added, &forgotten);
             advanced.map_err(session_error)?;
             acknowledge_all(client, &key, acknowledgements).await
         }

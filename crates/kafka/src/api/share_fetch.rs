@@ -8,21 +8,23 @@ use std::{
 
 use futures::{StreamExt, stream::FuturesUnordered};
 use quipu_broker::api::{AcquireMode, Acquired, Receive, Received};
-use quipu_model::PartitionKey;
+use quipu_model::{PartitionKey, acl::Operation};
 use tokio::time::Instant;
 
 use super::{
+    invalid_request,
     metadata::endpoints,
     milliseconds,
     share_acknowledge::{
-        Acknowledged, PartitionError, acknowledge_all, invalid_request, parse_acknowledgements,
-        partition_key, session_error, session_key,
+        Acknowledged, PartitionError, acknowledge_all, parse_acknowledgements, partition_key,
+        session_error, session_key,
     },
     topic_name_by_id,
 };
 use crate::{
-    client::{Client, Outcome},
+    client::Client,
     error::ErrorCode,
+    reply::Outcome,
     settings::ApiError,
     share_sessions::{FINAL_EPOCH, INITIAL_EPOCH, SessionKey},
     wire::{
@@ -78,7 +80,7 @@ async fn fetch(
     let deadline = Instant::now() + wait.min(MAX_WAIT);
     let max_bytes = client.session.max_fetch_bytes();
     let limits = limits(&request, max_bytes);
-    let key = session_key(&request.group_id, &request.member_id)?;
+    let key = session_key(client, &request.group_id, &request.member_id)?;
     if request.is_renew_ack && (limits.records > 0 || limits.bytes > 0) {
         return Err(invalid_request(
             "a request that renews locks must not fetch records",
@@ -164,7 +166,7 @@ async fn continue_session(
         }
         epoch => {
             let sessions = &client.share_sessions;
-            let partitions = sessions.advance(key, epoch, requested, &forgotten);
+            let partitions = sessions.advance(key, client.user(), epoch, requested, &forgotten);
             let partitions = partitions.map_err(session_error)?;
             let acknowledged = acknowledge_all(client, key, acknowledgements).await;
             Ok((acknowledged, partitions))
@@ -183,7 +185,7 @@ async fn receive_until(
     let names = partitions.iter().map(|key| {
         (
             *key,
-            topic_name_by_id(&client.session, key.topic.as_bytes()),
+            topic_name_by_id(&client.session, Operation::Read, key.topic.as_bytes()),
         )
     });
     let names: Vec<_> = names.collect();
@@ -212,6 +214,10 @@ async fn receive_until(
             Some(()) = changes.next() => {}
             () = tokio::time::sleep_until(deadline) => {}
             () = &mut stopping => return fetched,
+        }
+        // An empty response lets the client renew its session without an error.
+        if !client.is_authenticated() {
+            return Vec::new();
         }
     }
 }

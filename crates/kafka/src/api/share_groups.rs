@@ -3,15 +3,15 @@
 use std::sync::Arc;
 
 use quipu_broker::api::{
-    GroupDescription, GroupError, GroupKind, MemberId, MemberView, ShareHeartbeat,
+    GroupDescription, GroupError, GroupKind, GroupSummary, MemberId, MemberView, ShareHeartbeat,
 };
 use quipu_model::PartitionKey;
 
 use super::{
-    consumer_groups::{api_error, by_topic, describe, epoch, invalid_request},
+    consumer_groups::{api_error, by_topic, describe, epoch, heartbeat_group},
     groups::{copy_text, group, state},
-    milliseconds,
-    operations::{GROUP_OPERATIONS, operations_if_requested},
+    invalid_request, milliseconds,
+    operations::group_operations,
 };
 use crate::{
     client::Client,
@@ -56,8 +56,7 @@ async fn heartbeat(
     client: &Arc<Client>,
     request: ShareGroupHeartbeatRequest,
 ) -> Result<ShareGroupHeartbeatResponse, ApiError> {
-    let group = group(&request.group_id)
-        .map_err(|_| invalid_request("the group id must have 1 to 255 bytes"))?;
+    let group = heartbeat_group(client, &request.group_id)?;
     let member = MemberId::new(&request.member_id);
     let member = member
         .ok()
@@ -121,8 +120,8 @@ pub(crate) async fn share_group_describe(
         };
         let requested = request.include_authorized_operations && described.error_code == 0;
         groups.push(DescribedGroup {
+            authorized_operations: group_operations(&client.session, requested, &name),
             group_id: name,
-            authorized_operations: operations_if_requested(requested, GROUP_OPERATIONS),
             ..described
         });
     }
@@ -174,16 +173,29 @@ fn assignment(client: &Client, partitions: &[PartitionKey]) -> described::Assign
     }
 }
 
+/// Returns the summary of a share group.
+///
+/// # Errors
+/// Returns an error if the group does not exist or is of another kind.
+pub(super) async fn share_group(client: &Client, name: &str) -> Result<GroupSummary, ApiError> {
+    let group = group(name).map_err(|error| (error, "the group does not exist".to_owned()))?;
+    let summary = client.session.group_summary(group).await;
+    match summary.map_err(api_error)? {
+        summary if summary.kind == GroupKind::Share => Ok(summary),
+        other => Err(api_error(GroupError::KindMismatch(other.group).into())),
+    }
+}
+
 /// Checks that a group is a share group without members.
 ///
 /// # Errors
 /// Returns an error if it is not.
 pub(super) async fn check_empty(client: &Client, name: &str) -> Result<(), ApiError> {
-    let described = describe(client, name, GroupKind::Share).await?;
-    match described.summary.members {
+    let summary = share_group(client, name).await?;
+    match summary.members {
         0 => Ok(()),
         _ => {
-            let error = GroupError::NotEmpty(described.summary.group);
+            let error = GroupError::NotEmpty(summary.group);
             Err((ErrorCode::NonEmptyGroup, error.to_string()))
         }
     }

@@ -5,15 +5,15 @@ use std::{collections::BTreeMap, sync::Arc};
 
 use quipu_broker::{
     BrokerError,
-    api::{GroupKind, ManagedOffsets, QueueAction, Topic},
+    api::{GroupId, ManagedOffsets, QueueAction, Resource, Topic},
 };
-use quipu_model::{Offset, PartitionId, PartitionKey};
+use quipu_model::{Offset, PartitionId, PartitionKey, acl::Operation};
 
 use super::{
     api_error,
-    consumer_groups::{api_error as group_error, describe},
-    groups::group,
-    share_groups::check_empty,
+    consumer_groups::api_error as group_error,
+    groups::{authorized_group, group},
+    share_groups::{check_empty, share_group},
 };
 use crate::{
     client::Client,
@@ -90,8 +90,7 @@ async fn describe_offsets(
     client: &Client,
     request: DescribeShareGroupOffsetsRequestGroup,
 ) -> Result<Vec<DescribeShareGroupOffsetsResponseTopic>, ApiError> {
-    let described = describe(client, &request.group_id, GroupKind::Share).await?;
-    let group = described.summary.group;
+    let group = share_group(client, &request.group_id).await?.group;
     let is_named = request.topics.is_some();
     let requested: Vec<(Text, Option<Vec<i32>>)> = match request.topics {
         Some(topics) => {
@@ -109,18 +108,16 @@ async fn describe_offsets(
     };
     let mut topics = Vec::with_capacity(requested.len());
     for (topic_name, partitions) in requested {
-        let known = client.session.describe_topic(&topic_name).ok();
-        let Some((topic, _)) = known else {
-            let partitions = partitions.unwrap_or_default().into_iter();
-            let unknown = ErrorCode::UnknownTopicOrPartition;
-            topics.push(DescribeShareGroupOffsetsResponseTopic {
-                topic_name,
-                partitions: partitions
-                    .map(|index| error_partition(index, unknown, "the topic does not exist"))
-                    .collect(),
-                ..DescribeShareGroupOffsetsResponseTopic::default()
-            });
-            continue;
+        let topic = match client.session.topic_for(Operation::Describe, &topic_name) {
+            Ok(topic) => topic,
+            Err(error) => {
+                topics.push(error_topic(
+                    topic_name,
+                    partitions.unwrap_or_default(),
+                    &error,
+                ));
+                continue;
+            }
         };
         let count = topic.assignments.len() as i32;
         let indexes = partitions.unwrap_or_else(|| (0..count).collect());
@@ -156,6 +153,24 @@ async fn describe_offsets(
         }
     }
     Ok(topics)
+}
+
+fn error_topic(
+    topic_name: Text,
+    indexes: Vec<i32>,
+    error: &BrokerError,
+) -> DescribeShareGroupOffsetsResponseTopic {
+    // The message is short, because each partition repeats it.
+    let (code, message) = match error_code(error) {
+        code @ ErrorCode::TopicAuthorizationFailed => (code, "not authorized"),
+        code => (code, "the topic does not exist"),
+    };
+    let partition = |index| error_partition(index, code, message);
+    DescribeShareGroupOffsetsResponseTopic {
+        topic_name,
+        partitions: indexes.into_iter().map(partition).collect(),
+        ..DescribeShareGroupOffsetsResponseTopic::default()
+    }
 }
 
 fn error_partition(
@@ -217,12 +232,17 @@ async fn alter_offsets(
     creating.await.map_err(group_error)?;
     let mut responses = Vec::with_capacity(request.topics.len());
     for topic in request.topics {
+        let name = &topic.topic_name;
+        let allowed = client.session.check(Operation::Read, Resource::Topic(name));
         let mut partitions = Vec::with_capacity(topic.partitions.len());
         for partition in topic.partitions {
             let index = partition.partition_index;
             let number = u32::try_from(index).unwrap_or(u32::MAX);
             let offset = Offset::new(u64::try_from(partition.start_offset).unwrap_or(0));
-            let altered = match client.session.partition_key(&topic.topic_name, number) {
+            let key = allowed
+                .clone()
+                .and_then(|()| client.session.partition_key(name, number));
+            let altered = match key {
                 Ok(key) => {
                     let actions = [(key, QueueAction::Reset(offset))];
                     let mut results = client.session.manage_queues(&group, &actions).await;
@@ -252,20 +272,26 @@ pub(crate) async fn delete_share_group_offsets(
     request: DeleteShareGroupOffsetsRequest,
     _version: i16,
 ) -> DeleteShareGroupOffsetsResponse {
-    if let Err((error, message)) = check_empty(client, &request.group_id).await {
-        return DeleteShareGroupOffsetsResponse {
-            error_code: error.code(),
-            error_message: Some(message.into()),
-            ..DeleteShareGroupOffsetsResponse::default()
-        };
-    }
+    let checking = async {
+        let group = authorized_group(client, Operation::Delete, &request.group_id)?;
+        check_empty(client, group.as_str()).await.map(|()| group)
+    };
+    let group = match checking.await {
+        Ok(group) => group,
+        Err((error, message)) => {
+            return DeleteShareGroupOffsetsResponse {
+                error_code: error.code(),
+                error_message: Some(message.into()),
+                ..DeleteShareGroupOffsetsResponse::default()
+            };
+        }
+    };
     let mut responses = Vec::with_capacity(request.topics.len());
     for topic in request.topics {
-        let known = client.session.describe_topic(&topic.topic_name);
+        let known = client.session.topic_for(Operation::Read, &topic.topic_name);
         let (topic_id, deleted) = match known {
-            Ok((known, _)) => {
-                let topics = [Arc::clone(&known)];
-                let deleted = delete_in_topics(client, &request.group_id, &topics).await;
+            Ok(known) => {
+                let deleted = delete_in_topic(client, &group, &known).await;
                 (*known.id.as_bytes(), deleted)
             }
             Err(error) => ([0; 16], Err(api_error(error))),
@@ -284,19 +310,13 @@ pub(crate) async fn delete_share_group_offsets(
     }
 }
 
-/// Deletes the state of a share group in all partitions of some topics.
-async fn delete_in_topics(
-    client: &Client,
-    group_id: &str,
-    topics: &[Arc<Topic>],
-) -> Result<(), ApiError> {
-    let group = group(group_id).map_err(|error| (error, String::new()))?;
-    let actions = topics.iter().flat_map(|topic| {
-        let numbers = 0..topic.assignments.len() as u32;
-        numbers.map(move |number| (key(topic, number), QueueAction::Delete))
-    });
-    let actions: Vec<_> = actions.collect();
-    let results = client.session.manage_queues(&group, &actions).await;
+/// Deletes the state of a share group in all partitions of a topic.
+async fn delete_in_topic(client: &Client, group: &GroupId, topic: &Topic) -> Result<(), ApiError> {
+    let numbers = 0..topic.assignments.len() as u32;
+    let actions: Vec<_> = numbers
+        .map(|number| (key(topic, number), QueueAction::Delete))
+        .collect();
+    let results = client.session.manage_queues(group, &actions).await;
     let deleted: Result<Vec<_>, _> = results.into_iter().collect();
     deleted
         .map(drop)
@@ -308,12 +328,14 @@ async fn delete_in_topics(
 ///
 /// # Errors
 /// Returns an error if the group has members, or if the leader of a partition does not answer.
-pub(super) async fn delete_share_state(client: &Client, group_id: &str) -> Result<(), ErrorCode> {
-    let deleted = match check_empty(client, group_id).await {
-        Ok(()) => delete_in_topics(client, group_id, &client.session.queue_topics()).await,
+pub(super) async fn delete_share_state(client: &Client, group: &GroupId) -> Result<(), ErrorCode> {
+    match check_empty(client, group.as_str()).await {
+        Ok(()) => {
+            let deleted = client.session.delete_queue_state(group).await;
+            deleted.map_err(|error| error_code(&error))
+        }
         // A group of another kind has no such state.
         Err((ErrorCode::GroupIdNotFound, _)) => Ok(()),
-        Err(error) => Err(error),
-    };
-    deleted.map_err(|(error, _)| error)
+        Err((error, _)) => Err(error),
+    }
 }

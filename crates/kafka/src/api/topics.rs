@@ -5,11 +5,13 @@ use std::{collections::BTreeSet, sync::Arc};
 use futures::{StreamExt, stream};
 use quipu_broker::{
     BrokerError, Reason,
-    api::{NewTopic, Topic},
+    api::{NewTopic, Resource, Topic},
 };
-use quipu_model::{NodeId, Offset};
+use quipu_model::{NodeId, Offset, acl::Operation};
 
-use super::{api_error, check_new_name, partition, reassignments::node_ids, topic_name_by_id};
+use super::{
+    api_error, check_new_name, check_topic, partition, reassignments::node_ids, topic_name_by_id,
+};
 use crate::{
     client::Client,
     error::ErrorCode,
@@ -56,7 +58,10 @@ pub(crate) async fn create_topics(
     let created = stream::iter(wanted).map(async |topic| {
         let name = topic.name.clone();
         let created = create(client, topic, request.validate_only).await;
-        created.unwrap_or_else(|error| error_result(name, error))
+        match created {
+            Ok(result) => visible_part(client, result),
+            Err(error) => error_result(name, error),
+        }
     });
     let mut topics: Vec<_> = created.buffered(MAX_CONCURRENT_CREATES).collect().await;
     let duplicates = duplicates.into_iter();
@@ -102,6 +107,21 @@ fn created(topic: &Topic) -> CreatableTopicResult {
         replication_factor: topic.replication_factor() as i16,
         error_message: None,
         configs: Some(settings.collect()),
+        ..CreatableTopicResult::default()
+    }
+}
+
+/// Removes the settings and the size of a new topic unless the client may describe its settings.
+fn visible_part(client: &Client, result: CreatableTopicResult) -> CreatableTopicResult {
+    let topic = Resource::Topic(&result.name);
+    if client.session.may(Operation::DescribeConfigs, topic) {
+        return result;
+    }
+    CreatableTopicResult {
+        name: result.name,
+        topic_id: result.topic_id,
+        error_message: None,
+        topic_config_error_code: ErrorCode::TopicAuthorizationFailed.code(),
         ..CreatableTopicResult::default()
     }
 }
@@ -254,14 +274,20 @@ pub(crate) async fn delete_topics(
 async fn delete(client: &Arc<Client>, topic: DeleteTopicState) -> DeletableTopicResult {
     let name = match topic.name {
         Some(name) => Ok(name),
-        None => topic_name_by_id(&client.session, &topic.topic_id),
+        None => topic_name_by_id(&client.session, Operation::Describe, &topic.topic_id),
     };
     let (name, result) = match name {
         Ok(name) => {
-            let deleted = client.session.delete_topic(&name).await;
+            let deleted = delete_by_name(client, &name).await;
             (Some(name), deleted.map_err(api_error))
         }
-        Err(error) => (None, Err((error, "no topic has this id".to_owned()))),
+        Err(error) => {
+            let message = match error {
+                ErrorCode::UnknownTopicId => "no topic has this id",
+                _ => "the client is not authorized to delete the topic",
+            };
+            (None, Err((error, message.to_owned())))
+        }
     };
     let (error, message) = match result {
         Ok(()) => (ErrorCode::None, None),
@@ -273,6 +299,20 @@ async fn delete(client: &Arc<Client>, topic: DeleteTopicState) -> DeletableTopic
         error_code: error.code(),
         error_message: message,
     }
+}
+
+async fn delete_by_name(client: &Client, name: &str) -> Result<(), BrokerError> {
+    let session = &client.session;
+    let deleted = session.delete_topic(name).await;
+    // As in Kafka, a client that may only describe the topic learns that it does not exist.
+    if deleted
+        .as_ref()
+        .is_err_and(|error| error.reason == Reason::TopicForbidden)
+        && session.may(Operation::Describe, Resource::Topic(name))
+    {
+        session.describe_topic(name)?;
+    }
+    deleted
 }
 
 pub(crate) async fn create_partitions(
@@ -303,9 +343,9 @@ async fn add_partitions(
     topic: &CreatePartitionsTopic,
     validate_only: bool,
 ) -> Result<(), ApiError> {
-    let (known, _) = client
+    let known = client
         .session
-        .describe_topic(&topic.name)
+        .topic_for(Operation::Alter, &topic.name)
         .map_err(api_error)?;
     let count = u32::try_from(topic.count).unwrap_or(0);
     if (count as usize) <= known.assignments.len() {
@@ -373,6 +413,7 @@ async fn delete_before(
     index: i32,
     offset: i64,
 ) -> Result<Offset, ErrorCode> {
+    check_topic(&client.session, Operation::Delete, topic)?;
     let partition = partition(index)?;
     let before = match offset {
         ALL_RECORDS => None,

@@ -1,9 +1,14 @@
 //! ApiVersions.
 
+use std::net::SocketAddr;
+
+use quipu_broker::api::BrokerApi;
+use tokio::time::Instant;
+
 use super::broker_id;
 use crate::{
-    client::Client,
     error::ErrorCode,
+    log_limit::LogLimit,
     wire::{
         Text,
         messages::{
@@ -26,6 +31,9 @@ const UNSUPPORTED_VERSION_MARKER: &str = "\0";
 /// partitions, and for share groups.
 const FEATURES: [(&str, i16); 2] = [("group.version", 1), ("share.version", 2)];
 
+/// The request needs no authentication, so the log is limited.
+static WRONG_DESTINATIONS: LogLimit = LogLimit::new();
+
 /// Creates the request that represents an unsupported version.
 pub(crate) fn unsupported_version_request() -> ApiVersionsRequest {
     ApiVersionsRequest {
@@ -41,16 +49,17 @@ pub(crate) fn unsupported_version_request() -> ApiVersionsRequest {
 /// # Errors
 /// Returns `REBOOTSTRAP_REQUIRED` for another broker or cluster. The client then starts again from
 /// its bootstrap servers.
-fn check_destination(client: &Client, request: &ApiVersionsRequest) -> Result<(), ErrorCode> {
+fn check_destination(api: &BrokerApi, request: &ApiVersionsRequest) -> Result<(), ErrorCode> {
     let (cluster, node) = match (&request.cluster_id, request.node_id) {
         (None, UNKNOWN_NODE) => return Ok(()),
         (None, _) | (_, UNKNOWN_NODE) => return Err(ErrorCode::InvalidRequest),
         (Some(cluster), node) => (cluster, node),
     };
-    let own = client.session.cluster().cluster_id;
     // The cluster has no id until its first nodes have formed it.
-    let is_other = !own.is_empty() && **cluster != *own;
-    match is_other || node != broker_id(client.session.node()) {
+    let is_other = api
+        .cluster_id()
+        .is_some_and(|own| **cluster != own.to_string());
+    match is_other || node != broker_id(api.node()) {
         true => Err(ErrorCode::RebootstrapRequired),
         false => Ok(()),
     }
@@ -58,15 +67,19 @@ fn check_destination(client: &Client, request: &ApiVersionsRequest) -> Result<()
 
 /// `supported` contains the API key, the first version and the last version of each request.
 pub(crate) fn api_versions(
-    client: &Client,
+    api: &BrokerApi,
+    peer: SocketAddr,
     request: &ApiVersionsRequest,
     supported: &[(i16, i16, i16)],
 ) -> ApiVersionsResponse {
-    if let Err(error) = check_destination(client, request) {
-        tracing::info!(
-            peer = %client.peer, cluster_id = ?request.cluster_id, node = request.node_id,
-            "a Kafka client expects another broker: it must reconnect to its bootstrap servers"
-        );
+    if let Err(error) = check_destination(api, request) {
+        if WRONG_DESTINATIONS.allows(Instant::now()) {
+            let cluster_id = format!("{:.64}", request.cluster_id.as_deref().unwrap_or_default());
+            tracing::info!(
+                %peer, ?cluster_id, node = request.node_id,
+                "a Kafka client expects another broker: it must reconnect to its bootstrap servers"
+            );
+        }
         return ApiVersionsResponse {
             error_code: error.code(),
             ..ApiVersionsResponse::default()
@@ -77,7 +90,7 @@ pub(crate) fn api_versions(
         "" => ErrorCode::None,
         name => {
             let version = &*request.client_software_version;
-            tracing::debug!(peer = %client.peer, client_software_name = name, client_software_version = version, "a Kafka client connected");
+            tracing::debug!(%peer, client_software_name = name, client_software_version = version, "a Kafka client connected");
             ErrorCode::None
         }
     };

@@ -56,6 +56,18 @@ impl From<String> for Text {
     }
 }
 
+/// The client's side of a supported request.
+#[cfg(test)]
+pub(crate) trait Call: Default {
+    type Response: fmt::Debug;
+    const NAME: &str;
+    /// The API key, the first and the last version, and the first flexible version.
+    const API: (i16, (i16, i16), i16);
+
+    fn write(&self, writer: &mut Writer, version: i16);
+    fn read(reader: &mut Reader, version: i16) -> Result<Self::Response, DecodeError>;
+}
+
 /// The generated messages, each in its own module.
 #[allow(
     dead_code,

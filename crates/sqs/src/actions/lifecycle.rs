@@ -14,6 +14,7 @@ use crate::{
     error::{Code, Result, invalid},
     params::{IDENTIFIER_RULE, Params, is_identifier},
     queue::{Caller, FIFO_SUFFIX, OWNED_TOPIC, Queue, label},
+    rights::Rights,
 };
 
 const MAX_NAME_BYTES: usize = 80;
@@ -25,10 +26,14 @@ pub(super) async fn create(caller: &Caller, params: Params<'_>) -> Result<Value>
         .get("FifoQueue")
         .is_some_and(|it| it.eq_ignore_ascii_case("true"));
     check_name(name, is_fifo)?;
+    let found = match caller.queue_named(name, Rights::FIND) {
+        Err(error) if error.code == Code::QueueDoesNotExist => None,
+        found => Some(found?),
+    };
     let requested = Changes::parse(caller, is_fifo, &given)?;
-    match caller.queue_named(name) {
-        Ok(queue) => check_same(caller, &queue, is_fifo, &requested)?,
-        Err(error) if error.code == Code::QueueDoesNotExist => {
+    match found {
+        Some(queue) => check_same(caller, &queue, is_fifo, &requested)?,
+        None => {
             if let Ok((topic, _)) = caller.session.describe_topic(name) {
                 requested.check_foreign_topic(&topic)?;
             }
@@ -36,7 +41,6 @@ pub(super) async fn create(caller: &Caller, params: Params<'_>) -> Result<Value>
             changes.group.extend(tags::parse(params)?);
             create_new(caller, name, changes).await?;
         }
-        Err(error) => return Err(error),
     }
     Ok(json!({"QueueUrl": caller.url(name)}))
 }
@@ -75,6 +79,7 @@ fn check_same(caller: &Caller, queue: &Queue, is_fifo: bool, requested: &Changes
 
 async fn create_new(caller: &Caller, name: &str, changes: Changes) -> Result<()> {
     let (session, id) = (&caller.session, QueueName::new(name, "")?);
+    Rights::CONFIGURE.check(session, &id)?;
     let mut settings = changes.group;
     // Invalid settings must not leave a topic behind.
     session
@@ -102,7 +107,7 @@ async fn create_new(caller: &Caller, name: &str, changes: Changes) -> Result<()>
         )
         .await?;
     // The labels of an earlier queue remain if its topic was deleted through another protocol.
-    let queue = caller.queue_named(name)?;
+    let queue = caller.queue_named(name, Rights::FIND)?;
     let stale: Vec<_> = queue
         .labels("")
         .into_keys()
@@ -118,17 +123,18 @@ async fn create_new(caller: &Caller, name: &str, changes: Changes) -> Result<()>
 pub(super) async fn purge(caller: &Caller, params: Params<'_>) -> Result<Value> {
     caller
         .session
-        .purge_queue(&caller.queue(params)?.id)
+        .purge_queue(&caller.queue(params, Rights::RECEIVE)?.id)
         .await?;
     Ok(Value::Null)
 }
 
 pub(super) async fn delete(caller: &Caller, params: Params<'_>) -> Result<Value> {
-    let (session, queue) = (&caller.session, caller.queue(params)?);
+    let (session, queue) = (&caller.session, caller.queue(params, Rights::DELETE)?);
     if !queue.owns_topic() {
         session.delete_queue(&queue.id).await?;
         return Ok(Value::Null);
     }
+    Rights::DELETE_TOPIC.check(session, &queue.id)?;
     // The topic goes first. If it survived a failure, a new queue would deliver its records again.
     session.delete_topic(queue.name()).await?;
     let is_group_shared = session.has_queues(&queue.id.group);

@@ -1,18 +1,20 @@
 //! The actions that return the URLs of queues.
 
+use quipu_broker::api::QueueName;
 use serde_json::{Value, json};
 
 use crate::{
     error::Result,
     params::Params,
     queue::{Caller, Queue},
+    rights::Rights,
     wire::unless_empty,
 };
 
 const MAX_RESULTS: u64 = 1000;
 
 pub(super) fn url(caller: &Caller, params: Params<'_>) -> Result<Value> {
-    let queue = caller.queue_named(params.required("QueueName")?)?;
+    let queue = caller.queue_named(params.required("QueueName")?, Rights::FIND)?;
     Ok(json!({"QueueUrl": caller.url(queue.name())}))
 }
 
@@ -23,7 +25,7 @@ pub(super) fn queues(caller: &Caller, params: Params<'_>) -> Result<Value> {
 }
 
 pub(super) fn dead_letter_sources(caller: &Caller, params: Params<'_>) -> Result<Value> {
-    let target = caller.queue(params)?;
+    let target = caller.queue(params, Rights::DESCRIBE)?;
     let (urls, token) = page(caller, params, |queue| {
         queue.dead_letter_topic(caller).as_deref() == Some(target.name())
     })?;
@@ -39,14 +41,29 @@ fn page(
     let max = params.number("MaxResults", 1..=MAX_RESULTS)?;
     let first = params.text("NextToken")?.unwrap_or_default();
     let topics = caller.session.topics()?;
+    let is_visible = |name| {
+        QueueName::new(name, "").is_ok_and(|id| {
+            [Rights::SEND, Rights::DESCRIBE]
+                .iter()
+                .any(|it| it.are_held(&caller.session, &id))
+        })
+    };
     let mut names = topics
         .iter()
         .map(|topic| topic.name.as_str())
-        .filter(|name| *name >= first && caller.queue_named(name).is_ok_and(|it| matches(&it)));
+        .filter(|name| *name >= first && is_visible(*name))
+        .filter(|name| {
+            caller
+                .queue_named(name, Rights::FIND)
+                .is_ok_and(|it| matches(&it))
+        });
     let urls = names
         .by_ref()
         .take(max.unwrap_or(MAX_RESULTS) as usize)
         .map(|name| caller.url(name))
         .collect();
-    Ok((urls, max.and(names.next()).map(str::to_owned)))
+    let next = max.and(names.next()).map(str::to_owned);
+    // The list is incomplete if the access key was removed in the meantime.
+    caller.session.caller().check_authenticated()?;
+    Ok((urls, next))
 }

@@ -8,6 +8,7 @@ use crate::{
     move_task::{MoveTask, Status},
     params::Params,
     queue::{Caller, Queue},
+    rights::Rights,
 };
 
 /// The number of tasks that a queue remembers.
@@ -18,10 +19,10 @@ fn handle(source: &Queue, task: &MoveTask) -> String {
 }
 
 pub(super) async fn start(caller: &Caller, params: Params<'_>) -> Result<Value> {
-    let source = caller.queue_with_arn(params.required("SourceArn")?)?;
+    let source = caller.queue_with_arn(params.required("SourceArn")?, Rights::MOVE)?;
     let destination = params.text("DestinationArn")?.filter(|arn| !arn.is_empty());
     let destination = destination
-        .map(|arn| caller.queue_with_arn(arn))
+        .map(|arn| caller.queue_with_arn(arn, Rights::SEND))
         .transpose()?;
     if destination
         .as_ref()
@@ -44,6 +45,7 @@ pub(super) async fn start(caller: &Caller, params: Params<'_>) -> Result<Value> 
     }
     let mut task = MoveTask {
         id: Uuid::new_v4().to_string(),
+        owner: caller.session.caller().principal().to_string(),
         status: Status::Running,
         destination: destination.map(|it| it.name().to_owned()),
         max_per_second: params.number("MaxNumberOfMessagesPerSecond", 1..=500)?,
@@ -65,12 +67,13 @@ pub(super) async fn start(caller: &Caller, params: Params<'_>) -> Result<Value> 
 }
 
 pub(super) fn list(caller: &Caller, params: Params<'_>) -> Result<Value> {
-    let source = caller.queue_with_arn(params.required("SourceArn")?)?;
+    let source = caller.queue_with_arn(params.required("SourceArn")?, Rights::DESCRIBE)?;
     let max = params
         .number("MaxResults", 1..=MAX_TASKS as u64)?
         .unwrap_or(1);
     let tasks = MoveTask::all(&source, caller.session.now());
-    let results = tasks.iter().take(max as usize).map(|task| {
+    let visible = tasks.iter().filter(|task| task.is_visible_to(caller));
+    let results = visible.take(max as usize).map(|task| {
         json!({
             "TaskHandle": (task.status == Status::Running).then(|| handle(&source, task)),
             "Status": task.status,
@@ -92,11 +95,16 @@ pub(super) async fn cancel(caller: &Caller, params: Params<'_>) -> Result<Value>
         .required("TaskHandle")?
         .split_once(':')
         .ok_or_else(unknown)?;
-    let source = caller.queue_named(name).map_err(|_| unknown())?;
+    let source = caller
+        .queue_named(name, Rights::CONFIGURE)
+        .map_err(|error| match error.code.is_refusal() {
+            true => error,
+            false => unknown(),
+        })?;
     let tasks = MoveTask::all(&source, caller.session.now());
     let task = tasks
         .iter()
-        .find(|it| it.id == id && it.status == Status::Running)
+        .find(|it| it.id == id && it.status == Status::Running && it.is_visible_to(caller))
         .ok_or_else(unknown)?;
     caller
         .alter(

@@ -7,6 +7,7 @@ use crate::{
     error::{Code, Result, invalid, missing},
     params::{IDENTIFIER_RULE, Params, is_identifier},
     queue::{Caller, Queue},
+    rights::Rights,
     wire::decode_json,
 };
 
@@ -24,7 +25,10 @@ const GRANTABLE: [&str; 9] = [
 ];
 
 pub(super) async fn add(caller: &Caller, params: Params<'_>) -> Result<Value> {
-    let (queue, label) = (caller.queue(params)?, params.required("Label")?);
+    let (queue, label) = (
+        caller.queue(params, Rights::CONFIGURE)?,
+        params.required("Label")?,
+    );
     let (actions, accounts) = (actions(params)?, params.text_list("AWSAccountIds")?);
     if accounts.is_empty() {
         return Err(invalid("AWSAccountIds is empty: name an account"));
@@ -52,7 +56,10 @@ pub(super) async fn add(caller: &Caller, params: Params<'_>) -> Result<Value> {
 }
 
 pub(super) async fn remove(caller: &Caller, params: Params<'_>) -> Result<Value> {
-    let (queue, label) = (caller.queue(params)?, params.required("Label")?);
+    let (queue, label) = (
+        caller.queue(params, Rights::CONFIGURE)?,
+        params.required("Label")?,
+    );
     edit_statements(caller, &queue, |statements| {
         let index = statements.iter().position(|it| it["Sid"] == label);
         statements.remove(

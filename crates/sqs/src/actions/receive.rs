@@ -17,6 +17,7 @@ use crate::{
     params::Params,
     queue::Caller,
     receipt,
+    rights::Rights,
     wire::unless_empty,
 };
 
@@ -26,7 +27,7 @@ pub(super) async fn receive(
     caller: &Caller,
     params: Params<'_>,
 ) -> Result<(Value, Option<MemoryPermit>)> {
-    let queue = caller.queue(params)?;
+    let queue = caller.queue(params, Rights::RECEIVE)?;
     let wanted = Selection::parse(params)?;
     let max = params
         .number("MaxNumberOfMessages", 1..=MAX_MESSAGES)?

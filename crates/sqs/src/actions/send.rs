@@ -9,14 +9,15 @@ use crate::{
     message,
     params::Params,
     queue::{Caller, Queue},
+    rights::Rights,
 };
 
 pub(super) async fn one(caller: &Caller, params: Params<'_>) -> Result<Value> {
-    single(send(caller, &caller.queue(params)?, &[params]).await?)
+    single(send(caller, &caller.queue(params, Rights::SEND)?, &[params]).await?)
 }
 
 pub(super) async fn batch(caller: &Caller, params: Params<'_>) -> Result<Value> {
-    let (queue, entries) = (caller.queue(params)?, entries(params)?);
+    let (queue, entries) = (caller.queue(params, Rights::SEND)?, entries(params)?);
     let size: u64 = entries
         .iter()
         .filter_map(|it| message::size(*it).ok())

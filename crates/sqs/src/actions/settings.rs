@@ -10,6 +10,7 @@ use crate::{
     error::{Code, Result},
     params::Params,
     queue::{Caller, Queue},
+    rights::Rights,
     wire::unless_empty,
 };
 
@@ -20,7 +21,7 @@ const COUNTS: [&str; 3] = [
 ];
 
 pub(super) async fn get(caller: &Caller, params: Params<'_>) -> Result<Value> {
-    let queue = caller.queue(params)?;
+    let queue = caller.queue(params, Rights::DESCRIBE)?;
     let names = params.text_list("AttributeNames")?;
     let is_wanted = |name: &str| names.contains(&"All") || names.contains(&name);
     let mut attributes = queue.attributes(caller);
@@ -44,7 +45,7 @@ pub(super) async fn get(caller: &Caller, params: Params<'_>) -> Result<Value> {
 pub(super) async fn set(caller: &Caller, params: Params<'_>) -> Result<Value> {
     change(
         caller,
-        &caller.queue(params)?,
+        &caller.queue(params, Rights::CONFIGURE)?,
         params.text_map("Attributes")?,
     )
     .await
@@ -58,6 +59,8 @@ pub(super) async fn change(
     let changes = Changes::parse(caller, queue.is_fifo(), &given)?;
     if !queue.owns_topic() {
         changes.check_foreign_topic(&queue.topic)?;
+    } else if !changes.topic.is_empty() {
+        Rights::CONFIGURE_TOPIC.check(&caller.session, &queue.id)?;
     }
     // Use `create_queue`, because it checks the settings against the topic. Changing the group's
     // settings directly would skip that check.

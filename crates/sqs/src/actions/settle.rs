@@ -16,6 +16,7 @@ use crate::{
     params::Params,
     queue::{Caller, Queue},
     receipt,
+    rights::Rights,
 };
 
 #[derive(Clone, Copy, Debug)]
@@ -65,11 +66,19 @@ pub(super) fn visible_after(seconds: u64) -> SettleAction {
 }
 
 pub(super) async fn one(caller: &Caller, params: Params<'_>, intent: Intent) -> Result<Value> {
-    single(settle(caller, &caller.queue(params)?, &[params], intent).await?)
+    single(
+        settle(
+            caller,
+            &caller.queue(params, Rights::RECEIVE)?,
+            &[params],
+            intent,
+        )
+        .await?,
+    )
 }
 
 pub(super) async fn batch(caller: &Caller, params: Params<'_>, intent: Intent) -> Result<Value> {
-    let (queue, entries) = (caller.queue(params)?, entries(params)?);
+    let (queue, entries) = (caller.queue(params, Rights::RECEIVE)?, entries(params)?);
     response(&entries, settle(caller, &queue, &entries, intent).await?)
 }
 

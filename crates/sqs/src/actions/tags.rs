@@ -8,6 +8,7 @@ use crate::{
     error::{Result, invalid, missing},
     params::Params,
     queue::{Caller, label},
+    rights::Rights,
     wire::unless_empty,
 };
 
@@ -46,7 +47,7 @@ pub(super) fn parse(params: Params<'_>) -> Result<HashMap<String, String>> {
 }
 
 pub(super) async fn add(caller: &Caller, params: Params<'_>) -> Result<Value> {
-    let (queue, tags) = (caller.queue(params)?, parse(params)?);
+    let (queue, tags) = (caller.queue(params, Rights::CONFIGURE)?, parse(params)?);
     if tags.is_empty() {
         return Err(missing("Tags"));
     }
@@ -60,7 +61,7 @@ pub(super) async fn add(caller: &Caller, params: Params<'_>) -> Result<Value> {
 }
 
 pub(super) async fn remove(caller: &Caller, params: Params<'_>) -> Result<Value> {
-    let queue = caller.queue(params)?;
+    let queue = caller.queue(params, Rights::CONFIGURE)?;
     let settings: Vec<_> = params
         .text_list("TagKeys")?
         .into_iter()
@@ -74,5 +75,5 @@ pub(super) async fn remove(caller: &Caller, params: Params<'_>) -> Result<Value>
 }
 
 pub(super) fn list(caller: &Caller, params: Params<'_>) -> Result<Value> {
-    Ok(json!({"Tags": unless_empty(caller.queue(params)?.labels(PREFIX))}))
+    Ok(json!({"Tags": unless_empty(caller.queue(params, Rights::DESCRIBE)?.labels(PREFIX))}))
 }

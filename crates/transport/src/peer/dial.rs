@@ -24,6 +24,7 @@ use super::{
     hello::{check_hello, new_hello},
     link::Link,
 };
+use crate::connector::Connector;
 
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(1);
 const HELLO_TIMEOUT: Duration = Duration::from_secs(2);
@@ -105,6 +106,7 @@ pub(super) struct Peer {
     pub(super) stop: CancellationToken,
     host: Arc<dyn Host>,
     max_link_bytes: usize,
+    connector: Connector,
     state: Mutex<PeerState>,
 }
 
@@ -115,6 +117,7 @@ impl Peer {
         stop: CancellationToken,
         host: Arc<dyn Host>,
         max_link_bytes: usize,
+        connector: Connector,
     ) -> Arc<Self> {
         Arc::new(Self {
             node,
@@ -122,6 +125,7 @@ impl Peer {
             stop,
             host,
             max_link_bytes,
+            connector,
             state: Mutex::default(),
         })
     }
@@ -345,14 +349,15 @@ impl Peer {
         let address = &self.address;
         let endpoint = Endpoint::from_shared(format!("http://{address}"))
             .map_err(|error| format!("{address:?} is not an address ({error}): write host:port"))?;
-        endpoint
+        let endpoint = endpoint
             .connect_timeout(CONNECT_TIMEOUT)
             .tcp_nodelay(true)
             .max_frame_size(MAX_FRAME_BYTES)
             .http2_keep_alive_interval(PING_INTERVAL)
             .keep_alive_timeout(PING_TIMEOUT)
-            .keep_alive_while_idle(true)
-            .connect()
+            .keep_alive_while_idle(true);
+        self.connector
+            .connect(endpoint)
             .await
             .map_err(|error| ConnectError {
                 reason: error_chain(&error),

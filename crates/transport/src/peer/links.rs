@@ -24,6 +24,7 @@ use super::{
     dial::{LinkClass, Peer},
     link::FlushPolicy,
 };
+use crate::connector::Connector;
 
 #[derive(Debug, Default)]
 struct State {
@@ -38,6 +39,7 @@ struct State {
 pub struct PeerLinks {
     node: NodeId,
     max_link_bytes: usize,
+    connector: Connector,
     state: Mutex<State>,
     stop: CancellationToken,
     link_tasks: TaskTracker,
@@ -46,10 +48,11 @@ pub struct PeerLinks {
 impl PeerLinks {
     /// Creates the links of node `node`, without any other node yet. `max_link_bytes` limits the
     /// unanswered requests on each link.
-    pub fn new(node: NodeId, max_link_bytes: usize) -> Arc<Self> {
+    pub fn new(node: NodeId, max_link_bytes: usize, connector: Connector) -> Arc<Self> {
         Arc::new(Self {
             node,
             max_link_bytes,
+            connector,
             state: Mutex::default(),
             stop: CancellationToken::new(),
             link_tasks: TaskTracker::new(),
@@ -88,7 +91,14 @@ impl PeerLinks {
             if let Entry::Vacant(place) = state.linked.entry(*node) {
                 let stop = self.stop.child_token();
                 let host = Arc::clone(host);
-                let peer = Peer::new(*node, address.clone(), stop, host, self.max_link_bytes);
+                let peer = Peer::new(
+                    *node,
+                    address.clone(),
+                    stop,
+                    host,
+                    self.max_link_bytes,
+                    self.connector.clone(),
+                );
                 for class in LinkClass::ALL {
                     self.link_tasks
                         .spawn(Arc::clone(&peer).maintain_link(class));

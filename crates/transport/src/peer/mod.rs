@@ -18,7 +18,7 @@ mod serve;
 mod throttle;
 
 #[cfg(test)]
-mod tests;
+pub(crate) mod tests;
 
 use std::{error::Error, fmt::Debug, sync::Arc};
 

@@ -39,3 +39,31 @@ helm.sh/chart: {{ .Chart.Name }}-{{ .Chart.Version }}
 {{- end -}}
 {{- join "," $voters -}}
 {{- end -}}
+
+{{- define "quipu.scheme" -}}
+{{ ternary "HTTP" "HTTPS" .Values.security.insecure }}
+{{- end -}}
+
+{{/* The common name that identifies brokers. Helm cannot add the URI that `quipu cert` uses. */}}
+{{- define "quipu.nodeName" -}}
+quipu-node
+{{- end -}}
+
+{{/* The volume for QUIPU_CERTS_DIR. It never contains the key of the CA. */}}
+{{- define "quipu.certsVolume" -}}
+- name: certs
+  projected:
+    # 0440: the pod reads the files through its fsGroup.
+    defaultMode: 288
+    sources:
+      - secret:
+          name: {{ include "quipu.name" . }}-node
+          items:
+            - {key: tls.crt, path: node.crt}
+            - {key: tls.key, path: node.key}
+            {{- if not .Values.security.caBundle }}
+            - {key: ca.crt, path: ca.crt}
+            {{- end }}
+      - configMap:
+          name: {{ include "quipu.name" . }}-trust
+{{- end -}}

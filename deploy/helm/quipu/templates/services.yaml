@@ -36,4 +36,6 @@ spec:
     - name: grpc
       port: 9093
       targetPort: grpc
+      {{- if .Values.security.insecure }}
       appProtocol: kubernetes.io/h2c
+      {{- end }}

@@ -28,6 +28,7 @@ spec:
         prometheus.io/scrape: "true"
         prometheus.io/port: "9094"
         prometheus.io/path: /metrics
+        prometheus.io/scheme: {{ include "quipu.scheme" . | lower }}
         {{- with .Values.podAnnotations }}
         {{- toYaml . | nindent 8 }}
         {{- end }}
@@ -113,6 +114,19 @@ spec:
             - name: QUIPU_RACK
               value: {{ . | quote }}
             {{- end }}
+            {{- if .Values.security.insecure }}
+            - name: QUIPU_INSECURE
+              value: "true"
+            {{- else }}
+            - name: QUIPU_CERTS_DIR
+              value: /etc/quipu/certs
+            - name: QUIPU_NODE_PRINCIPALS
+              value: User:{{ include "quipu.nodeName" . }}
+            - name: QUIPU_TLS
+              value: {{ .Values.security.tls }}
+            - name: QUIPU_AUTHORIZE
+              value: {{ .Values.security.authorize }}
+            {{- end }}
             - name: QUIPU_LOG_FORMAT
               value: {{ .Values.logFormat | quote }}
             {{- with .Values.extraEnv }}
@@ -130,6 +144,7 @@ spec:
             httpGet:
               path: /healthz
               port: http
+              scheme: {{ include "quipu.scheme" . }}
             periodSeconds: 2
             timeoutSeconds: 2
             failureThreshold: 150
@@ -139,6 +154,7 @@ spec:
             httpGet:
               path: /healthz
               port: http
+              scheme: {{ include "quipu.scheme" . }}
             periodSeconds: 10
             timeoutSeconds: 5
             failureThreshold: 6
@@ -148,6 +164,7 @@ spec:
             httpGet:
               path: /readyz
               port: http
+              scheme: {{ include "quipu.scheme" . }}
             periodSeconds: 5
             timeoutSeconds: 3
             failureThreshold: 2
@@ -166,6 +183,12 @@ spec:
           volumeMounts:
             - name: data
               mountPath: /var/lib/quipu
+      {{- if not .Values.security.insecure }}
+            - name: certs
+              mountPath: /etc/quipu/certs
+              readOnly: true
+      volumes: {{- include "quipu.certsVolume" . | nindent 8 }}
+      {{- end }}
   volumeClaimTemplates:
     - metadata:
         name: data

@@ -93,7 +93,7 @@ impl LedQueue<'_> {
                 return self
                     .core
                     .controller()?
-                    .delete_topic(self.topic.name.as_str())
+                    .delete_topic(self.topic.name.as_str(), None)
                     .await;
             }
             is_busy = !self.find_due(&scheduled::queue_of(target)?.group).await?;
@@ -200,7 +200,7 @@ impl LedQueue<'_> {
         };
         let settings = HashMap::from([("retention.ms".to_owned(), "-1".to_owned())]);
         self.core
-            .ensure_topic(&name, None, settings)
+            .ensure_topic(&name, None, settings, None)
             .await
             .map(Some)
     }

@@ -16,8 +16,8 @@ use crate::{
     core::Core,
     error::{BrokerError, Reason},
     metadata::{
-        NewTopic, Topic, internal_topic_error, queue_setting, queue_state_key, queue_topics,
-        validate_change,
+        Author, NewTopic, Topic, internal_topic_error, queue_setting, queue_state_key,
+        queue_topics, validate_change,
     },
     queues::{QueueLength, QueueName, scheduled},
 };
@@ -64,6 +64,7 @@ impl Core {
         name: &TopicName,
         partitions: Option<u32>,
         settings: HashMap<String, String>,
+        author: Author<'_>,
     ) -> Result<Arc<Topic>, BrokerError> {
         if name.is_internal() {
             return Err(internal_topic_error(name));
@@ -78,7 +79,7 @@ impl Core {
             placement: Vec::new(),
             settings,
         };
-        match self.create_topic(new).await {
+        match self.create_topic(new, author).await {
             Err(error) if error.reason == Reason::TopicAlreadyExists => {
                 let known = self.metadata.image().topic(name).cloned();
                 known.ok_or_else(|| {
@@ -100,6 +101,7 @@ impl Core {
         self: &Arc<Self>,
         name: &QueueName,
         mut new: NewQueue,
+        author: Author<'_>,
     ) -> Result<(), BrokerError> {
         self.check_ready()?;
         let image = self.metadata.image();
@@ -116,9 +118,9 @@ impl Core {
         let alter = alter_group(name, set, deleted);
         validate_change(&image, alter.clone())?;
         let topic = self
-            .ensure_topic(&name.topic, new.partitions, new.topic_settings)
+            .ensure_topic(&name.topic, new.partitions, new.topic_settings, author)
             .await?;
-        self.controller()?.change_and_wait(alter).await?;
+        self.controller()?.change_and_wait(alter, author).await?;
         self.create_queue_state(topic.id).await?;
 
         let open = |partition| {
@@ -130,7 +132,7 @@ impl Core {
         // This comes last, so that no member receives messages before the start offsets are stored.
         let set = HashMap::from([(queue_setting(topic.id), topic.name.to_string())]);
         self.controller()?
-            .change_and_wait(alter_group(name, set, Vec::new()))
+            .change_and_wait(alter_group(name, set, Vec::new()), author)
             .await
     }
 
@@ -180,11 +182,12 @@ impl Core {
 
     pub(crate) async fn list_queues(
         self: &Arc<Self>,
+        is_visible: impl Fn(&str) -> bool,
     ) -> Result<BTreeMap<QueueName, QueueLength>, BrokerError> {
         self.check_ready()?;
         let mut queues = BTreeMap::new();
         for topic in self.queue_topics() {
-            if scheduled::target_of(&topic.name).is_some() {
+            if scheduled::target_of(&topic.name).is_some() || !is_visible(topic.name.as_str()) {
                 continue;
             }
             match self
@@ -219,6 +222,7 @@ impl Core {
     pub(crate) async fn delete_queue(
         self: &Arc<Self>,
         name: &QueueName,
+        author: Author<'_>,
     ) -> Result<(), BrokerError> {
         if self.queue_length(name).await?.dead > 0 {
             return Err(QueueError::DeadLettersPending(name.group.clone()).into());
@@ -226,7 +230,7 @@ impl Core {
         // This comes first, so that the leaders do not create the group again.
         let reset = vec![queue_setting(self.queue_topic(name)?.id)];
         self.controller()?
-            .change_and_wait(alter_group(name, HashMap::new(), reset))
+            .change_and_wait(alter_group(name, HashMap::new(), reset), author)
             .await?;
         self.in_all_partitions(name, &|_| Operation::Purge(true))
             .await?;
@@ -235,11 +239,10 @@ impl Core {
         }
         let given = self.metadata.image().group_configs.given(&name.group);
         self.controller()?
-            .change_and_wait(alter_group(
-                name,
-                HashMap::new(),
-                given.into_keys().collect(),
-            ))
+            .change_and_wait(
+                alter_group(name, HashMap::new(), given.into_keys().collect()),
+                author,
+            )
             .await
     }
 }

@@ -3,6 +3,7 @@
 use std::{collections::VecDeque, fmt, sync::Arc, time::Duration};
 
 use futures::{FutureExt, StreamExt, future::BoxFuture, stream::FuturesUnordered};
+use quipu_coordinator::queue::SettleAction;
 use quipu_model::PartitionId;
 use quipu_proto::peer::v1::{QueueProgress, QueueReply, TakeMessages, queue_call::Operation};
 use tokio::time::{Instant, sleep, sleep_until};
@@ -10,11 +11,11 @@ use tokio_util::task::AbortOnDropHandle;
 
 use super::{STATE_POLL_INTERVAL, acquire::MAX_TAKE_BYTES, route::is_transient};
 use crate::{
-    core::Core,
+    core::{Core, QuotaClient},
     error::{BrokerError, Reason},
     memory::{ClientMemory, MemoryPermit},
     metadata::Traffic,
-    queues::{QueueMember, QueueMessage, check_lock_duration, record_bytes},
+    queues::{QueueMember, QueueMessage, Settlement, check_lock_duration, record_bytes},
 };
 
 /// The maximum number of messages that a member takes at once.
@@ -31,10 +32,10 @@ pub struct Taken {
 }
 
 /// Locks messages for one member. It visits the partitions in turn, whichever nodes lead them.
-pub struct QueueReceiver {
+pub(crate) struct QueueReceiver {
     core: Arc<Core>,
     member: QueueMember,
-    client_id: Arc<str>,
+    client: QuotaClient,
     memory: ClientMemory,
     partitions: u32,
     /// The partitions that may have messages.
@@ -58,16 +59,15 @@ impl QueueReceiver {
     pub(crate) fn new(
         core: Arc<Core>,
         member: QueueMember,
-        client_id: Arc<str>,
+        client: QuotaClient,
         memory: ClientMemory,
     ) -> Result<Self, BrokerError> {
         check_lock_duration(member.lock_duration)?;
-        let throttled_until =
-            Instant::now() + core.quotas.throttle_time(&client_id, Traffic::Fetch);
+        let throttled_until = Instant::now() + core.quotas.throttle_time(&client, Traffic::Fetch);
         let mut receiver = Self {
             core,
             member,
-            client_id,
+            client,
             memory,
             partitions: 0,
             candidates: VecDeque::new(),
@@ -103,7 +103,7 @@ impl QueueReceiver {
     }
 
     /// Resolves when [`QueueReceiver::take`] may find messages. This method is cancel safe.
-    pub async fn ready(&mut self) {
+    pub(crate) async fn ready(&mut self) {
         if self.throttled_until > Instant::now() {
             sleep_until(self.throttled_until).await;
         }
@@ -122,7 +122,7 @@ impl QueueReceiver {
     /// # Errors
     /// Returns an error if the queue no longer exists, or if all its partitions have been
     /// unreachable for 10 seconds.
-    pub async fn take(&mut self, max_messages: u32) -> Result<Taken, BrokerError> {
+    pub(crate) async fn take(&mut self, max_messages: u32) -> Result<Taken, BrokerError> {
         self.find_partitions()?;
         // Locks must not expire while the response waits for memory.
         drop(
@@ -169,6 +169,18 @@ impl QueueReceiver {
         Ok(Taken::default())
     }
 
+    /// Returns messages that were not sent, so that they do not count as failed deliveries.
+    pub(crate) async fn requeue(&mut self, taken: Taken) {
+        let settlements = taken.messages.iter().map(|message| Settlement {
+            receipt: message.receipt,
+            action: SettleAction::Requeue,
+        });
+        // After an error, the locks expire.
+        self.core
+            .settle(&self.member.queue, &self.member.id, settlements.collect())
+            .await;
+    }
+
     async fn charge(
         &mut self,
         messages: Vec<QueueMessage>,
@@ -179,11 +191,8 @@ impl QueueReceiver {
             .map(|message| record_bytes(&message.record))
             .sum();
         self.core.metrics.fetched(started.elapsed(), bytes as u64);
-        self.throttled_until = Instant::now()
-            + self
-                .core
-                .quotas
-                .charge(&self.client_id, Traffic::Fetch, bytes);
+        self.throttled_until =
+            Instant::now() + self.core.quotas.charge(&self.client, Traffic::Fetch, bytes);
         let memory = self
             .memory
             .reserve_for_response(bytes.min(MAX_TAKE_BYTES))

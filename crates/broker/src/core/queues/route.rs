@@ -112,8 +112,9 @@ impl Core {
             // After a planned transfer, the answer of the previous leader may be on its way.
             sleep(LEADER_POLL_INTERVAL).await;
         };
+        let connector = self.connector();
         tokio::select! {
-            reply = self.queues.peers.call(&node, call, deadline) => reply,
+            reply = self.queues.peers.call(&connector, &node, call, deadline) => reply,
             () = replaced => {
                 let message = format!("{node} did not answer for {key}: retry shortly");
                 Err(BrokerError::indefinite(Reason::TimedOut, message))

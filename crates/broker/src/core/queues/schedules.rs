@@ -80,7 +80,7 @@ impl Core {
             // Retention keeps unpublished records, so this time applies only to published ones.
             let retention = ("retention.ms".to_owned(), "3600000".to_owned());
             let created = self
-                .ensure_topic(&queue.topic, Some(2), HashMap::from([retention]))
+                .ensure_topic(&queue.topic, Some(2), HashMap::from([retention]), None)
                 .await?;
             self.create_queue_state(created.id).await?;
         }

@@ -1,11 +1,14 @@
 use std::{sync::Arc, time::Duration};
 
 use prometheus_client::registry::Registry;
-use quipu_model::NodeId;
+use quipu_model::{NodeId, acl::Principal};
 use quipu_proto::internal::v1::{ClientQuotaChanged, MetadataRecord, metadata_record::Record};
+use quipu_proto::v1;
 use tokio::time::{Instant, advance, sleep};
 
-use super::{CLIENT_EXPIRY, MAX_TRACKED_CLIENTS, Quotas, Traffic};
+use super::{
+    CLIENT_EXPIRY, MAX_ANONYMOUS_CLIENT_IDS, MAX_CLIENT_IDS_PER_USER, QuotaClient, Quotas, Traffic,
+};
 use crate::metadata::{Metadata, MetadataImage};
 
 const RATE: u64 = 1_000_000;
@@ -28,12 +31,24 @@ fn quotas(rates: &[(Option<&str>, u64)]) -> Quotas {
     )
 }
 
+fn anonymous(id: &str) -> QuotaClient {
+    QuotaClient {
+        user: Principal::anonymous(),
+        id: id.into(),
+    }
+}
+
 fn produce(quotas: &Quotas, client: &str, bytes: usize) -> Duration {
-    quotas.charge(client, Traffic::Produce, bytes)
+    quotas.charge(&anonymous(client), Traffic::Produce, bytes)
 }
 
 fn clients(quotas: &Quotas) -> usize {
-    quotas.produce.buckets.lock().by_client.len()
+    let buckets = quotas.produce.buckets.lock();
+    buckets
+        .by_key
+        .keys()
+        .filter(|key| key.client_id.is_some())
+        .count()
 }
 
 #[tokio::test(start_paused = true)]
@@ -61,7 +76,10 @@ async fn idle_client_may_burst_for_one_second() {
         assert_eq!(produce(&quotas, "a", RATE as usize), Duration::ZERO);
         let wait = produce(&quotas, "a", RATE as usize / 2);
         assert_eq!(wait, Duration::from_millis(500));
-        assert_eq!(quotas.throttle_time("a", Traffic::Produce), wait);
+        assert_eq!(
+            quotas.throttle_time(&anonymous("a"), Traffic::Produce),
+            wait
+        );
         advance(Duration::from_secs(3600)).await;
     }
 }
@@ -73,7 +91,9 @@ async fn throttle_time_is_at_most_thirty_seconds() {
     assert_eq!(produce(&quotas, "a", usize::MAX), longest);
     assert_eq!(produce(&quotas, "a", 1 << 30), longest);
     let began = Instant::now();
-    quotas.wait_for_quota("a", Traffic::Produce).await;
+    quotas
+        .wait_for_quota(&anonymous("a"), Traffic::Produce)
+        .await;
     assert_eq!(began.elapsed(), longest);
 }
 
@@ -85,7 +105,9 @@ async fn streams_of_a_client_share_its_rate() {
         let quotas = Arc::clone(&quotas);
         tokio::spawn(async move {
             for _ in 0..4 {
-                quotas.wait_for_quota("a", Traffic::Produce).await;
+                quotas
+                    .wait_for_quota(&anonymous("a"), Traffic::Produce)
+                    .await;
                 produce(&quotas, "a", RATE as usize);
             }
         })
@@ -105,11 +127,17 @@ async fn quotas_are_separate_per_client_and_traffic() {
     assert_eq!(produce(&quotas, "slow", 11_000), Duration::from_secs(10));
     assert_eq!(produce(&quotas, "other", 11_000), Duration::ZERO);
     assert_eq!(
-        quotas.charge("slow", Traffic::Fetch, 1 << 30),
+        quotas.charge(&anonymous("slow"), Traffic::Fetch, 1 << 30),
         Duration::ZERO
     );
-    assert_eq!(quotas.max_burst_bytes("slow", Traffic::Produce), 1000);
-    assert_eq!(quotas.max_burst_bytes("slow", Traffic::Fetch), usize::MAX);
+    assert_eq!(
+        quotas.max_burst_bytes(&anonymous("slow"), Traffic::Produce),
+        1000
+    );
+    assert_eq!(
+        quotas.max_burst_bytes(&anonymous("slow"), Traffic::Fetch),
+        usize::MAX
+    );
 }
 
 #[tokio::test(start_paused = true)]
@@ -118,13 +146,13 @@ async fn excess_client_ids_share_one_quota() {
     for number in 0..10_000 {
         produce(&quotas, &format!("stranger {number}"), RATE as usize);
     }
-    assert_eq!(clients(&quotas), MAX_TRACKED_CLIENTS);
+    assert_eq!(clients(&quotas), MAX_ANONYMOUS_CLIENT_IDS);
     // All further clients share one bucket, so a new client id does not help. A client id that is
     // too long to store also uses the shared bucket.
     assert!(produce(&quotas, "stranger 10001", 1) > Duration::from_secs(20));
     assert!(produce(&quotas, &"x".repeat(10_000), 1) > Duration::from_secs(20));
     assert_eq!(produce(&quotas, "known", RATE as usize), Duration::ZERO);
-    assert_eq!(clients(&quotas), MAX_TRACKED_CLIENTS + 1);
+    assert_eq!(clients(&quotas), MAX_ANONYMOUS_CLIENT_IDS + 1);
 
     advance(CLIENT_EXPIRY).await;
     assert_eq!(produce(&quotas, "newcomer", RATE as usize), Duration::ZERO);
@@ -136,4 +164,56 @@ async fn without_quotas_nothing_is_counted() {
     let quotas = quotas(&[]);
     assert_eq!(produce(&quotas, "a", usize::MAX), Duration::ZERO);
     assert_eq!(clients(&quotas), 0);
+}
+
+fn default_user_quota(per_client_id: bool) -> Quotas {
+    let mut image = MetadataImage::empty(&[NodeId::new(1)]);
+    let record = Some(Record::UserQuotaChanged(v1::Quota {
+        user: Some(v1::QuotaUser {
+            name: None,
+            per_client_id,
+        }),
+        produce_bytes_per_second: Some(RATE),
+        ..v1::Quota::default()
+    }));
+    image.apply(MetadataRecord { record }).unwrap();
+    Quotas::new(
+        Arc::new(Metadata::from_image(image)),
+        &mut Registry::default(),
+    )
+}
+
+/// Produces the bytes of one second. Returns the throttle time in seconds.
+fn burst(quotas: &Quotas, user: &str, id: &str) -> u64 {
+    let client = QuotaClient {
+        user: Principal::user(user).unwrap(),
+        id: id.into(),
+    };
+    quotas
+        .charge(&client, Traffic::Produce, RATE as usize)
+        .as_secs()
+}
+
+#[tokio::test(start_paused = true)]
+async fn buckets_are_shared_as_in_kafka() {
+    for (quotas, expected) in [
+        (default_user_quota(false), [0, 1, 0, 2]),
+        (default_user_quota(true), [0, 0, 0, 1]),
+        (quotas(&[(None, RATE)]), [0, 0, 1, 2]),
+    ] {
+        let clients = [("ada", "a"), ("ada", "b"), ("bob", "a"), ("ada", "a")];
+        assert_eq!(clients.map(|(user, id)| burst(&quotas, user, id)), expected);
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn invented_client_ids_do_not_affect_other_users() {
+    for quotas in [default_user_quota(true), quotas(&[(None, RATE)])] {
+        for number in 0..10_000 {
+            burst(&quotas, "eve", &number.to_string());
+        }
+        assert_eq!(clients(&quotas), MAX_CLIENT_IDS_PER_USER);
+        assert_eq!(burst(&quotas, "eve", "another"), 30);
+        assert_eq!(["a", "b"].map(|id| burst(&quotas, "ada", id)), [0, 0]);
+    }
 }

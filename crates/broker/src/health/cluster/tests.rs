@@ -22,6 +22,7 @@ fn image() -> MetadataImage {
     let mut image = MetadataImage::empty(&[1, 2, 3].map(NodeId::new));
     let nodes = (1..=3).map(|node_id| {
         Record::Node(NodeRegistered {
+            feature_level: 1,
             node_id,
             address: format!("host-{node_id}:9093"),
             directory_id: vec![1; 16].into(),

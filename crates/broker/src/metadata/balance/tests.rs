@@ -21,6 +21,7 @@ fn image(racks: &[&str], topics: &[Vec<Vec<u64>>]) -> MetadataImage {
     let mut image = MetadataImage::empty(&[NodeId::new(1)]);
     for (node_id, rack) in (1..).zip(racks) {
         let node = NodeRegistered {
+            feature_level: 1,
             node_id,
             address: "localhost:9093".to_owned(),
             directory_id: vec![1; 16].into(),

@@ -2,9 +2,9 @@ use quipu_model::{NodeId, TopicId};
 use quipu_proto::{
     internal::v1::{MetadataRecord, metadata_record::Record},
     peer::v1::{
-        AddPartitions, AlterTopic, CreateTopic, DeleteTopic, DrainNode, FinishReassignment,
-        PartitionPlacement, Reassign, RegisterNode, RemoveNode, ReserveProducerIds,
-        change_request::Change,
+        AddPartitions, AlterTopic, AlterUser, CreateTopic, DeleteTopic, DrainNode,
+        FinishReassignment, PartitionPlacement, Reassign, RegisterNode, RemoveNode,
+        ReserveProducerIds, change_request::Change,
     },
 };
 
@@ -13,6 +13,8 @@ use crate::{error::Reason, metadata::MetadataImage};
 
 fn register(node_id: u64, directory: u8) -> Change {
     Change::RegisterNode(RegisterNode {
+        feature_level: 1,
+        first_user: None,
         node_id,
         address: format!("host{node_id}:9093"),
         directory_id: vec![directory; 16].into(),
@@ -363,4 +365,29 @@ fn producer_id_blocks_do_not_overlap() {
         apply_change(&mut image, Change::ReserveProducerIds(change));
     }
     assert_eq!(image.next_producer_id, first + 2000);
+}
+
+#[test]
+fn new_kinds_of_records_wait_for_all_nodes_and_then_exclude_older_ones() {
+    let register_older = || {
+        let Change::RegisterNode(mut node) = register(2, 2) else {
+            unreachable!();
+        };
+        node.feature_level = 0;
+        Change::RegisterNode(node)
+    };
+    let add_role = Change::AlterUser(AlterUser {
+        name: "ada".to_owned(),
+        add_roles: vec!["analysts".to_owned()],
+        ..AlterUser::default()
+    });
+    let mut image = cluster(1);
+    apply_change(&mut image, register_older());
+    let refused = decide(&image, add_role.clone()).unwrap_err();
+    assert_eq!(refused.reason, Reason::UpgradeRequired);
+
+    apply_change(&mut image, register(2, 2));
+    apply_change(&mut image, add_role);
+    let refused = decide(&image, register_older()).unwrap_err();
+    assert_eq!(refused.reason, Reason::UpgradeRequired);
 }

@@ -65,15 +65,36 @@ pub(super) const DEFAULTS: [(&str, &str); 20] = [
     (SESSION_TIMEOUT, "45000"),
 ];
 
+const DEFAULT_DEAD_LETTER_TEMPLATE: &str = "{topic}.{group}.dead";
+
 /// The settings of a new queue. Unlike Kafka's defaults, they never skip or discard a record.
 pub(super) const QUEUE_DEFAULTS: [(&str, &str); 6] = [
     (COPY_RECORD, "true"),
-    (DEAD_LETTER_TOPIC, "{topic}.{group}.dead"),
+    (DEAD_LETTER_TOPIC, DEFAULT_DEAD_LETTER_TEMPLATE),
     (HEADERS, "true"),
     (RETAIN, "true"),
     (OFFSET_RESET, "earliest"),
     (MAX_LOCKS, "120000"),
 ];
+
+/// The topics to which new settings direct the dead letters of a group.
+pub(crate) enum DeadLetterTarget {
+    /// The settings name no topic, or the one that belongs to each queue.
+    Default,
+    Topic(TopicName),
+    /// The name depends on the topics that the group will read.
+    Template,
+}
+
+impl DeadLetterTarget {
+    pub(crate) fn of(set: &HashMap<String, String>, group: &GroupId) -> Result<Self, BrokerError> {
+        Ok(match set.get(DEAD_LETTER_TOPIC).map(String::as_str) {
+            None | Some(DEFAULT_DEAD_LETTER_TEMPLATE) => Self::Default,
+            Some(template) if template.contains("{topic}") => Self::Template,
+            Some(name) => expand(name, "", group.as_str())?.map_or(Self::Default, Self::Topic),
+        })
+    }
+}
 
 /// The records that a group delivers one after another.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

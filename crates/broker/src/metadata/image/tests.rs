@@ -74,6 +74,7 @@ fn topics_are_created_altered_and_deleted() {
     assert_eq!(new.config, expected);
 
     let deleted = Record::TopicDeleted(TopicDeleted {
+        name: String::new(),
         topic_id: vec![7; 16].into(),
     });
     image.apply(record(deleted)).unwrap();
@@ -86,9 +87,11 @@ fn invalid_records_leave_the_image_unchanged() {
     let mut image = image();
     image.apply(created("orders", 7, &[])).unwrap();
     let unknown = TopicDeleted {
+        name: String::new(),
         topic_id: vec![9; 16].into(),
     };
     let short = TopicDeleted {
+        name: String::new(),
         topic_id: vec![7; 15].into(),
     };
     for bad in [
@@ -173,6 +176,7 @@ fn removed_node_cannot_register_again() {
     let mut image = image();
     let registered = |node_id| {
         record(Record::Node(NodeRegistered {
+            feature_level: 1,
             node_id,
             address: "localhost:9093".to_owned(),
             directory_id: vec![1; 16].into(),

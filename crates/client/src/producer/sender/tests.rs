@@ -5,7 +5,8 @@ use tokio::sync::mpsc;
 use super::{MIN_PIPELINES_TO_CLEAN_UP, Sender};
 use crate::{
     ClientConfig,
-    cluster::{Cluster, Dial},
+    cluster::Cluster,
+    dial::Dial,
     error::Error,
     producer::{ProducerConfig, accumulator::Accumulator},
 };

@@ -79,6 +79,7 @@ impl ClassicGroup {
                 spec: MemberSpec {
                     instance: member.instance.clone(),
                     client: member.client.clone(),
+                    subscriber: None,
                     client_host: member.client_host.clone(),
                     rack: "".into(),
                     topics: subscribed.into_iter().collect(),

@@ -6,7 +6,10 @@ use std::{collections::BTreeSet, time::Duration};
 use quipu_model::{PartitionKey, TopicName};
 
 use super::{Changes, ConsumerGroup, EventContext, Member, MemberSpec};
-use crate::group::names::{GroupError, MemberId};
+use crate::{
+    group::names::{GroupError, MemberId},
+    topics::Subscriber,
+};
 
 /// A `ConsumerGroupHeartbeat` request. A field that is `None` has not changed.
 #[derive(Clone, Debug)]
@@ -17,6 +20,8 @@ pub struct ConsumerHeartbeat {
     pub instance: Option<Box<str>>,
     pub client: Box<str>,
     pub client_host: Box<str>,
+    /// Replaces [`MemberSpec::subscriber`], even if it is `None`.
+    pub subscriber: Option<Subscriber>,
     pub rack: Option<Box<str>>,
     pub rebalance_timeout: Option<Duration>,
     pub topics: Option<BTreeSet<Box<str>>>,
@@ -53,6 +58,7 @@ impl ConsumerHeartbeat {
             spec.client = self.client.clone();
             spec.client_host = self.client_host.clone();
         }
+        spec.subscriber.clone_from(&self.subscriber);
         if let Some(rack) = &self.rack {
             spec.rack = rack.clone();
         }

@@ -53,12 +53,17 @@ impl ConsumerGroup {
         let members = self.members.iter_mut();
         for (id, member) in members.filter(|(_, member)| !member.fenced) {
             let member_epoch = member.heartbeat_state.map(|state| state.epoch);
+            let is_visible = context.topics.visible_to(member.spec.subscriber.as_ref());
             for (partition, since) in &member.owned {
                 // If a topic is unknown, it may be newer than this node's view of the topics.
                 let stays = self.target.get(partition) == Some(id)
                     || !context.topics.exists(partition.topic);
                 let asked = member.revoking.get(partition);
                 match asked.map(|revocation| revocation.revoked_epoch) {
+                    // A session does not name hidden topics, so the member could not release them.
+                    _ if !stays && member_epoch.is_none() && !is_visible(partition.topic) => {
+                        unannounced.push((id.clone(), *partition));
+                    }
                     // The member may have released the partition already. It receives the partition
                     // again after it reports the release.
                     Some(revoked_epoch)

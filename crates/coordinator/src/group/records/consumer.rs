@@ -8,7 +8,8 @@ use super::milliseconds;
 use crate::{
     DecodeError,
     group::spec::MemberSpec,
-    proto::{HeartbeatMember, MemberValue, OwnedPartition, OwnedTopic},
+    proto::{HeartbeatMember, MemberValue, OwnedPartition, OwnedTopic, SubscriberValue},
+    topics::Subscriber,
 };
 
 /// The stored state of a member.
@@ -63,6 +64,10 @@ impl From<&StoredMember> for MemberValue {
             session_timeout_ms: milliseconds(spec.session_timeout),
             rebalance_timeout_ms: milliseconds(spec.rebalance_timeout),
             owned: owned.collect(),
+            subscriber: spec.subscriber.as_ref().map(|subscriber| SubscriberValue {
+                principal: subscriber.principal.to_string(),
+                address: subscriber.address.to_string(),
+            }),
             classic: None,
             share: None,
             heartbeats: member
@@ -116,6 +121,7 @@ impl TryFrom<MemberValue> for StoredMember {
                 rack: value.rack.into(),
                 topics: value.topics.into_iter().map(Into::into).collect(),
                 pattern: some(value.pattern),
+                subscriber: value.subscriber.map(TryInto::try_into).transpose()?,
                 // An assignor of a later version is replaced by the default.
                 assignor: value.assignor.parse().unwrap_or_default(),
                 session_timeout: Duration::from_millis(value.session_timeout_ms.into()),
@@ -125,5 +131,16 @@ impl TryFrom<MemberValue> for StoredMember {
             revoking,
             heartbeat_state,
         })
+    }
+}
+
+impl TryFrom<SubscriberValue> for Subscriber {
+    type Error = DecodeError;
+
+    fn try_from(value: SubscriberValue) -> Result<Self, DecodeError> {
+        match (value.principal.parse(), value.address.parse()) {
+            (Ok(principal), Ok(address)) => Ok(Self { principal, address }),
+            _ => Err(DecodeError::InvalidField("the subscriber")),
+        }
     }
 }

@@ -28,13 +28,13 @@ use uuid::Uuid;
 use super::{
     MAX_LINK_BYTES, NOW, PeerLinks, TEST_TIMEOUT, TestHost, batch, key, listen, revisions,
 };
-use crate::clock::ClockProblem;
+use crate::{clock::ClockProblem, connector::Connector};
 
 const NODE_2: NodeId = NodeId::new(2);
 
 /// Creates the links of node 1, with node 2 at `address`.
 fn links(host: &Arc<TestHost>, address: SocketAddr) -> Arc<PeerLinks> {
-    let links = PeerLinks::new(NodeId::new(1), MAX_LINK_BYTES);
+    let links = PeerLinks::new(NodeId::new(1), MAX_LINK_BYTES, Connector::new(None));
     links.set_peers(HashMap::from([(NODE_2, address.to_string())]));
     links.start(Arc::clone(host) as _);
     links

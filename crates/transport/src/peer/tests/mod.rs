@@ -34,7 +34,7 @@ use tokio_util::sync::CancellationToken;
 use uuid::Uuid;
 
 use super::{Host, MAX_LINK_BYTES, NodeIdentity, PeerLinks, Rejection, Throttle, service};
-use crate::clock::ClusterClock;
+use crate::{clock::ClusterClock, connector::Connector};
 
 /// Longer than any step of these tests takes.
 const TEST_TIMEOUT: Duration = Duration::from_secs(60);
@@ -59,7 +59,7 @@ type LedGroups = Vec<(PartitionKey, LeaderEpoch)>;
 
 /// A host that records the notifications of its links.
 #[derive(Debug)]
-struct TestHost {
+pub(crate) struct TestHost {
     identity: Mutex<NodeIdentity>,
     clock: ClusterClock,
     known: Mutex<HashMap<NodeId, [u8; 16]>>,
@@ -68,7 +68,7 @@ struct TestHost {
     partition: Mutex<Option<Partition>>,
     catch_up_throttle: Throttle,
     leads: AtomicBool,
-    connected: watch::Sender<HashMap<NodeId, bool>>,
+    pub(crate) connected: watch::Sender<HashMap<NodeId, bool>>,
     exited_nodes: watch::Sender<Vec<NodeId>>,
     announced_leaders: watch::Sender<Vec<(NodeId, LedGroups)>>,
     disk_full: AtomicBool,
@@ -85,7 +85,7 @@ fn revisions(ids: &[u64]) -> Option<Arc<Revisions>> {
 }
 
 impl TestHost {
-    fn new(node: u64) -> Arc<Self> {
+    pub(crate) fn new(node: u64) -> Arc<Self> {
         Self::at(node, NOW)
     }
 
@@ -272,7 +272,7 @@ impl Node {
         let (address, stop) = listen(&host, None).await;
         Self {
             id: NodeId::new(node),
-            links: PeerLinks::new(NodeId::new(node), MAX_LINK_BYTES),
+            links: PeerLinks::new(NodeId::new(node), MAX_LINK_BYTES, Connector::new(None)),
             store: Arc::new(store),
             host,
             address,

@@ -16,6 +16,7 @@ spec:
     runAsNonRoot: true
     runAsUser: 65532
     runAsGroup: 65532
+    fsGroup: 65532
     seccompProfile:
       type: RuntimeDefault
   containers:
@@ -27,3 +28,13 @@ spec:
         readOnlyRootFilesystem: true
         capabilities:
           drop: [ALL]
+  {{- if not .Values.security.insecure }}
+      env:
+        - name: QUIPU_CERTS_DIR
+          value: /etc/quipu/certs
+      volumeMounts:
+        - name: certs
+          mountPath: /etc/quipu/certs
+          readOnly: true
+  volumes: {{- include "quipu.certsVolume" . | nindent 4 }}
+  {{- end }}

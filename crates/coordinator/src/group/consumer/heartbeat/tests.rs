@@ -15,6 +15,7 @@ use crate::{
     topics::TopicsView,
 };
 
+mod acls;
 mod harness;
 
 fn member(name: &str) -> MemberId {

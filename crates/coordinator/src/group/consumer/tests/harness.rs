@@ -134,6 +134,7 @@ impl Harness {
         MemberSpec {
             instance,
             client: "test".into(),
+            subscriber: None,
             client_host: "".into(),
             rack: "".into(),
             topics: BTreeSet::new(),

@@ -9,7 +9,7 @@ use std::{
 use quipu_model::{PartitionId, PartitionKey, TimestampMs, TopicId};
 
 use crate::{
-    Now, StateMachine,
+    Now, StateMachine, StoredRecord,
     group::{
         classic::ClassicMember,
         consumer::{
@@ -96,6 +96,7 @@ impl Harness {
             epoch,
             instance: None,
             client: "test".into(),
+            subscriber: None,
             client_host: "/127.0.0.1".into(),
             rack: None,
             rebalance_timeout: None,
@@ -246,8 +247,10 @@ impl Harness {
     /// heartbeats were received.
     pub(super) fn fail_over(&mut self) {
         self.coordinator = GroupCoordinator::new(Limits::default());
-        for stored in self.log.clone() {
-            self.coordinator.replay(stored);
+        for stored in &self.log {
+            let (key, value) = stored.encode();
+            let decoded = GroupRecord::decode(Some(&key), value.as_deref()).unwrap();
+            self.coordinator.replay(decoded.unwrap());
         }
         let topics = Arc::clone(&self.topics);
         self.event(|coordinator, _, now, effects| coordinator.on_loaded(now, topics, effects));

@@ -1,0 +1,7 @@
+//! The server side of SCRAM (RFC 5802 and RFC 7677). Like Kafka, it does not apply SASLprep.
+
+mod credential;
+mod exchange;
+
+pub use credential::{InvalidCredential, ScramCredential, ScramHash};
+pub use exchange::{ScramExchange, ScramRequest};

@@ -1,0 +1,275 @@
+//! An authenticated client and its rights.
+
+use std::{
+    fmt::Display,
+    net::IpAddr,
+    sync::{Arc, Weak},
+    time::Duration,
+};
+
+use arc_swap::{ArcSwap, Guard};
+use quipu_auth::{Identity, Policy, Proof, Rights};
+use quipu_model::{
+    TimestampMs,
+    acl::{Operation, Principal, ResourceType},
+};
+
+use super::{
+    Access,
+    audit::{Entry, Event},
+};
+use crate::{
+    config::Enforcement,
+    error::{BrokerError, Reason},
+};
+
+/// An authenticated client. Each check uses the newest users and ACLs of the node.
+#[derive(Debug)]
+pub struct Caller {
+    principal: Principal,
+    address: IpAddr,
+    /// `None` on an insecure node, which allows everything.
+    secure: Option<SecureCaller>,
+}
+
+#[derive(Debug)]
+struct SecureCaller {
+    access: Arc<Access>,
+    state: ArcSwap<State>,
+}
+
+/// An identity and its rights under one version of the policy.
+#[derive(Debug)]
+struct State {
+    identity: Identity,
+    expires: Option<TimestampMs>,
+    /// Only identifies the version, so that idle clients keep no old policy in memory.
+    policy: Weak<Policy>,
+    is_revoked: bool,
+    /// `None` for a super user.
+    rights: Option<Rights>,
+}
+
+impl State {
+    fn new(
+        access: &Access,
+        identity: Identity,
+        address: IpAddr,
+        expires: Option<TimestampMs>,
+    ) -> Arc<Self> {
+        let policy = access.metadata.policy();
+        let is_super_user = match identity.proof {
+            Proof::Certificate { is_node: true } => true,
+            // The identity provider chooses these names, and may have an `admin` of its own.
+            Proof::Token { .. } => false,
+            _ => access.config.super_users.contains(&identity.principal),
+        };
+        Arc::new(Self {
+            expires,
+            policy: Arc::downgrade(&policy),
+            is_revoked: policy.is_revoked(&identity),
+            rights: (!is_super_user).then(|| policy.rights(&identity.principal, Some(address))),
+            identity,
+        })
+    }
+}
+
+impl Caller {
+    /// Returns a client of an insecure node.
+    pub(crate) fn insecure(address: IpAddr) -> Arc<Self> {
+        Arc::new(Self {
+            principal: Principal::anonymous(),
+            address,
+            secure: None,
+        })
+    }
+
+    /// Returns the client with a verified identity. It expires with its token or after `lifetime`.
+    pub(crate) fn authenticated(
+        access: &Arc<Access>,
+        identity: Identity,
+        address: IpAddr,
+        lifetime: Option<Duration>,
+    ) -> Arc<Self> {
+        let (method, token_expiry) = match identity.proof {
+            Proof::None => ("no credentials", None),
+            Proof::Certificate { .. } => ("a certificate", None),
+            Proof::Password(_) => ("a password", None),
+            Proof::AccessKey(_) => ("an access key", None),
+            Proof::Token { expires } => ("a token", Some(expires)),
+        };
+        let session_expiry = lifetime.map(|lifetime| {
+            let lifetime_ms = i64::try_from(lifetime.as_millis()).unwrap_or(i64::MAX);
+            TimestampMs::new(access.clock.now().get().saturating_add(lifetime_ms))
+        });
+        let expires = token_expiry.into_iter().chain(session_expiry).min();
+        let caller = Self {
+            principal: identity.principal.clone(),
+            address,
+            secure: Some(SecureCaller {
+                access: Arc::clone(access),
+                state: ArcSwap::new(State::new(access, identity, address, expires)),
+            }),
+        };
+        caller.audit(
+            Event::Authenticated,
+            format_args!("the client presented {method}"),
+        );
+        Arc::new(caller)
+    }
+
+    /// Returns the user. Clients without credentials are `User:ANONYMOUS`.
+    pub fn principal(&self) -> &Principal {
+        &self.principal
+    }
+
+    pub(crate) fn address(&self) -> IpAddr {
+        self.address
+    }
+
+    pub(super) fn access(&self) -> Option<&Access> {
+        Some(&self.secure.as_ref()?.access)
+    }
+
+    /// Returns the time until the authentication expires, or `None` if it does not expire.
+    pub fn lifetime(&self) -> Option<Duration> {
+        let SecureCaller { access, state } = self.secure.as_ref()?;
+        let remaining_ms = state
+            .load()
+            .expires?
+            .get()
+            .saturating_sub(access.clock.now().get());
+        Some(Duration::from_millis(remaining_ms.try_into().unwrap_or(0)))
+    }
+
+    /// Continues with the credential and the lifetime of a new authentication.
+    ///
+    /// # Errors
+    /// Returns an error if `renewed` is another user.
+    pub fn renew(&self, renewed: &Self) -> Result<(), BrokerError> {
+        match (&self.secure, &renewed.secure) {
+            (Some(own), Some(new)) if self.principal == renewed.principal => {
+                own.state.store(new.state.load_full());
+                Ok(())
+            }
+            _ => Err(BrokerError::new(
+                Reason::Unauthenticated,
+                format!(
+                    "the connection belongs to {}: open a new one for another user",
+                    self.principal
+                ),
+            )),
+        }
+    }
+
+    /// Checks that the authentication is still valid.
+    ///
+    /// # Errors
+    /// Returns an error if it has expired, or if its credential was changed or deleted.
+    pub fn check_authenticated(&self) -> Result<(), BrokerError> {
+        self.evaluate(|_| true).map(drop)
+    }
+
+    /// Returns whether the current rights pass a test. Super users pass all tests.
+    ///
+    /// # Errors
+    /// Returns the errors of [`Caller::check_authenticated`].
+    pub(crate) fn evaluate(&self, test: impl FnOnce(&Rights) -> bool) -> Result<bool, BrokerError> {
+        let Some(SecureCaller {
+            access,
+            state: stored,
+        }) = &self.secure
+        else {
+            return Ok(true);
+        };
+        let mut state = stored.load();
+        if !access.metadata.is_current_policy(&state.policy) {
+            let current = State::new(access, state.identity.clone(), self.address, state.expires);
+            stored.compare_and_swap(&state, Arc::clone(&current));
+            state = Guard::from_inner(current);
+        }
+        let problem = if state.is_revoked {
+            "has ended, because the credential was changed or deleted"
+        } else if state
+            .expires
+            .is_some_and(|expires| expires <= access.clock.now())
+        {
+            "has expired"
+        } else {
+            return Ok(state.rights.as_ref().is_none_or(test));
+        };
+        self.audit(
+            Event::AuthenticationFailed,
+            format_args!("the session {problem}"),
+        );
+        Err(BrokerError::new(
+            Reason::Unauthenticated,
+            format!(
+                "the session of {} {problem}: authenticate again",
+                self.principal
+            ),
+        ))
+    }
+
+    /// Returns the node's setting. An insecure node has nothing to enforce.
+    pub(crate) fn enforcement(&self) -> Enforcement {
+        self.access()
+            .map_or(Enforcement::Enforce, |access| access.config.enforcement)
+    }
+
+    /// Authorizes an operation and records the decision. Messages name the resource as `shown`.
+    ///
+    /// # Errors
+    /// Returns an error if the operation is refused or the authentication is no longer valid.
+    pub(crate) fn authorize(
+        &self,
+        operation: Operation,
+        (resource_type, name): (ResourceType, &str),
+        shown: &dyn Display,
+        enforcement: Enforcement,
+    ) -> Result<(), BrokerError> {
+        use Operation::{Alter, AlterConfigs, Create, Delete};
+        let audit = |event| self.audit(event, format_args!("{operation:?} on {shown}"));
+        if self.evaluate(|rights| rights.allows(operation, resource_type, name))? {
+            if matches!(operation, Create | Delete | Alter | AlterConfigs) {
+                audit(Event::Allowed);
+            }
+            return Ok(());
+        }
+        if enforcement == Enforcement::Log {
+            audit(Event::WouldRefuse);
+            return Ok(());
+        }
+        audit(Event::Refused);
+        let reason = match resource_type {
+            ResourceType::Topic => Reason::TopicForbidden,
+            ResourceType::Group => Reason::GroupForbidden,
+            ResourceType::Cluster | ResourceType::TransactionalId => Reason::ClusterForbidden,
+        };
+        let principal = &self.principal;
+        Err(BrokerError::new(
+            reason,
+            format!(
+                "{principal} is not authorized for {operation:?} on {shown}: an administrator can grant it with `quipu acl allow`"
+            ),
+        ))
+    }
+
+    /// Logs a change that the cluster metadata does not record. No limit omits this line.
+    pub(crate) fn audit_change(&self, description: impl Display) {
+        if self.secure.is_some() {
+            tracing::info!(target: "quipu::audit", event = "changed", principal = self.principal.as_str(), address = %self.address, "{description}");
+        }
+    }
+
+    fn audit(&self, event: Event, message: impl Display) {
+        if let Some(access) = self.access() {
+            let entry = Entry {
+                principal: Some(self.principal.clone()),
+                address: self.address,
+                message: message.to_string(),
+            };
+            access.audit.record(event, entry);
+        }
+    }
+}

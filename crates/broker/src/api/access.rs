@@ -1,0 +1,229 @@
+//! Requests that describe and change users and ACLs.
+//!
+//! Each fails on an insecure node. The ACLs apply to these requests even if the node only logs
+//! other refusals, so that no client can grant itself rights during a migration.
+
+use std::{net::IpAddr, sync::Arc};
+
+use quipu_auth::{ExposeSecret, ScramCredential, ScramHash, SecretString};
+use quipu_model::{
+    Offset,
+    acl::{Acl, CLUSTER_NAME, Operation, Principal, ResourceType},
+};
+use quipu_proto::{
+    internal::v1::AclsChanged,
+    peer::v1::{AlterUser, change_request::Change},
+    v1::DeleteUserRequest,
+};
+
+use super::session::{Resource, Session};
+use crate::{
+    config::Enforcement,
+    core::Core,
+    error::BrokerError,
+    metadata::{HistoryPage, derive_credentials, encode_acl, encode_credential},
+};
+
+/// A change of a user. The user is created if necessary.
+#[derive(Debug, Default)]
+pub struct UserChange {
+    pub name: String,
+    /// Whether the change fails if the user already has a password.
+    pub create: bool,
+    /// The new password for all mechanisms: 1 to 1,024 bytes.
+    pub password: Option<SecretString>,
+    pub set_scram: Vec<ScramCredential>,
+    /// The change fails if the user lacks one of these credentials.
+    pub remove_scram: Vec<ScramHash>,
+    /// The new secret access key for SQS: 16 to 1,024 bytes. An empty key removes it.
+    pub access_key: Option<SecretString>,
+    pub add_roles: Vec<String>,
+    pub remove_roles: Vec<String>,
+}
+
+/// A user without its secrets.
+#[derive(Clone, Debug)]
+pub struct UserDescription {
+    pub principal: Principal,
+    /// The hash and the number of iterations of each credential.
+    pub scram: Vec<(ScramHash, u32)>,
+    pub has_access_key: bool,
+    pub roles: Vec<Principal>,
+}
+
+/// The result of [`Session::check_access`].
+#[derive(Clone, Debug)]
+pub struct AccessDecision {
+    pub is_allowed: bool,
+    /// The deciding ACL. `None` for a super user, and if no ACL matches.
+    pub acl: Option<Acl>,
+}
+
+impl Session {
+    /// Checks that the client may describe or alter users and ACLs.
+    ///
+    /// # Errors
+    /// Returns an error if the client may not, or if the node is insecure or not ready.
+    pub fn check_security_admin(&self, operation: Operation) -> Result<(), BrokerError> {
+        self.authorize_security(operation).map(drop)
+    }
+
+    fn authorize_security(&self, operation: Operation) -> Result<&Arc<Core>, BrokerError> {
+        let core = self.unrestricted();
+        core.access()?;
+        let cluster = (ResourceType::Cluster, CLUSTER_NAME);
+        self.caller()
+            .authorize(operation, cluster, &Resource::Cluster, Enforcement::Enforce)?;
+        core.check_ready().map(|()| core)
+    }
+
+    /// Returns all users with credentials or roles, sorted by name.
+    ///
+    /// # Errors
+    /// Returns an error if the client may not describe the cluster.
+    pub fn users(&self) -> Result<Vec<UserDescription>, BrokerError> {
+        let policy = self
+            .authorize_security(Operation::Describe)?
+            .metadata
+            .policy();
+        let users = policy.users().map(|(principal, user)| UserDescription {
+            principal: principal.clone(),
+            scram: user
+                .scram
+                .values()
+                .map(|it| (it.hash(), it.iterations()))
+                .collect(),
+            has_access_key: user.access_key.is_some(),
+            roles: user.roles.iter().cloned().collect(),
+        });
+        Ok(users.collect())
+    }
+
+    /// Changes a user atomically. Sessions that used a replaced credential end.
+    ///
+    /// # Errors
+    /// Returns an error if the change is rejected or the cluster metadata cannot be changed now.
+    pub async fn alter_user(&self, change: UserChange) -> Result<(), BrokerError> {
+        let core = self.authorize_security(Operation::Alter)?;
+        let mut set_scram: Vec<_> = change.set_scram.iter().map(encode_credential).collect();
+        if let Some(password) = change.password {
+            set_scram.extend(derive_credentials(password).await?);
+        }
+        let alter = AlterUser {
+            name: change.name,
+            create: change.create,
+            set_scram,
+            remove_scram: change
+                .remove_scram
+                .iter()
+                .map(|hash| hash.code().into())
+                .collect(),
+            access_key: change.access_key.map(|key| key.expose_secret().to_owned()),
+            add_roles: change.add_roles,
+            remove_roles: change.remove_roles,
+        };
+        core.change_on_all_nodes(Change::AlterUser(alter), self.author())
+            .await
+    }
+
+    /// Deletes the credentials and roles of a user, and the ACLs that allow the user something.
+    ///
+    /// # Errors
+    /// Returns an error if the user has none of them or the cluster metadata cannot be changed now.
+    pub async fn delete_user(&self, name: &str) -> Result<(), BrokerError> {
+        let core = self.authorize_security(Operation::Alter)?;
+        let delete = Change::DeleteUser(DeleteUserRequest {
+            name: name.to_owned(),
+        });
+        core.change_on_all_nodes(delete, self.author()).await
+    }
+
+    /// Returns all ACLs, sorted.
+    ///
+    /// # Errors
+    /// Returns an error if the client may not describe the cluster.
+    pub fn acls(&self) -> Result<Vec<Acl>, BrokerError> {
+        Ok(self
+            .authorize_security(Operation::Describe)?
+            .metadata
+            .policy()
+            .acls
+            .list())
+    }
+
+    /// Creates all ACLs or, after an error, none. Existing ACLs are not an error.
+    ///
+    /// # Errors
+    /// Returns an error if an ACL is invalid, if the ACLs exceed 1 MB or the limit of the cluster,
+    /// or if the cluster metadata cannot be changed now.
+    pub async fn create_acls(&self, acls: &[Acl]) -> Result<(), BrokerError> {
+        let core = self.authorize_security(Operation::Alter)?;
+        let change = AclsChanged {
+            created: acls.iter().map(encode_acl).collect(),
+            deleted: Vec::new(),
+        };
+        core.change_on_all_nodes(Change::AlterAcls(change), self.author())
+            .await
+    }
+
+    /// Deletes the ACLs that `is_selected` accepts, and returns them.
+    ///
+    /// # Errors
+    /// Returns an error if the ACLs exceed 1 MB or the cluster metadata cannot be changed now.
+    pub async fn delete_acls(
+        &self,
+        is_selected: impl Fn(&Acl) -> bool,
+    ) -> Result<Vec<Acl>, BrokerError> {
+        let core = self.authorize_security(Operation::Alter)?;
+        // The empty change brings this node up to date, so that it overlooks no ACL.
+        core.controller()?
+            .change_and_wait(Change::AlterAcls(AclsChanged::default()), None)
+            .await?;
+        let mut acls = core.metadata.policy().acls.list();
+        acls.retain(is_selected);
+        let change = AclsChanged {
+            created: Vec::new(),
+            deleted: acls.iter().map(encode_acl).collect(),
+        };
+        core.change_on_all_nodes(Change::AlterAcls(change), self.author())
+            .await?;
+        Ok(acls)
+    }
+
+    /// Evaluates the ACLs for another principal. Without `host`, only ACLs for all hosts apply.
+    ///
+    /// # Errors
+    /// Returns an error if the client may not describe the cluster.
+    pub fn check_access(
+        &self,
+        principal: &Principal,
+        host: Option<IpAddr>,
+        operation: Operation,
+        (resource_type, name): (ResourceType, &str),
+    ) -> Result<AccessDecision, BrokerError> {
+        let core = self.authorize_security(Operation::Describe)?;
+        if core.access()?.config.super_users.contains(principal) {
+            return Ok(AccessDecision {
+                is_allowed: true,
+                acl: None,
+            });
+        }
+        let rights = core.metadata.policy().rights(principal, host);
+        Ok(AccessDecision {
+            is_allowed: rights.allows(operation, resource_type, name),
+            acl: rights.deciding_acl(operation, resource_type, name),
+        })
+    }
+
+    /// Returns changes of the cluster metadata from an offset on. An insecure node serves this too.
+    ///
+    /// # Errors
+    /// Returns an error if the client may not describe the cluster, or if the node is not ready.
+    pub async fn history(&self, from: Offset) -> Result<HistoryPage, BrokerError> {
+        let core = match self.unrestricted().access {
+            Some(_) => self.authorize_security(Operation::Describe)?,
+            None => self.unrestricted(),
+        };
+        core.controller()?.history(from).await
+    }
+}

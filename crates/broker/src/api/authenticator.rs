@@ -1,0 +1,209 @@
+//! Turns the credentials of a connection into a [`Caller`].
+
+use std::sync::Arc;
+
+use parking_lot::Mutex;
+use quipu_auth::{
+    AuthenticationError, Credentials, HeaderDigest, Identity, Mechanism, Origin, Proof,
+    ScramExchange, ScramHash, ScramRequest, SecretString,
+};
+use quipu_model::acl::Principal;
+
+use crate::{
+    access::{Access, Attempt, Caller},
+    config::Enforcement,
+    core::Core,
+    error::{BrokerError, Reason},
+};
+
+/// The only interface of a connection that is not authenticated.
+///
+/// The methods fail with [`Reason::Unauthenticated`] if the credentials are missing or wrong. They
+/// fail with a retryable error if the node is starting, or after too many wrong guesses.
+#[derive(Debug)]
+pub struct Authenticator {
+    core: Arc<Core>,
+    origin: Origin,
+    /// The `Authorization` header of the last request, and its caller.
+    last: Mutex<Option<(Option<HeaderDigest>, Arc<Caller>)>>,
+}
+
+/// The state of a SASL exchange between two messages of the client.
+#[derive(Debug)]
+pub enum SaslState {
+    Started(Mechanism),
+    Challenged(Box<ScramExchange>),
+}
+
+/// The result of a client's SASL message. `reply` is the message for the client.
+#[derive(Debug)]
+pub enum SaslStep {
+    Continue { reply: String, state: SaslState },
+    Done { reply: String, caller: Arc<Caller> },
+}
+
+impl Authenticator {
+    pub(super) fn new(core: Arc<Core>, origin: Origin) -> Self {
+        Self {
+            core,
+            origin,
+            last: Mutex::default(),
+        }
+    }
+
+    /// Authenticates a client that sends no credentials: by its certificate, or as `User:ANONYMOUS`
+    /// if the node enforces no ACLs.
+    pub fn without_credentials(&self) -> Result<Arc<Caller>, BrokerError> {
+        let Some(access) = &self.core.access else {
+            return Ok(Caller::insecure(self.origin.address));
+        };
+        let (principal, proof) = match (&self.origin.certificate, access.config.enforcement) {
+            (Some(holder), _) => {
+                // Administrators must be able to ask why a node is not ready.
+                if !holder.is_node && !access.config.super_users.contains(&holder.principal) {
+                    self.core.check_ready()?;
+                }
+                (
+                    holder.principal.clone(),
+                    Proof::Certificate {
+                        is_node: holder.is_node,
+                    },
+                )
+            }
+            (None, Enforcement::Log) => (Principal::anonymous(), Proof::None),
+            (None, Enforcement::Enforce) => {
+                return Err(BrokerError::new(
+                    Reason::Unauthenticated,
+                    "this broker requires authentication: use a client certificate, a password or a token",
+                ));
+            }
+        };
+        Ok(Caller::authenticated(
+            access,
+            Identity { principal, proof },
+            self.origin.address,
+            None,
+        ))
+    }
+
+    /// Authenticates a gRPC or HTTP request. Its `Authorization` header takes precedence over the
+    /// certificate. A repeated header is not verified again. An insecure node ignores the header.
+    pub async fn with_header(&self, header: Option<&[u8]>) -> Result<Arc<Caller>, BrokerError> {
+        let header = header.filter(|_| self.core.access.is_some());
+        let digest = header.map(HeaderDigest::of);
+        let last = self.last.lock().clone();
+        if let Some((_, caller)) = last.filter(|(known, _)| *known == digest)
+            && caller.check_authenticated().is_ok()
+        {
+            return Ok(caller);
+        }
+        let caller = match header {
+            None => self.without_credentials()?,
+            Some(header) => {
+                let access = self.access()?;
+                let identity = self
+                    .verify(access, Credentials::from_header(header))
+                    .await?;
+                Caller::authenticated(access, identity, self.origin.address, None)
+            }
+        };
+        *self.last.lock() = Some((digest, Arc::clone(&caller)));
+        Ok(caller)
+    }
+
+    /// Authenticates a request that is signed with the secret access key of a user.
+    /// `is_signed_with` must compare the signatures in constant time.
+    pub async fn with_signature(
+        &self,
+        user: &str,
+        is_signed_with: impl FnOnce(&SecretString) -> bool,
+    ) -> Result<Arc<Caller>, BrokerError> {
+        let (access, address) = (self.access()?, self.origin.address);
+        let policy = self.core.metadata.policy();
+        let known = Principal::user(user)
+            .ok()
+            .and_then(|user| policy.user(&user));
+        // AWS SDKs cannot omit the signature, so clients that are not migrated yet use invented
+        // keys.
+        if access.config.enforcement == Enforcement::Log
+            && known.is_none_or(|user| user.access_key.is_none())
+        {
+            return self.without_credentials();
+        }
+        let identity = Attempt::new(access, address)
+            .signature(user, is_signed_with)
+            .await?;
+        Ok(Caller::authenticated(access, identity, address, None))
+    }
+
+    /// Returns the SASL mechanisms for this connection. An insecure node has none. Mechanisms that
+    /// transmit a secret need TLS.
+    pub fn mechanisms(&self) -> Vec<Mechanism> {
+        let Some(access) = &self.core.access else {
+            return Vec::new();
+        };
+        let mut mechanisms = Vec::from(ScramHash::VALUES.map(Mechanism::Scram));
+        if self.origin.is_encrypted {
+            mechanisms.push(Mechanism::Plain);
+            mechanisms.extend(access.config.oidc.as_ref().map(|_| Mechanism::OAuthBearer));
+        }
+        mechanisms
+    }
+
+    /// Processes the next message of a SASL exchange.
+    pub async fn sasl(&self, state: SaslState, message: &[u8]) -> Result<SaslStep, BrokerError> {
+        let (access, address) = (self.access()?, self.origin.address);
+        let attempt = Attempt::new(access, address);
+        let (identity, reply) = match state {
+            SaslState::Started(Mechanism::Scram(hash)) => {
+                let request = attempt.checked(None, ScramRequest::parse(message)).await?;
+                // The id of the cluster is random, and only authenticated clients learn it.
+                let seed = self.core.metadata.image().cluster_id.unwrap_or_default();
+                let policy = self.core.metadata.policy();
+                let credential = policy.scram_credential(request.user(), hash, seed.as_bytes());
+                let exchange =
+                    request.challenge(credential, &format!("{:032x}", rand::random::<u128>()));
+                return Ok(SaslStep::Continue {
+                    reply: exchange.challenge().to_owned(),
+                    state: SaslState::Challenged(Box::new(exchange)),
+                });
+            }
+            SaslState::Challenged(exchange) => attempt.scram(*exchange, message).await?,
+            SaslState::Started(Mechanism::Plain) => (
+                self.verify(access, Credentials::from_plain(message))
+                    .await?,
+                String::new(),
+            ),
+            SaslState::Started(Mechanism::OAuthBearer) => (
+                self.verify(access, Credentials::from_oauthbearer(message))
+                    .await?,
+                String::new(),
+            ),
+        };
+        let caller = Caller::authenticated(access, identity, address, access.config.max_session);
+        caller.check_authenticated()?;
+        Ok(SaslStep::Done { reply, caller })
+    }
+
+    async fn verify(
+        &self,
+        access: &Arc<Access>,
+        parsed: Result<Credentials, AuthenticationError>,
+    ) -> Result<Identity, BrokerError> {
+        if !self.origin.is_encrypted {
+            return Err(BrokerError::new(
+                Reason::Unauthenticated,
+                "passwords and tokens are not accepted in plaintext: connect with TLS",
+            ));
+        }
+        Attempt::new(access, self.origin.address)
+            .credentials(parsed)
+            .await
+    }
+
+    /// A node that is not ready may have outdated users and ACLs.
+    fn access(&self) -> Result<&Arc<Access>, BrokerError> {
+        self.core.check_ready()?;
+        self.core.access()
+    }
+}

@@ -1,0 +1,72 @@
+//! The rights that queues need. A queue is a group and a topic, and its settings can make the
+//! broker copy records to a further topic.
+
+use std::{collections::HashMap, sync::Arc};
+
+use quipu_coordinator::group::GroupId;
+use quipu_model::acl::Operation;
+
+use super::session::{Resource, Session};
+use crate::{
+    core::{Core, NewQueue},
+    error::BrokerError,
+    metadata::{DeadLetterTarget, queue_topics},
+    queues::QueueName,
+};
+
+impl Session {
+    /// Authorizes an operation on a queue, and checks that the topic has queues. The operation
+    /// applies to the group. The topic is only described or read.
+    pub(super) fn authorize_queue(
+        &self,
+        operation: Operation,
+        queue: &QueueName,
+    ) -> Result<&Arc<Core>, BrokerError> {
+        self.authorize(operation, Resource::Group(&queue.group))?;
+        let on_topic = match operation {
+            Operation::Describe => Operation::Describe,
+            _ => Operation::Read,
+        };
+        let core = self.authorize(on_topic, Resource::Topic(queue.topic.as_str()))?;
+        core.queue_topic(queue)?;
+        Ok(core)
+    }
+
+    /// Returns whether a queue exists and `new` would not change it.
+    pub(super) fn is_declared(&self, queue: &QueueName, new: &NewQueue) -> bool {
+        let image = self.unrestricted().metadata.image();
+        let given = image.group_configs.given(&queue.group);
+        image
+            .topic(&queue.topic)
+            .is_some_and(|topic| image.group_configs.is_queue(topic.id, &queue.group))
+            && new.settings.iter().all(|(name, value)| {
+                given
+                    .get(name)
+                    .is_some_and(|known| new.keep_existing_settings || known == value)
+            })
+    }
+
+    /// Checks that new settings of a group make the broker do nothing that the client may not do.
+    pub(super) fn authorize_group_settings(
+        &self,
+        group: &GroupId,
+        set: &HashMap<String, String>,
+    ) -> Result<(), BrokerError> {
+        let core = self.unrestricted();
+        let given = core.metadata.image().group_configs.given(group);
+        for topic in queue_topics(&given).chain(queue_topics(set)) {
+            self.check(Operation::Read, Resource::TopicId(topic))?;
+        }
+        match DeadLetterTarget::of(set, group)? {
+            DeadLetterTarget::Default => Ok(()),
+            DeadLetterTarget::Topic(name) => {
+                self.check(Operation::Write, Resource::Topic(name.as_str()))?;
+                match core.topic(name.as_str()) {
+                    Ok(_) => Ok(()),
+                    Err(_) => self.authorize_new_topic(name.as_str()).map(drop),
+                }
+            }
+            DeadLetterTarget::Template => self.check(Operation::AlterConfigs, Resource::Cluster),
+        }
+    }
+}

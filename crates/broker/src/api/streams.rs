@@ -1,0 +1,109 @@
+//! Streams that outlive their request. Each ends when the client loses the right to it.
+
+use std::time::Duration;
+
+use quipu_coordinator::group::{Join, MemberNotification};
+use quipu_model::PartitionKey;
+
+use super::session::Session;
+use crate::{
+    access::Grant,
+    core::{self, Fetched, Taken},
+    error::BrokerError,
+    groups,
+};
+
+/// The stream of a consumer that follows a partition.
+#[derive(Debug)]
+pub struct FetchStream {
+    pub(super) stream: core::FetchStream,
+    pub(super) grant: Grant,
+}
+
+impl FetchStream {
+    /// Returns the next batches as soon as there are some, with the client's throttle time. Returns
+    /// `None` after the last requested offset.
+    ///
+    /// # Errors
+    /// Returns an error if the client may no longer read the topic, or if the partition is no
+    /// longer served or no longer contains the offset. The stream then ends.
+    pub async fn next(&mut self) -> Result<Option<(Fetched, Duration)>, BrokerError> {
+        self.grant.guard(self.stream.next()).await?
+    }
+}
+
+/// Locks the messages of a queue for one member.
+#[derive(Debug)]
+pub struct QueueReceiver {
+    pub(super) receiver: core::QueueReceiver,
+    pub(super) grant: Grant,
+}
+
+impl QueueReceiver {
+    /// Resolves when [`QueueReceiver::take`] may find messages or fail. This method is cancel safe.
+    pub async fn ready(&mut self) {
+        let _ = self.grant.guard(self.receiver.ready()).await;
+    }
+
+    /// Locks available messages and charges them to the client's quota. If the future is dropped,
+    /// messages may stay locked until their locks expire.
+    ///
+    /// # Errors
+    /// Returns an error if the client may no longer read the queue, if the queue no longer exists,
+    /// or if all its partitions have been unreachable for 10 seconds.
+    pub async fn take(&mut self, max_messages: u32) -> Result<Taken, BrokerError> {
+        self.grant.check()?;
+        let taken = self.receiver.take(max_messages).await?;
+        // A client can delay the request for any time by not reading its other responses.
+        if let Err(error) = self.grant.check() {
+            self.receiver.requeue(taken).await;
+            return Err(error);
+        }
+        Ok(taken)
+    }
+}
+
+/// A member's connection to its coordinator. Each method fails if the client may no longer read the
+/// group, or if the coordinator rejects the request or has stopped.
+#[derive(Debug)]
+pub struct MemberSession {
+    pub(super) member: groups::MemberSession,
+    pub(super) grant: Grant,
+}
+
+impl MemberSession {
+    /// Waits for the next notification. Returns `None` if the session has ended.
+    pub async fn notification(&mut self) -> Result<Option<MemberNotification>, BrokerError> {
+        self.grant.guard(self.member.notification()).await
+    }
+
+    /// Adds the member to its group, or changes its subscription.
+    pub async fn join(&self, session: &Session, mut join: Join) -> Result<(), BrokerError> {
+        self.grant.check()?;
+        session.authorize_subscription(&join.spec.topics)?;
+        join.spec.subscriber = session.subscriber()?;
+        self.member.join(join).await
+    }
+
+    /// Restarts the member's session timeout.
+    pub async fn heartbeat(&self) -> Result<(), BrokerError> {
+        self.grant.check()?;
+        self.member.heartbeat().await
+    }
+
+    /// Confirms that the member has stopped reading partitions that were revoked in `epoch`.
+    pub async fn release(
+        &self,
+        epoch: u64,
+        partitions: Vec<PartitionKey>,
+    ) -> Result<(), BrokerError> {
+        self.grant.check()?;
+        self.member.release(epoch, partitions).await
+    }
+
+    /// Removes the member from its group.
+    pub async fn leave(self) -> Result<(), BrokerError> {
+        self.grant.check()?;
+        self.member.leave().await
+    }
+}

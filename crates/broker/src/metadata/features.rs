@@ -1,0 +1,30 @@
+//! Feature levels keep a cluster running during a rolling upgrade.
+//!
+//! A node stops at a record that it does not know, because skipping it could skip a refusal or a
+//! deletion. Each node therefore registers its level, and the controller writes only records that
+//! all nodes know.
+
+use quipu_proto::internal::v1::metadata_record::Record;
+
+/// The level of this version. Increase it for each new kind of record.
+pub(crate) const FEATURE_LEVEL: u32 = 1;
+
+/// Returns the lowest level that knows a record.
+pub(super) fn level_of(record: &Record) -> u32 {
+    match record {
+        Record::Node(_)
+        | Record::TopicCreated(_)
+        | Record::TopicConfigChanged(_)
+        | Record::TopicDeleted(_)
+        | Record::ProducerIdsReserved(_)
+        | Record::ClusterFormed(_)
+        | Record::PartitionsAdded(_)
+        | Record::ReassignmentBegun(_)
+        | Record::ReassignmentDone(_)
+        | Record::NodeDraining(_)
+        | Record::NodeRemoved(_)
+        | Record::ClientQuotaChanged(_)
+        | Record::GroupConfigChanged(_) => 0,
+        Record::UserChanged(_) | Record::AclsChanged(_) | Record::UserQuotaChanged(_) => 1,
+    }
+}

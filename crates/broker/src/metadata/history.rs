@@ -1,0 +1,147 @@
+//! Describes the records of the metadata log for people. The descriptions contain no secrets.
+
+use std::collections::{BTreeMap, HashMap};
+
+use quipu_auth::{Mechanism, ScramHash};
+use quipu_model::{Offset, TimestampMs, TopicId};
+use quipu_proto::{
+    internal::v1::{UserChanged, metadata_record::Record},
+    v1,
+};
+
+use super::{MetadataImage, access::decode_acl};
+
+/// A change of the cluster metadata.
+#[derive(Clone, Debug)]
+pub struct HistoryEntry {
+    pub offset: Offset,
+    pub timestamp: TimestampMs,
+    /// The principal that requested the change. Empty if the cluster made it by itself.
+    pub principal: String,
+    pub description: String,
+}
+
+/// Consecutive changes, the oldest first.
+#[derive(Clone, Debug, Default)]
+pub struct HistoryPage {
+    pub entries: Vec<HistoryEntry>,
+    /// The offset of the next page. `None` after the newest change.
+    pub next: Option<Offset>,
+}
+
+/// Returns one line for each change in a record. Topics that `image` lacks are named by their ids.
+pub(super) fn describe(record: &Record, image: &MetadataImage) -> Vec<String> {
+    let id = |bytes: &[u8]| TopicId::from_bytes(bytes.try_into().unwrap_or_default());
+    let topic = |bytes: &[u8]| {
+        let known = image.topic_by_id(id(bytes));
+        known.map_or_else(|| id(bytes).to_string(), |topic| topic.name.to_string())
+    };
+    vec![match record {
+        Record::ProducerIdsReserved(_) => return Vec::new(),
+        Record::AclsChanged(it) => {
+            return acls("created", &it.created)
+                .chain(acls("deleted", &it.deleted))
+                .collect();
+        }
+        Record::ClusterFormed(_) => "formed the cluster".to_owned(),
+        Record::Node(it) => format!("registered node {} at {:?}", it.node_id, it.address),
+        Record::NodeDraining(it) => format!("started to drain node {}", it.node_id),
+        Record::NodeRemoved(it) => format!("removed node {}", it.node_id),
+        Record::TopicCreated(it) => format!(
+            "created topic {} ({}) with {} partition(s) and {}",
+            it.name,
+            id(&it.topic_id),
+            it.partitions.len(),
+            settings(&it.config)
+        ),
+        Record::TopicConfigChanged(it) => format!(
+            "gave topic {} {}",
+            topic(&it.topic_id),
+            settings(&it.config)
+        ),
+        Record::TopicDeleted(it) if it.name.is_empty() => {
+            format!("deleted topic {}", topic(&it.topic_id))
+        }
+        Record::TopicDeleted(it) => format!("deleted topic {} ({})", it.name, id(&it.topic_id)),
+        Record::PartitionsAdded(it) => format!(
+            "added {} partition(s) to {}",
+            it.partitions.len(),
+            topic(&it.topic_id)
+        ),
+        Record::ReassignmentBegun(it) => format!(
+            "started to move partition {} of {} to nodes {:?}",
+            it.partition,
+            topic(&it.topic_id),
+            it.replicas
+        ),
+        Record::ReassignmentDone(it) => format!(
+            "moved partition {} of {}",
+            it.partition,
+            topic(&it.topic_id)
+        ),
+        Record::GroupConfigChanged(it) => {
+            format!("gave group {:?} {}", it.group, settings(&it.config))
+        }
+        Record::UserChanged(it) => user(it),
+        Record::ClientQuotaChanged(it) => quota(&v1::Quota {
+            client_id: it.client_id.clone(),
+            produce_bytes_per_second: Some(it.produce_bytes_per_second),
+            fetch_bytes_per_second: Some(it.fetch_bytes_per_second),
+            user: None,
+        }),
+        Record::UserQuotaChanged(it) => quota(it),
+    }]
+}
+
+fn acls(verb: &str, acls: &[v1::Acl]) -> impl Iterator<Item = String> {
+    acls.iter()
+        .flat_map(decode_acl)
+        .map(move |acl| format!("{verb} ACL: {acl}"))
+}
+
+fn settings(settings: &HashMap<String, String>) -> String {
+    match settings.is_empty() {
+        true => "default settings".to_owned(),
+        false => format!("the settings {:?}", BTreeMap::from_iter(settings)),
+    }
+}
+
+fn user(user: &UserChanged) -> String {
+    let hashes = user
+        .scram
+        .iter()
+        .filter_map(|it| ScramHash::from_code(it.hash));
+    let mut parts: Vec<_> = hashes
+        .map(|hash| Mechanism::Scram(hash).name().to_owned())
+        .collect();
+    parts.extend((!user.access_key.is_empty()).then(|| "an access key".to_owned()));
+    parts.extend(user.roles.iter().map(|role| format!("Role:{role}")));
+    match parts.is_empty() {
+        true => format!("deleted User:{}", user.name),
+        false => format!("stored User:{} with {}", user.name, parts.join(", ")),
+    }
+}
+
+fn quota(quota: &v1::Quota) -> String {
+    let named = |kind, name: &Option<String>| match name {
+        Some(name) => format!("{kind} {name:?}"),
+        None => format!("the default {kind}"),
+    };
+    let client_id = named("client id", &quota.client_id);
+    let owner = match &quota.user {
+        None => client_id,
+        Some(user) if user.per_client_id => {
+            format!("{} with {client_id}", named("user", &user.name))
+        }
+        Some(user) => named("user", &user.name),
+    };
+    let [produce, fetch] = [
+        quota.produce_bytes_per_second(),
+        quota.fetch_bytes_per_second(),
+    ]
+    .map(|rate| match rate {
+        0 => "not set".to_owned(),
+        rate => format!("{rate} bytes/s"),
+    });
+    format!("set the quota of {owner}: produce {produce}, fetch {fetch}")
+}

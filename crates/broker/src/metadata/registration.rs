@@ -1,0 +1,123 @@
+//! Decides the registration of a node, and the changes that the registered nodes can apply.
+
+use quipu_model::NodeId;
+use quipu_proto::{
+    internal::v1::{ClusterFormed, NodeRegistered, ProducerIdsReserved, metadata_record::Record},
+    peer::v1::RegisterNode,
+};
+use uuid::Uuid;
+
+use super::{MetadataImage, access::alter_user, features::level_of};
+use crate::error::{BrokerError, Reason};
+
+/// The upper limit of a cluster's first producer id. It leaves room for later ids below 2^53, so
+/// that programs that store numbers as doubles represent them exactly.
+const FIRST_PRODUCER_ID_LIMIT: u128 = 1 << 52;
+
+/// Registers a node. A node id belongs to one data directory, because another directory lacks the
+/// data that the node has acknowledged.
+pub(super) fn register_node(
+    image: &MetadataImage,
+    node: &RegisterNode,
+) -> Result<Vec<Record>, BrokerError> {
+    let id = NodeId::new(node.node_id);
+    if image.removed_nodes.contains(&id) {
+        return Err(node_removed_error(id));
+    }
+    if node.feature_level < image.used_feature_level {
+        return Err(BrokerError::new(
+            Reason::UpgradeRequired,
+            format!(
+                "node {id} runs an older version that cannot read this cluster's metadata: upgrade it"
+            ),
+        ));
+    }
+    let mut records = Vec::new();
+    if image.cluster_id.is_none() {
+        records = form_cluster(node.node_id);
+        if let Some(user) = &node.first_user {
+            records.extend(alter_user(&image.policy, user.clone())?);
+        }
+    }
+    match image.nodes.get(&id) {
+        Some(known) if known.directory_id[..] != node.directory_id[..] => {
+            return Err(directory_mismatch_error(id));
+        }
+        Some(known)
+            if known.address == node.address
+                && known.rack == node.rack
+                && known.feature_level == node.feature_level
+                && known.kafka_address == node.kafka_address => {}
+        _ => records.push(Record::Node(NodeRegistered {
+            node_id: node.node_id,
+            address: node.address.clone(),
+            directory_id: node.directory_id.clone(),
+            rack: node.rack.clone(),
+            feature_level: node.feature_level,
+            kafka_address: node.kafka_address.clone(),
+        })),
+    }
+    Ok(records)
+}
+
+/// Forms a new cluster. Its first producer id is random. A producer may outlive its cluster if the
+/// data is deleted or the address leads to another cluster. If all clusters started with the same
+/// id, the old producer could share its id with a new producer, whose batches would then be treated
+/// as duplicates.
+fn form_cluster(node_id: u64) -> Vec<Record> {
+    let cluster_id = Uuid::new_v4();
+    let first_id = cluster_id.as_u128() & (FIRST_PRODUCER_ID_LIMIT - 1);
+    vec![
+        Record::ClusterFormed(ClusterFormed {
+            cluster_id: cluster_id.as_bytes().to_vec().into(),
+        }),
+        Record::ProducerIdsReserved(ProducerIdsReserved {
+            node_id,
+            // Never 0, because clusters that were formed by earlier versions start there.
+            next_id: first_id as i64 + 1,
+        }),
+    ]
+}
+
+/// The error for a decommissioned node. Its id cannot be reused, not even with an empty data
+/// directory. A replica that was disconnected may still count the old node as a voter, and the new
+/// directory does not contain the votes that the old node gave.
+pub(crate) fn node_removed_error(node: NodeId) -> BrokerError {
+    BrokerError::new(
+        Reason::NodeRemoved,
+        format!(
+            "node {node} was removed from the cluster: shut it down; to join again, start with an empty data directory and a --node-id that was never used"
+        ),
+    )
+}
+
+/// The error for a node whose data directory is not the registered one.
+pub(crate) fn directory_mismatch_error(node: NodeId) -> BrokerError {
+    BrokerError::new(
+        Reason::InvalidRequest,
+        format!(
+            "node {node} is known with another data directory: restore that directory, or start this one with a --node-id that was never used, --join the cluster, and `quipu cluster decommission {node}`"
+        ),
+    )
+}
+
+/// Checks that all nodes know these records.
+pub(super) fn check_feature_level(
+    image: &MetadataImage,
+    records: &[Record],
+) -> Result<(), BrokerError> {
+    let needed = records.iter().map(level_of).max().unwrap_or(0);
+    let older = image
+        .nodes
+        .iter()
+        .filter(|(_, node)| node.feature_level < needed);
+    match older.map(|(id, _)| id).min() {
+        Some(node) => Err(BrokerError::new(
+            Reason::UpgradeRequired,
+            format!(
+                "node {node} runs an older version that cannot apply this change: upgrade all nodes first"
+            ),
+        )),
+        None => Ok(()),
+    }
+}

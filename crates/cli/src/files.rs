@@ -1,0 +1,78 @@
+//! Reads and writes certificates, keys and passwords.
+#![allow(clippy::disallowed_methods, reason = "the user's own files")]
+
+use std::{
+    fs::{self, File, Permissions},
+    io::{self, Read, Write},
+    os::unix::fs::PermissionsExt,
+    path::Path,
+};
+
+use anyhow::{Context, Result, ensure};
+use tempfile::NamedTempFile;
+
+const MAX_FILE_BYTES: u64 = 16 << 20;
+
+/// The users that may read a file.
+#[derive(Clone, Copy, Debug)]
+pub(crate) enum Readers {
+    Owner = 0o600,
+    All = 0o644,
+}
+
+/// Reads a text file of at most 16 MiB.
+pub(crate) fn read(path: &Path) -> Result<String> {
+    let mut text = String::new();
+    File::open(path)
+        .and_then(|file| file.take(MAX_FILE_BYTES + 1).read_to_string(&mut text))
+        .with_context(|| format!("cannot read {}", path.display()))?;
+    ensure!(
+        text.len() as u64 <= MAX_FILE_BYTES,
+        "{} is larger than 16 MiB: check the path",
+        path.display()
+    );
+    Ok(text)
+}
+
+/// Creates or replaces a file atomically, so that a running node never reads a part of it.
+pub(crate) fn replace(path: &Path, text: &str, readers: Readers) -> Result<()> {
+    write(path, text, readers, |file| Ok(file.persist(path)?))
+}
+
+/// Creates a file atomically. Fails if the file exists.
+pub(crate) fn create(path: &Path, text: &str, readers: Readers) -> Result<()> {
+    write(
+        path,
+        text,
+        readers,
+        |file| Ok(file.persist_noclobber(path)?),
+    )
+}
+
+/// Locks an existing file until the result is dropped.
+pub(crate) fn lock(path: &Path) -> Result<File> {
+    File::open(path)
+        .and_then(|file| file.lock().map(|()| file))
+        .with_context(|| format!("cannot lock {}", path.display()))
+}
+
+fn write(
+    path: &Path,
+    text: &str,
+    readers: Readers,
+    rename: impl FnOnce(NamedTempFile) -> io::Result<File>,
+) -> Result<()> {
+    let attempt = || {
+        let mut dir = std::path::absolute(path)?;
+        dir.pop();
+        fs::create_dir_all(&dir)?;
+        let mut file = NamedTempFile::new_in(&dir)?;
+        file.write_all(text.as_bytes())?;
+        file.as_file()
+            .set_permissions(Permissions::from_mode(readers as u32))?;
+        file.as_file().sync_all()?;
+        rename(file)?;
+        File::open(dir)?.sync_all()
+    };
+    attempt().with_context(|| format!("cannot write {}", path.display()))
+}

@@ -1,0 +1,144 @@
+//! Opens connections to brokers, and explains failed TLS handshakes.
+
+use std::{io, sync::Arc, time::Duration};
+
+use http::Uri;
+use hyper_util::{client::legacy::connect::HttpConnector, rt::TokioIo};
+use rustls::{AlertDescription, CertificateError, pki_types::ServerName};
+use tokio::{io::AsyncBufReadExt, net::TcpStream, time::timeout};
+use tokio_rustls::client::TlsStream;
+use tonic::transport::{Channel, Endpoint};
+use tower::{BoxError, ServiceExt, service_fn};
+
+use crate::{
+    config::ClientConfig,
+    duration::bounded,
+    error::{Error, Result},
+    tls::{ALPN_HTTP2, TlsConfig},
+};
+
+/// The flow-control window of a connection: how many bytes of all its streams a broker may send
+/// before the client reads them. It exceeds the window of a stream, 2 MiB, so that a few unread
+/// streams do not stop the others.
+const CONNECTION_WINDOW_BYTES: u32 = 32 << 20;
+/// Handshakes queue up at a broker when all its clients reconnect at the same time.
+const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(5);
+/// How long the client waits for the rejection of its certificate if the server stays silent.
+/// Brokers send their first frame immediately, but a proxy may wait for the client's.
+const REJECTION_TIMEOUT: Duration = Duration::from_millis(500);
+
+/// Creates a channel to `host:port`. The channel connects when it is first used, and reconnects
+/// after its connection breaks.
+pub(crate) type Dial = Arc<dyn Fn(&str) -> Result<Channel> + Send + Sync>;
+
+pub(crate) fn dial_tcp(config: &ClientConfig) -> Dial {
+    let connect_timeout = bounded(config.connect_timeout);
+    let keep_alive_interval = bounded(config.keep_alive_interval);
+    let tls = config.tls.clone();
+    Arc::new(move |address| {
+        let uri = |scheme| {
+            Uri::try_from(format!("{scheme}://{address}")).map_err(|e| {
+                Error::invalid(format_args!(
+                    "{address:?} is not a broker address ({e}): use host:port"
+                ))
+            })
+        };
+        let endpoint = Endpoint::from(uri("http")?)
+            // The receiver's frame size determines the throughput of downloads. HTTP/2's default of
+            // 16 KiB halves it.
+            .max_frame_size(1 << 20)
+            .initial_connection_window_size(CONNECTION_WINDOW_BYTES)
+            .http2_keep_alive_interval(keep_alive_interval)
+            .keep_alive_timeout(keep_alive_interval);
+        let Some(tls) = tls.clone() else {
+            return Ok(endpoint.connect_timeout(connect_timeout).connect_lazy());
+        };
+        let connector = service_fn(move |uri| connect_tls(uri, tls.clone(), connect_timeout));
+        Ok(endpoint
+            .origin(uri("https")?)
+            .connect_with_connector_lazy(connector))
+    })
+}
+
+async fn connect_tls(
+    uri: Uri,
+    tls: TlsConfig,
+    connect_timeout: Duration,
+) -> Result<TokioIo<TlsStream<TcpStream>>, BoxError> {
+    let address = uri.authority().map_or("", |authority| authority.as_str());
+    let host = uri.host().unwrap_or_default().trim_matches(['[', ']']);
+    let name = ServerName::try_from(host.to_owned())?;
+    let mut tcp = HttpConnector::new();
+    tcp.set_nodelay(true);
+    tcp.set_connect_timeout(Some(connect_timeout));
+    let tcp = tcp.oneshot(uri.clone()).await?.into_inner();
+    // The files were valid when the client started, so they are probably being replaced.
+    let connector = tls.load().await.map_err(Error::unsent)?;
+    let handshake = connector.connect(name, tcp);
+    let mut stream = timeout(HANDSHAKE_TIMEOUT.max(connect_timeout), handshake)
+        .await
+        .map_err(|_| "the TLS handshake timed out")?
+        .map_err(|error| handshake_error(address, &error))?;
+    if stream.get_ref().1.alpn_protocol() != Some(ALPN_HTTP2) {
+        return Err(other_port_error(address).into());
+    }
+    // In TLS 1.3, the server checks the certificate after the client has finished its handshake.
+    // HTTP/2 would report a rejection as a broken connection.
+    if tls.identity.is_some()
+        && let Ok(Err(error)) = timeout(REJECTION_TIMEOUT, stream.fill_buf()).await
+    {
+        return Err(handshake_error(address, &error).into());
+    }
+    Ok(TokioIo::new(stream))
+}
+
+fn other_port_error(address: &str) -> Error {
+    Error::tls(format_args!(
+        "{address} does not serve gRPC: use the broker's gRPC port, by default {}",
+        ClientConfig::DEFAULT_PORT
+    ))
+}
+
+fn handshake_error(address: &str, error: &io::Error) -> Error {
+    use AlertDescription as Alert;
+    use CertificateError::{BadSignature, NotValidForName, NotValidForNameContext, UnknownIssuer};
+    use rustls::Error::{AlertReceived, InvalidCertificate, InvalidMessage};
+
+    let Some(cause) = error
+        .get_ref()
+        .and_then(|cause| cause.downcast_ref::<rustls::Error>())
+    else {
+        return Error::unsent(format_args!(
+            "{address} closed the connection during the TLS handshake: check that the broker uses TLS and accepts the client certificate"
+        ));
+    };
+    match cause {
+        InvalidMessage(_) => Error::tls(format_args!(
+            "{address} does not use TLS: remove the client's TLS settings, or start the broker with certificates"
+        )),
+        InvalidCertificate(UnknownIssuer | BadSignature) => Error::tls(format_args!(
+            "the certificate of {address} is signed by an unknown CA: give the client the ca.crt of this cluster"
+        )),
+        InvalidCertificate(cause @ (NotValidForName | NotValidForNameContext { .. })) => {
+            Error::tls(format_args!(
+                "the certificate of {address} is for another host ({cause}): use one of its names, or add this one with `quipu cert node`"
+            ))
+        }
+        AlertReceived(Alert::NoApplicationProtocol) => other_port_error(address),
+        AlertReceived(
+            alert @ (Alert::AccessDenied
+            | Alert::BadCertificate
+            | Alert::CertificateExpired
+            | Alert::CertificateRevoked
+            | Alert::CertificateUnknown
+            | Alert::DecryptError
+            | Alert::UnknownCA
+            | Alert::UnsupportedCertificate),
+        ) => Error::certificate_rejected(format_args!(
+            "{address} rejected the client certificate ({alert:?}): use a valid certificate from the CA of this cluster"
+        )),
+        cause => Error::tls(format_args!(
+            "the TLS handshake with {address} failed ({cause}): check the certificates and the clocks of both sides"
+        )),
+    }
+}

@@ -1,0 +1,270 @@
+//! The rights that each public method needs, with a request for it.
+//!
+//! Many requests are invalid on purpose, because the node must authorize them first.
+
+use bytes::Bytes;
+use prost::Message;
+use quipu_model::acl::Operation::*;
+use quipu_proto::v1;
+
+use super::fixture::{GROUP, Right, TOPIC, cluster, group, topic};
+use crate::support::{fetch, records_request};
+
+pub(super) struct Method {
+    pub(super) name: &'static str,
+    /// The caller needs all rights in one of these lists.
+    pub(super) needs: Vec<Vec<Right>>,
+    pub(super) request: Bytes,
+}
+
+impl Method {
+    fn or(mut self, right: Right) -> Self {
+        self.needs.push(vec![right]);
+        self
+    }
+
+    pub(super) fn path(&self) -> String {
+        format!("/quipu.v1.{}", self.name)
+    }
+}
+
+fn method(name: &'static str, needs: &[Right], request: impl Message) -> Method {
+    Method {
+        name,
+        needs: vec![needs.to_vec()],
+        request: request.encode_to_vec().into(),
+    }
+}
+
+pub(super) fn methods() -> Vec<Method> {
+    [
+        log_methods(),
+        admin_methods(),
+        groups_methods(),
+        queue_methods(),
+        access_methods(),
+    ]
+    .into_iter()
+    .flatten()
+    .collect()
+}
+
+fn log_methods() -> Vec<Method> {
+    vec![
+        method(
+            "Log/ProduceStream",
+            &[topic(Write)],
+            records_request(TOPIC, 0, &["a"]),
+        ),
+        method(
+            "Log/Produce",
+            &[topic(Write)],
+            v1::ProduceRequest {
+                topic: TOPIC.into(),
+                ..Default::default()
+            },
+        ),
+        method(
+            "Log/FetchStream",
+            &[topic(Read)],
+            v1::FetchStreamRequest {
+                topic: TOPIC.into(),
+                ..Default::default()
+            },
+        ),
+        method("Log/Fetch", &[topic(Read)], fetch(TOPIC, 0, 0)),
+        method("Log/FetchRecords", &[topic(Read)], fetch(TOPIC, 0, 0)),
+        method(
+            "Log/ListOffsets",
+            &[topic(Describe)],
+            v1::ListOffsetsRequest {
+                topic: TOPIC.into(),
+                ..Default::default()
+            },
+        ),
+        method("Log/InitProducerId", &[topic(Write)], ()).or(cluster(IdempotentWrite)),
+    ]
+}
+
+fn admin_methods() -> Vec<Method> {
+    vec![
+        method("Admin/CreateTopic", &[topic(Create)], named(TOPIC)).or(cluster(Create)),
+        method("Admin/ListTopics", &[], ()),
+        method("Admin/DescribeTopic", &[topic(Describe)], named(TOPIC)),
+        method(
+            "Admin/AlterTopicConfig",
+            &[topic(AlterConfigs)],
+            v1::AlterTopicConfigRequest {
+                name: TOPIC.into(),
+                reset: vec!["unknown".into()],
+                ..Default::default()
+            },
+        ),
+        method("Admin/AddPartitions", &[topic(Alter)], named(TOPIC)),
+        method("Admin/DeleteRecords", &[topic(Delete)], named(TOPIC)),
+        method("Admin/DeleteTopic", &[topic(Delete)], named(TOPIC)),
+        method("Admin/DescribeCluster", &[], ()),
+        method("Admin/CheckHealth", &[cluster(Describe)], ()),
+        method("Admin/PlanRebalance", &[cluster(Describe)], ()),
+        method("Admin/ReassignPartition", &[cluster(Alter)], named(TOPIC)),
+        method("Admin/TransferLeader", &[cluster(Alter)], named(TOPIC)),
+        method("Admin/DrainNode", &[cluster(Alter)], ()),
+        method("Admin/RemoveNode", &[cluster(Alter)], ()),
+        method("Admin/AlterQuota", &[cluster(AlterConfigs)], ()),
+        method("Admin/ListQuotas", &[cluster(DescribeConfigs)], ()),
+    ]
+}
+
+fn groups_methods() -> Vec<Method> {
+    vec![
+        method("Groups/FindCoordinator", &[group(Describe)], named(GROUP)),
+        method(
+            "Groups/CommitOffsets",
+            &[group(Read), topic(Read)],
+            v1::CommitOffsetsRequest {
+                group: GROUP.into(),
+                member: None,
+                topics: vec![v1::TopicOffsets {
+                    topic: TOPIC.into(),
+                    partitions: vec![Default::default()],
+                }],
+            },
+        ),
+        method(
+            "Groups/FetchOffsets",
+            &[group(Describe), topic(Describe)],
+            v1::FetchOffsetsRequest {
+                group: GROUP.into(),
+                topics: partitions(),
+            },
+        ),
+        method(
+            "Groups/DeleteOffsets",
+            &[group(Delete), topic(Read)],
+            v1::DeleteOffsetsRequest {
+                group: GROUP.into(),
+                topics: partitions(),
+            },
+        ),
+        method("Groups/ListGroups", &[], ()),
+        method("Groups/DescribeGroup", &[group(Describe)], named(GROUP)),
+        method("Groups/DeleteGroup", &[group(Delete)], named(GROUP)),
+        method("Groups/Session", &[group(Read), topic(Describe)], join()),
+    ]
+}
+
+fn queue_methods() -> Vec<Method> {
+    vec![
+        method(
+            "Queue/CreateQueue",
+            &[group(AlterConfigs), topic(Read)],
+            v1::CreateQueueRequest {
+                queue: Some(queue()),
+                settings: [("unknown".into(), "1".into())].into(),
+                ..Default::default()
+            },
+        ),
+        method("Queue/ListQueues", &[], ()),
+        method(
+            "Queue/DescribeQueue",
+            &[group(Describe), topic(Describe)],
+            queue(),
+        ),
+        method(
+            "Queue/ListPending",
+            &[group(Describe), topic(Describe)],
+            v1::ListPendingRequest {
+                queue: Some(queue()),
+                ..Default::default()
+            },
+        ),
+        method(
+            "Queue/Receive",
+            &[group(Read), topic(Read)],
+            v1::ReceiveRequest {
+                member: Some(member()),
+                credit: 100,
+            },
+        ),
+        method(
+            "Queue/Settle",
+            &[group(Read), topic(Read)],
+            v1::SettleRequest {
+                queue: Some(queue()),
+                member_id: "m".into(),
+                ..Default::default()
+            },
+        ),
+        method(
+            "Queue/Claim",
+            &[group(Read), topic(Read)],
+            v1::ClaimRequest {
+                member: Some(member()),
+                ..Default::default()
+            },
+        ),
+        method("Queue/PurgeQueue", &[group(Read), topic(Read)], queue()),
+        method("Queue/DeleteQueue", &[group(Delete), topic(Read)], queue()),
+        method("Queue/CreateSchedule", &[topic(Write)], named(TOPIC)),
+        method("Queue/ListSchedules", &[topic(Describe)], named(TOPIC)),
+        method("Queue/DeleteSchedule", &[topic(Write)], named(TOPIC)),
+    ]
+}
+
+fn access_methods() -> Vec<Method> {
+    vec![
+        method("Access/AlterUser", &[cluster(Alter)], named("nobody")),
+        method("Access/DeleteUser", &[cluster(Alter)], named("nobody")),
+        method("Access/CreateAcls", &[cluster(Alter)], invalid_acls()),
+        method("Access/DeleteAcls", &[cluster(Alter)], invalid_acls()),
+        method("Access/ListUsers", &[cluster(Describe)], ()),
+        method("Access/ListAcls", &[cluster(Describe)], ()),
+        method("Access/CheckAccess", &[cluster(Describe)], ()),
+        method("Access/ListHistory", &[cluster(Describe)], ()),
+    ]
+}
+
+/// Returns a message whose field 1 is `name`.
+fn named(name: &str) -> String {
+    name.to_owned()
+}
+
+fn partitions() -> Vec<v1::TopicPartitions> {
+    vec![v1::TopicPartitions {
+        topic: TOPIC.into(),
+        partitions: vec![0],
+    }]
+}
+
+fn join() -> v1::SessionRequest {
+    let join = v1::JoinGroup {
+        group: GROUP.into(),
+        member_id: "m".into(),
+        topics: vec![TOPIC.into()],
+        ..Default::default()
+    };
+    v1::SessionRequest {
+        request: Some(v1::session_request::Request::Join(join)),
+    }
+}
+
+fn queue() -> v1::QueueName {
+    v1::QueueName {
+        topic: TOPIC.into(),
+        group: GROUP.into(),
+    }
+}
+
+fn member() -> v1::QueueMember {
+    v1::QueueMember {
+        queue: Some(queue()),
+        member_id: "m".into(),
+        ..Default::default()
+    }
+}
+
+fn invalid_acls() -> v1::AclList {
+    v1::AclList {
+        acls: vec![v1::Acl::default()],
+    }
+}

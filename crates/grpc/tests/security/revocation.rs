@@ -1,0 +1,115 @@
+//! Open streams fail when their client loses its rights or its credentials.
+
+use base64::{Engine, prelude::BASE64_STANDARD};
+use quipu_client::{
+    ErrorReason, GroupConfig, OffsetSpec, Outcome, ProducerConfig, ReceiverConfig, Record,
+};
+use quipu_model::acl::Operation::{Read, Write};
+
+use super::{
+    calls::{Caller, reason, requests},
+    fixture::{GROUP, Right, SecureNode, TOPIC, acls, group, promptly, queue, topic},
+    methods::methods,
+};
+
+const RIGHTS: [Right; 3] = [topic(Read), topic(Write), group(Read)];
+
+#[derive(Clone, Copy, Debug)]
+enum Revocation {
+    AclsRemoved,
+    PasswordChanged,
+    UserDeleted,
+}
+
+impl Revocation {
+    const VALUES: [Self; 3] = [Self::AclsRemoved, Self::PasswordChanged, Self::UserDeleted];
+
+    /// Returns the reasons with which the user's calls may fail from now on.
+    async fn apply(self, secure: &SecureNode) -> &'static [ErrorReason] {
+        let access = secure.admin.access();
+        match self {
+            Self::AclsRemoved => {
+                access.delete_acls(&acls("ada", &RIGHTS)).await.unwrap();
+                return &[ErrorReason::TopicForbidden, ErrorReason::GroupForbidden];
+            }
+            Self::PasswordChanged => secure.set_password("ada", "new").await,
+            Self::UserDeleted => access.delete_user("ada").await.unwrap(),
+        }
+        &[ErrorReason::Unauthenticated]
+    }
+}
+
+#[tokio::test]
+async fn next_response_of_an_open_stream_is_the_refusal() {
+    for revocation in Revocation::VALUES {
+        let secure = SecureNode::start().await;
+        // Each number counts the responses until the stream is idle.
+        for (name, count) in [
+            ("Log/ProduceStream", 1),
+            ("Log/FetchStream", 1),
+            ("Queue/Receive", 2),
+            ("Groups/Session", 2),
+        ] {
+            secure.user("ada", &RIGHTS).await;
+            let mut caller = Caller::new(&secure, secure.certs.anonymous());
+            caller.header = Some(format!("Basic {}", BASE64_STANDARD.encode("ada:ada")));
+            let method = methods().into_iter().find(|it| it.name == name).unwrap();
+            let (sender, requests) = requests(method.request.clone());
+            let sender = (name != "Log/FetchStream").then_some(sender);
+            let mut responses = caller.open(&method.path(), requests).await.unwrap();
+            for _ in 0..count {
+                assert_eq!(responses.next().await.unwrap(), None, "{name}");
+            }
+            let expected = revocation.apply(&secure).await;
+            if name == "Log/ProduceStream" {
+                sender.as_ref().unwrap().send(method.request).unwrap();
+            }
+            let actual = reason(&responses.next().await);
+            assert!(
+                actual.is_some_and(|it| expected.contains(&it)),
+                "{name}, {revocation:?}: {actual:?}"
+            );
+        }
+        let end = secure
+            .admin
+            .admin()
+            .list_offset(TOPIC, 0, OffsetSpec::Latest)
+            .await;
+        assert_eq!(end.unwrap().offset.get(), 1);
+        secure.stop().await;
+    }
+}
+
+#[tokio::test]
+async fn running_clients_report_a_revocation_as_permanent() {
+    for revocation in Revocation::VALUES {
+        let secure = SecureNode::start().await;
+        let client = secure.user("ada", &RIGHTS).await;
+        let producer = client.producer(ProducerConfig::default()).await.unwrap();
+        producer.send(Record::new(TOPIC).value("a")).await.unwrap();
+        let mut member = client
+            .group_consumer(GroupConfig::new(GROUP, TOPIC))
+            .unwrap();
+        member.recv().await.unwrap().unwrap();
+        let mut receiver = queue(&client)
+            .receiver(ReceiverConfig::default())
+            .await
+            .unwrap();
+        receiver.recv().await.unwrap().accept().await.unwrap();
+
+        let expected = revocation.apply(&secure).await;
+        secure.send("secret").await;
+        for error in [
+            promptly(producer.send(Record::new(TOPIC).value("b")))
+                .await
+                .unwrap_err(),
+            promptly(member.recv()).await.unwrap().unwrap_err(),
+            promptly(receiver.recv()).await.unwrap_err(),
+        ] {
+            assert!(expected.iter().any(|it| error.is(*it)), "{error:?}");
+            assert!(!error.is_retryable(), "{error:?}");
+            assert_eq!(error.outcome(), Outcome::Definite, "{error:?}");
+        }
+        secure.stop().await;
+    }
+}

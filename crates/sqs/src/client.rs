@@ -1,0 +1,134 @@
+//! The client of a connection, and the authentication of its requests.
+
+use std::{
+    net::IpAddr,
+    sync::{Arc, OnceLock},
+};
+
+use http::{header::AUTHORIZATION, request::Parts};
+use hyper::body::Incoming;
+use quipu_broker::{
+    Reason,
+    api::{Authenticator, BrokerApi, ExposeSecret, MemoryPermit, Session},
+};
+use quipu_transport::{ConnectionSlot, ConnectionSlots, PendingConnection};
+
+use crate::{
+    body::{self, UnverifiedMemory},
+    config::SqsConfig,
+    error::{Code, Result},
+    params::is_identifier,
+    signature::{self, Signature},
+};
+
+/// The state that all connections of a listener share.
+#[derive(Debug)]
+pub(crate) struct Shared {
+    pub(crate) api: BrokerApi,
+    pub(crate) config: SqsConfig,
+    pub(crate) slots: ConnectionSlots,
+    for_new_connections: UnverifiedMemory,
+    /// Separate, so that clients without credentials cannot delay authenticated connections.
+    for_authenticated_connections: UnverifiedMemory,
+}
+
+impl Shared {
+    pub(crate) fn new(api: BrokerApi, config: SqsConfig) -> Self {
+        Self {
+            api,
+            slots: ConnectionSlots::new(config.max_connections),
+            config,
+            for_new_connections: UnverifiedMemory::new(),
+            for_authenticated_connections: UnverifiedMemory::new(),
+        }
+    }
+}
+
+/// The client of a connection.
+pub(crate) struct Client {
+    pub(crate) shared: Arc<Shared>,
+    pub(crate) address: IpAddr,
+    pub(crate) is_encrypted: bool,
+    pub(crate) authenticator: Authenticator,
+    pub(crate) pending: PendingConnection,
+    /// On a secure node, the first authenticated request takes the slot.
+    pub(crate) slot: OnceLock<ConnectionSlot>,
+}
+
+/// A request whose sender is known.
+pub(crate) struct Authenticated {
+    pub(crate) session: Session,
+    pub(crate) body: Vec<u8>,
+    pub(crate) memory: Vec<MemoryPermit>,
+}
+
+impl Client {
+    /// Reads and authenticates a request. Earlier requests prove nothing, because a proxy can send
+    /// the requests of several users on one connection.
+    pub(crate) async fn authenticate(&self, head: &Parts, body: Incoming) -> Result<Authenticated> {
+        let Shared { api, config, .. } = &*self.shared;
+        if api.is_secure() && head.headers.contains_key(AUTHORIZATION) {
+            return self.authenticate_user(head, body).await;
+        }
+        let caller =
+            self.authenticator
+                .without_credentials()
+                .map_err(|error| match error.reason {
+                    Reason::Unauthenticated => signature::missing(),
+                    _ => error.into(),
+                })?;
+        self.admit()?;
+        let key_id = Signature::parse(&head.headers).map(|it| it.key_id);
+        let session = api.session(caller, key_id.filter(|it| is_identifier(it)).unwrap_or(""));
+        let reserve = |bytes| body::reserve_copies(&session, bytes);
+        let (body, memory) = body::read(body, config.client_timeout, reserve).await?;
+        if let Some(key) = config.access_key.as_ref().filter(|_| !api.is_secure()) {
+            signature::verify(key, head, &body, api.now())?;
+        }
+        Ok(Authenticated {
+            session,
+            body,
+            memory,
+        })
+    }
+
+    async fn authenticate_user(&self, head: &Parts, body: Incoming) -> Result<Authenticated> {
+        let Shared { api, config, .. } = &*self.shared;
+        let signature = Signature::require(&head.headers)?;
+        let budget = match self.slot.get() {
+            Some(_) => &self.shared.for_authenticated_connections,
+            None => &self.shared.for_new_connections,
+        };
+        let (body, _permits) =
+            body::read(body, config.client_timeout, |bytes| budget.reserve(bytes)).await?;
+        let is_signed_with = signature.verifier(head, &body, api.now())?;
+        let caller = self
+            .authenticator
+            .with_signature(signature.key_id, |key| is_signed_with(key.expose_secret()))
+            .await
+            .map_err(|error| match error.reason {
+                // An unknown user gets the same error, so that clients cannot find user names.
+                Reason::Unauthenticated => signature::mismatch(),
+                _ => error.into(),
+            })?;
+        self.admit()?;
+        let session = api.session(caller, signature.key_id);
+        let memory = vec![body::reserve_copies(&session, body.capacity()).await?];
+        Ok(Authenticated {
+            session,
+            body,
+            memory,
+        })
+    }
+
+    /// Moves the connection from the limits before authentication to those of clients.
+    fn admit(&self) -> Result<()> {
+        if self.slot.get().is_none() {
+            let full = || Code::RequestThrottled.error("the node has too many connections: retry");
+            let slot = self.shared.slots.take(self.address).ok_or_else(full)?;
+            self.slot.get_or_init(|| slot);
+            self.pending.authenticated();
+        }
+        Ok(())
+    }
+}

@@ -1,0 +1,182 @@
+//! What a gRPC connection may do, and the limit that it counts against.
+
+use std::sync::{
+    Arc,
+    atomic::{AtomicBool, Ordering},
+};
+
+use futures::future::AbortHandle;
+use http::Extensions;
+use parking_lot::Mutex;
+use prometheus_client::metrics::gauge::Gauge;
+use quipu_auth::Origin;
+use tonic::Status;
+
+use crate::{
+    connection_slots::{ConnectionSlot, ConnectionSlots},
+    pending::PendingConnection,
+    status::overloaded,
+};
+
+/// The maximum number of connections from other nodes. Each node needs three, and one for each
+/// metadata change that it forwards.
+const MAX_PEER_CONNECTIONS: usize = 512;
+
+/// The connection limits.
+#[derive(Debug)]
+pub(super) struct ConnectionLimits {
+    /// The maximum number of client connections.
+    max_clients: usize,
+    clients: ConnectionSlots,
+    peers: ConnectionSlots,
+    /// The number of open client connections.
+    open_connections: Gauge,
+}
+
+impl ConnectionLimits {
+    pub(super) fn new(max_clients: usize, open_connections: Gauge) -> Self {
+        Self {
+            max_clients,
+            clients: ConnectionSlots::new(max_clients),
+            peers: ConnectionSlots::new(MAX_PEER_CONNECTIONS),
+            open_connections,
+        }
+    }
+
+    pub(super) fn admit_client(&self, origin: &Origin) -> Option<PermitState> {
+        let slot = self.clients.take(origin.address)?;
+        self.open_connections.inc();
+        Some(PermitState::Client { _slot: slot })
+    }
+
+    fn no_slot_error(&self) -> Status {
+        let max_clients = self.max_clients;
+        overloaded(format!(
+            "the broker serves {max_clients} connections, at most half of them from one address, and none is free: retry shortly, or let clients share connections"
+        ))
+    }
+}
+
+#[derive(Debug)]
+pub(super) enum PermitState {
+    /// The connection counts against the limit before authentication.
+    Pending,
+    /// The connection counts against the client limit.
+    Client { _slot: ConnectionSlot },
+    /// The connection is beyond the limit of an insecure node. The handle closes it.
+    Rejected(AbortHandle),
+    /// The connection belongs to another node.
+    Peer { _slot: ConnectionSlot },
+}
+
+/// The permit of a connection. The extensions of each request contain the permit of its connection.
+#[derive(Debug)]
+pub struct ConnectionPermit {
+    limits: Arc<ConnectionLimits>,
+    origin: Origin,
+    pending: PendingConnection,
+    calls: Arc<()>,
+    is_peer: AtomicBool,
+    state: Mutex<PermitState>,
+    values: Mutex<Extensions>,
+}
+
+impl ConnectionPermit {
+    pub(super) fn new(
+        limits: Arc<ConnectionLimits>,
+        origin: Origin,
+        pending: PendingConnection,
+        state: PermitState,
+    ) -> Self {
+        Self {
+            limits,
+            origin,
+            pending,
+            calls: Arc::default(),
+            is_peer: AtomicBool::new(false),
+            state: Mutex::new(state),
+            values: Mutex::default(),
+        }
+    }
+
+    /// Returns the address and the certificate of the client.
+    pub fn origin(&self) -> &Origin {
+        &self.origin
+    }
+
+    /// Returns the connection's value of type `T`. The first call creates it with `init`.
+    pub fn state<T: Send + Sync + 'static>(&self, init: impl FnOnce() -> T) -> Arc<T> {
+        Arc::clone(self.values.lock().get_or_insert_with(|| Arc::new(init())))
+    }
+
+    /// Counts the connection as a client's and lifts the limits before authentication. Call it
+    /// before reading the body of a request. Repeated calls do nothing.
+    ///
+    /// # Errors
+    /// Returns a retryable error if the client limit is reached.
+    pub fn authenticated(&self) -> Result<(), Status> {
+        let mut state = self.state.lock();
+        if let PermitState::Pending = *state {
+            let admitted = self.limits.admit_client(&self.origin);
+            *state = admitted.ok_or_else(|| self.limits.no_slot_error())?;
+            self.pending.authenticated();
+        }
+        Ok(())
+    }
+
+    /// Returns the token that a call holds until it ends, unless the connection is authenticated.
+    pub(crate) fn unauthenticated_call(&self) -> Option<Arc<()>> {
+        self.pending.is_pending().then(|| Arc::clone(&self.calls))
+    }
+
+    /// Returns an error if the connection is beyond the limit.
+    pub(crate) fn check_limit(&self) -> Result<(), Status> {
+        match *self.state.lock() {
+            PermitState::Rejected(_) => Err(self.limits.no_slot_error()),
+            _ => Ok(()),
+        }
+    }
+
+    pub(super) fn is_peer(&self) -> bool {
+        self.is_peer.load(Ordering::Acquire)
+    }
+
+    /// Marks the connection as another node's, so that the limits for clients no longer apply.
+    ///
+    /// # Errors
+    /// Returns an error if the connection has no client slot and the limit for other nodes is
+    /// reached.
+    pub(crate) fn mark_as_peer(&self) -> Result<(), Status> {
+        let mut state = self.state.lock();
+        if let PermitState::Peer { .. } = *state {
+            return Ok(());
+        }
+        match (self.limits.peers.take(self.origin.address), &*state) {
+            (Some(slot), before) => {
+                self.is_peer.store(true, Ordering::Release);
+                self.leave(before);
+                *state = PermitState::Peer { _slot: slot };
+                self.pending.authenticated();
+                Ok(())
+            }
+            (None, PermitState::Client { .. }) => Ok(()),
+            (None, _) => Err(overloaded(format!(
+                "the limit of {MAX_PEER_CONNECTIONS} connections from other nodes, or half of it from one address, is reached: retry shortly"
+            ))),
+        }
+    }
+
+    fn leave(&self, state: &PermitState) {
+        match state {
+            PermitState::Client { .. } => drop(self.limits.open_connections.dec()),
+            PermitState::Rejected(expiry) => expiry.abort(),
+            PermitState::Pending | PermitState::Peer { .. } => {}
+        }
+    }
+}
+
+impl Drop for ConnectionPermit {
+    fn drop(&mut self) {
+        self.leave(&self.state.lock());
+    }
+}

@@ -1,0 +1,104 @@
+//! Reads the PEM files of a node.
+
+use std::{
+    fmt::Display,
+    fs::File,
+    io::Read,
+    os::unix::fs::PermissionsExt,
+    path::{Path, PathBuf},
+};
+
+use rustls::pki_types::{
+    CertificateDer, CertificateRevocationListDer, PrivateKeyDer, pem::PemObject,
+};
+
+use super::config::TlsConfig;
+
+const MAX_FILE_BYTES: u64 = 16 << 20;
+
+/// A certificate, key or revocation list that the node cannot use.
+#[derive(Clone, Debug, thiserror::Error)]
+#[error("{path}: {problem}")]
+pub struct TlsError {
+    path: PathBuf,
+    problem: String,
+}
+
+impl TlsError {
+    pub(super) fn new(path: &Path, problem: impl Display) -> Self {
+        Self {
+            path: path.to_owned(),
+            problem: problem.to_string(),
+        }
+    }
+}
+
+/// The contents of the files. `chain` and `authorities` are not empty.
+#[derive(Debug, PartialEq, Eq)]
+pub(super) struct Files {
+    pub(super) chain: Vec<CertificateDer<'static>>,
+    pub(super) key: PrivateKeyDer<'static>,
+    pub(super) authorities: Vec<CertificateDer<'static>>,
+    pub(super) crls: Vec<CertificateRevocationListDer<'static>>,
+}
+
+impl Files {
+    /// Reads all files. `previous` are the contents in use.
+    pub(super) fn read(config: &TlsConfig, previous: Option<&Self>) -> Result<Self, TlsError> {
+        // A list that disappears by mistake must not make revoked certificates valid again.
+        let had_crls = previous.is_some_and(|files| !files.crls.is_empty());
+        let crls = match &config.crl {
+            Some(path) if had_crls || path.try_exists().unwrap_or(true) => {
+                read_pem(path, "revocation list")?
+            }
+            _ => Vec::new(),
+        };
+        Ok(Self {
+            chain: read_pem(&config.cert, "certificate")?,
+            key: read_key(&config.key)?,
+            authorities: read_pem(&config.ca, "certificate")?,
+            crls,
+        })
+    }
+}
+
+fn read_key(path: &Path) -> Result<PrivateKeyDer<'static>, TlsError> {
+    let metadata = path
+        .metadata()
+        .map_err(|error| TlsError::new(path, error))?;
+    if metadata.permissions().mode() & 0o006 != 0 {
+        return Err(TlsError::new(
+            path,
+            "other users can read or change this private key: run `chmod 600` on it",
+        ));
+    }
+    Ok(read_pem(path, "unencrypted private key")?.swap_remove(0))
+}
+
+/// Returns at least one object.
+#[expect(
+    clippy::disallowed_methods,
+    reason = "certificates are not part of the data directory"
+)]
+pub(super) fn read_pem<T: PemObject>(path: &Path, what: &str) -> Result<Vec<T>, TlsError> {
+    let mut text = Vec::new();
+    File::open(path)
+        .and_then(|file| file.take(MAX_FILE_BYTES + 1).read_to_end(&mut text))
+        .map_err(|error| TlsError::new(path, error))?;
+    if text.len() as u64 > MAX_FILE_BYTES {
+        return Err(TlsError::new(
+            path,
+            format!("the file is larger than {MAX_FILE_BYTES} bytes"),
+        ));
+    }
+    // The parser's errors can quote the file, which may contain a key.
+    let objects = T::pem_slice_iter(&text).collect::<Result<Vec<_>, _>>().ok();
+    objects
+        .filter(|objects| !objects.is_empty())
+        .ok_or_else(|| {
+            TlsError::new(
+                path,
+                format!("the file is damaged or contains no {what} in PEM format"),
+            )
+        })
+}

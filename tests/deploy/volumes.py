@@ -1,0 +1,70 @@
+"""Does with the Secrets in rendered manifests what Kubernetes would do.
+
+volumes.py serve MANIFESTS PORT         serves them to Helm's `lookup`
+volumes.py mount MANIFESTS KIND DIR     writes the volume of a StatefulSet or a Pod to DIR, and
+                                        prints the constant variables of its container
+volumes.py read MANIFESTS NAME KEY      prints one value
+"""
+
+import base64
+import http.server
+import json
+import pathlib
+import sys
+
+import yaml
+
+
+def find(manifests, kind, name=None):
+    return next(it for it in manifests if it["kind"] == kind and name in (None, it["metadata"]["name"]))
+
+
+def value(manifests, name, key):
+    return base64.b64decode(find(manifests, "Secret", name)["data"][key]).decode()
+
+
+def read(manifests, name, key):
+    print(value(manifests, name, key), end="")
+
+
+def mount(manifests, kind, directory):
+    owner = find(manifests, kind)
+    pod = owner["spec"].get("template", owner)["spec"]
+    container, volume = pod["containers"][0], pod["volumes"][0]
+    secret, config_map = volume["projected"]["sources"]
+    files = find(manifests, "ConfigMap", config_map["configMap"]["name"]).get("data", {})
+    for item in secret["secret"]["items"]:
+        assert item["path"] not in files
+        files[item["path"]] = value(manifests, secret["secret"]["name"], item["key"])
+    pathlib.Path(directory).mkdir()
+    for name, text in files.items():
+        path = pathlib.Path(directory, name)
+        path.write_text(text)
+        path.chmod(volume["projected"]["defaultMode"])
+    mounted = next(it["mountPath"] for it in container["volumeMounts"] if it["name"] == volume["name"])
+    for variable in container["env"]:
+        if "value" in variable:
+            print(f"{variable['name']}={variable['value'].replace(mounted, directory)}")
+
+
+def serve(manifests, port):
+    resource = {"name": "secrets", "kind": "Secret", "namespaced": True}
+    paths = {"/api/v1": {"groupVersion": "v1", "resources": [resource]}}
+    for manifest in manifests:
+        if manifest["kind"] == "Secret":
+            paths[f"/api/v1/namespaces/logs/secrets/{manifest['metadata']['name']}"] = manifest
+
+    class Handler(http.server.BaseHTTPRequestHandler):
+        def do_GET(self):
+            found = paths.get(self.path.partition("?")[0])
+            self.send_response(200 if found else 404)
+            self.send_header("Content-Type", "application/json")
+            self.end_headers()
+            self.wfile.write(json.dumps(found or {}).encode())
+
+    http.server.HTTPServer(("127.0.0.1", int(port)), Handler).serve_forever()
+
+
+if __name__ == "__main__":
+    command = {"serve": serve, "mount": mount, "read": read}[sys.argv[1]]
+    command(list(filter(None, yaml.safe_load_all(pathlib.Path(sys.argv[2]).read_text()))), *sys.argv[3:])

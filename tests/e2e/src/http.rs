@@ -1,0 +1,54 @@
+//! A blocking client for the HTTP port of a broker.
+
+use std::{
+    io::{Read, Write},
+    net::TcpStream,
+    path::Path,
+    sync::Arc,
+    time::Duration,
+};
+
+use anyhow::Result;
+use base64::{Engine, prelude::BASE64_STANDARD};
+use rustls::{
+    ClientConfig, ClientConnection, RootCertStore, StreamOwned,
+    pki_types::{CertificateDer, pem::PemObject},
+};
+
+/// Returns the response with its headers. With `ca`, the request uses TLS.
+pub(crate) fn get(
+    address: &str,
+    ca: Option<&Path>,
+    path: &str,
+    login: Option<(&str, &str)>,
+) -> Result<String> {
+    let mut head = format!("GET {path} HTTP/1.1\r\nHost: localhost\r\nConnection: close\r\n");
+    if let Some((user, password)) = login {
+        let encoded = BASE64_STANDARD.encode(format!("{user}:{password}"));
+        head += &format!("Authorization: Basic {encoded}\r\n");
+    }
+    head += "\r\n";
+    let stream = TcpStream::connect(address)?;
+    stream.set_read_timeout(Some(Duration::from_secs(10)))?;
+    let Some(ca) = ca else {
+        return exchange(stream, &head);
+    };
+    let mut roots = RootCertStore::empty();
+    for certificate in CertificateDer::pem_file_iter(ca)? {
+        roots.add(certificate?)?;
+    }
+    let provider = Arc::new(rustls::crypto::aws_lc_rs::default_provider());
+    let config = ClientConfig::builder_with_provider(provider)
+        .with_safe_default_protocol_versions()?
+        .with_root_certificates(roots)
+        .with_no_client_auth();
+    let connection = ClientConnection::new(Arc::new(config), "localhost".try_into()?)?;
+    exchange(StreamOwned::new(connection, stream), &head)
+}
+
+fn exchange(mut stream: impl Read + Write, request: &str) -> Result<String> {
+    stream.write_all(request.as_bytes())?;
+    let mut response = String::new();
+    stream.read_to_string(&mut response)?;
+    Ok(response)
+}
