@@ -56,7 +56,7 @@ class Writer:
     """Writes several hundred lines per second over gRPC until it is stopped."""
 
     def __init__(self, cluster, topic):
-        command = [cluster.binary, "produce", topic, "--broker", cluster.grpc]
+        command = [cluster.binary, "produce", topic, "--broker", cluster.grpc, *cluster.client_flags]
         self.process = subprocess.Popen(command, stdin=subprocess.PIPE, stdout=subprocess.DEVNULL, text=True)
         self.ends = threading.Event()
         self.thread = threading.Thread(target=self.write, daemon=True)

@@ -1,7 +1,10 @@
 """Runs the nodes of the tests: either a single one or a cluster of three voters. Each is a process
 with a temporary data directory."""
 
+import atexit
+import itertools
 import json
+import os
 import pathlib
 import shutil
 import socket
@@ -11,12 +14,29 @@ import time
 import urllib.request
 
 START_TIMEOUT = 60
+# These ports are below the range for outgoing connections, which could take the port of a node
+# while it is down.
+PORTS = range(20_000, 32_000)
+
+port_indexes = itertools.count(101 * os.getpid())
 
 
 def free_port():
-    with socket.socket() as probe:
-        probe.bind(("127.0.0.1", 0))
-        return probe.getsockname()[1]
+    """Returns an unused port that differs from earlier results, which may not be bound yet."""
+    for _ in PORTS:
+        port = PORTS[next(port_indexes) % len(PORTS)]
+        with socket.socket() as probe:
+            try:
+                probe.bind(("127.0.0.1", port))
+            except OSError:
+                continue
+        return port
+    raise AssertionError(f"no port of {PORTS} is free")
+
+
+def environment(nodes):
+    """Returns the environment in which a test program finds the nodes."""
+    return {**os.environ, "BOOTSTRAP": nodes.bootstrap, "GRPC": nodes.grpc, "QUIPU": str(nodes.binary)}
 
 
 def eventually(condition, what, seconds):
@@ -30,20 +50,22 @@ def eventually(condition, what, seconds):
 
 
 class Node:
-    """A node that uses the same ports after every start."""
+    """A node that uses the same ports after every start. `tls` is an SSL context that trusts it."""
 
-    def __init__(self, binary, data, *, http=None, arguments=("dev",), kafka=None, grpc=None):
+    def __init__(self, binary, data, *, http=None, arguments=("dev",), kafka=None, grpc=None, tls=None):
         self.binary, self.data, self.arguments = binary, pathlib.Path(data), arguments
         kafka, grpc, self.http = kafka or free_port(), grpc or free_port(), http or free_port()
         self.bootstrap, self.grpc = f"127.0.0.1:{kafka}", f"127.0.0.1:{grpc}"
         self.data.mkdir(parents=True, exist_ok=True)
-        self.process = None
+        self.process, self.tls = None, tls
 
     def spawn(self):
         listens = ["--kafka-listen", self.bootstrap, "--grpc-listen", self.grpc, "--http-listen", f"127.0.0.1:{self.http}"]
         command = [self.binary, *self.arguments, "--data-dir", self.data / "data", *listens]
         with open(self.data / "log", "a") as log:
             self.process = subprocess.Popen(command, stdout=log, stderr=log)
+        # A cluster that fails to start is never closed.
+        atexit.register(self.process.kill)
 
     def wait(self):
         """Waits until the node is ready."""
@@ -53,7 +75,8 @@ class Node:
         if self.process.poll() is not None:
             raise AssertionError("the node ended: " + (self.data / "log").read_text()[-2000:])
         try:
-            urllib.request.urlopen(f"http://127.0.0.1:{self.http}/readyz", timeout=1)
+            scheme = "https" if self.tls else "http"
+            urllib.request.urlopen(f"{scheme}://127.0.0.1:{self.http}/readyz", timeout=10, context=self.tls)
             return True
         except OSError:
             return False
@@ -71,6 +94,7 @@ class Single:
     """A single node."""
 
     def __init__(self, binary):
+        self.binary = binary
         self.directory = tempfile.mkdtemp(prefix="quipu-interop-")
         self.node = Node(binary, self.directory)
         self.bootstrap, self.grpc = self.node.bootstrap, self.node.grpc
@@ -83,18 +107,22 @@ class Single:
 
 
 class Cluster:
-    """A cluster of three nodes. `flags` returns further flags for the node with a number."""
+    """A cluster of voters. `flags` returns further flags for the node with a number."""
 
-    def __init__(self, binary, flags=lambda number: ()):
+    tls = None
+    client_flags = ()
+
+    def __init__(self, binary, flags=lambda number: (), size=3):
         self.binary = binary
         self.directory = tempfile.mkdtemp(prefix="quipu-interop-")
-        grpc = {number: free_port() for number in (1, 2, 3)}
+        grpc = {number: free_port() for number in range(1, size + 1)}
         voters = ",".join(f"{number}@127.0.0.1:{port}" for number, port in grpc.items())
         self.nodes = {
             number: Node(
                 binary,
                 f"{self.directory}/{number}",
                 grpc=port,
+                tls=self.tls,
                 arguments=("server", "--node-id", str(number), "--voters", voters, *flags(number)),
             )
             for number, port in grpc.items()
@@ -107,7 +135,7 @@ class Cluster:
             node.wait()
 
     def quipu(self, *arguments):
-        command = [self.binary, *arguments, "--broker", self.grpc]
+        command = [self.binary, *arguments, "--broker", self.grpc, *self.client_flags]
         return subprocess.run(command, capture_output=True, text=True, timeout=60)
 
     def query_json(self, *arguments):
@@ -116,7 +144,7 @@ class Cluster:
         return json.loads(done.stdout) if done.returncode == 0 else None
 
     def new_topic(self, name, partitions):
-        made = self.quipu("topic", "create", name, "--partitions", str(partitions), "--replication-factor", "3")
+        made = self.quipu("topic", "create", name, "--partitions", str(partitions), "--replication-factor", str(len(self.nodes)))
         if made.returncode != 0:
             raise AssertionError(made.stderr[-200:])
         eventually(lambda: len(self.leaders(name)) == partitions, "the topic has no leaders", START_TIMEOUT)
@@ -125,6 +153,11 @@ class Cluster:
         """Returns the leader of each partition that has one."""
         states = (self.query_json("topic", "describe", topic) or {}).get("partition_states", [])
         return {state["partition"]: state["leader"]["id"] for state in states if state["leader"]}
+
+    def preferred_leader(self, topic):
+        """Returns the preferred leader of a topic's first partition, or None if it is unknown."""
+        found = self.query_json("topic", "describe", topic)
+        return found and found["partition_states"][0]["replicas"][0]
 
     def committed(self, group):
         """Returns the sum of a group's committed offsets, and its coordinator."""
@@ -148,10 +181,9 @@ class Cluster:
 
     def wait_until_healthy(self):
         """Restarts all dead nodes and waits until every partition has a leader."""
-        for node in self.nodes.values():
+        for number, node in self.nodes.items():
             if node.process.poll() is not None:
-                node.spawn()
-                node.wait()
+                self.restart_node(number)
         eventually(lambda: self.quipu("cluster", "status").returncode == 0, "the cluster is not healthy again", START_TIMEOUT)
 
     def close(self):

@@ -4,11 +4,10 @@ import collections
 import pathlib
 import sys
 
-from nodes import Cluster, Single
-
 SCRIPTS = pathlib.Path(__file__).resolve().parent / "python"
 
-# `command` receives the command of the client's main test program and returns that of the suite.
+# `nodes` is the size of the cluster. `command` receives the command of the client's main test
+# program and returns that of the suite.
 Suite = collections.namedtuple("Suite", ["nodes", "command", "tests"])
 
 COMMON_TESTS = ["members share records", "accept, release and reject", "idempotent producer and a full queue"]
@@ -23,9 +22,9 @@ JAVA_TESTS = [
 FRANZ_TESTS = ["TestShareGroup", "TestShareGroupETL", "TestShareGroupAckOnClose", "TestShareGroupOffsetsAdmin"]
 
 SUITES = {
-    "kafka-clients (Java)": Suite(Single, lambda main: [*main[:-1], "Share"], COMMON_TESTS + JAVA_TESTS),
-    "confluent-kafka": Suite(Single, lambda main: [*main[:-1], SCRIPTS / "confluent_share.py"], COMMON_TESTS),
-    "franz-go": Suite(Cluster, lambda _: [sys.executable, SCRIPTS / "franz_share.py"], FRANZ_TESTS),
+    "kafka-clients (Java)": Suite(1, lambda main: [*main[:-1], "Share"], COMMON_TESTS + JAVA_TESTS),
+    "confluent-kafka": Suite(1, lambda main: [*main[:-1], SCRIPTS / "confluent_share.py"], COMMON_TESTS),
+    "franz-go": Suite(3, lambda _: [sys.executable, SCRIPTS / "franz_share.py"], FRANZ_TESTS),
 }
 
 

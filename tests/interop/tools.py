@@ -25,17 +25,21 @@ def require(condition, what):
 
 
 class Kafka:
-    """Runs tools from a directory of jars."""
+    """Runs tools from a directory of jars. Each tool also receives `options`."""
 
-    def __init__(self, jars, node):
-        self.jars, self.bootstrap = jars, node.bootstrap
+    def __init__(self, jars, node, options=()):
+        self.jars, self.bootstrap, self.options = jars, node.bootstrap, options
 
-    def __call__(self, tool, *arguments, lines="", subcommand=()):
-        """Runs a tool and returns its output. Raises an error if the tool fails."""
+    def run(self, tool, *arguments, lines="", subcommand=()):
+        """Runs a tool and returns the finished process."""
         main = tool if tool.startswith("kafka.") else f"org.apache.kafka.tools.{tool}"
         java = ["java", "-XX:+UseSerialGC", "-XX:TieredStopAtLevel=1", "-cp", f"{self.jars}/*", main]
-        command = [*java, *arguments, "--bootstrap-server", self.bootstrap, *subcommand]
-        done = subprocess.run(command, input=lines, capture_output=True, text=True, timeout=TIMEOUT)
+        command = [*java, *arguments, "--bootstrap-server", self.bootstrap, *self.options, *subcommand]
+        return subprocess.run(command, input=lines, capture_output=True, text=True, timeout=TIMEOUT)
+
+    def __call__(self, tool, *arguments, **options):
+        """Runs a tool and returns its output. Raises an error if the tool fails."""
+        done = self.run(tool, *arguments, **options)
         require(done.returncode == 0, f"{tool} ended with {done.returncode}: {done.stderr[-300:]} {done.stdout[-300:]}")
         return done.stdout
 

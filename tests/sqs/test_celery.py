@@ -20,12 +20,16 @@ def test_no_task_is_lost_when_the_leader_is_killed(tmp_path):
     with three_nodes() as (cluster, environments):
         cluster.wait_until_healthy()
         url = client(environments[1]).create_queue(QueueName="celery", Attributes={"VisibilityTimeout": "10"})["QueueUrl"]
-        leader = wait_for(lambda: cluster.leaders("celery").get(0), "the queue has no leader")
+        # Celery would try to create the queue with other attributes at a node that lacks it.
+        for node in map(client, environments.values()):
+            wait_for(lambda: node.list_queues().get("QueueUrls"), "a node does not know the queue")
+        # Another node may win the first election, but it leads only for some seconds.
+        leader = wait_for(lambda: cluster.preferred_leader("celery"), "the topic is unknown")
         producer, worker = [env for number, env in environments.items() if number != leader]
         subprocess.run(app("send", 0, TASKS // 2), env=producer, check=True, timeout=TIMEOUT)
         with running(app("worker", "--concurrency", 2), env=worker, cwd=tmp_path):
             wait_for((tmp_path / "paused").exists, "the worker did not start")
-            assert cluster.leaders("celery") == {0: leader}
+            wait_for(lambda: cluster.leaders("celery") == {0: leader}, "another node leads")
             cluster.kill(leader)
             (tmp_path / "resume").touch()
             subprocess.run(app("send", TASKS // 2, TASKS), env=producer, check=True, timeout=TIMEOUT)

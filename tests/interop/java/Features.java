@@ -3,7 +3,6 @@ import java.util.function.BooleanSupplier;
 
 /** Runs the checks of a test program and prints the result of each feature. */
 final class Features {
-    static final String BOOTSTRAP = System.getenv("BOOTSTRAP");
     private static int names;
 
     interface Attempt {

@@ -23,11 +23,10 @@ import org.apache.kafka.common.serialization.ByteArraySerializer;
 
 /** The test program for kafka-clients. */
 public final class Main {
-    static final Admin ADMIN = Admin.create(Map.of("bootstrap.servers", Features.BOOTSTRAP));
+    static final Admin ADMIN = Admin.create(Connection.with(Map.of()));
 
     static Map<String, Object> consumer() {
-        return new HashMap<>(Map.of(
-                "bootstrap.servers", Features.BOOTSTRAP,
+        return Connection.with(Map.of(
                 "key.deserializer", ByteArrayDeserializer.class.getName(),
                 "value.deserializer", ByteArrayDeserializer.class.getName(),
                 "auto.offset.reset", "earliest",
@@ -41,8 +40,7 @@ public final class Main {
     }
 
     static Map<String, Object> producer() {
-        return new HashMap<>(Map.of(
-                "bootstrap.servers", Features.BOOTSTRAP,
+        return Connection.with(Map.of(
                 "key.serializer", ByteArraySerializer.class.getName(),
                 "value.serializer", ByteArraySerializer.class.getName()));
     }

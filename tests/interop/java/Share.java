@@ -50,8 +50,7 @@ public final class Share {
     }
 
     static KafkaShareConsumer<byte[], byte[]> consumer(String group, String topic, String mode) {
-        KafkaShareConsumer<byte[], byte[]> consumer = new KafkaShareConsumer<>(new HashMap<>(Map.of(
-                "bootstrap.servers", Features.BOOTSTRAP,
+        KafkaShareConsumer<byte[], byte[]> consumer = new KafkaShareConsumer<>(Connection.with(Map.of(
                 "key.deserializer", ByteArrayDeserializer.class.getName(),
                 "value.deserializer", ByteArrayDeserializer.class.getName(),
                 "group.id", group,

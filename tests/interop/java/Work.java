@@ -14,7 +14,7 @@ final class Work {
 
     private Work() {}
 
-    /** Runs {@code produce TOPIC} or {@code consume GROUP TOPIC}. */
+    /** Runs {@code produce TOPIC}, {@code consume GROUP TOPIC} or {@code once GROUP TOPIC}. */
     static void run(String[] arguments) throws Exception {
         Thread waits = new Thread(() -> {
             try {
@@ -28,8 +28,21 @@ final class Work {
         waits.start();
         if (arguments[0].equals("produce")) {
             produce(arguments[1]);
+        } else if (arguments[0].equals("once")) {
+            once(arguments[1], arguments[2]);
         } else {
             consume(arguments[1], arguments[2]);
+        }
+    }
+
+    /** Writes a record and reads one. The first error ends the program. */
+    private static void once(String group, String topic) throws Exception {
+        Main.produce(topic, 1, Map.of());
+        Map<String, Object> config = Main.consumer();
+        config.put("group.id", group);
+        try (KafkaConsumer<byte[], byte[]> consumer = new KafkaConsumer<>(config)) {
+            consumer.subscribe(List.of(topic));
+            while (consumer.poll(Duration.ofMillis(200)).isEmpty()) {}
         }
     }
 

@@ -3,10 +3,11 @@ const { CompressionTypes, ConfigResourceTypes, Kafka, logLevel } = require('kafk
 const assert = require('assert')
 const grpcRecords = require('./grpc_records.js')
 const { groups, quipu, readAll } = require('./groups.js')
+const security = require('./security.js')
 const work = require('./work.js')
 
 const brokers = process.env.BOOTSTRAP.split(',')
-const kafka = new Kafka({ brokers, logLevel: logLevel.ERROR, retry: { retries: 5 } })
+const kafka = new Kafka({ brokers, ...security, logLevel: logLevel.ERROR, retry: { retries: 5 } })
 const admin = kafka.admin()
 let names = 0
 const topic = (name) => `${name}-${process.pid}-${Date.now()}-${names++}`

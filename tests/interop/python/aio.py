@@ -4,16 +4,26 @@ import asyncio
 import threading
 
 from aiokafka import AIOKafkaConsumer, AIOKafkaProducer, TopicPartition
+from aiokafka.abc import AbstractTokenProvider
 from aiokafka.admin import AIOKafkaAdminClient, NewPartitions, NewTopic
 from aiokafka.admin.config_resource import ConfigResource, ConfigResourceType
 from at_work import at_work
+from connection import fetch_token, keyword_settings
 from grpc_records import check_grpc, check_partitions
-from features import BOOTSTRAP, CODECS, LARGE, check, require, same, topic
+from features import CODECS, LARGE, check, require, same, topic
 from groups import check_groups
 
 
+class Tokens(AbstractTokenProvider):
+    async def token(self):
+        return await asyncio.to_thread(fetch_token)
+
+
+CONNECTION = keyword_settings(Tokens())
+
+
 async def with_admin(use):
-    admin = AIOKafkaAdminClient(bootstrap_servers=BOOTSTRAP)
+    admin = AIOKafkaAdminClient(**CONNECTION)
     await admin.start()
     try:
         return await use(admin)
@@ -29,7 +39,7 @@ async def new_topic(name, partitions=1, **settings):
 
 
 async def produce(name, records, **settings):
-    producer = AIOKafkaProducer(bootstrap_servers=BOOTSTRAP, **settings)
+    producer = AIOKafkaProducer(**CONNECTION, **settings)
     await producer.start()
     try:
         sent = [await producer.send(name, **record) for record in records]
@@ -39,7 +49,7 @@ async def produce(name, records, **settings):
 
 
 async def with_consumer(use):
-    consumer = AIOKafkaConsumer(bootstrap_servers=BOOTSTRAP, enable_auto_commit=False)
+    consumer = AIOKafkaConsumer(**CONNECTION, enable_auto_commit=False)
     await consumer.start()
     try:
         return await use(consumer)
@@ -174,7 +184,7 @@ class Member:
 
         async def start():
             consumer = AIOKafkaConsumer(
-                bootstrap_servers=BOOTSTRAP,
+                **CONNECTION,
                 group_id=group,
                 group_instance_id=instance,
                 auto_offset_reset="earliest",
@@ -218,7 +228,7 @@ class Sender:
         threading.Thread(target=self.loop.run_forever, daemon=True).start()
 
         async def start():
-            producer = AIOKafkaProducer(bootstrap_servers=BOOTSTRAP, enable_idempotence=True)
+            producer = AIOKafkaProducer(**CONNECTION, enable_idempotence=True)
             await producer.start()
             return producer
 

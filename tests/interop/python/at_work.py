@@ -26,6 +26,20 @@ def at_work(sender, member):
     sys.exit()
 
 
+def once(write, member):
+    """Runs `once GROUP TOPIC` from the command line: writes a record, reads one, and exits. The
+    first error ends the program. Returns if there is no such command."""
+    if sys.argv[1:2] != ["once"]:
+        return
+    group, topic = sys.argv[2:]
+    write(topic, [{"value": b"once"}])
+    reader = member(group, topic)
+    while not reader.poll():
+        pass
+    reader.close()
+    sys.exit()
+
+
 def say(*words):
     sys.stdout.write(" ".join(map(str, words)) + "\n")
     sys.stdout.flush()

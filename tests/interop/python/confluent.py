@@ -2,7 +2,7 @@
 
 import time
 
-from confluent_kafka import Consumer, ConsumerGroupTopicPartitions, Producer, TopicPartition
+from confluent_kafka import Consumer, ConsumerGroupTopicPartitions, KafkaError, Producer, TopicPartition
 from confluent_kafka.admin import (
     AdminClient,
     AlterConfigOpType,
@@ -12,12 +12,14 @@ from confluent_kafka.admin import (
     NewTopic,
     OffsetSpec,
 )
-from at_work import at_work
+from at_work import at_work, once
+from connection import librdkafka_settings
 from grpc_records import check_grpc, check_partitions
-from features import BOOTSTRAP, CODECS, LARGE, check, require, same, topic
+from features import CODECS, LARGE, check, require, same, topic
 from groups import check_groups
 
-admin = AdminClient({"bootstrap.servers": BOOTSTRAP})
+CONNECTION = librdkafka_settings()
+admin = AdminClient(CONNECTION)
 
 
 def wait(futures):
@@ -30,8 +32,12 @@ def new_topic(name, partitions=1, **settings):
     return name
 
 
+def require_authenticated(error):
+    require(error.code() != KafkaError._AUTHENTICATION, error)
+
+
 def produce(name, records, **settings):
-    config = {"bootstrap.servers": BOOTSTRAP}
+    config = {**CONNECTION, "error_cb": require_authenticated}
     config.update({key.replace("_", "."): value for key, value in settings.items()})
     producer = Producer(config)
     failed, offsets = [], []
@@ -47,7 +53,7 @@ def produce(name, records, **settings):
 
 
 def consumer():
-    config = {"bootstrap.servers": BOOTSTRAP, "group.id": "none", "enable.auto.commit": False}
+    config = {**CONNECTION, "group.id": "none", "enable.auto.commit": False}
     return Consumer({**config, "auto.offset.reset": "earliest"})
 
 
@@ -176,7 +182,7 @@ class Member:
 
     def __init__(self, group, name, instance=None, cooperative=False, new_protocol=False):
         config = {
-            "bootstrap.servers": BOOTSTRAP,
+            **CONNECTION,
             "group.id": group,
             "auto.offset.reset": "earliest",
             "enable.auto.commit": False,
@@ -221,7 +227,7 @@ class Sender:
 
     def __init__(self, name):
         self.name = name
-        self.producer = Producer({"bootstrap.servers": BOOTSTRAP, "enable.idempotence": True})
+        self.producer = Producer({**CONNECTION, "enable.idempotence": True})
 
     def send(self, value, acked):
         self.producer.produce(self.name, value, on_delivery=lambda error, _: error or acked())
@@ -231,6 +237,7 @@ class Sender:
         self.producer.flush(60)
 
 
+once(produce, Member)
 at_work(Sender, Member)
 check("create and list topics", create_and_list)
 check("auto-create", auto_create)

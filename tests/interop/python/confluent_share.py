@@ -5,9 +5,10 @@ import time
 
 from confluent_kafka import AcknowledgeType, Producer, ShareConsumer, TopicPartition
 from confluent_kafka.admin import AdminClient, AlterConfigOpType, ConfigEntry, ConfigResource, NewTopic, OffsetSpec
-from features import BOOTSTRAP, check, require, same, topic
+from connection import librdkafka_settings
+from features import check, require, same, topic
 
-CONNECTION = {"bootstrap.servers": BOOTSTRAP}
+CONNECTION = librdkafka_settings()
 RECORDS = 200
 TIMEOUT = 60
 

@@ -1,15 +1,30 @@
 """The test program for kafka-python."""
 
-from at_work import at_work
+import logging
+import sys
+
+from at_work import at_work, once
+from connection import fetch_token, keyword_settings
 from grpc_records import check_grpc, check_partitions
-from features import BOOTSTRAP, CODECS, LARGE, check, require, same, topic
+from features import CODECS, LARGE, check, require, same, topic
 from groups import check_groups
 from kafka import KafkaConsumer, KafkaProducer, TopicPartition
 from kafka.admin import ConfigResource, ConfigResourceType, KafkaAdminClient, NewPartitions, NewTopic
 from kafka.coordinator.assignors.cooperative_sticky import CooperativeStickyAssignor
 from kafka.coordinator.assignors.range import RangePartitionAssignor
+from kafka.net.sasl.oauth import AbstractTokenProvider
 
-admin = KafkaAdminClient(bootstrap_servers=BOOTSTRAP)
+
+class Tokens(AbstractTokenProvider):
+    def token(self):
+        return fetch_token()
+
+
+if "once" in sys.argv:
+    # The client only logs why it cannot bootstrap, and keeps trying.
+    logging.basicConfig()
+CONNECTION = keyword_settings(Tokens())
+admin = KafkaAdminClient(**CONNECTION)
 
 
 def new_topic(name, partitions=1, **settings):
@@ -19,7 +34,7 @@ def new_topic(name, partitions=1, **settings):
 
 
 def produce(name, records, **settings):
-    producer = KafkaProducer(bootstrap_servers=BOOTSTRAP, **settings)
+    producer = KafkaProducer(**CONNECTION, **settings)
     sent = [producer.send(name, **record) for record in records]
     producer.flush(30)
     done = [future.get(30) for future in sent]
@@ -28,7 +43,7 @@ def produce(name, records, **settings):
 
 
 def read(name, count, offset=0, partition=0):
-    consumer = KafkaConsumer(bootstrap_servers=BOOTSTRAP, consumer_timeout_ms=10_000, enable_auto_commit=False)
+    consumer = KafkaConsumer(**CONNECTION, consumer_timeout_ms=10_000, enable_auto_commit=False)
     place = TopicPartition(name, partition)
     consumer.assign([place])
     consumer.seek(place, offset)
@@ -44,7 +59,7 @@ def read(name, count, offset=0, partition=0):
 def create_and_list():
     name = new_topic("list", 3)
     require(name in admin.list_topics(), "the topic is not listed")
-    consumer = KafkaConsumer(bootstrap_servers=BOOTSTRAP)
+    consumer = KafkaConsumer(**CONNECTION)
     same(consumer.partitions_for_topic(name), {0, 1, 2})
 
 
@@ -90,7 +105,7 @@ def idempotence():
 def by_timestamp():
     name = new_topic("time")
     produce(name, [{"value": b"%d" % i, "timestamp_ms": 1_000_000 + i * 1000} for i in range(20)])
-    consumer = KafkaConsumer(bootstrap_servers=BOOTSTRAP)
+    consumer = KafkaConsumer(**CONNECTION)
     place = TopicPartition(name, 0)
     found = consumer.offsets_for_times({place: 1_005_500})[place]
     same((found.offset, found.timestamp), (6, 1_006_000))
@@ -101,7 +116,7 @@ def seek():
     name = new_topic("seek")
     produce(name, [{"value": b"%d" % i} for i in range(100)])
     same(read(name, 1, 42)[0].value, b"42")
-    consumer = KafkaConsumer(bootstrap_servers=BOOTSTRAP, consumer_timeout_ms=5000, enable_auto_commit=False)
+    consumer = KafkaConsumer(**CONNECTION, consumer_timeout_ms=5000, enable_auto_commit=False)
     place = TopicPartition(name, 0)
     consumer.assign([place])
     consumer.seek_to_end(place)
@@ -130,7 +145,7 @@ def describe_and_alter():
 def more_partitions():
     name = new_topic("partitions")
     admin.create_partitions({name: NewPartitions(4)})
-    same(len(KafkaConsumer(bootstrap_servers=BOOTSTRAP).partitions_for_topic(name)), 4)
+    same(len(KafkaConsumer(**CONNECTION).partitions_for_topic(name)), 4)
 
 
 def delete_records():
@@ -138,14 +153,14 @@ def delete_records():
     produce(name, [{"value": b"%d" % i} for i in range(10)])
     place = TopicPartition(name, 0)
     admin.delete_records({place: 4})
-    consumer = KafkaConsumer(bootstrap_servers=BOOTSTRAP)
+    consumer = KafkaConsumer(**CONNECTION)
     same(consumer.beginning_offsets([place])[place], 4)
 
 
 def thousand_partitions():
     name = new_topic("thousand", 1000)
     produce(name, [{"value": b"v", "partition": partition} for partition in range(1000)])
-    consumer = KafkaConsumer(bootstrap_servers=BOOTSTRAP)
+    consumer = KafkaConsumer(**CONNECTION)
     same(consumer.partitions_for_topic(name), set(range(1000)))
     ends = consumer.end_offsets([TopicPartition(name, partition) for partition in range(1000)])
     same(set(ends.values()), {1})
@@ -163,7 +178,7 @@ class Member:
 
     def __init__(self, group, name, instance=None, cooperative=False):
         self.consumer = KafkaConsumer(
-            bootstrap_servers=BOOTSTRAP,
+            **CONNECTION,
             group_id=group,
             group_instance_id=instance,
             auto_offset_reset="earliest",
@@ -201,7 +216,7 @@ class Sender:
 
     def __init__(self, name):
         self.name = name
-        self.producer = KafkaProducer(bootstrap_servers=BOOTSTRAP, enable_idempotence=True, acks="all")
+        self.producer = KafkaProducer(**CONNECTION, enable_idempotence=True, acks="all")
 
     def send(self, value, acked):
         self.producer.send(self.name, value).add_callback(lambda _: acked())
@@ -210,6 +225,7 @@ class Sender:
         self.producer.close()
 
 
+once(produce, Member)
 at_work(Sender, Member)
 check("create and list topics", create_and_list)
 check("auto-create", auto_create)

@@ -39,7 +39,6 @@ func openWith(group, topic string, options scenarios.Options, more ...kgo.Opt) (
 		}
 	}
 	with := []kgo.Opt{
-		kgo.SeedBrokers(brokers...),
 		kgo.ConsumerGroup(group),
 		kgo.ConsumeTopics(topic),
 		kgo.DisableAutoCommit(),
@@ -58,7 +57,7 @@ func openWith(group, topic string, options scenarios.Options, more ...kgo.Opt) (
 	if options.Instance != "" {
 		with = append(with, kgo.InstanceID(options.Instance))
 	}
-	made, err := kgo.NewClient(append(with, more...)...)
+	made, err := connect(append(with, more...)...)
 	m.client = made
 	return m, err
 }
@@ -137,7 +136,7 @@ type sender struct {
 }
 
 func newSender(topic string) (scenarios.Sender, error) {
-	made, err := kgo.NewClient(kgo.SeedBrokers(brokers...), kgo.DefaultProduceTopic(topic))
+	made, err := connect(kgo.DefaultProduceTopic(topic))
 	return sender{made}, err
 }
 

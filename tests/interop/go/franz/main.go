@@ -22,8 +22,8 @@ var (
 )
 
 func client(options ...kgo.Opt) *kgo.Client {
-	options = append([]kgo.Opt{kgo.SeedBrokers(brokers...), kgo.RecordDeliveryTimeout(30 * time.Second)}, options...)
-	made, err := kgo.NewClient(options...)
+	options = append([]kgo.Opt{kgo.RecordDeliveryTimeout(30 * time.Second)}, options...)
+	made, err := connect(options...)
 	if err != nil {
 		panic(err)
 	}
@@ -116,7 +116,7 @@ func roundTrip(name string, options ...kgo.Opt) func(context.Context, *kadm.Clie
 }
 
 func main() {
-	if scenarios.Work(forScenarios()) {
+	if runCommand() || scenarios.Work(forScenarios()) {
 		return
 	}
 	check("create and list topics", func(ctx context.Context, admin *kadm.Client) error {

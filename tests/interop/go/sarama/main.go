@@ -24,6 +24,7 @@ func config() *sarama.Config {
 	made.Producer.RequiredAcks = sarama.WaitForAll
 	made.Consumer.Offsets.Initial = sarama.OffsetOldest
 	made.Consumer.Offsets.AutoCommit.Enable = false
+	secure(made)
 	return made
 }
 
