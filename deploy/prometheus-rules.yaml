@@ -72,6 +72,18 @@ groups:
         labels: {severity: ticket}
         annotations:
           summary: "a replica on {{ $labels.instance }} failed and was restarted: the broker's log has the reason"
+      - alert: QuipuTransactionsHang
+        expr: quipu_transactions_hanging > 0
+        for: 5m
+        labels: {severity: page}
+        annotations:
+          summary: "transactions block consumers of {{ $labels.instance }} past their timeout: see `quipu txn list --hanging`"
+      - alert: QuipuTransactionCannotEnd
+        expr: quipu_transaction_oldest_age_seconds > 15 * 60
+        for: 1m
+        labels: {severity: page}
+        annotations:
+          summary: "{{ $labels.instance }} cannot end a transaction, because one of its partitions is unavailable"
       - alert: QuipuCertificateExpires
         expr: quipu_tls_certificate_expiry_timestamp_seconds - time() < 14 * 86400
         labels: {severity: page}

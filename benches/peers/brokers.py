@@ -108,13 +108,14 @@ def quipu(folder, binary):
     return Broker("Quipu", folder, bootstrap, command + ["--grpc-listen", free_address(), "--http-listen", free_address()])
 
 
-def kafka(folder, jars):
-    """Starts Kafka with its default settings, with broker and controller in one process."""
+def kafka(folder, jars, settings=""):
+    """Starts Kafka with broker and controller in one process. `settings` are further lines for its
+    properties file."""
     folder.mkdir()
     bootstrap = free_address()
     properties = folder / "server.properties"
     properties.write_text(
-        PROPERTIES.format(bootstrap=bootstrap, controller=free_address(), data=folder / "data")
+        PROPERTIES.format(bootstrap=bootstrap, controller=free_address(), data=folder / "data") + settings
     )
     storage = ["java", "-cp", jars, "kafka.tools.StorageTool"]
     cluster = sh(*storage, "random-uuid").split()[-1]

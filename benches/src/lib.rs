@@ -1,6 +1,6 @@
 //! Compares Quipu with the limits of the machine in the same run: the throughput of a bare gRPC
 //! stream and of synced writes to a bare disk. The program is `src/bin/end_to_end.rs`.
-//! `src/bin/queues.rs` measures queues, and `src/bin/security.rs` the cost of security.
+//! The other programs in `src/bin` measure queues, transactions and the cost of security.
 #![forbid(unsafe_code)]
 #![allow(
     clippy::disallowed_methods,
@@ -17,3 +17,4 @@ pub mod queues;
 pub mod report;
 pub mod scenarios;
 pub mod security;
+pub mod transactions;

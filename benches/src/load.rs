@@ -97,8 +97,8 @@ fn request(load: &Load, number: u64) -> ProduceRequest {
         topic: load.topic.clone(),
         partition: (number % u64::from(load.partitions)) as u32,
         acks: Acks::All.into(),
-        timeout_ms: 0,
         payload: Some(Payload::Batch(load.batch.clone())),
+        ..ProduceRequest::default()
     }
 }
 
@@ -272,6 +272,7 @@ pub async fn replay(
         offset: 0,
         max_bytes: 1 << 20,
         end_offset: Some(end),
+        ..FetchStreamRequest::default()
     };
     let start = Instant::now();
     let mut outcome = Outcome::default();

@@ -18,11 +18,13 @@ fn main() -> Result<(), Box<dyn Error>> {
             "quipu/v1/groups.proto",
             "quipu/v1/health.proto",
             "quipu/v1/queues.proto",
+            "quipu/v1/transactions.proto",
             "quipu/internal/v1/metadata.proto",
             "quipu/peer/v1/controller.proto",
             "quipu/peer/v1/health.proto",
             "quipu/peer/v1/peer.proto",
             "quipu/peer/v1/queues.proto",
+            "quipu/peer/v1/transactions.proto",
         ],
         [&root],
     )?;

@@ -53,9 +53,11 @@ class ClientProcess:
 
 
 class Writer:
-    """Writes several hundred lines per second over gRPC until it is stopped."""
+    """Writes several hundred lines per second over gRPC until it is stopped. `line` returns the line
+    with a number."""
 
-    def __init__(self, cluster, topic):
+    def __init__(self, cluster, topic, line=str):
+        self.line = line
         command = [cluster.binary, "produce", topic, "--broker", cluster.grpc, *cluster.client_flags]
         self.process = subprocess.Popen(command, stdin=subprocess.PIPE, stdout=subprocess.DEVNULL, text=True)
         self.ends = threading.Event()
@@ -66,7 +68,7 @@ class Writer:
         number = 0
         with self.process.stdin as lines:
             while not self.ends.is_set():
-                lines.write(f"{number}\n")
+                lines.write(f"{self.line(number)}\n")
                 lines.flush()
                 number += 1
                 time.sleep(0.005)

@@ -39,13 +39,13 @@ def environment(nodes):
     return {**os.environ, "BOOTSTRAP": nodes.bootstrap, "GRPC": nodes.grpc, "QUIPU": str(nodes.binary)}
 
 
-def eventually(condition, what, seconds):
+def eventually(condition, what, seconds, interval=0.1):
     """Waits until a condition returns a true value, and returns this value."""
     end = time.monotonic() + seconds
     while not (found := condition()):
         if time.monotonic() > end:
             raise AssertionError(what)
-        time.sleep(0.1)
+        time.sleep(interval)
     return found
 
 
@@ -134,9 +134,9 @@ class Cluster:
         for node in self.nodes.values():
             node.wait()
 
-    def quipu(self, *arguments):
+    def quipu(self, *arguments, lines=""):
         command = [self.binary, *arguments, "--broker", self.grpc, *self.client_flags]
-        return subprocess.run(command, capture_output=True, text=True, timeout=60)
+        return subprocess.run(command, input=lines, capture_output=True, text=True, timeout=60)
 
     def query_json(self, *arguments):
         """Returns the JSON output of a command, or None if the command fails."""
@@ -164,9 +164,9 @@ class Cluster:
         found = self.query_json("group", "describe", group) or {"partitions": [], "coordinator": 0}
         return sum(partition["offset"] or 0 for partition in found["partitions"]), found["coordinator"]
 
-    def records(self, topic):
+    def records(self, topic, *flags):
         """Returns all records of a topic as (partition, offset, value)."""
-        read = self.quipu("consume", topic)
+        read = self.quipu("consume", topic, *flags)
         if read.returncode != 0:
             raise AssertionError(read.stderr[-200:])
         rows = [line.split("\t") for line in read.stdout.splitlines()]

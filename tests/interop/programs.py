@@ -9,6 +9,8 @@ import sys
 HERE = pathlib.Path(__file__).resolve().parent
 ROOT = HERE.parent.parent
 CACHE = pathlib.Path(os.environ.get("QUIPU_INTEROP_CACHE", pathlib.Path.home() / ".cache/quipu-interop"))
+# Short programs do not benefit from the optimizing compiler or from parallel garbage collection.
+SMALL_JVM = ["java", "-XX:+UseSerialGC", "-XX:TieredStopAtLevel=1"]
 
 
 def sh(*command, **options):
@@ -24,7 +26,7 @@ def python(*packages, script):
             sh(sys.executable, "-m", "venv", environment)
         sh(environment / "bin/pip", "install", "-q", *packages)
         shown = subprocess.run(
-            [environment / "bin/pip", "show", packages[0]], capture_output=True, text=True, check=True
+            [environment / "bin/pip", "show", packages[0].split("==")[0]], capture_output=True, text=True, check=True
         )
         version = next(line.split()[1] for line in shown.stdout.splitlines() if line.startswith("Version:"))
         return version, [environment / "bin/python", HERE / "python" / script]
@@ -53,9 +55,7 @@ def go(folder, module):
 def kafkajs():
     """Prepares the test program in JavaScript."""
     folder = CACHE / "kafkajs"
-    folder.mkdir(parents=True, exist_ok=True)
-    for name in ["package.json", "grpc_records.js", "groups.js", "security.js", "work.js", "kafkajs.js"]:
-        shutil.copy(HERE / "js" / name, folder)
+    shutil.copytree(HERE / "js", folder, dirs_exist_ok=True)
     sh("npm", "install", "--silent", "--no-audit", "--no-fund", cwd=folder)
     version = subprocess.run(
         ["node", "-p", "require('kafkajs/package.json').version"], cwd=folder, capture_output=True, text=True, check=True
@@ -80,17 +80,23 @@ def jars(pom, folder):
     return version, folder
 
 
+def java_project(project):
+    """Compiles a directory with a pom.xml. Returns the client's version and the class path."""
+    folder = CACHE / project.name
+    version, _ = jars(project / "pom.xml", folder / "lib")
+    javac = ["javac", "-proc:none", *(f"-J{option}" for option in SMALL_JVM[1:])]
+    sh(*javac, "-cp", f"{folder}/lib/*", "-d", folder / "classes", *sorted(project.glob("*.java")))
+    return version, f"{folder}/classes:{folder}/lib/*"
+
+
 def java():
     """Prepares the test program in Java."""
-    folder = CACHE / "java"
-    sources = sorted((HERE / "java").glob("*.java"))
-    version, _ = jars("java/pom.xml", folder / "lib")
-    sh("javac", "-cp", f"{folder}/lib/*", "-d", folder / "classes", *sources)
-    return version, ["java", "-cp", f"{folder}/classes:{folder}/lib/*", "Main"]
+    version, class_path = java_project(HERE / "java")
+    return version, ["java", "-cp", class_path, "Main"]
 
 
 CLIENTS = {
-    "kafka-python": python("kafka-python", "python-snappy", "lz4", "zstandard", script="kafka_python.py"),
+    "kafka-python": python("kafka-python==3.0.13", "python-snappy", "lz4", "zstandard", script="kafka_python.py"),
     "confluent-kafka": python("confluent-kafka", script="confluent.py"),
     "aiokafka": python("aiokafka", "cramjam", script="aio.py"),
     "franz-go": go("franz", "github.com/twmb/franz-go"),

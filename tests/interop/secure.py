@@ -28,8 +28,8 @@ def output(done):
 
 
 class SecureCluster(Cluster):
-    """A cluster with its own CA and identity provider. USER has all rights on topics and groups,
-    and none on the cluster. The methods act as the administrator."""
+    """A cluster with its own CA and identity provider. USER has all rights on topics, groups and
+    transactional ids, and none on the cluster. The methods act as the administrator."""
 
     def __init__(self, binary, flags=(), size=1):
         self.binary, self.files = binary, pathlib.Path(tempfile.mkdtemp(prefix="quipu-secure-"))
@@ -40,7 +40,7 @@ class SecureCluster(Cluster):
         self.client_flags = ["--certs-dir", self.certs / "users/admin"]
         flags = [*flags, *self.issuer.flags, "--max-session", f"{SESSION_SECONDS}s"]
         super().__init__(binary, lambda number: [*flags, "--certs-dir", self.certs / f"nodes/node-{number}"], size)
-        self.new_user(USER, "--all --topic *", "--all --group *")
+        self.new_user(USER, "--all --topic *", "--all --group *", "--all --transactional-id *")
 
     def cert(self, action, *arguments):
         output(subprocess.run([self.binary, "cert", action, self.certs, *arguments], capture_output=True, text=True))

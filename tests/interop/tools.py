@@ -6,6 +6,8 @@ import subprocess
 import tempfile
 import time
 
+from programs import SMALL_JVM
+
 TIMEOUT = 60
 TOPICS = "TopicCommand"
 PRODUCER = "ConsoleProducer"
@@ -33,7 +35,7 @@ class Kafka:
     def run(self, tool, *arguments, lines="", subcommand=()):
         """Runs a tool and returns the finished process."""
         main = tool if tool.startswith("kafka.") else f"org.apache.kafka.tools.{tool}"
-        java = ["java", "-XX:+UseSerialGC", "-XX:TieredStopAtLevel=1", "-cp", f"{self.jars}/*", main]
+        java = [*SMALL_JVM, "-cp", f"{self.jars}/*", main]
         command = [*java, *arguments, "--bootstrap-server", self.bootstrap, *self.options, *subcommand]
         return subprocess.run(command, input=lines, capture_output=True, text=True, timeout=TIMEOUT)
 

@@ -1,5 +1,6 @@
 """Counts the results of checks, and installs what they need."""
 
+import collections
 import contextlib
 import functools
 import os
@@ -18,7 +19,7 @@ installing = threading.Lock()
 
 
 def report(result, text):
-    results.append(result)
+    results.append((result, text))
     print(f"{result:8}{text}\n", end="", flush=True)
 
 
@@ -39,8 +40,9 @@ def skip(text, why):
 
 def summary():
     """Prints the totals and returns the exit status."""
-    print(f"{results.count('ok')} passed, {results.count('FAILED')} failed, {results.count('skipped')} skipped")
-    return int("FAILED" in results)
+    totals = collections.Counter(result for result, _ in results)
+    print(f"{totals['ok']} passed, {totals['FAILED']} failed, {totals['skipped']} skipped")
+    return int("FAILED" in totals)
 
 
 def require(condition, what):

@@ -20,6 +20,7 @@ LIBRDKAFKA_TESTS = [
     ("0142", "do_test_consumer", "SCRAM-SHA-256"),
     ("0142", "do_test_share_consumer", "OAUTHBEARER"),
     ("0142", "do_test_producer", "PLAIN"),
+    ("0142", "do_test_txn_producer", "SCRAM-SHA-256"),
     ("0142", "do_test_oauthbearer", "OAUTHBEARER"),
     ("0142", "do_test_share_oauthbearer", "OAUTHBEARER"),
     ("0142", "reauth_failure", "SCRAM-SHA-512"),
@@ -38,7 +39,6 @@ LIBRDKAFKA_SKIPPED = {
     "0081, authorized operations": "they expect allow.everyone.if.no.acl.found, which Quipu does not have",
     "0097 without SASL": "it expects a port that demands a certificate in the handshake",
     "0126, other ways to get a token": "they test the client and the identity provider",
-    "0142, transactions": "Quipu has no transactions",
 }
 
 

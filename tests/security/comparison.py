@@ -17,12 +17,13 @@ from secure import SecureCluster, output
 
 REFUSALS = {29, 30, 31, 53}
 OPERATIONS = ["Read", "Write", "Create", "Delete", "Alter", "Describe", "DescribeConfigs", "AlterConfigs"]
-RESOURCES = {"topic": "t", "group": "g", "cluster": "kafka-cluster"}
+RESOURCES = {"topic": "t", "group": "g", "transactional_id": "x", "cluster": "kafka-cluster"}
 
 BATCH = base64.b64encode((ROOT / "tests/golden/batch/zstd.batch").read_bytes()).decode()
 PARTITIONS = {"Topics": [{"Topic": "t", "Partitions": [{"Partition": 0, "CurrentLeaderEpoch": -1}]}]}
 NUMBERS = {"Topics": [{"Topic": "t", "Partitions": [0]}]}
 MEMBER = {"Group": "g", "GroupID": "g", "MemberID": "unknown", "MemberEpoch": 5, "Generation": 5}
+PRODUCER = {"TransactionalID": "x", "ProducerID": 1 << 40}
 GROUPS = {"Groups": ["g"], "GroupIDs": ["g"]}
 ACL_FILTER = {"ResourceType": "topic", "ResourceName": "none", "ResourcePatternType": "literal", "Operation": "any", "PermissionType": "any"}
 CONFIGS = {"Resources": [{"ResourceType": kind, "ResourceName": name} for kind, name in [("topic", "t"), ("group_config", "g"), ("broker", "1")]]}
@@ -36,6 +37,7 @@ REQUESTS = {
     "OffsetCommit": (8, 8, MEMBER | PARTITIONS),
     "OffsetFetch": (9, 8, {"Groups": [{"Group": "g", **NUMBERS}]}),
     "FindCoordinator": (10, 4, {"CoordinatorKeys": ["g"]}),
+    "FindCoordinator for a transaction": (10, 4, {"CoordinatorType": 1, "CoordinatorKeys": ["x"]}),
     "JoinGroup": (11, 9, MEMBER),
     "Heartbeat": (12, 4, MEMBER),
     "LeaveGroup": (13, 2, MEMBER),
@@ -46,7 +48,13 @@ REQUESTS = {
     "DeleteTopics": (20, 5, {"TopicNames": ["t-missing"]}),
     "DeleteRecords": (21, 2, PARTITIONS),
     "InitProducerId": (22, 4, {}),
+    "InitProducerId for a transaction": (22, 4, {"TransactionalID": "x"}),
     "OffsetForLeaderEpoch": (23, 4, PARTITIONS),
+    "AddPartitionsToTxn": (24, 3, PRODUCER | NUMBERS),
+    "AddOffsetsToTxn": (25, 3, PRODUCER | MEMBER),
+    "EndTxn": (26, 3, PRODUCER),
+    "WriteTxnMarkers": (27, 1, {"Markers": [{"Topics": [{"Topic": "t-missing", "Partitions": [0]}]}]}),
+    "TxnOffsetCommit": (28, 3, PRODUCER | MEMBER | PARTITIONS),
     "DescribeAcls": (29, 3, ACL_FILTER),
     "CreateAcls": (30, 3, {"Creations": [ACL_FILTER | {"Principal": "User:x", "Host": "*", "Operation": "all", "PermissionType": "deny"}]}),
     "DeleteAcls": (31, 3, {"Filters": [ACL_FILTER]}),
@@ -65,6 +73,9 @@ REQUESTS = {
     "DescribeUserScramCredentials": (50, 0, {"Users": [{"Name": "x"}]}),
     "AlterUserScramCredentials": (51, 0, {"Deletions": [{"Name": "x", "Mechanism": 1}]}),
     "DescribeCluster": (60, 1, {}),
+    "DescribeProducers": (61, 0, NUMBERS),
+    "DescribeTransactions": (65, 0, {"TransactionalIDs": ["x"]}),
+    "ListTransactions": (66, 0, {}),
     "ConsumerGroupHeartbeat": (68, 1, MEMBER | {"SubscribedTopicNames": ["t"]}),
     "ConsumerGroupDescribe": (69, 1, GROUPS),
     "DescribeTopicPartitions": (75, 0, {"Topics": [{"Topic": "t"}]}),
@@ -79,6 +90,7 @@ REQUESTS = {
 # The known differences: Kafka serves the request for this user, and Quipu refuses it.
 STRICTER = {
     "OffsetCommit": "except-Describe-topic",
+    "TxnOffsetCommit": "except-Describe-topic",
     "OffsetDelete": "except-Describe-topic",
     "OffsetForLeaderEpoch": "except-Describe-topic",
     "DeleteGroups": "except-Describe-group",
@@ -86,6 +98,8 @@ STRICTER = {
     "ElectLeaders": "except-Describe-cluster",
     "AlterPartitionReassignments": "except-Describe-cluster",
     "DeleteTopics": "only-Delete-cluster",
+    # Kafka also accepts ClusterAction, the right of its brokers.
+    "WriteTxnMarkers": "except-Alter-cluster",
 }
 
 
@@ -94,7 +108,7 @@ def users():
     everything = [(resource, "all", "allow") for resource in RESOURCES]
     found = {"nothing": []}
     for resource in RESOURCES:
-        for operation in OPERATIONS:
+        for operation in ["Write", "Describe"] if resource == "transactional_id" else OPERATIONS:
             found[f"only-{operation}-{resource}"] = [(resource, operation, "allow")]
             found[f"except-{operation}-{resource}"] = [*everything, (resource, operation, "deny")]
     return found
@@ -121,9 +135,12 @@ def apache_kafka(cluster):
         "log.dirs": cluster.files / "kafka",
         "offsets.topic.replication.factor": 1,
         "offsets.topic.num.partitions": 1,
+        "transaction.state.log.replication.factor": 1,
+        "transaction.state.log.min.isr": 1,
+        "transaction.state.log.num.partitions": 1,
         "ssl.keystore.location": cluster.new_file((node / "node.key").read_text() + (node / "node.crt").read_text()),
         "ssl.client.auth": "required",
-        "ssl.principal.mapping.rules": "RULE:^.*CN=([A-Za-z0-9-]+).*$/$1/",
+        "ssl.principal.mapping.rules": "RULE:^.*CN=([A-Za-z0-9_-]+).*$/$1/",
         "authorizer.class.name": "org.apache.kafka.metadata.authorizer.StandardAuthorizer",
         "super.users": "User:admin;User:node-1;User:ANONYMOUS",
     }

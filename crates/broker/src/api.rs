@@ -14,6 +14,7 @@ mod session;
 mod share_groups;
 mod streams;
 mod topics;
+mod transactions;
 
 use std::{sync::Arc, time::Duration};
 
@@ -25,12 +26,14 @@ use uuid::Uuid;
 pub use self::{
     access::{AccessDecision, UserChange, UserDescription},
     authenticator::{Authenticator, SaslState, SaslStep},
+    groups::FetchedOffsets,
     records::ChargedProduce,
     session::{Resource, Session},
     streams::{FetchStream, MemberSession, QueueReceiver},
 };
 pub use crate::{
     access::Caller,
+    coordinators::StandaloneRuntime,
     core::{
         Appended, ClusterDescription, EpochEnd, Fetch, Fetched, ListedOffset, ManagedOffsets,
         NewQueue, NodeDescription, NodeLoad, OffsetQuery, PartitionDescription, Payload,
@@ -50,6 +53,7 @@ pub use crate::{
         Cron, PublishTime, QueueLength, QueueMember, QueueMessage, QueueName, Receipt, Settlement,
         StandaloneQueues, decode_record, encode_pending, encode_record,
     },
+    transactions::TransactionalProducer,
 };
 pub use quipu_auth::{
     ExposeSecret, InvalidCredential, Mechanism, Origin, ScramCredential, ScramHash, SecretString,
@@ -65,7 +69,12 @@ pub use quipu_coordinator::queue::{
     AcknowledgeKind, Acknowledgement, AcquireMode, Acquired, GroupSettings, OffsetRange,
     PendingRecords, PendingState, QueueError, SessionEnd, SettleAction,
 };
+pub use quipu_coordinator::transaction::{
+    MAX_TRANSACTION_TIMEOUT, TransactionState, TransactionVersion, TransactionView,
+};
 pub use quipu_replication::Acks;
+pub use quipu_storage::AbortedTransaction;
+pub use quipu_storage::ProducerEntry;
 
 use crate::core::Core;
 
@@ -103,6 +112,11 @@ impl BrokerApi {
     /// Returns the time after which a client must repeat its SASL authentication, if there is one.
     pub fn max_session(&self) -> Option<Duration> {
         self.core.access.as_ref()?.config.max_session
+    }
+
+    /// Returns whether all nodes run a version with transactions.
+    pub fn supports_transactions(&self) -> bool {
+        self.core.check_transactions_supported().is_ok()
     }
 
     /// Returns the id of this node.

@@ -4,9 +4,10 @@ mod wire;
 
 use std::fmt;
 
-use quipu_coordinator::{group::GroupError, queue::QueueError};
+use quipu_coordinator::{group::GroupError, queue::QueueError, transaction::TransactionError};
 use quipu_model::{
-    ConfigError, InvalidTopicName, NodeId, PartitionKey, acl::InvalidAcl, batch::BatchError,
+    ConfigError, InvalidTopicName, InvalidTransactionalId, NodeId, PartitionKey, TransactionalId,
+    acl::InvalidAcl, batch::BatchError,
 };
 use quipu_replication::AppendError;
 use quipu_storage::{PartitionDamage, ReadError, ReserveError, StorageFailure};
@@ -70,6 +71,18 @@ pub enum Reason {
     UserAlreadyExists,
     /// The change needs a newer version on some nodes.
     UpgradeRequired,
+    TransactionalIdForbidden,
+    UnknownTransactionalId,
+    InvalidTransactionTimeout,
+    InvalidTransactionState,
+    /// The previous transaction of the transactional id is still ending.
+    ConcurrentTransactions,
+    /// The coordinator has aborted the transaction. The producer can continue in a new epoch.
+    TransactionAborted,
+    /// The write does not belong to an open transaction. The producer must abort.
+    NotInTransaction,
+    /// A transaction has pending offsets for the partition.
+    UnstableOffsets,
 }
 
 impl Reason {
@@ -88,6 +101,8 @@ impl Reason {
                 | Self::CoordinatorLoading
                 | Self::QuorumLost
                 | Self::QueueFull
+                | Self::ConcurrentTransactions
+                | Self::UnstableOffsets
         )
     }
 }
@@ -157,6 +172,30 @@ impl BrokerError {
         )
     }
 
+    /// The error for a request that the transaction coordinator has rejected.
+    pub(crate) fn transaction(id: &TransactionalId, error: TransactionError) -> Self {
+        let reason = match error {
+            TransactionError::UnknownId => Reason::UnknownTransactionalId,
+            TransactionError::Fenced => Reason::ProducerFenced,
+            TransactionError::Aborted => Reason::TransactionAborted,
+            TransactionError::NotOpen | TransactionError::AlreadyDecided => {
+                Reason::InvalidTransactionState
+            }
+            TransactionError::NotRegistered | TransactionError::TooManyPartitions(_) => {
+                Reason::NotInTransaction
+            }
+            TransactionError::StillEnding => Reason::ConcurrentTransactions,
+            TransactionError::InvalidTimeout => Reason::InvalidTransactionTimeout,
+            TransactionError::CoordinatorFull | TransactionError::NeedsProducerId => {
+                Reason::Overloaded
+            }
+        };
+        Self::new(
+            reason,
+            format!("transactional id {:?} {error}", id.as_str()),
+        )
+    }
+
     /// The error for an unknown topic. The message repeats only the beginning of the name, because
     /// the client may send a name of any length.
     pub fn unknown_topic(name: &str) -> Self {
@@ -180,6 +219,12 @@ impl From<BatchError> for BrokerError {
 impl From<InvalidTopicName> for BrokerError {
     fn from(error: InvalidTopicName) -> Self {
         Self::new(Reason::InvalidTopicName, error.to_string())
+    }
+}
+
+impl From<InvalidTransactionalId> for BrokerError {
+    fn from(error: InvalidTransactionalId) -> Self {
+        Self::new(Reason::InvalidRequest, error.to_string())
     }
 }
 
@@ -287,6 +332,8 @@ impl From<AppendError> for BrokerError {
             AppendError::EarlierBatchMissing { .. } => Reason::EarlierBatchMissing,
             AppendError::OutOfOrder { .. } => Reason::OutOfOrderSequence,
             AppendError::DuplicateTooOld { .. } => Reason::DuplicateSequence,
+            AppendError::NotInTransaction { .. } => Reason::NotInTransaction,
+            AppendError::TooManyTransactions(_) => Reason::Overloaded,
             AppendError::BadProducerFields => Reason::InvalidBatch,
             AppendError::TimedOut(_) => Reason::TimedOut,
             AppendError::ShuttingDown => Reason::ShuttingDown,

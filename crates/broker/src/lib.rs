@@ -14,6 +14,7 @@ mod error;
 mod groups;
 mod health;
 mod http;
+mod isolation;
 mod memory;
 mod metadata;
 mod metrics;
@@ -24,6 +25,7 @@ mod quorum;
 mod retention;
 mod routing;
 mod startup;
+mod transactions;
 
 pub use config::{BrokerConfig, Enforcement, KeySource, Membership, OidcConfig, SecurityConfig};
 pub use error::{BrokerError, NodeAddress, NodeFailure, Outcome, Reason};

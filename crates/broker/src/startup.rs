@@ -250,6 +250,7 @@ impl Startup {
             reassignment: Arc::clone(wake),
             leader_changes: self.leader_changes.clone(),
             groups: Arc::clone(&core.groups),
+            transactions: Arc::clone(&core.transactions),
             queues: Arc::clone(&core.queues),
         };
         Arc::new(Reconciler {
@@ -285,6 +286,7 @@ impl Startup {
             retention::run(Arc::clone(core), self.retention_interval),
         ));
         spawn(until_stopped(core, Arc::clone(core).forward_queues()));
+        spawn(until_stopped(core, Arc::clone(core).deliver_markers()));
         if let Some(access) = &core.access {
             spawn(until_stopped(core, Arc::clone(access).run()));
         }

@@ -1,4 +1,4 @@
-//! Confirmation of commands that delete data.
+//! Confirmation of commands that delete or discard data.
 
 use std::io::{IsTerminal, stdin};
 
@@ -25,7 +25,7 @@ impl ConfirmArgs {
         let mut answer = String::new();
         stdin().read_line(&mut answer)?;
         let is_yes = matches!(answer.trim().to_lowercase().as_str(), "y" | "yes");
-        ensure!(is_yes, "not confirmed: nothing was deleted");
+        ensure!(is_yes, "not confirmed: nothing was changed");
         Ok(())
     }
 }

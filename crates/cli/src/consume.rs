@@ -6,9 +6,12 @@ mod last;
 use std::pin::pin;
 
 use anyhow::{Result, bail, ensure};
-use clap::Args;
+use clap::{Args, ValueEnum};
 use futures::FutureExt;
-use quipu_client::{Admin, Assignment, Client, ConsumerConfig, EndOffset, OffsetSpec, StartOffset};
+use quipu_client::{
+    Admin, Assignment, Client, ConsumerConfig, EndOffset, Isolation, Offset, OffsetSpec,
+    StartOffset,
+};
 
 use crate::{
     connect::ConnectArgs,
@@ -25,6 +28,7 @@ Examples:
   quipu consume orders --from @-1h --timestamps
   quipu consume orders --partition 5 --from 100 --to 200
   quipu consume orders --group billing --follow
+  quipu consume orders --isolation uncommitted
   quipu consume orders --format json > orders.json";
 
 #[derive(Debug, Args)]
@@ -61,6 +65,9 @@ pub(crate) struct ConsumeArgs {
     /// Wait for new records at the end of the topic
     #[arg(long, short)]
     follow: bool,
+    /// Which records of transactions to read
+    #[arg(long, value_enum, value_name = "LEVEL", default_value = "committed")]
+    isolation: IsolationArg,
     /// How to print a record
     #[arg(long, value_enum, default_value = "text")]
     format: Format,
@@ -74,7 +81,35 @@ pub(crate) struct ConsumeArgs {
     connect: ConnectArgs,
 }
 
+#[derive(Clone, Copy, Debug, ValueEnum)]
+enum IsolationArg {
+    /// Skip aborted transactions. A partition ends before its oldest open transaction
+    Committed,
+    /// Read the records of open and aborted transactions too
+    Uncommitted,
+}
+
 impl ConsumeArgs {
+    fn consumer_config(&self) -> ConsumerConfig {
+        let isolation = match self.isolation {
+            IsolationArg::Committed => Isolation::ReadCommitted,
+            IsolationArg::Uncommitted => Isolation::ReadUncommitted,
+        };
+        ConsumerConfig {
+            isolation,
+            ..ConsumerConfig::default()
+        }
+    }
+
+    /// Returns the offset up to which a partition can be read without waiting.
+    async fn readable_end(&self, admin: &Admin, partition: u32) -> Result<Offset> {
+        let at = match self.isolation {
+            IsolationArg::Committed => OffsetSpec::LastStable,
+            IsolationArg::Uncommitted => OffsetSpec::Latest,
+        };
+        Ok(admin.list_offset(&self.topic, partition, at).await?.offset)
+    }
+
     fn printer(&self) -> Result<Printer> {
         ensure!(
             !self.timestamps || self.format == Format::Text,
@@ -176,8 +211,7 @@ async fn end(args: &ConsumeArgs, admin: &Admin, partition: u32) -> Result<EndOff
         Some(PositionArg::Offset(offset)) if args.follow => EndOffset::Offset(offset),
         Some(PositionArg::Offset(offset)) => {
             // Only `--follow` waits for records that do not exist yet.
-            let latest = admin.list_offset(&args.topic, partition, OffsetSpec::Latest);
-            EndOffset::Offset(offset.min(latest.await?.offset))
+            EndOffset::Offset(offset.min(args.readable_end(admin, partition).await?))
         }
         Some(PositionArg::Earliest | PositionArg::FromEnd(_)) => {
             bail!("--to takes an offset, latest or @TIME")
@@ -193,7 +227,7 @@ async fn print_records(
     assignments: Vec<Assignment>,
     mut out: Output,
 ) -> Result<()> {
-    let mut consumer = client.consumer(ConsumerConfig::default());
+    let mut consumer = client.consumer(args.consumer_config());
     consumer.assign(assignments).await?;
     let mut closed = pin!(output::closed());
     let mut left = args.count.unwrap_or(u64::MAX);

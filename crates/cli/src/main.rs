@@ -31,6 +31,7 @@ mod shell;
 mod signals;
 mod table;
 mod topic;
+mod txn;
 mod units;
 mod user;
 mod values;
@@ -79,6 +80,8 @@ enum Command {
     Topic(topic::TopicArgs),
     /// Show consumer groups and their lag, and change their offsets
     Group(group::GroupArgs),
+    /// List, describe and abort transactions
+    Txn(txn::TxnArgs),
     /// Manage work queues, and send and receive their messages
     Queue(queue::QueueArgs),
     /// Publish records later or periodically
@@ -93,7 +96,7 @@ enum Command {
     Cert(cert::CertArgs),
     /// Manage users with their passwords, access keys and roles
     User(user::UserArgs),
-    /// Allow and deny operations on topics, groups and the cluster
+    /// Allow and deny operations on topics, groups, transactional ids and the cluster
     Acl(acl::AclArgs),
     /// Write records to a topic, one for each line of standard input
     Produce(produce::ProduceArgs),
@@ -137,6 +140,7 @@ impl Command {
             Self::Server(args) => node::server(args).await,
             Self::Topic(args) => topic::run(args).await,
             Self::Group(args) => group::run(args).await,
+            Self::Txn(args) => txn::run(args).await,
             Self::Queue(args) => queue::run(args).await,
             Self::Schedule(args) => schedule::run(args).await,
             Self::Dlq(args) => dlq::run(args).await,
@@ -324,6 +328,10 @@ mod tests {
             "quipu acl allow ada --read",
             "quipu acl allow ada --topic t",
             "quipu acl allow role:x --read --topic t",
+            "quipu txn abort",
+            "quipu txn abort a --force",
+            "quipu txn abort a --topic t --partition 0 --producer 1",
+            "quipu txn abort --topic t --partition 0",
             "quipu user roles ada",
             "quipu topic list --password-file f",
             "quipu topic list --user ada --token-file f",

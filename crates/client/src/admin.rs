@@ -5,7 +5,7 @@
 
 use std::{collections::HashMap, sync::Arc};
 
-use quipu_model::{Offset, TimestampMs};
+use quipu_model::{Isolation, Offset, TimestampMs};
 use quipu_proto::v1::{
     self, AddPartitionsRequest, AlterTopicConfigRequest, CheckHealthRequest, CreateTopicRequest,
     DeleteRecordsRequest, DeleteTopicRequest, DescribeClusterRequest, DrainNodeRequest,
@@ -21,8 +21,6 @@ pub use quipu_proto::v1::{
     HealthProblem, Node, NodeState, PartitionDescription, PlanRebalanceResponse as RebalancePlan,
     PlannedMove, ProblemKind, Quota, QuotaUser, Topic,
 };
-
-use tokio::time::Instant;
 
 use crate::{
     Result,
@@ -85,6 +83,9 @@ pub enum OffsetSpec {
     Earliest,
     /// The high watermark: the offset after the last committed record.
     Latest,
+    /// The last stable offset: the start of the oldest open transaction, or the high watermark if
+    /// there is none. Consumers with [`Isolation::ReadCommitted`] read up to here.
+    LastStable,
     /// The first record with this timestamp or a later one, or the high watermark if there is none.
     Timestamp(TimestampMs),
 }
@@ -364,7 +365,11 @@ impl Admin {
         partition: u32,
         at: OffsetSpec,
     ) -> Result<ListedOffset> {
-        list_offset(&self.cluster, topic, partition, at).await
+        let isolation = match at {
+            OffsetSpec::LastStable => Isolation::ReadCommitted,
+            _ => Isolation::ReadUncommitted,
+        };
+        list_offset(&self.cluster, topic, partition, at, isolation).await
     }
 
     /// Checks every node and every partition. The cluster is healthy if the result contains no
@@ -391,12 +396,24 @@ impl Admin {
 }
 
 /// Looks up an offset at the leader of a partition, and follows redirects to a new leader.
+/// `isolation` determines where the partition ends.
 pub(crate) async fn list_offset(
     cluster: &Cluster,
     topic: &str,
     partition: u32,
     at: OffsetSpec,
+    isolation: Isolation,
 ) -> Result<ListedOffset> {
+    let request = &ListOffsetsRequest {
+        topic: topic.to_owned(),
+        partition,
+        at: Some(match at {
+            OffsetSpec::Earliest => At::Earliest(Earliest {}),
+            OffsetSpec::Latest | OffsetSpec::LastStable => At::Latest(Latest {}),
+            OffsetSpec::Timestamp(timestamp) => At::TimestampMs(timestamp.get()),
+        }),
+        isolation: isolation_to_proto(isolation).into(),
+    };
     let look_up = |attempt: Attempt| async move {
         let leader = match attempt.leader() {
             Some(leader) => leader.into(),
@@ -406,8 +423,8 @@ pub(crate) async fn list_offset(
                 read_replica.await?
             }
         };
-        let topic_partition = (topic, partition);
-        list_offset_at(cluster, &leader, attempt.deadline, topic_partition, at).await
+        let call = |channel| async move { log_client(channel).list_offsets(request.clone()).await };
+        cluster.call_at(&leader, attempt.deadline, call).await
     };
     let answer = retry(cluster.request_timeout(), is_transient, look_up).await?;
     Ok(ListedOffset {
@@ -416,27 +433,11 @@ pub(crate) async fn list_offset(
     })
 }
 
-async fn list_offset_at(
-    cluster: &Cluster,
-    leader: &str,
-    deadline: Instant,
-    (topic, partition): (&str, u32),
-    at: OffsetSpec,
-) -> Result<v1::ListOffsetsResponse> {
-    let request = ListOffsetsRequest {
-        topic: topic.to_owned(),
-        partition,
-        at: Some(match at {
-            OffsetSpec::Earliest => At::Earliest(Earliest {}),
-            OffsetSpec::Latest => At::Latest(Latest {}),
-            OffsetSpec::Timestamp(timestamp) => At::TimestampMs(timestamp.get()),
-        }),
-    };
-    cluster
-        .call_at(leader, deadline, |channel| async move {
-            log_client(channel).list_offsets(request).await
-        })
-        .await
+pub(crate) fn isolation_to_proto(isolation: Isolation) -> v1::Isolation {
+    match isolation {
+        Isolation::ReadCommitted => v1::Isolation::ReadCommitted,
+        Isolation::ReadUncommitted => v1::Isolation::ReadUncommitted,
+    }
 }
 
 fn require<T>(field: Option<T>) -> Result<T> {

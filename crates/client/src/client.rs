@@ -7,7 +7,8 @@ use tonic::transport::Channel;
 
 use crate::{
     Access, Admin, ClientConfig, Consumer, ConsumerConfig, GroupConfig, GroupConsumer, Producer,
-    ProducerConfig, Result, SequencedProducer,
+    ProducerConfig, Result, SequencedProducer, TransactionalProducer, TransactionalProducerConfig,
+    Transactions,
     cluster::Cluster,
     dial::{Dial, dial_tcp},
     error::{Error, ErrorKind},
@@ -119,6 +120,28 @@ impl Client {
     /// within [`ProducerConfig::delivery_timeout`].
     pub async fn producer(&self, config: ProducerConfig) -> Result<Producer> {
         Producer::start(Arc::clone(&self.cluster), config).await
+    }
+
+    /// Creates a [`TransactionalProducer`]. This fences all earlier producers with the same
+    /// transactional id, and aborts their open transaction.
+    ///
+    /// The id has 1 to 1,024 bytes. Give each instance of an application its own id, and keep it
+    /// across restarts.
+    ///
+    /// # Errors
+    /// Returns an error if the id or the configuration is invalid, if a node is too old for
+    /// transactions, or if no coordinator responds within [`ClientConfig::request_timeout`].
+    pub async fn transactional_producer(
+        &self,
+        transactional_id: &str,
+        config: TransactionalProducerConfig,
+    ) -> Result<TransactionalProducer> {
+        TransactionalProducer::start(self.cluster(), transactional_id, config).await
+    }
+
+    /// Returns a client that lists, describes and aborts transactions.
+    pub fn transactions(&self) -> Transactions {
+        Transactions::new(self.cluster())
     }
 
     /// Requests a new producer id for a [`SequencedProducer`]. The caller stores the id.

@@ -15,7 +15,7 @@ use parking_lot::Mutex;
 use quipu_model::TopicConfig;
 use quipu_proto::v1::{
     self, DescribeTopicRequest, admin_client::AdminClient, groups_client::GroupsClient,
-    log_client::LogClient, queue_client::QueueClient,
+    log_client::LogClient, queue_client::QueueClient, transactions_client::TransactionsClient,
 };
 use tokio::time::{Instant, timeout_at};
 use tonic::{
@@ -81,6 +81,10 @@ pub(crate) fn log_client(channel: BrokerChannel) -> LogClient<BrokerChannel> {
 /// Responses can be large: a node may coordinate many groups, and a group may read many partitions.
 pub(crate) fn groups_client(channel: BrokerChannel) -> GroupsClient<BrokerChannel> {
     GroupsClient::new(channel).max_decoding_message_size(MAX_MESSAGE_BYTES)
+}
+
+pub(crate) fn transactions_client(channel: BrokerChannel) -> TransactionsClient<BrokerChannel> {
+    TransactionsClient::new(channel).max_decoding_message_size(MAX_MESSAGE_BYTES)
 }
 
 pub(crate) fn queue_client(channel: BrokerChannel) -> QueueClient<BrokerChannel> {
@@ -358,6 +362,16 @@ impl Cluster {
         };
         self.call_idempotent_while(self.config.request_timeout, should_retry, call)
             .await
+    }
+
+    /// Returns the nodes that are up. They take over the work of the others.
+    pub(crate) async fn reached_nodes(&self) -> Result<Vec<v1::Node>> {
+        let v1::DescribeClusterResponse {
+            mut nodes, states, ..
+        } = self.describe(self.config.request_timeout).await?;
+        let is_reached = |id| states.iter().any(|state| state.id == id && state.reached);
+        nodes.retain(|node| is_reached(node.id) && !node.address.is_empty());
+        Ok(nodes)
     }
 
     /// Like [`Cluster::call_idempotent`]. A broker may not know a new topic or queue yet, so it

@@ -97,6 +97,7 @@ impl Error {
         self.is(ErrorReason::TopicForbidden)
             || self.is(ErrorReason::GroupForbidden)
             || self.is(ErrorReason::ClusterForbidden)
+            || self.is(ErrorReason::TransactionalIdForbidden)
     }
 
     /// The address of the node that can handle the call, if the broker named one.
@@ -170,6 +171,11 @@ impl Error {
             false,
             message,
         )
+    }
+
+    /// The error for a call that the client rejects because a broker would.
+    pub(crate) fn refused(reason: ErrorReason, message: impl fmt::Display) -> Self {
+        Self::definite(ErrorKind::Broker(reason), false, message)
     }
 
     pub(crate) fn invalid(message: impl fmt::Display) -> Self {

@@ -9,6 +9,7 @@
 //! | Read partitions of your choice | [`consumer`] | [`Consumer`] |
 //! | Share the partitions of a topic between processes | [`groups`] | [`GroupConsumer`] |
 //! | Process records in parallel, with retries and dead letters | [`worker`] | [`Worker`] |
+//! | Write records and offsets atomically | [`transactions`] | [`TransactionalProducer`] |
 //! | Send, receive and settle single messages | [`queue`] | [`Queue`] |
 //! | Publish records later or periodically | [`schedule`] | [`Scheduler`] |
 //! | Send requests and wait for replies | [`request_reply`] | [`Requester`], [`Responder`] |
@@ -111,6 +112,7 @@
 //!   of the partition's replicas. It is stored once, even if it was sent several times.
 //! - A [`GroupConsumer`] or a [`Worker`] processes each record at least once. After a crash, the
 //!   records that were not committed or accepted are processed again.
+//! - [`Worker::transform`] stores the output of each record exactly once.
 #![forbid(unsafe_code)]
 
 pub mod access;
@@ -137,6 +139,7 @@ mod retry;
 pub mod schedule;
 mod tls;
 mod topics;
+pub mod transactions;
 pub mod worker;
 mod wrong_port;
 
@@ -162,7 +165,7 @@ pub use envelope::{Envelope, EnvelopeError, TraceContext, borrow_headers};
 pub use error::{Error, ErrorKind, ErrorReason, Outcome, Result};
 pub use groups::{
     Assignor, GroupConfig, GroupConsumer, GroupDescription, GroupListing, GroupOffset,
-    MemberDescription, RebalanceListener, TopicPartition, TopicPartitions,
+    GroupPositions, MemberDescription, RebalanceListener, TopicPartition, TopicPartitions,
 };
 pub use producer::{
     Acks, DeliveryFuture, Payload, Producer, ProducerConfig, Record, RecordMetadata,
@@ -173,14 +176,19 @@ pub use queue::{
     QueueDescription, QueueLength, QueueName, Receiver, ReceiverConfig, SettleFuture,
 };
 pub use quipu_model::{
-    LeaderEpoch, Offset, ProducerId, TimestampMs, acl,
+    Decision, Isolation, LeaderEpoch, Offset, ProducerEpoch, ProducerId, ProducerIdentity,
+    TimestampMs, acl,
     batch::{Compression, Record as StoredRecord, RecordHeader},
 };
 pub use request_reply::{Reply, RequestError, Requester, RequesterConfig, Responder};
 pub use schedule::{Cron, Scheduler};
 pub use secrecy::{ExposeSecret, SecretString};
 pub use tls::{TlsConfig, TlsIdentity};
+pub use transactions::{
+    OpenTransaction, Transaction, TransactionDescription, TransactionError, TransactionState,
+    TransactionalProducer, TransactionalProducerConfig, Transactions,
+};
 pub use worker::{
-    CircuitBreakerConfig, Failure, Handler, ProcessingOrder, Work, Worker, WorkerConfig,
-    exponential_delays,
+    CircuitBreakerConfig, Failure, Handler, OutputRecord, ProcessingOrder, TransformConfig, Work,
+    Worker, WorkerConfig, exponential_delays,
 };

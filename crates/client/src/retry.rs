@@ -56,6 +56,19 @@ pub(crate) fn is_safe_to_retry(error: &Error) -> bool {
 pub(crate) async fn retry<T, F>(
     time: Duration,
     should_retry: impl Fn(&Error) -> bool,
+    call: impl FnMut(Attempt) -> F,
+) -> Result<T>
+where
+    F: Future<Output = Result<T>>,
+{
+    retry_with_backoff(time, MAX_BACKOFF, should_retry, call).await
+}
+
+/// Like [`retry`], with another limit for the delay between two attempts.
+pub(crate) async fn retry_with_backoff<T, F>(
+    time: Duration,
+    max_backoff: Duration,
+    should_retry: impl Fn(&Error) -> bool,
     mut call: impl FnMut(Attempt) -> F,
 ) -> Result<T>
 where
@@ -81,7 +94,7 @@ where
         let error = error.after(outcome);
         outcome = error.outcome();
         attempt.number += 1;
-        let pause = backoff(attempt.number, INITIAL_BACKOFF, MAX_BACKOFF);
+        let pause = backoff(attempt.number, INITIAL_BACKOFF, max_backoff);
         if !should_retry(&error) || Instant::now() + pause >= attempt.deadline {
             return Err(error);
         }

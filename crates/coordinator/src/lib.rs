@@ -10,6 +10,7 @@ pub mod group;
 pub mod queue;
 mod state_machine;
 mod topics;
+pub mod transaction;
 
 pub use self::{
     state_machine::{DecodeError, Effects, EffectsOf, Now, RequestId, StateMachine, StoredRecord},

@@ -5,15 +5,14 @@ use std::{collections::HashMap, time::Duration};
 use quipu_broker::{
     BrokerError, Reason,
     api::{
-        Acks, Appended, ClusterHealth, Fetched, ListedOffset, NodeDescription, NodeLoad,
-        OffsetQuery, PartitionDescription, Payload, PlannedMove, Produce, Quota, Resource, Session,
-        Topic,
+        Appended, ClusterHealth, Fetched, ListedOffset, NodeDescription, NodeLoad, OffsetQuery,
+        PartitionDescription, PlannedMove, Quota, Resource, Session, Topic, TransactionVersion,
+        TransactionalProducer,
     },
 };
 use quipu_model::{
-    PartitionId, RecordBatch, TimestampMs,
+    Isolation, ProducerEpoch, ProducerId, ProducerIdentity, TimestampMs, TransactionalId,
     acl::Operation,
-    batch::{BatchBuilder, Compression},
 };
 use quipu_proto::v1;
 
@@ -25,7 +24,7 @@ pub(crate) fn invalid_request_error(message: impl Into<String>) -> BrokerError {
 }
 
 /// Converts milliseconds of a request, in which 0 means unset.
-fn milliseconds(value: u32) -> Option<Duration> {
+pub(crate) fn milliseconds(value: u32) -> Option<Duration> {
     (value > 0).then(|| Duration::from_millis(value.into()))
 }
 
@@ -37,84 +36,36 @@ pub(crate) fn max_bytes(value: u32) -> usize {
     }
 }
 
-fn acks(value: i32) -> Result<Acks, BrokerError> {
-    match v1::Acks::try_from(value) {
-        Ok(v1::Acks::Unspecified | v1::Acks::All) => Ok(Acks::All),
-        Ok(v1::Acks::Leader) => Ok(Acks::Leader),
-        Ok(v1::Acks::None) => Ok(Acks::None),
+pub(crate) fn isolation(value: i32) -> Result<Isolation, BrokerError> {
+    match v1::Isolation::try_from(value) {
+        Ok(v1::Isolation::ReadCommitted) => Ok(Isolation::ReadCommitted),
+        Ok(v1::Isolation::ReadUncommitted) => Ok(Isolation::ReadUncommitted),
         Err(_) => Err(invalid_request_error(format!(
-            "acks {value} is unknown: use ACKS_ALL, ACKS_LEADER or ACKS_NONE"
+            "isolation {value} is unknown: use READ_COMMITTED or READ_UNCOMMITTED"
         ))),
     }
 }
 
-/// Converts a produce request. Plain records are encoded into a batch.
-pub(crate) fn produce<'a>(
-    topic: &'a str,
-    request: ProduceFields,
-    now: TimestampMs,
-) -> Result<Produce<'a>, BrokerError> {
-    let payload = match request.payload {
-        Some(v1::produce_request::Payload::Batch(bytes)) => Payload::Encoded(bytes),
-        Some(v1::produce_request::Payload::Records(records)) => {
-            Payload::Built(build_batch(&records.records, now)?)
-        }
-        None => {
-            return Err(invalid_request_error(
-                "the request contains neither a batch nor records",
-            ));
-        }
-    };
-    Ok(Produce {
-        topic,
-        partition: PartitionId::new(request.partition),
-        acks: acks(request.acks)?,
-        timeout: milliseconds(request.timeout_ms),
-        payload,
-    })
-}
-
-/// A produce request without its topic, because the core only borrows the topic.
-pub(crate) struct ProduceFields {
-    partition: u32,
-    acks: i32,
-    timeout_ms: u32,
-    payload: Option<v1::produce_request::Payload>,
-}
-
-/// Splits a request into its correlation id, its topic and the remaining fields.
-pub(crate) fn split_produce_request(request: v1::ProduceRequest) -> (u64, String, ProduceFields) {
-    let fields = ProduceFields {
-        partition: request.partition,
-        acks: request.acks,
-        timeout_ms: request.timeout_ms,
-        payload: request.payload,
-    };
-    (request.correlation_id, request.topic, fields)
-}
-
-fn build_batch(records: &[v1::PlainRecord], now: TimestampMs) -> Result<RecordBatch, BrokerError> {
-    let mut builder = BatchBuilder::new(Compression::None);
-    for record in records {
-        let headers: Vec<_> = record
-            .headers
-            .iter()
-            .map(|header| (header.key.as_str(), header.value.as_deref()))
-            .collect();
-        let timestamp = record.timestamp_ms.map_or(now, TimestampMs::new);
-        if timestamp < TimestampMs::NONE {
-            return Err(invalid_request_error(format!(
-                "timestamp_ms {timestamp} is out of range: use milliseconds since the Unix epoch, or omit it"
-            )));
-        }
-        builder.append(
-            timestamp,
-            record.key.as_deref(),
-            record.value.as_deref(),
-            &headers,
-        );
+pub(crate) fn producer_identity(id: i64, epoch: i32) -> Result<ProducerIdentity, BrokerError> {
+    match (id, i16::try_from(epoch)) {
+        (0.., Ok(epoch @ 0..)) => Ok(ProducerIdentity {
+            id: ProducerId::new(id),
+            epoch: ProducerEpoch::new(epoch),
+        }),
+        _ => Err(invalid_request_error(format!(
+            "producer {id} with epoch {epoch} is invalid: use the values that the broker returned"
+        ))),
     }
-    Ok(builder.build()?)
+}
+
+pub(crate) fn transactional_producer(
+    producer: &v1::TransactionalProducer,
+) -> Result<TransactionalProducer, BrokerError> {
+    Ok(TransactionalProducer {
+        id: TransactionalId::new(&producer.transactional_id)?,
+        identity: producer_identity(producer.producer_id, producer.producer_epoch)?,
+        version: TransactionVersion::V2,
+    })
 }
 
 /// Converts a throttle time to milliseconds. Throttle times are at most 30 s, so the result fits
@@ -154,6 +105,8 @@ pub(crate) fn fetch_response(fetched: Fetched, throttle: Duration) -> v1::FetchR
         batches: fetched.batches,
         high_watermark: fetched.high_watermark.get(),
         log_start_offset: fetched.log_start.get(),
+        next_offset: Some(fetched.next_offset.get()),
+        last_stable_offset: Some(fetched.last_stable_offset.get()),
         throttle_time_ms: throttle_ms(throttle),
     }
 }
@@ -265,79 +218,5 @@ pub(crate) fn quota(quota: Quota) -> v1::Quota {
         client_id: quota.client_id,
         produce_bytes_per_second: quota.produce_bytes_per_second,
         fetch_bytes_per_second: quota.fetch_bytes_per_second,
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use quipu_broker::{BrokerError, Reason, api::Payload};
-    use quipu_model::TimestampMs;
-    use quipu_proto::v1;
-
-    use super::{produce, split_produce_request};
-
-    fn request(records: Vec<v1::PlainRecord>) -> v1::ProduceRequest {
-        v1::ProduceRequest {
-            topic: "t".to_owned(),
-            payload: Some(v1::produce_request::Payload::Records(v1::PlainRecords {
-                records,
-            })),
-            ..v1::ProduceRequest::default()
-        }
-    }
-
-    fn convert(request: v1::ProduceRequest) -> Result<Payload, BrokerError> {
-        let (_, topic, fields) = split_produce_request(request);
-        produce(&topic, fields, TimestampMs::new(77)).map(|produce| produce.payload)
-    }
-
-    #[test]
-    fn plain_records_become_a_valid_batch() {
-        let header = v1::Header {
-            key: "h".to_owned(),
-            value: None,
-        };
-        let record = v1::PlainRecord {
-            key: Some(b"k".as_slice().into()),
-            value: None,
-            headers: vec![header.clone(), header],
-            timestamp_ms: None,
-        };
-        let dated = v1::PlainRecord {
-            timestamp_ms: Some(5),
-            ..record.clone()
-        };
-        let Payload::Built(batch) = convert(request(vec![record, dated])).unwrap() else {
-            panic!("the records should be in a new batch");
-        };
-        batch.validate_records().unwrap();
-        let records: Vec<_> = batch.records().unwrap().map(Result::unwrap).collect();
-        assert_eq!(records[0].timestamp, TimestampMs::new(77));
-        assert_eq!(records[1].timestamp, TimestampMs::new(5));
-        assert_eq!(records[0].key.as_deref(), Some(b"k".as_slice()));
-        assert_eq!(records[0].value, None);
-        assert_eq!(records[0].headers.len(), 2);
-    }
-
-    #[test]
-    fn incomplete_requests_are_rejected() {
-        let no_payload = v1::ProduceRequest::default();
-        assert_eq!(
-            convert(no_payload).unwrap_err().reason,
-            Reason::InvalidRequest
-        );
-        let no_records = request(Vec::new());
-        assert_eq!(
-            convert(no_records).unwrap_err().reason,
-            Reason::InvalidBatch
-        );
-        let unknown_acks = v1::ProduceRequest {
-            acks: 9,
-            ..request(vec![v1::PlainRecord::default()])
-        };
-        assert_eq!(
-            convert(unknown_acks).unwrap_err().reason,
-            Reason::InvalidRequest
-        );
     }
 }

@@ -23,7 +23,7 @@ static DECOMPRESSION_PERMITS: Semaphore = Semaphore::const_new(2);
 #[derive(Debug)]
 pub(crate) struct DecodedRecords {
     pub(crate) records: Vec<FetchedRecord>,
-    /// The offset after the last record.
+    /// The offset for the next fetch.
     pub(crate) next: Offset,
     /// The approximate size of the records, in bytes.
     pub(crate) bytes: usize,
@@ -46,7 +46,7 @@ impl DecodedRecords {
         let from = Offset::new(request.offset);
         let mut decoded = Self {
             records: Vec::new(),
-            next: from,
+            next: fetched.next_offset,
             bytes: 0,
         };
         for batch in split_batches(fetched.batches.clone()) {
@@ -72,7 +72,6 @@ impl DecodedRecords {
                     record: Some(encode_record(record)),
                 });
             }
-            decoded.next = batch.header().next_offset().max(from);
         }
         Ok(decoded)
     }

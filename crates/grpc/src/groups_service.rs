@@ -1,10 +1,10 @@
 //! The gRPC service `quipu.v1.Groups`.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use futures::{StreamExt, stream::BoxStream};
 use quipu_broker::{
-    BrokerError,
+    BrokerError, Reason,
     api::{
         CommittedOffset, CommittedPosition, Committer, GroupDescription, GroupId, GroupKind,
         GroupSummary, MemberId, MemberView, Resource, Session,
@@ -22,7 +22,7 @@ use quipu_proto::v1::{
 use tonic::{Request, Response, Status, Streaming};
 
 use crate::{
-    member_stream,
+    convert, member_stream,
     session::{accept, filtered},
 };
 
@@ -69,7 +69,11 @@ impl groups_server::Groups for GroupsService {
             false => Some(partition_keys(&session, &request.topics)?),
         };
         let fetch = session.fetch_offsets(group, None, wanted);
-        let topics = topic_offsets(&session, fetch.await.map_err(BrokerError::from)?);
+        let fetched = fetch.await.map_err(BrokerError::from)?;
+        if request.require_stable {
+            check_stable(&session, &request.group, &fetched.unstable)?;
+        }
+        let topics = topic_offsets(&session, fetched.committed);
         // A right that was removed meanwhile must not look like a missing offset.
         check_topics(&session, Operation::Describe, &request.topics)?;
         filtered(&session, FetchOffsetsResponse { topics })
@@ -158,6 +162,11 @@ async fn commit(
 ) -> Result<Vec<RefusedOffset>, BrokerError> {
     let group = group_id(&request.group)?;
     session.check(Operation::Read, Resource::Group(&group))?;
+    let producer = request
+        .transaction
+        .as_ref()
+        .map(convert::transactional_producer)
+        .transpose()?;
     let committer = committer(request.member)?;
     let (mut offsets, mut refused) = (Vec::new(), Vec::new());
     for topic in request.topics {
@@ -174,8 +183,15 @@ async fn commit(
     if offsets.is_empty() && errors.any(|it| it.reason() == v1::ErrorReason::TopicForbidden) {
         return Ok(refused);
     }
-    let committing = session.commit_offsets(group, committer, offsets);
-    for (key, error) in committing.await? {
+    let errors = match &producer {
+        None => session.commit_offsets(group, committer, offsets).await?,
+        Some(producer) => {
+            session
+                .commit_offsets_in_transaction(producer, group, committer, offsets)
+                .await?
+        }
+    };
+    for (key, error) in errors {
         let name = session.topic_name(key.topic);
         let name = name.as_ref().map_or("", |name| name.as_str());
         refused.push(refused_offset(name, key.partition.get(), error.into()));
@@ -202,6 +218,24 @@ async fn committed(
             committed_at: TimestampMs::NONE,
         },
     ))
+}
+
+/// Fails if a transaction has pending offsets for a partition that still exists.
+fn check_stable(
+    session: &Session,
+    group: &str,
+    unstable: &BTreeSet<PartitionKey>,
+) -> Result<(), BrokerError> {
+    let named = |key: &PartitionKey| Some((session.topic_name(key.topic)?, key.partition));
+    match unstable.iter().find_map(named) {
+        None => Ok(()),
+        Some((topic, partition)) => Err(BrokerError::new(
+            Reason::UnstableOffsets,
+            format!(
+                "a transaction has a pending offset of group {group} for partition {partition} of {topic}: retry until it has ended"
+            ),
+        )),
+    }
 }
 
 fn check_topics(

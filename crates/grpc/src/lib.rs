@@ -12,11 +12,13 @@ mod decoded;
 mod groups_service;
 mod log_service;
 mod member_stream;
+mod produce;
 mod produce_stream;
 mod queue_service;
 mod receive_stream;
 mod server;
 mod session;
 mod throttle;
+mod transactions_service;
 
 pub use server::serve;

@@ -16,7 +16,7 @@ use quipu_proto::v1::{
 use tonic::{Request, Response, Status, Streaming};
 
 use crate::{
-    convert, decoded::DecodedRecords, produce_stream::ProduceStream, session::accept,
+    convert, decoded::DecodedRecords, produce, produce_stream::ProduceStream, session::accept,
     throttle::ResponseMemory,
 };
 
@@ -42,12 +42,10 @@ impl Log for LogService {
         request: Request<ProduceRequest>,
     ) -> Result<Response<ProduceResponse>, Status> {
         let (session, request) = accept(request)?;
-        let (correlation_id, topic, fields) = convert::split_produce_request(request);
-        session.check(Operation::Write, Resource::Topic(&topic))?;
-        let produce = convert::produce(&topic, fields, session.now())?;
-        let charged = session.charge_produce(produce.payload.size());
-        let appended = charged.prepare(produce)?.append().await?;
-        let response = convert::produce_response(correlation_id, charged.throttle, Ok(appended));
+        let correlation_id = request.correlation_id;
+        let (throttle, prepared) = produce::prepare(&session, request);
+        let appended = prepared?.append().await?;
+        let response = convert::produce_response(correlation_id, throttle, Ok(appended));
         Ok(Response::new(response))
     }
 
@@ -62,6 +60,7 @@ impl Log for LogService {
             &request.topic,
             PartitionId::new(request.partition),
             Offset::new(request.offset),
+            convert::isolation(request.isolation)?,
             convert::max_bytes(request.max_bytes),
             request.end_offset.map(Offset::new),
         )?;
@@ -97,6 +96,7 @@ impl Log for LogService {
             records: decoded.records,
             next_offset: decoded.next.get(),
             high_watermark: fetched.high_watermark.get(),
+            last_stable_offset: fetched.last_stable_offset.get(),
             log_start_offset: fetched.log_start.get(),
             throttle_time_ms: convert::throttle_ms(throttle),
         });
@@ -110,10 +110,11 @@ impl Log for LogService {
     ) -> Result<Response<ListOffsetsResponse>, Status> {
         let (session, request) = accept(request)?;
         session.check(Operation::Describe, Resource::Topic(&request.topic))?;
+        let isolation = convert::isolation(request.isolation)?;
         let query = convert::offset_query(request.at)?;
         let partition = PartitionId::new(request.partition);
         let listed = session
-            .list_offset(&request.topic, partition, query)
+            .list_offset(&request.topic, partition, query, isolation)
             .await?;
         Ok(Response::new(convert::list_offsets_response(listed)))
     }
@@ -137,11 +138,12 @@ async fn read(session: &Session, request: &FetchRequest) -> Result<Fetched, Brok
         topic: &request.topic,
         partition: PartitionId::new(request.partition),
         offset: Offset::new(request.offset),
+        isolation: convert::isolation(request.isolation)?,
         max_bytes: convert::max_bytes(request.max_bytes).min(session.max_fetch_bytes()),
         min_bytes: request.min_bytes as usize,
         max_wait: Duration::from_millis(request.max_wait_ms.into()),
     };
-    session.fetch(fetch).await
+    Ok(session.fetch(fetch).await?.into_visible())
 }
 
 /// Returns the messages of a fetch stream. Each is read only when the connection has capacity for

@@ -11,14 +11,14 @@ use std::{
 use futures::{FutureExt, Stream, StreamExt, future::BoxFuture, stream::FuturesUnordered};
 use quipu_broker::{
     BrokerError, Reason,
-    api::{Appended, Prepared, Resource, Session},
+    api::{Appended, Prepared, Session},
 };
-use quipu_model::{PartitionKey, acl::Operation};
+use quipu_model::PartitionKey;
 use quipu_proto::v1::{ProduceRequest, ProduceResponse};
 use tokio::time::{Sleep, sleep};
 use tonic::{Status, Streaming};
 
-use crate::convert;
+use crate::{convert, produce};
 
 /// The maximum number of requests in flight per stream.
 const MAX_IN_FLIGHT_REQUESTS: usize = 1024;
@@ -91,17 +91,8 @@ impl<R: Stream<Item = Result<ProduceRequest, Status>> + Unpin> ProduceStream<R> 
     }
 
     fn begin(&mut self, request: ProduceRequest, cx: &mut Context<'_>) {
-        let (correlation_id, topic, fields) = convert::split_produce_request(request);
-        let mut throttle = Duration::ZERO;
-        let authorized = self
-            .session
-            .check(Operation::Write, Resource::Topic(&topic));
-        let prepared = authorized.and_then(|()| {
-            let produce = convert::produce(&topic, fields, self.session.now())?;
-            let charged = self.session.charge_produce(produce.payload.size());
-            throttle = charged.throttle;
-            charged.prepare(produce)
-        });
+        let correlation_id = request.correlation_id;
+        let (throttle, prepared) = produce::prepare(&self.session, request);
         if !throttle.is_zero() {
             self.throttle_timer = Some(Box::pin(sleep(throttle)));
         }

@@ -7,6 +7,7 @@ use quipu_proto::v1::{
     groups_server::{self, GroupsServer},
     log_server::{self, LogServer},
     queue_server::{self, QueueServer},
+    transactions_server::{self, TransactionsServer},
 };
 use quipu_transport::{GrpcServer, GrpcService, MAX_ADMIN_MESSAGE_BYTES, MAX_MESSAGE_BYTES};
 use tonic_health::{ServingStatus, server::HealthReporter};
@@ -14,7 +15,7 @@ use tonic_health::{ServingStatus, server::HealthReporter};
 use crate::{
     access_service::AccessService, admin_service::AdminService, cluster_id_check::ClusterIdCheck,
     groups_service::GroupsService, log_service::LogService, queue_service::QueueService,
-    session::Authenticated, throttle::ThrottledService,
+    session::Authenticated, throttle::ThrottledService, transactions_service::TransactionsService,
 };
 
 /// Health checks need no authentication. Their requests contain only the name of a service.
@@ -35,6 +36,8 @@ pub async fn serve(api: BrokerApi, server: GrpcServer) {
     let queue = QueueServer::new(QueueService).max_decoding_message_size(MAX_ADMIN_MESSAGE_BYTES);
     let access =
         AccessServer::new(AccessService).max_decoding_message_size(MAX_ADMIN_MESSAGE_BYTES);
+    let transactions = TransactionsServer::new(TransactionsService)
+        .max_decoding_message_size(MAX_ADMIN_MESSAGE_BYTES);
     let (reporter, health) = tonic_health::server::health_reporter();
     let server = server
         .add_client_service(checked(&api, log))
@@ -42,6 +45,7 @@ pub async fn serve(api: BrokerApi, server: GrpcServer) {
         .add_client_service(checked(&api, groups))
         .add_client_service(checked(&api, queue))
         .add_client_service(checked(&api, access))
+        .add_client_service(checked(&api, transactions))
         .add_client_service(health.max_decoding_message_size(MAX_HEALTH_MESSAGE_BYTES));
     let server = match (reflection().build_v1(), reflection().build_v1alpha()) {
         (Ok(v1), Ok(v1alpha)) => server
@@ -78,6 +82,7 @@ async fn report_health(reporter: &HealthReporter, status: ServingStatus) {
         groups_server::SERVICE_NAME,
         queue_server::SERVICE_NAME,
         access_server::SERVICE_NAME,
+        transactions_server::SERVICE_NAME,
     ] {
         reporter.set_service_status(service, status).await;
     }

@@ -2,12 +2,14 @@
 
 mod admin;
 mod cleanup;
+mod exactly_once;
 mod groups;
 mod listener;
 mod queues;
 mod quotas;
 mod security;
 mod support;
+mod transactions;
 
 use futures::{StreamExt, stream};
 use quipu_proto::v1::{self, ErrorReason, list_offsets_request::At};
@@ -268,6 +270,7 @@ async fn offsets_are_listed_by_position_and_timestamp() {
             topic: "orders".to_owned(),
             partition: 0,
             at: Some(at),
+            ..Default::default()
         };
         let listed = log.list_offsets(request).await.unwrap().into_inner();
         (listed.offset, listed.timestamp_ms)

@@ -17,6 +17,10 @@ use crate::{
     },
 };
 
+/// The maximum number of partitions or transactional ids in a request about transactions. Each of
+/// them takes much more memory in the response than in the request.
+const MAX_TRANSACTION_ITEMS: usize = 100_000;
+
 /// The reason why a request cannot be answered. The connection is then closed.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum RequestError {
@@ -30,6 +34,10 @@ pub(crate) enum RequestError {
         version: i16,
         error: DecodeError,
     },
+    #[error(
+        "a request for {0} partitions or transactional ids: name at most {MAX_TRANSACTION_ITEMS}"
+    )]
+    TooManyItems(usize),
 }
 
 /// A decoded request.
@@ -153,7 +161,15 @@ requests! {
     DescribeShareGroupOffsets describe_share_group_offsets_request::DescribeShareGroupOffsetsRequest describe_share_group_offsets_response::DescribeShareGroupOffsetsResponse api::share_offsets::describe_share_group_offsets,
     AlterShareGroupOffsets alter_share_group_offsets_request::AlterShareGroupOffsetsRequest alter_share_group_offsets_response::AlterShareGroupOffsetsResponse api::share_offsets::alter_share_group_offsets,
     DeleteShareGroupOffsets delete_share_group_offsets_request::DeleteShareGroupOffsetsRequest delete_share_group_offsets_response::DeleteShareGroupOffsetsResponse api::share_offsets::delete_share_group_offsets,
-    InitProducerId init_producer_id_request::InitProducerIdRequest init_producer_id_response::InitProducerIdResponse api::produce::init_producer_id,
+    InitProducerId init_producer_id_request::InitProducerIdRequest init_producer_id_response::InitProducerIdResponse api::transactions::init_producer_id,
+    AddPartitionsToTxn add_partitions_to_txn_request::AddPartitionsToTxnRequest add_partitions_to_txn_response::AddPartitionsToTxnResponse api::transactions::add_partitions_to_txn,
+    AddOffsetsToTxn add_offsets_to_txn_request::AddOffsetsToTxnRequest add_offsets_to_txn_response::AddOffsetsToTxnResponse api::transactions::add_offsets_to_txn,
+    EndTxn end_txn_request::EndTxnRequest end_txn_response::EndTxnResponse api::transactions::end_txn,
+    TxnOffsetCommit txn_offset_commit_request::TxnOffsetCommitRequest txn_offset_commit_response::TxnOffsetCommitResponse api::transaction_offsets::txn_offset_commit,
+    WriteTxnMarkers write_txn_markers_request::WriteTxnMarkersRequest write_txn_markers_response::WriteTxnMarkersResponse api::producers::write_txn_markers,
+    DescribeProducers describe_producers_request::DescribeProducersRequest describe_producers_response::DescribeProducersResponse api::producers::describe_producers,
+    DescribeTransactions describe_transactions_request::DescribeTransactionsRequest describe_transactions_response::DescribeTransactionsResponse api::transaction_admin::describe_transactions,
+    ListTransactions list_transactions_request::ListTransactionsRequest list_transactions_response::ListTransactionsResponse api::transaction_admin::list_transactions,
     CreateTopics create_topics_request::CreateTopicsRequest create_topics_response::CreateTopicsResponse api::topics::create_topics,
     DeleteTopics delete_topics_request::DeleteTopicsRequest delete_topics_response::DeleteTopicsResponse api::topics::delete_topics,
     CreatePartitions create_partitions_request::CreatePartitionsRequest create_partitions_response::CreatePartitionsResponse api::topics::create_partitions,
@@ -215,7 +231,29 @@ impl Request {
                 tracing::debug!(%peer, api_version = version, "a client sent an ApiVersions request in an unsupported version");
                 Ok(Self::unsupported_api_versions(&frame))
             }
-            read => read,
+            read => read.and_then(Self::check_items),
+        }
+    }
+
+    fn check_items(self) -> Result<Self, RequestError> {
+        let items = match &self.body {
+            Body::AddPartitionsToTxn(request) => {
+                request.topics.iter().map(|it| it.partitions.len()).sum()
+            }
+            Body::DescribeProducers(request) => {
+                request.topics.iter().map(|it| it.partitions.len()).sum()
+            }
+            Body::Produce(request) if request.transactional_id.is_some() => request
+                .topic_data
+                .iter()
+                .map(|it| it.partition_data.len())
+                .sum(),
+            Body::DescribeTransactions(request) => request.transactional_ids.len(),
+            _ => 0,
+        };
+        match items {
+            0..=MAX_TRANSACTION_ITEMS => Ok(self),
+            _ => Err(RequestError::TooManyItems(items)),
         }
     }
 
@@ -246,6 +284,8 @@ impl Request {
                 Body::Produce(_)
                     | Body::Fetch(_)
                     | Body::ShareFetch(_)
+                    | Body::InitProducerId(_)
+                    | Body::EndTxn(_)
                     | Body::CreateTopics(_)
                     | Body::CreatePartitions(_)
                     | Body::DeleteTopics(_)

@@ -23,6 +23,7 @@ pub(crate) enum ErrorCode {
     CoordinatorNotAvailable = 15,
     NotCoordinator = 16,
     InvalidTopic = 17,
+    NotEnoughReplicas = 19,
     NotEnoughReplicasAfterAppend = 20,
     InvalidRequiredAcks = 21,
     IllegalGeneration = 22,
@@ -47,8 +48,13 @@ pub(crate) enum ErrorCode {
     OutOfOrderSequenceNumber = 45,
     DuplicateSequenceNumber = 46,
     InvalidProducerEpoch = 47,
+    InvalidTxnState = 48,
+    InvalidProducerIdMapping = 49,
+    InvalidTransactionTimeout = 50,
+    ConcurrentTransactions = 51,
     TransactionalIdAuthorizationFailed = 53,
     SecurityDisabled = 54,
+    OperationNotAttempted = 55,
     KafkaStorageError = 56,
     SaslAuthenticationFailed = 58,
     NonEmptyGroup = 68,
@@ -65,15 +71,19 @@ pub(crate) enum ErrorCode {
     ElectionNotNeeded = 84,
     NoReassignmentInProgress = 85,
     InvalidRecord = 87,
+    UnstableOffsetCommit = 88,
+    ProducerFenced = 90,
     ResourceNotFound = 91,
     DuplicateResource = 92,
     UnacceptableCredential = 93,
     UnknownTopicId = 100,
+    TransactionalIdNotFound = 105,
     FencedMemberEpoch = 110,
     UnreleasedInstanceId = 111,
     UnsupportedAssignor = 112,
     StaleMemberEpoch = 113,
     UnsupportedEndpointType = 115,
+    TransactionAbortable = 120,
     InvalidRecordState = 121,
     ShareSessionNotFound = 122,
     InvalidShareSessionEpoch = 123,
@@ -114,7 +124,9 @@ impl From<&BrokerError> for ErrorCode {
             // it resends only the rejected batches in order, as all clients do.
             Reason::EarlierBatchMissing => Self::NotLeaderOrFollower,
             Reason::OutOfOrderSequence => Self::OutOfOrderSequenceNumber,
-            Reason::ProducerFenced => Self::InvalidProducerEpoch,
+            // Kafka does not distinguish a timeout from a successor. Kafka Streams and Flink rely
+            // on this: they replace a fenced producer.
+            Reason::ProducerFenced | Reason::TransactionAborted => Self::InvalidProducerEpoch,
             Reason::DuplicateSequence => Self::DuplicateSequenceNumber,
             Reason::DiskFull | Reason::StorageFailed | Reason::PartitionDamaged => {
                 Self::KafkaStorageError
@@ -143,6 +155,13 @@ impl From<&BrokerError> for ErrorCode {
             Reason::UnknownUser => Self::ResourceNotFound,
             Reason::UserAlreadyExists => Self::DuplicateResource,
             Reason::UpgradeRequired => Self::UnsupportedVersion,
+            Reason::TransactionalIdForbidden => Self::TransactionalIdAuthorizationFailed,
+            Reason::UnknownTransactionalId => Self::InvalidProducerIdMapping,
+            Reason::InvalidTransactionTimeout => Self::InvalidTransactionTimeout,
+            Reason::InvalidTransactionState => Self::InvalidTxnState,
+            Reason::ConcurrentTransactions => Self::ConcurrentTransactions,
+            Reason::NotInTransaction => Self::TransactionAbortable,
+            Reason::UnstableOffsets => Self::UnstableOffsetCommit,
         }
     }
 }
@@ -198,6 +217,17 @@ impl ErrorCode {
             GroupRequestError::Refused(GroupError::NotEmpty(_)) => Self::UnknownMemberId,
             GroupRequestError::Refused(GroupError::EpochMismatch { .. }) => Self::StaleMemberEpoch,
             failure => failure.into(),
+        }
+    }
+
+    /// Converts an error of a transaction coordinator. If the request may have taken effect, the
+    /// client must repeat it: after other errors, librdkafka reports that a commit has failed.
+    pub(crate) fn from_transaction_error(error: &BrokerError) -> Self {
+        match Self::from_coordinator_error(error) {
+            code @ (Self::NotCoordinator | Self::CoordinatorLoadInProgress) => code,
+            Self::KafkaStorageError | Self::UnsupportedVersion => Self::CoordinatorNotAvailable,
+            _ if error.outcome == Outcome::Indefinite => Self::CoordinatorNotAvailable,
+            code => code,
         }
     }
 

@@ -64,8 +64,9 @@ impl RequestedPartition {
     }
 }
 
-/// The high watermark and the log start offset that the client has received.
-type ReportedOffsets = (i64, i64);
+/// The high watermark, the last stable offset and the log start offset that the client has
+/// received.
+type ReportedOffsets = (i64, i64, i64);
 
 /// The fetch session of a connection. There is at most one at a time.
 #[derive(Debug, Default)]
@@ -296,9 +297,10 @@ mod tests {
         let begun = sessions
             .plan(&request(0, 0, &[(0, 0), (1, 0), (2, 0)]))
             .unwrap();
-        assert!(sessions.update_partition(&begun.partitions[1], (3, 0), true));
-        assert!(!sessions.update_partition(&begun.partitions[1], (3, 0), false));
-        assert!(sessions.update_partition(&begun.partitions[1], (4, 0), false));
+        assert!(sessions.update_partition(&begun.partitions[1], (3, 3, 0), true));
+        assert!(!sessions.update_partition(&begun.partitions[1], (3, 3, 0), false));
+        assert!(sessions.update_partition(&begun.partitions[1], (4, 3, 0), false));
+        assert!(sessions.update_partition(&begun.partitions[1], (4, 4, 0), false));
         let next = planned_offsets(&mut sessions, &request(1, 1, &[]));
         assert_eq!(next, [(2, 0), (0, 0), (1, 0)]);
     }

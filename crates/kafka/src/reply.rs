@@ -3,7 +3,7 @@
 use std::{collections::VecDeque, io, time::Duration};
 
 use bytes::Bytes;
-use quipu_broker::api::MemoryPermit;
+use quipu_broker::api::{ClientMemory, MemoryPermit};
 use tokio::{
     io::{AsyncWrite, AsyncWriteExt},
     time::timeout,
@@ -23,6 +23,16 @@ pub(crate) enum Outcome<R> {
     NoResponse,
     /// Closing the connection is the only way to report the error.
     Close,
+}
+
+impl<R> Outcome<R> {
+    /// Waits until the node has `bytes` of memory for a response that can be large.
+    pub(crate) async fn with_memory(response: R, memory: &ClientMemory, bytes: usize) -> Self {
+        match memory.reserve_for_response(bytes).await {
+            Ok(memory) => Self::ResponseWithPermit(response, memory),
+            Err(_) => Self::Close,
+        }
+    }
 }
 
 impl<R> From<R> for Outcome<R> {

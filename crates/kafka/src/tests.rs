@@ -49,11 +49,13 @@ use crate::{
 
 mod admin;
 mod bad_input;
+mod calls;
 mod consumer_groups;
 mod limits;
 mod security;
 mod settings;
 mod share_groups;
+mod transactions;
 
 const METADATA_VERSION: i16 = 8;
 const PRODUCE_VERSION: i16 = 8;

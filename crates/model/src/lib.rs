@@ -15,6 +15,7 @@ mod partitioner;
 mod rfc3339;
 mod topic_config;
 mod topic_values;
+mod transaction;
 
 pub use batch::RecordBatch;
 pub use ids::{
@@ -23,8 +24,11 @@ pub use ids::{
 pub use ignored_settings::{IgnoredSetting, SettingValues};
 pub use numbers::{
     LeaderEpoch, LogId, Offset, Position, ProducerEpoch, ProducerId, RaftIndex, Sequence, Term,
-    TimestampMs, Vote,
+    TimestampMs, TransactionNumber, Vote,
 };
 pub use partitioner::{murmur2, partition_for_key};
 pub use topic_config::{ConfigError, TopicConfig};
 pub use topic_values::{CleanupPolicy, Ratio, TimestampType};
+pub use transaction::{
+    Decision, InvalidTransactionalId, Isolation, ProducerIdentity, TransactionalId,
+};

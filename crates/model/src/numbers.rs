@@ -64,6 +64,10 @@ number! {
     Sequence(i32)
 }
 number! {
+    /// Orders the transactions of a producer id. The first number is at least 1; 0 means none.
+    TransactionNumber(u64)
+}
+number! {
     /// Milliseconds since the Unix epoch. -1 means that there is no timestamp.
     TimestampMs(i64)
 }

@@ -2,9 +2,13 @@
 
 use std::{sync::Arc, task::Poll, time::Duration};
 
-use futures::{FutureExt, future::pending, poll};
+use futures::{
+    FutureExt,
+    future::{BoxFuture, pending},
+    poll,
+};
 use openraft::errors::ClientWriteError;
-use quipu_model::{LeaderEpoch, NodeId, Offset, RecordBatch, Term};
+use quipu_model::{LeaderEpoch, NodeId, Offset, RecordBatch, Term, TransactionNumber};
 use quipu_storage::{Reservation, ReserveError};
 use tokio::{sync::oneshot, time::Instant};
 use tokio_util::task::AbortOnDropHandle;
@@ -24,7 +28,7 @@ use crate::{
 const RESERVE_RETRY_INTERVAL: Duration = Duration::from_millis(5);
 
 /// The result of proposing a batch.
-enum ProposeOutcome {
+pub(crate) enum ProposeOutcome {
     /// The batch was proposed, now or earlier. `outcome` receives the result.
     Proposed {
         outcome: oneshot::Receiver<ProposalResult>,
@@ -95,8 +99,23 @@ impl Partition {
         acks: Acks,
         deadline: Instant,
     ) -> Result<Appended, AppendError> {
-        let proposing = self.propose_independently(epoch, batch, acks, deadline);
-        let (base, duplicate) = match proposing.await? {
+        let partition = self.clone();
+        let proposing = async move {
+            partition
+                .propose_batch(epoch, None, batch, acks, deadline)
+                .await
+        };
+        let proposed = self.propose_independently(proposing.boxed()).await?;
+        self.acknowledge(proposed, acks).await
+    }
+
+    /// Waits until a proposed batch meets the condition of `acks`.
+    pub(crate) async fn acknowledge(
+        &self,
+        proposed: ProposeOutcome,
+        acks: Acks,
+    ) -> Result<Appended, AppendError> {
+        let (base, duplicate) = match proposed {
             ProposeOutcome::Unacknowledged => (None, false),
             ProposeOutcome::Proposed { outcome, duplicate } => {
                 let outcome = tokio::select! {
@@ -126,19 +145,10 @@ impl Partition {
     /// Proposes a batch. The caller may stop polling this future, for example because its client
     /// reads no responses. A future that is not polled must not hold the append lock, so a proposal
     /// that has to wait continues in its own task.
-    async fn propose_independently(
+    pub(crate) async fn propose_independently<T: Send + 'static>(
         &self,
-        epoch: Option<LeaderEpoch>,
-        batch: RecordBatch,
-        acks: Acks,
-        deadline: Instant,
-    ) -> Result<ProposeOutcome, AppendError> {
-        let partition = self.clone();
-        let mut proposing = async move {
-            let proposing = partition.propose_batch(epoch, batch, acks, deadline);
-            proposing.await
-        }
-        .boxed();
+        mut proposing: BoxFuture<'static, Result<T, AppendError>>,
+    ) -> Result<T, AppendError> {
         if let Poll::Ready(outcome) = poll!(&mut proposing) {
             return outcome;
         }
@@ -148,14 +158,15 @@ impl Partition {
 
     /// Checks the sequence of a batch, reserves space for it and proposes it, all under the append
     /// lock.
-    async fn propose_batch(
+    pub(crate) async fn propose_batch(
         &self,
         epoch: Option<LeaderEpoch>,
+        registered: Option<TransactionNumber>,
         batch: RecordBatch,
         acks: Acks,
         deadline: Instant,
     ) -> Result<ProposeOutcome, AppendError> {
-        let batch_sequence = batch_sequence(&batch)?;
+        let batch_sequence = BatchSequence::of(&batch, registered)?;
         let _append_guard = self.inner().append_lock.lock().await;
         // Record the rejection: this replica may be the leader when the producer's next batch
         // arrives.
@@ -164,6 +175,10 @@ impl Partition {
         if let Some(batch_sequence) = batch_sequence {
             match self.check(batch_sequence, term)? {
                 SequenceCheck::Next => {}
+                SequenceCheck::Ended => {
+                    let base = Offset::new(self.end_offset().get().saturating_sub(1));
+                    return Ok(ProposeOutcome::InLog { base, term });
+                }
                 SequenceCheck::InLog(base) => return Ok(ProposeOutcome::InLog { base, term }),
                 SequenceCheck::InFlight(pending_append) => {
                     return Ok(ProposeOutcome::Proposed {
@@ -231,7 +246,7 @@ impl Partition {
     }
 
     /// Records that a batch was rejected, so that the producer's later batches are rejected too.
-    fn refuse(&self, batch_sequence: Option<BatchSequence>, error: AppendError) -> AppendError {
+    pub(crate) fn refuse<E>(&self, batch_sequence: Option<BatchSequence>, error: E) -> E {
         if let Some(batch_sequence) = batch_sequence {
             let sequencer = &self.inner().replica.sequencer;
             sequencer.lock().refuse(batch_sequence, Instant::now());
@@ -277,7 +292,9 @@ impl Partition {
             }
             // The append lock has been held since the check, so no other task can have added the
             // batch.
-            SequenceCheck::InFlight(_) | SequenceCheck::InLog(_) => Err(self.not_leader(None)),
+            SequenceCheck::InFlight(_) | SequenceCheck::InLog(_) | SequenceCheck::Ended => {
+                Err(self.not_leader(None))
+            }
         }
     }
 
@@ -306,6 +323,7 @@ impl Partition {
                 given,
                 expected,
             },
+            SequenceError::NotInTransaction => AppendError::NotInTransaction { key, producer },
             SequenceError::DuplicateTooOld => AppendError::DuplicateTooOld {
                 key,
                 producer,
@@ -410,22 +428,4 @@ impl Partition {
             _ => Err(self.proposal_error(ProposalFailure::Superseded)),
         }
     }
-}
-
-/// Returns the sequence of a batch, or `None` if its producer is not idempotent.
-fn batch_sequence(batch: &RecordBatch) -> Result<Option<BatchSequence>, AppendError> {
-    let header = batch.header();
-    // Without a producer id, the other fields have no meaning. Several clients set them to zero.
-    if !header.producer_id.is_some() {
-        return Ok(None);
-    }
-    if header.producer_epoch.get() < 0 || header.base_sequence.get() < 0 {
-        return Err(AppendError::BadProducerFields);
-    }
-    Ok(Some(BatchSequence {
-        producer: header.producer_id,
-        epoch: header.producer_epoch,
-        first: header.base_sequence,
-        last: header.base_sequence.plus(header.last_offset_delta),
-    }))
 }

@@ -99,6 +99,20 @@ pub enum AppendError {
         /// The batch's first sequence.
         given: Sequence,
     },
+    /// The batch is transactional but its transaction has ended here, or the batch does not belong
+    /// to the producer's open transaction.
+    #[error(
+        "the request does not belong to an open transaction of producer {producer} in {key}: abort the transaction"
+    )]
+    NotInTransaction {
+        /// The partition.
+        key: PartitionKey,
+        /// The producer.
+        producer: ProducerId,
+    },
+    /// The partition has reached its limit of open transactions.
+    #[error("{0} has too many open transactions: retry when some have ended")]
+    TooManyTransactions(PartitionKey),
     /// The batch has a producer id, but no epoch or no sequence.
     #[error("the batch has a producer id, but no epoch or sequence")]
     BadProducerFields,
@@ -136,9 +150,11 @@ impl AppendError {
             Self::NotLeader { .. }
             | Self::Fenced { .. }
             | Self::EarlierBatchMissing { .. }
+            | Self::TooManyTransactions(_)
             | Self::OutOfOrder { .. }
             | Self::DuplicateTooOld { .. }
             | Self::BadProducerFields
+            | Self::NotInTransaction { .. }
             | Self::Reserve(_)
             | Self::Refused { .. }
             | Self::ShuttingDown => true,
@@ -154,6 +170,7 @@ impl AppendError {
             Self::NotLeader { .. }
             | Self::LeadershipLost { .. }
             | Self::EarlierBatchMissing { .. }
+            | Self::TooManyTransactions(_)
             | Self::Reserve(
                 ReserveError::DiskFull { .. } | ReserveError::Busy | ReserveError::Failed(_),
             )
@@ -165,6 +182,7 @@ impl AppendError {
             | Self::OutOfOrder { .. }
             | Self::DuplicateTooOld { .. }
             | Self::BadProducerFields
+            | Self::NotInTransaction { .. }
             | Self::Refused { .. }
             | Self::Reserve(ReserveError::Damaged(_)) => false,
         }

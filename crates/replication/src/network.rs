@@ -16,7 +16,7 @@ use openraft::{
     raft,
 };
 use parking_lot::Mutex;
-use quipu_model::NodeId;
+use quipu_model::{NodeId, Term};
 use quipu_storage::PartitionLog;
 
 use crate::{
@@ -41,6 +41,8 @@ type AppendResults<'a> =
 pub(crate) struct Network {
     pub(crate) log: Arc<PartitionLog>,
     pub(crate) transport: Arc<dyn Transport>,
+    /// The last term in which this replica has asked another one to take over its leadership.
+    pub(crate) transferred_term: Arc<Mutex<Term>>,
 }
 
 impl Network {
@@ -234,7 +236,9 @@ impl RaftNetworkV2<TypeConfig> for Peer {
         req: raft::TransferLeaderRequest<TypeConfig>,
         option: RPCOption,
     ) -> Result<raft::TransferLeaderResponse<TypeConfig>, RaftError> {
-        let request = Request::Transfer(TransferRequest::from_raft(req));
+        let request = TransferRequest::from_raft(req);
+        *self.network.transferred_term.lock() = request.leader.term;
+        let request = Request::Transfer(request);
         let answer = self.network.call(self.target, request, option.hard_ttl());
         Ok(TransferResponse::into_raft(
             answer.await.map_err(unreachable)?,

@@ -22,6 +22,7 @@ use crate::{
     network::Network,
     node_replicas::NodeReplicas,
     pending_append::ProposalFailure,
+    producer_locks::ProducerLocks,
     quiescence::Quiescence,
     raft_handle::{Raft, RaftHandle},
     repair::Repairer,
@@ -51,6 +52,7 @@ pub(crate) struct Inner {
     /// Held from the check of a batch's sequence until the batch is proposed. Tasks receive the
     /// lock in the order in which they requested it, which determines the order of the batches.
     pub(crate) append_lock: Mutex<()>,
+    pub(crate) producer_locks: ProducerLocks,
     pub(crate) lifecycle: Arc<Lifecycle>,
     pub(crate) quiescence: Arc<Quiescence>,
     pub(crate) repairer: Repairer,
@@ -168,7 +170,7 @@ impl Partition {
         self.log().is_cached(from)
     }
 
-    async fn blocking<T: Send + 'static>(
+    pub(crate) async fn blocking<T: Send + 'static>(
         &self,
         f: impl FnOnce(&PartitionLog) -> Result<T, ReadError> + Send + 'static,
     ) -> Result<T, ReadError> {
@@ -289,8 +291,15 @@ impl Partition {
         epoch: LeaderEpoch,
         timeout: Duration,
     ) -> Result<(), AppendError> {
-        let leading = self.leading_in_epoch(Some(epoch), Instant::now() + timeout);
-        leading.await.map(drop)
+        let deadline = Instant::now() + timeout;
+        let (raft_handle, term) = self.leading_in_epoch(Some(epoch), deadline).await?;
+        // A transfer ends the lease, so recent acknowledgements no longer prove the leadership.
+        let has_lease = *self.inner.network.transferred_term.lock() < term;
+        let left = deadline.saturating_duration_since(Instant::now());
+        match has_lease || raft_handle.heartbeat_quorum(left).await {
+            true => Ok(()),
+            false => Err(self.not_leader(None)),
+        }
     }
 
     /// Returns whether the group is quiesced, as far as this replica knows.

@@ -21,6 +21,7 @@ use crate::{
     network::Network,
     node_replicas::NodeReplicas,
     partition::{Inner, Partition},
+    producer_locks::ProducerLocks,
     quiescence::Quiescence,
     repair::Repairer,
     replica::Replica,
@@ -205,6 +206,7 @@ impl Replicator {
         let rank = u32::try_from(rank.count()).unwrap_or_default();
         let factory = ReplicaFactory {
             network: Network {
+                transferred_term: Arc::default(),
                 log: Arc::clone(&log),
                 transport: Arc::clone(&self.transport),
             },
@@ -262,6 +264,7 @@ impl Replicator {
             network,
             metrics: self.metrics.clone(),
             append_lock: Mutex::new(()),
+            producer_locks: ProducerLocks::default(),
             lifecycle,
             quiescence,
             repairer,

@@ -21,7 +21,8 @@ const TRIM_TIMEOUT: Duration = Duration::from_secs(60);
 
 impl Partition {
     /// Deletes the records that the retention policy no longer keeps. The deletion is a Raft entry,
-    /// so all replicas start at the same offset. Returns the log start offset after it.
+    /// so all replicas start at the same offset. It stops at the last stable offset. Returns the
+    /// log start offset after it.
     ///
     /// # Errors
     /// Returns an error if this replica is not the leader, or the partition or the store has
@@ -47,6 +48,7 @@ impl Partition {
     ) -> Result<Offset, AppendError> {
         let (raft_handle, term) = self.leading()?;
         let log = Arc::clone(self.log());
+        log.set_committed(self.inner().replica.high_watermark());
         let start = self.start_offset();
         let asking = blocking(self.store(), move || {
             log.roll_if_due(now)?;

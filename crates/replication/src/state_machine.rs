@@ -57,6 +57,8 @@ impl StateMachine {
         let members = self.members.clone();
         let last = from_raft_id(&last);
         self.replica.log.set_applied(last, members);
+        let high_watermark = self.replica.high_watermark();
+        self.replica.log.set_committed(high_watermark);
         self.replica.applied_term.send_if_modified(|term| {
             let before = std::mem::replace(term, last.term);
             before != last.term

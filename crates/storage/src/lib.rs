@@ -15,11 +15,11 @@ mod store;
 mod wal;
 
 pub use log::{
-    AppendError, Applied, Control, ControlKind, DamagedLog, EntryInfo, EntryKind, InvalidCopy,
-    InvalidManifest, LogEntry, LogState, LogTransfer, LogTransferError, MAX_PRODUCER_BATCHES,
-    Manifest, ManifestSegment, PartitionLog, Payload, ProducerBatch, ProducerEntry, ReadBatches,
-    ReadError, RepairError, Reservation, ReserveError, RetentionPolicy, SegmentRepair, TermEnd,
-    TimestampedOffset, check_copied_batches,
+    AbortedTransaction, AppendError, Applied, Control, ControlKind, DamagedLog, EntryInfo,
+    EntryKind, InvalidCopy, InvalidManifest, LogEntry, LogState, LogTransfer, LogTransferError,
+    MAX_PRODUCER_BATCHES, Manifest, ManifestSegment, PartitionLog, Payload, ProducerBatch,
+    ProducerEntry, ReadBatches, ReadError, RepairError, Reservation, ReserveError, RetentionPolicy,
+    SegmentRepair, TermEnd, TimestampedOffset, check_copied_batches,
 };
 pub use store::{
     OpenError, PartitionDamage, RecoveryReport, Revision, Revisions, Store, StoreConfig,

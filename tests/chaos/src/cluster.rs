@@ -12,6 +12,7 @@ use anyhow::{Result, ensure};
 
 use crate::{
     disk::Disk,
+    kafka_proxy::{self, Trap},
     network,
     node::Node,
     proxy::{Mode, Proxies},
@@ -41,7 +42,8 @@ pub(crate) struct ClusterConfig {
 /// The nodes. The first `voters` of them vote on the metadata, and the others have joined.
 #[derive(Debug)]
 pub(crate) struct Cluster {
-    config: ClusterConfig,
+    pub(crate) config: ClusterConfig,
+    pub(crate) trap: Trap,
     pub(crate) nodes: Vec<Node>,
 }
 
@@ -60,21 +62,21 @@ impl Cluster {
         let named = voting
             .iter()
             .zip(1..)
-            .map(|((at, _), id)| format!("{id}@{at}"));
+            .map(|([at, ..], id)| format!("{id}@{at}"));
         let named: Vec<_> = named.collect();
-        let seeds: Vec<_> = voting.iter().map(|(at, _)| at.to_string()).collect();
+        let seeds: Vec<_> = voting.iter().map(|[at, ..]| at.to_string()).collect();
         let membership = |id: u8| match id <= voters {
             true => ["--voters".to_owned(), named.join(",")],
             false => ["--join".to_owned(), seeds.join(",")],
         };
-        let mut nodes = Vec::new();
+        let (mut nodes, trap) = (Vec::new(), Trap::default());
         for (&id, &at) in ids.iter().zip(&addresses) {
-            nodes.push(build_node(&config, id, at, membership(id))?);
+            nodes.push(build_node(&config, id, at, membership(id), &trap)?);
         }
         if config.isolated {
             for node in &mut nodes {
                 let others = ids.iter().zip(&addresses).filter(|(id, _)| **id != node.id);
-                let routes = others.map(|(&id, (at, _))| {
+                let routes = others.map(|(&id, [at, ..])| {
                     let to = SocketAddr::new(at.ip(), network::PROXIED_PORT);
                     (network::PROXY_PORT + u16::from(id), to)
                 });
@@ -82,7 +84,11 @@ impl Cluster {
                 node.proxies = Some(Proxies::start(&namespace, routes.collect())?);
             }
         }
-        let mut cluster = Self { config, nodes };
+        let mut cluster = Self {
+            config,
+            trap,
+            nodes,
+        };
         cluster.start_dead()?;
         cluster.wait_ready()?;
         Ok(cluster)
@@ -188,8 +194,9 @@ impl Cluster {
 fn build_node(
     config: &ClusterConfig,
     id: u8,
-    (grpc, http): (SocketAddr, SocketAddr),
+    [grpc, http, kafka]: [SocketAddr; 3],
     membership: [String; 2],
+    trap: &Trap,
 ) -> Result<Node> {
     let home = config.home.join(format!("node{id}"));
     fs::create_dir_all(&home)?;
@@ -200,10 +207,17 @@ fn build_node(
         true => Some(Disk::make(&home.join("disk"), id)?),
         false => None,
     };
+    let proxy_host = match config.isolated {
+        true => network::address(network::HUB),
+        // Another address keeps the proxy off the ports that are chosen for the nodes.
+        false => Ipv4Addr::new(127, 0, 0, 2).into(),
+    };
     let node = Node {
         id,
         grpc,
         http,
+        kafka,
+        kafka_proxy: kafka_proxy::start(proxy_host, kafka, Trap::clone(trap))?,
         disk,
         proxies: None,
         isolated: config.isolated,
@@ -219,8 +233,8 @@ fn build_node(
     Ok(node)
 }
 
-/// Returns the gRPC and HTTP addresses of each node.
-fn addresses(ids: &[u8], isolated: bool) -> Result<Vec<(SocketAddr, SocketAddr)>> {
+/// Returns the gRPC, HTTP and Kafka addresses of each node.
+fn addresses(ids: &[u8], isolated: bool) -> Result<Vec<[SocketAddr; 3]>> {
     let mut held = Vec::new();
     let mut free = || -> Result<SocketAddr> {
         let listener = TcpListener::bind((IpAddr::V4(Ipv4Addr::LOCALHOST), 0))?;
@@ -232,10 +246,9 @@ fn addresses(ids: &[u8], isolated: bool) -> Result<Vec<(SocketAddr, SocketAddr)>
     let addresses = ids.iter().map(|&id| match isolated {
         true => {
             let at = network::address(id);
-            let grpc = SocketAddr::new(at, network::GRPC_PORT);
-            Ok((grpc, SocketAddr::new(at, network::GRPC_PORT + 1)))
+            Ok([0, 1, 2].map(|step| SocketAddr::new(at, network::GRPC_PORT + step)))
         }
-        false => Ok((free()?, free()?)),
+        false => Ok([free()?, free()?, free()?]),
     });
     addresses.collect()
 }

@@ -196,6 +196,14 @@ impl Load {
         access(&mut self.shared.history.lock())
     }
 
+    /// Returns the known end offsets of the topic's partitions.
+    pub(crate) fn ends(&self) -> Vec<u64> {
+        let history = self.shared.history.lock();
+        (0..self.shared.plan.partitions)
+            .map(|partition| history.known(partition))
+            .collect()
+    }
+
     pub(crate) fn gap_timers<T>(&self, access: impl FnOnce(&mut GapTimers) -> T) -> T {
         access(&mut self.shared.gap_timers.lock())
     }

@@ -15,6 +15,7 @@ mod faults;
 mod gap_timer;
 mod groups;
 mod history;
+mod kafka_proxy;
 mod load;
 mod network;
 mod node;
@@ -23,6 +24,7 @@ mod proxy;
 mod queues;
 mod rounds;
 mod shell;
+mod transactions;
 mod trials;
 mod upkeep;
 
@@ -82,6 +84,9 @@ enum Scenario {
     LostQuorum,
     /// Start a node on an older copy of its data directory, and check that it is rejected
     Rollback,
+    /// Inject single faults while transactions copy a topic, and check that each record is copied
+    /// exactly once
+    Transactions,
 }
 
 #[derive(Clone, Debug, Parser)]
@@ -112,9 +117,9 @@ struct Args {
     partitions: u32,
     #[arg(long, default_value_t = 4, value_parser = clap::value_parser!(u16).range(1..))]
     producers: u16,
-    /// The number of records per second of each producer
-    #[arg(long, default_value_t = 200)]
-    rate: u32,
+    /// The number of records per second of each producer; default: 200, or 30 in transactions
+    #[arg(long)]
+    rate: Option<u32>,
     /// The number of consumer groups
     #[arg(long, default_value_t = 2, value_parser = clap::value_parser!(u16).range(1..))]
     groups: u16,
@@ -122,13 +127,15 @@ struct Args {
     #[arg(long, default_value_t = 4, value_parser = clap::value_parser!(u16).range(1..))]
     members: u16,
     /// The number of trials for each failure in leader-kill, of trials in coordinator-kill,
-    /// queue-failover, lost-quorum and rollback, and of restarts of all nodes in rolling-restart
-    /// and upkeep
+    /// queue-failover, lost-quorum, rollback and transactions, and of restarts of all nodes in
+    /// rolling-restart and upkeep
     #[arg(long, default_value_t = 3)]
     trials: u32,
     /// The node failures of leader-kill and groups; default: all
     #[arg(long, value_delimiter = ',')]
     losses: Vec<NodeFailure>,
+    #[command(flatten)]
+    transactions: transactions::Options,
     /// Keep data and logs even if no problem is found
     #[arg(long)]
     keep: bool,
@@ -146,6 +153,9 @@ fn main() -> ExitCode {
 }
 
 fn start() -> Result<bool> {
+    if env::var_os(transactions::copier::IS_COPIER).is_some() {
+        return transactions::copier::run().map(|()| true);
+    }
     let args = Args::parse();
     let quipu = match &args.quipu {
         Some(quipu) => quipu.clone(),
@@ -274,6 +284,13 @@ fn run(args: &Args, config: ClusterConfig, faults: &[Fault]) -> Result<bool> {
             run_rounds(args, cluster, load, faults)
         })?,
         Scenario::QueueFailover => queues::failover::run(&mut cluster, &load, args.trials)?,
+        Scenario::Transactions => transactions::run(
+            &mut cluster,
+            &mut load,
+            &args.transactions,
+            args.trials,
+            args.seed,
+        )?,
         Scenario::CoordinatorKill => {
             groups::lose_coordinators(&mut cluster, &mut load, size(args), args.trials)?
         }
@@ -325,11 +342,17 @@ fn plan(args: &Args, cluster: &Cluster) -> Plan {
         args.scenario,
         Scenario::LeaderKill | Scenario::QueueFailover
     );
+    // The copiers multiply the load.
+    let is_copied = args.scenario == Scenario::Transactions;
     Plan {
         partitions: if alone { 1 } else { args.partitions },
         replication_factor: REPLICAS as u32,
-        producers: if alone { 1 } else { args.producers },
-        rate: args.rate,
+        producers: if alone || is_copied {
+            1
+        } else {
+            args.producers
+        },
+        rate: args.rate.unwrap_or(if is_copied { 30 } else { 200 }),
         value_bytes: 40,
         delays: args.scenario == Scenario::Queues,
         consume: args.scenario == Scenario::Rounds,

@@ -1,14 +1,18 @@
 //! The network between the nodes. Each node has its own network namespace, and a bridge connects
 //! them. This program is attached to the bridge.
 
-use std::net::{IpAddr, Ipv4Addr};
+use std::{
+    net::{IpAddr, Ipv4Addr},
+    path::Path,
+    process::Command,
+};
 
 use anyhow::Result;
 
 use crate::shell::run;
 
-/// The last byte of the bridge's address, which this program and all clients use.
-const HUB: u8 = 254;
+/// The last byte of the bridge's address, which this program and its clients use.
+pub(crate) const HUB: u8 = 254;
 
 /// The port on which nodes serve clients and other nodes.
 pub(crate) const GRPC_PORT: u16 = 9093;
@@ -26,6 +30,14 @@ pub(crate) fn address(node: u8) -> IpAddr {
 /// Returns the path of a node's network namespace.
 pub(crate) fn namespace(node: u8) -> String {
     format!("/run/netns/node{node}")
+}
+
+/// Returns a command that starts a program in a node's namespace.
+pub(crate) fn command(node: u8, program: &Path) -> Command {
+    let mut command = Command::new("nsenter");
+    command.arg(format!("--net={}", namespace(node)));
+    command.arg(program);
+    command
 }
 
 /// Runs a command in a node's namespace.

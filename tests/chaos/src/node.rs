@@ -24,6 +24,9 @@ pub(crate) struct Node {
     pub(crate) id: u8,
     pub(crate) grpc: SocketAddr,
     pub(crate) http: SocketAddr,
+    pub(crate) kafka: SocketAddr,
+    /// The address of the [proxy](crate::kafka_proxy) through which Kafka clients connect.
+    pub(crate) kafka_proxy: SocketAddr,
     pub(crate) disk: Option<Disk>,
     pub(crate) proxies: Option<Proxies>,
     /// Whether the node has its own network namespace.
@@ -60,12 +63,7 @@ impl Node {
             .append(true)
             .open(self.log_path())?;
         let mut command = match self.isolated {
-            true => {
-                let mut command = Command::new("nsenter");
-                command.arg(format!("--net={}", network::namespace(self.id)));
-                command.arg(quipu);
-                command
-            }
+            true => network::command(self.id, quipu),
             false => Command::new(quipu),
         };
         if let Some(library) = &self.clock {
@@ -81,7 +79,8 @@ impl Node {
             .args(&self.membership)
             .args(["--grpc-listen", &self.grpc.to_string()])
             .args(["--http-listen", &self.http.to_string()])
-            .args(["--kafka-listen", "127.0.0.1:0", "--insecure"])
+            .args(["--kafka-listen", &self.kafka.to_string(), "--insecure"])
+            .args(["--kafka-advertise", &self.kafka_proxy.to_string()])
             .stdin(Stdio::null())
             .stdout(log.try_clone()?)
             .stderr(log)

@@ -20,7 +20,7 @@ const POLL_INTERVAL: Duration = Duration::from_millis(50);
 /// partition.
 const RECOVERY_TIMEOUT: Duration = Duration::from_secs(90);
 /// The maximum number of violations of each type that are printed.
-const MAX_PRINTED: usize = 12;
+pub(crate) const MAX_PRINTED: usize = 12;
 
 /// The findings of a run.
 #[derive(Debug, Default)]
@@ -122,7 +122,7 @@ fn recover(
         load.wait_for(moves)?;
     }
     wait_for_acknowledgements(load, healed)?;
-    wait_for_moves(load)?;
+    wait_for_moves(load, TOPIC)?;
     Ok(healed.elapsed())
 }
 
@@ -147,10 +147,11 @@ pub(crate) fn wait_for_acknowledgements(load: &Load, then: Instant) -> Result<()
     Ok(())
 }
 
-fn wait_for_moves(load: &Load) -> Result<()> {
+/// Waits until all partitions of a topic have a leader and none of them moves.
+pub(crate) fn wait_for_moves(load: &Load, name: &str) -> Result<()> {
     let deadline = Instant::now() + RECOVERY_TIMEOUT;
     loop {
-        let topic = load.call_admin(|admin| async move { admin.describe_topic(TOPIC).await });
+        let topic = load.call_admin(|admin| async move { admin.describe_topic(name).await });
         let moving = topic.as_ref().ok().and_then(|topic| {
             let mut all = topic.partitions.iter();
             all.find(|p| !p.leaving.is_empty() || !p.joining.is_empty() || p.leader.is_none())
@@ -179,7 +180,7 @@ pub(crate) fn check(cluster: &mut Cluster, load: &mut Load, findings: &mut Findi
         };
         let led = match replica_index {
             0 => Ok(()),
-            replica_index => transfer_leaders(load, replica_index - 1),
+            replica_index => transfer_leaders(load, TOPIC, replica_index - 1),
         };
         let checked = led.and_then(|()| load.check(&reading));
         match checked {
@@ -196,8 +197,8 @@ pub(crate) fn check(cluster: &mut Cluster, load: &mut Load, findings: &mut Findi
 }
 
 /// Transfers the leadership of each partition to its replica with this index.
-fn transfer_leaders(load: &Load, replica_index: usize) -> Result<()> {
-    let topic = load.call_admin(|admin| async move { admin.describe_topic(TOPIC).await })?;
+pub(crate) fn transfer_leaders(load: &Load, name: &str, replica_index: usize) -> Result<()> {
+    let topic = load.call_admin(|admin| async move { admin.describe_topic(name).await })?;
     for partition in topic.partitions {
         let mut replicas = partition.replicas.clone();
         replicas.sort_unstable();
@@ -206,8 +207,8 @@ fn transfer_leaders(load: &Load, replica_index: usize) -> Result<()> {
         let deadline = Instant::now() + RECOVERY_TIMEOUT;
         loop {
             let asked = load
-                .call_admin(|admin| async move { admin.transfer_leader(TOPIC, number, to).await });
-            let topic = load.call_admin(|admin| async move { admin.describe_topic(TOPIC).await });
+                .call_admin(|admin| async move { admin.transfer_leader(name, number, to).await });
+            let topic = load.call_admin(|admin| async move { admin.describe_topic(name).await });
             let now = topic.ok().and_then(|topic| {
                 let partition = topic.partitions.into_iter().nth(number as usize)?;
                 Some(partition.leader?.id)

@@ -46,6 +46,7 @@ async fn append(client: &mut LogClient<Channel>, number: u64) -> Result<u64, Sta
         ..PlainRecord::default()
     };
     let request = ProduceRequest {
+        transactional_id: String::new(),
         correlation_id: number,
         topic: "t".to_owned(),
         partition: 0,
@@ -63,6 +64,7 @@ async fn append(client: &mut LogClient<Channel>, number: u64) -> Result<u64, Sta
 
 async fn end(client: &mut LogClient<Channel>) -> Result<u64> {
     let request = ListOffsetsRequest {
+        isolation: quipu_proto::v1::Isolation::ReadCommitted.into(),
         topic: "t".to_owned(),
         partition: 0,
         at: Some(At::Latest(Latest {})),
@@ -150,6 +152,7 @@ async fn stalled_readers_use_bounded_memory() -> Result<()> {
     let mut readers = Vec::new();
     for _ in 0..READERS {
         let request = FetchStreamRequest {
+            isolation: quipu_proto::v1::Isolation::ReadCommitted.into(),
             topic: "t".to_owned(),
             partition: 0,
             offset: 0,

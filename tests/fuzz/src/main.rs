@@ -18,6 +18,7 @@ mod mutate;
 mod produce;
 mod recovery;
 mod samples;
+mod transactions;
 mod unauthenticated;
 
 use std::{
@@ -39,10 +40,11 @@ static INPUT: AtomicU64 = AtomicU64::new(0);
 const MAX_MEMORY_BYTES: u64 = 1 << 30;
 
 /// The names of the targets, in the order in which they run.
-const NAMES: [&str; 8] = [
+const NAMES: [&str; 9] = [
     "batch",
     "kafka",
     "front",
+    "transactions",
     "credentials",
     "unauthenticated",
     "produce",
@@ -91,6 +93,7 @@ fn target(name: &str) -> Result<Box<dyn Target>> {
         "batch" => Box::new(batch::Batches::new()?),
         "kafka" => Box::new(kafka::Frames),
         "front" => Box::new(kafka_listener::Listener::new()?),
+        "transactions" => Box::new(transactions::Transactions::new()?),
         "credentials" => Box::new(credentials::Parsers::new()?),
         "unauthenticated" => Box::new(unauthenticated::Ports::new()?),
         "produce" => Box::new(produce::ProducePath::new()?),

@@ -71,6 +71,7 @@ impl ProducePath {
             partition: 0,
             acks: Acks::All.into(),
             timeout_ms: 0,
+            transactional_id: String::new(),
             payload: Some(Payload::Batch(mutated(&self.samples, random).into())),
         };
         let mut bytes = request.encode_to_vec();

@@ -4,22 +4,15 @@ import asyncio
 import threading
 
 from aiokafka import AIOKafkaConsumer, AIOKafkaProducer, TopicPartition
-from aiokafka.abc import AbstractTokenProvider
 from aiokafka.admin import AIOKafkaAdminClient, NewPartitions, NewTopic
 from aiokafka.admin.config_resource import ConfigResource, ConfigResourceType
 from at_work import at_work
-from connection import fetch_token, keyword_settings
+from connection import aiokafka_settings
 from grpc_records import check_grpc, check_partitions
 from features import CODECS, LARGE, check, require, same, topic
 from groups import check_groups
 
-
-class Tokens(AbstractTokenProvider):
-    async def token(self):
-        return await asyncio.to_thread(fetch_token)
-
-
-CONNECTION = keyword_settings(Tokens())
+CONNECTION = aiokafka_settings()
 
 
 async def with_admin(use):

@@ -1,5 +1,6 @@
 """Reads the connection settings from the environment, which logins.py describes."""
 
+import asyncio
 import base64
 import json
 import os
@@ -37,6 +38,27 @@ def keyword_settings(token_provider):
     if MECHANISM == "OAUTHBEARER":
         return {**settings, "sasl_oauth_token_provider": token_provider}
     return {**settings, "sasl_plain_username": USER, "sasl_plain_password": PASSWORD}
+
+
+def kafka_python_settings():
+    # Only the clients of this run are installed.
+    from kafka.net.sasl.oauth import AbstractTokenProvider
+
+    class Tokens(AbstractTokenProvider):
+        def token(self):
+            return fetch_token()
+
+    return keyword_settings(Tokens())
+
+
+def aiokafka_settings():
+    from aiokafka.abc import AbstractTokenProvider
+
+    class Tokens(AbstractTokenProvider):
+        async def token(self):
+            return await asyncio.to_thread(fetch_token)
+
+    return keyword_settings(Tokens())
 
 
 def librdkafka_settings():

@@ -4,7 +4,7 @@ import logging
 import sys
 
 from at_work import at_work, once
-from connection import fetch_token, keyword_settings
+from connection import kafka_python_settings
 from grpc_records import check_grpc, check_partitions
 from features import CODECS, LARGE, check, require, same, topic
 from groups import check_groups
@@ -12,18 +12,11 @@ from kafka import KafkaConsumer, KafkaProducer, TopicPartition
 from kafka.admin import ConfigResource, ConfigResourceType, KafkaAdminClient, NewPartitions, NewTopic
 from kafka.coordinator.assignors.cooperative_sticky import CooperativeStickyAssignor
 from kafka.coordinator.assignors.range import RangePartitionAssignor
-from kafka.net.sasl.oauth import AbstractTokenProvider
-
-
-class Tokens(AbstractTokenProvider):
-    def token(self):
-        return fetch_token()
-
 
 if "once" in sys.argv:
     # The client only logs why it cannot bootstrap, and keeps trying.
     logging.basicConfig()
-CONNECTION = keyword_settings(Tokens())
+CONNECTION = kafka_python_settings()
 admin = KafkaAdminClient(**CONNECTION)
 
 

@@ -15,12 +15,10 @@ use futures::{
 };
 use parking_lot::Mutex;
 use quipu_broker::{ClusterClock, api::StandaloneCoordinator};
-use quipu_model::{
-    CleanupPolicy, NodeId, PartitionId, PartitionKey, TimestampMs, TopicConfig, TopicId,
-};
+use quipu_model::{NodeId, PartitionId, PartitionKey, TimestampMs, TopicId};
 use quipu_replication::{AppendError, Partition, Replicator, StartMode};
 use quipu_storage::{
-    PartitionDamage, Store, StoreConfig, UnrecoveredStore,
+    PartitionDamage, Store, UnrecoveredStore,
     io::{Clock, FaultyDisk},
 };
 use tokio::{sync::Notify, time::Instant};
@@ -37,7 +35,9 @@ use crate::{
     queues::{self, history::History},
     replicas,
     rng::Rng,
+    sizes::Sizes,
     trace::{Trace, note},
+    transactions,
     transport::SimTransport,
     workers::{DiskLatency, NodeWorkers},
 };
@@ -51,9 +51,6 @@ const MAX_CONCURRENT_ELECTIONS: usize = 2;
 /// The maximum time for which a stopping node waits for its leadership transfers.
 const TRANSFER_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// The lag after which a follower copies segments. It is small, so that this happens often.
-const CATCH_UP_THRESHOLD_BYTES: u64 = 48 << 10;
-
 /// The size of the cluster and the configuration of its partitions.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct ClusterConfig {
@@ -66,6 +63,8 @@ pub(crate) struct ClusterConfig {
     pub(crate) groups: bool,
     /// Whether there are additional partitions for queues.
     pub(crate) queues: bool,
+    /// Whether there are additional partitions for the coordinators of transactions.
+    pub(crate) transactions: bool,
     /// Whether records are deleted by age while clocks are wrong.
     pub(crate) clocks: bool,
 }
@@ -90,6 +89,7 @@ pub(crate) struct Cluster {
     pub(crate) mutant: Option<Mutant>,
     pub(crate) placement: Placement,
     pub(crate) corruption: Corruption,
+    pub(crate) sizes: Sizes,
     pub(crate) queue_history: Arc<Mutex<History>>,
     /// Whether the producers' topic is compacted.
     compacts: bool,
@@ -143,6 +143,7 @@ pub(crate) struct RunningNode {
     pub(crate) groups: Arc<Mutex<Option<Arc<StandaloneCoordinator>>>>,
     /// The queue coordinator, if the node has a replica of its partition.
     pub(crate) queues: Arc<Mutex<Option<Arc<queues::Coordinator>>>>,
+    pub(crate) transactions: Arc<Mutex<transactions::Coordinators>>,
 }
 
 pub(crate) type Replicas = Arc<Mutex<BTreeMap<PartitionKey, Partition>>>;
@@ -178,6 +179,11 @@ impl Cluster {
         let keys: Vec<PartitionKey> = keys
             .chain(config.groups.then_some(GROUP_PARTITION))
             .chain(queues::PARTITIONS.into_iter().filter(|_| config.queues))
+            .chain(
+                transactions::PARTITIONS
+                    .into_iter()
+                    .filter(|_| config.transactions),
+            )
             .collect();
         let start = Instant::now();
         let states = nodes.iter().map(|node| {
@@ -194,6 +200,10 @@ impl Cluster {
             states: Arc::new(Mutex::new(states.collect())),
             placement: Placement::new(&nodes, &keys, config.replicas),
             corruption: Corruption::default(),
+            sizes: match config.transactions {
+                true => Sizes::TINY,
+                false => Sizes::NORMAL,
+            },
             queue_history: Arc::default(),
             compacts: config.compacts,
             deletes_by_age: config.clocks,
@@ -241,7 +251,7 @@ impl Cluster {
     }
 
     pub(crate) fn is_compacted(&self, key: PartitionKey) -> bool {
-        self.compacts || key == GROUP_PARTITION
+        self.compacts || key == GROUP_PARTITION || transactions::PARTITIONS.contains(&key)
     }
 
     /// Returns the group coordinator of a node.
@@ -255,6 +265,8 @@ impl Cluster {
             up.groups.lock().take();
         } else if key == queues::STATE_PARTITION {
             up.queues.lock().take();
+        } else {
+            up.transactions.lock().stop(key);
         }
     }
 
@@ -305,8 +317,9 @@ impl Cluster {
         let disk = NodeDisk::new(faulty_disk.clone(), self.random_u64(), self.mutant);
         let disk_latency = Arc::new(DiskLatency::new(Rng::new(self.random_u64())));
         let workers = NodeWorkers::new(Arc::clone(&disk_latency), faulty_disk);
-        let opened = UnrecoveredStore::open(Arc::new(disk.clone()), clock, store_config())
-            .and_then(|store| store.with_workers(Arc::new(workers)).recover());
+        let opened =
+            UnrecoveredStore::open(Arc::new(disk.clone()), clock, self.sizes.store_config())
+                .and_then(|store| store.with_workers(Arc::new(workers)).recover());
         let expected = |damage: &PartitionDamage| self.corruption.corrupted(node, damage.key);
         let store = match opened {
             Ok((store, report)) if report.damaged.iter().all(expected) => Arc::new(store),
@@ -327,10 +340,11 @@ impl Cluster {
             replicator: replicator
                 .quiesce_after(self.quiesce_after())
                 .max_concurrent_elections(MAX_CONCURRENT_ELECTIONS)
-                .catch_up_threshold_bytes(CATCH_UP_THRESHOLD_BYTES),
+                .catch_up_threshold_bytes(self.sizes.catch_up_threshold_bytes()),
             replicas: Replicas::default(),
             groups: Arc::default(),
             queues: Arc::default(),
+            transactions: Arc::default(),
         };
         for key in &self.keys {
             // On a full disk, creating a new replica fails. `replicas::reconcile` retries it.
@@ -403,14 +417,16 @@ impl Cluster {
             _ => StartMode::Join(assignment.stable_membership),
         };
         self.invariants.replica_added(node, key);
-        let starting = up
-            .replicator
-            .start(key, origin, topic_config(self.is_compacted(key)));
+        let starting =
+            up.replicator
+                .start(key, origin, self.sizes.topic_config(self.is_compacted(key)));
         let partition = starting.await?;
         if key == GROUP_PARTITION {
             *up.groups.lock() = groups::serve(self, node, &partition);
         } else if key == queues::STATE_PARTITION {
             *up.queues.lock() = queues::Coordinator::start(self, node, &partition);
+        } else if transactions::PARTITIONS.contains(&key) {
+            up.transactions.lock().start(self, node, &partition);
         }
         self.network.serve(node, partition.clone());
         up.replicas.lock().insert(key, partition);
@@ -510,6 +526,7 @@ impl Cluster {
             NodeStatus::Running(up) => {
                 up.groups.lock().take();
                 up.queues.lock().take();
+                *up.transactions.lock() = transactions::Coordinators::default();
                 Some(up)
             }
             other => {
@@ -551,31 +568,5 @@ impl Cluster {
         }
         all.push(format!("wanted: {:?}", self.placement.latest(key)));
         all.join("; ")
-    }
-}
-
-/// Small files cause frequent rolls and checkpoints, and sealed segments are scrubbed often.
-pub(crate) fn store_config() -> StoreConfig {
-    StoreConfig {
-        wal_file_bytes: 64 << 10,
-        checkpoint_bytes: 160 << 10,
-        wal_max_bytes: 1 << 20,
-        scrub_interval: Duration::from_secs(20),
-        // This is too little for all keys, so most partitions need several passes.
-        compaction_memory_bytes: 1000,
-        ..StoreConfig::default()
-    }
-}
-
-fn topic_config(compacts: bool) -> TopicConfig {
-    TopicConfig {
-        segment_bytes: 24 << 10,
-        index_interval_bytes: 2048,
-        cleanup: CleanupPolicy {
-            delete: !compacts,
-            compact: compacts,
-        },
-        delete_retention_ms: 20_000,
-        ..TopicConfig::default()
     }
 }

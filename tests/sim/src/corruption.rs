@@ -176,6 +176,7 @@ fn corrupt_random_byte(cluster: &Cluster, node: NodeId, runs: bool, rng: &mut Rn
         0 | 1 => ("seal", 3),
         2 => ("index", 2),
         3 => ("producers", 4),
+        4..8 if disk.exists(&batch.log.with_extension("markers")) => ("markers", 1),
         _ => ("log", 5),
     };
     let path = batch.log.with_extension(ending);

@@ -70,11 +70,11 @@ const FAULTS: [(u64, Fault); 18] = [
     (2, Fault::NoTraffic),
 ];
 
-/// Injects faults until the task is aborted.
-pub(crate) async fn run(cluster: Cluster, mut rng: Rng, corruption: bool) {
+/// Injects faults until the task is aborted. `speedup` divides their intervals and durations.
+pub(crate) async fn run(cluster: Cluster, mut rng: Rng, corruption: bool, speedup: u32) {
     let mut quiet_until = None;
     loop {
-        tokio::time::sleep(rng.millis(200..6000)).await;
+        tokio::time::sleep(rng.millis(200..6000) / speedup).await;
         // This loop resets `quiet` itself. A spawned task could outlive the faults and resume the
         // producers while `steady_state` needs them to be paused.
         if quiet_until.is_some_and(|until| until <= Instant::now()) {
@@ -89,7 +89,7 @@ pub(crate) async fn run(cluster: Cluster, mut rng: Rng, corruption: bool) {
             random_node(&cluster, &mut rng),
             random_node(&cluster, &mut rng),
         );
-        let duration = rng.millis(200..9000) * if rng.per_mille(80) { 6 } else { 1 };
+        let duration = rng.millis(200..9000) * if rng.per_mille(80) { 6 } else { 1 } / speedup;
         let number = rng.next();
         note!(
             cluster.trace,
@@ -100,7 +100,7 @@ pub(crate) async fn run(cluster: Cluster, mut rng: Rng, corruption: bool) {
             // Inject no other fault until the groups have quiesced. Then continue while the
             // producers are still paused.
             cluster.quiet.store(true, Ordering::Relaxed);
-            tokio::time::sleep(rng.millis(10_000..60_000)).await;
+            tokio::time::sleep(rng.millis(10_000..60_000) / speedup.pow(3)).await;
             quiet_until = Some(Instant::now() + duration);
             continue;
         }
@@ -246,8 +246,11 @@ async fn disk(cluster: &Cluster, fault: Fault, node: NodeId, duration: Duration,
         Fault::FailingWrite => faulty_disk.fail_write_at(1 + number % 40),
         Fault::FullDisk | Fault::FullDiskRestart => {
             let used = u64::MAX - faulty_disk.free_bytes().unwrap_or(u64::MAX);
-            // The sum can wrap if the disk is already full. It then stays full.
-            faulty_disk.set_capacity(used.wrapping_add(number % (128 << 10)));
+            // `used` is meaningless if the disk already has a limit. A capacity below the used
+            // space would take away the space that the node has reserved for its recovery.
+            if used < u64::MAX / 2 {
+                faulty_disk.set_capacity(used + number % (128 << 10));
+            }
             tokio::time::sleep(duration / 2).await;
             if fault == Fault::FullDiskRestart {
                 let kind = match number.is_multiple_of(3) {

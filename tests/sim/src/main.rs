@@ -30,8 +30,10 @@ mod rng;
 mod rollbacks;
 mod run;
 mod seeds;
+mod sizes;
 mod steady_state;
 mod trace;
+mod transactions;
 mod transfers;
 mod transport;
 mod workers;
@@ -87,6 +89,10 @@ struct Options {
     /// queues instead of the others.
     #[arg(long)]
     queues: bool,
+    /// Run transactions instead of the other clients, with smaller files and shorter faults. With
+    /// `--mutants`, run the mutants of transactions instead of the others.
+    #[arg(long, conflicts_with_all = ["queues", "clocks", "rollbacks"])]
+    transactions: bool,
     /// Run every mutant until an invariant detects it, for at most `--seeds` seeds each.
     #[arg(long)]
     mutants: bool,
@@ -110,13 +116,14 @@ impl Options {
         // Corruption could hide the effects of other mutants.
         let corrupts = self.corrupts || (self.mutant.is_none() && seed % 5 == 2);
         let queues = self.queues || self.mutant.is_some_and(Mutant::needs_queues);
+        let transactions = self.transactions || self.mutant.is_some_and(Mutant::needs_transactions);
         let compacts = match self.mutant {
             Some(mutant) => mutant.needs_compaction(),
             None => !queues && seed.is_multiple_of(COMPACTED_SEED_INTERVAL),
         };
         let groups = match self.mutant {
             Some(mutant) => mutant.needs_groups(),
-            None => !queues && seed % 3 != 1,
+            None => !queues && !transactions && seed % 3 != 1,
         };
         Plan {
             seed,
@@ -132,6 +139,7 @@ impl Options {
             compacts,
             groups,
             queues,
+            transactions,
             print: self.print,
         }
     }

@@ -97,6 +97,34 @@ pub(crate) enum Mutant {
     LimitsOffsetWindow,
     /// A queue takes new messages although its memory is used up.
     IgnoresMemoryLimit,
+    /// A transaction coordinator sends markers before its decision is committed.
+    MarksBeforeDecision,
+    /// A transaction coordinator sends no marker to one of several partitions.
+    ForgetsParticipant,
+    /// A transaction coordinator accepts the commit of a fenced producer.
+    AdmitsOldEpoch,
+    /// A transaction coordinator answers a repeated commit as if it had aborted the transaction.
+    ForgetsDecision,
+    /// A replica without an open transaction confirms a marker without a write.
+    AnswersNothingOpen,
+    /// A late marker ends the producer's next transaction.
+    IgnoresMarkerNumber,
+    /// Partitions store some commit markers as abort markers.
+    AbortsCommitted,
+    /// A partition opens a transaction without asking the coordinator.
+    SkipsRegistration,
+    /// A partition opens a transaction whose marker has overtaken the registration.
+    AcceptsLateRegistration,
+    /// The last stable offset follows from the end of the log instead of the high watermark.
+    TrustsUncommittedMarkers,
+    /// The last stable offset passes old open transactions.
+    ExpiresOpenProducers,
+    /// Readers receive no list of aborted transactions.
+    LosesAbortedRanges,
+    /// Replicas forget old abort markers although their records remain.
+    CompactsMarkers,
+    /// The offsets of a transaction take effect before it ends.
+    ShowsPendingOffsets,
 }
 
 impl Mutant {
@@ -132,6 +160,27 @@ impl Mutant {
                 | Self::RenumbersDeadLetters
                 | Self::LimitsOffsetWindow
                 | Self::IgnoresMemoryLimit
+        )
+    }
+
+    /// Returns whether the mutant has an effect only if there are transactions.
+    pub(crate) fn needs_transactions(self) -> bool {
+        matches!(
+            self,
+            Self::MarksBeforeDecision
+                | Self::ForgetsParticipant
+                | Self::AdmitsOldEpoch
+                | Self::ForgetsDecision
+                | Self::AnswersNothingOpen
+                | Self::IgnoresMarkerNumber
+                | Self::AbortsCommitted
+                | Self::SkipsRegistration
+                | Self::AcceptsLateRegistration
+                | Self::TrustsUncommittedMarkers
+                | Self::ExpiresOpenProducers
+                | Self::LosesAbortedRanges
+                | Self::CompactsMarkers
+                | Self::ShowsPendingOffsets
         )
     }
 
@@ -222,6 +271,19 @@ impl Mutant {
             Self::RenumbersDeadLetters => &["dead"],
             Self::LimitsOffsetWindow => &["independent"],
             Self::IgnoresMemoryLimit => &["bounded"],
+            Self::MarksBeforeDecision => &["atomic", "aborted-read", "final"],
+            Self::ForgetsParticipant
+            | Self::AnswersNothingOpen
+            | Self::SkipsRegistration
+            | Self::AcceptsLateRegistration => &["released"],
+            Self::AdmitsOldEpoch => &["fenced", "final", "aborted-read"],
+            Self::ForgetsDecision => &["final"],
+            Self::IgnoresMarkerNumber => &["atomic", "aborted-read", "lost-write", "stable"],
+            Self::AbortsCommitted => &["lost-write", "atomic"],
+            Self::TrustsUncommittedMarkers | Self::ExpiresOpenProducers => &["stable"],
+            Self::LosesAbortedRanges => &["aborted-read"],
+            Self::CompactsMarkers => &["same"],
+            Self::ShowsPendingOffsets => &["once"],
         }
     }
 }

@@ -10,7 +10,6 @@ use tokio::time::timeout;
 
 use crate::{clock::EPOCH_MS, cluster::Cluster, rng::Rng, trace::note};
 
-const MIN_RETAINED_RECORDS: u64 = 300;
 /// This is longer than a cluster needs to replace a disconnected leader.
 const RETENTION_TIMEOUT: Duration = Duration::from_secs(10);
 
@@ -27,7 +26,7 @@ pub(crate) async fn run(cluster: Cluster, key: PartitionKey, mut rng: Rng) {
         let high_watermark = *leader.high_watermark().borrow();
         let unread = high_watermark.since(cluster.invariants.read_up_to(key));
         let policy = RetentionPolicy {
-            max_records: Some(MIN_RETAINED_RECORDS + unread),
+            max_records: Some(cluster.sizes.min_retained_records() + unread),
             ..RetentionPolicy::default()
         };
         let now = TimestampMs::new(EPOCH_MS);

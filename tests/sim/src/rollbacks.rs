@@ -17,9 +17,10 @@ use quipu_storage::{
 use tokio::time::sleep;
 
 use crate::{
-    cluster::{Cluster, store_config},
+    cluster::Cluster,
     invariants::violated,
     rng::Rng,
+    sizes::Sizes,
     trace::note,
     workers::{DiskLatency, NodeWorkers},
 };
@@ -131,7 +132,8 @@ impl Rollbacks {
         let (disk, clock) = (backup.disk.clone(), self.cluster.clock(backup.node)?);
         let latency = Arc::new(DiskLatency::new(Rng::new(self.rng.next())));
         let workers = Arc::new(NodeWorkers::new(latency, disk.clone()));
-        let store = UnrecoveredStore::open(Arc::new(disk), clock, store_config()).ok()?;
+        let store =
+            UnrecoveredStore::open(Arc::new(disk), clock, Sizes::NORMAL.store_config()).ok()?;
         let (store, _) = store.with_workers(workers).recover().ok()?;
         for _ in 0..self.rng.within(1..8) {
             store.begin_revision().ok()?;

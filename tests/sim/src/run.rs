@@ -39,7 +39,7 @@ use crate::{
     rng::Rng,
     rollbacks, steady_state,
     trace::Trace,
-    transfers, wrong_clocks,
+    transactions, transfers, wrong_clocks,
 };
 
 /// The parameters of a run.
@@ -67,6 +67,8 @@ pub(crate) struct Plan {
     pub(crate) groups: bool,
     /// Whether there are additional partitions for queues.
     pub(crate) queues: bool,
+    /// Whether transactions run instead of all other clients.
+    pub(crate) transactions: bool,
     /// Whether the trace is printed to standard error.
     pub(crate) print: bool,
 }
@@ -149,6 +151,7 @@ async fn simulate(plan: Plan, trace_sender: &mpsc::Sender<Trace>) -> Outcome {
         compacts: plan.compacts,
         groups: plan.groups,
         queues: plan.queues,
+        transactions: plan.transactions,
         clocks: plan.clocks,
     };
     let cluster = Cluster::new(plan.seed, config, trace.clone(), plan.mutant);
@@ -220,6 +223,34 @@ impl Simulation {
     async fn run(&self) {
         let cluster = &self.cluster;
         join_all(cluster.nodes.iter().map(|node| cluster.start(*node))).await;
+        match self.plan.transactions {
+            true => self.run_transactions().await,
+            false => self.run_producers().await,
+        }
+        corruption::check_disks(cluster);
+    }
+
+    async fn run_transactions(&self) {
+        let (cluster, seed) = (&self.cluster, self.plan.seed);
+        let producers = transactions::start(cluster, seed);
+        let cleanup = self.for_each_key(20_000, clean_up);
+        self.inject_faults(2).await;
+        drop(producers);
+        self.heal().await;
+        cleanup.iter().for_each(JoinHandle::abort);
+        corruption::wait_repaired(cluster).await;
+        steady_state::finish_reassignments(cluster, self.plan.replicas).await;
+        cluster
+            .invariants
+            .note(transactions::check_recovery(cluster, seed).await);
+        self.wait_for_convergence().await;
+        cluster
+            .invariants
+            .note(transactions::check_history(cluster).await);
+    }
+
+    async fn run_producers(&self) {
+        let cluster = &self.cluster;
         for (n, (node, key)) in self.pairs().enumerate() {
             let reader = Reader {
                 cluster: cluster.clone(),
@@ -236,19 +267,7 @@ impl Simulation {
             false => None,
         };
         let cleanup = self.for_each_key(20_000, clean_up);
-        let mut fault_tasks = self.for_each_key(30_000, reassignments::request_reassignments);
-        fault_tasks.extend(self.for_each_key(40_000, transfers::run));
-        self.for_each_key(50_000, reassignments::drive_reassignments);
-        tokio::spawn(liveness::watch(cluster.clone()));
-        let faults = faults::run(
-            cluster.clone(),
-            Rng::stream(self.plan.seed, 3),
-            self.plan.corrupts,
-        );
-        fault_tasks.push(tokio::spawn(faults));
-        fault_tasks.extend(self.start_optional_faults());
-        sleep(self.plan.fault_duration).await;
-        fault_tasks.iter().for_each(JoinHandle::abort);
+        self.inject_faults(1).await;
         self.heal().await;
         cleanup.iter().for_each(JoinHandle::abort);
         self.wait_for_producers(&producers).await;
@@ -268,7 +287,25 @@ impl Simulation {
         self.stop_producers(producers).await;
         self.wait_for_convergence().await;
         self.compare().await;
-        corruption::check_disks(cluster);
+    }
+
+    /// Injects faults, moves and leadership transfers for the planned time.
+    async fn inject_faults(&self, speedup: u32) {
+        let cluster = &self.cluster;
+        let mut fault_tasks = self.for_each_key(30_000, reassignments::request_reassignments);
+        fault_tasks.extend(self.for_each_key(40_000, transfers::run));
+        self.for_each_key(50_000, reassignments::drive_reassignments);
+        tokio::spawn(liveness::watch(cluster.clone()));
+        let faults = faults::run(
+            cluster.clone(),
+            Rng::stream(self.plan.seed, 3),
+            self.plan.corrupts,
+            speedup,
+        );
+        fault_tasks.push(tokio::spawn(faults));
+        fault_tasks.extend(self.start_optional_faults());
+        sleep(self.plan.fault_duration).await;
+        fault_tasks.iter().for_each(JoinHandle::abort);
     }
 
     fn start_optional_faults(&self) -> Vec<JoinHandle<()>> {

@@ -65,6 +65,8 @@ pub(crate) fn one(options: &Options) -> anyhow::Result<bool> {
 //   twice. The state of a log now includes the producer state at its first segment.
 // - 83050: a leader did not finish a joint configuration. A voter that was only in its old half
 //   became a learner, and the move was reported as complete although that learner remained.
+// - 5021 with `--transactions --rot --minutes-each 2`: a leader trusted its lease after it had
+//   transferred the leadership. Its coordinator fenced a producer that the next one had started.
 
 /// The number of seeds between two summaries.
 const SUMMARY_INTERVAL: u64 = 10;
@@ -110,6 +112,7 @@ fn arguments(options: &Options, seed: u64, mutant: Option<Mutant>) -> Vec<String
     arguments.extend(options.clocks.then(|| "--clocks".to_owned()));
     arguments.extend(options.rollbacks.then(|| "--rollbacks".to_owned()));
     arguments.extend(options.queues.then(|| "--queues".to_owned()));
+    arguments.extend(options.transactions.then(|| "--transactions".to_owned()));
     let name = mutant.and_then(|mutant| mutant.to_possible_value());
     arguments.extend(name.map(|name| format!("--mutant={}", name.get_name())));
     arguments
@@ -211,7 +214,9 @@ fn show(options: &Options, seed: u64, report: Report) -> Report {
 pub(crate) fn mutants(options: &Options) -> anyhow::Result<bool> {
     let mut all_caught = true;
     for mutant in Mutant::value_variants() {
-        if mutant.needs_corruption() && !options.corrupts || mutant.needs_queues() != options.queues
+        if mutant.needs_corruption() && !options.corrupts
+            || mutant.needs_queues() != options.queues
+            || mutant.needs_transactions() != options.transactions
         {
             continue;
         }

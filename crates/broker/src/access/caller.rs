@@ -244,7 +244,8 @@ impl Caller {
         let reason = match resource_type {
             ResourceType::Topic => Reason::TopicForbidden,
             ResourceType::Group => Reason::GroupForbidden,
-            ResourceType::Cluster | ResourceType::TransactionalId => Reason::ClusterForbidden,
+            ResourceType::Cluster => Reason::ClusterForbidden,
+            ResourceType::TransactionalId => Reason::TransactionalIdForbidden,
         };
         let principal = &self.principal;
         Err(BrokerError::new(

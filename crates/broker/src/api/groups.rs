@@ -1,11 +1,13 @@
 //! Requests of consumer groups.
 
+use std::collections::BTreeSet;
+
 use quipu_coordinator::{
     Subscriber,
     group::{
         ClassicDescription, ClassicJoin, ClassicMember, ClassicSync, Commit, CommittedOffset,
         Committer, ConsumerHeartbeat, ConsumerHeartbeatResponse, GroupDescription, GroupError,
-        GroupId, GroupKind, GroupSummary, Joined, MemberId, MemberView, Reply, Synced,
+        GroupId, GroupKind, GroupSummary, Joined, MemberId, MemberView, Reply, Synced, VoidTicket,
     },
 };
 use quipu_model::{
@@ -17,7 +19,21 @@ use super::{
     session::{Resource, Session},
     streams::MemberSession,
 };
-use crate::error::{BrokerError, GroupRequestError, NodeAddress, Reason};
+use crate::{
+    error::{BrokerError, GroupRequestError, NodeAddress, Reason},
+    metadata::MetadataImage,
+    transactions::TransactionalProducer,
+};
+
+/// The offsets of a group.
+#[derive(Clone, Debug, Default)]
+pub struct FetchedOffsets {
+    /// The offsets that are in effect.
+    pub committed: Vec<(PartitionKey, CommittedOffset)>,
+    /// The partitions whose offsets change if a transaction commits. They need not have a committed
+    /// offset.
+    pub unstable: BTreeSet<PartitionKey>,
+}
 
 impl Session {
     /// Returns the client as the coordinator stores it, or `None` if ACLs do not apply to it.
@@ -225,6 +241,43 @@ impl Session {
         Ok(committing.await??)
     }
 
+    /// Stores offsets that take effect when the producer commits its current transaction. Returns
+    /// the partitions whose offsets were rejected.
+    ///
+    /// # Errors
+    /// Returns an error if no offset was stored. `NotCoordinator` always refers to the group.
+    pub async fn commit_offsets_in_transaction(
+        &self,
+        producer: &TransactionalProducer,
+        group: GroupId,
+        committer: Committer,
+        offsets: Vec<(PartitionKey, CommittedOffset)>,
+    ) -> Result<Vec<(PartitionKey, GroupError)>, GroupRequestError> {
+        self.authorize(Operation::Write, Resource::TransactionalId(&producer.id))?;
+        let core = self.authorize(Operation::Read, Resource::Group(&group))?;
+        for (key, _) in &offsets {
+            self.authorize(Operation::Read, Resource::TopicId(key.topic))?;
+        }
+        let participant = PartitionKey {
+            topic: MetadataImage::OFFSETS_TOPIC_ID,
+            partition: core.group_partition(&group).await?,
+        };
+        let id = producer.identity.id;
+        let issuing = core.call_coordinator(group.clone(), move |groups, _, _, _| {
+            groups.issue_ticket(id)
+        });
+        let ticket = issuing.await?;
+        let registered = core.register_participant(producer, participant).await;
+        let number = registered.map_err(registration_error)?;
+        let committing = core.call_coordinator(group, move |groups, group, now, effects| {
+            let commit = Commit { committer, offsets };
+            let registration = groups.redeem(ticket, number);
+            registration.map(|it| groups.commit_pending(now, group, it, commit, effects))
+        });
+        let committed = committing.await?;
+        Ok(committed.map_err(|void| void_ticket_error(void, producer))??)
+    }
+
     /// Returns the committed offsets of the given partitions, or of all partitions. Partitions
     /// without a committed offset are left out. If the coordinator assigns the group's partitions,
     /// it also validates the member id and epoch, when given.
@@ -237,16 +290,21 @@ impl Session {
         group: GroupId,
         member: Option<(Box<str>, Option<u64>)>,
         partitions: Option<Vec<PartitionKey>>,
-    ) -> Result<Vec<(PartitionKey, CommittedOffset)>, GroupRequestError> {
+    ) -> Result<FetchedOffsets, GroupRequestError> {
         let core = self.authorize(Operation::Describe, Resource::Group(&group))?;
         let fetching = core.read_coordinator(group, move |groups, group| {
             if let Some((member, epoch)) = member {
                 groups.check_reader(group, &member, epoch)?;
             }
-            Ok::<_, GroupError>(groups.fetch(group, partitions.as_deref()))
+            Ok::<_, GroupError>(FetchedOffsets {
+                committed: groups.fetch(group, partitions.as_deref()),
+                unstable: groups.unstable(group, partitions.as_deref()),
+            })
         });
         let mut offsets = fetching.await??;
-        offsets.retain(|(key, _)| self.may_describe(Resource::TopicId(key.topic)));
+        let is_visible = |key: &PartitionKey| self.may_describe(Resource::TopicId(key.topic));
+        offsets.committed.retain(|(key, _)| is_visible(key));
+        offsets.unstable.retain(is_visible);
         Ok(offsets)
     }
 
@@ -383,6 +441,32 @@ impl Session {
     pub fn topic_name(&self, topic: TopicId) -> Option<TopicName> {
         let name = self.unrestricted().topic_name(topic);
         name.filter(|name| self.may_describe(Resource::Topic(name.as_str())))
+    }
+}
+
+/// Makes the client retry at this node if the transaction coordinator is unavailable. The client
+/// would take that coordinator's address for the address of the group coordinator.
+fn registration_error(error: BrokerError) -> BrokerError {
+    let reason = match error.reason.is_retryable() {
+        true => Reason::CoordinatorLoading,
+        false => error.reason,
+    };
+    BrokerError::new(reason, error.message)
+}
+
+fn void_ticket_error(void: VoidTicket, producer: &TransactionalProducer) -> BrokerError {
+    match void {
+        VoidTicket::Reloaded => BrokerError::new(
+            Reason::CoordinatorLoading,
+            "the group coordinator has loaded its state again: retry shortly",
+        ),
+        VoidTicket::Ended => BrokerError::new(
+            Reason::TransactionAborted,
+            format!(
+                "the transaction of {} ended before its offsets were stored: abort it and retry",
+                producer.id
+            ),
+        ),
     }
 }
 

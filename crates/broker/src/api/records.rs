@@ -2,8 +2,9 @@
 
 use std::time::Duration;
 
+use quipu_coordinator::transaction::TransactionVersion;
 use quipu_model::{
-    LeaderEpoch, Offset, PartitionId, ProducerId,
+    Isolation, LeaderEpoch, Offset, PartitionId, ProducerId, TransactionalId,
     acl::{Operation, ResourceType},
 };
 
@@ -38,6 +39,24 @@ impl ChargedProduce<'_> {
             .session
             .authorize(Operation::Write, Resource::Topic(request.topic))?;
         core.prepare(request)
+    }
+
+    /// Like [`Self::prepare`], for a batch of a transaction. It is always acknowledged by a quorum.
+    ///
+    /// # Errors
+    /// Also returns an error if the batch lacks the transactional attribute.
+    pub fn prepare_transactional(
+        &self,
+        request: Produce<'_>,
+        id: &TransactionalId,
+        version: TransactionVersion,
+    ) -> Result<Prepared, BrokerError> {
+        self.session
+            .check(Operation::Write, Resource::TransactionalId(id))?;
+        let core = self
+            .session
+            .authorize(Operation::Write, Resource::Topic(request.topic))?;
+        core.prepare_in(Some((id, version)), request)
     }
 }
 
@@ -99,7 +118,8 @@ impl Session {
     }
 
     /// Returns batches from an offset on. Waits until there are enough bytes or the maximum wait
-    /// time has passed.
+    /// time has passed. The batches include markers and aborted records, as Kafka clients expect;
+    /// see [`Fetched::into_visible`].
     ///
     /// # Errors
     /// Returns an error if this node does not serve the partition or the offset is out of range.
@@ -114,7 +134,8 @@ impl Session {
     }
 
     /// Streams a partition from an offset on, up to `end` if it is given. A message has at most
-    /// `max_bytes`, or one batch. The stream charges each message to the client's quota.
+    /// `max_bytes`, or one batch. The stream charges each message to the client's quota. It skips
+    /// markers and, with [`Isolation::ReadCommitted`], aborted batches, so a message can be empty.
     ///
     /// # Errors
     /// Returns an error if this node does not serve the partition. If the offset is out of range,
@@ -124,6 +145,7 @@ impl Session {
         topic: &str,
         partition: PartitionId,
         offset: Offset,
+        isolation: Isolation,
         max_bytes: usize,
         end: Option<Offset>,
     ) -> Result<FetchStream, BrokerError> {
@@ -131,9 +153,9 @@ impl Session {
         Ok(FetchStream {
             stream: core.fetch_stream(
                 self.quota_client(),
-                topic,
-                partition,
+                (topic, partition),
                 offset,
+                isolation,
                 max_bytes,
                 end,
             )?,
@@ -141,11 +163,17 @@ impl Session {
         })
     }
 
-    /// Resolves when the high watermark of a partition differs from `seen`, or when this node no
-    /// longer serves the partition.
-    pub async fn high_watermark_changed(&self, topic: &str, partition: PartitionId, seen: Offset) {
+    /// Resolves when [`Fetched::readable_end`] of a partition differs from `seen`, or when this
+    /// node no longer serves the partition.
+    pub async fn readable_end_changed(
+        &self,
+        topic: &str,
+        partition: PartitionId,
+        isolation: Isolation,
+        seen: Offset,
+    ) {
         self.unrestricted()
-            .high_watermark_changed(topic, partition, seen)
+            .readable_end_changed(topic, partition, isolation, seen)
             .await;
     }
 
@@ -159,9 +187,10 @@ impl Session {
         topic: &str,
         partition: PartitionId,
         query: OffsetQuery,
+        isolation: Isolation,
     ) -> Result<ListedOffset, BrokerError> {
         let core = self.authorize(Operation::Describe, Resource::Topic(topic))?;
-        core.list_offset(topic, partition, query).await
+        core.list_offset(topic, partition, query, isolation).await
     }
 
     /// Looks up the end offset of a leader epoch. Returns `None` if the epoch is newer than all

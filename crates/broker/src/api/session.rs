@@ -5,7 +5,7 @@ use std::{fmt, sync::Arc};
 use parking_lot::Mutex;
 use quipu_coordinator::group::GroupId;
 use quipu_model::{
-    TopicId, TopicName,
+    TopicId, TopicName, TransactionalId,
     acl::{CLUSTER_NAME, Operation, ResourceType},
 };
 
@@ -25,6 +25,7 @@ pub enum Resource<'a> {
     Topic(&'a str),
     TopicId(TopicId),
     Group(&'a GroupId),
+    TransactionalId(&'a TransactionalId),
 }
 
 impl fmt::Display for Resource<'_> {
@@ -35,6 +36,7 @@ impl fmt::Display for Resource<'_> {
             // The client may send a name of any length, and a response may repeat the error.
             Self::Topic(_) => f.write_str("a topic with an invalid name"),
             Self::TopicId(id) => write!(f, "topic {id}"),
+            Self::TransactionalId(id) => write!(f, "transactional id {:?}", id.as_str()),
             Self::Group(group) => write!(f, "group {:?}", group.as_str()),
         }
     }
@@ -145,6 +147,7 @@ impl Session {
             Resource::TopicId(id) => {
                 check((ResourceType::Topic, self.core.topic_name(id)?.as_str()))
             }
+            Resource::TransactionalId(id) => check((ResourceType::TransactionalId, id.as_str())),
             Resource::Group(group) => check((ResourceType::Group, group.as_str())),
         })
     }
@@ -196,11 +199,13 @@ fn check_not_reserved(
     let is_schedule_topic = name.starts_with(scheduled::TOPIC_PREFIX);
     let is_reserved = match (resource_type, operation) {
         (ResourceType::Topic, Operation::Read)
-            if is_schedule_topic || name == MetadataImage::OFFSETS_TOPIC =>
+            if is_schedule_topic
+                || name == MetadataImage::OFFSETS_TOPIC
+                || name == MetadataImage::TRANSACTIONS_TOPIC =>
         {
             return Err(BrokerError::new(
                 Reason::TopicForbidden,
-                "clients cannot read internal topics: use `quipu group` or `quipu schedule` instead",
+                "clients cannot read internal topics: use `quipu group`, `quipu txn` or `quipu schedule` instead",
             ));
         }
         (ResourceType::Topic, Operation::Write | Operation::Create | Operation::AlterConfigs) => {

@@ -12,6 +12,7 @@ use crate::{
     partitions::{ReplicaListener, RunningReplica},
     queues::Queues,
     routing::LeaderTable,
+    transactions::Transactions,
 };
 
 /// Announces to other nodes which partitions this node leads, and wakes the reassignment
@@ -26,12 +27,14 @@ pub(crate) struct LeadershipListener {
     pub(crate) leader_changes: Counter,
     pub(crate) groups: Arc<Groups>,
     pub(crate) queues: Arc<Queues>,
+    pub(crate) transactions: Arc<Transactions>,
 }
 
 impl ReplicaListener for LeadershipListener {
     fn started(&self, running: &RunningReplica) {
         self.groups.on_replica_started(running);
         self.queues.on_replica_started(running);
+        self.transactions.on_replica_started(running);
         let node = self.node;
         let (links, leaders) = (Arc::clone(&self.links), Arc::clone(&self.leaders));
         let (reassignment, stopped) = (Arc::clone(&self.reassignment), running.stopped.clone());

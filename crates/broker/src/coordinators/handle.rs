@@ -202,12 +202,24 @@ impl<S: StateMachine> CoordinatorHandle<S> {
         &self,
         read: impl FnOnce(&S) -> T + Send + 'static,
     ) -> Result<T, BrokerError> {
+        self.confirmed(async { self.call(|state_machine, _, _| read(state_machine)).await })
+            .await
+    }
+
+    /// Runs an operation on the coordinator, and confirms that the state was current.
+    ///
+    /// # Errors
+    /// Returns the error of the operation, or an error if no quorum confirms the leadership.
+    pub(crate) async fn confirmed<T>(
+        &self,
+        operation: impl Future<Output = Result<T, BrokerError>>,
+    ) -> Result<T, BrokerError> {
         let Active {
             partition, epoch, ..
         } = self.active()?;
-        let seen = self.call(|state_machine, _, _| read(state_machine)).await?;
-        // The confirmation comes after the read: it proves that this node still led in the same
-        // epoch when the state was read.
+        let seen = operation.await?;
+        // The confirmation comes last: it proves that this node still led in the same epoch when
+        // the state was read.
         match partition
             .confirm_leadership(epoch, Self::CONFIRMATION_TIMEOUT)
             .await

@@ -6,8 +6,10 @@
 
 mod handle;
 mod runtime;
+mod standalone;
 mod writer;
 
+pub use self::standalone::StandaloneRuntime;
 pub(crate) use self::{
     handle::{CoordinatorHandle, NotificationHandler, not_coordinator_error},
     runtime::Runtime,

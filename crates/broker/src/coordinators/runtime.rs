@@ -98,6 +98,9 @@ impl<S: StateMachine> Runtime<S> {
                 tracing::warn!(topic = self.topic, partition = %self.partition.key().partition, error = %stopped, "the coordinator stopped and loads its state again");
                 self.handle.set(State::Loading);
                 tokio::time::sleep(Self::RELOAD_BACKOFF).await;
+                // The write may have failed because another replica has taken over. Clients retry a
+                // loading coordinator without looking for the new one.
+                self.handle.set(State::Inactive);
             }
         }
     }
@@ -196,7 +199,7 @@ impl<S: StateMachine> Runtime<S> {
             };
             tokio::select! {
                 done = writer.complete_next() => done?,
-                () = tick => {
+                () = tick, if writer.has_capacity() => {
                     self.apply(writer, |now, effects| state_machine.tick(now, effects));
                 }
                 Ok(()) = topics.changed() => {

@@ -3,15 +3,16 @@
 use std::{sync::Arc, time::Duration};
 
 use bytes::Bytes;
-use quipu_model::{LeaderEpoch, Offset, PartitionId, batch::BatchHeader};
+use quipu_model::{Isolation, LeaderEpoch, Offset, PartitionId};
 use quipu_replication::{Leadership, Partition};
-use quipu_storage::{ReadBatches, ReadError};
+use quipu_storage::{AbortedTransaction, ReadBatches, ReadError};
 use tokio::{sync::watch, time::Instant};
 use tokio_util::task::AbortOnDropHandle;
 
 use super::{Core, QuotaClient, RequestPartition};
 use crate::{
     error::{BrokerError, Reason},
+    isolation::{LogEnds, batch_places, read_stored, visible_batches},
     memory::MemoryPermit,
     metadata::Traffic,
 };
@@ -22,6 +23,7 @@ pub struct Fetch<'a> {
     pub topic: &'a str,
     pub partition: PartitionId,
     pub offset: Offset,
+    pub isolation: Isolation,
     /// The maximum number of bytes. It is limited to [`Fetch::MAX_BYTES`] and to the memory for
     /// fetch responses. The first batch is returned whatever its size.
     pub max_bytes: usize,
@@ -40,13 +42,67 @@ impl Fetch<'_> {
 /// The result of a fetch.
 #[derive(Clone, Debug)]
 pub struct Fetched {
-    /// Complete batches, referenced in the log without a copy. The first batch may start before the
-    /// requested offset.
+    /// Complete batches. The first batch may start before the requested offset.
     pub batches: Bytes,
+    /// The offset for the next fetch.
+    pub next_offset: Offset,
+    /// The aborted transactions that overlap the batches, in the order of their first offsets. The
+    /// list is empty with [`Isolation::ReadUncommitted`].
+    pub aborted: Vec<AbortedTransaction>,
     pub high_watermark: Offset,
+    pub last_stable_offset: Offset,
     pub log_start: Offset,
     /// The newest leader epoch that this node knows.
     pub leader_epoch: LeaderEpoch,
+    has_transactions: bool,
+}
+
+impl Fetched {
+    fn new(
+        partition: &Partition,
+        ends: LogEnds,
+        read: ReadBatches,
+        aborted: Vec<AbortedTransaction>,
+    ) -> Self {
+        Self {
+            batches: read.bytes,
+            next_offset: read.next_offset,
+            aborted,
+            high_watermark: ends.high_watermark,
+            last_stable_offset: ends.last_stable_offset,
+            log_start: partition.start_offset(),
+            leader_epoch: partition.leader().1,
+            has_transactions: read.has_transactions,
+        }
+    }
+
+    /// Returns the offset at which a reader had to stop at the time of the fetch.
+    pub fn readable_end(&self, isolation: Isolation) -> Offset {
+        let ends = LogEnds {
+            high_watermark: self.high_watermark,
+            last_stable_offset: self.last_stable_offset,
+        };
+        ends.readable(isolation)
+    }
+
+    /// Removes markers and aborted batches, for clients that do not filter. The result can end
+    /// earlier than the fetch, and it can be empty although `next_offset` has advanced.
+    #[must_use]
+    pub fn into_visible(self) -> Self {
+        let stored = ReadBatches {
+            bytes: self.batches,
+            next_offset: self.next_offset,
+            has_transactions: self.has_transactions,
+        };
+        let visible = visible_batches(stored, self.aborted);
+        Self {
+            batches: visible.bytes,
+            next_offset: visible.next_offset,
+            aborted: Vec::new(),
+
+            ..self
+        }
+    }
 }
 
 impl Core {
@@ -68,9 +124,18 @@ impl Core {
         let deadline = started + request.max_wait.min(Fetch::MAX_WAIT);
         loop {
             let end = *high_watermark.borrow_and_update();
-            let read = read_below(partition, request.offset, max_bytes, end).await;
-            let read = read.map_err(|error| self.with_partition_name(partition.key(), error))?;
-            let batches = read.bytes;
+            let ends = LogEnds::at(partition, end);
+            let read = read_below(
+                partition,
+                request.offset,
+                max_bytes,
+                request.isolation,
+                ends,
+            )
+            .await;
+            let (read, aborted) =
+                read.map_err(|error| self.with_partition_name(partition.key(), error))?;
+            let batches = &read.bytes;
             // Fail an empty fetch if the quorum is lost. Otherwise, a consumer at the end of the
             // log would keep polling a deposed leader.
             if batches.is_empty()
@@ -81,12 +146,7 @@ impl Core {
             if batches.len() >= min_bytes || Instant::now() >= deadline {
                 self.metrics
                     .fetched(started.elapsed(), batches.len() as u64);
-                return Ok(Fetched {
-                    batches,
-                    high_watermark: end,
-                    log_start: partition.start_offset(),
-                    leader_epoch: partition.leader().1,
-                });
+                return Ok(Fetched::new(partition, ends, read, aborted));
             }
             tokio::select! {
                 changed = high_watermark.changed() => if changed.is_err() {
@@ -100,12 +160,13 @@ impl Core {
         }
     }
 
-    /// Resolves when the high watermark differs from `seen`, or when this node no longer serves the
-    /// partition.
-    pub(crate) async fn high_watermark_changed(
+    /// Resolves when the offset at which a reader stops differs from `seen`, or when this node no
+    /// longer serves the partition.
+    pub(crate) async fn readable_end_changed(
         &self,
         topic: &str,
         partition: PartitionId,
+        isolation: Isolation,
         seen: Offset,
     ) {
         let Ok(found) = self.find(topic, partition) else {
@@ -121,9 +182,19 @@ impl Core {
                 && leadership.changed().await.is_ok()
             {}
         };
+        // The last stable offset moves when the high watermark passes a marker.
+        let moved = async {
+            loop {
+                let now = *high_watermark.borrow_and_update();
+                let end = LogEnds::at(&found.running.partition, now).readable(isolation);
+                // An error means that the partition is not served any more.
+                if end != seen || high_watermark.changed().await.is_err() {
+                    break;
+                }
+            }
+        };
         tokio::select! {
-            // An error means that the sender was dropped, so the partition is not served any more.
-            _ = high_watermark.wait_for(|now| *now != seen) => {}
+            () = moved => {}
             () = elsewhere => {}
             () = found.running.stopped.cancelled() => {}
         }
@@ -138,9 +209,9 @@ impl Core {
     pub(crate) fn fetch_stream(
         self: &Arc<Self>,
         client: QuotaClient,
-        topic: &str,
-        partition: PartitionId,
+        (topic, partition): (&str, PartitionId),
         offset: Offset,
+        isolation: Isolation,
         max_bytes: usize,
         end: Option<Offset>,
     ) -> Result<FetchStream, BrokerError> {
@@ -155,6 +226,7 @@ impl Core {
             leadership: found.running.partition.leadership(),
             found,
             next: offset,
+            isolation,
             max_bytes: self.fetch_bytes(max_bytes),
             end,
             memory: None,
@@ -185,6 +257,7 @@ pub(crate) struct FetchStream {
     high_watermark: watch::Receiver<Offset>,
     leadership: watch::Receiver<Leadership>,
     next: Offset,
+    isolation: Isolation,
     max_bytes: usize,
     end: Option<Offset>,
     /// The memory of the last message. It is released when the next message is requested, because
@@ -216,39 +289,32 @@ impl FetchStream {
             return Ok(None);
         }
         self.wait_for_quota().await;
-        let high_watermark = self.wait_for_batches().await?;
+        let ends = self.wait_for_batches().await?;
         let started = Instant::now();
-        let (read, memory) = self.read(high_watermark).await?;
+        let (read, memory) = self.read(ends).await?;
         self.next = read.next_offset;
         self.memory = Some(memory);
-        self.read_ahead(high_watermark);
-        let batches = match self.end {
-            Some(end) if read.next_offset > end => truncate_batches(read.bytes, end),
-            _ => read.bytes,
+        self.read_ahead(ends);
+        let read = match self.end {
+            Some(end) if read.next_offset > end => truncate_batches(read, end),
+            _ => read,
         };
-        self.core
-            .metrics
-            .fetched(started.elapsed(), batches.len() as u64);
-        let quotas = &self.core.quotas;
-        let throttle = quotas.charge(&self.client, Traffic::Fetch, batches.len());
-        let fetched = Fetched {
-            batches,
-            high_watermark,
-            log_start: self.found.running.partition.start_offset(),
-            leader_epoch: self.leadership.borrow().epoch,
-        };
+        let bytes = read.bytes.len();
+        self.core.metrics.fetched(started.elapsed(), bytes as u64);
+        let throttle = self.core.quotas.charge(&self.client, Traffic::Fetch, bytes);
+        let fetched = Fetched::new(&self.found.running.partition, ends, read, Vec::new());
         Ok(Some((fetched, throttle)))
     }
 
     /// Returns the batches at the next offset, and the permit for their memory.
-    async fn read(
-        &mut self,
-        high_watermark: Offset,
-    ) -> Result<(ReadBatches, MemoryPermit), BrokerError> {
+    async fn read(&mut self, ends: LogEnds) -> Result<(ReadBatches, MemoryPermit), BrokerError> {
         let partition = &self.found.running.partition;
         let read = match self.ahead.take() {
             Some(ahead) => ahead.read.await.map_err(|_| self.stopped_error())?,
-            None => read_below(partition, self.next, self.max_read_bytes(), high_watermark).await,
+            None => {
+                let max_bytes = self.max_read_bytes();
+                read_visible(partition, self.next, max_bytes, self.isolation, ends).await
+            }
         };
         let read = read.map_err(|error| self.core.with_partition_name(partition.key(), error))?;
         let memory = self.core.fetch_memory.take(read.bytes.len())?;
@@ -273,8 +339,9 @@ impl FetchStream {
 
     /// Starts to read the next message if it exists, if the read may have to wait for the disk, and
     /// if memory is available.
-    fn read_ahead(&mut self, high_watermark: Offset) {
-        let end = self.end.unwrap_or(high_watermark).min(high_watermark);
+    fn read_ahead(&mut self, ends: LogEnds) {
+        let readable = ends.readable(self.isolation);
+        let end = self.end.unwrap_or(readable).min(readable);
         let partition = &self.found.running.partition;
         if self.next >= end || partition.is_cached(self.next) {
             return;
@@ -283,24 +350,26 @@ impl FetchStream {
         let Some(memory) = self.core.fetch_memory.take_spare(max_bytes) else {
             return;
         };
-        let partition = partition.clone();
-        let read = async move { read_below(&partition, from, max_bytes, high_watermark).await };
+        let (partition, isolation) = (partition.clone(), self.isolation);
+        let read = async move { read_visible(&partition, from, max_bytes, isolation, ends).await };
         self.ahead = Some(ReadAhead {
             read: AbortOnDropHandle::new(tokio::spawn(read)),
             _memory: memory,
         });
     }
 
-    /// Waits until the high watermark is past the next offset. Returns at once if the offset is out
+    /// Waits until the reader's end is past the next offset. Returns at once if the offset is out
     /// of range, because the read then reports the error.
-    async fn wait_for_batches(&mut self) -> Result<Offset, BrokerError> {
+    async fn wait_for_batches(&mut self) -> Result<LogEnds, BrokerError> {
         loop {
             let end = *self.high_watermark.borrow_and_update();
             if self.found.running.stopped.is_cancelled() {
                 return Err(self.stopped_error());
             }
-            if end > self.next || is_past_end(&self.found.running.partition, self.next, end) {
-                return Ok(end);
+            let partition = &self.found.running.partition;
+            let ends = LogEnds::at(partition, end);
+            if ends.readable(self.isolation) > self.next || is_past_end(partition, self.next, end) {
+                return Ok(ends);
             }
             tokio::select! {
                 changed = self.high_watermark.changed() => if changed.is_err() {
@@ -334,23 +403,30 @@ impl FetchStream {
     }
 }
 
-/// Reads batches from `from` on. Returns no batches if `from` is the end.
+/// Like [`read_below`], but removes markers and aborted batches.
+async fn read_visible(
+    partition: &Partition,
+    from: Offset,
+    max_bytes: usize,
+    isolation: Isolation,
+    ends: LogEnds,
+) -> Result<ReadBatches, BrokerError> {
+    let (read, aborted) = read_below(partition, from, max_bytes, isolation, ends).await?;
+    Ok(visible_batches(read, aborted))
+}
+
+/// Reads batches from `from` on. Returns no batches if the reader must wait for that offset.
 async fn read_below(
     partition: &Partition,
     from: Offset,
     max_bytes: usize,
-    high_watermark: Offset,
-) -> Result<ReadBatches, BrokerError> {
-    if from >= high_watermark && !is_past_end(partition, from, high_watermark) {
-        return Ok(ReadBatches {
-            bytes: Bytes::new(),
-            next_offset: from,
-        });
-    }
-    if from > high_watermark {
+    isolation: Isolation,
+    ends: LogEnds,
+) -> Result<(ReadBatches, Vec<AbortedTransaction>), BrokerError> {
+    if is_past_end(partition, from, ends.high_watermark) {
         return Err(unreadable_offset_error(partition, from).await);
     }
-    match partition.read(from, max_bytes).await {
+    match read_stored(partition, from, max_bytes, isolation, ends).await {
         Err(ReadError::Damaged(damage)) if !partition.is_sole_voter() => {
             // The damage was just discovered. Another replica takes over the leadership soon.
             Err(BrokerError::new(Reason::NotLeader, damage.to_string()))
@@ -405,15 +481,13 @@ fn is_past_end(partition: &Partition, from: Offset, high_watermark: Offset) -> b
 }
 
 /// Returns the batches that start before `end`.
-fn truncate_batches(batches: Bytes, end: Offset) -> Bytes {
-    let mut length = 0;
-    while let Some(Ok(header)) = batches.get(length..).map(BatchHeader::parse) {
-        if header.base_offset >= end {
-            break;
-        }
-        length += header.total_len();
+fn truncate_batches(mut read: ReadBatches, end: Offset) -> ReadBatches {
+    let dropped = batch_places(&read.bytes).find(|(header, _)| header.base_offset >= end);
+    if let Some((header, place)) = dropped {
+        read.bytes.truncate(place.start);
+        read.next_offset = header.base_offset;
     }
-    batches.slice(..length.min(batches.len()))
+    read
 }
 
 #[cfg(test)]
@@ -423,7 +497,7 @@ mod tests {
         batch::{BatchBuilder, Compression},
     };
 
-    use super::truncate_batches;
+    use super::{ReadBatches, truncate_batches};
 
     #[test]
     fn truncates_only_between_batches() {
@@ -437,13 +511,14 @@ mod tests {
                 .into_bytes()
         };
         let one = batch(0).len();
-        let all: bytes::Bytes = [batch(0), batch(2), batch(4)].concat().into();
+        let all = ReadBatches {
+            bytes: [batch(0), batch(2), batch(4)].concat().into(),
+            ..ReadBatches::empty(Offset::new(6))
+        };
         for (end, kept) in [(0, 0), (1, 1), (2, 1), (3, 2), (4, 2), (5, 3), (9, 3)] {
-            assert_eq!(
-                truncate_batches(all.clone(), Offset::new(end)).len(),
-                kept * one,
-                "{end}"
-            );
+            let read = truncate_batches(all.clone(), Offset::new(end));
+            assert_eq!(read.bytes.len(), kept * one, "{end}");
+            assert_eq!(read.next_offset.get(), 2 * kept as u64, "{end}");
         }
     }
 }

@@ -5,10 +5,9 @@ use quipu_coordinator::{
     group::{Effects, GroupCoordinator, GroupId, MemberId, Reply},
 };
 use quipu_model::{PartitionId, PartitionKey};
-use quipu_proto::peer::v1::{CreateOffsetsTopic, change_request::Change};
 use tokio::time::Instant;
 
-use super::{Core, fetch::confirmed_high_watermark};
+use super::{Core, coordinators::Coordinated, fetch::confirmed_high_watermark};
 use crate::{
     coordinators::not_coordinator_error,
     error::{BrokerError, NodeAddress, Reason},
@@ -16,37 +15,16 @@ use crate::{
     metadata::{Controller, MetadataImage},
 };
 
-/// Returns the partition of a group: the FNV-1a hash of its name modulo the number of partitions.
-/// The result is not stored, but the function must never change, because the group's records are in
-/// that partition.
-fn partition_of(group: &GroupId, partitions: usize) -> PartitionId {
-    let hash = group
-        .as_str()
-        .bytes()
-        .fold(0xcbf2_9ce4_8422_2325_u64, |hash, byte| {
-            (hash ^ u64::from(byte)).wrapping_mul(0x0100_0000_01b3)
-        });
-    // The cast is lossless, because the number of partitions fits into 32 bits.
-    PartitionId::new((hash % partitions.max(1) as u64) as u32)
-}
-
 impl Core {
     /// Returns the partition of a group. Creates the internal topic if it does not exist.
-    async fn group_partition(&self, group: &GroupId) -> Result<PartitionId, BrokerError> {
-        let partitions = || {
-            let image = self.metadata.image();
-            let topic = image.topic_by_id(MetadataImage::OFFSETS_TOPIC_ID)?;
-            Some(topic.assignments.len())
-        };
-        let count = match partitions() {
-            Some(count) => count,
-            None => {
-                let create = Change::CreateOffsetsTopic(CreateOffsetsTopic {});
-                self.controller()?.change_and_wait(create, None).await?;
-                partitions().ok_or_else(not_coordinator_error)?
-            }
-        };
-        Ok(partition_of(group, count))
+    pub(crate) async fn group_partition(
+        &self,
+        group: &GroupId,
+    ) -> Result<PartitionId, BrokerError> {
+        Ok(self
+            .coordinator_partition(Coordinated::Group(group))
+            .await?
+            .partition)
     }
 
     /// Returns the node that coordinates a group.
@@ -57,28 +35,7 @@ impl Core {
         &self,
         group: &GroupId,
     ) -> Result<NodeAddress, BrokerError> {
-        let partition = self.group_partition(group).await?;
-        self.coordinator_of(partition).ok_or_else(|| {
-            let topic = MetadataImage::OFFSETS_TOPIC_ID;
-            if let Some(lost) = self.lost_quorum(PartitionKey { topic, partition }) {
-                let message = format!("group {group} has no coordinator: {lost}");
-                // The other nodes may be starting too.
-                let is_starting =
-                    self.groups.started.elapsed() < Controller::STARTUP_GRACE_PERIOD;
-                let reason = match is_starting {
-                    true => Reason::CoordinatorLoading,
-                    false => Reason::QuorumLost,
-                };
-                return BrokerError::new(reason, message);
-            }
-            BrokerError::new(
-                Reason::CoordinatorLoading,
-                format!(
-                    "partition {partition} of {}, which holds group {group}, has no known leader: retry shortly",
-                    MetadataImage::OFFSETS_TOPIC
-                ),
-            )
-        })
+        self.locate_coordinator(Coordinated::Group(group)).await
     }
 
     /// Like [`Core::find_coordinator`], but waits before it reports a lost quorum, because links
@@ -123,23 +80,6 @@ impl Core {
             tokio::time::sleep(Controller::QUORUM_POLL_INTERVAL).await;
         }
         Ok(())
-    }
-
-    /// Returns the leader of a partition of the internal topic, if it is known and reachable.
-    fn coordinator_of(&self, partition: PartitionId) -> Option<NodeAddress> {
-        let key = PartitionKey {
-            topic: MetadataImage::OFFSETS_TOPIC_ID,
-            partition,
-        };
-        let replica = self.table.replica(key);
-        let (leader, _) = self.leaders.newest(key, replica.as_ref())?;
-        let here = leader == self.node;
-        let serves = match here {
-            // A leader without a quorum does not direct clients to itself.
-            true => replica.is_some_and(|replica| replica.has_quorum()),
-            false => self.connected_nodes.borrow().contains(&leader),
-        };
-        self.node_addresses.address_of(leader).filter(|_| serves)
     }
 
     /// Runs an event on the coordinator of a group, if this node is the coordinator.
@@ -247,17 +187,8 @@ impl Core {
 
     /// Adds the address of the coordinator to a `NotCoordinator` error.
     fn with_coordinator_address(&self, error: BrokerError, partition: PartitionId) -> BrokerError {
-        let error = match error.reason {
-            Reason::NotCoordinator => BrokerError {
-                leader: self
-                    .coordinator_of(partition)
-                    .filter(|leader| leader.id != self.node),
-                ..error
-            },
-            _ => error,
-        };
         let topic = MetadataImage::OFFSETS_TOPIC_ID;
-        self.with_lost_quorum(error, PartitionKey { topic, partition })
+        self.with_coordinator(error, PartitionKey { topic, partition })
     }
 
     /// Checks that an offset is not past the end of a partition.
@@ -282,19 +213,6 @@ impl Core {
                 format!("offset {offset} is past the end of the partition, which is {end}"),
             )),
             _ => Ok(()),
-        }
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::{GroupId, partition_of};
-
-    #[test]
-    fn partition_of_a_group_is_stable() {
-        for (group, partition) in [("g", 6), ("orders", 12), ("ä", 2)] {
-            let found = partition_of(&GroupId::new(group).unwrap(), 16);
-            assert_eq!(found.get(), partition, "{group}");
         }
     }
 }

@@ -1,16 +1,19 @@
 //! Serves client requests independently of the client's protocol.
 
 mod access;
+mod coordinators;
 mod fetch;
 mod groups;
 mod lag;
 mod offsets;
+mod peers;
 mod produce;
 mod queue_admin;
 mod queues;
 mod quotas;
 mod rebalance;
 mod topics;
+mod transactions;
 
 use std::{
     collections::HashSet,
@@ -25,6 +28,7 @@ use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 
 pub(crate) use access::PROPAGATION_TIMEOUT;
+pub(crate) use coordinators::Coordinated;
 pub(crate) use fetch::FetchStream;
 pub use fetch::{Fetch, Fetched};
 pub(crate) use lag::{entries_behind, is_nearly_caught_up};
@@ -38,6 +42,7 @@ pub(crate) use quotas::{QuotaClient, Quotas};
 pub(crate) use rebalance::plan;
 pub use rebalance::{PlannedMove, RebalancePlan};
 pub use topics::{ClusterDescription, NodeDescription, NodeLoad, PartitionDescription};
+pub(crate) use transactions::TransactionsService;
 
 use crate::{
     access::Access,
@@ -49,7 +54,8 @@ use crate::{
     partitions::{PartitionTable, RunningReplica, TopicPartitions},
     queues::Queues,
     quorum::QuorumLost,
-    routing::{LeaderTable, NodeAddresses},
+    routing::{LeaderTable, NodeAddresses, PeerConnections},
+    transactions::Transactions,
 };
 
 /// The parts of a node that are needed to serve requests.
@@ -65,6 +71,8 @@ pub(crate) struct Core {
     /// The consumer groups that this node coordinates.
     pub(crate) groups: Arc<Groups>,
     pub(crate) queues: Arc<Queues>,
+    pub(crate) transactions: Arc<Transactions>,
+    pub(crate) peers: PeerConnections,
     /// The nodes to which a connection is established.
     pub(crate) connected_nodes: watch::Receiver<HashSet<NodeId>>,
     /// Empty until the node has loaded the cluster metadata.

@@ -1,11 +1,11 @@
 //! Looks up offsets by position, time or leader epoch.
 
-use quipu_model::{LeaderEpoch, Offset, PartitionId, TimestampMs};
-use quipu_storage::ReadError;
+use quipu_model::{Isolation, LeaderEpoch, Offset, PartitionId, TimestampMs};
 
 use super::Core;
 use crate::{
     error::{BrokerError, Reason},
+    isolation::LogEnds,
     metadata::internal_topic_error,
 };
 
@@ -14,7 +14,7 @@ use crate::{
 pub enum OffsetQuery {
     /// The log start offset.
     Earliest,
-    /// The high watermark.
+    /// The last stable offset, or the high watermark with [`Isolation::ReadUncommitted`].
     Latest,
     /// The offset of the first record with this timestamp or a later one.
     At(TimestampMs),
@@ -90,6 +90,7 @@ impl Core {
         topic: &str,
         partition: PartitionId,
         query: OffsetQuery,
+        isolation: Isolation,
     ) -> Result<ListedOffset, BrokerError> {
         let found = self.find(topic, partition)?;
         let partition = &found.running.partition;
@@ -104,27 +105,22 @@ impl Core {
             offset,
             timestamp: None,
         };
-        let unread = |error: ReadError| self.with_partition_name(partition.key(), error.into());
-        let latest = *partition.high_watermark().borrow();
-        Ok(match query {
-            OffsetQuery::Earliest => bare(partition.start_offset()),
-            OffsetQuery::Latest => bare(latest),
-            OffsetQuery::At(timestamp) => {
-                let record = partition.offset_for_timestamp(timestamp).await;
-                let record = record.map_err(unread)?;
-                record.map_or(bare(latest), |record| ListedOffset {
-                    offset: record.offset,
-                    timestamp: Some(record.timestamp),
-                })
-            }
-            OffsetQuery::MaxTimestamp => {
-                let record = partition.offset_of_max_timestamp().await.map_err(unread)?;
-                record.map_or(bare(latest), |record| ListedOffset {
-                    offset: record.offset,
-                    timestamp: Some(record.timestamp),
-                })
-            }
-        })
+        let latest = LogEnds::of(partition).readable(isolation);
+        let record = match query {
+            OffsetQuery::Earliest => return Ok(bare(partition.start_offset())),
+            OffsetQuery::Latest => return Ok(bare(latest)),
+            OffsetQuery::At(timestamp) => partition.offset_for_timestamp(timestamp).await,
+            OffsetQuery::MaxTimestamp => partition.offset_of_max_timestamp().await,
+        };
+        let record =
+            record.map_err(|error| self.with_partition_name(partition.key(), error.into()))?;
+        // The search also finds records that were committed while it ran.
+        let end = LogEnds::of(partition).readable(isolation);
+        let record = record.filter(|record| record.offset < end);
+        Ok(record.map_or(bare(latest), |record| ListedOffset {
+            offset: record.offset,
+            timestamp: Some(record.timestamp),
+        }))
     }
 
     /// Looks up the end of a leader epoch. Returns `None` if the epoch is newer than all known

@@ -3,8 +3,11 @@
 use std::{sync::Arc, time::Duration};
 
 use bytes::Bytes;
+use futures::FutureExt;
+use quipu_coordinator::transaction::TransactionVersion;
 use quipu_model::{
     Offset, PartitionId, PartitionKey, RecordBatch, TimestampMs, TimestampType, TopicConfig,
+    TransactionalId,
 };
 use quipu_replication::Acks;
 use tokio::time::Instant;
@@ -14,6 +17,7 @@ use crate::{
     error::{BrokerError, Reason},
     memory::MemoryPermit,
     metadata::internal_topic_error,
+    transactions::TransactionalProducer,
 };
 
 /// A produce request.
@@ -52,6 +56,7 @@ pub struct Prepared {
     core: Arc<Core>,
     found: RequestPartition,
     batch: RecordBatch,
+    producer: Option<TransactionalProducer>,
     acks: Acks,
     timeout: Duration,
     started: Instant,
@@ -78,6 +83,15 @@ impl Core {
     /// Returns an error if a check fails or the node has no memory for the request. Nothing was
     /// appended.
     pub(crate) fn prepare(self: &Arc<Self>, request: Produce<'_>) -> Result<Prepared, BrokerError> {
+        self.prepare_in(None, request)
+    }
+
+    /// Like [`Core::prepare`]. A batch must be transactional exactly if `transaction` is set.
+    pub(crate) fn prepare_in(
+        self: &Arc<Self>,
+        transaction: Option<(&TransactionalId, TransactionVersion)>,
+        request: Produce<'_>,
+    ) -> Result<Prepared, BrokerError> {
         let started = Instant::now();
         let found = self.find(request.topic, request.partition)?;
         let topic = &found.topic.topic;
@@ -104,16 +118,35 @@ impl Core {
             _ => Some(self.produce_memory.take(size)?),
         };
         let timeout = request.timeout.unwrap_or(Produce::DEFAULT_TIMEOUT);
+        let batch = request.payload.check(&topic.config, self.now())?;
         Ok(Prepared {
             core: Arc::clone(self),
-            batch: request.payload.check(&topic.config, self.now())?,
+            producer: transactional_producer(&batch, transaction)?,
+            batch,
             found,
-            acks: request.acks,
+            acks: transaction.map_or(request.acks, |_| Acks::All),
             timeout: timeout.min(Produce::MAX_TIMEOUT),
             started,
             _memory: memory,
         })
     }
+}
+
+fn transactional_producer(
+    batch: &RecordBatch,
+    transaction: Option<(&TransactionalId, TransactionVersion)>,
+) -> Result<Option<TransactionalProducer>, BrokerError> {
+    if batch.header().is_transactional() != transaction.is_some() {
+        return Err(BrokerError::new(
+            Reason::InvalidBatch,
+            "a transaction needs both a transactional id in the request and the transactional attribute in the batch: set both or neither",
+        ));
+    }
+    Ok(transaction.map(|(id, version)| TransactionalProducer {
+        id: id.clone(),
+        identity: batch.header().producer(),
+        version,
+    }))
 }
 
 impl Payload {
@@ -209,8 +242,24 @@ impl Prepared {
                 (self.batch.with_append_time(now), Some(now))
             }
         };
-        let result = partition.append(batch, self.acks, self.timeout).await;
-        match result {
+        let key = partition.key();
+        let result = match self.producer {
+            None => partition
+                .append(batch, self.acks, self.timeout)
+                .await
+                .map(Ok),
+            Some(producer) => {
+                let core = Arc::clone(&self.core);
+                // Boxed so that appends without a transaction keep a small future.
+                let register =
+                    async move { core.register_participant(&producer, key).boxed().await };
+                partition
+                    .append_transactional(batch, self.timeout, register)
+                    .boxed()
+                    .await
+            }
+        };
+        match result.unwrap_or_else(|error| Err(self.core.append_error(key, error))) {
             Ok(appended) => {
                 metrics.appended(self.acks, self.started.elapsed(), bytes, records);
                 Ok(Appended {
@@ -221,7 +270,6 @@ impl Prepared {
                 })
             }
             Err(error) => {
-                let error = self.core.append_error(partition.key(), error);
                 metrics.append_failed(error.reason);
                 Err(error)
             }

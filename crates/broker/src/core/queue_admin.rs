@@ -23,6 +23,7 @@ use tonic::{Request, Response, Status};
 use super::Core;
 use crate::{
     error::{BrokerError, NodeAddress, Outcome, Reason},
+    isolation::LogEnds,
     metadata::{Topic, queue_state_key},
     routing::connect,
 };
@@ -176,7 +177,11 @@ impl Core {
                 format!("the queue groups of {key} are being loaded: retry shortly"),
             )
         })?;
-        let (log_start, end) = (data.start_offset(), *data.high_watermark().borrow());
+        let end = LogEnds::of(&data).readable(self.group_config(group).isolation);
+        if matches!(action, QueueAction::Describe) {
+            self.skip_gaps(&data, &queue, group).await?;
+        }
+        let log_start = data.start_offset();
         let group = group.clone();
         let acting = queue.call(move |queues, now, effects: &mut Effects| {
             queues.log_start_moved(now, log_start, effects);

@@ -3,6 +3,7 @@
 mod acquire;
 mod batches;
 mod forward;
+mod gaps;
 mod leader;
 mod lifecycle;
 mod observe;
@@ -17,7 +18,7 @@ use quipu_coordinator::{
     group::{GroupId, MemberId},
     queue::{Acknowledgement, AcquireMode, Acquired, QueueError, SessionEnd},
 };
-use quipu_model::{Offset, PartitionId, PartitionKey, TopicId};
+use quipu_model::{Isolation, Offset, PartitionId, PartitionKey, TopicId};
 use quipu_proto::peer::v1::{CreateQueueState, change_request::Change};
 use quipu_replication::{AppendError, Partition};
 use tokio::time::Instant;
@@ -28,6 +29,7 @@ pub use self::{lifecycle::NewQueue, receiver::Taken};
 use super::{Core, RequestPartition};
 use crate::{
     error::{BrokerError, Outcome, Reason},
+    isolation::LogEnds,
     metadata::{GroupConfig, Topic, queue_state_key},
     queues::QueuePartition,
 };
@@ -100,6 +102,15 @@ struct LedQueue<'a> {
 impl LedQueue<'_> {
     fn high_watermark(&self) -> Offset {
         *self.data.high_watermark().borrow()
+    }
+
+    fn isolation(&self, group: &GroupId) -> Isolation {
+        self.core.group_config(group).isolation
+    }
+
+    /// Returns the offset at which a group stops.
+    fn readable_end(&self, group: &GroupId) -> Offset {
+        LogEnds::of(&self.data).readable(self.isolation(group))
     }
 
     fn progress(&self) -> QueueProgress {

@@ -56,6 +56,14 @@ impl From<Reason> for v1::ErrorReason {
             Reason::UnknownUser => Self::UnknownUser,
             Reason::UserAlreadyExists => Self::UserAlreadyExists,
             Reason::UpgradeRequired => Self::UpgradeRequired,
+            Reason::TransactionalIdForbidden => Self::TransactionalIdForbidden,
+            Reason::UnknownTransactionalId => Self::UnknownTransactionalId,
+            Reason::InvalidTransactionTimeout => Self::InvalidTransactionTimeout,
+            Reason::InvalidTransactionState => Self::InvalidTransactionState,
+            Reason::ConcurrentTransactions => Self::ConcurrentTransactions,
+            Reason::TransactionAborted => Self::TransactionAborted,
+            Reason::NotInTransaction => Self::NotInTransaction,
+            Reason::UnstableOffsets => Self::UnstableOffsets,
         }
     }
 }
@@ -109,6 +117,14 @@ impl From<v1::Error> for BrokerError {
             v1::ErrorReason::UnknownUser => Reason::UnknownUser,
             v1::ErrorReason::UserAlreadyExists => Reason::UserAlreadyExists,
             v1::ErrorReason::UpgradeRequired => Reason::UpgradeRequired,
+            v1::ErrorReason::TransactionalIdForbidden => Reason::TransactionalIdForbidden,
+            v1::ErrorReason::UnknownTransactionalId => Reason::UnknownTransactionalId,
+            v1::ErrorReason::InvalidTransactionTimeout => Reason::InvalidTransactionTimeout,
+            v1::ErrorReason::InvalidTransactionState => Reason::InvalidTransactionState,
+            v1::ErrorReason::ConcurrentTransactions => Reason::ConcurrentTransactions,
+            v1::ErrorReason::TransactionAborted => Reason::TransactionAborted,
+            v1::ErrorReason::NotInTransaction => Reason::NotInTransaction,
+            v1::ErrorReason::UnstableOffsets => Reason::UnstableOffsets,
             v1::ErrorReason::Internal | v1::ErrorReason::Unspecified => Reason::Internal,
         };
         let outcome = match error.outcome() {
@@ -134,11 +150,13 @@ fn code(reason: Reason) -> Code {
         | Reason::InvalidTimestamp
         | Reason::BatchTooLarge
         | Reason::InvalidTopicName
-        | Reason::InvalidConfig => Code::InvalidArgument,
+        | Reason::InvalidConfig
+        | Reason::InvalidTransactionTimeout => Code::InvalidArgument,
         Reason::UnknownTopic
         | Reason::UnknownPartition
         | Reason::UnknownGroup
-        | Reason::UnknownUser => Code::NotFound,
+        | Reason::UnknownUser
+        | Reason::UnknownTransactionalId => Code::NotFound,
         Reason::TopicAlreadyExists | Reason::DuplicateSequence | Reason::UserAlreadyExists => {
             Code::AlreadyExists
         }
@@ -156,7 +174,9 @@ fn code(reason: Reason) -> Code {
         | Reason::NotLocked
         | Reason::OtherCluster
         | Reason::SecurityDisabled
-        | Reason::UpgradeRequired => Code::FailedPrecondition,
+        | Reason::UpgradeRequired
+        | Reason::InvalidTransactionState => Code::FailedPrecondition,
+        Reason::TransactionAborted | Reason::NotInTransaction => Code::Aborted,
         Reason::DiskFull | Reason::Overloaded | Reason::GroupLimit | Reason::QueueFull => {
             Code::ResourceExhausted
         }
@@ -165,13 +185,16 @@ fn code(reason: Reason) -> Code {
         | Reason::StorageFailed
         | Reason::NotCoordinator
         | Reason::CoordinatorLoading
-        | Reason::QuorumLost => Code::Unavailable,
+        | Reason::QuorumLost
+        | Reason::ConcurrentTransactions
+        | Reason::UnstableOffsets => Code::Unavailable,
         Reason::PartitionDamaged => Code::DataLoss,
         Reason::TimedOut => Code::DeadlineExceeded,
         Reason::InternalTopic
         | Reason::TopicForbidden
         | Reason::GroupForbidden
-        | Reason::ClusterForbidden => Code::PermissionDenied,
+        | Reason::ClusterForbidden
+        | Reason::TransactionalIdForbidden => Code::PermissionDenied,
         Reason::Unauthenticated => Code::Unauthenticated,
         Reason::Internal => Code::Internal,
     }

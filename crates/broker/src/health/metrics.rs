@@ -103,6 +103,7 @@ impl HealthMetrics {
     /// Checks the node and updates the gauges.
     pub(crate) async fn update(&self, core: &Core) {
         self.update_lag(core);
+        core.transactions.update_metrics(&core.table).await;
         let difference_ms = core.clock.difference_ms();
         self.clock_difference.set(difference_ms as f64 / 1000.0);
         let problems = check_node(core).await.problems;

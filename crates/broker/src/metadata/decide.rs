@@ -33,9 +33,9 @@ const MAX_PARTITIONS: u32 = 10_000;
 const MAX_REPLICATION_FACTOR: usize = 9;
 /// The default replication factor of a topic, if there are enough nodes.
 const DEFAULT_REPLICATION_FACTOR: usize = 3;
-/// The number of partitions of `__consumer_offsets`. It must never change, because the hash of a
-/// group's name selects its partition.
-const OFFSETS_PARTITIONS: u32 = 16;
+/// The number of partitions of a coordinator's topic. It must never change, because the hash of a
+/// name selects its partition.
+const COORDINATOR_PARTITIONS: u32 = 16;
 
 type Decided = Result<Vec<Record>, BrokerError>;
 
@@ -64,7 +64,16 @@ fn decide_change(image: &MetadataImage, change: Change) -> Decided {
         Change::FinishReassignment(finish) => Ok(vec![finish_reassignment(finish)]),
         Change::DrainNode(drain) => drain_node(image, NodeId::new(drain.node_id)),
         Change::RemoveNode(remove) => remove_node(image, NodeId::new(remove.node_id)),
-        Change::CreateOffsetsTopic(_) => create_offsets_topic(image),
+        Change::CreateOffsetsTopic(_) => create_coordinator_topic(
+            image,
+            MetadataImage::OFFSETS_TOPIC,
+            MetadataImage::OFFSETS_TOPIC_ID,
+        ),
+        Change::CreateTransactionsTopic(_) => create_coordinator_topic(
+            image,
+            MetadataImage::TRANSACTIONS_TOPIC,
+            MetadataImage::TRANSACTIONS_TOPIC_ID,
+        ),
         Change::AlterQuota(alter) | Change::AlterUserQuota(alter) => {
             Ok(image.quotas.decide(alter)?.into_iter().collect())
         }
@@ -205,11 +214,10 @@ fn check_placement(
     places.collect()
 }
 
-/// Creates the topic `__consumer_offsets`. Fails until enough initial voters are registered, so
+/// Creates the topic of a coordinator. Fails until enough initial voters are registered, so
 /// that the topic gets the full number of replicas.
-fn create_offsets_topic(image: &MetadataImage) -> Decided {
-    let name = MetadataImage::OFFSETS_TOPIC;
-    if image.topic_by_id(MetadataImage::OFFSETS_TOPIC_ID).is_some() {
+fn create_coordinator_topic(image: &MetadataImage, name: &str, id: TopicId) -> Decided {
+    if image.topic_by_id(id).is_some() {
         return Ok(Vec::new());
     }
     check_formed(image, name, Reason::CoordinatorLoading)?;
@@ -217,10 +225,14 @@ fn create_offsets_topic(image: &MetadataImage) -> Decided {
     let factor = placement.node_count().clamp(1, DEFAULT_REPLICATION_FACTOR);
     Ok(vec![Record::TopicCreated(TopicCreated {
         name: name.to_owned(),
-        topic_id: MetadataImage::OFFSETS_TOPIC_ID.as_bytes().to_vec().into(),
-        partitions: place(&mut placement, OFFSETS_PARTITIONS, factor),
-        // Only the newest commit of each group and partition is needed.
-        config: HashMap::from([("cleanup.policy".to_owned(), "compact".to_owned())]),
+        topic_id: id.as_bytes().to_vec().into(),
+        partitions: place(&mut placement, COORDINATOR_PARTITIONS, factor),
+        // Only the newest record of each key is needed.
+        config: HashMap::from([
+            ("cleanup.policy".to_owned(), "compact".to_owned()),
+            // A new coordinator replays the segments that are not compacted yet.
+            ("segment.bytes".to_owned(), (16 << 20).to_string()),
+        ]),
         as_given: HashMap::new(),
     })])
 }

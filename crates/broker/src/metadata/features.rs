@@ -7,11 +7,16 @@
 use quipu_proto::internal::v1::metadata_record::Record;
 
 /// The level of this version. Increase it for each new kind of record.
-pub(crate) const FEATURE_LEVEL: u32 = 1;
+pub(crate) const FEATURE_LEVEL: u32 = 2;
+/// The level from which a replica tracks transactions.
+pub(crate) const TRANSACTIONS_LEVEL: u32 = 2;
+/// No transaction can begin before this topic exists, so its record has their level.
+pub(super) const TRANSACTIONS_TOPIC: &str = "__transaction_state";
 
 /// Returns the lowest level that knows a record.
 pub(super) fn level_of(record: &Record) -> u32 {
     match record {
+        Record::TopicCreated(topic) if topic.name == TRANSACTIONS_TOPIC => TRANSACTIONS_LEVEL,
         Record::Node(_)
         | Record::TopicCreated(_)
         | Record::TopicConfigChanged(_)

@@ -172,6 +172,12 @@ impl MetadataImage {
     pub(crate) const OFFSETS_TOPIC_ID: TopicId =
         TopicId::from_bytes([0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 2]);
 
+    /// The name of the topic that stores the state of transactions.
+    pub(crate) const TRANSACTIONS_TOPIC: &'static str = super::features::TRANSACTIONS_TOPIC;
+    /// The id of `__transaction_state`, which is the same in every cluster.
+    pub(crate) const TRANSACTIONS_TOPIC_ID: TopicId =
+        TopicId::from_bytes([0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 3]);
+
     /// Creates the image before the first record. It contains only the metadata topic.
     pub(crate) fn empty(metadata_voters: &[NodeId]) -> Self {
         let topic = Arc::new(Topic::cluster_metadata(metadata_voters));

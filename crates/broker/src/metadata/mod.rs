@@ -26,7 +26,7 @@ pub(crate) use balance::{Move, plan_moves};
 pub use controller::NewTopic;
 pub(crate) use controller::{Controller, ControllerChannel};
 pub(crate) use decide::{default_replication_factor, internal_topic_error, validate_change};
-pub(crate) use features::FEATURE_LEVEL;
+pub(crate) use features::{FEATURE_LEVEL, TRANSACTIONS_LEVEL};
 pub(crate) use group_configs::{
     DeadLetterTarget, DeliveryOrder, SCHEDULER_GROUP, queue_setting, queue_topics,
 };

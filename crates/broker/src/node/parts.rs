@@ -10,6 +10,7 @@ use quipu_coordinator::group::{Limits, MemberMemory};
 use quipu_model::NodeId;
 use quipu_proto::peer::v1::{
     controller_server::ControllerServer, health_server::HealthServer, queues_server::QueuesServer,
+    transactions_server::TransactionsServer,
 };
 use quipu_replication::Replicator;
 use quipu_storage::Store;
@@ -26,7 +27,7 @@ use crate::{
     access::Access,
     cluster::{ControllerService, NodeHost},
     config::{BrokerConfig, Enforcement},
-    core::{Core, QueuesService, Quotas},
+    core::{Core, QueuesService, Quotas, TransactionsService},
     error::NodeFailure,
     groups::Groups,
     health::HealthService,
@@ -35,8 +36,9 @@ use crate::{
     metrics::Metrics,
     partitions::PartitionTable,
     queues::Queues,
-    routing::{LeaderTable, NodeAddresses},
+    routing::{LeaderTable, NodeAddresses, PeerConnections},
     startup::BootstrapConfig,
+    transactions::Transactions,
 };
 
 /// The parts that the core and the host share. The core serves clients, and the host serves other
@@ -100,6 +102,12 @@ impl Parts<'_> {
             leaders,
             groups: Arc::new(groups),
             queues: Arc::new(queues),
+            transactions: Arc::new(Transactions::new(
+                config.node_id,
+                Arc::clone(clock) as _,
+                registry,
+            )),
+            peers: PeerConnections::default(),
             node_addresses,
             connected_nodes: self.connected_nodes.subscribe(),
             controller: OnceLock::new(),
@@ -182,6 +190,9 @@ pub(super) fn grpc_server(
     let queues = QueuesServer::new(QueuesService {
         core: Arc::clone(core),
     });
+    let transactions = TransactionsServer::new(TransactionsService {
+        core: Arc::clone(core),
+    });
     let health = HealthServer::new(HealthService {
         core: Arc::clone(core),
     });
@@ -196,6 +207,7 @@ pub(super) fn grpc_server(
     )
     .add_node_service(controller.max_decoding_message_size(MAX_ADMIN_MESSAGE_BYTES))
     .add_node_service(queues.max_decoding_message_size(MAX_MESSAGE_BYTES))
+    .add_node_service(transactions)
     .add_node_service(health)
 }
 

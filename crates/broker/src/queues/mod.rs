@@ -12,7 +12,6 @@ mod messages;
 mod metrics;
 mod pages;
 mod partition;
-mod peers;
 pub(crate) mod scheduled;
 mod standalone;
 mod upkeep;
@@ -49,8 +48,7 @@ pub(crate) use self::{
     wire::decode_pending,
 };
 use self::{
-    leadership::LeadershipFollower, metrics::QueueMetrics, pages::PageCache,
-    peers::PeerConnections, upkeep::Upkeep,
+    leadership::LeadershipFollower, metrics::QueueMetrics, pages::PageCache, upkeep::Upkeep,
 };
 pub use self::{
     messages::{
@@ -88,7 +86,6 @@ pub(crate) struct Queues {
     started: Instant,
     pub(crate) limits: QueueLimits,
     pub(crate) pages: PageCache,
-    pub(crate) peers: PeerConnections,
     pub(crate) waits: Mutex<HashMap<PartitionKey, SharedWait>>,
     pub(crate) metrics: QueueMetrics,
 }
@@ -127,7 +124,7 @@ impl Queues {
                 ..QueueLimits::default()
             },
             pages: PageCache::new(config.memory_bytes / 8),
-            peers: PeerConnections::default(),
+
             waits: Mutex::default(),
             metrics: QueueMetrics::new(registry),
         }

@@ -9,16 +9,21 @@ use bytes::{Bytes, BytesMut};
 use parking_lot::Mutex;
 use quipu_coordinator::queue::{OffsetRange, push_range};
 use quipu_model::{
-    Offset, PartitionKey,
+    Isolation, Offset, PartitionKey,
     batch::{Compression, Record, RecordBatch, RecordHeader, split_batches},
 };
 use quipu_replication::Partition;
 use tokio::sync::Semaphore;
 
-use crate::error::BrokerError;
+use crate::{
+    error::BrokerError,
+    isolation::{LogEnds, read_stored, visible_batches},
+};
 
 /// The size of a read from the log. The first batch is read whatever its size.
 const READ_BYTES: usize = 32 << 10;
+/// The maximum number of reads for a page that begins with markers or aborted records.
+const MAX_READS: usize = 128;
 /// The size at which a page ends, even within a batch.
 const MAX_PAGE_BYTES: usize = 2 << 20;
 
@@ -35,7 +40,7 @@ pub(crate) fn record_bytes(record: &Record) -> usize {
     size_of::<Record>() + length(&record.key) + length(&record.value) + headers.sum::<usize>()
 }
 
-/// All records of a range of offsets.
+/// All records of a range of offsets that are visible with one isolation level.
 #[derive(Debug)]
 struct Page {
     range: OffsetRange,
@@ -47,46 +52,67 @@ impl Page {
     /// The approximate memory of an empty page in the cache.
     const OVERHEAD_BYTES: usize = 256;
 
-    async fn read(partition: &Partition, from: Offset) -> Result<Self, BrokerError> {
-        let batches = split_batches(partition.read(from, READ_BYTES).await?.bytes);
+    async fn read(
+        partition: &Partition,
+        isolation: Isolation,
+        from: Offset,
+    ) -> Result<Self, BrokerError> {
+        let ends = LogEnds::of(partition);
+        let (mut range, mut bytes) = (OffsetRange::new(from, from), Bytes::new());
+        for _ in 0..MAX_READS {
+            let (stored, aborted) =
+                read_stored(partition, range.end, READ_BYTES, isolation, ends).await?;
+            let visible = visible_batches(stored, aborted);
+            (range.end, bytes) = (visible.next_offset, visible.bytes);
+            if !bytes.is_empty() || range.end >= ends.readable(isolation) {
+                break;
+            }
+        }
+        let batches = split_batches(bytes);
         let batches = batches.collect::<Result<Vec<_>, _>>()?;
         if batches
             .iter()
             .all(|batch| batch.header().compression() == Compression::None)
         {
-            return Self::decode(batches, from);
+            return Self::decode(batches, range);
         }
         let permit = DECOMPRESSION_PERMITS.acquire().await;
         let decoding = tokio::task::spawn_blocking(move || {
             let _permit = permit;
-            Self::decode(batches, from)
+            Self::decode(batches, range)
         });
         decoding.await.map_err(|_| BrokerError::shutting_down())?
     }
 
-    fn decode(batches: Vec<RecordBatch>, from: Offset) -> Result<Self, BrokerError> {
+    fn decode(batches: Vec<RecordBatch>, range: OffsetRange) -> Result<Self, BrokerError> {
         let mut page = Self {
-            range: OffsetRange::new(from, from),
+            range,
             records: Vec::new(),
             bytes: Self::OVERHEAD_BYTES,
         };
         'batches: for batch in batches {
-            for record in batch.records()?.filter(|_| !batch.header().is_control()) {
+            for record in batch.records()? {
                 let mut record = record?;
                 if page.bytes >= MAX_PAGE_BYTES {
                     page.range.end = record.offset;
                     break 'batches;
                 }
-                if record.offset >= from {
+                if record.offset >= range.first {
                     record.headers.shrink_to_fit();
                     page.bytes += record_bytes(&record);
                     page.records.push(record);
                 }
             }
-            page.range.end = batch.header().next_offset().max(from);
         }
         page.detach();
         Ok(page)
+    }
+
+    /// Returns the records at or after an offset.
+    fn records_from(&self, offset: Offset) -> &[Record] {
+        &self.records[self
+            .records
+            .partition_point(|record| record.offset < offset)..]
     }
 
     /// Copies the contents of the records. They would otherwise keep a deleted segment on disk, or
@@ -116,7 +142,8 @@ impl Page {
 /// The records of the first part of the requested ranges.
 #[derive(Debug, Default)]
 pub(crate) struct DecodedRecords {
-    /// The offsets that were read. Some may have no record.
+    /// The offsets that were read. Some may have no record. The last range can extend past the
+    /// requested ones, over offsets without a record.
     pub(crate) ranges: Vec<OffsetRange>,
     pub(crate) records: Vec<Record>,
 }
@@ -128,10 +155,26 @@ pub(crate) struct PageCache {
     pages: Mutex<Pages>,
 }
 
+/// A partition as the readers with one isolation level see it.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+struct View {
+    partition: PartitionKey,
+    skips_aborted: bool,
+}
+
+impl View {
+    fn new(partition: &Partition, isolation: Isolation) -> Self {
+        Self {
+            partition: partition.key(),
+            skips_aborted: isolation == Isolation::ReadCommitted,
+        }
+    }
+}
+
 #[derive(Debug, Default)]
 struct Pages {
-    by_offset: BTreeMap<(PartitionKey, Offset), Arc<Page>>,
-    by_age: VecDeque<(PartitionKey, Offset)>,
+    by_offset: BTreeMap<(View, Offset), Arc<Page>>,
+    by_age: VecDeque<(View, Offset)>,
     bytes: usize,
 }
 
@@ -151,6 +194,7 @@ impl PageCache {
     pub(crate) async fn read(
         &self,
         partition: &Partition,
+        isolation: Isolation,
         wanted: &[OffsetRange],
         max_bytes: usize,
     ) -> Result<DecodedRecords, BrokerError> {
@@ -158,7 +202,7 @@ impl PageCache {
         let mut last = Offset::ZERO;
         for mut rest in wanted.iter().copied() {
             while !rest.is_empty() {
-                let page = self.page(partition, rest.first).await?;
+                let page = self.page(partition, isolation, rest.first).await?;
                 let mut part = page.range.intersection(rest);
                 // A record keeps its whole page in memory, so scattered records count more.
                 pages +=
@@ -166,10 +210,8 @@ impl PageCache {
                 if part.is_empty() || pages / 8 > max_bytes && !read.records.is_empty() {
                     return Ok(read);
                 }
-                let first = page
-                    .records
-                    .partition_point(|record| record.offset < part.first);
-                for record in page.records[first..]
+                for record in page
+                    .records_from(part.first)
                     .iter()
                     .take_while(|record| record.offset < rest.end)
                 {
@@ -181,6 +223,11 @@ impl PageCache {
                     }
                     read.records.push(record.clone());
                 }
+                if wanted.last().is_some_and(|last| last.end == part.end) {
+                    // A group then passes a gap at once, and a marker with the record before it.
+                    let next = page.records_from(part.end).first();
+                    part.end = next.map_or(page.range.end, |record| record.offset);
+                }
                 push_range(&mut read.ranges, part);
                 rest.first = part.end;
             }
@@ -188,7 +235,8 @@ impl PageCache {
         Ok(read)
     }
 
-    /// Returns the record at an offset, or `None` if compaction has removed it.
+    /// Returns the record at an offset, even if its transaction is open or aborted. Returns `None`
+    /// if compaction has removed it.
     ///
     /// # Errors
     /// Returns an error if the log cannot be read.
@@ -197,15 +245,19 @@ impl PageCache {
         partition: &Partition,
         offset: Offset,
     ) -> Result<Option<Record>, BrokerError> {
-        Ok(self
-            .read(partition, &[offset.into()], 0)
-            .await?
-            .records
-            .pop())
+        // Most groups read committed records, so that page is probably in the cache.
+        for isolation in [Isolation::ReadCommitted, Isolation::ReadUncommitted] {
+            let mut read = self.read(partition, isolation, &[offset.into()], 0).await?;
+            if let Some(record) = read.records.pop() {
+                return Ok(Some(record));
+            }
+        }
+        Ok(None)
     }
 
     /// Removes the pages that end within a range.
-    pub(crate) fn evict(&self, key: PartitionKey, range: OffsetRange) {
+    pub(crate) fn evict(&self, partition: &Partition, isolation: Isolation, range: OffsetRange) {
+        let key = View::new(partition, isolation);
         let Pages {
             by_offset,
             by_age,
@@ -226,8 +278,13 @@ impl PageCache {
     }
 
     /// Returns a page that contains an offset, or an empty page at the end of the log.
-    async fn page(&self, partition: &Partition, offset: Offset) -> Result<Arc<Page>, BrokerError> {
-        let key = partition.key();
+    async fn page(
+        &self,
+        partition: &Partition,
+        isolation: Isolation,
+        offset: Offset,
+    ) -> Result<Arc<Page>, BrokerError> {
+        let key = View::new(partition, isolation);
         if let Some((_, page)) = self
             .pages
             .lock()
@@ -238,7 +295,7 @@ impl PageCache {
         {
             return Ok(Arc::clone(page));
         }
-        let page = Arc::new(Page::read(partition, offset).await?);
+        let page = Arc::new(Page::read(partition, isolation, offset).await?);
         let mut pages = self.pages.lock();
         if !page.range.is_empty() && !pages.by_offset.contains_key(&(key, offset)) {
             pages.by_offset.insert((key, offset), Arc::clone(&page));

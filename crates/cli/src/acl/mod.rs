@@ -27,6 +27,7 @@ enum AclCommand {
 Examples:
   quipu acl allow billing --read --write --topic 'orders.*'
   quipu acl allow billing --read --group billing
+  quipu acl allow billing --write --transactional-id 'billing-*'
   quipu acl allow Role:monitoring --describe --cluster")]
     Allow(Request),
     /// Deny operations, even if other ACLs allow them

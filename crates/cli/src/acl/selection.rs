@@ -31,7 +31,7 @@ struct Operations {
     /// Consume from a topic, or be a member of a group
     #[arg(long)]
     read: bool,
-    /// Produce to a topic
+    /// Produce to a topic, or use a transactional id
     #[arg(long)]
     write: bool,
     /// Create a topic
@@ -86,6 +86,9 @@ struct Resources {
     /// A group, 'PREFIX*' or '*'. The option can be repeated
     #[arg(long, value_name = "NAME")]
     group: Vec<String>,
+    /// A transactional id, 'PREFIX*' or '*'. The option can be repeated
+    #[arg(long, value_name = "ID")]
+    transactional_id: Vec<String>,
     /// The cluster
     #[arg(long)]
     cluster: bool,
@@ -95,7 +98,9 @@ impl Resources {
     fn selected(&self) -> impl Iterator<Item = (ResourceType, &str)> {
         let topics = self.topic.iter().map(|name| (ResourceType::Topic, &**name));
         let groups = self.group.iter().map(|name| (ResourceType::Group, &**name));
-        topics.chain(groups).chain(
+        let ids = self.transactional_id.iter();
+        let ids = ids.map(|id| (ResourceType::TransactionalId, &**id));
+        topics.chain(groups).chain(ids).chain(
             self.cluster
                 .then_some((ResourceType::Cluster, CLUSTER_NAME)),
         )

@@ -63,7 +63,7 @@ pub(crate) async fn run(args: BenchConsumeArgs) -> Result<()> {
 
 /// Reads the assigned partitions. Returns the number of records and the bytes of their keys and
 /// values.
-async fn consume(
+pub(super) async fn consume(
     connect: ConnectArgs,
     assignments: Vec<Assignment>,
     max_records: Option<u64>,

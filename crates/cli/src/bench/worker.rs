@@ -7,13 +7,16 @@ use std::sync::{
 
 use anyhow::{Result, bail};
 use clap::Args;
-use quipu_client::{OffsetSpec, Queue, Work, Worker, WorkerConfig};
+use quipu_client::{Assignment, EndOffset, Queue, StartOffset, Work, Worker, WorkerConfig};
 use tokio::{
     sync::Notify,
     time::{Duration, Instant, timeout},
 };
 
-use super::report::{self, Throughput};
+use super::{
+    consume::consume,
+    report::{self, Throughput},
+};
 use crate::connect::ConnectArgs;
 
 /// The run fails if no record arrives for this time.
@@ -57,12 +60,12 @@ pub(crate) async fn run(args: BenchWorkerArgs) -> Result<()> {
     let client = args.connect.connect().await?;
     let admin = client.admin();
     let partitions = admin.describe_topic(&args.topic).await?.partitions.len();
-    let mut goal = 0;
-    for partition in (0..).take(partitions) {
-        let earliest = admin.list_offset(&args.topic, partition, OffsetSpec::Earliest);
-        let latest = admin.list_offset(&args.topic, partition, OffsetSpec::Latest);
-        goal += latest.await?.offset.since(earliest.await?.offset);
-    }
+    // Offsets do not give the number of records, because markers and aborted records have them too.
+    let whole = |partition| {
+        Assignment::new(&args.topic, partition, StartOffset::Earliest).until(EndOffset::Latest)
+    };
+    let assignments = (0..).take(partitions).map(whole).collect();
+    let (goal, _) = consume(args.connect.clone(), assignments, None).await?;
     let count = Arc::new(Count {
         goal,
         ..Count::default()

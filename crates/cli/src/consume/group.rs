@@ -4,7 +4,7 @@ use std::{collections::HashMap, pin::pin, time::Duration};
 
 use anyhow::Result;
 use futures::FutureExt;
-use quipu_client::{Client, GroupConfig, GroupConsumer, GroupDescription, Offset, OffsetSpec};
+use quipu_client::{Client, GroupConfig, GroupConsumer, GroupDescription, Offset};
 
 use super::{ConsumeArgs, start};
 use crate::{
@@ -30,6 +30,7 @@ pub(super) async fn run(
     };
     let mut consumer = client.group_consumer(GroupConfig {
         start: start(args.from),
+        consumer: args.consumer_config(),
         ..GroupConfig::new(group, args.topic.as_str())
     })?;
     let read = read(args, client, group, &mut consumer, ends, out, stop).await;
@@ -53,8 +54,7 @@ async fn ends(args: &ConsumeArgs, client: &Client) -> Result<HashMap<u32, Offset
     let known = admin.describe_topic(&args.topic).await?.partitions.len();
     let mut ends = HashMap::new();
     for partition in (0..).take(known) {
-        let end = admin.list_offset(&args.topic, partition, OffsetSpec::Latest);
-        ends.insert(partition, end.await?.offset);
+        ends.insert(partition, args.readable_end(&admin, partition).await?);
     }
     Ok(ends)
 }
@@ -90,8 +90,7 @@ async fn read(
         };
         let count =
             usize::try_from(left).map_or(chunk.records.len(), |left| left.min(chunk.records.len()));
-        let (Some(first), Some(last)) = (chunk.records.first(), chunk.records[..count].last())
-        else {
+        let Some(first) = chunk.records.first() else {
             continue;
         };
         // Records count as processed only after they are written. If the write fails, the group
@@ -99,7 +98,11 @@ async fn read(
         consumer.mark_processed(&chunk.topic, chunk.partition, first.offset);
         out.print(&chunk, count)?;
         out.flush()?;
-        consumer.mark_processed(&chunk.topic, chunk.partition, last.offset.plus(1));
+        // The position lies after the markers that follow the batch, so they do not count as lag.
+        let unprinted = chunk.records.get(count).map(|record| record.offset);
+        if let Some(next) = unprinted.or_else(|| consumer.position(&chunk.topic, chunk.partition)) {
+            consumer.mark_processed(&chunk.topic, chunk.partition, next);
+        }
         left -= count as u64;
     }
     Ok(())

@@ -2,14 +2,13 @@
 
 use std::{
     cmp::Reverse,
-    collections::BinaryHeap,
+    collections::{BTreeMap, BinaryHeap},
     io::{Write, stdout},
 };
 
 use anyhow::Result;
 use quipu_client::{
-    Assignment, Client, ConsumerBatch, ConsumerConfig, EndOffset, Offset, OffsetSpec, StartOffset,
-    TimestampMs,
+    Assignment, Client, ConsumerBatch, EndOffset, Offset, OffsetSpec, StartOffset, TimestampMs,
 };
 
 use super::ConsumeArgs;
@@ -36,8 +35,9 @@ impl NewestRecords {
     fn add(&mut self, chunk: &ConsumerBatch) -> Result<()> {
         for record in &chunk.records {
             if self.lines.len() == self.count {
+                let order = (record.timestamp, chunk.partition, record.offset);
                 match self.lines.peek() {
-                    Some(Reverse(oldest)) if oldest.timestamp <= record.timestamp => {
+                    Some(Reverse(it)) if (it.timestamp, it.partition, it.offset) < order => {
                         self.lines.pop()
                     }
                     _ => continue,
@@ -57,6 +57,45 @@ impl NewestRecords {
     }
 }
 
+/// The search for the last records of a partition. It reads backwards in growing steps, because
+/// markers, aborted transactions and compaction leave offsets without records.
+struct Search {
+    earliest: Offset,
+    /// The offset from which the partition has been read.
+    start: Offset,
+    found: usize,
+}
+
+async fn search(
+    args: &ConsumeArgs,
+    client: &Client,
+    mut searches: BTreeMap<u32, Search>,
+    newest: &mut NewestRecords,
+) -> Result<()> {
+    let mut step = newest.count as u64;
+    while !searches.is_empty() {
+        let mut assignments = Vec::new();
+        for (partition, search) in &mut searches {
+            let end = search.start;
+            search.start = Offset::new(end.get().saturating_sub(step)).max(search.earliest);
+            let start = StartOffset::Offset(search.start);
+            let assignment = Assignment::new(&args.topic, *partition, start);
+            assignments.push(assignment.until(EndOffset::Offset(end)));
+        }
+        let mut consumer = client.consumer(args.consumer_config());
+        consumer.assign(assignments).await?;
+        while let Some(chunk) = consumer.next_batch().await.transpose()? {
+            newest.add(&chunk)?;
+            if let Some(search) = searches.get_mut(&chunk.partition) {
+                search.found += chunk.records.len();
+            }
+        }
+        searches.retain(|_, search| search.found < newest.count && search.start > search.earliest);
+        step = step.saturating_mul(2);
+    }
+    Ok(())
+}
+
 /// Prints the last records of all partitions, sorted by timestamp. Returns the end offset of each
 /// partition.
 pub(super) async fn print(
@@ -67,26 +106,23 @@ pub(super) async fn print(
     printer: Printer,
 ) -> Result<Vec<(u32, Offset)>> {
     let admin = client.admin();
-    let (mut ends, mut assignments) = (Vec::new(), Vec::new());
+    let (mut ends, mut searches) = (Vec::new(), BTreeMap::new());
     for partition in partitions {
-        let at = |at| admin.list_offset(&args.topic, *partition, at);
-        let earliest = at(OffsetSpec::Earliest).await?.offset;
-        let end = at(OffsetSpec::Latest).await?.offset;
-        let start = Offset::new(end.get().saturating_sub(count as u64)).max(earliest);
-        ends.push((*partition, end));
-        let assignment = Assignment::new(&args.topic, *partition, StartOffset::Offset(start));
-        assignments.push(assignment.until(EndOffset::Offset(end)));
+        let earliest = admin.list_offset(&args.topic, *partition, OffsetSpec::Earliest);
+        let search = Search {
+            earliest: earliest.await?.offset,
+            start: args.readable_end(&admin, *partition).await?,
+            found: 0,
+        };
+        ends.push((*partition, search.start));
+        searches.insert(*partition, search);
     }
     let mut newest = NewestRecords {
         count,
         printer,
         lines: BinaryHeap::new(),
     };
-    let mut consumer = client.consumer(ConsumerConfig::default());
-    consumer.assign(assignments).await?;
-    while let Some(chunk) = consumer.next_batch().await {
-        newest.add(&chunk?)?;
-    }
+    search(args, client, searches, &mut newest).await?;
     let mut out = stdout().lock();
     // The heap contains reversed lines, so its ascending order is from the newest to the oldest.
     for Reverse(line) in newest.lines.into_sorted_vec().into_iter().rev() {

@@ -133,11 +133,12 @@ async fn new_offsets(admin: &Admin, args: &ResetArgs) -> Result<Vec<GroupOffset>
         let at = |at| admin.list_offset(&topic, partition, at);
         let offset = match (args.to, args.shift_by) {
             (Some(PositionArg::Earliest), _) => at(OffsetSpec::Earliest).await?.offset,
-            (Some(PositionArg::Latest), _) => at(OffsetSpec::Latest).await?.offset,
+            // At the high watermark, the group would receive only a part of an open transaction.
+            (Some(PositionArg::Latest), _) => at(OffsetSpec::LastStable).await?.offset,
             (Some(PositionArg::Offset(offset)), _) => offset,
             (Some(PositionArg::Time(time)), _) => at(OffsetSpec::Timestamp(time)).await?.offset,
             (Some(PositionArg::FromEnd(records)), _) => {
-                let end = at(OffsetSpec::Latest).await?.offset;
+                let end = at(OffsetSpec::LastStable).await?.offset;
                 Offset::new(end.get().saturating_sub(records))
             }
             (None, Some(records)) => {

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use quipu_model::{Offset, TimestampMs, TopicConfig};
+use quipu_model::{Isolation, Offset, TimestampMs, TopicConfig};
 
 use crate::{Result, error::Error};
 
@@ -100,6 +100,11 @@ pub struct ConsumerConfig {
     /// What to do if the partition does not contain the next offset.
     /// Default: [`OffsetReset::Fail`].
     pub offset_reset: OffsetReset,
+    /// Which records of transactions the consumer returns. Default: [`Isolation::ReadCommitted`].
+    ///
+    /// By default, a partition ends before its oldest open transaction. This also applies to
+    /// positions such as [`StartOffset::Latest`] and [`EndOffset::Latest`].
+    pub isolation: Isolation,
     /// The delay before the first attempt to reconnect. It doubles with each further one.
     /// Default: 20 ms.
     pub retry_backoff: Duration,
@@ -116,6 +121,7 @@ impl Default for ConsumerConfig {
             fetch_max_bytes: 1 << 20,
             prefetch: 2,
             offset_reset: OffsetReset::Fail,
+            isolation: Isolation::ReadCommitted,
             retry_backoff: Duration::from_millis(20),
             retry_backoff_max: Duration::from_secs(1),
         }

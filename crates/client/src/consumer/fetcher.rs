@@ -14,7 +14,7 @@ use tokio::{
 use super::{ConsumerConfig, OffsetReset};
 use crate::{
     OffsetSpec, Result,
-    admin::list_offset,
+    admin::{isolation_to_proto, list_offset},
     backoff::backoff,
     broker_channel::BrokerChannel,
     cluster::{Cluster, log_client},
@@ -40,7 +40,8 @@ pub(super) type ConnectionPool = Mutex<HashMap<Box<str>, Vec<Arc<BrokerChannel>>
 /// A message from a fetcher to its consumer.
 #[derive(Debug)]
 pub(super) enum FetchEvent {
-    Batches(Vec<RecordBatch>),
+    /// All batches before this offset. There are none if the broker skipped all of them.
+    Batches(Vec<RecordBatch>, Offset),
     /// The position was out of range. Reading continues at this offset.
     PositionReset(Offset),
 }
@@ -160,6 +161,7 @@ impl Fetcher {
             offset: self.position.get(),
             max_bytes: self.config.fetch_max_bytes,
             end_offset: self.end.map(Offset::get),
+            isolation: isolation_to_proto(self.config.isolation).into(),
         };
         let channel = self.channel(&address)?;
         let mut client = log_client(BrokerChannel::clone(&channel));
@@ -182,9 +184,10 @@ impl Fetcher {
                 });
             };
             let throttle = Duration::from_millis(message.throttle_time_ms.into());
+            let before = self.position;
             let fetched = self.decode_batches(message)?;
-            if !fetched.is_empty() {
-                let fetched = Ok(FetchEvent::Batches(fetched));
+            if self.position > before {
+                let fetched = Ok(FetchEvent::Batches(fetched, self.position));
                 match batches.send_timeout(fetched, MAX_STALL).await {
                     Ok(()) => {}
                     Err(SendTimeoutError::Timeout(fetched)) => {
@@ -239,6 +242,9 @@ impl Fetcher {
                 fetched.push(batch);
             }
         }
+        if let Some(next) = message.next_offset {
+            self.position = self.position.max(Offset::new(next));
+        }
         Ok(fetched)
     }
 
@@ -253,7 +259,8 @@ impl Fetcher {
             OffsetReset::Earliest => OffsetSpec::Earliest,
             OffsetReset::Latest => OffsetSpec::Latest,
         };
-        let found = list_offset(&self.cluster, &self.topic, self.partition, at).await;
+        let isolation = self.config.isolation;
+        let found = list_offset(&self.cluster, &self.topic, self.partition, at, isolation).await;
         match found {
             Ok(found) => {
                 tracing::warn!(

@@ -6,10 +6,11 @@
 
 mod config;
 mod fetcher;
+mod partition;
 
 use std::{
-    collections::VecDeque,
     future::poll_fn,
+    ops::Range,
     pin::Pin,
     sync::Arc,
     task::{Context, Poll},
@@ -18,17 +19,17 @@ use std::{
 use bytes::Bytes;
 use futures::Stream;
 use quipu_model::{
-    Offset, RecordBatch, TimestampMs,
+    Isolation, Offset, TimestampMs,
     batch::{Record as StoredRecord, RecordHeader},
 };
-use tokio::{sync::mpsc, task::JoinHandle};
+use tokio::sync::mpsc;
 
 pub use self::config::{Assignment, ConsumerConfig, EndOffset, OffsetReset, StartOffset};
-use self::fetcher::{ConnectionPool, FetchEvent, Fetcher};
+use self::{
+    fetcher::{ConnectionPool, Fetcher},
+    partition::{AssignedPartition, FetchTask},
+};
 use crate::{OffsetSpec, Result, admin::list_offset, cluster::Cluster, error::Error};
-
-/// The maximum number of records for which memory is allocated before they are decoded.
-const MAX_PREALLOCATED_RECORDS: usize = 4096;
 
 /// A record that was read from a partition.
 ///
@@ -92,6 +93,10 @@ pub struct Consumer {
     next_partition: usize,
     /// The rest of the batch from which the stream returns single records.
     current: Option<CurrentBatch>,
+    /// The index of the partition from which records were returned last.
+    last_read: usize,
+    /// Whether a partition has skipped offsets. This avoids a search for each record.
+    has_skipped: bool,
 }
 
 #[derive(Debug)]
@@ -99,31 +104,6 @@ struct CurrentBatch {
     /// The index in the assigned partitions.
     at: usize,
     records: std::vec::IntoIter<StoredRecord>,
-}
-
-#[derive(Debug)]
-struct AssignedPartition {
-    topic: Arc<str>,
-    partition: u32,
-    /// The offset of the next record to return.
-    position: Offset,
-    end: Option<Offset>,
-    paused: bool,
-    /// `None` while paused, and after the end is reached.
-    fetch_task: Option<FetchTask>,
-    batches: VecDeque<RecordBatch>,
-}
-
-#[derive(Debug)]
-struct FetchTask {
-    messages: mpsc::Receiver<Result<FetchEvent>>,
-    task: JoinHandle<()>,
-}
-
-impl Drop for FetchTask {
-    fn drop(&mut self) {
-        self.task.abort();
-    }
 }
 
 impl Consumer {
@@ -136,6 +116,8 @@ impl Consumer {
             partitions: Vec::new(),
             next_partition: 0,
             current: None,
+            last_read: 0,
+            has_skipped: false,
         }
     }
 
@@ -173,17 +155,16 @@ impl Consumer {
                     "{topic}/{partition} is assigned twice"
                 )));
             }
-            let position =
-                resolve_start(&self.cluster, topic, *partition, assignment.start).await?;
-            partitions.push(AssignedPartition {
+            let position = self
+                .resolve_start(topic, *partition, assignment.start)
+                .await?;
+            let end = self.resolve_end(&assignment).await?;
+            partitions.push(AssignedPartition::new(
+                topic.as_ref().into(),
+                *partition,
                 position,
-                end: self.resolve_end(&assignment).await?,
-                partition: *partition,
-                topic: assignment.topic.into(),
-                paused: false,
-                fetch_task: None,
-                batches: VecDeque::new(),
-            });
+                end,
+            ));
         }
         for partition in &mut partitions {
             partition.fetch_task = self.spawn_fetch_task(partition);
@@ -201,8 +182,7 @@ impl Consumer {
     pub fn pause(&mut self, topic: &str, partition: u32) -> Result<()> {
         let assigned = self.assigned(topic, partition)?;
         assigned.paused = true;
-        assigned.fetch_task = None;
-        assigned.batches.clear();
+        assigned.stop_fetching();
         self.drop_current(topic, partition);
         Ok(())
     }
@@ -226,12 +206,11 @@ impl Consumer {
     /// Returns an error if the partition is not assigned or its leader does not respond.
     pub async fn seek(&mut self, topic: &str, partition: u32, start: StartOffset) -> Result<()> {
         self.assigned(topic, partition)?;
-        let position = resolve_start(&self.cluster, topic, partition, start).await?;
+        let position = self.resolve_start(topic, partition, start).await?;
         self.drop_current(topic, partition);
         let assigned = self.assigned(topic, partition)?;
         assigned.position = position;
-        assigned.fetch_task = None;
-        assigned.batches.clear();
+        assigned.stop_fetching();
         if assigned.paused {
             return Ok(());
         }
@@ -239,8 +218,8 @@ impl Consumer {
         Ok(())
     }
 
-    /// Returns the offset of the next record that the consumer returns, or `None` if the partition
-    /// is not assigned.
+    /// Returns the offset at which the consumer continues, or `None` if the partition is not
+    /// assigned. The position also moves past transaction markers and aborted records.
     pub fn position(&self, topic: &str, partition: u32) -> Option<Offset> {
         let at = self.partition_index(topic, partition)?;
         Some(self.partitions[at].position)
@@ -261,47 +240,57 @@ impl Consumer {
     /// # Cancel safety
     /// This method is cancel safe. If it is cancelled, no record is lost.
     pub async fn next_batch(&mut self) -> Option<Result<ConsumerBatch>> {
+        poll_fn(|cx| self.poll_next_batch(cx)).await
+    }
+
+    pub(crate) fn poll_next_batch(
+        &mut self,
+        cx: &mut Context<'_>,
+    ) -> Poll<Option<Result<ConsumerBatch>>> {
         let current = match self.current.take() {
             Some(current) if current.records.len() > 0 => current,
-            _ => match poll_fn(|cx| self.poll_batch(cx)).await? {
-                Ok(current) => current,
-                Err(error) => return Some(Err(error)),
+            _ => match std::task::ready!(self.poll_batch(cx)?) {
+                Some(current) => current,
+                None => return Poll::Ready(None),
             },
         };
         let assigned = &mut self.partitions[current.at];
-        let records: Vec<StoredRecord> = current.records.collect();
-        if let Some(last) = records.last() {
-            assigned.position = last.offset.plus(1);
-        }
-        Some(Ok(ConsumerBatch {
+        assigned.finish_batch();
+        self.last_read = current.at;
+        Poll::Ready(Some(Ok(ConsumerBatch {
             topic: Arc::clone(&assigned.topic),
             partition: assigned.partition,
-            records,
-        }))
+            records: current.records.collect(),
+        })))
     }
 
-    /// Returns the assigned partitions.
-    pub(crate) fn partitions(&self) -> impl Iterator<Item = (Arc<str>, u32)> {
-        let partitions = self.partitions.iter();
-        partitions.map(|assigned| (Arc::clone(&assigned.topic), assigned.partition))
+    /// Returns the partition of the records that the consumer has just returned, and its position.
+    pub(crate) fn last_read(&self) -> Option<((Arc<str>, u32), Offset)> {
+        let assigned = self.partitions.get(self.last_read)?;
+        Some((assigned.name(), assigned.position))
     }
 
-    pub(crate) fn has_partitions(&self) -> bool {
-        !self.partitions.is_empty()
+    /// Reports the offsets that positions have passed without a record since the last call.
+    pub(crate) fn drain_skipped(&mut self, mut report: impl FnMut((Arc<str>, u32), Range<Offset>)) {
+        if !std::mem::take(&mut self.has_skipped) {
+            return;
+        }
+        for assigned in &mut self.partitions {
+            if let Some(skipped) = assigned.skipped.take() {
+                report(assigned.name(), skipped);
+            }
+        }
+    }
+
+    /// Returns the assigned partitions and their positions.
+    pub(crate) fn positions(&self) -> impl Iterator<Item = ((Arc<str>, u32), Offset)> {
+        self.partitions.iter().map(|it| (it.name(), it.position))
     }
 
     /// Adds a partition, starting at `position`.
     pub(crate) fn add(&mut self, topic: Arc<str>, partition: u32, position: Offset) {
         self.remove(&topic, partition);
-        let mut assigned = AssignedPartition {
-            topic,
-            partition,
-            position,
-            end: None,
-            paused: false,
-            fetch_task: None,
-            batches: VecDeque::new(),
-        };
+        let mut assigned = AssignedPartition::new(topic, partition, position, None);
         assigned.fetch_task = self.spawn_fetch_task(&assigned);
         self.partitions.push(assigned);
     }
@@ -325,7 +314,9 @@ impl Consumer {
         let mut pending = false;
         for step in 0..count {
             let at = (self.next_partition + step) % count;
-            match self.partitions[at].poll_records(cx) {
+            let polled = self.partitions[at].poll_records(cx);
+            self.has_skipped |= self.partitions[at].skipped.is_some();
+            match polled {
                 Poll::Ready(Some(records)) => {
                     // Stay with a partition until its message is processed, because the bytes are
                     // in the CPU cache.
@@ -397,6 +388,22 @@ impl Consumer {
         Some(FetchTask { messages, task })
     }
 
+    async fn resolve_start(
+        &self,
+        topic: &str,
+        partition: u32,
+        start: StartOffset,
+    ) -> Result<Offset> {
+        resolve_start(
+            &self.cluster,
+            topic,
+            partition,
+            start,
+            self.config.isolation,
+        )
+        .await
+    }
+
     async fn resolve_end(&self, assignment: &Assignment) -> Result<Option<Offset>> {
         let at = match assignment.end {
             EndOffset::Never => return Ok(None),
@@ -404,7 +411,8 @@ impl Consumer {
             EndOffset::Latest => OffsetSpec::Latest,
             EndOffset::Timestamp(timestamp) => OffsetSpec::Timestamp(timestamp),
         };
-        let found = list_offset(&self.cluster, &assignment.topic, assignment.partition, at).await?;
+        let (topic, partition) = (&assignment.topic, assignment.partition);
+        let found = list_offset(&self.cluster, topic, partition, at, self.config.isolation).await?;
         Ok(Some(found.offset))
     }
 }
@@ -415,8 +423,9 @@ pub(crate) async fn resolve_start(
     topic: &str,
     partition: u32,
     start: StartOffset,
+    isolation: Isolation,
 ) -> Result<Offset> {
-    let look_up = |at| list_offset(cluster, topic, partition, at);
+    let look_up = |at| list_offset(cluster, topic, partition, at, isolation);
     Ok(match start {
         StartOffset::Offset(offset) => offset,
         StartOffset::Earliest => look_up(OffsetSpec::Earliest).await?.offset,
@@ -430,74 +439,6 @@ pub(crate) async fn resolve_start(
     })
 }
 
-impl AssignedPartition {
-    /// Returns the records of the next batch, or `Ready(None)` at the end. While the partition is
-    /// paused, this is always `Pending`.
-    fn poll_records(&mut self, cx: &mut Context<'_>) -> Poll<Option<Result<Vec<StoredRecord>>>> {
-        if self.paused {
-            return Poll::Pending;
-        }
-        loop {
-            while let Some(batch) = self.batches.pop_front() {
-                match self.records(&batch) {
-                    // Compaction removed the records, or they are before the position.
-                    Ok(records) if records.is_empty() => {
-                        let next = batch.header().next_offset();
-                        let next = self.end.map_or(next, |end| next.min(end));
-                        self.position = self.position.max(next);
-                    }
-                    Ok(records) => return Poll::Ready(Some(Ok(records))),
-                    Err(error) => {
-                        self.batches.clear();
-                        self.fetch_task = None;
-                        return Poll::Ready(Some(Err(error)));
-                    }
-                }
-            }
-            let Some(fetch_task) = &mut self.fetch_task else {
-                return Poll::Ready(None);
-            };
-            match std::task::ready!(fetch_task.messages.poll_recv(cx)) {
-                Some(Ok(FetchEvent::Batches(batches))) => self.batches.extend(batches),
-                Some(Ok(FetchEvent::PositionReset(position))) => self.position = position,
-                Some(Err(error)) => {
-                    self.fetch_task = None;
-                    return Poll::Ready(Some(Err(error)));
-                }
-                None => self.fetch_task = None,
-            }
-        }
-    }
-
-    /// Returns the records of a batch between the position and the end.
-    fn records(&self, batch: &RecordBatch) -> Result<Vec<StoredRecord>> {
-        if batch.header().is_control() {
-            return Ok(Vec::new());
-        }
-        let bad = |error| {
-            Error::malformed(format_args!(
-                "{}/{}, batch at offset {}: {error}",
-                self.topic,
-                self.partition,
-                batch.header().base_offset
-            ))
-        };
-        // Limit the allocation: the count of a compressed batch may be wrong.
-        let count = batch.header().record_count as usize;
-        let mut records = Vec::with_capacity(count.min(MAX_PREALLOCATED_RECORDS));
-        for record in batch.records().map_err(bad)? {
-            let record = record.map_err(bad)?;
-            if self.end.is_some_and(|end| record.offset >= end) {
-                break;
-            }
-            if record.offset >= self.position {
-                records.push(record);
-            }
-        }
-        Ok(records)
-    }
-}
-
 impl Stream for Consumer {
     type Item = Result<ConsumerRecord>;
 
@@ -506,8 +447,13 @@ impl Stream for Consumer {
             if let Some(current) = &mut self.current {
                 let at = current.at;
                 if let Some(record) = current.records.next() {
+                    let is_last = current.records.len() == 0;
+                    self.last_read = at;
                     let assigned = &mut self.partitions[at];
                     assigned.position = record.offset.plus(1);
+                    if is_last {
+                        assigned.finish_batch();
+                    }
                     let record = ConsumerRecord {
                         topic: Arc::clone(&assigned.topic),
                         partition: assigned.partition,

@@ -29,6 +29,29 @@ pub struct FailureMetadata {
 }
 
 impl FailureMetadata {
+    const MAX_CAUSE_BYTES: usize = 1024;
+
+    /// Returns the headers of a dead letter.
+    pub(crate) fn into_headers(mut self) -> Vec<RecordHeader> {
+        self.cause
+            .truncate(self.cause.floor_char_boundary(Self::MAX_CAUSE_BYTES));
+        let fields = [
+            (headers::ORIGIN_TOPIC, self.topic.to_string()),
+            (headers::ORIGIN_PARTITION, self.partition.to_string()),
+            (headers::ORIGIN_OFFSET, self.offset.to_string()),
+            (headers::ORIGIN_TIMESTAMP, self.timestamp.get().to_string()),
+            (headers::GROUP, self.group),
+            (headers::ATTEMPTS, self.attempts.to_string()),
+            (
+                headers::FIRST_FAILED,
+                self.first_failed_at.get().to_string(),
+            ),
+            (headers::FAILED, self.failed_at.get().to_string()),
+            (headers::CAUSE, self.cause),
+        ];
+        fields.map(|(name, value)| headers::new(name, value)).into()
+    }
+
     /// Reads the headers of a dead letter. Returns `None` if they are incomplete.
     pub(super) fn parse(all: &[RecordHeader]) -> Option<Self> {
         let time = |name| headers::parse(all, name).map(TimestampMs::new);

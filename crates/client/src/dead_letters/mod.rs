@@ -5,7 +5,7 @@ mod redrive;
 mod redriven_offsets;
 mod topic_name;
 
-use std::collections::HashMap;
+use std::{collections::HashMap, ops::Range};
 
 use bytes::Bytes;
 use quipu_model::{
@@ -114,7 +114,7 @@ impl DeadLetterQueue {
     ) -> Result<()> {
         for (partition, redriven_offsets) in self.partitions(filter).await? {
             let mut letters = self.open(filter, partition, &redriven_offsets).await?;
-            while let Some(letter) = letters.next().await? {
+            while let Some((letter, _)) = letters.next().await? {
                 if !visit(letter) {
                     return Ok(());
                 }
@@ -220,6 +220,7 @@ impl DeadLetterQueue {
             partition,
             redriven_offsets: redriven_offsets.clone(),
             records: Vec::new().into_iter(),
+            span_start: start.get(),
         })
     }
 }
@@ -232,19 +233,27 @@ struct DeadLetterReader<'a> {
     /// The redriven offsets when the reader was opened.
     redriven_offsets: RedrivenOffsets,
     records: std::vec::IntoIter<StoredRecord>,
+    /// The offset after the last record that was read and is not redriven.
+    span_start: u64,
 }
 
 impl DeadLetterReader<'_> {
-    async fn next(&mut self) -> Result<Option<DeadLetter>> {
+    /// Returns a dead letter and the offsets that its redrive completes. They include the markers
+    /// and aborted records before it, which would otherwise remain as gaps.
+    async fn next(&mut self) -> Result<Option<(DeadLetter, Range<u64>)>> {
         loop {
             for record in self.records.by_ref() {
                 if self.filter.to.is_some_and(|to| record.offset >= to) {
                     return Ok(None);
                 }
                 let redriven = self.redriven_offsets.contains(record.offset.get());
+                let span = self.span_start..record.offset.get() + 1;
+                if !redriven {
+                    self.span_start = span.end;
+                }
                 let letter = letter(self.partition, record, redriven);
                 if self.filter.matches(&letter) {
-                    return Ok(Some(letter));
+                    return Ok(Some((letter, span)));
                 }
             }
             match self.consumer.next_batch().await {

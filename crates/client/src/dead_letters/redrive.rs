@@ -1,5 +1,7 @@
 //! Sends the dead letters of one partition back to their original topics.
 
+use std::ops::Range;
+
 use quipu_model::{Offset, headers};
 
 use super::{DeadLetter, DeadLetterFilter, DeadLetterQueue, RedriveSummary, RedrivenOffsets};
@@ -19,7 +21,7 @@ pub(super) struct PartitionRedrive<'a> {
     redriven: RedrivenOffsets,
     /// The dead letters in `redriven` and in `unacknowledged`.
     sent: RedrivenOffsets,
-    unacknowledged: Vec<(Offset, DeliveryFuture)>,
+    unacknowledged: Vec<(Range<u64>, DeliveryFuture)>,
 }
 
 impl<'a> PartitionRedrive<'a> {
@@ -60,7 +62,7 @@ impl<'a> PartitionRedrive<'a> {
     ) -> Result<()> {
         let opened = self.queue.open(filter, self.partition, &self.redriven);
         let mut letters = opened.await?;
-        while let Some(letter) = letters.next().await? {
+        while let Some((letter, span)) = letters.next().await? {
             let failure = match &letter.failure {
                 Some(failure) if !letter.value_omitted => failure,
                 _ => {
@@ -68,7 +70,7 @@ impl<'a> PartitionRedrive<'a> {
                     continue;
                 }
             };
-            self.sent.insert(letter.offset.get());
+            self.sent.insert(span.clone());
             if self.sent.encode().is_none() {
                 return Err(Error::invalid(format_args!(
                     "the list of redriven dead letters of partition {} is full: redrive all dead letters before offset {} first",
@@ -76,7 +78,7 @@ impl<'a> PartitionRedrive<'a> {
                 )));
             }
             let delivery = self.resend(&letter, failure).await?;
-            self.unacknowledged.push((letter.offset, delivery));
+            self.unacknowledged.push((span, delivery));
             if self.unacknowledged.len() == LETTERS_PER_COMMIT {
                 summary.sent += self.commit_progress().await?;
             }
@@ -118,10 +120,10 @@ impl<'a> PartitionRedrive<'a> {
     async fn commit_progress(&mut self) -> Result<u64> {
         let mut acknowledged = 0;
         let mut first_failure = Ok(());
-        for (offset, delivery) in self.unacknowledged.drain(..) {
+        for (span, delivery) in self.unacknowledged.drain(..) {
             match delivery.await {
                 Ok(_) => {
-                    self.redriven.insert(offset.get());
+                    self.redriven.insert(span);
                     acknowledged += 1;
                 }
                 Err(error) => first_failure = first_failure.and(Err(error)),

@@ -82,24 +82,13 @@ impl RedrivenOffsets {
         self.merge_ranges();
     }
 
-    pub(super) fn insert(&mut self, offset: u64) {
-        if self.contains(offset) {
-            return;
-        }
-        let at = self
-            .later_ranges
-            .partition_point(|range| range.end < offset);
-        match self.later_ranges.get_mut(at) {
-            Some(range) if range.end == offset => range.end += 1,
-            Some(range) if range.start == offset + 1 => range.start = offset,
-            _ => self.later_ranges.insert(at, offset..offset + 1),
-        }
-        if let Some(next) = self.later_ranges.get(at + 1)
-            && next.start == self.later_ranges[at].end
-        {
-            self.later_ranges[at].end = next.end;
-            self.later_ranges.remove(at + 1);
-        }
+    pub(super) fn insert(&mut self, new: Range<u64>) {
+        let ranges = &mut self.later_ranges;
+        let first = ranges.partition_point(|range| range.end < new.start);
+        let end = ranges.partition_point(|range| range.start <= new.end);
+        let touching = ranges.drain(first..end);
+        let merged = touching.fold(new, |a, b| a.start.min(b.start)..a.end.max(b.end));
+        ranges.insert(first, merged);
         self.merge_ranges();
     }
 
@@ -125,12 +114,12 @@ mod tests {
     fn redriven_offsets_merge_into_ranges() {
         let mut offsets = RedrivenOffsets::default();
         for offset in [3, 5, 4, 9, 1] {
-            offsets.insert(offset);
+            offsets.insert(offset..offset + 1);
         }
         assert_eq!(offsets.encode().as_deref(), Some("1,3-5,9"));
         assert_eq!(offsets.next(), 0);
-        offsets.insert(0);
-        offsets.insert(2);
+        offsets.insert(0..1);
+        offsets.insert(2..3);
         assert_eq!(
             (offsets.next(), offsets.encode().as_deref()),
             (6, Some("9"))
@@ -149,8 +138,9 @@ mod tests {
             let (mut offsets, mut all) = (RedrivenOffsets::default(), BTreeSet::new());
             for _ in 0..100 {
                 let offset = random.random_range(0..150);
-                offsets.insert(offset);
-                all.insert(offset);
+                let range = offset..offset + random.random_range(1..4);
+                offsets.insert(range.clone());
+                all.extend(range);
                 offsets = RedrivenOffsets::decode(offsets.next(), &offsets.encode().unwrap());
                 for offset in 0..152 {
                     assert_eq!(
@@ -169,7 +159,7 @@ mod tests {
         assert_eq!(offsets.encode().as_deref(), Some("8"));
         let mut offsets = RedrivenOffsets::default();
         for offset in 0..2000 {
-            offsets.insert(offset * 2 + 1);
+            offsets.insert(offset * 2 + 1..offset * 2 + 2);
         }
         assert_eq!(offsets.encode(), None);
         let stored = RedrivenOffsets::decode(0, &offsets.encode_fitting());

@@ -9,6 +9,7 @@ use quipu_model::{LeaderEpoch, Offset, TimestampMs};
 use quipu_proto::v1::{
     CommitOffsetsRequest, DeleteGroupRequest, DeleteOffsetsRequest, DescribeGroupRequest,
     FetchOffsetsRequest, GroupMember, ListGroupsRequest, PartitionOffset, TopicOffsets,
+    TransactionalProducer,
 };
 pub use quipu_proto::v1::{
     DescribeGroupResponse as GroupDescription, GroupListing, MemberDescription, TopicPartitions,
@@ -81,12 +82,7 @@ impl Admin {
     }
 
     async fn list_groups_once(&self, deadline: Instant) -> Result<Vec<GroupListing>> {
-        let cluster = self.describe_cluster().await?;
-        let reached = cluster.states.iter().filter(|node| node.reached);
-        // Skip nodes that are down. Other nodes coordinate their groups by now.
-        let reached: HashSet<u64> = reached.map(|node| node.id).collect();
-        let nodes = cluster.nodes.into_iter();
-        let nodes = nodes.filter(|node| reached.contains(&node.id));
+        let nodes = self.cluster().reached_nodes().await?.into_iter();
         let mut groups = BTreeMap::new();
         for address in nodes.filter_map(node_address) {
             for group in list_groups_at(self.cluster(), &address, deadline).await? {
@@ -112,7 +108,7 @@ impl Admin {
     /// # Errors
     /// Returns an error if the coordinator does not respond.
     pub async fn list_group_offsets(&self, group: &str) -> Result<Vec<GroupOffset>> {
-        fetch_offsets(self.cluster(), group, None, &[]).await
+        fetch_offsets(self.cluster(), group, None, &[], false).await
     }
 
     /// Changes the committed offsets of a group. The group must not have members.
@@ -121,7 +117,7 @@ impl Admin {
     /// Returns an error if the group has members or an offset is rejected. Other offsets may have
     /// been changed in that case.
     pub async fn alter_group_offsets(&self, group: &str, offsets: &[GroupOffset]) -> Result<()> {
-        commit_offsets(self.cluster(), group, None, None, offsets).await
+        commit_offsets(self.cluster(), group, None, None, None, offsets).await
     }
 
     /// Deletes the committed offsets of a group for these partitions. The group must not have
@@ -176,14 +172,16 @@ async fn list_groups_at(
 }
 
 /// Returns the committed offsets of a group for these partitions, or for all partitions if the list
-/// is empty.
+/// is empty. With `require_stable`, waits for transactions that have pending offsets.
 pub(super) async fn fetch_offsets(
     cluster: &Cluster,
     group: &str,
     coordinator: Option<Box<str>>,
     partitions: &[(&str, u32)],
+    require_stable: bool,
 ) -> Result<Vec<GroupOffset>> {
     let request = FetchOffsetsRequest {
+        require_stable,
         group: group.to_owned(),
         topics: by_topic(partitions),
     };
@@ -202,12 +200,13 @@ pub(super) async fn fetch_offsets(
     Ok(offsets)
 }
 
-/// Commits offsets for a group.
+/// Commits offsets for a group, immediately or with a transaction.
 pub(super) async fn commit_offsets(
     cluster: &Cluster,
     group: &str,
     coordinator: Option<Box<str>>,
     member: Option<GroupMember>,
+    transaction: Option<TransactionalProducer>,
     offsets: &[GroupOffset],
 ) -> Result<()> {
     let mut topics = BTreeMap::<&str, Vec<PartitionOffset>>::new();
@@ -228,6 +227,7 @@ pub(super) async fn commit_offsets(
     let request = CommitOffsetsRequest {
         group: group.to_owned(),
         member,
+        transaction,
         topics: topics.collect(),
     };
     let calls = AtomicU32::new(0);

@@ -145,7 +145,7 @@ impl GroupConfig {
         }
     }
 
-    pub(super) fn check(&self) -> Result<()> {
+    pub(crate) fn check(&self) -> Result<()> {
         self.consumer.check()?;
         let short = |time: &Duration| time.is_zero();
         if self.auto_commit_interval.as_ref().is_some_and(short) || short(&self.max_poll_interval) {

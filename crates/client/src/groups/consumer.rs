@@ -14,6 +14,7 @@ use tokio::{sync::mpsc, task::JoinHandle};
 use super::{
     config::{GroupConfig, TopicPartition},
     membership::{Command, Event, MembershipManager},
+    positions::{GroupPositions, PositionTracker},
     progress::Progress,
 };
 use crate::{
@@ -68,6 +69,7 @@ pub struct GroupConsumer {
     consumer: Consumer,
     auto_commit: bool,
     progress: Arc<Progress>,
+    positions: PositionTracker,
     events: mpsc::UnboundedReceiver<Event>,
     commands: mpsc::UnboundedSender<Command>,
     membership: Option<JoinHandle<()>>,
@@ -100,6 +102,7 @@ impl GroupConsumer {
         Ok(Self {
             consumer,
             auto_commit,
+            positions: PositionTracker::new(Arc::clone(&progress)),
             progress,
             events,
             commands,
@@ -111,7 +114,7 @@ impl GroupConsumer {
 
     /// Returns the partitions that are currently assigned to this member.
     pub fn assignment(&self) -> Vec<TopicPartition> {
-        self.consumer.partitions().collect()
+        self.consumer.positions().map(|(name, _)| name).collect()
     }
 
     /// Returns the current id of this member in the group.
@@ -193,27 +196,34 @@ impl GroupConsumer {
     /// # Cancel safety
     /// This method is cancel safe. If it is cancelled, no record is lost.
     pub async fn next_batch(&mut self) -> Option<Result<ConsumerBatch>> {
-        loop {
-            self.on_poll();
-            if self.is_finished {
-                return None;
-            }
-            let event = tokio::select! {
-                biased;
-                event = self.events.recv() => event,
-                // If all partitions are at their end, only an event can change that.
-                Some(chunk) = self.consumer.next_batch(), if self.consumer.has_partitions() => {
-                    if let Ok(chunk) = &chunk && let Some(last) = chunk.records.last() {
-                        let partition = (Arc::clone(&chunk.topic), chunk.partition);
-                        self.set_last_returned(partition, last.offset.plus(1));
-                    }
-                    return Some(chunk);
-                }
-            };
-            if let Some(error) = self.apply_event(event) {
-                return Some(Err(error));
-            }
-        }
+        poll_fn(|cx| self.poll_with(cx, Consumer::poll_next_batch)).await
+    }
+
+    /// Returns the positions after all returned records, for
+    /// [`Transaction::send_offsets`](crate::Transaction::send_offsets).
+    ///
+    /// If that transaction does not commit, call [`GroupConsumer::rewind`] before reading on.
+    pub fn positions(&mut self) -> GroupPositions {
+        self.positions.capture(&self.consumer, self.auto_commit)
+    }
+
+    /// Returns whether a position has changed since [`GroupConsumer::positions`].
+    pub(crate) fn has_moved(&self) -> bool {
+        self.positions.has_moved(&self.consumer)
+    }
+
+    /// Returns to the committed offsets, in order to read the input of a failed transaction again.
+    /// A partition without a committed offset returns to where this member started.
+    ///
+    /// This waits for transactions with pending offsets. It is therefore also correct after a
+    /// commit with an unknown outcome.
+    ///
+    /// # Errors
+    /// Returns an error if the offsets are not available within the request timeout. Call it again
+    /// before reading on.
+    pub async fn rewind(&mut self) -> Result<()> {
+        self.last_returned = None;
+        self.positions.rewind(&mut self.consumer).await
     }
 
     /// Leaves the group. Before that, commits the offsets of all returned records, unless
@@ -249,9 +259,36 @@ impl GroupConsumer {
         }
     }
 
-    fn set_last_returned(&mut self, partition: TopicPartition, next: Offset) {
-        self.last_returned = Some((partition, next));
-        self.progress.on_record_returned();
+    /// Applies the events of the membership, and then reads from the assigned partitions.
+    fn poll_with<T>(
+        &mut self,
+        cx: &mut Context<'_>,
+        read: impl FnOnce(&mut Consumer, &mut Context<'_>) -> Poll<Option<Result<T>>>,
+    ) -> Poll<Option<Result<T>>> {
+        self.on_poll();
+        while !self.is_finished
+            && let Poll::Ready(event) = self.events.poll_recv(cx)
+        {
+            if let Some(error) = self.apply_event(event) {
+                return Poll::Ready(Some(Err(error)));
+            }
+        }
+        if self.is_finished {
+            return Poll::Ready(None);
+        }
+        let polled = read(&mut self.consumer, cx);
+        self.consumer
+            .drain_skipped(|partition, skipped| self.progress.mark_skipped(&partition, skipped));
+        match polled {
+            Poll::Ready(Some(Ok(_))) => {
+                self.last_returned = self.consumer.last_read();
+                self.progress.on_record_returned();
+                polled
+            }
+            // There are no partitions, or all are at their end. An event wakes the task.
+            Poll::Ready(None) => Poll::Pending,
+            _ => polled,
+        }
     }
 
     /// Handles an event of the membership. If it returns an error, that is the last item of the
@@ -259,8 +296,10 @@ impl GroupConsumer {
     fn apply_event(&mut self, event: Option<Event>) -> Option<Error> {
         match event {
             Some(Event::Assigned(assigned)) => {
-                for ((topic, partition), offset) in assigned {
-                    self.consumer.add(topic, partition, offset);
+                for ((topic, partition), ownership) in assigned {
+                    self.positions
+                        .add((Arc::clone(&topic), partition), ownership);
+                    self.consumer.add(topic, partition, ownership.start);
                 }
             }
             Some(Event::Revoked(partitions)) => {
@@ -279,8 +318,9 @@ impl GroupConsumer {
     }
 
     fn remove(&mut self, partitions: &[TopicPartition]) {
-        for (topic, partition) in partitions {
-            self.consumer.remove(topic, *partition);
+        for partition in partitions {
+            self.positions.remove(partition, &self.consumer);
+            self.consumer.remove(&partition.0, partition.1);
         }
     }
 }
@@ -305,28 +345,6 @@ impl Stream for GroupConsumer {
     type Item = Result<ConsumerRecord>;
 
     fn poll_next(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Option<Self::Item>> {
-        self.on_poll();
-        while !self.is_finished {
-            match self.events.poll_recv(cx) {
-                Poll::Ready(event) => {
-                    if let Some(error) = self.apply_event(event) {
-                        return Poll::Ready(Some(Err(error)));
-                    }
-                    continue;
-                }
-                Poll::Pending => {}
-            }
-            match self.consumer.poll_next_unpin(cx) {
-                Poll::Ready(Some(Ok(record))) => {
-                    let partition = (Arc::clone(&record.topic), record.partition);
-                    self.set_last_returned(partition, record.offset.plus(1));
-                    return Poll::Ready(Some(Ok(record)));
-                }
-                Poll::Ready(Some(Err(error))) => return Poll::Ready(Some(Err(error))),
-                // There are no partitions, or all are at their end. An event wakes the task.
-                Poll::Ready(None) | Poll::Pending => return Poll::Pending,
-            }
-        }
-        Poll::Ready(None)
+        self.poll_with(cx, Consumer::poll_next_unpin)
     }
 }

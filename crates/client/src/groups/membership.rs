@@ -23,13 +23,12 @@ use tokio_stream::wrappers::ReceiverStream;
 use tonic::Streaming;
 
 use super::{
-    admin::fetch_offsets,
     config::{GroupConfig, TopicPartition},
     coordinator,
-    progress::{Progress, is_membership_lost},
+    progress::{Ownership, Progress, is_membership_lost},
 };
 use crate::{
-    Result, StartOffset,
+    Result,
     backoff::backoff,
     cluster::groups_client,
     consumer::resolve_start,
@@ -40,8 +39,8 @@ use crate::{
 /// A notification for the consumer that returns records.
 #[derive(Debug)]
 pub(super) enum Event {
-    /// Start to read these partitions at these offsets.
-    Assigned(Vec<(TopicPartition, Offset)>),
+    /// Start to read these partitions.
+    Assigned(Vec<(TopicPartition, Ownership)>),
     /// Stop reading these partitions, and confirm with [`Command::Released`].
     Revoked(Vec<TopicPartition>),
     /// Stop reading these partitions. They may already belong to another member.
@@ -565,18 +564,17 @@ fn topic_partitions(topics: Vec<TopicPartitions>) -> BTreeSet<TopicPartition> {
     topic_partitions.collect()
 }
 
-/// Returns the offset at which to start in a partition: the committed one, or `start` if there is
-/// none.
+/// Returns the offset at which to start in a partition: the committed one, or else the configured
+/// one.
 async fn start_offset(
     progress: &Progress,
     (topic, partition): &TopicPartition,
-    start: StartOffset,
+    config: &GroupConfig,
 ) -> Result<Offset> {
-    let (cluster, group) = (progress.cluster(), progress.group());
-    let topic_partitions = [(topic.as_ref(), *partition)];
-    let stored = fetch_offsets(cluster, group, progress.coordinator(), &topic_partitions).await?;
+    let stored = progress.stable_offsets(&[(topic, *partition)]).await?;
     if let Some(stored) = stored.first() {
         return Ok(stored.offset);
     }
-    resolve_start(cluster, topic, *partition, start).await
+    let (start, isolation) = (config.start, config.consumer.isolation);
+    resolve_start(progress.cluster(), topic, *partition, start, isolation).await
 }

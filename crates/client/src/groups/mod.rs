@@ -10,12 +10,15 @@ mod config;
 mod consumer;
 mod coordinator;
 mod membership;
+mod positions;
 mod progress;
 
 pub use self::admin::{
     GroupDescription, GroupListing, GroupOffset, MemberDescription, TopicPartitions,
 };
+pub(crate) use self::progress::is_membership_lost;
 pub use self::{
     config::{Assignor, GroupConfig, RebalanceListener, TopicPartition},
     consumer::GroupConsumer,
+    positions::GroupPositions,
 };

@@ -1,6 +1,6 @@
 //! The progress of a group member, shared by the consumer and the membership task.
 
-use std::{collections::HashMap, sync::Arc, time::Duration};
+use std::{collections::HashMap, ops::Range, sync::Arc, time::Duration};
 
 use parking_lot::Mutex;
 use quipu_model::Offset;
@@ -11,7 +11,7 @@ use tokio::{
 };
 
 use super::{
-    admin::{GroupOffset, commit_offsets},
+    admin::{GroupOffset, commit_offsets, fetch_offsets},
     config::TopicPartition,
 };
 use crate::{
@@ -20,8 +20,18 @@ use crate::{
     error::{Error, ErrorReason},
 };
 
-#[derive(Debug, Default)]
+/// One uninterrupted period in which a member owns a partition.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) struct Ownership {
+    /// Distinguishes the periods of a member.
+    pub(super) number: u64,
+    /// The offset at which the member started to read.
+    pub(super) start: Offset,
+}
+
+#[derive(Debug)]
 struct PartitionProgress {
+    ownership: Ownership,
     /// The offset of the next record to process.
     processed: Option<Offset>,
     committed: Option<Offset>,
@@ -83,10 +93,13 @@ impl Progress {
     }
 
     /// Starts to track a partition.
-    pub(super) fn add_partition(&self, partition: TopicPartition) {
-        self.partitions
-            .lock()
-            .insert(partition, PartitionProgress::default());
+    pub(super) fn add_partition(&self, partition: TopicPartition, ownership: Ownership) {
+        let state = PartitionProgress {
+            ownership,
+            processed: None,
+            committed: None,
+        };
+        self.partitions.lock().insert(partition, state);
     }
 
     /// Stops tracking a partition that is no longer assigned.
@@ -99,6 +112,37 @@ impl Progress {
         if let Some(state) = self.partitions.lock().get_mut(partition) {
             state.processed = Some(next);
         }
+    }
+
+    /// Marks offsets without records as processed, if the records before them are.
+    pub(super) fn mark_skipped(&self, partition: &TopicPartition, skipped: Range<Offset>) {
+        if let Some(state) = self.partitions.lock().get_mut(partition)
+            && state.processed.unwrap_or(state.ownership.start) == skipped.start
+        {
+            state.processed = Some(skipped.end);
+        }
+    }
+
+    pub(super) fn ownership(&self, partition: &TopicPartition) -> Option<Ownership> {
+        Some(self.partitions.lock().get(partition)?.ownership)
+    }
+
+    /// Returns the committed offsets of these partitions, once no transaction can change them.
+    pub(super) async fn stable_offsets(
+        &self,
+        partitions: &[(&str, u32)],
+    ) -> Result<Vec<GroupOffset>> {
+        if partitions.is_empty() {
+            return Ok(Vec::new());
+        }
+        fetch_offsets(
+            &self.cluster,
+            &self.group,
+            self.coordinator(),
+            partitions,
+            true,
+        )
+        .await
     }
 
     /// Starts to measure the poll interval after a record was returned.
@@ -165,7 +209,15 @@ impl Progress {
         let named: Vec<_> = named.collect();
         let member = Some(self.member());
         let coordinator = self.coordinator();
-        commit_offsets(&self.cluster, &self.group, coordinator, member, &named).await?;
+        commit_offsets(
+            &self.cluster,
+            &self.group,
+            coordinator,
+            member,
+            None,
+            &named,
+        )
+        .await?;
         let mut partitions = self.partitions.lock();
         for (partition, offset) in offsets {
             if let Some(state) = partitions.get_mut(partition) {
@@ -178,7 +230,7 @@ impl Progress {
 
 /// Returns whether a commit was rejected because the partition no longer belongs to the member. The
 /// new owner continues at the last committed offset.
-pub(super) fn is_membership_lost(error: &Error) -> bool {
+pub(crate) fn is_membership_lost(error: &Error) -> bool {
     [
         ErrorReason::PartitionNotOwned,
         ErrorReason::MemberFenced,

@@ -14,7 +14,7 @@ use parking_lot::{Mutex, RwLock};
 use quipu_model::{TimestampMs, batch::BatchBuilder};
 use tokio::{sync::Semaphore, time::Instant};
 
-use super::{ProducerConfig, Record, delivery::BatchState};
+use super::{CurrentTransaction, ProducerConfig, Record, delivery::BatchState};
 use crate::{Result, error::Error, partition_for_key};
 
 /// The buffer, shared by the callers that send records and the producer's background task.
@@ -23,6 +23,8 @@ pub(crate) struct Accumulator {
     pub(crate) config: ProducerConfig,
     /// The free space in the buffer, in bytes.
     pub(crate) buffer_space: Semaphore,
+    /// The transaction to which all buffered records belong, if the producer is transactional.
+    pub(crate) transaction: Option<Arc<CurrentTransaction>>,
     topics: RwLock<Topics>,
     partitions: AtomicUsize,
     closed: AtomicBool,
@@ -104,9 +106,17 @@ impl Accumulator {
         Self {
             buffer_space: Semaphore::new(config.buffer_bytes.min(Semaphore::MAX_PERMITS)),
             config,
+            transaction: None,
             topics: RwLock::default(),
             partitions: AtomicUsize::new(0),
             closed: AtomicBool::new(false),
+        }
+    }
+
+    /// Prevents the commit of the current transaction, if there is one.
+    pub(crate) fn fail_transaction(&self, error: &Error) {
+        if let Some(transaction) = &self.transaction {
+            transaction.fail(error);
         }
     }
 

@@ -1,9 +1,9 @@
 //! The events that the background task of a producer receives.
 
+use quipu_model::ProducerIdentity;
 use quipu_proto::v1::ProduceResponse;
 use tokio::time::Instant;
 
-use super::identity::Identity;
 use crate::{Result, error::Error, topics::PartitionLeader};
 
 /// A result that a connection or a spawned task reports.
@@ -27,6 +27,6 @@ pub(super) enum Event {
     },
     IdentityAssigned {
         pipeline: usize,
-        identity: Result<Identity>,
+        identity: Result<ProducerIdentity>,
     },
 }

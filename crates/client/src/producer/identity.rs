@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use quipu_model::{ProducerEpoch, ProducerId};
+use quipu_model::{ProducerEpoch, ProducerId, ProducerIdentity};
 use quipu_proto::v1::InitProducerIdRequest;
 
 use crate::{
@@ -11,22 +11,14 @@ use crate::{
     error::Error,
 };
 
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct Identity {
-    pub(crate) id: ProducerId,
-    pub(crate) epoch: ProducerEpoch,
-}
-
-impl Identity {
-    /// Returns the same producer id with the next epoch, or `None` after the last epoch.
-    pub(super) fn next_epoch(self) -> Option<Self> {
-        let epoch = ProducerEpoch::new(self.epoch.get().checked_add(1)?);
-        Some(Self { epoch, ..self })
-    }
+/// Returns the same producer id with the next epoch, or `None` after the last epoch.
+pub(super) fn next_epoch(identity: ProducerIdentity) -> Option<ProducerIdentity> {
+    let epoch = ProducerEpoch::new(identity.epoch.get().checked_add(1)?);
+    Some(ProducerIdentity { epoch, ..identity })
 }
 
 /// Requests a new producer id. Retries for at most `time`.
-pub(crate) async fn init(cluster: &Cluster, time: Duration) -> Result<Identity> {
+pub(crate) async fn init(cluster: &Cluster, time: Duration) -> Result<ProducerIdentity> {
     let call = |channel| async move {
         log_client(channel)
             .init_producer_id(InitProducerIdRequest {})
@@ -35,11 +27,15 @@ pub(crate) async fn init(cluster: &Cluster, time: Duration) -> Result<Identity> 
     let answer = cluster
         .call_idempotent_while(time, Error::is_retryable, call)
         .await?;
-    let epoch = i16::try_from(answer.producer_epoch).map_err(|_| {
+    from_proto(answer.producer_id, answer.producer_epoch)
+}
+
+pub(crate) fn from_proto(id: i64, epoch: i32) -> Result<ProducerIdentity> {
+    let epoch = i16::try_from(epoch).map_err(|_| {
         Error::malformed("the broker assigned a producer epoch that is out of range")
     })?;
-    Ok(Identity {
-        id: ProducerId::new(answer.producer_id),
+    Ok(ProducerIdentity {
+        id: ProducerId::new(id),
         epoch: ProducerEpoch::new(epoch),
     })
 }

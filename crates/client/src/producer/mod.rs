@@ -8,6 +8,7 @@
 mod accumulator;
 mod config;
 mod connection;
+mod current_transaction;
 mod delivery;
 mod event;
 pub(crate) mod identity;
@@ -18,12 +19,13 @@ mod sequenced;
 
 use std::{pin::pin, sync::Arc, time::Duration};
 
-use quipu_model::{TimestampMs, TopicConfig};
+use quipu_model::{ProducerIdentity, TimestampMs, TopicConfig};
 use tokio::{
     sync::{SemaphorePermit, mpsc, oneshot},
     time::sleep,
 };
 
+pub(crate) use self::current_transaction::CurrentTransaction;
 use self::{accumulator::Accumulator, sender::Command};
 pub use quipu_model::{murmur2, partition_for_key};
 
@@ -80,13 +82,32 @@ impl Producer {
         } else {
             None
         };
-        let accumulator = Arc::new(Accumulator::new(config));
+        Ok(Self::spawn(cluster, Accumulator::new(config), identity))
+    }
+
+    /// Starts a producer whose records belong to `transaction`. `config` must be valid.
+    pub(crate) fn transactional(
+        cluster: Arc<Cluster>,
+        config: ProducerConfig,
+        transaction: Arc<CurrentTransaction>,
+    ) -> Self {
+        let mut accumulator = Accumulator::new(config.bounded());
+        accumulator.transaction = Some(transaction);
+        Self::spawn(cluster, accumulator, None)
+    }
+
+    fn spawn(
+        cluster: Arc<Cluster>,
+        accumulator: Accumulator,
+        identity: Option<ProducerIdentity>,
+    ) -> Self {
+        let accumulator = Arc::new(accumulator);
         let commands = sender::spawn(Arc::clone(&accumulator), Arc::clone(&cluster), identity);
-        Ok(Self {
+        Self {
             accumulator,
             cluster,
             commands,
-        })
+        }
     }
 
     /// Sends a record, waits for its acknowledgement and returns its position.
@@ -172,6 +193,20 @@ impl Producer {
         flushed
     }
 
+    /// Sends all lingering batches, and does not wait for them.
+    pub(crate) fn start_flush(&self) {
+        // The reply is not needed. If this fails, the producer is closed.
+        let _ = self.commands.send(Command::Flush(oneshot::channel().0));
+    }
+
+    /// Fails all unacknowledged records. Afterwards, the producer sends none of them.
+    pub(crate) async fn discard(&self) {
+        let (reply, discarded) = oneshot::channel();
+        // If one of these fails, the background task has ended and has failed the records.
+        let _ = self.commands.send(Command::Discard(reply));
+        let _ = discarded.await;
+    }
+
     async fn fetch_topic(&self, topic: &str) -> Result<Arc<accumulator::Topic>> {
         let time = self.accumulator.config.delivery_timeout;
         let look_up = |_| self.cluster.partition_count(topic);
@@ -190,8 +225,7 @@ impl Producer {
         let permit = tokio::select! {
             permit = &mut acquired => permit,
             () = sleep(MAX_LINGER_WITH_FULL_BUFFER) => {
-                // The reply is not needed. If this fails, the producer is closed.
-                let _ = self.commands.send(Command::Flush(oneshot::channel().0));
+                self.start_flush();
                 acquired.await
             }
         };

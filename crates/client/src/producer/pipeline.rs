@@ -12,14 +12,14 @@ mod timeouts;
 
 use std::{collections::VecDeque, sync::Arc};
 
-use quipu_model::{LeaderEpoch, Offset, RecordBatch, Sequence};
-use tokio::{sync::Semaphore, task::JoinHandle, time::Instant};
+use quipu_model::{LeaderEpoch, Offset, ProducerIdentity, RecordBatch, Sequence};
+use tokio::{task::JoinHandle, time::Instant};
 
 use super::{
     ProducerConfig,
     accumulator::{Accumulator, Partition, PendingBatch},
     delivery::{BatchResult, BatchState},
-    identity::Identity,
+    identity::next_epoch,
 };
 use crate::{
     Outcome, Result,
@@ -63,7 +63,7 @@ pub(super) struct PartitionPipeline {
     throttled_until: Option<Instant>,
     /// The time of this pipeline's entry in the timers of the sender.
     pub(super) timer_at: Option<Instant>,
-    identity: Option<Identity>,
+    identity: Option<ProducerIdentity>,
     next_sequence: Sequence,
     /// The partition lacks an earlier sequence: the pipeline needs a new epoch or producer id.
     sequence_lost: bool,
@@ -112,13 +112,16 @@ impl Drop for LeaderSearch {
     }
 }
 
-fn settle(buffer_space: &Semaphore, state: &BatchState, reserved: usize, result: BatchResult) {
-    buffer_space.add_permits(reserved);
+fn settle(accumulator: &Accumulator, state: &BatchState, reserved: usize, result: BatchResult) {
+    if let Err(error) = &result {
+        accumulator.fail_transaction(error);
+    }
+    accumulator.buffer_space.add_permits(reserved);
     state.settle(result);
 }
 
 impl PartitionPipeline {
-    pub(super) fn new(partition: Arc<Partition>, identity: Option<Identity>) -> Self {
+    pub(super) fn new(partition: Arc<Partition>, identity: Option<ProducerIdentity>) -> Self {
         Self {
             partition,
             phase: Phase::BackingOff(Instant::now()),
@@ -189,7 +192,7 @@ impl PartitionPipeline {
         }
         while self.queue.len() == in_flight {
             let pending = self.partition.take(now, config.linger)?;
-            self.enqueue(pending, &accumulator.buffer_space);
+            self.enqueue(pending, accumulator);
         }
         let entry = self.queue.get_mut(in_flight)?;
         entry.request = Some(InFlightRequest {
@@ -222,12 +225,12 @@ impl PartitionPipeline {
     }
 
     /// The number of in-flight batches. While sending, they are at the front of the queue.
-    fn in_flight(&self) -> usize {
+    pub(super) fn in_flight(&self) -> usize {
         self.queue.iter().filter(|e| e.request.is_some()).count()
     }
 
     /// Assigns a sequence to a batch and adds it to the queue.
-    fn enqueue(&mut self, pending: PendingBatch, buffer_space: &Semaphore) {
+    fn enqueue(&mut self, pending: PendingBatch, accumulator: &Accumulator) {
         let PendingBatch {
             mut builder,
             state,
@@ -235,6 +238,14 @@ impl PartitionPipeline {
             opened_at,
         } = pending;
         let records = builder.len_records();
+        if let Some(transaction) = &accumulator.transaction {
+            builder.set_transactional();
+            let identity = transaction.identity();
+            if self.identity != Some(identity) {
+                debug_assert!(self.queue.is_empty(), "batches end with their transaction");
+                self.set_identity(identity);
+            }
+        }
         if let Some(identity) = self.identity {
             builder.set_producer(identity.id, identity.epoch, self.next_sequence);
         }
@@ -252,7 +263,7 @@ impl PartitionPipeline {
             }
             Err(error) => {
                 let error = Error::invalid(format_args!("the batch could not be encoded: {error}"));
-                settle(buffer_space, &state, reserved, Err(error));
+                settle(accumulator, &state, reserved, Err(error));
             }
         }
     }
@@ -260,7 +271,7 @@ impl PartitionPipeline {
     /// Handles a confirmation that the broker has a batch.
     pub(super) fn on_acknowledged(
         &mut self,
-        buffer_space: &Semaphore,
+        accumulator: &Accumulator,
         correlation_id: u64,
         stored: Acknowledgement,
         now: Instant,
@@ -276,14 +287,16 @@ impl PartitionPipeline {
         if stored.is_duplicate && !is_resend {
             let error = Error::producer_id_conflict(&self.partition.topic, self.partition.id);
             tracing::error!(%error, "another producer uses the same producer id");
-            settle(buffer_space, &entry.state, entry.reserved, Err(error));
-            self.sequence_lost = true;
-            self.fenced = true;
+            settle(accumulator, &entry.state, entry.reserved, Err(error));
+            if accumulator.transaction.is_none() {
+                self.sequence_lost = true;
+                self.fenced = true;
+            }
             self.phase = Phase::Draining;
             return;
         }
         settle(
-            buffer_space,
+            accumulator,
             &entry.state,
             entry.reserved,
             Ok(stored.base_offset),
@@ -304,7 +317,7 @@ impl PartitionPipeline {
                 base_offset: None,
                 is_duplicate: true,
             };
-            return self.on_acknowledged(&accumulator.buffer_space, correlation_id, stored, now);
+            return self.on_acknowledged(accumulator, correlation_id, stored, now);
         }
         let Some(at) = self.find(correlation_id) else {
             return;
@@ -324,6 +337,10 @@ impl PartitionPipeline {
         };
         let out_of_sequence = self.identity.is_some()
             && (error.is(ErrorReason::OutOfOrderSequence) || error.is(ErrorReason::ProducerFenced));
+        if out_of_sequence && at == 0 && accumulator.transaction.is_some() {
+            // Only the coordinator may change the epoch, and that ends the transaction.
+            return self.fail_all(accumulator, &error);
+        }
         if out_of_sequence {
             // This error is expected if an earlier batch in the queue has failed. For the first
             // batch, it means that the broker lacks earlier sequence numbers.
@@ -334,12 +351,7 @@ impl PartitionPipeline {
                 accumulator.forget_topic(&self.partition);
             }
             if let Some(entry) = self.queue.remove(at) {
-                settle(
-                    &accumulator.buffer_space,
-                    &entry.state,
-                    entry.reserved,
-                    Err(error),
-                );
+                settle(accumulator, &entry.state, entry.reserved, Err(error));
             }
             // The failed batch leaves a gap before the sequence numbers of later batches.
             self.phase = Phase::Draining;
@@ -417,8 +429,10 @@ impl PartitionPipeline {
     /// batches.
     pub(super) fn on_lookup_failed(&mut self, accumulator: &Accumulator, error: Error) {
         if !error.is_retryable() {
-            self.fail_all(accumulator, &error);
             accumulator.forget_topic(&self.partition);
+            // The topic's next pipelines would repeat the sequences of this transaction.
+            accumulator.fail_transaction(&error);
+            self.fail_all(accumulator, &error);
         }
         self.leader = None;
         // The cached information that there is no leader may be outdated.
@@ -435,21 +449,15 @@ impl PartitionPipeline {
                 true => error.clone().into_indefinite(),
                 false => error.clone(),
             };
-            settle(
-                &accumulator.buffer_space,
-                &entry.state,
-                entry.reserved,
-                Err(error),
-            );
+            settle(accumulator, &entry.state, entry.reserved, Err(error));
         }
         self.partition.flush();
         while let Some(pending) = self
             .partition
             .take(Instant::now(), accumulator.config.linger)
         {
-            let buffer_space = &accumulator.buffer_space;
             settle(
-                buffer_space,
+                accumulator,
                 &pending.state,
                 pending.reserved,
                 Err(error.clone()),
@@ -474,7 +482,7 @@ impl PartitionPipeline {
     /// buffer of a suspended node.
     pub(super) fn bump_epoch(&mut self) {
         let own = self.identity.filter(|_| self.sequence_lost && !self.fenced);
-        if let Some(next) = own.and_then(Identity::next_epoch) {
+        if let Some(next) = own.and_then(next_epoch) {
             self.set_identity(next);
         }
     }
@@ -484,7 +492,7 @@ impl PartitionPipeline {
     /// sequences of batches in flight.
     pub(super) fn on_identity_assigned(
         &mut self,
-        identity: Result<Identity>,
+        identity: Result<ProducerIdentity>,
         accumulator: &Accumulator,
     ) {
         if self.phase != Phase::GettingIdentity {
@@ -500,7 +508,7 @@ impl PartitionPipeline {
     }
 
     /// Adopts a new identity. The queued batches are known not to be stored, and get new sequences.
-    fn set_identity(&mut self, identity: Identity) {
+    fn set_identity(&mut self, identity: ProducerIdentity) {
         self.identity = Some(identity);
         self.sequence_lost = false;
         self.fenced = false;

@@ -10,7 +10,7 @@ use std::{
     time::Duration,
 };
 
-use quipu_model::Offset;
+use quipu_model::{Offset, ProducerIdentity};
 use quipu_proto::v1::{self, ProduceRequest, ProduceResponse, produce_request::Payload};
 use tokio::{
     sync::{mpsc, oneshot},
@@ -23,7 +23,7 @@ use super::{
     connection::Connection,
     delivery::BatchState,
     event::Event,
-    identity::{self, Identity},
+    identity,
     pipeline::{Acknowledgement, LeaderSearch, PartitionPipeline, Phase},
 };
 use crate::{
@@ -43,6 +43,8 @@ pub(super) enum Command {
     Wake(Arc<Partition>),
     /// Send everything. The reply contains the state of each unacknowledged batch.
     Flush(oneshot::Sender<Vec<Arc<BatchState>>>),
+    /// Fail all unacknowledged batches, because their transaction is aborted.
+    Discard(oneshot::Sender<()>),
     /// Send everything, then end.
     Close(oneshot::Sender<()>),
 }
@@ -50,8 +52,8 @@ pub(super) enum Command {
 struct Sender {
     accumulator: Arc<Accumulator>,
     cluster: Arc<Cluster>,
-    /// The initial identity of each pipeline.
-    identity: Option<Identity>,
+    /// The initial identity of each pipeline. In a transaction, they use its identity instead.
+    identity: Option<ProducerIdentity>,
     pipelines: HashMap<usize, PartitionPipeline>,
     /// The number of pipelines at which the abandoned ones are removed.
     cleanup_at: usize,
@@ -71,7 +73,7 @@ struct Sender {
 pub(super) fn spawn(
     accumulator: Arc<Accumulator>,
     cluster: Arc<Cluster>,
-    identity: Option<Identity>,
+    identity: Option<ProducerIdentity>,
 ) -> mpsc::UnboundedSender<Command> {
     let (commands, incoming) = mpsc::unbounded_channel();
     let (events, reported) = mpsc::unbounded_channel();
@@ -84,7 +86,7 @@ impl Sender {
     fn new(
         accumulator: Arc<Accumulator>,
         cluster: Arc<Cluster>,
-        identity: Option<Identity>,
+        identity: Option<ProducerIdentity>,
         events: mpsc::UnboundedSender<Event>,
     ) -> Self {
         Self {
@@ -155,7 +157,28 @@ impl Sender {
                 // The caller may have stopped waiting.
                 let _ = reply.send(states);
             }
+            Command::Discard(reply) => {
+                self.discard();
+                let _ = reply.send(());
+            }
             Command::Close(reply) => self.close(Some(reply)),
+        }
+    }
+
+    fn discard(&mut self) {
+        self.open_pipelines();
+        let error = Error::refused(
+            ErrorReason::TransactionAborted,
+            "the record's transaction was aborted",
+        );
+        for pipeline in self.pipelines.values_mut() {
+            if pipeline.in_flight() > 0
+                && let Some(leader) = &pipeline.leader
+            {
+                // The connection may still hold the batches in memory.
+                self.connections.remove(leader);
+            }
+            pipeline.fail_all(&self.accumulator, &error);
         }
     }
 
@@ -273,9 +296,8 @@ impl Sender {
                     base_offset: response.base_offset.map(Offset::new),
                     is_duplicate: response.duplicate,
                 };
-                let buffer_space = &self.accumulator.buffer_space;
                 pipeline.on_acknowledged(
-                    buffer_space,
+                    &self.accumulator,
                     response.correlation_id,
                     stored,
                     Instant::now(),
@@ -460,7 +482,9 @@ impl Sender {
             };
             self.requests = self.requests.wrapping_add(1);
             let config = &self.accumulator.config;
+            let transaction = self.accumulator.transaction.as_ref();
             let request = ProduceRequest {
+                transactional_id: transaction.map(|it| it.id.to_string()).unwrap_or_default(),
                 correlation_id,
                 topic: pipeline.partition.topic.as_ref().to_owned(),
                 partition: pipeline.partition.id,

@@ -1,6 +1,6 @@
 //! One attempt to process a record.
 
-use std::{sync::Arc, time::Duration};
+use std::{any::Any, sync::Arc, time::Duration};
 
 use tokio::{task::JoinError, time::timeout};
 
@@ -12,7 +12,14 @@ pub(super) async fn attempt(
     work: Work,
     limit: Duration,
 ) -> Result<(), Failure> {
-    let outcome = timeout(limit, handler.handle(Arc::new(work))).await;
+    within(limit, handler.handle(Arc::new(work))).await
+}
+
+pub(super) async fn within<T>(
+    limit: Duration,
+    handling: impl Future<Output = Result<T, Failure>>,
+) -> Result<T, Failure> {
+    let outcome = timeout(limit, handling).await;
     outcome.unwrap_or_else(|_| {
         Err(Failure::transient(format_args!(
             "the handler took longer than {limit:?}"
@@ -25,6 +32,10 @@ pub(super) fn panic_failure(error: JoinError) -> Failure {
     let Ok(panic) = error.try_into_panic() else {
         return Failure::transient("the handler was cancelled");
     };
+    describe_panic(&*panic)
+}
+
+pub(super) fn describe_panic(panic: &(dyn Any + Send)) -> Failure {
     let text = panic
         .downcast_ref::<&str>()
         .copied()

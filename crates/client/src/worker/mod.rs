@@ -3,22 +3,28 @@
 //! [`Worker::start`] calls a [`Handler`] for each record. By default, records with the same key are
 //! processed in order. The queue retries transient [`Failure`]s, and moves records that keep
 //! failing to a dead-letter topic (see [`dead_letters`](crate::dead_letters)).
+//!
+//! [`Worker::transform`] turns records into other records, exactly once.
 
 mod attempt;
 mod breaker;
 mod config;
 mod setup;
 mod task;
+mod transform;
 mod work;
+
+use std::sync::Arc;
 
 use tokio::{sync::oneshot, task::JoinHandle};
 
-use self::task::WorkerTask;
 pub use self::{
     breaker::CircuitBreakerConfig,
     config::{ProcessingOrder, WorkerConfig, exponential_delays},
+    transform::{OutputRecord, TransformConfig},
     work::{Failure, Handler, Work},
 };
+use self::{task::WorkerTask, transform::TransformTask};
 use crate::{Client, Result, error::Error};
 
 /// Processes the messages of a [`Queue`](crate::Queue) with a [`Handler`] of the application.
@@ -97,6 +103,39 @@ impl Worker {
         Ok(Self {
             close: Some(close),
             task: tokio::spawn(task.run(closed)),
+            result: None,
+        })
+    }
+
+    /// Starts a worker that stores the output of `handler` exactly once for each input record.
+    ///
+    /// This worker is a member of a consumer group, because queues take no part in transactions. It
+    /// processes one record at a time. It writes the collected output and the offsets of the input
+    /// in one transaction. After a failed transaction, it reads the input again, so the handler may
+    /// run more than once for a record.
+    ///
+    /// A record that keeps failing goes to its [dead-letter topic](crate::dead_letter_topic) in the
+    /// same transaction. The worker continues after outages and rebalances. It stops if it is
+    /// fenced or after a permanent error, for example if an output topic does not exist.
+    /// [`Worker::close`] waits for the current attempt and the last transaction.
+    ///
+    /// # Errors
+    /// Returns an error if the configuration is invalid, and the errors of
+    /// [`Client::transactional_producer`].
+    pub async fn transform<F, Fut>(
+        client: &Client,
+        config: TransformConfig,
+        handler: F,
+    ) -> Result<Self>
+    where
+        F: Fn(Arc<Work>) -> Fut + Send + Sync + 'static,
+        Fut: Future<Output = Result<Vec<OutputRecord>, Failure>> + Send + 'static,
+    {
+        let (close, closed) = oneshot::channel();
+        let task = TransformTask::start(client, config, handler, closed).await?;
+        Ok(Self {
+            close: Some(close),
+            task: tokio::spawn(task.run()),
             result: None,
         })
     }

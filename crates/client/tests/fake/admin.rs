@@ -72,7 +72,16 @@ impl Admin for Services {
         &self,
         _: Request<DescribeClusterRequest>,
     ) -> Result<Response<DescribeClusterResponse>, Status> {
-        Err(Status::unimplemented("not needed"))
+        let (id, address) = (1, self.0.address.to_owned());
+        Ok(Response::new(DescribeClusterResponse {
+            nodes: vec![Node { id, address }],
+            states: vec![NodeState {
+                id,
+                reached: true,
+                ..NodeState::default()
+            }],
+            ..DescribeClusterResponse::default()
+        }))
     }
 
     async fn check_health(

@@ -124,6 +124,7 @@ impl Groups for Services {
         let FetchOffsetsRequest {
             group,
             topics: asked,
+            ..
         } = request.into_inner();
         let is_asked = |topic: &str, partition: u32| {
             let named = |asked: &TopicPartitions| {

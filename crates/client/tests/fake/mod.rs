@@ -14,6 +14,7 @@ mod groups;
 mod log;
 mod queue;
 mod queue_service;
+pub mod transactions;
 
 use std::{
     collections::{BTreeMap, HashMap, VecDeque},
@@ -34,7 +35,7 @@ use quipu_client::{Client, ClientConfig, ErrorReason};
 use quipu_model::{LeaderEpoch, Offset, ProducerId, RecordBatch, batch::Record};
 use quipu_proto::v1::{
     self, admin_server::AdminServer, groups_server::GroupsServer, log_server::LogServer,
-    produce_request::Payload, *,
+    produce_request::Payload, transactions_server::TransactionsServer, *,
 };
 use tokio::{
     io::DuplexStream,
@@ -101,6 +102,7 @@ struct State {
     queue: queue::FakeQueue,
     next_producer: i64,
     fetches: u64,
+    open_transactions: VecDeque<Vec<OpenTransaction>>,
     /// The committed offsets by group, topic and partition.
     offsets: BTreeMap<(String, String, u32), u64>,
 }
@@ -180,6 +182,7 @@ impl Broker {
             Server::builder()
                 .add_service(log)
                 .add_service(queue)
+                .add_service(TransactionsServer::new(service.clone()))
                 .add_service(AdminServer::new(service.clone()))
                 .add_service(GroupsServer::new(service))
                 .serve_with_incoming(ReceiverStream::new(incoming))

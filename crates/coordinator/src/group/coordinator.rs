@@ -1,23 +1,27 @@
 //! The state machine of the groups in one partition of `__consumer_offsets`.
 
 use std::{
-    collections::{BTreeSet, HashMap, HashSet},
+    collections::{BTreeMap, BTreeSet, HashMap, HashSet},
     sync::Arc,
     time::Duration,
 };
 
-use quipu_model::{PartitionKey, TimestampMs, TopicId};
+use quipu_model::{PartitionKey, ProducerId, TimestampMs, TopicId};
 
-use self::group::{Group, Members};
+use self::{
+    group::{Group, Members},
+    pending::ProducerOffsets,
+};
 use super::{
     classic::{ClassicGroup, ClassicMember},
     consumer::{ConsumerGroup, Join},
     event::{Effects, EventContext, MemberNotification, Reply},
     member_memory::{MemberBytes, MemberMemory},
     names::{GroupError, GroupId, MemberId},
-    offsets::{CommittedOffset, GroupOffsets},
+    offsets::{CommittedOffset, GroupOffsets, PendingOffset},
     records::{GroupKind, GroupRecord, StoredClassic, StoredGroup},
     share::ShareGroup,
+    tickets::Tickets,
     view::{GroupDescription, GroupSummary},
 };
 use crate::{Now, StateMachine, topics::TopicsView};
@@ -71,6 +75,9 @@ pub struct GroupCoordinator {
     limits: Limits,
     topics: Arc<TopicsView>,
     groups: HashMap<GroupId, Group>,
+    /// An index of the groups' pending offsets.
+    pending: HashMap<ProducerId, ProducerOffsets>,
+    tickets: Tickets,
     /// The approximate memory of the groups without their members.
     bytes: usize,
     member_bytes: MemberBytes,
@@ -91,6 +98,8 @@ impl GroupCoordinator {
             limits,
             topics: Arc::default(),
             groups: HashMap::new(),
+            pending: HashMap::new(),
+            tickets: Tickets::default(),
             bytes: 0,
             due: BTreeSet::new(),
             next_sweep: Duration::MAX,
@@ -111,6 +120,13 @@ impl StateMachine for GroupCoordinator {
                 partition,
                 value,
             } => self.set_offset(&group, partition, value),
+            GroupRecord::PendingOffset {
+                group,
+                partition,
+                producer,
+                value,
+            } => self.set_pending(&group, partition, producer, value),
+            GroupRecord::EmptyMarker { .. } => {}
             GroupRecord::Group { group, value } => {
                 let Some(value) = value else {
                     self.forget_share_group(&group);
@@ -237,6 +253,7 @@ impl StateMachine for GroupCoordinator {
             let _ = self.share_event(now, &group, effects, ShareGroup::topics_changed);
         }
         if !deleted.is_empty() {
+            self.delete_pending_of_topics(&deleted, effects);
             self.delete_offsets_if(effects, |_, partition, _| {
                 deleted.contains(&partition.topic)
             });
@@ -335,6 +352,9 @@ impl GroupCoordinator {
         let stored: Vec<_> = offsets.map(|(partition, _)| partition).collect();
         for partition in stored {
             self.store_offset(group, partition, None, effects);
+        }
+        for partition in self.unstable(group, None) {
+            self.delete_pending(group, partition, effects);
         }
         self.forget_share_group(group);
         if self.groups.contains_key(group) {
@@ -555,6 +575,7 @@ mod classic;
 mod group;
 mod heartbeat;
 mod offsets;
+mod pending;
 mod share;
 #[cfg(test)]
 mod tests;

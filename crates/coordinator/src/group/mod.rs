@@ -16,6 +16,7 @@ mod offsets;
 mod records;
 mod share;
 mod spec;
+mod tickets;
 mod view;
 
 pub use self::{
@@ -32,5 +33,6 @@ pub use self::{
     records::{GroupKind, GroupRecord},
     share::{ShareHeartbeat, ShareHeartbeatResponse},
     spec::MemberSpec,
+    tickets::{Registration, Ticket, VoidTicket},
     view::{GroupDescription, GroupSummary, MemberView},
 };

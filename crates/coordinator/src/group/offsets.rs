@@ -2,9 +2,9 @@
 
 use std::collections::BTreeMap;
 
-use quipu_model::{LeaderEpoch, Offset, PartitionKey, TimestampMs};
+use quipu_model::{LeaderEpoch, Offset, PartitionKey, TimestampMs, TransactionNumber};
 
-use super::names::GroupError;
+use super::names::{GroupError, GroupId};
 
 /// The position from which a group continues.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -76,6 +76,21 @@ impl CommittedOffset {
     /// Returns the approximate memory of the offset, in bytes.
     fn size(&self) -> usize {
         128 + self.metadata.len()
+    }
+}
+
+/// An offset that takes effect if its transaction commits.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct PendingOffset {
+    pub offset: CommittedOffset,
+    pub number: TransactionNumber,
+}
+
+impl PendingOffset {
+    /// Returns the approximate memory of the offset, in bytes. The two records that apply the
+    /// offset are not larger.
+    pub(super) fn size(&self, group: &GroupId) -> usize {
+        256 + self.offset.size() + 2 * group.as_str().len()
     }
 }
 

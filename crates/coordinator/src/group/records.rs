@@ -7,7 +7,9 @@ mod share;
 use std::time::Duration;
 
 use prost::Message;
-use quipu_model::{LeaderEpoch, PartitionId, PartitionKey, TimestampMs, TopicId};
+use quipu_model::{
+    LeaderEpoch, PartitionId, PartitionKey, ProducerId, TimestampMs, TopicId, TransactionNumber,
+};
 
 pub(super) use self::{
     classic::StoredClassicMember,
@@ -16,13 +18,13 @@ pub(super) use self::{
 };
 use super::{
     names::{GroupId, MemberId},
-    offsets::{CommittedOffset, CommittedPosition},
+    offsets::{CommittedOffset, CommittedPosition, PendingOffset},
 };
 use crate::{
     DecodeError, StoredRecord,
     proto::{
         GroupKey, GroupRecordKey, GroupValue, MemberKey, MemberValue, OffsetKey, OffsetValue,
-        StoredGroupKind, group_record_key::Key,
+        PendingOffsetKey, PendingOffsetValue, StoredGroupKind, group_record_key::Key,
     },
 };
 
@@ -67,6 +69,14 @@ pub enum GroupRecord {
         partition: PartitionKey,
         value: Option<CommittedOffset>,
     },
+    PendingOffset {
+        group: GroupId,
+        partition: PartitionKey,
+        producer: ProducerId,
+        value: Option<PendingOffset>,
+    },
+    /// A marker that found no pending offsets. It changes nothing.
+    EmptyMarker { producer: ProducerId },
     Group {
         group: GroupId,
         value: Option<StoredGroup>,
@@ -98,16 +108,23 @@ impl StoredRecord for GroupRecord {
                 partition,
                 value,
             } => {
-                let key = Key::Offset(OffsetKey {
-                    group: group.to_string(),
-                    topic_id: partition.topic.as_bytes().to_vec().into(),
-                    partition: partition.partition.get(),
-                });
+                let key = Key::Offset(offset_key(group, *partition));
                 let value = value
                     .as_ref()
                     .map(|value| encode_offset(value).encode_to_vec());
                 (key, value)
             }
+            Self::PendingOffset {
+                group,
+                partition,
+                producer,
+                value,
+            } => encode_pending(
+                Some(offset_key(group, *partition)),
+                *producer,
+                value.as_ref(),
+            ),
+            Self::EmptyMarker { producer } => encode_pending(None, *producer, None),
             Self::Group { group, value } => {
                 let key = Key::Group(GroupKey {
                     group: group.to_string(),
@@ -151,6 +168,7 @@ impl StoredRecord for GroupRecord {
                     value: value.map(decode_offset),
                 }))
             }
+            Some(Key::PendingOffset(key)) => decode_pending(key, value).map(Some),
             Some(Key::Group(key)) => {
                 let value = value.map(GroupValue::decode).transpose()?;
                 Ok(Some(Self::Group {
@@ -199,6 +217,51 @@ fn partition(topic: &[u8], partition: u32) -> Result<PartitionKey, DecodeError> 
     Ok(PartitionKey {
         topic: TopicId::from_bytes(topic),
         partition: PartitionId::new(partition),
+    })
+}
+
+fn offset_key(group: &GroupId, partition: PartitionKey) -> OffsetKey {
+    OffsetKey {
+        group: group.to_string(),
+        topic_id: partition.topic.as_bytes().to_vec().into(),
+        partition: partition.partition.get(),
+    }
+}
+
+fn encode_pending(
+    offset: Option<OffsetKey>,
+    producer: ProducerId,
+    value: Option<&PendingOffset>,
+) -> (Key, Option<Vec<u8>>) {
+    let key = Key::PendingOffset(PendingOffsetKey {
+        offset,
+        producer_id: producer.get(),
+    });
+    let value = value.map(|value| PendingOffsetValue {
+        offset: Some(encode_offset(&value.offset)),
+        transaction_number: value.number.get(),
+    });
+    (key, value.map(|value| value.encode_to_vec()))
+}
+
+fn decode_pending(key: PendingOffsetKey, value: Option<&[u8]>) -> Result<GroupRecord, DecodeError> {
+    let producer = ProducerId::new(key.producer_id);
+    let Some(key) = key.offset else {
+        return Ok(GroupRecord::EmptyMarker { producer });
+    };
+    let decode_value = |bytes: &[u8]| -> Result<_, DecodeError> {
+        let value = PendingOffsetValue::decode(bytes)?;
+        let offset = value.offset.map(decode_offset);
+        Ok(PendingOffset {
+            offset: offset.ok_or(DecodeError::InvalidField("the pending offset"))?,
+            number: TransactionNumber::new(value.transaction_number),
+        })
+    };
+    Ok(GroupRecord::PendingOffset {
+        group: group(&key.group)?,
+        partition: partition(&key.topic_id, key.partition)?,
+        producer,
+        value: value.map(decode_value).transpose()?,
     })
 }
 

@@ -197,6 +197,7 @@ async fn timestamp_lookup_works_without_max_timestamp() {
             topic: "t".to_owned(),
             partition: 0,
             at: Some(v1::list_offsets_request::At::TimestampMs(wanted)),
+            ..Default::default()
         };
         let listed = log.list_offsets(request).await.unwrap().into_inner();
         assert_eq!(listed.offset, offset, "{wanted}");

@@ -18,7 +18,7 @@ async fn client(node: &Node) -> GroupsClient<Channel> {
     GroupsClient::new(node.channel().await)
 }
 
-fn commit(group: &str, topic: &str, offsets: &[(u32, u64)]) -> v1::CommitOffsetsRequest {
+pub(crate) fn commit(group: &str, topic: &str, offsets: &[(u32, u64)]) -> v1::CommitOffsetsRequest {
     let offsets = offsets.iter();
     let partitions = offsets.map(|(partition, offset)| v1::PartitionOffset {
         partition: *partition,
@@ -30,6 +30,7 @@ fn commit(group: &str, topic: &str, offsets: &[(u32, u64)]) -> v1::CommitOffsets
     v1::CommitOffsetsRequest {
         group: group.to_owned(),
         member: None,
+        transaction: None,
         topics: vec![v1::TopicOffsets {
             topic: topic.to_owned(),
             partitions: partitions.collect(),
@@ -56,6 +57,7 @@ async fn stored(client: &mut GroupsClient<Channel>, group: &str) -> Vec<(String,
     let request = v1::FetchOffsetsRequest {
         group: group.to_owned(),
         topics: Vec::new(),
+        require_stable: false,
     };
     let answer = loop {
         match client.fetch_offsets(request.clone()).await {

@@ -12,7 +12,7 @@ use crate::support::{Node, error_of};
 
 const PATIENCE: Duration = Duration::from_secs(60);
 
-pub(super) fn record(key: &str, headers: &[(&str, &str)]) -> v1::PlainRecord {
+pub(crate) fn record(key: &str, headers: &[(&str, &str)]) -> v1::PlainRecord {
     let headers = headers.iter().map(|(name, value)| v1::Header {
         key: (*name).to_owned(),
         value: Some((*value).to_owned().into()),
@@ -25,7 +25,7 @@ pub(super) fn record(key: &str, headers: &[(&str, &str)]) -> v1::PlainRecord {
     }
 }
 
-pub(super) fn header<'a>(message: &'a v1::QueueMessage, name: &str) -> Option<&'a str> {
+pub(crate) fn header<'a>(message: &'a v1::QueueMessage, name: &str) -> Option<&'a str> {
     let header = message
         .record
         .as_ref()?
@@ -35,14 +35,14 @@ pub(super) fn header<'a>(message: &'a v1::QueueMessage, name: &str) -> Option<&'
     str::from_utf8(header.value.as_ref()?).ok()
 }
 
-pub(super) fn keys(messages: &[v1::QueueMessage]) -> Vec<&str> {
+pub(crate) fn keys(messages: &[v1::QueueMessage]) -> Vec<&str> {
     messages
         .iter()
         .map(|it| str::from_utf8(it.record.as_ref().unwrap().key()).unwrap())
         .collect()
 }
 
-pub(super) async fn eventually(mut condition: impl AsyncFnMut() -> bool) {
+pub(crate) async fn eventually(mut condition: impl AsyncFnMut() -> bool) {
     let polling = async {
         while !condition().await {
             sleep(Duration::from_millis(20)).await;
@@ -51,18 +51,27 @@ pub(super) async fn eventually(mut condition: impl AsyncFnMut() -> bool) {
     timeout(PATIENCE, polling).await.unwrap();
 }
 
-pub(super) struct Queue {
+pub(crate) struct Queue {
     channel: Channel,
-    pub(super) name: v1::QueueName,
+    pub(crate) name: v1::QueueName,
 }
 
 impl Queue {
-    pub(super) async fn create(node: &Node, topic: &str, settings: &[(&str, &str)]) -> Self {
+    pub(crate) async fn create(node: &Node, topic: &str, settings: &[(&str, &str)]) -> Self {
+        Self::with_group(node, topic, "", settings).await
+    }
+
+    pub(crate) async fn with_group(
+        node: &Node,
+        topic: &str,
+        group: &str,
+        settings: &[(&str, &str)],
+    ) -> Self {
         let queue = Self {
             channel: node.channel().await,
             name: v1::QueueName {
                 topic: topic.to_owned(),
-                group: String::new(),
+                group: group.to_owned(),
             },
         };
         let settings = settings
@@ -77,11 +86,11 @@ impl Queue {
         queue
     }
 
-    pub(super) fn client(&self) -> QueueClient<Channel> {
+    pub(crate) fn client(&self) -> QueueClient<Channel> {
         QueueClient::new(self.channel.clone())
     }
 
-    pub(super) async fn send(&self, records: Vec<v1::PlainRecord>) -> Result<(), ErrorReason> {
+    pub(crate) async fn send(&self, records: Vec<v1::PlainRecord>) -> Result<(), ErrorReason> {
         let request = v1::ProduceRequest {
             topic: self.name.topic.clone(),
             payload: Some(v1::produce_request::Payload::Records(v1::PlainRecords {
@@ -95,7 +104,7 @@ impl Queue {
         sent.map(drop).map_err(|status| error_of(&status).reason())
     }
 
-    pub(super) fn member(&self, id: &str) -> Option<v1::QueueMember> {
+    pub(crate) fn member(&self, id: &str) -> Option<v1::QueueMember> {
         Some(v1::QueueMember {
             queue: Some(self.name.clone()),
             member_id: id.to_owned(),
@@ -105,7 +114,7 @@ impl Queue {
     }
 
     /// Waits for `credit` messages for the member "a".
-    pub(super) async fn receive(&self, credit: u32) -> Vec<v1::QueueMessage> {
+    pub(crate) async fn receive(&self, credit: u32) -> Vec<v1::QueueMessage> {
         let requests = stream::iter([v1::ReceiveRequest {
             member: self.member("a"),
             credit,
@@ -126,7 +135,7 @@ impl Queue {
         messages
     }
 
-    pub(super) async fn settle(
+    pub(crate) async fn settle(
         &self,
         message: &v1::QueueMessage,
         action: SettleAction,
@@ -154,7 +163,7 @@ impl Queue {
     }
 
     /// Returns the numbers of waiting, locked, delayed and dead messages.
-    pub(super) async fn length(&self) -> [u64; 4] {
+    pub(crate) async fn length(&self) -> [u64; 4] {
         let length = self
             .client()
             .describe_queue(self.name.clone())

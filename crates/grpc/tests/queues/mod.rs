@@ -1,6 +1,6 @@
 //! Queues.
 
-mod client;
+pub(crate) mod client;
 
 use std::time::Duration;
 

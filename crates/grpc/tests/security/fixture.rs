@@ -34,6 +34,7 @@ pub(super) const HOUR_MS: i64 = 3_600_000;
 /// The topic and the group of the queue that each node starts with.
 pub(super) const TOPIC: &str = "orders";
 pub(super) const GROUP: &str = "shipping";
+pub(super) const TRANSACTIONAL_ID: &str = "billing";
 
 pub(super) type Right = (Operation, ResourceType, &'static str);
 
@@ -43,6 +44,10 @@ pub(super) const fn topic(operation: Operation) -> Right {
 
 pub(super) const fn group(operation: Operation) -> Right {
     (operation, ResourceType::Group, GROUP)
+}
+
+pub(super) const fn transactional_id(operation: Operation) -> Right {
+    (operation, ResourceType::TransactionalId, TRANSACTIONAL_ID)
 }
 
 pub(super) const fn cluster(operation: Operation) -> Right {

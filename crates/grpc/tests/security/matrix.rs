@@ -12,8 +12,8 @@ use tonic::Code;
 
 use super::{
     calls::{Caller, reason},
-    fixture::{HOUR_MS, Right, SecureNode, TOPIC, cluster, group, token, topic},
-    methods::{Method, methods},
+    fixture::{HOUR_MS, Right, SecureNode, TOPIC, cluster, group, token, topic, transactional_id},
+    methods::{Method, methods, methods_in_transaction},
 };
 
 const PEER_PREFIX: &str = "/quipu.peer.";
@@ -52,13 +52,13 @@ fn allows(rights: &[Right], method: &Method) -> bool {
 }
 
 /// Returns no right, each single right, all rights except each one, and those of each method.
-fn sets_of_rights() -> BTreeSet<Vec<Right>> {
+fn sets_of_rights(methods: &[Method]) -> BTreeSet<Vec<Right>> {
     let all = Operation::VALUES
-        .map(|it| [topic(it), group(it), cluster(it)])
+        .map(|it| [topic(it), group(it), transactional_id(it), cluster(it)])
         .concat();
     let mut sets: BTreeSet<_> = all.iter().map(|right| vec![*right]).collect();
     sets.insert(Vec::new());
-    for needed in methods().into_iter().flat_map(|method| method.needs) {
+    for needed in methods.iter().flat_map(|method| method.needs.clone()) {
         for missing in &needed {
             sets.insert(
                 all.iter()
@@ -75,7 +75,8 @@ fn sets_of_rights() -> BTreeSet<Vec<Right>> {
 /// Calls a method. Returns the reason if the ACLs refuse the call.
 async fn refusal(caller: &Caller, method: &Method) -> Option<ErrorReason> {
     use ErrorReason::{
-        ClusterForbidden, GroupForbidden, Internal, TopicForbidden, Unauthenticated,
+        ClusterForbidden, GroupForbidden, Internal, TopicForbidden, TransactionalIdForbidden,
+        Unauthenticated,
     };
     let result = caller.call(&method.path(), method.request.clone()).await;
     let reason = reason(&result)?;
@@ -84,9 +85,14 @@ async fn refusal(caller: &Caller, method: &Method) -> Option<ErrorReason> {
         "{}: {result:?}",
         method.name
     );
-    [TopicForbidden, GroupForbidden, ClusterForbidden]
-        .contains(&reason)
-        .then_some(reason)
+    [
+        TopicForbidden,
+        GroupForbidden,
+        TransactionalIdForbidden,
+        ClusterForbidden,
+    ]
+    .contains(&reason)
+    .then_some(reason)
 }
 
 async fn undo(secure: &SecureNode, method: &Method) {
@@ -130,15 +136,17 @@ fn documentation_matches_the_matrix() {
 #[tokio::test]
 async fn each_method_needs_exactly_its_rights_and_hides_whether_the_topic_exists() {
     let secure = SecureNode::start().await;
+    let mut methods = methods();
+    methods.extend(methods_in_transaction());
     let mut users = Vec::new();
-    for (number, rights) in sets_of_rights().into_iter().enumerate() {
+    for (number, rights) in sets_of_rights(&methods).into_iter().enumerate() {
         let name = format!("user-{number}");
         secure.allow(&name, &rights).await;
         users.push((format!("Bearer {}", token(&name, HOUR_MS)), rights));
     }
     // All users share a connection, as they do behind a proxy.
     let mut caller = Caller::new(&secure, secure.certs.anonymous());
-    let (methods, mut refusals) = (methods(), Vec::new());
+    let mut refusals = Vec::new();
     for method in &methods {
         for (header, rights) in &users {
             caller.header = Some(header.clone());

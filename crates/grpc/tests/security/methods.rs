@@ -7,8 +7,10 @@ use prost::Message;
 use quipu_model::acl::Operation::*;
 use quipu_proto::v1;
 
-use super::fixture::{GROUP, Right, TOPIC, cluster, group, topic};
-use crate::support::{fetch, records_request};
+use super::fixture::{
+    GROUP, Right, TOPIC, TRANSACTIONAL_ID, cluster, group, topic, transactional_id,
+};
+use crate::support::{batch, batch_request, fetch, records_request};
 
 pub(super) struct Method {
     pub(super) name: &'static str,
@@ -42,6 +44,7 @@ pub(super) fn methods() -> Vec<Method> {
         admin_methods(),
         groups_methods(),
         queue_methods(),
+        transactions_methods(),
         access_methods(),
     ]
     .into_iter()
@@ -121,14 +124,7 @@ fn groups_methods() -> Vec<Method> {
         method(
             "Groups/CommitOffsets",
             &[group(Read), topic(Read)],
-            v1::CommitOffsetsRequest {
-                group: GROUP.into(),
-                member: None,
-                topics: vec![v1::TopicOffsets {
-                    topic: TOPIC.into(),
-                    partitions: vec![Default::default()],
-                }],
-            },
+            commit(None),
         ),
         method(
             "Groups/FetchOffsets",
@@ -136,6 +132,7 @@ fn groups_methods() -> Vec<Method> {
             v1::FetchOffsetsRequest {
                 group: GROUP.into(),
                 topics: partitions(),
+                require_stable: true,
             },
         ),
         method(
@@ -211,6 +208,41 @@ fn queue_methods() -> Vec<Method> {
     ]
 }
 
+fn transactions_methods() -> Vec<Method> {
+    let (write, id) = ([transactional_id(Write)], || named(TRANSACTIONAL_ID));
+    let end = v1::EndTransactionRequest {
+        producer: Some(producer()),
+        commit: true,
+    };
+    vec![
+        method("Transactions/Init", &write, id()),
+        method("Transactions/End", &write, end),
+        method("Transactions/Describe", &[transactional_id(Describe)], id()),
+        method("Transactions/List", &[], ()),
+        method("Transactions/Abort", &write, id()),
+        method("Transactions/ListOpen", &[], ()),
+        method("Transactions/AbortHanging", &[cluster(Alter)], ()),
+    ]
+}
+
+/// Returns the methods that need another right if their request belongs to a transaction.
+pub(super) fn methods_in_transaction() -> Vec<Method> {
+    let write = transactional_id(Write);
+    let produce = v1::ProduceRequest {
+        transactional_id: TRANSACTIONAL_ID.into(),
+        ..batch_request(TOPIC, 0, batch(&["a"]))
+    };
+    vec![
+        method("Log/ProduceStream", &[topic(Write), write], produce.clone()),
+        method("Log/Produce", &[topic(Write), write], produce),
+        method(
+            "Groups/CommitOffsets",
+            &[group(Read), topic(Read), write],
+            commit(Some(producer())),
+        ),
+    ]
+}
+
 fn access_methods() -> Vec<Method> {
     vec![
         method("Access/AlterUser", &[cluster(Alter)], named("nobody")),
@@ -227,6 +259,21 @@ fn access_methods() -> Vec<Method> {
 /// Returns a message whose field 1 is `name`.
 fn named(name: &str) -> String {
     name.to_owned()
+}
+
+fn producer() -> v1::TransactionalProducer {
+    v1::TransactionalProducer {
+        transactional_id: TRANSACTIONAL_ID.into(),
+        producer_id: i64::MAX,
+        producer_epoch: 0,
+    }
+}
+
+fn commit(transaction: Option<v1::TransactionalProducer>) -> v1::CommitOffsetsRequest {
+    v1::CommitOffsetsRequest {
+        transaction,
+        ..crate::groups::commit(GROUP, TOPIC, &[(0, 0)])
+    }
 }
 
 fn partitions() -> Vec<v1::TopicPartitions> {

@@ -1,12 +1,14 @@
 //! Lists, settings and dead letters reveal nothing that a client may not see.
 
 use prost::Message;
-use quipu_client::{ErrorReason, GroupOffset, Offset, Queue, QueueConfig};
+use quipu_client::{
+    ErrorReason, GroupOffset, Offset, Queue, QueueConfig, Record, TransactionalProducerConfig,
+};
 use quipu_model::acl::{Operation::*, ResourceType::Topic};
 
 use super::{
     calls::{Caller, reason},
-    fixture::{GROUP, SecureNode, TOPIC, group, queue, topic},
+    fixture::{GROUP, SecureNode, TOPIC, TRANSACTIONAL_ID, group, queue, topic, transactional_id},
 };
 use crate::support::fetch;
 
@@ -42,6 +44,36 @@ async fn lists_omit_foreign_resources() {
         "{offsets:?}"
     );
     assert_eq!(Queue::list(&client).await.unwrap().len(), 1);
+    secure.stop().await;
+}
+
+#[tokio::test]
+async fn transactions_omit_foreign_ids_and_topics() {
+    let secure = SecureNode::start().await;
+    let start = |id| {
+        secure
+            .admin
+            .transactional_producer(id, TransactionalProducerConfig::default())
+    };
+    start("payroll").await.unwrap();
+    let mut producer = start(TRANSACTIONAL_ID).await.unwrap();
+    let transaction = producer.begin().await.unwrap();
+    transaction
+        .send(Record::new(TOPIC).value("a"))
+        .await
+        .unwrap();
+    let client = secure.user("ada", &[transactional_id(Describe)]).await;
+    let listed = client.transactions().list(None).await.unwrap();
+    assert!(
+        listed
+            .iter()
+            .map(|it| &it.transactional_id)
+            .eq([TRANSACTIONAL_ID]),
+        "{listed:?}"
+    );
+    let described = client.transactions().describe(TRANSACTIONAL_ID).await;
+    assert_eq!(described.unwrap().partitions, []);
+    transaction.commit().await.unwrap();
     secure.stop().await;
 }
 

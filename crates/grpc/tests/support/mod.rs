@@ -134,7 +134,7 @@ fn config(directory: &TempDir) -> BrokerConfig {
     }
 }
 
-fn builder(values: &[&str]) -> BatchBuilder {
+pub(crate) fn builder(values: &[&str]) -> BatchBuilder {
     let mut builder = BatchBuilder::new(Compression::None);
     for value in values {
         builder.append(TimestampMs::new(1), None, Some(value.as_bytes()), &[]);

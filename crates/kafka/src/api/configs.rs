@@ -2,7 +2,7 @@
 
 use std::{collections::HashMap, sync::Arc};
 
-use quipu_broker::api::Topic;
+use quipu_broker::api::{MAX_TRANSACTION_TIMEOUT, Topic};
 use quipu_model::{TopicConfig, acl::Operation};
 
 use super::{
@@ -138,62 +138,45 @@ fn broker_settings(client: &Arc<Client>, name: &str) -> Result<Vec<Setting>, Api
         );
         return Err((ErrorCode::InvalidRequest, line));
     }
-    let setting = |name, value: String, kind| Setting {
+    let setting = |name, value: &dyn ToString, kind| Setting {
         name,
-        value,
+        value: value.to_string(),
         kind,
         source: ConfigSource::StaticBroker,
         read_only: true,
     };
     let config = &client.config;
     let max_session = client.api.max_session().unwrap_or_default();
-
+    let int = |name, value: &dyn ToString| setting(name, value, ConfigType::Int);
+    let long = |name, value: &dyn ToString| setting(name, value, ConfigType::Long);
     Ok(vec![
         setting(
             "advertised.listeners",
-            advertised_listener(client),
+            &advertised_listener(client),
             ConfigType::String,
         ),
         setting(
             "auto.create.topics.enable",
-            config.auto_create_topics.to_string(),
+            &config.auto_create_topics,
             ConfigType::Boolean,
         ),
-        setting(
-            "broker.id",
-            client.session.node().to_string(),
-            ConfigType::Int,
-        ),
-        setting(
-            "connections.max.idle.ms",
-            config.idle_timeout.as_millis().to_string(),
-            ConfigType::Long,
-        ),
-        setting(
-            "connections.max.reauth.ms",
-            max_session.as_millis().to_string(),
-            ConfigType::Long,
-        ),
-        setting(
+        int("broker.id", &client.session.node()),
+        long("connections.max.idle.ms", &config.idle_timeout.as_millis()),
+        long("connections.max.reauth.ms", &max_session.as_millis()),
+        int(
             "default.replication.factor",
-            client.session.default_replication_factor().to_string(),
-            ConfigType::Int,
+            &client.session.default_replication_factor(),
         ),
-        setting(
-            "max.connections",
-            config.max_connections.to_string(),
-            ConfigType::Int,
-        ),
-        setting(
+        int("max.connections", &config.max_connections),
+        int(
             "message.max.bytes",
-            TopicConfig::default().max_message_bytes.to_string(),
-            ConfigType::Int,
+            &TopicConfig::default().max_message_bytes,
         ),
-        setting("num.partitions", "1".to_owned(), ConfigType::Int),
-        setting(
-            "socket.request.max.bytes",
-            config.max_request_bytes.to_string(),
-            ConfigType::Int,
+        int("num.partitions", &1),
+        int("socket.request.max.bytes", &config.max_request_bytes),
+        int(
+            "transaction.max.timeout.ms",
+            &MAX_TRANSACTION_TIMEOUT.as_millis(),
         ),
     ])
 }

@@ -2,16 +2,19 @@
 
 use std::sync::Arc;
 
-use quipu_model::acl::Operation;
+use quipu_broker::{BrokerError, Reason};
+use quipu_model::{NodeId, TransactionalId, acl::Operation};
+use tokio::time::Instant;
 
 use super::{
+    api_error,
     groups::authorized_group,
     metadata::{Endpoint, endpoints},
-    transactions,
 };
 use crate::{
     client::Client,
     error::ErrorCode,
+    log_limit::LogLimit,
     settings::ApiError,
     wire::{
         Text,
@@ -28,6 +31,9 @@ const TRANSACTION: i8 = 1;
 /// The first version in which a request can contain several keys.
 const BATCH_MIN_VERSION: i16 = 4;
 
+/// Clients retry until the cluster is upgraded, so the log is limited.
+static UPGRADE_WARNINGS: LogLimit = LogLimit::new();
+
 pub(crate) async fn find_coordinator(
     client: &Arc<Client>,
     request: FindCoordinatorRequest,
@@ -41,10 +47,7 @@ pub(crate) async fn find_coordinator(
     for key in keys {
         let found = match request.key_type {
             GROUP => find_group_coordinator(client, &key).await,
-            TRANSACTION => Err((
-                transactions::refuse(client, &key),
-                "transactions are not supported".to_owned(),
-            )),
+            TRANSACTION => find_transaction_coordinator(client, &key).await,
             _ => Err((
                 ErrorCode::InvalidRequest,
                 "only groups and transactions have coordinators".to_owned(),
@@ -73,10 +76,28 @@ async fn find_group_coordinator(client: &Arc<Client>, group: &str) -> Result<End
     let group = authorized_group(client, Operation::Describe, group)?;
     let node = client.session.find_coordinator(&group).await;
     let node = node.map_err(|error| (ErrorCode::CoordinatorNotAvailable, error.to_string()))?;
+    endpoint(client, node)
+}
+
+async fn find_transaction_coordinator(client: &Client, id: &str) -> Result<Endpoint, ApiError> {
+    let id = TransactionalId::new(id).map_err(|error| api_error(BrokerError::from(error)))?;
+    match client.session.find_transaction_coordinator(&id).await {
+        Ok(node) => endpoint(client, node.id),
+        Err(error) if error.reason == Reason::TransactionalIdForbidden => Err(api_error(error)),
+        Err(error) => {
+            if error.reason == Reason::UpgradeRequired && UPGRADE_WARNINGS.allows(Instant::now()) {
+                tracing::warn!(peer = %client.peer, %error, "a transactional producer cannot start");
+            }
+            Err((ErrorCode::CoordinatorNotAvailable, error.message))
+        }
+    }
+}
+
+fn endpoint(client: &Client, node: NodeId) -> Result<Endpoint, ApiError> {
     let mut up = endpoints(&client.session.cluster()).into_iter();
     let found = up.find(|endpoint| endpoint.id == super::broker_id(node));
     found.ok_or_else(|| {
-        let message = format!("node {node}, the coordinator of the group, is not available");
+        let message = format!("node {node}, the coordinator, is not available");
         (ErrorCode::CoordinatorNotAvailable, message)
     })
 }

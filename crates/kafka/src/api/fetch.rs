@@ -8,10 +8,10 @@ use quipu_broker::{
     BrokerError,
     api::{Fetch, Fetched},
 };
-use quipu_model::{Offset, PartitionId, acl::Operation};
+use quipu_model::{Isolation, Offset, PartitionId, acl::Operation};
 use tokio::time::Instant;
 
-use super::{broker_id, check_topic, metadata::endpoints, partition, topic_name_by_id};
+use super::{broker_id, check_topic, isolation, metadata::endpoints, partition, topic_name_by_id};
 use crate::{
     client::Client,
     error::ErrorCode,
@@ -22,8 +22,8 @@ use crate::{
         messages::{
             fetch_request::FetchRequest,
             fetch_response::{
-                FetchResponse, FetchableTopicResponse, LeaderIdAndEpoch, NodeEndpoint,
-                PartitionData,
+                AbortedTransaction, FetchResponse, FetchableTopicResponse, LeaderIdAndEpoch,
+                NodeEndpoint, PartitionData,
             },
         },
     },
@@ -45,6 +45,7 @@ struct ResolvedPartition {
     topic: Text,
     /// The partition number, or an error if the partition cannot exist.
     partition: Result<PartitionId, ErrorCode>,
+    isolation: Isolation,
 }
 
 /// The result for one partition.
@@ -88,7 +89,12 @@ pub(crate) async fn fetch(
         }
     };
     let (session_id, incremental) = (plan.session, plan.incremental);
-    let resolved = resolve_topics(client, plan.partitions, version);
+    let resolved = resolve_topics(
+        client,
+        plan.partitions,
+        isolation(request.isolation_level),
+        version,
+    );
     let fetched = read_until(client, &resolved, min_bytes, max_bytes, deadline).await;
     let bytes = fetched.iter().map(PartitionResult::len).sum();
     let response = FetchResponse {
@@ -103,10 +109,7 @@ pub(crate) async fn fetch(
         ),
         ..FetchResponse::default()
     };
-    match client.memory.reserve_for_response(bytes).await {
-        Ok(memory) => Outcome::ResponseWithPermit(response, memory),
-        Err(_) => Outcome::Close,
-    }
+    Outcome::with_memory(response, &client.memory, bytes).await
 }
 
 /// Finds the topics of the requested partitions. Consecutive partitions with the same topic id need
@@ -114,6 +117,7 @@ pub(crate) async fn fetch(
 fn resolve_topics(
     client: &Arc<Client>,
     partitions: Vec<RequestedPartition>,
+    isolation: Isolation,
     version: i16,
 ) -> Vec<ResolvedPartition> {
     let mut found: Option<(Uuid, Result<Text, ErrorCode>)> = None;
@@ -141,6 +145,7 @@ fn resolve_topics(
                 },
                 topic: name.unwrap_or_default(),
                 requested,
+                isolation,
             }
         })
         .collect()
@@ -170,11 +175,12 @@ async fn read_until(
             .zip(&fetched)
             .filter_map(|(resolved, fetched)| match (resolved.partition, fetched) {
                 (Ok(partition), PartitionResult::Batches(fetched)) => {
-                    let seen = fetched.high_watermark;
+                    let (topic, isolation) = (&resolved.topic, resolved.isolation);
+                    let seen = fetched.readable_end(isolation);
                     Some(
                         client
                             .session
-                            .high_watermark_changed(&resolved.topic, partition, seen),
+                            .readable_end_changed(topic, partition, isolation, seen),
                     )
                 }
                 _ => None,
@@ -188,11 +194,7 @@ async fn read_until(
         }
         // An empty response lets the client renew its session without an error.
         if !client.is_authenticated() {
-            for result in &mut fetched {
-                if let PartitionResult::Batches(fetched) = result {
-                    fetched.batches = Bytes::new();
-                }
-            }
+            fetched.iter_mut().for_each(PartitionResult::drop_records);
             return fetched;
         }
     }
@@ -210,12 +212,10 @@ async fn read(
         // The first batch is returned whatever its size. Later ones must fit.
         let first = left == max_bytes;
         let mut read = read_one(client, resolved, left).await;
-        if let PartitionResult::Batches(fetched) = &mut read {
-            if fetched.batches.len() > left && !first {
-                fetched.batches = Bytes::new();
-            }
-            left = left.saturating_sub(fetched.batches.len());
+        if read.len() > left && !first {
+            read.drop_records();
         }
+        left = left.saturating_sub(read.len());
         fetched.push(read);
     }
     fetched
@@ -241,6 +241,7 @@ async fn read_one(
         max_bytes: max_bytes.min(left),
         min_bytes: 0,
         max_wait: Duration::ZERO,
+        isolation: resolved.isolation,
     });
     match fetching.await {
         Ok(fetched) => {
@@ -265,6 +266,13 @@ fn check_leader_epoch(client_epoch: i32, current_epoch: i32) -> Option<ErrorCode
 }
 
 impl PartitionResult {
+    fn drop_records(&mut self) {
+        if let Self::Batches(fetched) = self {
+            fetched.batches = Bytes::new();
+            fetched.aborted = Vec::new();
+        }
+    }
+
     fn len(&self) -> usize {
         match self {
             Self::Batches(fetched) => fetched.batches.len(),
@@ -279,15 +287,16 @@ impl PartitionResult {
         }
     }
 
-    fn into_data(self, index: i32) -> PartitionData {
+    fn into_data(self, index: i32, isolation: Isolation) -> PartitionData {
         let leader = self.leader();
         match self {
             Self::Batches(fetched) => PartitionData {
                 partition_index: index,
                 high_watermark: fetched.high_watermark.get() as i64,
-                last_stable_offset: fetched.high_watermark.get() as i64,
+                last_stable_offset: fetched.last_stable_offset.get() as i64,
                 log_start_offset: fetched.log_start.get() as i64,
-                aborted_transactions: None,
+                aborted_transactions: (isolation == Isolation::ReadCommitted)
+                    .then(|| aborted_transactions(&fetched)),
                 records: Some(fetched.batches),
                 ..PartitionData::default()
             },
@@ -307,6 +316,14 @@ impl PartitionResult {
     }
 }
 
+fn aborted_transactions(fetched: &Fetched) -> Vec<AbortedTransaction> {
+    let aborted = fetched.aborted.iter().map(|aborted| AbortedTransaction {
+        producer_id: aborted.producer.get(),
+        first_offset: aborted.first_offset.get() as i64,
+    });
+    aborted.collect()
+}
+
 fn responses(
     sessions: &mut FetchSessions,
     resolved: Vec<ResolvedPartition>,
@@ -314,14 +331,19 @@ fn responses(
     incremental: bool,
 ) -> Vec<FetchableTopicResponse> {
     let mut responses: Vec<FetchableTopicResponse> = Vec::new();
-    for (ResolvedPartition { requested, .. }, fetched) in resolved.into_iter().zip(fetched) {
+    for (resolved, fetched) in resolved.into_iter().zip(fetched) {
+        let requested = resolved.requested;
         let has_records = fetched.len() > 0;
-        let data = fetched.into_data(requested.index);
+        let data = fetched.into_data(requested.index, resolved.isolation);
         // Errors are reported in every response.
         let changed = data.error_code != 0
             || sessions.update_partition(
                 &requested,
-                (data.high_watermark, data.log_start_offset),
+                (
+                    data.high_watermark,
+                    data.last_stable_offset,
+                    data.log_start_offset,
+                ),
                 has_records,
             );
         if incremental && !changed {

@@ -2,7 +2,9 @@
 
 use std::{collections::HashMap, sync::Arc};
 
-use quipu_broker::api::{CommittedOffset, CommittedPosition, Committer, GroupId};
+use quipu_broker::api::{
+    CommittedOffset, CommittedPosition, Committer, FetchedOffsets, GroupId, TransactionalProducer,
+};
 use quipu_model::{LeaderEpoch, PartitionKey, TimestampMs, TopicId, acl::Operation};
 
 use super::{
@@ -56,15 +58,44 @@ pub(crate) async fn offset_commit(
     request: OffsetCommitRequest,
     version: i16,
 ) -> OffsetCommitResponse {
-    let group = readable_group(client, &request.group_id);
+    let by_id = version >= COMMIT_TOPIC_ID_MIN_VERSION;
+    let results = commit_topics(client, &request, by_id, Ok(None)).await;
+    let result = |(partition_index, error): (i32, ErrorCode)| OffsetCommitResponsePartition {
+        partition_index,
+        error_code: error.code(),
+    };
+    let topics = request.topics.into_iter().zip(results);
+    let topics = topics.map(|(topic, results)| OffsetCommitResponseTopic {
+        name: topic.name,
+        topic_id: topic.topic_id,
+        partitions: results.into_iter().map(result).collect(),
+    });
+    OffsetCommitResponse {
+        topics: topics.collect(),
+        ..OffsetCommitResponse::default()
+    }
+}
+
+/// Commits the offsets of a request, in the transaction of `producer` if there is one. Returns the
+/// results of each topic by partition. An error in `producer` applies to all partitions.
+pub(super) async fn commit_topics(
+    client: &Client,
+    request: &OffsetCommitRequest,
+    by_id: bool,
+    producer: Result<Option<TransactionalProducer>, ErrorCode>,
+) -> Vec<Vec<(i32, ErrorCode)>> {
+    let group = match &producer {
+        Ok(_) => readable_group(client, &request.group_id),
+        Err(error) => Err(*error),
+    };
     let mut offsets = Vec::new();
     let mut topics = Vec::with_capacity(request.topics.len());
     for topic in &request.topics {
         let (session, read) = (&client.session, Operation::Read);
-        let name = match (&group, version < COMMIT_TOPIC_ID_MIN_VERSION) {
+        let name = match (&group, by_id) {
             (Err(error), _) => Err(*error),
-            (_, true) => check_topic(session, read, &topic.name).map(|()| topic.name.clone()),
-            (_, false) => topic_name_by_id(session, read, &topic.topic_id),
+            (_, false) => check_topic(session, read, &topic.name).map(|()| topic.name.clone()),
+            (_, true) => topic_name_by_id(session, read, &topic.topic_id),
         };
         let mut partitions = Vec::with_capacity(topic.partitions.len());
         for requested in &topic.partitions {
@@ -78,28 +109,17 @@ pub(crate) async fn offset_commit(
         }
         topics.push(partitions);
     }
-    let errors = async { commit(client, group?, &request, offsets).await }.await;
+    let errors = async { commit(client, group?, producer?, request, offsets).await }.await;
     let error = |key: Result<PartitionKey, ErrorCode>| match (key, &errors) {
         (Err(error), _) => error,
         (Ok(_), Err(error)) => *error,
         (Ok(key), Ok(errors)) => errors.get(&key).copied().unwrap_or(ErrorCode::None),
     };
-    let answered = topics.into_iter().zip(request.topics);
-    let answered = answered.map(|(partitions, topic)| OffsetCommitResponseTopic {
-        name: topic.name,
-        topic_id: topic.topic_id,
-        partitions: partitions
-            .into_iter()
-            .map(|(partition_index, key)| OffsetCommitResponsePartition {
-                partition_index,
-                error_code: error(key).code(),
-            })
-            .collect(),
+    let topics = topics.into_iter().map(|partitions| {
+        let partitions = partitions.into_iter();
+        partitions.map(|(index, key)| (index, error(key))).collect()
     });
-    OffsetCommitResponse {
-        topics: answered.collect(),
-        ..OffsetCommitResponse::default()
-    }
+    topics.collect()
 }
 
 fn committed(
@@ -129,6 +149,7 @@ fn committed(
 async fn commit(
     client: &Client,
     group: GroupId,
+    producer: Option<TransactionalProducer>,
     request: &OffsetCommitRequest,
     offsets: Vec<(PartitionKey, CommittedOffset)>,
 ) -> Result<HashMap<PartitionKey, ErrorCode>, ErrorCode> {
@@ -139,11 +160,16 @@ async fn commit(
         true => Committer::NonMember,
         false => Committer::Classic(member(id, instance, generation)?),
     };
-    match client
-        .session
-        .commit_offsets(group, committer, offsets)
-        .await
-    {
+    let session = &client.session;
+    let committed = match &producer {
+        Some(producer) => {
+            session
+                .commit_offsets_in_transaction(producer, group, committer, offsets)
+                .await
+        }
+        None => session.commit_offsets(group, committer, offsets).await,
+    };
+    match committed {
         Ok(errors) => {
             let errors = errors.iter();
             Ok(errors
@@ -176,7 +202,14 @@ pub(crate) async fn offset_fetch(
             });
             topics.collect()
         });
-        let fetched = fetch(client, &request.group_id, None, topics, version);
+        let fetched = fetch(
+            client,
+            &request.group_id,
+            None,
+            topics,
+            request.require_stable,
+            version,
+        );
         return single_group_response(fetched.await, version);
     }
     let mut groups = Vec::with_capacity(request.groups.len());
@@ -187,6 +220,7 @@ pub(crate) async fn offset_fetch(
             &requested.group_id,
             member,
             requested.topics,
+            request.require_stable,
             version,
         )
         .await;
@@ -272,6 +306,7 @@ async fn fetch(
     group_id: &str,
     member: Option<(Box<str>, Option<u64>)>,
     requested: Option<Vec<OffsetFetchRequestTopics>>,
+    require_stable: bool,
     version: i16,
 ) -> (Vec<TopicOffsets>, ErrorCode) {
     let topics: Option<Vec<_>> = requested.map(|requested| {
@@ -298,7 +333,7 @@ async fn fetch(
         Err(error) => Err(error),
     };
     let error = fetched.as_ref().err().copied().unwrap_or(ErrorCode::None);
-    let offsets = fetched.unwrap_or_default().into_iter().collect();
+    let offsets = offset_results(fetched.unwrap_or_default(), require_stable);
     let Some(topics) = topics else {
         return (offsets_by_topic(client, offsets), error);
     };
@@ -309,7 +344,7 @@ async fn fetch(
                 (Ok(name), ErrorCode::None) => match key(client, name, *index) {
                     // A partition that does not exist has no committed offset.
                     Err(ErrorCode::UnknownTopicOrPartition) => Ok(None),
-                    key => key.map(|key| offsets.get(&key).cloned()),
+                    key => key.and_then(|key| offsets.get(&key).cloned().transpose()),
                 },
                 (_, error) => Err(error),
             };
@@ -322,6 +357,19 @@ async fn fetch(
         }
     });
     (topics.collect(), error)
+}
+
+type OffsetResults = HashMap<PartitionKey, Result<CommittedOffset, ErrorCode>>;
+
+/// With `require_stable`, an error replaces each offset that a transaction can still change.
+fn offset_results(fetched: FetchedOffsets, require_stable: bool) -> OffsetResults {
+    let committed = fetched.committed.into_iter();
+    let mut results: OffsetResults = committed.map(|(key, offset)| (key, Ok(offset))).collect();
+    if require_stable {
+        let unstable = fetched.unstable.into_iter();
+        results.extend(unstable.map(|key| (key, Err(ErrorCode::UnstableOffsetCommit))));
+    }
+    results
 }
 
 /// Returns the requested partitions that exist.
@@ -340,13 +388,10 @@ fn keys(
 }
 
 /// Groups all committed offsets by topic.
-fn offsets_by_topic(
-    client: &Client,
-    offsets: HashMap<PartitionKey, CommittedOffset>,
-) -> Vec<TopicOffsets> {
+fn offsets_by_topic(client: &Client, offsets: OffsetResults) -> Vec<TopicOffsets> {
     let mut topics = HashMap::<TopicId, Vec<_>>::new();
     for (key, value) in offsets {
-        let partition = (key.partition.get() as i32, Ok(Some(value)));
+        let partition = (key.partition.get() as i32, value.map(Some));
         topics.entry(key.topic).or_default().push(partition);
     }
     let topics = topics.into_iter().filter_map(|(id, partitions)| {

@@ -13,6 +13,7 @@ pub(crate) mod metadata;
 pub(crate) mod offsets;
 pub(crate) mod operations;
 pub(crate) mod produce;
+pub(crate) mod producers;
 pub(crate) mod quotas;
 pub(crate) mod reassignments;
 pub(crate) mod sasl;
@@ -21,6 +22,8 @@ pub(crate) mod share_fetch;
 pub(crate) mod share_groups;
 pub(crate) mod share_offsets;
 pub(crate) mod topics;
+pub(crate) mod transaction_admin;
+pub(crate) mod transaction_offsets;
 pub(crate) mod transactions;
 pub(crate) mod users;
 pub(crate) mod versions;
@@ -31,7 +34,7 @@ use quipu_broker::{
     BrokerError,
     api::{Resource, Session},
 };
-use quipu_model::{PartitionId, TopicId, TopicName, acl::Operation};
+use quipu_model::{Isolation, PartitionId, TopicId, TopicName, acl::Operation};
 
 use crate::{
     error::ErrorCode,
@@ -97,6 +100,14 @@ pub(crate) fn partition(index: i32) -> Result<PartitionId, ErrorCode> {
     u32::try_from(index)
         .map(PartitionId::new)
         .map_err(|_| ErrorCode::UnknownTopicOrPartition)
+}
+
+/// Converts an isolation level. An unknown level gets the stricter isolation.
+pub(crate) fn isolation(level: i8) -> Isolation {
+    match level {
+        0 => Isolation::ReadUncommitted,
+        _ => Isolation::ReadCommitted,
+    }
 }
 
 /// Validates the name of a new topic. As in Kafka, two names must not differ only in `.` and `_`.

@@ -3,9 +3,9 @@
 use std::sync::Arc;
 
 use quipu_broker::api::OffsetQuery;
-use quipu_model::{LeaderEpoch, TimestampMs, acl::Operation};
+use quipu_model::{Isolation, LeaderEpoch, TimestampMs, acl::Operation};
 
-use super::{check_topic, partition};
+use super::{check_topic, isolation, partition};
 use crate::{
     client::Client,
     error::ErrorCode,
@@ -37,11 +37,12 @@ pub(crate) async fn list_offsets(
     request: ListOffsetsRequest,
     _version: i16,
 ) -> ListOffsetsResponse {
+    let isolation = isolation(request.isolation_level);
     let mut topics = Vec::with_capacity(request.topics.len());
     for topic in request.topics {
         let mut partitions = Vec::with_capacity(topic.partitions.len());
         for requested in &topic.partitions {
-            partitions.push(list(client, &topic.name, requested).await);
+            partitions.push(list(client, &topic.name, requested, isolation).await);
         }
         topics.push(ListOffsetsTopicResponse {
             name: topic.name,
@@ -58,11 +59,12 @@ async fn list(
     client: &Arc<Client>,
     topic: &str,
     requested: &ListOffsetsPartition,
+    isolation: Isolation,
 ) -> ListOffsetsPartitionResponse {
     let allowed = check_topic(&client.session, Operation::Describe, topic);
     let found = match (allowed, query(requested.timestamp)) {
         (Err(error), _) => Err(error),
-        (_, Some(query)) => find(client, topic, requested.partition_index, query).await,
+        (_, Some(query)) => find(client, topic, requested.partition_index, query, isolation).await,
         _ if TIERED_TIMESTAMPS.contains(&requested.timestamp) => Ok((-1, -1)),
         _ => Err(ErrorCode::InvalidRequest),
     };
@@ -95,9 +97,13 @@ async fn find(
     topic: &str,
     index: i32,
     query: OffsetQuery,
+    isolation: Isolation,
 ) -> Result<(i64, i64), ErrorCode> {
     let partition = partition(index)?;
-    let found = client.session.list_offset(topic, partition, query).await;
+    let found = client
+        .session
+        .list_offset(topic, partition, query, isolation)
+        .await;
     let found = found.map_err(|error| ErrorCode::from(&error))?;
     let offset = found.offset.get() as i64;
     Ok(match (query, found.timestamp) {

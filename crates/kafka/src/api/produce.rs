@@ -1,4 +1,4 @@
-//! Produce and InitProducerId.
+//! Produce.
 
 use std::{sync::Arc, time::Duration};
 
@@ -8,9 +8,14 @@ use quipu_broker::{
     BrokerError, Reason,
     api::{Acks, Appended, ChargedProduce, Payload, Produce},
 };
-use quipu_model::{TimestampMs, acl::Operation};
+use quipu_model::{TimestampMs, TransactionalId, acl::Operation};
 
-use super::{check_topic, metadata::endpoints, partition, topic_name_by_id, transactions};
+use super::{
+    check_topic,
+    metadata::endpoints,
+    partition, topic_name_by_id,
+    transactions::{transaction_version, writable_id},
+};
 use crate::{
     client::Client,
     error::ErrorCode,
@@ -18,8 +23,6 @@ use crate::{
     wire::{
         Text,
         messages::{
-            init_producer_id_request::InitProducerIdRequest,
-            init_producer_id_response::InitProducerIdResponse,
             produce_request::{PartitionProduceData, ProduceRequest, TopicProduceData},
             produce_response::{
                 LeaderIdAndEpoch, NodeEndpoint, PartitionProduceResponse, ProduceResponse,
@@ -33,6 +36,12 @@ use crate::{
 const TOPIC_ID_MIN_VERSION: i16 = 13;
 /// The first version with a separate error code for invalid records.
 const INVALID_RECORD_MIN_VERSION: i16 = 8;
+/// The first version with `TRANSACTION_ABORTABLE`.
+const ABORTABLE_MIN_VERSION: i16 = 11;
+/// The first version with transaction version 2, in which the broker registers the partition.
+const V2_MIN_VERSION: i16 = 12;
+/// The maximum size of an error message. Each partition could repeat a long transactional id.
+const MAX_MESSAGE_BYTES: usize = 512;
 
 pub(crate) async fn produce(
     client: &Arc<Client>,
@@ -45,15 +54,17 @@ pub(crate) async fn produce(
         1 => Ok(Acks::Leader),
         _ => Err(ErrorCode::InvalidRequiredAcks),
     };
-    let acks = match request.transactional_id {
-        Some(_) => Err(ErrorCode::TransactionalIdAuthorizationFailed),
-        None => acks,
-    };
+    let id = request
+        .transactional_id
+        .as_deref()
+        .filter(|id| !id.is_empty());
+    let id = id.map(|id| writable_id(client, id)).transpose();
     let timeout = u64::try_from(request.timeout_ms).ok();
     let charged = client.session.charge_produce(batch_bytes(&request));
     let options = ProduceOptions {
         charged,
         acks,
+        transactional_id: id.as_ref().map(Option::as_ref).map_err(ErrorCode::from),
         timeout: timeout.map(Duration::from_millis),
         version,
     };
@@ -116,6 +127,7 @@ fn node_endpoints(client: &Arc<Client>) -> Vec<NodeEndpoint> {
 struct ProduceOptions<'a> {
     charged: ChargedProduce<'a>,
     acks: Result<Acks, ErrorCode>,
+    transactional_id: Result<Option<&'a TransactionalId>, ErrorCode>,
     timeout: Option<Duration>,
     version: i16,
 }
@@ -125,12 +137,14 @@ async fn produce_to_topic(
     topic: TopicProduceData,
     options: ProduceOptions<'_>,
 ) -> TopicProduceResponse {
-    let name = match options.version {
-        TOPIC_ID_MIN_VERSION.. => {
-            topic_name_by_id(&client.session, Operation::Write, &topic.topic_id)
-        }
-        _ => Ok(topic.name.clone()),
-    };
+    let name = options
+        .transactional_id
+        .and_then(|_| match options.version {
+            TOPIC_ID_MIN_VERSION.. => {
+                topic_name_by_id(&client.session, Operation::Write, &topic.topic_id)
+            }
+            _ => Ok(topic.name.clone()),
+        });
     let partitions = topic.partition_data.into_iter();
     let appends = partitions.map(|data| {
         let name = name.clone();
@@ -156,6 +170,29 @@ struct AppendError {
     error: Option<BrokerError>,
 }
 
+impl AppendError {
+    /// Returns the code that clients expect in a version of the response.
+    fn code_in(&self, version: i16) -> ErrorCode {
+        match self.error.as_ref().map(|error| error.reason) {
+            Some(Reason::InvalidBatch) if version >= INVALID_RECORD_MIN_VERSION => {
+                ErrorCode::InvalidRecord
+            }
+            Some(Reason::NotInTransaction) if version < ABORTABLE_MIN_VERSION => {
+                ErrorCode::InvalidTxnState
+            }
+            // Producers expect no errors of a coordinator here. After this one, all of them send
+            // the batch to the same leader again.
+            Some(
+                Reason::NotCoordinator
+                | Reason::CoordinatorLoading
+                | Reason::ConcurrentTransactions
+                | Reason::UpgradeRequired,
+            ) => ErrorCode::NotEnoughReplicas,
+            _ => self.code,
+        }
+    }
+}
+
 impl From<ErrorCode> for AppendError {
     fn from(code: ErrorCode) -> Self {
         Self { code, error: None }
@@ -178,20 +215,29 @@ async fn append(
     options: ProduceOptions<'_>,
 ) -> Result<Appended, AppendError> {
     // An invalid request does not reach the session, which authorizes the others.
-    if data.index < 0 || matches!(options.acks, Err(ErrorCode::InvalidRequiredAcks)) {
+    if data.index < 0 || options.acks.is_err() {
         check_topic(&client.session, Operation::Write, topic)?;
     }
     let acks = options.acks?;
     let partition = partition(data.index)?;
     let records = data.records.unwrap_or_default();
     // The connection already holds memory for the whole request.
-    let prepared = options.charged.prepare(Produce {
+    let produce = Produce {
         topic,
         partition,
         acks,
         timeout: options.timeout,
         payload: Payload::Reserved(records),
-    })?;
+    };
+    let prepared = match options.transactional_id? {
+        None => options.charged.prepare(produce)?,
+        Some(id) => {
+            let version = transaction_version(options.version, V2_MIN_VERSION);
+            options
+                .charged
+                .prepare_transactional(produce, id, version)?
+        }
+    };
     Ok(prepared.append().await?)
 }
 
@@ -217,18 +263,12 @@ fn response(
             log_start_offset: appended.log_start.get() as i64,
             ..done
         },
-        Err(AppendError { code, error }) => {
-            let invalid = error
-                .as_ref()
-                .is_some_and(|error| error.reason == Reason::InvalidBatch);
-            let code = match code {
-                ErrorCode::CorruptMessage if invalid && version >= INVALID_RECORD_MIN_VERSION => {
-                    ErrorCode::InvalidRecord
-                }
-                code => code,
-            };
+        Err(failure) => {
+            let (code, error) = (failure.code_in(version), failure.error);
             tracing::debug!(peer = %client.peer, partition = index, error_code = ?code, ?error, "a batch was rejected");
             let leader = error.as_ref().and_then(|error| error.leader.as_ref());
+            // An error of the coordinator can name the coordinator's node.
+            let leader = leader.filter(|_| code != ErrorCode::NotEnoughReplicas);
             PartitionProduceResponse {
                 error_code: code.code(),
                 current_leader: leader.map_or_else(LeaderIdAndEpoch::default, |leader| {
@@ -237,37 +277,13 @@ fn response(
                         ..LeaderIdAndEpoch::default()
                     }
                 }),
-                error_message: error.map(|error| Text::from(error.message)),
+                error_message: error.map(|error| {
+                    Text::from(
+                        &error.message[..error.message.floor_char_boundary(MAX_MESSAGE_BYTES)],
+                    )
+                }),
                 ..done
             }
-        }
-    }
-}
-
-pub(crate) async fn init_producer_id(
-    client: &Arc<Client>,
-    request: InitProducerIdRequest,
-    _version: i16,
-) -> InitProducerIdResponse {
-    let error_response = |error: ErrorCode| InitProducerIdResponse {
-        error_code: error.code(),
-        producer_id: -1,
-        producer_epoch: -1,
-        ..InitProducerIdResponse::default()
-    };
-    if let Some(id) = &request.transactional_id {
-        return error_response(transactions::refuse(client, id));
-    }
-    match client.session.next_producer_id().await {
-        Ok(id) => InitProducerIdResponse {
-            producer_id: id.get(),
-            producer_epoch: 0,
-            ..InitProducerIdResponse::default()
-        },
-        Err(error) if error.reason == Reason::ClusterForbidden => error_response((&error).into()),
-        Err(error) => {
-            tracing::info!(%error, "no producer id could be assigned");
-            error_response(ErrorCode::CoordinatorNotAvailable)
         }
     }
 }

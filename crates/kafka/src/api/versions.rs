@@ -30,6 +30,8 @@ const UNSUPPORTED_VERSION_MARKER: &str = "\0";
 /// The features and levels that announce support for groups in which the coordinator assigns the
 /// partitions, and for share groups.
 const FEATURES: [(&str, i16); 2] = [("group.version", 1), ("share.version", 2)];
+/// The feature that makes clients use a new epoch for each transaction (KIP-890).
+const TRANSACTION_FEATURE: (&str, i16) = ("transaction.version", 2);
 
 /// The request needs no authentication, so the log is limited.
 static WRONG_DESTINATIONS: LogLimit = LogLimit::new();
@@ -107,21 +109,50 @@ pub(crate) fn api_versions(
     ApiVersionsResponse {
         error_code: error.code(),
         api_keys: api_keys.collect(),
-        supported_features: FEATURES
-            .map(|(name, level)| SupportedFeatureKey {
-                name: name.into(),
-                min_version: level,
-                max_version: level,
-            })
-            .to_vec(),
-        finalized_features_epoch: 0,
-        finalized_features: FEATURES
-            .map(|(name, level)| FinalizedFeatureKey {
-                name: name.into(),
-                max_version_level: level,
-                min_version_level: level,
-            })
-            .to_vec(),
+        ..features(api.supports_transactions())
+    }
+}
+
+/// Returns a response that has only the features. Clients take the finalized features from any one
+/// broker, so transactions are finalized only when all nodes support them.
+fn features(supports_transactions: bool) -> ApiVersionsResponse {
+    let supported = FEATURES.into_iter().chain([TRANSACTION_FEATURE]);
+    let supported = supported.map(|(name, level)| SupportedFeatureKey {
+        name: name.into(),
+        min_version: level,
+        max_version: level,
+    });
+    let finalized = FEATURES
+        .into_iter()
+        .chain(supports_transactions.then_some(TRANSACTION_FEATURE));
+    let finalized = finalized.map(|(name, level)| FinalizedFeatureKey {
+        name: name.into(),
+        max_version_level: level,
+        min_version_level: level,
+    });
+    ApiVersionsResponse {
+        supported_features: supported.collect(),
+        // Java ignores changed features unless their epoch has grown.
+        finalized_features_epoch: supports_transactions.into(),
+        finalized_features: finalized.collect(),
         ..ApiVersionsResponse::default()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::features;
+
+    #[test]
+    fn transactions_are_finalized_in_a_later_epoch() {
+        let found = [false, true].map(features).map(|response| {
+            let mut finalized = response.finalized_features.iter();
+            let feature = finalized.find(|it| &*it.name == "transaction.version");
+            (
+                response.finalized_features_epoch,
+                feature.map(|it| it.max_version_level),
+            )
+        });
+        assert_eq!(found, [(0, None), (1, Some(2))]);
     }
 }

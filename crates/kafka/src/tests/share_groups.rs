@@ -31,14 +31,14 @@ use crate::wire::messages::{
 
 const VERSION: i16 = 2;
 const GROUP: i8 = 32;
-const ACCEPT: i8 = 1;
+pub(super) const ACCEPT: i8 = 1;
 const RELEASE: i8 = 2;
 const RENEW: i8 = 4;
 /// An offset and the number of its deliveries.
 type Delivery = (i64, i16);
 
 /// A member of share group "g" that fetches from "orders".
-struct Member {
+pub(super) struct Member {
     client: Client,
     id: &'static str,
     topic_id: [u8; 16],
@@ -46,7 +46,7 @@ struct Member {
 }
 
 impl Member {
-    async fn join(address: SocketAddr, id: &'static str) -> Self {
+    pub(super) async fn join(address: SocketAddr, id: &'static str) -> Self {
         let mut client = connect(address).await;
         let joined = client.share_heartbeat(id, 0).await;
         assert_eq!(joined.error_code, 0, "{joined:?}");
@@ -105,7 +105,7 @@ impl Member {
     }
 
     /// Fetches until there are records.
-    async fn fetch(&mut self) -> Vec<Delivery> {
+    pub(super) async fn fetch(&mut self) -> Vec<Delivery> {
         loop {
             let acquired = self.fetch_once(500).await;
             if !acquired.is_empty() {
@@ -115,7 +115,7 @@ impl Member {
     }
 
     /// Acknowledges a record. Returns the error code of the partition.
-    async fn acknowledge(&mut self, offset: i64, kind: i8) -> i16 {
+    pub(super) async fn acknowledge(&mut self, offset: i64, kind: i8) -> i16 {
         let request = ShareAcknowledgeRequest {
             group_id: Some("g".into()),
             member_id: Some(self.id.into()),
@@ -180,7 +180,7 @@ impl Client {
         }
     }
 
-    async fn configure_group(&mut self, name: &str, value: &str) {
+    pub(super) async fn configure_group(&mut self, name: &str, value: &str) {
         let request = IncrementalAlterConfigsRequest {
             resources: vec![AlterConfigsResource {
                 resource_type: GROUP,
@@ -226,7 +226,7 @@ impl Client {
     }
 
     /// Returns the start offset and the lag of group "g" in "orders".
-    async fn share_offsets(&mut self) -> (i64, i64) {
+    pub(super) async fn share_offsets(&mut self) -> (i64, i64) {
         let request = DescribeShareGroupOffsetsRequest {
             groups: vec![DescribeShareGroupOffsetsRequestGroup {
                 group_id: "g".into(),

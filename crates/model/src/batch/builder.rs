@@ -1,6 +1,8 @@
 //! Building record batches.
 
-use super::{BatchError, BatchHeader, Compression, RecordBatch, record, varint};
+use super::{
+    BatchError, BatchHeader, Compression, RecordBatch, header::TRANSACTIONAL, record, varint,
+};
 use crate::{LeaderEpoch, Offset, ProducerEpoch, ProducerId, Sequence, TimestampMs};
 
 /// Collects records and builds a batch. Without compression, the bytes of each record are copied
@@ -16,6 +18,7 @@ pub struct BatchBuilder {
     producer_id: ProducerId,
     producer_epoch: ProducerEpoch,
     base_sequence: Sequence,
+    attributes: u16,
 }
 
 impl BatchBuilder {
@@ -37,6 +40,7 @@ impl BatchBuilder {
             producer_id: ProducerId::NONE,
             producer_epoch: ProducerEpoch::new(-1),
             base_sequence: Sequence::new(-1),
+            attributes: compression.bits(),
         }
     }
 
@@ -93,6 +97,11 @@ impl BatchBuilder {
         self.base_sequence = sequence;
     }
 
+    /// Makes the batch a part of its producer's transaction.
+    pub fn set_transactional(&mut self) {
+        self.attributes |= TRANSACTIONAL;
+    }
+
     /// Builds the batch with base offset 0 and leader epoch -1. The log sets both when it appends
     /// the batch.
     ///
@@ -118,7 +127,7 @@ impl BatchBuilder {
                 .ok_or(BatchError::TooLarge { limit })?,
             leader_epoch: LeaderEpoch::new(-1),
             crc: 0,
-            attributes: self.compression.bits(),
+            attributes: self.attributes,
             last_offset_delta,
             base_timestamp: self.base_timestamp,
             max_timestamp: self.max_timestamp,

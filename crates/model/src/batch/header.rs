@@ -3,20 +3,22 @@
 use bytes::{Buf, BufMut};
 
 use super::{BatchError, Compression};
-use crate::{LeaderEpoch, Offset, ProducerEpoch, ProducerId, Sequence, TimestampMs};
+use crate::{
+    LeaderEpoch, Offset, ProducerEpoch, ProducerId, ProducerIdentity, Sequence, TimestampMs,
+};
 
 /// The position of the magic byte. It is the same in all versions of the format.
 const MAGIC_OFFSET: usize = 16;
 const MAGIC: u8 = 2;
 /// The length of the base offset and the batch length. `batch_length` does not count these bytes.
-const LOG_OVERHEAD_LEN: usize = 12;
+pub(super) const LOG_OVERHEAD_LEN: usize = 12;
 /// The size of the smallest record: length, attributes, two deltas, two lengths of absent fields,
 /// and a header count, each of them one byte.
 const MIN_RECORD_LEN: usize = 7;
 
 pub(super) const TIMESTAMP_IS_LOG_APPEND: u16 = 1 << 3;
-const TRANSACTIONAL: u16 = 1 << 4;
-const CONTROL: u16 = 1 << 5;
+pub(super) const TRANSACTIONAL: u16 = 1 << 4;
+pub(super) const CONTROL: u16 = 1 << 5;
 
 /// The parsed header of a record batch. It has 61 bytes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -176,15 +178,15 @@ impl BatchHeader {
     /// Rejects batches that producers cannot send, although a log can contain them.
     ///
     /// # Errors
-    /// Returns [`BatchError::Unsupported`] for control batches, transactional batches and unknown
+    /// Returns [`BatchError::Unsupported`] for control batches and unknown
     /// attributes, and [`BatchError::BadHeader`] if the batch has no records, or a producer id
     /// without an epoch or a sequence.
     pub(super) fn check_producible(&self) -> Result<(), BatchError> {
-        let known = Compression::BITS | TIMESTAMP_IS_LOG_APPEND;
+        let known = Compression::BITS | TIMESTAMP_IS_LOG_APPEND | TRANSACTIONAL;
         let refused = if self.is_control() {
             Some("control batches from producers")
-        } else if self.is_transactional() {
-            Some("transactional batches")
+        } else if self.is_transactional() && !self.producer_id.is_some() {
+            Some("transactional batches without a producer id")
         } else if self.attributes & !known != 0 {
             Some("batches with unknown attributes")
         } else {
@@ -223,6 +225,14 @@ impl BatchHeader {
         // `parse` rejects unknown codecs. In a header that was created by hand, they count as no
         // compression.
         Compression::from_bits(self.attributes).unwrap_or_default()
+    }
+
+    /// Returns the producer id and its epoch.
+    pub fn producer(&self) -> ProducerIdentity {
+        ProducerIdentity {
+            id: self.producer_id,
+            epoch: self.producer_epoch,
+        }
     }
 
     /// Returns whether the batch belongs to a transaction.

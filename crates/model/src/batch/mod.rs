@@ -9,6 +9,7 @@ mod builder;
 mod compression;
 mod error;
 mod header;
+mod marker;
 mod reader;
 mod record;
 mod retain;
@@ -23,6 +24,7 @@ pub use builder::BatchBuilder;
 pub use compression::{Compression, UnknownCompression};
 pub use error::{BatchError, RecordProblem};
 pub use header::BatchHeader;
+pub use marker::Marker;
 pub use reader::RecordIter;
 use reader::{KeyRequirement, RecordValidator};
 pub use record::{Record, RecordHeader};
@@ -70,7 +72,7 @@ impl RecordBatch {
     /// compressed records are decompressed piece by piece.
     ///
     /// # Errors
-    /// Returns [`BatchError::Unsupported`] for control batches, transactional batches and unknown
+    /// Returns [`BatchError::Unsupported`] for control batches and unknown
     /// attributes; [`BatchError::BadHeader`] for a producer id without an epoch or a sequence;
     /// [`BatchError::BadRecord`] or [`BatchError::BytesAfterRecords`] if the records do not match
     /// the header; [`BatchError::TooLarge`] if they exceed [`MAX_UNCOMPRESSED_BYTES`]; and

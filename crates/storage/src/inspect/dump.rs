@@ -2,20 +2,20 @@
 
 use std::path::Path;
 
-use quipu_model::Position;
+use quipu_model::{Position, batch::Marker};
 
 use super::{DumpItem, batches, damaged, io_error};
 use crate::{
     OpenError,
     io::{Disk, read_file},
-    log::{ENTRY_LEN, PartitionState, ProducerTable, Seal, decode_index_entry},
+    log::{ENTRY_LEN, MarkerFile, PartitionState, ProducerTable, Seal, decode_index_entry},
     store::{RAFT_STATE_FILE, read_raft_state_at},
     wal::{FileItem, dump_file},
 };
 
-/// Visits the items of a file in a data directory: a segment (`.log`), its `.index`, `.seal` or
-/// `.producers` file, a `.wal` file, or `raft-state`. If the file is not full, stops at the end of
-/// the data. Takes no lock, so the content of a file that is being written may be incomplete.
+/// Visits the items of a file in a data directory: a segment (`.log`), its `.index`, `.seal`,
+/// `.producers` or `.markers` file, a `.wal` file, or `raft-state`. If the file is not full, stops
+/// at the end of the data. Takes no lock, so a file that is being written may appear incomplete.
 ///
 /// # Errors
 /// Returns an error if the file cannot be read, has another type, or is corrupt. The items before
@@ -29,17 +29,21 @@ pub fn dump(
         return raft_state(disk, path, visit);
     }
     match path.extension().and_then(|extension| extension.to_str()) {
-        Some("log") => batches(disk, path, None, |position, header| {
-            let header = *header;
+        Some("log") => batches(disk, path, None, |position, batch| {
+            let header = *batch.header();
             visit(DumpItem::Batch { position, header });
+            if let Some(marker) = Marker::parse(&header, batch.bytes()) {
+                visit(DumpItem::Marker(marker));
+            }
         }),
         Some("index") => index(disk, path, visit),
         Some("seal") => seal(disk, path, visit),
         Some("producers") => producers(disk, path, visit),
+        Some("markers") => markers(disk, path, visit),
         Some("wal") => dump_file(disk, path, &mut |item| visit(wal_item(item))),
         _ => {
-            let detail =
-                "only .log, .index, .seal, .producers and .wal files and raft-state are supported";
+            let detail = "only .log, .index, .seal, .producers, .markers and .wal files and \
+                          raft-state are supported";
             let error = std::io::Error::new(std::io::ErrorKind::InvalidInput, detail);
             Err(io_error(path, error))
         }
@@ -91,6 +95,19 @@ fn producers(
     let table = ProducerTable::decode(&read_contents(disk, path)?)
         .ok_or_else(|| damaged(path, 0, "its checksum does not match"))?;
     visit_producers(&table, visit);
+    Ok(())
+}
+
+fn markers(disk: &dyn Disk, path: &Path, visit: &mut dyn FnMut(DumpItem)) -> Result<(), OpenError> {
+    let file = MarkerFile::decode(&read_contents(disk, path)?.into())
+        .ok_or_else(|| damaged(path, 0, "its checksum does not match"))?;
+    for marker in file.markers() {
+        visit(DumpItem::IndexedMarker {
+            producer: marker.producer,
+            offset: marker.offset,
+            decision: marker.decision,
+        });
+    }
     Ok(())
 }
 

@@ -3,8 +3,8 @@
 use std::fmt;
 
 use quipu_model::{
-    LogId, Offset, PartitionKey, Position, ProducerId, RaftIndex, TimestampMs, Vote,
-    batch::BatchHeader,
+    Decision, LogId, Offset, PartitionKey, Position, ProducerId, RaftIndex, TimestampMs, Vote,
+    batch::{BatchHeader, Marker},
 };
 
 use crate::ProducerEntry;
@@ -19,6 +19,17 @@ pub enum DumpItem {
         position: Position,
         /// The header of the batch.
         header: BatchHeader,
+    },
+    /// The content of the preceding batch, if that is a transaction marker.
+    Marker(Marker),
+    /// An entry of a segment's marker index.
+    IndexedMarker {
+        /// The producer.
+        producer: ProducerId,
+        /// The offset of the marker.
+        offset: Offset,
+        /// The outcome of the producer's transactions since its previous entry.
+        decision: Decision,
     },
     /// An entry of a segment's index.
     Index {
@@ -51,7 +62,7 @@ pub enum DumpItem {
     Producer {
         /// The id of the producer.
         id: ProducerId,
-        /// The newest batches of the producer.
+        /// The state of the producer.
         entry: ProducerEntry,
     },
     /// The header of a `raft-state` file.
@@ -159,16 +170,20 @@ impl fmt::Display for DumpItem {
                 f,
                 "seal offsets {base}..{next_offset} first-raft-index {first_index} newest {max_timestamp} bytes {data_bytes} blocks {blocks}"
             ),
-            Self::Producer { id, entry } => {
-                write!(f, "producer {id} epoch {}", entry.epoch)?;
-                entry.batches.iter().try_for_each(|batch| {
-                    write!(
-                        f,
-                        " [{}..={} at {}]",
-                        batch.first, batch.last, batch.base_offset
-                    )
-                })
+            Self::Producer { id, entry } => fmt_producer(*id, entry, f),
+            Self::Marker(marker) => {
+                write!(
+                    f,
+                    "  {} transaction {}",
+                    verb(marker.decision),
+                    marker.number
+                )
             }
+            Self::IndexedMarker {
+                producer,
+                offset,
+                decision,
+            } => write!(f, "producer {producer} offset {offset} {}", verb(*decision)),
             Self::Checkpoint { lsn, partitions } => {
                 write!(f, "checkpoint lsn {lsn} partitions {partitions}")
             }
@@ -233,6 +248,30 @@ impl DumpItem {
             ),
             _ => Ok(()),
         }
+    }
+}
+
+fn fmt_producer(id: ProducerId, entry: &ProducerEntry, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+    write!(f, "producer {id} epoch {}", entry.epoch)?;
+    if let Some(offset) = entry.open_since {
+        write!(f, " open-since {offset}")?;
+    }
+    if entry.last_ended.get() > 0 {
+        write!(f, " last-ended {}", entry.last_ended)?;
+    }
+    entry.batches.iter().try_for_each(|batch| {
+        write!(
+            f,
+            " [{}..={} at {}]",
+            batch.first, batch.last, batch.base_offset
+        )
+    })
+}
+
+fn verb(decision: Decision) -> &'static str {
+    match decision {
+        Decision::Abort => "abort",
+        Decision::Commit => "commit",
     }
 }
 

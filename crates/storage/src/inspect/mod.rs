@@ -43,7 +43,7 @@ fn batches(
     disk: &dyn Disk,
     path: &Path,
     end: Option<u64>,
-    mut visit: impl FnMut(Position, &BatchHeader),
+    mut visit: impl FnMut(Position, &RecordBatch),
 ) -> Result<(), OpenError> {
     let file = disk
         .open(path, OpenMode::Read)
@@ -90,8 +90,9 @@ fn batches(
             )));
         }
         let bytes = read(&*file, path, position, next - position)?;
-        RecordBatch::from_bytes(bytes.into()).map_err(|error| corrupt(error.to_string()))?;
-        visit(Position::new(position), &header);
+        let batch =
+            RecordBatch::from_bytes(bytes.into()).map_err(|error| corrupt(error.to_string()))?;
+        visit(Position::new(position), &batch);
         (expected_offset, position) = (Some(header.next_offset()), next);
     }
     Ok(())

@@ -13,7 +13,10 @@ use super::{batches, damaged, io_error, read};
 use crate::{
     OpenError,
     io::{Disk, OpenMode, SystemClock, read_file},
-    log::{BLOCK_BYTES, PartitionState, Seal, SegmentState, load_valid_index, read_damage_marker},
+    log::{
+        BLOCK_BYTES, MarkerFile, PartitionState, Seal, SegmentState, load_valid_index,
+        read_damage_marker,
+    },
     store::{
         LOCK_FILE, REVISIONS_FILE, partition_dir, read_format, read_peers, read_raft_state,
         read_revisions,
@@ -52,7 +55,7 @@ pub struct VerifyReport {
     pub bytes: u64,
     /// The number of records in the write-ahead log after the checkpoint.
     pub wal_records: u64,
-    /// Index files that are missing or do not match the seal of their segment. Index files are not
+    /// `.index` and `.markers` files that are missing or do not match their segment. They are not
     /// synced, so a power failure can cause this. They contain no additional data and are rebuilt
     /// from the segments when they are needed.
     pub stale_indexes: Vec<PathBuf>,
@@ -219,18 +222,25 @@ impl VerifyReport {
         segment: &SegmentState,
     ) -> Result<(), OpenError> {
         let path = segment.path(dir, "log");
+        let (mut is_transactional, mut lacks_markers) = (false, false);
         if segment.sealed {
             let seal = check_seal(disk, &path, segment)?;
+            lacks_markers = MarkerFile::load(disk, &path, &seal).is_none();
             if load_valid_index(disk, &path, &seal).is_none() {
                 self.stale_indexes.push(path.with_extension("index"));
             }
         }
         let (mut count, mut first, mut next) = (0, None, segment.base);
-        batches(disk, &path, Some(segment.bytes), |_, header| {
+        batches(disk, &path, Some(segment.bytes), |_, batch| {
+            let header = batch.header();
+            is_transactional |= header.is_transactional();
             first.get_or_insert(header.base_offset);
             next = header.next_offset();
             count += 1;
         })?;
+        if is_transactional && lacks_markers {
+            self.stale_indexes.push(path.with_extension("markers"));
+        }
         self.batches += count;
         self.bytes += segment.bytes;
         // Compaction removes batches, but never the last one of a segment.

@@ -3,7 +3,10 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
-use quipu_model::{Offset, Position, RaftIndex, TimestampMs, batch::BatchHeader};
+use quipu_model::{
+    Offset, Position, RaftIndex, TimestampMs,
+    batch::{BatchHeader, Marker},
+};
 
 use super::{index::IndexEntry, seal::BlockCrcs, segment::Segment};
 use crate::io::{DiskFile, is_disk_full};
@@ -25,6 +28,7 @@ const WRITEBACK_BYTES: u64 = 8 << 20;
 #[derive(Clone, Debug)]
 pub(super) struct StampedBatch {
     pub(super) header: BatchHeader,
+    pub(super) marker: Option<Marker>,
     pub(super) prefix: Bytes,
     pub(super) body: Bytes,
     pub(super) base_offset: Offset,
@@ -138,6 +142,8 @@ impl ActiveSegment {
             crcs.update(&batch.prefix);
             crcs.update(&batch.body);
         }
+        self.segment
+            .record_transactional(&batch.header, batch.marker, batch.base_offset);
         self.len += batch.len();
         self.max_timestamp = self.max_timestamp.max(batch.header.max_timestamp);
         self.pending.push(batch);

@@ -225,6 +225,8 @@ impl PartitionLog {
         done: Completion,
     ) -> Result<(), AppendError> {
         inner.captured = None;
+        // The high watermark can pass the records as soon as they are submitted.
+        self.publish_first_unstable(inner);
         inner.lsn = self.context.wal.submit(records, done)?;
         self.context.checkpoint_if_due();
         Ok(())

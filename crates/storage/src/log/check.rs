@@ -1,10 +1,14 @@
 //! Verification of a segment without a seal, based on the checksums and headers of its batches.
 
 use bytes::Bytes;
-use quipu_model::{Position, RecordBatch, Term, TimestampMs, batch::BatchHeader};
+use quipu_model::{
+    Position, RecordBatch, Term, TimestampMs,
+    batch::{BatchHeader, Marker},
+};
 
 use super::{
     index::{IndexEntry, SparseIndex, UNKNOWN_RAFT_INDEX},
+    marker_index::MarkerIndex,
     raft_metadata::RaftMetadata,
     segment::{Segment, SegmentError},
 };
@@ -13,6 +17,7 @@ use super::{
 const CHECK_CHUNK_BYTES: usize = 4 << 20;
 
 /// Checks every batch of an unsealed segment, and returns an index that is built at the same time.
+/// Also sets the segment's marker index.
 ///
 /// There may be gaps between the offsets if the segment was compacted, on this replica or on the
 /// one from which it was copied. The leader epoch of a batch is checked only if the Raft index of
@@ -24,6 +29,7 @@ pub(super) fn check_unsealed(
     let has_gaps = segment.generation() != 0;
     let counts = !has_gaps && raft.is_complete_from(segment.first_index);
     let mut index = SparseIndex::InMemory(Vec::new());
+    let mut markers = MarkerIndex::Unused;
     let (mut max_timestamp, mut raft_index, mut expected_offset) =
         (TimestampMs::NONE, segment.first_index, segment.base);
     if !counts {
@@ -84,6 +90,8 @@ pub(super) fn check_unsealed(
                 });
                 next_entry_at = position + CHECK_INDEX_INTERVAL;
             }
+            let marker = Marker::parse(&header, batch.bytes());
+            markers.record(&header, marker, header.base_offset);
             max_timestamp = max_timestamp.max(header.max_timestamp);
             if counts {
                 raft_index = raft.batch_index_from(raft_index.next());
@@ -104,6 +112,7 @@ pub(super) fn check_unsealed(
         });
     }
     segment.publish(segment.len(), expected_offset, max_timestamp);
+    segment.set_markers(markers);
     Ok(index)
 }
 

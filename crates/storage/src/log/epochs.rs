@@ -134,7 +134,7 @@ fn newest_record(
             return Ok(found);
         }
     }
-    // The record with the greatest known timestamp was deleted or compacted.
+    // The record with the greatest known timestamp is a marker, or was deleted or compacted.
     let from = segment.search_from(|entry| entry.offset <= start)?;
     let timestamp = max_timestamp_from(segment, from.position, start, up_to)?;
     find_timestamp(segment, timestamp, start, up_to)
@@ -155,7 +155,7 @@ fn max_timestamp_from(
             break;
         }
         // A batch that lost all records to compaction keeps its timestamp.
-        if header.record_count == 0 || header.last_offset() < start {
+        if header.record_count == 0 || header.is_control() || header.last_offset() < start {
             continue;
         }
         if header.base_offset >= start {

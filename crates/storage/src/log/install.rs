@@ -9,7 +9,7 @@ use quipu_model::{LogId, TimestampMs};
 use super::{
     AppendError, Inner, LogTransfer, ManifestSegment, PartitionLog, STATE_FORMAT, SegmentState,
     seal::Seal,
-    segment::{Segment, parse_generation},
+    segment::{EXTENSIONS, Segment, parse_generation},
     transfer::{INCOMING_DIR, ReceivedSegment, transfer_path},
     truncation::files_of,
 };
@@ -111,7 +111,7 @@ impl PartitionLog {
                 ReceivedSegment::Copied(fetched) => *fetched,
             };
             let state = installed_state(fetched, generation);
-            for extension in ["log", "index", "producers", "seal"] {
+            for extension in EXTENSIONS {
                 let (from, to) = (
                     transfer_path(self, fetched, extension),
                     state.path(&dir, extension),

@@ -226,11 +226,13 @@ impl PartitionLog {
     }
 
     /// Returns the offset up to which the policy allows records to be deleted. This is always the
-    /// end of a closed segment. Returns `None` if all segments must be retained.
+    /// end of a closed segment, and never beyond the [last stable offset](Self::set_committed).
+    /// Returns `None` if all segments must be retained.
     pub fn retention_point(&self, policy: RetentionPolicy, now: TimestampMs) -> Option<Offset> {
         let inner = self.inner.lock();
         let mut bytes = inner.core.size_bytes();
         let mut point = None;
+        let unstable = inner.core.producers.unstable();
         for (at, ClosedSegment { segment, .. }) in inner.core.closed.iter().enumerate() {
             let age_ms = now
                 .get()
@@ -244,7 +246,7 @@ impl PartitionLog {
             let too_many = policy
                 .max_records
                 .is_some_and(|most| inner.core.end_offset.since(segment.next_offset()) >= most);
-            if !(too_old || too_large || too_many) {
+            if !(too_old || too_large || too_many) || unstable.any_below(segment.next_offset()) {
                 break;
             }
             bytes -= segment.len();

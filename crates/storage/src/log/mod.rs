@@ -15,6 +15,7 @@ mod index;
 mod install;
 mod maintenance;
 mod manifest;
+mod marker_index;
 mod producer_snapshots;
 mod producers;
 mod raft_metadata;
@@ -25,17 +26,20 @@ mod replace_segments;
 mod scan;
 mod seal;
 mod segment;
+mod segment_age;
 mod segment_repair;
 mod state;
+mod transactions;
 mod transfer;
 mod truncation;
 mod types;
 mod unneeded_files;
+mod unstable;
 
 use std::{
     collections::VecDeque,
     path::PathBuf,
-    sync::{Arc, OnceLock},
+    sync::{Arc, OnceLock, atomic::AtomicU64},
 };
 
 use bytes::Bytes;
@@ -53,8 +57,8 @@ pub use self::{
     segment_repair::SegmentRepair,
     transfer::{LogTransfer, LogTransferError},
     types::{
-        Control, ControlKind, EntryInfo, EntryKind, LogEntry, LogState, Payload, ProducerBatch,
-        ProducerEntry, ReadBatches, RetentionPolicy, TimestampedOffset,
+        AbortedTransaction, Control, ControlKind, EntryInfo, EntryKind, LogEntry, LogState,
+        Payload, ProducerBatch, ProducerEntry, ReadBatches, RetentionPolicy, TimestampedOffset,
     },
 };
 pub(crate) use self::{
@@ -63,6 +67,7 @@ pub(crate) use self::{
     damage::read_damage_marker,
     index::{ENTRY_LEN, decode as decode_index_entry},
     maintenance::CapturedPartition,
+    marker_index::MarkerFile,
     producers::ProducerTable,
     recover::RecoveringLog,
     seal::{BLOCK_BYTES, Seal},
@@ -89,6 +94,9 @@ pub struct PartitionLog {
     context: Arc<Context>,
     inner: Mutex<Inner>,
     damage: DamageLatch,
+    /// The first offset of the oldest transaction whose marker is not known to be committed, or
+    /// `u64::MAX`. It is written under the lock and read without it.
+    first_unstable: AtomicU64,
     /// Whether recovery could not apply all records of the write-ahead log to this log. The records
     /// must then stay in the write-ahead log.
     has_unreplayed_records: bool,
@@ -184,6 +192,11 @@ impl PartitionLog {
     /// Returns the log's state of an idempotent producer.
     pub fn producer_entry(&self, id: ProducerId) -> Option<ProducerEntry> {
         self.inner.lock().core.producers.entry(id)
+    }
+
+    /// Returns the producers that the log remembers, ordered by their ids.
+    pub fn producers(&self) -> Vec<(ProducerId, ProducerEntry)> {
+        self.inner.lock().core.producers.entries()
     }
 
     /// Records the last entry that Raft has applied, for the next checkpoint.

@@ -30,8 +30,8 @@ pub(super) struct ProducerSnapshots {
 }
 
 impl ProducerSnapshots {
-    /// Returns the producer state at `end`, which must be the end of a batch. Reads a file and the
-    /// headers of the batches after it. Blocks.
+    /// Returns the producer state at `end`, which must be the end of a committed batch. Reads a
+    /// file and the headers of the batches after it. Blocks.
     pub(super) fn at(
         &self,
         end: Offset,
@@ -46,7 +46,18 @@ impl ProducerSnapshots {
         for segment in since.take_while(|segment| segment.base < end) {
             apply_batches(&mut table, segment, end, now).map_err(|e| (Arc::clone(segment), e))?;
         }
+        table.set_committed(end);
         Ok(table)
+    }
+
+    /// Returns the stored snapshot at the start of a closed segment, if it is valid. Blocks.
+    pub(super) fn before(&self, segment: &Arc<Segment>) -> Option<ProducerTable> {
+        let is_segment = |closed: &ClosedSegment| Arc::ptr_eq(&closed.segment, segment);
+        match self.closed.iter().position(is_segment)? {
+            0 if self.base_producer_snapshot.is_empty() => Some(ProducerTable::default()),
+            0 => ProducerTable::decode(&self.base_producer_snapshot),
+            at => load_producer_snapshot(&*self.disk, &self.closed[at - 1].segment),
+        }
     }
 
     /// Returns the newest snapshot within the first `closed` segments, and the number of segments
@@ -74,10 +85,10 @@ fn apply_batches(
     now: TimestampMs,
 ) -> Result<(), SegmentError> {
     let mut scan = BatchScanner::new(segment, Default::default());
-    while let Some((header, _)) = scan.next_header()?
+    while let Some((header, marker)) = scan.next_with_marker()?
         && header.base_offset < end
     {
-        table.record_batch(&header, header.base_offset, now);
+        table.record_batch(&header, marker, header.base_offset, now);
     }
     Ok(())
 }

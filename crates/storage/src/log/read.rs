@@ -2,7 +2,6 @@
 
 use std::sync::Arc;
 
-use bytes::Bytes;
 use quipu_model::{
     LogId, Offset, Position, RaftIndex, RecordBatch, Term, TimestampMs,
     batch::{BatchError, BatchHeader},
@@ -35,10 +34,7 @@ impl PartitionLog {
     ) -> Result<ReadBatches, ReadError> {
         self.check_undamaged()?;
         let Some(segment) = self.segment_of(from, up_to)? else {
-            return Ok(ReadBatches {
-                bytes: Bytes::new(),
-                next_offset: from,
-            });
+            return Ok(ReadBatches::empty(from));
         };
         self.prepare_index(&segment);
         read_batches(&segment, from, max_bytes, up_to)
@@ -68,10 +64,7 @@ impl PartitionLog {
             core.segments().rev().find(holds).cloned()
         };
         let Some(segment) = segment.filter(|_| from < up_to) else {
-            return Ok(ReadBatches {
-                bytes: Bytes::new(),
-                next_offset: from,
-            });
+            return Ok(ReadBatches::empty(from));
         };
         let failed = |error| self.read_error(&segment, error);
         self.prepare_index(&segment);
@@ -400,10 +393,12 @@ pub(super) fn read_batches(
                 start,
                 end,
                 next_offset,
+                has_transactions,
             } if end <= window.len() => {
                 return Ok(ReadBatches {
                     bytes: window.slice(start..end),
                     next_offset,
+                    has_transactions,
                 });
             }
             // The first batch is larger than the window.
@@ -411,16 +406,18 @@ pub(super) fn read_batches(
                 start,
                 end,
                 next_offset,
+                has_transactions,
             } => {
                 let bytes = segment.window(position.plus(start as u64), end - start)?;
-                return Ok(ReadBatches { bytes, next_offset });
+                return Ok(ReadBatches {
+                    bytes,
+                    next_offset,
+                    has_transactions,
+                });
             }
             Selection::Skip(bytes) if bytes > 0 => position = position.plus(bytes as u64),
             Selection::Skip(_) => {
-                return Ok(ReadBatches {
-                    bytes: Bytes::new(),
-                    next_offset: from,
-                });
+                return Ok(ReadBatches::empty(from));
             }
         }
     }
@@ -432,6 +429,7 @@ enum Selection {
         start: usize,
         end: usize,
         next_offset: Offset,
+        has_transactions: bool,
     },
     /// The window contains no matching batch. The search continues after this many bytes.
     Skip(usize),
@@ -466,14 +464,17 @@ fn select_batches(
                         start: at,
                         end,
                         next_offset: header.next_offset(),
+                        has_transactions: header.is_transactional(),
                     })
                 }
                 Some(Selection::Found {
                     start,
                     end: last,
                     next_offset,
+                    has_transactions,
                 }) if end <= window.len() && end - *start <= max_bytes => {
                     (*last, *next_offset) = (end, header.next_offset());
+                    *has_transactions |= header.is_transactional();
                 }
                 Some(_) => break,
             }
@@ -498,7 +499,7 @@ pub(super) fn find_timestamp(
         if header.last_offset() >= up_to {
             break;
         }
-        if header.max_timestamp < timestamp || header.last_offset() < start {
+        if header.is_control() || header.max_timestamp < timestamp || header.last_offset() < start {
             continue;
         }
         let batch = read_batch(segment, &header, position)?;

@@ -483,6 +483,7 @@ impl RecoveringLog {
             damage: DamageLatch::new(damage),
             has_unreplayed_records,
             on_sealed: OnceLock::new(),
+            first_unstable: inner.first_unstable().into(),
             inner: Mutex::new(inner),
         }))
     }

@@ -48,10 +48,7 @@ impl PartitionLog {
         from: Offset,
         max_bytes: usize,
     ) -> Result<ReadBatches, ReadError> {
-        let nothing = ReadBatches {
-            bytes: Bytes::new(),
-            next_offset: from,
-        };
+        let nothing = ReadBatches::empty(from);
         let end = self.state().end_offset;
         let segment = self.segment_of(from, end)?;
         let Some(segment) = segment.filter(|segment| from < segment.next_offset()) else {
@@ -208,6 +205,7 @@ impl DamagedLog {
         // A compaction that is running must not replace segments of the reopened log.
         sound.core.install_count = inner.core.install_count + 1;
         *inner = sound;
+        log.publish_first_unstable(&inner);
         // Clear the damage under the lock, so that the new state and the cleared damage become
         // visible together.
         log.damage.replace(None);

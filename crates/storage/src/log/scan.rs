@@ -1,7 +1,10 @@
 //! Iteration over the batches of a segment.
 
 use bytes::Bytes;
-use quipu_model::{Position, batch::BatchHeader};
+use quipu_model::{
+    Position,
+    batch::{BatchHeader, Marker},
+};
 
 use super::segment::{Segment, SegmentError};
 
@@ -26,6 +29,21 @@ impl<'a> BatchScanner<'a> {
             window_at: from.get(),
             next: from.get(),
         }
+    }
+
+    /// Returns the header of the next batch, and its content if it is a marker.
+    pub(super) fn next_with_marker(
+        &mut self,
+    ) -> Result<Option<(BatchHeader, Option<Marker>)>, SegmentError> {
+        let Some((header, position)) = self.next_header()? else {
+            return Ok(None);
+        };
+        if header.is_control() && self.next > self.window_at + self.window.len() as u64 {
+            self.window = self.segment.window(position, WINDOW_BYTES)?;
+            self.window_at = position.get();
+        }
+        let bytes = &self.window[(position.get() - self.window_at) as usize..];
+        Ok(Some((header, Marker::parse(&header, bytes))))
     }
 
     /// Returns the header and the position of the next batch, or `None` at the end of the segment.

@@ -13,15 +13,23 @@ use std::{
 
 use bytes::Bytes;
 use parking_lot::{Mutex, RwLock};
-use quipu_model::{LogId, Offset, Position, RaftIndex, Term, TimestampMs};
+use quipu_model::{
+    LogId, Offset, Position, ProducerId, RaftIndex, Term, TimestampMs,
+    batch::{BatchHeader, Marker},
+};
 
 use super::{
     index::{ENTRY_LEN, IndexEntry, SparseIndex, UNKNOWN_RAFT_INDEX},
+    marker_index::{IndexedMarker, MarkerFile, MarkerIndex},
     scan::BatchScanner,
     seal::{BLOCK_BYTES, Seal},
     state::{CompactionInfo, SegmentState},
 };
 use crate::io::{Disk, DiskFile, OpenMode};
+
+/// The extensions of the files of a sealed segment. The seal is last, because it states that the
+/// segment is complete.
+pub(super) const EXTENSIONS: [&str; 5] = ["log", "index", "producers", "markers", "seal"];
 
 /// The error of reading a segment.
 #[derive(Debug)]
@@ -40,7 +48,7 @@ impl From<io::Error> for SegmentError {
     }
 }
 
-/// Returns the path of a segment's file with the extension `log`, `index`, `seal` or `producers`.
+/// Returns the path of a segment's file with one of the [`EXTENSIONS`].
 ///
 /// The name contains the base offset and the term of the segment's first entry. After a truncation,
 /// a segment of a later term can start at the same offset while a checkpoint still refers to the
@@ -83,6 +91,8 @@ pub(crate) struct Segment {
     max_timestamp: AtomicI64,
     /// The sparse index. `None` for a sealed segment whose index is not loaded yet.
     index: RwLock<Option<SparseIndex>>,
+    /// The marker index. `None` until it is needed if the segment was opened sealed or truncated.
+    markers: RwLock<Option<MarkerIndex>>,
     seal: OnceLock<Seal>,
     newly_truncated: AtomicBool,
     /// The last time when all blocks were checked against the seal, by the monotonic clock.
@@ -107,6 +117,7 @@ impl Segment {
             next_offset: AtomicU64::new(base.get()),
             max_timestamp: AtomicI64::new(TimestampMs::NONE.get()),
             index: RwLock::new(Some(SparseIndex::InMemory(Vec::new()))),
+            markers: RwLock::new(Some(MarkerIndex::Unused)),
             seal: OnceLock::new(),
             newly_truncated: AtomicBool::new(false),
             scrubbed_at: Mutex::new(None),
@@ -137,6 +148,7 @@ impl Segment {
         );
         segment.publish(seal.data_bytes, seal.next_offset, seal.max_timestamp);
         *segment.index.write() = None;
+        *segment.markers.write() = None;
         let _ = segment.seal.set(seal);
         Ok(segment)
     }
@@ -170,6 +182,7 @@ impl Segment {
         let mut index = self.with_index(Clone::clone)?;
         index.truncate_at(position);
         *segment.index.write() = Some(index);
+        *segment.markers.write() = None;
         Ok(segment)
     }
 
@@ -398,6 +411,69 @@ impl Segment {
         Ok(SparseIndex::InMemory(entries))
     }
 
+    /// Adds the next batch, which starts at `offset`, to the marker index if it is transactional.
+    pub(super) fn record_transactional(
+        &self,
+        header: &BatchHeader,
+        marker: Option<Marker>,
+        offset: Offset,
+    ) {
+        if header.is_transactional()
+            && let Some(markers) = self.markers.write().as_mut()
+        {
+            markers.record(header, marker, offset);
+        }
+    }
+
+    pub(super) fn set_markers(&self, markers: MarkerIndex) {
+        *self.markers.write() = Some(markers);
+    }
+
+    /// Returns the number of entries in the marker index, or 0 if it is not loaded.
+    pub(super) fn indexed_markers(&self) -> usize {
+        self.markers.read().as_ref().map_or(0, MarkerIndex::len)
+    }
+
+    /// Loads the marker index from its file, unless it is loaded or there is no valid file.
+    pub(super) fn load_markers(&self, disk: &dyn Disk) {
+        if self.markers.read().is_none() {
+            self.map_markers(disk);
+        }
+    }
+
+    fn map_markers(&self, disk: &dyn Disk) {
+        if let Some(seal) = self.seal.get()
+            && let Some(file) = MarkerFile::load(disk, &self.path, seal)
+        {
+            self.set_markers(MarkerIndex::Mapped(file));
+        }
+    }
+
+    /// See [`MarkerIndex::next`]. Loads or rebuilds the index first if necessary.
+    pub(super) fn next_marker(
+        &self,
+        disk: &dyn Disk,
+        producer: ProducerId,
+        offset: Offset,
+    ) -> Result<Option<IndexedMarker>, SegmentError> {
+        self.load_markers(disk);
+        if let Some(markers) = self.markers.read().as_ref() {
+            return Ok(markers.next(producer, offset));
+        }
+        let mut slot = self.markers.write();
+        let markers = slot.take().map_or_else(|| self.rebuild_markers(), Ok)?;
+        Ok(slot.insert(markers).next(producer, offset))
+    }
+
+    fn rebuild_markers(&self) -> Result<MarkerIndex, SegmentError> {
+        let mut markers = MarkerIndex::Unused;
+        let mut scan = BatchScanner::new(self, Position::default());
+        while let Some((header, marker)) = scan.next_with_marker()? {
+            markers.record(&header, marker, header.base_offset);
+        }
+        Ok(markers)
+    }
+
     /// Returns the start of a search by offset or time: the last index entry for which `before` is
     /// true, or the start of the segment.
     pub(super) fn search_from(
@@ -462,9 +538,16 @@ impl Segment {
             None if disk.exists(&snapshot) => disk.remove_file(&snapshot)?,
             None => {}
         }
+        let markers = self.markers.read().as_ref().and_then(|m| m.encode(&seal));
+        if let Some(markers) = &markers {
+            crate::io::write_file(disk, &self.path.with_extension("markers"), markers)?;
+        }
         crate::io::replace_file(disk, &self.path.with_extension("seal"), &seal.encode())?;
         let _ = self.seal.set(seal);
         self.load_index(disk);
+        if markers.is_some() {
+            self.map_markers(disk);
+        }
         self.file
             .deallocate_from(Position::new(self.len().next_multiple_of(4096)));
         Ok(())

@@ -67,8 +67,7 @@ impl SegmentState {
         self.generation > 0
     }
 
-    /// Returns the path of the segment's file with the extension `log`, `index`, `seal` or
-    /// `producers`.
+    /// Returns the path of the segment's file with an extension such as `log` or `seal`.
     pub(crate) fn path(&self, dir: &Path, extension: &str) -> PathBuf {
         let path = segment_path(dir, self.base, self.first.term, extension);
         match self.generation {

@@ -12,13 +12,16 @@ use std::{
 };
 
 use bytes::Bytes;
-use quipu_model::{LeaderEpoch, Offset, Position, Term, TimestampMs, batch::BatchHeader};
+use quipu_model::{
+    LeaderEpoch, Offset, Position, Term, TimestampMs,
+    batch::{BatchHeader, Marker},
+};
 
 use super::{
     InvalidCopy, Manifest, ManifestSegment, PartitionLog, check_copied_batches,
     index::{IndexEntry, UNKNOWN_RAFT_INDEX},
     seal::{BLOCK_BYTES, BlockCrcs, Seal},
-    segment::{Segment, parse_base_offset, segment_path},
+    segment::{EXTENSIONS, Segment, parse_base_offset, segment_path},
     segment_repair::check_blocks,
 };
 use crate::{
@@ -257,7 +260,7 @@ impl LogTransfer {
         let disk = &self.log.context.disk;
         // Remove the seal first, so that a crash cannot leave a seal without the data that it
         // describes.
-        for extension in ["seal", "log", "index", "producers"] {
+        for extension in EXTENSIONS.into_iter().rev() {
             let path = transfer_path(&self.log, target, extension);
             if disk.exists(&path) {
                 let removed = disk.remove_file(&path);
@@ -409,6 +412,12 @@ impl PartialSegment {
                 });
                 self.next_index_at = position + BLOCK_BYTES / 4;
             }
+            let batch = &bytes[(position - self.segment.len()) as usize..];
+            self.segment.record_transactional(
+                header,
+                Marker::parse(header, batch),
+                header.base_offset,
+            );
             position += header.total_len() as u64;
             max_timestamp = max_timestamp.max(header.max_timestamp);
             self.expected_offset = header.next_offset();

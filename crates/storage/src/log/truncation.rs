@@ -5,7 +5,11 @@ use std::{path::PathBuf, sync::Arc};
 use bytes::{Buf, BufMut, Bytes, BytesMut, TryGetError};
 use quipu_model::{LogId, Offset};
 
-use super::{AppendError, Inner, PartitionLog, core::CoreError, segment::Segment};
+use super::{
+    AppendError, Inner, PartitionLog,
+    core::CoreError,
+    segment::{EXTENSIONS, Segment},
+};
 use crate::wal::{RecordKind, WalRecord};
 
 /// The payload of a trim that left the active segment open because the disk was full. A replay must
@@ -174,17 +178,10 @@ impl PartitionLog {
 
 /// Returns the paths of all files of the segments.
 pub(super) fn files_of(segments: &[Arc<Segment>]) -> Vec<PathBuf> {
-    let beside = [
-        "log",
-        "index",
-        "producers",
-        "seal",
-        "log.damaged",
-        "seal.damaged",
-    ];
+    let beside = || EXTENSIONS.iter().chain(&["log.damaged", "seal.damaged"]);
     segments
         .iter()
-        .flat_map(|segment| beside.map(|extension| segment.path.with_extension(extension)))
+        .flat_map(|segment| beside().map(|extension| segment.path.with_extension(extension)))
         .collect()
 }
 

@@ -1,7 +1,9 @@
 //! The types of entries, reads and states of a partition's log.
 
 use bytes::Bytes;
-use quipu_model::{LogId, Offset, ProducerEpoch, RecordBatch, Sequence, TimestampMs};
+use quipu_model::{
+    LogId, Offset, ProducerEpoch, ProducerId, RecordBatch, Sequence, TimestampMs, TransactionNumber,
+};
 
 /// The kind of a Raft entry that is not a batch. The numbers are stored on disk.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -105,13 +107,31 @@ pub struct ProducerBatch {
     pub base_offset: Offset,
 }
 
-/// The newest batches of a producer in a log.
+/// The state of a producer in a log.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ProducerEntry {
     /// The newest epoch of the producer. All batches have this epoch.
     pub epoch: ProducerEpoch,
     /// The batches, oldest first. There are at most [`crate::MAX_PRODUCER_BATCHES`].
     pub batches: Vec<ProducerBatch>,
+    /// The first offset of the open transaction. Uncommitted batches and markers count.
+    pub open_since: Option<Offset>,
+    /// The highest transaction number in the producer's markers, or 0 if there is no marker.
+    pub last_ended: TransactionNumber,
+    /// The time of the last batch or marker by this node's clock. A restart or a truncation can
+    /// move it forward.
+    pub last_write: TimestampMs,
+}
+
+/// An aborted transaction that has records in the batches of a read.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct AbortedTransaction {
+    /// The producer.
+    pub producer: ProducerId,
+    /// The base offset of the transaction's first batch in this read.
+    pub first_offset: Offset,
+    /// The offset of the abort marker. It can be beyond the end of the read.
+    pub marker_offset: Offset,
 }
 
 /// Consecutive batches that were read from a log.
@@ -122,6 +142,19 @@ pub struct ReadBatches {
     pub bytes: Bytes,
     /// The offset after the last batch, from which the next read continues.
     pub next_offset: Offset,
+    /// Whether one of the batches is a marker or belongs to a transaction.
+    pub has_transactions: bool,
+}
+
+impl ReadBatches {
+    /// Returns the result of a read that found no batches at this offset.
+    pub fn empty(next_offset: Offset) -> Self {
+        Self {
+            bytes: Bytes::new(),
+            next_offset,
+            has_transactions: false,
+        }
+    }
 }
 
 /// The result of a search by time.

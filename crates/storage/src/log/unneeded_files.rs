@@ -6,6 +6,7 @@ use super::{
     Inner,
     core::{LogCore, SPARE_FILE},
     damage::DAMAGE_MARKER_FILE,
+    segment::EXTENSIONS,
     segment_repair,
     transfer::INCOMING_DIR,
 };
@@ -18,7 +19,7 @@ pub(super) fn orphaned_files(core: &LogCore) -> io::Result<Vec<PathBuf>> {
     let mut kept = HashSet::new();
     for segment in core.segments() {
         let beside: &[&str] = if segment.is_sealed() {
-            &["log", "index", "producers", "seal"]
+            &EXTENSIONS
         } else {
             &["log"]
         };

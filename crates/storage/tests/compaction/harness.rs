@@ -196,7 +196,7 @@ impl Harness {
         self.open_again();
     }
 
-    fn open_again(&mut self) {
+    pub(crate) fn open_again(&mut self) {
         self.manual_compactor = ManualCompactor::default();
         let (store, log) = open(
             &self.store_disk,
@@ -305,7 +305,7 @@ impl Harness {
 }
 
 /// Returns the newest value of each key, and all records without a key.
-fn newest(records: &[Record]) -> (BTreeMap<&[u8], &[u8]>, Vec<&Record>) {
+pub(crate) fn newest(records: &[Record]) -> (BTreeMap<&[u8], &[u8]>, Vec<&Record>) {
     let mut values = BTreeMap::new();
     let mut keyless = Vec::new();
     for record in records {

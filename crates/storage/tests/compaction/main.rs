@@ -8,3 +8,4 @@ mod harness;
 mod manual_compactor;
 mod property;
 mod repair;
+mod transactions;

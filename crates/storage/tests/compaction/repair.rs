@@ -15,7 +15,7 @@ use super::{
     harness::{Harness, KEY, START_MS},
 };
 
-const DIR: &str = "topics/07070707-0707-0707-0707-070707070707/3";
+pub(crate) const DIR: &str = "topics/07070707-0707-0707-0707-070707070707/3";
 
 /// Returns the log files of compacted segments. Their names contain a generation.
 fn compacted(disk: &FaultyDisk) -> Vec<String> {
@@ -55,7 +55,7 @@ fn bytes_of(log: &PartitionLog) -> Result<Vec<u8>, ReadError> {
 }
 
 /// Repairs a partition with the data of another replica, in small steps.
-fn repair(log: &Arc<PartitionLog>, donor: &PartitionLog) {
+pub(crate) fn repair(log: &Arc<PartitionLog>, donor: &PartitionLog) {
     let mut damaged = log.damaged().unwrap();
     loop {
         for mut segment_repair in damaged.examine().unwrap() {

@@ -132,25 +132,13 @@ fn recover(
 ) -> Result<()> {
     cluster.wait_ready()?;
     wait_for_acknowledgements(load, healed)?;
-    member_pool.wait_stored(&ends(load, member_pool))
-}
-
-/// Returns the known end offsets of the topic's partitions.
-fn ends(load: &Load, member_pool: &MemberPool) -> Vec<u64> {
-    let partitions = member_pool
-        .group_partitions()
-        .into_iter()
-        .filter(|group_partition| group_partition.group == 0);
-    let end = |partition| load.history(|history| history.known(partition));
-    partitions
-        .map(|group_partition| end(group_partition.partition))
-        .collect()
+    member_pool.wait_stored(&load.ends())
 }
 
 /// Waits until the groups have processed all records and checks their history.
 fn finish(load: &mut Load, member_pool: MemberPool, findings: &mut Findings) -> Result<()> {
     load.drain()?;
-    let ends = ends(load, &member_pool);
+    let ends = load.ends();
     if let Err(error) = member_pool.wait_stored(&ends) {
         findings.problems.push(format!("at the end: {error:#}"));
     }
@@ -185,7 +173,7 @@ pub(crate) fn lose_coordinators(
     let member_pool = MemberPool::start(size, load, 0);
     let (mut pauses, mut stored) = (Vec::new(), Vec::new());
     for trial in 0..trials {
-        member_pool.wait_stored(&ends(load, &member_pool))?;
+        member_pool.wait_stored(&load.ends())?;
         thread::sleep(SETTLE_DELAY);
         let node = coordinator(load, 0)?;
         member_pool.gap_timers(|gap_timers| gap_timers.restart());
@@ -194,7 +182,7 @@ pub(crate) fn lose_coordinators(
         // Records up to the current end may have been processed, and commits in transit may still
         // succeed. So wait for offsets after this end.
         thread::sleep(POLL_INTERVAL);
-        let before = ends(load, &member_pool);
+        let before = load.ends();
         let again = wait_past(&member_pool, &before, killed);
         let again = again.with_context(|| format!("trial {trial}, kill of node {node}"))?;
         let pause = member_pool.gap_timers(|gap_timers| gap_timers.longest_per_producer());

@@ -60,6 +60,12 @@ fn the_least_rights_suffice(site: &Site, billing: &str) -> Result<()> {
     site.run(ADMIN, "acl allow billing --read --group billing")?;
     assert_eq!(site.run(billing, in_group)?, "paid\n");
     site.run(billing, "bench produce --topic orders.eu --records 10")?;
+    site.refused(billing, "txn describe billing-7", FORBIDDEN)?;
+    site.run(
+        ADMIN,
+        "acl allow billing --write --transactional-id billing-*",
+    )?;
+    site.refused(billing, "txn describe billing-7", "is unknown")?;
 
     assert!(!site.run(billing, "topic list")?.contains("salaries"));
     for line in [

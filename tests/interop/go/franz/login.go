@@ -24,9 +24,13 @@ var mechanisms = map[string]sasl.Mechanism{
 
 // connect creates a client with the brokers and the login of the test.
 func connect(options ...kgo.Opt) (*kgo.Client, error) {
+	return kgo.NewClient(withLogin(options...)...)
+}
+
+func withLogin(options ...kgo.Opt) []kgo.Opt {
 	with := []kgo.Opt{kgo.SeedBrokers(brokers...), kgo.DialTLSConfig(scenarios.TLS())}
 	if mechanism, found := mechanisms[scenarios.Mechanism]; found {
 		with = append(with, kgo.SASL(mechanism))
 	}
-	return kgo.NewClient(append(with, options...)...)
+	return append(with, options...)
 }

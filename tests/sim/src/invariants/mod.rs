@@ -17,12 +17,13 @@ pub(crate) mod queues;
 pub(crate) mod quiescence;
 mod removed;
 pub(crate) mod repaired;
+pub(crate) mod transactions;
 mod unchanged;
 
 use std::{collections::BTreeMap, sync::Arc};
 
 use bytes::Bytes;
-use parking_lot::Mutex;
+use parking_lot::{Mutex, MutexGuard};
 use quipu_broker::api::MemberId;
 use quipu_model::{NodeId, Offset, PartitionKey, RecordBatch, Term, Vote, batch::split_batches};
 use quipu_storage::LogEntry;
@@ -32,6 +33,7 @@ pub(crate) use self::acknowledged::Acknowledgement;
 use crate::{
     load::RecordNumbers,
     trace::{Trace, note},
+    transactions::history::History,
 };
 
 /// A violated invariant.
@@ -52,6 +54,7 @@ pub(crate) fn violated<T>(invariant: &'static str, detail: String) -> Result<T, 
 #[derive(Clone, Debug)]
 pub(crate) struct Invariants {
     state: Arc<Mutex<State>>,
+    transactions: Arc<Mutex<History>>,
     trace: Trace,
     compacts: bool,
     violation_found: Arc<Notify>,
@@ -82,10 +85,15 @@ impl Invariants {
     pub(crate) fn new(trace: Trace, compacts: bool) -> Self {
         Self {
             state: Arc::default(),
+            transactions: Arc::default(),
             trace,
             compacts,
             violation_found: Arc::default(),
         }
+    }
+
+    pub(crate) fn transactions(&self) -> MutexGuard<'_, History> {
+        self.transactions.lock()
     }
 
     pub(crate) fn violation(&self) -> Option<Violation> {
@@ -252,8 +260,13 @@ impl Invariants {
         });
     }
 
-    /// Returns the offset up to which the partition has been read.
+    /// Returns the offset up to which the partition has been read, or zero if it is compacted.
     pub(crate) fn read_up_to(&self, key: PartitionKey) -> Offset {
+        if let Some(log) = self.transactions().logs.get(&key)
+            && !self.compacts
+        {
+            return log.read_up_to;
+        }
         let state = self.state.lock();
         let partition = state.partitions.get(&key);
         partition.map_or(Offset::ZERO, |partition| partition.log.end())
@@ -263,8 +276,15 @@ impl Invariants {
     pub(crate) fn acknowledged_records(&self) -> u64 {
         let state = self.state.lock();
         let partitions = state.partitions.values();
+        let history = self.transactions();
         partitions
             .map(|p| p.acknowledged.records() + p.compacted.acknowledged())
+            .chain(
+                history
+                    .logs
+                    .values()
+                    .map(|log| log.acknowledged.len() as u64),
+            )
             .sum()
     }
 }

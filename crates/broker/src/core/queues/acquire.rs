@@ -82,14 +82,15 @@ impl LedQueue<'_> {
             lock_duration: None,
             creates_group: true,
         };
-        let scans = self.core.group_config(request.group).queue.scans;
+        let config = self.core.group_config(request.group);
+        let (scans, isolation) = (config.queue.scans, config.isolation);
         for _ in 0..MAX_READS {
             let turn = self.queue.turn(request.group).lock_owned().await;
             let progress = Some(self.progress());
             let Some(wanted) = self.deliverable(&demand).await? else {
                 break;
             };
-            let mut read = read_records(&self.data, &wanted, request.max_bytes).await?;
+            let mut read = read_records(&self.data, isolation, &wanted, request.max_bytes).await?;
             let Some(last) = read.ranges.last() else {
                 return Ok(Received::nothing(progress));
             };
@@ -148,7 +149,7 @@ impl LedQueue<'_> {
                 .core
                 .queues
                 .pages
-                .read(&self.data, &wanted, MAX_TAKE_BYTES)
+                .read(&self.data, self.isolation(group), &wanted, MAX_TAKE_BYTES)
                 .await?;
             let Some(last) = read.ranges.last() else {
                 return Ok(Some(Vec::new()));
@@ -190,7 +191,7 @@ impl LedQueue<'_> {
     /// Returns the offsets to deliver next. Creates the group and scans records if necessary.
     /// Returns `None` if the search is incomplete.
     async fn deliverable(&self, demand: &Demand) -> Result<Option<Vec<OffsetRange>>, BrokerError> {
-        let (log_start, end) = (self.data.start_offset(), self.high_watermark());
+        let (log_start, end) = (self.data.start_offset(), self.readable_end(&demand.group));
         for is_last in (0..=MAX_SCANS).map(|round| round == MAX_SCANS) {
             let own = demand.clone();
             let planning = self.queue.prepare(move |queues, now, effects| {
@@ -222,7 +223,7 @@ impl LedQueue<'_> {
 
     /// Scans the records that are new or due. Returns whether none remain.
     pub(super) async fn catch_up(&self, group: &GroupId) -> Result<bool, BrokerError> {
-        let (log_start, end) = (self.data.start_offset(), self.high_watermark());
+        let (log_start, end) = (self.data.start_offset(), self.readable_end(group));
         for _ in 0..MAX_SCANS {
             let _turn = self.queue.turn(group).lock_owned().await;
             let own = group.clone();
@@ -245,7 +246,12 @@ impl LedQueue<'_> {
             .core
             .queues
             .pages
-            .read(&self.data, &plan.ranges, MAX_SCAN_BYTES)
+            .read(
+                &self.data,
+                self.isolation(group),
+                &plan.ranges,
+                MAX_SCAN_BYTES,
+            )
             .await?;
         let (config, queue) = (
             self.core.group_config(group),
@@ -262,7 +268,10 @@ impl LedQueue<'_> {
                 .iter()
                 .all(|record| record.deliver_at > Some(plan.time))
         {
-            self.core.queues.pages.evict(self.data.key(), range);
+            self.core
+                .queues
+                .pages
+                .evict(&self.data, config.isolation, range);
         }
         let (group, read) = (
             group.clone(),
@@ -283,16 +292,16 @@ impl LedQueue<'_> {
         group: &GroupId,
         start: Option<Offset>,
     ) -> Result<(), BrokerError> {
-        let (log_start, end) = (self.data.start_offset(), self.high_watermark());
+        let (log_start, end) = (self.data.start_offset(), self.readable_end(group));
         let start = match (start, self.core.group_config(group).offset_reset) {
-            (Some(start), _) => start.max(log_start).min(end),
+            (Some(start), _) => start.max(log_start).min(self.high_watermark()),
             (None, OffsetReset::Earliest) => log_start,
             (None, OffsetReset::Latest) => end,
             (None, OffsetReset::MaxAge(age)) => {
                 let age = i64::try_from(age.as_millis()).unwrap_or(i64::MAX);
                 let oldest = TimestampMs::new(self.core.now().get().saturating_sub(age));
                 let record = self.data.offset_for_timestamp(oldest).await?;
-                record.map_or(end, |record| record.offset)
+                record.map_or(end, |record| record.offset.min(end))
             }
         };
         let group = group.clone();

@@ -1,11 +1,16 @@
 //! Reads whole batches for Kafka's share consumers, without decoding their records.
 
+use std::ops::Range;
+
 use bytes::Bytes;
 use quipu_coordinator::queue::{Acquired, OffsetRange, ReadRange};
-use quipu_model::{Offset, batch::BatchHeader};
+use quipu_model::{Isolation, Offset};
 use quipu_replication::Partition;
 
-use crate::error::BrokerError;
+use crate::{
+    error::BrokerError,
+    isolation::{HiddenBatches, LogEnds, batch_places, read_stored},
+};
 
 /// The place of a batch in the bytes that were read.
 #[derive(Debug)]
@@ -62,11 +67,12 @@ impl ReadRecords {
 /// Reads the batches that contain the wanted offsets, in ascending order.
 pub(super) async fn read_records(
     partition: &Partition,
+    isolation: Isolation,
     wanted: &[OffsetRange],
     max_bytes: usize,
 ) -> Result<ReadRecords, BrokerError> {
     let mut read = ReadRecords::default();
-    let mut left = max_bytes;
+    let (mut left, ends) = (max_bytes, LogEnds::of(partition));
     // The end of the last batch. One batch can contain several wanted ranges.
     let mut position = Offset::ZERO;
     for (ranges_left, range) in (1..=wanted.len()).rev().zip(wanted) {
@@ -75,19 +81,19 @@ pub(super) async fn read_records(
             // Divide the byte limit among the remaining ranges, because a read scans up to its
             // limit. With the full limit, many short ranges would scan the same part of the log
             // repeatedly.
-            let bytes = partition.read(position, left / ranges_left).await?.bytes;
+            let (stored, aborted) =
+                read_stored(partition, position, left / ranges_left, isolation, ends).await?;
+            let (bytes, hidden) = (stored.bytes, HiddenBatches::new(aborted));
             let chunk = read.chunks.len();
-            let (mut start, mut batches, first) = (0, Vec::new(), position);
-            while let Some(Ok(header)) = bytes.get(start..).map(BatchHeader::parse) {
-                let end = start + header.total_len();
-                let is_first = read.batches.is_empty() && batches.is_empty();
-                // If the range is a gap, the next batch shows where the gap ends.
-                let is_needed = header.base_offset < range.end || start == 0;
-                if !is_needed || (end - start > left && !is_first) {
-                    break;
-                }
+            let (mut batches, first) = (Vec::new(), position);
+            for (header, Range { start, end }) in batch_places(&bytes) {
                 let offsets = OffsetRange::new(header.base_offset, header.next_offset());
-                if !header.is_control() {
+                if !hidden.contains(&header) {
+                    // If the range is a gap, the next batch shows where the gap ends.
+                    let is_needed = offsets.first < range.end || batches.is_empty();
+                    if !is_needed || (end - start > left && !read.batches.is_empty()) {
+                        break;
+                    }
                     batches.push(offsets);
                     read.batches.push(BatchPlace {
                         offsets,
@@ -95,10 +101,9 @@ pub(super) async fn read_records(
                         start,
                         end,
                     });
+                    left = left.saturating_sub(end - start);
                 }
-                left = left.saturating_sub(end - start);
                 position = offsets.end;
-                start = end;
             }
             if position == first {
                 return Ok(read);

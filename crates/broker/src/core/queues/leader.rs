@@ -244,6 +244,7 @@ impl LedQueue<'_> {
                 continue;
             }
             self.catch_up(&group).await?;
+            self.core.skip_gaps(&self.data, &self.queue, &group).await?;
             let own = group.clone();
             let Ok(view) = self
                 .queue
@@ -252,7 +253,7 @@ impl LedQueue<'_> {
             else {
                 continue;
             };
-            let end = self.high_watermark();
+            let end = self.readable_end(&group);
             let rest = [OffsetRange::new(
                 view.oldest.max(self.data.start_offset()),
                 end,
@@ -261,7 +262,7 @@ impl LedQueue<'_> {
                 .core
                 .queues
                 .pages
-                .read(&self.data, &rest, 0)
+                .read(&self.data, self.isolation(&group), &rest, 0)
                 .await?
                 .records
                 .pop();

@@ -5,14 +5,15 @@ use std::{collections::BTreeMap, sync::Arc, time::Duration};
 use futures::future::join_all;
 use quipu_coordinator::group::MemberId;
 use quipu_model::{
-    NodeId, Offset, PartitionId, PartitionKey, RecordBatch, TopicName,
+    Offset, PartitionId, RecordBatch, TopicName,
     batch::{BatchBuilder, Compression, Record},
 };
 use quipu_proto::{
-    peer::v1::{AppendBatch, QueueCall, QueueReply, queue_call::Operation},
+    peer::v1::{
+        AppendBatch, QueueCall, QueueReply, queue_call::Operation, queues_client::QueuesClient,
+    },
     v1,
 };
-use quipu_replication::AppendError;
 use tokio::time::{Instant, sleep};
 
 use super::STATE_POLL_INTERVAL;
@@ -24,8 +25,6 @@ use crate::{
 
 /// The time limit of an operation, including retries.
 const TIMEOUT: Duration = Duration::from_secs(10);
-/// The interval at which a forwarded operation checks whether its leader was replaced.
-const LEADER_POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 /// Returns whether an operation may succeed after a new leader or new metadata has arrived.
 pub(super) fn is_transient(error: &BrokerError) -> bool {
@@ -56,11 +55,6 @@ pub(crate) fn build_batch<'a>(
 }
 
 impl Core {
-    pub(super) fn leader_of(&self, key: PartitionKey) -> Option<NodeId> {
-        let leader = self.leaders.newest(key, self.table.replica(key).as_ref());
-        leader.map(|(leader, _)| leader)
-    }
-
     /// Sends an operation to the current leader once.
     pub(super) async fn try_on_leader(
         self: &Arc<Self>,
@@ -79,7 +73,19 @@ impl Core {
                     partition: partition.get(),
                     operation: Some(operation),
                 };
-                Box::pin(self.call_leader(key, leader, call)).await
+                let send = |channel| async {
+                    QueuesClient::new(channel)
+                        .max_decoding_message_size(usize::MAX)
+                        .call(call)
+                        .await
+                };
+                let reply = Box::pin(self.call_leader(key, leader, send)).await;
+                reply.and_then(|mut reply| {
+                    reply
+                        .error
+                        .take()
+                        .map_or(Ok(reply), |error| Err(error.into()))
+                })
             }
         };
         result.map_err(|error| match error.reason {
@@ -90,36 +96,6 @@ impl Core {
             },
             _ => self.with_partition_name(key, error),
         })
-    }
-
-    async fn call_leader(
-        &self,
-        key: PartitionKey,
-        leader: Option<NodeId>,
-        call: QueueCall,
-    ) -> Result<QueueReply, BrokerError> {
-        let reachable = |node: &NodeId| self.node_addresses.is_reachable(*node);
-        let node = leader
-            .filter(reachable)
-            .and_then(|node| self.node_addresses.address_of(node));
-        let node = node
-            .ok_or_else(|| self.append_error(key, AppendError::NotLeader { key, leader: None }))?;
-        let deadline = Instant::now() + TIMEOUT;
-        let replaced = async {
-            while self.leader_of(key).filter(reachable) == leader && Instant::now() < deadline {
-                sleep(LEADER_POLL_INTERVAL).await;
-            }
-            // After a planned transfer, the answer of the previous leader may be on its way.
-            sleep(LEADER_POLL_INTERVAL).await;
-        };
-        let connector = self.connector();
-        tokio::select! {
-            reply = self.queues.peers.call(&connector, &node, call, deadline) => reply,
-            () = replaced => {
-                let message = format!("{node} did not answer for {key}: retry shortly");
-                Err(BrokerError::indefinite(Reason::TimedOut, message))
-            }
-        }
     }
 
     /// Sends an operation to the leader of a partition, and retries it while the leader changes.

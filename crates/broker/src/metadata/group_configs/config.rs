@@ -6,7 +6,7 @@ use quipu_coordinator::{
     group::GroupId,
     queue::{GroupSettings, Overflow},
 };
-use quipu_model::{TopicName, escape_group};
+use quipu_model::{Isolation, TopicName, escape_group};
 
 use super::filter::{Filter, Pattern};
 use crate::error::{BrokerError, Reason};
@@ -58,7 +58,7 @@ pub(super) const DEFAULTS: [(&str, &str); 20] = [
     (OFFSET_RESET, "latest"),
     (MAX_FAILURES, "5"),
     (HEARTBEAT_INTERVAL, "5000"),
-    (ISOLATION_LEVEL, "read_uncommitted"),
+    (ISOLATION_LEVEL, "read_committed"),
     (MAX_LOCKS, "2000"),
     (LOCK_DURATION, "30000"),
     (RENEWAL, "true"),
@@ -122,6 +122,7 @@ pub struct GroupConfig {
     /// Whether Kafka clients may renew their locks.
     pub allows_renewal: bool,
     pub queue: GroupSettings,
+    pub(crate) isolation: Isolation,
     pub(crate) order: DeliveryOrder,
     pub(crate) filter: Filter,
     /// Whether headers control delivery times, expiry and priorities.
@@ -142,6 +143,7 @@ impl Default for GroupConfig {
             heartbeat_interval: Duration::from_secs(5),
             allows_renewal: true,
             queue: GroupSettings::default(),
+            isolation: Isolation::ReadCommitted,
             order: DeliveryOrder::None,
             filter: Filter::default(),
             reads_headers: false,
@@ -220,7 +222,7 @@ impl GroupConfig {
             HEARTBEAT_INTERVAL => {
                 self.heartbeat_interval = parse_milliseconds(name, value, 100..=600_000)?;
             }
-            ISOLATION_LEVEL => check_isolation_level(value)?,
+            ISOLATION_LEVEL => self.isolation = choose(name, value, &ISOLATIONS)?,
             MAX_LOCKS => self.queue.max_locks = parse(name, value, 1..=1_000_000)?,
             // The maximum is that of SQS.
             LOCK_DURATION => {
@@ -279,6 +281,10 @@ impl GroupConfig {
 
 const DAY_MS: u64 = 86_400_000;
 const BOOLEANS: [(&str, bool); 2] = [("true", true), ("false", false)];
+const ISOLATIONS: [(&str, Isolation); 2] = [
+    ("read_committed", Isolation::ReadCommitted),
+    ("read_uncommitted", Isolation::ReadUncommitted),
+];
 const ORDERS: [(&str, DeliveryOrder); 3] = [
     ("none", DeliveryOrder::None),
     ("key", DeliveryOrder::Key),
@@ -377,18 +383,6 @@ fn parse_offset_reset(value: &str) -> Result<OffsetReset, BrokerError> {
         let expected = "earliest, latest, or by_duration: and a duration such as P1DT12H";
         invalid_value(OFFSET_RESET, value, expected)
     })
-}
-
-/// Both levels have the same effect, because there are no transactions.
-fn check_isolation_level(value: &str) -> Result<(), BrokerError> {
-    match value.trim() {
-        "read_uncommitted" | "read_committed" => Ok(()),
-        _ => Err(invalid_value(
-            ISOLATION_LEVEL,
-            value,
-            "read_uncommitted or read_committed",
-        )),
-    }
 }
 
 /// Parses a duration of ISO 8601 with days, hours, minutes and seconds, such as `P1DT2H30M0.5S`.

@@ -57,13 +57,13 @@ impl MembershipManager {
     /// have failed.
     fn look_up_start(&mut self, partition: TopicPartition, number: u64, failures: u32) {
         let progress = Arc::clone(&self.progress);
-        let start = self.config.start;
+        let config = Arc::clone(&self.config);
         let finding = async move {
             if failures > 0 {
                 sleep(backoff(failures, INITIAL_BACKOFF, MAX_START_BACKOFF)).await;
             }
             TaskResult::Started {
-                found: start_offset(&progress, &partition, start).await,
+                found: start_offset(&progress, &partition, &config).await,
                 partition,
                 number,
                 failures,
@@ -121,14 +121,17 @@ impl MembershipManager {
                     return None;
                 }
                 match found {
-                    Ok(offset) => {
+                    Ok(start) => {
+                        let ownership = Ownership { number, start };
                         self.partitions
                             .insert(partition.clone(), PartitionState::Running);
-                        self.progress.add_partition(partition.clone());
+                        self.progress.add_partition(partition.clone(), ownership);
                         if let Some(listener) = &self.config.listener {
                             listener.on_partitions_assigned(std::slice::from_ref(&partition));
                         }
-                        let _ = self.events.send(Event::Assigned(vec![(partition, offset)]));
+                        let _ = self
+                            .events
+                            .send(Event::Assigned(vec![(partition, ownership)]));
                     }
                     // Some nodes may not know a new partition yet. If it was deleted, the next
                     // assignment ends these lookups.

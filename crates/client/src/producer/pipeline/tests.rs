@@ -1,13 +1,13 @@
 use std::{sync::Arc, time::Duration};
 
-use quipu_model::{LeaderEpoch, ProducerEpoch, ProducerId, TimestampMs};
+use quipu_model::{LeaderEpoch, ProducerEpoch, ProducerId, ProducerIdentity, TimestampMs};
 use tokio::time::Instant;
 
 use super::{LeaderSearch, PartitionPipeline, Phase};
 use crate::{
     error::Error,
     leaders::LEADER_SILENCE_TIMEOUT,
-    producer::{ProducerConfig, Record, accumulator::Accumulator, identity::Identity},
+    producer::{ProducerConfig, Record, accumulator::Accumulator},
     topics::PartitionLeader,
 };
 
@@ -32,8 +32,8 @@ fn pipeline() -> (Accumulator, PartitionPipeline) {
     (accumulator, pipeline)
 }
 
-fn identity(id: i64) -> Identity {
-    Identity {
+fn identity(id: i64) -> ProducerIdentity {
+    ProducerIdentity {
         id: ProducerId::new(id),
         epoch: ProducerEpoch::new(0),
     }

@@ -37,12 +37,7 @@ impl PartitionPipeline {
                     false => Outcome::Definite,
                 };
                 let error = self.expiry_error(config, outcome);
-                settle(
-                    &accumulator.buffer_space,
-                    &entry.state,
-                    entry.reserved,
-                    Err(error),
-                );
+                settle(accumulator, &entry.state, entry.reserved, Err(error));
             }
         }
         if self.queue.is_empty() {
@@ -55,8 +50,7 @@ impl PartitionPipeline {
                 break;
             };
             let error = self.expiry_error(config, Outcome::Definite);
-            let buffer_space = &accumulator.buffer_space;
-            settle(buffer_space, &pending.state, pending.reserved, Err(error));
+            settle(accumulator, &pending.state, pending.reserved, Err(error));
         }
         unanswered
     }

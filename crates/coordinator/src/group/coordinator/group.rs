@@ -50,6 +50,8 @@ impl Members {
 #[derive(Debug, Default)]
 pub(super) struct Group {
     pub(super) offsets: GroupOffsets,
+    /// The pending offsets of each partition that has any, in the order of their records.
+    pub(super) pending: BTreeMap<PartitionKey, Vec<(ProducerId, PendingOffset)>>,
     pub(super) members: Members,
     /// The latest group epoch. It is kept when the last member leaves.
     pub(super) epoch: u64,
@@ -63,7 +65,11 @@ impl Group {
     pub(super) const OVERHEAD_BYTES: usize = 512;
 
     pub(super) fn is_empty(&self) -> bool {
-        self.offsets.is_empty() && matches!(self.members, Members::None)
+        !self.has_offsets() && matches!(self.members, Members::None)
+    }
+
+    fn has_offsets(&self) -> bool {
+        !self.offsets.is_empty() || !self.pending.is_empty()
     }
 
     /// Returns the newest stored timestamp of the group.
@@ -152,7 +158,7 @@ impl Group {
     pub(super) fn ensure_share(&mut self, group: &GroupId) -> Result<(), GroupError> {
         match &self.members {
             Members::Share(_) => Ok(()),
-            _ if self.has_members() || !self.offsets.is_empty() => {
+            _ if self.has_members() || self.has_offsets() => {
                 Err(GroupError::KindMismatch(group.clone()))
             }
             _ => {
@@ -174,6 +180,6 @@ impl Group {
             Members::Classic(members) if members.len() > 0 => true,
             _ => self.empty_since.is_some_and(|since| since >= oldest),
         };
-        used || committed_at >= oldest
+        used || committed_at >= oldest || self.pending.contains_key(&partition)
     }
 }

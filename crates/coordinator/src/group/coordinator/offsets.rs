@@ -14,19 +14,8 @@ impl GroupCoordinator {
         commit: Commit,
         effects: &mut Effects,
     ) -> Result<Vec<(PartitionKey, GroupError)>, GroupError> {
-        let known = self.groups.get(group);
-        if known.is_some_and(|known| matches!(known.members, Members::Share(_))) {
-            return Err(GroupError::KindMismatch(group.clone()));
-        }
         let committer = self.committer(group, commit.committer);
-        match &committer {
-            Committer::NonMember if self.groups.get(group).is_some_and(Group::has_members) => {
-                return Err(GroupError::NotEmpty(group.clone()));
-            }
-            Committer::NonMember => {}
-            Committer::Member { id, .. } => self.heartbeat(now, group, id)?,
-            Committer::Classic(member) => self.check_classic_commit(now, group, member)?,
-        }
+        self.check_committer(now, group, &committer)?;
         self.check_limits(group)?;
         let mut refused = Vec::new();
         for (partition, mut value) in commit.offsets {
@@ -36,6 +25,7 @@ impl GroupCoordinator {
                 Ok(()) => {
                     value.committed_at = now.wall;
                     self.store_offset(group, partition, Some(value), effects);
+                    self.delete_pending(group, partition, effects);
                 }
                 Err(error) => refused.push((partition, error)),
             }
@@ -43,9 +33,30 @@ impl GroupCoordinator {
         Ok(refused)
     }
 
+    /// Checks that the sender may commit offsets, and extends its session.
+    pub(super) fn check_committer(
+        &mut self,
+        now: Now,
+        group: &GroupId,
+        committer: &Committer,
+    ) -> Result<(), GroupError> {
+        let known = self.groups.get(group);
+        if known.is_some_and(|known| matches!(known.members, Members::Share(_))) {
+            return Err(GroupError::KindMismatch(group.clone()));
+        }
+        match committer {
+            Committer::NonMember if known.is_some_and(Group::has_members) => {
+                Err(GroupError::NotEmpty(group.clone()))
+            }
+            Committer::NonMember => Ok(()),
+            Committer::Member { id, .. } => self.heartbeat(now, group, id),
+            Committer::Classic(member) => self.check_classic_commit(now, group, member),
+        }
+    }
+
     /// Interprets the sender of a commit by the protocol of the group's members, because Kafka
     /// clients send the generation and the epoch in the same field.
-    fn committer(&self, group: &GroupId, committer: Committer) -> Committer {
+    pub(super) fn committer(&self, group: &GroupId, committer: Committer) -> Committer {
         let known = self.groups.get(group);
         let members = known.map(|group| &group.members);
         match (members, committer) {
@@ -117,6 +128,9 @@ impl GroupCoordinator {
         for partition in stored {
             self.store_offset(group, partition, None, effects);
         }
+        for partition in partitions {
+            self.delete_pending(group, *partition, effects);
+        }
         Ok(())
     }
 
@@ -127,14 +141,26 @@ impl GroupCoordinator {
         value: Option<CommittedOffset>,
         effects: &mut Effects,
     ) {
-        effects.records.push(GroupRecord::Offset {
+        let record = GroupRecord::Offset {
             group: group.clone(),
             partition,
-            value: value.clone(),
-        });
+            value,
+        };
+        self.store_offset_record(group, record, effects);
+    }
+
+    /// Stores and applies the record of a committed or pending offset. Deletes the group if nothing
+    /// is left of it.
+    pub(super) fn store_offset_record(
+        &mut self,
+        group: &GroupId,
+        record: GroupRecord,
+        effects: &mut Effects,
+    ) {
+        effects.records.push(record.clone());
         let known = self.groups.get(group);
         let epoch = known.map_or(0, |known| known.epoch);
-        self.set_offset(group, partition, value);
+        self.replay(record);
         if epoch > 0 && !self.groups.contains_key(group) {
             effects.records.push(GroupRecord::Group {
                 group: group.clone(),

@@ -5,10 +5,12 @@ use std::{collections::BTreeSet, ops::RangeInclusive};
 use bytes::Bytes;
 use quipu_model::acl::{
     Operation::{self, *},
-    ResourceType::{self, Cluster, Group, Topic},
+    ResourceType::{self, Cluster, Group, Topic, TransactionalId},
 };
 
-use super::{Right, TlsClient, decode, errors, requests::*, with_secure_node};
+use super::{
+    Right, TlsClient, decode, errors, requests::*, transaction_requests::*, with_secure_node,
+};
 use crate::{
     dispatch::SUPPORTED_APIS,
     wire::{Call, Writer},
@@ -77,6 +79,42 @@ fn group_cases() -> Vec<Case> {
     ]
 }
 
+fn transaction_cases() -> Vec<Case> {
+    vec![
+        case(
+            find_transaction_coordinator,
+            &[(Describe, TransactionalId, 2)],
+        )
+        .since(1),
+        case(init_transactions, &[(Write, TransactionalId, 1)]),
+        case(
+            produce_in_transaction,
+            &[(Write, TransactionalId, 3), (Write, Topic, 3)],
+        ),
+        case(
+            add_partitions_to_txn,
+            &[(Write, TransactionalId, 3), (Write, Topic, 3)],
+        ),
+        case(
+            add_offsets_to_txn,
+            &[(Write, TransactionalId, 1), (Read, Group, 1)],
+        ),
+        case(
+            txn_offset_commit,
+            &[
+                (Write, TransactionalId, 3),
+                (Read, Group, 3),
+                (Read, Topic, 3),
+            ],
+        ),
+        case(end_txn, &[(Write, TransactionalId, 1)]),
+        case(describe_transactions, &[(Describe, TransactionalId, 2)]),
+        case(list_transactions, &[]),
+        case(describe_producers, &[(Read, Topic, 3)]),
+        case(write_txn_markers, &[(Alter, Cluster, 4)]),
+    ]
+}
+
 fn cluster_cases() -> Vec<Case> {
     vec![
         case(describe_cluster, &[]),
@@ -112,6 +150,7 @@ fn cases() -> Vec<Case> {
     [
         record_cases(),
         group_cases(),
+        transaction_cases(),
         cluster_cases(),
         config_cases(),
     ]
@@ -155,7 +194,7 @@ impl Case {
         }
     }
 
-    /// Omits the versions whose responses have no error code.
+    /// Omits the versions that cannot express the request or its refusal.
     fn since(self, version: i16) -> Self {
         Self {
             versions: version..=*self.versions.end(),
@@ -177,7 +216,8 @@ impl Case {
         let code = match resource_type {
             Topic => 29,
             Group => 30,
-            _ => 31,
+            Cluster => 31,
+            TransactionalId => 53,
         };
         Some((*depth, code))
     }
@@ -206,7 +246,7 @@ impl Case {
 
     fn check(&self, rights: &[Right], version: i16, found: &[(usize, i16)]) {
         let is_right = match self.refusal(rights) {
-            None => found.iter().all(|(_, code)| !(29..=31).contains(code)),
+            None => found.iter().all(|(_, code)| !matches!(code, 29..=31 | 53)),
             Some((depth, code)) => {
                 let is_older = version < *self.versions.end();
                 found.iter().all(|error| error.1 == code)
@@ -292,8 +332,13 @@ fn unauthenticated_requests_close_the_connection() {
 #[test]
 fn refusals_do_not_reveal_which_resources_exist() {
     with_secure_node(async |node| {
-        let target = Target::create(&mut node.admin().await).await;
-        for (user, rights) in [("ada", &[][..]), ("bob", &[(All, Group)])] {
+        let mut admin = node.admin().await;
+        let target = Target::create(&mut admin).await;
+        admin.ask_until_ok(&init_transactions(&target)).await;
+        for (user, rights) in [
+            ("ada", &[][..]),
+            ("bob", &[(All, Group), (All, TransactionalId)]),
+        ] {
             let mut client = node.user(user, rights).await;
             let missing = match rights {
                 [] => target.missing(),

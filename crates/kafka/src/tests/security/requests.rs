@@ -56,6 +56,7 @@ pub(super) struct Target {
     pub(super) id: Uuid,
     pub(super) group: &'static str,
     pub(super) share_group: &'static str,
+    pub(super) transactional_id: &'static str,
     pub(super) member: String,
     /// The type of resource in requests for settings.
     pub(super) configured: ResourceType,
@@ -69,6 +70,7 @@ impl Target {
             id: Uuid::default(),
             group: "office",
             share_group: "operators",
+            transactional_id: "outbox",
             member: "m".to_owned(),
             configured: ResourceType::Topic,
         };
@@ -86,6 +88,7 @@ impl Target {
             topic: "other",
             group: "other",
             share_group: "other",
+            transactional_id: "other",
             ..self.clone()
         }
     }

@@ -2,10 +2,13 @@
 
 use quipu_model::acl::{
     Operation::{Create, Describe, DescribeConfigs, Read},
-    ResourceType::{Cluster, Group, Topic},
+    ResourceType::{Cluster, Group, Topic, TransactionalId},
 };
 
-use super::{NO_ERRORS, acls::any_acl, add, build, codes, requests::*, with_secure_node};
+use super::{
+    NO_ERRORS, acls::any_acl, add, build, codes, requests::*, transaction_requests::*,
+    with_secure_node,
+};
 use crate::wire::messages::{
     delete_acls_request::DeleteAclsRequest, fetch_request::FetchRequest,
     metadata_request::MetadataRequest,
@@ -55,6 +58,29 @@ fn lists_and_authorized_operations_follow_the_rights() {
             reader.ask_in(&describe_log_dirs(&target), 1).await.results,
             []
         );
+    });
+}
+
+#[test]
+fn transactions_reveal_only_what_the_client_may_describe() {
+    with_secure_node(async |node| {
+        let mut admin = node.admin().await;
+        let target = Target::create(&mut admin).await;
+        let producer = admin.ask_until_ok(&init_transactions(&target)).await;
+        let mut adding = add_partitions_to_txn(&target);
+        (adding.producer_id, adding.producer_epoch) =
+            (producer.producer_id, producer.producer_epoch);
+        admin.ask_until_ok(&adding).await;
+        let (list, describe) = (list_transactions(&target), describe_transactions(&target));
+
+        let mut client = node.user("ada", &[]).await;
+        assert_eq!(client.ask_until_ok(&list).await.transactions, []);
+        for (resource, topics) in [(TransactionalId, 0), (Topic, 1)] {
+            node.user("ada", &[(Describe, resource)]).await;
+            assert_eq!(client.ask_until_ok(&list).await.transactions.len(), 1);
+            let described = client.ask_until_ok(&describe).await.transactions;
+            assert_eq!(described[0].topics.len(), topics);
+        }
     });
 }
 

@@ -101,6 +101,34 @@ async fn isolated_leader_reports_lost_quorum() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn leader_that_misses_its_successor_after_a_transfer_is_not_confirmed() {
+    let cluster = Cluster::start().await;
+    cluster.fill(0, 20).await;
+    cluster.assert_replicas_equal(&[1, 2, 3], 0, 20).await;
+    let [new, _] = cluster.followers().await;
+    let (old, leader) = cluster.leader().await;
+    let (_, epoch) = leader.leader();
+    // The old leader can still send requests, but it receives none.
+    cluster
+        .network
+        .partitions
+        .lock()
+        .remove(&(old, leader.key()));
+    let raft = leader.raft().unwrap();
+    raft.trigger().transfer_leader(new.get()).await.unwrap();
+    wait_for_leadership(cluster.partition(new), |l| {
+        l.epoch > epoch && l.leader.is_some()
+    })
+    .await;
+    let confirmed = leader.confirm_leadership(epoch, Duration::from_millis(100));
+    assert!(matches!(
+        confirmed.await,
+        Err(AppendError::NotLeader { .. })
+    ));
+    cluster.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn appends_to_isolated_leader_fail_early() {
     let cluster = Cluster::start().await;
     cluster.fill(0, 20).await;

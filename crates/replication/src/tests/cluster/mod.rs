@@ -11,6 +11,7 @@ mod rejoin;
 mod repair;
 mod replication;
 mod shutdown;
+mod transactions;
 
 use std::{
     collections::{BTreeMap, HashMap, HashSet},

@@ -4,42 +4,22 @@ use std::path::Path;
 
 use quipu_model::{
     Offset, RecordBatch,
-    batch::{BatchError, BatchHeader, RecordView, RetainResult},
+    batch::{BatchError, Marker, RecordView, RetainResult},
 };
 
-use super::offset_map::OffsetMap;
+use super::{markers::NeededMarkers, offset_map::OffsetMap};
 use crate::log::producers::ProducerTable;
-
-/// The batches from which the producer state of the log can be rebuilt.
-#[derive(Debug)]
-pub(super) struct ProducerBatches(Option<Vec<Offset>>);
-
-impl ProducerBatches {
-    /// Creates the set from the producer state at the end of the compacted segments. If that is
-    /// unknown, all batches of idempotent producers are included.
-    pub(super) fn new(known: Option<ProducerTable>) -> Self {
-        Self(known.map(|table| {
-            let mut bases = table.base_offsets();
-            bases.sort_unstable();
-            bases
-        }))
-    }
-
-    fn contains(&self, header: &BatchHeader) -> bool {
-        header.producer_id.is_some()
-            && self
-                .0
-                .as_ref()
-                .is_none_or(|bases| bases.binary_search(&header.base_offset).is_ok())
-    }
-}
 
 /// The rules for the batches of one segment.
 pub(super) struct BatchFilter<'a> {
     pub(super) offset_map: &'a OffsetMap,
     /// The map contains the keys of the records below this offset.
     pub(super) offset_map_end: Offset,
-    pub(super) producer_batches: &'a ProducerBatches,
+    /// The producer state at the end of the compacted segments. The batches from which it can be
+    /// rebuilt are kept. If it is unknown, all batches of idempotent producers are kept.
+    pub(super) producers: Option<&'a ProducerTable>,
+    /// The base offsets of the aborted batches, in ascending order.
+    pub(super) aborted: &'a [Offset],
     /// Whether the retention time of the segment's tombstones has passed.
     pub(super) tombstones_expired: bool,
     /// The end of the new segment. Its last batch is kept even without records, so that readers
@@ -60,10 +40,42 @@ pub(super) enum FilteredBatch {
 }
 
 impl BatchFilter<'_> {
-    /// Filters a batch. Also returns the number of remaining tombstones.
-    pub(super) fn apply(&self, batch: RecordBatch) -> Result<(FilteredBatch, u64), BatchError> {
+    /// Filters the next batch. Also returns the number of remaining tombstones. `markers` may be
+    /// `None` until the first transactional batch.
+    pub(super) fn apply(
+        &self,
+        batch: RecordBatch,
+        markers: Option<&mut NeededMarkers>,
+    ) -> Result<(FilteredBatch, u64), BatchError> {
         let header = batch.header();
-        let needed = header.next_offset() == self.end || self.producer_batches.contains(header);
+        let marker = Marker::parse(header, batch.bytes());
+        let depends = |table: &ProducerTable| table.depends_on(header, marker);
+        let needed = header.next_offset() == self.end
+            || (header.producer_id.is_some() && self.producers.is_none_or(depends));
+        if marker.is_some() {
+            let ends_records = markers.is_none_or(|m| m.record_marker(header.producer_id));
+            return Ok(match (needed || ends_records, self.tombstones_expired) {
+                (true, _) => (FilteredBatch::Unchanged(batch), 0),
+                (false, false) => (FilteredBatch::Unchanged(batch), 1),
+                (false, true) => (FilteredBatch::Removed, 0),
+            });
+        }
+        let (filtered, tombstones) = self.filter_records(batch, needed)?;
+        if let Some(markers) = markers
+            && let FilteredBatch::Unchanged(batch) | FilteredBatch::Shrunk(batch) = &filtered
+        {
+            markers.record_retained(batch.header());
+        }
+        Ok((filtered, tombstones))
+    }
+
+    /// Filters the records of a batch. A `needed` batch remains even without records.
+    fn filter_records(
+        &self,
+        batch: RecordBatch,
+        needed: bool,
+    ) -> Result<(FilteredBatch, u64), BatchError> {
+        let header = batch.header();
         if header.record_count == 0 {
             let filtered = match needed {
                 true => FilteredBatch::Unchanged(batch),
@@ -71,7 +83,11 @@ impl BatchFilter<'_> {
             };
             return Ok((filtered, 0));
         }
-        Ok(match batch.retain(|record| self.is_retained(record))? {
+        let retained = match self.aborted.binary_search(&header.base_offset) {
+            Ok(_) => RetainResult::None,
+            Err(_) => batch.retain(|record| self.is_retained(record))?,
+        };
+        Ok(match retained {
             RetainResult::All(kept) => (FilteredBatch::Unchanged(batch), kept.tombstones.into()),
             RetainResult::Some(batch, kept) => {
                 (FilteredBatch::Shrunk(batch), kept.tombstones.into())

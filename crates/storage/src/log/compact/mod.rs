@@ -12,10 +12,14 @@
 //! The checkpoint also records when each segment was compacted, so a tombstone is never removed
 //! before the records that it deletes.
 //!
+//! Compaction stops at the last stable offset. Aborted records are removed and replace no other
+//! record. A marker that is no longer needed ([`markers`]) is treated like a tombstone.
+//!
 //! Only entries that Raft has purged are compacted. A replica that lacks them receives records, not
 //! Raft entries.
 
 mod filter;
+mod markers;
 mod offset_map;
 mod pass;
 mod plan;

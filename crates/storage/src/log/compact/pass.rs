@@ -2,23 +2,23 @@
 
 use std::{collections::VecDeque, io, ops::Range, sync::Arc};
 
-use quipu_model::{Offset, RecordBatch};
+use quipu_model::{Decision, Offset, RecordBatch};
 
 use super::{
-    filter::{BatchFilter, FilteredBatch, ProducerBatches, batch_io_error},
+    filter::{BatchFilter, FilteredBatch, batch_io_error},
+    markers::NeededMarkers,
     offset_map::OffsetMap,
     plan::CompactionPlan,
     reader::SegmentReader,
     writer::SegmentWriter,
 };
 use crate::{
-    PartitionDamage, StorageFailure,
+    PartitionDamage, ReadError, StorageFailure,
     io::{is_disk_full, read_file},
     log::{
-        PartitionLog, ProducerTable,
-        producer_snapshots::load_producer_snapshot,
-        segment::{Segment, SegmentError},
-        state::CompactionInfo,
+        PartitionLog, ProducerTable, marker_index::MAX_INDEXED_MARKERS,
+        producer_snapshots::load_producer_snapshot, producers::needs_marker, segment::Segment,
+        state::CompactionInfo, transactions::MarkerLookup,
     },
 };
 
@@ -37,6 +37,16 @@ pub(crate) enum CompactionError {
     Damaged(#[from] Arc<PartitionDamage>),
     #[error(transparent)]
     Failed(#[from] StorageFailure),
+}
+
+impl From<ReadError> for CompactionError {
+    fn from(error: ReadError) -> Self {
+        match error {
+            ReadError::Damaged(damage) => damage.into(),
+            ReadError::Io { error, .. } => Self::Unreadable(error),
+            ReadError::OutOfRange { .. } => Self::Changed,
+        }
+    }
 }
 
 /// The result of a step.
@@ -58,6 +68,8 @@ struct MergeGroup {
     /// removed, because a segment that loses no record is kept.
     writer: Option<SegmentWriter>,
     tombstones: u64,
+    /// Created at the first transactional batch, because that reads a file.
+    markers: Option<NeededMarkers>,
 }
 
 enum Phase {
@@ -74,7 +86,8 @@ pub(crate) struct CompactionPass {
     offset_map: OffsetMap,
     /// The map contains the keys of the records below this offset.
     offset_map_end: Offset,
-    producer_batches: ProducerBatches,
+    /// The producer state at the end of the plan, if it is known.
+    producers: Option<ProducerTable>,
     phase: Phase,
     /// The size of the segments that were replaced since the last request for a checkpoint.
     replaced_bytes: u64,
@@ -102,7 +115,7 @@ impl CompactionPass {
         Self {
             offset_map: OffsetMap::new(begin, end.since(begin), memory_bytes),
             offset_map_end: end,
-            producer_batches: ProducerBatches::new(known),
+            producers: known,
             phase: Phase::Mapping(first_dirty, SegmentReader::default()),
             log,
             plan,
@@ -162,14 +175,16 @@ impl CompactionPass {
         };
         let (batches, read_bytes) = reader
             .next_chunk(segment)
-            .map_err(|error| read_failed(&self.log, segment, error))?;
+            .map_err(|error| self.log.read_error(segment, error))?;
         if batches.is_empty() {
             (*at, *reader) = (*at + 1, SegmentReader::default());
         }
         let first_dirty_offset = self.plan.first_dirty_offset;
+        let aborted = aborted_batches(&self.log, segment, &batches)?;
         let mut full = None;
         for batch in batches.iter().filter(|b| !b.header().is_control()) {
-            if batch.header().next_offset() <= first_dirty_offset {
+            let is_aborted = aborted.binary_search(&batch.header().base_offset).is_ok();
+            if batch.header().next_offset() <= first_dirty_offset || is_aborted {
                 continue;
             }
             let visited = batch.visit(|record| {
@@ -205,26 +220,30 @@ impl CompactionPass {
     /// data.
     fn groups(&self) -> VecDeque<MergeGroup> {
         let mut groups: VecDeque<MergeGroup> = VecDeque::new();
-        let mut bytes = 0;
+        let (mut bytes, mut markers) = (0, 0);
         for (at, segment) in self.plan.segments.iter().enumerate() {
             if segment.base >= self.offset_map_end {
                 break;
             }
             let status = self.status(segment);
+            segment.load_markers(&*self.log.context.disk);
             let fits = status != SegmentStatus::KeepsTombstones
+                && markers + segment.indexed_markers() <= MAX_INDEXED_MARKERS
                 && bytes + segment.len() <= self.plan.config.segment_bytes;
             match groups.back_mut() {
                 Some(group) if fits && self.status_at(group.at) == status => {
                     group.members.end = at + 1;
                     bytes += segment.len();
+                    markers += segment.indexed_markers();
                 }
                 _ => {
-                    bytes = segment.len();
+                    (bytes, markers) = (segment.len(), segment.indexed_markers());
                     groups.push_back(MergeGroup {
                         members: at..at + 1,
                         at,
                         reader: SegmentReader::default(),
                         writer: None,
+                        markers: None,
                         tombstones: 0,
                     });
                 }
@@ -300,14 +319,20 @@ impl CompactionPass {
         let (batches, read_bytes) = group
             .reader
             .next_chunk(&segment)
-            .map_err(|error| read_failed(&self.log, &segment, error))?;
+            .map_err(|error| self.log.read_error(&segment, error))?;
         if batches.is_empty() {
             (group.at, group.reader) = (group.at + 1, SegmentReader::default());
+        }
+        if group.markers.is_none() && batches.iter().any(|b| b.header().is_transactional()) {
+            let snapshots = self.log.inner.lock().core.producer_snapshots();
+            let before = snapshots.before(&self.plan.segments[group.members.start]);
+            group.markers = Some(NeededMarkers::new(before.as_ref()));
         }
         let filter = BatchFilter {
             offset_map: &self.offset_map,
             offset_map_end: self.offset_map_end,
-            producer_batches: &self.producer_batches,
+            producers: self.producers.as_ref(),
+            aborted: &aborted_batches(&self.log, &segment, &batches)?,
             tombstones_expired: expired,
             end: self.plan.segments[group.members.end - 1].next_offset(),
         };
@@ -350,6 +375,7 @@ impl CompactionPass {
             at: group.members.start,
             reader: SegmentReader::default(),
             writer: Some(writer.map_err(|error| write_failed(&self.log, error))?),
+            markers: None,
             tombstones: 0,
         };
         Ok(())
@@ -430,7 +456,8 @@ impl MergeGroup {
         (segment, index_interval): (&Segment, u32),
     ) -> Result<bool, CompactionError> {
         for batch in batches {
-            let (filtered, tombstones) = filter.apply(batch).map_err(|error| {
+            let applied = filter.apply(batch, self.markers.as_mut());
+            let (filtered, tombstones) = applied.map_err(|error| {
                 CompactionError::Unreadable(batch_io_error(&segment.path, &error))
             })?;
             self.tombstones += tombstones;
@@ -451,20 +478,32 @@ impl MergeGroup {
     }
 }
 
+/// Returns the base offsets of the aborted ones among consecutive batches of a segment.
+fn aborted_batches(
+    log: &PartitionLog,
+    segment: &Arc<Segment>,
+    batches: &[RecordBatch],
+) -> Result<Vec<Offset>, CompactionError> {
+    let headers = batches.iter().map(RecordBatch::header);
+    let mut headers = headers.filter(|header| needs_marker(header)).peekable();
+    let mut aborted = Vec::new();
+    if headers.peek().is_some() {
+        let mut markers = MarkerLookup::new(log, segment).ok_or(CompactionError::Changed)?;
+        for header in headers {
+            // The plan contains only stable segments, so each batch had a marker.
+            let marker = markers.find(header)?.ok_or(CompactionError::Changed)?;
+            if marker.decision == Decision::Abort {
+                aborted.push(header.base_offset);
+            }
+        }
+    }
+    Ok(aborted)
+}
+
 fn write_failed(log: &PartitionLog, error: io::Error) -> CompactionError {
     if is_disk_full(&error) {
         return CompactionError::DiskFull(error);
     }
     let dir = log.inner.lock().core.dir.clone();
     log.fail("compact", dir, error).into()
-}
-
-/// Converts the error of a failed read. Corruption marks the partition as damaged, as on every
-/// other read.
-fn read_failed(log: &PartitionLog, segment: &Arc<Segment>, error: SegmentError) -> CompactionError {
-    match log.read_error(segment, error) {
-        crate::ReadError::Damaged(damage) => damage.into(),
-        crate::ReadError::Io { error, .. } => CompactionError::Unreadable(error),
-        crate::ReadError::OutOfRange { .. } => CompactionError::Changed,
-    }
 }

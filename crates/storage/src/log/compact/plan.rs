@@ -83,6 +83,7 @@ impl PartitionLog {
         committed: Offset,
         now: TimestampMs,
     ) -> Option<(LogId, Offset)> {
+        self.set_committed(committed);
         let inner = self.inner.lock();
         let core = &inner.core;
         if !core.config.cleanup.compact {
@@ -124,7 +125,7 @@ impl LogCore {
         Some((closed, last))
     }
 
-    /// Returns the range of segments that are old enough and for which `may` returns true.
+    /// Returns the range of stable segments that are old enough and for which `may` returns true.
     fn compactable_range(
         &self,
         now: TimestampMs,
@@ -138,7 +139,8 @@ impl LogCore {
             self.closed_with_last_index(segments)
         {
             let young = age_ms(self.max_timestamp_ms(segments, now)) < config.min_compaction_lag_ms;
-            if young || segment.is_newly_truncated() || !may(segment, last) {
+            let is_unstable = self.producers.unstable().any_below(segment.next_offset());
+            if young || is_unstable || segment.is_newly_truncated() || !may(segment, last) {
                 break;
             }
             if segment.next_offset() > self.compacted_to {

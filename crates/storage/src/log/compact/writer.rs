@@ -2,7 +2,7 @@
 
 use std::{io, path::PathBuf, sync::Arc};
 
-use quipu_model::RecordBatch;
+use quipu_model::{RecordBatch, batch::Marker};
 
 use crate::{
     io::{Disk, OpenMode},
@@ -10,12 +10,10 @@ use crate::{
         PartitionLog,
         active::{ActiveSegment, StampedBatch},
         index::UNKNOWN_RAFT_INDEX,
-        segment::Segment,
+        segment::{EXTENSIONS, Segment},
         state::SegmentState,
     },
 };
-
-const EXTENSIONS: [&str; 4] = ["log", "index", "producers", "seal"];
 
 /// A segment that is being written. Its file exists, but no log refers to it yet.
 pub(super) struct SegmentWriter {
@@ -54,6 +52,7 @@ impl SegmentWriter {
         self.active.push(
             StampedBatch {
                 header: *batch.header(),
+                marker: Marker::parse(batch.header(), bytes),
                 prefix: bytes.slice(..quipu_model::batch::BatchHeader::STAMPED_LEN),
                 body: bytes.slice(quipu_model::batch::BatchHeader::STAMPED_LEN..),
                 base_offset: batch.header().base_offset,

@@ -4,6 +4,8 @@
     reason = "the tests start and stop real processes"
 )]
 
+mod transactions;
+
 use std::{
     io::{BufRead, BufReader, Read, Write},
     os::unix::process::ExitStatusExt,

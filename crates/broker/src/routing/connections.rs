@@ -1,17 +1,14 @@
-//! The connections over which a node forwards queue operations to leaders.
+//! The connections over which a node forwards operations to leaders.
 
 use std::{collections::HashMap, sync::Arc};
 
 use parking_lot::Mutex;
-use quipu_proto::peer::v1::{QueueCall, QueueReply, queues_client::QueuesClient};
 use quipu_transport::Connector;
 use tokio::time::Instant;
-use tonic::transport::Channel;
+use tonic::{Response, Status, transport::Channel};
 
-use crate::{
-    error::{BrokerError, NodeAddress, Reason},
-    routing::connect,
-};
+use super::connect::connect;
+use crate::error::{BrokerError, NodeAddress, Reason};
 
 /// The maximum number of calls on one connection. A node accepts 256, and further calls would wait
 /// behind long polls.
@@ -27,14 +24,14 @@ impl PeerConnections {
     /// Sends an operation to another node.
     ///
     /// # Errors
-    /// Returns the error of that node, or a retryable error if the node is unreachable.
-    pub(crate) async fn call(
+    /// Returns a retryable error if the node is unreachable.
+    pub(crate) async fn call<T, F: Future<Output = Result<Response<T>, Status>>>(
         &self,
         connector: &Connector,
         node: &NodeAddress,
-        call: QueueCall,
+        call: impl FnOnce(Channel) -> F,
         deadline: Instant,
-    ) -> Result<QueueReply, BrokerError> {
+    ) -> Result<T, BrokerError> {
         let unreachable =
             |cause: &str| format!("the leader, {node}, does not answer ({cause}): retry shortly");
         let connections = Arc::clone(self.0.lock().entry(node.address.clone()).or_default());
@@ -52,13 +49,8 @@ impl PeerConnections {
             }
         };
         drop(open);
-        let mut client =
-            QueuesClient::new((*channel).clone()).max_decoding_message_size(usize::MAX);
-        match client.call(call).await.map(tonic::Response::into_inner) {
-            Ok(QueueReply {
-                error: Some(error), ..
-            }) => Err(error.into()),
-            Ok(reply) => Ok(reply),
+        match call((*channel).clone()).await {
+            Ok(reply) => Ok(reply.into_inner()),
             Err(status) => {
                 connections
                     .lock()

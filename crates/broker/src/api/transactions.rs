@@ -1,0 +1,265 @@
+//! Requests of transactional producers, and the administration of transactions.
+
+use std::time::Duration;
+
+use quipu_coordinator::{
+    group::GroupId,
+    transaction::{Request, TransactionView},
+};
+use quipu_model::{
+    Decision, PartitionId, PartitionKey, ProducerId, ProducerIdentity, TopicName, TransactionalId,
+    acl::Operation,
+};
+use quipu_storage::ProducerEntry;
+
+use super::session::{Resource, Session};
+use crate::{
+    core::Coordinated,
+    error::{BrokerError, NodeAddress},
+    metadata::internal_topic_error,
+    transactions::TransactionalProducer,
+};
+
+impl Session {
+    /// Returns the node that coordinates a transactional id.
+    ///
+    /// # Errors
+    /// Returns an error if the id has no coordinator at present.
+    pub async fn find_transaction_coordinator(
+        &self,
+        id: &TransactionalId,
+    ) -> Result<NodeAddress, BrokerError> {
+        let core = self.authorize(Operation::Describe, Resource::TransactionalId(id))?;
+        core.locate_coordinator(Coordinated::Transaction(id)).await
+    }
+
+    /// Starts a new epoch and aborts the open transaction. A running producer passes its `current`
+    /// identity, so that it cannot fence its successor.
+    ///
+    /// # Errors
+    /// Returns an error if this node is not the coordinator, or if the coordinator refuses.
+    pub async fn init_transactions(
+        &self,
+        id: &TransactionalId,
+        timeout: Duration,
+        current: Option<ProducerIdentity>,
+    ) -> Result<ProducerIdentity, BrokerError> {
+        self.write_transaction(
+            id,
+            Request::Init {
+                timeout,
+                current,
+                spare_id: None,
+            },
+        )
+        .await
+    }
+
+    /// Adds all of these partitions to the transaction, or none of them.
+    ///
+    /// # Errors
+    /// Returns an error if this node is not the coordinator, or if the coordinator refuses.
+    pub async fn add_partitions_to_transaction(
+        &self,
+        sender: &TransactionalProducer,
+        partitions: &[(&str, PartitionId)],
+    ) -> Result<(), BrokerError> {
+        self.check(Operation::Write, Resource::TransactionalId(&sender.id))?;
+        let keys = partitions
+            .iter()
+            .map(|(topic, partition)| self.participant(topic, *partition));
+        let request = Request::Add {
+            producer: sender.identity,
+            partitions: keys.collect::<Result<_, _>>()?,
+        };
+        self.write_transaction(&sender.id, request).await.map(drop)
+    }
+
+    /// Returns the key of a partition that the client may add to a transaction.
+    ///
+    /// # Errors
+    /// Returns an error if the partition does not exist, or the client may not write to it.
+    pub fn participant(
+        &self,
+        topic: &str,
+        partition: PartitionId,
+    ) -> Result<PartitionKey, BrokerError> {
+        let core = self.authorize(Operation::Write, Resource::Topic(topic))?;
+        let found = core.topic(topic)?;
+        if found.topic.name.is_internal() {
+            return Err(internal_topic_error(&found.topic.name));
+        }
+        core.partition_key(topic, partition.get())
+    }
+
+    /// Adds the offsets of a group to the transaction.
+    ///
+    /// # Errors
+    /// Returns an error if this node is not the coordinator, or if the coordinator refuses.
+    pub async fn add_group_to_transaction(
+        &self,
+        sender: &TransactionalProducer,
+        group: &GroupId,
+    ) -> Result<(), BrokerError> {
+        self.check(Operation::Write, Resource::TransactionalId(&sender.id))?;
+        let core = self.authorize(Operation::Read, Resource::Group(group))?;
+        let key = core
+            .coordinator_partition(Coordinated::Group(group))
+            .await?;
+        let request = Request::Add {
+            producer: sender.identity,
+            partitions: vec![key],
+        };
+        self.write_transaction(&sender.id, request).await.map(drop)
+    }
+
+    /// Makes a decision durable. Returns the identity for the next transaction.
+    ///
+    /// # Errors
+    /// Returns an error if this node is not the coordinator, or if the coordinator refuses.
+    pub async fn end_transaction(
+        &self,
+        sender: &TransactionalProducer,
+        decision: Decision,
+    ) -> Result<ProducerIdentity, BrokerError> {
+        let request = Request::End {
+            producer: sender.identity,
+            decision,
+            version: sender.version,
+            spare_id: None,
+        };
+        self.write_transaction(&sender.id, request).await
+    }
+
+    /// Waits up to five seconds until the last decision has reached all partitions.
+    pub async fn wait_for_markers(&self, id: &TransactionalId) {
+        // The decision is durable, so the markers follow in any case.
+        drop(self.write_transaction(id, Request::AwaitMarkers).await);
+    }
+
+    /// Aborts the open transaction of an id as if it had timed out.
+    ///
+    /// # Errors
+    /// Returns an error if this node is not the coordinator, or if the coordinator refuses.
+    pub async fn abort_transaction(&self, id: &TransactionalId) -> Result<(), BrokerError> {
+        let core = self.authorize(Operation::Write, Resource::TransactionalId(id))?;
+        core.check_transactions_used(id)?;
+        core.request_transaction(id, Request::Abort).await?;
+        self.caller()
+            .audit_change(format_args!("aborted the transaction of {:?}", id.as_str()));
+        self.wait_for_markers(id).await;
+        Ok(())
+    }
+
+    async fn write_transaction(
+        &self,
+        id: &TransactionalId,
+        request: Request,
+    ) -> Result<ProducerIdentity, BrokerError> {
+        let core = self.authorize(Operation::Write, Resource::TransactionalId(id))?;
+        Ok(core.request_transaction(id, request).await?.producer)
+    }
+
+    /// Returns a transactional id with the partitions of its transaction.
+    ///
+    /// # Errors
+    /// Returns an error if this node is not the coordinator, or if the id is unknown.
+    pub async fn describe_transaction(
+        &self,
+        id: &TransactionalId,
+    ) -> Result<(TransactionView, Vec<(TopicName, PartitionId)>), BrokerError> {
+        let core = self.authorize(Operation::Describe, Resource::TransactionalId(id))?;
+        let (view, keys) = core.describe_transaction(id).await?;
+        let named = keys
+            .into_iter()
+            .filter_map(|key| Some((core.topic_name(key.topic)?, key.partition)));
+        let mut visible: Vec<_> = named
+            .filter(|(topic, _)| self.may_describe(Resource::Topic(topic.as_str())))
+            .collect();
+        visible.sort_unstable();
+        Ok((view, visible))
+    }
+
+    /// Returns the ids that this node coordinates. With `open_for`, returns only those whose
+    /// transaction has been open for this long.
+    ///
+    /// # Errors
+    /// Returns an error if a coordinator is unavailable.
+    pub async fn list_transactions(
+        &self,
+        open_for: Option<Duration>,
+    ) -> Result<Vec<TransactionView>, BrokerError> {
+        let mut views = self.unrestricted().list_transactions(open_for).await?;
+        views.retain(|view| self.may_describe(Resource::TransactionalId(&view.id)));
+        Ok(views)
+    }
+
+    /// Returns the producers that the local replica of a partition remembers.
+    ///
+    /// # Errors
+    /// Returns an error if this node has no replica of the partition.
+    pub fn describe_producers(
+        &self,
+        topic: &str,
+        partition: PartitionId,
+    ) -> Result<Vec<(ProducerId, ProducerEntry)>, BrokerError> {
+        // Kafka's tool searches internal topics too. They have no producers, and are not readable.
+        let operation = match TopicName::new(topic).is_ok_and(|name| name.is_internal()) {
+            true => Operation::Describe,
+            false => Operation::Read,
+        };
+        self.authorize(operation, Resource::Topic(topic))?
+            .describe_producers(topic, partition)
+    }
+
+    /// Returns the open transactions in the partitions that this node leads and the client may
+    /// read.
+    ///
+    /// # Errors
+    /// Returns an error if the node is still starting.
+    pub fn open_transactions(
+        &self,
+    ) -> Result<Vec<(TopicName, PartitionId, ProducerId, ProducerEntry)>, BrokerError> {
+        let core = self.unrestricted();
+        core.check_ready()?;
+        let mut open = Vec::new();
+        for entry in core.table.snapshot().values() {
+            let topic = &entry.topic.name;
+            if !self.may(Operation::Read, Resource::Topic(topic.as_str())) {
+                continue;
+            }
+            for running in entry
+                .running()
+                .filter(|running| running.partition.is_leader())
+            {
+                let partition = running.partition.key().partition;
+                let producers = running.partition.open_transactions().into_iter();
+                open.extend(
+                    producers.map(|(id, producer)| (topic.clone(), partition, id, producer)),
+                );
+            }
+        }
+        Ok(open)
+    }
+
+    /// Aborts a transaction in one partition, without its coordinator.
+    ///
+    /// # Errors
+    /// Returns an error if this node does not lead the partition, or if the producer has no open
+    /// transaction there in this epoch.
+    pub async fn abort_hanging_transaction(
+        &self,
+        topic: &str,
+        partition: PartitionId,
+        producer: ProducerIdentity,
+    ) -> Result<(), BrokerError> {
+        let core = self.authorize(Operation::Alter, Resource::Cluster)?;
+        core.abort_hanging_transaction(topic, partition, producer)
+            .await?;
+        self.caller().audit_change(format_args!(
+            "aborted the transaction of producer {} in partition {partition} of {topic}",
+            producer.id
+        ));
+        Ok(())
+    }
+}

@@ -1,0 +1,54 @@
+//! Calls the leaders of partitions on other nodes.
+
+use std::time::Duration;
+
+use quipu_model::{NodeId, PartitionKey};
+use quipu_replication::AppendError;
+use tokio::time::{Instant, sleep};
+use tonic::{Response, Status, transport::Channel};
+
+use super::Core;
+use crate::error::{BrokerError, Reason};
+
+/// The time limit of a call.
+const TIMEOUT: Duration = Duration::from_secs(10);
+/// The interval at which a forwarded operation checks whether its leader was replaced.
+const LEADER_POLL_INTERVAL: Duration = Duration::from_millis(100);
+
+impl Core {
+    pub(super) fn leader_of(&self, key: PartitionKey) -> Option<NodeId> {
+        let leader = self.leaders.newest(key, self.table.replica(key).as_ref());
+        leader.map(|(leader, _)| leader)
+    }
+
+    /// Calls the leader of a partition once. Fails early if the leader is replaced or unreachable.
+    pub(super) async fn call_leader<T, F: Future<Output = Result<Response<T>, Status>>>(
+        &self,
+        key: PartitionKey,
+        leader: Option<NodeId>,
+        call: impl FnOnce(Channel) -> F,
+    ) -> Result<T, BrokerError> {
+        let reachable = |node: &NodeId| self.node_addresses.is_reachable(*node);
+        let node = leader
+            .filter(reachable)
+            .and_then(|node| self.node_addresses.address_of(node));
+        let node = node
+            .ok_or_else(|| self.append_error(key, AppendError::NotLeader { key, leader: None }))?;
+        let deadline = Instant::now() + TIMEOUT;
+        let replaced = async {
+            while self.leader_of(key).filter(reachable) == leader && Instant::now() < deadline {
+                sleep(LEADER_POLL_INTERVAL).await;
+            }
+            // After a planned transfer, the answer of the previous leader may be on its way.
+            sleep(LEADER_POLL_INTERVAL).await;
+        };
+        let connector = self.connector();
+        tokio::select! {
+            reply = self.peers.call(&connector, &node, call, deadline) => reply,
+            () = replaced => {
+                let message = format!("{node} did not answer for {key}: retry shortly");
+                Err(BrokerError::indefinite(Reason::TimedOut, message))
+            }
+        }
+    }
+}

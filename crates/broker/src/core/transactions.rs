@@ -1,0 +1,283 @@
+//! Passes the requests of transactions to their coordinators.
+
+mod markers;
+mod service;
+
+use std::time::Duration;
+
+use quipu_coordinator::transaction::{
+    Accepted, Reply, Request, TransactionError, TransactionVersion, TransactionView,
+};
+use quipu_model::{
+    PartitionId, PartitionKey, ProducerId, ProducerIdentity, TransactionNumber, TransactionalId,
+};
+use quipu_proto::peer::v1::{RegisterParticipantRequest, transactions_client::TransactionsClient};
+use quipu_storage::ProducerEntry;
+use tokio::time::{Instant, sleep};
+
+pub(crate) use self::service::TransactionsService;
+use self::service::encode_participant;
+use super::{Core, coordinators::Coordinated};
+use crate::{
+    error::{BrokerError, Outcome, Reason},
+    metadata::{Controller, MetadataImage, TRANSACTIONS_LEVEL},
+    transactions::TransactionalProducer,
+};
+
+/// The time limit of one attempt to append a marker.
+const MARKER_TIMEOUT: Duration = Duration::from_secs(5);
+/// The time for which a list waits until all ids have a coordinator.
+const ELECTION_TIMEOUT: Duration = Duration::from_secs(3);
+
+impl Core {
+    /// Checks that all nodes run a version with transactions.
+    pub(crate) fn check_transactions_supported(&self) -> Result<(), BrokerError> {
+        let image = self.metadata.image();
+        let older = image
+            .nodes
+            .iter()
+            .filter(|(_, node)| node.feature_level < TRANSACTIONS_LEVEL);
+        let Some(node) = older.map(|(id, _)| id).min() else {
+            return Ok(());
+        };
+        // A starting node may not have applied the newest registrations.
+        self.check_ready()?;
+        let message =
+            format!("node {node} runs a version without transactions: upgrade all nodes first");
+        Err(BrokerError::new(Reason::UpgradeRequired, message))
+    }
+
+    /// Passes a request to the coordinator of an id, which must be this node.
+    ///
+    /// # Errors
+    /// Returns an error if the request is rejected or its outcome is unknown. If another node is
+    /// the coordinator, the error names it.
+    pub(crate) async fn request_transaction(
+        &self,
+        id: &TransactionalId,
+        mut request: Request,
+    ) -> Result<Accepted, BrokerError> {
+        let key = self
+            .coordinator_partition(Coordinated::Transaction(id))
+            .await?;
+        let redirect = |error| self.with_coordinator(error, key);
+        let mut reply = self
+            .ask_coordinator(key.partition, id, request.clone())
+            .await
+            .map_err(redirect)?;
+        if reply == Err(TransactionError::NeedsProducerId)
+            && let Request::Init { spare_id, .. } | Request::End { spare_id, .. } = &mut request
+        {
+            *spare_id = Some(self.controller()?.next_producer_id().await?);
+            reply = self
+                .ask_coordinator(key.partition, id, request)
+                .await
+                .map_err(redirect)?;
+        }
+        reply.map_err(|error| BrokerError::transaction(id, error))
+    }
+
+    async fn ask_coordinator(
+        &self,
+        partition: PartitionId,
+        id: &TransactionalId,
+        request: Request,
+    ) -> Result<Reply, BrokerError> {
+        let (handle, id) = (self.transactions.coordinator(partition)?, id.clone());
+        handle.while_active(|| ())?;
+        let asking = handle.request(move |coordinator, request_id, now, effects| {
+            coordinator.request(&id, request, request_id, now, effects);
+        });
+        let reply = tokio::select! {
+            // A reply without a write must not come from a deposed coordinator.
+            reply = handle.confirmed(asking) => reply,
+            () = self.stop.cancelled() => Err(BrokerError::shutting_down()),
+        };
+        reply.map_err(|error| BrokerError {
+            outcome: Outcome::Indefinite,
+            ..error
+        })
+    }
+
+    /// Registers a partition with the producer's coordinator on any node. The coordinator will send
+    /// the partition a marker with the returned number.
+    ///
+    /// # Errors
+    /// Returns the coordinator's refusal, or [`Reason::CoordinatorLoading`] if it is unavailable.
+    pub(crate) async fn register_participant(
+        &self,
+        producer: &TransactionalProducer,
+        partition: PartitionKey,
+    ) -> Result<TransactionNumber, BrokerError> {
+        let registered = self.send_registration(producer, partition).await;
+        // The client must retry at this node, and its own write has not happened.
+        registered.map_err(|error| match error.reason {
+            Reason::ConcurrentTransactions => error,
+            reason if reason.is_retryable() => BrokerError::new(
+                Reason::CoordinatorLoading,
+                format!("the transaction coordinator is unavailable: {error}"),
+            ),
+            _ => error,
+        })
+    }
+
+    async fn send_registration(
+        &self,
+        producer: &TransactionalProducer,
+        partition: PartitionKey,
+    ) -> Result<TransactionNumber, BrokerError> {
+        let key = self
+            .coordinator_partition(Coordinated::Transaction(&producer.id))
+            .await?;
+        let leader = self.leader_of(key);
+        if leader == Some(self.node) {
+            return self.register_locally(producer, partition).await;
+        }
+        let request = RegisterParticipantRequest {
+            transactional_id: producer.id.to_string(),
+            participant: Some(encode_participant(partition, producer.identity)),
+            verify_only: producer.version == TransactionVersion::V1,
+        };
+        let send = |channel| async { TransactionsClient::new(channel).register(request).await };
+        let response = Box::pin(self.call_leader(key, leader, send)).await?;
+        match response.error {
+            Some(error) => Err(error.into()),
+            None => Ok(TransactionNumber::new(response.transaction_number)),
+        }
+    }
+
+    async fn register_locally(
+        &self,
+        sender: &TransactionalProducer,
+        partition: PartitionKey,
+    ) -> Result<TransactionNumber, BrokerError> {
+        let producer = sender.identity;
+        let request = match sender.version {
+            TransactionVersion::V1 => Request::Verify {
+                producer,
+                partition,
+            },
+            TransactionVersion::V2 => Request::Add {
+                producer,
+                partitions: vec![partition],
+            },
+        };
+        Ok(self.request_transaction(&sender.id, request).await?.number)
+    }
+
+    /// Returns an id that this node coordinates, with the partitions of its transaction.
+    pub(crate) async fn describe_transaction(
+        &self,
+        id: &TransactionalId,
+    ) -> Result<(TransactionView, Vec<PartitionKey>), BrokerError> {
+        self.check_transactions_used(id)?;
+        let key = self
+            .coordinator_partition(Coordinated::Transaction(id))
+            .await?;
+        let redirect = |error| self.with_coordinator(error, key);
+        let (handle, wanted) = (
+            self.transactions
+                .coordinator(key.partition)
+                .map_err(redirect)?,
+            id.clone(),
+        );
+        let found = handle
+            .read(move |coordinator| coordinator.describe(&wanted))
+            .await
+            .map_err(redirect)?;
+        found.ok_or_else(|| unknown_id_error(id))
+    }
+
+    /// Fails if no producer has used transactions yet. Other requests must not create the internal
+    /// topic, because it prevents a rollback to an older version.
+    pub(crate) fn check_transactions_used(&self, id: &TransactionalId) -> Result<(), BrokerError> {
+        self.check_ready()?;
+        self.transaction_partitions()
+            .next()
+            .map(drop)
+            .ok_or_else(|| unknown_id_error(id))
+    }
+
+    fn transaction_partitions(&self) -> impl Iterator<Item = PartitionKey> {
+        let topic = MetadataImage::TRANSACTIONS_TOPIC_ID;
+        let count = self
+            .metadata
+            .image()
+            .topic_by_id(topic)
+            .map_or(0, |it| it.assignments.len());
+        (0..)
+            .take(count)
+            .map(PartitionId::new)
+            .map(move |partition| PartitionKey { topic, partition })
+    }
+
+    /// Returns the ids that this node coordinates. Fails if some ids have no coordinator, because
+    /// the lists of all nodes together would be incomplete.
+    pub(crate) async fn list_transactions(
+        &self,
+        open_for: Option<Duration>,
+    ) -> Result<Vec<TransactionView>, BrokerError> {
+        self.check_ready()?;
+        let deadline = Instant::now() + ELECTION_TIMEOUT;
+        while let Some(key) = self
+            .transaction_partitions()
+            .find(|key| !self.has_coordinator(*key))
+        {
+            if Instant::now() >= deadline {
+                let message = "some transactional ids have no coordinator: retry shortly";
+                return Err(self
+                    .with_lost_quorum(BrokerError::new(Reason::CoordinatorLoading, message), key));
+            }
+            sleep(Controller::QUORUM_POLL_INTERVAL).await;
+        }
+        self.transactions.list(open_for).await
+    }
+
+    fn has_coordinator(&self, key: PartitionKey) -> bool {
+        let check_active = || {
+            self.transactions
+                .coordinator(key.partition)?
+                .while_active(|| ())
+        };
+        self.coordinator_of(key)
+            .is_some_and(|node| node.id != self.node || check_active().is_ok())
+    }
+
+    /// Returns the producers that the local replica of a partition remembers.
+    pub(crate) fn describe_producers(
+        &self,
+        topic: &str,
+        partition: PartitionId,
+    ) -> Result<Vec<(ProducerId, ProducerEntry)>, BrokerError> {
+        Ok(self.find(topic, partition)?.running.partition.producers())
+    }
+
+    /// Aborts a transaction in one partition that this node leads.
+    pub(crate) async fn abort_hanging_transaction(
+        &self,
+        topic: &str,
+        partition: PartitionId,
+        producer: ProducerIdentity,
+    ) -> Result<(), BrokerError> {
+        let replica = self.find(topic, partition)?.running.partition;
+        let aborted = replica
+            .abort_hanging(producer, self.now(), MARKER_TIMEOUT)
+            .await;
+        aborted.map_err(|error| {
+            let mut error = self.append_error(replica.key(), error);
+            if error.reason == Reason::NotInTransaction {
+                let ProducerIdentity { id, epoch } = producer;
+                error.message = format!("producer {id} has no open transaction with epoch {epoch} in partition {partition} of {topic}: see `quipu txn list --hanging`");
+            }
+            error
+        })
+    }
+}
+
+fn unknown_id_error(id: &TransactionalId) -> BrokerError {
+    let message = format!(
+        "transactional id {:?} is unknown or has expired",
+        id.as_str()
+    );
+    BrokerError::new(Reason::UnknownTransactionalId, message)
+}

@@ -1,0 +1,119 @@
+//! Serves the registrations and markers of other nodes.
+
+use std::sync::Arc;
+
+use quipu_coordinator::transaction::TransactionVersion;
+use quipu_model::{
+    Decision, PartitionId, PartitionKey, ProducerEpoch, ProducerId, ProducerIdentity, TopicId,
+    TransactionNumber, TransactionalId, batch::Marker,
+};
+use quipu_proto::peer::v1::{
+    Participant, RegisterParticipantRequest, RegisterParticipantResponse, WriteMarkerRequest,
+    WriteMarkerResponse, transactions_server::Transactions,
+};
+use tonic::{Request, Response, Status};
+
+use crate::{
+    core::Core,
+    error::{BrokerError, Reason},
+    metadata::MetadataImage,
+    transactions::TransactionalProducer,
+};
+
+#[derive(Debug)]
+pub(crate) struct TransactionsService {
+    pub(crate) core: Arc<Core>,
+}
+
+#[tonic::async_trait]
+impl Transactions for TransactionsService {
+    async fn register(
+        &self,
+        request: Request<RegisterParticipantRequest>,
+    ) -> Result<Response<RegisterParticipantResponse>, Status> {
+        let request = request.into_inner();
+        let (partition, identity) = decode_participant(request.participant)?;
+        let producer = TransactionalProducer {
+            id: TransactionalId::new(&request.transactional_id).map_err(BrokerError::from)?,
+            identity,
+            version: match request.verify_only {
+                true => TransactionVersion::V1,
+                false => TransactionVersion::V2,
+            },
+        };
+        let registered = self.core.register_locally(&producer, partition).await;
+        Ok(Response::new(RegisterParticipantResponse {
+            transaction_number: registered.as_ref().map_or(0, |number| number.get()),
+            error: registered.err().map(Into::into),
+        }))
+    }
+
+    async fn write_marker(
+        &self,
+        request: Request<WriteMarkerRequest>,
+    ) -> Result<Response<WriteMarkerResponse>, Status> {
+        let request = request.into_inner();
+        let (key, producer) = decode_participant(request.participant)?;
+        // Such a marker would make its partition unreadable.
+        if !producer.id.is_some()
+            || producer.epoch.get() < 0
+            || self.core.topic_name(key.topic).is_some_and(|name| {
+                name.is_internal() && name.as_str() != MetadataImage::OFFSETS_TOPIC
+            })
+        {
+            return Err(Status::invalid_argument(
+                "the marker has an invalid producer or topic",
+            ));
+        }
+        let marker = Marker {
+            producer,
+            number: TransactionNumber::new(request.transaction_number),
+            decision: match request.commit {
+                true => Decision::Commit,
+                false => Decision::Abort,
+            },
+        };
+        let error = self
+            .core
+            .write_marker(key, marker)
+            .await
+            .err()
+            .map(Into::into);
+        Ok(Response::new(WriteMarkerResponse { error }))
+    }
+}
+
+pub(super) fn encode_participant(key: PartitionKey, producer: ProducerIdentity) -> Participant {
+    Participant {
+        topic_id: key.topic.as_bytes().to_vec().into(),
+        partition: key.partition.get(),
+        producer_id: producer.id.get(),
+        producer_epoch: producer.epoch.get().into(),
+    }
+}
+
+fn decode_participant(
+    participant: Option<Participant>,
+) -> Result<(PartitionKey, ProducerIdentity), BrokerError> {
+    let participant = participant.unwrap_or_default();
+    let (Ok(topic), Ok(epoch)) = (
+        participant.topic_id[..].try_into(),
+        participant.producer_epoch.try_into(),
+    ) else {
+        return Err(BrokerError::new(
+            Reason::InvalidRequest,
+            "the participant has an invalid topic id or producer epoch",
+        ));
+    };
+    let key = PartitionKey {
+        topic: TopicId::from_bytes(topic),
+        partition: PartitionId::new(participant.partition),
+    };
+    Ok((
+        key,
+        ProducerIdentity {
+            id: ProducerId::new(participant.producer_id),
+            epoch: ProducerEpoch::new(epoch),
+        },
+    ))
+}

@@ -1,0 +1,179 @@
+//! The transaction coordinators of a node.
+//!
+//! The hash of a transactional id selects a partition of the internal topic `__transaction_state`.
+//! A [`Runtime`] drives a [`TransactionCoordinator`] beside each replica of that topic.
+
+mod metrics;
+
+use std::{collections::HashMap, fmt, mem, sync::Arc, time::Duration};
+
+use futures::future::join_all;
+use parking_lot::{Mutex, RwLock};
+use prometheus_client::registry::Registry;
+use quipu_coordinator::transaction::{
+    MarkerOrder, TransactionCoordinator, TransactionVersion, TransactionView,
+};
+use quipu_model::{NodeId, PartitionId, ProducerIdentity, TransactionalId};
+use quipu_storage::io::Clock;
+use tokio::{
+    sync::{mpsc, watch},
+    time::Instant,
+};
+use tokio_util::sync::CancellationToken;
+
+use self::metrics::TransactionMetrics;
+use crate::{
+    coordinators::{CoordinatorHandle, NotificationHandler, Runtime, not_coordinator_error},
+    error::{BrokerError, Reason},
+    metadata::MetadataImage,
+    partitions::{PartitionTable, RunningReplica},
+};
+
+type Handle = Arc<CoordinatorHandle<TransactionCoordinator>>;
+
+/// The sender of a transactional request.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct TransactionalProducer {
+    pub id: TransactionalId,
+    pub identity: ProducerIdentity,
+    pub version: TransactionVersion,
+}
+
+/// The markers of a decided transaction.
+#[derive(Debug)]
+pub(crate) struct Delivery {
+    pub(crate) order: MarkerOrder,
+    /// The partition of the coordinator.
+    pub(crate) partition: PartitionId,
+    /// Cancelled when the coordinator stops. The next coordinator orders the markers again.
+    pub(crate) stopped: CancellationToken,
+}
+
+/// Queues the marker orders of one coordinator. Each transactional id has at most one.
+struct Orders {
+    partition: PartitionId,
+    deliveries: mpsc::UnboundedSender<Delivery>,
+    stopped: Mutex<CancellationToken>,
+}
+
+impl NotificationHandler<MarkerOrder> for Orders {
+    fn notify(&self, order: MarkerOrder) {
+        let delivery = Delivery {
+            order,
+            partition: self.partition,
+            stopped: self.stopped.lock().clone(),
+        };
+        // The receiver is gone only after the node has stopped.
+        drop(self.deliveries.send(delivery));
+    }
+
+    fn coordinator_stopped(&self) {
+        mem::take(&mut *self.stopped.lock()).cancel();
+    }
+}
+
+/// The transactional ids that this node coordinates.
+pub(crate) struct Transactions {
+    node: NodeId,
+    clock: Arc<dyn Clock>,
+    coordinators: RwLock<HashMap<PartitionId, Handle>>,
+    sender: mpsc::UnboundedSender<Delivery>,
+    pub(crate) deliveries: tokio::sync::Mutex<mpsc::UnboundedReceiver<Delivery>>,
+    pub(crate) metrics: TransactionMetrics,
+}
+
+impl fmt::Debug for Transactions {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Transactions").finish_non_exhaustive()
+    }
+}
+
+impl Transactions {
+    pub(crate) fn new(node: NodeId, clock: Arc<dyn Clock>, registry: &mut Registry) -> Self {
+        let (sender, deliveries) = mpsc::unbounded_channel();
+        Self {
+            node,
+            clock,
+            coordinators: RwLock::default(),
+            sender,
+            deliveries: deliveries.into(),
+            metrics: TransactionMetrics::new(registry),
+        }
+    }
+
+    /// Starts a coordinator if the replica belongs to the internal topic.
+    pub(crate) fn on_replica_started(&self, running: &RunningReplica) {
+        let key = running.partition.key();
+        if key.topic != MetadataImage::TRANSACTIONS_TOPIC_ID {
+            return;
+        }
+        let orders = Orders {
+            partition: key.partition,
+            deliveries: self.sender.clone(),
+            stopped: Mutex::default(),
+        };
+        let handle: Handle = Arc::new(CoordinatorHandle::new(Arc::new(orders)));
+        self.coordinators
+            .write()
+            .insert(key.partition, Arc::clone(&handle));
+        let runtime = Runtime {
+            node: self.node,
+            topic: MetadataImage::TRANSACTIONS_TOPIC,
+            partition: running.partition.clone(),
+            stopped: running.stopped.clone(),
+            clock: Arc::clone(&self.clock),
+            create: Box::new(TransactionCoordinator::default),
+            handle,
+            topics: watch::Sender::default().subscribe(),
+            started: Instant::now(),
+        };
+        tokio::spawn(runtime.run());
+    }
+
+    pub(crate) fn coordinator(&self, partition: PartitionId) -> Result<Handle, BrokerError> {
+        self.coordinators
+            .read()
+            .get(&partition)
+            .cloned()
+            .ok_or_else(not_coordinator_error)
+    }
+
+    /// Returns the ids that this node coordinates in ascending order. With `open_for`, returns only
+    /// those whose transaction has been open for this long.
+    ///
+    /// # Errors
+    /// Returns an error if a coordinator is loading or overloaded.
+    pub(crate) async fn list(
+        &self,
+        open_for: Option<Duration>,
+    ) -> Result<Vec<TransactionView>, BrokerError> {
+        let handles: Vec<_> = self.coordinators.read().values().cloned().collect();
+        let lists = handles.iter().map(|handle| {
+            handle.call(move |coordinator, now, _| {
+                let age = |view: &TransactionView| view.started_at.map(|at| now.wall.since(at));
+                coordinator
+                    .list()
+                    .filter(|view| age(view) >= open_for)
+                    .collect::<Vec<_>>()
+            })
+        });
+        let mut views = Vec::new();
+        for list in join_all(lists).await {
+            match list {
+                Err(error) if error.reason == Reason::NotCoordinator => {}
+                list => views.extend(list?),
+            }
+        }
+        views.sort_unstable_by(|a, b| a.id.cmp(&b.id));
+        Ok(views)
+    }
+
+    /// Updates the gauges. Those of the coordinators keep their values if one does not answer.
+    pub(crate) async fn update_metrics(&self, table: &PartitionTable) {
+        const TIMEOUT: Duration = Duration::from_secs(1);
+        self.metrics.set_partitions(table, self.clock.now());
+        if let Ok(Ok(open)) = tokio::time::timeout(TIMEOUT, self.list(Some(Duration::ZERO))).await {
+            self.metrics.set_open(&open, self.clock.now());
+        }
+    }
+}

@@ -1,0 +1,29 @@
+//! Writes exactly one invoice for each order, even if the process is killed. Ctrl-C stops it.
+//!
+//! ```sh
+//! quipu topic create invoices
+//! cargo run -p quipu-client --example transform
+//! ```
+
+use std::sync::Arc;
+
+use quipu_client::{Client, Failure, OutputRecord, Result, TransformConfig, Work, Worker};
+
+#[tokio::main]
+async fn main() -> Result<()> {
+    let client = Client::connect("localhost:9093").await?;
+    // The group, the input topic, and the transactional id of this instance.
+    let config = TransformConfig::new("billing", "orders", "billing-1");
+    let mut worker = Worker::transform(&client, config, bill).await?;
+    tokio::select! {
+        stopped = worker.wait() => stopped,
+        _ = tokio::signal::ctrl_c() => worker.close().await,
+    }
+}
+
+async fn bill(work: Arc<Work>) -> Result<Vec<OutputRecord>, Failure> {
+    let order = str::from_utf8(work.record.value.as_deref().unwrap_or_default())
+        .map_err(Failure::permanent)?;
+    let invoice = OutputRecord::new("invoices").value(format!("invoice for {order}"));
+    Ok(vec![invoice])
+}

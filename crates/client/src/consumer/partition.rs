@@ -1,0 +1,165 @@
+//! The position of a consumer in one partition, and the batches that wait there.
+
+use std::{
+    collections::VecDeque,
+    ops::Range,
+    sync::Arc,
+    task::{Context, Poll},
+};
+
+use quipu_model::{Offset, RecordBatch, batch::Record as StoredRecord};
+use tokio::{sync::mpsc, task::JoinHandle};
+
+use super::fetcher::FetchEvent;
+use crate::{Result, error::Error};
+
+/// The maximum number of records for which memory is allocated before they are decoded.
+const MAX_PREALLOCATED_RECORDS: usize = 4096;
+
+#[derive(Debug)]
+pub(super) struct AssignedPartition {
+    pub(super) topic: Arc<str>,
+    pub(super) partition: u32,
+    /// The offset of the next record to return.
+    pub(super) position: Offset,
+    pub(super) end: Option<Offset>,
+    pub(super) paused: bool,
+    /// `None` while paused, and after the end is reached.
+    pub(super) fetch_task: Option<FetchTask>,
+    pub(super) batches: VecDeque<RecordBatch>,
+    /// The offset after the last message from the fetcher.
+    fetched_to: Offset,
+    /// The latest offsets that the position passed without a record.
+    pub(super) skipped: Option<Range<Offset>>,
+}
+
+#[derive(Debug)]
+pub(super) struct FetchTask {
+    pub(super) messages: mpsc::Receiver<Result<FetchEvent>>,
+    pub(super) task: JoinHandle<()>,
+}
+
+impl Drop for FetchTask {
+    fn drop(&mut self) {
+        self.task.abort();
+    }
+}
+
+impl AssignedPartition {
+    pub(super) fn new(
+        topic: Arc<str>,
+        partition: u32,
+        position: Offset,
+        end: Option<Offset>,
+    ) -> Self {
+        Self {
+            topic,
+            partition,
+            position,
+            end,
+            paused: false,
+            fetch_task: None,
+            batches: VecDeque::new(),
+            fetched_to: position,
+            skipped: None,
+        }
+    }
+
+    pub(super) fn name(&self) -> (Arc<str>, u32) {
+        (Arc::clone(&self.topic), self.partition)
+    }
+
+    /// Stops the fetcher and discards what it has fetched.
+    pub(super) fn stop_fetching(&mut self) {
+        self.fetch_task = None;
+        self.batches.clear();
+        self.fetched_to = self.position;
+    }
+
+    /// Moves the position past markers and aborted records, up to the next batch. The consumer must
+    /// have returned all records of the previous one.
+    pub(super) fn finish_batch(&mut self) {
+        let next = self
+            .batches
+            .front()
+            .map_or(self.fetched_to, |batch| batch.header().base_offset);
+        let next = self.end.map_or(next, |end| next.min(end));
+        self.position = self.position.max(next);
+    }
+
+    /// Returns the records of the next batch, or `Ready(None)` at the end. While the partition is
+    /// paused, this is always `Pending`.
+    pub(super) fn poll_records(
+        &mut self,
+        cx: &mut Context<'_>,
+    ) -> Poll<Option<Result<Vec<StoredRecord>>>> {
+        if self.paused {
+            return Poll::Pending;
+        }
+        loop {
+            while let Some(batch) = self.batches.pop_front() {
+                match self.records(&batch) {
+                    // Compaction removed the records, or they are before the position.
+                    Ok(records) if records.is_empty() => {}
+                    Ok(records) => return Poll::Ready(Some(Ok(records))),
+                    Err(error) => {
+                        self.stop_fetching();
+                        return Poll::Ready(Some(Err(error)));
+                    }
+                }
+            }
+            let before = self.position;
+            self.finish_batch();
+            if self.position > before {
+                let start = self.skipped.take().map_or(before, |skipped| skipped.start);
+                self.skipped = Some(start..self.position);
+            }
+            let Some(fetch_task) = &mut self.fetch_task else {
+                return Poll::Ready(None);
+            };
+            match std::task::ready!(fetch_task.messages.poll_recv(cx)) {
+                Some(Ok(FetchEvent::Batches(batches, next))) => {
+                    self.batches.extend(batches);
+                    self.fetched_to = next;
+                }
+                Some(Ok(FetchEvent::PositionReset(position))) => {
+                    self.position = position;
+                    self.fetched_to = position;
+                }
+                Some(Err(error)) => {
+                    self.fetch_task = None;
+                    return Poll::Ready(Some(Err(error)));
+                }
+                None => self.fetch_task = None,
+            }
+        }
+    }
+
+    /// Returns the records of a batch between the position and the end.
+    fn records(&self, batch: &RecordBatch) -> Result<Vec<StoredRecord>> {
+        if batch.header().is_control() {
+            return Ok(Vec::new());
+        }
+        let bad = |error| {
+            Error::malformed(format_args!(
+                "{}/{}, batch at offset {}: {error}",
+                self.topic,
+                self.partition,
+                batch.header().base_offset
+            ))
+        };
+        // Limit the allocation: the count of a compressed batch may be wrong.
+        let count = batch.header().record_count as usize;
+        let mut records = Vec::with_capacity(count.min(MAX_PREALLOCATED_RECORDS));
+        for record in batch.records().map_err(bad)? {
+            let record = record.map_err(bad)?;
+            if self.end.is_some_and(|end| record.offset >= end) {
+                break;
+            }
+            if record.offset >= self.position {
+                records.push(record);
+            }
+        }
+        Ok(records)
+    }
+}

@@ -1,0 +1,105 @@
+//! The transaction service of the fake broker. The leader is the coordinator.
+
+use quipu_proto::v1::transactions_server::Transactions;
+
+use super::*;
+
+type Reply<T> = Result<Response<T>, Status>;
+
+/// The only producer that the coordinator knows.
+pub const KNOWN_PRODUCER: i64 = 7;
+
+fn producer(producer_epoch: i32) -> Option<TransactionalProducer> {
+    Some(TransactionalProducer {
+        transactional_id: "id".to_owned(),
+        producer_id: KNOWN_PRODUCER,
+        producer_epoch,
+    })
+}
+
+impl Broker {
+    /// Adds a response to `ListOpen`, as producer ids and first offsets.
+    pub fn push_open_transactions(&self, open: &[(i64, u64)]) {
+        let open = open
+            .iter()
+            .map(|&(producer_id, first_offset)| OpenTransaction {
+                partition: Some(TransactionPartition::default()),
+                producer_id,
+                first_offset,
+                ..OpenTransaction::default()
+            });
+        self.state
+            .lock()
+            .open_transactions
+            .push_back(open.collect());
+    }
+
+    async fn coordinate<T>(&self, response: T) -> Reply<T> {
+        self.respond_or_fail().await?;
+        let (leader, _) = *self.leader.lock();
+        if leader == self.address {
+            return Ok(Response::new(response));
+        }
+        let fields = [
+            ("retryable", "true"),
+            ("outcome", "DEFINITE"),
+            ("leader_address", leader),
+        ];
+        let fields = fields.map(|(name, value)| (name.to_owned(), value.to_owned()));
+        let details = ErrorDetails::with_error_info("NOT_COORDINATOR", "quipu.dev", fields);
+        Err(Status::with_error_details(
+            tonic::Code::Unavailable,
+            "moved",
+            details,
+        ))
+    }
+}
+
+#[tonic::async_trait]
+impl Transactions for Services {
+    async fn init(&self, _: Request<InitTransactionsRequest>) -> Reply<InitTransactionsResponse> {
+        let producer = producer(0);
+        self.0
+            .coordinate(InitTransactionsResponse { producer })
+            .await
+    }
+
+    async fn end(&self, request: Request<EndTransactionRequest>) -> Reply<EndTransactionResponse> {
+        let producer = producer(request.into_inner().producer.unwrap().producer_epoch + 1);
+        self.0.coordinate(EndTransactionResponse { producer }).await
+    }
+
+    async fn describe(
+        &self,
+        _: Request<DescribeTransactionRequest>,
+    ) -> Reply<DescribeTransactionResponse> {
+        self.0
+            .coordinate(DescribeTransactionResponse::default())
+            .await
+    }
+
+    async fn list(&self, _: Request<ListTransactionsRequest>) -> Reply<ListTransactionsResponse> {
+        let transactions = vec![TransactionDescription {
+            producer: producer(1),
+            state: TransactionState::Committing.into(),
+            started_at_ms: Some(1),
+            ..TransactionDescription::default()
+        }];
+        self.0
+            .coordinate(ListTransactionsResponse { transactions })
+            .await
+    }
+
+    async fn list_open(&self, _: Request<ListOpenRequest>) -> Reply<ListOpenResponse> {
+        let transactions = self.0.state.lock().open_transactions.pop_front().unwrap();
+        Ok(Response::new(ListOpenResponse { transactions }))
+    }
+
+    async fn abort(&self, _: Request<AbortTransactionRequest>) -> Reply<AbortTransactionResponse> {
+        Err(Status::unimplemented("not needed"))
+    }
+
+    async fn abort_hanging(&self, _: Request<AbortHangingRequest>) -> Reply<AbortHangingResponse> {
+        Err(Status::unimplemented("not needed"))
+    }
+}

@@ -1,0 +1,57 @@
+//! The state of transactions in a partition, and reads that respect it.
+
+use quipu_model::{Offset, ProducerId};
+use quipu_storage::{AbortedTransaction, ProducerEntry, ReadBatches, ReadError};
+
+use crate::partition::Partition;
+
+impl Partition {
+    /// Returns the last stable offset for a current or earlier high watermark of this replica.
+    ///
+    /// While transactions are open, this takes the lock of the log. Copy the high watermark out of
+    /// its channel first, because a borrowed value blocks the write-ahead log.
+    pub fn stable_offset(&self, high_watermark: Offset) -> Offset {
+        self.log().stable_offset(high_watermark)
+    }
+
+    /// Returns the offset below which all records are committed and all transactions have ended.
+    pub fn last_stable_offset(&self) -> Offset {
+        self.stable_offset(self.inner().replica.high_watermark())
+    }
+
+    /// Like [`Partition::read`], but ends at `stable`, a result of [`Partition::stable_offset`].
+    /// The batches include markers and aborted records. The list contains the aborted transactions
+    /// that have records in them, ordered by their first offsets. Both are empty if `from` is
+    /// between `stable` and the high watermark.
+    ///
+    /// # Errors
+    /// Returns an error if the log does not contain the offset, is damaged, or cannot be read.
+    pub async fn read_committed(
+        &self,
+        from: Offset,
+        max_bytes: usize,
+        stable: Offset,
+    ) -> Result<(ReadBatches, Vec<AbortedTransaction>), ReadError> {
+        let up_to = stable.max(from).min(self.inner().replica.high_watermark());
+        if self.is_cached(from) {
+            return self.log().read_committed(from, max_bytes, up_to);
+        }
+        self.blocking(move |log| {
+            log.populate(from, max_bytes, up_to)?;
+            log.read_committed(from, max_bytes, up_to)
+        })
+        .await
+    }
+
+    /// Returns the producers that the log remembers, ordered by their ids. Uncommitted entries
+    /// count.
+    pub fn producers(&self) -> Vec<(ProducerId, ProducerEntry)> {
+        self.log().producers()
+    }
+
+    /// Returns the producers that have an open transaction, oldest transaction first. Uncommitted
+    /// entries count.
+    pub fn open_transactions(&self) -> Vec<(ProducerId, ProducerEntry)> {
+        self.log().open_transactions()
+    }
+}

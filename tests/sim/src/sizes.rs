@@ -1,0 +1,52 @@
+//! The sizes of files and the intervals of maintenance. They are small, so that rare events occur
+//! often.
+
+use std::time::Duration;
+
+use quipu_model::{CleanupPolicy, TopicConfig};
+use quipu_storage::StoreConfig;
+
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Sizes {
+    divisor: u64,
+}
+
+impl Sizes {
+    pub(crate) const NORMAL: Self = Self { divisor: 1 };
+    /// For short runs that write few records.
+    pub(crate) const TINY: Self = Self { divisor: 8 };
+
+    pub(crate) fn store_config(self) -> StoreConfig {
+        StoreConfig {
+            wal_file_bytes: (64 << 10) / self.divisor,
+            checkpoint_bytes: (160 << 10) / self.divisor,
+            wal_max_bytes: 1 << 20,
+            scrub_interval: Duration::from_secs(20),
+            // This is too little for all keys, so most partitions need several passes.
+            compaction_memory_bytes: 1000,
+            ..StoreConfig::default()
+        }
+    }
+
+    pub(crate) fn topic_config(self, compacts: bool) -> TopicConfig {
+        TopicConfig {
+            segment_bytes: (24 << 10) / self.divisor,
+            index_interval_bytes: 2048,
+            cleanup: CleanupPolicy {
+                delete: !compacts,
+                compact: compacts,
+            },
+            delete_retention_ms: 20_000 / self.divisor,
+            ..TopicConfig::default()
+        }
+    }
+
+    /// Returns the lag after which a follower copies segments.
+    pub(crate) fn catch_up_threshold_bytes(self) -> u64 {
+        (48 << 10) / self.divisor
+    }
+
+    pub(crate) fn min_retained_records(self) -> u64 {
+        300 / self.divisor
+    }
+}
