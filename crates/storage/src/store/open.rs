@@ -1,7 +1,7 @@
 //! Opening and recovery of a data directory.
 
 use std::{
-    collections::HashMap,
+    collections::{BTreeSet, HashMap},
     io,
     path::{Path, PathBuf},
     sync::{Arc, OnceLock, atomic::AtomicBool},
@@ -104,6 +104,7 @@ impl UnrecoveredStore {
     pub fn recover(self) -> Result<(Store, RecoveryReport), OpenError> {
         let started = self.clock.monotonic();
         let found = self.list_partitions()?;
+        self.sync_directories(&found)?;
         // Delete removed partitions first, because a full disk may have no other space.
         found.removed.iter().for_each(|dir| dir.empty(&*self.disk));
         let (after, mut recovering) = self.load(&found)?;
@@ -175,6 +176,22 @@ impl UnrecoveredStore {
             lock: Mutex::new(Some(self.lock)),
         };
         Ok((store, report))
+    }
+
+    /// Makes the names of the checkpoint and the partitions durable. The last process may have
+    /// ended before it synced them, and a power loss must not undo them once the store relies on them.
+    fn sync_directories(&self, found: &FoundPartitions) -> Result<(), OpenError> {
+        let keys = found
+            .keys
+            .iter()
+            .chain(found.removed.iter().map(|dir| &dir.key));
+        let topics = keys.map(|key| Path::new(TOPICS_DIR).join(key.topic.to_string()));
+        let dirs: BTreeSet<_> = topics.chain([PathBuf::new(), TOPICS_DIR.into()]).collect();
+        dirs.iter().try_for_each(|dir| {
+            self.disk
+                .sync_dir(dir)
+                .map_err(|error| io_error("syncing", dir, error))
+        })
     }
 
     /// Loads the checkpoint's state of each partition. Also returns the last LSN that the

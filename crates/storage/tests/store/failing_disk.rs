@@ -107,6 +107,29 @@ fn failed_syncs_lose_no_acknowledged_records() {
 }
 
 #[test]
+fn power_loss_after_a_restart_does_not_undo_what_the_recovery_found() {
+    for n in 1..70 {
+        let disk = FaultyDisk::new(n);
+        let store = open(&disk);
+        disk.fail_sync_at(n);
+        run_workload(&store);
+        // The process is killed, and the page cache survives.
+        let restarted = disk.fork(n);
+        drop(store);
+        let store = open(&restarted);
+        let Some(log) = store.partition(key(0)) else {
+            continue;
+        };
+        append(&log, 1, b"after the restart");
+        let crashed = restarted.fork(n);
+        crashed.crash();
+        let store = open(&crashed);
+        let found = values(&store.partition(key(0)).unwrap());
+        assert!(found.unwrap() == values(&log).unwrap(), "sync {n}");
+    }
+}
+
+#[test]
 fn handle_of_a_dropped_store_cannot_write() {
     let disk = FaultyDisk::new(1);
     let first = open(&disk);
