@@ -272,20 +272,22 @@ fn end_when_silent(
     within: Duration,
     link: Link,
 ) -> AppendResponseStream {
-    stream::unfold(Some(answers), move |answers| {
+    stream::unfold(Some((answers, true)), move |state| {
         let (open, link) = (Arc::clone(&open), link.clone());
         async move {
-            let mut answers = answers?;
+            let (mut answers, is_first) = state?;
+            let mut waiting = false;
             loop {
-                let waiting = open.load(Ordering::Relaxed) > 0;
+                waiting |= open.load(Ordering::Relaxed) > 0;
                 match timeout(within, answers.next()).await {
                     Ok(Some(answer)) => {
                         open.fetch_sub(1, Ordering::Relaxed);
-                        return Some((answer, Some(answers)));
+                        return Some((answer, Some((answers, false))));
                     }
                     Ok(None) => return None,
                     Err(_) if waiting => return Some((Err(link.lost("no response")), None)),
-                    Err(_) => {}
+                    // A stopped replica responds without taking the first request.
+                    Err(_) => waiting = is_first,
                 }
             }
         }
