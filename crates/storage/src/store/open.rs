@@ -179,7 +179,8 @@ impl UnrecoveredStore {
     }
 
     /// Makes the names of the checkpoint and the partitions durable. The last process may have
-    /// ended before it synced them, and a power loss must not undo them once the store relies on them.
+    /// ended before it synced them, and a power loss must not undo them once the store relies on
+    /// them.
     fn sync_directories(&self, found: &FoundPartitions) -> Result<(), OpenError> {
         let keys = found
             .keys
