@@ -9,6 +9,8 @@ import org.apache.kafka.streams.kstream.Grouped;
 public final class WordCount {
     public static void main(String[] arguments) {
         var config = new Properties();
+        // The test reads the repartition topic.
+        config.put("repartition.purge.interval.ms", 3_600_000L);
         config.put("application.id", "word-count");
         config.put("bootstrap.servers", arguments[0]);
         // A static member resumes after a restart without waiting for its session to expire.

@@ -32,6 +32,7 @@ async fn report_exit(cluster: &Cluster, old: NodeId, followers: [NodeId; 2]) {
 async fn exited_leader_is_replaced_without_timeout() {
     let cluster = Cluster::start().await;
     cluster.fill(0, 20).await;
+    cluster.assert_replicas_equal(&[1, 2, 3], 0, 20).await;
     let (old, leader) = cluster.leader().await;
     let before = wait_for_leadership(leader, |l| l.ready).await;
     let others = cluster.followers().await;
@@ -53,6 +54,7 @@ async fn exited_leader_is_replaced_without_timeout() {
 async fn single_false_exit_report_keeps_leader() {
     let cluster = Cluster::start().await;
     cluster.fill(0, 20).await;
+    cluster.assert_replicas_equal(&[1, 2, 3], 0, 20).await;
     let (leading, leader) = cluster.leader().await;
     let before = wait_for_leadership(leader, |l| l.ready).await;
     let [mistaken, _] = cluster.followers().await;
@@ -69,6 +71,7 @@ async fn single_false_exit_report_keeps_leader() {
 async fn draining_node_does_not_replace_exited_leader() {
     let cluster = Cluster::start().await;
     cluster.fill(0, 20).await;
+    cluster.assert_replicas_equal(&[1, 2, 3], 0, 20).await;
     let (old, _) = cluster.leader().await;
     let others = cluster.followers().await;
     let campaigns_first = |node: &NodeId| {
