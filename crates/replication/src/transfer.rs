@@ -126,8 +126,16 @@ impl Partition {
             // a node that is shutting down.
             let _append_guard = self.inner().append_lock.lock().await;
             let caught_up = async {
+                // The metrics may not show the latest proposals yet. This request queues behind
+                // them.
+                let raft = &raft_handle.raft;
+                let proposed = raft.with_raft_state(|state| state.log_ids.last().copied());
+                let proposed = proposed.await.ok()?;
                 let mut data = raft_handle.data.clone();
-                while raft_handle.lag_entries(to) != Some(0) || !raft_handle.has_applied_all() {
+                while data.borrow_watched().last_log < proposed
+                    || raft_handle.lag_entries(to) != Some(0)
+                    || !raft_handle.has_applied_all()
+                {
                     data.changed().await.ok()?;
                 }
                 Some(())
