@@ -1,5 +1,5 @@
 # Prometheus alert rules for a Quipu cluster. They expect the job name "quipu" for the brokers
-# (see prometheus.yaml). docs/operations.md explains each alert and what to do.
+# (see prometheus.yaml). docs/monitoring.md explains each alert and what to do.
 groups:
   - name: quipu
     rules:
@@ -26,6 +26,12 @@ groups:
         labels: {severity: page}
         annotations:
           summary: "{{ $labels.instance }} has a full disk and rejects record batches"
+      - alert: QuipuDiskSpaceLow
+        expr: quipu_disk_free_bytes / quipu_disk_size_bytes < 0.2
+        for: 10m
+        labels: {severity: ticket}
+        annotations:
+          summary: "{{ $labels.instance }} has less than 20 % of its disk free"
       - alert: QuipuDiskFailed
         expr: quipu_disk_failed > 0
         labels: {severity: page}
@@ -118,3 +124,33 @@ groups:
         labels: {severity: ticket}
         annotations:
           summary: "{{ $labels.instance }} still serves plaintext: complete the migration to TLS"
+  # The thresholds of these alerts depend on the applications. Adjust them for each topic or group.
+  - name: quipu-groups
+    rules:
+      - alert: QuipuBacklog
+        expr: sum by (topic, group) (quipu_queue_length) > 10000
+        for: 5m
+        labels: {severity: ticket}
+        annotations:
+          summary: "{{ $value }} records of {{ $labels.topic }} wait for {{ $labels.group }}: add consumers"
+      - alert: QuipuRecordsTooOld
+        expr: max by (topic, group) (quipu_queue_age_seconds) > 300
+        for: 1m
+        labels: {severity: ticket}
+        annotations:
+          summary: "{{ $labels.group }} is more than five minutes behind in {{ $labels.topic }}: check its consumers"
+      - alert: QuipuDeliveriesFail
+        expr: sum by (topic, group) (increase(quipu_messages_failed_total[1m])) > 10
+        labels: {severity: ticket}
+        annotations:
+          summary: "{{ $labels.group }} fails to process messages of {{ $labels.topic }}: check the log of its consumers"
+      - alert: QuipuDeadLetters
+        expr: sum by (topic, group) (quipu_dlq_length) > 0
+        labels: {severity: ticket}
+        annotations:
+          summary: "the queue has dead letters: see `quipu dlq list {{ $labels.topic }} --group {{ $labels.group }}`"
+      - alert: QuipuRecordsNearDeletion
+        expr: max by (topic, group) (quipu_queue_retention_ratio) > 0.8
+        labels: {severity: page}
+        annotations:
+          summary: "retention will delete records of {{ $labels.topic }} that {{ $labels.group }} has not processed"

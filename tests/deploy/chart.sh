@@ -19,6 +19,9 @@ try_chart() {
   check "joining with a new CA is refused" refuses_with security.caSecret template x --set join=three:9093
   check "fewer brokers than voters are refused" refuses_with "must be at least voters" template x --set replicas=2
   check "two voters are refused" refuses_with voters template x --set voters=2
+  check "a ServiceMonitor is rendered" render monitored --set serviceMonitor.enabled=true --set serviceMonitor.credentialsSecret=scraper
+  check "it expects the name in the brokers' certificate" file_contains "serverName: monitored" "$scratch/monitored.yaml"
+  check "it needs credentials" refuses_with credentialsSecret template x --set serviceMonitor.enabled=true
   check_rendered
   check_schemas
   if find_python; then check_certificates; else skip "the chart's certificates: PyYAML is not available"; fi

@@ -21,7 +21,8 @@ try_configurations() {
   check "the cluster of four is healthy" within 30 "$QUIPU" cluster status
   check "the metrics need credentials" refuses_with 401 https_get 1 /metrics
   check "the commands in prometheus.yaml create its user" quietly create_prometheus_user
-  check "the alert rules use only existing metrics" rules_name_metrics
+  check "a queue is created" quietly "$QUIPU" queue create jobs
+  check "the alert rules use only existing metrics" within 30 rules_name_metrics
   check "the single-node example is valid" single_example
   check "the compose file creates its certificates only once" quietly compose_certificates
   check "a node's certificate can replace a lost administrator" quietly "$QUIPU" user create admin --certs-dir "$scratch/certs-1"

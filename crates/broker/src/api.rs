@@ -7,6 +7,7 @@ mod access;
 mod authenticator;
 mod cluster;
 mod groups;
+mod monitor;
 mod queue_rights;
 mod queues;
 mod records;
@@ -52,6 +53,11 @@ pub use crate::{
     queues::{
         Cron, PublishTime, QueueLength, QueueMember, QueueMessage, QueueName, Receipt, Settlement,
         StandaloneQueues, decode_record, encode_pending, encode_record,
+    },
+    statistics::{
+        ClientStatistics, GroupStatistics, HistoryColumns, HistoryQuery, HistoryRange,
+        NodeStatistics, NodeUsage, PartitionLag, PartitionStatistics, Selection, Series,
+        Throughput, TopicStatistics,
     },
     transactions::TransactionalProducer,
 };

@@ -7,7 +7,7 @@ use quipu_model::{NodeId, acl::Principal};
 use quipu_storage::StoreConfig;
 use quipu_transport::tls::TlsConfig;
 
-use crate::error::NodeAddress;
+use crate::{error::NodeAddress, events::EventLog};
 
 /// 64 MiB/s, a fifth of the throughput of a low-cost disk.
 const DEFAULT_CATCH_UP_RATE: NonZeroU64 = NonZeroU64::MIN.saturating_add((64 << 20) - 1);
@@ -70,6 +70,8 @@ pub struct BrokerConfig {
     pub offsets_retention: Duration,
     /// The configuration of the storage.
     pub store: StoreConfig,
+    /// The warnings and errors that clients can read. The node adds none itself.
+    pub events: EventLog,
     /// `None` makes the node insecure: it uses plaintext and allows every client everything.
     pub security: Option<SecurityConfig>,
 }
@@ -98,6 +100,7 @@ impl BrokerConfig {
             retention_interval: Duration::from_secs(30),
             offsets_retention: Duration::from_secs(7 * 24 * 60 * 60),
             store: StoreConfig::default(),
+            events: EventLog::default(),
             security: None,
         }
     }

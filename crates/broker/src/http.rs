@@ -17,7 +17,7 @@ use axum::{
 };
 use http::{HeaderMap, StatusCode, header};
 use parking_lot::Mutex;
-use prometheus_client::{encoding::text, registry::Registry};
+use prometheus_client::registry::Registry;
 use quipu_model::acl::Operation;
 use tokio::net::TcpListener;
 use tokio_util::sync::CancellationToken;
@@ -28,6 +28,8 @@ use crate::{
     core::Core,
     error::{BrokerError, Reason},
     health::{HealthMetrics, not_ready_reason},
+    sampler,
+    statistics::encode_metrics,
 };
 
 #[derive(Debug)]
@@ -116,11 +118,9 @@ async fn metrics(
     let running = topics.values().flat_map(|topic| topic.running());
     core.metrics
         .count_partitions(running.map(|running| &running.partition));
-    shared.health.update(core).await;
-    core.update_queue_metrics().await;
-    let mut body = String::new();
-    match text::encode(&mut body, &shared.registry.lock()) {
-        Ok(()) => reply(
+    let (sample, ()) = tokio::join!(sampler::scrape(core), shared.health.update(core));
+    match encode_metrics(&shared.registry.lock(), sample) {
+        Ok(body) => reply(
             StatusCode::OK,
             "application/openmetrics-text; version=1.0.0; charset=utf-8",
             body,

@@ -11,6 +11,7 @@ mod config;
 mod coordinators;
 mod core;
 mod error;
+mod events;
 mod groups;
 mod health;
 mod http;
@@ -24,11 +25,15 @@ mod queues;
 mod quorum;
 mod retention;
 mod routing;
+mod sampler;
 mod startup;
+mod statistics;
+mod traffic;
 mod transactions;
 
 pub use config::{BrokerConfig, Enforcement, KeySource, Membership, OidcConfig, SecurityConfig};
 pub use error::{BrokerError, NodeAddress, NodeFailure, Outcome, Reason};
+pub use events::{EventLog, NodeEvent};
 pub use metadata::contains_credentials;
 pub use node::{Addresses, Broker};
 pub use quipu_transport::{

@@ -4,12 +4,13 @@ use std::time::Duration;
 
 use prometheus_client::{
     encoding::EncodeLabelSet,
-    metrics::{counter::Counter, family::Family, gauge::Gauge, histogram::Histogram},
+    metrics::{counter::Counter, family::Family, gauge::Gauge},
     registry::{Registry, Unit},
 };
 use quipu_replication::{Acks, Partition};
+use quipu_storage::{LatencyCounts, LatencyHistogram};
 
-use crate::error::Reason;
+use crate::{error::Reason, traffic::Transferred};
 
 #[derive(Clone, Debug, PartialEq, Eq, Hash, EncodeLabelSet)]
 struct FailureLabels {
@@ -26,12 +27,12 @@ struct AcksLabels {
 pub(crate) struct Metrics {
     /// Append latencies by `acks`. The next three fields are the members of this family, to avoid a
     /// lookup for each request.
-    append: Family<AcksLabels, Histogram, fn() -> Histogram>,
-    append_all: Histogram,
-    append_leader: Histogram,
-    append_none: Histogram,
+    append: Family<AcksLabels, LatencyHistogram, fn() -> LatencyHistogram>,
+    append_all: LatencyHistogram,
+    append_leader: LatencyHistogram,
+    append_none: LatencyHistogram,
     append_failures: Family<FailureLabels, Counter>,
-    fetch: Histogram,
+    fetch: LatencyHistogram,
     bytes_in: Counter,
     records_in: Counter,
     batches_in: Counter,
@@ -41,12 +42,14 @@ pub(crate) struct Metrics {
     partitions_led: Gauge,
     /// The number of open gRPC connections.
     pub(crate) connections: Gauge,
+    /// The memory of the state of queues, in bytes.
+    pub(crate) queue_memory: Gauge,
 }
 
 impl Metrics {
     /// Creates and registers the metrics.
     pub(crate) fn new(registry: &mut Registry) -> Self {
-        let append = Family::new_with_constructor(latency_histogram as fn() -> Histogram);
+        let append = Family::new_with_constructor(latency_histogram as fn() -> LatencyHistogram);
         let by = |acks| append.get_or_create(&AcksLabels { acks }).clone();
         let metrics = Self {
             append_all: by("all"),
@@ -63,6 +66,7 @@ impl Metrics {
             partitions: Gauge::default(),
             partitions_led: Gauge::default(),
             connections: Gauge::default(),
+            queue_memory: Gauge::default(),
         };
         metrics.register_latencies(registry);
         metrics.register_counts(registry);
@@ -128,6 +132,11 @@ impl Metrics {
                 "Partitions that this node leads. All nodes should lead about the same number",
                 &self.partitions_led,
             ),
+            (
+                "queue_memory_bytes",
+                "Memory of the state of queues. At a quarter of --memory, queues deliver no new messages",
+                &self.queue_memory,
+            ),
         ] {
             registry.register(name, help, gauge.clone());
         }
@@ -149,13 +158,26 @@ impl Metrics {
         self.partitions_led.set(led);
     }
 
+    pub(crate) fn transferred(&self) -> Transferred {
+        Transferred {
+            records_in: self.records_in.get(),
+            bytes_in: self.bytes_in.get(),
+            bytes_out: self.bytes_out.get(),
+        }
+    }
+
+    pub(crate) fn produce_latencies(&self) -> LatencyCounts {
+        let acknowledged = self.append_all.counts().plus(&self.append_leader.counts());
+        acknowledged.plus(&self.append_none.counts())
+    }
+
     pub(crate) fn appended(&self, acks: Acks, took: Duration, bytes: u64, records: u64) {
         let histogram = match acks {
             Acks::All => &self.append_all,
             Acks::Leader => &self.append_leader,
             Acks::None => &self.append_none,
         };
-        histogram.observe(took.as_secs_f64());
+        histogram.observe(took);
         self.bytes_in.inc_by(bytes);
         self.records_in.inc_by(records);
         self.batches_in.inc();
@@ -171,13 +193,13 @@ impl Metrics {
     }
 
     pub(crate) fn fetched(&self, took: Duration, bytes: u64) {
-        self.fetch.observe(took.as_secs_f64());
+        self.fetch.observe(took);
         self.bytes_out.inc_by(bytes);
         self.fetches.inc();
     }
 }
 
 /// Creates a histogram from 50 µs, which is shorter than any sync, to 13 s.
-fn latency_histogram() -> Histogram {
-    Histogram::new(std::iter::successors(Some(50e-6), |edge| Some(edge * 2.0)).take(19))
+fn latency_histogram() -> LatencyHistogram {
+    LatencyHistogram::new(50e-6, 19)
 }

@@ -39,6 +39,7 @@ use crate::{
     health::HealthMetrics,
     http,
     partitions::stop_partitions,
+    sampler,
     startup::{BootstrapConfig, StartError, Startup},
 };
 
@@ -151,6 +152,7 @@ impl Broker {
     /// Runs the startup. A single node waits for it. Other nodes run it in the background, because
     /// it may depend on nodes that are not started yet.
     async fn run_startup(self, startup: Startup) -> Result<Self, StartError> {
+        self.background.spawn(sampler::run(Arc::clone(&self.core)));
         // A node may need new certificates to join its cluster, so reloading starts first.
         if let Some(security) = self.core.transport_security.clone() {
             let stop = self.core.stop.clone();

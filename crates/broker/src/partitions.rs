@@ -17,6 +17,7 @@ pub(crate) use self::reconcile::{Reconciler, ReplicaListener};
 use crate::{
     error::{BrokerError, Reason},
     metadata::{Assignment, METADATA_KEY, Topic},
+    traffic::TrafficCounters,
 };
 
 /// A running replica.
@@ -25,6 +26,13 @@ pub(crate) struct RunningReplica {
     pub(crate) partition: Partition,
     /// Cancelled when the replica is removed or the node stops.
     pub(crate) stopped: CancellationToken,
+}
+
+impl RunningReplica {
+    /// Returns whether the replica leads and knows all committed records.
+    pub(crate) fn is_serving_leader(&self) -> bool {
+        self.partition.leadership().borrow().ready
+    }
 }
 
 /// The progress of a replica's start.
@@ -65,6 +73,8 @@ impl ReplicaLocation {
 #[derive(Clone, Debug)]
 pub(crate) struct TopicPartitions {
     pub(crate) topic: Arc<Topic>,
+    /// Successive entries of a topic share the counters.
+    pub(crate) traffic: Arc<TrafficCounters>,
     /// The location of each partition, by partition number.
     locations: Box<[ReplicaLocation]>,
 }
@@ -84,7 +94,12 @@ impl TopicPartitions {
                 }
             })
             .collect();
-        Self { topic, locations }
+        let traffic = before.map_or_else(Arc::default, |entry| Arc::clone(&entry.traffic));
+        Self {
+            topic,
+            traffic,
+            locations,
+        }
     }
 
     fn key(&self, number: u32) -> PartitionKey {
@@ -184,6 +199,12 @@ impl TopicPartitions {
         self.locations.iter().filter_map(ReplicaLocation::running)
     }
 
+    /// Returns the partitions that this node leads, in ascending order.
+    pub(crate) fn led(&self) -> impl Iterator<Item = &Partition> {
+        let led = self.running().filter(|it| it.is_serving_leader());
+        led.map(|running| &running.partition)
+    }
+
     /// Returns the running replicas with the assignments of their partitions.
     pub(crate) fn assigned(&self) -> impl Iterator<Item = (&Assignment, &RunningReplica)> {
         let locations = self.topic.assignments.iter().zip(&self.locations);
@@ -225,6 +246,10 @@ pub(crate) struct Topics {
 impl Topics {
     pub(crate) fn values(&self) -> impl Iterator<Item = &Arc<TopicPartitions>> {
         self.by_id.values()
+    }
+
+    pub(crate) fn get(&self, topic: TopicId) -> Option<&Arc<TopicPartitions>> {
+        self.by_id.get(&topic)
     }
 }
 

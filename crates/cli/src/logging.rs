@@ -1,14 +1,21 @@
 //! Log lines on standard error.
 
-use std::io::IsTerminal;
+mod events;
+
+use std::{io::IsTerminal, sync::LazyLock};
 
 use anyhow::{Context, Result};
 use clap::{Args, ValueEnum};
-use tracing_subscriber::EnvFilter;
+use quipu_broker::EventLog;
+use tracing_subscriber::{EnvFilter, layer::SubscriberExt, util::SubscriberInitExt};
 
+use self::events::EventLayer;
 use crate::connect::GLOBAL_OPTIONS;
 
 const AUDIT_TARGET: &str = "quipu::audit";
+
+/// The recent warnings and errors of this process.
+pub(crate) static EVENTS: LazyLock<EventLog> = LazyLock::new(EventLog::default);
 
 #[derive(Debug, Args)]
 pub(crate) struct LogArgs {
@@ -60,9 +67,10 @@ pub(crate) fn init(args: &LogArgs, default: &str, has_audit_log: bool) -> Result
         .with_writer(std::io::stderr)
         .with_ansi(std::io::stderr().is_terminal())
         .with_env_filter(filter);
+    let events = EventLayer(EVENTS.clone());
     match args.format {
-        LogFormat::Text => subscriber.init(),
-        LogFormat::Json => subscriber.json().init(),
+        LogFormat::Text => subscriber.finish().with(events).init(),
+        LogFormat::Json => subscriber.json().finish().with(events).init(),
     }
     Ok(())
 }

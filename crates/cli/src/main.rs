@@ -30,6 +30,7 @@ mod settings;
 mod shell;
 mod signals;
 mod table;
+mod top;
 mod topic;
 mod txn;
 mod units;
@@ -90,6 +91,8 @@ enum Command {
     Dlq(dlq::DlqArgs),
     /// Show the state of the cluster, move partitions and remove nodes
     Cluster(cluster::ClusterArgs),
+    /// Show the load of the nodes, the busiest topics and the slowest groups
+    Top(top::TopArgs),
     /// Limit the bytes per second that clients write and read
     Quota(quota::QuotaArgs),
     /// Create, renew and revoke the certificates of nodes and users
@@ -145,6 +148,7 @@ impl Command {
             Self::Schedule(args) => schedule::run(args).await,
             Self::Dlq(args) => dlq::run(args).await,
             Self::Cluster(args) => cluster::run(args).await,
+            Self::Top(args) => top::run(args).await,
             Self::Quota(args) => quota::run(args).await,
             Self::Cert(args) => cert::run(args),
             Self::User(args) => user::run(args).await,

@@ -198,6 +198,7 @@ fn broker_config(node_id: NodeId, settings: &NodeSettings) -> Result<BrokerConfi
     config.security = settings.security_config()?;
     warn_if_open(&config, settings);
     config.membership = membership;
+    config.events = crate::logging::EVENTS.clone();
     config.rack = settings.rack.clone().unwrap_or_default();
     config.advertised_grpc = settings.advertised_grpc.clone();
     let connections = settings.max_connections.unwrap_or(config.max_connections);

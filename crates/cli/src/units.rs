@@ -71,6 +71,31 @@ pub(crate) fn parse_timeout(text: &str) -> Result<Duration, String> {
     }
 }
 
+/// Formats a number of bytes with a binary unit: `512B`, `1.5MiB`.
+pub(crate) fn format_bytes(bytes: f64) -> String {
+    let units = [(40, "TiB"), (30, "GiB"), (20, "MiB"), (10, "KiB")];
+    let units = units.map(|(bits, name)| (f64::powi(2.0, bits), name));
+    in_largest_unit(bytes, &units).unwrap_or_else(|| format!("{bytes:.0}B"))
+}
+
+/// Formats a duration with one unit: `0s`, `2.5ms`, `1.5h`.
+pub(crate) fn format_seconds(seconds: f64) -> String {
+    let units = [
+        (86_400.0, "d"),
+        (3600.0, "h"),
+        (60.0, "m"),
+        (1.0, "s"),
+        (1e-3, "ms"),
+        (1e-6, "µs"),
+    ];
+    in_largest_unit(seconds, &units).unwrap_or_else(|| "0s".to_owned())
+}
+
+fn in_largest_unit(value: f64, units: &[(f64, &str)]) -> Option<String> {
+    let (size, name) = units.iter().find(|(size, _)| value >= *size)?;
+    Some(format!("{:.1}{name}", value / size))
+}
+
 #[cfg(test)]
 mod tests {
     use std::time::Duration;

@@ -6,9 +6,9 @@ use quipu_model::ProducerId;
 use tonic::transport::Channel;
 
 use crate::{
-    Access, Admin, ClientConfig, Consumer, ConsumerConfig, GroupConfig, GroupConsumer, Producer,
-    ProducerConfig, Result, SequencedProducer, TransactionalProducer, TransactionalProducerConfig,
-    Transactions,
+    Access, Admin, ClientConfig, Consumer, ConsumerConfig, GroupConfig, GroupConsumer, Monitor,
+    Producer, ProducerConfig, Result, SequencedProducer, TransactionalProducer,
+    TransactionalProducerConfig, Transactions,
     cluster::Cluster,
     dial::{Dial, dial_tcp},
     error::{Error, ErrorKind},
@@ -185,6 +185,11 @@ impl Client {
     /// Returns a client for users, ACLs and the history of the cluster.
     pub fn access(&self) -> Access {
         Access::new(Arc::clone(&self.cluster))
+    }
+
+    /// Returns a client for the rates, the lag and the history of the cluster.
+    pub fn monitor(&self) -> Monitor {
+        Monitor::new(self.cluster())
     }
 
     /// Returns a client for topics, offsets, groups, quotas and the cluster itself.

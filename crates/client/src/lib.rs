@@ -15,6 +15,7 @@
 //! | Send requests and wait for replies | [`request_reply`] | [`Requester`], [`Responder`] |
 //! | Manage topics, groups, nodes and quotas | [`admin`] | [`Admin`] |
 //! | Manage users and ACLs | [`access`] | [`Access`] |
+//! | Read rates, lag and their history | [`monitor`] | [`Monitor`] |
 //!
 //! The items of these modules are also exported from the crate root.
 //!
@@ -132,6 +133,7 @@ pub mod envelope;
 mod error;
 pub mod groups;
 mod leaders;
+pub mod monitor;
 pub mod producer;
 pub mod queue;
 pub mod request_reply;
@@ -167,6 +169,7 @@ pub use groups::{
     Assignor, GroupConfig, GroupConsumer, GroupDescription, GroupListing, GroupOffset,
     GroupPositions, MemberDescription, RebalanceListener, TopicPartition, TopicPartitions,
 };
+pub use monitor::Monitor;
 pub use producer::{
     Acks, DeliveryFuture, Payload, Producer, ProducerConfig, Record, RecordMetadata,
     SequencedProducer, murmur2, partition_for_key,

@@ -12,6 +12,7 @@ mod decoded;
 mod groups_service;
 mod log_service;
 mod member_stream;
+mod monitor_service;
 mod produce;
 mod produce_stream;
 mod queue_service;

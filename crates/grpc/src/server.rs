@@ -6,6 +6,7 @@ use quipu_proto::v1::{
     admin_server::{self, AdminServer},
     groups_server::{self, GroupsServer},
     log_server::{self, LogServer},
+    monitor_server::{self, MonitorServer},
     queue_server::{self, QueueServer},
     transactions_server::{self, TransactionsServer},
 };
@@ -14,8 +15,9 @@ use tonic_health::{ServingStatus, server::HealthReporter};
 
 use crate::{
     access_service::AccessService, admin_service::AdminService, cluster_id_check::ClusterIdCheck,
-    groups_service::GroupsService, log_service::LogService, queue_service::QueueService,
-    session::Authenticated, throttle::ThrottledService, transactions_service::TransactionsService,
+    groups_service::GroupsService, log_service::LogService, monitor_service::MonitorService,
+    queue_service::QueueService, session::Authenticated, throttle::ThrottledService,
+    transactions_service::TransactionsService,
 };
 
 /// Health checks need no authentication. Their requests contain only the name of a service.
@@ -38,6 +40,8 @@ pub async fn serve(api: BrokerApi, server: GrpcServer) {
         AccessServer::new(AccessService).max_decoding_message_size(MAX_ADMIN_MESSAGE_BYTES);
     let transactions = TransactionsServer::new(TransactionsService)
         .max_decoding_message_size(MAX_ADMIN_MESSAGE_BYTES);
+    let monitor =
+        MonitorServer::new(MonitorService).max_decoding_message_size(MAX_ADMIN_MESSAGE_BYTES);
     let (reporter, health) = tonic_health::server::health_reporter();
     let server = server
         .add_client_service(checked(&api, log))
@@ -46,6 +50,7 @@ pub async fn serve(api: BrokerApi, server: GrpcServer) {
         .add_client_service(checked(&api, queue))
         .add_client_service(checked(&api, access))
         .add_client_service(checked(&api, transactions))
+        .add_client_service(checked(&api, monitor))
         .add_client_service(health.max_decoding_message_size(MAX_HEALTH_MESSAGE_BYTES));
     let server = match (reflection().build_v1(), reflection().build_v1alpha()) {
         (Ok(v1), Ok(v1alpha)) => server
@@ -83,6 +88,7 @@ async fn report_health(reporter: &HealthReporter, status: ServingStatus) {
         queue_server::SERVICE_NAME,
         access_server::SERVICE_NAME,
         transactions_server::SERVICE_NAME,
+        monitor_server::SERVICE_NAME,
     ] {
         reporter.set_service_status(service, status).await;
     }

@@ -12,6 +12,7 @@ mod ids;
 mod ignored_settings;
 mod numbers;
 mod partitioner;
+mod redriven_offsets;
 mod rfc3339;
 mod topic_config;
 mod topic_values;
@@ -27,6 +28,7 @@ pub use numbers::{
     TimestampMs, TransactionNumber, Vote,
 };
 pub use partitioner::{murmur2, partition_for_key};
+pub use redriven_offsets::RedrivenOffsets;
 pub use topic_config::{ConfigError, TopicConfig};
 pub use topic_values::{CleanupPolicy, Ratio, TimestampType};
 pub use transaction::{

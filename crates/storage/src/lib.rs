@@ -10,10 +10,12 @@
 
 pub mod inspect;
 pub mod io;
+mod latency;
 mod log;
 mod store;
 mod wal;
 
+pub use latency::{LatencyCounts, LatencyHistogram};
 pub use log::{
     AbortedTransaction, AppendError, Applied, Control, ControlKind, DamagedLog, EntryInfo,
     EntryKind, InvalidCopy, InvalidManifest, LogEntry, LogState, LogTransfer, LogTransferError,

@@ -76,6 +76,15 @@ preStopSleepSeconds: 5
 # checkpoint.
 terminationGracePeriodSeconds: 60
 
+# A ServiceMonitor for the Prometheus Operator.
+serviceMonitor:
+  enabled: false
+  interval: 15s
+  # The labels by which Prometheus selects ServiceMonitors.
+  labels: {}
+  # A Secret with the keys `username` and `password`. The user needs Describe on the cluster.
+  credentialsSecret: ""
+
 clusterDomain: cluster.local
 
 nameOverride: ""

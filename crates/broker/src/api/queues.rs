@@ -132,7 +132,9 @@ impl Session {
     /// Waits until the client's quota allows more records, and charges them.
     async fn throttle_records(&self, records: &[Record]) {
         let throttle = self.throttle_time(Traffic::Produce);
-        self.charge_produce(records.iter().map(record_bytes).sum());
+        let bytes = records.iter().map(record_bytes).sum();
+        self.charge_produce(bytes);
+        self.traffic().produced(records.len() as u64, bytes as u64);
         if !throttle.is_zero() {
             tokio::time::sleep(throttle).await;
         }
@@ -190,7 +192,11 @@ impl Session {
         ]);
         let receiver =
             core::QueueReceiver::new(Arc::clone(core), member, self.quota_client(), self.memory())?;
-        Ok(QueueReceiver { receiver, grant })
+        Ok(QueueReceiver {
+            receiver,
+            grant,
+            traffic: self.traffic(),
+        })
     }
 
     /// Stores the outcomes of deliveries. Returns one result for each, in the same order.

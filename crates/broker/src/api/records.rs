@@ -38,7 +38,7 @@ impl ChargedProduce<'_> {
         let core = self
             .session
             .authorize(Operation::Write, Resource::Topic(request.topic))?;
-        core.prepare(request)
+        core.prepare(request).inspect(|it| self.count(it))
     }
 
     /// Like [`Self::prepare`], for a batch of a transaction. It is always acknowledged by a quorum.
@@ -56,7 +56,13 @@ impl ChargedProduce<'_> {
         let core = self
             .session
             .authorize(Operation::Write, Resource::Topic(request.topic))?;
-        core.prepare_in(Some((id, version)), request)
+        let prepared = core.prepare_in(Some((id, version)), request);
+        prepared.inspect(|it| self.count(it))
+    }
+
+    fn count(&self, prepared: &Prepared) {
+        let traffic = self.session.traffic();
+        traffic.produced(prepared.records(), prepared.size() as u64);
     }
 }
 
@@ -84,6 +90,7 @@ impl Session {
     /// [`Session::fetch`] charges nothing, because a long poll may read records several times
     /// before it responds.
     pub fn charge_fetch(&self, bytes: usize) -> Duration {
+        self.traffic().fetched(bytes);
         let quotas = &self.unrestricted().quotas;
         quotas.charge(&self.quota_client(), Traffic::Fetch, bytes)
     }
@@ -160,6 +167,7 @@ impl Session {
                 end,
             )?,
             grant: self.grant(&[(ResourceType::Topic, topic)]),
+            traffic: self.traffic(),
         })
     }
 

@@ -16,6 +16,7 @@ use crate::{
     error::{BrokerError, Reason},
     metadata::{Author, MetadataImage, SCHEDULER_GROUP},
     queues::scheduled,
+    traffic::TrafficCounters,
 };
 
 /// The resource that a request uses.
@@ -54,6 +55,8 @@ pub struct Session {
     core: Arc<Core>,
     caller: Arc<Caller>,
     client_id: Mutex<Arc<str>>,
+    /// The counters of the client id. `None` until the session transfers records.
+    traffic: Mutex<Option<Arc<TrafficCounters>>>,
 }
 
 impl Session {
@@ -62,6 +65,7 @@ impl Session {
             core,
             caller,
             client_id: Mutex::new(client_id.into()),
+            traffic: Mutex::default(),
         }
     }
 
@@ -84,7 +88,19 @@ impl Session {
         let mut known = self.client_id.lock();
         if **known != *client_id {
             *known = client_id.into();
+            drop(known);
+            *self.traffic.lock() = None;
         }
+    }
+
+    /// Returns the counters of the client.
+    pub(super) fn traffic(&self) -> Arc<TrafficCounters> {
+        let look_up = || {
+            let user = self.core.access.as_ref().map(|_| self.caller.principal());
+            let clients = &self.core.statistics.clients;
+            clients.of((self.client_id(), user.cloned()))
+        };
+        Arc::clone(self.traffic.lock().get_or_insert_with(look_up))
     }
 
     /// Returns the core if the client may perform the operation. Refusals go to the audit log.

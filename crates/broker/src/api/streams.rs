@@ -1,6 +1,6 @@
 //! Streams that outlive their request. Each ends when the client loses the right to it.
 
-use std::time::Duration;
+use std::{sync::Arc, time::Duration};
 
 use quipu_coordinator::group::{Join, MemberNotification};
 use quipu_model::PartitionKey;
@@ -11,6 +11,8 @@ use crate::{
     core::{self, Fetched, Taken},
     error::BrokerError,
     groups,
+    queues::record_bytes,
+    traffic::TrafficCounters,
 };
 
 /// The stream of a consumer that follows a partition.
@@ -18,6 +20,7 @@ use crate::{
 pub struct FetchStream {
     pub(super) stream: core::FetchStream,
     pub(super) grant: Grant,
+    pub(super) traffic: Arc<TrafficCounters>,
 }
 
 impl FetchStream {
@@ -28,7 +31,8 @@ impl FetchStream {
     /// Returns an error if the client may no longer read the topic, or if the partition is no
     /// longer served or no longer contains the offset. The stream then ends.
     pub async fn next(&mut self) -> Result<Option<(Fetched, Duration)>, BrokerError> {
-        self.grant.guard(self.stream.next()).await?
+        let next = self.grant.guard(self.stream.next()).await??;
+        Ok(next.inspect(|(fetched, _)| self.traffic.fetched(fetched.batches.len())))
     }
 }
 
@@ -37,6 +41,7 @@ impl FetchStream {
 pub struct QueueReceiver {
     pub(super) receiver: core::QueueReceiver,
     pub(super) grant: Grant,
+    pub(super) traffic: Arc<TrafficCounters>,
 }
 
 impl QueueReceiver {
@@ -59,6 +64,8 @@ impl QueueReceiver {
             self.receiver.requeue(taken).await;
             return Err(error);
         }
+        let sizes = taken.messages.iter().map(|it| record_bytes(&it.record));
+        self.traffic.fetched(sizes.sum());
         Ok(taken)
     }
 }

@@ -40,23 +40,25 @@ fn partition_of(name: &str, partitions: usize) -> PartitionId {
 }
 
 impl Core {
+    /// Returns the partition with the state of a name, or `None` if its topic does not exist yet.
+    pub(crate) fn coordinator_key(&self, of: Coordinated<'_>) -> Option<PartitionKey> {
+        let (name, topic) = match of {
+            Coordinated::Group(group) => (group.as_str(), MetadataImage::OFFSETS_TOPIC_ID),
+            Coordinated::Transaction(id) => (id.as_str(), MetadataImage::TRANSACTIONS_TOPIC_ID),
+        };
+        let count = self.metadata.image().topic_by_id(topic)?.assignments.len();
+        Some(PartitionKey {
+            topic,
+            partition: partition_of(name, count),
+        })
+    }
+
     /// Returns the partition with the state of a name. Creates its topic if it does not exist.
     pub(crate) async fn coordinator_partition(
         &self,
         of: Coordinated<'_>,
     ) -> Result<PartitionKey, BrokerError> {
-        let (name, topic) = match of {
-            Coordinated::Group(group) => (group.as_str(), MetadataImage::OFFSETS_TOPIC_ID),
-            Coordinated::Transaction(id) => (id.as_str(), MetadataImage::TRANSACTIONS_TOPIC_ID),
-        };
-        let find = || {
-            let count = self.metadata.image().topic_by_id(topic)?.assignments.len();
-            Some(PartitionKey {
-                topic,
-                partition: partition_of(name, count),
-            })
-        };
-        if let Some(key) = find() {
+        if let Some(key) = self.coordinator_key(of) {
             return Ok(key);
         }
         let create = match of {
@@ -67,7 +69,7 @@ impl Core {
             }
         };
         self.controller()?.change_and_wait(create, None).await?;
-        find().ok_or_else(not_coordinator_error)
+        self.coordinator_key(of).ok_or_else(not_coordinator_error)
     }
 
     /// Returns the node that coordinates a name.

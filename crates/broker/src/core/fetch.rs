@@ -146,6 +146,7 @@ impl Core {
             if batches.len() >= min_bytes || Instant::now() >= deadline {
                 self.metrics
                     .fetched(started.elapsed(), batches.len() as u64);
+                found.topic.traffic.fetched(batches.len());
                 return Ok(Fetched::new(partition, ends, read, aborted));
             }
             tokio::select! {
@@ -301,6 +302,7 @@ impl FetchStream {
         };
         let bytes = read.bytes.len();
         self.core.metrics.fetched(started.elapsed(), bytes as u64);
+        self.found.topic.traffic.fetched(bytes);
         let throttle = self.core.quotas.charge(&self.client, Traffic::Fetch, bytes);
         let fetched = Fetched::new(&self.found.running.partition, ends, read, Vec::new());
         Ok(Some((fetched, throttle)))

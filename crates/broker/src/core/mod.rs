@@ -12,6 +12,7 @@ mod queue_admin;
 mod queues;
 mod quotas;
 mod rebalance;
+mod retention_ratio;
 mod topics;
 mod transactions;
 
@@ -41,6 +42,7 @@ pub(crate) use queues::{QueueReceiver, build_batch};
 pub(crate) use quotas::{QuotaClient, Quotas};
 pub(crate) use rebalance::plan;
 pub use rebalance::{PlannedMove, RebalancePlan};
+pub(crate) use retention_ratio::retention_ratio;
 pub use topics::{ClusterDescription, NodeDescription, NodeLoad, PartitionDescription};
 pub(crate) use transactions::TransactionsService;
 
@@ -55,6 +57,7 @@ use crate::{
     queues::Queues,
     quorum::QuorumLost,
     routing::{LeaderTable, NodeAddresses, PeerConnections},
+    statistics::Statistics,
     transactions::Transactions,
 };
 
@@ -81,6 +84,7 @@ pub(crate) struct Core {
     pub(crate) ready: watch::Sender<bool>,
     pub(crate) replicator: Replicator,
     pub(crate) metrics: Metrics,
+    pub(crate) statistics: Statistics,
     /// Limits the memory of unanswered produce requests.
     pub(crate) produce_memory: MemoryBudget,
     /// Limits the memory of fetch responses that the clients have not received yet.

@@ -16,7 +16,7 @@ const TIMEOUT: Duration = Duration::from_secs(10);
 const LEADER_POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 impl Core {
-    pub(super) fn leader_of(&self, key: PartitionKey) -> Option<NodeId> {
+    pub(crate) fn leader_of(&self, key: PartitionKey) -> Option<NodeId> {
         let leader = self.leaders.newest(key, self.table.replica(key).as_ref());
         leader.map(|(leader, _)| leader)
     }

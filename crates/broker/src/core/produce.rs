@@ -224,6 +224,10 @@ impl Prepared {
         self.batch.bytes().len()
     }
 
+    pub(crate) fn records(&self) -> u64 {
+        self.batch.header().record_count.into()
+    }
+
     /// Appends the batch. The first poll determines its position in the partition.
     ///
     /// # Errors
@@ -232,7 +236,7 @@ impl Prepared {
     pub async fn append(self) -> Result<Appended, BrokerError> {
         let metrics = &self.core.metrics;
         let bytes = self.batch.bytes().len() as u64;
-        let records = u64::from(self.batch.header().record_count);
+        let records = self.records();
         let partition = &self.found.running.partition;
         let config = &self.found.topic.topic.config;
         let (batch, append_time) = match config.timestamp_type {
@@ -262,6 +266,9 @@ impl Prepared {
         match result.unwrap_or_else(|error| Err(self.core.append_error(key, error))) {
             Ok(appended) => {
                 metrics.appended(self.acks, self.started.elapsed(), bytes, records);
+                if !appended.duplicate {
+                    self.found.topic.traffic.produced(records, bytes);
+                }
                 Ok(Appended {
                     base_offset: appended.base_offset,
                     duplicate: appended.duplicate,

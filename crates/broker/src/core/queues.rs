@@ -32,6 +32,7 @@ use crate::{
     isolation::LogEnds,
     metadata::{GroupConfig, Topic, queue_state_key},
     queues::QueuePartition,
+    traffic::TrafficCounters,
 };
 
 /// The interval at which a request checks whether this node leads the state partition.
@@ -95,6 +96,7 @@ pub enum QueueRequestError {
 struct LedQueue<'a> {
     core: &'a Arc<Core>,
     topic: Arc<Topic>,
+    traffic: Arc<TrafficCounters>,
     data: Partition,
     queue: Arc<QueuePartition>,
 }
@@ -139,6 +141,7 @@ impl Core {
             }
             led.receive(&request)
                 .await
+                .inspect(|received| led.traffic.fetched(received.batches.len()))
                 .map_err(|error| self.with_partition_name(led.data.key(), error))
         };
         match receiving.await {
@@ -183,6 +186,7 @@ impl Core {
         Ok(LedQueue {
             core: self,
             topic: Arc::clone(&found.topic.topic),
+            traffic: Arc::clone(&found.topic.traffic),
             data,
             queue,
         })

@@ -7,20 +7,24 @@
 mod session;
 mod standalone;
 
-use std::{collections::HashMap, fmt, sync::Arc};
+use std::{collections::HashMap, fmt, sync::Arc, time::Duration};
 
+use futures::future::join_all;
 use parking_lot::RwLock;
 use quipu_auth::Policy;
 use quipu_coordinator::{
     Subscriber, TopicAcls, TopicView, TopicsView,
-    group::{GroupCoordinator, GroupId, GroupSummary, Limits, MemberId},
+    group::{CommittedPosition, GroupCoordinator, GroupId, GroupSummary, Limits, MemberId},
 };
 use quipu_model::{
-    NodeId, PartitionId,
+    NodeId, Offset, PartitionId, PartitionKey, TimestampMs,
     acl::{Operation, ResourceType},
 };
 use quipu_storage::io::Clock;
-use tokio::{sync::watch, time::Instant};
+use tokio::{
+    sync::watch,
+    time::{Instant, timeout},
+};
 
 pub(crate) use self::session::MemberSession;
 use self::session::Sessions;
@@ -31,6 +35,18 @@ use crate::{
     metadata::{Metadata, MetadataImage},
     partitions::RunningReplica,
 };
+
+/// How long a measurement waits for the offsets of a coordinator.
+const COMMITS_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// The committed offset of a group in one partition.
+#[derive(Debug)]
+pub(crate) struct GroupCommit {
+    pub(crate) group: GroupId,
+    pub(crate) key: PartitionKey,
+    pub(crate) offset: Offset,
+    pub(crate) committed_at: TimestampMs,
+}
 
 /// The groups that this node coordinates.
 pub(crate) struct Groups {
@@ -155,6 +171,31 @@ impl Groups {
         }
         groups.sort_by(|a, b| a.group.cmp(&b.group));
         Ok((groups, loading))
+    }
+
+    /// Returns the committed offsets of all coordinators that respond. The offsets of a group are
+    /// consecutive and sorted by partition.
+    pub(crate) async fn commits(&self) -> Vec<GroupCommit> {
+        let partitions: Vec<_> = self.partitions.read().values().cloned().collect();
+        let reads = partitions.iter().map(|partition| {
+            let reading = partition.coordinator.call(|groups, _, _| {
+                let commits = groups.offsets().filter_map(|(group, key, stored)| {
+                    let CommittedPosition::At(offset) = stored.position else {
+                        return None;
+                    };
+                    Some(GroupCommit {
+                        group: group.clone(),
+                        key,
+                        offset,
+                        committed_at: stored.committed_at,
+                    })
+                });
+                commits.collect::<Vec<_>>()
+            });
+            timeout(COMMITS_TIMEOUT, reading)
+        });
+        let responses = join_all(reads).await.into_iter();
+        responses.flatten().flatten().flatten().collect()
     }
 
     /// Opens the session of a member whose group is in `partition`.

@@ -90,6 +90,30 @@ impl GroupConfigs {
             .is_some_and(|groups| groups.contains(group))
     }
 
+    /// Returns whether a group is a queue of this topic, or may be a share group that reads it.
+    pub(crate) fn may_read(&self, topic: TopicId, group: &GroupId) -> bool {
+        let is_share_group = |own: &OwnConfig| queue_topics(&own.given).next().is_none();
+        self.is_queue(topic, group) || self.by_group.get(group).is_some_and(is_share_group)
+    }
+
+    /// Returns the names of the dead-letter topics. For share groups, it returns only the names
+    /// that do not depend on the topic.
+    pub(crate) fn dead_letter_topics<'a>(
+        &self,
+        name_of: impl Fn(TopicId) -> Option<&'a TopicName>,
+    ) -> BTreeSet<TopicName> {
+        let any_topic = TopicName::new("_").ok();
+        let mut names = BTreeSet::new();
+        for (group, own) in &self.by_group {
+            let mut topics = queue_topics(&own.given).filter_map(&name_of).peekable();
+            let any_topic = any_topic.as_ref().filter(|_| topics.peek().is_none());
+            let target = |topic: &TopicName| own.config.dead_letter_topic(topic, group).ok()?;
+            names.extend(topics.filter_map(target));
+            names.extend(any_topic.and_then(target));
+        }
+        names
+    }
+
     /// Returns the effective settings of a group.
     pub(crate) fn config(&self, group: &GroupId) -> Arc<GroupConfig> {
         let own = self.by_group.get(group);

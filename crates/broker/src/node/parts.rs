@@ -9,11 +9,11 @@ use prometheus_client::registry::Registry;
 use quipu_coordinator::group::{Limits, MemberMemory};
 use quipu_model::NodeId;
 use quipu_proto::peer::v1::{
-    controller_server::ControllerServer, health_server::HealthServer, queues_server::QueuesServer,
-    transactions_server::TransactionsServer,
+    controller_server::ControllerServer, health_server::HealthServer, lag_server::LagServer,
+    queues_server::QueuesServer, transactions_server::TransactionsServer,
 };
 use quipu_replication::Replicator;
-use quipu_storage::Store;
+use quipu_storage::{Store, io::Clock as _};
 use quipu_transport::{
     ClusterClock, GrpcLimits, GrpcServer, MAX_ADMIN_MESSAGE_BYTES, MAX_MESSAGE_BYTES,
     SecuritySettings, TransportSecurity,
@@ -37,7 +37,9 @@ use crate::{
     partitions::PartitionTable,
     queues::Queues,
     routing::{LeaderTable, NodeAddresses, PeerConnections},
+    sampler::LagService,
     startup::BootstrapConfig,
+    statistics::Statistics,
     transactions::Transactions,
 };
 
@@ -78,7 +80,6 @@ impl Parts<'_> {
             Arc::clone(&table),
             Arc::clone(&leaders),
             Arc::clone(&metadata),
-            registry,
         );
         let produce_memory =
             MemoryBudget::with_reserve(config.memory_bytes / 2 - member_memory_bytes(config));
@@ -114,6 +115,11 @@ impl Parts<'_> {
             ready: watch::Sender::new(false),
             replicator,
             metrics,
+            statistics: Statistics::new(
+                config.data_dir.clone(),
+                config.events.clone(),
+                clock.now(),
+            ),
             client_shares: ClientShares::new(&produce_memory, &fetch_memory),
             produce_memory,
             fetch_memory,
@@ -196,6 +202,9 @@ pub(super) fn grpc_server(
     let health = HealthServer::new(HealthService {
         core: Arc::clone(core),
     });
+    let lag = LagServer::new(LagService {
+        core: Arc::clone(core),
+    });
     let open_connections = core.metrics.connections.clone();
     GrpcServer::new(
         listener,
@@ -209,6 +218,7 @@ pub(super) fn grpc_server(
     .add_node_service(queues.max_decoding_message_size(MAX_MESSAGE_BYTES))
     .add_node_service(transactions)
     .add_node_service(health)
+    .add_node_service(lag)
 }
 
 /// The part of the memory that is reserved for the members of groups.

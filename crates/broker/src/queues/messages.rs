@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use quipu_coordinator::{
     group::{GroupId, MemberId},
-    queue::SettleAction,
+    queue::{QueueView, SettleAction},
 };
 use quipu_model::{Offset, PartitionId, TimestampMs, TopicName, batch::Record};
 
@@ -119,6 +119,17 @@ pub struct QueueLength {
 }
 
 impl QueueLength {
+    /// Counts the messages of a group that stops at `end`, without the timestamp of the oldest.
+    pub(crate) fn of(view: &QueueView, end: Offset) -> Self {
+        Self {
+            waiting: view.waiting + end.since(view.next),
+            locked: view.locked,
+            delayed: view.delayed,
+            dead: view.dead,
+            oldest: None,
+        }
+    }
+
     pub(crate) fn add(&mut self, other: Self) {
         self.waiting += other.waiting;
         self.locked += other.locked;

@@ -9,7 +9,6 @@ mod dead_letter;
 mod inspect;
 mod leadership;
 mod messages;
-mod metrics;
 mod pages;
 mod partition;
 pub(crate) mod scheduled;
@@ -25,7 +24,6 @@ use std::{
 
 use futures::future::{BoxFuture, WeakShared};
 use parking_lot::{Mutex, RwLock};
-use prometheus_client::registry::Registry;
 use quipu_coordinator::{
     TopicsView,
     queue::{QueueCoordinator, QueueLimits},
@@ -47,9 +45,7 @@ pub(crate) use self::{
     partition::QueuePartition,
     wire::decode_pending,
 };
-use self::{
-    leadership::LeadershipFollower, metrics::QueueMetrics, pages::PageCache, upkeep::Upkeep,
-};
+use self::{leadership::LeadershipFollower, pages::PageCache, upkeep::Upkeep};
 pub use self::{
     messages::{
         Cron, PublishTime, QueueLength, QueueMember, QueueMessage, QueueName, Receipt, Settlement,
@@ -87,7 +83,6 @@ pub(crate) struct Queues {
     pub(crate) limits: QueueLimits,
     pub(crate) pages: PageCache,
     pub(crate) waits: Mutex<HashMap<PartitionKey, SharedWait>>,
-    pub(crate) metrics: QueueMetrics,
 }
 
 impl fmt::Debug for Queues {
@@ -106,7 +101,6 @@ impl Queues {
         table: Arc<PartitionTable>,
         leaders: Arc<LeaderTable>,
         metadata: Arc<Metadata>,
-        registry: &mut Registry,
     ) -> Self {
         Self {
             node: config.node_id,
@@ -126,7 +120,6 @@ impl Queues {
             pages: PageCache::new(config.memory_bytes / 8),
 
             waits: Mutex::default(),
-            metrics: QueueMetrics::new(registry),
         }
     }
 

@@ -10,11 +10,12 @@ use std::{
 use anyhow::Result;
 use clap::{Args, Subcommand};
 use quipu_client::{
-    Admin, GroupDescription, GroupListing, GroupOffset, MemberDescription, Offset, OffsetSpec,
+    Admin, Client, GroupDescription, GroupListing, GroupOffset, MemberDescription, Offset,
+    OffsetSpec, monitor::StatisticsQuery,
 };
 use serde_json::{Value, json};
 
-use crate::{confirm::ConfirmArgs, connect::ConnectArgs, table};
+use crate::{confirm::ConfirmArgs, connect::ConnectArgs, table, units::format_seconds};
 
 #[derive(Debug, Args)]
 pub(crate) struct GroupArgs {
@@ -67,22 +68,23 @@ struct Shared {
     json: bool,
 }
 
-impl Shared {
-    async fn admin(&self) -> Result<Admin> {
-        Ok(self.connect.connect().await?.admin())
-    }
-}
-
 pub(crate) async fn run(args: GroupArgs) -> Result<()> {
     match args.command {
         GroupCommand::List { shared } => {
-            let groups = shared.admin().await?.list_groups().await?;
+            let groups = shared
+                .connect
+                .connect()
+                .await?
+                .admin()
+                .list_groups()
+                .await?;
             list(&groups, shared.json)
         }
         GroupCommand::Describe { name, shared } => {
-            let admin = shared.admin().await?;
-            let group = admin.describe_group(&name).await?;
-            let progress = progress(&admin, &name, &group).await?;
+            let client = shared.connect.connect().await?;
+            let group = client.admin().describe_group(&name).await?;
+            let mut progress = progress(&client.admin(), &name, &group).await?;
+            add_ages(&client, name, &mut progress).await;
             describe(&group, &progress, shared.json)
         }
         GroupCommand::ResetOffsets(args) => reset::run(args).await,
@@ -146,6 +148,8 @@ struct Progress {
     /// The end of the partition. `None` if it has no leader.
     end: Option<Offset>,
     member: Option<String>,
+    /// The age of the first unread record. `None` if the broker has not measured it.
+    lag_seconds: Option<f64>,
 }
 
 impl Progress {
@@ -182,9 +186,36 @@ async fn progress(admin: &Admin, name: &str, group: &GroupDescription) -> Result
             partition,
             stored,
             member,
+            lag_seconds: None,
         });
     }
     Ok(all)
+}
+
+async fn add_ages(client: &Client, group: String, progress: &mut [Progress]) {
+    let query = StatisticsQuery {
+        group,
+        ..StatisticsQuery::default()
+    };
+    // Brokers of older versions have no statistics.
+    let statistics = client.monitor().statistics(&query).await;
+    let mut ages = BTreeMap::new();
+    for group in statistics.iter().flat_map(|it| &it.groups) {
+        for it in &group.partitions {
+            ages.insert(
+                (&*group.topic, it.partition, it.committed_offset),
+                it.lag_seconds,
+            );
+        }
+    }
+    for it in progress {
+        // The measurement can be older than the commit.
+        let key = it
+            .stored
+            .as_ref()
+            .map(|stored| (&*it.topic, it.partition, stored.offset.get()));
+        it.lag_seconds = key.and_then(|key| ages.get(&key).copied());
+    }
 }
 
 fn describe(group: &GroupDescription, progress: &[Progress], json: bool) -> Result<()> {
@@ -218,6 +249,7 @@ fn describe(group: &GroupDescription, progress: &[Progress], json: bool) -> Resu
         "OFFSET",
         "END",
         "LAG",
+        "AGE",
         "MEMBER",
         "METADATA",
     ];
@@ -238,7 +270,7 @@ fn describe(group: &GroupDescription, progress: &[Progress], json: bool) -> Resu
     Ok(())
 }
 
-fn progress_row(progress: &Progress) -> [String; 7] {
+fn progress_row(progress: &Progress) -> [String; 8] {
     let number = |number: Option<u64>| number.map_or("-".to_owned(), |number| number.to_string());
     let stored = progress.stored.as_ref();
     [
@@ -247,6 +279,7 @@ fn progress_row(progress: &Progress) -> [String; 7] {
         number(stored.map(|stored| stored.offset.get())),
         number(progress.end.map(Offset::get)),
         number(progress.lag()),
+        progress.lag_seconds.map_or("-".to_owned(), format_seconds),
         progress.member.clone().unwrap_or_else(|| "-".to_owned()),
         // The metadata can contain any text, including control characters.
         stored.map_or(String::new(), |stored| {
@@ -263,6 +296,7 @@ fn progress_json(progress: &Progress) -> Value {
         "offset": stored.map(|stored| stored.offset.get()),
         "end": progress.end.map(Offset::get),
         "lag": progress.lag(),
+        "lag_seconds": progress.lag_seconds,
         "member": progress.member,
         "metadata": stored.map(|stored| stored.metadata.as_str()),
         "committed_at": stored.map(|stored| stored.committed_at.get()),

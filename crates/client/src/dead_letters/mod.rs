@@ -2,20 +2,19 @@
 
 mod failure_metadata;
 mod redrive;
-mod redriven_offsets;
 mod topic_name;
 
 use std::{collections::HashMap, ops::Range};
 
 use bytes::Bytes;
 use quipu_model::{
-    Offset, TimestampMs,
+    Offset, RedrivenOffsets, TimestampMs,
     batch::{Record as StoredRecord, RecordHeader},
     headers,
 };
 
+use self::redrive::PartitionRedrive;
 pub use self::{failure_metadata::FailureMetadata, topic_name::dead_letter_topic};
-use self::{redrive::PartitionRedrive, redriven_offsets::RedrivenOffsets};
 use crate::{
     Assignment, Client, ConsumerConfig, EndOffset, ErrorReason, OffsetSpec, ProducerConfig,
     QueueName, Result, StartOffset, error::Error,
@@ -176,7 +175,7 @@ impl DeadLetterQueue {
     }
 
     fn group(&self) -> String {
-        format!("{}.redrive", self.topic)
+        format!("{}{}", self.topic, RedrivenOffsets::GROUP_SUFFIX)
     }
 
     async fn fetch_redriven_offsets(&self) -> Result<HashMap<u32, RedrivenOffsets>> {

@@ -46,6 +46,7 @@ pub(super) fn methods() -> Vec<Method> {
         queue_methods(),
         transactions_methods(),
         access_methods(),
+        monitor_methods(),
     ]
     .into_iter()
     .flatten()
@@ -253,6 +254,14 @@ fn access_methods() -> Vec<Method> {
         method("Access/ListAcls", &[cluster(Describe)], ()),
         method("Access/CheckAccess", &[cluster(Describe)], ()),
         method("Access/ListHistory", &[cluster(Describe)], ()),
+    ]
+}
+
+fn monitor_methods() -> Vec<Method> {
+    vec![
+        method("Monitor/ReadStatistics", &[], ()),
+        method("Monitor/ReadHistory", &[], ()),
+        method("Monitor/ReadEvents", &[], ()),
     ]
 }
 

@@ -1,16 +1,21 @@
 //! Lists, settings and dead letters reveal nothing that a client may not see.
 
 use prost::Message;
+use quipu_broker::NodeEvent;
 use quipu_client::{
     ErrorReason, GroupOffset, Offset, Queue, QueueConfig, Record, TransactionalProducerConfig,
+    monitor::{HistoryQuery, Monitor, Series, StatisticsQuery},
 };
 use quipu_model::acl::{Operation::*, ResourceType::Topic};
 
 use super::{
     calls::{Caller, reason},
-    fixture::{GROUP, SecureNode, TOPIC, TRANSACTIONAL_ID, group, queue, topic, transactional_id},
+    fixture::{
+        GROUP, SecureNode, TOPIC, TRANSACTIONAL_ID, cluster, from_now, group, queue, topic,
+        transactional_id,
+    },
 };
-use crate::support::fetch;
+use crate::{queues::client::eventually, support::fetch};
 
 fn dead_letters_to(name: &str) -> QueueConfig {
     QueueConfig::default().setting("errors.deadletterqueue.topic.name", name)
@@ -44,6 +49,70 @@ async fn lists_omit_foreign_resources() {
         "{offsets:?}"
     );
     assert_eq!(Queue::list(&client).await.unwrap().len(), 1);
+    secure.stop().await;
+}
+
+#[tokio::test]
+async fn monitor_omits_foreign_resources() {
+    let secure = SecureNode::start().await;
+    for (topic, group) in [("payroll", GROUP), (TOPIC, "audit")] {
+        let queue = Queue::with_group(&secure.admin, topic, group);
+        queue.create(QueueConfig::default()).await.unwrap();
+    }
+    secure.send("order").await;
+    secure.node.config().events.push(NodeEvent {
+        time: from_now(0),
+        is_error: true,
+        message: "the store failed".to_owned(),
+    });
+    let (admin, query) = (secure.admin.monitor(), StatisticsQuery::default());
+    let history = |series: Series, topic: &str, group: &str| HistoryQuery {
+        series: vec![series.into()],
+        topic: topic.to_owned(),
+        group: group.to_owned(),
+        ..HistoryQuery::default()
+    };
+    let has_values = async |monitor: &Monitor, query: &HistoryQuery| {
+        let history = monitor.history(None, query).await.unwrap();
+        history.columns[0].iter().any(|value| !value.is_nan())
+    };
+    let own = history(Series::Lag, TOPIC, GROUP);
+    let foreign = [
+        history(Series::Lag, TOPIC, "audit"),
+        history(Series::Lag, "payroll", GROUP),
+        history(Series::SizeBytes, "payroll", ""),
+        history(Series::MemoryBytes, "", ""),
+    ];
+    for query in foreign.iter().chain([&own]) {
+        eventually(async || has_values(&admin, query).await).await;
+    }
+
+    let client = secure
+        .user("ada", &[topic(Describe), group(Describe)])
+        .await;
+    let monitor = client.monitor();
+    let seen = monitor.statistics(&query).await.unwrap();
+    assert!(seen.nodes.is_empty() && seen.clients.is_empty(), "{seen:?}");
+    assert!(
+        seen.topics.iter().map(|it| &it.topic).eq([TOPIC]),
+        "{seen:?}"
+    );
+    let groups = seen.groups.iter().map(|it| (&*it.topic, &*it.group));
+    assert!(groups.eq([(TOPIC, GROUP)]), "{seen:?}");
+    assert_eq!(monitor.events(None).await.unwrap(), []);
+    assert!(has_values(&monitor, &own).await);
+    for query in &foreign {
+        assert!(!has_values(&monitor, query).await, "{query:?}");
+    }
+
+    secure.allow("ada", &[cluster(Describe)]).await;
+    assert_eq!(monitor.events(None).await.unwrap().len(), 1);
+    eventually(async || {
+        secure.send("order").await;
+        let seen = monitor.statistics(&query).await.unwrap();
+        seen.nodes.len() == 1 && seen.clients.iter().any(|it| it.user == "admin")
+    })
+    .await;
     secure.stop().await;
 }
 

@@ -37,7 +37,7 @@ pub use self::{
     open::{RecoveryReport, UnrecoveredStore},
     revisions::{Revision, Revisions},
 };
-use crate::{PartitionLog, wal::StorageFailure};
+use crate::{LatencyCounts, PartitionLog, wal::StorageFailure};
 
 /// The settings of a store.
 #[derive(Clone, Debug)]
@@ -219,6 +219,11 @@ impl Store {
     /// failure.
     pub fn on_failure(&self, f: Box<dyn FnOnce(StorageFailure) + Send>) {
         self.context.wal.on_failure(f);
+    }
+
+    /// Returns the durations of all flushes of the write-ahead log.
+    pub fn sync_latencies(&self) -> LatencyCounts {
+        self.context.wal.flush_latencies()
     }
 
     /// Registers the store's metrics.

@@ -8,11 +8,13 @@ use prometheus_client::{
     registry::{Registry, Unit},
 };
 
+use crate::latency::LatencyHistogram;
+
 #[derive(Debug)]
 pub(super) struct WalMetrics {
     pub(super) group_records: Histogram,
     pub(super) group_bytes: Histogram,
-    pub(super) flush_seconds: Histogram,
+    pub(super) flush_seconds: LatencyHistogram,
     pub(super) bytes: Counter,
 }
 
@@ -21,7 +23,7 @@ impl Default for WalMetrics {
         Self {
             group_records: Histogram::new(exponential_buckets(1.0, 4.0, 8)),
             group_bytes: Histogram::new(exponential_buckets(256.0, 4.0, 9)),
-            flush_seconds: Histogram::new(exponential_buckets(0.0001, 2.0, 15)),
+            flush_seconds: LatencyHistogram::new(0.0001, 15),
             bytes: Counter::default(),
         }
     }

@@ -236,6 +236,10 @@ impl Wal {
         self.shared.metrics.register(registry);
     }
 
+    pub(crate) fn flush_latencies(&self) -> crate::LatencyCounts {
+        self.shared.metrics.flush_seconds.counts()
+    }
+
     /// Stops the log because of a failure outside it. Returns the first failure, which may be an
     /// earlier one.
     pub(crate) fn fail(

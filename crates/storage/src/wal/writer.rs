@@ -157,7 +157,7 @@ impl Writer {
             let took = self.shared.clock.monotonic().saturating_sub(started);
             metrics.group_records.observe(records.len() as f64);
             metrics.group_bytes.observe(bytes as f64);
-            metrics.flush_seconds.observe(took.as_secs_f64());
+            metrics.flush_seconds.observe(took);
             metrics.bytes.inc_by(bytes);
             self.marked = false;
         }

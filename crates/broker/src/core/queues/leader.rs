@@ -17,7 +17,7 @@ use super::{LedQueue, QueueProgress, loading_error};
 use crate::{
     core::{Core, Payload, Produce},
     error::BrokerError,
-    queues::{QueueLength, QueueName, Settlement, encode_pending},
+    queues::{QueueLength, QueueName, Settlement, encode_pending, record_bytes},
 };
 
 /// The maximum time for which a request waits for records before it checks the partition again.
@@ -53,6 +53,8 @@ impl Core {
                     available,
                 } = led.progress();
                 if let Some(messages) = led.take(&member, take.max_messages).await? {
+                    let sizes = messages.iter().map(|it| record_bytes(&it.record));
+                    led.traffic.fetched(sizes.sum());
                     reply.messages = messages.into_iter().map(Into::into).collect();
                     reply.progress = Some(peer::QueueProgress {
                         high_watermark: high_watermark.get(),
@@ -272,11 +274,8 @@ impl LedQueue<'_> {
             lengths.push((
                 group,
                 QueueLength {
-                    waiting: view.waiting + end.since(view.next),
-                    locked: view.locked,
-                    delayed: view.delayed,
-                    dead: view.dead,
                     oldest,
+                    ..QueueLength::of(&view, end)
                 },
             ));
         }

@@ -1,21 +1,20 @@
 //! Reports the state of queues to producers, retention and metrics.
 
-use std::{
-    collections::BTreeMap,
-    sync::{Arc, atomic::Ordering},
-    time::Duration,
-};
+use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
 use futures::future::join_all;
+use quipu_coordinator::group::GroupId;
 use quipu_model::{Offset, PartitionKey, TopicName};
 use quipu_replication::Partition;
-use tokio::time::timeout;
+use tokio::time::{Instant, timeout, timeout_at};
 
+use super::LedQueue;
 use crate::{
-    core::Core,
+    core::{Core, retention_ratio},
     error::{BrokerError, Reason},
     metadata::queue_state_key,
     queues::{QueueLength, QueueName},
+    statistics::GroupLag,
 };
 
 /// How long retention and metrics wait for a coordinator.
@@ -64,55 +63,61 @@ impl Core {
         }
     }
 
-    pub(crate) async fn update_queue_metrics(self: &Arc<Self>) {
-        let measuring = self
-            .queues
-            .keys()
-            .into_iter()
-            .map(|key| timeout(TIMEOUT, self.measure_queues(key)));
-        let mut lengths = BTreeMap::<_, QueueLength>::new();
-        for (queue, length) in join_all(measuring)
-            .await
-            .into_iter()
-            .flatten()
-            .flatten()
-            .flatten()
-        {
-            lengths.entry(queue).or_default().add(length);
+    /// Returns the figures of each queue in each partition that this node leads. The outcomes are
+    /// those since the previous call.
+    pub(crate) async fn measure_queues(self: &Arc<Self>) -> Vec<(QueueName, GroupLag)> {
+        let deadline = Instant::now() + TIMEOUT;
+        let measuring = self.queues.keys().into_iter().map(|key| async move {
+            let topic = self.topic_name(key.topic)?;
+            let led = timeout_at(deadline, self.led_queue(topic.as_str(), key.partition));
+            led.await.ok()?.ok()?.measure(deadline).await
+        });
+        let measured = join_all(measuring).await;
+        measured.into_iter().flatten().flatten().collect()
+    }
+}
+
+impl LedQueue<'_> {
+    async fn measure(&self, deadline: Instant) -> Option<Vec<(QueueName, GroupLag)>> {
+        // An idle queue needs only this one event.
+        let reading = self.queue.prepare(|queues, _, _| {
+            let views = queues.groups().map(|(id, view)| (id.clone(), view));
+            (views.collect::<BTreeMap<_, _>>(), queues.take_outcomes())
+        });
+        let (views, outcomes) = timeout_at(deadline, reading).await.ok()?.ok()?;
+        let (image, end) = (self.core.metadata.image(), self.high_watermark());
+        let is_idle = views.values().all(|view| view.lag(end) == 0)
+            && (image.group_configs.queues_of(self.topic.id)).all(|it| views.contains_key(it));
+        let mut lengths: BTreeMap<_, _> = views
+            .iter()
+            .map(|(group, view)| (group.clone(), QueueLength::of(view, end)))
+            .collect();
+        if !is_idle && let Ok(Ok(exact)) = timeout_at(deadline, self.lengths(None)).await {
+            lengths.extend(exact);
         }
-        self.queues.metrics.set(
-            lengths,
-            self.queues.limits.used_bytes.load(Ordering::Relaxed),
-            self.now(),
-        );
+        let mut outcomes: BTreeMap<_, _> = outcomes.into_iter().collect();
+        let lags = lengths.into_iter().map(|(group, length)| {
+            let oldest = views.get(&group).map_or(Offset::ZERO, |view| view.oldest);
+            let lag = GroupLag {
+                is_queue: true,
+                length,
+                retention_ratio: self.retention_ratio(&group, oldest, length),
+                outcomes: outcomes.remove(&group).unwrap_or_default(),
+                ..GroupLag::default()
+            };
+            let topic = self.topic.name.clone();
+            (QueueName { topic, group }, lag)
+        });
+        Some(lags.collect())
     }
 
-    /// Updates the counters of a partition's queues and returns their lengths. Returns `None` if
-    /// this node does not serve them.
-    async fn measure_queues(
-        self: &Arc<Self>,
-        key: PartitionKey,
-    ) -> Option<Vec<(QueueName, QueueLength)>> {
-        let topic = self.topic_name(key.topic)?;
-        let name = |group| QueueName {
-            topic: topic.clone(),
-            group,
-        };
-        let led = self.led_queue(topic.as_str(), key.partition).await.ok()?;
-        let lengths = led.lengths(None).await.ok()?;
-        for (group, outcomes) in led
-            .queue
-            .prepare(|queues, _, _| queues.take_outcomes())
-            .await
-            .ok()?
-        {
-            self.queues.metrics.count(&name(group), &outcomes);
+    fn retention_ratio(&self, group: &GroupId, oldest: Offset, length: QueueLength) -> f64 {
+        if length.waiting + length.locked == 0 {
+            return 0.0;
         }
-        Some(
-            lengths
-                .into_iter()
-                .map(|(group, length)| (name(group), length))
-                .collect(),
-        )
+        let expires = !self.core.group_config(group).retains_unfinished;
+        let timestamp = length.oldest.filter(|_| expires);
+        let age = timestamp.map(|timestamp| self.core.now().since(timestamp));
+        retention_ratio(&self.topic.config, &self.data, oldest, age)
     }
 }

@@ -110,6 +110,14 @@ impl GroupCoordinator {
         }
     }
 
+    /// Returns the committed offsets of all groups. Those of a group are sorted by partition.
+    pub fn offsets(&self) -> impl Iterator<Item = (&GroupId, PartitionKey, &CommittedOffset)> {
+        self.groups.iter().flat_map(|(name, group)| {
+            let offsets = group.offsets.iter();
+            offsets.map(move |(partition, value)| (name, partition, value))
+        })
+    }
+
     /// Deletes offsets of a group without members.
     ///
     /// # Errors

@@ -8,16 +8,19 @@ const MAX_METADATA_BYTES: usize = 4096;
 
 /// The set of redriven offsets: all offsets before `next`, and some later ones.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub(super) struct RedrivenOffsets {
+pub struct RedrivenOffsets {
     next: u64,
     /// Sorted ranges after `next`, with gaps between them.
     later_ranges: Vec<Range<u64>>,
 }
 
 impl RedrivenOffsets {
+    /// The name of a dead-letter topic and this suffix form the group that stores the offsets.
+    pub const GROUP_SUFFIX: &str = ".redrive";
+
     /// Decodes a committed offset and its metadata. Invalid ranges are ignored, so their dead
     /// letters are redriven again.
-    pub(super) fn decode(next: u64, text: &str) -> Self {
+    pub fn decode(next: u64, text: &str) -> Self {
         let mut offsets = Self {
             next,
             later_ranges: Vec::new(),
@@ -40,12 +43,12 @@ impl RedrivenOffsets {
     }
 
     /// The first offset that was not redriven.
-    pub(super) fn next(&self) -> u64 {
+    pub fn next(&self) -> u64 {
         self.next
     }
 
     /// Encodes the ranges after `next`, or returns `None` if the result is too large to be stored.
-    pub(super) fn encode(&self) -> Option<String> {
+    pub fn encode(&self) -> Option<String> {
         let ranges = self
             .later_ranges
             .iter()
@@ -58,7 +61,7 @@ impl RedrivenOffsets {
     }
 
     /// Encodes as many ranges as can be stored. The dead letters of the others are redriven again.
-    pub(super) fn encode_fitting(&self) -> String {
+    pub fn encode_fitting(&self) -> String {
         let mut fitting = self.clone();
         loop {
             match fitting.encode() {
@@ -68,7 +71,8 @@ impl RedrivenOffsets {
         }
     }
 
-    pub(super) fn contains(&self, offset: u64) -> bool {
+    /// Returns whether the dead letter at this offset was redriven.
+    pub fn contains(&self, offset: u64) -> bool {
         offset < self.next
             || self
                 .later_ranges
@@ -77,12 +81,13 @@ impl RedrivenOffsets {
     }
 
     /// Adds all offsets before `earliest`, the first one that the partition retains.
-    pub(super) fn advance_to(&mut self, earliest: u64) {
+    pub fn advance_to(&mut self, earliest: u64) {
         self.next = self.next.max(earliest);
         self.merge_ranges();
     }
 
-    pub(super) fn insert(&mut self, new: Range<u64>) {
+    /// Adds a range of offsets.
+    pub fn insert(&mut self, new: Range<u64>) {
         let ranges = &mut self.later_ranges;
         let first = ranges.partition_point(|range| range.end < new.start);
         let end = ranges.partition_point(|range| range.start <= new.end);

@@ -1,0 +1,52 @@
+//! Requests for the statistics, the history and the events of this node.
+
+use std::time::Duration;
+
+use super::session::{Resource, Session};
+use crate::{
+    events::NodeEvent,
+    sampler::current_sample,
+    statistics::{HistoryColumns, HistoryQuery, NodeStatistics, Selection},
+};
+
+/// The age up to which requests share a measurement of the lag.
+const MAX_LAG_AGE: Duration = Duration::from_secs(1);
+/// How long a request waits for a new measurement. Clients wait two seconds for a node.
+const LAG_TIMEOUT: Duration = Duration::from_secs(1);
+
+impl Session {
+    /// Returns the current figures of the topics and groups that the client may describe. The usage
+    /// and the clients need Describe on the cluster. This takes at most about a second.
+    pub async fn statistics(&self, selection: Selection<'_>) -> NodeStatistics {
+        let core = self.unrestricted();
+        let sample = current_sample(core, MAX_LAG_AGE, LAG_TIMEOUT).await;
+        let mut report = core.statistics.report(&sample, selection);
+        if !self.may_describe(Resource::Cluster) {
+            (report.usage, report.clients) = (None, Vec::new());
+        }
+        let is_visible = |topic: &str| self.may_describe(Resource::Topic(topic));
+        report.topics.retain(|it| is_visible(it.topic.as_str()));
+        report.groups.retain(|it| {
+            is_visible(it.topic.as_str()) && self.may_describe(Resource::Group(&it.group))
+        });
+        report
+    }
+
+    /// Returns the history of this node. Series that the client may not describe have no values.
+    pub fn statistics_history(&self, query: HistoryQuery<'_>) -> HistoryColumns {
+        let history = self.unrestricted().statistics.history.lock();
+        history.read(query, |topic, group| {
+            self.may_describe(topic.map_or(Resource::Cluster, |it| Resource::Topic(it.as_str())))
+                && group.is_none_or(|group| self.may_describe(Resource::Group(group)))
+        })
+    }
+
+    /// Returns the recent warnings and errors of this node, the newest first. The list is empty if
+    /// the client may not describe the cluster.
+    pub fn events(&self) -> Vec<NodeEvent> {
+        match self.may_describe(Resource::Cluster) {
+            true => self.unrestricted().statistics.events.read(),
+            false => Vec::new(),
+        }
+    }
+}

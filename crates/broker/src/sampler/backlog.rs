@@ -1,0 +1,118 @@
+//! Finds the first unread record of a group, on the leader of the partition.
+
+use std::{collections::HashMap, time::Duration};
+
+use quipu_model::{Isolation, Offset, PartitionId, TimestampMs, TopicId, batch::BatchHeader};
+use quipu_proto::peer::v1::{
+    Backlog, GroupPosition, MeasureBacklogsRequest, MeasureBacklogsResponse,
+};
+use quipu_replication::Partition;
+use tokio::time::{Instant, timeout_at};
+
+use crate::{
+    core::{Core, retention_ratio},
+    isolation::{HiddenBatches, LogEnds, batch_places, read_stored},
+};
+
+/// The time after which a request reads no more timestamps. The next request continues, because it
+/// contains the timestamps that are known by then.
+const READ_TIMEOUT: Duration = Duration::from_millis(500);
+/// The size of a read. Only the headers of its batches are used.
+const READ_BYTES: usize = 4 << 10;
+
+pub(super) async fn measure_here(
+    core: &Core,
+    request: MeasureBacklogsRequest,
+) -> MeasureBacklogsResponse {
+    let (topics, now) = (core.table.snapshot(), core.now());
+    let deadline = Instant::now() + READ_TIMEOUT;
+    let mut backlogs = HashMap::with_capacity(request.positions.len());
+    for (index, position) in (0..).zip(&request.positions) {
+        tokio::task::coop::consume_budget().await;
+        let id = <[u8; 16]>::try_from(&position.topic_id[..]).map(TopicId::from_bytes);
+        let Some(entry) = id.ok().and_then(|id| topics.get(id)) else {
+            continue;
+        };
+        let running = entry.find(PartitionId::new(position.partition));
+        let Some(running) = running.ok().filter(|it| it.is_serving_leader()) else {
+            continue;
+        };
+        let mut backlog = measure(&running.partition, position, deadline).await;
+        backlog.retention_ratio = retention_ratio(
+            &entry.topic.config,
+            &running.partition,
+            Offset::new(backlog.offset),
+            backlog
+                .timestamp_ms
+                .map(|it| now.since(TimestampMs::new(it))),
+        );
+        backlog.provisional |= entry.topic.config.cleanup.compact;
+        backlogs.insert(index, backlog);
+    }
+    MeasureBacklogsResponse { backlogs }
+}
+
+async fn measure(partition: &Partition, position: &GroupPosition, deadline: Instant) -> Backlog {
+    let (log_start, ends) = (partition.start_offset(), LogEnds::of(partition));
+    let offset = Offset::new(position.offset);
+    let mut unread = offset.max(log_start).min(ends.high_watermark);
+    let mut timestamp_ms = position.timestamp_ms.filter(|_| unread == offset);
+    if timestamp_ms.is_none()
+        && let Some(header) = next_batch(partition, &mut unread, ends, deadline).await
+    {
+        timestamp_ms = known(match header.timestamp_is_log_append() {
+            true => header.max_timestamp,
+            false => header.base_timestamp.min(header.max_timestamp),
+        });
+    }
+    let mut previous_timestamp_ms = None;
+    if position.has_advanced && offset > log_start {
+        let mut previous = Offset::new(position.offset - 1);
+        let header = next_batch(partition, &mut previous, ends, deadline).await;
+        let header = header.filter(|_| previous < offset);
+        previous_timestamp_ms = header.and_then(|header| known(header.max_timestamp));
+    }
+    Backlog {
+        log_start_offset: log_start.get(),
+        high_watermark: ends.high_watermark.get(),
+        offset: unread.get(),
+        timestamp_ms,
+        previous_timestamp_ms,
+        retention_ratio: 0.0,
+        provisional: unread >= ends.last_stable_offset,
+    }
+}
+
+fn known(timestamp: TimestampMs) -> Option<i64> {
+    (timestamp != TimestampMs::NONE).then(|| timestamp.get())
+}
+
+/// Advances `from` to the next record, and returns the header of its batch. Markers and aborted
+/// records do not count, because a consumer may never commit them. Returns `None` at the end of the
+/// partition, at the deadline, and if the log cannot be read.
+async fn next_batch(
+    partition: &Partition,
+    from: &mut Offset,
+    ends: LogEnds,
+    deadline: Instant,
+) -> Option<BatchHeader> {
+    while *from < ends.high_watermark && Instant::now() < deadline {
+        let isolation = match *from < ends.last_stable_offset {
+            true => Isolation::ReadCommitted,
+            false => Isolation::ReadUncommitted,
+        };
+        let reading = read_stored(partition, *from, READ_BYTES, isolation, ends);
+        let (read, aborted) = timeout_at(deadline, reading).await.ok()?.ok()?;
+        let hidden = HiddenBatches::new(aborted);
+        let mut headers = batch_places(&read.bytes).map(|(header, _)| header);
+        if let Some(header) = headers.find(|it| it.record_count > 0 && !hidden.contains(it)) {
+            *from = header.base_offset.max(*from);
+            return Some(header);
+        }
+        if read.next_offset <= *from {
+            break;
+        }
+        *from = read.next_offset;
+    }
+    None
+}

@@ -1,0 +1,164 @@
+//! Measures the lag of groups, and samples the figures of the node for its statistics.
+//!
+//! One task measures: every ten seconds, and whenever a request needs newer figures. It reads only
+//! local state and asks other nodes for theirs, so it wakes no quiesced partition.
+
+mod backlog;
+mod consumers;
+mod dead_letters;
+mod peers;
+mod redrives;
+mod service;
+
+use std::{
+    sync::{Arc, atomic::Ordering},
+    time::Duration,
+};
+
+use futures::future::BoxFuture;
+use quipu_model::TimestampMs;
+use tokio::time::{Instant, sleep_until, timeout};
+
+use self::dead_letters::DeadLetterCounts;
+pub(crate) use self::service::LagService;
+use crate::{
+    core::Core,
+    partitions::TopicPartitions,
+    queues::scheduled,
+    statistics::{
+        GroupLag, Lags, MachineUsage, NodeStatistics, PartitionSample, SAMPLE_INTERVAL_MS, Sample,
+        Selection, TopicSample,
+    },
+    traffic::Transferred,
+};
+
+/// How long a scrape waits for a measurement. Prometheus waits ten seconds by default.
+const SCRAPE_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// Measures and samples until the node stops.
+pub(crate) fn run(core: Arc<Core>) -> BoxFuture<'static, Option<()>> {
+    // Without the box, each crate that starts a broker would compile the sampler.
+    Box::pin(
+        core.stop
+            .clone()
+            .run_until_cancelled_owned(sample_periodically(core)),
+    )
+}
+
+async fn sample_periodically(core: Arc<Core>) {
+    let statistics = &core.statistics;
+    let mut dead_letters = DeadLetterCounts::default();
+    let mut earlier = Arc::new(take_sample(&core));
+    loop {
+        statistics.push(Arc::clone(&earlier));
+        let (time, due) = next_sample(core.now());
+        loop {
+            tokio::select! {
+                () = sleep_until(due) => {}
+                () = statistics.lags_wanted.notified() => {}
+            }
+            let lags = measure(&core, &mut dead_letters).await;
+            statistics.lags.send_replace(Arc::new(lags));
+            if Instant::now() >= due {
+                break;
+            }
+        }
+        statistics.clients.remove_idle(&earlier.clients);
+        let sample = take_sample(&core);
+        let report = NodeStatistics::new(&sample, &earlier, Selection::default());
+        statistics.history.lock().record(time, &report);
+        earlier = Arc::new(sample);
+    }
+}
+
+/// Returns the next multiple of the interval that is at least a second away, on both clocks. All
+/// nodes therefore sample at the same times.
+fn next_sample(now: TimestampMs) -> (TimestampMs, Instant) {
+    let interval = SAMPLE_INTERVAL_MS.cast_signed();
+    let time = TimestampMs::new(((now.get() + 1000) / interval + 1) * interval);
+    (time, Instant::now() + time.since(now))
+}
+
+async fn measure(core: &Arc<Core>, dead_letters: &mut DeadLetterCounts) -> Lags {
+    let started = Some(Instant::now());
+    let previous = Arc::clone(&core.statistics.lags.borrow());
+    let (mut lags, queues, dead_letters) = tokio::join!(
+        consumers::measure(core, &previous),
+        core.measure_queues(),
+        dead_letters.update(core),
+    );
+    for (name, lag) in queues {
+        lags.groups.entry(name).or_default().add(&lag);
+    }
+    for (name, dead_letters) in dead_letters {
+        lags.groups.entry(name).or_default().add(&GroupLag {
+            is_queue: true,
+            dead_letters,
+            ..GroupLag::default()
+        });
+    }
+    for (name, lag) in &mut lags.groups {
+        if let Some(before) = previous.groups.get(name) {
+            lag.count(before.outcomes);
+        }
+    }
+    Lags { started, ..lags }
+}
+
+/// Returns the current figures, with a measurement of the lag that began at most `max_age` ago. If
+/// a new measurement takes longer than `max_wait`, the sample contains the previous one.
+pub(crate) async fn current_sample(core: &Core, max_age: Duration, max_wait: Duration) -> Sample {
+    let (mut lags, now) = (core.statistics.lags.subscribe(), Instant::now());
+    let is_fresh = |lags: &Arc<Lags>| lags.started.is_some_and(|at| at + max_age >= now);
+    if !is_fresh(&lags.borrow()) {
+        core.statistics.lags_wanted.notify_one();
+        let measured = async { drop(lags.wait_for(is_fresh).await) };
+        let _ = timeout(max_wait, core.stop.run_until_cancelled(measured)).await;
+    }
+    take_sample(core)
+}
+
+/// Returns the figures for a scrape of the metrics, with a new measurement of the lag.
+pub(crate) async fn scrape(core: &Core) -> Sample {
+    let queue_bytes = core.queues.limits.used_bytes.load(Ordering::Relaxed);
+    core.metrics.queue_memory.set(queue_bytes as i64);
+    current_sample(core, Duration::ZERO, SCRAPE_TIMEOUT).await
+}
+
+fn take_sample(core: &Core) -> Sample {
+    let (statistics, topics) = (&core.statistics, core.table.snapshot());
+    let topics = topics.values().filter_map(|entry| {
+        let name = &entry.topic.name;
+        if name.is_internal() || scheduled::target_of(name).is_some() {
+            return None;
+        }
+        Some((name.clone(), sample_topic(entry)?))
+    });
+    Sample {
+        at: Instant::now(),
+        now: core.now(),
+        started_at: statistics.started_at,
+        machine: MachineUsage::read(&statistics.data_dir),
+        transferred: core.metrics.transferred(),
+        produce_latencies: core.metrics.produce_latencies(),
+        sync_latencies: core.store.sync_latencies(),
+        topics: topics.collect(),
+        clients: statistics.clients.read(),
+        lags: Arc::clone(&statistics.lags.borrow()),
+    }
+}
+
+fn sample_topic(entry: &TopicPartitions) -> Option<TopicSample> {
+    let led = entry.led().map(|partition| PartitionSample {
+        partition: partition.key().partition,
+        log_start: partition.start_offset(),
+        high_watermark: *partition.high_watermark().borrow(),
+        size_bytes: partition.size_bytes(),
+    });
+    let (partitions, transferred): (Vec<_>, _) = (led.collect(), entry.traffic.read());
+    // The counters of a former leader must stay, or their sum over all nodes would decrease.
+    (!partitions.is_empty() || transferred != Transferred::default()).then_some(TopicSample {
+        transferred,
+        partitions,
+    })
+}

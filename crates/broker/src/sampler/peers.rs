@@ -1,0 +1,31 @@
+//! Calls the service `quipu.peer.v1.Lag` of other nodes.
+
+use std::time::Duration;
+
+use quipu_model::NodeId;
+use quipu_proto::peer::v1::lag_client::LagClient;
+use tokio::time::{Instant, timeout_at};
+use tonic::{Response, Status, transport::Channel};
+
+use crate::core::Core;
+
+/// The time limit of a call. Clients wait for measurements, so a silent node must not delay them.
+const CALL_TIMEOUT: Duration = Duration::from_millis(800);
+
+/// Returns an empty response if the node is unreachable, is slow, or has an older version without
+/// the service. The figures that depend on the node are then missing.
+pub(super) async fn ask<T: Default, F: Future<Output = Result<Response<T>, Status>>>(
+    core: &Core,
+    node: NodeId,
+    call: impl FnOnce(LagClient<Channel>) -> F,
+) -> T {
+    let address = core.node_addresses.address_of(node);
+    let Some(address) = address.filter(|_| core.node_addresses.is_reachable(node)) else {
+        return T::default();
+    };
+    let (connector, deadline) = (core.connector(), Instant::now() + CALL_TIMEOUT);
+    let call = |channel| call(LagClient::new(channel));
+    let calling = core.peers.call(&connector, &address, call, deadline);
+    let response = timeout_at(deadline, calling).await;
+    response.ok().and_then(Result::ok).unwrap_or_default()
+}

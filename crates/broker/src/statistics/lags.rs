@@ -1,0 +1,75 @@
+//! One measurement of the consumer groups and queues of a node.
+
+use std::collections::BTreeMap;
+
+use prometheus_client::metrics::histogram::Histogram;
+use quipu_coordinator::{group::GroupId, queue::Outcomes};
+use quipu_model::{Offset, PartitionId, TimestampMs};
+use tokio::time::Instant;
+
+use crate::queues::{QueueLength, QueueName};
+
+/// The groups of a node at one moment.
+#[derive(Debug, Default)]
+pub(crate) struct Lags {
+    /// The start of the measurement. `None` before the first one.
+    pub(crate) started: Option<Instant>,
+    /// One entry for each topic of a consumer group, and for each queue.
+    pub(crate) groups: BTreeMap<QueueName, GroupLag>,
+    /// The seconds from the timestamp of a record to its commit, for each consumer group.
+    pub(crate) end_to_end: BTreeMap<GroupId, Histogram>,
+}
+
+/// The progress of a group in one topic.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct GroupLag {
+    pub(crate) is_queue: bool,
+    /// A consumer group has only waiting records.
+    pub(crate) length: QueueLength,
+    pub(crate) retention_ratio: f64,
+    /// The dead letters that were not redriven.
+    pub(crate) dead_letters: u64,
+    /// The totals since the node first measured the group.
+    pub(crate) outcomes: Outcomes,
+    /// Sorted by partition. Empty for a queue.
+    pub(crate) partitions: Vec<PartitionProgress>,
+}
+
+/// The progress of a consumer group in one partition.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct PartitionProgress {
+    pub(crate) partition: PartitionId,
+    pub(crate) committed: Offset,
+    /// The first unread record. It is after `committed` if markers or deleted records come first.
+    pub(crate) unread: Offset,
+    /// The timestamp of that record, if it is known.
+    pub(crate) oldest: Option<TimestampMs>,
+    /// Whether that record may still be aborted or compacted.
+    pub(crate) is_provisional: bool,
+    pub(crate) high_watermark: Offset,
+}
+
+impl GroupLag {
+    /// Adds the figures of other partitions or groups, without their lists of partitions.
+    pub(crate) fn add(&mut self, other: &Self) {
+        self.is_queue |= other.is_queue;
+        self.length.add(other.length);
+        self.retention_ratio = self.retention_ratio.max(other.retention_ratio);
+        self.dead_letters += other.dead_letters;
+        self.count(other.outcomes);
+    }
+
+    pub(crate) fn count(&mut self, outcomes: Outcomes) {
+        let sum = &mut self.outcomes;
+        sum.accepted += outcomes.accepted;
+        sum.failed += outcomes.failed;
+        sum.dead_letters += outcomes.dead_letters;
+        sum.dropped += outcomes.dropped;
+        sum.lost += outcomes.lost;
+    }
+}
+
+/// Returns the age of a record in seconds, or 0 if there is none.
+pub(super) fn age_seconds(timestamp: Option<TimestampMs>, now: TimestampMs) -> f64 {
+    timestamp.map_or(0.0, |timestamp| now.since(timestamp).as_secs_f64())
+}

@@ -1,0 +1,146 @@
+//! The statistics, the history and the events of a cluster.
+//!
+//! Each node knows only its own figures. A [`Monitor`] asks all nodes and combines their responses.
+
+mod merge;
+
+use std::{sync::Arc, time::Duration};
+
+use futures::future::join_all;
+pub use quipu_proto::v1::{
+    ClientStatistics, GroupStatistics, HistoryRange, NodeEvent, NodeUsage, PartitionLag,
+    PartitionStatistics, ReadHistoryRequest as HistoryQuery,
+    ReadStatisticsRequest as StatisticsQuery, Series, Throughput, TopicStatistics,
+};
+use quipu_proto::v1::{ReadEventsRequest, monitor_client::MonitorClient};
+use tokio::time::Instant;
+
+use crate::{Result, broker_channel::BrokerChannel, cluster::Cluster};
+
+/// How long a node may take to respond. A view of the cluster must not wait for a failed node.
+const NODE_TIMEOUT: Duration = Duration::from_secs(2);
+const MAX_RESPONSE_BYTES: usize = 32 << 20;
+
+/// Reads the figures of a cluster. Get it from [`Client::monitor`](crate::Client::monitor).
+///
+/// Each call waits at most two seconds for a node. It fails only if no node responds.
+#[derive(Clone, Debug)]
+pub struct Monitor {
+    cluster: Arc<Cluster>,
+}
+
+/// The current figures of a cluster.
+#[derive(Clone, Debug, Default, PartialEq)]
+pub struct Statistics {
+    /// The usage of each node, sorted by node id. Empty without Describe on the cluster.
+    pub nodes: Vec<(u64, NodeUsage)>,
+    /// The nodes that did not respond. Their partitions and groups are missing from the figures.
+    pub missing_nodes: Vec<u64>,
+    /// Sorted by name.
+    pub topics: Vec<TopicStatistics>,
+    /// Sorted by group and topic.
+    pub groups: Vec<GroupStatistics>,
+    /// Sorted by client id and user.
+    pub clients: Vec<ClientStatistics>,
+}
+
+/// The values of some series over time.
+#[derive(Clone, Debug, Default, PartialEq)]
+pub struct History {
+    /// The time of the first value, in milliseconds since the Unix epoch.
+    pub start_ms: i64,
+    /// The time between two values, in milliseconds.
+    pub interval_ms: u32,
+    /// One column for each requested series. NaN stands for a time without a value.
+    pub columns: Vec<Vec<f32>>,
+    /// Whether a node did not respond, or has no room to record these series.
+    pub incomplete: bool,
+}
+
+/// The responses of the nodes, and the ids of the nodes without one.
+struct Responses<T> {
+    received: Vec<T>,
+    missing: Vec<u64>,
+}
+
+impl Monitor {
+    pub(crate) fn new(cluster: Arc<Cluster>) -> Self {
+        Self { cluster }
+    }
+
+    /// Returns the current figures of the nodes, topics, groups and clients.
+    ///
+    /// # Errors
+    /// Returns an error if no node responds.
+    pub async fn statistics(&self, query: &StatisticsQuery) -> Result<Statistics> {
+        let read = |mut client: MonitorClient<_>| async move {
+            client.read_statistics(query.clone()).await
+        };
+        let Responses { received, missing } = self.ask(None, read).await?;
+        Ok(merge::statistics(received, missing))
+    }
+
+    /// Returns the history of one node, or of the whole cluster if `node` is `None`.
+    ///
+    /// A cluster's latency and lag in seconds are the maximum over its nodes, and its free disk
+    /// space is the minimum. All other series are sums. A series that the client may not describe
+    /// has no values.
+    ///
+    /// # Errors
+    /// Returns an error if no node responds, or if the query is invalid.
+    pub async fn history(&self, node: Option<u64>, query: &HistoryQuery) -> Result<History> {
+        let read =
+            |mut client: MonitorClient<_>| async move { client.read_history(query.clone()).await };
+        let Responses { received, missing } = self.ask(node, read).await?;
+        let mut history = merge::history(query.series(), &received);
+        history.incomplete |= !missing.is_empty();
+        Ok(history)
+    }
+
+    /// Returns the recent warnings and errors of one node or of all nodes, the newest first.
+    ///
+    /// # Errors
+    /// Returns an error if no node responds.
+    pub async fn events(&self, node: Option<u64>) -> Result<Vec<NodeEvent>> {
+        let read = |mut client: MonitorClient<_>| async move {
+            client.read_events(ReadEventsRequest {}).await
+        };
+        let responses = self.ask(node, read).await?.received.into_iter();
+        let mut events: Vec<_> = responses.flat_map(|response| response.events).collect();
+        events.sort_by_key(|event| std::cmp::Reverse(event.time_ms));
+        Ok(events)
+    }
+
+    async fn ask<T, F>(
+        &self,
+        only: Option<u64>,
+        call: impl Fn(MonitorClient<BrokerChannel>) -> F,
+    ) -> Result<Responses<T>>
+    where
+        F: Future<Output = Result<tonic::Response<T>, tonic::Status>>,
+    {
+        let mut nodes = self.cluster.describe(NODE_TIMEOUT).await?.nodes;
+        nodes.retain(|node| only.is_none_or(|id| id == node.id));
+        let deadline = Instant::now() + NODE_TIMEOUT;
+        let call = |channel| {
+            call(MonitorClient::new(channel).max_decoding_message_size(MAX_RESPONSE_BYTES))
+        };
+        let calls = nodes
+            .iter()
+            .map(|node| self.cluster.call_at(&node.address, deadline, call));
+        let (mut received, mut missing, mut failure) = (Vec::new(), Vec::new(), None);
+        for (node, response) in nodes.iter().zip(join_all(calls).await) {
+            match response {
+                Ok(response) => received.push(response),
+                Err(error) => {
+                    missing.push(node.id);
+                    failure = Some(error);
+                }
+            }
+        }
+        match failure {
+            Some(error) if received.is_empty() => Err(error),
+            _ => Ok(Responses { received, missing }),
+        }
+    }
+}

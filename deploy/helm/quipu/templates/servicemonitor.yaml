@@ -1,0 +1,37 @@
+{{- if .Values.serviceMonitor.enabled }}
+{{- $name := include "quipu.name" . }}
+apiVersion: monitoring.coreos.com/v1
+kind: ServiceMonitor
+metadata:
+  name: {{ $name }}
+  labels: {{- include "quipu.labels" . | nindent 4 }}
+    {{- with .Values.serviceMonitor.labels }}
+    {{- toYaml . | nindent 4 }}
+    {{- end }}
+spec:
+  selector:
+    matchLabels: {{- include "quipu.selector" . | nindent 6 }}
+  endpoints:
+    # Only the headless service has this port, so each broker is scraped once.
+    - port: http
+      interval: {{ .Values.serviceMonitor.interval }}
+      # The alert rules and the dashboard expect this job name.
+      relabelings:
+        - {action: replace, targetLabel: job, replacement: quipu}
+      {{- if not .Values.security.insecure }}
+      {{- $secret := required "set serviceMonitor.credentialsSecret to a Secret with the username and password of a user that may describe the cluster" .Values.serviceMonitor.credentialsSecret }}
+      scheme: https
+      tlsConfig:
+        # Prometheus connects to IP addresses, which the certificate does not contain.
+        serverName: {{ $name }}
+        ca:
+          {{- if .Values.security.caBundle }}
+          configMap: {name: {{ $name }}-trust, key: ca.crt}
+          {{- else }}
+          secret: {name: {{ $name }}-node, key: ca.crt}
+          {{- end }}
+      basicAuth:
+        username: {name: {{ $secret | quote }}, key: username}
+        password: {name: {{ $secret | quote }}, key: password}
+      {{- end }}
+{{- end }}
