@@ -15,6 +15,7 @@ mod policy;
 mod principal_rules;
 mod rules;
 mod scram;
+mod signing_secret;
 mod token;
 
 pub use acls::{Acls, Rights};
@@ -26,4 +27,5 @@ pub use policy::{Identity, Policy, Proof, User};
 pub use principal_rules::{InvalidRule, PrincipalRules};
 pub use scram::{InvalidCredential, ScramCredential, ScramExchange, ScramHash, ScramRequest};
 pub use secrecy::{ExposeSecret, SecretString};
+pub use signing_secret::{InvalidSigningSecret, SigningSecret};
 pub use token::{InvalidKeySet, KeySet, TokenRules};

@@ -14,6 +14,7 @@ mod records;
 mod session;
 mod share_groups;
 mod streams;
+mod subscriptions;
 mod topics;
 mod transactions;
 
@@ -37,8 +38,8 @@ pub use crate::{
     coordinators::StandaloneRuntime,
     core::{
         Appended, ClusterDescription, EpochEnd, Fetch, Fetched, ListedOffset, ManagedOffsets,
-        NewQueue, NodeDescription, NodeLoad, OffsetQuery, PartitionDescription, Payload,
-        PlannedMove, Prepared, Produce, QueueAction, QueueOffsets, QueueProgress,
+        NewQueue, NewSubscription, NodeDescription, NodeLoad, OffsetQuery, PartitionDescription,
+        Payload, PlannedMove, Prepared, Produce, QueueAction, QueueOffsets, QueueProgress,
         QueueRequestError, RebalancePlan, Receive, Received, Taken,
     },
     error::GroupRequestError,

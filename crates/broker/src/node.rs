@@ -254,6 +254,7 @@ impl Broker {
         // This must come first. Otherwise, other nodes return leadership to this one if it is the
         // preferred leader.
         self.core.replicator.drain();
+        self.core.drain_subscriptions(self.shutdown_grace).await;
         step_down(&self.core, self.shutdown_grace).await;
         self.core.stop.cancel();
         let deadline = Instant::now() + self.shutdown_grace;

@@ -286,6 +286,7 @@ impl Startup {
             retention::run(Arc::clone(core), self.retention_interval),
         ));
         spawn(until_stopped(core, Arc::clone(core).forward_queues()));
+        spawn(until_stopped(core, Arc::clone(core).push_subscriptions()));
         spawn(until_stopped(core, Arc::clone(core).deliver_markers()));
         if let Some(access) = &core.access {
             spawn(until_stopped(core, Arc::clone(access).run()));

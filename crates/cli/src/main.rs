@@ -23,6 +23,7 @@ mod output;
 mod password;
 mod produce;
 mod progress;
+mod push;
 mod queue;
 mod quota;
 mod schedule;
@@ -87,6 +88,8 @@ enum Command {
     Queue(queue::QueueArgs),
     /// Publish records later or periodically
     Schedule(schedule::ScheduleArgs),
+    /// Deliver records to HTTP endpoints as signed webhooks
+    Push(push::PushArgs),
     /// List dead-letter records and send them back for processing
     Dlq(dlq::DlqArgs),
     /// Show the state of the cluster, move partitions and remove nodes
@@ -146,6 +149,7 @@ impl Command {
             Self::Txn(args) => txn::run(args).await,
             Self::Queue(args) => queue::run(args).await,
             Self::Schedule(args) => schedule::run(args).await,
+            Self::Push(args) => push::run(args).await,
             Self::Dlq(args) => dlq::run(args).await,
             Self::Cluster(args) => cluster::run(args).await,
             Self::Top(args) => top::run(args).await,

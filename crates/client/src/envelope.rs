@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
+pub use quipu_model::TraceContext;
 use quipu_model::{TimestampMs, batch::RecordHeader};
 
 const SPEC_VERSION: &str = "1.0";
@@ -44,20 +45,11 @@ pub struct Envelope {
     pub correlation_id: Option<String>,
     /// The media type of the data (`content-type`).
     pub content_type: Option<String>,
-    /// The trace to which the message belongs (`ce_traceparent`, `ce_tracestate`).
+    /// The trace to which the message belongs (`ce_traceparent`, `ce_tracestate`). It is also
+    /// written to `traceparent` and `tracestate`, and read from them if the others are missing.
     pub trace: Option<TraceContext>,
     /// All other attributes, by name without the prefix `ce_`.
     pub extensions: BTreeMap<String, String>,
-}
-
-/// A [W3C trace context](https://www.w3.org/TR/trace-context/).
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct TraceContext {
-    /// The `traceparent`: version, trace id, parent id and flags in lower-case hex, as in
-    /// `00-…-…-01`.
-    pub parent: String,
-    /// The `tracestate`.
-    pub state: Option<String>,
 }
 
 /// Why headers are not a valid envelope, or why an envelope cannot be converted to headers.
@@ -162,12 +154,14 @@ impl Envelope {
         for (name, value) in &self.extensions {
             put(&format!("ce_{name}"), value)?;
         }
+        if let Some(trace) = trace {
+            trace.write_to(&mut headers);
+        }
         // An extension may have the same name as another attribute.
         parse_attributes(&headers).map(|_| headers)
     }
 
-    /// Reads the envelope from record headers. Headers that are not part of CloudEvents are
-    /// ignored.
+    /// Reads the envelope from record headers. Other headers are ignored.
     ///
     /// # Errors
     /// Returns an error if a required header is missing, or if one has the wrong format.
@@ -186,7 +180,9 @@ impl Envelope {
             time: time.and_then(|text| TimestampMs::parse_rfc3339(&text)),
             correlation_id: take("ce_correlationid"),
             content_type: take(CONTENT_TYPE),
-            trace: parent.map(|parent| TraceContext { parent, state }),
+            trace: parent
+                .map(|parent| TraceContext { parent, state })
+                .or_else(|| TraceContext::from_headers(headers)),
             extensions: BTreeMap::new(),
         };
         let extensions = found.into_iter().filter_map(|(name, value)| {
@@ -241,7 +237,7 @@ fn check_attribute(name: &str, value: &str) -> Result<(), EnvelopeError> {
         "ce_time" if TimestampMs::parse_rfc3339(value).is_none() => {
             bad("an RFC 3339 time such as 2026-11-24T10:00:00Z")
         }
-        "ce_traceparent" if !is_trace_parent(value) => {
+        "ce_traceparent" if !TraceContext::is_valid_parent(value) => {
             bad("version, trace id, parent id and flags in lower-case hex: 00-…-…-01")
         }
         CONTENT_TYPE if is_structured(value) => Err(EnvelopeError::StructuredMode {
@@ -262,23 +258,6 @@ fn is_attribute_name(header: &str) -> bool {
     let name = header.strip_prefix("ce_").unwrap_or_default();
     let plain = |byte: u8| byte.is_ascii_lowercase() || byte.is_ascii_digit();
     !name.is_empty() && name.bytes().all(plain)
-}
-
-/// Validates a `traceparent`. Versions above 00 may have more fields after the flags.
-fn is_trace_parent(text: &str) -> bool {
-    let mut parts = text.split('-');
-    let mut next = |length: usize| {
-        let part = parts.next().unwrap_or_default();
-        let hex = |byte: u8| byte.is_ascii_digit() || (b'a'..=b'f').contains(&byte);
-        (part.len() == length && part.bytes().all(hex)).then_some(part)
-    };
-    let is_not_zero = |part: &str| part.bytes().any(|byte| byte != b'0');
-    let version = next(2);
-    let ids = [next(32), next(16)];
-    let flags = next(2);
-    let ids_given = ids.iter().all(|id| id.is_some_and(is_not_zero));
-    let ends = parts.next().is_none() || version != Some("00");
-    version.is_some_and(|version| version != "ff") && ids_given && flags.is_some() && ends
 }
 
 fn header(name: &str, value: &str) -> RecordHeader {
@@ -344,7 +323,13 @@ mod tests {
             .extensions
             .insert("causationid".to_owned(), "a b".to_owned());
         let headers = original.to_headers().unwrap();
-        assert_eq!(Envelope::from_headers(&headers), Ok(original));
+        assert_eq!(Envelope::from_headers(&headers).as_ref(), Ok(&original));
+        for removed in ["trace", "ce_trace"] {
+            let mut headers = headers.clone();
+            headers.retain(|header| !header.key_str().starts_with(removed));
+            assert_eq!(Envelope::from_headers(&headers).as_ref(), Ok(&original));
+            assert_eq!(TraceContext::from_headers(&headers), original.trace);
+        }
         let minimal = Envelope::new("t", "s");
         let headers = minimal.to_headers().unwrap();
         assert_eq!(headers.len(), 4);

@@ -12,6 +12,7 @@
 //! | Write records and offsets atomically | [`transactions`] | [`TransactionalProducer`] |
 //! | Send, receive and settle single messages | [`queue`] | [`Queue`] |
 //! | Publish records later or periodically | [`schedule`] | [`Scheduler`] |
+//! | Deliver records to HTTP endpoints | [`push`] | [`Subscriptions`] |
 //! | Send requests and wait for replies | [`request_reply`] | [`Requester`], [`Responder`] |
 //! | Manage topics, groups, nodes and quotas | [`admin`] | [`Admin`] |
 //! | Manage users and ACLs | [`access`] | [`Access`] |
@@ -100,6 +101,11 @@
 //! A secure cluster needs [`ClientConfig::tls`], and either a client certificate or
 //! [`ClientConfig::credentials`]. `docs/authorization.md` lists the rights that each feature needs.
 //!
+//! # Tracing
+//!
+//! [`Record::trace`] writes a W3C trace context to a record, and [`ConsumerRecord::trace`] reads
+//! it. The feature `otel` also creates OpenTelemetry spans, which `docs/tracing.md` describes.
+//!
 //! # Errors and retries
 //!
 //! The client retries by itself after lost connections, broker restarts and changes of a leader. A
@@ -134,7 +140,10 @@ mod error;
 pub mod groups;
 mod leaders;
 pub mod monitor;
+#[cfg(feature = "otel")]
+mod otel;
 pub mod producer;
+pub mod push;
 pub mod queue;
 pub mod request_reply;
 mod retry;
@@ -163,7 +172,7 @@ pub use dead_letters::{
     dead_letter_topic,
 };
 pub use dedup::DedupHandler;
-pub use envelope::{Envelope, EnvelopeError, TraceContext, borrow_headers};
+pub use envelope::{Envelope, EnvelopeError, borrow_headers};
 pub use error::{Error, ErrorKind, ErrorReason, Outcome, Result};
 pub use groups::{
     Assignor, GroupConfig, GroupConsumer, GroupDescription, GroupListing, GroupOffset,
@@ -174,13 +183,14 @@ pub use producer::{
     Acks, DeliveryFuture, Payload, Producer, ProducerConfig, Record, RecordMetadata,
     SequencedProducer, murmur2, partition_for_key,
 };
+pub use push::{Subscription, SubscriptionConfig, Subscriptions, WebhookError, WebhookSecret};
 pub use queue::{
     Message, NewMessage, PendingLock, PendingRange, PendingState, Queue, QueueConfig,
     QueueDescription, QueueLength, QueueName, Receiver, ReceiverConfig, SettleFuture,
 };
 pub use quipu_model::{
     Decision, Isolation, LeaderEpoch, Offset, ProducerEpoch, ProducerId, ProducerIdentity,
-    TimestampMs, acl,
+    TimestampMs, TraceContext, acl,
     batch::{Compression, Record as StoredRecord, RecordHeader},
 };
 pub use request_reply::{Reply, RequestError, Requester, RequesterConfig, Responder};

@@ -121,7 +121,8 @@ fn plain_record(record: &Record<'_>) -> Result<v1::PlainRecord> {
             record.size()
         )));
     }
-    let headers = record.headers.iter().map(|(key, value)| v1::Header {
+    let headers = record.all_headers();
+    let headers = headers.iter().map(|(key, value)| v1::Header {
         key: (*key).to_owned(),
         value: value.map(Bytes::copy_from_slice),
     });

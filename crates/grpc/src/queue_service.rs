@@ -3,8 +3,8 @@
 use futures::{StreamExt, stream::BoxStream};
 use quipu_broker::BrokerError;
 use quipu_broker::api::{
-    Cron, MemberId, NewQueue, PublishTime, QueueName, Resource, Settlement, decode_record,
-    encode_pending,
+    Cron, MemberId, NewQueue, NewSubscription, PublishTime, QueueName, Resource, Settlement,
+    decode_record, encode_pending,
 };
 use quipu_model::{Offset, PartitionId, TimestampMs, acl::Operation};
 use quipu_proto::v1::{self, create_schedule_request::When, queue_server::Queue};
@@ -31,19 +31,8 @@ impl Queue for QueueService {
         request: Request<v1::CreateQueueRequest>,
     ) -> Reply<v1::CreateQueueResponse> {
         let (session, request) = accept(request)?;
-        let starts = request.start_offsets.into_iter();
-        let new = NewQueue {
-            partitions: Some(request.partitions).filter(|partitions| *partitions > 0),
-            settings: request.settings,
-            keep_existing_settings: request.keep_existing_settings,
-            start_offsets: starts
-                .map(|(partition, offset)| (PartitionId::new(partition), Offset::new(offset)))
-                .collect(),
-            ..NewQueue::default()
-        };
-        session
-            .create_queue(&request.queue.unwrap_or_default().try_into()?, new)
-            .await?;
+        let (name, new) = new_queue(request)?;
+        session.create_queue(&name, new).await?;
         Ok(Response::new(v1::CreateQueueResponse {}))
     }
 
@@ -216,4 +205,56 @@ impl Queue for QueueService {
             .await?;
         Ok(Response::new(v1::DeleteScheduleResponse { deleted }))
     }
+
+    async fn create_subscription(
+        &self,
+        request: Request<v1::CreateSubscriptionRequest>,
+    ) -> Reply<v1::CreateSubscriptionResponse> {
+        let (session, request) = accept(request)?;
+        let (name, queue) = new_queue(request.queue.unwrap_or_default())?;
+        let new = NewSubscription {
+            queue,
+            url: request.url,
+            secret: request.secret.map(Into::into),
+        };
+        session.create_subscription(&name, new).await?;
+        Ok(Response::new(v1::CreateSubscriptionResponse {}))
+    }
+
+    async fn list_subscriptions(
+        &self,
+        request: Request<v1::ListSubscriptionsRequest>,
+    ) -> Reply<v1::ListSubscriptionsResponse> {
+        let (session, _) = accept(request)?;
+        let urls = session.list_subscriptions()?.into_iter();
+        let subscriptions = urls.map(|(name, url)| v1::Subscription {
+            queue: Some((&name).into()),
+            url,
+        });
+        let subscriptions = subscriptions.collect();
+        filtered(&session, v1::ListSubscriptionsResponse { subscriptions })
+    }
+
+    async fn delete_subscription(
+        &self,
+        request: Request<v1::QueueName>,
+    ) -> Reply<v1::DeleteQueueResponse> {
+        let (session, name) = accept(request)?;
+        session.delete_subscription(&name.try_into()?).await?;
+        Ok(Response::new(v1::DeleteQueueResponse {}))
+    }
+}
+
+fn new_queue(request: v1::CreateQueueRequest) -> Result<(QueueName, NewQueue), BrokerError> {
+    let starts = request.start_offsets.into_iter();
+    let new = NewQueue {
+        partitions: Some(request.partitions).filter(|partitions| *partitions > 0),
+        settings: request.settings,
+        keep_existing_settings: request.keep_existing_settings,
+        start_offsets: starts
+            .map(|(partition, offset)| (PartitionId::new(partition), Offset::new(offset)))
+            .collect(),
+        ..NewQueue::default()
+    };
+    Ok((request.queue.unwrap_or_default().try_into()?, new))
 }

@@ -16,6 +16,11 @@ pub const PRIORITY: &str = "quipu-priority";
 /// The id by which a queue recognizes duplicates.
 pub const MESSAGE_ID: &str = "quipu-message-id";
 
+/// The trace and the span of the record's sender. See [`TraceContext`](crate::TraceContext).
+pub const TRACE_PARENT: &str = "traceparent";
+/// The vendor-specific part of the trace context.
+pub const TRACE_STATE: &str = "tracestate";
+
 /// The highest priority.
 pub const MAX_PRIORITY: u8 = 9;
 
@@ -64,6 +69,11 @@ pub fn is_failure_metadata(name: &str) -> bool {
         VALUE_OMITTED,
     ];
     own.contains(&name) || name.starts_with(KAFKA_DEAD_LETTER_PREFIX)
+}
+
+/// Returns whether a header is [`TRACE_PARENT`] or [`TRACE_STATE`].
+pub fn is_trace_context(name: &str) -> bool {
+    name == TRACE_PARENT || name == TRACE_STATE
 }
 
 /// Creates a header with a value.

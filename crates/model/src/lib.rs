@@ -16,6 +16,7 @@ mod redriven_offsets;
 mod rfc3339;
 mod topic_config;
 mod topic_values;
+mod trace_context;
 mod transaction;
 
 pub use batch::RecordBatch;
@@ -31,6 +32,7 @@ pub use partitioner::{murmur2, partition_for_key};
 pub use redriven_offsets::RedrivenOffsets;
 pub use topic_config::{ConfigError, TopicConfig};
 pub use topic_values::{CleanupPolicy, Ratio, TimestampType};
+pub use trace_context::TraceContext;
 pub use transaction::{
     Decision, InvalidTransactionalId, Isolation, ProducerIdentity, TransactionalId,
 };

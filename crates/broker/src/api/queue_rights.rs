@@ -9,8 +9,8 @@ use quipu_model::acl::Operation;
 use super::session::{Resource, Session};
 use crate::{
     core::{Core, NewQueue},
-    error::BrokerError,
-    metadata::{DeadLetterTarget, queue_topics},
+    error::{BrokerError, Reason},
+    metadata::{DeadLetterTarget, is_push_setting, queue_topics},
     queues::QueueName,
 };
 
@@ -29,6 +29,20 @@ impl Session {
         };
         let core = self.authorize(on_topic, Resource::Topic(queue.topic.as_str()))?;
         core.queue_topic(queue)?;
+        Ok(core)
+    }
+
+    /// Authorizes the settings of a queue and, if it is missing, the creation of its topic.
+    pub(super) fn authorize_new_queue(
+        &self,
+        queue: &QueueName,
+        new: &NewQueue,
+    ) -> Result<&Arc<Core>, BrokerError> {
+        let core = self.authorize(Operation::AlterConfigs, Resource::Group(&queue.group))?;
+        self.authorize_group_settings(&queue.group, &new.settings, &[])?;
+        if core.topic(queue.topic.as_str()).is_err() {
+            self.authorize_new_topic(queue.topic.as_str())?;
+        }
         Ok(core)
     }
 
@@ -51,7 +65,14 @@ impl Session {
         &self,
         group: &GroupId,
         set: &HashMap<String, String>,
+        reset: &[String],
     ) -> Result<(), BrokerError> {
+        if set.keys().chain(reset).any(|name| is_push_setting(name)) {
+            return Err(BrokerError::new(
+                Reason::InvalidConfig,
+                "the settings quipu.push.* are reserved for push subscriptions: use quipu push",
+            ));
+        }
         let core = self.unrestricted();
         let given = core.metadata.image().group_configs.given(group);
         for topic in queue_topics(&given).chain(queue_topics(set)) {

@@ -50,12 +50,9 @@ impl Session {
         {
             return Ok(());
         }
-        let core = self.authorize(Operation::AlterConfigs, group)?;
-        self.authorize_group_settings(&queue.group, &new.settings)?;
-        if core.topic(queue.topic.as_str()).is_err() {
-            self.authorize_new_topic(queue.topic.as_str())?;
-        }
-        core.create_queue(queue, new, self.author()).await
+        self.authorize_new_queue(queue, &new)?
+            .create_queue(queue, new, self.author())
+            .await
     }
 
     /// Returns all queues with their lengths, including Kafka's share groups.

@@ -196,7 +196,7 @@ impl Session {
     ) -> Result<(), BrokerError> {
         let core = self.authorize(Operation::AlterConfigs, Resource::Group(group))?;
         let set = set.into_iter().collect();
-        self.authorize_group_settings(group, &set)?;
+        self.authorize_group_settings(group, &set, &reset)?;
         let change = Change::AlterGroup(AlterGroup {
             group: group.to_string(),
             set,

@@ -37,7 +37,9 @@ pub use offsets::{EpochEnd, ListedOffset, OffsetQuery};
 pub use produce::{Appended, Payload, Prepared, Produce};
 pub(crate) use queue_admin::QueuesService;
 pub use queue_admin::{ManagedOffsets, QueueAction, QueueOffsets};
-pub use queues::{NewQueue, QueueProgress, QueueRequestError, Receive, Received, Taken};
+pub use queues::{
+    NewQueue, NewSubscription, QueueProgress, QueueRequestError, Receive, Received, Taken,
+};
 pub(crate) use queues::{QueueReceiver, build_batch};
 pub(crate) use quotas::{QuotaClient, Quotas};
 pub(crate) use rebalance::plan;

@@ -7,9 +7,11 @@ mod gaps;
 mod leader;
 mod lifecycle;
 mod observe;
+mod push;
 mod receiver;
 mod route;
 mod schedules;
+mod subscriptions;
 
 use std::{sync::Arc, time::Duration};
 
@@ -25,7 +27,7 @@ use tokio::time::Instant;
 
 pub(crate) use self::receiver::QueueReceiver;
 pub(crate) use self::route::build_batch;
-pub use self::{lifecycle::NewQueue, receiver::Taken};
+pub use self::{lifecycle::NewQueue, receiver::Taken, subscriptions::NewSubscription};
 use super::{Core, RequestPartition};
 use crate::{
     error::{BrokerError, Outcome, Reason},

@@ -2,12 +2,14 @@
 
 mod config;
 mod filter;
+mod push;
 
 use std::{
     collections::{BTreeMap, BTreeSet, HashMap},
     sync::Arc,
 };
 
+use quipu_auth::{ExposeSecret, SecretString};
 use quipu_coordinator::{group::GroupId, queue::QueueSettings};
 use quipu_model::{TopicId, TopicName};
 use quipu_proto::{
@@ -15,13 +17,16 @@ use quipu_proto::{
     peer::v1::AlterGroup,
 };
 
+pub(crate) use self::config::{BACKOFF, DeadLetterTarget, DeliveryOrder, SCHEDULER_GROUP};
 use self::config::{DEFAULTS, QUEUE_DEFAULTS, TOPIC_PREFIX, invalid};
-pub(crate) use self::config::{DeadLetterTarget, DeliveryOrder, SCHEDULER_GROUP};
 pub use self::config::{GroupConfig, LABEL_PREFIX, OffsetReset};
+pub(crate) use self::push::{PushTarget, is_push_setting, is_secret_setting};
 use crate::error::BrokerError;
 
 /// The maximum number of groups with their own settings.
 const MAX_GROUPS: usize = 10_000;
+/// The maximum number of push subscriptions. It bounds their connections and memory.
+const MAX_SUBSCRIPTIONS: usize = 256;
 
 /// A setting of a group, for descriptions.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -36,6 +41,8 @@ pub struct GroupSetting {
 struct OwnConfig {
     /// The settings as the client gave them.
     given: Arc<HashMap<String, String>>,
+    /// The settings that store push subscriptions. Only metadata records may contain them.
+    push: Arc<HashMap<String, SecretString>>,
     config: Arc<GroupConfig>,
 }
 
@@ -46,6 +53,7 @@ pub(crate) struct GroupConfigs {
     by_topic: HashMap<TopicId, BTreeSet<GroupId>>,
     by_group: BTreeMap<GroupId, OwnConfig>,
     queues: Arc<QueueSettings>,
+    subscriptions: HashMap<(TopicId, GroupId), Arc<PushTarget>>,
 }
 
 /// Returns the name of the setting that makes a group a queue of a topic.
@@ -66,6 +74,7 @@ impl Default for GroupConfigs {
             by_topic: HashMap::new(),
             by_group: BTreeMap::new(),
             queues: Arc::default(),
+            subscriptions: HashMap::new(),
         };
         let config = QUEUE_DEFAULTS
             .map(|(name, value)| (name.to_owned(), value.to_owned()))
@@ -112,6 +121,20 @@ impl GroupConfigs {
             names.extend(any_topic.and_then(target));
         }
         names
+    }
+
+    /// Forgets the push subscriptions of a deleted topic, so that they do not count for the limit.
+    pub(super) fn forget_subscriptions(&mut self, topic: TopicId) {
+        for ((_, group), _) in self.subscriptions.extract_if(|(it, _), _| *it == topic) {
+            if let Some(own) = self.by_group.get_mut(&group) {
+                let id = topic.to_string();
+                Arc::make_mut(&mut own.push).retain(|name, _| !name.ends_with(&id));
+            }
+        }
+    }
+
+    pub(super) fn subscriptions(&self) -> &HashMap<(TopicId, GroupId), Arc<PushTarget>> {
+        &self.subscriptions
     }
 
     /// Returns the effective settings of a group.
@@ -180,14 +203,19 @@ impl GroupConfigs {
     /// Returns the record for a change, or `None` if the change is already in effect.
     ///
     /// # Errors
-    /// Returns an error if a setting is unknown or invalid, or if too many groups have settings.
+    /// Returns an error if a setting is unknown or invalid, or if the cluster has too many groups
+    /// with settings or too many push subscriptions.
     pub(crate) fn decide(&self, alter: AlterGroup) -> Result<Option<Record>, BrokerError> {
         let group = GroupId::new(&alter.group)?;
         let own = self.by_group.get(&group);
-        let before = self.given(&group);
+        let mut before = self.given(&group);
+        for (name, value) in own.iter().flat_map(|own| &*own.push) {
+            before.insert(name.clone(), value.expose_secret().to_owned());
+        }
         let mut given = before.clone();
         given.retain(|name, _| !alter.reset.contains(name));
         given.extend(alter.set);
+        let subscriptions = push::prune(&mut given)?;
         if given == before {
             return Ok(None);
         }
@@ -197,13 +225,19 @@ impl GroupConfigs {
                 "the limit of {MAX_GROUPS} groups with settings is reached: reset some"
             )));
         }
+        let others = self.subscriptions.keys().filter(|(_, it)| *it != group);
+        if others.count() + subscriptions > MAX_SUBSCRIPTIONS {
+            return Err(invalid(format!(
+                "the limit of {MAX_SUBSCRIPTIONS} push subscriptions is reached: delete some"
+            )));
+        }
         Ok(Some(Record::GroupConfigChanged(GroupConfigChanged {
             group: alter.group,
             config: given,
         })))
     }
 
-    pub(crate) fn apply(&mut self, changed: GroupConfigChanged) {
+    pub(crate) fn apply(&mut self, mut changed: GroupConfigChanged) {
         let Ok(group) = GroupId::new(&changed.group) else {
             return;
         };
@@ -212,7 +246,12 @@ impl GroupConfigs {
             groups.remove(&group);
             !groups.is_empty()
         });
+        self.subscriptions.retain(|(_, it), _| *it != group);
         for topic in queue_topics(&changed.config) {
+            if let Some(target) = PushTarget::stored(topic, &changed.config) {
+                self.subscriptions
+                    .insert((topic, group.clone()), Arc::new(target));
+            }
             self.by_topic
                 .entry(topic)
                 .or_default()
@@ -224,8 +263,17 @@ impl GroupConfigs {
             self.by_group.remove(&group);
         } else {
             queues.groups.insert(group.clone(), config.queue.clone());
+            let push = changed.config.extract_if(|name, _| is_push_setting(name));
+            let push = Arc::new(push.map(|(name, value)| (name, value.into())).collect());
             let given = Arc::new(changed.config);
-            self.by_group.insert(group, OwnConfig { given, config });
+            self.by_group.insert(
+                group,
+                OwnConfig {
+                    given,
+                    push,
+                    config,
+                },
+            );
         }
     }
 }
@@ -237,7 +285,9 @@ mod tests {
     use quipu_coordinator::group::GroupId;
     use quipu_proto::{internal::v1::metadata_record::Record, peer::v1::AlterGroup};
 
-    use super::{DEFAULTS, GroupConfig, GroupConfigs, OffsetReset};
+    use super::{
+        DEFAULTS, GroupConfig, GroupConfigs, OffsetReset, PushTarget, TopicId, queue_setting,
+    };
     use crate::error::BrokerError;
 
     fn group() -> GroupId {
@@ -301,6 +351,40 @@ mod tests {
         assert!(alter(&mut configs, &[], &set.map(|it| it.0)).unwrap());
         assert_eq!(*configs.config(&group()), GroupConfig::default());
         assert!(!configs.queues().groups.contains_key(&group()));
+    }
+
+    /// Stores a subscription of the group for a topic, or changes its URL.
+    fn subscribe(configs: &mut GroupConfigs, topic: u8, secret: bool) -> Result<bool, BrokerError> {
+        let topic = TopicId::from_bytes([topic; 16]);
+        let secret = secret.then(|| format!("whsec_{}", "A".repeat(32)).into());
+        let mut set = PushTarget::settings(topic, "http://a.example", secret.as_ref())?;
+        set.insert(queue_setting(topic), "t".to_owned());
+        let set: Vec<_> = set.iter().map(|(k, v)| (k.as_str(), v.as_str())).collect();
+        alter(configs, &set, &[])
+    }
+
+    #[test]
+    fn push_subscription_is_hidden_and_ends_with_its_queue_or_topic() {
+        let mut configs = GroupConfigs::default();
+        let [first, second] = [1, 2].map(|it| TopicId::from_bytes([it; 16]));
+        assert!(subscribe(&mut configs, 1, false).is_err());
+        assert!(subscribe(&mut configs, 1, true).unwrap());
+        assert!(!subscribe(&mut configs, 1, false).unwrap());
+        alter(&mut configs, &[(&queue_setting(second), "other")], &[]).unwrap();
+        assert_eq!(
+            Vec::from_iter(configs.subscriptions().keys()),
+            [&(first, group())]
+        );
+        assert!(!format!("{configs:?} {:?}", configs.given(&group())).contains("whsec_"));
+
+        alter(&mut configs, &[], &[&queue_setting(first)]).unwrap();
+        alter(&mut configs, &[(&queue_setting(first), "t")], &[]).unwrap();
+        assert!(configs.subscriptions().is_empty());
+
+        subscribe(&mut configs, 2, true).unwrap();
+        configs.forget_subscriptions(second);
+        alter(&mut configs, &[("quipu.share.order", "key")], &[]).unwrap();
+        assert!(configs.subscriptions().is_empty());
     }
 
     #[test]

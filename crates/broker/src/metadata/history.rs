@@ -9,7 +9,7 @@ use quipu_proto::{
     v1,
 };
 
-use super::{MetadataImage, access::decode_acl};
+use super::{MetadataImage, access::decode_acl, group_configs::is_secret_setting};
 
 /// A change of the cluster metadata.
 #[derive(Clone, Debug)]
@@ -100,9 +100,15 @@ fn acls(verb: &str, acls: &[v1::Acl]) -> impl Iterator<Item = String> {
 }
 
 fn settings(settings: &HashMap<String, String>) -> String {
+    let shown = settings
+        .iter()
+        .map(|(name, value)| match is_secret_setting(name) {
+            true => (name, "(hidden)"),
+            false => (name, value.as_str()),
+        });
     match settings.is_empty() {
         true => "default settings".to_owned(),
-        false => format!("the settings {:?}", BTreeMap::from_iter(settings)),
+        false => format!("the settings {:?}", BTreeMap::from_iter(shown)),
     }
 }
 

@@ -6,6 +6,7 @@ use std::{
 };
 
 use quipu_auth::Policy;
+use quipu_coordinator::group::GroupId;
 use quipu_model::{
     ConfigError, InvalidTopicName, NodeId, PartitionId, PartitionKey, TopicConfig, TopicId,
     TopicName,
@@ -21,7 +22,7 @@ use super::{
     access,
     assignment::{self, Assignment},
     features,
-    group_configs::GroupConfigs,
+    group_configs::{GroupConfigs, PushTarget},
     quotas::ClientQuotas,
     settings::StoredSettings,
 };
@@ -205,6 +206,15 @@ impl MetadataImage {
 
     pub(crate) fn topic_by_id(&self, id: TopicId) -> Option<&Arc<Topic>> {
         self.by_id.get(&id)
+    }
+
+    /// Returns the push subscriptions, in no particular order. A target stays the same object until
+    /// a setting of its group changes.
+    pub(crate) fn subscriptions(
+        &self,
+    ) -> impl Iterator<Item = (&Arc<Topic>, &GroupId, &Arc<PushTarget>)> {
+        let all = self.group_configs.subscriptions().iter();
+        all.filter_map(|((topic, group), target)| Some((self.topic_by_id(*topic)?, group, target)))
     }
 
     /// Returns the assignment of a partition.
@@ -394,6 +404,14 @@ impl MetadataImage {
             .remove(&id)
             .ok_or(ImageError::NoSuchTopic { id })?;
         self.by_name.remove(&topic.name);
+        if self
+            .group_configs
+            .subscriptions()
+            .keys()
+            .any(|it| it.0 == id)
+        {
+            Arc::make_mut(&mut self.group_configs).forget_subscriptions(id);
+        }
         Ok(())
     }
 

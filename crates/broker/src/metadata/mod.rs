@@ -28,7 +28,8 @@ pub(crate) use controller::{Controller, ControllerChannel};
 pub(crate) use decide::{default_replication_factor, internal_topic_error, validate_change};
 pub(crate) use features::{FEATURE_LEVEL, TRANSACTIONS_LEVEL};
 pub(crate) use group_configs::{
-    DeadLetterTarget, DeliveryOrder, SCHEDULER_GROUP, queue_setting, queue_topics,
+    BACKOFF, DeadLetterTarget, DeliveryOrder, PushTarget, SCHEDULER_GROUP, is_push_setting,
+    queue_setting, queue_topics,
 };
 pub use group_configs::{GroupConfig, GroupSetting, LABEL_PREFIX, OffsetReset};
 pub use history::{HistoryEntry, HistoryPage};

@@ -8,6 +8,8 @@ use quipu_model::{
 };
 use quipu_proto::internal::v1::{MetadataRecord, metadata_record::Record};
 
+use super::group_configs::is_secret_setting;
+
 /// The header that names the [`Author`] of a record.
 const PRINCIPAL_HEADER: &str = "principal";
 
@@ -79,12 +81,16 @@ pub(crate) fn from_batch(batch: &RecordBatch) -> Result<Vec<StoredRecord>, Decod
         .collect()
 }
 
-/// Returns whether the value of a record is a user with a password or an access key. The content
-/// decides, so that tools also recognize a segment that was copied out of the metadata partition.
+/// Returns whether the value of a record has a password, an access key or a signing secret. The
+/// content decides, so that tools also recognize a segment that was copied out of the metadata
+/// partition.
 pub fn contains_credentials(value: &[u8]) -> bool {
     match MetadataRecord::decode(value).map(|message| message.record) {
         Ok(Some(Record::UserChanged(user))) => {
             !user.scram.is_empty() || !user.access_key.is_empty()
+        }
+        Ok(Some(Record::GroupConfigChanged(group))) => {
+            group.config.keys().any(|name| is_secret_setting(name))
         }
         _ => false,
     }

@@ -1,7 +1,7 @@
 //! Builds the records of dead-letter topics.
 
 use quipu_coordinator::queue::Outgoing;
-use quipu_model::{PartitionId, TimestampMs, TopicConfig, batch::Record, headers};
+use quipu_model::{PartitionId, TimestampMs, TopicConfig, TraceContext, batch::Record, headers};
 
 use super::{messages::QueueName, pages::record_bytes};
 
@@ -47,8 +47,8 @@ pub(crate) fn dead_letter(
         value: None,
         headers: fields.map(|(name, value)| headers::new(name, value)).into(),
     };
-    match original.filter(|it| copies_record && record_bytes(it) <= MAX_COPIED_BYTES) {
-        Some(mut original) => {
+    match original {
+        Some(mut original) if copies_record && record_bytes(&original) <= MAX_COPIED_BYTES => {
             // With its expiry, the dead letter could be neither read as a queue nor redriven.
             let obsolete = [
                 headers::EXPIRES_AT,
@@ -62,9 +62,14 @@ pub(crate) fn dead_letter(
             letter.headers.append(&mut original.headers);
             (letter.key, letter.value) = (original.key, original.value);
         }
-        None => letter
-            .headers
-            .push(headers::new(headers::VALUE_OMITTED, "true")),
+        omitted => {
+            letter
+                .headers
+                .push(headers::new(headers::VALUE_OMITTED, "true"));
+            if let Some(trace) = omitted.and_then(|it| TraceContext::from_headers(&it.headers)) {
+                trace.write_to(&mut letter.headers);
+            }
+        }
     }
     letter
 }

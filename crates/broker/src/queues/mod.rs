@@ -14,6 +14,7 @@ mod partition;
 pub(crate) mod scheduled;
 mod standalone;
 mod upkeep;
+mod webhook;
 mod wire;
 
 use std::{
@@ -35,7 +36,7 @@ use tokio::{
     sync::{Notify, mpsc, watch},
     time::Instant,
 };
-use tokio_util::sync::CancellationToken;
+use tokio_util::{sync::CancellationToken, task::TaskTracker};
 
 pub(crate) use self::{
     dead_letter::dead_letter,
@@ -43,6 +44,7 @@ pub(crate) use self::{
     messages::check_lock_duration,
     pages::{DecodedRecords, record_bytes},
     partition::QueuePartition,
+    webhook::webhook_headers,
     wire::decode_pending,
 };
 use self::{leadership::LeadershipFollower, pages::PageCache, upkeep::Upkeep};
@@ -83,6 +85,10 @@ pub(crate) struct Queues {
     pub(crate) limits: QueueLimits,
     pub(crate) pages: PageCache,
     pub(crate) waits: Mutex<HashMap<PartitionKey, SharedWait>>,
+    /// The tasks of push subscriptions.
+    pub(crate) push_tasks: TaskTracker,
+    /// Cancelled when push subscriptions must take no more messages.
+    pub(crate) push_stop: CancellationToken,
 }
 
 impl fmt::Debug for Queues {
@@ -120,6 +126,8 @@ impl Queues {
             pages: PageCache::new(config.memory_bytes / 8),
 
             waits: Mutex::default(),
+            push_tasks: TaskTracker::new(),
+            push_stop: CancellationToken::new(),
         }
     }
 

@@ -47,7 +47,7 @@ fn show(out: &mut impl Write, item: &DumpItem, file: Option<&dyn DiskFile>) -> R
         for record in read_batch(file, *position, header)?.records()? {
             let mut record = record?;
             if record.value.as_deref().is_some_and(contains_credentials) {
-                record.value = Some("(redacted: the credentials of a user)".into());
+                record.value = Some("(redacted: the record contains credentials)".into());
             }
             out.write_all(b"  ")?;
             json::write(out, "", 0, &record)?;

@@ -24,6 +24,12 @@ Examples:
 pub(super) struct CreateArgs {
     #[command(flatten)]
     target: Target,
+    #[command(flatten)]
+    options: QueueOptions,
+}
+
+#[derive(Debug, Args)]
+pub(crate) struct QueueOptions {
     /// The number of partitions if the topic is created [default: 1]
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u32).range(1..))]
     partitions: Option<u32>,
@@ -53,33 +59,39 @@ pub(super) struct CreateArgs {
     config: Vec<(String, String)>,
 }
 
-pub(super) async fn run(args: CreateArgs) -> Result<()> {
-    let millis = |duration: Duration| duration.as_millis().to_string();
-    let list = |delays: Vec<_>| delays.into_iter().map(millis).collect::<Vec<_>>().join(",");
-    let mut settings = to_map(args.config);
-    for (name, value) in [
-        ("share.auto.offset.reset", args.from),
-        ("quipu.share.order", args.order),
-        ("share.record.lock.duration.ms", args.lock.map(millis)),
-        (
-            "share.delivery.count.limit",
-            args.max_attempts.map(|limit| limit.to_string()),
-        ),
-        ("quipu.share.backoff.ms", args.backoff.map(list)),
-        ("errors.deadletterqueue.topic.name", args.dead_letter_topic),
-        ("quipu.share.dedup.window.ms", args.dedup_window.map(millis)),
-    ] {
-        let replaced = value.and_then(|value| settings.insert(name.to_owned(), value));
-        ensure!(
-            replaced.is_none(),
-            "both --config and another option set {name}: remove one of them"
-        );
+impl QueueOptions {
+    pub(crate) fn into_config(self) -> Result<QueueConfig> {
+        let millis = |duration: Duration| duration.as_millis().to_string();
+        let list = |delays: Vec<_>| delays.into_iter().map(millis).collect::<Vec<_>>().join(",");
+        let mut settings = to_map(self.config);
+        for (name, value) in [
+            ("share.auto.offset.reset", self.from),
+            ("quipu.share.order", self.order),
+            ("share.record.lock.duration.ms", self.lock.map(millis)),
+            (
+                "share.delivery.count.limit",
+                self.max_attempts.map(|limit| limit.to_string()),
+            ),
+            ("quipu.share.backoff.ms", self.backoff.map(list)),
+            ("errors.deadletterqueue.topic.name", self.dead_letter_topic),
+            ("quipu.share.dedup.window.ms", self.dedup_window.map(millis)),
+        ] {
+            let replaced = value.and_then(|value| settings.insert(name.to_owned(), value));
+            ensure!(
+                replaced.is_none(),
+                "both --config and another option set {name}: remove one of them"
+            );
+        }
+        Ok(QueueConfig {
+            partitions: self.partitions,
+            settings,
+            ..QueueConfig::default()
+        })
     }
-    let config = QueueConfig {
-        partitions: args.partitions,
-        settings,
-        ..QueueConfig::default()
-    };
+}
+
+pub(super) async fn run(args: CreateArgs) -> Result<()> {
+    let config = args.options.into_config()?;
     args.target.open().await?.create(config).await?;
     Ok(writeln!(stdout(), "{} is ready", args.target)?)
 }

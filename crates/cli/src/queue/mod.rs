@@ -14,6 +14,7 @@ use anyhow::Result;
 use clap::{Args, Subcommand};
 use quipu_client::{Client, Queue};
 
+pub(crate) use self::create::QueueOptions;
 use crate::{confirm::ConfirmArgs, connect::ConnectArgs};
 
 #[derive(Debug, Args)]

@@ -19,7 +19,7 @@ use std::{
 use bytes::Bytes;
 use futures::Stream;
 use quipu_model::{
-    Isolation, Offset, TimestampMs,
+    Isolation, Offset, TimestampMs, TraceContext,
     batch::{Record as StoredRecord, RecordHeader},
 };
 use tokio::sync::mpsc;
@@ -52,6 +52,13 @@ pub struct ConsumerRecord {
     pub value: Option<Bytes>,
     /// The headers, in their original order.
     pub headers: Vec<RecordHeader>,
+}
+
+impl ConsumerRecord {
+    /// Returns the trace context of the sender, if the headers contain a valid one.
+    pub fn trace(&self) -> Option<TraceContext> {
+        TraceContext::from_headers(&self.headers)
+    }
 }
 
 /// The records of one batch, in order.

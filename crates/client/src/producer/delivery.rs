@@ -4,7 +4,7 @@ use std::{
     future::Future,
     pin::Pin,
     sync::Arc,
-    task::{Context, Poll, Waker},
+    task::{Context, Poll, Waker, ready},
 };
 
 use parking_lot::Mutex;
@@ -92,6 +92,8 @@ pub struct DeliveryFuture {
     index: u32,
     timestamp: TimestampMs,
     slot: Option<usize>,
+    #[cfg(feature = "otel")]
+    pub(super) span: Option<crate::otel::MessagingSpan>,
 }
 
 impl DeliveryFuture {
@@ -107,6 +109,8 @@ impl DeliveryFuture {
             index,
             timestamp,
             slot: None,
+            #[cfg(feature = "otel")]
+            span: None,
         }
     }
 }
@@ -116,12 +120,17 @@ impl Future for DeliveryFuture {
 
     fn poll(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Self::Output> {
         let this = &mut *self;
-        this.batch
-            .poll(cx, &mut this.slot)
-            .map_ok(|base| RecordMetadata {
-                partition: this.partition,
-                offset: base.map(|base| base.plus(u64::from(this.index))),
-                timestamp: this.timestamp,
-            })
+        let result = ready!(this.batch.poll(cx, &mut this.slot));
+        let offset = result.map(|base| base.map(|base| base.plus(u64::from(this.index))));
+        #[cfg(feature = "otel")]
+        if let Some(span) = this.span.take() {
+            span.set_position(this.partition, offset.as_ref().ok().copied().flatten());
+            span.end(offset.as_ref().err());
+        }
+        Poll::Ready(offset.map(|offset| RecordMetadata {
+            partition: this.partition,
+            offset,
+            timestamp: this.timestamp,
+        }))
     }
 }

@@ -135,6 +135,28 @@ impl Producer {
     /// [`ProducerConfig::delivery_timeout`], or if the producer is closed. The record is not sent
     /// in any of these cases.
     pub async fn enqueue(&self, record: Record<'_>) -> Result<DeliveryFuture> {
+        #[cfg(feature = "otel")]
+        return self.buffer_in_span(record).await;
+        #[cfg(not(feature = "otel"))]
+        self.buffer(record).await
+    }
+
+    #[cfg(feature = "otel")]
+    async fn buffer_in_span(&self, record: Record<'_>) -> Result<DeliveryFuture> {
+        let existing = record.existing_trace();
+        let span = crate::otel::MessagingSpan::send(record.topic, existing.clone());
+        let trace = existing.or_else(|| span.trace());
+        let record = Record {
+            trace: trace.as_ref().or(record.trace),
+            ..record
+        };
+        let buffered = self.buffer(record).await;
+        let mut delivery = buffered.inspect_err(|error| span.end(Some(error)))?;
+        delivery.span = Some(span);
+        Ok(delivery)
+    }
+
+    async fn buffer(&self, record: Record<'_>) -> Result<DeliveryFuture> {
         let topic = match self.accumulator.topic(record.topic) {
             Some(topic) => topic,
             None => self.fetch_topic(record.topic).await?,

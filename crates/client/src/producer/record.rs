@@ -1,9 +1,11 @@
 //! Records to send.
 
-use std::ops::Deref;
+use std::{borrow::Cow, ops::Deref};
 
 use bytes::Bytes;
-use quipu_model::{TimestampMs, batch::BatchBuilder, headers};
+use quipu_model::{TimestampMs, TraceContext, batch::BatchBuilder, headers};
+
+type Header<'a> = (&'a str, Option<&'a [u8]>);
 
 /// The bytes of a key or a value, borrowed or owned.
 ///
@@ -74,7 +76,8 @@ pub struct Record<'a> {
     pub(crate) partition: Option<u32>,
     pub(crate) key: Option<Payload<'a>>,
     pub(crate) value: Option<Payload<'a>>,
-    pub(crate) headers: &'a [(&'a str, Option<&'a [u8]>)],
+    pub(crate) headers: &'a [Header<'a>],
+    pub(crate) trace: Option<&'a TraceContext>,
     pub(crate) timestamp: Option<TimestampMs>,
 }
 
@@ -87,6 +90,7 @@ impl<'a> Record<'a> {
             key: None,
             value: None,
             headers: &[],
+            trace: None,
             timestamp: None,
         }
     }
@@ -125,6 +129,13 @@ impl<'a> Record<'a> {
         self
     }
 
+    /// Sets the headers `traceparent` and `tracestate`. They replace those in [`Record::headers`].
+    #[must_use]
+    pub fn trace(mut self, trace: &'a TraceContext) -> Self {
+        self.trace = Some(trace);
+        self
+    }
+
     /// Sets the timestamp. The default is the time at which the record is enqueued.
     #[must_use]
     pub fn timestamp(mut self, timestamp: TimestampMs) -> Self {
@@ -143,15 +154,44 @@ impl<'a> Record<'a> {
         self.key.as_deref().or_else(id)
     }
 
+    /// Returns the headers, including those of the trace context.
+    pub(crate) fn all_headers(&self) -> Cow<'a, [Header<'a>]> {
+        let Some(trace) = self.trace else {
+            return Cow::Borrowed(self.headers);
+        };
+        let mut all = self.headers.to_vec();
+        all.retain(|(name, _)| !headers::is_trace_context(name));
+        for (name, value) in trace.headers() {
+            all.push((name, Some(value.as_bytes())));
+        }
+        Cow::Owned(all)
+    }
+
+    /// Returns the trace context that a reader would find.
+    #[cfg(feature = "otel")]
+    pub(super) fn existing_trace(&self) -> Option<TraceContext> {
+        let all = self.all_headers();
+        let candidates = all.iter().filter_map(|&(name, value)| {
+            let is_trace = headers::is_trace_context(name.trim_start_matches("ce_"));
+            let value = value.filter(|_| is_trace)?;
+            Some(headers::new(name.to_owned(), value.to_vec()))
+        });
+        TraceContext::from_headers(&candidates.collect::<Vec<_>>())
+    }
+
     /// Returns an upper bound for the size of the encoded record, in bytes.
     pub(crate) fn size(&self) -> usize {
-        BatchBuilder::record_size(self.key.as_deref(), self.value.as_deref(), self.headers)
+        BatchBuilder::record_size(
+            self.key.as_deref(),
+            self.value.as_deref(),
+            &self.all_headers(),
+        )
     }
 
     /// Adds the record to a batch and returns its position there.
     pub(crate) fn append_to(&self, batch: &mut BatchBuilder, timestamp: TimestampMs) -> u32 {
         let (key, value) = (self.key.as_deref(), self.value.as_deref());
-        batch.append(timestamp, key, value, self.headers)
+        batch.append(timestamp, key, value, &self.all_headers())
     }
 }
 
@@ -159,7 +199,20 @@ impl<'a> Record<'a> {
 mod tests {
     use bytes::Bytes;
 
-    use super::Record;
+    use super::{Record, TraceContext};
+
+    #[test]
+    fn trace_context_replaces_its_headers() {
+        let trace = TraceContext {
+            parent: "new".to_owned(),
+            state: None,
+        };
+        let old = Some(&b"old"[..]);
+        let given = [("traceparent", old), ("mine", old), ("tracestate", old)];
+        let record = Record::new("t").trace(&trace).headers(&given);
+        let expected = [("mine", old), ("traceparent", Some(&b"new"[..]))];
+        assert_eq!(*record.all_headers(), expected);
+    }
 
     #[test]
     fn value_accepts_text_and_bytes() {

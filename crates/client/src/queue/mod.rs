@@ -53,6 +53,19 @@ impl QueueConfig {
         self.settings.insert(name.into(), value.into());
         self
     }
+
+    pub(crate) fn into_request(self, name: QueueName) -> v1::CreateQueueRequest {
+        let starts = self.start_offsets.into_iter();
+        v1::CreateQueueRequest {
+            queue: Some(name),
+            partitions: self.partitions.unwrap_or(0),
+            settings: self.settings,
+            keep_existing_settings: false,
+            start_offsets: starts
+                .map(|(partition, offset)| (partition, offset.get()))
+                .collect(),
+        }
+    }
 }
 
 /// A queue: a group that reads a topic and delivers each record to one consumer at a time.
@@ -130,15 +143,9 @@ impl Queue {
         config: QueueConfig,
         keep_existing_settings: bool,
     ) -> Result<()> {
-        let starts = config.start_offsets.into_iter();
         let request = v1::CreateQueueRequest {
-            queue: Some(self.name.clone()),
-            partitions: config.partitions.unwrap_or(0),
-            settings: config.settings,
             keep_existing_settings,
-            start_offsets: starts
-                .map(|(partition, offset)| (partition, offset.get()))
-                .collect(),
+            ..config.into_request(self.name.clone())
         };
         call_queue!(self.cluster, call_idempotent, create_queue, request).map(drop)
     }
@@ -191,7 +198,7 @@ impl Queue {
 
     /// Makes the client prefer a broker that responds and knows the queue, before a call that it
     /// cannot repeat elsewhere.
-    async fn find_broker(&self) -> Result<()> {
+    pub(crate) async fn find_broker(&self) -> Result<()> {
         self.describe().await.map(drop)
     }
 

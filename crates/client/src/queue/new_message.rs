@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use bytes::Bytes;
-use quipu_model::{TimestampMs, batch::RecordHeader, headers};
+use quipu_model::{TimestampMs, TraceContext, batch::RecordHeader, headers};
 
 use crate::{Result, error::Error, producer::now};
 
@@ -49,6 +49,12 @@ impl NewMessage {
     /// Adds a header.
     pub fn header(mut self, name: impl Into<String>, value: impl Into<Bytes>) -> Self {
         self.headers.push(headers::new(name.into(), value));
+        self
+    }
+
+    /// Sets the headers `traceparent` and `tracestate`.
+    pub fn trace(mut self, trace: &TraceContext) -> Self {
+        trace.write_to(&mut self.headers);
         self
     }
 

@@ -5,6 +5,8 @@ use std::{any::Any, sync::Arc, time::Duration};
 use tokio::{task::JoinError, time::timeout};
 
 use super::work::{Failure, Handler, Work};
+#[cfg(feature = "otel")]
+use crate::otel::MessagingSpan;
 
 /// Runs the handler for at most `limit`.
 pub(super) async fn attempt(
@@ -25,6 +27,26 @@ pub(super) async fn within<T>(
             "the handler took longer than {limit:?}"
         )))
     })
+}
+
+/// Starts the span of an attempt.
+#[cfg(feature = "otel")]
+pub(super) fn process_span(group: &str, work: &Work) -> MessagingSpan {
+    let record = &work.record;
+    let span = MessagingSpan::process(&record.topic, group, record.trace());
+    span.set_position(record.partition, Some(record.offset));
+    span
+}
+
+/// Runs an attempt in its span, and ends the span.
+#[cfg(feature = "otel")]
+pub(super) async fn traced<T>(
+    span: MessagingSpan,
+    attempt: impl Future<Output = Result<T, Failure>>,
+) -> Result<T, Failure> {
+    let outcome = span.around(attempt).await;
+    span.end(outcome.as_ref().err().map(Failure::cause));
+    outcome
 }
 
 /// Describes an attempt whose task has not returned.

@@ -143,9 +143,12 @@ impl<H: Handler> WorkerTask<H> {
                 first_failed_at: message.first_failed_at,
             };
             let handler = Arc::clone(&self.handler);
-            let task = self
-                .tasks
-                .spawn(attempt(handler, work, self.config.attempt_timeout));
+            #[cfg(feature = "otel")]
+            let span = super::attempt::process_span(&self.config.group, &work);
+            let attempting = attempt(handler, work, self.config.attempt_timeout);
+            #[cfg(feature = "otel")]
+            let attempting = super::attempt::traced(span, attempting);
+            let task = self.tasks.spawn(attempting);
             let begun = self.breaker.begin_attempt(message.failures == 0);
             self.running.insert(task.id(), (message, begun));
         }

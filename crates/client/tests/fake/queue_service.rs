@@ -148,4 +148,22 @@ impl Queue for Services {
     ) -> Reply<DeleteScheduleResponse> {
         Err(Status::unimplemented("not needed"))
     }
+
+    async fn create_subscription(
+        &self,
+        _: Request<CreateSubscriptionRequest>,
+    ) -> Reply<CreateSubscriptionResponse> {
+        Err(Status::unimplemented("not needed"))
+    }
+
+    async fn list_subscriptions(
+        &self,
+        _: Request<ListSubscriptionsRequest>,
+    ) -> Reply<ListSubscriptionsResponse> {
+        Err(Status::unimplemented("not needed"))
+    }
+
+    async fn delete_subscription(&self, _: Request<QueueName>) -> Reply<DeleteQueueResponse> {
+        Err(Status::unimplemented("not needed"))
+    }
 }

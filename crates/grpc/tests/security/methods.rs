@@ -206,6 +206,23 @@ fn queue_methods() -> Vec<Method> {
         method("Queue/CreateSchedule", &[topic(Write)], named(TOPIC)),
         method("Queue/ListSchedules", &[topic(Describe)], named(TOPIC)),
         method("Queue/DeleteSchedule", &[topic(Write)], named(TOPIC)),
+        method(
+            "Queue/CreateSubscription",
+            &[cluster(Alter), group(AlterConfigs), topic(Read)],
+            v1::CreateSubscriptionRequest {
+                queue: Some(v1::CreateQueueRequest {
+                    queue: Some(queue()),
+                    ..Default::default()
+                }),
+                ..Default::default()
+            },
+        ),
+        method("Queue/ListSubscriptions", &[], ()),
+        method(
+            "Queue/DeleteSubscription",
+            &[group(Delete), topic(Read)],
+            queue(),
+        ),
     ]
 }
 

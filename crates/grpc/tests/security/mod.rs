@@ -9,5 +9,6 @@ mod fixture;
 mod matrix;
 mod methods;
 mod patterns;
+mod push;
 mod revocation;
 mod visibility;

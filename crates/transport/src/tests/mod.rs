@@ -3,6 +3,7 @@
 
 mod certificates;
 mod download;
+mod endpoint;
 mod grpc;
 mod handshakes;
 mod limits;

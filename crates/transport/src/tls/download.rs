@@ -1,22 +1,19 @@
 //! Downloads a small document over HTTPS.
 
-use std::{error::Error, path::Path, sync::Arc, time::Duration};
+use std::{path::Path, time::Duration};
 
 use bytes::Bytes;
-use http::{Request, StatusCode, Uri, header};
-use http_body_util::{BodyExt, Empty, LengthLimitError, Limited};
-use hyper_util::rt::TokioIo;
-use rustls::{ClientConfig, RootCertStore, crypto::aws_lc_rs, pki_types::CertificateDer};
-use tokio::{net::TcpStream, task::spawn_blocking, time::timeout};
-use tokio_rustls::TlsConnector;
-use tokio_util::task::AbortOnDropHandle;
+use http::{HeaderMap, Method, StatusCode};
+use http_body_util::{BodyExt, LengthLimitError, Limited};
+use tokio::time::timeout;
 
-use super::{files::read_pem, trust::server_name};
+use super::{
+    endpoint::{Cause, HttpEndpoint},
+    url::HttpUrl,
+};
 
 const MAX_DOCUMENT_BYTES: usize = 1 << 20;
 const DOWNLOAD_TIMEOUT: Duration = Duration::from_secs(10);
-
-type Cause = Box<dyn Error + Send + Sync>;
 
 /// A failed download.
 #[derive(Debug, thiserror::Error)]
@@ -42,21 +39,15 @@ pub async fn download(url: &str, extra_ca: &Path) -> Result<Bytes, DownloadError
 }
 
 async fn get(url: &str, extra_ca: &Path) -> Result<Bytes, Cause> {
-    let uri: Uri = url.parse()?;
-    let (Some("https"), Some(authority)) = (uri.scheme_str(), uri.authority()) else {
+    let url: HttpUrl = url.parse()?;
+    if !url.uses_tls {
         return Err("the URL must start with https://".into());
-    };
-    let (name, extra_ca) = (server_name(authority.host())?, extra_ca.to_owned());
-    let connector = spawn_blocking(move || connector(&extra_ca)).await??;
-    let tcp = TcpStream::connect((&*name.to_str(), uri.port_u16().unwrap_or(443))).await?;
-    let tls = TokioIo::new(connector.connect(name, tcp).await?);
-    let (mut sender, connection) = hyper::client::conn::http1::handshake(tls).await?;
-    let _connection = AbortOnDropHandle::new(tokio::spawn(connection));
-    let request = Request::get(uri.path_and_query().map_or("/", |path| path.as_str()))
-        .header(header::HOST, authority.as_str())
-        .header(header::USER_AGENT, "quipu")
-        .body(Empty::<Bytes>::new())?;
-    let response = sender.send_request(request).await?;
+    }
+    let endpoint = HttpEndpoint::new(url, Some(extra_ca.to_owned()));
+    let connection = endpoint.connect().await?;
+    let (response, _connection) = endpoint
+        .send(connection, Method::GET, &HeaderMap::new(), Bytes::new())
+        .await?;
     if response.status() != StatusCode::OK {
         return Err(format!("the server responds with status {}", response.status()).into());
     }
@@ -69,15 +60,4 @@ async fn get(url: &str, extra_ca: &Path) -> Result<Bytes, Cause> {
         }
         body => Ok(body?.to_bytes()),
     }
-}
-
-fn connector(extra_ca: &Path) -> Result<TlsConnector, Cause> {
-    let mut roots = RootCertStore::empty();
-    roots.add_parsable_certificates(rustls_native_certs::load_native_certs().certs);
-    roots.add_parsable_certificates(read_pem::<CertificateDer<'_>>(extra_ca, "certificate")?);
-    let config = ClientConfig::builder_with_provider(Arc::new(aws_lc_rs::default_provider()))
-        .with_safe_default_protocol_versions()?
-        .with_root_certificates(roots)
-        .with_no_client_auth();
-    Ok(Arc::new(config).into())
 }

@@ -1,14 +1,19 @@
-//! The certificates of a node: their files, their verification and their replacement.
+//! The certificates of a node: their files, their verification and their replacement. Also the
+//! requests of a node to HTTP servers outside the cluster.
 
 mod certificates;
 mod config;
 mod download;
+mod endpoint;
 mod files;
 mod generation;
 mod trust;
+mod url;
 
 pub(crate) use certificates::Certificates;
 pub use config::{Alpn, TlsConfig, TlsMode};
 pub use download::{DownloadError, download};
+pub use endpoint::{HttpEndpoint, RequestError};
 pub use files::TlsError;
 pub(crate) use trust::{Role, server_name};
+pub use url::{HttpUrl, InvalidUrl};

@@ -124,6 +124,49 @@ fn traces_dumps_and_the_history_contain_no_secrets() -> Result<()> {
     Ok(())
 }
 
+#[test]
+fn no_output_contains_the_secret_of_a_push_subscription() -> Result<()> {
+    let mut site = Site::new()?;
+    let certs = site.path("certs/nodes/n1");
+    let broker = Launch::dev(&site.path("data"))
+        .argument(&format!("--certs-dir={}", certs.display()))
+        .argument("--log=trace")
+        .trust(&certs.join("ca.crt"))
+        .start()?;
+    site.brokers = broker.grpc().to_owned();
+    let key = "MDEyMzQ1Njc4OWFiY2RlZjAxMjM0NTY3ODlhYmNkZWY";
+    fs::write(site.path("secret"), format!("whsec_{key}=\n"))?;
+    let mut text = String::new();
+    for line in [
+        "push create orders --url http://127.0.0.1:1/hook --secret-file secret --log trace",
+        "queue create orders --max-attempts 1",
+        "produce orders",
+        "push list --json",
+        "queue describe orders --json",
+        "cluster history",
+    ] {
+        let (output, log) = site.run_logged(ADMIN, line)?;
+        text += &(output + &log);
+    }
+    has_line(&text, &["User:admin", "127.0.0.1:1/hook", "(hidden)"])?;
+    eventually(|| has_line(&site.run(ADMIN, "dlq list orders --json")?, &["refused"]))?;
+    broker.terminate()?;
+    text += &site.read("data.log")?;
+    for file in files_below(&site.path("data"))? {
+        if file
+            .extension()
+            .is_some_and(|it| it == "log" || it == "wal")
+        {
+            text += &site.run("", &format!("log dump --records {}", file.display()))?;
+        }
+    }
+    has_line(&text, &["redacted"])?;
+    for encoded in encodings(key) {
+        assert_eq!(text.lines().find(|line| line.contains(&encoded)), None);
+    }
+    Ok(())
+}
+
 /// Returns a secret as text, as a list of bytes, and as a part of Base64 at each alignment.
 fn encodings(secret: &str) -> Vec<String> {
     let bytes = format!("{:?}", secret.as_bytes()).replace(['[', ']'], "");

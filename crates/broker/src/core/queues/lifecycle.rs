@@ -100,9 +100,24 @@ impl Core {
     pub(crate) async fn create_queue(
         self: &Arc<Self>,
         name: &QueueName,
-        mut new: NewQueue,
+        new: NewQueue,
         author: Author<'_>,
     ) -> Result<(), BrokerError> {
+        let topic = self.open_queue(name, new, author).await?;
+        // This comes last, so that no member receives messages before the start offsets are stored.
+        let set = HashMap::from([(queue_setting(topic.id), topic.name.to_string())]);
+        self.controller()?
+            .change_and_wait(alter_group(name, set, Vec::new()), author)
+            .await
+    }
+
+    /// Stores the topic, the settings and the start offsets of a queue. Returns the topic.
+    pub(super) async fn open_queue(
+        self: &Arc<Self>,
+        name: &QueueName,
+        mut new: NewQueue,
+        author: Author<'_>,
+    ) -> Result<Arc<Topic>, BrokerError> {
         self.check_ready()?;
         let image = self.metadata.image();
         let given = image.group_configs.given(&name.group);
@@ -129,11 +144,7 @@ impl Core {
             })
         };
         self.in_all_partitions(name, &open).await?;
-        // This comes last, so that no member receives messages before the start offsets are stored.
-        let set = HashMap::from([(queue_setting(topic.id), topic.name.to_string())]);
-        self.controller()?
-            .change_and_wait(alter_group(name, set, Vec::new()), author)
-            .await
+        Ok(topic)
     }
 
     async fn in_all_partitions(
@@ -247,7 +258,11 @@ impl Core {
     }
 }
 
-fn alter_group(name: &QueueName, set: HashMap<String, String>, reset: Vec<String>) -> Change {
+pub(super) fn alter_group(
+    name: &QueueName,
+    set: HashMap<String, String>,
+    reset: Vec<String>,
+) -> Change {
     Change::AlterGroup(AlterGroup {
         group: name.group.as_str().to_owned(),
         set,

@@ -391,3 +391,28 @@ fn new_kinds_of_records_wait_for_all_nodes_and_then_exclude_older_ones() {
     let refused = decide(&image, register_older()).unwrap_err();
     assert_eq!(refused.reason, Reason::UpgradeRequired);
 }
+
+#[test]
+fn push_subscription_waits_until_all_nodes_are_upgraded() {
+    use crate::metadata::{FEATURE_LEVEL, PushTarget, queue_setting};
+
+    let topic = TopicId::from_bytes([1; 16]);
+    let secret = format!("whsec_{}", "A".repeat(32)).into();
+    let mut set = PushTarget::settings(topic, "http://a.example", Some(&secret)).unwrap();
+    set.insert(queue_setting(topic), "t".to_owned());
+    let subscribe = Change::AlterGroup(quipu_proto::peer::v1::AlterGroup {
+        group: "g".to_owned(),
+        set,
+        reset: Vec::new(),
+    });
+    let mut image = cluster(1);
+    for (level, refusal) in [(2, Some(Reason::UpgradeRequired)), (FEATURE_LEVEL, None)] {
+        let Change::RegisterNode(mut node) = register(1, 1) else {
+            unreachable!();
+        };
+        node.feature_level = level;
+        apply_change(&mut image, Change::RegisterNode(node));
+        let decided = decide(&image, subscribe.clone());
+        assert_eq!(decided.err().map(|error| error.reason), refusal);
+    }
+}

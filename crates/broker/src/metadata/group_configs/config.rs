@@ -17,12 +17,14 @@ pub(crate) const SCHEDULER_GROUP: &str = "__scheduler";
 pub const LABEL_PREFIX: &str = "quipu.label.";
 /// The prefix of the settings that name the topics of a group's queues. The topic id follows it.
 pub(super) const TOPIC_PREFIX: &str = "quipu.queue.";
+/// The prefix of the settings that store push subscriptions.
+pub(super) const PUSH_PREFIX: &str = "quipu.push.";
 /// The maximum size of the names and values of a group's settings.
 const MAX_SETTINGS_BYTES: usize = 64 << 10;
 
 const COPY_RECORD: &str = "errors.deadletterqueue.copy.record.enable";
 const DEAD_LETTER_TOPIC: &str = "errors.deadletterqueue.topic.name";
-const BACKOFF: &str = "quipu.share.backoff.ms";
+pub(crate) const BACKOFF: &str = "quipu.share.backoff.ms";
 const DEDUP_WINDOW: &str = "quipu.share.dedup.window.ms";
 const HEADER_FILTER: &str = "quipu.share.filter.header";
 const KEY_FILTER: &str = "quipu.share.filter.key";
@@ -266,7 +268,9 @@ impl GroupConfig {
             ORDER => self.order = choose(name, value, &ORDERS)?,
             OVERFLOW => self.queue.overflow = choose(name, value, &OVERFLOWS)?,
             RETAIN => self.retains_unfinished = choose(name, value, &BOOLEANS)?,
-            _ if name.starts_with(LABEL_PREFIX) || name.starts_with(TOPIC_PREFIX) => {}
+            _ if [LABEL_PREFIX, TOPIC_PREFIX, PUSH_PREFIX]
+                .iter()
+                .any(|prefix| name.starts_with(prefix)) => {}
             _ => {
                 let name: String = name.chars().take(64).collect();
                 let names = DEFAULTS.map(|(name, _)| name).join(", ");

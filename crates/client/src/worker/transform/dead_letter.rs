@@ -45,6 +45,9 @@ pub(super) fn build(
         !headers::is_failure_metadata(it.key_str()) && !OBSOLETE_HEADERS.contains(&it.key_str())
     });
     copy.headers.extend(kept.cloned());
+    if let Some(trace) = record.trace() {
+        reference = reference.trace(&trace);
+    }
     match copy.size() <= MAX_LETTER_BYTES.min(config.producer.producer.buffer_bytes) {
         true => copy,
         false => reference.header(headers::VALUE_OMITTED, "true"),

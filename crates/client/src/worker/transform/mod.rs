@@ -195,7 +195,19 @@ where
     }
 
     async fn attempt(&self, work: Arc<Work>) -> Result<Vec<OutputRecord>, Failure> {
+        #[cfg(feature = "otel")]
+        let span = super::attempt::process_span(&self.config.group.group, &work);
         let handling = async { within(self.config.attempt_timeout, (self.handler)(work)).await };
+        // The records are sent at the commit, after the span has ended.
+        #[cfg(feature = "otel")]
+        let handling = async {
+            let trace = span.trace();
+            let mut records = super::attempt::traced(span, handling).await?;
+            if let Some(trace) = trace {
+                records.iter_mut().for_each(|record| record.inherit(&trace));
+            }
+            Ok(records)
+        };
         let outcome = AssertUnwindSafe(handling).catch_unwind().await;
         outcome.unwrap_or_else(|panic| Err(describe_panic(&*panic)))
     }

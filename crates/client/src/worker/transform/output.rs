@@ -3,7 +3,7 @@
 use std::borrow::Cow;
 
 use bytes::Bytes;
-use quipu_model::{TimestampMs, batch::RecordHeader, headers};
+use quipu_model::{TimestampMs, TraceContext, batch::RecordHeader, headers};
 
 use crate::{Payload, Record, Transaction, TransactionError, borrow_headers};
 
@@ -61,6 +61,20 @@ impl OutputRecord {
     pub fn header(mut self, name: impl Into<String>, value: impl Into<Bytes>) -> Self {
         self.headers.push(headers::new(name.into(), value));
         self
+    }
+
+    /// Sets the headers `traceparent` and `tracestate`.
+    pub fn trace(mut self, trace: &TraceContext) -> Self {
+        trace.write_to(&mut self.headers);
+        self
+    }
+
+    /// Sets the trace context, unless the record has one.
+    #[cfg(feature = "otel")]
+    pub(super) fn inherit(&mut self, trace: &TraceContext) {
+        if TraceContext::from_headers(&self.headers).is_none() {
+            trace.write_to(&mut self.headers);
+        }
     }
 
     /// Returns an upper bound for the size of the encoded record, in bytes.

@@ -1,0 +1,73 @@
+//! Push subscriptions: queues whose messages the brokers deliver to HTTP endpoints.
+
+use std::collections::BTreeMap;
+
+use quipu_model::acl::Operation;
+
+use super::session::{Resource, Session};
+use crate::{
+    core::NewSubscription,
+    error::{BrokerError, Reason},
+    queues::QueueName,
+};
+
+impl Session {
+    /// Creates or changes a push subscription, and its queue and topic if necessary.
+    ///
+    /// # Errors
+    /// Returns an error if a parameter is invalid, or if the cluster cannot store it now.
+    pub async fn create_subscription(
+        &self,
+        queue: &QueueName,
+        new: NewSubscription,
+    ) -> Result<(), BrokerError> {
+        // The brokers will send requests to any address that they can reach.
+        self.authorize(Operation::Alter, Resource::Cluster)?;
+        self.authorize(Operation::Read, Resource::Topic(queue.topic.as_str()))?;
+        self.authorize_new_queue(queue, &new.queue)?
+            .create_subscription(queue, new, self.author())
+            .await
+    }
+
+    /// Returns the URL of each subscription. The client needs `DescribeConfigs` on the group and
+    /// `Describe` on the topic to see it.
+    ///
+    /// # Errors
+    /// Returns an error if the node is starting.
+    pub fn list_subscriptions(&self) -> Result<BTreeMap<QueueName, String>, BrokerError> {
+        let core = self.unrestricted();
+        core.check_ready()?;
+        let image = core.metadata.image();
+        let visible = image.subscriptions().filter(|(topic, group, _)| {
+            self.may_describe(Resource::Topic(topic.name.as_str()))
+                && self.may(Operation::DescribeConfigs, Resource::Group(group))
+        });
+        let urls = visible.map(|(topic, group, target)| {
+            let (topic, group) = (topic.name.clone(), group.clone());
+            (QueueName { topic, group }, target.url.to_string())
+        });
+        Ok(urls.collect())
+    }
+
+    /// Deletes a push subscription and its queue. The topic stays.
+    ///
+    /// # Errors
+    /// Returns an error if the queue has no subscription, and those of [`Session::delete_queue`].
+    pub async fn delete_subscription(&self, queue: &QueueName) -> Result<(), BrokerError> {
+        let core = self.authorize_queue(Operation::Delete, queue)?;
+        let QueueName { topic, group } = queue;
+        let image = core.metadata.image();
+        if !image
+            .subscriptions()
+            .any(|it| it.0.name == *topic && it.1 == group)
+        {
+            return Err(BrokerError::new(
+                Reason::UnknownGroup,
+                format!(
+                    "topic {topic} has no push subscription with group {group}: quipu push list shows the subscriptions"
+                ),
+            ));
+        }
+        core.delete_queue(queue, self.author()).await
+    }
+}

@@ -1,0 +1,212 @@
+//! Delivers the messages of one push subscription from the partitions that this node leads.
+//!
+//! The node acts as an ordinary member of the queue, so the queue provides the locks, retries and
+//! dead letters. Subscriptions share no slots and no connections.
+
+use std::{sync::Arc, time::Duration};
+
+use parking_lot::Mutex;
+use quipu_coordinator::{
+    group::{GroupId, MemberId},
+    queue::SettleAction,
+};
+use quipu_model::PartitionId;
+use quipu_transport::tls::HttpEndpoint;
+use tokio::{
+    sync::{OwnedSemaphorePermit, Semaphore},
+    time::{Instant, sleep},
+};
+use tokio_util::sync::{CancellationToken, DropGuard};
+
+use super::QueueProgress;
+use crate::{
+    core::Core,
+    error::BrokerError,
+    metadata::{PushTarget, Topic},
+    queues::{QueueMember, QueueMessage, QueueName, Settlement, webhook_headers},
+};
+
+/// The maximum number of concurrent requests of a subscription on one node.
+const MAX_REQUESTS: usize = 16;
+/// The delay before a partition that is starting or unavailable is tried again.
+const RETRY_BACKOFF: Duration = Duration::from_millis(250);
+/// How long a stopping node waits for a response before it requeues the message.
+const DRAIN_TIMEOUT: Duration = Duration::from_secs(2);
+const WARNING_INTERVAL: Duration = Duration::from_secs(60);
+
+pub(super) struct Pusher {
+    core: Arc<Core>,
+    /// Only its name and its id are used, so it may be outdated.
+    topic: Arc<Topic>,
+    queue: QueueName,
+    member: MemberId,
+    pub(super) target: Arc<PushTarget>,
+    endpoint: HttpEndpoint,
+    slots: Arc<Semaphore>,
+    warned_at: Mutex<Option<Instant>>,
+}
+
+/// The result of a search for messages.
+enum Search {
+    Delivering,
+    /// There were no messages. `None` means that the search is incomplete.
+    Empty(Option<QueueProgress>),
+}
+
+impl Pusher {
+    pub(super) fn new(
+        core: &Arc<Core>,
+        topic: &Arc<Topic>,
+        group: &GroupId,
+        target: &Arc<PushTarget>,
+        replaced: Option<&Self>,
+    ) -> Self {
+        let cluster_ca = core.access.as_ref().map(|it| it.config.tls.ca.clone());
+        Self {
+            core: Arc::clone(core),
+            topic: Arc::clone(topic),
+            queue: QueueName {
+                topic: topic.name.clone(),
+                group: group.clone(),
+            },
+            member: MemberId::generate(&format!("push-{}", core.node)),
+            target: Arc::clone(target),
+            endpoint: HttpEndpoint::new(target.url.clone(), cluster_ca),
+            // The requests of the replaced pusher continue, so they still count.
+            slots: replaced.map_or_else(
+                || Arc::new(Semaphore::new(MAX_REQUESTS)),
+                |it| Arc::clone(&it.slots),
+            ),
+            warned_at: Mutex::default(),
+        }
+    }
+
+    /// Takes messages from a partition until the guard is dropped. Requests in flight continue.
+    pub(super) fn start(self: &Arc<Self>, partition: PartitionId) -> DropGuard {
+        let stop = self.core.queues.push_stop.child_token();
+        self.core
+            .queues
+            .push_tasks
+            .spawn(Arc::clone(self).run(partition, stop.clone()));
+        stop.drop_guard()
+    }
+
+    async fn run(self: Arc<Self>, partition: PartitionId, stop: CancellationToken) {
+        let topic = self.queue.topic.as_str();
+        while let Some(Some(slots)) = stop.run_until_cancelled(self.free_slots(partition)).await {
+            // This must not be cancelled, because messages would stay locked.
+            match Box::pin(self.take(partition, slots)).await {
+                Ok(Search::Delivering) => {}
+                Ok(Search::Empty(seen)) => {
+                    let changed = self.core.queue_changed(topic, partition, seen);
+                    stop.run_until_cancelled(changed).await;
+                }
+                Err(error) => {
+                    tracing::debug!(topic, %partition, group = %self.queue.group, %error, "a push subscription waits for its partition");
+                    stop.run_until_cancelled(sleep(RETRY_BACKOFF)).await;
+                }
+            }
+        }
+    }
+
+    /// Waits until this node leads the partition and has a free slot. Returns all free slots.
+    async fn free_slots(&self, partition: PartitionId) -> Option<OwnedSemaphorePermit> {
+        while self.wait_for_leadership(partition).await.is_none() {
+            sleep(RETRY_BACKOFF).await;
+        }
+        let mut slots = Arc::clone(&self.slots).acquire_owned().await.ok()?;
+        while let Ok(slot) = Arc::clone(&self.slots).try_acquire_owned() {
+            slots.merge(slot);
+        }
+        Some(slots)
+    }
+
+    /// Returns `None` if the replica has not started, or if it stops.
+    async fn wait_for_leadership(&self, partition: PartitionId) -> Option<()> {
+        let found = self.core.find(self.queue.topic.as_str(), partition).ok()?;
+        let (mut leadership, node) = (found.running.partition.leadership(), self.core.node);
+        let leading = async {
+            let led = leadership.wait_for(|now| now.leader == Some(node)).await;
+            led.ok().map(drop)
+        };
+        found.running.stopped.run_until_cancelled(leading).await?
+    }
+
+    /// Locks at most one message for each slot, and starts to deliver them.
+    async fn take(
+        self: &Arc<Self>,
+        partition: PartitionId,
+        mut slots: OwnedSemaphorePermit,
+    ) -> Result<Search, BrokerError> {
+        let led = self
+            .core
+            .led_queue(self.queue.topic.as_str(), partition)
+            .await?;
+        if led.topic.id != self.topic.id {
+            return Err(self.queue.unknown_error());
+        }
+        let lock = self
+            .core
+            .group_config(&self.queue.group)
+            .queue
+            .lock_duration;
+        let member = QueueMember {
+            queue: self.queue.clone(),
+            id: self.member.clone(),
+            lock_duration: Some(lock),
+            batch_keys: false,
+        };
+        let progress = led.progress();
+        let messages = match led.take(&member, slots.num_permits() as u32).await? {
+            Some(messages) if !messages.is_empty() => messages,
+            complete => return Ok(Search::Empty(complete.map(|_| progress))),
+        };
+        for message in messages {
+            let (pusher, slot) = (Arc::clone(self), slots.split(1));
+            self.core.queues.push_tasks.spawn(async move {
+                // The other half of the lock is left for the settlement.
+                pusher.deliver(message, lock / 2).await;
+                drop(slot);
+            });
+        }
+        Ok(Search::Delivering)
+    }
+
+    async fn deliver(&self, message: QueueMessage, limit: Duration) {
+        let draining = async {
+            self.core.queues.push_stop.cancelled().await;
+            sleep(DRAIN_TIMEOUT).await;
+        };
+        let action = tokio::select! {
+            action = self.post(&message, limit) => action,
+            () = draining => SettleAction::Requeue,
+        };
+        let receipt = message.receipt;
+        // After an error, the lock expires and the message is delivered again.
+        self.core
+            .settle(
+                &self.queue,
+                &self.member,
+                vec![Settlement { receipt, action }],
+            )
+            .await;
+    }
+
+    /// The cause of a failure contains neither the URL nor the body of the response, because the
+    /// readers of dead letters may have no right to them.
+    async fn post(&self, message: &QueueMessage, limit: Duration) -> SettleAction {
+        let headers = webhook_headers(&self.topic, message, &self.target.secret, self.core.now());
+        let body = message.record.value.clone().unwrap_or_default();
+        let cause = match self.endpoint.post(&headers, &body, limit).await {
+            Ok(status) if status.is_success() => return SettleAction::Accept,
+            Ok(status) => format!("the endpoint responded with HTTP status {status}"),
+            Err(error) => format!("the request to the endpoint failed: {error}"),
+        };
+        let mut warned_at = self.warned_at.lock();
+        if warned_at.is_none_or(|at| at.elapsed() >= WARNING_INTERVAL) {
+            *warned_at = Some(Instant::now());
+            tracing::warn!(topic = %self.queue.topic, group = %self.queue.group, error = %cause, "a push subscription could not deliver a message");
+        }
+        SettleAction::Retry { delay: None, cause }
+    }
+}

@@ -1,0 +1,124 @@
+//! Creates push subscriptions, and runs their deliveries on this node.
+
+use std::{collections::HashMap, sync::Arc, time::Duration};
+
+use quipu_auth::SecretString;
+use quipu_coordinator::group::GroupId;
+use quipu_model::{PartitionId, TopicId};
+use tokio::time::timeout;
+use tokio_util::sync::DropGuard;
+
+use super::{
+    lifecycle::{NewQueue, alter_group},
+    push::Pusher,
+};
+use crate::{
+    core::Core,
+    error::BrokerError,
+    metadata::{Author, BACKOFF, PushTarget, queue_setting, validate_change},
+    queues::QueueName,
+};
+
+/// With the default limit of five failures, an endpoint may be down for more than an hour.
+const DEFAULT_BACKOFF_MS: &str = "5000,60000,600000,3600000";
+
+/// The parameters of a push subscription.
+#[derive(Clone, Debug)]
+pub struct NewSubscription {
+    pub queue: NewQueue,
+    pub url: String,
+    /// `None` keeps the secret of an existing subscription.
+    pub secret: Option<SecretString>,
+}
+
+/// A subscription, with a task for each partition that has a replica on this node.
+struct Running {
+    pusher: Arc<Pusher>,
+    partitions: HashMap<PartitionId, DropGuard>,
+}
+
+impl Core {
+    /// Creates or changes a queue and its push subscription.
+    ///
+    /// # Errors
+    /// Returns an error if a parameter is invalid, or if the cluster cannot store it now.
+    pub(crate) async fn create_subscription(
+        self: &Arc<Self>,
+        name: &QueueName,
+        mut new: NewSubscription,
+        author: Author<'_>,
+    ) -> Result<(), BrokerError> {
+        self.check_ready()?;
+        let subscribe = |topic| {
+            let mut set = PushTarget::settings(topic, &new.url, new.secret.as_ref())?;
+            set.insert(queue_setting(topic), name.topic.to_string());
+            Ok::<_, BrokerError>(alter_group(name, set, Vec::new()))
+        };
+        // A refused subscription must not leave a queue behind, which would hold back retention.
+        let image = self.metadata.image();
+        let known = image.topic(&name.topic);
+        let id = known.map_or_else(|| TopicId::from_bytes([0; 16]), |topic| topic.id);
+        validate_change(&image, subscribe(id)?)?;
+        if !image.group_configs.given(&name.group).contains_key(BACKOFF) {
+            let backoff = new.queue.settings.entry(BACKOFF.to_owned());
+            backoff.or_insert_with(|| DEFAULT_BACKOFF_MS.to_owned());
+        }
+        let topic = self.open_queue(name, new.queue, author).await?;
+        self.controller()?
+            .change_and_wait(subscribe(topic.id)?, author)
+            .await
+    }
+
+    /// Delivers the messages of all subscriptions until the future is dropped.
+    pub(crate) async fn push_subscriptions(self: Arc<Self>) {
+        // Until the node is ready, its metadata may contain deleted subscriptions.
+        let _ = self.ready.subscribe().wait_for(|ready| *ready).await;
+        let (mut applied, mut running) = (self.metadata.applied(), HashMap::new());
+        loop {
+            running = self.update_pushers(running);
+            if applied.changed().await.is_err() {
+                return;
+            }
+        }
+    }
+
+    /// Stops all deliveries and waits until they are settled. This must precede the stop of the
+    /// node, which refuses settlements. After `limit`, the remaining locks are left to expire.
+    pub(crate) async fn drain_subscriptions(&self, limit: Duration) {
+        self.queues.push_stop.cancel();
+        self.queues.push_tasks.close();
+        let _ = timeout(limit, self.queues.push_tasks.wait()).await;
+    }
+
+    /// Starts the tasks that the metadata requires, and stops all others.
+    fn update_pushers(
+        self: &Arc<Self>,
+        mut before: HashMap<(TopicId, GroupId), Running>,
+    ) -> HashMap<(TopicId, GroupId), Running> {
+        let (image, mut now) = (self.metadata.image(), HashMap::new());
+        for (topic, group, target) in image.subscriptions() {
+            let key = (topic.id, group.clone());
+            let mut running = match before.remove(&key) {
+                Some(kept) if Arc::ptr_eq(&kept.pusher.target, target) => kept,
+                replaced => {
+                    let replaced = replaced.as_ref().map(|it| &*it.pusher);
+                    Running {
+                        pusher: Arc::new(Pusher::new(self, topic, group, target, replaced)),
+                        partitions: HashMap::new(),
+                    }
+                }
+            };
+            let partitions = (0..).map(PartitionId::new).zip(&*topic.assignments);
+            for (partition, assignment) in partitions {
+                if assignment.holds(self.node) {
+                    let task = running.partitions.entry(partition);
+                    task.or_insert_with(|| running.pusher.start(partition));
+                } else {
+                    running.partitions.remove(&partition);
+                }
+            }
+            now.insert(key, running);
+        }
+        now
+    }
+}

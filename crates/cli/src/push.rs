@@ -1,0 +1,166 @@
+//! `quipu push`.
+
+use std::{
+    io::{Write, stdout},
+    path::{Path, PathBuf},
+};
+
+use anyhow::{Context, Result};
+use clap::{Args, Subcommand};
+use quipu_client::{ExposeSecret, Subscription, SubscriptionConfig, Subscriptions, WebhookSecret};
+use serde_json::{Value, json};
+
+use crate::{
+    confirm::ConfirmArgs, connect::ConnectArgs, dlq::printable, files, queue::QueueOptions, table,
+};
+
+#[derive(Debug, Args)]
+pub(crate) struct PushArgs {
+    #[command(subcommand)]
+    command: PushCommand,
+}
+
+#[derive(Debug, Subcommand)]
+enum PushCommand {
+    /// Make the brokers deliver the records of a topic to a URL, or change a subscription
+    ///
+    /// A request may take half of --lock. The default of --backoff is 5s,1m,10m,1h.
+    Create(Box<CreateArgs>),
+    /// List the subscriptions with their URLs. quipu queue list shows their lengths
+    #[command(after_help = "Examples:\n  quipu push list")]
+    List {
+        /// Print JSON
+        #[arg(long)]
+        json: bool,
+        #[command(flatten)]
+        connect: ConnectArgs,
+    },
+    /// Delete a subscription and its queue. The topic and the dead letters stay
+    #[command(after_help = "Examples:\n  quipu push delete orders --group billing")]
+    Delete {
+        #[command(flatten)]
+        target: Target,
+        #[command(flatten)]
+        confirm: ConfirmArgs,
+    },
+}
+
+#[derive(Debug, Args)]
+struct Target {
+    /// The topic
+    topic: String,
+    /// The group of the subscription's queue [default: the name of the topic]
+    #[arg(long, short, value_name = "GROUP")]
+    group: Option<String>,
+    #[command(flatten)]
+    connect: ConnectArgs,
+}
+
+impl Target {
+    fn names(&self) -> (&str, &str) {
+        let group = self.group.as_deref().filter(|group| !group.is_empty());
+        (&self.topic, group.unwrap_or(&self.topic))
+    }
+}
+
+#[derive(Debug, Args)]
+#[command(after_help = "\
+Examples:
+  quipu push create orders --url http://127.0.0.1:8080/orders
+  quipu push create orders --group billing --url https://example.com/hook --from latest --order key
+  quipu push create orders --url https://example.com/hook --secret-file secret --backoff 1s,1m")]
+struct CreateArgs {
+    #[command(flatten)]
+    target: Target,
+    /// The http or https URL that receives a POST request for each record
+    #[arg(long)]
+    url: String,
+    /// A file with the signing secret: whsec_ and 24 to 64 bytes in Base64 [default: the current
+    /// secret, or else a new one that is printed once]
+    #[arg(long, value_name = "FILE")]
+    secret_file: Option<PathBuf>,
+    #[command(flatten)]
+    queue: QueueOptions,
+    /// Print JSON
+    #[arg(long)]
+    json: bool,
+}
+
+pub(crate) async fn run(args: PushArgs) -> Result<()> {
+    match args.command {
+        PushCommand::Create(args) => create(*args).await,
+        PushCommand::List { json, connect } => {
+            let subscriptions = Subscriptions::new(&connect.connect().await?);
+            print(subscriptions.list().await?, json)
+        }
+        PushCommand::Delete { target, confirm } => {
+            let (topic, group) = target.names();
+            confirm.ask(&format!("Delete subscription {topic} of group {group}?"))?;
+            let subscriptions = Subscriptions::new(&target.connect.connect().await?);
+            subscriptions.delete(topic, group).await?;
+            Ok(writeln!(
+                stdout(),
+                "deleted subscription {topic} of group {group}"
+            )?)
+        }
+    }
+}
+
+async fn create(args: CreateArgs) -> Result<()> {
+    let (topic, group) = args.target.names();
+    let given = args.secret_file.as_deref().map(read_secret).transpose()?;
+    let subscriptions = Subscriptions::new(&args.target.connect.connect().await?);
+    let mut known = subscriptions
+        .list()
+        .await?
+        .into_iter()
+        .filter_map(|it| it.queue);
+    let exists = known.any(|queue| queue.topic == topic && queue.group == group);
+    let generated = (given.is_none() && !exists).then(WebhookSecret::generate);
+    let config = SubscriptionConfig {
+        url: args.url.clone(),
+        secret: given.or_else(|| generated.clone()),
+        queue: args.queue.into_config()?,
+    };
+    subscriptions.create(topic, group, config).await?;
+
+    let (url, secret) = (
+        args.url,
+        generated.as_ref().map(ExposeSecret::expose_secret),
+    );
+    if args.json {
+        let object = json!({"topic": topic, "group": group, "url": url, "secret": secret});
+        return Ok(writeln!(stdout(), "{object}")?);
+    }
+    writeln!(
+        stdout(),
+        "subscription {topic} of group {group} delivers to {url}"
+    )?;
+    if let Some(secret) = secret {
+        writeln!(stdout(), "signing secret, shown only once: {secret}")?;
+    }
+    Ok(())
+}
+
+fn read_secret(path: &Path) -> Result<WebhookSecret> {
+    let secret = files::read(path)?.trim().parse::<WebhookSecret>();
+    secret.with_context(|| path.display().to_string())
+}
+
+fn print(subscriptions: Vec<Subscription>, json: bool) -> Result<()> {
+    let named = subscriptions
+        .into_iter()
+        .map(|it| (it.queue.unwrap_or_default(), it.url));
+    if json {
+        let objects =
+            named.map(|(it, url)| json!({"topic": it.topic, "group": it.group, "url": url}));
+        return Ok(writeln!(stdout(), "{}", objects.collect::<Value>())?);
+    }
+    let rows = named.map(|(it, url)| [it.topic, printable(it.group.as_bytes(), usize::MAX), url]);
+    let rows: Vec<_> = rows.collect();
+    Ok(table::write(
+        &mut stdout(),
+        ["TOPIC", "GROUP", "URL"],
+        &rows,
+    )?)
+}

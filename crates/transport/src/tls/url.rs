@@ -1,0 +1,93 @@
+//! The URLs to which a node sends HTTP requests.
+
+use std::{fmt, str::FromStr};
+
+use http::{Uri, uri::Authority};
+use rustls::pki_types::ServerName;
+
+use super::trust::server_name;
+
+const MAX_URL_BYTES: usize = 2048;
+
+/// A text that is not a usable URL. The error does not repeat it, because it may have a password.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
+#[error(
+    "the URL is invalid: use http[s]://HOST[:PORT][/PATH] without a user name, in at most {MAX_URL_BYTES} bytes"
+)]
+pub struct InvalidUrl;
+
+/// An `http` or `https` URL.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct HttpUrl {
+    pub(super) uses_tls: bool,
+    pub(super) authority: Authority,
+    pub(super) host: ServerName<'static>,
+    pub(super) port: u16,
+    /// The path and the query.
+    pub(super) target: String,
+}
+
+impl FromStr for HttpUrl {
+    type Err = InvalidUrl;
+
+    fn from_str(text: &str) -> Result<Self, InvalidUrl> {
+        let uri: Uri = text.parse().map_err(|_| InvalidUrl)?;
+        let (uses_tls, default_port) = match uri.scheme_str() {
+            Some("http") => (false, 80),
+            Some("https") => (true, 443),
+            _ => return Err(InvalidUrl),
+        };
+        let authority = uri.authority().ok_or(InvalidUrl)?.clone();
+        if text.len() > MAX_URL_BYTES || authority.as_str().contains('@') {
+            return Err(InvalidUrl);
+        }
+        Ok(Self {
+            uses_tls,
+            host: server_name(authority.host()).map_err(|_| InvalidUrl)?,
+            port: match authority.as_str() == authority.host() {
+                true => default_port,
+                false => authority.port_u16().ok_or(InvalidUrl)?,
+            },
+            target: match uri.query() {
+                Some(query) => format!("{}?{query}", uri.path()),
+                None => uri.path().to_owned(),
+            },
+            authority,
+        })
+    }
+}
+
+impl fmt::Display for HttpUrl {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let scheme = if self.uses_tls { "https" } else { "http" };
+        write!(f, "{scheme}://{}{}", self.authority, self.target)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::HttpUrl;
+
+    #[test]
+    fn http_url_needs_a_scheme_and_a_host_and_has_no_user() {
+        for (text, port, normal) in [
+            ("http://a.example", 80, "http://a.example/"),
+            ("https://a.example?x=1#y", 443, "https://a.example/?x=1"),
+            ("https://[::1]:8/a/b", 8, "https://[::1]:8/a/b"),
+        ] {
+            let url: HttpUrl = text.parse().unwrap();
+            assert_eq!((url.port, &*url.to_string()), (port, normal));
+        }
+        for text in [
+            "a.example/hook",
+            "file:///etc/passwd",
+            "ftp://a.example",
+            "http://ada:secret@a.example:80",
+            "http://a.example:65536",
+            "http://a.example/\r\nx: y",
+            &format!("http://a.example/{}", "x".repeat(2048)),
+        ] {
+            assert!(text.parse::<HttpUrl>().is_err(), "{text}");
+        }
+    }
+}
