@@ -67,12 +67,12 @@ fn poll_backoff(since: Instant) -> Duration {
 }
 
 impl Cluster {
-    /// Returns the number of partitions of a topic.
+    /// Requests the number of partitions of a topic. A cached number may be too small.
     pub(crate) async fn partition_count(&self, topic: &str) -> Result<u32> {
-        let cached = self.cached_topic(topic);
+        let (cached, now) = (self.cached_topic(topic), Instant::now());
         let mut cached = cached.lock().await;
         let metadata = self
-            .topic_metadata(&mut cached, topic, None, None, |_| true)
+            .topic_metadata(&mut cached, topic, Some(now), None, |_| true)
             .await?;
         // The protocol numbers partitions with 32 bits.
         Ok(metadata.partitions() as u32)

@@ -17,6 +17,9 @@ use tokio::{sync::Semaphore, time::Instant};
 use super::{CurrentTransaction, ProducerConfig, Record, delivery::BatchState};
 use crate::{Result, error::Error, partition_for_key};
 
+/// How often a producer that writes to a topic checks it for new partitions.
+const PARTITION_CHECK_INTERVAL: Duration = Duration::from_secs(30);
+
 /// The buffer, shared by the callers that send records and the producer's background task.
 #[derive(Debug)]
 pub(crate) struct Accumulator {
@@ -51,13 +54,14 @@ impl Topics {
 pub(crate) struct Topic {
     pub(crate) partitions: Vec<Arc<Partition>>,
     sticky: Arc<StickyPartition>,
+    checked_at: Mutex<Instant>,
 }
 
 /// The partition for records without a key. It changes whenever its batch is full or sent.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 struct StickyPartition {
     current: AtomicU32,
-    partitions: u32,
+    partitions: AtomicU32,
 }
 
 /// The records of one partition that were not sent yet.
@@ -124,19 +128,20 @@ impl Accumulator {
         self.topics.read().known.get(name).cloned()
     }
 
-    /// Adds a topic. Returns the existing entry if another caller was faster.
+    /// Adds a topic, or its new partitions. Returns the existing entry if it has all partitions.
     pub(crate) fn add_topic(&self, name: &str, partitions: u32) -> Result<Arc<Topic>> {
         let mut topics = self.topics.write();
         if self.closed.load(Ordering::Relaxed) {
             return Err(Error::closed());
         }
-        if let Some(topic) = topics.known.get(name) {
+        let known = topics.known.get(name);
+        let existing = known.map_or(0, |topic| topic.partitions.len());
+        if let Some(topic) = known.filter(|_| existing >= partitions as usize) {
             return Ok(Arc::clone(topic));
         }
-        let first = self
-            .partitions
-            .fetch_add(partitions as usize, Ordering::Relaxed);
-        let topic = Arc::new(Topic::new(name, partitions, first));
+        let added = partitions as usize - existing;
+        let first = self.partitions.fetch_add(added, Ordering::Relaxed);
+        let topic = Arc::new(Topic::new(name, partitions, first, known.map(Arc::as_ref)));
         topics.known.insert(name.into(), Arc::clone(&topic));
         Ok(topic)
     }
@@ -173,33 +178,52 @@ impl Accumulator {
 }
 
 impl Topic {
-    fn new(name: &str, partitions: u32, first_index: usize) -> Self {
+    /// Keeps the partitions of `smaller`, because their sequence numbers must continue.
+    fn new(name: &str, count: u32, first_index: usize, smaller: Option<&Self>) -> Self {
         let name: Arc<str> = name.into();
-        let sticky = Arc::new(StickyPartition {
-            current: AtomicU32::new(rand::random_range(0..partitions.max(1))),
-            partitions,
-        });
-        let partition = |id: u32| {
+        let (mut partitions, sticky) = match smaller {
+            Some(topic) => (topic.partitions.clone(), Arc::clone(&topic.sticky)),
+            None => (Vec::new(), Arc::default()),
+        };
+        sticky.partitions.store(count, Ordering::Relaxed);
+        sticky
+            .current
+            .store(rand::random_range(0..count.max(1)), Ordering::Relaxed);
+        let added = (partitions.len() as u32..count).zip(first_index..);
+        partitions.extend(added.map(|(id, index)| {
             Arc::new(Partition {
-                index: first_index + id as usize,
+                index,
                 topic: Arc::clone(&name),
                 id,
                 sticky: Arc::clone(&sticky),
                 pending: Mutex::default(),
             })
-        };
+        }));
         Self {
-            partitions: (0..partitions).map(partition).collect(),
+            partitions,
             sticky,
+            checked_at: Mutex::new(Instant::now()),
         }
+    }
+
+    /// Returns `true` once per interval. The caller must then request the number of partitions.
+    pub(crate) fn start_check(&self) -> bool {
+        let (mut checked_at, now) = (self.checked_at.lock(), Instant::now());
+        let is_due = now >= *checked_at + PARTITION_CHECK_INTERVAL;
+        if is_due {
+            *checked_at = now;
+        }
+        is_due
     }
 
     /// Chooses the partition of a record.
     pub(crate) fn partition_for(&self, record: &Record<'_>) -> Result<&Arc<Partition>> {
+        let count = self.partitions.len() as u32;
         let id = match (record.partition, record.partitioning_key()) {
             (Some(id), _) => id,
-            (None, Some(key)) => partition_for_key(key, self.sticky.partitions),
-            (None, None) => self.sticky.current.load(Ordering::Relaxed),
+            (None, Some(key)) => partition_for_key(key, count),
+            // A newer entry of the topic may have chosen a partition that this one lacks.
+            (None, None) => self.sticky.current.load(Ordering::Relaxed) % count,
         };
         self.partitions.get(id as usize).ok_or_else(|| {
             Error::invalid(format_args!(
@@ -214,7 +238,7 @@ impl Topic {
 impl StickyPartition {
     /// Moves on to the next partition, unless another caller has already left `from`.
     fn advance(&self, from: u32) {
-        let next = (from + 1) % self.partitions;
+        let next = (from + 1) % self.partitions.load(Ordering::Relaxed);
         // If this fails, another caller has moved on.
         let _ = self
             .current

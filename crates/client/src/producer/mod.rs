@@ -61,6 +61,9 @@ const MAX_LINGER_WITH_FULL_BUFFER: Duration = Duration::from_millis(10);
 /// nevertheless. If the failed record reaches the broker after later records of its partition, the
 /// broker rejects it.
 ///
+/// While it writes to a topic, the producer checks it for new partitions every 30 s. Some keys then
+/// move to another partition, so their order is not kept across this change.
+///
 /// # Shutdown
 ///
 /// Call [`Producer::close`] before the application exits, unless it has awaited every record. After
@@ -157,9 +160,10 @@ impl Producer {
     }
 
     async fn buffer(&self, record: Record<'_>) -> Result<DeliveryFuture> {
+        let named = record.partition.unwrap_or(0) as usize;
         let topic = match self.accumulator.topic(record.topic) {
-            Some(topic) => topic,
-            None => self.fetch_topic(record.topic).await?,
+            Some(topic) if named < topic.partitions.len() => topic,
+            _ => self.fetch_topic(record.topic).await?,
         };
         let bytes = record.size();
         let permits = self.permits(bytes)?;
@@ -174,6 +178,9 @@ impl Producer {
         if appended.notify_sender {
             // This cannot fail: a partition accepts records only while the background task runs.
             let _ = self.commands.send(Command::Wake(Arc::clone(partition)));
+            if topic.start_check() {
+                self.check_partitions(Arc::clone(&partition.topic));
+            }
         }
         Ok(DeliveryFuture::new(
             appended.batch,
@@ -239,6 +246,16 @@ impl Producer {
             )));
         }
         self.accumulator.add_topic(topic, partitions)
+    }
+
+    /// Adds the new partitions of a topic in the background. After an error, the next check does.
+    fn check_partitions(&self, topic: Arc<str>) {
+        let (cluster, accumulator) = (Arc::clone(&self.cluster), Arc::clone(&self.accumulator));
+        tokio::spawn(async move {
+            if let Ok(partitions @ 1..) = cluster.partition_count(&topic).await {
+                let _ = accumulator.add_topic(&topic, partitions);
+            }
+        });
     }
 
     /// Waits for buffer space. If the wait is long, sends lingering batches early to free space.
