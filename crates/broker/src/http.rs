@@ -1,4 +1,4 @@
-//! The HTTP listener for metrics and health checks.
+//! The HTTP listener for metrics, health checks and the console.
 //!
 //! On a secure node, the metrics and the reason for a failed check need Describe on the cluster.
 //! The status of a check is public, because probes have no credentials.
@@ -6,11 +6,14 @@
 mod client;
 mod connections;
 
-use std::{io, sync::Arc};
+use std::{
+    io,
+    sync::{Arc, OnceLock},
+};
 
 use axum::{
     Router,
-    extract::{ConnectInfo, State},
+    extract::{ConnectInfo, Request, State},
     middleware::map_response,
     response::{IntoResponse, Response},
     routing::get,
@@ -21,6 +24,7 @@ use prometheus_client::registry::Registry;
 use quipu_model::acl::Operation;
 use tokio::net::TcpListener;
 use tokio_util::sync::CancellationToken;
+use tower::ServiceExt;
 
 use self::{client::Client, connections::LimitedListener};
 use crate::{
@@ -40,6 +44,9 @@ struct Shared {
     health: HealthMetrics,
 }
 
+/// The routes for all other paths. They are set after the node has started.
+pub(crate) type Console = Arc<OnceLock<Router>>;
+
 /// Serves `/metrics`, `/healthz` and `/readyz` until `stop` is cancelled.
 ///
 /// # Errors
@@ -49,6 +56,7 @@ pub(crate) async fn serve(
     core: Arc<Core>,
     registry: Registry,
     health: HealthMetrics,
+    console: Console,
     stop: CancellationToken,
 ) -> io::Result<()> {
     let listener = LimitedListener::new(listener, core.acceptor());
@@ -62,6 +70,7 @@ pub(crate) async fn serve(
         .route("/metrics", get(metrics))
         .route("/healthz", get(healthz))
         .route("/readyz", get(readyz))
+        .fallback(move |shared, client, request| pass_on(console, shared, client, request))
         .layer(map_response(async |response: Response| {
             ([(header::X_CONTENT_TYPE_OPTIONS, "nosniff")], response)
         }))
@@ -70,6 +79,30 @@ pub(crate) async fn serve(
     axum::serve(listener, router)
         .with_graceful_shutdown(stop.cancelled_owned())
         .await
+}
+
+/// Authenticates a request for the console. The console cannot do that, because the limits for
+/// wrong passwords need the address of the client.
+async fn pass_on(
+    console: Console,
+    State(shared): State<Arc<Shared>>,
+    ConnectInfo(client): ConnectInfo<Client>,
+    mut request: Request,
+) -> Response {
+    let Some(console) = console.get() else {
+        let body = "this node has no console: start it with --console status\n";
+        return reply(StatusCode::NOT_FOUND, TEXT_PLAIN, body.to_owned());
+    };
+    if shared.api.is_secure() {
+        match client.session(&shared.api, request.headers()).await {
+            Ok(session) => request
+                .extensions_mut()
+                .insert(session.caller().principal().clone()),
+            Err(error) => return refusal(&error),
+        };
+    }
+    let responding = console.clone().oneshot(request);
+    client.activity.serve(responding).await.into_response()
 }
 
 fn reply(status: StatusCode, content_type: &'static str, body: String) -> Response {

@@ -65,6 +65,8 @@ pub struct Broker {
     /// The servers for clients.
     client_servers: Vec<JoinHandle<()>>,
     http: JoinHandle<()>,
+    console: http::Console,
+    advertised_grpc: String,
     background: TaskTracker,
 }
 
@@ -94,7 +96,7 @@ impl Broker {
         let clock = Arc::new(ClusterClock::new(Arc::new(SystemClock::default())));
         let mut registry = Registry::with_prefix("quipu");
         let security = transport_security(&config, &advertised, &clock, &mut registry)?;
-        let bootstrap = BootstrapConfig::new(&config, advertised)?;
+        let bootstrap = BootstrapConfig::new(&config, advertised.clone())?;
         let (store, recovery) = open_store(&config, Arc::clone(&clock) as _).await?;
         let (failure_sender, failure) = watch::channel(None);
         let failed = failure_sender.clone();
@@ -122,10 +124,19 @@ impl Broker {
         core.set_peers(&links);
         let api = BrokerApi::new(Arc::clone(&core));
         let grpc = grpc_server(&core, Arc::clone(&host), grpc_listener, &config);
-        let http_stop = CancellationToken::new();
+        let (console, http_stop) = (http::Console::default(), CancellationToken::new());
         let broker = Self {
             client_servers: vec![tokio::spawn(serve_grpc(api, grpc))],
-            http: spawn_http(&core, http_listener, registry, health, http_stop.clone()),
+            http: spawn_http(
+                &core,
+                http_listener,
+                registry,
+                health,
+                Arc::clone(&console),
+                http_stop.clone(),
+            ),
+            console,
+            advertised_grpc: advertised,
             core: Arc::clone(&core),
             links: Arc::clone(&links),
             addresses,
@@ -213,6 +224,20 @@ impl Broker {
     {
         let api = BrokerApi::new(Arc::clone(&self.core));
         self.client_servers.push(tokio::spawn(serve(api)));
+    }
+
+    /// Returns the `host:port` at which clients reach the gRPC listener.
+    pub fn advertised_grpc(&self) -> &str {
+        &self.advertised_grpc
+    }
+
+    /// Serves all paths of the HTTP port except `/metrics`, `/healthz` and `/readyz`. Only the
+    /// first call has an effect.
+    ///
+    /// A secure node passes on only authenticated requests, with their
+    /// [`Principal`](quipu_model::acl::Principal) as an extension.
+    pub fn attach_console(&self, routes: axum::Router) {
+        let _ = self.console.set(routes);
     }
 
     /// Starts to reload the certificates now instead of within 30 s. If the new ones are unusable,
@@ -358,9 +383,10 @@ fn spawn_http(
     listener: TcpListener,
     registry: Registry,
     health: HealthMetrics,
+    console: http::Console,
     stop: CancellationToken,
 ) -> JoinHandle<()> {
-    let serving = http::serve(listener, Arc::clone(core), registry, health, stop);
+    let serving = http::serve(listener, Arc::clone(core), registry, health, console, stop);
     tokio::spawn(async move {
         if let Err(error) = serving.await {
             tracing::error!(%error, "the HTTP server failed");

@@ -18,7 +18,6 @@ use crate::{
     format::{Format, Printer},
     output::{self, Output},
     signals,
-    values::PositionArg,
 };
 
 const EXAMPLES: &str = "\
@@ -47,10 +46,10 @@ pub(crate) struct ConsumeArgs {
         default_value = "earliest",
         allow_hyphen_values = true
     )]
-    from: PositionArg,
+    from: StartOffset,
     /// Stop before: an offset, latest (the current end) or @TIME
     #[arg(long, value_name = "POSITION")]
-    to: Option<PositionArg>,
+    to: Option<StartOffset>,
     /// Print the last N records of all partitions together, in the order of their timestamps
     #[arg(long, value_name = "N", conflicts_with_all = ["from", "to", "count", "group"])]
     last: Option<usize>,
@@ -175,10 +174,9 @@ async fn assignments(
     admin: &Admin,
     partitions: Vec<u32>,
 ) -> Result<Vec<Assignment>> {
-    let start = start(args.from);
     let mut assignments = Vec::new();
     for partition in partitions {
-        if let (PositionArg::Offset(offset), false) = (args.from, args.follow) {
+        if let (StartOffset::Offset(offset), false) = (args.from, args.follow) {
             let latest = admin.list_offset(&args.topic, partition, OffsetSpec::Latest);
             let latest = latest.await?.offset;
             ensure!(
@@ -188,32 +186,22 @@ async fn assignments(
             );
         }
         let end = end(args, admin, partition).await?;
-        assignments.push(Assignment::new(&args.topic, partition, start).until(end));
+        assignments.push(Assignment::new(&args.topic, partition, args.from).until(end));
     }
     Ok(assignments)
-}
-
-fn start(position: PositionArg) -> StartOffset {
-    match position {
-        PositionArg::Earliest => StartOffset::Earliest,
-        PositionArg::Latest => StartOffset::Latest,
-        PositionArg::Offset(offset) => StartOffset::Offset(offset),
-        PositionArg::FromEnd(records) => StartOffset::FromEnd(records),
-        PositionArg::Time(time) => StartOffset::Timestamp(time),
-    }
 }
 
 async fn end(args: &ConsumeArgs, admin: &Admin, partition: u32) -> Result<EndOffset> {
     Ok(match args.to {
         None if args.follow => EndOffset::Never,
-        None | Some(PositionArg::Latest) => EndOffset::Latest,
-        Some(PositionArg::Time(time)) => EndOffset::Timestamp(time),
-        Some(PositionArg::Offset(offset)) if args.follow => EndOffset::Offset(offset),
-        Some(PositionArg::Offset(offset)) => {
+        None | Some(StartOffset::Latest) => EndOffset::Latest,
+        Some(StartOffset::Timestamp(time)) => EndOffset::Timestamp(time),
+        Some(StartOffset::Offset(offset)) if args.follow => EndOffset::Offset(offset),
+        Some(StartOffset::Offset(offset)) => {
             // Only `--follow` waits for records that do not exist yet.
             EndOffset::Offset(offset.min(args.readable_end(admin, partition).await?))
         }
-        Some(PositionArg::Earliest | PositionArg::FromEnd(_)) => {
+        Some(StartOffset::Earliest | StartOffset::FromEnd(_)) => {
             bail!("--to takes an offset, latest or @TIME")
         }
     })

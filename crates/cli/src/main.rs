@@ -13,7 +13,6 @@ mod dlq;
 mod files;
 mod format;
 mod group;
-mod json;
 mod log;
 mod logging;
 mod login;
@@ -34,7 +33,6 @@ mod table;
 mod top;
 mod topic;
 mod txn;
-mod units;
 mod user;
 mod values;
 
@@ -42,6 +40,8 @@ use std::{io, process::ExitCode};
 
 use anyhow::Result;
 use clap::{Parser, Subcommand, error::ErrorKind};
+use quipu_console::record_json as json;
+use quipu_model::units;
 
 use self::logging::LogArgs;
 

@@ -21,7 +21,7 @@ use tokio::signal::unix::{SignalKind, signal};
 use self::secure_dev::SecureDev;
 use crate::{
     open_files::limit_connections,
-    settings::{FileSettings, NodeSettings},
+    settings::{ConsoleMode, ConsoleSettings, FileSettings, NodeSettings},
     signals::Signals,
 };
 
@@ -79,6 +79,7 @@ pub(crate) async fn dev(args: DevArgs) -> Result<()> {
         grpc_listen: Some(SocketAddr::from(([127, 0, 0, 1], GRPC_PORT))),
         http_listen: Some(SocketAddr::from(([127, 0, 0, 1], HTTP_PORT))),
         sqs_listen: Some(SocketAddr::from(([127, 0, 0, 1], SQS_PORT))),
+        console: ConsoleSettings::with_mode(ConsoleMode::Full),
         ..NodeSettings::default()
     };
     let is_sqs_optional = args.settings.sqs_listen.is_none();
@@ -97,7 +98,7 @@ pub(crate) async fn dev(args: DevArgs) -> Result<()> {
         bound => bound?,
     };
     let (kafka_address, sqs_address) = (kafka.address(), sqs.as_ref().map(SqsListener::address));
-    serve(config, kafka, sqs, async |broker| {
+    serve(config, kafka, sqs, &settings.console, async |broker| {
         let grpc = broker.addresses().grpc;
         let mut text = describe_node(broker, kafka_address, sqs_address, scheme, &data_dir);
         if let Some(secure) = &secure {
@@ -129,7 +130,7 @@ pub(crate) async fn server(args: ServerArgs) -> Result<()> {
     let mut config = broker_config(NodeId::new(node_id), &settings)?;
     let kafka = bind_kafka_listener(&settings, &mut config).await?;
     let sqs = bind_sqs_listener(&settings, &config).await?;
-    serve(config, kafka, sqs, async |_| ()).await
+    serve(config, kafka, sqs, &settings.console, async |_| ()).await
 }
 
 #[allow(
@@ -241,6 +242,7 @@ async fn serve(
     config: BrokerConfig,
     kafka: KafkaListener,
     sqs: Option<SqsListener>,
+    console: &ConsoleSettings,
     ready: impl AsyncFnOnce(&Broker),
 ) -> Result<()> {
     let mut signals = Signals::new()?;
@@ -251,10 +253,14 @@ async fn serve(
         // The data files contain credentials, so other users of the machine must not read them.
         umask(Mode::RWXG | Mode::RWXO);
     }
+    let ca = config.security.as_ref().map(|it| it.tls.ca.clone());
     let mut broker = tokio::select! {
         broker = Broker::start(config, quipu_grpc::serve) => broker?,
         _ = signals.next() => return Ok(()),
     };
+    if let Some(console) = console.config(broker.advertised_grpc(), ca) {
+        broker.attach_console(quipu_console::router(console));
+    }
     broker.attach(|api| kafka.serve(api));
     if let Some(sqs) = sqs {
         broker.attach(|api| sqs.serve(api));
@@ -292,11 +298,11 @@ fn describe_node(
         None => format!("off, because port {SQS_PORT} is in use: choose another with --sqs-listen"),
     };
     format!(
-        "quipu {} is ready; data in {}\n  Kafka    {kafka}\n  gRPC     {}\n  SQS      {sqs}\n  metrics  {scheme}://{}/metrics\n",
+        "quipu {} is ready; data in {}\n  console  {scheme}://{http}\n  Kafka    {kafka}\n  gRPC     {}\n  SQS      {sqs}\n  metrics  {scheme}://{http}/metrics\n",
         env!("CARGO_PKG_VERSION"),
         data_dir.display(),
         addresses.grpc,
-        addresses.http,
+        http = addresses.http,
     )
 }
 

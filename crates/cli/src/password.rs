@@ -1,6 +1,6 @@
 //! Generates passwords, reads them from files, and shows how clients use them.
 
-use std::{borrow::Cow, path::Path};
+use std::path::Path;
 
 use anyhow::{Result, ensure};
 use quipu_auth::SecretString;
@@ -53,15 +53,4 @@ sasl.username={user}
 sasl.password={password}
 {librdkafka_ca}"
     )
-}
-
-/// Quotes a word for a POSIX shell, if it needs quotes.
-pub(crate) fn shell_word(text: &str) -> Cow<'_, str> {
-    match text
-        .chars()
-        .all(|it| it.is_ascii_alphanumeric() || "/._-:,@".contains(it))
-    {
-        true => text.into(),
-        false => format!("'{}'", text.replace('\'', r"'\''")).into(),
-    }
 }

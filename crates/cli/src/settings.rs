@@ -1,6 +1,7 @@
 //! The settings of a node. Options override environment variables, which override the configuration
 //! file.
 
+mod console;
 mod security;
 
 use std::{net::SocketAddr, num::NonZeroU64, path::PathBuf};
@@ -13,6 +14,7 @@ use quipu_model::NodeId;
 use quipu_sqs::SqsConfig;
 use serde::Deserialize;
 
+pub(crate) use self::console::{ConsoleMode, ConsoleSettings};
 use self::security::SecuritySettings;
 use crate::units::parse_bytes;
 
@@ -28,8 +30,8 @@ pub(crate) struct NodeSettings {
     /// 127.0.0.1:9093]
     #[arg(long, env = "QUIPU_GRPC_LISTEN", value_name = "ADDRESS:PORT")]
     pub(crate) grpc_listen: Option<SocketAddr>,
-    /// The listen address for metrics and health checks [default: 0.0.0.0:9094, for dev
-    /// 127.0.0.1:9094]
+    /// The listen address for the console, metrics and health checks [default: 0.0.0.0:9094, for
+    /// dev 127.0.0.1:9094]
     #[arg(long, env = "QUIPU_HTTP_LISTEN", value_name = "ADDRESS:PORT")]
     pub(crate) http_listen: Option<SocketAddr>,
     /// The address at which gRPC clients and other nodes reach this node [default: the listen
@@ -89,6 +91,9 @@ pub(crate) struct NodeSettings {
     pub(crate) compaction_rate: Option<String>,
     #[command(flatten)]
     #[serde(flatten)]
+    pub(crate) console: ConsoleSettings,
+    #[command(flatten)]
+    #[serde(flatten)]
     pub(crate) security: SecuritySettings,
 }
 
@@ -117,6 +122,7 @@ impl NodeSettings {
             compaction_rate: self.compaction_rate.or(other.compaction_rate),
             rack: self.rack.or(other.rack),
             max_connections: self.max_connections.or(other.max_connections),
+            console: self.console.or(other.console),
             security: self.security.or(other.security),
             voters,
             join,

@@ -9,14 +9,10 @@ use anyhow::{Result, ensure};
 use clap::{ArgGroup, Args, Subcommand};
 use quipu_auth::ExposeSecret;
 use quipu_client::{UserChange, UserDescription};
+use quipu_model::shell_word;
 use serde_json::{Value, json};
 
-use crate::{
-    confirm::ConfirmArgs,
-    connect::ConnectArgs,
-    password::{self, shell_word},
-    table,
-};
+use crate::{confirm::ConfirmArgs, connect::ConnectArgs, password, table};
 
 #[derive(Debug, Args)]
 pub(crate) struct UserArgs {

@@ -1,14 +1,15 @@
 //! Values of command-line arguments.
 
-use std::{collections::HashMap, str::FromStr};
+use std::collections::HashMap;
 
 use bytes::Bytes;
 use clap::ValueEnum;
 use quipu_client::{Acks, Compression};
-use quipu_model::acl::{InvalidAcl, Principal};
-use quipu_model::{Offset, TimestampMs};
-
-use crate::units::{parse_bytes, parse_duration, split_number};
+use quipu_model::{
+    TimestampMs,
+    acl::{InvalidAcl, Principal},
+    units::{parse_setting_value, parse_time},
+};
 
 #[derive(Clone, Copy, Debug, ValueEnum)]
 pub(crate) enum AcksArg {
@@ -51,69 +52,6 @@ impl From<CompressionArg> for Compression {
     }
 }
 
-/// A position in a partition: `earliest`, `latest`, an offset, `-N` (N offsets before the end) or
-/// `@TIME`.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum PositionArg {
-    Earliest,
-    Latest,
-    Offset(Offset),
-    FromEnd(u64),
-    Time(TimestampMs),
-}
-
-impl FromStr for PositionArg {
-    type Err = String;
-
-    fn from_str(text: &str) -> Result<Self, String> {
-        let bad = || {
-            format!(
-                "{text:?} is not a position: use earliest, latest, an offset, -N for the last N offsets, or @TIME"
-            )
-        };
-        if let Some(time) = text.strip_prefix('@') {
-            return parse_time(time, now()).map(Self::Time);
-        }
-        if let Some(count) = text.strip_prefix('-') {
-            return digits(count).map(Self::FromEnd).ok_or_else(bad);
-        }
-        match text {
-            "earliest" => Ok(Self::Earliest),
-            "latest" => Ok(Self::Latest),
-            _ => match digits(text) {
-                Some(offset) if i64::try_from(offset).is_ok() => {
-                    Ok(Self::Offset(Offset::new(offset)))
-                }
-                _ => Err(bad()),
-            },
-        }
-    }
-}
-
-/// Digits only: `str::parse` would accept a sign.
-fn digits(text: &str) -> Option<u64> {
-    match split_number(text) {
-        (digits, "") => digits.parse().ok(),
-        _ => None,
-    }
-}
-
-/// A time in RFC 3339 or in milliseconds since 1970, or a duration before `now`, such as `-1h`.
-fn parse_time(text: &str, now: TimestampMs) -> Result<TimestampMs, String> {
-    if let Some(ago) = text.strip_prefix('-') {
-        let ago = i64::try_from(parse_duration(ago)?.as_millis()).unwrap_or(i64::MAX);
-        return Ok(TimestampMs::new(now.get().saturating_sub(ago).max(0)));
-    }
-    if let Some(ms) = digits(text).and_then(|ms| i64::try_from(ms).ok()) {
-        return Ok(TimestampMs::new(ms));
-    }
-    TimestampMs::parse_rfc3339(text).ok_or_else(|| {
-        format!(
-            "{text:?} is not a time: use 2026-11-24T10:00:00Z, milliseconds since 1970, or a duration before now such as -1h"
-        )
-    })
-}
-
 /// A time in RFC 3339 or in milliseconds since 1970.
 pub(crate) fn parse_timestamp(text: &str) -> Result<TimestampMs, String> {
     parse_time(text, now())
@@ -144,12 +82,7 @@ pub(crate) fn parse_pair(text: &str) -> Result<(String, String), String> {
 /// `retention.ms=7d`, `segment.bytes=1GiB`.
 pub(crate) fn parse_setting(text: &str) -> Result<(String, String), String> {
     let (name, value) = parse_pair(text)?;
-    let has_unit = value.ends_with(|c: char| c.is_ascii_alphabetic());
-    let value = match name.rsplit('.').next() {
-        Some("ms") if has_unit => parse_duration(&value)?.as_millis().to_string(),
-        Some("bytes") if has_unit => parse_bytes(&value)?.to_string(),
-        _ => value,
-    };
+    let value = parse_setting_value(&name, &value)?;
     Ok((name, value))
 }
 
@@ -189,57 +122,9 @@ pub(crate) fn to_map(pairs: Vec<(String, String)>) -> HashMap<String, String> {
 
 #[cfg(test)]
 mod tests {
-    use quipu_model::{Offset, TimestampMs, TopicConfig};
+    use quipu_model::TopicConfig;
 
-    use super::{PositionArg, parse_pair, parse_setting, parse_time, unescape};
-
-    #[test]
-    fn positions_parse_in_every_form() {
-        for (text, position) in [
-            ("earliest", PositionArg::Earliest),
-            ("latest", PositionArg::Latest),
-            ("0", PositionArg::Offset(Offset::new(0))),
-            ("12345", PositionArg::Offset(Offset::new(12345))),
-            ("-10", PositionArg::FromEnd(10)),
-            (
-                "@1700000000000",
-                PositionArg::Time(TimestampMs::new(1_700_000_000_000)),
-            ),
-            (
-                "@1970-01-01T00:00:01Z",
-                PositionArg::Time(TimestampMs::new(1000)),
-            ),
-        ] {
-            assert_eq!(text.parse(), Ok(position), "{text}");
-        }
-    }
-
-    #[test]
-    fn an_invalid_position_is_refused() {
-        for text in [
-            "",
-            "-",
-            "--1",
-            "+1",
-            "1.5",
-            "soon",
-            "18446744073709551616",
-            "@",
-            "@yesterday",
-            "@-",
-            "@-1",
-        ] {
-            assert!(text.parse::<PositionArg>().is_err(), "{text}");
-        }
-    }
-
-    #[test]
-    fn a_time_can_be_relative() {
-        let now = TimestampMs::new(10_000_000);
-        for (text, time) in [("-1h", 6_400_000), ("-90s", 9_910_000), ("-7d", 0)] {
-            assert_eq!(parse_time(text, now), Ok(TimestampMs::new(time)), "{text}");
-        }
-    }
+    use super::{parse_pair, parse_setting, unescape};
 
     #[test]
     fn pairs_are_split_at_the_first_equals_sign() {

@@ -24,7 +24,7 @@ pub use quipu_proto::v1::{
 
 use crate::{
     Result,
-    cluster::{Cluster, log_client},
+    cluster::{Cluster, MAX_MESSAGE_BYTES, log_client},
     error::Error,
     retry::{Attempt, is_transient, retry},
 };
@@ -119,7 +119,10 @@ macro_rules! call {
             .cluster
             .$kind(|channel| {
                 let request = request.clone();
-                async move { AdminClient::new(channel).$method(request).await }
+                // The list of a few thousand topics exceeds the default limit.
+                let mut client =
+                    AdminClient::new(channel).max_decoding_message_size(MAX_MESSAGE_BYTES);
+                async move { client.$method(request).await }
             })
             .await
     }};

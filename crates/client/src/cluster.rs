@@ -35,7 +35,8 @@ use crate::{
 
 /// The largest message that the client accepts from a broker: the largest batch that a topic may
 /// allow, and 64 KiB for the fields around it.
-const MAX_MESSAGE_BYTES: usize = TopicConfig::MAX_MESSAGE_BYTES_LIMIT as usize + (64 << 10);
+pub(crate) const MAX_MESSAGE_BYTES: usize =
+    TopicConfig::MAX_MESSAGE_BYTES_LIMIT as usize + (64 << 10);
 
 /// The queue service accepts requests of 1 MiB. This leaves 4 KiB for the names in a request.
 pub(crate) const MAX_QUEUE_PAYLOAD_BYTES: usize = 1020 << 10;

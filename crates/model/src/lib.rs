@@ -14,10 +14,12 @@ mod numbers;
 mod partitioner;
 mod redriven_offsets;
 mod rfc3339;
+mod shell;
 mod topic_config;
 mod topic_values;
 mod trace_context;
 mod transaction;
+pub mod units;
 
 pub use batch::RecordBatch;
 pub use ids::{
@@ -30,6 +32,7 @@ pub use numbers::{
 };
 pub use partitioner::{murmur2, partition_for_key};
 pub use redriven_offsets::RedrivenOffsets;
+pub use shell::shell_word;
 pub use topic_config::{ConfigError, TopicConfig};
 pub use topic_values::{CleanupPolicy, Ratio, TimestampType};
 pub use trace_context::TraceContext;

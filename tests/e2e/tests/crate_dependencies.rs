@@ -6,7 +6,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use serde_json::Value;
 
-const ALLOWED_DEPENDENCIES: [(&str, &[&str]); 14] = [
+const ALLOWED_DEPENDENCIES: [(&str, &[&str]); 15] = [
     // Replaces a dependency of openraft.
     ("base2histogram", &[]),
     ("quipu-model", &[]),
@@ -26,6 +26,7 @@ const ALLOWED_DEPENDENCIES: [(&str, &[&str]); 14] = [
         ],
     ),
     ("quipu-client", &["quipu-proto", "quipu-model"]),
+    ("quipu-console", &["quipu-client", "quipu-model"]),
     (
         "quipu-broker",
         &[
@@ -64,6 +65,7 @@ const ALLOWED_DEPENDENCIES: [(&str, &[&str]); 14] = [
             "quipu-sqs",
             "quipu-auth",
             "quipu-client",
+            "quipu-console",
             "quipu-storage",
             "quipu-model",
         ],

@@ -7,7 +7,7 @@ use http::{HeaderMap, HeaderValue, header};
 use quipu_auth::Origin;
 use quipu_transport::PendingConnection;
 
-use super::connections::LimitedListener;
+use super::connections::{Activity, LimitedListener};
 use crate::{
     api::{Authenticator, BrokerApi, Session},
     error::BrokerError,
@@ -16,6 +16,7 @@ use crate::{
 /// The client of a connection.
 #[derive(Clone, Debug)]
 pub(super) struct Client {
+    pub(super) activity: Activity,
     origin: Origin,
     pending: PendingConnection,
     authenticator: Arc<OnceLock<Authenticator>>,
@@ -24,6 +25,7 @@ pub(super) struct Client {
 impl Connected<IncomingStream<'_, LimitedListener>> for Client {
     fn connect_info(incoming: IncomingStream<'_, LimitedListener>) -> Self {
         Self {
+            activity: incoming.io().activity.clone(),
             origin: incoming.io().origin.clone(),
             pending: incoming.io().stream.pending().clone(),
             authenticator: Arc::default(),

@@ -4,9 +4,14 @@
 use std::{
     cmp::Reverse,
     collections::VecDeque,
+    future::{Pending, pending},
     io,
     net::IpAddr,
     pin::Pin,
+    sync::{
+        Arc,
+        atomic::{AtomicBool, Ordering},
+    },
     task::{Context, Poll},
     time::Duration,
 };
@@ -18,7 +23,7 @@ use quipu_transport::{Acceptor, Stream};
 use tokio::{
     io::{AsyncRead, AsyncWrite, ReadBuf},
     net::TcpListener,
-    time::Sleep,
+    time::{Instant, Sleep},
 };
 
 /// The maximum number of connections. At the limit, a new connection evicts the oldest connection
@@ -37,7 +42,7 @@ const FIRST_RESPONSE_TIMEOUT: Duration = Duration::from_secs(30);
 pub(super) struct LimitedListener {
     listener: quipu_transport::Listener,
     /// The open connections, the oldest first. The handles of closed connections are aborted.
-    open: VecDeque<(IpAddr, AbortHandle)>,
+    open: VecDeque<(IpAddr, AbortHandle, Activity)>,
 }
 
 impl LimitedListener {
@@ -49,31 +54,40 @@ impl LimitedListener {
     }
 
     fn admit(&mut self, stream: Stream, origin: Origin) -> Connection {
-        self.open.retain(|(_, connection)| !connection.is_aborted());
+        self.open
+            .retain(|(_, connection, _)| !connection.is_aborted());
         if self.open.len() == MAX_CONNECTIONS
-            && let Some((_, replaced)) = self.open.remove(self.eviction_candidate())
+            && let Some((_, replaced, _)) = self.open.remove(self.eviction_candidate())
         {
             replaced.abort();
         }
-        let (end, handle) = abortable(tokio::time::sleep(MAX_AGE));
-        self.open.push_back((origin.address, handle.clone()));
+        let (eviction, handle) = abortable(pending());
+        let activity = Activity::default();
+        self.open
+            .push_back((origin.address, handle.clone(), activity.clone()));
         Connection {
             stream,
             origin,
-            end: Box::pin(end),
+            activity,
+            eviction,
+            end: Box::pin(tokio::time::sleep(MAX_AGE)),
             response_deadline: Some(Box::pin(tokio::time::sleep(FIRST_RESPONSE_TIMEOUT))),
             handle,
         }
     }
 
-    /// Returns the index of the oldest connection of the address with the most connections.
+    /// Returns the index of the oldest connection of the address with the most connections. Idle
+    /// connections come first.
     fn eviction_candidate(&self) -> usize {
         let connections_of = |address: IpAddr| {
             let open = self.open.iter();
-            open.filter(|(other, _)| *other == address).count()
+            open.filter(|(other, ..)| *other == address).count()
         };
         let open = self.open.iter().enumerate();
-        let found = open.max_by_key(|(at, (address, _))| (connections_of(*address), Reverse(*at)));
+        let found = open.max_by_key(|(at, (address, _, activity))| {
+            let is_idle = !activity.0.is_busy.load(Ordering::Relaxed);
+            (connections_of(*address), is_idle, Reverse(*at))
+        });
         found.map_or(0, |(at, _)| at)
     }
 }
@@ -93,12 +107,35 @@ impl Listener for LimitedListener {
     }
 }
 
+/// The requests of a connection to the console. They can change data, so neither the age of the
+/// connection nor an idle connection of the same address should end them.
+#[derive(Clone, Debug, Default)]
+pub(super) struct Activity(Arc<ActivityFlags>);
+
+#[derive(Debug, Default)]
+struct ActivityFlags {
+    restarts_age: AtomicBool,
+    is_busy: AtomicBool,
+}
+
+impl Activity {
+    pub(super) async fn serve<T>(&self, request: impl Future<Output = T>) -> T {
+        self.0.restarts_age.store(true, Ordering::Relaxed);
+        self.0.is_busy.store(true, Ordering::Relaxed);
+        let response = request.await;
+        self.0.is_busy.store(false, Ordering::Relaxed);
+        response
+    }
+}
+
 /// A connection that ends when it reaches its maximum age, is replaced, or sends no request.
 #[derive(Debug)]
 pub(super) struct Connection {
     pub(super) stream: Stream,
     pub(super) origin: Origin,
-    end: Pin<Box<Abortable<Sleep>>>,
+    pub(super) activity: Activity,
+    eviction: Abortable<Pending<()>>,
+    end: Pin<Box<Sleep>>,
     /// `None` after the first response.
     response_deadline: Option<Pin<Box<Sleep>>>,
     handle: AbortHandle,
@@ -117,8 +154,13 @@ impl AsyncRead for Connection {
         buffer: &mut ReadBuf<'_>,
     ) -> Poll<io::Result<()>> {
         let this = &mut *self;
+        if this.activity.0.restarts_age.swap(false, Ordering::Relaxed) {
+            this.end.as_mut().reset(Instant::now() + MAX_AGE);
+            this.response_deadline = None;
+        }
         let deadline = this.response_deadline.as_mut();
-        if this.end.as_mut().poll(cx).is_ready()
+        if Pin::new(&mut this.eviction).poll(cx).is_ready()
+            || this.end.as_mut().poll(cx).is_ready()
             || deadline.is_some_and(|deadline| deadline.as_mut().poll(cx).is_ready())
         {
             return Poll::Ready(Err(io::ErrorKind::TimedOut.into()));
@@ -215,6 +257,20 @@ mod tests {
         assert!(before.elapsed() >= MAX_AGE);
     }
 
+    #[tokio::test(start_paused = true)]
+    async fn renewed_connection_outlives_its_maximum_age() {
+        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let address = listener.local_addr().unwrap();
+        let mut listener = LimitedListener::new(listener, Acceptor::new(None));
+        let _client = idle(address).await;
+        let (mut connection, _) = listener.accept().await;
+        tokio::time::sleep(MAX_AGE * 2).await;
+        connection.activity.serve(async {}).await;
+        let renewed = Instant::now();
+        connection.read_to_end(&mut Vec::new()).await.unwrap_err();
+        assert!(renewed.elapsed() >= MAX_AGE);
+    }
+
     #[tokio::test]
     async fn connections_of_the_busiest_address_are_replaced_first() {
         let mut listener = LimitedListener::new(
@@ -223,8 +279,14 @@ mod tests {
         );
         for host in [1, 2, 3, 2, 3, 2] {
             let (handle, _) = AbortHandle::new_pair();
-            listener.open.push_back(([10, 0, 0, host].into(), handle));
+            listener
+                .open
+                .push_back(([10, 0, 0, host].into(), handle, Activity::default()));
         }
         assert_eq!(listener.eviction_candidate(), 1);
+        let while_busy = listener.open[1]
+            .2
+            .serve(async { listener.eviction_candidate() });
+        assert_eq!(while_busy.await, 3);
     }
 }

@@ -6,7 +6,7 @@ use anyhow::Result;
 use futures::FutureExt;
 use quipu_client::{Client, GroupConfig, GroupConsumer, GroupDescription, Offset};
 
-use super::{ConsumeArgs, start};
+use super::ConsumeArgs;
 use crate::{
     output::{self, Output},
     signals::Stop,
@@ -29,7 +29,7 @@ pub(super) async fn run(
         false => Some(ends(args, client).await?),
     };
     let mut consumer = client.group_consumer(GroupConfig {
-        start: start(args.from),
+        start: args.from,
         consumer: args.consumer_config(),
         ..GroupConfig::new(group, args.topic.as_str())
     })?;

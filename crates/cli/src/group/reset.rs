@@ -8,10 +8,10 @@ use std::{
 
 use anyhow::{Context, Result, bail, ensure};
 use clap::{ArgGroup, Args};
-use quipu_client::{Admin, GroupOffset, Offset, OffsetSpec};
+use quipu_client::{Admin, GroupOffset, Offset, StartOffset};
 use serde_json::{Value, json};
 
-use crate::{connect::ConnectArgs, table, values::PositionArg};
+use crate::{connect::ConnectArgs, table};
 
 #[derive(Debug, Args)]
 #[command(group = ArgGroup::new("position").required(true), after_help = "\
@@ -41,7 +41,7 @@ pub(super) struct ResetArgs {
         group = "position",
         allow_hyphen_values = true
     )]
-    to: Option<PositionArg>,
+    to: Option<StartOffset>,
     /// Move the offsets by N records: forward, or back if N is negative
     #[arg(long, value_name = "N", group = "position", allow_hyphen_values = true)]
     shift_by: Option<i64>,
@@ -73,8 +73,11 @@ pub(super) async fn run(args: ResetArgs) -> Result<()> {
         args.name
     );
     let mut offsets = Vec::new();
-    for offset in requested {
-        offsets.push(clamp_to_log(&admin, offset).await?);
+    for mut offset in requested {
+        let start = StartOffset::Offset(offset.offset);
+        let inside_log = admin.resolve_offset(&offset.topic, offset.partition, start);
+        offset.offset = inside_log.await?;
+        offsets.push(offset);
     }
     if !args.dry_run {
         admin.alter_group_offsets(&args.name, &offsets).await?;
@@ -130,17 +133,8 @@ async fn new_offsets(admin: &Admin, args: &ResetArgs) -> Result<Vec<GroupOffset>
     let stored = admin.list_group_offsets(&args.name).await?;
     let mut offsets = Vec::new();
     for (topic, partition) in partitions(admin, args, &stored).await? {
-        let at = |at| admin.list_offset(&topic, partition, at);
         let offset = match (args.to, args.shift_by) {
-            (Some(PositionArg::Earliest), _) => at(OffsetSpec::Earliest).await?.offset,
-            // At the high watermark, the group would receive only a part of an open transaction.
-            (Some(PositionArg::Latest), _) => at(OffsetSpec::LastStable).await?.offset,
-            (Some(PositionArg::Offset(offset)), _) => offset,
-            (Some(PositionArg::Time(time)), _) => at(OffsetSpec::Timestamp(time)).await?.offset,
-            (Some(PositionArg::FromEnd(records)), _) => {
-                let end = at(OffsetSpec::LastStable).await?.offset;
-                Offset::new(end.get().saturating_sub(records))
-            }
+            (Some(to), _) => admin.resolve_offset(&topic, partition, to).await?,
             (None, Some(records)) => {
                 let same =
                     |known: &&GroupOffset| known.topic == topic && known.partition == partition;
@@ -154,17 +148,6 @@ async fn new_offsets(admin: &Admin, args: &ResetArgs) -> Result<Vec<GroupOffset>
         offsets.push(GroupOffset::new(topic, partition, offset));
     }
     Ok(offsets)
-}
-
-/// Limits the offset to the range of offsets that the partition contains.
-async fn clamp_to_log(admin: &Admin, offset: GroupOffset) -> Result<GroupOffset> {
-    let at = |at| admin.list_offset(&offset.topic, offset.partition, at);
-    let first = at(OffsetSpec::Earliest).await?.offset;
-    let end = at(OffsetSpec::Latest).await?.offset;
-    Ok(GroupOffset {
-        offset: offset.offset.clamp(first, end.max(first)),
-        ..offset
-    })
 }
 
 async fn save(admin: &Admin, args: &ResetArgs, path: &PathBuf) -> Result<()> {

@@ -12,11 +12,12 @@ use quipu_auth::{
     authority::{CertificateAuthority, parse_certificates},
 };
 use quipu_client::{Client, ClientConfig, Credentials, TlsConfig, UserChange};
+use quipu_model::shell_word;
 
 use crate::{
     cert::{CA_CERTIFICATE, CaDirectory},
     files::{self, Readers},
-    password::{self, shell_word},
+    password,
     settings::NodeSettings,
     values::now,
 };

@@ -1,10 +1,13 @@
 //! The settings of a consumer, and the partitions that it reads.
 
-use std::time::Duration;
+use std::{str::FromStr, time::Duration};
 
-use quipu_model::{Isolation, Offset, TimestampMs, TopicConfig};
+use quipu_model::{
+    Isolation, Offset, TimestampMs, TopicConfig,
+    units::{parse_digits, parse_time},
+};
 
-use crate::{Result, error::Error};
+use crate::{Result, error::Error, producer::now};
 
 /// The position at which a consumer starts to read a partition.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -21,6 +24,37 @@ pub enum StartOffset {
     /// This many offsets before the current end, or at the first retained record if there are
     /// fewer.
     FromEnd(u64),
+}
+
+/// Parses `earliest`, `latest`, an offset, `-N` (N offsets before the end) or `@TIME`, such as
+/// `@-1h` or `@2026-11-24T10:00:00Z`.
+impl FromStr for StartOffset {
+    type Err = Error;
+
+    fn from_str(text: &str) -> Result<Self> {
+        let bad = || {
+            Error::invalid(format_args!(
+                "{text:?} is not a position: use earliest, latest, an offset, -N for the last N offsets, or @TIME"
+            ))
+        };
+        if let Some(time) = text.strip_prefix('@') {
+            let time = parse_time(time, now()).map_err(Error::invalid)?;
+            return Ok(Self::Timestamp(time));
+        }
+        if let Some(count) = text.strip_prefix('-') {
+            return parse_digits(count).map(Self::FromEnd).ok_or_else(bad);
+        }
+        match text {
+            "earliest" => Ok(Self::Earliest),
+            "latest" => Ok(Self::Latest),
+            _ => match parse_digits(text) {
+                Some(offset) if i64::try_from(offset).is_ok() => {
+                    Ok(Self::Offset(Offset::new(offset)))
+                }
+                _ => Err(bad()),
+            },
+        }
+    }
 }
 
 /// The position at which a consumer stops reading a partition.
@@ -141,5 +175,50 @@ impl ConsumerConfig {
             return Err(Error::invalid("prefetch is 0: choose at least 1"));
         }
         Ok(())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn positions_parse_in_every_form() {
+        for (text, position) in [
+            ("earliest", StartOffset::Earliest),
+            ("latest", StartOffset::Latest),
+            ("0", StartOffset::Offset(Offset::new(0))),
+            ("12345", StartOffset::Offset(Offset::new(12345))),
+            ("-10", StartOffset::FromEnd(10)),
+            (
+                "@1700000000000",
+                StartOffset::Timestamp(TimestampMs::new(1_700_000_000_000)),
+            ),
+            (
+                "@1970-01-01T00:00:01Z",
+                StartOffset::Timestamp(TimestampMs::new(1000)),
+            ),
+        ] {
+            assert_eq!(text.parse().ok(), Some(position), "{text}");
+        }
+    }
+
+    #[test]
+    fn an_invalid_position_is_refused() {
+        for text in [
+            "",
+            "-",
+            "--1",
+            "+1",
+            "1.5",
+            "soon",
+            "18446744073709551616",
+            "@",
+            "@yesterday",
+            "@-",
+            "@-1",
+        ] {
+            assert!(text.parse::<StartOffset>().is_err(), "{text}");
+        }
     }
 }

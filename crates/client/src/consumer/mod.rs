@@ -29,7 +29,7 @@ use self::{
     fetcher::{ConnectionPool, Fetcher},
     partition::{AssignedPartition, FetchTask},
 };
-use crate::{OffsetSpec, Result, admin::list_offset, cluster::Cluster, error::Error};
+use crate::{Admin, OffsetSpec, Result, admin::list_offset, cluster::Cluster, error::Error};
 
 /// A record that was read from a partition.
 ///
@@ -421,6 +421,29 @@ impl Consumer {
         let (topic, partition) = (&assignment.topic, assignment.partition);
         let found = list_offset(&self.cluster, topic, partition, at, self.config.isolation).await?;
         Ok(Some(found.offset))
+    }
+}
+
+impl Admin {
+    /// Returns the offset at which a consumer of committed records starts to read. An offset
+    /// outside the partition becomes the nearest one inside it.
+    ///
+    /// # Errors
+    /// Returns an error if the partition does not exist or its leader does not respond.
+    pub async fn resolve_offset(
+        &self,
+        topic: &str,
+        partition: u32,
+        start: StartOffset,
+    ) -> Result<Offset> {
+        let StartOffset::Offset(offset) = start else {
+            let isolation = Isolation::ReadCommitted;
+            return resolve_start(self.cluster(), topic, partition, start, isolation).await;
+        };
+        let look_up = |at| self.list_offset(topic, partition, at);
+        let first = look_up(OffsetSpec::Earliest).await?.offset;
+        let end = look_up(OffsetSpec::Latest).await?.offset;
+        Ok(offset.clamp(first, end.max(first)))
     }
 }
 

@@ -53,7 +53,7 @@ impl FailureMetadata {
     }
 
     /// Reads the headers of a dead letter. Returns `None` if they are incomplete.
-    pub(super) fn parse(all: &[RecordHeader]) -> Option<Self> {
+    pub fn parse(all: &[RecordHeader]) -> Option<Self> {
         let time = |name| headers::parse(all, name).map(TimestampMs::new);
         Some(Self {
             topic: headers::text(all, headers::ORIGIN_TOPIC)?.into(),

@@ -1,15 +1,19 @@
-//! Parsing of sizes and durations with units.
+//! Parsing of sizes, durations and times as people type them.
+//!
+//! Each error is a sentence that names the accepted forms.
 
 use std::time::Duration;
 
+use crate::TimestampMs;
+
 /// Splits the text after its leading digits.
-pub(crate) fn split_number(text: &str) -> (&str, &str) {
+pub fn split_number(text: &str) -> (&str, &str) {
     let end = text.find(|c: char| !c.is_ascii_digit());
     text.split_at(end.unwrap_or(text.len()))
 }
 
 /// A number of bytes: `4096`, `64KiB`, `1MiB`, `2GiB`, or `1GB` for 10⁹.
-pub(crate) fn parse_bytes(text: &str) -> Result<usize, String> {
+pub fn parse_bytes(text: &str) -> Result<usize, String> {
     let bad =
         || format!("{text:?} is not a size: use bytes or a unit, such as 4096, 64KiB or 1GiB");
     let (number, unit) = split_number(text);
@@ -30,7 +34,7 @@ pub(crate) fn parse_bytes(text: &str) -> Result<usize, String> {
 }
 
 /// A duration with its units: `250ms`, `90s`, `1h30m`, `7d`.
-pub(crate) fn parse_duration(text: &str) -> Result<Duration, String> {
+pub fn parse_duration(text: &str) -> Result<Duration, String> {
     let bad = || {
         format!("{text:?} is not a duration: use the units ms, s, m, h, d and w, such as 90s or 7d")
     };
@@ -59,7 +63,7 @@ pub(crate) fn parse_duration(text: &str) -> Result<Duration, String> {
 }
 
 /// A timeout: a duration, or a number of seconds.
-pub(crate) fn parse_timeout(text: &str) -> Result<Duration, String> {
+pub fn parse_timeout(text: &str) -> Result<Duration, String> {
     const MAX: Duration = Duration::from_secs(86_400);
     let timeout = match split_number(text) {
         (seconds, "") if !seconds.is_empty() => parse_duration(&format!("{seconds}s")),
@@ -71,15 +75,49 @@ pub(crate) fn parse_timeout(text: &str) -> Result<Duration, String> {
     }
 }
 
+/// A number without a sign. `str::parse` would accept one.
+pub fn parse_digits(text: &str) -> Option<u64> {
+    match split_number(text) {
+        (digits, "") => digits.parse().ok(),
+        _ => None,
+    }
+}
+
+/// A time in RFC 3339 or in milliseconds since 1970, or a duration before `now`, such as `-1h`.
+pub fn parse_time(text: &str, now: TimestampMs) -> Result<TimestampMs, String> {
+    if let Some(ago) = text.strip_prefix('-') {
+        let ago = i64::try_from(parse_duration(ago)?.as_millis()).unwrap_or(i64::MAX);
+        return Ok(TimestampMs::new(now.get().saturating_sub(ago).max(0)));
+    }
+    if let Some(ms) = parse_digits(text).and_then(|ms| i64::try_from(ms).ok()) {
+        return Ok(TimestampMs::new(ms));
+    }
+    TimestampMs::parse_rfc3339(text).ok_or_else(|| {
+        format!(
+            "{text:?} is not a time: use 2026-11-24T10:00:00Z, milliseconds since 1970, or a duration before now such as -1h"
+        )
+    })
+}
+
+/// The value of a setting. It can have a unit if the name ends with `.ms` or `.bytes`.
+pub fn parse_setting_value(name: &str, value: &str) -> Result<String, String> {
+    let has_unit = value.ends_with(|c: char| c.is_ascii_alphabetic());
+    Ok(match name.rsplit('.').next() {
+        Some("ms") if has_unit => parse_duration(value)?.as_millis().to_string(),
+        Some("bytes") if has_unit => parse_bytes(value)?.to_string(),
+        _ => value.to_owned(),
+    })
+}
+
 /// Formats a number of bytes with a binary unit: `512B`, `1.5MiB`.
-pub(crate) fn format_bytes(bytes: f64) -> String {
+pub fn format_bytes(bytes: f64) -> String {
     let units = [(40, "TiB"), (30, "GiB"), (20, "MiB"), (10, "KiB")];
     let units = units.map(|(bits, name)| (f64::powi(2.0, bits), name));
     in_largest_unit(bytes, &units).unwrap_or_else(|| format!("{bytes:.0}B"))
 }
 
 /// Formats a duration with one unit: `0s`, `2.5ms`, `1.5h`.
-pub(crate) fn format_seconds(seconds: f64) -> String {
+pub fn format_seconds(seconds: f64) -> String {
     let units = [
         (86_400.0, "d"),
         (3600.0, "h"),
@@ -100,7 +138,15 @@ fn in_largest_unit(value: f64, units: &[(f64, &str)]) -> Option<String> {
 mod tests {
     use std::time::Duration;
 
-    use super::{parse_bytes, parse_duration, parse_timeout};
+    use super::*;
+
+    #[test]
+    fn a_time_can_be_relative() {
+        let now = TimestampMs::new(10_000_000);
+        for (text, time) in [("-1h", 6_400_000), ("-90s", 9_910_000), ("-7d", 0)] {
+            assert_eq!(parse_time(text, now), Ok(TimestampMs::new(time)), "{text}");
+        }
+    }
 
     #[test]
     fn sizes() {

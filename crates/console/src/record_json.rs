@@ -1,9 +1,7 @@
-//! The JSON format of records, with one object on each line. `quipu consume` writes it, `quipu
-//! produce` reads it.
+//! The JSON format of records. The HTTP API, `quipu consume` and `quipu produce` use it.
 
 use std::io::{self, Write};
 
-use anyhow::{Context, Result, anyhow, bail, ensure};
 use base64::{Engine, prelude::BASE64_STANDARD};
 use quipu_client::TimestampMs;
 use quipu_model::batch::{Record, RecordHeader};
@@ -11,7 +9,7 @@ use serde::{Deserialize, Deserializer, Serialize, de::IgnoredAny};
 
 /// A record as it is printed. Bytes that are not UTF-8 are in the `_base64` fields.
 #[derive(Serialize)]
-struct JsonRecord<'a> {
+pub(crate) struct JsonRecord<'a> {
     topic: &'a str,
     partition: u32,
     offset: u64,
@@ -34,15 +32,22 @@ struct JsonHeader<'a> {
 }
 
 /// Writes a record and a newline.
-pub(crate) fn write(
-    out: &mut impl Write,
-    topic: &str,
+///
+/// # Errors
+/// Returns the errors of `out`.
+pub fn write(out: &mut impl Write, topic: &str, partition: u32, record: &Record) -> io::Result<()> {
+    serde_json::to_writer(&mut *out, &json_record(topic, partition, record))?;
+    out.write_all(b"\n")
+}
+
+pub(crate) fn json_record<'a>(
+    topic: &'a str,
     partition: u32,
-    record: &Record,
-) -> io::Result<()> {
+    record: &'a Record,
+) -> JsonRecord<'a> {
     let (key, key_base64) = text_or_base64(record.key.as_deref());
     let (value, value_base64) = text_or_base64(record.value.as_deref());
-    let record = JsonRecord {
+    JsonRecord {
         topic,
         partition,
         offset: record.offset.get(),
@@ -52,9 +57,7 @@ pub(crate) fn write(
         value,
         value_base64,
         headers: record.headers.iter().map(json_header).collect(),
-    };
-    serde_json::to_writer(&mut *out, &record)?;
-    out.write_all(b"\n")
+    }
 }
 
 fn json_header(header: &RecordHeader) -> JsonHeader<'_> {
@@ -76,13 +79,13 @@ fn text_or_base64(bytes: Option<&[u8]>) -> (Option<&str>, Option<String>) {
 }
 
 /// A record read from JSON.
-#[derive(Debug, PartialEq, Eq)]
-pub(crate) struct ParsedRecord {
-    pub(crate) partition: Option<u32>,
-    pub(crate) timestamp: Option<TimestampMs>,
-    pub(crate) key: Option<Vec<u8>>,
-    pub(crate) value: Option<Vec<u8>>,
-    pub(crate) headers: Vec<(String, Option<Vec<u8>>)>,
+#[derive(Debug, Default, PartialEq, Eq)]
+pub struct ParsedRecord {
+    pub partition: Option<u32>,
+    pub timestamp: Option<TimestampMs>,
+    pub key: Option<Vec<u8>>,
+    pub value: Option<Vec<u8>>,
+    pub headers: Vec<(String, Option<Vec<u8>>)>,
 }
 
 /// Only `value` or `value_base64` is required. Unknown fields are rejected, because a misspelled
@@ -118,17 +121,40 @@ fn present<'de, D: Deserializer<'de>>(field: D) -> Result<Option<Option<String>>
     Option::deserialize(field).map(Some)
 }
 
+/// The reason why a text is not a record.
+#[derive(Debug, thiserror::Error)]
+pub enum InvalidRecord {
+    // The parser sees a single line, so its line number is always 1 and would be misleading.
+    #[error("{}", .0.to_string().replace("line 1 ", ""))]
+    Json(serde_json::Error),
+    #[error("the field \"value\" is missing; null makes a tombstone")]
+    NoValue,
+    #[error("{0} is given both as text and as base64: give one of them")]
+    TextAndBase64(&'static str),
+    #[error("{0} is not valid base64: {1}")]
+    Base64(&'static str, base64::DecodeError),
+}
+
 impl ParsedRecord {
-    /// Parses a line that [`write`] has written, or a shorter one such as
+    /// Parses a line that [`write()`] has written, or a shorter one such as
     /// `{"key":"a","value":"b"}`.
-    pub(crate) fn parse(line: &[u8]) -> Result<Self> {
-        // The parser sees a single line, so its line number is always 1 and would be misleading.
-        let line: Line = serde_json::from_slice(line)
-            .map_err(|error| anyhow!("{}", error.to_string().replace("line 1 ", "")))?;
-        ensure!(
-            line.value.is_some() || line.value_base64.is_some(),
-            "the field \"value\" is missing; null makes a tombstone"
-        );
+    ///
+    /// # Errors
+    /// Returns an error if the line has no value, or a field that a record does not have.
+    pub fn parse(line: &[u8]) -> Result<Self, InvalidRecord> {
+        Self::from_line(serde_json::from_slice(line).map_err(InvalidRecord::Json)?)
+    }
+
+    /// Parses a sequence of objects, each of which can span several lines.
+    pub(crate) fn parse_all(text: &[u8]) -> impl Iterator<Item = Result<Self, InvalidRecord>> {
+        let lines = serde_json::Deserializer::from_slice(text).into_iter();
+        lines.map(|line| Self::from_line(line.map_err(InvalidRecord::Json)?))
+    }
+
+    fn from_line(line: Line) -> Result<Self, InvalidRecord> {
+        if line.value.is_none() && line.value_base64.is_none() {
+            return Err(InvalidRecord::NoValue);
+        }
         let header = |header: LineHeader| {
             let value = decode("headers", header.value, header.value_base64)?;
             Ok((header.key, value))
@@ -142,22 +168,23 @@ impl ParsedRecord {
                 .headers
                 .into_iter()
                 .map(header)
-                .collect::<Result<_>>()?,
+                .collect::<Result<_, _>>()?,
         })
     }
 }
 
-fn decode(field: &str, text: Option<String>, base64: Option<String>) -> Result<Option<Vec<u8>>> {
+fn decode(
+    field: &'static str,
+    text: Option<String>,
+    base64: Option<String>,
+) -> Result<Option<Vec<u8>>, InvalidRecord> {
     match (text, base64) {
-        (Some(_), Some(_)) => {
-            bail!("{field} is given both as text and as base64: give one of them")
-        }
+        (Some(_), Some(_)) => Err(InvalidRecord::TextAndBase64(field)),
         (text, None) => Ok(text.map(String::into_bytes)),
-        (None, Some(base64)) => {
-            let bytes = BASE64_STANDARD.decode(base64);
-            let bytes = bytes.with_context(|| format!("{field} is not valid base64"))?;
-            Ok(Some(bytes))
-        }
+        (None, Some(base64)) => match BASE64_STANDARD.decode(base64) {
+            Ok(bytes) => Ok(Some(bytes)),
+            Err(error) => Err(InvalidRecord::Base64(field, error)),
+        },
     }
 }
 

@@ -1,0 +1,79 @@
+//! The settings of the web console and the HTTP API.
+
+use std::path::PathBuf;
+
+use clap::{Args, ValueEnum};
+use quipu_client::{ClientConfig, TlsConfig};
+use quipu_console::{ConsoleConfig, Mode};
+use serde::Deserialize;
+
+#[derive(Clone, Debug, Default, PartialEq, Eq, Args, Deserialize)]
+#[command(next_help_heading = "Console options")]
+pub(crate) struct ConsoleSettings {
+    /// The features of the web console and the HTTP API [default: status, for dev full]
+    #[arg(long, env = "QUIPU_CONSOLE", value_name = "MODE")]
+    console: Option<ConsoleMode>,
+    /// Further host names under which the console is reached. IP addresses, localhost and the
+    /// advertised name always work
+    #[arg(long, env = "QUIPU_CONSOLE_HOST", value_name = "NAME,…")]
+    console_host: Option<String>,
+    /// The link from a record to its trace, such as http://jaeger:16686/trace/{id}
+    #[arg(long, env = "QUIPU_TRACE_URL", value_name = "URL")]
+    trace_url: Option<String>,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum, Deserialize)]
+#[serde(rename_all = "lowercase")]
+pub(crate) enum ConsoleMode {
+    /// Serve only metrics and health checks
+    Off,
+    /// Show the cluster, but no records
+    Status,
+    /// Show records too
+    Read,
+    /// Allow changes too
+    Full,
+}
+
+impl ConsoleSettings {
+    pub(crate) fn with_mode(mode: ConsoleMode) -> Self {
+        Self {
+            console: Some(mode),
+            ..Self::default()
+        }
+    }
+
+    /// Fills in missing settings from `other`.
+    pub(super) fn or(self, other: Self) -> Self {
+        Self {
+            console: self.console.or(other.console),
+            console_host: self.console_host.or(other.console_host),
+            trace_url: self.trace_url.or(other.trace_url),
+        }
+    }
+
+    /// Returns `None` if the console is off. `ca` verifies the nodes of a secure cluster.
+    pub(crate) fn config(&self, grpc: &str, ca: Option<PathBuf>) -> Option<ConsoleConfig> {
+        let mode = match self.console.unwrap_or(ConsoleMode::Status) {
+            ConsoleMode::Off => return None,
+            ConsoleMode::Status => Mode::Status,
+            ConsoleMode::Read => Mode::Read,
+            ConsoleMode::Full => Mode::Full,
+        };
+        let further = self.console_host.iter().flat_map(|names| names.split(','));
+        let hosts = further.chain([grpc]).map(|name| name.trim().to_owned());
+        Some(ConsoleConfig {
+            mode,
+            cluster: ClientConfig {
+                // The node's own certificate would give every visitor all rights.
+                tls: ca.map(|ca| TlsConfig {
+                    ca: Some(ca),
+                    identity: None,
+                }),
+                ..ClientConfig::new(grpc)
+            },
+            hosts: hosts.collect(),
+            trace_url: self.trace_url.clone(),
+        })
+    }
+}

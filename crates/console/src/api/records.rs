@@ -1,0 +1,103 @@
+//! The routes that read and write records.
+
+use axum::{
+    extract::Path,
+    response::{IntoResponse, Response},
+};
+use bytes::Bytes;
+use http::{HeaderMap, header};
+use quipu_client::{Offset, RecordMetadata};
+use serde_json::{Value, json};
+
+use super::reply;
+use crate::{
+    error::{Error, Result},
+    record_json::ParsedRecord,
+    records,
+    visit::Visit,
+};
+
+/// The headers of a request that become headers of its record. Others may contain credentials.
+const KEPT_HEADERS: [&str; 3] = ["content-type", "traceparent", "tracestate"];
+
+pub(super) async fn consume(visit: Visit, Path(topic): Path<String>) -> Result<Response> {
+    let (records, cursor) = records::consume(&visit, &topic).await?;
+    reply(json!({ "records": records, "cursor": cursor.to_string() }))
+}
+
+pub(super) async fn search(visit: Visit, Path(topic): Path<String>) -> Result<Response> {
+    let step = records::search(&visit, &topic).await?;
+    let found = step.found.iter();
+    let found = found.map(|found| found.preview.to_json(&topic, found.partition));
+    reply(json!({
+        "records": found.collect::<Value>(),
+        "cursor": step.cursor.map(|cursor| cursor.to_string()),
+        "searched": step.searched,
+        "remaining": step.remaining,
+    }))
+}
+
+pub(super) async fn download(
+    visit: Visit,
+    Path((topic, partition, offset)): Path<(String, u32, u64)>,
+) -> Result<Response> {
+    let record = records::record_at(&visit, &topic, partition, offset).await?;
+    let value = record.value.filter(|_| record.offset.get() == offset);
+    let missing = || Error::not_found(format_args!("offset {offset} has no record with a value"));
+    let name = format!("attachment; filename=\"{topic}-{partition}-{offset}\"");
+    let headers = [
+        (header::CONTENT_TYPE, "application/octet-stream".to_owned()),
+        (header::CONTENT_DISPOSITION, name),
+    ];
+    Ok((headers, value.ok_or_else(missing)?).into_response())
+}
+
+/// The body is a sequence of JSON objects. Nothing is stored if one of them is malformed.
+pub(super) async fn produce(
+    visit: Visit,
+    Path(topic): Path<String>,
+    body: Bytes,
+) -> Result<Response> {
+    visit.params.accept_only(&[])?;
+    let mut parsed = Vec::new();
+    for (number, record) in (1..).zip(ParsedRecord::parse_all(&body)) {
+        let invalid = |error| Error::invalid(format_args!("record {number} is invalid: {error}"));
+        parsed.push(record.map_err(invalid)?);
+    }
+    if parsed.is_empty() {
+        return Err(Error::invalid(
+            r#"the body is empty: send records such as {"value":"a"}"#,
+        ));
+    }
+    stored(&records::produce(&visit, &topic, &parsed).await?)
+}
+
+/// Stores the body as the value of one record, for senders that cannot choose their format.
+pub(super) async fn produce_body(
+    visit: Visit,
+    Path(topic): Path<String>,
+    headers: HeaderMap,
+    body: Bytes,
+) -> Result<Response> {
+    let kept = KEPT_HEADERS.into_iter().chain(visit.params.all("header"));
+    let kept = kept.filter(|name| !name.eq_ignore_ascii_case("authorization"));
+    let kept = kept.filter_map(|name| {
+        let value = headers.get(name)?.as_bytes().to_vec();
+        Some((name.to_owned(), Some(value)))
+    });
+    let record = ParsedRecord {
+        partition: visit.params.parse("partition")?,
+        timestamp: None,
+        key: visit.params.get("key").map(Into::into),
+        value: Some(body.into()),
+        headers: kept.collect(),
+    };
+    stored(&records::produce(&visit, &topic, &[record]).await?)
+}
+
+fn stored(records: &[RecordMetadata]) -> Result<Response> {
+    let places = records.iter().map(
+        |stored| json!({ "partition": stored.partition, "offset": stored.offset.map(Offset::get) }),
+    );
+    reply(json!({ "records": places.collect::<Value>() }))
+}

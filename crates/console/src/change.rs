@@ -1,0 +1,320 @@
+//! The changes that the forms of the console can make.
+
+use std::collections::HashMap;
+
+use quipu_client::{NewTopic, Queue, QueueName, TimestampMs};
+use quipu_model::{batch::Record, shell_word as word, units::parse_setting_value};
+
+use crate::{
+    dead_letters::{self, LetterId},
+    error::{Error, Result},
+    offsets,
+    params::Params,
+    record_json::ParsedRecord,
+    records,
+    visit::Visit,
+};
+
+#[derive(Debug)]
+pub(crate) enum Change {
+    CreateTopic(NewTopic),
+    /// Without a value, the setting returns to its default.
+    AlterTopic {
+        topic: String,
+        name: String,
+        value: Option<String>,
+    },
+    DeleteTopic {
+        topic: String,
+    },
+    TransferLeader {
+        topic: String,
+        partition: u32,
+        to: u64,
+    },
+    Produce {
+        topic: String,
+        key: Option<String>,
+        value: String,
+    },
+    CopyRecord {
+        topic: String,
+        partition: u32,
+        offset: u64,
+        to: String,
+    },
+    ResetOffsets {
+        group: String,
+        topic: String,
+        to: String,
+    },
+    DeleteGroup {
+        group: String,
+    },
+    PurgeQueue(QueueName),
+    Redrive(QueueName, Vec<LetterId>),
+    AbortTransaction {
+        id: String,
+        started_at: i64,
+    },
+}
+
+impl Change {
+    /// Reads a form. Its field `action` selects the change.
+    pub(crate) fn from_form(form: &Params) -> Result<Self> {
+        let (topic, group) = (
+            form.require::<String>("topic"),
+            form.require::<String>("group"),
+        );
+        let queue = || {
+            Ok::<_, Error>(QueueName {
+                topic: topic.clone()?,
+                group: group.clone()?,
+            })
+        };
+        Ok(match form.get("action").unwrap_or("") {
+            "create-topic" => Self::CreateTopic(NewTopic {
+                partitions: form.parse("partitions")?,
+                ..NewTopic::new(topic?)
+            }),
+            "alter-topic" => {
+                let name: String = form.require("name")?;
+                let value = form.parse_with("value", |it| parse_setting_value(&name, it))?;
+                Self::AlterTopic {
+                    topic: topic?,
+                    name,
+                    value,
+                }
+            }
+            "delete-topic" => Self::DeleteTopic { topic: topic? },
+            "transfer-leader" => Self::TransferLeader {
+                topic: topic?,
+                partition: form.require("partition")?,
+                to: form.require("to")?,
+            },
+            "produce" => Self::Produce {
+                topic: topic?,
+                key: form.parse("key")?,
+                // Browsers send each line break of a text area as two characters.
+                value: form.get("value").unwrap_or("").replace("\r\n", "\n"),
+            },
+            "copy" => Self::CopyRecord {
+                topic: topic?,
+                partition: form.require("partition")?,
+                offset: form.require("offset")?,
+                to: form.require("to")?,
+            },
+            "reset-offsets" => Self::ResetOffsets {
+                group: group?,
+                topic: topic?,
+                to: form.require("to")?,
+            },
+            "delete-group" => Self::DeleteGroup { group: group? },
+            "purge-queue" => Self::PurgeQueue(queue()?),
+            "redrive-all" => Self::Redrive(queue()?, Vec::new()),
+            "redrive" if form.get("letter").is_none() => {
+                return Err(Error::invalid(
+                    "no dead letter is selected: select at least one",
+                ));
+            }
+            "redrive" => Self::Redrive(queue()?, LetterId::parse_all(form.all("letter"))?),
+            "abort-transaction" => Self::AbortTransaction {
+                id: form.require("id")?,
+                started_at: form.require("started_at")?,
+            },
+            other => return Err(Error::invalid(format_args!("action {other:?} is unknown"))),
+        })
+    }
+
+    /// The name that the visitor must type, if the change destroys data.
+    pub(crate) fn name_to_confirm(&self) -> Option<&str> {
+        match self {
+            Self::DeleteTopic { topic } => Some(topic),
+            Self::DeleteGroup { group } | Self::PurgeQueue(QueueName { group, .. }) => Some(group),
+            _ => None,
+        }
+    }
+
+    /// The shell commands that make the same change.
+    pub(crate) fn command(&self) -> String {
+        match self {
+            Self::CreateTopic(NewTopic {
+                name, partitions, ..
+            }) => {
+                format!(
+                    "quipu topic create {} --partitions {}",
+                    word(name),
+                    partitions.unwrap_or(1)
+                )
+            }
+            Self::AlterTopic {
+                topic,
+                name,
+                value: Some(value),
+            } => {
+                format!(
+                    "quipu topic alter {} --config {}",
+                    word(topic),
+                    word(&format!("{name}={value}"))
+                )
+            }
+            Self::AlterTopic { topic, name, .. } => {
+                format!("quipu topic alter {} --reset {}", word(topic), word(name))
+            }
+            Self::DeleteTopic { topic } => format!("quipu topic delete {}", word(topic)),
+            Self::TransferLeader {
+                topic,
+                partition,
+                to,
+            } => format!(
+                "quipu cluster transfer-leader {} --partition {partition} --to {to}",
+                word(topic)
+            ),
+            Self::Produce { topic, key, value } => {
+                let record = serde_json::json!({ "key": key, "value": value }).to_string();
+                format!(
+                    "printf '%s\\n' {} | quipu produce {} --format json",
+                    word(&record),
+                    word(topic)
+                )
+            }
+            Self::CopyRecord {
+                topic,
+                partition,
+                offset,
+                to,
+            } => format!(
+                "quipu consume {} --partition {partition} --from {offset} --to {} --format json | quipu produce {} --format json",
+                word(topic),
+                offset.saturating_add(1),
+                word(to)
+            ),
+            Self::ResetOffsets { group, topic, to } => format!(
+                "quipu group reset-offsets {} --topic {} --to {}",
+                word(group),
+                word(topic),
+                word(to)
+            ),
+            Self::DeleteGroup { group } => format!("quipu group delete {}", word(group)),
+            Self::PurgeQueue(queue) => format!("quipu queue purge {}", queue_words(queue)),
+            Self::Redrive(queue, selection) => redrive_command(queue, selection),
+            Self::AbortTransaction { id, .. } => format!("quipu txn abort {}", word(id)),
+        }
+    }
+
+    /// Makes the change, and returns a sentence about the result.
+    pub(crate) async fn apply(&self, visit: &Visit) -> Result<String> {
+        let (client, admin) = (visit.client(), visit.admin());
+        match self {
+            Self::CreateTopic(topic) => drop(admin.create_topic(topic.clone()).await?),
+            Self::AlterTopic { topic, name, value } => {
+                let (set, reset) = match value {
+                    Some(value) => ([(name.clone(), value.clone())].into(), Vec::new()),
+                    None => (HashMap::new(), vec![name.clone()]),
+                };
+                admin.alter_topic_config(topic, set, reset).await?;
+            }
+            Self::DeleteTopic { topic } => admin.delete_topic(topic).await?,
+            Self::TransferLeader {
+                topic,
+                partition,
+                to,
+            } => admin.transfer_leader(topic, *partition, *to).await?,
+            Self::Produce { topic, key, value } => {
+                let record = ParsedRecord {
+                    key: key.clone().map(String::into_bytes),
+                    value: Some(value.clone().into_bytes()),
+                    ..ParsedRecord::default()
+                };
+                return store(visit, topic, record).await;
+            }
+            Self::CopyRecord {
+                topic,
+                partition,
+                offset,
+                to,
+            } => {
+                let record = records::record_at(visit, topic, *partition, *offset).await?;
+                if record.offset.get() != *offset {
+                    return Err(Error::not_found("the record no longer exists"));
+                }
+                return store(visit, to, copy(record)).await;
+            }
+            Self::ResetOffsets { group, topic, to } => {
+                let targets = offsets::resolve(visit, topic, to.parse()?).await?;
+                offsets::commit(visit, group, topic, &targets).await?;
+            }
+            Self::DeleteGroup { group } => admin.delete_group(group).await?,
+            Self::PurgeQueue(queue) => {
+                Queue::with_group(client, &queue.topic, &queue.group)
+                    .purge()
+                    .await?
+            }
+            Self::Redrive(queue, selection) => {
+                let summary = dead_letters::redrive(visit, queue, selection).await?;
+                return Ok(match summary.skipped {
+                    0 => format!("Sent back: {}.", summary.sent),
+                    skipped => format!(
+                        "Sent back: {}. Skipped: {skipped}, whose value is not in the dead-letter topic.",
+                        summary.sent
+                    ),
+                });
+            }
+            Self::AbortTransaction { id, started_at } => {
+                let current = client.transactions().describe(id).await?.started_at;
+                if current != Some(TimestampMs::new(*started_at)) {
+                    return Err(Error::not_found(
+                        "nothing was aborted: the transaction has ended meanwhile",
+                    ));
+                }
+                client.transactions().abort(id).await?;
+            }
+        }
+        Ok("The change is applied.".to_owned())
+    }
+}
+
+async fn store(visit: &Visit, topic: &str, record: ParsedRecord) -> Result<String> {
+    let stored = records::produce(visit, topic, &[record]).await?;
+    let places = stored.iter().map(|stored| match stored.offset {
+        Some(offset) => format!(
+            "Stored in partition {} at offset {offset}.",
+            stored.partition
+        ),
+        None => format!("Stored in partition {}.", stored.partition),
+    });
+    Ok(places.collect())
+}
+
+fn copy(record: Record) -> ParsedRecord {
+    let headers = record.headers.iter();
+    let headers = headers.map(|it| (it.key_str().to_owned(), it.value.clone().map(Vec::from)));
+    ParsedRecord {
+        partition: None,
+        timestamp: Some(record.timestamp),
+        headers: headers.collect(),
+        key: record.key.map(Vec::from),
+        value: record.value.map(Vec::from),
+    }
+}
+
+fn redrive_command(queue: &QueueName, selection: &[LetterId]) -> String {
+    let all = format!("quipu dlq redrive {}", queue_words(queue));
+    let is_next =
+        |a: &LetterId, b: &LetterId| a.partition == b.partition && a.offset.plus(1) == b.offset;
+    let commands = selection.chunk_by(is_next).map(|run| {
+        let LetterId { partition, offset } = run[0];
+        let end = offset.plus(run.len() as u64);
+        format!("{all} --partition {partition} --from {offset} --to {end}")
+    });
+    let commands: Vec<_> = commands.collect();
+    if commands.is_empty() {
+        all
+    } else {
+        commands.join("\n")
+    }
+}
+
+fn queue_words(queue: &QueueName) -> String {
+    format!("{} --group {}", word(&queue.topic), word(&queue.group))
+}

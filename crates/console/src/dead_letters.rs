@@ -1,0 +1,161 @@
+//! Lists the dead letters of a group, and sends them back.
+
+use std::num::NonZeroUsize;
+
+use quipu_client::{
+    DeadLetter, DeadLetterFilter, DeadLetterQueue, ErrorReason, FailureMetadata, Offset, Queue,
+    QueueName, RedriveSummary, StoredRecord, dead_letter_topic,
+};
+
+use crate::{
+    error::{Error, Result},
+    listing::PAGE_ROWS,
+    records::Preview,
+    visit::Visit,
+};
+
+#[derive(Debug)]
+pub(crate) struct Letter {
+    pub(crate) partition: u32,
+    pub(crate) preview: Preview,
+    pub(crate) failure: Option<FailureMetadata>,
+}
+
+/// One page of the dead letters that were not sent back.
+#[derive(Debug)]
+pub(crate) struct Letters {
+    /// The dead-letter topic.
+    pub(crate) topic: String,
+    pub(crate) items: Vec<Letter>,
+    pub(crate) page: usize,
+    pub(crate) has_more: bool,
+}
+
+/// Applies the fields `page` and `q`, a text in the cause or the key.
+pub(crate) async fn list(visit: &Visit, queue: &QueueName) -> Result<Letters> {
+    let _turn = visit.reader().await?;
+    let mut letters = Letters {
+        topic: topic_of(visit, queue).await?,
+        items: Vec::new(),
+        page: visit.params.parse("page")?.map_or(1, NonZeroUsize::get),
+        has_more: false,
+    };
+    let source = DeadLetterQueue::new(visit.client(), &letters.topic);
+    let text = visit.params.get("q").unwrap_or("");
+    let mut to_skip = (letters.page - 1).saturating_mul(PAGE_ROWS);
+    let collect = |letter: DeadLetter| {
+        let cause = letter.failure.as_ref().map_or("", |it| &it.cause);
+        let key = String::from_utf8_lossy(letter.key.as_deref().unwrap_or_default());
+        if !cause.contains(text) && !key.contains(text) {
+            return true;
+        }
+        match to_skip {
+            0 if letters.items.len() == PAGE_ROWS => letters.has_more = true,
+            0 => letters.items.push(Letter::from(letter)),
+            _ => to_skip -= 1,
+        }
+        !letters.has_more
+    };
+    match source.read(&filter(queue), collect).await {
+        // The first dead letter creates the topic.
+        Err(error) if error.is(ErrorReason::UnknownTopic) => {}
+        read => read?,
+    }
+    Ok(letters)
+}
+
+impl From<DeadLetter> for Letter {
+    fn from(letter: DeadLetter) -> Self {
+        Self {
+            partition: letter.partition,
+            failure: letter.failure,
+            preview: Preview::of(&StoredRecord {
+                offset: letter.offset,
+                timestamp: letter.timestamp,
+                key: letter.key,
+                value: letter.value,
+                headers: letter.headers,
+            }),
+        }
+    }
+}
+
+/// A dead letter's partition and offset. Its text is `0:17`.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct LetterId {
+    pub(crate) partition: u32,
+    pub(crate) offset: Offset,
+}
+
+impl LetterId {
+    pub(crate) fn parse_all<'a>(texts: impl Iterator<Item = &'a str>) -> Result<Vec<Self>> {
+        let parse = |text: &str| {
+            let (partition, offset) = text.split_once(':')?;
+            Some(Self {
+                partition: partition.parse().ok()?,
+                offset: Offset::new(offset.parse().ok()?),
+            })
+        };
+        let ids: Option<Vec<_>> = texts.map(parse).collect();
+        ids.filter(|ids| ids.len() <= PAGE_ROWS).ok_or_else(|| {
+            Error::invalid(format_args!(
+                "letter is invalid: name at most {PAGE_ROWS} dead letters as PARTITION:OFFSET"
+            ))
+        })
+    }
+}
+
+/// Sends back the selected dead letters, or all if the selection is empty.
+///
+/// The work continues if the visitor disconnects, because an interrupted redrive repeats records.
+pub(crate) async fn redrive(
+    visit: &Visit,
+    queue: &QueueName,
+    selection: &[LetterId],
+) -> Result<RedriveSummary> {
+    let source = DeadLetterQueue::new(visit.client(), topic_of(visit, queue).await?);
+    let single = |id: &LetterId| DeadLetterFilter {
+        partition: Some(id.partition),
+        from: Some(id.offset),
+        to: Some(id.offset.plus(1)),
+        ..filter(queue)
+    };
+    let filters = match selection {
+        [] => vec![filter(queue)],
+        _ => selection.iter().map(single).collect(),
+    };
+    let console = visit.console.clone();
+    let task = tokio::spawn(async move {
+        let _alone = console.redriving.lock().await;
+        let mut sum = RedriveSummary::default();
+        for filter in &filters {
+            let summary = source.redrive(filter).await;
+            let summary = summary.map_err(|error| Error::from(error).indefinite())?;
+            sum.sent += summary.sent;
+            sum.skipped += summary.skipped;
+        }
+        Ok(sum)
+    });
+    task.await
+        .map_err(|it| Error::unavailable(it).indefinite())?
+}
+
+fn filter(queue: &QueueName) -> DeadLetterFilter {
+    DeadLetterFilter {
+        queue: Some(queue.clone()),
+        ..DeadLetterFilter::default()
+    }
+}
+
+async fn topic_of(visit: &Visit, QueueName { topic, group }: &QueueName) -> Result<String> {
+    let queue = Queue::with_group(visit.client(), topic, group);
+    match queue.dead_letter_topic().await {
+        Ok(Some(name)) => Ok(name),
+        Ok(None) => Err(Error::not_found(format_args!(
+            "group {group:?} drops its dead letters: keep them with quipu queue create --dead-letter-topic"
+        ))),
+        // Dead letters outlast their queue, and a transforming worker has no queue.
+        Err(error) if error.is_unknown_resource() => Ok(dead_letter_topic(topic, group)?),
+        Err(error) => Err(error.into()),
+    }
+}

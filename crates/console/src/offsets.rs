@@ -1,0 +1,57 @@
+//! Changes the committed offsets of a group.
+
+use std::collections::HashMap;
+
+use quipu_client::{GroupOffset, StartOffset};
+use serde::Serialize;
+
+use crate::{error::Result, records::Cursor, visit::Visit};
+
+/// The effect of a change on one partition.
+#[derive(Debug, Serialize)]
+pub(crate) struct OffsetChange {
+    pub(crate) partition: u32,
+    /// `None` if the group has not committed an offset.
+    pub(crate) from: Option<u64>,
+    pub(crate) to: u64,
+}
+
+/// Looks up a position in all partitions of a topic.
+pub(crate) async fn resolve(visit: &Visit, topic: &str, to: StartOffset) -> Result<Cursor> {
+    let admin = visit.admin();
+    let count = admin.describe_topic(topic).await?.partitions.len();
+    let partitions: Vec<u32> = (0..).take(count).collect();
+    Cursor::resolve(&admin, topic, &partitions, to).await
+}
+
+pub(crate) async fn compare(
+    visit: &Visit,
+    group: &str,
+    topic: &str,
+    targets: &Cursor,
+) -> Result<Vec<OffsetChange>> {
+    let committed = visit.admin().list_group_offsets(group).await?.into_iter();
+    let committed = committed.filter(|offset| offset.topic == topic);
+    let committed: HashMap<_, _> = committed
+        .map(|it| (it.partition, it.offset.get()))
+        .collect();
+    let changes = targets.0.iter().map(|(partition, to)| OffsetChange {
+        partition: *partition,
+        from: committed.get(partition).copied(),
+        to: to.get(),
+    });
+    Ok(changes.collect())
+}
+
+/// Fails if the group has members.
+pub(crate) async fn commit(
+    visit: &Visit,
+    group: &str,
+    topic: &str,
+    targets: &Cursor,
+) -> Result<()> {
+    let offsets = targets.0.iter();
+    let offsets = offsets.map(|(partition, offset)| GroupOffset::new(topic, *partition, *offset));
+    let offsets: Vec<_> = offsets.collect();
+    Ok(visit.admin().alter_group_offsets(group, &offsets).await?)
+}

@@ -1,0 +1,143 @@
+//! Shows a change with its command, and applies it after the visitor has confirmed it.
+
+use bytes::Bytes;
+use maud::{Markup, html};
+
+use super::{
+    format,
+    layout::{self, Page},
+    links,
+    table::{number, table},
+};
+use crate::{
+    change::Change,
+    error::{Error, Result},
+    listing::PAGE_ROWS,
+    offsets,
+    params::Params,
+    visit::Visit,
+};
+
+pub(super) async fn page(visit: Visit, body: Bytes) -> Page {
+    let form = Params::decode(&body);
+    let change = Change::from_form(&form)?;
+    let (title, back) = describe(&change);
+    let command = html! { h2 { "The same change on the command line" } (layout::commands(&change.command())) };
+    let content = match (form.get("confirm"), change.name_to_confirm()) {
+        (None, name) => html! {
+            (preview(&visit, &change).await?)
+            (command)
+            (layout::change_form(&visit, &form.fields().collect::<Vec<_>>(), html! {
+                @if let Some(name) = name {
+                    label { span { "This cannot be undone. Type " b { (name) } " to confirm" } input name="confirm" required autocomplete="off"; }
+                    button.danger { "Apply" }
+                } @else {
+                    button.primary name="confirm" value="true" { "Apply" }
+                }
+                a.button href=(back) { "Cancel" }
+            }))
+        },
+        (Some(typed), Some(name)) if typed != name => {
+            return Err(Error::invalid(format_args!(
+                "nothing was changed: go back and type {name:?}"
+            )));
+        }
+        (Some(_), _) => html! {
+            p.notice.good role="status" { (change.apply(&visit).await?) }
+            (command)
+            p.controls { a #continue .button.primary href=(back) { "Continue" } }
+        },
+    };
+    layout::page(&visit, "", &title, content)
+}
+
+/// Returns a title, and the address of the page that shows the effect.
+fn describe(change: &Change) -> (String, String) {
+    match change {
+        Change::CreateTopic(topic) => (format!("Create topic {}", topic.name), "/topics".into()),
+        Change::AlterTopic { topic, name, .. } => (
+            format!("Change {name} of {topic}"),
+            links::topic(topic) + "/settings",
+        ),
+        Change::DeleteTopic { topic } => (
+            format!("Delete topic {topic} and all its records"),
+            "/topics".into(),
+        ),
+        Change::TransferLeader {
+            topic,
+            partition,
+            to,
+        } => (
+            format!("Make node {to} the leader of {topic}, partition {partition}"),
+            links::topic(topic) + "/partitions",
+        ),
+        Change::Produce { topic, .. } => (
+            format!("Produce a record to {topic}"),
+            links::records(topic),
+        ),
+        Change::CopyRecord { to, .. } => (format!("Copy a record to {to}"), links::records(to)),
+        Change::ResetOffsets { group, topic, .. } => (
+            format!("Reset the offsets of {group} in {topic}"),
+            links::group(group),
+        ),
+        Change::DeleteGroup { group } => (
+            format!("Delete group {group} and its offsets"),
+            "/groups".into(),
+        ),
+        Change::PurgeQueue(queue) => (
+            format!("Drop all messages of queue {}", queue.group),
+            links::queue(&queue.topic, &queue.group),
+        ),
+        Change::Redrive(queue, selection) => (
+            match selection.len() {
+                0 => format!("Send all dead letters back to {}", queue.group),
+                1 => format!("Send 1 dead letter back to {}", queue.group),
+                count => format!("Send {count} dead letters back to {}", queue.group),
+            },
+            links::dead_letters(&queue.topic, &queue.group),
+        ),
+        Change::AbortTransaction { id, .. } => (
+            format!("Abort the transaction of {id}"),
+            "/transactions".into(),
+        ),
+    }
+}
+
+async fn preview(visit: &Visit, change: &Change) -> Result<Markup> {
+    Ok(html! {
+        @match change {
+            Change::ResetOffsets { group, topic, to } => (reset_preview(visit, group, topic, to).await?),
+            Change::AbortTransaction { started_at, .. } => p {
+                "The transaction has been open since " (format::time(*started_at)) ". Its records are discarded. "
+                "Most Kafka clients then fail, and their application must create a new producer."
+            },
+            Change::Redrive(queue, _) => p {
+                "The messages are appended to " (queue.topic) " again. Other queues of the topic skip them, "
+                "but consumer groups read them."
+            },
+            _ => {}
+        }
+    })
+}
+
+async fn reset_preview(visit: &Visit, group: &str, topic: &str, to: &str) -> Result<Markup> {
+    let targets = offsets::resolve(visit, topic, to.parse()?).await?;
+    let changes = offsets::compare(visit, group, topic, &targets).await?;
+    let moves = || changes.iter().filter_map(|it| Some((it.from?, it.to)));
+    let repeated = moves().map(|(from, to)| from.saturating_sub(to)).sum();
+    let skipped = moves().map(|(from, to)| to.saturating_sub(from)).sum();
+    let rows = html! {
+        @for it in changes.iter().take(PAGE_ROWS) {
+            tr {
+                td.number { (it.partition) }
+                td.number { (it.from.map_or_else(|| "–".to_owned(), |from| from.to_string())) }
+                td.number { (it.to) }
+            }
+        }
+    };
+    Ok(html! {
+        p { "The group must have no members. The new offsets are looked up again when you apply the change." }
+        (layout::figures(&[("Records read again", format::count(repeated)), ("Records skipped", format::count(skipped))]))
+        (table("New offsets", &[number("Partition"), number("Current offset"), number("New offset")], rows))
+    })
+}

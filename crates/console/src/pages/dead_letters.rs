@@ -1,0 +1,109 @@
+//! Dead letters, with their causes.
+
+use axum::extract::Path;
+use maud::{Markup, html};
+use quipu_client::QueueName;
+
+use super::{
+    format,
+    layout::{self, Page},
+    links,
+    table::{self, number, text},
+};
+use crate::{
+    config::Mode,
+    dead_letters::{self, Letter, Letters},
+    listing::Listing,
+    views::{self, GroupRow},
+    visit::Visit,
+};
+
+pub(super) async fn list(visit: Visit) -> Page {
+    let statistics = visit.statistics("", "").await?;
+    let mut rows = views::group_rows(&statistics);
+    rows.retain(|row| row.dead_letters > 0);
+    let listing = Listing::new(rows, &statistics.missing_nodes, &visit.params)?;
+    let columns = [
+        text("Group").by("name"),
+        text("Topic"),
+        number("Dead letters").by("dead_letters"),
+    ];
+    let row = |row: &GroupRow| {
+        html! {
+            td { a href=(links::dead_letters(&row.topic, &row.group)) { (row.group) } }
+            td { (row.topic) }
+            td.number { (format::count(row.dead_letters)) }
+        }
+    };
+    let empty = html! { p { "There are no dead letters. A message becomes one if it is rejected, expires, or fails too often." } };
+    let content = table::list(&visit.params, &listing, &columns, row, empty);
+    layout::page(&visit, "/dead-letters", "Dead letters", content)
+}
+
+pub(super) async fn page(visit: Visit, Path((topic, group)): Path<(String, String)>) -> Page {
+    let queue = QueueName { topic, group };
+    let letters = dead_letters::list(&visit, &queue).await?;
+    let filter = visit.params.get("q");
+    let table = letter_table(&visit, &letters);
+    let content = html! {
+        form.controls role="search" {
+            label { "Cause or key contains" input type="search" name="q" value=[filter]; }
+            button { "Filter" }
+        }
+        @if letters.items.is_empty() {
+            p.empty { "There are no such dead letters. Those that were sent back are not listed." }
+        } @else if visit.allows(Mode::Full) {
+            (layout::change_form(&visit, &[("topic", &queue.topic), ("group", &queue.group)], html! {
+                button.primary name="action" value="redrive" { "Send back the selected…" }
+                @if filter.is_none() { button name="action" value="redrive-all" { "Send back all…" } }
+                button #select-all type="button" hidden { "Select this page" }
+                (table)
+            }))
+        } @else {
+            (table)
+        }
+        @if letters.has_more || letters.page > 1 {
+            (table::page_links(&visit.params, letters.page, letters.has_more, ""))
+        }
+    };
+    let title = match queue.group == queue.topic {
+        true => format!("Dead letters of {}", queue.group),
+        false => format!("Dead letters of {} in {}", queue.group, queue.topic),
+    };
+    layout::page(&visit, "/dead-letters", &title, content)
+}
+
+fn letter_table(visit: &Visit, letters: &Letters) -> Markup {
+    let columns = [
+        text("Dead letter"),
+        text("Failed at"),
+        text("Cause"),
+        number("Attempts"),
+        text("Key"),
+        text("Value"),
+    ];
+    let row = |Letter {
+                   partition,
+                   preview,
+                   failure,
+               }: &Letter| {
+        let (record, failure) = (&preview.record, failure.as_ref());
+        let id = format!("{partition}:{}", record.offset);
+        html! {
+            td.nowrap {
+                @if visit.allows(Mode::Full) { input type="checkbox" name="letter" value=(id) aria-label={ "Select " (id) }; " " }
+                a href=(links::record(&letters.topic, *partition, record.offset.get())) { (id) }
+            }
+            td.nowrap { (format::time(failure.map_or(record.timestamp, |it| it.failed_at).get())) }
+            td.value { (format::payload(failure.map(|it| it.cause.as_bytes()), 240)) }
+            td.number { (failure.map_or(0, |it| it.attempts)) }
+            td.key { (format::payload(record.key.as_deref(), 60)) }
+            td.value { (format::payload(record.value.as_deref(), 120)) }
+        }
+    };
+    table::table(
+        "Dead letters of the group",
+        &columns,
+        html! { @for letter in &letters.items { tr { (row(letter)) } } },
+    )
+}

@@ -1,0 +1,193 @@
+//! Consumer groups.
+
+use axum::extract::Path;
+use maud::{Markup, html};
+use quipu_client::{
+    MemberDescription,
+    monitor::{GroupStatistics, PartitionLag, Series},
+};
+use tokio::join;
+
+use super::{
+    chart::{Subject, charts},
+    format,
+    layout::{self, Page},
+    links,
+    table::{self, number, text},
+};
+use crate::{
+    config::Mode,
+    views::{self, GroupRow},
+    visit::Visit,
+};
+
+pub(super) const SERIES: [Series; 2] = [Series::LagSeconds, Series::Lag];
+/// The alert in `deploy/prometheus-rules.yaml` has the same threshold.
+const RETENTION_WARNING: f64 = 0.8;
+
+pub(super) async fn list(visit: Visit) -> Page {
+    let listing = views::groups(&visit).await?;
+    let columns = [
+        text("Group").by("name"),
+        text("Topic"),
+        number("Lag in time").by("lag_seconds"),
+        number("Lag").by("lag"),
+        text("Trend"),
+        number("Consumed").by("consumed_per_second"),
+        number("Retention used").by("retention_ratio"),
+        number("Members").by("members"),
+    ];
+    let row =
+        |group: &GroupRow| html! { (cells(group)) td.number { (group.members.unwrap_or(0)) } };
+    let empty = html! { p { "There are no consumer groups yet." } (layout::commands("quipu consume orders --group billing")) };
+    let content = table::list(&visit.params, &listing, &columns, row, empty);
+    layout::page(&visit, "/groups", "Consumer groups", content)
+}
+
+pub(super) fn short_table(label: &str, groups: &[GroupRow]) -> Markup {
+    let columns = [
+        text("Group"),
+        text("Topic"),
+        number("Lag in time"),
+        number("Lag"),
+        text("Trend"),
+        number("Consumed"),
+        number("Retention used"),
+    ];
+    table::table(
+        label,
+        &columns,
+        html! { @for group in groups { tr { (cells(group)) } } },
+    )
+}
+
+fn cells(row: &GroupRow) -> Markup {
+    html! {
+        td {
+            @if row.is_queue {
+                a href=(links::queue(&row.topic, &row.group)) { (row.group) } " " span.badge { "queue" }
+            } @else {
+                a href=(links::group(&row.group)) { (row.group) }
+            }
+        }
+        td { @if !row.topic.is_empty() { a href=(links::topic(&row.topic)) { (row.topic) } } }
+        td.number { (format::seconds(row.lag_seconds)) }
+        td.number { (format::count(row.lag)) }
+        td.nowrap {
+            @match row.produced_per_second - row.consumed_per_second {
+                _ if row.lag == 0 => span.good { "caught up" },
+                _ if row.consumed_per_second == 0.0 => span.bad { "not consuming" },
+                growth if growth > 0.05 * row.produced_per_second => span.bad { "↑ falling behind" },
+                growth if growth < -0.05 * row.produced_per_second => span.good { "↓ catching up" },
+                _ => "steady",
+            }
+        }
+        td.number { (format::rate(row.consumed_per_second)) }
+        td.number {
+            @if row.retention_ratio > RETENTION_WARNING { b.bad { "at risk: " } }
+            (format::percent(row.retention_ratio))
+        }
+    }
+}
+
+pub(super) async fn page(visit: Visit, Path(group): Path<String>) -> Page {
+    let (admin, subject) = (
+        visit.admin(),
+        Subject {
+            group: &group,
+            ..Subject::default()
+        },
+    );
+    let (described, statistics, charts) = join!(
+        admin.describe_group(&group),
+        visit.statistics("", &group),
+        charts(&visit, subject, &SERIES),
+    );
+    let (described, statistics) = (described?, statistics?);
+    let topics = || statistics.groups.iter();
+    let maximum = |part: fn(&GroupStatistics) -> f64| topics().map(part).fold(0.0, f64::max);
+    let state = match described.group.unwrap_or_default().state.as_str() {
+        "EMPTY" => "no members".to_owned(),
+        state => state.to_lowercase().replace('_', " "),
+    };
+    let progress = html! {
+        (layout::missing_nodes(&statistics.missing_nodes))
+        (layout::figures(&[
+            ("Lag in time", format::seconds(maximum(|it| it.lag_seconds))),
+            ("Lag in records", format::count(topics().map(|it| it.lag).sum())),
+            ("Consumed", format::rate(topics().map(|it| it.consumed_per_second).sum())),
+            ("Retention used", format::percent(maximum(|it| it.retention_ratio))),
+            ("State", state),
+        ]))
+        (charts)
+        h2 { "Offsets" }
+        (offsets(&visit, &statistics.groups))
+        h2 { "Members" }
+        (members(&visit, &described.members))
+    };
+    let content = html! {
+        (layout::live("progress", progress))
+        (layout::action(&visit, "Reset offsets", &[("action", "reset-offsets"), ("group", &group)], html! {
+            label { "Topic" input name="topic" list="topics" value=[topics().next().map(|it| &it.topic)] required; }
+            datalist #topics { @for progress in topics() { option value=(progress.topic) {} } }
+            label { "To: earliest, latest, an offset, -N, or @time such as @-1h" input name="to" value="earliest" required; }
+        }))
+        (layout::change_form(&visit, &[("action", "delete-group"), ("group", &group)], html! {
+            button.danger { "Delete the group…" }
+        }))
+    };
+    layout::page(&visit, "/groups", &format!("Group {group}"), content)
+}
+
+fn offsets(visit: &Visit, topics: &[GroupStatistics]) -> Markup {
+    let columns = [
+        text("Topic"),
+        number("Partition"),
+        number("Next offset"),
+        number("End offset"),
+        number("Lag"),
+        number("Lag in time"),
+    ];
+    let row = |topic: &str, it: &PartitionLag| {
+        html! {
+            td { a href=(links::topic(topic)) { (topic) } }
+            td.number { (it.partition) }
+            td.number {
+                @if it.lag > 0 && visit.allows(Mode::Read) {
+                    a href=(links::record(topic, it.partition, it.committed_offset)) { (it.committed_offset) }
+                } @else { (it.committed_offset) }
+            }
+            td.number { (it.high_watermark) }
+            td.number { (format::count(it.lag)) }
+            td.number { (format::seconds(it.lag_seconds)) }
+        }
+    };
+    let rows = topics
+        .iter()
+        .flat_map(|topic| topic.partitions.iter().map(|it| row(&topic.topic, it)));
+    table::paged(&visit.params, "Offsets", &columns, rows.collect())
+}
+
+fn members(visit: &Visit, members: &[MemberDescription]) -> Markup {
+    if members.is_empty() {
+        return html! { p.muted { "The group has no members." } };
+    }
+    let row = |member: &MemberDescription| {
+        html! {
+            td.key { code { (member.id) } }
+            td { (member.client_id) }
+            td.value {
+                @for owned in &member.owned {
+                    div { (owned.topic) ": " (owned.partitions.iter().map(u32::to_string).collect::<Vec<_>>().join(", ")) }
+                }
+            }
+        }
+    };
+    let columns = [text("Member"), text("Client"), text("Partitions")];
+    table::paged(
+        &visit.params,
+        "Members",
+        &columns,
+        members.iter().map(row).collect(),
+    )
+}

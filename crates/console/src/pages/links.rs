@@ -1,0 +1,40 @@
+//! The addresses of the pages.
+
+use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, PercentEncode, utf8_percent_encode};
+
+const RESERVED: &AsciiSet = &NON_ALPHANUMERIC.remove(b'-').remove(b'_').remove(b'.');
+
+fn segment(name: &str) -> PercentEncode<'_> {
+    utf8_percent_encode(name, RESERVED)
+}
+
+pub(super) fn topic(topic: &str) -> String {
+    format!("/topics/{}", segment(topic))
+}
+
+pub(super) fn records(name: &str) -> String {
+    format!("{}/records", topic(name))
+}
+
+pub(super) fn record(topic: &str, partition: u32, offset: u64) -> String {
+    format!("{}/{partition}/{offset}", records(topic))
+}
+
+pub(super) fn download(name: &str, partition: u32, offset: u64) -> String {
+    format!(
+        "/api/v1{}/partitions/{partition}/records/{offset}/value",
+        topic(name)
+    )
+}
+
+pub(super) fn group(group: &str) -> String {
+    format!("/groups/{}", segment(group))
+}
+
+pub(super) fn queue(topic: &str, group: &str) -> String {
+    format!("/queues/{}/{}", segment(topic), segment(group))
+}
+
+pub(super) fn dead_letters(topic: &str, group: &str) -> String {
+    format!("/dead-letters/{}/{}", segment(topic), segment(group))
+}

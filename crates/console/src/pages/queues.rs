@@ -1,0 +1,88 @@
+//! Work queues.
+
+use std::collections::BTreeMap;
+
+use axum::extract::Path;
+use maud::html;
+use tokio::join;
+
+use super::{
+    chart::{Subject, charts},
+    format, groups,
+    layout::{self, Page},
+    links,
+    table::{self, number, text},
+};
+use crate::{
+    views::{self, GroupRow},
+    visit::Visit,
+};
+
+pub(super) async fn list(visit: Visit) -> Page {
+    let listing = views::queues(&visit).await?;
+    let columns = [
+        text("Queue").by("name"),
+        text("Topic"),
+        number("Oldest").by("lag_seconds"),
+        number("Waiting").by("lag"),
+        number("In flight").by("in_flight"),
+        number("Delayed").by("delayed"),
+        number("Finished").by("consumed_per_second"),
+        number("Dead letters").by("dead_letters"),
+    ];
+    let row = |queue: &GroupRow| {
+        html! {
+            td { a href=(links::queue(&queue.topic, &queue.group)) { (queue.group) } }
+            td { a href=(links::topic(&queue.topic)) { (queue.topic) } }
+            td.number { (format::seconds(queue.lag_seconds)) }
+            td.number { (format::count(queue.lag)) }
+            td.number { (format::count(queue.in_flight)) }
+            td.number { (format::count(queue.delayed)) }
+            td.number { (format::rate(queue.consumed_per_second)) }
+            td.number { a href=(links::dead_letters(&queue.topic, &queue.group)) { (format::count(queue.dead_letters)) } }
+        }
+    };
+    let empty =
+        html! { p { "There are no queues yet." } (layout::commands("quipu queue create jobs")) };
+    let content = table::list(&visit.params, &listing, &columns, row, empty);
+    layout::page(&visit, "/queues", "Queues", content)
+}
+
+pub(super) async fn page(visit: Visit, Path((topic, group)): Path<(String, String)>) -> Page {
+    let subject = Subject {
+        node: None,
+        topic: &topic,
+        group: &group,
+    };
+    let (queue, charts) = join!(
+        views::queue(&visit, &topic, &group),
+        charts(&visit, subject, &groups::SERIES)
+    );
+    let (queue, settings) = queue?;
+    let settings: BTreeMap<_, _> = settings.into_iter().collect();
+    let rows = html! {
+        @for (name, value) in &settings { tr { td { code { (name) } } td.value { code { (value) } } } }
+    };
+    let content = html! {
+        p.controls {
+            a.button href=(links::dead_letters(&topic, &group)) { "Show dead letters" }
+            a.button href=(links::topic(&topic)) { "Topic " (topic) }
+        }
+        (layout::live("progress", html! {
+            (layout::figures(&[
+                ("Oldest", format::seconds(queue.lag_seconds)),
+                ("Waiting", format::count(queue.lag)),
+                ("In flight", format::count(queue.in_flight)),
+                ("Delayed", format::count(queue.delayed)),
+                ("Dead letters", format::count(queue.dead_letters)),
+            ]))
+            (charts)
+        }))
+        h2 { "Settings" }
+        (table::table("Settings", &[text("Setting"), text("Value")], rows))
+        (layout::change_form(&visit, &[("action", "purge-queue"), ("topic", &topic), ("group", &group)], html! {
+            button.danger { "Purge the queue…" }
+        }))
+    };
+    layout::page(&visit, "/queues", &format!("Queue {group}"), content)
+}

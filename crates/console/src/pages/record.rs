@@ -1,0 +1,144 @@
+//! One record.
+
+use axum::extract::Path;
+use maud::{Markup, html};
+use quipu_client::{FailureMetadata, RecordHeader, StartOffset};
+use quipu_model::headers;
+
+use super::{
+    format,
+    layout::{self, Page},
+    links,
+    table::{table, text},
+};
+use crate::{params::Params, records, visit::Visit};
+
+/// Browsers need seconds to lay out a megabyte of text.
+const MAX_VALUE_BYTES: usize = 64 << 10;
+const MAX_FIELD_CHARS: usize = 1024;
+const MAX_HEADERS: usize = 100;
+
+pub(super) async fn page(
+    visit: Visit,
+    Path((topic, partition, requested)): Path<(String, u32, u64)>,
+) -> Page {
+    let record = records::record_at(&visit, &topic, partition, requested).await?;
+    let previous = records::search_before(&visit, &topic, partition, record.offset).await?;
+    let admin = visit.admin();
+    let end = admin
+        .resolve_offset(&topic, partition, StartOffset::Latest)
+        .await?;
+    let offset = record.offset.get();
+    let link = |offset| links::record(&topic, partition, offset);
+    let (partition_text, offset_text) = (partition.to_string(), offset.to_string());
+    let copy = [
+        ("action", "copy"),
+        ("topic", &topic),
+        ("partition", &partition_text),
+        ("offset", &offset_text),
+    ];
+    let content = html! {
+        p.controls {
+            a.button href=(links::records(&topic)) { "All records" }
+            @if let Some(previous) = previous { a.button href=(link(previous.get())) { "Previous" } }
+            @if offset + 1 < end.get() { a.button href=(link(offset + 1)) { "Next" } }
+        }
+        @if offset != requested { p.notice { "Offset " (requested) " has no record. This is the next one." } }
+        @if let Some(failure) = FailureMetadata::parse(&record.headers) { (failure_trail(&failure)) }
+        dl.fields {
+            dt { "Time" } dd { (format::time(record.timestamp.get())) }
+            dt { "Key" } dd { (format::payload(record.key.as_deref(), MAX_FIELD_CHARS)) }
+            (trace(visit.console.config.trace_url.as_deref(), &record.headers))
+        }
+        @match record.value.as_deref() {
+            Some(bytes) if !bytes.is_empty() => (value(&visit.params, bytes, &links::download(&topic, partition, offset))),
+            other => { h2 { "Value" } p { (format::payload(other, 0)) } },
+        }
+        (header_table(&record.headers))
+        (layout::action(&visit, "Copy to a topic", &copy, html! {
+            label { "Target topic" input name="to" required; }
+        }))
+    };
+    let title = format!("{topic}, partition {partition}, offset {offset}");
+    layout::page(&visit, "/topics", &title, content)
+}
+
+fn value(params: &Params, bytes: &[u8], download: &str) -> Markup {
+    let shown = &bytes[..bytes.len().min(MAX_VALUE_BYTES)];
+    let json = format::indent_json(shown);
+    let view = match params.get("view") {
+        Some(view @ ("text" | "hex")) => view,
+        _ if json.is_some() => "json",
+        _ if str::from_utf8(bytes).is_ok() => "text",
+        _ => "hex",
+    };
+    let views = [("json", "JSON"), ("text", "Text"), ("hex", "Hex")];
+    html! {
+        div.heading {
+            h2 { "Value " span.muted { (format::size(bytes.len() as u64)) } }
+            p.tabs {
+                @for (name, title) in &views[usize::from(json.is_none())..] {
+                    a href=(params.link_with(&[("view", name)])) aria-current=[(*name == view).then_some("true")] { (title) }
+                }
+                a href=(download) { "Download" }
+            }
+        }
+        @if shown.len() < bytes.len() { p.notice { "This is the first 64 KiB. The download has the whole value." } }
+        pre #value .hex[view == "hex"] tabindex="0" {
+            @match (view, &json) {
+                ("hex", _) => (format::hex_dump(shown)),
+                ("json", Some(json)) => (format::printable(json.as_bytes())),
+                _ => (format::printable(shown)),
+            }
+        }
+    }
+}
+
+fn failure_trail(failure: &FailureMetadata) -> Markup {
+    html! {
+        p.notice {
+            "This is a dead letter. Group "
+            a href=(links::dead_letters(&failure.topic, &failure.group)) { (failure.group) }
+            " failed to process "
+            a href=(links::record(&failure.topic, failure.partition, failure.offset.get())) { "a record of " (failure.topic) }
+            " (attempts: " (failure.attempts) "). Cause: "
+            (format::payload(Some(failure.cause.as_bytes()), MAX_FIELD_CHARS))
+        }
+    }
+}
+
+/// `traceparent` has the form `00-TRACE-SPAN-FLAGS` (<https://www.w3.org/TR/trace-context/>).
+fn trace(url: Option<&str>, all: &[RecordHeader]) -> Markup {
+    let parent = headers::text(all, "traceparent").or_else(|| headers::text(all, "ce_traceparent"));
+    let id = parent.and_then(|parent| parent.split('-').nth(1));
+    let id = id.filter(|id| id.len() == 32 && id.bytes().all(|byte| byte.is_ascii_hexdigit()));
+    html! {
+        @if let Some(id) = id {
+            dt { "Trace" }
+            dd {
+                @match url {
+                    Some(url) => a href=(url.replace("{id}", id)) { code { (id) } },
+                    None => code { (id) },
+                }
+            }
+        }
+    }
+}
+
+fn header_table(all: &[RecordHeader]) -> Markup {
+    let rows = html! {
+        @for header in all.iter().take(MAX_HEADERS) {
+            tr {
+                td.key { (format::payload(Some(&header.key), MAX_FIELD_CHARS)) }
+                td.value { (format::payload(header.value.as_deref(), MAX_FIELD_CHARS)) }
+            }
+        }
+    };
+    html! {
+        @if !all.is_empty() {
+            h2 { "Headers" }
+            (table("Headers", &[text("Name"), text("Value")], rows))
+        }
+        @if all.len() > MAX_HEADERS { p.muted { "These are the first " (MAX_HEADERS) " of " (all.len()) " headers." } }
+    }
+}

@@ -1,0 +1,203 @@
+//! The list of topics, and the pages of one topic except its records.
+
+use std::{collections::BTreeMap, slice};
+
+use axum::extract::Path;
+use maud::{Markup, html};
+use quipu_client::monitor::Series;
+use quipu_model::TopicConfig;
+use tokio::join;
+
+use super::{
+    chart::{Subject, charts},
+    format, groups,
+    layout::{self, Page},
+    links,
+    table::{self, number, text},
+};
+use crate::{
+    config::Mode,
+    views::{self, PartitionRow, TopicRow},
+    visit::Visit,
+};
+
+const SERIES: [Series; 4] = [
+    Series::RecordsIn,
+    Series::BytesIn,
+    Series::BytesOut,
+    Series::SizeBytes,
+];
+const MAX_GROUPS: usize = 100;
+
+pub(super) async fn list(visit: Visit) -> Page {
+    let listing = views::topics(&visit).await?;
+    let columns = [
+        text("Topic").by("name"),
+        number("Partitions").by("partitions"),
+        number("Records").by("records"),
+        number("Size").by("size_bytes"),
+        number("Records in").by("records_per_second"),
+        number("Groups").by("groups"),
+        number("Lag").by("lag"),
+        number("Lag in time").by("lag_seconds"),
+    ];
+    let row = |topic: &TopicRow| {
+        html! {
+            td { a href=(links::topic(&topic.name)) { (topic.name) } }
+            td.number { (topic.partitions) }
+            td.number { (format::count(topic.records)) }
+            td.number { (format::size(topic.size_bytes)) }
+            td.number { (format::rate(topic.records_per_second)) }
+            td.number { (topic.groups) }
+            td.number { (format::count(topic.lag)) }
+            td.number { (format::seconds(topic.lag_seconds)) }
+        }
+    };
+    let empty = html! { p { "There are no topics yet." } (layout::commands("quipu topic create orders --partitions 6")) };
+    let content = html! {
+        (layout::action(&visit, "Create a topic", &[("action", "create-topic")], html! {
+            label { "Topic name" input name="topic" required; }
+            label { "Partitions" input name="partitions" type="number" min="1" value="1"; }
+        }))
+        (table::list(&visit.params, &listing, &columns, row, empty))
+    };
+    layout::page(&visit, "/topics", "Topics", content)
+}
+
+/// Frames one page of a topic. `tab` is the end of its address.
+pub(super) fn with_tabs(visit: &Visit, topic: &str, tab: &str, content: Markup) -> Page {
+    let tabs = [
+        ("", "Summary"),
+        ("/records", "Records"),
+        ("/partitions", "Partitions"),
+        ("/settings", "Settings"),
+    ];
+    let content = html! {
+        nav.tabs aria-label="Topic" {
+            @for (end, name) in tabs {
+                a href={ (links::topic(topic)) (end) } aria-current=[(end == tab).then_some("page")] { (name) }
+            }
+        }
+        (content)
+    };
+    layout::page(visit, "/topics", &format!("Topic {topic}"), content)
+}
+
+pub(super) async fn summary(visit: Visit, Path(topic): Path<String>) -> Page {
+    let subject = Subject {
+        topic: &topic,
+        ..Subject::default()
+    };
+    let (view, charts) = join!(
+        views::topic(&visit, &topic),
+        charts(&visit, subject, &SERIES)
+    );
+    let view = view?;
+    let row = views::topic_rows(slice::from_ref(&view.topic), &view.statistics).pop();
+    let row = row.unwrap_or_default();
+    let mut readers = views::group_rows(&view.statistics);
+    readers.sort_by(|a, b| b.lag_seconds.total_cmp(&a.lag_seconds));
+    readers.truncate(MAX_GROUPS);
+    let content = html! {
+        (layout::missing_nodes(&view.statistics.missing_nodes))
+        (layout::figures(&[
+            ("Records", format::count(row.records)),
+            ("Size, one replica", format::size(row.size_bytes)),
+            ("Records in", format::rate(row.records_per_second)),
+            ("Partitions", row.partitions.to_string()),
+            ("Replicas", row.replication_factor.to_string()),
+        ]))
+        h2 { "Groups and queues" }
+        @if readers.is_empty() {
+            p.muted { "No group has committed an offset in this topic." }
+        } @else {
+            (groups::short_table("Groups and queues", &readers))
+        }
+        (charts)
+    };
+    with_tabs(&visit, &topic, "", layout::live("summary", content))
+}
+
+pub(super) async fn partitions(visit: Visit, Path(topic): Path<String>) -> Page {
+    let view = views::topic(&visit, &topic).await?;
+    let largest = view
+        .partitions
+        .iter()
+        .map(|it| it.size_bytes)
+        .max()
+        .unwrap_or(0);
+    let columns = [
+        number("Partition"),
+        text("Leader"),
+        text("Replicas"),
+        number("First offset"),
+        number("End offset"),
+        number("Records in"),
+        number("Size"),
+    ];
+    let row = |it: &PartitionRow| {
+        html! {
+            td.number {
+                @if visit.allows(Mode::Read) {
+                    a href={ (links::records(&topic)) "?partition=" (it.partition) } { (it.partition) }
+                } @else { (it.partition) }
+            }
+            td {
+                @match it.leader {
+                    Some(node) => a href={ "/nodes/" (node) } { "Node " (node) },
+                    None => b.bad { "none" },
+                }
+                @if let Some(damage) = &it.damage { " " b.bad { (damage) } }
+            }
+            td { (it.replicas.iter().map(u64::to_string).collect::<Vec<_>>().join(", ")) }
+            td.number { (it.log_start_offset) }
+            td.number { (it.high_watermark) }
+            td.number { (format::rate(it.records_per_second)) }
+            td.number { (format::size(it.size_bytes)) " " meter aria-hidden="true" max=(largest.max(1)) value=(it.size_bytes) {} }
+        }
+    };
+    let rows = view.partitions.iter().map(row).collect();
+    let content = html! {
+        (layout::action(&visit, "Move a leader", &[("action", "transfer-leader"), ("topic", &topic)], html! {
+            label { "Partition" input name="partition" type="number" min="0" required; }
+            label { "To node" input name="to" type="number" min="1" required; }
+        }))
+        (layout::live("partitions", html! {
+            (layout::missing_nodes(&view.statistics.missing_nodes))
+            (table::paged(&visit.params, "Partitions", &columns, rows))
+        }))
+    };
+    with_tabs(&visit, &topic, "/partitions", content)
+}
+
+pub(super) async fn settings(visit: Visit, Path(topic): Path<String>) -> Page {
+    let described = visit.admin().describe_topic(&topic).await?;
+    let settings: BTreeMap<_, _> = described
+        .topic
+        .unwrap_or_default()
+        .config
+        .into_iter()
+        .collect();
+    let defaults = TopicConfig::default().settings();
+    let rows = html! {
+        @for (name, value) in &settings {
+            @let default = defaults.get(name.as_str());
+            tr {
+                td { code { (name) } }
+                td { code { (value) } @if default.is_some_and(|it| it != value) { " " span.badge { "changed" } } }
+                td.muted { code { (default.map_or("", String::as_str)) } }
+            }
+        }
+    };
+    let content = html! {
+        (layout::action(&visit, "Change a setting", &[("action", "alter-topic"), ("topic", &topic)], html! {
+            label { "Setting" select name="name" { @for name in settings.keys() { option { (name) } } } }
+            label { "Value, such as 7d or 1GiB; empty for the default" input name="value"; }
+        }))
+        (table::table("Settings", &[text("Setting"), text("Value"), text("Default")], rows))
+        (layout::change_form(&visit, &[("action", "delete-topic"), ("topic", &topic)], html! {
+            button.danger { "Delete the topic…" }
+        }))
+    };
+    with_tabs(&visit, &topic, "/settings", content)
+}

@@ -1,0 +1,16 @@
+//! Reads, searches and writes records.
+
+mod cursor;
+mod filter;
+mod preview;
+mod read;
+mod search;
+mod write;
+
+pub(crate) use self::{
+    cursor::Cursor,
+    preview::Preview,
+    read::{consume, record_at},
+    search::{Found, SearchStep, search, search_before},
+    write::produce,
+};

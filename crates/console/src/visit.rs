@@ -1,0 +1,99 @@
+//! The state of the console, and the context of one request.
+
+use std::sync::Arc;
+
+use axum::extract::FromRequestParts;
+use http::{header::AUTHORIZATION, request::Parts};
+use quipu_client::{
+    Admin, Client,
+    monitor::{Statistics, StatisticsQuery},
+};
+use quipu_model::acl::Principal;
+use tokio::sync::{Mutex, Semaphore, SemaphorePermit};
+
+use crate::{
+    config::{ConsoleConfig, Mode},
+    connections::{Connection, Connections},
+    error::{Error, Result},
+    params::Params,
+};
+
+/// Each reader can hold a few batches in memory.
+const MAX_READERS: usize = 4;
+
+#[derive(Debug)]
+pub(crate) struct Console {
+    pub(crate) config: ConsoleConfig,
+    connections: Connections,
+    readers: Semaphore,
+    /// Two redrives at the same time would both send the same dead letters.
+    pub(crate) redriving: Mutex<()>,
+}
+
+impl Console {
+    pub(crate) fn new(config: ConsoleConfig) -> Self {
+        Self {
+            config,
+            connections: Connections::default(),
+            readers: Semaphore::new(MAX_READERS),
+            redriving: Mutex::default(),
+        }
+    }
+}
+
+/// A request with its query and the connection of its user.
+#[derive(Clone, Debug)]
+pub(crate) struct Visit {
+    pub(crate) console: Arc<Console>,
+    pub(crate) connection: Arc<Connection>,
+    pub(crate) params: Params,
+    /// `None` on an insecure node.
+    pub(crate) user: Option<Principal>,
+}
+
+impl FromRequestParts<Arc<Console>> for Visit {
+    type Rejection = Error;
+
+    async fn from_request_parts(parts: &mut Parts, console: &Arc<Console>) -> Result<Self> {
+        let authorization = parts.headers.get(AUTHORIZATION);
+        let connection = console
+            .connections
+            .get(&console.config.cluster, authorization);
+        Ok(Self {
+            console: Arc::clone(console),
+            connection: connection.await?,
+            params: Params::decode(parts.uri.query().unwrap_or("").as_bytes()),
+            user: parts.extensions.get().cloned(),
+        })
+    }
+}
+
+impl Visit {
+    pub(crate) fn client(&self) -> &Client {
+        &self.connection.client
+    }
+
+    pub(crate) fn admin(&self) -> Admin {
+        self.client().admin()
+    }
+
+    pub(crate) fn allows(&self, mode: Mode) -> bool {
+        self.console.config.mode >= mode
+    }
+
+    /// Checks that the console may show records, and waits for a turn to read them.
+    pub(crate) async fn reader(&self) -> Result<SemaphorePermit<'_>> {
+        self.console.config.require(Mode::Read)?;
+        let permit = self.console.readers.acquire().await;
+        permit.map_err(Error::unavailable)
+    }
+
+    /// Returns the figures of the cluster. A name that is not empty selects one topic or group.
+    pub(crate) async fn statistics(&self, topic: &str, group: &str) -> Result<Statistics> {
+        let query = StatisticsQuery {
+            topic: topic.to_owned(),
+            group: group.to_owned(),
+        };
+        Ok(self.client().monitor().statistics(&query).await?)
+    }
+}

@@ -1,0 +1,93 @@
+// Continues a search step by step, and follows new records. The server renders every row, so no
+// payload passes through JSON.parse, which would round large integers.
+
+import { byId, load, sleep } from "./pages.js";
+
+const MAX_MATCHES = 100;
+const MAX_SEARCH_MS = 60_000;
+const MAX_ROWS = 500;
+const TAIL_INTERVAL_MS = 500;
+
+export function enhanceRecords() {
+  const [results, progress, older, stop, tail] = ["results", "progress", "older", "stop", "tail"].map((id) => byId(id));
+  const body = results.getElementsByTagName("tbody")[0];
+  let searched = Number(results.dataset.searched);
+  let skipped = 0;
+  let running = new AbortController();
+  let isFollowing = false;
+
+  /** @param {number} number */
+  const count = (number) => number.toLocaleString("en");
+
+  /**
+   * Runs a task instead of the previous one.
+   * @param {(signal: AbortSignal) => Promise<void>} task
+   */
+  async function start(task) {
+    running.abort();
+    const { signal } = (running = new AbortController());
+    try {
+      await task(signal);
+    } catch (error) {
+      if (signal.aborted) return;
+      progress.textContent = `Stopped: ${error instanceof Error ? error.message : error}`;
+      showButtons(false, false);
+    }
+  }
+
+  /**
+   * @param {boolean} searching
+   * @param {boolean} following
+   */
+  function showButtons(searching, following) {
+    isFollowing = following;
+    stop.hidden = !searching;
+    older.hidden = searching || following || !results.dataset.older;
+    older.setAttribute("href", results.dataset.older ?? "");
+    tail.textContent = following ? "Pause" : "Follow new records";
+  }
+
+  function showProgress() {
+    const rest = results.dataset.older ? `${count(Number(results.dataset.remaining))} remain` : "none remain";
+    progress.textContent = `Found ${body.rows.length} in ${count(searched)} offsets; ${rest}.`;
+  }
+
+  /** @param {AbortSignal} signal */
+  async function search(signal) {
+    const deadline = Date.now() + MAX_SEARCH_MS;
+    while (results.dataset.older && body.rows.length < MAX_MATCHES && Date.now() < deadline) {
+      showButtons(true, false);
+      showProgress();
+      const step = byId("results", await load(results.dataset.older, signal));
+      body.append(...step.querySelectorAll("tbody tr"));
+      searched += Number(step.dataset.searched);
+      Object.assign(results.dataset, { older: step.dataset.older ?? "", remaining: step.dataset.remaining });
+    }
+    showButtons(false, false);
+    showProgress();
+  }
+
+  /** @param {AbortSignal} signal */
+  async function follow(signal) {
+    showButtons(false, true);
+    for (; ; await sleep(TAIL_INTERVAL_MS)) {
+      if (document.hidden) continue;
+      const step = byId("results", await load(results.dataset.newer ?? "", signal));
+      body.prepend(...step.querySelectorAll("tbody tr"));
+      while (body.rows.length > MAX_ROWS) body.deleteRow(-1);
+      results.dataset.newer = step.dataset.newer;
+      skipped += Number(step.dataset.remaining);
+      progress.textContent = `Following. Offsets left out because they arrived too fast: ${count(skipped)}.`;
+    }
+  }
+
+  async function pause() {
+    progress.textContent = isFollowing ? "Paused." : `${progress.textContent} Stopped.`;
+    showButtons(false, false);
+  }
+
+  stop.addEventListener("click", () => start(pause));
+  tail.addEventListener("click", () => start(isFollowing ? pause : follow));
+  tail.hidden = false;
+  start(search);
+}

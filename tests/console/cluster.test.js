@@ -1,0 +1,42 @@
+// The console of a cluster that loses a node.
+
+import assert from "node:assert/strict";
+import { after, test } from "node:test";
+import { eventually, freeAddress, launchBrowser, Node, openTab, range } from "./lib.js";
+
+const browser = await launchBrowser();
+after(() => browser.close());
+
+test("an open page reports a dead node and keeps working", async (t) => {
+  const addresses = [await freeAddress(), await freeAddress(), await freeAddress()];
+  const voters = addresses.map((address, index) => `${index + 1}@${address}`).join(",");
+  const args = (index) => ["server", "--node-id", `${index + 1}`, "--voters", voters, "--console", "full"];
+  const nodes = await Promise.all(addresses.map((address, index) => Node.spawn(args(index), address)));
+  const [first, , third] = nodes;
+  await first.ready();
+  first.sh("quipu cluster status --wait 2m; quipu topic create orders --partitions 6");
+  await first.produce("orders", range(60, (n) => ({ partition: n % 6, value: `${n}` })));
+  await first.api("POST", "/groups/billing/offsets", { topic: "orders", to: "-4" });
+  const hasAllFigures = async () => {
+    const [topic] = (await first.api("GET", "/topics")).items;
+    assert.deepEqual([topic.records, topic.lag], [60, 24]);
+  };
+  await eventually(hasAllFigures);
+
+  const page = await openTab(browser, first);
+  await page.goto("/");
+  await page.getByText("The cluster is healthy").waitFor();
+  third.process.kill("SIGKILL");
+  const killed = Date.now();
+  await page.getByText("Node 3 does not respond").first().waitFor();
+  t.diagnostic(`the page named the dead node after ${Date.now() - killed} ms`);
+  assert.equal(await page.getByText("The cluster is healthy").count(), 0);
+
+  await eventually(hasAllFigures);
+  for (const path of ["/topics", "/topics/orders/records", "/groups", "/groups/billing", "/nodes/3", "/nodes"]) {
+    await eventually(async () => assert.equal((await page.goto(path)).status(), 200, path));
+  }
+  await page.getByRole("row", { name: /Node 3.*unreachable/ }).waitFor();
+  first.process.kill("SIGKILL");
+  await page.getByText("This page is out of date").waitFor();
+});

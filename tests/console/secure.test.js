@@ -1,0 +1,57 @@
+// On a secure node, the console has exactly the rights of its visitor.
+
+import assert from "node:assert/strict";
+import { readFileSync } from "node:fs";
+import { after, test } from "node:test";
+import { eventually, launchBrowser, Node, openTab } from "./lib.js";
+
+const node = await Node.spawn(["dev", "--secure"]);
+const certs = `${node.directory}/data/certs`;
+node.url = `https://${node.http}`;
+node.env.QUIPU_CERTS_DIR = `${certs}/users/admin`;
+await eventually(() => node.sh("quipu cluster status"));
+node.sh("quipu topic create open; quipu topic create payroll; echo visible | quipu produce open");
+const ada = `ada:${JSON.parse(node.sh("quipu user create ada --json")).password}`;
+const admin = `admin:${readFileSync(`${certs}/admin.password`, "utf8").trim()}`;
+node.sh("quipu acl allow ada --read --topic open");
+
+const browser = await launchBrowser();
+after(() => browser.close());
+
+function curl(options, path) {
+  const output = node.sh(`curl -s --cacert ${certs}/users/admin/ca.crt -w '\\n%{http_code}' ${options} ${node.url}${path}`);
+  return { body: output.slice(0, -4), status: Number(output.slice(-3)) };
+}
+
+test("a visitor needs a password", () => {
+  const certificate = `--cert ${certs}/users/admin/client.crt --key ${certs}/users/admin/client.key`;
+  assert.equal(curl(`-u '${admin}'`, "/api/v1/topics").status, 200);
+  for (const options of ["", "-u admin:wrong", certificate]) {
+    for (const path of ["/", "/api/v1/topics/open/records"]) assert.equal(curl(options, path).status, 401, options);
+  }
+});
+
+test("the ACLs of the visitor apply", async () => {
+  const login = `-u '${ada}'`;
+  assert.deepEqual(JSON.parse(curl(login, "/api/v1/topics").body).items.map((it) => it.name), ["open"]);
+  assert.match(curl(login, "/topics/open/records").body, /visible/);
+  const overview = curl(login, "/");
+  assert.deepEqual([overview.status, overview.body.includes("payroll")], [200, false]);
+  for (const [options, path] of [
+    ["", "/api/v1/topics/payroll/records"],
+    ["", "/users"],
+    ["-d text", "/api/v1/topics/open/value"],
+    ["-X DELETE", "/api/v1/topics/open"],
+  ]) {
+    assert.equal(curl(`${login} ${options}`, path).status, 403, path);
+  }
+});
+
+test("the administrator sees users and ACLs, and a deleted user sees nothing", async () => {
+  const httpCredentials = { username: "admin", password: admin.slice("admin:".length) };
+  const page = await openTab(browser, node, { ignoreHTTPSErrors: true, httpCredentials });
+  await page.goto("/users");
+  await page.getByRole("row", { name: /User:ada.*password.*Read on topic "open"/ }).waitFor();
+  node.sh("quipu user delete ada");
+  assert.equal(curl(`-u '${ada}'`, "/api/v1/topics").status, 401);
+});
