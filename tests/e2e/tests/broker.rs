@@ -12,6 +12,7 @@ use std::{
 };
 
 use anyhow::{Context, Result, ensure};
+use quipu_client::{Client, ErrorReason, NewTopic};
 use quipu_tests::{Broker, Launch, quipu, scratch};
 use serde_json::Value;
 
@@ -241,5 +242,24 @@ fn user_errors_are_one_line() -> Result<()> {
         assert!(stderr.contains(named), "{arguments:?}: {stderr}");
     }
     assert!(!broker.log()?.contains("panicked"));
+    Ok(())
+}
+
+#[tokio::test]
+async fn a_topic_is_usable_when_its_creation_is_refused_as_a_duplicate() -> Result<()> {
+    let dir = scratch()?;
+    let broker = Launch::dev(&dir.path().join("data")).start()?;
+    let admin = Client::connect(broker.grpc()).await?.admin();
+    // The clients that lose the first race create the next topic while the broker is still busy.
+    let create_and_use = async || {
+        for (name, partitions) in [("large", 500), ("small", 1)] {
+            let topic = NewTopic::new(name).partitions(partitions);
+            if let Err(error) = admin.create_topic(topic).await {
+                ensure!(error.is(ErrorReason::TopicAlreadyExists), error);
+            }
+        }
+        Ok(admin.describe_topic("small").await?)
+    };
+    tokio::try_join!(create_and_use(), create_and_use(), create_and_use())?;
     Ok(())
 }

@@ -363,6 +363,13 @@ impl Controller {
                         error = &mut lost => return Err(error),
                     }
                 }
+                // A client that creates a topic if it is missing uses the topic next.
+                Err(error) if error.reason == Reason::TopicAlreadyExists => {
+                    let applied = *self.metadata.applied().borrow();
+                    // The refusal is correct even if this node is slow or stops.
+                    let _ = wait_for(self.reconciled.clone(), applied).await;
+                    return Err(error);
+                }
                 tried => return tried,
             }
         }
