@@ -5,16 +5,14 @@ mod last;
 
 use std::pin::pin;
 
-use anyhow::{Result, bail, ensure};
+use anyhow::{Result, ensure};
 use clap::{Args, ValueEnum};
 use futures::FutureExt;
-use quipu_client::{
-    Admin, Assignment, Client, ConsumerConfig, EndOffset, Isolation, Offset, OffsetSpec,
-    StartOffset,
-};
+use quipu_client::{Assignment, Client, StartOffset};
+use quipu_options::{DecodeArgs, ReadArgs};
 
 use crate::{
-    connect::ConnectArgs,
+    exporter,
     format::{Format, Printer},
     output::{self, Output},
     signals,
@@ -28,111 +26,90 @@ Examples:
   quipu consume orders --partition 5 --from 100 --to 200
   quipu consume orders --group billing --follow
   quipu consume orders --isolation uncommitted
-  quipu consume orders --format json > orders.json";
+  quipu consume orders --format json > orders.json
+  quipu consume orders --from @-1h --format arrow > orders.arrows";
 
 #[derive(Debug, Args)]
 #[command(after_help = EXAMPLES)]
 pub(crate) struct ConsumeArgs {
-    /// The topic to read
-    topic: String,
-    /// Read only this partition. Can be repeated
-    #[arg(long, value_name = "P")]
-    partition: Vec<u32>,
-    /// Start at: earliest, latest, an offset, -N (N offsets before the end of each partition) or
-    /// @TIME (@-1h, @2026-11-24T10:00:00Z or milliseconds since 1970)
-    #[arg(
-        long,
-        value_name = "POSITION",
-        default_value = "earliest",
-        allow_hyphen_values = true
-    )]
-    from: StartOffset,
-    /// Stop before: an offset, latest (the current end) or @TIME
-    #[arg(long, value_name = "POSITION")]
-    to: Option<StartOffset>,
+    #[command(flatten)]
+    read: ReadArgs,
     /// Print the last N records of all partitions together, in the order of their timestamps
     #[arg(long, value_name = "N", conflicts_with_all = ["from", "to", "count", "group"])]
     last: Option<usize>,
-    /// Stop after N records
-    #[arg(long, value_name = "N")]
-    count: Option<u64>,
     /// Read as a member of this consumer group. The group's members share the partitions, and the
     /// group continues after the last record that it has read; --from applies only to partitions
     /// without a stored offset
     #[arg(long, value_name = "GROUP", conflicts_with_all = ["partition", "to"])]
     group: Option<String>,
-    /// Wait for new records at the end of the topic
-    #[arg(long, short)]
-    follow: bool,
-    /// Which records of transactions to read
-    #[arg(long, value_enum, value_name = "LEVEL", default_value = "committed")]
-    isolation: IsolationArg,
     /// How to print a record
     #[arg(long, value_enum, default_value = "text")]
-    format: Format,
+    format: ConsumeFormat,
     /// Begin each line with the record's timestamp; for --format text
     #[arg(long)]
     timestamps: bool,
-    /// The client id, which determines the quota
-    #[arg(long, value_name = "ID", default_value = "quipu-consume")]
-    client_id: String,
     #[command(flatten)]
-    connect: ConnectArgs,
+    decode: DecodeArgs,
 }
 
-#[derive(Clone, Copy, Debug, ValueEnum)]
-enum IsolationArg {
-    /// Skip aborted transactions. A partition ends before its oldest open transaction
-    Committed,
-    /// Read the records of open and aborted transactions too
-    Uncommitted,
+#[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
+enum ConsumeFormat {
+    /// Partition, offset, key and value, separated by tabs. A missing key or value is '-'; control
+    /// characters and bytes that are not UTF-8 are escaped
+    Text,
+    /// One JSON object on each line, with all fields. `quipu produce --format json` reads it
+    Json,
+    /// The value and a newline
+    Raw,
+    /// An Arrow IPC stream with a column for each field, for DuckDB, Polars or pandas
+    Arrow,
 }
 
 impl ConsumeArgs {
-    fn consumer_config(&self) -> ConsumerConfig {
-        let isolation = match self.isolation {
-            IsolationArg::Committed => Isolation::ReadCommitted,
-            IsolationArg::Uncommitted => Isolation::ReadUncommitted,
-        };
-        ConsumerConfig {
-            isolation,
-            ..ConsumerConfig::default()
-        }
-    }
-
-    /// Returns the offset up to which a partition can be read without waiting.
-    async fn readable_end(&self, admin: &Admin, partition: u32) -> Result<Offset> {
-        let at = match self.isolation {
-            IsolationArg::Committed => OffsetSpec::LastStable,
-            IsolationArg::Uncommitted => OffsetSpec::Latest,
-        };
-        Ok(admin.list_offset(&self.topic, partition, at).await?.offset)
-    }
-
-    fn printer(&self) -> Result<Printer> {
+    /// Returns `None` for Arrow, which the exporter writes.
+    fn printer(&self) -> Result<Option<Printer>> {
+        let is_arrow = self.format == ConsumeFormat::Arrow;
         ensure!(
-            !self.timestamps || self.format == Format::Text,
-            "--timestamps works only with --format text; JSON always includes the timestamp"
+            !self.timestamps || self.format == ConsumeFormat::Text,
+            "--timestamps works only with --format text; JSON and Arrow always include the timestamp"
         );
-        Ok(Printer {
-            format: self.format,
-            timestamps: self.timestamps,
-        })
+        ensure!(
+            !is_arrow || (self.group.is_none() && self.last.is_none()),
+            "--format arrow reads a range: use --from and --to instead of --group or --last"
+        );
+        ensure!(
+            is_arrow || !self.decode.describes_values(),
+            "--decode, --schema and --avro-schema work only with --format arrow"
+        );
+        let format = match self.format {
+            ConsumeFormat::Text => Format::Text,
+            ConsumeFormat::Json => Format::Json,
+            ConsumeFormat::Raw => Format::Raw,
+            ConsumeFormat::Arrow => return Ok(None),
+        };
+        let timestamps = self.timestamps;
+        Ok(Some(Printer { format, timestamps }))
     }
 }
 
 pub(crate) async fn run(args: ConsumeArgs) -> Result<()> {
-    let printer = args.printer()?;
-    let client = args.connect.connect_as(&args.client_id).await?;
-    if let Some(group) = &args.group {
+    let printer = args.printer()?.ok_or_else(exporter::execute)?;
+    let ConsumeArgs {
+        read: args,
+        group,
+        last,
+        ..
+    } = args;
+    let client = args.connect().await?;
+    if let Some(group) = &group {
         return signals::finish_on_signal(|stop| {
             group::run(&args, &client, group, Output::new(printer), stop)
         })
         .await;
     }
     let admin = client.admin();
-    let partitions = partitions(&args, &admin).await?;
-    let assignments = match args.last {
+    let partitions = args.partitions(&admin).await?;
+    let assignments = match last {
         Some(count) => {
             let ends = last::print(&args, &client, &partitions, count, printer).await?;
             if !args.follow {
@@ -144,73 +121,15 @@ pub(crate) async fn run(args: ConsumeArgs) -> Result<()> {
             })
             .collect()
         }
-        None => assignments(&args, &admin, partitions).await?,
+        None => args.assignments(&admin, &partitions).await?,
     };
     print_records(&args, &client, assignments, Output::new(printer)).await
-}
-
-/// Returns the partitions to read.
-async fn partitions(args: &ConsumeArgs, admin: &Admin) -> Result<Vec<u32>> {
-    let known = admin.describe_topic(&args.topic).await?.partitions.len();
-    let mut partitions = args.partition.clone();
-    partitions.sort_unstable();
-    partitions.dedup();
-    if partitions.is_empty() {
-        partitions = (0..).take(known).collect();
-    }
-    for partition in &partitions {
-        ensure!(
-            (*partition as usize) < known,
-            "topic {:?} has no partition {partition}: its partitions are 0 to {}",
-            args.topic,
-            known.saturating_sub(1)
-        );
-    }
-    Ok(partitions)
-}
-
-async fn assignments(
-    args: &ConsumeArgs,
-    admin: &Admin,
-    partitions: Vec<u32>,
-) -> Result<Vec<Assignment>> {
-    let mut assignments = Vec::new();
-    for partition in partitions {
-        if let (StartOffset::Offset(offset), false) = (args.from, args.follow) {
-            let latest = admin.list_offset(&args.topic, partition, OffsetSpec::Latest);
-            let latest = latest.await?.offset;
-            ensure!(
-                offset <= latest,
-                "--from {offset} is past the end of partition {partition} of topic {:?}, which is {latest}: use a smaller offset, or --follow to wait",
-                args.topic
-            );
-        }
-        let end = end(args, admin, partition).await?;
-        assignments.push(Assignment::new(&args.topic, partition, args.from).until(end));
-    }
-    Ok(assignments)
-}
-
-async fn end(args: &ConsumeArgs, admin: &Admin, partition: u32) -> Result<EndOffset> {
-    Ok(match args.to {
-        None if args.follow => EndOffset::Never,
-        None | Some(StartOffset::Latest) => EndOffset::Latest,
-        Some(StartOffset::Timestamp(time)) => EndOffset::Timestamp(time),
-        Some(StartOffset::Offset(offset)) if args.follow => EndOffset::Offset(offset),
-        Some(StartOffset::Offset(offset)) => {
-            // Only `--follow` waits for records that do not exist yet.
-            EndOffset::Offset(offset.min(args.readable_end(admin, partition).await?))
-        }
-        Some(StartOffset::Earliest | StartOffset::FromEnd(_)) => {
-            bail!("--to takes an offset, latest or @TIME")
-        }
-    })
 }
 
 /// Prints records until the end. No signal handler is installed, so SIGINT and SIGTERM end the
 /// process immediately.
 async fn print_records(
-    args: &ConsumeArgs,
+    args: &ReadArgs,
     client: &Client,
     assignments: Vec<Assignment>,
     mut out: Output,

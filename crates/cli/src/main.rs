@@ -6,16 +6,14 @@ mod bench;
 mod cert;
 mod cluster;
 mod confirm;
-mod connect;
 mod consume;
 mod demo;
 mod dlq;
-mod files;
+mod exporter;
 mod format;
 mod group;
 mod log;
 mod logging;
-mod login;
 mod node;
 mod open_files;
 mod output;
@@ -36,14 +34,13 @@ mod txn;
 mod user;
 mod values;
 
-use std::{io, process::ExitCode};
+use std::process::ExitCode;
 
 use anyhow::Result;
-use clap::{Parser, Subcommand, error::ErrorKind};
+use clap::{Parser, Subcommand};
 use quipu_console::record_json as json;
 use quipu_model::units;
-
-use self::logging::LogArgs;
+use quipu_options::{ExportArgs, LogArgs, connect, exit, files};
 
 /// Reuses the memory of large buffers. The system's allocator returns freed buffers to the kernel,
 /// which must then zero new pages for every received message. Zeroing takes a fifth of a broker's
@@ -108,6 +105,8 @@ enum Command {
     Produce(produce::ProduceArgs),
     /// Print the records of a topic
     Consume(consume::ConsumeArgs),
+    /// Write the records of a topic to Parquet files, each record exactly once
+    Export(ExportArgs),
     /// Measure throughput and latency
     Bench(bench::BenchArgs),
     /// Inspect the data files of a stopped broker
@@ -159,6 +158,7 @@ impl Command {
             Self::Acl(args) => acl::run(args).await,
             Self::Produce(args) => produce::run(args).await,
             Self::Consume(args) => consume::run(args).await,
+            Self::Export(_) => Err(exporter::execute()),
             Self::Bench(args) => bench::run(args).await,
             Self::Log(args) => log::run(args),
             Self::Completions(args) => shell::completions(&args),
@@ -169,26 +169,7 @@ impl Command {
 
 fn main() -> ExitCode {
     disable_huge_pages();
-    let cli = match Cli::try_parse() {
-        Ok(cli) => cli,
-        Err(error) => return usage(&error),
-    };
-    match start(cli) {
-        Ok(()) => ExitCode::SUCCESS,
-        // The reader of standard output, such as `head`, has closed the pipe.
-        Err(error) if is_broken_pipe(&error) => ExitCode::SUCCESS,
-        Err(error) => {
-            report(&error);
-            ExitCode::FAILURE
-        }
-    }
-}
-
-fn report(error: &anyhow::Error) {
-    let stderr = io::stderr().lock();
-    eprintln!("error: {}", one_line(&format!("{error:#}")));
-    // Tasks can still log until the process exits. Keeping the lock makes the error the last line.
-    std::mem::forget(stderr);
+    exit::run(start)
 }
 
 /// With huge pages, the mostly unused ring buffers of a Raft group would take 2 MiB of memory each.
@@ -212,38 +193,6 @@ fn start(cli: Cli) -> Result<()> {
     // has interrupted.
     runtime.shutdown_background();
     result
-}
-
-/// Prints help to standard output, and an error as one line to standard error.
-fn usage(error: &clap::Error) -> ExitCode {
-    if matches!(
-        error.kind(),
-        ErrorKind::DisplayHelp | ErrorKind::DisplayVersion
-    ) {
-        // Standard output may be closed.
-        let _ = error.print();
-        return ExitCode::SUCCESS;
-    }
-    if error.kind() == ErrorKind::DisplayHelpOnMissingArgumentOrSubcommand {
-        let _ = error.print();
-        return ExitCode::FAILURE;
-    }
-    let text = error.to_string();
-    let message = text.split("\n\nUsage:").next().unwrap_or(&text);
-    let message = message.split("\n\nFor more information").next();
-    eprintln!("{}; see --help", one_line(message.unwrap_or_default()));
-    ExitCode::FAILURE
-}
-
-fn one_line(text: &str) -> String {
-    text.split_whitespace().collect::<Vec<_>>().join(" ")
-}
-
-fn is_broken_pipe(error: &anyhow::Error) -> bool {
-    error
-        .chain()
-        .filter_map(|cause| cause.downcast_ref::<io::Error>())
-        .any(|cause| cause.kind() == io::ErrorKind::BrokenPipe)
 }
 
 #[cfg(test)]
@@ -271,6 +220,9 @@ mod tests {
             "quipu consume t --from=@1700000000000 --partition 1 --partition 2",
             "quipu consume t --group g --from latest --count 5",
             "quipu bench produce --records 10 --record-size 100 --producers 4 --batch-bytes 1MiB --rate 1000",
+            "quipu consume t --format arrow --schema f --registry http://localhost:8081",
+            "quipu export t --out s3://b/p --follow --interval 10s --file-size 1GiB --merge-below 0",
+            "quipu export t --print-schema",
             "quipu bench consume --topic t --json",
             "quipu bench worker --topic t --group g --concurrency 8 --json",
             "quipu server --node-id 1 --data-dir d --voters 1@a:9093,2@b:9093 --rack r1",
@@ -322,6 +274,9 @@ mod tests {
             "quipu produce t --acks some",
             "quipu consume t --from soon",
             "quipu consume t --group g --partition 1",
+            "quipu export t",
+            "quipu export t --out d --follow --to 5",
+            "quipu export t --out d --file-size 2GiB",
             "quipu topic create t --config retention.ms",
             "quipu dlq show orders --group g",
             "quipu cluster reassign t --partition 1",

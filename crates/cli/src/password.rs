@@ -1,30 +1,13 @@
-//! Generates passwords, reads them from files, and shows how clients use them.
+//! Generates passwords and shows how clients use them.
 
 use std::path::Path;
 
-use anyhow::{Result, ensure};
 use quipu_auth::SecretString;
-
-use crate::files;
-
-const MAX_PASSWORD_BYTES: usize = 1024;
 
 /// Returns 160 random bits in hexadecimal, which needs no quoting in any configuration format.
 pub(crate) fn generate() -> SecretString {
     let digits = rand::random::<[u8; 20]>().map(|byte| format!("{byte:02x}"));
     digits.concat().into()
-}
-
-/// Reads a password. A line break at the end of the file is not part of it.
-pub(crate) fn read(path: &Path) -> Result<SecretString> {
-    let text = files::read(path)?;
-    let password = text.trim_end_matches(['\r', '\n']);
-    ensure!(
-        (1..=MAX_PASSWORD_BYTES).contains(&password.len()) && !password.contains('\n'),
-        "{} does not contain a password: write one line of 1 to {MAX_PASSWORD_BYTES} bytes",
-        path.display()
-    );
-    Ok(password.into())
 }
 
 /// Returns the settings for Java and librdkafka. Without `ca`, they trust the system's roots.

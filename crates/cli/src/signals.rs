@@ -76,7 +76,7 @@ where
     let signal = *stop.borrow();
     if let Some(signal) = signal {
         if let Err(error) = &finished {
-            crate::report(error);
+            quipu_options::exit::report(error);
         }
         exit_by_signal(signal)?;
     }

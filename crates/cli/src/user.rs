@@ -12,7 +12,7 @@ use quipu_client::{UserChange, UserDescription};
 use quipu_model::shell_word;
 use serde_json::{Value, json};
 
-use crate::{confirm::ConfirmArgs, connect::ConnectArgs, password, table};
+use crate::{confirm::ConfirmArgs, connect::ConnectArgs, files, password, table};
 
 #[derive(Debug, Args)]
 pub(crate) struct UserArgs {
@@ -183,7 +183,7 @@ pub(crate) async fn run(args: UserArgs) -> Result<()> {
 async fn set_password(new: &NewPassword, mut change: UserChange) -> Result<()> {
     let Target { name, connect } = &new.target;
     let password = match &new.new_password_file {
-        Some(file) => password::read(file)?,
+        Some(file) => files::read_password(file)?,
         None => password::generate(),
     };
     change.password = Some(password.clone());

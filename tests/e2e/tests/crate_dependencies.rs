@@ -6,7 +6,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use serde_json::Value;
 
-const ALLOWED_DEPENDENCIES: [(&str, &[&str]); 15] = [
+const ALLOWED_DEPENDENCIES: [(&str, &[&str]); 18] = [
     // Replaces a dependency of openraft.
     ("base2histogram", &[]),
     ("quipu-model", &[]),
@@ -27,6 +27,17 @@ const ALLOWED_DEPENDENCIES: [(&str, &[&str]); 15] = [
     ),
     ("quipu-client", &["quipu-proto", "quipu-model"]),
     ("quipu-console", &["quipu-client", "quipu-model"]),
+    ("quipu-options", &["quipu-client", "quipu-model"]),
+    ("quipu-columnar", &["quipu-model"]),
+    (
+        "quipu-export",
+        &[
+            "quipu-columnar",
+            "quipu-options",
+            "quipu-client",
+            "quipu-model",
+        ],
+    ),
     (
         "quipu-broker",
         &[
@@ -66,6 +77,7 @@ const ALLOWED_DEPENDENCIES: [(&str, &[&str]); 15] = [
             "quipu-auth",
             "quipu-client",
             "quipu-console",
+            "quipu-options",
             "quipu-storage",
             "quipu-model",
         ],
@@ -83,7 +95,9 @@ const TEST_CRATES: [&str; 6] = [
 ];
 
 /// The libraries that a crate must not use, not even through other dependencies.
-const FORBIDDEN_DEPENDENCIES: [(&str, &[&str]); 5] = [
+const FORBIDDEN_DEPENDENCIES: [(&str, &[&str]); 7] = [
+    ("quipu", &["arrow-array", "parquet", "object_store"]),
+    ("quipu-columnar", &["tokio", "tonic", "object_store"]),
     ("quipu-auth", &["tokio", "tonic", "prost", "rustls"]),
     (
         "quipu-model",

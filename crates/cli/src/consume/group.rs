@@ -5,8 +5,8 @@ use std::{collections::HashMap, pin::pin, time::Duration};
 use anyhow::Result;
 use futures::FutureExt;
 use quipu_client::{Client, GroupConfig, GroupConsumer, GroupDescription, Offset};
+use quipu_options::ReadArgs;
 
-use super::ConsumeArgs;
 use crate::{
     output::{self, Output},
     signals::Stop,
@@ -16,7 +16,7 @@ use crate::{
 const IDLE_CHECK_INTERVAL: Duration = Duration::from_millis(200);
 
 pub(super) async fn run(
-    args: &ConsumeArgs,
+    args: &ReadArgs,
     client: &Client,
     group: &str,
     out: Output,
@@ -49,7 +49,7 @@ async fn describe(client: &Client, group: &str) -> Result<Option<GroupDescriptio
 }
 
 /// The current end of each partition.
-async fn ends(args: &ConsumeArgs, client: &Client) -> Result<HashMap<u32, Offset>> {
+async fn ends(args: &ReadArgs, client: &Client) -> Result<HashMap<u32, Offset>> {
     let admin = client.admin();
     let known = admin.describe_topic(&args.topic).await?.partitions.len();
     let mut ends = HashMap::new();
@@ -60,7 +60,7 @@ async fn ends(args: &ConsumeArgs, client: &Client) -> Result<HashMap<u32, Offset
 }
 
 async fn read(
-    args: &ConsumeArgs,
+    args: &ReadArgs,
     client: &Client,
     group: &str,
     consumer: &mut GroupConsumer,

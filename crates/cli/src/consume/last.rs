@@ -10,8 +10,8 @@ use anyhow::Result;
 use quipu_client::{
     Assignment, Client, ConsumerBatch, EndOffset, Offset, OffsetSpec, StartOffset, TimestampMs,
 };
+use quipu_options::ReadArgs;
 
-use super::ConsumeArgs;
 use crate::format::Printer;
 
 /// A printed record. Lines sort by timestamp, then by position.
@@ -67,7 +67,7 @@ struct Search {
 }
 
 async fn search(
-    args: &ConsumeArgs,
+    args: &ReadArgs,
     client: &Client,
     mut searches: BTreeMap<u32, Search>,
     newest: &mut NewestRecords,
@@ -99,7 +99,7 @@ async fn search(
 /// Prints the last records of all partitions, sorted by timestamp. Returns the end offset of each
 /// partition.
 pub(super) async fn print(
-    args: &ConsumeArgs,
+    args: &ReadArgs,
     client: &Client,
     partitions: &[u32],
     count: usize,

@@ -69,7 +69,7 @@ impl SecureDev {
             if !file.exists() {
                 files::create(&file, password::generate().expose_secret(), Readers::Owner)?;
             }
-            password = Some(password::read(&file)?);
+            password = Some(files::read_password(&file)?);
             settings.security.admin_password_file = Some(file);
         }
         Ok(Self {

@@ -12,7 +12,7 @@ use quipu_broker::{Enforcement, KeySource, OidcConfig, SecurityConfig, TlsConfig
 use quipu_model::acl::Principal;
 use serde::Deserialize;
 
-use crate::{files, password, units::parse_duration};
+use crate::{files, units::parse_duration};
 
 /// Some clients authenticate again when 10 seconds are left, so a session must be much longer.
 const MIN_SESSION: Duration = Duration::from_secs(60);
@@ -155,7 +155,8 @@ impl SecuritySettings {
             config.max_session = Some(session);
         }
         if let Some(file) = &self.admin_password_file {
-            config.admin_password = Some(password::read(file).context("--admin-password-file")?);
+            config.admin_password =
+                Some(files::read_password(file).context("--admin-password-file")?);
         }
         config.oidc = self.oidc()?;
         Ok(Some(config))

@@ -5,14 +5,15 @@ use std::time::Duration;
 use anyhow::Result;
 use clap::Args;
 use quipu_client::{Client, ClientConfig};
+use quipu_model::units::parse_timeout;
 
-use crate::{login::LoginArgs, units::parse_timeout};
+use crate::login::LoginArgs;
 
 /// The section of `--help` for options that most commands have.
-pub(crate) const GLOBAL_OPTIONS: &str = "Global options";
+pub const GLOBAL_OPTIONS: &str = "Global options";
 
 #[derive(Clone, Debug, Args)]
-pub(crate) struct ConnectArgs {
+pub struct ConnectArgs {
     /// The gRPC address of one or more brokers, separated by commas
     #[arg(
         long,
@@ -22,22 +23,22 @@ pub(crate) struct ConnectArgs {
         help_heading = GLOBAL_OPTIONS,
         hide_env_values = true
     )]
-    pub(crate) broker: String,
+    pub broker: String,
     /// Fail if the cluster does not complete the request within this time, including retries: a
     /// number of seconds, or with a unit such as 2m [default: 30, or 120 for produced records]
     #[arg(long, value_name = "TIME", value_parser = parse_timeout, help_heading = GLOBAL_OPTIONS)]
-    pub(crate) timeout: Option<Duration>,
+    pub timeout: Option<Duration>,
     #[command(flatten)]
-    pub(crate) login: LoginArgs,
+    pub login: LoginArgs,
 }
 
 impl ConnectArgs {
-    pub(crate) async fn connect(&self) -> Result<Client> {
+    pub async fn connect(&self) -> Result<Client> {
         self.connect_as("").await
     }
 
     /// Connects with a client id, which quotas apply to.
-    pub(crate) async fn connect_as(&self, client_id: &str) -> Result<Client> {
+    pub async fn connect_as(&self, client_id: &str) -> Result<Client> {
         let defaults = ClientConfig::new(&self.broker);
         let config = ClientConfig {
             client_id: client_id.to_owned(),

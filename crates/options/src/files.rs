@@ -1,4 +1,4 @@
-//! Reads and writes certificates, keys and passwords.
+//! Reads and writes certificates, keys, passwords and schemas.
 #![allow(clippy::disallowed_methods, reason = "the user's own files")]
 
 use std::{
@@ -9,19 +9,21 @@ use std::{
 };
 
 use anyhow::{Context, Result, ensure};
+use quipu_client::SecretString;
 use tempfile::NamedTempFile;
 
 const MAX_FILE_BYTES: u64 = 16 << 20;
+const MAX_PASSWORD_BYTES: usize = 1024;
 
 /// The users that may read a file.
 #[derive(Clone, Copy, Debug)]
-pub(crate) enum Readers {
+pub enum Readers {
     Owner = 0o600,
     All = 0o644,
 }
 
 /// Reads a text file of at most 16 MiB.
-pub(crate) fn read(path: &Path) -> Result<String> {
+pub fn read(path: &Path) -> Result<String> {
     let mut text = String::new();
     File::open(path)
         .and_then(|file| file.take(MAX_FILE_BYTES + 1).read_to_string(&mut text))
@@ -34,13 +36,25 @@ pub(crate) fn read(path: &Path) -> Result<String> {
     Ok(text)
 }
 
+/// Reads a password. A line break at the end of the file is not part of it.
+pub fn read_password(path: &Path) -> Result<SecretString> {
+    let text = read(path)?;
+    let password = text.trim_end_matches(['\r', '\n']);
+    ensure!(
+        (1..=MAX_PASSWORD_BYTES).contains(&password.len()) && !password.contains('\n'),
+        "{} does not contain a password: write one line of 1 to {MAX_PASSWORD_BYTES} bytes",
+        path.display()
+    );
+    Ok(password.into())
+}
+
 /// Creates or replaces a file atomically, so that a running node never reads a part of it.
-pub(crate) fn replace(path: &Path, text: &str, readers: Readers) -> Result<()> {
+pub fn replace(path: &Path, text: &str, readers: Readers) -> Result<()> {
     write(path, text, readers, |file| Ok(file.persist(path)?))
 }
 
 /// Creates a file atomically. Fails if the file exists.
-pub(crate) fn create(path: &Path, text: &str, readers: Readers) -> Result<()> {
+pub fn create(path: &Path, text: &str, readers: Readers) -> Result<()> {
     write(
         path,
         text,
@@ -50,7 +64,7 @@ pub(crate) fn create(path: &Path, text: &str, readers: Readers) -> Result<()> {
 }
 
 /// Locks an existing file until the result is dropped.
-pub(crate) fn lock(path: &Path) -> Result<File> {
+pub fn lock(path: &Path) -> Result<File> {
     File::open(path)
         .and_then(|file| file.lock().map(|()| file))
         .with_context(|| format!("cannot lock {}", path.display()))

@@ -7,15 +7,14 @@ use std::{
 
 use anyhow::{Context, Result};
 use clap::Args;
-use quipu_auth::SecretString;
-use quipu_client::{Credentials, TlsConfig, TlsIdentity};
+use quipu_client::{Credentials, SecretString, TlsConfig, TlsIdentity};
 
-use crate::password;
+use crate::files;
 
 const HEADING: &str = "Security options";
 
 #[derive(Clone, Debug, Args)]
-pub(crate) struct LoginArgs {
+pub struct LoginArgs {
     /// A directory with ca.crt, and optionally with client.crt and client.key or with node.crt and
     /// node.key
     #[arg(long, env = "QUIPU_CERTS_DIR", value_name = "DIR", help_heading = HEADING)]
@@ -49,7 +48,7 @@ pub(crate) struct LoginArgs {
 
 impl LoginArgs {
     /// Returns `None` for plaintext. Each of the options turns on TLS.
-    pub(crate) fn tls(&self) -> Option<TlsConfig> {
+    pub fn tls(&self) -> Option<TlsConfig> {
         let dir = self
             .certs_dir
             .as_ref()
@@ -70,13 +69,13 @@ impl LoginArgs {
             .then_some(TlsConfig { ca, identity })
     }
 
-    pub(crate) fn credentials(&self) -> Result<Option<Credentials>> {
+    pub fn credentials(&self) -> Result<Option<Credentials>> {
         let Some(user) = &self.login_user else {
             return Ok(self.token_file.clone().map(Credentials::token_file));
         };
         let password = match (self.password.get(), &self.password_file) {
             (Some(known), _) => known.clone(),
-            (None, Some(file)) => password::read(file)?,
+            (None, Some(file)) => files::read_password(file)?,
             (None, None) => rpassword::prompt_password(format!("Password of {user}: "))
                 .context("cannot ask for the password: use --password-file")?
                 .into(),

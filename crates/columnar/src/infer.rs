@@ -1,0 +1,105 @@
+//! Derives a schema from a sample of records.
+
+use std::collections::HashSet;
+
+use jiter::{Jiter, JiterResult, Peek};
+
+use crate::{
+    decoder::{DecodeError, Decoder, SchemaId, parser},
+    scalar,
+    schema::{Scalar, Schema},
+    shape::{Members, Shape},
+};
+
+/// Collects the types of the fields in a sample of values.
+///
+/// Avro values contribute the types of their writer's schema. JSON values contribute the types that
+/// they have: integers widen to floats, and other contradictions become JSON text. The memory grows
+/// with the number of different fields, so the caller must limit the size of the sample.
+#[derive(Debug, Default)]
+pub struct Inference {
+    members: Members,
+    /// The Avro schemas that `members` contains. A schema outside of a registry has no id.
+    known_schemas: HashSet<Option<SchemaId>>,
+    buffer: Vec<u8>,
+}
+
+impl Inference {
+    /// Adds a value to the sample.
+    ///
+    /// # Errors
+    /// Returns an error if the value cannot be decoded. It then has no effect on the schema.
+    pub fn observe(&mut self, decoder: &Decoder, value: &[u8]) -> Result<(), DecodeError> {
+        let Some(object) = decoder.decode(value, &mut self.buffer)? else {
+            return Ok(());
+        };
+        let mut json = parser(object.json);
+        json.next_skip()?;
+        json.finish()?;
+        match object.avro {
+            Some((id, schema)) if self.known_schemas.insert(id) => {
+                schema.describe(&mut self.members);
+            }
+            Some(_) => {}
+            None => observe_object(&mut self.members, &mut parser(object.json), 0)?,
+        }
+        Ok(())
+    }
+
+    /// Returns a schema with a column for each field of the sample, within the limits of a schema.
+    pub fn finish(self) -> Schema {
+        self.members.into_schema()
+    }
+}
+
+fn observe_object(members: &mut Members, json: &mut Jiter<'_>, depth: usize) -> JiterResult<()> {
+    let mut key = json.next_object()?;
+    while let Some(name) = key {
+        let shape = members.entry(name);
+        let peek = json.peek()?;
+        match shape {
+            Some(shape) => observe_value(shape, json, peek, depth)?,
+            None => json.known_skip(peek)?,
+        }
+        key = json.next_key()?;
+    }
+    Ok(())
+}
+
+fn observe_value(
+    shape: &mut Shape,
+    json: &mut Jiter<'_>,
+    peek: Peek,
+    depth: usize,
+) -> JiterResult<()> {
+    match peek {
+        Peek::Null => {}
+        Peek::True | Peek::False => shape.add_scalar(Scalar::Boolean),
+        Peek::String => shape.add_scalar(Scalar::String),
+        Peek::Object => {
+            if let Some(members) = shape.add_object(depth) {
+                return observe_object(members, json, depth + 1);
+            }
+        }
+        Peek::Array => {
+            if let Some(item) = shape.add_list(depth) {
+                let mut next = json.known_array()?;
+                while let Some(peek) = next {
+                    observe_value(item, json, peek, depth + 1)?;
+                    next = json.array_step()?;
+                }
+                return Ok(());
+            }
+        }
+        _ => {
+            let number = json.known_number_bytes(peek)?;
+            shape.add_scalar(match (scalar::integer(number), scalar::float(number)) {
+                (Some(_), _) => Scalar::Integer,
+                (None, Some(_)) => Scalar::Float,
+                (None, None) => Scalar::Json,
+            });
+            return Ok(());
+        }
+    }
+    json.known_skip(peek)
+}

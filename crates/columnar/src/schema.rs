@@ -1,0 +1,280 @@
+//! The columns into which the values of records are decoded, and their notation in JSON.
+
+use std::{collections::HashSet, fmt, str::FromStr};
+
+use serde::{
+    Deserialize, Deserializer, Serialize, Serializer,
+    de::{self, MapAccess, SeqAccess, Visitor},
+};
+
+/// The most columns that a schema can have, counting each field of a nested object.
+pub(crate) const MAX_COLUMNS: usize = 1000;
+/// The most levels of objects and arrays in a column. Parquet's writer recurses for each level.
+const MAX_LEVELS: usize = 16;
+/// The most digits that Arrow's 128-bit decimals hold.
+pub(crate) const MAX_PRECISION: u8 = 38;
+
+/// The names that every table uses. Query engines add `partition` from the name of a directory.
+const RESERVED_NAMES: [&str; 10] = [
+    "_partition",
+    "_offset",
+    "_timestamp",
+    "_key",
+    "_headers",
+    "_rest",
+    "_value",
+    "_error",
+    "_tombstone",
+    "partition",
+];
+
+/// The fields of a value that have a column, in order. Each column is nullable.
+///
+/// In JSON, a schema looks like a record that has types in place of its values:
+///
+/// ```
+/// let text = r#"{"id":"integer","address":{"city":"string"},"tags":["string"]}"#;
+/// let schema: quipu_columnar::Schema = serde_json::from_str(text)?;
+/// assert_eq!(serde_json::to_string(&schema)?, text);
+/// # Ok::<(), serde_json::Error>(())
+/// ```
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Schema {
+    pub(crate) fields: Fields,
+}
+
+pub(crate) type Fields = Vec<(String, Type)>;
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) enum Type {
+    Scalar(Scalar),
+    List(Box<Type>),
+    /// There is at least one field, because Parquet cannot store an empty group.
+    Struct(Fields),
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Scalar {
+    Boolean,
+    Integer,
+    Float,
+    String,
+    Bytes,
+    Json,
+    Timestamp,
+    Date,
+    Decimal { precision: u8, scale: u8 },
+}
+
+/// The error for a schema that removes or changes a column of an earlier schema.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[error("column {column:?} has the type {earlier}, and a new schema can only add columns")]
+pub struct IncompatibleSchema {
+    column: String,
+    earlier: String,
+}
+
+impl Schema {
+    /// Checks that this schema has each column of `earlier`, with the same type. Query engines can
+    /// then read the tables of both schemas together.
+    ///
+    /// # Errors
+    /// Returns the first column that is missing or has another type.
+    pub fn check_extends(&self, earlier: &Self) -> Result<(), IncompatibleSchema> {
+        let mut fields = earlier.fields.iter();
+        match fields.find(|field| !self.fields.contains(field)) {
+            None => Ok(()),
+            Some((column, earlier)) => Err(IncompatibleSchema {
+                column: column.clone(),
+                earlier: serde_json::json!(earlier).to_string(),
+            }),
+        }
+    }
+}
+
+impl Type {
+    fn levels(&self) -> usize {
+        match self {
+            Self::Scalar(_) => 0,
+            Self::List(item) => 1 + item.levels(),
+            Self::Struct(fields) => {
+                let levels = fields.iter().map(|(_, field)| field.levels());
+                1 + levels.max().unwrap_or(0)
+            }
+        }
+    }
+
+    /// Returns the number of columns that store this type.
+    pub(crate) fn width(&self) -> usize {
+        match self {
+            Self::Scalar(_) => 1,
+            Self::List(item) => item.width(),
+            Self::Struct(fields) => fields.iter().map(|(_, field)| field.width()).sum(),
+        }
+    }
+}
+
+/// The names in one object. Most query engines ignore case, so names must differ in more than that.
+#[derive(Debug, Default)]
+pub(crate) struct Names(HashSet<String>);
+
+impl Names {
+    pub(crate) fn of_table() -> Self {
+        Self(RESERVED_NAMES.map(String::from).into())
+    }
+
+    /// Returns whether the name is valid and was still free.
+    pub(crate) fn claim(&mut self, name: &str) -> bool {
+        !name.is_empty() && self.0.insert(name.to_lowercase())
+    }
+
+    fn claim_all<E: de::Error>(mut self, fields: &Fields) -> Result<(), E> {
+        match fields.iter().find(|(name, _)| !self.claim(name)) {
+            None => Ok(()),
+            Some((name, _)) => Err(E::custom(format_args!(
+                "the column name {name:?} is empty, reserved or used twice (case is ignored)"
+            ))),
+        }
+    }
+}
+
+impl fmt::Display for Scalar {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(match self {
+            Self::Boolean => "boolean",
+            Self::Integer => "integer",
+            Self::Float => "float",
+            Self::String => "string",
+            Self::Bytes => "bytes",
+            Self::Json => "json",
+            Self::Timestamp => "timestamp",
+            Self::Date => "date",
+            Self::Decimal { precision, scale } => return write!(f, "decimal({precision},{scale})"),
+        })
+    }
+}
+
+impl FromStr for Scalar {
+    type Err = String;
+
+    fn from_str(text: &str) -> Result<Self, String> {
+        let decimal = || {
+            let arguments = text.strip_prefix("decimal(")?.strip_suffix(')')?;
+            let (precision, scale) = arguments.split_once(',')?;
+            Self::decimal(precision.trim().parse().ok()?, scale.trim().parse().ok()?)
+        };
+        Ok(match text {
+            "boolean" => Self::Boolean,
+            "integer" => Self::Integer,
+            "float" => Self::Float,
+            "string" => Self::String,
+            "bytes" => Self::Bytes,
+            "json" => Self::Json,
+            "timestamp" => Self::Timestamp,
+            "date" => Self::Date,
+            _ => decimal().ok_or_else(|| {
+                format!(
+                    "{text:?} is not a type: use boolean, integer, float, string, bytes, json, timestamp, date, or decimal(P,S) with S <= P <= {MAX_PRECISION}"
+                )
+            })?,
+        })
+    }
+}
+
+impl Scalar {
+    /// Returns `None` if Arrow has no such decimal.
+    pub(crate) fn decimal(precision: usize, scale: usize) -> Option<Self> {
+        let (precision, scale) = (u8::try_from(precision).ok()?, u8::try_from(scale).ok()?);
+        ((1..=MAX_PRECISION).contains(&precision) && scale <= precision)
+            .then_some(Self::Decimal { precision, scale })
+    }
+}
+
+impl Serialize for Schema {
+    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+        serializer.collect_map(self.fields.iter().map(|(name, field)| (name, field)))
+    }
+}
+
+impl Serialize for Type {
+    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+        match self {
+            Self::Scalar(scalar) => serializer.collect_str(scalar),
+            Self::List(item) => serializer.collect_seq([item]),
+            Self::Struct(fields) => {
+                serializer.collect_map(fields.iter().map(|(name, field)| (name, field)))
+            }
+        }
+    }
+}
+
+impl<'de> Deserialize<'de> for Schema {
+    fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
+        let fields = deserializer.deserialize_map(FieldsVisitor)?;
+        Names::of_table().claim_all(&fields)?;
+        if fields.iter().map(|(_, field)| field.width()).sum::<usize>() > MAX_COLUMNS {
+            return Err(de::Error::custom(format_args!(
+                "the schema has more than {MAX_COLUMNS} columns: give large objects the type json"
+            )));
+        }
+        if fields.iter().any(|(_, field)| field.levels() > MAX_LEVELS) {
+            return Err(de::Error::custom(format_args!(
+                "the schema has more than {MAX_LEVELS} levels: give deep objects the type json"
+            )));
+        }
+        Ok(Self { fields })
+    }
+}
+
+impl<'de> Deserialize<'de> for Type {
+    fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
+        deserializer.deserialize_any(TypeVisitor)
+    }
+}
+
+/// Reads an object in the order of its fields, which a map would lose.
+struct FieldsVisitor;
+
+impl<'de> Visitor<'de> for FieldsVisitor {
+    type Value = Fields;
+
+    fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("an object with a type for each field")
+    }
+
+    fn visit_map<A: MapAccess<'de>>(self, mut map: A) -> Result<Fields, A::Error> {
+        std::iter::from_fn(|| map.next_entry().transpose()).collect()
+    }
+}
+
+struct TypeVisitor;
+
+impl<'de> Visitor<'de> for TypeVisitor {
+    type Value = Type;
+
+    fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("the name of a type, an object of types, or an array with one type")
+    }
+
+    fn visit_str<E: de::Error>(self, text: &str) -> Result<Type, E> {
+        text.parse().map(Type::Scalar).map_err(E::custom)
+    }
+
+    fn visit_seq<A: SeqAccess<'de>>(self, mut items: A) -> Result<Type, A::Error> {
+        match (items.next_element()?, items.next_element::<Type>()?) {
+            (Some(item), None) => Ok(Type::List(item)),
+            _ => Err(de::Error::custom("an array must contain exactly one type")),
+        }
+    }
+
+    fn visit_map<A: MapAccess<'de>>(self, map: A) -> Result<Type, A::Error> {
+        let fields = FieldsVisitor.visit_map(map)?;
+        if fields.is_empty() {
+            return Err(de::Error::custom(
+                "a nested object has no fields: give it the type json",
+            ));
+        }
+        Names::default().claim_all(&fields)?;
+        Ok(Type::Struct(fields))
+    }
+}

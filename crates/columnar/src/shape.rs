@@ -1,0 +1,119 @@
+//! The type that a field has had in the records so far.
+
+use std::collections::HashMap;
+
+use crate::schema::{Fields, MAX_COLUMNS, Names, Scalar, Schema, Type};
+
+/// Objects and arrays below this depth stay JSON text.
+pub(crate) const MAX_DEPTH: usize = 8;
+/// A nested object with more fields than this is probably a map with data in its keys.
+const MAX_NESTED_FIELDS: usize = 100;
+
+#[derive(Debug, Default)]
+pub(crate) enum Shape {
+    /// The field was always null.
+    #[default]
+    Unknown,
+    Scalar(Scalar),
+    List(Box<Shape>),
+    Object(Members),
+}
+
+impl Shape {
+    /// Records that the field has this type. Types that contradict each other become JSON text.
+    pub(crate) fn add_scalar(&mut self, scalar: Scalar) {
+        *self = Self::Scalar(match (&*self, scalar) {
+            (Self::Unknown, _) => scalar,
+            (Self::Scalar(known), _) if *known == scalar => scalar,
+            (Self::Scalar(Scalar::Integer), Scalar::Float)
+            | (Self::Scalar(Scalar::Float), Scalar::Integer) => Scalar::Float,
+            _ => Scalar::Json,
+        });
+    }
+
+    /// Records that the field is an array. Returns the shape of its items, unless the field has
+    /// become JSON text.
+    pub(crate) fn add_list(&mut self, depth: usize) -> Option<&mut Self> {
+        match self {
+            Self::Unknown if depth < MAX_DEPTH => *self = Self::List(Box::default()),
+            Self::List(_) => {}
+            _ => *self = Self::Scalar(Scalar::Json),
+        }
+        match self {
+            Self::List(item) => Some(item),
+            _ => None,
+        }
+    }
+
+    /// Records that the field is an object. Returns its members, unless the field has become JSON
+    /// text.
+    pub(crate) fn add_object(&mut self, depth: usize) -> Option<&mut Members> {
+        match self {
+            Self::Unknown if depth < MAX_DEPTH => *self = Self::Object(Members::default()),
+            Self::Object(_) => {}
+            _ => *self = Self::Scalar(Scalar::Json),
+        }
+        match self {
+            Self::Object(members) => Some(members),
+            _ => None,
+        }
+    }
+
+    fn into_type(self) -> Type {
+        let json = Type::Scalar(Scalar::Json);
+        match self {
+            Self::Unknown => json,
+            Self::Scalar(scalar) => Type::Scalar(scalar),
+            Self::List(item) => Type::List(Box::new(item.into_type())),
+            Self::Object(members) if members.shapes.len() > MAX_NESTED_FIELDS => json,
+            Self::Object(members) => match members.into_fields(Names::default()) {
+                fields if fields.is_empty() => json,
+                fields => Type::Struct(fields),
+            },
+        }
+    }
+}
+
+/// The fields of an object, in the order in which they first appeared.
+#[derive(Debug, Default)]
+pub(crate) struct Members {
+    shapes: Vec<(String, Shape)>,
+    positions: HashMap<String, usize>,
+}
+
+impl Members {
+    /// Returns the shape of a field, or `None` if the object has too many fields to add it.
+    pub(crate) fn entry(&mut self, name: &str) -> Option<&mut Shape> {
+        let position = match self.positions.get(name) {
+            Some(position) => *position,
+            None if self.shapes.len() == MAX_COLUMNS => return None,
+            None => {
+                self.positions.insert(name.to_owned(), self.shapes.len());
+                self.shapes.push((name.to_owned(), Shape::Unknown));
+                self.shapes.len() - 1
+            }
+        };
+        Some(&mut self.shapes[position].1)
+    }
+
+    /// Returns the schema of a table for objects with these members. Fields that would exceed
+    /// [`MAX_COLUMNS`] get no column.
+    pub(crate) fn into_schema(self) -> Schema {
+        let mut fields = self.into_fields(Names::of_table());
+        let mut free = MAX_COLUMNS;
+        fields.retain(|(_, field)| {
+            let left = free.checked_sub(field.width());
+            free = left.unwrap_or(free);
+            left.is_some()
+        });
+        Schema { fields }
+    }
+
+    fn into_fields(self, mut names: Names) -> Fields {
+        self.shapes
+            .into_iter()
+            .filter(|(name, _)| names.claim(name))
+            .map(|(name, shape)| (name, shape.into_type()))
+            .collect()
+    }
+}

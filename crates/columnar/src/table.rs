@@ -1,0 +1,267 @@
+//! Builds Arrow record batches with one row for each record.
+
+use std::{mem::take, sync::Arc};
+
+use arrow_array::{
+    ArrayRef, ListArray, RecordBatch, StructArray,
+    builder::{
+        ArrayBuilder, BinaryBuilder, BooleanBuilder, Int32Builder, Int64Builder, StringBuilder,
+        TimestampMillisecondBuilder,
+    },
+};
+use arrow_buffer::OffsetBuffer;
+use arrow_schema::Field;
+use jiter::JiterResult;
+use quipu_model::{TimestampMs, batch::Record};
+
+use crate::{
+    column::{Columns, Tally, list_item},
+    decoder::{DecodeError, Decoder, parser},
+    schema::{Schema, Type},
+};
+
+/// The size at which a batch is full. Larger batches fall out of the processor's cache.
+const BATCH_BYTES: usize = 2 << 20;
+/// The typical size of a value in a column, without the bytes of a string.
+const CELL_BYTES: usize = 8;
+/// The number of columns that do not depend on the schema.
+const FIXED_COLUMNS: usize = 9;
+
+/// Collects records as the rows of an Arrow record batch. The crate's documentation lists the
+/// columns.
+///
+/// Call [`finish`](Self::finish) whenever the builder [is full](Self::is_full). A batch cannot hold
+/// more than 2 GiB in one column.
+#[derive(Debug)]
+pub struct TableBuilder {
+    partitions: Int32Builder,
+    offsets: Int64Builder,
+    timestamps: TimestampMillisecondBuilder,
+    keys: BinaryBuilder,
+    headers: Headers,
+    fields: Fields,
+    rests: StringBuilder,
+    values: BinaryBuilder,
+    errors: StringBuilder,
+    tombstones: BooleanBuilder,
+    /// The JSON of an Avro record.
+    buffer: Vec<u8>,
+    /// The number of columns.
+    width: usize,
+    /// An estimate of the memory that the rows take.
+    bytes: usize,
+}
+
+impl TableBuilder {
+    /// Creates an empty builder.
+    pub fn new(schema: &Schema) -> Self {
+        let widths = schema.fields.iter().map(|(_, field)| field.width());
+        Self {
+            partitions: Int32Builder::new(),
+            offsets: Int64Builder::new(),
+            timestamps: TimestampMillisecondBuilder::new().with_timezone("UTC"),
+            keys: BinaryBuilder::new(),
+            headers: Headers::default(),
+            fields: Fields {
+                columns: Columns::new(&schema.fields),
+                schema: schema.clone(),
+                rest: String::new(),
+                misfit: None,
+                tally: Tally::default(),
+            },
+            rests: StringBuilder::new(),
+            values: BinaryBuilder::new(),
+            errors: StringBuilder::new(),
+            tombstones: BooleanBuilder::new(),
+            buffer: Vec::new(),
+            width: FIXED_COLUMNS + widths.sum::<usize>(),
+            bytes: 0,
+        }
+    }
+
+    /// Adds a row.
+    pub fn push(&mut self, decoder: &Decoder, partition: u32, record: &Record) {
+        let row = self.offsets.len();
+        self.partitions.append_value(partition.cast_signed());
+        self.offsets.append_value(record.offset.get().cast_signed());
+        let timestamp = (record.timestamp != TimestampMs::NONE).then_some(record.timestamp.get());
+        self.timestamps.append_option(timestamp);
+        self.keys.append_option(record.key.as_ref());
+        self.bytes += self.width * CELL_BYTES + record.key.as_ref().map_or(0, |key| key.len());
+        self.bytes += self.headers.push(record);
+
+        let value = record.value.as_deref();
+        self.tombstones.append_value(value.is_none());
+        match value.map_or(Ok(false), |value| self.push_fields(decoder, value, row)) {
+            Ok(true) => {
+                self.rests.append_option(self.fields.rest());
+                self.values.append_null();
+                self.errors.append_option(self.fields.misfit());
+            }
+            undecoded => {
+                self.fields.columns.truncate(row);
+                self.rests.append_null();
+                self.values.append_option(value);
+                let error = undecoded.err().map(|error| error.to_string());
+                self.bytes += value.map_or(0, <[u8]>::len) + error.as_ref().map_or(0, String::len);
+                self.errors.append_option(error);
+            }
+        }
+        self.fields.columns.pad(row + 1);
+    }
+
+    /// Returns whether the decoder decodes values at all.
+    fn push_fields(
+        &mut self,
+        decoder: &Decoder,
+        value: &[u8],
+        row: usize,
+    ) -> Result<bool, DecodeError> {
+        let Some(object) = decoder.decode(value, &mut self.buffer)? else {
+            return Ok(false);
+        };
+        self.fields.push(object.json, row)?;
+        self.bytes += object.json.len() + self.fields.tally.cells * CELL_BYTES;
+        Ok(true)
+    }
+
+    /// Returns whether the builder has no rows.
+    pub fn is_empty(&self) -> bool {
+        self.offsets.is_empty()
+    }
+
+    /// Returns whether the rows take about 2 MiB or more.
+    pub fn is_full(&self) -> bool {
+        self.bytes >= BATCH_BYTES
+    }
+
+    /// Returns the rows, and leaves the builder empty. All batches of a builder have the same Arrow
+    /// schema, including a batch without rows.
+    pub fn finish(&mut self) -> RecordBatch {
+        self.bytes = 0;
+        let before = [
+            column("_partition", Arc::new(self.partitions.finish()), false),
+            column("_offset", Arc::new(self.offsets.finish()), false),
+            column("_timestamp", Arc::new(self.timestamps.finish()), true),
+            column("_key", Arc::new(self.keys.finish()), true),
+            column("_headers", self.headers.finish(), false),
+        ];
+        let after = [
+            column("_rest", Arc::new(self.rests.finish()), true),
+            column("_value", Arc::new(self.values.finish()), true),
+            column("_error", Arc::new(self.errors.finish()), true),
+            column("_tombstone", Arc::new(self.tombstones.finish()), false),
+        ];
+        let columns = before.into_iter().chain(self.fields.columns.finish());
+        let (fields, arrays): (Vec<_>, _) = columns.chain(after).unzip();
+        StructArray::new(fields.into(), arrays, None).into()
+    }
+}
+
+fn column(name: &str, array: ArrayRef, nullable: bool) -> (Field, ArrayRef) {
+    (Field::new(name, array.data_type().clone(), nullable), array)
+}
+
+/// The columns of the schema, and the outcome for the last row.
+#[derive(Debug)]
+struct Fields {
+    columns: Columns,
+    schema: Schema,
+    /// The JSON object for `_rest`, or nothing.
+    rest: String,
+    /// The position of the first field that did not fit its column.
+    misfit: Option<usize>,
+    tally: Tally,
+}
+
+impl Fields {
+    /// Distributes the fields of an object to their columns. After an error, the caller must
+    /// truncate the columns.
+    fn push(&mut self, object: &str, row: usize) -> JiterResult<()> {
+        self.rest.clear();
+        self.misfit = None;
+        self.tally = Tally::default();
+        let mut json = parser(object);
+        let mut start = 0;
+        let mut key = json.next_object()?;
+        while let Some(name) = key {
+            let is_complete = match self.columns.vacant(name, row) {
+                None => json.next_skip().map(|()| false)?,
+                Some((position, column)) => {
+                    let before_value = json.clone();
+                    let fits = column.push(&mut json, &mut self.tally).is_some();
+                    if !fits {
+                        column.truncate(row);
+                        column.push_null();
+                        self.misfit.get_or_insert(position);
+                        json = before_value;
+                        json.next_skip()?;
+                    }
+                    !take(&mut self.tally.has_skipped) && fits
+                }
+            };
+            let end = json.current_index();
+            if !is_complete {
+                // The text begins with the brace or the comma that precedes the field.
+                let member = &object[start..end].trim_start()[1..];
+                self.rest.push(if self.rest.is_empty() { '{' } else { ',' });
+                self.rest.push_str(member.trim_start());
+            }
+            start = end;
+            key = json.next_key()?;
+        }
+        if !self.rest.is_empty() {
+            self.rest.push('}');
+        }
+        json.finish()
+    }
+
+    fn rest(&self) -> Option<&str> {
+        (!self.rest.is_empty()).then_some(&self.rest)
+    }
+
+    fn misfit(&self) -> Option<String> {
+        let (name, column_type) = &self.schema.fields[self.misfit?];
+        Some(match column_type {
+            Type::Scalar(scalar) => {
+                format!("field {name:?} does not fit the type {scalar} and is in _rest")
+            }
+            _ => format!("field {name:?} does not fit its nested type and is in _rest"),
+        })
+    }
+}
+
+#[derive(Debug, Default)]
+struct Headers {
+    counts: Vec<usize>,
+    keys: StringBuilder,
+    values: BinaryBuilder,
+}
+
+impl Headers {
+    /// Returns the memory that the headers take, in bytes.
+    fn push(&mut self, record: &Record) -> usize {
+        self.counts.push(record.headers.len());
+        let mut bytes = 0;
+        for header in &record.headers {
+            // Kafka's protocol defines the key as a string, but does not check it.
+            self.keys.append_value(String::from_utf8_lossy(&header.key));
+            self.values.append_option(header.value.as_ref());
+            bytes += CELL_BYTES + header.key.len() + header.value.as_ref().map_or(0, |v| v.len());
+        }
+        bytes
+    }
+
+    fn finish(&mut self) -> ArrayRef {
+        let (fields, arrays): (Vec<_>, _) = [
+            column("key", Arc::new(self.keys.finish()), true),
+            column("value", Arc::new(self.values.finish()), true),
+        ]
+        .into_iter()
+        .unzip();
+        let headers: ArrayRef = Arc::new(StructArray::new(fields.into(), arrays, None));
+        let offsets = OffsetBuffer::from_lengths(self.counts.drain(..));
+        let item = list_item(headers.data_type().clone());
+        Arc::new(ListArray::new(item, offsets, headers, None))
+    }
+}

@@ -1,0 +1,226 @@
+//! Inference, schemas, and the decoding of JSON.
+#![allow(clippy::unwrap_used, reason = "the schemas of the tests are valid")]
+
+use proptest::prelude::*;
+use quipu_columnar::{Decoder, Schema};
+use serde_json::{Value, json};
+
+use super::{bytes, convert, infer};
+
+fn inferred(values: &[&str]) -> String {
+    serde_json::to_string(&infer(&Decoder::Json, values)).unwrap()
+}
+
+fn schema(text: &str) -> Schema {
+    serde_json::from_str(text).unwrap()
+}
+
+#[test]
+fn inference_keeps_the_order_of_fields_and_widens_their_types() {
+    let values = [
+        r#"{"z": 1, "price": 1, "mixed": 1, "never": null, "o": {"a": true}, "l": [], "e": {}}"#,
+        r#"{"z": 9007199254740993, "price": 1.5, "mixed": "one", "o": {"b": "x"}, "l": [1]}"#,
+        r#"{"huge": 18446744073709551615}"#,
+        r#"{"z": "a value with a syntax error has no effect", "#,
+    ];
+    let expected = concat!(
+        r#"{"z":"integer","price":"float","mixed":"json","never":"json","#,
+        r#""o":{"a":"boolean","b":"string"},"l":["integer"],"e":"json","huge":"json"}"#
+    );
+    assert_eq!(inferred(&values), expected);
+}
+
+#[test]
+fn names_that_an_engine_would_confuse_stay_in_the_rest() {
+    let values = [r#"{"id":1,"ID":2,"_Offset":3,"partition":4,"":5,"id":6}"#];
+    assert_eq!(inferred(&values), r#"{"id":"integer"}"#);
+    let rest = r#"{"ID":2,"_Offset":3,"partition":4,"":5,"id":6}"#;
+    let rows = convert(&Decoder::Json, &schema(&inferred(&values)), &values);
+    assert_eq!(rows, [json!({"id": 1, "_rest": rest})]);
+}
+
+#[test]
+fn inference_limits_the_width_and_the_depth() {
+    let object = |fields: usize| -> Value { (0..fields).map(|n| (n.to_string(), n)).collect() };
+    let wide: Value = serde_json::from_str(&inferred(&[&object(1500).to_string()])).unwrap();
+    assert_eq!(wide.as_object().unwrap().len(), 1000);
+    let map = json!({"map": object(101)}).to_string();
+    assert_eq!(inferred(&[&map]), r#"{"map":"json"}"#);
+    let deep = format!(r#"{{"a":{}1{}}}"#, "[".repeat(50), "]".repeat(50));
+    assert_eq!(inferred(&[&deep]), r#"{"a":[[[[[[[["json"]]]]]]]]}"#);
+}
+
+#[test]
+fn each_type_holds_its_values() {
+    let schema = schema(
+        r#"{"b": "boolean", "i": "integer", "f": ["float"], "s": "string", "y": "bytes",
+            "j": "json", "t": ["timestamp"], "d": "date", "n": ["decimal(5,2)"]}"#,
+    );
+    let value = r#" { "n": [-1.5, "999.990", 7], "b": true, "i": -9223372036854775808,
+        "f": [1, 2.5e3, NaN, null], "s": "gr\u00f6\"\n", "y": "/wA=", "j": {"any": [1]},
+        "t": ["1970-01-01T01:00:01.000002+01:00", 5], "d": "1970-02-01" } "#;
+    let expected = json!({
+        "b": true, "i": i64::MIN, "f": [1.0, 2500.0, "NaN", null], "s": "grö\"\n",
+        "y": r"\xff\x00", "j": r#"{"any": [1]}"#, "t": [1_000_002, 5000], "d": 31,
+        "n": ["-1.50", "999.99", "7.00"],
+    });
+    assert_eq!(convert(&Decoder::Json, &schema, &[value]), [expected]);
+}
+
+#[test]
+fn a_field_that_does_not_fit_is_kept_and_never_rounded() {
+    for (column, field) in [
+        (r#""integer""#, "1.5"),
+        (r#""integer""#, "9223372036854775808"),
+        (r#""integer""#, r#""1""#),
+        (r#""float""#, "9007199254740993"),
+        (r#""float""#, "1e999"),
+        (r#""string""#, "1"),
+        (r#""date""#, r#""2026-02-30""#),
+        (r#""timestamp""#, "9223372036854775807"),
+        (r#""decimal(5,2)""#, "1.234"),
+        (r#""decimal(5,2)""#, "1000"),
+        (r#""decimal(5,2)""#, r#""""#),
+        (r#"["integer"]"#, r#"[1,2,"3"]"#),
+        (r#"{"a":"string","b":"integer"}"#, r#"{"a":"x","b":[]}"#),
+    ] {
+        let schema = schema(&format!(r#"{{"x": {column}, "after": "integer"}}"#));
+        let value = format!(r#"{{"x":{field},"after":1}}"#);
+        let rows = convert(&Decoder::Json, &schema, &[&value]);
+        assert_eq!(rows[0]["x"], Value::Null, "{value}");
+        assert_eq!(rows[0]["after"], 1, "{value}");
+        assert_eq!(rows[0]["_rest"], format!(r#"{{"x":{field}}}"#));
+        assert!(rows[0]["_error"].as_str().unwrap().contains(r#""x""#));
+    }
+}
+
+#[test]
+fn new_fields_are_kept_without_an_error() {
+    let schema = schema(r#"{"o": {"a": "integer"}}"#);
+    let rows = convert(
+        &Decoder::Json,
+        &schema,
+        &[r#"{"new":[1] , "o":{"a":1,"b":2}}"#],
+    );
+    let rest = r#"{"new":[1],"o":{"a":1,"b":2}}"#;
+    assert_eq!(rows, [json!({"o": {"a": 1}, "_rest": rest})]);
+}
+
+#[test]
+fn nanoseconds_are_kept_in_the_rest() {
+    let value = r#"{"t":"1970-01-01T00:00:00.000001999Z"}"#;
+    let rows = convert(&Decoder::Json, &schema(r#"{"t": "timestamp"}"#), &[value]);
+    assert_eq!(rows, [json!({"t": 1, "_rest": value})]);
+}
+
+#[test]
+fn an_undecodable_value_keeps_its_bytes_and_affects_no_other_row() {
+    let schema = schema(r#"{"l": ["string"], "n": "integer"}"#);
+    let deep = format!(r#"{{"x":{}"#, "[".repeat(100_000));
+    let good: &[u8] = br#"{"l": ["a"], "n": 1}"#;
+    for bad in [
+        &b""[..],
+        b"text",
+        b"[1]",
+        b"{\"l\": [\"\xff\"]}",
+        b"\x00\x00\x00\x00\x01data",
+        br#"{"l": ["x", "y"], "n": 5"#,
+        br#"{"l": ["x", "y"], "n": 5} more"#,
+        deep.as_bytes(),
+    ] {
+        let mut rows = convert(&Decoder::Json, &schema, &[good, bad, good]);
+        assert!(rows[1].as_object_mut().unwrap().remove("_error").is_some());
+        let good = json!({"l": ["a"], "n": 1});
+        assert_eq!(rows, [good.clone(), json!({"_value": bytes(bad)}), good]);
+    }
+}
+
+#[test]
+fn a_small_record_cannot_expand_to_gigabytes() {
+    let item: Value = (0..1000).map(|n| (n.to_string(), "integer")).collect();
+    let schema = schema(&json!({"l": [item]}).to_string());
+    let value = json!({"l": vec![json!({}); 300_000]}).to_string();
+    let rows = convert(&Decoder::Json, &schema, &[&value]);
+    assert_eq!(rows[0]["l"], Value::Null);
+    assert_eq!(rows[0]["_rest"], value);
+}
+
+#[test]
+fn invalid_schemas_are_refused() {
+    for text in [
+        r#""integer""#,
+        r#"{"a": "int"}"#,
+        r#"{"a": "decimal(39,0)"}"#,
+        r#"{"a": "decimal(2,3)"}"#,
+        r#"{"a": []}"#,
+        r#"{"a": ["integer", "float"]}"#,
+        r#"{"a": {}}"#,
+        r#"{"a": "json", "A": "json"}"#,
+        r#"{"a": {"b": "json", "b": "json"}}"#,
+        r#"{"_key": "string"}"#,
+        &format!(r#"{{"a": {}"json"{}}}"#, "[".repeat(17), "]".repeat(17)),
+    ] {
+        assert!(serde_json::from_str::<Schema>(text).is_err(), "{text}");
+    }
+}
+
+#[test]
+fn a_schema_can_only_add_columns() {
+    let earlier = schema(r#"{"a": "integer"}"#);
+    let extends = |text| schema(text).check_extends(&earlier).is_ok();
+    assert!(extends(r#"{"b": "string", "a": "integer"}"#));
+    assert!(!extends(r#"{"a": "float"}"#));
+    assert!(!extends(r#"{"b": "string"}"#));
+}
+
+/// Objects whose few names collide often, with different types.
+fn objects() -> impl Strategy<Value = Vec<Value>> {
+    fn object(values: impl Strategy<Value = Value>) -> impl Strategy<Value = Value> {
+        prop::collection::btree_map("[a-c]", values, 0..4).prop_map(Value::from_iter)
+    }
+    let scalar = prop_oneof![
+        any::<bool>().prop_map(Value::from),
+        any::<i64>().prop_map(Value::from),
+        "[a\"ö]{0,3}".prop_map(Value::from),
+    ];
+    let value = scalar.prop_recursive(3, 16, 3, |inner| {
+        let list = prop::collection::vec(inner.clone(), 0..3).prop_map(Value::from);
+        prop_oneof![list, object(inner)]
+    });
+    prop::collection::vec(object(value), 1..8)
+}
+
+/// Parses the columns that have the type `json`.
+fn parse_json_columns(value: Value, column: &Value) -> Value {
+    match value {
+        Value::String(text) if column == "json" => serde_json::from_str(&text).unwrap(),
+        Value::Array(items) => {
+            let items = items.into_iter();
+            items.map(|it| parse_json_columns(it, &column[0])).collect()
+        }
+        Value::Object(fields) => fields
+            .into_iter()
+            .map(|(name, it)| (name.clone(), parse_json_columns(it, &column[&name])))
+            .collect(),
+        other => other,
+    }
+}
+
+proptest! {
+    #[test]
+    fn the_columns_and_the_rest_restore_each_object(objects in objects(), sampled in 0..8_usize) {
+        let values: Vec<_> = objects.iter().map(Value::to_string).collect();
+        let schema = infer(&Decoder::Json, &values[..sampled.min(values.len())]);
+        let rows = convert(&Decoder::Json, &schema, &values);
+        for (index, (row, object)) in rows.into_iter().zip(objects).enumerate() {
+            let mut row = parse_json_columns(row, &json!(schema));
+            let fields = row.as_object_mut().unwrap();
+            fields.remove("_error");
+            if let Some(Value::String(rest)) = fields.remove("_rest") {
+                prop_assert!(index >= sampled, "the schema must fit its sample");
+                fields.append(&mut serde_json::from_str(&rest).unwrap());
+            }
+            prop_assert_eq!(row, object);
+        }
+    }
+}

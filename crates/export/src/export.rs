@@ -1,0 +1,303 @@
+//! `quipu export`.
+
+use std::{
+    collections::BTreeMap,
+    io::{Write as _, stdout},
+    mem::take,
+    num::NonZeroUsize,
+    sync::Arc,
+    thread::available_parallelism,
+};
+
+use anyhow::{Context, Result, ensure};
+use futures::{StreamExt, stream};
+use quipu_client::{Client, Offset, StartOffset, Topic};
+use quipu_model::{TopicName, units::format_bytes};
+use quipu_options::{ExportArgs, select_partitions};
+use tokio::{
+    runtime::Handle,
+    task::spawn_blocking,
+    time::{MissedTickBehavior, interval},
+};
+
+use crate::{
+    file,
+    manifest::{self, Manifest},
+    partition::{Partition, Shared},
+    report::Report,
+    sample::{Selection, find_schema},
+    store::{Object, Store, Write},
+    transient::is_transient,
+    values::Values,
+};
+
+/// Each job holds a file in memory, so the default does not grow with a large machine.
+const MAX_DEFAULT_JOBS: usize = 8;
+
+/// Exports a topic to Parquet files. With [`ExportArgs::follow`], this continues until the future
+/// is dropped. The process can be killed at any time, and several processes can export to the same
+/// place. Progress and warnings go to standard error.
+///
+/// # Errors
+/// Returns an error if the options do not match the topic or the existing files, or if records were
+/// deleted before they were exported. An outage of the cluster, the store or the registry is an
+/// error only without `follow`.
+pub async fn export(args: ExportArgs) -> Result<()> {
+    let values = Values::new(&args.decode)?;
+    let Some(out) = &args.out else {
+        return print_schema(&args, values).await;
+    };
+    let mut export = Export {
+        store: Store::open(out, &TopicName::new(&args.topic)?)?,
+        args,
+        values,
+        client: None,
+        wanted_starts: BTreeMap::new(),
+        manifest: None,
+        partitions: Vec::new(),
+    };
+    if !export.args.follow {
+        return export.round().await;
+    }
+    let mut ticks = interval(export.args.interval);
+    ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
+    loop {
+        ticks.tick().await;
+        match export.round().await {
+            Err(error) if is_transient(&error) => eprintln!("warning: {error:#}; retrying"),
+            result => result?,
+        }
+    }
+}
+
+async fn print_schema(args: &ExportArgs, mut values: Values) -> Result<()> {
+    let client = args.connect.connect_as(&args.client_id).await?;
+    let (_, partitions) = describe(&client, args).await?;
+    let schema = find_schema(&selection(&client, args, &partitions), &mut values).await?;
+    let schema = schema.with_context(|| {
+        format!(
+            "topic {:?} has no values to infer a schema from",
+            args.topic
+        )
+    })?;
+    Ok(writeln!(
+        stdout(),
+        "{}",
+        serde_json::to_string_pretty(&schema)?
+    )?)
+}
+
+/// Returns the topic and the partitions to export.
+async fn describe(client: &Client, args: &ExportArgs) -> Result<(Topic, Vec<u32>)> {
+    let topic = client.admin().describe_topic(&args.topic).await?.topic;
+    let topic = topic.context("the broker did not describe the topic")?;
+    let partitions = select_partitions(&args.topic, topic.partitions as usize, &args.partition)?;
+    Ok((topic, partitions))
+}
+
+fn selection<'a>(client: &'a Client, args: &'a ExportArgs, partitions: &'a [u32]) -> Selection<'a> {
+    Selection {
+        client,
+        topic: &args.topic,
+        partitions,
+        from: args.from.unwrap_or(StartOffset::Earliest),
+        to: args.to,
+        timeout: args.connect.timeout,
+    }
+}
+
+struct Export {
+    args: ExportArgs,
+    store: Store,
+    values: Values,
+    client: Option<Client>,
+    /// The existing offsets that were nearest to `--from` when this process reached the cluster.
+    wanted_starts: BTreeMap<u32, Offset>,
+    /// The manifest with which `partitions` were prepared.
+    manifest: Option<Manifest>,
+    partitions: Vec<Partition>,
+}
+
+impl Export {
+    /// Exports the records that exist now.
+    async fn round(&mut self) -> Result<()> {
+        let client = match &self.client {
+            Some(client) => client.clone(),
+            None => self.args.connect.connect_as(&self.args.client_id).await?,
+        };
+        self.client = Some(client.clone());
+        let (topic, numbers) = describe(&client, &self.args).await?;
+        match &self.manifest {
+            Some(manifest) if numbers.len() == self.partitions.len() => {
+                manifest.check_topic(&self.store, &topic.id)?;
+            }
+            _ => self.prepare(&client, &topic, &numbers).await?,
+        }
+        let (report, result) = self.run_jobs().await;
+        if report.files > 0 || (result.is_ok() && !self.args.follow) {
+            eprintln!(
+                "exported {} records to {} (files: {}, size: {})",
+                report.rows,
+                self.store,
+                report.files,
+                format_bytes(report.bytes as f64)
+            );
+        }
+        report.warn_about_errors();
+        result
+    }
+
+    /// Creates the partitions, unless the schema is unknown.
+    async fn prepare(&mut self, client: &Client, topic: &Topic, numbers: &[u32]) -> Result<()> {
+        if self.wanted_starts.is_empty() {
+            self.store.check_conditional_writes().await?;
+            let from = self.args.from.unwrap_or(StartOffset::Earliest);
+            let mut starts = BTreeMap::new();
+            for &number in numbers {
+                let admin = client.admin();
+                starts.insert(
+                    number,
+                    admin.resolve_offset(&topic.name, number, from).await?,
+                );
+            }
+            self.wanted_starts = starts;
+        }
+        let manifest = self.agree_on_manifest(client, topic, numbers).await?;
+        let Some(schema) = manifest.schema.clone() else {
+            if !self.args.follow {
+                eprintln!(
+                    "Topic {:?} has no values yet, so its schema is unknown.",
+                    topic.name
+                );
+            }
+            return Ok(());
+        };
+        let shared = Arc::new(Shared {
+            args: self.args.clone(),
+            client: client.clone(),
+            store: self.store.clone(),
+            values: self.values.clone(),
+            schema,
+        });
+        let partitions = numbers.iter().filter_map(|&number| {
+            let start = manifest.start(number)?;
+            Some(Partition::new(Arc::clone(&shared), number, start))
+        });
+        self.partitions = partitions.collect();
+        self.manifest = Some(manifest);
+        Ok(())
+    }
+
+    /// Returns a stored manifest that matches the options and has a start for each partition.
+    async fn agree_on_manifest(
+        &mut self,
+        client: &Client,
+        topic: &Topic,
+        numbers: &[u32],
+    ) -> Result<Manifest> {
+        loop {
+            let (stored, object) = self.read_manifest(topic).await?.unzip();
+            let new = || Manifest::new(&topic.id, topic.partitions);
+            let mut manifest = stored.clone().unwrap_or_else(new);
+            manifest.check_topic(&self.store, &topic.id)?;
+            for &partition in numbers {
+                self.add_start(&mut manifest, partition)?;
+            }
+            // The sample can change the encoding, but another exporter's manifest has priority.
+            let mut values = self.values.clone();
+            if manifest.schema.is_none() {
+                let selection = selection(client, &self.args, numbers);
+                manifest.set_schema(find_schema(&selection, &mut values).await?, &values);
+            }
+            manifest.reconcile(&self.store, &mut values)?;
+            if stored.as_ref() == Some(&manifest)
+                || manifest.write(&self.store, object.as_ref()).await? == Write::Done
+            {
+                self.values = values;
+                return Ok(manifest);
+            }
+        }
+    }
+
+    /// Fails if there are files without a manifest, because they could belong to another topic.
+    async fn read_manifest(&self, topic: &Topic) -> Result<Option<(Manifest, Object)>> {
+        let store = &self.store;
+        if let Some(stored) = Manifest::read(store).await? {
+            return Ok(Some(stored));
+        }
+        for partition in 0..topic.partitions {
+            if file::last(store, partition, Offset::new(0))
+                .await?
+                .is_some()
+            {
+                // Another exporter may have started in the meantime.
+                return Manifest::read(store).await?.map(Some).with_context(|| {
+                    format!(
+                        "{store} has Parquet files, but no {}: restore it, or use another --out",
+                        manifest::PATH
+                    )
+                });
+            }
+        }
+        Ok(None)
+    }
+
+    fn add_start(&self, manifest: &mut Manifest, partition: u32) -> Result<()> {
+        let (topic, store) = (&self.args.topic, &self.store);
+        let wanted = self.wanted_starts.get(&partition).copied();
+        match (manifest.start(partition), wanted) {
+            (Some(start), Some(wanted)) if self.args.from.is_some() => ensure!(
+                wanted >= start,
+                "the export in {store} starts at offset {start} of partition {partition} and cannot be extended back to offset {wanted}: remove --from, or use another --out"
+            ),
+            (Some(_), _) => {}
+            (None, Some(nearest)) if !manifest.is_added(partition) => {
+                if let Some(StartOffset::Offset(offset)) = self.args.from {
+                    ensure!(
+                        offset <= nearest,
+                        "--from {offset} is past the end of partition {partition} of topic {topic:?}, which is {nearest}: use a smaller offset, or --partition"
+                    );
+                    ensure!(
+                        offset == nearest || self.args.skip_deleted,
+                        "--from {offset} is before the start of partition {partition} of topic {topic:?}, which is {nearest}: use --from earliest"
+                    );
+                }
+                manifest.set_start(partition, nearest);
+            }
+            // All records of a new partition are newer than the start of the export.
+            (None, _) => manifest.set_start(partition, Offset::new(0)),
+        }
+        Ok(())
+    }
+
+    /// Exports all partitions. One that fails does not stop the others.
+    async fn run_jobs(&mut self) -> (Report, Result<()>) {
+        let processors = available_parallelism().map_or(1, NonZeroUsize::get);
+        let jobs = self.args.jobs.map(NonZeroUsize::get);
+        let mut finished = stream::iter(take(&mut self.partitions))
+            .map(|mut partition| {
+                // Encoding takes the processor for long, so it must not share a thread with the
+                // connections.
+                spawn_blocking(move || {
+                    let result = Handle::current().block_on(partition.export());
+                    (partition, result)
+                })
+            })
+            .buffer_unordered(jobs.unwrap_or(processors.min(MAX_DEFAULT_JOBS)));
+        let mut report = Report::default();
+        let mut errors = Vec::new();
+        while let Some(job) = finished.next().await {
+            let (mut partition, result) = match job {
+                Ok(job) => job,
+                Err(panic) => return (report, Err(panic.into())),
+            };
+            let (number, topic) = (partition.number, &self.args.topic);
+            let failed = || format!("cannot export partition {number} of topic {topic:?}");
+            errors.extend(result.with_context(failed).err());
+            report += take(&mut partition.report);
+            self.partitions.push(partition);
+        }
+        let worst = errors.into_iter().min_by_key(is_transient);
+        (report, worst.map_or(Ok(()), Err))
+    }
+}

@@ -1,0 +1,21 @@
+//! The exporter, which writes the records of a topic as an Arrow stream or as Parquet files.
+//!
+//! The exporter is a client of the cluster. It stores no state there: the files themselves record
+//! how far an export has come. `docs/export.md` describes its use and its guarantees.
+#![forbid(unsafe_code)]
+#![warn(missing_docs)]
+
+mod export;
+mod file;
+mod manifest;
+mod partition;
+mod registry;
+mod report;
+mod sample;
+mod store;
+mod stream;
+mod transient;
+mod values;
+
+pub use export::export;
+pub use stream::stream;

@@ -1,0 +1,56 @@
+//! `quipu-export`: runs `quipu export` and `quipu consume --format arrow`.
+#![forbid(unsafe_code)]
+
+use std::process::ExitCode;
+
+use anyhow::Result;
+use clap::{Parser, Subcommand};
+use quipu_options::{DecodeArgs, ExportArgs, LogArgs, ReadArgs, exit};
+use tracing_subscriber::{layer::SubscriberExt, util::SubscriberInitExt};
+
+/// Reuses the memory of large buffers, which the system's allocator would return to the kernel.
+#[global_allocator]
+static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
+
+/// Exports the topics of Quipu as Arrow streams and Parquet files. `quipu` starts this program
+#[derive(Debug, Parser)]
+#[command(name = "quipu-export", version, max_term_width = 110)]
+struct Cli {
+    #[command(flatten)]
+    log: LogArgs,
+    #[command(subcommand)]
+    command: Command,
+}
+
+#[derive(Debug, Subcommand)]
+enum Command {
+    /// Write the records of a topic to Parquet files, each record exactly once
+    Export(ExportArgs),
+    /// Write the records of a topic to standard output as an Arrow IPC stream
+    Consume {
+        #[command(flatten)]
+        read: ReadArgs,
+        #[command(flatten)]
+        decode: DecodeArgs,
+        #[arg(long, hide = true, value_parser = ["arrow"])]
+        format: Option<String>,
+    },
+}
+
+fn main() -> ExitCode {
+    exit::run(start)
+}
+
+fn start(cli: Cli) -> Result<()> {
+    let subscriber = tracing_subscriber::registry().with(cli.log.filter("off")?);
+    subscriber.with(cli.log.layer()).init();
+    let runtime = tokio::runtime::Runtime::new()?;
+    let result = match cli.command {
+        Command::Export(args) => runtime.block_on(quipu_export::export(args)),
+        Command::Consume { read, decode, .. } => {
+            runtime.block_on(quipu_export::stream(&read, &decode))
+        }
+    };
+    runtime.shutdown_background();
+    result
+}

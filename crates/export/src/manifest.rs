@@ -1,0 +1,117 @@
+//! `_export.json`: the decisions that all exporters of one directory must share.
+
+use std::collections::BTreeMap;
+
+use anyhow::{Context, Result, bail, ensure};
+use quipu_client::Offset;
+use quipu_columnar::Schema;
+use serde::{Deserialize, Serialize};
+
+use crate::{
+    store::{Object, Store, Write},
+    values::{Encoding, Values},
+};
+
+/// Query engines skip a name that begins with an underscore.
+pub(crate) const PATH: &str = "_export.json";
+const VERSION: u32 = 1;
+
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Manifest {
+    version: u32,
+    /// A topic that is created again has the same name, but another id and other records.
+    topic_id: String,
+    /// The number of partitions when the export began.
+    partitions: u32,
+    /// The offset at which the first file of a partition starts. Two exporters would otherwise
+    /// resolve a position such as `@-1h` differently, and write chains that overlap.
+    starts: BTreeMap<u32, u64>,
+    /// This has no effect while the schema is unknown.
+    encoding: Encoding,
+    /// The schema is unknown until the topic has a value.
+    pub(crate) schema: Option<Schema>,
+}
+
+impl Manifest {
+    pub(crate) fn new(topic_id: &str, partitions: u32) -> Self {
+        Self {
+            version: VERSION,
+            topic_id: topic_id.to_owned(),
+            partitions,
+            starts: BTreeMap::new(),
+            encoding: Encoding::Raw,
+            schema: None,
+        }
+    }
+
+    pub(crate) async fn read(store: &Store) -> Result<Option<(Self, Object)>> {
+        #[derive(Deserialize)]
+        struct Header {
+            version: u32,
+        }
+        let Some(object) = store.read(PATH).await? else {
+            return Ok(None);
+        };
+        let corrupt = || format!("{store}/{PATH} is corrupt (restore it, or use another --out)");
+        let Header { version } = serde_json::from_slice(&object.bytes).with_context(corrupt)?;
+        ensure!(
+            version == VERSION,
+            "{store}/{PATH} has version {version}: use a newer quipu-export"
+        );
+        let manifest = serde_json::from_slice(&object.bytes).with_context(corrupt)?;
+        Ok(Some((manifest, object)))
+    }
+
+    /// Creates the manifest, or replaces the one that was read.
+    pub(crate) async fn write(&self, store: &Store, replaced: Option<&Object>) -> Result<Write> {
+        let text = serde_json::to_string_pretty(self)? + "\n";
+        store.write(PATH, text.into(), replaced).await
+    }
+
+    pub(crate) fn check_topic(&self, store: &Store, topic_id: &str) -> Result<()> {
+        ensure!(
+            self.topic_id == topic_id,
+            "{store} contains the export of another topic with this name, which was deleted or is in another cluster: use another --out"
+        );
+        Ok(())
+    }
+
+    /// Takes the schema and the encoding from a sample.
+    pub(crate) fn set_schema(&mut self, schema: Option<Schema>, values: &Values) {
+        self.schema = schema;
+        self.encoding = values.encoding();
+    }
+
+    /// Makes the options and the manifest agree. `--schema` can add columns.
+    pub(crate) fn reconcile(&mut self, store: &Store, values: &mut Values) -> Result<()> {
+        match (self.encoding, values.encoding()) {
+            (stored, given) if stored == given => {}
+            // A decoder with a registry reads plain JSON too.
+            (Encoding::Json, Encoding::Confluent) => {}
+            (Encoding::Raw, _) if values.may_be_raw => values.stop_decoding(),
+            (stored, given) => bail!(
+                "the export in {store} uses {stored}, not {given}: use the same option, or another --out"
+            ),
+        }
+        if let (Some(given), Some(stored)) = (&values.schema, &mut self.schema) {
+            given.check_extends(stored).with_context(|| {
+                format!("--schema does not match the export in {store} (use another --out)")
+            })?;
+            stored.clone_from(given);
+        }
+        Ok(())
+    }
+
+    pub(crate) fn start(&self, partition: u32) -> Option<Offset> {
+        self.starts.get(&partition).copied().map(Offset::new)
+    }
+
+    /// Returns whether the partition was added to the topic after the export began.
+    pub(crate) fn is_added(&self, partition: u32) -> bool {
+        partition >= self.partitions
+    }
+
+    pub(crate) fn set_start(&mut self, partition: u32, start: Offset) {
+        self.starts.insert(partition, start.get());
+    }
+}

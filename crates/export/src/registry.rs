@@ -1,0 +1,171 @@
+//! Reads schemas from a registry that has the REST API of Confluent's Schema Registry.
+
+use std::{
+    collections::{HashMap, HashSet},
+    ops::RangeInclusive,
+    sync::Arc,
+    time::Duration,
+};
+
+use anyhow::{Context, Result, bail, ensure};
+use quipu_columnar::{AvroSchema, RegisteredSchema, SchemaId};
+use reqwest::{StatusCode, Url};
+use serde::Deserialize;
+use tokio::sync::Mutex;
+
+use crate::transient::Transient;
+
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(30);
+const MAX_RESPONSE_BYTES: usize = 16 << 20;
+const MAX_REFERENCES: usize = 1000;
+/// Corrupt records can name any number of ids, so a cache of this size is cleared.
+pub(crate) const MAX_CACHED_SCHEMAS: usize = 10_000;
+/// The registry's error codes for an unknown subject, version or id. A wrong URL has the same HTTP
+/// status.
+const NOT_FOUND_CODES: RangeInclusive<u32> = 40401..=40403;
+
+#[derive(Debug)]
+pub(crate) struct Registry {
+    http: reqwest::Client,
+    url: Url,
+    /// The URL without its credentials, for messages.
+    name: String,
+    cache: Mutex<HashMap<SchemaId, RegisteredSchema>>,
+}
+
+#[derive(Debug, Deserialize)]
+#[serde(rename_all = "camelCase")]
+struct Entry {
+    schema: String,
+    /// Absent for Avro.
+    schema_type: Option<String>,
+    references: Option<Vec<Reference>>,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq, Hash, Deserialize)]
+struct Reference {
+    subject: String,
+    version: i32,
+}
+
+#[derive(Debug, Deserialize)]
+struct Failure {
+    error_code: u32,
+}
+
+impl Registry {
+    pub(crate) fn new(url: &str) -> Result<Self> {
+        let url = Url::parse(url).ok();
+        let url = url.filter(|url| matches!(url.scheme(), "http" | "https"));
+        let url = url.context("--registry is not a URL: use http://HOST:PORT or https://HOST")?;
+        Ok(Self {
+            http: reqwest::Client::builder()
+                .timeout(REQUEST_TIMEOUT)
+                .build()?,
+            name: url.origin().ascii_serialization() + url.path().trim_end_matches('/'),
+            url,
+            cache: Mutex::default(),
+        })
+    }
+
+    /// Fails if the registry does not respond. Otherwise, an outage of the registry would leave
+    /// undecoded records in files that never change.
+    pub(crate) async fn schema(&self, id: SchemaId) -> Result<RegisteredSchema> {
+        let mut cache = self.cache.lock().await;
+        if let Some(schema) = cache.get(&id) {
+            return Ok(schema.clone());
+        }
+        let schema = self
+            .fetch(id)
+            .await
+            .with_context(|| format!("cannot read schema {id} from the registry {}", self.name))?;
+        if cache.len() >= MAX_CACHED_SCHEMAS {
+            cache.clear();
+        }
+        cache.insert(id, schema.clone());
+        Ok(schema)
+    }
+
+    async fn fetch(&self, id: SchemaId) -> Result<RegisteredSchema> {
+        let unusable = |reason: String| RegisteredSchema::Unusable(reason.into());
+        // Registries take signed ids, and refuse the path of a larger one.
+        let entry = match i32::try_from(id.get()) {
+            Ok(id) => self.get(&["schemas", "ids", &id.to_string()]).await?,
+            Err(_) => None,
+        };
+        let Some(entry) = entry else {
+            return Ok(unusable("which the registry does not have".into()));
+        };
+        Ok(match entry.schema_type.as_deref() {
+            None | Some("AVRO") => {
+                let references = self.references(entry.references.unwrap_or_default());
+                let references = references.await?;
+                match references.map(|texts| AvroSchema::parse(&entry.schema, &texts)) {
+                    Some(Ok(schema)) => RegisteredSchema::Avro(Arc::new(schema)),
+                    Some(Err(error)) => unusable(format!("which is {error}")),
+                    None => unusable("whose references are missing or too many".into()),
+                }
+            }
+            Some("JSON") => RegisteredSchema::Json,
+            Some(other) => unusable(format!("which has the unsupported type {other}")),
+        })
+    }
+
+    /// Returns the schemas that a schema uses, each after the schemas that it uses itself. Returns
+    /// `None` if one is missing, or if there are too many.
+    async fn references(&self, direct: Vec<Reference>) -> Result<Option<Vec<String>>> {
+        let mut seen = HashSet::new();
+        let mut ordered = Vec::new();
+        let mut path = vec![(None, direct)];
+        while let Some((schema, mut pending)) = path.pop() {
+            let Some(reference) = pending.pop() else {
+                ordered.extend(schema);
+                continue;
+            };
+            path.push((schema, pending));
+            if !seen.insert(reference.clone()) {
+                continue;
+            }
+            let (subject, version) = (reference.subject, reference.version.to_string());
+            let entry = self
+                .get(&["subjects", &subject, "versions", &version])
+                .await?;
+            let Some(entry) = entry.filter(|_| seen.len() <= MAX_REFERENCES) else {
+                return Ok(None);
+            };
+            path.push((Some(entry.schema), entry.references.unwrap_or_default()));
+        }
+        Ok(Some(ordered))
+    }
+
+    async fn get(&self, path: &[&str]) -> Result<Option<Entry>> {
+        let mut url = self.url.clone();
+        if let Ok(mut segments) = url.path_segments_mut() {
+            segments.pop_if_empty().extend(path);
+        }
+        let failed = |error: reqwest::Error| {
+            Transient(format!("{:#}", anyhow::Error::new(error.without_url())))
+        };
+        let mut response = self.http.get(url).send().await.map_err(failed)?;
+        let mut body = Vec::new();
+        while let Some(chunk) = response.chunk().await.map_err(failed)? {
+            body.extend_from_slice(&chunk);
+            ensure!(
+                body.len() <= MAX_RESPONSE_BYTES,
+                "the response is larger than 16 MiB: check --registry"
+            );
+        }
+        let error_code = serde_json::from_slice(&body).map(|it: Failure| it.error_code);
+        match response.status() {
+            StatusCode::OK => serde_json::from_slice(&body)
+                .context("the response is not a schema: check --registry"),
+            StatusCode::NOT_FOUND if error_code.is_ok_and(|it| NOT_FOUND_CODES.contains(&it)) => {
+                Ok(None)
+            }
+            status if status.is_server_error() || status == StatusCode::TOO_MANY_REQUESTS => {
+                bail!(Transient(format!("it responded with {status}")))
+            }
+            status => bail!("it responded with {status}: check the URL and the credentials"),
+        }
+    }
+}

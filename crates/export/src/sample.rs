@@ -1,0 +1,175 @@
+//! Reads a sample of a topic to find its schema.
+
+use std::{ops::Range, time::Duration};
+
+use anyhow::{Result, bail};
+use quipu_client::{
+    Assignment, Client, ConsumerConfig, EndOffset, Offset, OffsetReset, StartOffset,
+};
+use quipu_columnar::{DecodeError, Decoder, Inference, Schema};
+
+use crate::{
+    transient::next_batch,
+    values::{Encoding, Values},
+};
+
+const SAMPLE_RECORDS: u64 = 10_000;
+const SAMPLE_BYTES: usize = 16 << 20;
+const SAMPLE_PARTITIONS: usize = 32;
+/// Small fetches keep the broker from sending much more than the sample.
+const FETCH_BYTES: u32 = 64 << 10;
+
+/// A range of a topic.
+#[derive(Debug)]
+pub(crate) struct Selection<'a> {
+    pub(crate) client: &'a Client,
+    pub(crate) topic: &'a str,
+    pub(crate) partitions: &'a [u32],
+    pub(crate) from: StartOffset,
+    pub(crate) to: StartOffset,
+    /// The longest wait for a record.
+    pub(crate) timeout: Option<Duration>,
+}
+
+#[derive(Debug, Default)]
+struct Sample {
+    inference: Inference,
+    values: u64,
+    decoded: u64,
+    /// An error that points to a wrong option has priority.
+    error: Option<DecodeError>,
+}
+
+/// Returns the schema of `--schema`, or infers one. If the range has no values, the sample comes
+/// from the whole topic. Returns `None` if the schema is unknown because the topic has none either.
+///
+/// If no value can be decoded, `values` changes to raw, or the function fails. This catches wrong
+/// options before they fill files with errors.
+pub(crate) async fn find_schema(
+    selection: &Selection<'_>,
+    values: &mut Values,
+) -> Result<Option<Schema>> {
+    if values.encoding() == Encoding::Raw {
+        return Ok(Some(Schema::default()));
+    }
+    let sample = selection.sample(values).await?;
+    let (topic, count) = (selection.topic, sample.values);
+    match sample.error.filter(|_| sample.decoded == 0) {
+        None => {
+            let inferred = (count > 0).then(|| sample.inference.finish());
+            Ok(values.schema.clone().or(inferred))
+        }
+        Some(error) if is_not_json(&error) && values.may_be_raw => {
+            eprintln!("The values of topic {topic:?} are not JSON objects. They are in _value.");
+            values.stop_decoding();
+            Ok(Some(Schema::default()))
+        }
+        Some(error @ DecodeError::NeedsRegistry(_)) => {
+            bail!("cannot decode topic {topic:?}: {error}: use --registry URL or --decode raw")
+        }
+        Some(error) => bail!(
+            "cannot decode any of {count} records of topic {topic:?}: {error}: check the options, or use --decode raw"
+        ),
+    }
+}
+
+fn is_not_json(error: &DecodeError) -> bool {
+    matches!(error, DecodeError::NotAnObject | DecodeError::Json(_))
+}
+
+impl Sample {
+    fn observe(&mut self, decoder: &Decoder, value: &[u8]) {
+        self.values += 1;
+        match self.inference.observe(decoder, value) {
+            Ok(()) => self.decoded += 1,
+            Err(error) if self.error.as_ref().is_none_or(is_not_json) => self.error = Some(error),
+            Err(_) => {}
+        }
+    }
+}
+
+/// Offsets of a partition.
+type Window = (u32, Range<Offset>);
+
+impl Selection<'_> {
+    async fn sample(&self, values: &mut Values) -> Result<Sample> {
+        let ranges = self.ranges(self.from, self.to, SAMPLE_PARTITIONS).await?;
+        let mut sample = self.read(&ends_of(&ranges), values).await?;
+        // Tombstones, aborted transactions and compaction can leave the ends without values.
+        for (from, to) in [
+            (self.from, self.to),
+            (StartOffset::Earliest, StartOffset::Latest),
+        ] {
+            if sample.values == 0 {
+                let ranges = self.ranges(from, to, usize::MAX).await?;
+                sample = self.read(&ranges, values).await?;
+            }
+        }
+        Ok(sample)
+    }
+
+    /// Returns the range in each partition that has one, up to `limit` partitions.
+    async fn ranges(
+        &self,
+        from: StartOffset,
+        to: StartOffset,
+        limit: usize,
+    ) -> Result<Vec<Window>> {
+        let admin = self.client.admin();
+        let mut ranges = Vec::new();
+        for &partition in self.partitions {
+            let resolve = |position| admin.resolve_offset(self.topic, partition, position);
+            let (start, to) = (resolve(from).await?, resolve(to).await?);
+            let end = to.min(resolve(StartOffset::Latest).await?);
+            if start < end {
+                ranges.push((partition, start..end));
+            }
+            if ranges.len() == limit {
+                break;
+            }
+        }
+        Ok(ranges)
+    }
+
+    /// Reads each window until it ends or has given its share of the sample's bytes.
+    async fn read(&self, windows: &[Window], values: &mut Values) -> Result<Sample> {
+        let mut sample = Sample::default();
+        let mut consumer = self.client.consumer(ConsumerConfig {
+            fetch_max_bytes: FETCH_BYTES,
+            offset_reset: OffsetReset::Earliest,
+            ..ConsumerConfig::default()
+        });
+        for (partition, window) in windows {
+            let start = StartOffset::Offset(window.start);
+            let assignment = Assignment::new(self.topic, *partition, start);
+            let end = EndOffset::Offset(window.end);
+            consumer.assign([assignment.until(end)]).await?;
+            let mut bytes_left = SAMPLE_BYTES / windows.len();
+            while bytes_left > 0
+                && let Some(batch) = next_batch(&mut consumer, self.timeout).await?
+            {
+                for value in batch.records.iter().filter_map(|it| it.value.as_deref()) {
+                    sample.observe(values.decoder_for(Some(value)).await?, value);
+                    bytes_left = bytes_left.saturating_sub(value.len());
+                }
+            }
+        }
+        Ok(sample)
+    }
+}
+
+/// Returns the first and the last offsets of each range. The last records have the fields that
+/// producers have added over time.
+fn ends_of(ranges: &[Window]) -> Vec<Window> {
+    let length = SAMPLE_RECORDS / (2 * ranges.len().max(1) as u64);
+    let mut windows = Vec::new();
+    for &(partition, Range { start, end }) in ranges {
+        if end.get() - start.get() <= 2 * length {
+            windows.push((partition, start..end));
+        } else {
+            windows.push((partition, start..start.plus(length)));
+            windows.push((partition, Offset::new(end.get() - length)..end));
+        }
+    }
+    windows
+}

@@ -1,0 +1,82 @@
+//! A store in a local file system.
+#![allow(clippy::disallowed_methods, reason = "the user's own files")]
+
+use std::{
+    fs::{self, File},
+    io::{self, ErrorKind, Read, Seek, SeekFrom, Write as _},
+    path::{Path, PathBuf},
+};
+
+use super::{Object, Write};
+
+/// The writers of a directory take turns, because file systems have no conditional replacement.
+const LOCK_FILE: &str = ".lock";
+/// Only the holder of the lock writes this file, so a crash leaves at most one of them.
+const PENDING_FILE: &str = ".pending";
+
+#[derive(Clone, Debug)]
+pub(super) struct Directory(PathBuf);
+
+impl Directory {
+    pub(super) fn new(path: &Path) -> io::Result<Self> {
+        std::path::absolute(path).map(Self)
+    }
+
+    /// Returns at most the last `length` bytes of a file.
+    pub(super) fn read(&self, path: &str, length: u64) -> io::Result<Option<Object>> {
+        let mut file = match File::open(self.0.join(path)) {
+            Err(error) if error.kind() == ErrorKind::NotFound => return Ok(None),
+            file => file?,
+        };
+        let start = file.metadata()?.len().saturating_sub(length);
+        file.seek(SeekFrom::Start(start))?;
+        let mut bytes = Vec::new();
+        file.read_to_end(&mut bytes)?;
+        let bytes = bytes.into();
+        Ok(Some(Object { bytes, e_tag: None }))
+    }
+
+    pub(super) fn list(&self, path: &str) -> io::Result<Vec<String>> {
+        match fs::read_dir(self.0.join(path)) {
+            Err(error) if error.kind() == ErrorKind::NotFound => Ok(Vec::new()),
+            entries => entries?
+                .map(|entry| Ok(entry?.file_name().to_string_lossy().into_owned()))
+                .collect(),
+        }
+    }
+
+    pub(super) fn write(
+        &self,
+        path: &str,
+        bytes: &[u8],
+        expected: Option<&Object>,
+    ) -> io::Result<Write> {
+        let target = self.0.join(path);
+        let directory = target.parent().unwrap_or(&self.0);
+        create_durably(directory)?;
+        let lock = File::create(directory.join(LOCK_FILE))?;
+        lock.lock()?;
+        let current = self.read(path, if expected.is_some() { u64::MAX } else { 0 })?;
+        if current.as_ref().map(|it| &it.bytes) != expected.map(|it| &it.bytes) {
+            return Ok(Write::Conflict);
+        }
+        let pending = directory.join(PENDING_FILE);
+        let mut file = File::create(&pending)?;
+        if let Err(error) = file.write_all(bytes).and_then(|()| file.sync_all()) {
+            // The disk may be full, and the first error is the one to report.
+            let _ = fs::remove_file(pending);
+            return Err(error);
+        }
+        fs::rename(pending, &target)?;
+        File::open(directory)?.sync_all()?;
+        Ok(Write::Done)
+    }
+}
+
+/// Creates a directory and its parents, so that they survive a power failure.
+fn create_durably(directory: &Path) -> io::Result<()> {
+    let missing = directory.ancestors().take_while(|it| !it.exists()).count();
+    fs::create_dir_all(directory)?;
+    let mut parents = directory.ancestors().skip(1).take(missing);
+    parents.try_for_each(|parent| File::open(parent)?.sync_all())
+}

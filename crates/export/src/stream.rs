@@ -1,0 +1,146 @@
+//! `quipu consume --format arrow`.
+
+use std::{
+    fs::File,
+    io::{BufWriter, IsTerminal, Write, stdout},
+    os::fd::AsFd,
+    time::Duration,
+};
+
+use anyhow::{Result, ensure};
+use arrow_ipc::writer::StreamWriter;
+use quipu_client::{Consumer, StartOffset};
+use quipu_columnar::TableBuilder;
+use quipu_options::{DecodeArgs, ReadArgs};
+use tokio::time::{Instant, sleep, timeout_at};
+
+use crate::{
+    report::Report,
+    sample::{Selection, find_schema},
+    transient::next_batch,
+    values::Values,
+};
+
+/// With `--follow`, the longest time that a row waits for its batch to fill.
+const LINGER: Duration = Duration::from_millis(100);
+/// The time between two attempts to sample an empty topic.
+const SAMPLE_BACKOFF: Duration = Duration::from_millis(500);
+/// The beginning of an IPC message of eight bytes: the continuation marker and the length. Readers
+/// accept a stream that ends between two messages, but not one that ends here.
+const BROKEN_MESSAGE: [u8; 8] = [0xff, 0xff, 0xff, 0xff, 8, 0, 0, 0];
+
+/// Writes a range of a topic to standard output as an Arrow IPC stream.
+///
+/// # Errors
+/// Returns an error if the options are invalid, or if the range cannot be read completely. A stream
+/// that has begun then ends with a broken message, so that its reader fails too.
+pub async fn stream(args: &ReadArgs, decode: &DecodeArgs) -> Result<()> {
+    ensure!(
+        !stdout().is_terminal(),
+        "--format arrow is binary: redirect standard output to a file or a program"
+    );
+    let mut values = Values::new(decode)?;
+    let client = args.connect().await?;
+    let admin = client.admin();
+    let partitions = args.partitions(&admin).await?;
+    // Fixes positions such as `latest` before the sample takes time.
+    let mut consumer = client.consumer(args.consumer_config());
+    consumer
+        .assign(args.assignments(&admin, &partitions).await?)
+        .await?;
+    let selection = Selection {
+        client: &client,
+        topic: &args.topic,
+        partitions: &partitions,
+        from: args.from,
+        to: args.to.unwrap_or(StartOffset::Latest),
+        timeout: args.connect.timeout,
+    };
+    let schema = loop {
+        match find_schema(&selection, &mut values).await? {
+            None if args.follow && args.count != Some(0) => sleep(SAMPLE_BACKOFF).await,
+            schema => break schema.unwrap_or_default(),
+        }
+    };
+
+    let mut output = Output::new(TableBuilder::new(&schema))?;
+    let copied = copy(args, &mut consumer, &mut values, &mut output).await;
+    output.finish(copied)
+}
+
+async fn copy(
+    args: &ReadArgs,
+    consumer: &mut Consumer,
+    values: &mut Values,
+    output: &mut Output,
+) -> Result<()> {
+    let mut left = args.count.map_or(usize::MAX, |count| count as usize);
+    let mut deadline = Instant::now();
+    while left > 0 {
+        let batch = if !args.follow {
+            next_batch(consumer, args.connect.timeout).await?
+        } else if output.table.is_empty() {
+            let batch = consumer.next_batch().await;
+            deadline = Instant::now() + LINGER;
+            batch.transpose()?
+        } else if let Ok(batch) = timeout_at(deadline, consumer.next_batch()).await {
+            batch.transpose()?
+        } else {
+            output.flush()?;
+            continue;
+        };
+        let Some(batch) = batch else { break };
+        for record in batch.records.iter().take(left) {
+            let decoder = values.decoder_for(record.value.as_deref()).await?;
+            output.table.push(decoder, batch.partition, record);
+            if output.table.is_full() {
+                output.flush()?;
+            }
+        }
+        left = left.saturating_sub(batch.records.len());
+    }
+    output.flush()
+}
+
+struct Output {
+    table: TableBuilder,
+    writer: StreamWriter<BufWriter<File>>,
+    report: Report,
+}
+
+impl Output {
+    fn new(mut table: TableBuilder) -> Result<Self> {
+        // `Stdout` would search all bytes for line breaks.
+        let out = File::from(stdout().as_fd().try_clone_to_owned()?);
+        // A larger pipe saves context switches. This fails for a file, which needs none.
+        #[cfg(target_os = "linux")]
+        let _ = rustix::pipe::fcntl_setpipe_size(&out, 256 << 10);
+        let mut writer = StreamWriter::try_new_buffered(out, &table.finish().schema())?;
+        writer.flush()?;
+        let report = Report::default();
+        Ok(Self {
+            table,
+            writer,
+            report,
+        })
+    }
+
+    fn flush(&mut self) -> Result<()> {
+        if !self.table.is_empty() {
+            let batch = self.table.finish();
+            self.report.count(&batch);
+            self.writer.write(&batch)?;
+        }
+        Ok(self.writer.flush()?)
+    }
+
+    fn finish(mut self, copied: Result<()>) -> Result<()> {
+        if copied.is_err() {
+            // The reader may be gone, and the first error is the one to report.
+            let _ = self.writer.get_mut().write_all(&BROKEN_MESSAGE);
+        }
+        copied?;
+        self.report.warn_about_errors();
+        Ok(self.writer.finish()?)
+    }
+}

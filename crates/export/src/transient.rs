@@ -1,0 +1,41 @@
+//! Separates the errors that can go away from the errors that need the user.
+
+use std::time::Duration;
+
+use anyhow::Result;
+use quipu_client::{Consumer, ConsumerBatch, ErrorKind};
+use tokio::time::timeout;
+
+/// The same limit as for the other requests of a client.
+const DEFAULT_TIMEOUT: Duration = Duration::from_secs(30);
+
+/// An error after which the same operation can succeed.
+#[derive(Debug, thiserror::Error)]
+#[error("{0}")]
+pub(crate) struct Transient(pub(crate) String);
+
+pub(crate) fn is_transient(error: &anyhow::Error) -> bool {
+    error.chain().any(|cause| {
+        let client = cause.downcast_ref::<quipu_client::Error>();
+        cause.is::<Transient>()
+            || client.is_some_and(|error| {
+                error.is_retryable()
+                    || matches!(error.kind(), ErrorKind::TimedOut | ErrorKind::Unreachable)
+            })
+    })
+}
+
+/// Returns the next batch of a range that exists. Without a time limit, a consumer would wait
+/// forever for a cluster that is down.
+pub(crate) async fn next_batch(
+    consumer: &mut Consumer,
+    limit: Option<Duration>,
+) -> Result<Option<ConsumerBatch>> {
+    let limit = limit.unwrap_or(DEFAULT_TIMEOUT);
+    let batch = timeout(limit, consumer.next_batch()).await.map_err(|_| {
+        Transient(format!(
+            "no records arrived for {limit:?}: check `quipu cluster status`, or raise --timeout"
+        ))
+    })?;
+    Ok(batch.transpose()?)
+}

@@ -1,0 +1,106 @@
+//! Chooses and prepares the decoder for the values of a topic.
+
+use std::{collections::HashMap, fmt, sync::Arc};
+
+use anyhow::{Context, Result, bail, ensure};
+use quipu_columnar::{AvroSchema, Decoder, Schema, SchemaId};
+use quipu_options::{Decode, DecodeArgs, files};
+use serde::{Deserialize, Serialize};
+
+use crate::registry::{MAX_CACHED_SCHEMAS, Registry};
+
+/// The kind of a [`Decoder`].
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "lowercase")]
+pub(crate) enum Encoding {
+    Raw,
+    Json,
+    Avro,
+    Confluent,
+}
+
+/// Prints the option that selects the encoding.
+impl fmt::Display for Encoding {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(match self {
+            Self::Raw => "--decode raw",
+            Self::Json => "--decode json",
+            Self::Avro => "--avro-schema",
+            Self::Confluent => "--registry",
+        })
+    }
+}
+
+/// The user's description of the values.
+#[derive(Clone, Debug)]
+pub(crate) struct Values {
+    decoder: Decoder,
+    registry: Option<Arc<Registry>>,
+    /// The content of `--schema`.
+    pub(crate) schema: Option<Schema>,
+    /// Whether the options leave it open if the values are JSON or raw.
+    pub(crate) may_be_raw: bool,
+}
+
+impl Values {
+    pub(crate) fn new(args: &DecodeArgs) -> Result<Self> {
+        let schema = args.schema.as_ref().map(|path| {
+            serde_json::from_str(&files::read(path)?)
+                .with_context(|| format!("{} is not a valid schema", path.display()))
+        });
+        let schema = schema.transpose()?;
+        ensure!(
+            args.decode != Decode::Raw || schema.is_none(),
+            "--decode raw has no columns for fields: remove --schema"
+        );
+        let mut registry = None;
+        let decoder = match (args.decode, &args.avro_schema, &args.registry) {
+            (Decode::Raw | Decode::Json, Some(_), _) => bail!("--avro-schema needs --decode avro"),
+            (Decode::Raw, None, _) => Decoder::Raw,
+            (Decode::Json, None, _) | (Decode::Auto, None, None) => Decoder::Json,
+            (_, Some(path), _) => {
+                let schema = AvroSchema::parse(&files::read(path)?, &[])
+                    .with_context(|| format!("cannot use {}", path.display()))?;
+                Decoder::Avro(Arc::new(schema))
+            }
+            (_, None, Some(url)) => {
+                registry = Some(Arc::new(Registry::new(url)?));
+                Decoder::Confluent(HashMap::new())
+            }
+            (Decode::Avro, None, None) => bail!("--decode avro needs --registry or --avro-schema"),
+        };
+        Ok(Self {
+            decoder,
+            registry,
+            schema,
+            may_be_raw: !args.describes_values(),
+        })
+    }
+
+    pub(crate) fn encoding(&self) -> Encoding {
+        match self.decoder {
+            Decoder::Raw => Encoding::Raw,
+            Decoder::Json => Encoding::Json,
+            Decoder::Avro(_) => Encoding::Avro,
+            Decoder::Confluent(_) => Encoding::Confluent,
+        }
+    }
+
+    pub(crate) fn stop_decoding(&mut self) {
+        self.decoder = Decoder::Raw;
+    }
+
+    /// Returns a decoder that knows the schema of this value, if the value names one.
+    pub(crate) async fn decoder_for(&mut self, value: Option<&[u8]>) -> Result<&Decoder> {
+        if let (Decoder::Confluent(schemas), Some(registry)) = (&mut self.decoder, &self.registry)
+            && let Some((id, _)) = value.and_then(SchemaId::split)
+            && !schemas.contains_key(&id)
+        {
+            if schemas.len() >= MAX_CACHED_SCHEMAS {
+                schemas.clear();
+            }
+            schemas.insert(id, registry.schema(id).await?);
+        }
+        Ok(&self.decoder)
+    }
+}

@@ -1,0 +1,134 @@
+//! The schema and the encoding of an export.
+
+use std::sync::{
+    Arc,
+    atomic::{AtomicBool, Ordering},
+};
+
+use arrow_array::{Array, cast::AsArray};
+use axum::{
+    Router,
+    http::{StatusCode, Uri},
+};
+use serde_json::json;
+
+use crate::fixture::{Fixture, integers, serve, stderr};
+
+#[test]
+fn the_sample_includes_the_newest_records_of_each_partition() {
+    let fixture = Fixture::new(2);
+    fixture.produce(0, 0..20_000);
+    fixture.produce_lines(0, br#"{"n": 0.5}"#);
+    fixture.produce_lines(1, br#"{"city": "Cusco"}"#);
+    let printed = fixture.ok("export t --print-schema").stdout;
+    let schema: serde_json::Value = serde_json::from_slice(&printed).unwrap();
+    assert_eq!(schema, json!({"n": "float", "city": "string"}));
+}
+
+#[test]
+fn the_sample_finds_values_between_many_tombstones() {
+    let fixture = Fixture::new(1);
+    let tombstones = "{\"key\": \"k\", \"value\": null}\n".repeat(5001);
+    let arguments = ["produce", "t", "--format", "json"];
+    let produce_tombstones = || fixture.broker.client_ok(&arguments, tombstones.as_bytes());
+    produce_tombstones().unwrap();
+    fixture.produce(0, 0..2);
+    produce_tombstones().unwrap();
+    fixture.ok("export t --out out");
+    assert_eq!(fixture.numbers(0), [0, 1]);
+    assert_eq!(integers(&fixture.batches(0), "_offset").len(), 10_004);
+}
+
+#[test]
+fn a_schema_file_can_add_columns_but_not_change_them() {
+    let fixture = Fixture::new(1);
+    fixture.produce(0, 0..2);
+    let exporter = fixture.spawn("export t --out out --follow");
+    exporter.await_line("exported 2 records");
+    drop(exporter);
+    fixture.produce_lines(0, br#"{"n": 2, "m": 7}"#);
+    fixture.write("changed", r#"{"n": "float"}"#);
+    fixture.fails("export t --out out --schema changed", "only add columns");
+    fixture.write("added", r#"{"n": "integer", "m": "integer"}"#);
+    fixture.ok("export t --out out --schema added");
+    fixture.produce_lines(0, br#"{"n": 3, "m": 8}"#);
+    fixture.ok("export t --out out");
+    assert_eq!(fixture.numbers(0), [0, 1, 2, 3]);
+    assert_eq!(integers(&fixture.batches(0), "m"), [7, 8]);
+}
+
+#[test]
+fn a_bad_record_is_exported_with_a_warning() {
+    let fixture = Fixture::new(1);
+    fixture.produce_lines(0, b"{\"n\": 0}\n{broken\n{\"n\": 2}\n");
+    let output = fixture.ok("export t --out out");
+    assert!(stderr(&output).contains("offset 1"), "{}", stderr(&output));
+    assert_eq!(fixture.numbers(0), [0, 2]);
+    let values = fixture.batches(0).remove(0)["_value"].clone();
+    assert_eq!(values.as_binary::<i32>().value(1), b"{broken");
+}
+
+#[test]
+fn text_is_exported_raw_unless_json_was_requested() {
+    let fixture = Fixture::new(1);
+    fixture.produce_lines(0, b"plain text");
+    fixture.fails("export t --out out --decode json", "--decode raw");
+    fixture.ok("export t --out out");
+    fixture.produce(0, 0..1);
+    fixture.ok("export t --out out");
+    fixture.fails("export t --out out --decode json", "another --out");
+    for batch in fixture.batches(0) {
+        assert!(batch["_value"].is_valid(0) && batch["_error"].is_null(0));
+    }
+}
+
+/// Serves schema 1, which refers to another subject, while `is_up`.
+fn registry(is_up: Arc<AtomicBool>) -> String {
+    let count =
+        json!({"type": "record", "name": "Count", "fields": [{"name": "n", "type": "long"}]});
+    let reference = json!({"name": "Count", "subject": "a/b", "version": 3});
+    serve(Router::new().fallback(move |uri: Uri| async move {
+        let (status, body) = match uri.path() {
+            _ if !is_up.load(Ordering::SeqCst) => (StatusCode::SERVICE_UNAVAILABLE, json!({})),
+            "/schemas/ids/1" => (
+                StatusCode::OK,
+                json!({"schema": r#"["Count"]"#, "references": [reference]}),
+            ),
+            "/subjects/a%2Fb/versions/3" => (StatusCode::OK, json!({"schema": count.to_string()})),
+            "/schemas/ids/3" => (
+                StatusCode::OK,
+                json!({"schema": "", "references": [{"subject": "gone", "version": 1}]}),
+            ),
+            "/subjects/gone/versions/1" => (StatusCode::NOT_FOUND, json!({"error_code": 40401})),
+            "/schemas/ids/2" => (StatusCode::NOT_FOUND, json!({"error_code": 40403})),
+            _ => (StatusCode::NOT_FOUND, json!({"error_code": 404})),
+        };
+        (status, body.to_string())
+    }))
+}
+
+#[test]
+fn a_missing_or_unavailable_registry_never_leaves_undecoded_rows() {
+    let fixture = Fixture::new(1);
+    let is_up = Arc::new(AtomicBool::new(true));
+    let url = registry(Arc::clone(&is_up));
+    let export = format!("export t --out out --registry {url}");
+    fixture.produce_lines(0, b"\0\0\0\0\x01\x00\x00");
+    fixture.fails("export t --out out", "--registry");
+    fixture.ok(&export);
+
+    fixture.produce_lines(
+        0,
+        b"\0\0\0\0\x02unknown\n\0\0\0\0\x03broken\n\0\0\0\0\x01\x00\x02",
+    );
+    fixture.fails("export t --out out", "--registry");
+    fixture.fails(&format!("{export}/wrong"), "check the URL");
+    is_up.store(false, Ordering::SeqCst);
+    let with_password = export.replace("://", "://ada:secret@");
+    assert!(!stderr(&fixture.fails(&with_password, "503")).contains("secret"));
+    let exporter = fixture.spawn(&format!("{export} --follow --interval 20ms"));
+    exporter.await_line("503");
+    is_up.store(true, Ordering::SeqCst);
+    fixture.await_numbers(0, 0..2);
+    exporter.await_line("schema 2");
+}

@@ -1,0 +1,11 @@
+//! Tests `quipu export` and `quipu consume --format arrow` against a real broker.
+#![allow(
+    clippy::unwrap_used,
+    clippy::disallowed_methods,
+    reason = "the tests examine real processes and files"
+)]
+
+mod decoding;
+mod exactly_once;
+mod fixture;
+mod stream;

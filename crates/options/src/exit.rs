@@ -1,0 +1,63 @@
+//! The messages and the exit status with which a program ends.
+
+use std::{io, process::ExitCode};
+
+use anyhow::Result;
+use clap::{Parser, error::ErrorKind};
+
+/// Parses the command line, runs the program, and reports an error of either step.
+pub fn run<Args: Parser>(program: impl FnOnce(Args) -> Result<()>) -> ExitCode {
+    let args = match Args::try_parse() {
+        Ok(args) => args,
+        Err(error) => return usage(&error),
+    };
+    match program(args) {
+        Ok(()) => ExitCode::SUCCESS,
+        // The reader of standard output, such as `head`, has closed the pipe.
+        Err(error) if is_broken_pipe(&error) => ExitCode::SUCCESS,
+        Err(error) => {
+            report(&error);
+            ExitCode::FAILURE
+        }
+    }
+}
+
+/// Prints an error as the last line of the process.
+pub fn report(error: &anyhow::Error) {
+    let stderr = io::stderr().lock();
+    eprintln!("error: {}", one_line(&format!("{error:#}")));
+    // Tasks can still log until the process exits. Keeping the lock makes the error the last line.
+    std::mem::forget(stderr);
+}
+
+/// Prints help to standard output, and an error as one line to standard error.
+fn usage(error: &clap::Error) -> ExitCode {
+    if matches!(
+        error.kind(),
+        ErrorKind::DisplayHelp | ErrorKind::DisplayVersion
+    ) {
+        // Standard output may be closed.
+        let _ = error.print();
+        return ExitCode::SUCCESS;
+    }
+    if error.kind() == ErrorKind::DisplayHelpOnMissingArgumentOrSubcommand {
+        let _ = error.print();
+        return ExitCode::FAILURE;
+    }
+    let text = error.to_string();
+    let message = text.split("\n\nUsage:").next().unwrap_or(&text);
+    let message = message.split("\n\nFor more information").next();
+    eprintln!("{}; see --help", one_line(message.unwrap_or_default()));
+    ExitCode::FAILURE
+}
+
+fn one_line(text: &str) -> String {
+    text.split_whitespace().collect::<Vec<_>>().join(" ")
+}
+
+fn is_broken_pipe(error: &anyhow::Error) -> bool {
+    error
+        .chain()
+        .filter_map(|cause| cause.downcast_ref::<io::Error>())
+        .any(|cause| cause.kind() == io::ErrorKind::BrokenPipe)
+}

@@ -1,0 +1,87 @@
+//! The options of `quipu export`.
+
+use std::{num::NonZeroUsize, time::Duration};
+
+use clap::Parser;
+use quipu_client::StartOffset;
+use quipu_model::units::{parse_bytes, parse_timeout};
+
+use crate::{connect::ConnectArgs, decode::DecodeArgs, read::INVALID_END};
+
+/// The exporter builds each file in memory.
+const MAX_FILE_BYTES: usize = 1 << 30;
+
+const EXAMPLES: &str = "\
+Examples:
+  quipu export orders --out lake
+  quipu export orders --from @2026-11-24T00:00:00Z --to @2026-11-25T00:00:00Z --out one-day
+  quipu export orders --out s3://bucket/lake --follow
+  quipu export orders --print-schema > orders.schema.json
+  quipu export orders --out lake --schema orders.schema.json
+  quipu export payments --out lake --registry http://localhost:8081";
+
+#[derive(Clone, Debug, Parser)]
+#[command(after_help = EXAMPLES)]
+pub struct ExportArgs {
+    /// The topic to export
+    pub topic: String,
+    /// A directory or s3://BUCKET/PREFIX. The files are OUT/TOPIC/partition=P/OFFSET.parquet. If
+    /// files exist, the export continues after them
+    #[arg(long, value_name = "OUT", required_unless_present = "print_schema")]
+    pub out: Option<String>,
+    /// Export only this partition. Can be repeated
+    #[arg(long, value_name = "P")]
+    pub partition: Vec<u32>,
+    /// Start a new export at: earliest, latest, an offset, -N (N offsets before the end of each
+    /// partition) or @TIME (@-1h, @2026-11-24T10:00:00Z or milliseconds since 1970) [default:
+    /// earliest]
+    #[arg(long, value_name = "POSITION", allow_hyphen_values = true)]
+    pub from: Option<StartOffset>,
+    /// Stop before: an offset, latest (the current end) or @TIME
+    #[arg(long, value_name = "POSITION", value_parser = parse_end, default_value = "latest", conflicts_with = "follow")]
+    pub to: StartOffset,
+    /// Export new records until the process is stopped
+    #[arg(long, short)]
+    pub follow: bool,
+    /// With --follow, export the new records this often
+    #[arg(long, value_name = "TIME", value_parser = parse_timeout, default_value = "1m", requires = "follow")]
+    pub interval: Duration,
+    /// With --follow, add new records to the last file of a partition while it is smaller than
+    /// this. With 0, new files never change
+    #[arg(long, value_name = "SIZE", value_parser = parse_size, default_value = "8MiB", requires = "follow")]
+    pub merge_below: usize,
+    /// Start a new file at about this size, at most 1GiB. Each job holds one file in memory
+    #[arg(long, value_name = "SIZE", value_parser = parse_size, default_value = "128MiB")]
+    pub file_size: usize,
+    /// The number of partitions to export at the same time [default: the number of processors, at
+    /// most 8]
+    #[arg(long, value_name = "N")]
+    pub jobs: Option<NonZeroUsize>,
+    /// Continue with a warning if retention has deleted records before they were exported
+    #[arg(long)]
+    pub skip_deleted: bool,
+    /// Print the inferred schema for --schema, and export nothing
+    #[arg(long, conflicts_with_all = ["out", "follow"])]
+    pub print_schema: bool,
+    /// The client id, which determines the quota
+    #[arg(long, value_name = "ID", default_value = "quipu-export")]
+    pub client_id: String,
+    #[command(flatten)]
+    pub decode: DecodeArgs,
+    #[command(flatten)]
+    pub connect: ConnectArgs,
+}
+
+fn parse_end(text: &str) -> Result<StartOffset, String> {
+    match text.parse::<StartOffset>() {
+        Ok(StartOffset::Earliest | StartOffset::FromEnd(_)) => Err(INVALID_END.to_owned()),
+        parsed => parsed.map_err(|error| error.to_string()),
+    }
+}
+
+fn parse_size(text: &str) -> Result<usize, String> {
+    match parse_bytes(text)? {
+        bytes @ ..=MAX_FILE_BYTES => Ok(bytes),
+        _ => Err("the limit is 1GiB".to_owned()),
+    }
+}

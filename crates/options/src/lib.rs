@@ -1,0 +1,19 @@
+//! The parts of the command line that the programs `quipu` and `quipu-export` share.
+//!
+//! `quipu` parses and documents all commands. It passes `export` and `consume --format arrow` to
+//! `quipu-export`, which parses the same arguments again.
+#![forbid(unsafe_code)]
+
+pub mod connect;
+mod decode;
+pub mod exit;
+mod export;
+pub mod files;
+mod log;
+mod login;
+mod read;
+
+pub use decode::{Decode, DecodeArgs};
+pub use export::ExportArgs;
+pub use log::LogArgs;
+pub use read::{ReadArgs, select_partitions};

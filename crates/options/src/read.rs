@@ -1,0 +1,139 @@
+//! The records that `quipu consume` reads.
+
+use anyhow::{Result, bail, ensure};
+use clap::{Args, ValueEnum};
+use quipu_client::{
+    Admin, Assignment, Client, ConsumerConfig, EndOffset, Isolation, Offset, OffsetSpec,
+    StartOffset,
+};
+
+use crate::connect::ConnectArgs;
+
+#[derive(Debug, Args)]
+pub struct ReadArgs {
+    /// The topic to read
+    pub topic: String,
+    /// Read only this partition. Can be repeated
+    #[arg(long, value_name = "P")]
+    pub partition: Vec<u32>,
+    /// Start at: earliest, latest, an offset, -N (N offsets before the end of each partition) or
+    /// @TIME (@-1h, @2026-11-24T10:00:00Z or milliseconds since 1970)
+    #[arg(
+        long,
+        value_name = "POSITION",
+        default_value = "earliest",
+        allow_hyphen_values = true
+    )]
+    pub from: StartOffset,
+    /// Stop before: an offset, latest (the current end) or @TIME
+    #[arg(long, value_name = "POSITION")]
+    pub to: Option<StartOffset>,
+    /// Stop after N records
+    #[arg(long, value_name = "N")]
+    pub count: Option<u64>,
+    /// Wait for new records at the end of the topic
+    #[arg(long, short)]
+    pub follow: bool,
+    /// Which records of transactions to read
+    #[arg(long, value_enum, value_name = "LEVEL", default_value = "committed")]
+    isolation: IsolationArg,
+    /// The client id, which determines the quota
+    #[arg(long, value_name = "ID", default_value = "quipu-consume")]
+    client_id: String,
+    #[command(flatten)]
+    pub connect: ConnectArgs,
+}
+
+#[derive(Clone, Copy, Debug, ValueEnum)]
+enum IsolationArg {
+    /// Skip aborted transactions. A partition ends before its oldest open transaction
+    Committed,
+    /// Read the records of open and aborted transactions too
+    Uncommitted,
+}
+
+impl ReadArgs {
+    pub async fn connect(&self) -> Result<Client> {
+        self.connect.connect_as(&self.client_id).await
+    }
+
+    pub fn consumer_config(&self) -> ConsumerConfig {
+        let isolation = match self.isolation {
+            IsolationArg::Committed => Isolation::ReadCommitted,
+            IsolationArg::Uncommitted => Isolation::ReadUncommitted,
+        };
+        ConsumerConfig {
+            isolation,
+            ..ConsumerConfig::default()
+        }
+    }
+
+    /// Returns the offset up to which a partition can be read without waiting.
+    pub async fn readable_end(&self, admin: &Admin, partition: u32) -> Result<Offset> {
+        let at = match self.isolation {
+            IsolationArg::Committed => OffsetSpec::LastStable,
+            IsolationArg::Uncommitted => OffsetSpec::Latest,
+        };
+        Ok(admin.list_offset(&self.topic, partition, at).await?.offset)
+    }
+
+    /// Returns the partitions to read.
+    pub async fn partitions(&self, admin: &Admin) -> Result<Vec<u32>> {
+        let known = admin.describe_topic(&self.topic).await?.partitions.len();
+        select_partitions(&self.topic, known, &self.partition)
+    }
+
+    /// Returns the range to read in each of the partitions.
+    pub async fn assignments(&self, admin: &Admin, partitions: &[u32]) -> Result<Vec<Assignment>> {
+        let mut assignments = Vec::new();
+        for &partition in partitions {
+            if let (StartOffset::Offset(offset), false) = (self.from, self.follow) {
+                let latest = admin.list_offset(&self.topic, partition, OffsetSpec::Latest);
+                let latest = latest.await?.offset;
+                ensure!(
+                    offset <= latest,
+                    "--from {offset} is past the end of partition {partition} of topic {:?}, which is {latest}: use a smaller offset, or --follow to wait",
+                    self.topic
+                );
+            }
+            let end = self.end(admin, partition).await?;
+            assignments.push(Assignment::new(&self.topic, partition, self.from).until(end));
+        }
+        Ok(assignments)
+    }
+
+    async fn end(&self, admin: &Admin, partition: u32) -> Result<EndOffset> {
+        Ok(match self.to {
+            None if self.follow => EndOffset::Never,
+            None | Some(StartOffset::Latest) => EndOffset::Latest,
+            Some(StartOffset::Timestamp(time)) => EndOffset::Timestamp(time),
+            Some(StartOffset::Offset(offset)) if self.follow => EndOffset::Offset(offset),
+            Some(StartOffset::Offset(offset)) => {
+                // Only `--follow` waits for records that do not exist yet.
+                EndOffset::Offset(offset.min(self.readable_end(admin, partition).await?))
+            }
+            Some(StartOffset::Earliest | StartOffset::FromEnd(_)) => bail!(INVALID_END),
+        })
+    }
+}
+
+pub(crate) const INVALID_END: &str = "--to takes an offset, latest or @TIME";
+
+/// Returns the `wanted` partitions in order, or all partitions if `wanted` is empty. The topic has
+/// `known` partitions.
+pub fn select_partitions(topic: &str, known: usize, wanted: &[u32]) -> Result<Vec<u32>> {
+    let mut partitions = wanted.to_vec();
+    partitions.sort_unstable();
+    partitions.dedup();
+    if partitions.is_empty() {
+        partitions = (0..).take(known).collect();
+    }
+    for partition in &partitions {
+        ensure!(
+            (*partition as usize) < known,
+            "topic {topic:?} has no partition {partition}: its partitions are 0 to {}",
+            known.saturating_sub(1)
+        );
+    }
+    Ok(partitions)
+}
