@@ -6,7 +6,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use serde_json::Value;
 
-const ALLOWED_DEPENDENCIES: [(&str, &[&str]); 18] = [
+const ALLOWED_DEPENDENCIES: [(&str, &[&str]); 19] = [
     // Replaces a dependency of openraft.
     ("base2histogram", &[]),
     ("quipu-model", &[]),
@@ -38,6 +38,7 @@ const ALLOWED_DEPENDENCIES: [(&str, &[&str]); 18] = [
             "quipu-model",
         ],
     ),
+    ("quipu-architectures", &[]),
     (
         "quipu-broker",
         &[

@@ -1,0 +1,1 @@
+//! The reference architectures are the examples of this package: see `docs/architectures/`.
