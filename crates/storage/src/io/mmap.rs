@@ -4,10 +4,18 @@
     reason = "mapping a file and sync_file_range have no safe interface; nothing else in the workspace is unsafe"
 )]
 
-use std::{fs::File, io, os::fd::AsRawFd, sync::Arc};
+use std::{
+    fs::File,
+    io,
+    os::fd::AsRawFd,
+    sync::{Arc, Weak},
+};
 
 use bytes::Bytes;
 use memmap2::{Advice, Mmap, MmapOptions};
+
+/// A file releases its map after reads of this many bytes.
+pub(super) const RELEASE_AFTER_BYTES: usize = 8 << 20;
 
 /// The first bytes of a file, mapped read-only. Clones share the map. It is unmapped when the last
 /// clone and the last [`Bytes`] slice of it are dropped.
@@ -45,6 +53,31 @@ impl Map {
     /// Reads a range into memory. A bad sector causes an error.
     pub(super) fn populate(&self, start: usize, len: usize) -> io::Result<()> {
         self.map.advise_range(Advice::PopulateRead, start, len)
+    }
+}
+
+/// The map from which a file serves reads. Pages that were read stay resident as long as their map
+/// exists, and the page cache cannot evict them on request. The map is therefore replaced
+/// regularly.
+#[derive(Debug, Default)]
+pub(super) struct MapSlot {
+    pub(super) current: Option<Map>,
+    read_bytes: usize,
+    released: Weak<Mmap>,
+}
+
+impl MapSlot {
+    /// Counts a read, and releases the map if that is due. A slice of the last released map delays
+    /// this, so that slices that live long cannot exhaust the maps of the process.
+    pub(super) fn count_read(&mut self, len: usize) {
+        self.read_bytes = self.read_bytes.saturating_add(len);
+        if self.read_bytes >= RELEASE_AFTER_BYTES
+            && self.released.strong_count() == 0
+            && let Some(current) = self.current.take()
+        {
+            self.released = Arc::downgrade(&current.map);
+            self.read_bytes = 0;
+        }
     }
 }
 

@@ -28,7 +28,7 @@ use rustix::{
 
 use super::{
     Clock, Disk, DiskFile, OpenMode,
-    mmap::{Map, start_writeback},
+    mmap::{Map, MapSlot, start_writeback},
     reserved_fds::{Refill, ReservedFds},
 };
 
@@ -187,7 +187,7 @@ struct RealFile {
     file: File,
     /// A length that the file has certainly reached. It never decreases.
     len: AtomicU64,
-    map: Mutex<Option<Map>>,
+    map: Mutex<MapSlot>,
     /// Set if the file is open briefly. Declared after `file`, so that the file is closed first.
     _refill: Option<Refill>,
 }
@@ -204,15 +204,15 @@ impl RealFile {
         Ok(Arc::new(Self {
             file,
             len,
-            map: Mutex::new(None),
+            map: Mutex::default(),
             _refill: refill,
         }))
     }
 
     /// Returns a map that covers at least `end` bytes. If the file has grown, it is mapped again.
     fn map_to(&self, end: u64) -> io::Result<Map> {
-        let mut current = self.map.lock();
-        match &*current {
+        let mut slot = self.map.lock();
+        match &slot.current {
             Some(map) if map.bytes().len() as u64 >= end => Ok(map.clone()),
             _ => {
                 // Map only a length that is permanent. A concurrent allocation may fail and shrink
@@ -226,7 +226,7 @@ impl RealFile {
                 }
                 let len = usize::try_from(len).map_err(|_| io::ErrorKind::FileTooLarge)?;
                 let map = Map::new(&self.file, len)?;
-                *current = Some(map.clone());
+                slot.current = Some(map.clone());
                 Ok(map)
             }
         }
@@ -298,7 +298,9 @@ impl DiskFile for RealFile {
         if len == 0 {
             return Ok(Bytes::new());
         }
-        Ok(self.map_to(end)?.bytes().slice(start..start + len))
+        let bytes = self.map_to(end)?.bytes().slice(start..start + len);
+        self.map.lock().count_read(len);
+        Ok(bytes)
     }
 
     fn read_into(&self, position: Position, buffer: &mut [u8]) -> io::Result<()> {
@@ -401,6 +403,7 @@ impl Clock for SystemClock {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::io::mmap::RELEASE_AFTER_BYTES;
 
     fn disk() -> (tempfile::TempDir, RealDisk) {
         let dir = tempfile::tempdir().unwrap();
@@ -433,6 +436,31 @@ mod tests {
         file.deallocate_from(Position::new(4096));
         assert_eq!(file.len().unwrap(), 1 << 20);
         assert_eq!(borrowed, bytes[..8]);
+    }
+
+    #[test]
+    fn reads_release_the_map_and_slices_stay_valid() {
+        let (dir, disk) = disk();
+        let count_maps = || {
+            let maps = fs::read_to_string("/proc/self/maps").unwrap();
+            let name = dir.path().file_name().unwrap().to_str().unwrap();
+            maps.matches(name).count()
+        };
+        let file = disk.open(Path::new("f"), OpenMode::CreateNew).unwrap();
+        file.allocate(RELEASE_AFTER_BYTES as u64).unwrap();
+        file.write_at(Position::new(0), &[b"1234"]).unwrap();
+        let read = |len| file.read(Position::new(0), len).unwrap();
+        read(RELEASE_AFTER_BYTES - 1);
+        assert_eq!(count_maps(), 1);
+        read(1);
+        assert_eq!(count_maps(), 0);
+
+        let kept: Vec<Bytes> = (0..10).map(|_| read(RELEASE_AFTER_BYTES)).collect();
+        assert_eq!(count_maps(), 2, "kept slices should not multiply the maps");
+        assert!(kept.iter().all(|bytes| bytes.starts_with(b"1234")));
+        drop(kept);
+        read(1);
+        assert_eq!(count_maps(), 0);
     }
 
     #[test]
