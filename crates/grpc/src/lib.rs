@@ -9,6 +9,7 @@ mod admin_service;
 mod cluster_id_check;
 mod convert;
 mod decoded;
+mod fetch_body;
 mod groups_service;
 mod log_service;
 mod member_stream;

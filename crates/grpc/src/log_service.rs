@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use futures::{StreamExt, stream, stream::BoxStream};
+use futures::{StreamExt, stream};
 use quipu_broker::{
     BrokerError,
     api::{Fetch, FetchStream, Fetched, Resource, Session},
@@ -16,7 +16,12 @@ use quipu_proto::v1::{
 use tonic::{Request, Response, Status, Streaming};
 
 use crate::{
-    convert, decoded::DecodedRecords, produce, produce_stream::ProduceStream, session::accept,
+    convert,
+    decoded::DecodedRecords,
+    fetch_body::{self, Placeholder},
+    produce,
+    produce_stream::ProduceStream,
+    session::accept,
     throttle::ResponseMemory,
 };
 
@@ -49,7 +54,7 @@ impl Log for LogService {
         Ok(Response::new(response))
     }
 
-    type FetchStreamStream = BoxStream<'static, Result<FetchResponse, Status>>;
+    type FetchStreamStream = Placeholder;
 
     async fn fetch_stream(
         &self,
@@ -64,8 +69,7 @@ impl Log for LogService {
             convert::max_bytes(request.max_bytes),
             request.end_offset.map(Offset::new),
         )?;
-        let messages = messages(stream);
-        Ok(Response::new(messages.boxed()))
+        Ok(fetch_body::respond(messages(stream).boxed()))
     }
 
     async fn fetch(
@@ -148,17 +152,15 @@ async fn read(session: &Session, request: &FetchRequest) -> Result<Fetched, Brok
 
 /// Returns the messages of a fetch stream. Each is read only when the connection has capacity for
 /// it. If the stream ends early, the last message contains the error.
-fn messages(
-    stream: FetchStream,
-) -> impl futures::Stream<Item = Result<FetchResponse, Status>> + Send + 'static {
+fn messages(stream: FetchStream) -> impl futures::Stream<Item = FetchResponse> + Send + 'static {
     stream::unfold(Some(stream), |stream| async {
         let mut stream = stream?;
         match stream.next().await {
             Ok(Some((fetched, throttle))) => {
-                Some((Ok(convert::fetch_response(fetched, throttle)), Some(stream)))
+                Some((convert::fetch_response(fetched, throttle), Some(stream)))
             }
             Ok(None) => None,
-            Err(error) => Some((Ok(error_response(error)), None)),
+            Err(error) => Some((error_response(error), None)),
         }
     })
 }

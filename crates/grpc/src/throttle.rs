@@ -18,6 +18,8 @@ use tokio::time::sleep;
 use tonic::{Status, body::Body, server::NamedService};
 use tower::Service;
 
+use crate::fetch_body;
+
 /// Returns the quota that delays a call. Fetch streams are delayed between their messages instead.
 fn traffic(path: &str) -> Option<Traffic> {
     match path {
@@ -139,7 +141,8 @@ where
                     () = stop => {}
                 }
             }
-            service.call(request).await.map(track_response_memory)
+            let response = service.call(request).await?;
+            Ok(track_response_memory(fetch_body::install(response)))
         })
     }
 }

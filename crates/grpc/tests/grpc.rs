@@ -230,6 +230,32 @@ async fn fetch_stream_stops_at_end_offset() {
 }
 
 #[tokio::test]
+async fn fetch_stream_delivers_large_and_small_batches_in_order() {
+    let node = Node::start().await;
+    node.create("orders", 1).await;
+    let mut log = node.log().await;
+    let values = [900_000, 1, 40_000, 900_000, 2].map(|len| "x".repeat(len));
+    for value in &values {
+        let request = records_request("orders", 0, &[value]);
+        log.produce(request).await.unwrap();
+    }
+    let request = v1::FetchStreamRequest {
+        topic: "orders".to_owned(),
+        max_bytes: 1,
+        end_offset: Some(5),
+        ..v1::FetchStreamRequest::default()
+    };
+    let mut follower = log.fetch_stream(request).await.unwrap().into_inner();
+    for expected in (0..).zip(values) {
+        let message = follower.message().await.unwrap().unwrap();
+        assert_eq!(message.next_offset, Some(expected.0 + 1));
+        assert!(records(message.batches) == [expected]);
+    }
+    assert!(follower.message().await.unwrap().is_none());
+    node.stop().await;
+}
+
+#[tokio::test]
 async fn deleting_a_topic_ends_its_streams() {
     let node = Node::start().await;
     node.create("orders", 1).await;

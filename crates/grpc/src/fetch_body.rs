@@ -1,0 +1,196 @@
+//! The response body of a fetch stream. tonic copies each message into a buffer. This body encodes
+//! the messages itself, so that large batches go from the segment's memory map to the socket.
+
+use std::{
+    pin::Pin,
+    sync::{Arc, Mutex},
+    task::{Context, Poll},
+};
+
+use bytes::{BufMut, Bytes, BytesMut};
+use futures::{
+    StreamExt,
+    stream::{self, BoxStream, Fuse},
+};
+use http_body::Frame;
+use prost::Message;
+use quipu_proto::v1::FetchResponse;
+use tonic::{Status, body::Body};
+
+/// Smaller batches are copied, and share a frame with the following messages that are ready.
+const MIN_UNCOPIED_BYTES: usize = 32 << 10;
+/// The Protobuf key of `FetchResponse::batches`: field 2, with a length.
+const BATCHES_KEY: u8 = (2 << 3) | 2;
+
+/// The stream that the generated service receives instead of the messages.
+pub(crate) type Placeholder = stream::Empty<Result<FetchResponse, Status>>;
+
+/// Carries a body through the generated service. An extension must be `Clone` and `Sync`.
+#[derive(Clone)]
+struct Handover(Arc<Mutex<Option<FetchBody>>>);
+
+/// Returns a response that sends `messages` after it has passed through [`install`].
+pub(crate) fn respond(messages: BoxStream<'static, FetchResponse>) -> tonic::Response<Placeholder> {
+    let handover = Handover(Arc::new(Mutex::new(Some(FetchBody::new(messages)))));
+    let mut response = tonic::Response::new(stream::empty());
+    response.extensions_mut().insert(handover);
+    response
+}
+
+/// Replaces the placeholder in a response of [`respond`]. Other responses stay unchanged.
+pub(crate) fn install(mut response: http::Response<Body>) -> http::Response<Body> {
+    let handover = response.extensions_mut().remove::<Handover>();
+    if let Some(body) = handover.and_then(|handover| handover.0.lock().ok()?.take()) {
+        *response.body_mut() = Body::new(body);
+    }
+    response
+}
+
+struct FetchBody {
+    messages: Fuse<BoxStream<'static, FetchResponse>>,
+    /// The batches that complete the last message of the previous frame.
+    batches: Option<Bytes>,
+    has_ended: bool,
+}
+
+impl FetchBody {
+    fn new(messages: BoxStream<'static, FetchResponse>) -> Self {
+        Self {
+            messages: messages.fuse(),
+            batches: None,
+            has_ended: false,
+        }
+    }
+
+    /// Returns the next bytes of the encoded messages, or `None` after the last message.
+    fn poll_data(&mut self, cx: &mut Context<'_>) -> Poll<Option<Bytes>> {
+        if let Some(batches) = self.batches.take() {
+            return Poll::Ready(Some(batches));
+        }
+        let mut buffer = BytesMut::new();
+        while self.batches.is_none() && buffer.len() < MIN_UNCOPIED_BYTES {
+            let batches = match self.messages.poll_next_unpin(cx) {
+                Poll::Ready(Some(message)) => encode_up_to_batches(message, &mut buffer),
+                Poll::Ready(None) if buffer.is_empty() => return Poll::Ready(None),
+                Poll::Pending if buffer.is_empty() => return Poll::Pending,
+                Poll::Ready(None) | Poll::Pending => break,
+            };
+            if batches.len() < MIN_UNCOPIED_BYTES {
+                buffer.put_slice(&batches);
+            } else {
+                self.batches = Some(batches);
+            }
+        }
+        Poll::Ready(Some(buffer.freeze()))
+    }
+}
+
+impl http_body::Body for FetchBody {
+    type Data = Bytes;
+    type Error = Status;
+
+    fn poll_frame(
+        mut self: Pin<&mut Self>,
+        cx: &mut Context<'_>,
+    ) -> Poll<Option<Result<Frame<Bytes>, Status>>> {
+        if self.has_ended {
+            return Poll::Ready(None);
+        }
+        self.poll_data(cx).map(|data| match data {
+            Some(data) => Some(Ok(Frame::data(data))),
+            None => {
+                self.has_ended = true;
+                let mut trailers = http::HeaderMap::new();
+                let added = Status::ok("").add_header(&mut trailers);
+                Some(added.map(|()| Frame::trailers(trailers)))
+            }
+        })
+    }
+
+    fn is_end_stream(&self) -> bool {
+        self.has_ended
+    }
+}
+
+/// Encodes a gRPC message except for the bytes of its batches, which it returns. Protobuf allows
+/// any order of fields, so the batches can be last.
+fn encode_up_to_batches(mut message: FetchResponse, buffer: &mut BytesMut) -> Bytes {
+    let batches = std::mem::take(&mut message.batches);
+    let mut fields = message.encode_to_vec();
+    fields.put_u8(BATCHES_KEY);
+    prost::encoding::encode_varint(batches.len() as u64, &mut fields);
+    let is_compressed = 0;
+    buffer.put_u8(is_compressed);
+    // A fetch returns a few MiB or one batch, so the length has at most 32 bits.
+    buffer.put_u32((fields.len() + batches.len()) as u32);
+    buffer.put_slice(&fields);
+    batches
+}
+
+#[cfg(test)]
+mod tests {
+    use std::task::Waker;
+
+    use bytes::Buf;
+    use http_body::Body as _;
+
+    use super::*;
+
+    fn message(len: usize) -> FetchResponse {
+        FetchResponse {
+            batches: (0..len).map(|at| at as u8).collect(),
+            high_watermark: len as u64,
+            next_offset: Some(0),
+            ..FetchResponse::default()
+        }
+    }
+
+    /// Returns the frames that are ready.
+    fn frames(messages: BoxStream<'static, FetchResponse>) -> Vec<Frame<Bytes>> {
+        let response = respond(messages);
+        let mut placeholder = http::Response::new(Body::empty());
+        *placeholder.extensions_mut() = response.into_parts().2;
+        let mut body = install(placeholder).into_body();
+        let mut cx = Context::from_waker(Waker::noop());
+        let mut frames = Vec::new();
+        while let Poll::Ready(Some(frame)) = Pin::new(&mut body).poll_frame(&mut cx) {
+            frames.push(frame.unwrap());
+        }
+        frames
+    }
+
+    fn decode(frames: &[Frame<Bytes>]) -> Vec<FetchResponse> {
+        let data = frames.iter().filter_map(Frame::data_ref);
+        let mut bytes: Bytes = data.flatten().copied().collect();
+        let mut messages = Vec::new();
+        while bytes.has_remaining() {
+            assert_eq!(bytes.get_u8(), 0);
+            let len = bytes.get_u32() as usize;
+            messages.push(FetchResponse::decode(bytes.split_to(len)).unwrap());
+        }
+        messages
+    }
+
+    #[test]
+    fn messages_arrive_unchanged_and_large_batches_are_not_copied() {
+        let large = MIN_UNCOPIED_BYTES;
+        let sent = [large, 0, 127, 128, large - 1, 1, large + 1, large, 5].map(message);
+        let frames = frames(stream::iter(sent.clone()).boxed());
+        assert_eq!(decode(&frames), sent);
+        for message in &sent {
+            let mut data = frames.iter().filter_map(Frame::data_ref);
+            let is_shared = data.any(|data| data.as_ptr() == message.batches.as_ptr());
+            assert_eq!(is_shared, message.batches.len() >= large);
+        }
+        let trailers = frames.last().unwrap().trailers_ref().unwrap();
+        assert_eq!(trailers["grpc-status"], "0");
+    }
+
+    #[test]
+    fn small_messages_share_a_frame_and_do_not_wait_for_more() {
+        let sent = [10, 20, 30].map(message);
+        let frames = frames(stream::iter(sent.clone()).chain(stream::pending()).boxed());
+        assert_eq!(frames.len(), 1);
+        assert_eq!(decode(&frames), sent);
+    }
+}
