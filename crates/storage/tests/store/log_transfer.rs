@@ -433,7 +433,11 @@ fn transfer_files_are_rewritten_after_a_failed_sync() {
         let mut incoming = LogTransfer::open(Arc::clone(&log), full_manifest(&from)).unwrap();
         disk.fail_sync_at(n);
         if copy(&from, &mut incoming, usize::MAX).is_ok() {
-            break;
+            // A thread of the store can take the failing sync, so one success is not the end.
+            if n > failed + 10 {
+                break;
+            }
+            continue;
         }
         failed += 1;
         // The process restarts and reads the unsynced data from the page cache.
