@@ -178,6 +178,7 @@ impl Export {
             store: self.store.clone(),
             values: self.values.clone(),
             schema,
+            topic_id: topic.id.clone(),
         });
         let partitions = numbers.iter().filter_map(|&number| {
             let start = manifest.start(number)?;
@@ -246,6 +247,8 @@ impl Export {
         let (topic, store) = (&self.args.topic, &self.store);
         let wanted = self.wanted_starts.get(&partition).copied();
         match (manifest.start(partition), wanted) {
+            // Of two exporters that start together, the later one can store its position first.
+            (Some(_), _) if self.args.from == Some(StartOffset::Latest) => {}
             (Some(start), Some(wanted)) if self.args.from.is_some() => ensure!(
                 wanted >= start,
                 "the export in {store} starts at offset {start} of partition {partition} and cannot be extended back to offset {wanted}: remove --from, or use another --out"

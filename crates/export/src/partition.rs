@@ -36,6 +36,7 @@ pub(crate) struct Shared {
     pub(crate) store: Store,
     pub(crate) values: Values,
     pub(crate) schema: Schema,
+    pub(crate) topic_id: String,
 }
 
 /// The end of a chain.
@@ -147,16 +148,18 @@ impl Partition {
             },
         };
         let mut report = Report::default();
-        let (bytes, footer) = if writer.columns == columns {
-            let copied = self.copy(tail.end..end, &mut table, &mut writer, &mut report);
-            let reached = copied.await?;
-            let may_grow = args.follow && reached == end;
-            let open_below = args.merge_below.min(args.file_size);
-            writer.finish(reached, if may_grow { open_below } else { 0 })?
-        } else {
-            // A file has one schema, so a new schema closes it.
-            writer.finish(tail.end, 0)?
-        };
+        let (bytes, footer) =
+            if writer.columns == columns && !(tail.is_open() && args.merge_below == 0) {
+                let copied = self.copy(tail.end..end, &mut table, &mut writer, &mut report);
+                let reached = copied.await?;
+                let may_grow = args.follow && reached == end;
+                let open_below = args.merge_below.min(args.file_size);
+                writer.finish(reached, if may_grow { open_below } else { 0 })?
+            } else {
+                // The open file has another schema, or its readers would miss added rows.
+                writer.finish(tail.end, 0)?
+            };
+        self.check_topic().await?;
         // Another exporter may have created this file long ago, and the user may have deleted it.
         if replaced.is_none() && file::last(store, self.number, tail.file).await?.is_some() {
             return Ok(None);
@@ -170,6 +173,22 @@ impl Partition {
             }
             Write::Conflict => None,
         })
+    }
+
+    /// Consumers find a topic by its name, so they can have read from a new topic with that name.
+    async fn check_topic(&self) -> Result<()> {
+        let Shared {
+            args,
+            client,
+            topic_id,
+            ..
+        } = &*self.shared;
+        let topic = client.admin().describe_topic(&args.topic).await?.topic;
+        ensure!(
+            topic.is_some_and(|topic| topic.id == *topic_id),
+            "the topic was deleted and created again: use another --out"
+        );
+        Ok(())
     }
 
     /// Reads the open file. Returns `None` if it is no longer the file that `tail` describes.

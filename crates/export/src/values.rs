@@ -73,7 +73,7 @@ impl Values {
             decoder,
             registry,
             schema,
-            may_be_raw: !args.describes_values(),
+            may_be_raw: !args.describes_values() && args.registry.is_none(),
         })
     }
 

@@ -2,15 +2,22 @@
 #![allow(clippy::disallowed_methods, reason = "the user's own files")]
 
 use std::{
-    fs::{self, File},
+    fs::{self, File, TryLockError},
     io::{self, ErrorKind, Read, Seek, SeekFrom, Write as _},
     path::{Path, PathBuf},
+    thread::sleep,
+    time::{Duration, Instant},
 };
 
+use anyhow::{Result, bail};
+
 use super::{Object, Write};
+use crate::transient::Transient;
 
 /// The writers of a directory take turns, because file systems have no conditional replacement.
 const LOCK_FILE: &str = ".lock";
+const LOCK_TIMEOUT: Duration = Duration::from_secs(60);
+const LOCK_BACKOFF: Duration = Duration::from_millis(10);
 /// Only the holder of the lock writes this file, so a crash leaves at most one of them.
 const PENDING_FILE: &str = ".pending";
 
@@ -50,12 +57,11 @@ impl Directory {
         path: &str,
         bytes: &[u8],
         expected: Option<&Object>,
-    ) -> io::Result<Write> {
+    ) -> Result<Write> {
         let target = self.0.join(path);
         let directory = target.parent().unwrap_or(&self.0);
         create_durably(directory)?;
-        let lock = File::create(directory.join(LOCK_FILE))?;
-        lock.lock()?;
+        let _lock = lock(directory)?;
         let current = self.read(path, if expected.is_some() { u64::MAX } else { 0 })?;
         if current.as_ref().map(|it| &it.bytes) != expected.map(|it| &it.bytes) {
             return Ok(Write::Conflict);
@@ -65,11 +71,28 @@ impl Directory {
         if let Err(error) = file.write_all(bytes).and_then(|()| file.sync_all()) {
             // The disk may be full, and the first error is the one to report.
             let _ = fs::remove_file(pending);
-            return Err(error);
+            return Err(error.into());
         }
         fs::rename(pending, &target)?;
         File::open(directory)?.sync_all()?;
         Ok(Write::Done)
+    }
+}
+
+/// Locks a directory until the result is dropped. A suspended process keeps its lock, so the wait
+/// has a limit.
+fn lock(directory: &Path) -> Result<File> {
+    let file = File::create(directory.join(LOCK_FILE))?;
+    let deadline = Instant::now() + LOCK_TIMEOUT;
+    loop {
+        match file.try_lock() {
+            Ok(()) => return Ok(file),
+            Err(TryLockError::Error(error)) => return Err(error.into()),
+            Err(TryLockError::WouldBlock) if Instant::now() < deadline => sleep(LOCK_BACKOFF),
+            Err(TryLockError::WouldBlock) => bail!(Transient(format!(
+                "another exporter has locked the directory for {LOCK_TIMEOUT:?}: check if it is suspended"
+            ))),
+        }
     }
 }
 

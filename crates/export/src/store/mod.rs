@@ -99,9 +99,7 @@ impl Store {
         expected: Option<&Object>,
     ) -> Result<Write> {
         let written = match &self.backend {
-            Backend::Directory(directory) => {
-                directory.write(path, &bytes, expected).map_err(Into::into)
-            }
+            Backend::Directory(directory) => directory.write(path, &bytes, expected),
             Backend::Bucket(bucket) => bucket.write(path, bytes, expected).await,
         };
         written.with_context(|| format!("cannot write {self}/{path}"))

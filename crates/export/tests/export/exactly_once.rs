@@ -252,3 +252,32 @@ fn a_server_that_ignores_conditional_writes_is_refused() {
         stderr(&output)
     );
 }
+
+#[test]
+fn a_topic_that_is_created_again_during_an_export_is_noticed() {
+    let fixture = Fixture::new(2);
+    fixture.produce(0, 0..1);
+    fixture.ok("export t --out out");
+    fixture.produce_lines(0, b"\0\0\0\0\x01{}");
+    let (gated, requests) = gated_registry();
+    let exporter = fixture.spawn(&format!("export t --out out --jobs 1 --registry {gated}"));
+    let release = requests.recv().unwrap();
+    fixture.ok("topic delete t --yes");
+    fixture.ok("topic create t --partitions 2");
+    fixture.produce(0, 100..110);
+    fixture.produce(1, 100..110);
+    drop(release);
+    exporter.await_line("error:");
+    assert!(fixture.files(1).is_empty());
+}
+
+#[test]
+fn an_export_without_merging_adds_no_rows_to_an_open_file() {
+    let fixture = Fixture::new(1);
+    fixture.produce(0, 0..10);
+    fixture.spawn(FOLLOW).await_line("exported 10 records");
+    fixture.produce(0, 10..20);
+    let _exporter = fixture.spawn(&format!("{FOLLOW} --merge-below 0"));
+    fixture.await_numbers(0, 0..20);
+    assert_eq!(first_offsets(&fixture, 0), [0, 10]);
+}
