@@ -17,6 +17,9 @@ use crate::{
 const MAX_LAG_ENTRIES: u64 = 4096;
 /// The timeout for a follower's response about whether it can lead.
 const READINESS_TIMEOUT: Duration = Duration::from_millis(500);
+/// The timeout for the first acknowledgement of a follower that responds. It exceeds openraft's
+/// backoff for a follower that was unreachable.
+const FIRST_ACK_TIMEOUT: Duration = Duration::from_secs(1);
 /// The maximum time for which the append lock is held while the follower receives the last entries.
 const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(1);
 
@@ -79,8 +82,14 @@ impl Partition {
             return Err(self.refused(format!("node {to} is not a voter")));
         }
         self.check_readiness(raft_handle, to).await?;
-        match raft_handle.lag_entries(to) {
-            Some(entries) if entries <= MAX_LAG_ENTRIES => Ok(()),
+        // A leader knows the lag only after the follower's first acknowledgement in this term.
+        let lag = async {
+            let mut data = raft_handle.data.clone();
+            while raft_handle.lag_entries(to).is_none() && data.changed().await.is_ok() {}
+            raft_handle.lag_entries(to)
+        };
+        match tokio::time::timeout(FIRST_ACK_TIMEOUT, lag).await {
+            Ok(Some(entries)) if entries <= MAX_LAG_ENTRIES => Ok(()),
             _ => Err(self.refused(format!("node {to} is far behind"))),
         }
     }

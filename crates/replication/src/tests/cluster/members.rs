@@ -261,6 +261,7 @@ async fn transfer_to_ineligible_replica_is_refused() {
     let mut cluster = Cluster::start().await;
     cluster.add(node(4), StartMode::Join(None)).await;
     cluster.fill(0, 10).await;
+    cluster.assert_replicas_equal(&[1, 2, 3], 0, 10).await;
     let [dead, alive] = cluster.followers().await;
     let (_, leader) = cluster.leader().await;
     leader.add_learner(node(4), TEST_TIMEOUT).await.unwrap();
@@ -286,6 +287,24 @@ async fn transfer_to_ineligible_replica_is_refused() {
             .await
             .unwrap()
     );
+    cluster.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn transfer_waits_for_the_first_acknowledgement_of_its_target() {
+    let cluster = Cluster::start().await;
+    cluster.fill(0, 10).await;
+    cluster.assert_replicas_equal(&[1, 2, 3], 0, 10).await;
+    let [next, returning] = cluster.followers().await;
+    let (_, first) = cluster.leader().await;
+    cluster.cut_off(returning);
+    first.transfer_leader(next, TEST_TIMEOUT).await.unwrap();
+    let leader = cluster.partition(next);
+    wait_for_leadership(leader, |l| l.ready).await;
+    cluster.heal();
+    let transferring = leader.transfer_leader(returning, TEST_TIMEOUT);
+    transferring.await.unwrap();
+    wait_for_leadership(cluster.partition(returning), |l| l.ready).await;
     cluster.stop().await;
 }
 
