@@ -1,7 +1,11 @@
 //! Measures the limit of gRPC: a server in a separate process that exchanges the same messages as a
 //! broker but does nothing with them.
 
-use std::{env, process::Stdio};
+use std::{
+    env,
+    io::{BufRead, BufReader},
+    process::{Child, Command, Stdio},
+};
 
 use anyhow::{Context, Result};
 use bytes::Bytes;
@@ -11,10 +15,6 @@ use quipu_proto::v1::{
     InitProducerIdResponse, ListOffsetsRequest, ListOffsetsResponse, ProduceRequest,
     ProduceResponse,
     log_server::{Log, LogServer},
-};
-use tokio::{
-    io::{AsyncBufReadExt, BufReader},
-    process::{Child, Command},
 };
 use tonic::{
     Request, Response, Status, Streaming,
@@ -41,24 +41,18 @@ impl BareServer {
     ///
     /// # Errors
     /// Returns an error if the process can't be started.
-    pub async fn start() -> Result<Self> {
+    pub fn start() -> Result<Self> {
         let mut child = Command::new(env::current_exe()?)
             .arg(SERVER_ARGUMENT)
             .stdout(Stdio::piped())
-            .kill_on_drop(true)
             .spawn()?;
         let stdout = child.stdout.take().context("its output is not piped")?;
         let mut address = String::new();
-        BufReader::new(stdout).read_line(&mut address).await?;
+        BufReader::new(stdout).read_line(&mut address)?;
         Ok(Self {
             child,
             address: address.trim().to_owned(),
         })
-    }
-
-    /// Returns the process id, or `None` if the process has exited.
-    pub fn pid(&self) -> Option<u32> {
-        self.child.id()
     }
 
     /// Opens a new connection with the same settings as for a broker.
@@ -67,6 +61,13 @@ impl BareServer {
     /// Returns an error if the server has exited.
     pub async fn connect(&self) -> Result<Client> {
         load::connect(&self.address).await
+    }
+}
+
+impl Drop for BareServer {
+    fn drop(&mut self) {
+        // The process may have exited already.
+        let _ = self.child.kill().and_then(|()| self.child.wait());
     }
 }
 

@@ -5,6 +5,7 @@ use hdrhistogram::Histogram;
 
 use super::Settings;
 use crate::{
+    bare::BareServer,
     batches, load,
     report::{Report, median},
 };
@@ -18,7 +19,7 @@ pub(super) async fn run(settings: &Settings, report: &mut Report) -> Result<()> 
     let rounds = settings.amount(4000);
     let record = batches::plain(100, 1)?;
     let disk = settings.disk()?;
-    let bare = settings.bare().await?;
+    let bare = BareServer::start()?;
     let mut broker = settings.broker().await?;
     broker.create_topic("latency", 1).await?;
     let mut all = [Times::default(), Times::default(), Times::default()];

@@ -5,6 +5,7 @@ use anyhow::Result;
 
 use super::Settings;
 use crate::{
+    bare::BareServer,
     batches,
     load::{self, Load},
     report::{Report, median},
@@ -13,7 +14,7 @@ use crate::{
 /// Measures bare streams and synced writes with several sizes.
 pub(super) async fn run(settings: &Settings, report: &mut Report) -> Result<()> {
     let disk = settings.disk()?;
-    let bare = settings.bare().await?;
+    let bare = BareServer::start()?;
     for kib in [4, 64, 1024] {
         let size = kib << 10;
         let load = Load {

@@ -18,7 +18,7 @@ use std::{path::PathBuf, time::Duration};
 
 use anyhow::{Result, bail};
 
-use crate::{bare::BareServer, broker::Broker, disk::Disk, process, report::Report};
+use crate::{broker::Broker, disk::Disk, process, report::Report};
 
 /// The names of the scenarios, in the order in which they run.
 pub const NAMES: [&str; 12] = [
@@ -62,10 +62,6 @@ impl Settings {
 
     fn disk(&self) -> Result<Disk> {
         Disk::prepare(&self.data)
-    }
-
-    async fn bare(&self) -> Result<BareServer> {
-        BareServer::start().await
     }
 }
 

@@ -24,7 +24,7 @@ pub(super) async fn limits(settings: &Settings, report: &mut Report) -> Result<(
     let batch = batches::largest(1024, MIB)?;
     let mebibytes = settings.amount(2048);
     let disk = settings.disk()?;
-    let bare = settings.bare().await?;
+    let bare = BareServer::start()?;
     let mut broker = settings.broker().await?;
     broker.create_topic("throughput", 1).await?;
     let load = Load {
