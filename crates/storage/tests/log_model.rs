@@ -93,6 +93,7 @@ fn open(disk: &FaultyDisk, clock: &Arc<ManualClock>) -> (Store, Arc<PartitionLog
         wal_file_bytes: 64 << 10,
         checkpoint_bytes: 48 << 10,
         wal_max_bytes: 1 << 30,
+        min_referenced_bytes: 1024,
         ..StoreConfig::default()
     };
     let unrecovered =

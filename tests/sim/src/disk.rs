@@ -16,7 +16,10 @@ use quipu_model::Position;
 use quipu_storage::io::{Disk, DiskFile, FaultyDisk, OpenMode};
 use tokio::sync::Notify;
 
-use crate::mutants::Mutant;
+use crate::{
+    mutants::Mutant,
+    workers::{RUNNING_WORKER, WAL_WRITER},
+};
 
 /// A node's disk from one start to the next crash. After the crash, every call returns an error.
 #[derive(Clone, Debug)]
@@ -133,7 +136,12 @@ impl Disk for NodeDisk {
     fn open(&self, path: &Path, mode: OpenMode) -> io::Result<Arc<dyn DiskFile>> {
         let file = self.count_operation()?.open(path, mode)?;
         let disk = self.clone();
-        Ok(Arc::new(NodeFile { file, disk }))
+        let is_segment = path.extension().is_some_and(|ending| ending == "log");
+        Ok(Arc::new(NodeFile {
+            file,
+            disk,
+            is_segment,
+        }))
     }
     fn list(&self, dir: &Path) -> io::Result<Vec<String>> {
         self.check_power()?.list(dir)
@@ -184,6 +192,7 @@ impl Disk for NodeDisk {
 struct NodeFile {
     file: Arc<dyn DiskFile>,
     disk: NodeDisk,
+    is_segment: bool,
 }
 
 impl DiskFile for NodeFile {
@@ -209,7 +218,11 @@ impl DiskFile for NodeFile {
     }
     fn sync(&self) -> io::Result<()> {
         self.disk.count_operation()?;
-        if self.disk.power.ignores_syncs.load(Ordering::Relaxed) {
+        let power = &self.disk.power;
+        let is_skipped = power.mutant == Some(Mutant::RefersToUnsyncedBatches)
+            && self.is_segment
+            && RUNNING_WORKER.get() == Some(WAL_WRITER);
+        if is_skipped || power.ignores_syncs.load(Ordering::Relaxed) {
             return Ok(());
         }
         self.file.sync()

@@ -34,6 +34,8 @@ pub(crate) enum Mutant {
     ReadsUncommitted,
     /// Creations, removals and renames of files are not synced.
     SkipsDirectorySyncs,
+    /// The write-ahead log refers to batches without syncing their segments.
+    RefersToUnsyncedBatches,
     /// Nodes skip some of the requested records.
     SkipsRecords,
     /// Readers receive data with a flipped bit.
@@ -215,6 +217,7 @@ impl Mutant {
             Self::AcceptsLeaderAcks => &["acknowledged", "high-watermark"],
             Self::ReadsUncommitted => &["unchanged", "acknowledged"],
             Self::SkipsDirectorySyncs => &["recovery", "acknowledged", "high-watermark"],
+            Self::RefersToUnsyncedBatches => &["recovery"],
             Self::SkipsRecords => &["order"],
             Self::FlipsBits => &["unchanged"],
             Self::AltersBatches => &["unchanged", "equal"],

@@ -2,6 +2,7 @@
 //! simulated disk delay.
 
 use std::{
+    cell::Cell,
     io,
     sync::{
         Arc,
@@ -18,6 +19,13 @@ use crate::rng::Rng;
 
 /// The name of the store's worker that waits for other workers.
 const MAINTENANCE_WORKER: &str = "quipu-keeper";
+/// The name of the worker that writes the write-ahead log.
+pub(crate) const WAL_WRITER: &str = "wal-writer";
+
+thread_local! {
+    /// The name of the worker whose step is running.
+    pub(crate) static RUNNING_WORKER: Cell<Option<&'static str>> = const { Cell::new(None) };
+}
 
 /// The workers of one store.
 #[derive(Clone, Debug)]
@@ -76,7 +84,9 @@ impl Task {
             return Some(Schedule::Never);
         };
         self.stepping.store(true, Ordering::Relaxed);
+        let caller = RUNNING_WORKER.replace(Some(self.name));
         let rest = working.step(timed_out);
+        RUNNING_WORKER.set(caller);
         self.stepping.store(false, Ordering::Relaxed);
         let ended = (rest == Schedule::Never).then(|| worker.take()).flatten();
         drop(worker);

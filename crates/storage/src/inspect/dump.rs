@@ -8,9 +8,12 @@ use super::{DumpItem, batches, damaged, io_error};
 use crate::{
     OpenError,
     io::{Disk, read_file},
-    log::{ENTRY_LEN, MarkerFile, PartitionState, ProducerTable, Seal, decode_index_entry},
+    log::{
+        BatchReference, ENTRY_LEN, MarkerFile, PartitionState, ProducerTable, Seal,
+        decode_index_entry,
+    },
     store::{RAFT_STATE_FILE, read_raft_state_at},
-    wal::{FileItem, dump_file},
+    wal::{FileItem, RecordKind, dump_file},
 };
 
 /// Visits the items of a file in a data directory: a segment (`.log`), its `.index`, `.seal`,
@@ -165,7 +168,12 @@ fn wal_item(item: FileItem) -> DumpItem {
         FileItem::Record(position, record) => DumpItem::WalRecord {
             position: Position::new(position),
             lsn: record.lsn.get(),
-            kind: format!("{:?}", record.kind).to_lowercase(),
+            kind: match record.kind {
+                RecordKind::Batch if BatchReference::decode(&record.payload).is_some() => {
+                    "reference".to_owned()
+                }
+                kind => format!("{kind:?}").to_lowercase(),
+            },
             key: record.key,
             log_id: record.log_id,
             base_offset: record.base_offset,

@@ -5,6 +5,7 @@
 
 mod dump;
 mod item;
+mod references;
 mod verify;
 
 pub use dump::dump;

@@ -9,7 +9,7 @@ use std::{
 
 use quipu_model::{Offset, PartitionKey};
 
-use super::{batches, damaged, io_error, read};
+use super::{batches, damaged, io_error, read, references::References};
 use crate::{
     OpenError,
     io::{Disk, OpenMode, SystemClock, read_file},
@@ -75,13 +75,18 @@ pub fn verify(disk: &Arc<dyn Disk>) -> Result<VerifyReport, OpenError> {
     report.record(read_revisions(&**disk));
     let (after, states) = report.record(read_raft_state(&**disk)).unwrap_or_default();
     let mut removed_ranges = RemovedRanges::default();
-    let wal = check_wal(disk, after, &mut removed_ranges);
+    let mut references = References::default();
+    let wal = check_wal(disk, after, |record| {
+        removed_ranges.record(record);
+        references.record(record);
+    });
     if let Some(records) = report.record(wal) {
         report.wal_records = records;
     }
     report.partitions = states.len();
     for state in &states {
         report.check_partition(&**disk, state, &removed_ranges);
+        report.record(references.check(&**disk, state.key, state.lsn));
     }
     Ok(report)
 }
@@ -127,7 +132,7 @@ impl RemovedRanges {
 fn check_wal(
     disk: &Arc<dyn Disk>,
     after: Lsn,
-    removed_ranges: &mut RemovedRanges,
+    mut visit: impl FnMut(&ReplayedRecord),
 ) -> Result<u64, OpenError> {
     let clock = Arc::new(SystemClock::default());
     let config = WalConfig {
@@ -136,7 +141,7 @@ fn check_wal(
     };
     let wal = UnrecoveredWal::open(Arc::clone(disk), clock, config, OpenMode::Read)?;
     let report = wal.verify(after, &mut |record| {
-        removed_ranges.record(&record);
+        visit(&record);
         Ok(())
     })?;
     Ok(report.records)

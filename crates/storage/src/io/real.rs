@@ -188,6 +188,9 @@ struct RealFile {
     /// A length that the file has certainly reached. It never decreases.
     len: AtomicU64,
     map: Mutex<MapSlot>,
+    /// Whether a sync has failed. The kernel reports a lost write only once, so the sync of another
+    /// thread would succeed without the data. Each sync therefore holds this lock.
+    has_failed: Mutex<bool>,
     /// Set if the file is open briefly. Declared after `file`, so that the file is closed first.
     _refill: Option<Refill>,
 }
@@ -205,6 +208,7 @@ impl RealFile {
             file,
             len,
             map: Mutex::default(),
+            has_failed: Mutex::default(),
             _refill: refill,
         }))
     }
@@ -323,7 +327,13 @@ impl DiskFile for RealFile {
     }
 
     fn sync(&self) -> io::Result<()> {
-        fdatasync(&self.file).map_err(|error| sync_error(error.into()))
+        let mut has_failed = self.has_failed.lock();
+        if *has_failed {
+            return Err(io::Error::other("an earlier sync of the file has failed"));
+        }
+        let synced = fdatasync(&self.file);
+        *has_failed = synced.is_err();
+        synced.map_err(|error| sync_error(error.into()))
     }
 
     fn allocate(&self, len: u64) -> io::Result<()> {
@@ -473,6 +483,15 @@ mod tests {
             assert!(file.populate(Position::new(position), len).is_err());
         }
         assert!(file.read(Position::new(4), 0).unwrap().is_empty());
+    }
+
+    #[test]
+    fn failed_sync_is_remembered() {
+        // The kernel cannot sync a pipe.
+        let (_reader, writer) = io::pipe().unwrap();
+        let file = RealFile::open(std::os::fd::OwnedFd::from(writer).into(), None).unwrap();
+        let [first, second] = [(); 2].map(|()| file.sync().unwrap_err().to_string());
+        assert!(!first.contains("earlier") && second.contains("earlier"));
     }
 
     #[test]

@@ -8,8 +8,11 @@ use quipu_model::{
     batch::{BatchHeader, Marker},
 };
 
-use super::{index::IndexEntry, seal::BlockCrcs, segment::Segment};
-use crate::io::{DiskFile, is_disk_full};
+use super::{index::IndexEntry, reference::BatchReference, seal::BlockCrcs, segment::Segment};
+use crate::{
+    io::{DiskFile, is_disk_full},
+    wal::ReferencedRange,
+};
 
 /// The minimum and maximum number of bytes by which a segment file grows at a time. Partitions with
 /// little traffic stay small, and busy partitions rarely call the file system.
@@ -24,7 +27,7 @@ pub(super) const FS_BLOCK_BYTES: u64 = 4096;
 const WRITEBACK_BYTES: u64 = 8 << 20;
 
 /// A batch that is ready to be written: its first bytes with the base offset and leader epoch, and
-/// the unchanged rest.
+/// the unchanged rest. The replay of a reference knows only the header.
 #[derive(Clone, Debug)]
 pub(super) struct StampedBatch {
     pub(super) header: BatchHeader,
@@ -42,7 +45,7 @@ impl StampedBatch {
     }
 
     pub(super) fn len(&self) -> u64 {
-        (self.prefix.len() + self.body.len()) as u64
+        self.header.total_len() as u64
     }
 }
 
@@ -63,6 +66,8 @@ pub(super) struct ActiveSegment {
     /// The checksums of the segment's blocks. `None` if the segment already contained data when it
     /// was opened.
     block_crcs: Option<BlockCrcs>,
+    /// Whether a reference to the segment was submitted. The first one requests a directory sync.
+    is_referenced: bool,
 }
 
 impl ActiveSegment {
@@ -80,6 +85,7 @@ impl ActiveSegment {
             len,
             max_timestamp,
             block_crcs: (len == 0).then(BlockCrcs::default),
+            is_referenced: false,
         }
     }
 
@@ -166,6 +172,41 @@ impl ActiveSegment {
         self.segment
             .publish(self.len, next_offset, self.max_timestamp);
         self.pending.clear();
+        Ok(())
+    }
+
+    /// Returns the reference to `batch`, which was pushed last, and the range that it occupies.
+    pub(super) fn refer_to(&mut self, batch: &StampedBatch) -> (Bytes, ReferencedRange) {
+        let segment = &self.segment;
+        let position = Position::new(self.len - batch.len());
+        let range = ReferencedRange {
+            file: Arc::clone(&segment.file),
+            path: segment.path.clone(),
+            position,
+            bytes: batch.len(),
+            needs_dir_sync: !std::mem::replace(&mut self.is_referenced, true),
+        };
+        let reference = BatchReference::encode(segment.base, segment.term, position, batch);
+        (reference, range)
+    }
+
+    /// Adds a batch that the file already contains. No batch may be pending.
+    pub(super) fn adopt(&mut self, batch: StampedBatch) -> std::io::Result<()> {
+        let next_offset = batch.next_offset();
+        self.block_crcs = None;
+        // This batch and the next one get index entries, so that the replay of a truncation reads
+        // neither. Another segment with the same name may have replaced the file since.
+        self.next_index_at = 0;
+        self.push(batch, 0);
+        self.pending.clear();
+        // If the file has lost data, zeros replace it. The check of the segment then finds damage
+        // that can be repaired.
+        if self.segment.file.len()? < self.len {
+            let end = Position::new(self.len - 1);
+            self.segment.file.write_at(end, &[&[0]])?;
+        }
+        self.segment
+            .publish(self.len, next_offset, self.max_timestamp);
         Ok(())
     }
 

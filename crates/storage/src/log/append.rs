@@ -9,6 +9,7 @@ use super::{
     AppendError, Inner, PartitionLog, ReserveError,
     active::ActiveSegment,
     core::CoreError,
+    reference::RemovedEntries,
     types::{Control, EntryInfo, EntryKind, LogEntry, Payload},
 };
 use crate::{
@@ -116,21 +117,28 @@ impl PartitionLog {
             return Err(failure.into());
         }
         self.check_contiguous(&inner, &entries)?;
+        let by_reference = inner.removed_entries == RemovedEntries::Checkpointed
+            && batch_bytes(&entries) >= self.context.min_referenced_bytes();
         let mut records = Vec::with_capacity(entries.len());
         for entry in entries {
             records.push(
-                self.push(&mut inner, entry, now)
+                self.push(&mut inner, entry, by_reference, now)
                     .map_err(|error| self.append_error(error))?,
             );
         }
-        // Submit to the write-ahead log first, so that the WAL write and the segment write run
-        // concurrently. Readers need the lock to find the segment, so they see the entries only
-        // after both steps.
-        self.submit(&mut inner, records, done)?;
-        inner
-            .core
-            .write_pending()
-            .map_err(|error| self.append_error(error))?;
+        let write = |inner: &mut Inner| {
+            let written = inner.core.write_pending();
+            written.map_err(|error| self.append_error(error))
+        };
+        if by_reference {
+            write(&mut inner)?;
+            self.submit(&mut inner, records, done)?;
+        } else {
+            // The WAL write and the segment write run concurrently. Readers need the lock to find
+            // the segment, so they see the entries only after both steps.
+            self.submit(&mut inner, records, done)?;
+            write(&mut inner)?;
+        }
         self.start_writeback(&mut inner);
         Ok(())
     }
@@ -214,6 +222,7 @@ impl PartitionLog {
             log_id,
             base_offset,
             payload,
+            referenced: None,
         }
     }
 
@@ -272,11 +281,12 @@ impl PartitionLog {
         &self,
         inner: &mut Inner,
         entry: LogEntry,
+        by_reference: bool,
         now: TimestampMs,
     ) -> Result<WalRecord, CoreError> {
         match entry.payload {
             Payload::Batch(batch) | Payload::Stamped(batch) => {
-                self.push_batch(inner, entry.id, &batch, now)
+                self.push_batch(inner, entry.id, &batch, by_reference, now)
             }
             Payload::Control(control) => Ok(self.push_control(inner, entry.id, control)),
         }
@@ -287,6 +297,7 @@ impl PartitionLog {
         inner: &mut Inner,
         id: LogId,
         batch: &RecordBatch,
+        by_reference: bool,
         now: TimestampMs,
     ) -> Result<WalRecord, CoreError> {
         let stamped = inner.core.push_batch(id, batch, now)?;
@@ -295,12 +306,19 @@ impl PartitionLog {
             next: stamped.next_offset(),
         };
         push_recent_entry(&mut inner.recent_entries, EntryInfo { id, kind });
-        Ok(self.record(
-            RecordKind::Batch,
-            id,
-            stamped.base_offset,
-            [stamped.prefix, stamped.body],
-        ))
+        let base = stamped.base_offset;
+        let record = |payload| self.record(RecordKind::Batch, id, base, payload);
+        Ok(match &mut inner.core.active {
+            // A replay needs the content of a marker.
+            Some(active) if by_reference && stamped.marker.is_none() => {
+                let (reference, range) = active.refer_to(&stamped);
+                WalRecord {
+                    referenced: Some(range),
+                    ..record([reference, Bytes::new()])
+                }
+            }
+            _ => record([stamped.prefix, stamped.body]),
+        })
     }
 
     fn push_control(&self, inner: &mut Inner, id: LogId, control: Control) -> WalRecord {
@@ -330,6 +348,14 @@ impl PartitionLog {
                 .start_writeback(Arc::clone(&active.segment.file), position, len);
         }
     }
+}
+
+fn batch_bytes(entries: &[LogEntry]) -> u64 {
+    let bytes = |entry: &LogEntry| match &entry.payload {
+        Payload::Batch(batch) | Payload::Stamped(batch) => batch.bytes().len() as u64,
+        Payload::Control(_) => 0,
+    };
+    entries.iter().map(bytes).sum()
 }
 
 /// The maximum number of entries kept in memory until they are applied. If a stalled follower has

@@ -8,6 +8,7 @@ use quipu_model::{LogId, TimestampMs};
 
 use super::{
     AppendError, Inner, LogTransfer, ManifestSegment, PartitionLog, STATE_FORMAT, SegmentState,
+    reference::RemovedEntries,
     seal::Seal,
     segment::{EXTENSIONS, Segment, parse_generation},
     transfer::{INCOMING_DIR, ReceivedSegment, transfer_path},
@@ -63,6 +64,7 @@ impl PartitionLog {
             .core
             .install(manifest, segments, membership.as_ref())
             .map_err(|error| self.append_error(error))?;
+        inner.removed_entries = RemovedEntries::MayBeReplayed;
         inner.recent_entries.clear();
         inner.unopened_segments.clear();
         inner.applied = (Some(manifest.last), membership);

@@ -129,6 +129,7 @@ impl PartitionLog {
                 sealed_to: inner.checkpointed_sealed_to,
             });
         }
+        inner.removed_entries.capture();
         let mut encoded = Vec::new();
         inner.partition_state(self.key).encode(&mut encoded);
         let state = Bytes::from(encoded);
@@ -181,6 +182,7 @@ impl PartitionLog {
             })
             .collect();
         inner.checkpointed_applied = captured.applied;
+        inner.removed_entries.finish_checkpoint();
         let sealed_to = std::mem::replace(&mut inner.checkpointed_sealed_to, captured.sealed_to);
         drop(inner);
         self.context.remove_files_now(&aside);

@@ -21,8 +21,10 @@ mod producers;
 mod raft_metadata;
 mod read;
 mod recover;
+mod reference;
 mod repair;
 mod replace_segments;
+mod replay_reference;
 mod scan;
 mod seal;
 mod segment;
@@ -70,6 +72,7 @@ pub(crate) use self::{
     marker_index::MarkerFile,
     producers::ProducerTable,
     recover::RecoveringLog,
+    reference::BatchReference,
     seal::{BLOCK_BYTES, Seal},
     segment::Segment,
     state::{PartitionState, STATE_FORMAT, SegmentState},
@@ -78,6 +81,7 @@ use self::{
     core::{CoreError, LogCore},
     damage::DamageLatch,
     maintenance::SealedHook,
+    reference::RemovedEntries,
     segment::SegmentError,
 };
 use crate::{
@@ -124,6 +128,7 @@ struct Inner {
     checkpointed_sealed_to: Option<Offset>,
     /// The encoded state of the last checkpoint. `None` once something has changed.
     captured: Option<Bytes>,
+    removed_entries: RemovedEntries,
     /// The reason why the log accepts no more writes: the partition was removed, or the store was
     /// closed.
     stop_reason: Option<StorageFailure>,

@@ -13,24 +13,23 @@
 use std::{
     collections::{HashSet, VecDeque},
     io,
-    path::{Path, PathBuf},
+    path::PathBuf,
     sync::{Arc, OnceLock},
 };
 
-use bytes::Buf;
+use bytes::{Buf, Bytes};
 use parking_lot::Mutex;
-use quipu_model::{
-    Offset, PartitionKey, Position, RaftIndex, RecordBatch, TimestampMs, TopicConfig,
-};
+use quipu_model::{LogId, Offset, PartitionKey, RaftIndex, RecordBatch, TimestampMs, TopicConfig};
 
 use super::{
     Applied, Inner, PartitionLog,
     active::ActiveSegment,
     append::decode_vote,
-    check::check_unsealed,
+    check::{check_contiguous, check_unsealed},
     core::{ASSUME_ALLOCATED, ClosedSegment, CoreError, LogCore, SPARE_FILE, first_known_index},
     damage::{DamageLatch, read_damage_marker},
     raft_metadata::RaftMetadata,
+    reference::{BatchReference, RemovedEntries},
     seal::Seal,
     segment::{Segment, SegmentError, parse_base_offset},
     segment_repair,
@@ -258,20 +257,7 @@ impl RecoveringLog {
         let mut payload = record.payload;
         let id = record.log_id;
         let replayed = match record.kind {
-            RecordKind::Batch => {
-                let batch =
-                    RecordBatch::from_bytes(payload).map_err(|error| bad(&error.to_string()))?;
-                let segment_starts = self.may_start_segment()?;
-                let ready = match segment_starts {
-                    true => self.core.reopen_segment(id, self.now),
-                    false => Ok(()),
-                };
-                let pushed = ready
-                    .and_then(|()| self.core.push_batch(id, &batch, self.now))
-                    .and_then(|_| self.core.write_pending());
-                self.record_segment_start(record.base_offset);
-                pushed
-            }
+            RecordKind::Batch => self.replay_batch(id, payload)?,
             RecordKind::Control => {
                 let kind = payload.try_get_u8().ok().and_then(ControlKind::from_number);
                 let kind = kind.ok_or_else(|| bad("a control record of an unknown kind"))?;
@@ -340,12 +326,31 @@ impl RecoveringLog {
         }
     }
 
-    /// Adds the active segment to `referenced` if the batch at `offset` started it.
-    fn record_segment_start(&mut self, offset: Offset) {
+    /// Replays a batch, or the reference to one. The outer error means that the disk has failed or
+    /// that the payload is invalid.
+    fn replay_batch(&mut self, id: LogId, payload: Bytes) -> io::Result<Result<(), CoreError>> {
+        let offset = self.core.end_offset;
+        let pushed = if let Some(reference) = BatchReference::decode(&payload) {
+            let path = reference.segment_path(&self.core.dir);
+            let unopened = self.unloadable.iter_mut().find(|found| found.1 == path);
+            let state = unopened.map(|(state, ..)| state);
+            self.core.replay_reference(id, &reference, state, self.now)
+        } else {
+            let batch = RecordBatch::from_bytes(payload)
+                .map_err(|error| io::Error::new(io::ErrorKind::InvalidData, error))?;
+            let ready = match self.may_start_segment()? {
+                true => self.core.reopen_segment(id, self.now),
+                false => Ok(()),
+            };
+            ready
+                .and_then(|()| self.core.push_batch(id, &batch, self.now))
+                .and_then(|_| self.core.write_pending())
+        };
         let active = self.core.active.as_ref().map(|active| &active.segment);
         if let Some(segment) = active.filter(|segment| segment.base == offset) {
             self.referenced.insert(segment.path.with_extension(""));
         }
+        Ok(pushed)
     }
 
     /// Returns whether a segment may have started at the current end of the log before the crash.
@@ -518,6 +523,7 @@ impl RecoveringLog {
             applied: self.applied,
             lsn: self.lsn,
             captured: None,
+            removed_entries: RemovedEntries::MayBeReplayed,
             stop_reason: None,
             removed: false,
             obsolete,
@@ -533,7 +539,7 @@ impl RecoveringLog {
     fn check(&mut self) -> io::Result<()> {
         self.core.is_replaying = false;
         self.core.clear_producer_snapshots();
-        let outcome = self.check_segments_contiguous().and_then(|()| {
+        let outcome = check_contiguous(&self.core).and_then(|()| {
             for at in 0..self.core.closed.len() {
                 let segment = Arc::clone(&self.core.closed[at].segment);
                 if !segment.is_sealed() {
@@ -567,34 +573,4 @@ impl RecoveringLog {
             Err((_, SegmentError::Io(error))) => Err(error),
         }
     }
-
-    /// Checks that the segments cover all offsets from the start to the end of the log without gaps
-    /// or overlaps.
-    fn check_segments_contiguous(&self) -> Result<(), (PathBuf, SegmentError)> {
-        let mut expected_offset = None;
-        for segment in self.core.segments() {
-            let expected_base = expected_offset.unwrap_or(segment.base.min(self.core.start_offset));
-            if segment.base != expected_base {
-                return Err(missing(&self.core.dir, expected_base, segment.base));
-            }
-            expected_offset = Some(segment.next_offset());
-        }
-        let end = expected_offset.unwrap_or(self.core.start_offset);
-        if end == self.core.end_offset {
-            Ok(())
-        } else {
-            Err(missing(&self.core.dir, end, self.core.end_offset))
-        }
-    }
-}
-
-fn missing(dir: &Path, from: Offset, to: Offset) -> (PathBuf, SegmentError) {
-    let detail = format!("the segment with offsets {from} to {to} is missing");
-    (
-        dir.to_owned(),
-        SegmentError::Corrupt {
-            position: Position::default(),
-            detail,
-        },
-    )
 }

@@ -156,7 +156,7 @@ impl Segment {
     /// Returns this segment truncated to `end`, which must be the end of a batch. It uses the same
     /// file and ignores the bytes after the new end.
     pub(super) fn truncated_at(&self, end: Offset) -> Result<Self, SegmentError> {
-        let from = self.search_from(|entry| entry.offset < end)?;
+        let from = self.search_from(|entry| entry.offset <= end)?;
         let (mut position, mut max_timestamp) = (from.position, from.max_timestamp_before);
         let mut scan = BatchScanner::new(self, from.position);
         let mut reached = from.offset;

@@ -8,6 +8,7 @@ use quipu_model::{LogId, Offset};
 use super::{
     AppendError, Inner, PartitionLog,
     core::CoreError,
+    reference::RemovedEntries,
     segment::{EXTENSIONS, Segment},
 };
 use crate::wal::{RecordKind, WalRecord};
@@ -18,6 +19,9 @@ pub(super) const TRIM_KEPT_ACTIVE: u8 = 1;
 
 impl PartitionLog {
     /// Removes all entries after `last`.
+    ///
+    /// Wait for a later write to become durable before you append a removed entry again, because
+    /// its segment can replace the old file. Raft does: it first saves the vote of a new leader.
     ///
     /// # Errors
     /// Returns an error if the log does not contain `last`, or if the partition or the store has
@@ -35,6 +39,7 @@ impl PartitionLog {
         let removed = end
             .and_then(|end| inner.core.truncate_to(last, end))
             .map_err(|error| self.append_error(error))?;
+        inner.removed_entries = RemovedEntries::MayBeReplayed;
         let rebuilt = inner.core.rebuild_producers(now);
         let keep = last.map_or(0, |last| last.index.get() + 1);
         inner
@@ -97,6 +102,9 @@ impl PartitionLog {
             .core
             .purge(up_to, next_offset, membership.as_ref())
             .map_err(|error| self.append_error(error))?;
+        if emptied {
+            inner.removed_entries = RemovedEntries::MayBeReplayed;
+        }
         inner
             .recent_entries
             .retain(|entry| entry.id.index > up_to.index);

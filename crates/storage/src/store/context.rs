@@ -65,6 +65,11 @@ impl Context {
         bytes >= self.config.checkpoint_bytes
     }
 
+    /// See [`StoreConfig::min_referenced_bytes`].
+    pub(crate) fn min_referenced_bytes(&self) -> u64 {
+        self.config.min_referenced_bytes
+    }
+
     pub(crate) fn request_checkpoint(&self) {
         if !self.checkpoint_requested.swap(true, Ordering::AcqRel) {
             self.enqueue(Task::Checkpoint);

@@ -48,6 +48,9 @@ pub struct StoreConfig {
     pub checkpoint_bytes: u64,
     /// Appends are delayed when this many bytes wait for a checkpoint.
     pub wal_max_bytes: u64,
+    /// An append of at least this many bytes is written only to its segment. This saves a write and
+    /// costs a sync. The write-ahead log refers to the batches, and counts them as its own bytes.
+    pub min_referenced_bytes: u64,
     /// The number of recently written bytes that stay in the page cache for readers that follow the
     /// end of the log. Older data is read from the disk. The limit makes writes cheaper, because
     /// they reuse the memory of older data. The store releases complete ranges of 8 MiB. The
@@ -70,6 +73,7 @@ impl Default for StoreConfig {
             wal_file_bytes: 64 << 20,
             checkpoint_bytes: 256 << 20,
             wal_max_bytes: 1 << 30,
+            min_referenced_bytes: 512 << 10,
             cached_bytes: 512 << 20,
             scrub_interval: Duration::from_secs(24 * 60 * 60),
             scrub_bytes_per_second: 8 << 20,

@@ -207,6 +207,7 @@ mod tests {
             log_id: LogId::new(3, 4),
             base_offset: Offset::new(5),
             payload: [Bytes::from_static(b"ab"), Bytes::from_static(b"c")],
+            referenced: None,
         }
     }
 
@@ -291,6 +292,7 @@ mod tests {
                 log_id: LogId::new(term, index),
                 base_offset: Offset::new(offset),
                 payload: [first.clone().into(), second.clone().into()],
+                referenced: None,
             };
             let bytes = encode_frame_header(sequence, Lsn(lsn), Lsn(lsn - 1), &record);
             let header = FrameHeader::decode(&bytes).unwrap();

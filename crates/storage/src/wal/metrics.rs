@@ -16,6 +16,7 @@ pub(super) struct WalMetrics {
     pub(super) group_bytes: Histogram,
     pub(super) flush_seconds: LatencyHistogram,
     pub(super) bytes: Counter,
+    pub(super) referenced_bytes: Counter,
 }
 
 impl Default for WalMetrics {
@@ -25,6 +26,7 @@ impl Default for WalMetrics {
             group_bytes: Histogram::new(exponential_buckets(256.0, 4.0, 9)),
             flush_seconds: LatencyHistogram::new(0.0001, 15),
             bytes: Counter::default(),
+            referenced_bytes: Counter::default(),
         }
     }
 }
@@ -45,7 +47,7 @@ impl WalMetrics {
         );
         registry.register_with_unit(
             "flush",
-            "Seconds to flush the write-ahead log: one write and one sync. High values mean a slow disk, which delays all partitions of the node",
+            "Seconds to flush the write-ahead log, including the segments of large appends. High values mean a slow disk, which delays all partitions of the node",
             Unit::Seconds,
             self.flush_seconds.clone(),
         );
@@ -54,6 +56,12 @@ impl WalMetrics {
             "Bytes written to the write-ahead log, including its headers",
             Unit::Bytes,
             self.bytes.clone(),
+        );
+        registry.register_with_unit(
+            "referenced",
+            "Bytes of large appends that were synced in their segments instead of the write-ahead log",
+            Unit::Bytes,
+            self.referenced_bytes.clone(),
         );
     }
 }

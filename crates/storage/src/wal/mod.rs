@@ -9,12 +9,14 @@ mod format;
 mod metrics;
 mod preallocated;
 mod reader;
+mod referenced;
 mod scan;
 mod shared;
 mod writer;
 
 pub(crate) use dump::{FileItem, dump_file};
 pub(crate) use reader::{ReplayedRecord, UnrecoveredWal};
+pub(crate) use referenced::ReferencedRange;
 pub(crate) use shared::stopped_failure;
 
 use std::{
@@ -69,7 +71,8 @@ impl fmt::Display for Lsn {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[repr(u8)]
 pub(crate) enum RecordKind {
-    /// A Raft entry with a record batch. Payload: the batch with its assigned offset and epoch.
+    /// A Raft entry with a record batch. Payload: the batch with its assigned offset and epoch, or
+    /// a reference to it.
     Batch = 1,
     /// Any other Raft entry. Payload: one byte for the control kind, then its payload.
     Control = 2,
@@ -121,6 +124,8 @@ pub(crate) struct WalRecord {
     /// The two parts of the payload. The first part of a batch contains the assigned offset and
     /// epoch, so the rest need not be copied.
     pub(crate) payload: [Bytes; 2],
+    /// The data that the payload refers to, if it is a reference.
+    pub(crate) referenced: Option<ReferencedRange>,
 }
 
 /// The first failed write or sync. After it, the store acknowledges nothing more.

@@ -10,7 +10,7 @@ use std::{
 use parking_lot::Mutex;
 
 use super::{
-    Completion, DIRECTORY, Lsn, StorageFailure, WalConfig, WalFile, WalRecord,
+    Completion, DIRECTORY, Lsn, ReferencedRange, StorageFailure, WalConfig, WalFile, WalRecord,
     format::{FILE_HEADER_LEN, FRAME_HEADER_LEN, frame_len, payload_len},
     metrics::WalMetrics,
 };
@@ -40,6 +40,10 @@ impl QueuedRecord {
         self.record
             .as_ref()
             .map_or(0, |record| frame_len(payload_len(record)))
+    }
+
+    pub(super) fn referenced(&self) -> Option<&ReferencedRange> {
+        self.record.as_ref()?.referenced.as_ref()
     }
 }
 

@@ -26,6 +26,7 @@ fn record(index: u64, payload: Vec<u8>) -> WalRecord {
         log_id: LogId::new(1, index),
         base_offset: Offset::new(index * 10),
         payload: [payload.slice(..at), payload.slice(at..)],
+        referenced: None,
     }
 }
 

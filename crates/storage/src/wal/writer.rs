@@ -8,6 +8,7 @@ use quipu_model::{LogId, Offset, PartitionKey, Position};
 use super::{
     DIRECTORY, Lsn, RecordKind, StorageFailure, WalFile, WalRecord,
     format::{ALIGNMENT, FRAME_HEADER_LEN, encode_file_header, encode_frame_header, payload_len},
+    referenced,
     shared::{LiveFile, QueuedRecord, Shared, State, room, stopped_failure},
 };
 use crate::io::{Schedule, Worker};
@@ -108,8 +109,7 @@ impl Writer {
 
     /// Takes records from the front of the queue, as many as fit into the group and the file.
     fn take_group(&self, state: &mut State) -> Step {
-        let mut bytes = 0;
-        let mut count = 0;
+        let (mut bytes, mut with_referenced, mut count) = (0, 0, 0);
         // A record that is larger than a file gets its own file, which grows.
         let room = self.active.as_ref().map_or(0, ActiveFile::room);
         let fresh = self
@@ -119,10 +119,12 @@ impl Writer {
         for item in &state.queue {
             let more = item.frame_len();
             let fits = bytes + more <= room || (fresh && bytes == 0);
-            if !fits || (bytes > 0 && bytes + more > MAX_GROUP_BYTES) {
+            let total = with_referenced + more + item.referenced().map_or(0, |range| range.bytes);
+            if !fits || (bytes > 0 && total > MAX_GROUP_BYTES) {
                 break;
             }
             bytes += more;
+            with_referenced = total;
             count += 1;
         }
         if count == 0 {
@@ -134,7 +136,7 @@ impl Writer {
         // never drops in between.
         if bytes > 0 {
             let last = state.queue[count - 1].lsn;
-            state.backlog.add(last, bytes);
+            state.backlog.add(last, with_referenced);
         }
         Step::Write(state.queue.drain(..count).collect())
     }
@@ -148,7 +150,9 @@ impl Writer {
         let Some(&(last, _)) = records.last() else {
             return complete(items, &Ok(()));
         };
-        let written = self.write(&records).and_then(|bytes| {
+        let ranges = || items.iter().filter_map(QueuedRecord::referenced);
+        let written = referenced::sync(&self.shared, ranges()).and_then(|()| {
+            let bytes = self.write(&records)?;
             self.sync(last)?;
             Ok(bytes)
         });
@@ -159,6 +163,8 @@ impl Writer {
             metrics.group_bytes.observe(bytes as f64);
             metrics.flush_seconds.observe(took);
             metrics.bytes.inc_by(bytes);
+            let referenced_bytes = ranges().map(|range| range.bytes).sum();
+            metrics.referenced_bytes.inc_by(referenced_bytes);
             self.marked = false;
         }
         complete(items, &written.map(|_| ()));
@@ -171,6 +177,7 @@ impl Writer {
             log_id: LogId::default(),
             base_offset: Offset::ZERO,
             payload: [Bytes::new(), Bytes::new()],
+            referenced: None,
         };
         // A failure stops the log, and no caller waits for a mark.
         if self.write(&[(lsn, &mark)]).is_ok() {

@@ -14,6 +14,11 @@ const PARTITIONS: u32 = 2;
 /// rejected immediately.
 type Outcomes = Vec<Option<mpsc::Receiver<Result<(), StorageFailure>>>>;
 
+/// Returns a value. The write-ahead log contains some values, and refers to the others.
+fn record(n: u64) -> Vec<u8> {
+    value(n, [900, MIN_REFERENCED_BYTES][n as usize % 2])
+}
+
 /// Appends records and runs checkpoints, and ignores failures.
 fn run_workload(store: &Store) -> Vec<Outcomes> {
     let mut outcomes = Vec::new();
@@ -21,7 +26,7 @@ fn run_workload(store: &Store) -> Vec<Outcomes> {
         let mut of_partition = Vec::new();
         if let Ok(log) = store.create_partition(key(partition), small_segments()) {
             for n in 0..14 {
-                let submitted = submit(&log, 1, vec![batch(&value(n, 900))]);
+                let submitted = submit(&log, 1, vec![batch(&record(n))]);
                 // Wait for each record, so that every run performs the same disk operations.
                 let submitted = submitted.ok().inspect(|_| {
                     let (sender, flushed) = mpsc::channel();
@@ -84,7 +89,7 @@ fn run_with_fault(plan: impl FnOnce(&FaultyDisk)) -> Option<StorageFailure> {
             "{acknowledged} acknowledged, {} found",
             found.len()
         );
-        let expected: Vec<_> = (0..found.len() as u64).map(|n| value(n, 900)).collect();
+        let expected: Vec<_> = (0..found.len() as u64).map(record).collect();
         assert!(found == expected);
     }
     failure

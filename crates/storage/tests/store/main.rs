@@ -10,6 +10,7 @@ mod inspect;
 mod log_transfer;
 mod open;
 mod partitions;
+mod references;
 mod repair;
 mod replace;
 mod support;

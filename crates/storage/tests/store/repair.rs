@@ -50,7 +50,10 @@ pub(super) fn segments(disk: &FaultyDisk) -> usize {
 
 /// Repairs a partition with the data of other replicas, which are asked in turn. Returns the number
 /// of fetched bytes.
-fn repair(log: &Arc<PartitionLog>, donors: &[&PartitionLog]) -> Result<u64, RepairError> {
+pub(super) fn repair(
+    log: &Arc<PartitionLog>,
+    donors: &[&PartitionLog],
+) -> Result<u64, RepairError> {
     let mut damaged = log.damaged().expect("the partition is damaged");
     let mut fetched = 0;
     for _ in 0..20 {

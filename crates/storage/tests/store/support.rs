@@ -18,6 +18,8 @@ use quipu_storage::{
 };
 
 pub(crate) const NOW: TimestampMs = TimestampMs::new(1_000_000);
+/// The size from which the write-ahead log of [`small_store`] refers to an append.
+pub(crate) const MIN_REFERENCED_BYTES: usize = 1200;
 
 pub(crate) fn key(partition: u32) -> PartitionKey {
     PartitionKey {
@@ -44,6 +46,7 @@ pub(crate) fn small_store() -> StoreConfig {
         wal_file_bytes: 16 << 10,
         checkpoint_bytes: 1 << 20,
         wal_max_bytes: 1 << 30,
+        min_referenced_bytes: MIN_REFERENCED_BYTES as u64,
         scrub_bytes_per_second: 0,
         ..StoreConfig::default()
     }
