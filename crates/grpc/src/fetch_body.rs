@@ -3,7 +3,6 @@
 
 use std::{
     pin::Pin,
-    sync::{Arc, Mutex},
     task::{Context, Poll},
 };
 
@@ -17,6 +16,8 @@ use prost::Message;
 use quipu_proto::v1::FetchResponse;
 use tonic::{Status, body::Body};
 
+use crate::handover;
+
 /// Smaller batches are copied, and share a frame with the following messages that are ready.
 const MIN_UNCOPIED_BYTES: usize = 32 << 10;
 /// The Protobuf key of `FetchResponse::batches`: field 2, with a length.
@@ -25,22 +26,16 @@ const BATCHES_KEY: u8 = (2 << 3) | 2;
 /// The stream that the generated service receives instead of the messages.
 pub(crate) type Placeholder = stream::Empty<Result<FetchResponse, Status>>;
 
-/// Carries a body through the generated service. An extension must be `Clone` and `Sync`.
-#[derive(Clone)]
-struct Handover(Arc<Mutex<Option<FetchBody>>>);
-
 /// Returns a response that sends `messages` after it has passed through [`install`].
 pub(crate) fn respond(messages: BoxStream<'static, FetchResponse>) -> tonic::Response<Placeholder> {
-    let handover = Handover(Arc::new(Mutex::new(Some(FetchBody::new(messages)))));
     let mut response = tonic::Response::new(stream::empty());
-    response.extensions_mut().insert(handover);
+    handover::put(response.extensions_mut(), FetchBody::new(messages));
     response
 }
 
 /// Replaces the placeholder in a response of [`respond`]. Other responses stay unchanged.
 pub(crate) fn install(mut response: http::Response<Body>) -> http::Response<Body> {
-    let handover = response.extensions_mut().remove::<Handover>();
-    if let Some(body) = handover.and_then(|handover| handover.0.lock().ok()?.take()) {
+    if let Some(body) = handover::take::<FetchBody>(response.extensions_mut()) {
         *response.body_mut() = Body::new(body);
     }
     response

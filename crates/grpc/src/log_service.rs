@@ -19,7 +19,7 @@ use crate::{
     convert,
     decoded::DecodedRecords,
     fetch_body::{self, Placeholder},
-    produce,
+    handover, produce,
     produce_stream::ProduceStream,
     session::accept,
     throttle::ResponseMemory,
@@ -35,11 +35,12 @@ impl Log for LogService {
 
     async fn produce_stream(
         &self,
-        request: Request<Streaming<ProduceRequest>>,
+        mut request: Request<Streaming<ProduceRequest>>,
     ) -> Result<Response<ProduceStream>, Status> {
-        let (session, request) = accept(request)?;
-        let stream = ProduceStream::new(session, request);
-        Ok(Response::new(stream))
+        let body = handover::take(request.extensions_mut());
+        let body = body.ok_or_else(|| Status::internal("the call has no body"))?;
+        let (session, _) = accept(request)?;
+        Ok(Response::new(ProduceStream::new(session, body)))
     }
 
     async fn produce(

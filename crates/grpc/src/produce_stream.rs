@@ -16,9 +16,9 @@ use quipu_broker::{
 use quipu_model::PartitionKey;
 use quipu_proto::v1::{ProduceRequest, ProduceResponse};
 use tokio::time::{Sleep, sleep};
-use tonic::{Status, Streaming};
+use tonic::Status;
 
-use crate::{convert, produce};
+use crate::{convert, produce, produce_body::ProduceBody};
 
 /// The maximum number of requests in flight per stream.
 const MAX_IN_FLIGHT_REQUESTS: usize = 1024;
@@ -26,9 +26,9 @@ const MAX_IN_FLIGHT_REQUESTS: usize = 1024;
 const MAX_IN_FLIGHT_BYTES: usize = 16 << 20;
 
 /// Reads requests, starts their appends in order, and responds as they are acknowledged.
-pub(crate) struct ProduceStream<R = Streaming<ProduceRequest>> {
+pub(crate) struct ProduceStream {
     session: Session,
-    requests: R,
+    requests: ProduceBody,
     /// Runs while the client exceeds its quota. No requests are read in the meantime.
     throttle_timer: Option<Pin<Box<Sleep>>>,
     in_flight: InFlight,
@@ -44,14 +44,14 @@ enum InputState {
     Done,
 }
 
-impl<R> fmt::Debug for ProduceStream<R> {
+impl fmt::Debug for ProduceStream {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("ProduceStream").finish_non_exhaustive()
     }
 }
 
-impl<R: Stream<Item = Result<ProduceRequest, Status>> + Unpin> ProduceStream<R> {
-    pub(crate) fn new(session: Session, requests: R) -> Self {
+impl ProduceStream {
+    pub(crate) fn new(session: Session, requests: ProduceBody) -> Self {
         Self {
             stop: Box::pin(session.stopping()),
             session,
@@ -115,7 +115,7 @@ impl<R: Stream<Item = Result<ProduceRequest, Status>> + Unpin> ProduceStream<R> 
     }
 }
 
-impl<R: Stream<Item = Result<ProduceRequest, Status>> + Unpin> Stream for ProduceStream<R> {
+impl Stream for ProduceStream {
     type Item = Result<ProduceResponse, Status>;
 
     fn poll_next(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Option<Self::Item>> {

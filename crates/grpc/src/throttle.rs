@@ -18,7 +18,7 @@ use tokio::time::sleep;
 use tonic::{Status, body::Body, server::NamedService};
 use tower::Service;
 
-use crate::fetch_body;
+use crate::{fetch_body, produce_body};
 
 /// Returns the quota that delays a call. Fetch streams are delayed between their messages instead.
 fn traffic(path: &str) -> Option<Traffic> {
@@ -121,7 +121,8 @@ where
         self.service.poll_ready(cx)
     }
 
-    fn call(&mut self, request: Request<Body>) -> Self::Future {
+    fn call(&mut self, mut request: Request<Body>) -> Self::Future {
+        produce_body::divert(&mut request);
         let traffic = traffic(request.uri().path());
         let session = request.extensions().get::<Arc<Session>>();
         let throttle_time = session
