@@ -1,6 +1,10 @@
 //! Appends to a partition. The append lock puts them in order.
 
-use std::{sync::Arc, task::Poll, time::Duration};
+use std::{
+    sync::{Arc, atomic::Ordering},
+    task::Poll,
+    time::Duration,
+};
 
 use futures::{
     FutureExt,
@@ -26,6 +30,8 @@ use crate::{
 
 /// The interval at which a reservation is retried while a checkpoint frees space.
 const RESERVE_RETRY_INTERVAL: Duration = Duration::from_millis(5);
+/// The maximum time for which a proposal waits until a quorum confirms the leadership.
+const CONFIRMATION_TIMEOUT: Duration = Duration::from_millis(LEASE.as_millis() as u64 / 2);
 
 /// The result of proposing a batch.
 pub(crate) enum ProposeOutcome {
@@ -167,10 +173,18 @@ impl Partition {
         deadline: Instant,
     ) -> Result<ProposeOutcome, AppendError> {
         let batch_sequence = BatchSequence::of(&batch, registered)?;
+        let failures = &self.inner().failed_confirmations;
+        let failures_before = failures.load(Ordering::Relaxed);
         let _append_guard = self.inner().append_lock.lock().await;
+        // A failed confirmation counts for all appends that waited behind it. Otherwise, they would
+        // wait for a quorum one after another.
+        let confirm_by = match failures.load(Ordering::Relaxed) == failures_before {
+            true => deadline,
+            false => Instant::now(),
+        };
         // Record the rejection: this replica may be the leader when the producer's next batch
         // arrives.
-        let leading = self.leading_in_epoch(epoch, deadline).await;
+        let leading = self.leading_in_epoch(epoch, confirm_by).await;
         let (raft_handle, term) = leading.map_err(|error| self.refuse(batch_sequence, error))?;
         if let Some(batch_sequence) = batch_sequence {
             match self.check(batch_sequence, term)? {
@@ -241,8 +255,13 @@ impl Partition {
     ) -> Result<(), AppendError> {
         self.inner().quiescence.wake();
         let left = deadline.saturating_duration_since(Instant::now());
-        let confirming = raft_handle.confirm_leadership((left / 2).min(LEASE / 2));
-        confirming.await.map_err(|leader| self.not_leader(leader))
+        let timeout = (left / 2).min(CONFIRMATION_TIMEOUT);
+        let confirmed = raft_handle.confirm_leadership(timeout).await;
+        if confirmed.is_err() && timeout == CONFIRMATION_TIMEOUT {
+            let failures = &self.inner().failed_confirmations;
+            failures.fetch_add(1, Ordering::Relaxed);
+        }
+        confirmed.map_err(|leader| self.not_leader(leader))
     }
 
     /// Records that a batch was rejected, so that the producer's later batches are rejected too.

@@ -1,6 +1,10 @@
 //! The handle through which the broker uses a partition.
 
-use std::{io, sync::Arc, time::Duration};
+use std::{
+    io,
+    sync::{Arc, atomic::AtomicU64},
+    time::Duration,
+};
 
 use openraft::{ServerState, metrics::WaitError};
 use quipu_model::{LeaderEpoch, NodeId, Offset, PartitionKey, Term, TimestampMs, TopicConfig};
@@ -52,6 +56,8 @@ pub(crate) struct Inner {
     /// Held from the check of a batch's sequence until the batch is proposed. Tasks receive the
     /// lock in the order in which they requested it, which determines the order of the batches.
     pub(crate) append_lock: Mutex<()>,
+    /// The number of failed confirmations of the leadership. Shortened ones do not count.
+    pub(crate) failed_confirmations: AtomicU64,
     pub(crate) producer_locks: ProducerLocks,
     pub(crate) lifecycle: Arc<Lifecycle>,
     pub(crate) quiescence: Arc<Quiescence>,

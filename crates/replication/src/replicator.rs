@@ -1,6 +1,9 @@
 //! Starts the replicas of partitions on a node.
 
-use std::{sync::Arc, time::Duration};
+use std::{
+    sync::{Arc, atomic::AtomicU64},
+    time::Duration,
+};
 
 use futures::future::BoxFuture;
 use openraft::EmptyNode;
@@ -264,6 +267,7 @@ impl Replicator {
             network,
             metrics: self.metrics.clone(),
             append_lock: Mutex::new(()),
+            failed_confirmations: AtomicU64::new(0),
             producer_locks: ProducerLocks::default(),
             lifecycle,
             quiescence,

@@ -17,8 +17,8 @@ use crate::{
 const MAX_LAG_ENTRIES: u64 = 4096;
 /// The timeout for a follower's response about whether it can lead.
 const READINESS_TIMEOUT: Duration = Duration::from_millis(500);
-/// The timeout for the first acknowledgement of a follower that responds. It exceeds openraft's
-/// backoff for a follower that was unreachable.
+/// The timeout for a follower's first acknowledgement of entries in this term. It exceeds
+/// openraft's backoff for a follower that was unreachable.
 const FIRST_ACK_TIMEOUT: Duration = Duration::from_secs(1);
 /// The maximum time for which the append lock is held while the follower receives the last entries.
 const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(1);

@@ -6,7 +6,7 @@ use futures::{StreamExt, stream::FuturesOrdered};
 use tokio::time::Instant;
 
 use super::{
-    super::{TEST_TIMEOUT, at, idempotent_batch},
+    super::{TEST_TIMEOUT, at, idempotent_batch, plain_batch},
     Cluster, wait_for_leadership,
 };
 use crate::{Acks, AppendError};
@@ -69,6 +69,25 @@ async fn acks_leader_needs_no_quorum() {
     cluster.cut_off(old);
     let led = leader.append(idempotent_batch(6, 0, 0, 9), Acks::Leader, TEST_TIMEOUT);
     assert_eq!(led.await.unwrap().base_offset, at(20));
+    cluster.heal();
+    cluster.stop().await;
+}
+
+/// If each append waited for a quorum in turn, the last one would be refused after seven minutes.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn isolated_leader_refuses_waiting_appends_together() {
+    let cluster = Cluster::start().await;
+    cluster.fill(0, 20).await;
+    let (old, leader) = cluster.leader().await;
+    cluster.cut_off(old);
+    assert_ne!(cluster.leader().await.0, old);
+    let hour = Duration::from_secs(3600);
+    let append = |_| leader.append(plain_batch(1), Acks::All, hour);
+    let appends = futures::future::join_all((0..1000).map(append));
+    for refused in tokio::time::timeout(TEST_TIMEOUT, appends).await.unwrap() {
+        let error = refused.unwrap_err();
+        assert!(matches!(error, AppendError::NotLeader { .. }), "{error:?}");
+    }
     cluster.heal();
     cluster.stop().await;
 }
