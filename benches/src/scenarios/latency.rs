@@ -39,7 +39,7 @@ pub(super) async fn run(settings: &Settings, report: &mut Report) -> Result<()> 
             "bare stream round trip {:.0} / {:.0}, fdatasync {:.0} / {:.0} µs",
             wire.0, wire.1, sync.0, sync.1
         ),
-        format!("{:.2}× their sum at p50 (goal 2×)", quipu.0 / bound),
+        format!("{:.2}× their sum at p50 (goal 1.3×)", quipu.0 / bound),
     );
     Ok(())
 }

@@ -44,7 +44,7 @@ pub(super) async fn run(settings: &Settings, report: &mut Report) -> Result<()> 
         "durable produce round robin to 1,000 partitions, batches of 16 KiB",
         format!("{to_many:.3} GB/s"),
         format!("one partition {to_one:.3} GB/s"),
-        format!("{} (goal 60 %)", percent(to_many / to_one)),
+        format!("{} (goal 85 %)", percent(to_many / to_one)),
     );
     let own = process::memory(broker.pid()?, "RssAnon")?;
     report.row(

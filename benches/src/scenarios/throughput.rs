@@ -65,7 +65,7 @@ pub(super) async fn limits(settings: &Settings, report: &mut Report) -> Result<(
         format!("{produce:.2} GB/s"),
         format!("bare stream up {up:.2}, pwrite + fdatasync {synced:.2} GB/s"),
         format!(
-            "{} of the smaller (goal 50 %)",
+            "{} of the smaller (goal 85 %)",
             percent(produce / up.min(synced))
         ),
     );
@@ -105,7 +105,7 @@ async fn replay(
         "replay of warm data, one reader",
         format!("{replay:.2} GB/s"),
         format!("bare stream down {down:.2} GB/s"),
-        format!("{} (goal 60 %)", percent(replay / down)),
+        percent(replay / down),
     );
     cpu_row(report, "replay", median(server_cpu), median(client_cpu));
     Ok(())
@@ -183,7 +183,7 @@ async fn shape(
         ),
         format!("{} records/s", count(produce)),
         format!("with one such batch per sync: {} records/s", count(synced)),
-        "",
+        percent(produce / synced),
     );
     report.row(
         format!("replay, about {record_bytes} B per record ×{producers}"),
