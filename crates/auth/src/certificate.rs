@@ -129,7 +129,8 @@ fn host(name: &GeneralName<'_>) -> Option<String> {
     }
 }
 
-/// The library's own format escapes nothing, so different subjects could look the same.
+/// Formats a name as in RFC 2253. The format of `x509_parser` escapes nothing, so it could print
+/// different subjects as the same text.
 fn format_name(name: &X509Name<'_>) -> Option<String> {
     let mut parts = Vec::new();
     for part in name.iter() {

@@ -70,7 +70,8 @@ pub struct BrokerConfig {
     pub offsets_retention: Duration,
     /// The configuration of the storage.
     pub store: StoreConfig,
-    /// The warnings and errors that clients can read. The node adds none itself.
+    /// The recent warnings and errors that clients can request. The node only reads this log. The
+    /// program that starts the node must fill it.
     pub events: EventLog,
     /// `None` makes the node insecure: it uses plaintext and allows every client everything.
     pub security: Option<SecurityConfig>,
@@ -111,7 +112,7 @@ impl BrokerConfig {
 pub struct SecurityConfig {
     pub tls: TlsConfig,
     pub enforcement: Enforcement,
-    /// The users that need no ACLs. A token never proves a super user.
+    /// The users that need no ACLs. A client cannot authenticate as a super user with a token.
     pub super_users: Vec<Principal>,
     /// The time after which a Kafka client must repeat its SASL authentication.
     pub max_session: Option<Duration>,

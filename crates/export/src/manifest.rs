@@ -26,9 +26,9 @@ pub(crate) struct Manifest {
     /// The offset at which the first file of a partition starts. Two exporters would otherwise
     /// resolve a position such as `@-1h` differently, and write chains that overlap.
     starts: BTreeMap<u32, u64>,
-    /// This has no effect while the schema is unknown.
+    /// The encoding of the record values. It has no effect while `schema` is `None`.
     encoding: Encoding,
-    /// The schema is unknown until the topic has a value.
+    /// The schema of the record values. It is unknown until the topic has a record with a value.
     pub(crate) schema: Option<Schema>,
 }
 

@@ -45,9 +45,9 @@ impl Partition {
         self.inner().lifecycle.watch_members()
     }
 
-    /// Waits until no membership change is in progress, and returns the current point in the
-    /// group's history. Returns `None` if the voters are then not exactly `voters`, or there are
-    /// learners. Must be called on the leader.
+    /// Waits until no membership change is in progress, and returns the leader's vote and the index
+    /// of the latest membership entry. Returns `None` if the voters are then not exactly `voters`,
+    /// or there are learners. Must be called on the leader.
     ///
     /// # Errors
     /// Returns an error if this replica is not the leader, or a change is still in progress when

@@ -245,7 +245,8 @@ impl Session {
     /// the partitions whose offsets were rejected.
     ///
     /// # Errors
-    /// Returns an error if no offset was stored. `NotCoordinator` always refers to the group.
+    /// Returns an error if no offset was stored. `NotCoordinator` always refers to the group
+    /// coordinator, never to the transaction coordinator.
     pub async fn commit_offsets_in_transaction(
         &self,
         producer: &TransactionalProducer,
@@ -365,7 +366,8 @@ impl Session {
     ///
     /// # Errors
     /// Returns an error if the group does not exist, or if this node does not coordinate it. As in
-    /// Kafka, the client must be allowed to describe all topics that the coordinator has assigned.
+    /// Kafka, the request also fails if a member has an assigned topic that the client may not
+    /// describe. This rule does not apply to classic groups.
     pub async fn describe_group(
         &self,
         group: GroupId,
@@ -444,8 +446,9 @@ impl Session {
     }
 }
 
-/// Makes the client retry at this node if the transaction coordinator is unavailable. The client
-/// would take that coordinator's address for the address of the group coordinator.
+/// Makes the client retry at this node if the transaction coordinator is unavailable. The error
+/// omits that coordinator's address, because the client would mistake it for the address of the
+/// group coordinator.
 fn registration_error(error: BrokerError) -> BrokerError {
     let reason = match error.reason.is_retryable() {
         true => Reason::CoordinatorLoading,

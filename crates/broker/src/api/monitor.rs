@@ -9,14 +9,15 @@ use crate::{
     statistics::{HistoryColumns, HistoryQuery, NodeStatistics, Selection},
 };
 
-/// The age up to which requests share a measurement of the lag.
+/// Requests reuse a measurement of the lag until it reaches this age.
 const MAX_LAG_AGE: Duration = Duration::from_secs(1);
 /// How long a request waits for a new measurement. Clients wait two seconds for a node.
 const LAG_TIMEOUT: Duration = Duration::from_secs(1);
 
 impl Session {
-    /// Returns the current figures of the topics and groups that the client may describe. The usage
-    /// and the clients need Describe on the cluster. This takes at most about a second.
+    /// Returns the current figures of the topics and groups that the client may describe. The
+    /// result includes `usage` and `clients` only if the caller has `Describe` on the cluster. The
+    /// call takes at most about a second.
     pub async fn statistics(&self, selection: Selection<'_>) -> NodeStatistics {
         let core = self.unrestricted();
         let sample = current_sample(core, MAX_LAG_AGE, LAG_TIMEOUT).await;

@@ -37,10 +37,10 @@ pub(super) struct DirectoryCheck {
 impl DirectoryCheck {
     /// Checks that a peer uses its known data directory, and not an older copy. Blocks.
     ///
-    /// The first directory of an initial voter, and the newest revision of every directory, are
-    /// stored durably before this node communicates with the other one. From then on, the cluster
-    /// relies on the peer's votes and acknowledgements, which another directory or an older copy
-    /// would lack.
+    /// This node durably stores the peer's newest revision before it communicates with the peer. If
+    /// the peer is an initial voter, this node also stores the first directory id that the peer
+    /// presents. From then on, the cluster relies on the peer's votes and acknowledgements. Another
+    /// directory or an older copy would lack them.
     fn run(&self, peer: &NodeIdentity) -> Result<(), Rejection> {
         let directory_id = match self.registered {
             Some(registered) => registered,

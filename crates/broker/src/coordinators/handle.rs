@@ -19,7 +19,8 @@ use tokio::sync::{mpsc, oneshot};
 use super::writer::Completion;
 use crate::error::{BrokerError, Outcome, Reason};
 
-/// An event for a coordinator. Returns the completion that answers the caller.
+/// A function that applies an event to a coordinator's state. It returns a `Completion`, which the
+/// runtime calls later to answer the caller.
 pub(super) type Operation<S> = Box<dyn FnOnce(&mut S, Now, &mut EffectsOf<S>) -> Completion + Send>;
 
 /// The state of a coordinator.

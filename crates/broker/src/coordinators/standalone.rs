@@ -25,8 +25,9 @@ pub struct StandaloneRuntime<S: StateMachine> {
 }
 
 impl<S: StateMachine> StandaloneRuntime<S> {
-    /// Starts the runtime. It calls `create` each time before it loads the state. For each
-    /// notification, it runs the future of `on_notification` until that state is discarded.
+    /// Starts the runtime. It calls `create` each time before it loads the state. It calls
+    /// `on_notification` for each notification and runs the returned future. It cancels these
+    /// futures when it discards the state.
     pub fn start(
         node: NodeId,
         partition: Partition,

@@ -76,7 +76,8 @@ impl Fetched {
         }
     }
 
-    /// Returns the offset at which a reader had to stop at the time of the fetch.
+    /// Returns the readable end at the time of the fetch: the high watermark or the last stable
+    /// offset, depending on `isolation`.
     pub fn readable_end(&self, isolation: Isolation) -> Offset {
         let ends = LogEnds {
             high_watermark: self.high_watermark,
@@ -360,8 +361,8 @@ impl FetchStream {
         });
     }
 
-    /// Waits until the reader's end is past the next offset. Returns at once if the offset is out
-    /// of range, because the read then reports the error.
+    /// Waits until the stream's next offset is readable. Returns at once if the offset is out of
+    /// range, because the read then reports the error.
     async fn wait_for_batches(&mut self) -> Result<LogEnds, BrokerError> {
         loop {
             let end = *self.high_watermark.borrow_and_update();

@@ -41,7 +41,7 @@ impl LeadershipFollower {
                 tokio::select! {
                     () = changed(data_leadership) => {}
                     _ = leadership.changed() => {}
-                    // The leader of the partition may have become a voter.
+                    // The data partition's leader may have become a voter of the state partition.
                     _ = members.changed() => {}
                 }
                 continue;
@@ -64,7 +64,8 @@ impl LeadershipFollower {
 }
 
 /// Resolves when the leadership of a partition changes. Also resolves after some time if there is
-/// no replica, or if the replica knows no leader: a corrupt one does not notice the next leader.
+/// no replica, or if the replica knows no leader. A corrupt replica needs this polling, because it
+/// does not notice the next leader.
 async fn changed(leadership: Option<watch::Receiver<Leadership>>) {
     let polling = tokio::time::sleep(LeadershipFollower::POLL_INTERVAL);
     let Some(mut leadership) = leadership else {

@@ -15,8 +15,8 @@ use crate::{
 /// The control batch that ends a transaction in a partition. It takes one offset.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub struct Marker {
-    /// The producer. Its epoch can be higher than that of the transaction, which fences late
-    /// batches.
+    /// The producer. Its epoch can be higher than the epoch of the transaction. A higher epoch
+    /// fences late batches of the transaction.
     pub producer: ProducerIdentity,
     /// The transaction that ends.
     pub number: TransactionNumber,

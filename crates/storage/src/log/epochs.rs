@@ -61,7 +61,8 @@ impl PartitionLog {
         }))
     }
 
-    /// Returns the first of the records below `up_to` that have the greatest timestamp. Blocks.
+    /// Returns the record with the greatest timestamp below `up_to`. If several records have that
+    /// timestamp, returns the first one. Blocks.
     ///
     /// # Errors
     /// Returns an error if the log is damaged or cannot be read.
@@ -111,8 +112,8 @@ fn first_offset_in_term(
     Ok(segment.next_offset())
 }
 
-/// Returns the first of the records from `start` up to `up_to` in a segment that have the greatest
-/// timestamp.
+/// Returns the record with the greatest timestamp from `start` up to `up_to` in a segment. If
+/// several records have that timestamp, returns the first one.
 fn newest_record(
     segment: &Segment,
     start: Offset,
@@ -121,8 +122,8 @@ fn newest_record(
     if start <= segment.base {
         let timestamp = match segment.next_offset() <= up_to {
             true => segment.max_timestamp(),
-            // The record with the segment's greatest timestamp may be uncommitted. The index knows
-            // the maximum up to its last entry.
+            // The record with the segment's greatest timestamp may be uncommitted. The index gives
+            // the greatest timestamp before its last entry below `up_to`. A scan covers the rest.
             false => {
                 let known = segment.search_from(|entry| entry.offset < up_to)?;
                 let later = max_timestamp_from(segment, known.position, start, up_to)?;

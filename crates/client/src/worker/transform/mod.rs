@@ -232,7 +232,7 @@ where
 
 fn can_recover(error: &TransactionError) -> bool {
     match error {
-        // The committed offsets will show the outcome.
+        // The worker resumes at the committed offsets. They show whether the transaction committed.
         TransactionError::Unknown(cause) => cause.is_retryable(),
         _ => error.is_retryable(),
     }

@@ -235,8 +235,8 @@ impl ShareGroup {
         }
     }
 
-    /// Checks the epoch of a heartbeat. An epoch from before the last change is valid, because a
-    /// member holds nothing that another member needs.
+    /// Checks the epoch of a heartbeat. An older epoch is valid, because members share partitions.
+    /// A member with an outdated assignment therefore blocks no other member.
     fn check_epoch(&self, id: &MemberId, epoch: u64) -> Result<(), GroupError> {
         match epoch {
             0 => Ok(()),
