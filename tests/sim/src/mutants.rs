@@ -274,7 +274,8 @@ impl Mutant {
             Self::RenumbersDeadLetters => &["dead"],
             Self::LimitsOffsetWindow => &["independent"],
             Self::IgnoresMemoryLimit => &["bounded"],
-            Self::MarksBeforeDecision => &["atomic", "aborted-read", "final"],
+            // If only the offsets or only the output are committed, an input is not processed once.
+            Self::MarksBeforeDecision => &["atomic", "aborted-read", "final", "once"],
             Self::ForgetsParticipant
             | Self::AnswersNothingOpen
             | Self::SkipsRegistration
