@@ -43,7 +43,7 @@ impl References {
     ) -> Result<(), OpenError> {
         let references = self.0.get(&key).into_iter().flatten();
         for (_, reference) in references.filter(|(lsn, _)| *lsn > after) {
-            let path = reference.segment_path(&partition_dir(key));
+            let path = reference.segment.path(&partition_dir(key));
             let file = disk.open(&path, OpenMode::Read);
             let file = file.map_err(|error| io_error(&path, error))?;
             let (position, len) = (reference.position.get(), reference.header.total_len());

@@ -8,7 +8,12 @@ use quipu_model::{
     batch::{BatchHeader, Marker},
 };
 
-use super::{index::IndexEntry, reference::BatchReference, seal::BlockCrcs, segment::Segment};
+use super::{
+    index::IndexEntry,
+    reference::{BatchReference, SegmentName},
+    seal::BlockCrcs,
+    segment::Segment,
+};
 use crate::{
     io::{DiskFile, is_disk_full},
     wal::ReferencedRange,
@@ -186,7 +191,12 @@ impl ActiveSegment {
             bytes: batch.len(),
             needs_dir_sync: !std::mem::replace(&mut self.is_referenced, true),
         };
-        let reference = BatchReference::encode(segment.base, segment.term, position, batch);
+        let (base, term) = (segment.base, segment.term);
+        let reference = BatchReference::encode(
+            SegmentName { base, term },
+            position,
+            [&batch.prefix, &batch.body],
+        );
         (reference, range)
     }
 

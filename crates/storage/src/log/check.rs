@@ -1,15 +1,12 @@
-//! Checks of a log's segments. Without a seal, they rely on the checksums and headers of batches.
-
-use std::path::{Path, PathBuf};
+//! Verification of a segment without a seal, based on the checksums and headers of its batches.
 
 use bytes::Bytes;
 use quipu_model::{
-    Offset, Position, RecordBatch, Term, TimestampMs,
+    Position, RecordBatch, Term, TimestampMs,
     batch::{BatchHeader, Marker},
 };
 
 use super::{
-    core::LogCore,
     index::{IndexEntry, SparseIndex, UNKNOWN_RAFT_INDEX},
     marker_index::MarkerIndex,
     raft_metadata::RaftMetadata,
@@ -151,34 +148,4 @@ pub(super) fn parse_complete_batches(
         at = end;
     }
     Ok((batches, at))
-}
-
-/// Checks that the segments cover all offsets from the start to the end of the log without gaps
-/// or overlaps.
-pub(super) fn check_contiguous(core: &LogCore) -> Result<(), (PathBuf, SegmentError)> {
-    let mut expected_offset = None;
-    for segment in core.segments() {
-        let expected_base = expected_offset.unwrap_or(segment.base.min(core.start_offset));
-        if segment.base != expected_base {
-            return Err(missing(&core.dir, expected_base, segment.base));
-        }
-        expected_offset = Some(segment.next_offset());
-    }
-    let end = expected_offset.unwrap_or(core.start_offset);
-    if end == core.end_offset {
-        Ok(())
-    } else {
-        Err(missing(&core.dir, end, core.end_offset))
-    }
-}
-
-fn missing(dir: &Path, from: Offset, to: Offset) -> (PathBuf, SegmentError) {
-    let detail = format!("the segment with offsets {from} to {to} is missing");
-    (
-        dir.to_owned(),
-        SegmentError::Corrupt {
-            position: Position::default(),
-            detail,
-        },
-    )
 }

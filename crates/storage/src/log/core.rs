@@ -44,9 +44,6 @@ pub(super) struct SpareFile {
 /// crash.
 pub(super) const ASSUME_ALLOCATED: u64 = u64::MAX;
 
-/// More than a replay writes, because it exceeds the size of the write-ahead log.
-const MAX_REPLAYED_BYTES: u64 = 2 << 30;
-
 pub(super) const SPARE_FILE: &str = "next.log";
 
 #[derive(Debug)]
@@ -362,10 +359,8 @@ impl LogCore {
             self.producers.expire();
             let producers = Some(Bytes::from(self.producers.encode()));
             let (segment, block_crcs) = active.into_parts();
-            // Later batches may need this space in the next file. It is released only if they might,
-            // because a later reference can show that the segment does not end here.
-            let has_space = |free: u64| free >= MAX_REPLAYED_BYTES;
-            if self.is_replaying && !self.disk.free_bytes().is_ok_and(has_space) {
+            if self.is_replaying {
+                // Later batches may need this space in the next file.
                 let end = segment.len().next_multiple_of(FS_BLOCK_BYTES);
                 segment.file.deallocate_from(Position::new(end));
             }

@@ -1,6 +1,9 @@
 //! Checkpoints, retention, and the removal of partitions.
 
-use std::{path::PathBuf, sync::Arc};
+use std::{
+    path::{Path, PathBuf},
+    sync::Arc,
+};
 
 use bytes::Bytes;
 use quipu_model::{LogId, Offset, RaftIndex, TimestampMs};
@@ -138,7 +141,10 @@ impl PartitionLog {
         let unsynced = unsealed
             .map(|segment| (segment.path.clone(), Arc::clone(&segment.file)))
             .collect();
-        let obsolete = inner.obsolete.clone();
+        // A new segment can have the name of a removed one. This checkpoint needs its file, even if
+        // the segment is removed before the checkpoint ends.
+        let unused = inner.obsolete.iter().filter(|path| !inner.uses(path));
+        let obsolete = unused.cloned().collect();
         let truncated = inner.core.segments().filter(|s| s.is_newly_truncated());
         let truncated = truncated.cloned().collect();
         let sealed = inner.core.segments().rfind(|s| s.is_sealed());
@@ -164,18 +170,12 @@ impl PartitionLog {
         inner
             .obsolete
             .retain(|path| !captured.obsolete.contains(path));
-        let in_use = |path: &&PathBuf| {
-            inner
-                .core
-                .segments()
-                .any(|segment| segment.path.with_extension("") == path.with_extension(""))
-        };
         // Rename the files under the lock, so that a new segment with the same name is not removed
         // by mistake. The removal can take a while, so it happens without the lock.
         let aside: Vec<PathBuf> = captured
             .obsolete
             .iter()
-            .filter(|path| !in_use(path))
+            .filter(|path| !inner.uses(path))
             .filter_map(|path| {
                 let aside = path.with_added_extension("gone");
                 self.context.disk.rename(path, &aside).ok().map(|()| aside)
@@ -352,6 +352,13 @@ impl PartitionLog {
 }
 
 impl Inner {
+    /// Returns whether a file belongs to a segment of the log.
+    fn uses(&self, path: &Path) -> bool {
+        let name = path.with_extension("");
+        let mut segments = self.core.segments();
+        segments.any(|segment| segment.path.with_extension("") == name)
+    }
+
     pub(super) fn partition_state(&self, key: quipu_model::PartitionKey) -> PartitionState {
         let core = &self.core;
         let mut segments: Vec<_> = core.segments().map(|segment| segment.state()).collect();

@@ -5,6 +5,7 @@ mod active;
 mod append;
 mod check;
 mod compact;
+mod contiguous;
 mod copied_batches;
 mod core;
 mod corrupt_ranges;

@@ -25,11 +25,13 @@ use super::{
     Applied, Inner, PartitionLog,
     active::ActiveSegment,
     append::decode_vote,
-    check::{check_contiguous, check_unsealed},
+    check::check_unsealed,
+    contiguous::check_contiguous,
     core::{ASSUME_ALLOCATED, ClosedSegment, CoreError, LogCore, SPARE_FILE, first_known_index},
     damage::{DamageLatch, read_damage_marker},
     raft_metadata::RaftMetadata,
     reference::{BatchReference, RemovedEntries},
+    replay_reference::ReferencedSegments,
     seal::Seal,
     segment::{Segment, SegmentError, parse_base_offset},
     segment_repair,
@@ -71,7 +73,8 @@ pub(crate) struct RecoveringLog {
     segment_starts: Option<HashSet<Offset>>,
     /// The paths, without extension, of all segments in the checkpoint or the write-ahead log. This
     /// includes segments that were removed later: another replay needs their files.
-    referenced: HashSet<PathBuf>,
+    needed: HashSet<PathBuf>,
+    referenced_segments: ReferencedSegments,
     now: TimestampMs,
     removed: bool,
     /// Whether the partition's directory is missing. This is correct only if the write-ahead log
@@ -98,7 +101,8 @@ impl RecoveringLog {
             marked_damage: None,
             unloadable: Vec::new(),
             segment_starts: None,
-            referenced: HashSet::new(),
+            needed: HashSet::new(),
+            referenced_segments: ReferencedSegments::default(),
             now,
             removed: false,
             missing: false,
@@ -129,7 +133,7 @@ impl RecoveringLog {
         self.lsn = state.lsn;
         for segment in &state.segments {
             let path = segment.path(&self.core.dir, "log");
-            self.referenced.insert(path.with_extension(""));
+            self.needed.insert(path.with_extension(""));
             let loaded = if segment.sealed {
                 self.load_sealed(segment)
             } else {
@@ -227,6 +231,15 @@ impl RecoveringLog {
             0,
             "the partition's directory is missing".to_owned(),
         );
+    }
+
+    /// Takes note of a record in the pass before the replay.
+    pub(crate) fn preview(&mut self, record: &ReplayedRecord) {
+        if record.kind == RecordKind::Batch
+            && let Some(reference) = BatchReference::decode(&record.payload)
+        {
+            self.referenced_segments.add(&reference, record.lsn);
+        }
     }
 
     /// Replays one record of the write-ahead log. Skips records that the checkpoint already
@@ -330,14 +343,21 @@ impl RecoveringLog {
     /// that the payload is invalid.
     fn replay_batch(&mut self, id: LogId, payload: Bytes) -> io::Result<Result<(), CoreError>> {
         let offset = self.core.end_offset;
-        let pushed = if let Some(reference) = BatchReference::decode(&payload) {
-            let path = reference.segment_path(&self.core.dir);
+        let parse = || {
+            RecordBatch::from_bytes(payload.clone())
+                .map_err(|error| io::Error::new(io::ErrorKind::InvalidData, error))
+        };
+        let pushed = if let Some(segment) = self.referenced_segments.segment_of(self.lsn, offset) {
+            let batch = match BatchReference::decode(&payload) {
+                Some(reference) => (reference.header, reference.header_bytes),
+                None => (*parse()?.header(), payload),
+            };
+            let path = segment.path(&self.core.dir);
             let unopened = self.unloadable.iter_mut().find(|found| found.1 == path);
             let state = unopened.map(|(state, ..)| state);
-            self.core.replay_reference(id, &reference, state, self.now)
+            self.core.replay_into(segment, state, id, batch, self.now)
         } else {
-            let batch = RecordBatch::from_bytes(payload)
-                .map_err(|error| io::Error::new(io::ErrorKind::InvalidData, error))?;
+            let batch = parse()?;
             let ready = match self.may_start_segment()? {
                 true => self.core.reopen_segment(id, self.now),
                 false => Ok(()),
@@ -348,7 +368,7 @@ impl RecoveringLog {
         };
         let active = self.core.active.as_ref().map(|active| &active.segment);
         if let Some(segment) = active.filter(|segment| segment.base == offset) {
-            self.referenced.insert(segment.path.with_extension(""));
+            self.needed.insert(segment.path.with_extension(""));
         }
         Ok(pushed)
     }
@@ -470,13 +490,13 @@ impl RecoveringLog {
     /// Checks the log and returns it, damaged or not.
     pub(crate) fn finish(mut self, context: Arc<Context>) -> io::Result<Arc<PartitionLog>> {
         let key = self.core.key;
-        let referenced = std::mem::take(&mut self.referenced);
+        let needed = std::mem::take(&mut self.needed);
         let RecoveredLog {
             mut inner,
             damage,
             has_unreplayed_records,
         } = self.verify()?;
-        remove_unneeded(&context, &mut inner, &referenced)?;
+        remove_unneeded(&context, &mut inner, &needed)?;
         if damage.is_none() {
             let core = &inner.core;
             let newest = core.segments().next_back().map(|segment| segment.base);

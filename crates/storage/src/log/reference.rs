@@ -16,16 +16,29 @@ use std::path::{Path, PathBuf};
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 use quipu_model::{Offset, Position, Term, batch::BatchHeader};
 
-use super::{active::StampedBatch, segment::segment_path};
+use super::segment::segment_path;
 
 const TAG: u8 = 0xFF;
 const LEN: usize = 1 + 3 * 8 + BatchHeader::LEN;
 
+/// The parts of the file name of a segment that receives appends.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct SegmentName {
+    pub(super) base: Offset,
+    pub(super) term: Term,
+}
+
+impl SegmentName {
+    /// Returns the path of the segment in the directory of its partition.
+    pub(crate) fn path(self, dir: &Path) -> PathBuf {
+        segment_path(dir, self.base, self.term, "log")
+    }
+}
+
 /// The location and the header of a batch in a segment.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct BatchReference {
-    segment_base: Offset,
-    segment_term: Term,
+    pub(crate) segment: SegmentName,
     pub(crate) position: Position,
     pub(crate) header: BatchHeader,
     /// The header as it is stored.
@@ -33,19 +46,19 @@ pub(crate) struct BatchReference {
 }
 
 impl BatchReference {
+    /// Encodes the reference to a batch that consists of two parts.
     pub(super) fn encode(
-        segment_base: Offset,
-        segment_term: Term,
+        segment: SegmentName,
         position: Position,
-        batch: &StampedBatch,
+        [prefix, body]: [&[u8]; 2],
     ) -> Bytes {
         let mut out = BytesMut::with_capacity(LEN);
         out.put_u8(TAG);
-        out.put_u64_le(segment_base.get());
-        out.put_u64_le(segment_term.get());
+        out.put_u64_le(segment.base.get());
+        out.put_u64_le(segment.term.get());
         out.put_u64_le(position.get());
-        out.put_slice(&batch.prefix);
-        out.put_slice(&batch.body[..BatchHeader::LEN - batch.prefix.len()]);
+        out.put_slice(prefix);
+        out.put_slice(&body[..BatchHeader::LEN - prefix.len()]);
         out.freeze()
     }
 
@@ -56,17 +69,14 @@ impl BatchReference {
         }
         let mut rest = payload.slice(1..);
         Some(Self {
-            segment_base: Offset::new(rest.get_u64_le()),
-            segment_term: Term::new(rest.get_u64_le()),
+            segment: SegmentName {
+                base: Offset::new(rest.get_u64_le()),
+                term: Term::new(rest.get_u64_le()),
+            },
             position: Position::new(rest.get_u64_le()),
             header: BatchHeader::parse(&rest).ok()?,
             header_bytes: rest,
         })
-    }
-
-    /// Returns the path of the segment in the directory of its partition.
-    pub(crate) fn segment_path(&self, dir: &Path) -> PathBuf {
-        segment_path(dir, self.segment_base, self.segment_term, "log")
     }
 }
 

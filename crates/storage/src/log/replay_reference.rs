@@ -1,90 +1,100 @@
-//! Replay of a reference. The batch is already in its segment, so only the state of the log changes.
+//! Replay into segments that references name.
+//!
+//! Such a segment has the only copy of some batches. The replay must not end it early, because it
+//! would release their space. A first pass over the write-ahead log therefore collects these
+//! segments.
 
-use std::sync::Arc;
+use std::{collections::VecDeque, path::PathBuf};
 
-use quipu_model::{LogId, TimestampMs, batch::BatchHeader};
+use bytes::Bytes;
+use quipu_model::{
+    LogId, Offset, Position, TimestampMs,
+    batch::{BatchHeader, Marker},
+};
 
 use super::{
-    active::{ActiveSegment, StampedBatch},
-    core::{ASSUME_ALLOCATED, CoreError, LogCore},
-    reference::BatchReference,
+    active::StampedBatch,
+    core::{CoreError, LogCore},
+    reference::{BatchReference, SegmentName},
     segment::SegmentError,
     state::SegmentState,
 };
+use crate::wal::Lsn;
+
+/// The segments of a partition that references name, each with the LSN of its last reference.
+#[derive(Debug, Default)]
+pub(super) struct ReferencedSegments(VecDeque<(SegmentName, Lsn)>);
+
+impl ReferencedSegments {
+    /// Adds a reference. References must be added in the order of their LSNs.
+    pub(super) fn add(&mut self, reference: &BatchReference, lsn: Lsn) {
+        self.0.pop_back_if(|(name, _)| *name == reference.segment);
+        self.0.push_back((reference.segment, lsn));
+    }
+
+    /// Returns the segment of the batch at `offset`, if its record or a later one names it. No
+    /// truncation lies between them: see [`RemovedEntries`](super::reference::RemovedEntries).
+    pub(super) fn segment_of(&mut self, lsn: Lsn, offset: Offset) -> Option<SegmentName> {
+        while self.0.pop_front_if(|(_, last)| *last < lsn).is_some() {}
+        let next = self.0.front().map(|(name, _)| *name);
+        next.filter(|name| name.base <= offset)
+    }
+}
 
 impl LogCore {
-    /// Adds the batch of a reference as entry `id`. `unopened` is the state of its segment if the
-    /// file could not be opened. That state then grows, so the file is used if it returns.
-    pub(super) fn replay_reference(
+    /// Adds a batch to the named segment as entry `id`. `bytes` are the batch, or only its header.
+    /// `unopened` is the state of the segment if its file could not be opened. That state then
+    /// grows, so the file is used if it returns.
+    pub(super) fn replay_into(
         &mut self,
-        id: LogId,
-        reference: &BatchReference,
+        segment: SegmentName,
         unopened: Option<&mut SegmentState>,
+        id: LogId,
+        (header, bytes): (BatchHeader, Bytes),
         now: TimestampMs,
     ) -> Result<(), CoreError> {
-        let (header, base_offset) = (reference.header, self.end_offset);
+        let (marker, base_offset) = (Marker::parse(&header, &bytes), self.end_offset);
         let batch = StampedBatch {
             header,
-            marker: None,
-            prefix: reference.header_bytes.slice(..BatchHeader::STAMPED_LEN),
-            body: reference.header_bytes.slice(BatchHeader::STAMPED_LEN..),
+            marker,
+            prefix: bytes.slice(..BatchHeader::STAMPED_LEN),
+            body: bytes.slice(BatchHeader::STAMPED_LEN..),
             base_offset,
             raft_index: id.index,
         };
         let next_offset = batch.next_offset();
-        match unopened {
-            Some(state) => {
-                self.active = None;
-                self.closed
-                    .retain(|closed| closed.segment.base < state.base);
-                state.bytes = reference.position.get() + batch.len();
-                state.next_offset = next_offset;
+        if let Some(state) = unopened {
+            state.bytes += batch.len();
+            state.next_offset = next_offset;
+        } else {
+            if segment.base == base_offset {
+                self.close_active()?;
+                self.reopen_segment(id, now)?;
+                self.open_active(id, 0, now)?;
             }
-            None => {
-                self.activate_segment(id, reference, now)?;
-                let active = self.open_active(id, 0, now)?;
-                active
-                    .adopt(batch)
-                    .map_err(|error| CoreError::Io("extend", active.segment.path.clone(), error))?;
-            }
+            self.write_or_adopt(segment.path(&self.dir), batch)?;
         }
-        self.producers.record_batch(&header, None, base_offset, now);
+        self.producers
+            .record_batch(&header, marker, base_offset, now);
         self.end_offset = next_offset;
         self.record_entry(id);
         Ok(())
     }
 
-    /// Makes the segment of a reference active, so that it ends at the position of the batch. If
-    /// the batch starts a segment whose file is missing, no segment is active afterwards.
-    fn activate_segment(
-        &mut self,
-        id: LogId,
-        reference: &BatchReference,
-        now: TimestampMs,
-    ) -> Result<(), CoreError> {
-        let (path, position) = (reference.segment_path(&self.dir), reference.position);
-        if position.get() == 0 {
-            self.close_active()?;
-            return self.reopen_segment(id, now);
-        }
-        let continues =
-            |active: &ActiveSegment| active.segment.path == path && active.len() == position.get();
-        if self.active.as_ref().is_some_and(continues) {
-            return Ok(());
-        }
-        // The replay has written the previous batches to another file. The segment contains them,
-        // too, because they were synced with this batch.
-        let named = self.segments().find(|segment| segment.path == path);
-        let Some(segment) = named.map(Arc::clone) else {
-            let detail = "the write-ahead log refers to the segment, but it is missing".to_owned();
-            let missing = SegmentError::Corrupt { position, detail };
+    fn write_or_adopt(&mut self, path: PathBuf, batch: StampedBatch) -> Result<(), CoreError> {
+        let Some(active) = self.active.as_mut().filter(|at| at.segment.path == path) else {
+            let missing = SegmentError::Corrupt {
+                position: Position::default(),
+                detail: "the write-ahead log refers to the segment, but it is not active"
+                    .to_owned(),
+            };
             return Err(CoreError::Segment(path, missing));
         };
-        self.closed
-            .retain(|closed| closed.segment.base < segment.base);
-        segment.publish(position.get(), self.end_offset, segment.max_timestamp());
-        let max_bytes = self.config.segment_bytes;
-        self.active = Some(ActiveSegment::new(segment, ASSUME_ALLOCATED, max_bytes));
-        Ok(())
+        if (batch.prefix.len() + batch.body.len()) as u64 == batch.len() {
+            active.push(batch, self.config.index_interval_bytes.into());
+            return self.write_pending();
+        }
+        let adopted = active.adopt(batch);
+        adopted.map_err(|error| CoreError::Io("extend", path, error))
     }
 }

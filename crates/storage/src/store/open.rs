@@ -118,6 +118,12 @@ impl UnrecoveredStore {
             wal_config,
             OpenMode::Write,
         )?;
+        wal.verify(after, &mut |record| {
+            if let Some(log) = recovering.get_mut(&record.key) {
+                log.preview(&record);
+            }
+            Ok(())
+        })?;
         let (wal, replayed) = wal.replay(after, &*self.workers, &mut |record| {
             if record.kind == RecordKind::Mark {
                 return Ok(());

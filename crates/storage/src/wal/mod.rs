@@ -16,7 +16,6 @@ mod writer;
 
 pub(crate) use dump::{FileItem, dump_file};
 pub(crate) use reader::{ReplayedRecord, UnrecoveredWal};
-pub(crate) use referenced::ReferencedRange;
 pub(crate) use shared::stopped_failure;
 
 use std::{
@@ -27,7 +26,7 @@ use std::{
 
 use bytes::Bytes;
 use prometheus_client::registry::Registry;
-use quipu_model::{LogId, Offset, PartitionKey};
+use quipu_model::{LogId, Offset, PartitionKey, Position};
 
 use crate::{
     ReserveError,
@@ -126,6 +125,17 @@ pub(crate) struct WalRecord {
     pub(crate) payload: [Bytes; 2],
     /// The data that the payload refers to, if it is a reference.
     pub(crate) referenced: Option<ReferencedRange>,
+}
+
+/// A range of a segment that is written already. It must be durable before its record is written.
+#[derive(Clone, Debug)]
+pub(crate) struct ReferencedRange {
+    pub(crate) file: Arc<dyn DiskFile>,
+    pub(crate) path: PathBuf,
+    pub(crate) position: Position,
+    pub(crate) bytes: u64,
+    /// Whether the name of the file has to be made durable, too.
+    pub(crate) needs_dir_sync: bool,
 }
 
 /// The first failed write or sync. After it, the store acknowledges nothing more.

@@ -1,22 +1,8 @@
-//! Batches that the log refers to instead of containing them.
+//! Syncs the batches that the log refers to instead of containing them.
 
 use std::{collections::BTreeMap, path::PathBuf, sync::Arc};
 
-use quipu_model::Position;
-
-use super::{StorageFailure, shared::Shared};
-use crate::io::DiskFile;
-
-/// A range of a segment that is written already. It must be durable before its record is written.
-#[derive(Clone, Debug)]
-pub(crate) struct ReferencedRange {
-    pub(crate) file: Arc<dyn DiskFile>,
-    pub(crate) path: PathBuf,
-    pub(crate) position: Position,
-    pub(crate) bytes: u64,
-    /// Whether the name of the file has to be made durable, too.
-    pub(crate) needs_dir_sync: bool,
-}
+use super::{ReferencedRange, StorageFailure, shared::Shared};
 
 /// Makes the ranges of a group commit durable, with one sync for each file.
 pub(super) fn sync<'a>(

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use quipu_model::{LogId, TopicConfig};
+use quipu_model::{LogId, TimestampMs, TopicConfig};
 use quipu_storage::{
     PartitionLog, Store,
     inspect::verify,
@@ -163,6 +163,40 @@ fn corrupt_or_missing_batch_is_reported_and_repaired() {
         repair(&log, &[&donor]).unwrap();
         assert!(values(&log).unwrap() == written);
     }
+}
+
+#[test]
+fn missing_segment_that_starts_with_a_small_batch_is_repaired() {
+    let disk = FaultyDisk::new(1);
+    let (_store, log) = start(&disk, TopicConfig::default());
+    let written = [value(0, 100), value(1, 100), value(2, LARGE)];
+    append(&log, 1, &written[0]);
+    log.roll_if_due(TimestampMs::new(i64::MAX)).unwrap();
+    written[1..].iter().for_each(|value| append(&log, 1, value));
+    let (_donor_store, donor) = donor(&disk);
+    let faulty = disk.fork(3);
+    faulty
+        .remove_file(file(&faulty, 1, "log").as_ref())
+        .unwrap();
+    let (store, _) = try_open(&faulty).unwrap();
+    let log = store.partition(key(0)).unwrap();
+    repair(&log, &[&donor]).unwrap();
+    assert!(values(&log).unwrap() == written);
+}
+
+#[test]
+fn batches_before_a_reference_stay_in_its_segment() {
+    let disk = FaultyDisk::new(1);
+    let (_store, log) = start(&disk, TopicConfig::default());
+    let lens = [100, 100, 100, 100, 9 * LARGE];
+    let written: Vec<_> = (0..).zip(lens).map(|(n, len)| value(n, len)).collect();
+    written.iter().for_each(|value| append(&log, 1, value));
+    log.truncate_after(Some(LogId::new(1, 2))).unwrap();
+    log.truncate_after(Some(LogId::new(1, 0))).unwrap();
+    flush(&log);
+    // The file of this batch exists when the replay reaches the first copy of the batch.
+    append(&log, 1, &written[1]);
+    assert_survive_power_loss(&disk, &written[..2]);
 }
 
 #[test]
