@@ -78,8 +78,9 @@ impl Policy {
     /// Returns the credential for a SCRAM exchange. An unknown user gets one that no password
     /// matches, so that the exchange does not reveal which users exist.
     ///
-    /// `decoy_seed` must be the same on all nodes, and unknown to unauthenticated clients. It must
-    /// not depend on a password, because anyone can test guesses against the salts that it yields.
+    /// `decoy_seed` must be the same on all nodes, and unknown to unauthenticated clients. The seed
+    /// must not depend on a password. Any client can see the salts that are derived from the seed,
+    /// and could use them to test guesses of that password.
     pub fn scram_credential(
         &self,
         principal: &Principal,

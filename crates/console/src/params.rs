@@ -18,7 +18,8 @@ impl Params {
         filled.map(|(name, value)| (&**name, &**value))
     }
 
-    /// Refuses other fields and empty ones. A change must not ignore a mistyped `dry_run`.
+    /// Refuses fields that are empty or not in `names`. Otherwise, a request with a mistyped
+    /// `dry_run` would make a real change.
     pub(crate) fn accept_only(&self, names: &[&str]) -> Result<()> {
         for (name, value) in &self.0 {
             if !names.contains(&name.as_str()) {

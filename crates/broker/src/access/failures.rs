@@ -18,7 +18,8 @@ const FREE_FAILURES: u32 = 10;
 const ATTEMPT_INTERVAL: Duration = Duration::from_secs(1);
 const EXPIRY: Duration = Duration::from_secs(60);
 const MAX_ENTRIES: usize = 16_384;
-/// The maximum number of waiting attempts. Their connections cannot be evicted.
+/// The maximum number of waiting attempts. The limit is needed because the node cannot close their
+/// connections to make room for new ones.
 const MAX_WAITING: usize = 32;
 const WAIT_TIMEOUT: Duration = Duration::from_secs(3);
 
@@ -39,7 +40,8 @@ impl Default for RecentFailures {
 }
 
 impl RecentFailures {
-    /// Waits until an attempt may be checked. Returns `false` if other attempts take all turns.
+    /// Waits until an attempt may be checked. Returns `false` if too many attempts are already
+    /// waiting, or if this attempt gets no turn within `WAIT_TIMEOUT`.
     pub(super) async fn wait_for_turn(&self, user: &Principal, address: IpAddr) -> bool {
         let (permit, started) = (self.waiting.try_acquire(), Instant::now());
         while self.is_throttled(user, address) {
@@ -67,7 +69,8 @@ impl RecentFailures {
     pub(super) fn record(&self, user: &Principal, address: IpAddr) {
         let (mut entries, now) = (self.entries.lock(), Instant::now());
         if entries.len() >= MAX_ENTRIES {
-            // The half with the most failures stays, so that invented names do not end a throttle.
+            // Keep the half of the entries with the most failures. Otherwise, an attacker could
+            // remove a throttled entry by filling the table with invented user names.
             let mut kept: Vec<_> = entries
                 .drain()
                 .filter(|(_, (_, last))| now - *last < EXPIRY)

@@ -21,7 +21,8 @@ impl Session {
         queue: &QueueName,
         new: NewSubscription,
     ) -> Result<(), BrokerError> {
-        // The brokers will send requests to any address that they can reach.
+        // A subscription can make the brokers send requests to any address that they can reach. The
+        // client therefore needs `Alter` on the cluster.
         self.authorize(Operation::Alter, Resource::Cluster)?;
         self.authorize(Operation::Read, Resource::Topic(queue.topic.as_str()))?;
         self.authorize_new_queue(queue, &new.queue)?
@@ -52,7 +53,8 @@ impl Session {
     /// Deletes a push subscription and its queue. The topic stays.
     ///
     /// # Errors
-    /// Returns an error if the queue has no subscription, and those of [`Session::delete_queue`].
+    /// Returns an error if the queue has no subscription. Also returns the errors of
+    /// [`Session::delete_queue`].
     pub async fn delete_subscription(&self, queue: &QueueName) -> Result<(), BrokerError> {
         let core = self.authorize_queue(Operation::Delete, queue)?;
         let QueueName { topic, group } = queue;

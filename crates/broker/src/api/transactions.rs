@@ -33,8 +33,9 @@ impl Session {
         core.locate_coordinator(Coordinated::Transaction(id)).await
     }
 
-    /// Starts a new epoch and aborts the open transaction. A running producer passes its `current`
-    /// identity, so that it cannot fence its successor.
+    /// Starts a new epoch and aborts the open transaction. A running producer passes its identity
+    /// as `current`. If a newer producer has taken over the id, the coordinator then refuses the
+    /// request and does not fence the newer producer.
     ///
     /// # Errors
     /// Returns an error if this node is not the coordinator, or if the coordinator refuses.
@@ -203,7 +204,8 @@ impl Session {
         topic: &str,
         partition: PartitionId,
     ) -> Result<Vec<(ProducerId, ProducerEntry)>, BrokerError> {
-        // Kafka's tool searches internal topics too. They have no producers, and are not readable.
+        // `kafka-transactions` also searches internal topics for hanging transactions. Clients may
+        // not read these topics. `Describe` is enough for them, because they have no producers.
         let operation = match TopicName::new(topic).is_ok_and(|name| name.is_internal()) {
             true => Operation::Describe,
             false => Operation::Read,

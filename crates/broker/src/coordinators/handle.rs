@@ -193,8 +193,8 @@ impl<S: StateMachine> CoordinatorHandle<S> {
     }
 
     /// Reads the state of the coordinator and confirms that it is current. A coordinator that was
-    /// deposed without knowing it could return outdated state. For example, a consumer that
-    /// receives no offset starts over.
+    /// deposed without knowing it could return outdated state. For example, it could miss a
+    /// committed offset, and the consumer would then start over.
     ///
     /// # Errors
     /// Returns an error in the same cases as [`CoordinatorHandle::call`], and if no quorum confirms

@@ -98,8 +98,9 @@ impl<S: StateMachine> Runtime<S> {
                 tracing::warn!(topic = self.topic, partition = %self.partition.key().partition, error = %stopped, "the coordinator stopped and loads its state again");
                 self.handle.set(State::Loading);
                 tokio::time::sleep(Self::RELOAD_BACKOFF).await;
-                // The write may have failed because another replica has taken over. Clients retry a
-                // loading coordinator without looking for the new one.
+                // The write may have failed because another replica has taken over. The state must
+                // therefore not stay `Loading`. In that state, clients retry on this node and do
+                // not look for the new coordinator.
                 self.handle.set(State::Inactive);
             }
         }

@@ -20,7 +20,8 @@ const FORMAT: u32 = 1;
 pub(crate) const BLOCK_BYTES: u64 = 64 << 10;
 
 /// The checksums of a segment's blocks, computed from the bytes as they are appended. A seal with
-/// these checksums detects every later change, on the way to the disk and back.
+/// these checksums therefore also detects corruption that occurs while the bytes are written to the
+/// disk or read from it.
 #[derive(Clone, Debug, Default)]
 pub(super) struct BlockCrcs {
     full: Vec<u32>,

@@ -14,8 +14,8 @@ pub struct TlsConfig {
     pub key: PathBuf,
     /// The certificates of the trusted CAs.
     pub ca: PathBuf,
-    /// The revocation lists. The file may appear later, and a CA needs no list. Once the node has
-    /// loaded the file, its absence is an error.
+    /// The revocation lists. The file need not exist when the node starts. It need not contain a
+    /// list for every CA. Once the node has loaded the file, its absence is an error.
     pub crl: Option<PathBuf>,
     pub mode: TlsMode,
     pub rules: CertificateRules,

@@ -233,7 +233,8 @@ impl QueueReceiver {
                 sleep(STATE_POLL_INTERVAL).await;
             }
         };
-        // A receiver without credit polls nothing, so the request needs a task of its own.
+        // A receiver does not poll this future while its client accepts no more messages. The
+        // request therefore runs in its own task.
         let wait = AbortOnDropHandle::new(tokio::spawn(wait))
             .map(drop)
             .boxed()

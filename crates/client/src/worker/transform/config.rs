@@ -12,8 +12,8 @@ use crate::{
 pub struct TransformConfig {
     /// The consumer group and its topics. `auto_commit_interval` has no effect.
     pub group: GroupConfig,
-    /// The transactional id. Each running worker needs its own. If a worker keeps it across a
-    /// restart, it aborts the open transaction of its predecessor immediately.
+    /// The transactional id. Each running worker needs its own. If a worker restarts with the same
+    /// id, it immediately aborts the transaction that it left open.
     pub transactional_id: String,
     /// How the output is sent. Here, the transaction timeout is 10 s by default. The time in the
     /// handler does not count towards it.
@@ -65,7 +65,8 @@ impl TransformConfig {
                 "commit_interval and attempt_timeout must be at least 1 ms, and commit_bytes at least 1",
             ));
         }
-        // Otherwise, the worker would lose the partition each time before it commits a dead letter.
+        // All attempts for a record must fit into `max_poll_interval`. Otherwise, the worker would
+        // always lose the partition before it could commit the record's dead letter.
         let retries = self
             .retry_delays
             .iter()

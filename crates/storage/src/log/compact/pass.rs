@@ -68,7 +68,8 @@ struct MergeGroup {
     /// removed, because a segment that loses no record is kept.
     writer: Option<SegmentWriter>,
     tombstones: u64,
-    /// Created at the first transactional batch, because that reads a file.
+    /// The transaction markers that must remain. The pass creates this value only at the first
+    /// transactional batch, because creating it reads a file.
     markers: Option<NeededMarkers>,
 }
 
@@ -478,7 +479,8 @@ impl MergeGroup {
     }
 }
 
-/// Returns the base offsets of the aborted ones among consecutive batches of a segment.
+/// Returns the base offsets of the aborted batches in `batches`. `batches` must be consecutive
+/// batches of `segment`.
 fn aborted_batches(
     log: &PartitionLog,
     segment: &Arc<Segment>,
@@ -490,7 +492,8 @@ fn aborted_batches(
     if headers.peek().is_some() {
         let mut markers = MarkerLookup::new(log, segment).ok_or(CompactionError::Changed)?;
         for header in headers {
-            // The plan contains only stable segments, so each batch had a marker.
+            // The plan contains only segments below the last stable offset, so each of these
+            // batches had a marker. A missing marker means that the log has changed.
             let marker = markers.find(header)?.ok_or(CompactionError::Changed)?;
             if marker.decision == Decision::Abort {
                 aborted.push(header.base_offset);
