@@ -69,7 +69,7 @@ pub(super) struct ActiveSegment {
     len: u64,
     max_timestamp: TimestampMs,
     /// The checksums of the segment's blocks. `None` if the segment already contained data when it
-    /// was opened.
+    /// was opened, or if a replay has adopted a batch.
     block_crcs: Option<BlockCrcs>,
     /// Whether a reference to the segment was submitted. The first one requests a directory sync.
     is_referenced: bool,

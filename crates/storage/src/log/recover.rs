@@ -233,7 +233,7 @@ impl RecoveringLog {
         );
     }
 
-    /// Takes note of a record in the pass before the replay.
+    /// Collects the segments that references name. Call it for all records before the replay.
     pub(crate) fn preview(&mut self, record: &ReplayedRecord) {
         if record.kind == RecordKind::Batch
             && let Some(reference) = BatchReference::decode(&record.payload)

@@ -233,8 +233,8 @@ impl QueueReceiver {
                 sleep(STATE_POLL_INTERVAL).await;
             }
         };
-        // A receiver does not poll this future while its client accepts no more messages. The
-        // request therefore runs in its own task.
+        // If the client has no credit, the receiver stops polling this future. The request
+        // therefore runs in its own task.
         let wait = AbortOnDropHandle::new(tokio::spawn(wait))
             .map(drop)
             .boxed()
