@@ -17,8 +17,8 @@ pub use self::{
     topics::{Subscriber, TopicAcls, TopicView, TopicsView},
 };
 
-/// The encoding of stored records.
+/// The encoding of stored records. `crates/proto/tests/generated.rs` writes it.
 mod proto {
     #![allow(clippy::all, dead_code, unreachable_pub, reason = "generated code")]
-    include!(concat!(env!("OUT_DIR"), "/quipu.internal.v1.rs"));
+    include!("generated/quipu.internal.v1.rs");
 }

@@ -1,4 +1,7 @@
 //! Code generated from the files in `proto/`. This crate contains no handwritten code.
+//!
+//! The code is committed, so that a build needs neither `proto/` nor a Protobuf compiler.
+//! `tests/generated.rs` checks and rewrites it.
 #![forbid(unsafe_code)]
 #![allow(
     missing_debug_implementations,
@@ -8,7 +11,7 @@
 /// The public API.
 pub mod v1 {
     #![allow(clippy::all, clippy::disallowed_methods, reason = "generated code")]
-    tonic::include_proto!("quipu.v1");
+    include!("generated/quipu.v1.rs");
 }
 
 /// The protocol between brokers.
@@ -16,7 +19,7 @@ pub mod peer {
     /// Version 1.
     pub mod v1 {
         #![allow(clippy::all, clippy::disallowed_methods, reason = "generated code")]
-        tonic::include_proto!("quipu.peer.v1");
+        include!("generated/quipu.peer.v1.rs");
     }
 }
 
@@ -25,9 +28,9 @@ pub mod internal {
     /// Version 1. These messages are stored on disk.
     pub mod v1 {
         #![allow(clippy::all, reason = "generated code")]
-        tonic::include_proto!("quipu.internal.v1");
+        include!("generated/quipu.internal.v1.rs");
     }
 }
 
 /// The descriptors of all packages, for server reflection.
-pub const FILE_DESCRIPTOR_SET: &[u8] = tonic::include_file_descriptor_set!("quipu_descriptor");
+pub const FILE_DESCRIPTOR_SET: &[u8] = include_bytes!("generated/quipu_descriptor.bin");
