@@ -26,31 +26,39 @@ pub fn repository() -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).join("../..")
 }
 
-/// Returns the path of the `quipu` binary: the value of `QUIPU`, or a debug build that is made once
-/// per test process.
+/// Returns the path of the `quipu` binary: the value of `QUIPU`, or the binary of the same build as
+/// this program.
+///
+/// # Panics
+/// Panics if the binary has not been built.
 pub fn quipu() -> &'static Path {
     static BINARY: OnceLock<PathBuf> = OnceLock::new();
     BINARY.get_or_init(|| match env::var_os("QUIPU") {
         Some(path) => path.into(),
-        None => build().expect("the tests need the binary"),
+        None => built("quipu").expect("the tests need the binary"),
     })
 }
 
-fn build() -> Result<PathBuf> {
-    // With a test among the targets, cargo selects the features of `cargo test --workspace` and
-    // reuses its libraries. Otherwise, it would compile most of them a second time.
-    let output = cargo()
-        .args(["build", "--workspace", "--bin=quipu", "--test=source_rules"])
-        .arg("--message-format=json")
-        .stderr(Stdio::inherit())
-        .output()?;
-    ensure!(output.status.success(), "quipu could not be built");
-    String::from_utf8(output.stdout)?
-        .lines()
-        .filter_map(|line| serde_json::from_str::<serde_json::Value>(line).ok())
-        .filter(|message| message["target"]["name"] == "quipu")
-        .find_map(|message| message["executable"].as_str().map(PathBuf::from))
-        .context("cargo reported no executable")
+/// Returns the path of a program of the same build as this program, for example `quipu` or
+/// `examples/orders`.
+///
+/// # Errors
+/// Returns an error if the program has not been built.
+pub fn built(program: &str) -> Result<PathBuf> {
+    let mut directory = env::current_exe()?;
+    directory.pop();
+    // Cargo puts tests one level below the binaries.
+    if directory.ends_with("deps") {
+        directory.pop();
+    }
+    let path = directory.join(program);
+    ensure!(
+        path.is_file(),
+        "{} does not exist: build it with `cargo test --workspace --no-run`, with the profile \
+         of this program",
+        path.display()
+    );
+    Ok(path)
 }
 
 /// Returns a command for the cargo that runs the tests, in the root directory of the repository.

@@ -1,9 +1,5 @@
 //! Flips random bits in a data directory. The broker must return exactly the written records or an
 //! error, and must never panic.
-#![allow(
-    clippy::disallowed_methods,
-    reason = "the test damages a real broker's files"
-)]
 
 use std::{
     env, fs,

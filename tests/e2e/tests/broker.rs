@@ -1,8 +1,4 @@
 //! Tests a single broker: producing, consuming, stopping and restarting.
-#![allow(
-    clippy::disallowed_methods,
-    reason = "the tests look at a real broker's files"
-)]
 
 use std::{
     fs,

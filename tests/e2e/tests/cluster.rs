@@ -1,8 +1,4 @@
 //! Tests clusters of several broker processes.
-#![allow(
-    clippy::disallowed_methods,
-    reason = "the tests look at real brokers' files"
-)]
 
 use std::{
     fs,

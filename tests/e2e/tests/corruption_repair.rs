@@ -1,9 +1,5 @@
 //! Corrupts data on the disks of a cluster. Clients must never receive corrupt data, the cluster
 //! must stay available, and the replicas must repair themselves.
-#![allow(
-    clippy::disallowed_methods,
-    reason = "the test damages real brokers' files"
-)]
 
 use std::{
     fs,

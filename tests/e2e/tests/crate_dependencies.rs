@@ -1,6 +1,5 @@
 //! Tests that the crates depend on each other only as `docs/architecture.md` allows, and that some
 //! crates avoid certain libraries.
-#![allow(clippy::unwrap_used, reason = "the output of cargo is valid")]
 
 use std::collections::{BTreeMap, BTreeSet};
 

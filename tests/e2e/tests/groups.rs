@@ -1,6 +1,5 @@
 //! Tests consumer groups: no record is skipped, no partition has two owners, and other members are
 //! hardly affected if one joins, leaves or fails. The nodes run in this process.
-#![allow(clippy::unwrap_used, reason = "a test's helper fails the test")]
 
 use std::{
     collections::{BTreeMap, BTreeSet},

@@ -1,6 +1,5 @@
 //! Exhausts resources: slow readers, file size limits, full disks. Memory use must stay bounded, no
 //! acknowledged record may be lost, and the broker must report the cause.
-#![allow(clippy::disallowed_methods, reason = "the tests fill a real disk")]
 
 use std::{
     fs,

@@ -2,11 +2,6 @@
 //!
 //! The test compares modules with the same parent. A module depends on everything that it or its
 //! submodules name. A module and its own submodules may depend on each other.
-#![allow(
-    clippy::disallowed_methods,
-    clippy::unwrap_used,
-    reason = "the test reads the files of this checkout"
-)]
 
 use std::{
     collections::{BTreeMap, BTreeSet},

@@ -1,8 +1,4 @@
 //! Tests the lag, the dead letters, the history, the events and the metrics of real brokers.
-#![allow(
-    clippy::disallowed_methods,
-    reason = "the brokers use the clock of this machine"
-)]
 
 use std::time::{Duration, SystemTime};
 

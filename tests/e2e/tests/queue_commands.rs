@@ -1,5 +1,4 @@
 //! Tests `quipu queue`, `quipu schedule` and `quipu dlq` with a real broker.
-#![allow(clippy::unwrap_used, reason = "a test's helper fails the test")]
 
 use quipu_tests::{Broker, Launch, scratch};
 use serde_json::{Value, json};

@@ -1,5 +1,4 @@
 //! Tests workers and schedules on three nodes while leaders fail.
-#![allow(clippy::unwrap_used, reason = "a test's helper fails the test")]
 
 use std::{
     collections::{BTreeMap, BTreeSet},

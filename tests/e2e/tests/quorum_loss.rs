@@ -1,8 +1,4 @@
 //! Tests the errors that clients receive while the cluster has lost its quorum.
-#![allow(
-    clippy::disallowed_methods,
-    reason = "the test measures the duration of real commands"
-)]
 
 use std::time::{Duration, Instant};
 

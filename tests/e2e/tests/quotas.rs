@@ -1,9 +1,5 @@
 //! Tests quotas of gRPC and Kafka clients. A client over its quota is throttled without losing
 //! records, other clients are not affected, and quotas survive a restart.
-#![allow(
-    clippy::disallowed_methods,
-    reason = "the test speaks Kafka's protocol over a socket"
-)]
 
 use std::{
     io::{Read, Write},

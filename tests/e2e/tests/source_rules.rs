@@ -1,9 +1,4 @@
 //! Checks rules that all source files must follow.
-#![allow(
-    clippy::disallowed_methods,
-    clippy::unwrap_used,
-    reason = "the test reads the files of this checkout"
-)]
 
 use std::{
     fs,

@@ -1,5 +1,4 @@
 //! Tests workers with a real broker, and `quipu dlq` with the records that failed.
-#![allow(clippy::unwrap_used, reason = "a test's helper fails the test")]
 
 use std::{
     collections::BTreeMap,

@@ -4,7 +4,7 @@ use std::fs;
 
 use anyhow::Result;
 
-use crate::site::{ADMIN, NODES, Site, field, has_line};
+use super::site::{ADMIN, NODES, Site, field, has_line};
 
 const FORBIDDEN: &str = "not authorized";
 const WRONG_PASSWORD: &str = "authentication failed";

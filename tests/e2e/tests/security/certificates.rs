@@ -4,7 +4,7 @@ use std::{fs, os::unix::fs::MetadataExt};
 
 use anyhow::Result;
 
-use crate::{
+use super::{
     load::Load,
     site::{ADMIN, NODES, Site, eventually, files_below, has_line},
 };

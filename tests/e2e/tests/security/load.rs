@@ -12,7 +12,7 @@ use anyhow::{Result, ensure};
 use quipu_client::{Client, ClientConfig, Credentials, ProducerConfig, Record, TlsConfig};
 use tokio::{runtime::Runtime, task::JoinHandle};
 
-use crate::site::{Site, eventually};
+use super::site::{Site, eventually};
 
 const SEND_INTERVAL: Duration = Duration::from_millis(20);
 

@@ -2,7 +2,7 @@
 
 use anyhow::Result;
 
-use crate::{
+use super::{
     load::Load,
     site::{ADMIN, NODES, Site, has_line},
 };

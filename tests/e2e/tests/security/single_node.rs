@@ -6,7 +6,7 @@ use anyhow::{Context, Result};
 use base64::{Engine, prelude::BASE64_STANDARD_NO_PAD};
 use quipu_tests::{Broker, Launch};
 
-use crate::site::{ADMIN, Site, eventually, field, files_below, has_line};
+use super::site::{ADMIN, Site, eventually, field, files_below, has_line};
 
 #[test]
 fn a_node_without_certificates_does_not_listen_on_the_network() -> Result<()> {

@@ -12,11 +12,8 @@ use std::{
 use quipu_client::{CircuitBreakerConfig, Failure, Handler, Work, WorkerConfig};
 use tokio::time::{Instant, sleep};
 
-use crate::{
-    HandledRecords, config,
-    fake::{Broker, ProduceBehavior},
-    recording_handler, send, start, value, wait_until,
-};
+use super::{HandledRecords, config, recording_handler, send, start, value, wait_until};
+use crate::fake::{Broker, ProduceBehavior};
 
 /// Sends records with different keys and numbered values.
 async fn send_numbered(broker: &Arc<Broker>, prefix: &str, count: usize) {

@@ -1,8 +1,4 @@
 //! Operates secure nodes through the command line, as `docs/security.md` describes it.
-#![allow(
-    clippy::disallowed_methods,
-    reason = "the tests examine real processes from outside"
-)]
 
 mod access;
 mod certificates;

@@ -1,17 +1,15 @@
 //! Tests of `Queue` and `Receiver` against a fake broker.
-#![allow(clippy::unwrap_used, reason = "a test fails by panicking")]
-
-mod fake;
 
 use std::{collections::HashSet, sync::Arc, time::Duration};
 
-use fake::{Broker, ProduceBehavior, TOPIC};
 use futures::future::try_join_all;
 use quipu_client::{
     ErrorKind, ErrorReason, Message, NewMessage, Queue, QueueConfig, Receiver, ReceiverConfig,
     Record, Scheduler,
 };
 use tokio::time::{sleep, timeout};
+
+use crate::fake::{Broker, ProduceBehavior, TOPIC};
 
 const SECOND: Duration = Duration::from_secs(1);
 

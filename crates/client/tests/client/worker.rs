@@ -1,8 +1,6 @@
 //! Tests of `Worker` against a fake broker.
-#![allow(clippy::unwrap_used, reason = "a test fails by panicking")]
 
 mod breaker;
-mod fake;
 
 use std::{
     collections::HashMap,
@@ -13,7 +11,6 @@ use std::{
     time::Duration,
 };
 
-use fake::{Broker, ProduceBehavior, TOPIC};
 use parking_lot::Mutex;
 use quipu_client::{
     DedupHandler, Envelope, ErrorReason, Failure, Handler, ProcessingOrder, ProducerConfig, Record,
@@ -21,6 +18,8 @@ use quipu_client::{
 };
 use quipu_model::headers;
 use tokio::time::{Instant, sleep, timeout};
+
+use crate::fake::{Broker, ProduceBehavior, TOPIC};
 
 const GROUP: &str = "g";
 /// Virtual time, longer than any step of a test needs.

@@ -1,18 +1,16 @@
 //! Tests of `Producer` against a fake broker that breaks connections, delays responses and rejects
 //! batches.
-#![allow(clippy::unwrap_used, reason = "a test fails by panicking")]
-
-mod fake;
 
 use std::{sync::Arc, time::Duration};
 
-use fake::{Broker, ProduceBehavior, TOPIC};
 use parking_lot::Mutex;
 use quipu_client::{
     Acks, Client, ClientConfig, DeliveryFuture, ErrorKind, ErrorReason, Outcome, Producer,
     ProducerConfig, Record,
 };
 use tokio::time::Instant;
+
+use crate::fake::{Broker, ProduceBehavior, TOPIC};
 
 const RECORDS: usize = 500;
 

@@ -1,5 +1,4 @@
 //! Tests push subscriptions with real brokers and a real HTTP server.
-#![allow(clippy::unwrap_used, reason = "a test's helper fails the test")]
 
 mod endpoint;
 

@@ -1,16 +1,14 @@
 //! Tests of the first calls of a client while its broker restarts, is down, or does not respond.
-#![allow(clippy::unwrap_used, reason = "a test fails by panicking")]
-
-mod fake;
 
 use std::{sync::Arc, time::Duration};
 
-use fake::{Broker, ProduceBehavior, TOPIC};
 use quipu_client::{
     Assignment, Client, ConsumerConfig, EndOffset, ErrorKind, ErrorReason, GroupConfig,
     ProducerConfig, Record, Result, StartOffset,
 };
 use tokio::time::{Instant, sleep};
+
+use crate::fake::{Broker, ProduceBehavior, TOPIC};
 
 const SECOND: Duration = Duration::from_secs(1);
 

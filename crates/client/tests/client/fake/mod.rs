@@ -2,11 +2,9 @@
 //! connect through in-memory pipes, so tests can use tokio's paused clock. Several brokers can
 //! share one log.
 #![allow(
-    dead_code,
     unreachable_pub,
     missing_debug_implementations,
-    clippy::unwrap_used,
-    reason = "each test program uses only some of these items"
+    reason = "only the tests use these items"
 )]
 
 mod admin;

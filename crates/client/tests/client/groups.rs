@@ -1,11 +1,7 @@
 //! Tests of `GroupConsumer` against a fake broker.
-#![allow(clippy::unwrap_used, reason = "a test fails by panicking")]
-
-mod fake;
 
 use std::{sync::Arc, time::Duration};
 
-use fake::{Broker, ProduceBehavior, TOPIC};
 use futures::{FutureExt, StreamExt};
 use quipu_client::{
     GroupConfig, GroupConsumer, GroupOffset, ProducerConfig, RebalanceListener, Record,
@@ -13,6 +9,8 @@ use quipu_client::{
 };
 use quipu_model::Offset;
 use tokio::{sync::mpsc, time::timeout};
+
+use crate::fake::{Broker, ProduceBehavior, TOPIC};
 
 /// Virtual time, longer than any step of a test needs.
 const TEST_TIMEOUT: Duration = Duration::from_secs(3600);

@@ -1,8 +1,4 @@
 //! Tests interrupted commands, and the backup and restoration of a topic with the command line.
-#![allow(
-    clippy::disallowed_methods,
-    reason = "the tests start and stop real processes"
-)]
 
 mod transactions;
 

@@ -1,17 +1,14 @@
 //! Tests the spans of the feature `otel` against a fake broker.
-#![allow(clippy::unwrap_used, reason = "a test fails by panicking")]
-
-mod fake;
 
 use std::{
     borrow::Cow,
+    cell::OnceCell,
     collections::HashMap,
     future::ready,
     sync::Arc,
     time::{Duration, SystemTime},
 };
 
-use fake::{Broker, ProduceBehavior, TOPIC};
 use opentelemetry::{
     Context, InstrumentationScope, KeyValue, TraceFlags, global,
     trace::{
@@ -22,9 +19,15 @@ use opentelemetry::{
 use quipu_client::{Failure, ProducerConfig, Record, TraceContext, Work, Worker, WorkerConfig};
 use tokio::{sync::mpsc, time::timeout};
 
+use crate::fake::{Broker, ProduceBehavior, TOPIC};
+
+thread_local! {
+    /// Receives the spans of this thread. The provider is global, and other tests must see none.
+    static ENDED: OnceCell<mpsc::UnboundedSender<Recorded>> = const { OnceCell::new() };
+}
+
 /// Reports each span when it ends. The SDK would become a dependency of every test build.
-#[derive(Clone)]
-struct Recorder(mpsc::UnboundedSender<Recorded>);
+struct Recorder;
 
 #[derive(Clone)]
 struct Recorded {
@@ -32,14 +35,14 @@ struct Recorded {
     own: SpanContext,
     parent: SpanContext,
     status: Status,
-    recorder: Recorder,
+    ended: Option<mpsc::UnboundedSender<Recorded>>,
 }
 
 impl TracerProvider for Recorder {
     type Tracer = Self;
 
     fn tracer_with_scope(&self, _: InstrumentationScope) -> Self {
-        self.clone()
+        Self
     }
 }
 
@@ -48,13 +51,19 @@ impl Tracer for Recorder {
 
     fn build_with_context(&self, builder: SpanBuilder, parent: &Context) -> Recorded {
         let parent = parent.span().span_context().clone();
-        let (id, state) = (rand::random::<u64>().into(), parent.trace_state().clone());
+        let ended = ENDED.with(|ended| ended.get().cloned());
+        // Without a provider, a span has the context of its parent.
+        let own = ended.as_ref().map_or(parent.clone(), |_| {
+            let id = rand::random::<u64>().into();
+            let state = parent.trace_state().clone();
+            SpanContext::new(parent.trace_id(), id, parent.trace_flags(), false, state)
+        });
         Recorded {
             builder,
-            own: SpanContext::new(parent.trace_id(), id, parent.trace_flags(), false, state),
+            own,
             parent,
             status: Status::Unset,
-            recorder: self.clone(),
+            ended,
         }
     }
 }
@@ -65,7 +74,7 @@ impl Span for Recorded {
     }
 
     fn is_recording(&self) -> bool {
-        true
+        self.ended.is_some()
     }
 
     fn set_attribute(&mut self, attribute: KeyValue) {
@@ -78,7 +87,9 @@ impl Span for Recorded {
     }
 
     fn end_with_timestamp(&mut self, _: SystemTime) {
-        self.recorder.0.send(self.clone()).unwrap();
+        if let Some(ended) = &self.ended {
+            ended.send(self.clone()).unwrap();
+        }
     }
 
     fn add_event_with_timestamp<T>(&mut self, _: T, _: SystemTime, _: Vec<KeyValue>)
@@ -121,7 +132,8 @@ impl Recorded {
 #[tokio::test(start_paused = true)]
 async fn trace_continues_from_the_sender_to_the_handler() {
     let (ended, mut spans) = mpsc::unbounded_channel();
-    global::set_tracer_provider(Recorder(ended));
+    ENDED.with(|cell| cell.set(ended)).unwrap();
+    global::set_tracer_provider(Recorder);
     let mut next = async || {
         let span = timeout(Duration::from_secs(3600), spans.recv()).await;
         span.unwrap().unwrap()

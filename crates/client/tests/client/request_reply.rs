@@ -1,17 +1,15 @@
 //! Tests of requests and replies against a fake broker.
-#![allow(clippy::unwrap_used, reason = "a test fails by panicking")]
-
-mod fake;
 
 use std::{sync::Arc, time::Duration};
 
-use fake::{Broker, ProduceBehavior, TOPIC};
 use futures::future::join_all;
 use quipu_client::{
     Client, Failure, NewTopic, Record, Reply, RequestError, Requester, RequesterConfig, Responder,
     Work, Worker, WorkerConfig,
 };
 use tokio::time::sleep;
+
+use crate::fake::{Broker, ProduceBehavior, TOPIC};
 
 const REPLIES: &str = "replies";
 

@@ -1,18 +1,16 @@
 //! Tests of `DeadLetterQueue` against a fake broker.
-#![allow(clippy::unwrap_used, reason = "a test fails by panicking")]
-
-mod fake;
 
 use std::sync::{
     Arc,
     atomic::{AtomicU64, Ordering},
 };
 
-use fake::{Broker, ProduceBehavior, TOPIC};
 use quipu_client::{
     DeadLetterFilter, DeadLetterQueue, ErrorReason, NewTopic, ProducerConfig, Record,
 };
 use quipu_model::headers;
+
+use crate::fake::{Broker, ProduceBehavior, TOPIC};
 
 const LETTERS: usize = 5;
 

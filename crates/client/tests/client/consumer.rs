@@ -1,11 +1,7 @@
 //! Tests of `Consumer` against a fake broker.
-#![allow(clippy::unwrap_used, reason = "a test fails by panicking")]
-
-mod fake;
 
 use std::{sync::Arc, time::Duration};
 
-use fake::{Broker, ProduceBehavior, TOPIC};
 use futures::{FutureExt, StreamExt};
 use quipu_client::{
     Assignment, Consumer, ConsumerConfig, EndOffset, ErrorReason, OffsetReset, ProducerConfig,
@@ -13,6 +9,8 @@ use quipu_client::{
 };
 use quipu_model::Offset;
 use tokio::time::Instant;
+
+use crate::fake::{Broker, ProduceBehavior, TOPIC};
 
 /// Starts a broker with `records` records in each partition. The value of each record is its
 /// offset.

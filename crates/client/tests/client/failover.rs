@@ -1,7 +1,5 @@
 //! Tests of producers and consumers whose leader stops responding.
-#![allow(clippy::unwrap_used, reason = "a test fails by panicking")]
 
-mod fake;
 mod transactions;
 
 use std::{
@@ -12,13 +10,14 @@ use std::{
     time::Duration,
 };
 
-use fake::{Broker, ProduceBehavior, TOPIC};
 use futures::StreamExt;
 use quipu_client::{
     Assignment, Client, ConsumerConfig, DeliveryFuture, EndOffset, ErrorReason, Outcome, Producer,
     ProducerConfig, Record, StartOffset,
 };
 use tokio::time::Instant;
+
+use crate::fake::{Broker, ProduceBehavior, TOPIC};
 
 const OTHER: &str = "other:9093";
 

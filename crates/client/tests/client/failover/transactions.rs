@@ -5,11 +5,8 @@ use std::time::Duration;
 use quipu_client::{Decision, NewTopic, Record, TransactionError, TransactionalProducerConfig};
 use tokio::time::{Instant, sleep};
 
-use crate::{
-    OTHER,
-    fake::{Broker, ProduceBehavior, TOPIC, transactions::KNOWN_PRODUCER},
-    follower,
-};
+use super::{OTHER, follower};
+use crate::fake::{Broker, ProduceBehavior, TOPIC, transactions::KNOWN_PRODUCER};
 
 #[tokio::test(start_paused = true)]
 async fn commit_reaches_the_successor_of_a_silent_coordinator() {

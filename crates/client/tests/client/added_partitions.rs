@@ -1,13 +1,11 @@
 //! Tests of a running producer whose topic gets more partitions.
-#![allow(clippy::unwrap_used, reason = "a test fails by panicking")]
-
-mod fake;
 
 use std::time::Duration;
 
-use fake::{Broker, ProduceBehavior, TOPIC};
 use quipu_client::{ProducerConfig, Record, partition_for_key};
 use tokio::time::sleep;
+
+use crate::fake::{Broker, ProduceBehavior, TOPIC};
 
 #[tokio::test(start_paused = true)]
 async fn keys_reach_added_partitions_and_sequences_continue() {

@@ -1,11 +1,6 @@
 //! Runs the code of the pages in `docs/patterns` with a real broker and checks that the pages show
 //! this code.
-#![allow(
-    unreachable_pub,
-    clippy::disallowed_methods,
-    clippy::unwrap_used,
-    reason = "the examples look like application code, and the pages are files of this checkout"
-)]
+#![allow(unreachable_pub, reason = "the examples look like application code")]
 
 mod dead_letters;
 mod delays;

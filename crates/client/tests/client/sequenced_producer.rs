@@ -1,14 +1,12 @@
 //! Tests of `SequencedProducer`: each batch is stored once, even if another process sends it again.
-#![allow(clippy::unwrap_used, reason = "a test fails by panicking")]
-
-mod fake;
 
 use std::sync::Arc;
 
-use fake::{Broker, ProduceBehavior, TOPIC};
 use quipu_client::{
     ErrorKind, ErrorReason, Offset, Outcome, ProducerId, Record, Result, SequencedProducer,
 };
+
+use crate::fake::{Broker, ProduceBehavior, TOPIC};
 
 /// Creates a producer as a restarted process does, with the stored producer id.
 fn restarted_producer(broker: &Arc<Broker>, id: ProducerId) -> SequencedProducer {

@@ -1,0 +1,17 @@
+//! Tests of the client against a fake broker.
+#![allow(clippy::unwrap_used, reason = "a test fails by panicking")]
+
+mod added_partitions;
+mod consumer;
+mod dead_letters;
+mod failover;
+mod fake;
+mod first_calls;
+mod groups;
+#[cfg(feature = "otel")]
+mod otel;
+mod producer;
+mod queue;
+mod request_reply;
+mod sequenced_producer;
+mod worker;

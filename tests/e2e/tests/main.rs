@@ -1,0 +1,30 @@
+//! The end-to-end tests. They form one program, because each program compiles the client again and
+//! because only the tests of one program wait at the same time.
+#![allow(
+    clippy::disallowed_methods,
+    clippy::unwrap_used,
+    reason = "the tests examine real processes and files, and fail by panicking"
+)]
+
+mod bit_flips;
+mod broker;
+mod cluster;
+mod cluster_status;
+mod command_line;
+mod corruption_repair;
+mod crate_dependencies;
+mod groups;
+mod kafka_port;
+mod limits;
+mod module_cycles;
+mod monitoring;
+mod patterns;
+mod push;
+mod queue_commands;
+mod queue_failover;
+mod quorum_loss;
+mod quotas;
+mod rebalance;
+mod security;
+mod source_rules;
+mod worker;
