@@ -1,7 +1,7 @@
 //! Writes the golden records as batches of this crate, one file for each codec.
 //! `tests/golden/generate_batches.py --verify` checks them.
 
-#[path = "../tests/golden/fixture.rs"]
+#[path = "../tests/model/fixture.rs"]
 mod fixture;
 
 use std::path::PathBuf;

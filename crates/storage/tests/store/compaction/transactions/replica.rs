@@ -15,7 +15,7 @@ use quipu_model::{
 use quipu_storage::{Completion, LogEntry, LogTransfer, Manifest, PartitionLog, Payload, io::Disk};
 
 use super::model::{Model, Producer, marker_of, records_of};
-use crate::{
+use crate::compaction::{
     harness::{Harness, RETENTION_MS, START_MS, newest},
     repair::DIR,
 };

@@ -1,5 +1,4 @@
 //! Tests for the batch codec, with batches of any shape and with invalid input.
-#![allow(clippy::unwrap_used, reason = "helpers of tests panic as tests do")]
 
 use bytes::Bytes;
 use proptest::{collection::vec, option, prelude::*};

@@ -1,8 +1,6 @@
 //! A property test that compares the log with a simple model. The log must contain every
 //! acknowledged entry, byte for byte, and nothing else.
 
-#![allow(clippy::unwrap_used, reason = "tests")]
-
 use std::sync::{
     Arc,
     atomic::{AtomicU64, Ordering},

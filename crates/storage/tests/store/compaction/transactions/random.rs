@@ -8,7 +8,7 @@ use super::{
     model::Producer,
     replica::{PLAIN, Replica, data, marker},
 };
-use crate::harness::Harness;
+use crate::compaction::harness::Harness;
 
 #[derive(Clone, Debug)]
 enum Op {

@@ -1,7 +1,5 @@
 //! Tests for the removal of records from batches: the remaining records must not change.
 
-#![allow(clippy::unwrap_used, reason = "tests")]
-
 use proptest::prelude::*;
 use quipu_model::{
     LeaderEpoch, Offset, ProducerEpoch, ProducerId, RecordBatch, Sequence, TimestampMs,

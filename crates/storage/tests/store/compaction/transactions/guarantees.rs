@@ -9,7 +9,7 @@ use quipu_model::{
 use quipu_storage::{RetentionPolicy, io::Disk};
 
 use super::replica::{PLAIN, Replica, data, marker};
-use crate::harness::{Harness, START_MS};
+use crate::compaction::harness::{Harness, START_MS};
 
 /// Returns the offsets of all stored records and markers below `end`.
 fn stored(replica: &Replica, end: u64) -> Vec<u64> {

@@ -13,7 +13,7 @@ use quipu_storage::{
 };
 
 use super::replica::{Replica, data, marker};
-use crate::{
+use crate::compaction::{
     harness::{Harness, batch},
     repair::repair,
 };

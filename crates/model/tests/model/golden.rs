@@ -1,21 +1,18 @@
 //! Compares our codec with batches that other implementations wrote.
 
-#[path = "golden/fixture.rs"]
-mod fixture;
-
 use bytes::Bytes;
 use quipu_model::{
     LeaderEpoch, Offset, RecordBatch,
     batch::{Compression, Record, RecordHeader},
 };
 
-use fixture::Fixture;
+use crate::fixture::Fixture;
 
 /// Returns the batches that the other implementations wrote with this codec.
 fn reference_batches(codec: Compression) -> [RecordBatch; 2] {
     macro_rules! golden {
         ($file:literal) => {
-            include_bytes!(concat!("../../../tests/golden/batch/", $file)).as_slice()
+            include_bytes!(concat!("../../../../tests/golden/batch/", $file)).as_slice()
         };
     }
     let both = match codec {
