@@ -3,7 +3,7 @@
 use std::{
     fs::File,
     io::{Read, Write},
-    net::{TcpListener, TcpStream},
+    net::TcpStream,
     path::{Path, PathBuf},
     process::{Child, Command, Stdio},
     time::Duration,
@@ -11,6 +11,7 @@ use std::{
 
 use anyhow::{Context, Result, bail};
 use quipu_proto::v1::{CreateTopicRequest, admin_client::AdminClient};
+use quipu_tests::free_address;
 use tempfile::TempDir;
 
 use crate::load::{self, Client};
@@ -37,9 +38,9 @@ impl Broker {
         Ok(Self {
             binary: binary.to_owned(),
             directory: tempfile::tempdir_in(base)?,
-            address: free_address()?,
-            http: free_address()?,
-            kafka: free_address()?,
+            address: free_address()?.to_string(),
+            http: free_address()?.to_string(),
+            kafka: free_address()?.to_string(),
             is_secure: false,
             child: None,
         })
@@ -209,8 +210,4 @@ impl Drop for Broker {
         // The broker may have exited already.
         let _ = self.kill();
     }
-}
-
-fn free_address() -> Result<String> {
-    Ok(TcpListener::bind("127.0.0.1:0")?.local_addr()?.to_string())
 }

@@ -163,20 +163,20 @@ fn added_delay(mode: Mode) -> Duration {
 mod tests {
     use std::{io::Read, io::Write, net, time::Duration, time::Instant};
 
-    use super::{Mode, Proxies};
+    use tokio::{net::TcpListener, runtime::Runtime, sync::watch};
 
-    /// Entering a network namespace requires privileges, even for the current one. Without them,
-    /// the test does nothing.
+    use super::{Mode, Proxies, serve};
+
     #[test]
     fn proxy_delays_traffic() {
         let server = net::TcpListener::bind("127.0.0.1:0").unwrap();
-        let free = net::TcpListener::bind("127.0.0.1:0").unwrap();
-        let port = free.local_addr().unwrap().port();
-        drop(free);
-        let routes = vec![(port, server.local_addr().unwrap())];
-        let Ok(proxies) = Proxies::start("/proc/self/ns/net", routes) else {
-            return;
-        };
+        // `Proxies::start` enters a network namespace, which requires privileges.
+        let runtime = Runtime::new().unwrap();
+        let listener = runtime.block_on(TcpListener::bind("127.0.0.1:0")).unwrap();
+        let port = listener.local_addr().unwrap().port();
+        let (mode, modes) = watch::channel(Mode::Closed);
+        runtime.spawn(serve(listener, server.local_addr().unwrap(), modes));
+        let proxies = Proxies { mode };
         let delay = Duration::from_millis(50);
         proxies.set(Mode::Delay(delay));
         let began = Instant::now();

@@ -2,17 +2,15 @@
 
 use std::{
     fs::{self, File},
-    net::TcpListener,
     path::{Path, PathBuf},
     process::{Child, Command, ExitStatus, Output, Stdio},
-    sync::atomic::{AtomicU32, Ordering},
     thread,
     time::{Duration, Instant},
 };
 
 use anyhow::{Context, Result, bail, ensure};
 
-use crate::{http, quipu, run};
+use crate::{free_address, http, quipu, run};
 
 /// The maximum time for starting or stopping a broker. It is far more than needed, even if the
 /// machine is compiling at the same time.
@@ -101,10 +99,10 @@ impl Launch {
     pub fn spawn(self) -> Result<Broker> {
         let grpc = match self.grpc {
             Some(grpc) => grpc,
-            None => free_address()?,
+            None => free_address()?.to_string(),
         };
-        let http = free_address()?;
-        let kafka = free_address()?;
+        let http = free_address()?.to_string();
+        let kafka = free_address()?.to_string();
         let log = File::create(&self.log)?;
         let child = Command::new("sh")
             .arg("-c")
@@ -350,22 +348,4 @@ impl Drop for Broker {
 
 fn is_ok(answer: &str) -> bool {
     answer.starts_with("HTTP/1.1 200 ")
-}
-
-/// Returns a loopback address with an unused port. The port is below the range that the kernel uses
-/// for outgoing connections. A cluster opens many of them, and one could take the port before the
-/// broker listens on it.
-pub(crate) fn free_address() -> Result<String> {
-    const PORTS: std::ops::Range<u32> = 20_000..32_000;
-    static NEXT: AtomicU32 = AtomicU32::new(0);
-    for _ in PORTS {
-        let next = NEXT.fetch_add(1, Ordering::Relaxed);
-        let place = std::process::id().wrapping_mul(101).wrapping_add(next);
-        let port = PORTS.start + place % (PORTS.end - PORTS.start);
-        let address = format!("127.0.0.1:{port}");
-        if TcpListener::bind(&address).is_ok() {
-            return Ok(address);
-        }
-    }
-    bail!("no port of {PORTS:?} is free")
 }

@@ -8,7 +8,7 @@ use std::{
 
 use anyhow::{Context, Result, ensure};
 
-use crate::{Broker, Launch, broker::free_address, quipu, run};
+use crate::{Broker, Launch, free_address, quipu, run};
 
 /// The nodes of a cluster by id. Nodes 1 to 3 form the cluster, and the others join it.
 #[derive(Debug)]
@@ -27,7 +27,8 @@ impl Cluster {
     /// # Errors
     /// Returns an error if no port is available.
     pub fn prepare(directory: PathBuf) -> Result<Self> {
-        let addresses = (1..=Self::INITIAL_NODES).map(|node| Ok((node, free_address()?)));
+        let addresses =
+            (1..=Self::INITIAL_NODES).map(|node| Ok((node, free_address()?.to_string())));
         Ok(Self {
             directory,
             addresses: addresses.collect::<Result<_>>()?,
@@ -66,7 +67,7 @@ impl Cluster {
     /// Returns an error if no port is available.
     pub fn launch(&mut self, node: u64) -> Result<Launch> {
         if let Entry::Vacant(place) = self.addresses.entry(node) {
-            place.insert(free_address()?);
+            place.insert(free_address()?.to_string());
         }
         let first = self.addresses.iter().take(Self::INITIAL_NODES as usize);
         let (membership, named) = if node <= Self::INITIAL_NODES {

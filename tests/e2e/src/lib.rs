@@ -7,9 +7,11 @@
 mod broker;
 mod cluster;
 mod http;
+mod ports;
 
 pub use broker::{Broker, Launch};
 pub use cluster::Cluster;
+pub use ports::free_address;
 
 use std::{
     env,
@@ -59,13 +61,6 @@ pub fn built(program: &str) -> Result<PathBuf> {
         path.display()
     );
     Ok(path)
-}
-
-/// Returns a command for the cargo that runs the tests, in the root directory of the repository.
-pub fn cargo() -> Command {
-    let mut command = Command::new(env::var_os("CARGO").unwrap_or_else(|| "cargo".into()));
-    command.current_dir(repository());
-    command
 }
 
 /// Runs a command with `input` as its standard input and waits until it exits.

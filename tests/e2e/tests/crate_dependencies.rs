@@ -3,7 +3,10 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use serde_json::Value;
+use quipu_tests::repository;
+use toml::Value;
+
+use crate::manifests::{Member, members, read_toml};
 
 const ALLOWED_DEPENDENCIES: [(&str, &[&str]); 19] = [
     // Replaces a dependency of openraft.
@@ -111,28 +114,12 @@ const FORBIDDEN_DEPENDENCIES: [(&str, &[&str]); 7] = [
     ),
 ];
 
-fn metadata(arguments: &[&str]) -> Value {
-    let output = quipu_tests::cargo()
-        .args(["metadata", "--format-version=1", "--locked"])
-        .args(arguments)
-        .output()
-        .unwrap();
-    let stderr = String::from_utf8_lossy(&output.stderr);
-    assert!(output.status.success(), "{stderr}");
-    serde_json::from_slice(&output.stdout).unwrap()
-}
-
-fn list<'a>(value: &'a Value, key: &str) -> &'a [Value] {
-    value[key].as_array().unwrap()
-}
-
 #[test]
 fn crate_dependencies_match_architecture() {
     let allowed_dependencies = BTreeMap::from(ALLOWED_DEPENDENCIES);
-    let metadata = metadata(&["--no-deps"]);
     let mut wrong = Vec::new();
-    for package in list(&metadata, "packages") {
-        let name = package["name"].as_str().unwrap();
+    for member in members() {
+        let name = member.name();
         if TEST_CRATES.contains(&name) {
             continue;
         }
@@ -140,12 +127,9 @@ fn crate_dependencies_match_architecture() {
             wrong.push(format!("{name} is not in the diagram"));
             continue;
         };
-        for dependency in list(package, "dependencies") {
-            // Dependencies of tests are not restricted.
-            if dependency["kind"] == "dev" {
-                continue;
-            }
-            let target = dependency["name"].as_str().unwrap();
+        // Dependencies of tests are not restricted.
+        let kinds = ["dependencies", "build-dependencies"];
+        for target in kinds.map(|kind| member.dependencies(kind)).concat() {
             let ours = allowed_dependencies.contains_key(target) || TEST_CRATES.contains(&target);
             if ours && !allowed.contains(&target) {
                 wrong.push(format!("{name} → {target}"));
@@ -157,44 +141,71 @@ fn crate_dependencies_match_architecture() {
 
 #[test]
 fn lower_crates_avoid_forbidden_dependencies() {
-    let metadata = metadata(&[]);
-    let names: BTreeMap<&str, &str> = list(&metadata, "packages")
-        .iter()
-        .map(|p| (p["id"].as_str().unwrap(), p["name"].as_str().unwrap()))
-        .collect();
-    let edges: BTreeMap<&str, Vec<&str>> = list(&metadata["resolve"], "nodes")
-        .iter()
-        .map(|node| (node["id"].as_str().unwrap(), linked(node)))
-        .collect();
+    let graph = Graph::read();
+    // The search follows our crates and those of others, here through the client and tonic.
+    assert!(graph.reachable("quipu-options").contains("h2"));
     for (name, banned) in FORBIDDEN_DEPENDENCIES {
-        let root = names.iter().find(|(_, n)| **n == name).unwrap().0;
-        let mut seen = BTreeSet::new();
-        let mut open = vec![*root];
-        while let Some(id) = open.pop() {
-            if seen.insert(id) {
-                open.extend(&edges[id]);
-            }
-        }
-        for id in seen {
-            assert!(
-                !banned.contains(&names[id]),
-                "{name} depends on {}",
-                names[id]
-            );
+        let reachable = graph.reachable(name);
+        for library in banned {
+            assert!(!reachable.contains(library), "{name} depends on {library}");
         }
     }
 }
 
-/// Returns the dependencies that are linked into the binary, without those of tests and build
-/// scripts.
-fn linked(node: &Value) -> Vec<&str> {
-    list(node, "deps")
-        .iter()
-        .filter(|dep| {
-            list(dep, "dep_kinds")
-                .iter()
-                .any(|kind| kind["kind"].is_null())
-        })
-        .map(|dep| dep["pkg"].as_str().unwrap())
-        .collect()
+/// The packages of `Cargo.lock`.
+struct Graph {
+    packages: Vec<Value>,
+    members: Vec<Member>,
+}
+
+impl Graph {
+    fn read() -> Self {
+        let lock = read_toml(&repository().join("Cargo.lock"));
+        Self {
+            packages: lock["package"].as_array().unwrap().clone(),
+            members: members(),
+        }
+    }
+
+    /// Finds the package `NAME`, or `NAME VERSION` if the lock file has several versions.
+    fn package(&self, reference: &str) -> &Value {
+        let matches = |package: &&Value| {
+            let mut parts = reference.split(' ').zip(["name", "version"]);
+            parts.all(|(part, key)| package[key].as_str() == Some(part))
+        };
+        self.packages.iter().find(matches).expect(reference)
+    }
+
+    /// Returns the dependencies of a package. For our crates, the lock file also lists those of
+    /// tests and build scripts, which are not linked.
+    fn linked(&self, reference: &str) -> Vec<&str> {
+        let member = self.members.iter().find(|it| it.name() == name(reference));
+        let declared = member.map(|member| member.dependencies("dependencies"));
+        let locked = self.package(reference).get("dependencies");
+        let locked = locked.into_iter().flat_map(|it| it.as_array().unwrap());
+        locked
+            .map(|dependency| dependency.as_str().unwrap())
+            .filter(|it| {
+                declared
+                    .as_ref()
+                    .is_none_or(|names| names.contains(&name(it)))
+            })
+            .collect()
+    }
+
+    /// Returns the names of all direct and indirect dependencies of a package.
+    fn reachable(&self, root: &str) -> BTreeSet<&str> {
+        let mut seen = BTreeSet::new();
+        let mut open = self.linked(root);
+        while let Some(reference) = open.pop() {
+            if seen.insert(reference) {
+                open.extend(self.linked(reference));
+            }
+        }
+        seen.into_iter().map(name).collect()
+    }
+}
+
+fn name(reference: &str) -> &str {
+    reference.split(' ').next().unwrap()
 }

@@ -3,7 +3,6 @@
 
 use std::{
     collections::{BTreeMap, BTreeSet},
-    net::{SocketAddr, TcpListener},
     path::Path,
     sync::{Arc, Mutex},
     time::Duration,
@@ -16,6 +15,7 @@ use quipu_client::{
     TopicPartition,
 };
 use quipu_model::NodeId;
+use quipu_tests::free_address;
 use tokio::{
     runtime::Runtime,
     task::JoinHandle,
@@ -63,13 +63,10 @@ impl Drop for Node {
     }
 }
 
-fn free_address() -> SocketAddr {
-    let listener = TcpListener::bind("127.0.0.1:0").unwrap();
-    listener.local_addr().unwrap()
-}
-
 async fn cluster(directory: &Path, nodes: u64) -> (Vec<Node>, Client) {
-    let addresses: Vec<_> = (1..=nodes).map(|id| (id, free_address())).collect();
+    let addresses: Vec<_> = (1..=nodes)
+        .map(|id| (id, free_address().unwrap()))
+        .collect();
     let voters = addresses.iter().map(|(id, address)| NodeAddress {
         id: NodeId::new(*id),
         address: address.to_string(),

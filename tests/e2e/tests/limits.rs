@@ -18,6 +18,7 @@ use quipu_proto::v1::{
     list_offsets_request::Latest, log_client::LogClient, produce_request::Payload,
 };
 use quipu_tests::{Broker, Launch, scratch};
+use rustix::process::{Resource, getrlimit, setrlimit};
 use tonic::{Status, transport::Channel};
 
 /// The size of a record that fits into a batch of the default size.
@@ -107,11 +108,14 @@ async fn append_until_refused(
 
 #[test]
 fn idle_kafka_connections_use_little_memory() -> Result<()> {
-    /// This is less than the default limit of open files on every system.
     const CONNECTIONS: u64 = 500;
     const MAX_GROWTH_BYTES: u64 = 50 << 10;
     // An ApiVersions request in version 0, which clients send first.
     const REQUEST: [u8; 15] = [0, 0, 0, 11, 0, 18, 0, 0, 0, 0, 0, 7, 0, 1, b'c'];
+    // The other tests share this process, whose default limit may be 1024 open files.
+    let mut files = getrlimit(Resource::Nofile);
+    files.current = files.maximum;
+    setrlimit(Resource::Nofile, files)?;
     let dir = scratch()?;
     let broker = Launch::dev(&dir.path().join("data")).start()?;
     let before = broker.anonymous_bytes()?;
@@ -254,12 +258,10 @@ async fn too_small_file_size_limit_is_reported() -> Result<()> {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs the right to mount a file system: run it as root, or under `unshare -Urm`"]
 async fn full_disk_rejects_appends_and_recovers() -> Result<()> {
     let dir = scratch()?;
-    let Some(mount) = SmallDisk::mount(&dir.path().join("disk"))? else {
-        println!("SKIPPED: mounting a small file system needs root and the right to mount");
-        return Ok(());
-    };
+    let mount = SmallDisk::mount(&dir.path().join("disk"))?;
     let ballast = mount.path.join("ballast");
     fs::write(&ballast, vec![1; 200 << 20])?;
     let launch = || Launch::dev(&mount.path.join("data")).log(&dir.path().join("log"));
@@ -327,15 +329,16 @@ struct SmallDisk {
 }
 
 impl SmallDisk {
-    /// Returns `None` if this process may not mount file systems.
-    fn mount(path: &Path) -> Result<Option<Self>> {
+    fn mount(path: &Path) -> Result<Self> {
         fs::create_dir(path)?;
         let output = Command::new("mount")
             .args(["-t", "tmpfs", "-o", "size=768m", "tmpfs"])
             .arg(path)
             .output()?;
+        let error = String::from_utf8_lossy(&output.stderr);
+        ensure!(output.status.success(), "no small disk: {error}");
         let path = path.to_owned();
-        Ok(output.status.success().then_some(Self { path }))
+        Ok(Self { path })
     }
 }
 

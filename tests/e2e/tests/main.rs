@@ -16,6 +16,7 @@ mod crate_dependencies;
 mod groups;
 mod kafka_port;
 mod limits;
+mod manifests;
 mod module_cycles;
 mod monitoring;
 mod patterns;

@@ -3,16 +3,14 @@
 use std::{
     collections::BTreeMap,
     fs::{self, File},
-    path::{Path, PathBuf},
+    path::PathBuf,
     process::{Child, Command, Stdio},
-    sync::LazyLock,
     time::{Duration, Instant},
 };
 
 use quipu_client::{Client, TransactionState};
-use quipu_tests::{Broker, Launch, cargo, scratch};
+use quipu_tests::{Broker, Launch, built, scratch};
 use rustix::process::{Pid, Signal, kill_process};
-use serde_json::Value;
 use tempfile::TempDir;
 use tokio::time::sleep;
 
@@ -20,26 +18,12 @@ pub(crate) const EXAMPLES: [&str; 4] = ["orders", "notifications", "pipeline", "
 const WAIT_TIMEOUT: Duration = Duration::from_secs(120);
 const POLL_INTERVAL: Duration = Duration::from_millis(5);
 
-/// Returns the path of an example. It builds the examples, because `cargo test --test` does not.
-pub(crate) fn example(name: &str) -> &'static Path {
-    static BUILT: LazyLock<Vec<PathBuf>> = LazyLock::new(|| {
-        // With `--workspace`, cargo selects the features of the tests and reuses their libraries.
-        let output = cargo()
-            .args(["build", "--workspace", "--message-format=json"])
-            .args(EXAMPLES.map(|name| format!("--example={name}")))
-            .stderr(Stdio::inherit())
-            .output()
-            .unwrap();
-        assert!(output.status.success(), "the examples could not be built");
-        let messages = serde_json::Deserializer::from_slice(&output.stdout).into_iter::<Value>();
-        let path = |message: Value| message["executable"].as_str().map(PathBuf::from);
-        messages.filter_map(|it| path(it.unwrap())).collect()
-    });
-    BUILT.iter().find(|path| path.ends_with(name)).unwrap()
+pub(crate) fn example(name: &str) -> PathBuf {
+    built(&format!("examples/{name}")).unwrap()
 }
 
 pub(crate) struct System {
-    example: &'static Path,
+    example: PathBuf,
     source: &'static str,
     roles: BTreeMap<&'static str, Child>,
     /// The bytes of each role's output that earlier waits have read.
@@ -167,7 +151,7 @@ impl System {
         let log = options.create(true).append(true).open(self.log(role));
         let log = log.unwrap();
         self.seen.insert(role, self.output(role).len());
-        let process = Command::new(self.example)
+        let process = Command::new(&self.example)
             .arg(role)
             .env("QUIPU_BROKER", self.broker.grpc())
             .env("EXAMPLE_DIR", self.dir.path())

@@ -419,8 +419,7 @@ fn share_group_is_listed_described_and_deleted() {
 
 /// Starts a cluster of three nodes, whose ids are 1 to 3.
 async fn start_cluster() -> Vec<Node> {
-    let listeners = [(); 3].map(|()| std::net::TcpListener::bind("127.0.0.1:0").unwrap());
-    let addresses = listeners.map(|listener| listener.local_addr().unwrap());
+    let addresses = [(); 3].map(|()| quipu_tests::free_address().unwrap());
     let voters = (1..).zip(addresses).map(|(id, address)| NodeAddress {
         id: NodeId::new(id),
         address: address.to_string(),

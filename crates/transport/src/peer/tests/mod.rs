@@ -229,7 +229,8 @@ impl Host for TestHost {
 
 /// Accepts the links of other nodes.
 async fn listen(host: &Arc<TestHost>, at: Option<SocketAddr>) -> (SocketAddr, CancellationToken) {
-    let at = at.unwrap_or_else(|| "127.0.0.1:0".parse().unwrap());
+    // Some tests stop the listener and start it again at the same address.
+    let at = at.unwrap_or_else(|| quipu_tests::free_address().unwrap());
     let listener = TcpListener::bind(at).await.unwrap();
     let address = listener.local_addr().unwrap();
     let stop = CancellationToken::new();

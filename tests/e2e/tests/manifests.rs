@@ -1,0 +1,113 @@
+//! Reads the manifests of the workspace, and tests that they switch off no test.
+
+use std::{
+    fs,
+    path::{Path, PathBuf},
+};
+
+use quipu_tests::repository;
+use toml::{Table, Value};
+
+/// A package of the workspace.
+pub(crate) struct Member {
+    directory: PathBuf,
+    manifest: Table,
+}
+
+impl Member {
+    pub(crate) fn name(&self) -> &str {
+        self.manifest["package"]["name"].as_str().unwrap()
+    }
+
+    /// Returns the names in a table such as `dependencies`, for all platforms.
+    pub(crate) fn dependencies(&self, kind: &str) -> Vec<&str> {
+        let platforms = self.manifest.get("target").and_then(Value::as_table);
+        let platforms = platforms.into_iter().flat_map(Table::values);
+        let tables = platforms.filter_map(|platform| platform.get(kind));
+        tables
+            .chain(self.manifest.get(kind))
+            .flat_map(|table| table.as_table().unwrap())
+            .map(|(name, entry)| {
+                entry
+                    .get("package")
+                    .map_or(&**name, |it| it.as_str().unwrap())
+            })
+            .collect()
+    }
+
+    /// Returns whether the library or a binary has `key = false`.
+    fn switches_off(&self, key: &str) -> bool {
+        let binaries = self.manifest.get("bin").and_then(Value::as_array);
+        let mut targets = binaries
+            .into_iter()
+            .flatten()
+            .chain(self.manifest.get("lib"));
+        targets.any(|target| target.get(key) == Some(&Value::Boolean(false)))
+    }
+}
+
+pub(crate) fn read_toml(path: &Path) -> Table {
+    fs::read_to_string(path).unwrap().parse().unwrap()
+}
+
+pub(crate) fn members() -> Vec<Member> {
+    let root = read_toml(&repository().join("Cargo.toml"));
+    let patterns = root["workspace"]["members"].as_array().unwrap().iter();
+    let directories = patterns.map(|it| it.as_str().unwrap()).flat_map(|pattern| {
+        match pattern.strip_suffix("/*") {
+            Some(parent) => entries(&repository().join(parent)),
+            None => vec![repository().join(pattern)],
+        }
+    });
+    let member = |directory: PathBuf| Member {
+        manifest: read_toml(&directory.join("Cargo.toml")),
+        directory,
+    };
+    directories.filter(|it| it.is_dir()).map(member).collect()
+}
+
+fn entries(directory: &Path) -> Vec<PathBuf> {
+    let entries = directory.read_dir().unwrap();
+    entries.map(|entry| entry.unwrap().path()).collect()
+}
+
+fn rust_files(path: PathBuf) -> Vec<PathBuf> {
+    if path.is_dir() {
+        return entries(&path).into_iter().flat_map(rust_files).collect();
+    }
+    let is_rust = path.extension().is_some_and(|it| it == "rs");
+    Vec::from_iter(is_rust.then_some(path))
+}
+
+fn has_unit_test(source: &str) -> bool {
+    source.contains("#[test]") || source.contains("#[tokio::test")
+}
+
+/// Rustdoc compiles each code block that is not marked as `text`.
+fn has_doctest(source: &str) -> bool {
+    let lines = source.lines().map(str::trim_start);
+    let docs = lines.filter_map(|line| line.strip_prefix("///").or(line.strip_prefix("//!")));
+    let fences = docs.filter_map(|line| line.trim().strip_prefix("```"));
+    fences.step_by(2).any(|language| language != "text")
+}
+
+/// `test = false` and `doctest = false` save a build, but cargo would ignore a new test silently.
+#[test]
+fn targets_with_tests_run_them() {
+    let mut ignored = Vec::new();
+    for member in members() {
+        for file in rust_files(member.directory.join("src")) {
+            let source = fs::read_to_string(&file).unwrap();
+            let kinds = [
+                ("test", has_unit_test(&source)),
+                ("doctest", has_doctest(&source)),
+            ];
+            for (key, exists) in kinds {
+                if exists && member.switches_off(key) {
+                    ignored.push(format!("`{key} = false` for {}", file.display()));
+                }
+            }
+        }
+    }
+    assert!(ignored.is_empty(), "remove from Cargo.toml: {ignored:#?}");
+}
