@@ -1,5 +1,5 @@
 # Runs the example configurations as a cluster of real processes. Only the addresses and directories
-# are replaced. Also follows the procedures for certificates in docs/operations.md.
+# are replaced. Also follows the procedures for certificates in docs/operations/certificates.md.
 
 node_pids=()
 

@@ -42,8 +42,8 @@ security:
   tls: required
   authorize: enforce
 
-# The memory limit for requests in flight. For the limit of the container, see "Size" in
-# docs/operations.md.
+# The memory limit for requests in flight. For the limit of the container, see
+# docs/operations/sizing.md.
 memory: 512MiB
 # The rack of all nodes of this release. The replicas of a partition are spread over as many racks
 # as possible.
