@@ -7,6 +7,7 @@ use std::{
 
 const MAX_LINES: usize = 600;
 const MAX_COLUMNS: usize = 100;
+const NOT_HANDWRITTEN: [&str; 3] = ["target", "node_modules", "src/generated"];
 
 fn sources() -> Vec<PathBuf> {
     let mut files = files_in(&["crates", "tests", "benches"]);
@@ -25,7 +26,7 @@ fn files_in(directories: &[&str]) -> Vec<PathBuf> {
             let path = entry.unwrap().path();
             if !path.is_dir() {
                 found.push(path);
-            } else if !path.ends_with("target") && !path.ends_with("node_modules") {
+            } else if !NOT_HANDWRITTEN.iter().any(|name| path.ends_with(name)) {
                 open.push(path);
             }
         }
