@@ -2,7 +2,7 @@
 
 import os
 import pathlib
-import shutil
+import subprocess
 import sys
 import tarfile
 import tempfile
@@ -58,8 +58,7 @@ def flights():
 
 
 def seaweedfs():
-    """Returns the path of SeaweedFS, or None if it cannot be installed."""
-    weed = CACHE / "seaweedfs/bin/weed"
-    if not weed.exists() and shutil.which("micromamba"):
-        checks.succeed("micromamba", "create", "-q", "-y", "-p", weed.parent.parent, "-c", "conda-forge", "seaweedfs=4.18")
-    return weed if weed.exists() else None
+    """Returns the path of SeaweedFS."""
+    script = "source tests/tools.sh && conda_environment seaweedfs=4.18"
+    prefix = subprocess.check_output(["bash", "-c", script], cwd=ROOT, text=True)
+    return pathlib.Path(prefix.strip()) / "bin/weed"

@@ -7,7 +7,7 @@ import guide
 import installs
 import pyarrow.dataset as ds
 import pyarrow.fs
-from checks import check, require, skip
+from checks import check, require
 from nodes import eventually, free_port
 from same_answers import PARTITIONS, PRODUCE, Followers, pieces, require_all_flights
 from workspace import TIMEOUT, Workspace
@@ -75,9 +75,6 @@ def compete(workspace, client):
 
 def run(binary):
     weed = installs.seaweedfs()
-    if not weed:
-        skip("all checks with S3", "SeaweedFS comes from conda-forge, and micromamba is not on the PATH")
-        return
     with Workspace(binary) as workspace:
         client = start_store(workspace, weed)
         with check('the guide\'s section "S3" prints the output that it shows'):

@@ -4,13 +4,12 @@
 source tests/deploy/chart_certificates.sh
 
 chart=deploy/helm/quipu
+KUBERNETES=1.30
 
 try_chart() {
-  if ! install_helm; then
-    skip "the chart: helm is not installed and could not be built"
-    return
-  fi
-  check "the chart passes helm lint" quietly "$helm" lint --strict --kube-version "$KUBERNETES" "$chart"
+  need_conda helm kubernetes-helm=3.19.0
+  install_validator
+  check "the chart passes helm lint" quietly helm lint --strict --kube-version "$KUBERNETES" "$chart"
   check "three brokers are rendered" render three
   check "five brokers are rendered" render five --set replicas=5 --set antiAffinity=preferred --set rack=r1
   check "an insecure release that joins is rendered" render more --set firstNodeId=6 --set replicas=2 \
@@ -24,20 +23,18 @@ try_chart() {
   check "it needs credentials" refuses_with credentialsSecret template x --set serviceMonitor.enabled=true
   check_rendered
   check_schemas
-  if find_python; then check_certificates; else skip "the chart's certificates: PyYAML is not available"; fi
-  skip "installing the chart, and its Certificate for cert-manager: needs a Kubernetes cluster"
+  check_certificates
 }
 
-# Uses the installed helm or builds one.
-install_helm() {
-  helm=$(command -v helm || echo "$tools/helm")
-  [ -x "$helm" ] && return
-  command -v go >/dev/null || return 1
-  echo "building helm"
-  GOBIN=$tools go install "$HELM" >"$log" 2>&1 || { tail -n 5 "$log"; return 1; }
+# The package kubernetes-validate contains the schemas of Kubernetes. It also brings PyYAML.
+install_validator() {
+  validator=$tools_cache/kubernetes-validate
+  python=$validator/bin/python
+  [ -x "$python" ] || python3 -m venv "$validator"
+  "$python" -m pip install -q --disable-pip-version-check kubernetes-validate==1.37.0
 }
 
-template() { "$helm" template "$1" "$chart" --namespace logs --kube-version "$KUBERNETES" "${@:2}"; }
+template() { helm template "$1" "$chart" --namespace logs --kube-version "$KUBERNETES" "${@:2}"; }
 render() { template "$@" >"$scratch/$1.yaml" 2>"$log" || { cat "$log"; return 1; }; }
 
 check_rendered() {
@@ -57,10 +54,6 @@ check_rendered() {
 
 check_schemas() {
   local name
-  if ! find_schemas || ! find_python; then
-    skip "Kubernetes' schemas: Go's module proxy, or the Python packages jsonschema and PyYAML, are not available"
-    return
-  fi
   for name in three five more; do
     check "the manifests of \"$name\" are valid for Kubernetes $KUBERNETES" quietly validate "$name"
   done
@@ -70,18 +63,10 @@ check_schemas() {
   check "a value of a wrong type is detected" refuses_with containerPort validate mistyped
 }
 
-find_schemas() {
-  local answer
-  command -v go >/dev/null && answer=$(go mod download -json "$SCHEMAS" 2>"$log") || return 1
-  schemas=$(python3 -c 'import json, sys; print(json.load(sys.stdin)["Dir"])' <<<"$answer")/pkg/openapiclient/builtins/$KUBERNETES
-  [ -d "$schemas" ]
+# The validator only warns about a manifest for which it has no schema.
+validate() {
+  local report status=0
+  report=$("$validator/bin/kubernetes-validate" --strict -k "$KUBERNETES" "$scratch/$1.yaml" 2>&1) || status=$?
+  echo "$report"
+  [ "$status" -eq 0 ] && [[ $report == *passed* && $report != *WARN* ]]
 }
-
-find_python() {
-  python=python3
-  if python3 -c 'import jsonschema, yaml' 2>/dev/null; then return 0; fi
-  python3 -m venv "$tools/python" >"$log" 2>&1 && "$tools/python/bin/pip" install -q jsonschema PyYAML >"$log" 2>&1 || return 1
-  python=$tools/python/bin/python
-}
-
-validate() { "$python" tests/deploy/schemas.py "$schemas" "$scratch/$1.yaml"; }

@@ -5,7 +5,6 @@ prometheus_pid=
 try_monitoring() {
   on_exit+=(stop_prometheus)
   check "the dashboard is the output of dashboard.py" cmp deploy/grafana/quipu.json <(deploy/grafana/dashboard.py)
-  skip "Grafana and its compose file: they need images from a registry"
   if ! install_prometheus; then
     skip "the alert rules and the panels: Prometheus is not installed and could not be downloaded"
     return

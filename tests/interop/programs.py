@@ -64,9 +64,8 @@ def kafkajs():
 
 
 def kcat():
-    """Prepares the test program for kcat, if kcat is installed."""
-    if shutil.which("kcat") is None:
-        return None
+    """Prepares the test program for kcat."""
+    sh("bash", "-c", "source tests/tools.sh && need kcat kcat", cwd=ROOT, stdout=sys.stderr)
     shown = subprocess.run(["kcat", "-V"], capture_output=True, text=True, check=True).stdout
     version = next(line.split()[1] for line in shown.splitlines() if line.startswith("Version "))
     return version, [sys.executable, HERE / "python/kcat.py"]
@@ -113,7 +112,7 @@ def prepare(name):
     result for all of its features and the reason."""
     print(f"{name}…", file=sys.stderr, flush=True)
     try:
-        return CLIENTS[name]() or ("skip", "not installed")
+        return CLIENTS[name]()
     except subprocess.CalledProcessError as error:
         return "fail", f"the installation failed: {error}"
 
@@ -121,5 +120,5 @@ def prepare(name):
 def binary():
     if "QUIPU" in os.environ:
         return os.environ["QUIPU"]
-    sh("cargo", "build", "-q", "-p", "quipu", cwd=ROOT)
+    sh(ROOT / "tests/debug-build", "quipu")
     return ROOT / "target/debug/quipu"

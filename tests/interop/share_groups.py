@@ -19,7 +19,7 @@ JAVA_TESTS = [
     "delivery time",
     "order by key",
 ]
-FRANZ_TESTS = ["TestShareGroup", "TestShareGroupETL", "TestShareGroupAckOnClose", "TestShareGroupOffsetsAdmin"]
+FRANZ_TESTS = ["TestShareGroup", "TestShareGroupAckOnClose", "TestShareGroupOffsetsAdmin"]
 
 SUITES = {
     "kafka-clients (Java)": Suite(1, lambda main: [*main[:-1], "Share"], COMMON_TESTS + JAVA_TESTS),

@@ -4,7 +4,6 @@ import collections
 import contextlib
 import functools
 import os
-import re
 import subprocess
 import threading
 import traceback
@@ -34,14 +33,10 @@ def check(text):
         report("ok", text)
 
 
-def skip(text, why):
-    report("skipped", f"{text}: {why}")
-
-
 def summary():
     """Prints the totals and returns the exit status."""
     totals = collections.Counter(result for result, _ in results)
-    print(f"{totals['ok']} passed, {totals['FAILED']} failed, {totals['skipped']} skipped")
+    print(f"{totals['ok']} passed, {totals['FAILED']} failed")
     return int("FAILED" in totals)
 
 
@@ -74,17 +69,13 @@ def install(*packages):
 
 @functools.cache
 def prepare(name):
-    # From 1.21 on, Go fetches the release that a module asks for.
-    if name == "franz-go" and int(re.search(r"go1\.(\d+)", succeed("go", "version"))[1]) < 21:
-        skip("all checks with franz-go", "it needs Go 1.21 or later")
-        return None
     _, command = programs.CLIENTS[name]()
     # These programs are too short for the optimizing compiler to pay off.
     return [command[0], "-XX:TieredStopAtLevel=1", *command[1:]] if name == JAVA else command
 
 
 def client(name):
-    """Returns the command of a client's test program, or None if the client is skipped."""
+    """Returns the command of a client's test program."""
     with installing:
         return prepare(name)
 

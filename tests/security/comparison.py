@@ -186,8 +186,6 @@ def refusals_of(cluster, address):
 
 
 def run(binary):
-    if not client("franz-go"):
-        return
     with contextlib.closing(SecureCluster(binary)) as cluster, apache_kafka(cluster) as address:
         for user in users():
             cluster.cert("user", user)

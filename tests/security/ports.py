@@ -7,7 +7,7 @@ import re
 import time
 import xml.etree.ElementTree
 
-from checks import TIMEOUT, check, execute, install, require, skip, succeed
+from checks import TIMEOUT, check, execute, install, require, succeed
 from nodes import eventually, free_port
 from secure import USER, SecureCluster
 
@@ -101,6 +101,7 @@ def check_with_testssl(cluster, port, address):
             if it["severity"] not in ["OK", "INFO"]:
                 print(f"        {port} port: {it['severity']} {it['id']}: {it['finding']}", flush=True)
         serious = [it["id"] for it in findings if it["severity"] in ["MEDIUM", "HIGH", "CRITICAL", "FATAL"]]
+        # Certificates of `quipu cert` name no CRL or OCSP server, because there is none.
         require(set(serious) <= {"cert_revocation"}, serious)
 
 
@@ -109,4 +110,3 @@ def testssl(binary):
     with node_with_all_ports(binary) as (cluster, ports), concurrent.futures.ThreadPoolExecutor() as pool:
         for port, address in ports.items():
             pool.submit(check_with_testssl, cluster, port, address)
-    skip("the HIGH finding cert_revocation", "certificates of `quipu cert` name no CRL or OCSP server, because there is none")

@@ -48,7 +48,6 @@ def run(binary):
         cluster.new_topic("orders", 1)
         cluster.new_topic("salaries", 1)
         for number, name in enumerate(ERRORS):
-            if command := client(name):
-                try_client(cluster, name, command, f"user{number}")
+            try_client(cluster, name, client(name), f"user{number}")
         with check("the forbidden topic is still empty"):
             require(not cluster.records("salaries"), "it has records")

@@ -31,7 +31,6 @@ MANY_RESPONSES = 30
 
 class Connection(socketserver.BaseRequestHandler):
     def handle(self):
-        time.sleep(self.server.delay)
         times = []
         with contextlib.suppress(OSError), socket.create_connection(self.server.target) as node:
             peers = {node: self.request, self.request: node}
@@ -47,13 +46,12 @@ class Connection(socketserver.BaseRequestHandler):
 
 
 class Relay(socketserver.ThreadingTCPServer):
-    """Forwards connections to a node. Each begins after `delay` seconds."""
+    """Forwards connections to a node."""
 
     daemon_threads = True
 
-    def __init__(self, delay=0):
+    def __init__(self):
         super().__init__(("127.0.0.1", 0), Connection)
-        self.delay = delay
         self.address = f"127.0.0.1:{self.server_address[1]}"
         self.session_outlasted = threading.Event()
 
@@ -93,5 +91,4 @@ def run(binary):
 
     with concurrent.futures.ThreadPoolExecutor(len(SAMPLE)) as pool:
         for name, mechanism in SAMPLE:
-            if command := client(name):
-                pool.submit(try_client, name, command, mechanism)
+            pool.submit(try_client, name, client(name), mechanism)

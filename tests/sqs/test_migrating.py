@@ -30,7 +30,7 @@ def run(snippet, ports, env, folder):
         code = re.sub(rf"\b{documented}\b", str(actual), code)
     name, interpreter = LANGUAGES[language]
     if not shutil.which(interpreter[0]):
-        pytest.skip(f"{interpreter[0]} is not installed")
+        pytest.fail(f"{interpreter[0]} is not installed")
     (folder / name).write_text(code)
     (folder / "quipu").symlink_to(env["QUIPU"])
     env = {**env, "PATH": f"{folder}:{os.path.dirname(sys.executable)}:{env['PATH']}"}
