@@ -40,6 +40,25 @@ enum Source {
     Tokens(Arc<TokenCache>),
 }
 
+/// Token providers cannot be compared, so only clones of such credentials are equal.
+impl PartialEq for Credentials {
+    fn eq(&self, other: &Self) -> bool {
+        match (&self.0, &other.0) {
+            (
+                Source::Password { user, password },
+                Source::Password {
+                    user: other_user,
+                    password: other_password,
+                },
+            ) => user == other_user && password.expose_secret() == other_password.expose_secret(),
+            (Source::Tokens(cache), Source::Tokens(other)) => Arc::ptr_eq(cache, other),
+            _ => false,
+        }
+    }
+}
+
+impl Eq for Credentials {}
+
 /// The header of one call.
 pub(crate) struct Authorization {
     pub(crate) header: HeaderValue,

@@ -33,7 +33,7 @@ pub(crate) type Dial = Arc<dyn Fn(&str) -> Result<Channel> + Send + Sync>;
 
 pub(crate) fn dial_tcp(config: &ClientConfig) -> Dial {
     let connect_timeout = bounded(config.connect_timeout);
-    let keep_alive_interval = bounded(config.keep_alive_interval);
+    let keep_alive_interval = bounded(config.effective_keep_alive_interval());
     let tls = config.tls.clone();
     Arc::new(move |address| {
         let uri = |scheme| {

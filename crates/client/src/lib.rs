@@ -133,6 +133,7 @@ pub mod consumer;
 mod credentials;
 pub mod dead_letters;
 pub mod dedup;
+mod deprecated;
 mod dial;
 mod duration;
 pub mod envelope;
@@ -172,6 +173,11 @@ pub use dead_letters::{
     dead_letter_topic,
 };
 pub use dedup::DedupHandler;
+#[allow(deprecated, reason = "programs for release 40231c5 use these names")]
+pub use deprecated::{
+    BreakerConfig, DeadLetters, DelayRelay, Delayed, Delivery, End, Letters, NumberedProducer,
+    OffsetAt, Once, Order, OutOfRange, Reason, RecordChunk, Redriven, Start, Trail,
+};
 pub use envelope::{Envelope, EnvelopeError, borrow_headers};
 pub use error::{Error, ErrorKind, ErrorReason, Outcome, Result};
 pub use groups::{

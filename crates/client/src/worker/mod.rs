@@ -98,13 +98,8 @@ impl Worker {
         config.check()?;
         let queue = setup::open_queue(client, &config).await?;
         let receiver = queue.receiver(config.receiver()).await?;
-        let (close, closed) = oneshot::channel();
         let task = WorkerTask::new(config, receiver, handler);
-        Ok(Self {
-            close: Some(close),
-            task: tokio::spawn(task.run(closed)),
-            result: None,
-        })
+        Ok(Self::spawn(|closed| task.run(closed)))
     }
 
     /// Starts a worker that stores the output of `handler` exactly once for each input record.
@@ -138,6 +133,19 @@ impl Worker {
             task: tokio::spawn(task.run()),
             result: None,
         })
+    }
+
+    /// Runs a task, which must end when its argument completes.
+    pub(crate) fn spawn<F>(task: impl FnOnce(oneshot::Receiver<()>) -> F) -> Self
+    where
+        F: Future<Output = Result<()>> + Send + 'static,
+    {
+        let (close, closed) = oneshot::channel();
+        Self {
+            close: Some(close),
+            task: tokio::spawn(task(closed)),
+            result: None,
+        }
     }
 
     /// Waits until the worker stops because of an error, for example because its queue was
