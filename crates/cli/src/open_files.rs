@@ -2,15 +2,17 @@
 
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 
+/// The limit that macOS grants to every process. It starts at 256 there, and the system may refuse
+/// the maximum that it reports, which is "unlimited".
+const OPEN_MAX: u64 = 10_240;
+
 /// Raises the limit to the allowed maximum. The usual limit of 1,024 is too low for a thousand
 /// partitions.
 pub(crate) fn raise_limit() {
     let limit = getrlimit(Resource::Nofile);
-    let raised = Rlimit {
-        current: limit.maximum,
-        maximum: limit.maximum,
-    };
-    if let Err(error) = setrlimit(Resource::Nofile, raised) {
+    let raise_to = |current| setrlimit(Resource::Nofile, Rlimit { current, ..limit });
+    let at_least_open_max = limit.current.map(|current| current.max(OPEN_MAX));
+    if let Err(error) = raise_to(limit.maximum).or_else(|_| raise_to(at_least_open_max)) {
         tracing::debug!(%error, "the limit of open files could not be raised");
     }
 }

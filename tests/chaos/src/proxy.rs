@@ -2,14 +2,12 @@
 
 use std::{
     net::{IpAddr, Ipv4Addr, SocketAddr},
-    os::fd::AsFd,
     sync::Arc,
     thread,
     time::Duration,
 };
 
 use anyhow::{Context, Result};
-use rustix::thread::{LinkNameSpaceType, move_into_link_name_space};
 use tokio::{
     io::{AsyncReadExt, AsyncWriteExt},
     net::{TcpListener, TcpStream, tcp},
@@ -82,7 +80,17 @@ impl Proxies {
     }
 }
 
+#[cfg(not(target_os = "linux"))]
+fn enter(_namespace: &std::fs::File) -> Result<tokio::runtime::Runtime> {
+    anyhow::bail!("only Linux has network namespaces")
+}
+
+#[cfg(target_os = "linux")]
 fn enter(namespace: &std::fs::File) -> Result<tokio::runtime::Runtime> {
+    use std::os::fd::AsFd;
+
+    use rustix::thread::{LinkNameSpaceType, move_into_link_name_space};
+
     move_into_link_name_space(namespace.as_fd(), Some(LinkNameSpaceType::Network))?;
     let runtime = tokio::runtime::Builder::new_current_thread()
         .enable_all()

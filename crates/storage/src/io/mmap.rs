@@ -7,12 +7,11 @@
 use std::{
     fs::File,
     io,
-    os::fd::AsRawFd,
     sync::{Arc, Weak},
 };
 
 use bytes::Bytes;
-use memmap2::{Advice, Mmap, MmapOptions};
+use memmap2::{Mmap, MmapOptions};
 
 /// A file releases its map after reads of this many bytes.
 pub(super) const RELEASE_AFTER_BYTES: usize = 8 << 20;
@@ -50,9 +49,15 @@ impl Map {
         &self.bytes
     }
 
-    /// Reads a range into memory. A bad sector causes an error.
-    pub(super) fn populate(&self, start: usize, len: usize) -> io::Result<()> {
-        self.map.advise_range(Advice::PopulateRead, start, len)
+    /// Tells the kernel how a range will be used.
+    #[cfg(target_os = "linux")]
+    pub(super) fn advise(
+        &self,
+        advice: memmap2::Advice,
+        start: usize,
+        len: usize,
+    ) -> io::Result<()> {
+        self.map.advise_range(advice, start, len)
     }
 }
 
@@ -83,7 +88,10 @@ impl MapSlot {
 
 /// Asks the kernel to start writing a range back, without waiting for it. This is a hint: errors
 /// are ignored, because a later sync reports them.
+#[cfg(target_os = "linux")]
 pub(super) fn start_writeback(file: &File, position: u64, len: u64) {
+    use std::os::fd::AsRawFd;
+
     let (Ok(position), Ok(len)) = (i64::try_from(position), i64::try_from(len)) else {
         return;
     };

@@ -3,6 +3,9 @@
 
 mod clock;
 mod faulty;
+mod kernel;
+#[cfg(target_os = "linux")]
+mod linux;
 mod mmap;
 mod real;
 mod reserved_fds;
@@ -64,6 +67,10 @@ pub trait Disk: fmt::Debug + Send + Sync {
     fn sync_dir(&self, dir: &Path) -> io::Result<()>;
     /// Makes everything written so far durable: the contents and names of all files. This is
     /// cheaper than syncing many files one by one.
+    ///
+    /// # Errors
+    /// Returns `Unsupported` if the system cannot do this, or would not report a lost write. The
+    /// caller must then sync each file and directory.
     fn sync_all(&self) -> io::Result<()>;
     /// Returns whether a file or directory exists.
     fn exists(&self, path: &Path) -> bool;
@@ -129,6 +136,11 @@ pub trait DiskFile: fmt::Debug + Send + Sync {
 pub(crate) fn is_disk_full(error: &io::Error) -> bool {
     use io::ErrorKind::{FileTooLarge, QuotaExceeded, StorageFull};
     matches!(error.kind(), StorageFull | QuotaExceeded | FileTooLarge)
+}
+
+/// Returns whether an error only means that the system lacks a call.
+pub(crate) fn is_unsupported(error: &io::Error) -> bool {
+    error.kind() == io::ErrorKind::Unsupported
 }
 
 /// A source of the current time.

@@ -8,7 +8,6 @@ use std::{
     fmt,
     fs::{self, File, OpenOptions, TryLockError},
     io::{self, IoSlice},
-    num::NonZeroU64,
     os::unix::fs::FileExt,
     path::{Path, PathBuf},
     sync::{
@@ -22,21 +21,25 @@ use bytes::Bytes;
 use parking_lot::Mutex;
 use quipu_model::{Position, TimestampMs};
 use rustix::{
-    fs::{Advice, FallocateFlags, fadvise, fallocate, fdatasync, statvfs},
+    fs::statvfs,
     io::{Errno, pwritev},
 };
 
 use super::{
-    Clock, Disk, DiskFile, OpenMode,
-    mmap::{Map, MapSlot, start_writeback},
+    Clock, Disk, DiskFile, OpenMode, is_unsupported,
+    kernel::{self, Kernel, Portable},
+    mmap::{Map, MapSlot},
     reserved_fds::{Refill, ReservedFds},
 };
 
-/// The maximum number of slices in one `pwritev` call on Linux.
+/// The maximum number of slices in one `pwritev` call on Linux and macOS.
 const MAX_SLICES: usize = 1024;
 static ZEROS: [u8; 64 << 10] = [0; 64 << 10];
 
 /// A directory in the file system of the machine.
+///
+/// Files and directories are synced through the standard library. On macOS it uses `F_FULLFSYNC`,
+/// because `fsync` leaves the data in the cache of the drive there.
 #[derive(Debug)]
 pub struct RealDisk {
     root: PathBuf,
@@ -44,6 +47,7 @@ pub struct RealDisk {
     /// writes only to descriptors that were open when they failed.
     root_dir: File,
     files: Arc<ReservedFds>,
+    kernel: &'static dyn Kernel,
 }
 
 impl RealDisk {
@@ -62,6 +66,19 @@ impl RealDisk {
             root: root.to_path_buf(),
             files: ReservedFds::new(root_dir.try_clone()?),
             root_dir,
+            kernel: kernel::NATIVE,
+        })
+    }
+
+    /// Like [`RealDisk::new`], but uses no call that only Linux has. Such a disk runs the same code
+    /// as a disk on macOS, so tests on Linux can cover that code.
+    ///
+    /// # Errors
+    /// Returns an error if `root` cannot be created.
+    pub fn portable(root: &Path) -> io::Result<Self> {
+        Ok(Self {
+            kernel: &Portable,
+            ..Self::new(root)?
         })
     }
 }
@@ -95,13 +112,13 @@ fn create_dirs_durably(dir: &Path) -> io::Result<()> {
 impl Disk for RealDisk {
     fn open(&self, path: &Path, mode: OpenMode) -> io::Result<Arc<dyn DiskFile>> {
         let file = self.files.open(|| open(&self.root.join(path), mode))?;
-        RealFile::open(file, None)
+        RealFile::open(file, self.kernel, None)
     }
 
     fn open_briefly(&self, path: &Path, mode: OpenMode) -> io::Result<Arc<dyn DiskFile>> {
         let path = self.root.join(path);
         let file = self.files.open_briefly(|| open(&path, mode))?;
-        RealFile::open(file.opened, Some(file.refill))
+        RealFile::open(file.opened, self.kernel, Some(file.refill))
     }
 
     fn list(&self, dir: &Path) -> io::Result<Vec<String>> {
@@ -142,7 +159,10 @@ impl Disk for RealDisk {
     }
 
     fn sync_all(&self) -> io::Result<()> {
-        rustix::fs::syncfs(&self.root_dir).map_err(|error| sync_error(error.into()))
+        match self.kernel.sync_file_system(&self.root_dir) {
+            Err(error) if !is_unsupported(&error) => Err(sync_error(error)),
+            result => result,
+        }
     }
 
     fn exists(&self, path: &Path) -> bool {
@@ -185,6 +205,7 @@ fn sync_error(error: io::Error) -> io::Error {
 
 struct RealFile {
     file: File,
+    kernel: &'static dyn Kernel,
     /// A length that the file has certainly reached. It never decreases.
     len: AtomicU64,
     map: Mutex<MapSlot>,
@@ -202,10 +223,15 @@ impl fmt::Debug for RealFile {
 }
 
 impl RealFile {
-    fn open(file: File, refill: Option<Refill>) -> io::Result<Arc<dyn DiskFile>> {
+    fn open(
+        file: File,
+        kernel: &'static dyn Kernel,
+        refill: Option<Refill>,
+    ) -> io::Result<Arc<dyn DiskFile>> {
         let len = AtomicU64::new(file.metadata()?.len());
         Ok(Arc::new(Self {
             file,
+            kernel,
             len,
             map: Mutex::default(),
             has_failed: Mutex::default(),
@@ -316,12 +342,9 @@ impl DiskFile for RealFile {
         if len == 0 {
             return Ok(());
         }
-        match self.map_to(end)?.populate(start, len) {
-            // Kernels before 5.14 do not support `MADV_POPULATE_READ`. Reading the range has the
-            // same effect but copies the bytes.
-            Err(error) if error.raw_os_error() == Some(Errno::INVAL.raw_os_error()) => {
-                self.read_into_cache(position.get(), end)
-            }
+        match self.kernel.populate(&self.map_to(end)?, start, len) {
+            // Reading the range has the same effect but copies the bytes.
+            Err(error) if is_unsupported(&error) => self.read_into_cache(position.get(), end),
             result => result,
         }
     }
@@ -331,9 +354,9 @@ impl DiskFile for RealFile {
         if *has_failed {
             return Err(io::Error::other("an earlier sync of the file has failed"));
         }
-        let synced = fdatasync(&self.file);
+        let synced = self.file.sync_data();
         *has_failed = synced.is_err();
-        synced.map_err(|error| sync_error(error.into()))
+        synced.map_err(sync_error)
     }
 
     fn allocate(&self, len: u64) -> io::Result<()> {
@@ -341,14 +364,9 @@ impl DiskFile for RealFile {
         if len == 0 {
             return Ok(());
         }
-        let result = loop {
-            match fallocate(&self.file, FallocateFlags::empty(), 0, len) {
-                Err(Errno::INTR) => {}
-                Err(Errno::OPNOTSUPP | Errno::NOSYS) => {
-                    break self.fill_with_zeros(current, len);
-                }
-                result => break result.map_err(io::Error::from),
-            }
+        let result = match self.kernel.allocate(&self.file, len) {
+            Err(error) if is_unsupported(&error) => self.fill_with_zeros(current, len),
+            result => result,
         };
         if let Err(error) = result {
             // Undo the partial allocation. The added range is not visible to anyone yet.
@@ -362,23 +380,19 @@ impl DiskFile for RealFile {
     }
 
     fn start_writeback(&self, position: Position, len: u64) {
-        start_writeback(&self.file, position.get(), len);
+        self.kernel.start_writeback(&self.file, position.get(), len);
     }
 
     fn evict_from_cache(&self, position: Position, len: u64) {
-        let len = NonZeroU64::new(len);
-        // This is only a hint, so errors are ignored.
-        let _taken = fadvise(&self.file, position.get(), len, Advice::DontNeed);
+        self.kernel
+            .evict_from_cache(&self.file, position.get(), len);
     }
 
     fn deallocate_from(&self, position: Position) {
-        let Ok(len) = self.len() else { return };
-        let Some(count) = len.checked_sub(position.get()).filter(|count| *count > 0) else {
-            return;
-        };
-        let flags = FallocateFlags::PUNCH_HOLE | FallocateFlags::KEEP_SIZE;
-        if let Err(error) = fallocate(&self.file, flags, position.get(), count) {
-            tracing::debug!(%error, "could not release the unused space at the end of a file");
+        if let Ok(len) = self.len()
+            && position.get() < len
+        {
+            self.kernel.deallocate(&self.file, position.get()..len);
         }
     }
 }
@@ -411,109 +425,4 @@ impl Clock for SystemClock {
 }
 
 #[cfg(test)]
-mod tests {
-    use super::*;
-    use crate::io::mmap::RELEASE_AFTER_BYTES;
-
-    fn disk() -> (tempfile::TempDir, RealDisk) {
-        let dir = tempfile::tempdir().unwrap();
-        let disk = RealDisk::new(&dir.path().join("a/b")).unwrap();
-        (dir, disk)
-    }
-
-    #[test]
-    fn vectored_writes_are_read_back() {
-        let (_dir, disk) = disk();
-        let file = disk.open(Path::new("f"), OpenMode::CreateNew).unwrap();
-        let bytes: Vec<u8> = (0..10_000u32).flat_map(u32::to_le_bytes).collect();
-        let mut slices: Vec<&[u8]> = bytes.chunks(7).collect();
-        slices.insert(0, &[]);
-        file.write_at(Position::new(3), &slices).unwrap();
-        file.sync().unwrap();
-        file.populate(Position::new(5000), 20_000).unwrap();
-        assert_eq!(file.read(Position::new(3), bytes.len()).unwrap(), bytes);
-        let mut buffer = vec![0; 4];
-        file.read_into(Position::new(7), &mut buffer).unwrap();
-        assert_eq!(buffer, 1u32.to_le_bytes());
-
-        let borrowed = file.read(Position::new(3), 8).unwrap();
-        file.allocate(1 << 20).unwrap();
-        assert_eq!(file.len().unwrap(), 1 << 20);
-        assert_eq!(
-            file.read(Position::new((1 << 20) - 4), 4).unwrap(),
-            [0; 4][..]
-        );
-        file.deallocate_from(Position::new(4096));
-        assert_eq!(file.len().unwrap(), 1 << 20);
-        assert_eq!(borrowed, bytes[..8]);
-    }
-
-    #[test]
-    fn reads_release_the_map_and_slices_stay_valid() {
-        let (dir, disk) = disk();
-        let count_maps = || {
-            let maps = fs::read_to_string("/proc/self/maps").unwrap();
-            let name = dir.path().file_name().unwrap().to_str().unwrap();
-            maps.matches(name).count()
-        };
-        let file = disk.open(Path::new("f"), OpenMode::CreateNew).unwrap();
-        file.allocate(RELEASE_AFTER_BYTES as u64).unwrap();
-        file.write_at(Position::new(0), &[b"1234"]).unwrap();
-        let read = |len| file.read(Position::new(0), len).unwrap();
-        read(RELEASE_AFTER_BYTES - 1);
-        assert_eq!(count_maps(), 1);
-        read(1);
-        assert_eq!(count_maps(), 0);
-
-        let kept: Vec<Bytes> = (0..10).map(|_| read(RELEASE_AFTER_BYTES)).collect();
-        assert_eq!(count_maps(), 2, "kept slices should not multiply the maps");
-        assert!(kept.iter().all(|bytes| bytes.starts_with(b"1234")));
-        drop(kept);
-        read(1);
-        assert_eq!(count_maps(), 0);
-    }
-
-    #[test]
-    fn reading_past_the_end_is_an_error() {
-        let (_dir, disk) = disk();
-        let file = disk.open(Path::new("f"), OpenMode::CreateNew).unwrap();
-        file.write_at(Position::new(0), &[b"1234"]).unwrap();
-        for (position, len) in [(0, 5), (4, 1), (u64::MAX, 1), (9, usize::MAX)] {
-            assert!(file.read(Position::new(position), len).is_err());
-            assert!(file.populate(Position::new(position), len).is_err());
-        }
-        assert!(file.read(Position::new(4), 0).unwrap().is_empty());
-    }
-
-    #[test]
-    fn failed_sync_is_remembered() {
-        // The kernel cannot sync a pipe.
-        let (_reader, writer) = io::pipe().unwrap();
-        let file = RealFile::open(std::os::fd::OwnedFd::from(writer).into(), None).unwrap();
-        let [first, second] = [(); 2].map(|()| file.sync().unwrap_err().to_string());
-        assert!(!first.contains("earlier") && second.contains("earlier"));
-    }
-
-    #[test]
-    fn directory_operations_and_locks_work() {
-        let (_dir, disk) = disk();
-        let missing = disk.open(Path::new("f"), OpenMode::Read).unwrap_err();
-        assert_eq!(missing.kind(), io::ErrorKind::NotFound);
-        disk.create_dir_all(Path::new("x/y")).unwrap();
-        disk.open(Path::new("x/2"), OpenMode::CreateNew).unwrap();
-        disk.open(Path::new("x/1"), OpenMode::CreateNew).unwrap();
-        assert!(disk.open(Path::new("x/1"), OpenMode::CreateNew).is_err());
-        disk.rename(Path::new("x/1"), Path::new("x/2")).unwrap();
-        assert_eq!(disk.list(Path::new("x")).unwrap(), ["2", "y"]);
-        disk.sync_dir(Path::new("x")).unwrap();
-        disk.remove_dir_all(Path::new("x")).unwrap();
-        disk.remove_dir_all(Path::new("x")).unwrap();
-        assert!(!disk.exists(Path::new("x")));
-        assert!(disk.free_bytes().unwrap() > 0);
-        let lock = disk.lock(Path::new("lock")).unwrap();
-        let held = disk.lock(Path::new("lock")).unwrap_err();
-        assert_eq!(held.kind(), io::ErrorKind::WouldBlock);
-        drop(lock);
-        disk.lock(Path::new("lock")).unwrap();
-    }
-}
+mod tests;

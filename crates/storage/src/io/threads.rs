@@ -9,11 +9,7 @@ use std::{
 
 use parking_lot::{Condvar, Mutex};
 
-use super::{Schedule, Worker, WorkerHandle, Workers};
-
-/// The increment of the nice value of low-priority threads. Next to threads that are always busy,
-/// such a thread still gets about a tenth of a core.
-const NICE_INCREMENT: i32 = 10;
+use super::{Schedule, Worker, WorkerHandle, Workers, kernel};
 
 /// Runs each worker on its own thread.
 #[derive(Clone, Copy, Debug)]
@@ -79,9 +75,7 @@ impl Workers for Threads {
 
 fn run(mut worker: Box<dyn Worker>, signal: &Signal) {
     if worker.is_low_priority() {
-        // On Linux, `nice` affects only the calling thread. If it fails, the worker runs with
-        // normal priority.
-        let _ = rustix::process::nice(NICE_INCREMENT);
+        kernel::NATIVE.lower_thread_priority();
     }
     let mut timed_out = false;
     loop {

@@ -11,7 +11,7 @@ use std::{
 use super::{Context, Partitions, ballast, format};
 use crate::{
     PartitionLog,
-    io::is_disk_full,
+    io::{is_disk_full, is_unsupported},
     log::CapturedPartition,
     wal::{Lsn, StorageFailure},
 };
@@ -114,8 +114,8 @@ fn write_states(context: &Context, reflected: Lsn, logs: &[Arc<PartitionLog>]) -
     Ok(())
 }
 
-/// The maximum number of files that are synced one by one. For more files, one sync of the whole
-/// file system is cheaper, although it also waits for the data of other processes.
+/// For more files than this, one sync of the whole file system is cheaper than a sync of each,
+/// although it also waits for the data of other processes.
 const MAX_FILE_SYNCS: usize = 8;
 
 /// Makes the content and the names of unsealed segments durable.
@@ -128,7 +128,10 @@ fn sync_segments<'a>(
         .collect();
     if files.len() > MAX_FILE_SYNCS {
         let root = |error| ("sync", PathBuf::from("the file system"), error);
-        return context.disk.sync_all().map_err(root);
+        match context.disk.sync_all() {
+            Err(error) if is_unsupported(&error) => {}
+            synced => return synced.map_err(root),
+        }
     }
     let dirs: HashSet<_> = files
         .keys()

@@ -494,8 +494,13 @@ fn drop_completes_submissions_and_stops_threads() {
 
 #[test]
 fn the_log_works_on_a_real_disk() {
-    let dir = tempfile::tempdir().unwrap();
-    let disk = Arc::new(RealDisk::new(dir.path()).unwrap());
+    for new in [RealDisk::new, RealDisk::portable] {
+        let dir = tempfile::tempdir().unwrap();
+        write_and_replay(&Arc::new(new(dir.path()).unwrap()));
+    }
+}
+
+fn write_and_replay(disk: &Arc<RealDisk>) {
     let config = WalConfig {
         file_bytes: 1 << 20,
         max_bytes: 8 << 20,

@@ -27,10 +27,15 @@ fn copy(from: &Path, to: &Path) {
 
 #[test]
 fn reads_version_1_directory() {
+    read_version_1_directory(RealDisk::new);
+    read_version_1_directory(RealDisk::portable);
+}
+
+fn read_version_1_directory(new_disk: fn(&Path) -> std::io::Result<RealDisk>) {
     let golden = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/golden/store-v1");
     let directory = tempfile::tempdir().unwrap();
     copy(&golden, directory.path());
-    let disk = Arc::new(RealDisk::new(directory.path()).unwrap());
+    let disk = Arc::new(new_disk(directory.path()).unwrap());
     let clock = Arc::new(ManualClock::new(NOW));
     let (store, report) = UnrecoveredStore::open(disk, clock, small_store())
         .unwrap()

@@ -2,11 +2,14 @@
 //! or reported as damaged.
 #![allow(clippy::unwrap_used, reason = "test helpers may panic")]
 
+mod checkpoints;
+mod compaction;
 mod damage;
 mod failing_disk;
 mod full_disk;
 mod golden;
 mod inspect;
+mod log_model;
 mod log_transfer;
 mod open;
 mod partitions;

@@ -71,6 +71,12 @@ impl FaultyDisk {
         state.failing_write = Some(state.writes + n);
     }
 
+    /// Makes [`Disk::sync_all`] return `Unsupported`, as on macOS and on Linux before 5.8. A fork
+    /// inherits this.
+    pub fn disable_sync_all(&self) {
+        self.state.lock().has_sync_all = false;
+    }
+
     /// Limits the total length of all files.
     pub fn set_capacity(&self, bytes: u64) {
         self.state.lock().capacity = bytes;

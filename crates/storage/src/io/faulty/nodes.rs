@@ -142,6 +142,7 @@ pub(super) struct State {
     pub(super) boot_id: u64,
     pub(super) locked: HashSet<PathBuf>,
     pub(super) capacity: u64,
+    pub(super) has_sync_all: bool,
     pub(super) writes: u64,
     pub(super) syncs: u64,
     pub(super) failing_write: Option<u64>,
@@ -166,6 +167,7 @@ impl State {
             boot_id: 0,
             locked: HashSet::new(),
             capacity: u64::MAX,
+            has_sync_all: true,
             writes: 0,
             syncs: 0,
             failing_write: None,
@@ -184,6 +186,7 @@ impl State {
             boot_id: self.boot_id,
             locked: HashSet::new(),
             capacity: self.capacity,
+            has_sync_all: self.has_sync_all,
             writes: self.writes,
             syncs: self.syncs,
             failing_write: None,
@@ -504,6 +507,9 @@ impl State {
     }
 
     pub(super) fn sync_all(&mut self) -> io::Result<()> {
+        if !self.has_sync_all {
+            return Err(io::ErrorKind::Unsupported.into());
+        }
         let fails = self.count_sync();
         let ids: Vec<NodeId> = self.nodes.keys().copied().collect();
         for id in ids {

@@ -1,0 +1,56 @@
+//! The system calls that not every operating system has.
+
+use std::{fmt, fs::File, io, ops::Range};
+
+use super::mmap::Map;
+
+/// The calls of the system that the program was built for.
+#[cfg(target_os = "linux")]
+pub(super) const NATIVE: &dyn Kernel = &super::linux::Linux;
+#[cfg(not(target_os = "linux"))]
+pub(super) const NATIVE: &dyn Kernel = &Portable;
+
+/// Calls that make the disk faster. Durability depends on none of them: a system may ignore a hint,
+/// and the caller has a portable replacement for each call that returns `Unsupported`.
+pub(super) trait Kernel: fmt::Debug + Send + Sync {
+    /// Makes all files of the file system that contains `dir` durable.
+    fn sync_file_system(&self, dir: &File) -> io::Result<()>;
+    /// Allocates the blocks of the first `len` bytes without writing them.
+    fn allocate(&self, file: &File, len: u64) -> io::Result<()>;
+    /// Reads a range of a map into memory without copying it. A bad sector causes an error.
+    fn populate(&self, map: &Map, start: usize, len: usize) -> io::Result<()>;
+    /// A hint to start writing a range back.
+    fn start_writeback(&self, file: &File, position: u64, len: u64);
+    /// A hint to drop a range from the page cache.
+    fn evict_from_cache(&self, file: &File, position: u64, len: u64);
+    /// A hint to free the blocks of a range. The length of the file stays the same.
+    fn deallocate(&self, file: &File, range: Range<u64>);
+    /// A hint to run the calling thread, and no other, with a low priority.
+    fn lower_thread_priority(&self);
+}
+
+/// A system that has none of the calls, such as macOS.
+#[derive(Debug)]
+pub(super) struct Portable;
+
+impl Kernel for Portable {
+    fn sync_file_system(&self, _dir: &File) -> io::Result<()> {
+        Err(io::ErrorKind::Unsupported.into())
+    }
+
+    fn allocate(&self, _file: &File, _len: u64) -> io::Result<()> {
+        Err(io::ErrorKind::Unsupported.into())
+    }
+
+    fn populate(&self, _map: &Map, _start: usize, _len: usize) -> io::Result<()> {
+        Err(io::ErrorKind::Unsupported.into())
+    }
+
+    fn start_writeback(&self, _file: &File, _position: u64, _len: u64) {}
+
+    fn evict_from_cache(&self, _file: &File, _position: u64, _len: u64) {}
+
+    fn deallocate(&self, _file: &File, _range: Range<u64>) {}
+
+    fn lower_thread_priority(&self) {}
+}

@@ -1,0 +1,92 @@
+//! The system calls that only Linux has.
+
+use std::{fs::File, io, num::NonZeroU64, ops::Range};
+
+use rustix::{
+    fs::{Advice, FallocateFlags, fadvise, fallocate, syncfs},
+    io::{Errno, retry_on_intr},
+    system::uname,
+};
+
+use super::{
+    kernel::Kernel,
+    mmap::{Map, start_writeback},
+};
+
+/// The first version in which `syncfs` reports that data could not be written.
+const SYNCFS_REPORTS_ERRORS_SINCE: [u32; 2] = [5, 8];
+/// The increment of the nice value of low-priority threads. Next to threads that are always busy,
+/// such a thread still gets about a tenth of a core.
+const NICE_INCREMENT: i32 = 10;
+
+#[derive(Debug)]
+pub(super) struct Linux;
+
+impl Kernel for Linux {
+    fn sync_file_system(&self, dir: &File) -> io::Result<()> {
+        if !syncfs_reports_errors(&uname().release().to_string_lossy()) {
+            return Err(io::ErrorKind::Unsupported.into());
+        }
+        Ok(syncfs(dir)?)
+    }
+
+    fn allocate(&self, file: &File, len: u64) -> io::Result<()> {
+        match retry_on_intr(|| fallocate(file, FallocateFlags::empty(), 0, len)) {
+            Err(Errno::OPNOTSUPP | Errno::NOSYS) => Err(io::ErrorKind::Unsupported.into()),
+            result => Ok(result?),
+        }
+    }
+
+    fn populate(&self, map: &Map, start: usize, len: usize) -> io::Result<()> {
+        match map.advise(memmap2::Advice::PopulateRead, start, len) {
+            // Kernels before 5.14 do not know `MADV_POPULATE_READ`.
+            Err(error) if Errno::from_io_error(&error) == Some(Errno::INVAL) => {
+                Err(io::ErrorKind::Unsupported.into())
+            }
+            result => result,
+        }
+    }
+
+    fn start_writeback(&self, file: &File, position: u64, len: u64) {
+        start_writeback(file, position, len);
+    }
+
+    fn evict_from_cache(&self, file: &File, position: u64, len: u64) {
+        let _hint = fadvise(file, position, NonZeroU64::new(len), Advice::DontNeed);
+    }
+
+    fn deallocate(&self, file: &File, range: Range<u64>) {
+        let flags = FallocateFlags::PUNCH_HOLE | FallocateFlags::KEEP_SIZE;
+        if let Err(error) = fallocate(file, flags, range.start, range.end - range.start) {
+            tracing::debug!(%error, "could not release the unused space at the end of a file");
+        }
+    }
+
+    /// On other systems, `nice` would affect the whole process.
+    fn lower_thread_priority(&self) {
+        let _hint = rustix::process::nice(NICE_INCREMENT);
+    }
+}
+
+/// Returns whether `syncfs` can be trusted in a kernel release such as `6.1.0-18-amd64`. A release
+/// that cannot be parsed is not trusted.
+fn syncfs_reports_errors(release: &str) -> bool {
+    let numbers = release.split(|character: char| !character.is_ascii_digit());
+    let version = numbers.map_while(|number| number.parse::<u32>().ok());
+    version.take(2).ge(SYNCFS_REPORTS_ERRORS_SINCE)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn syncfs_is_trusted_from_linux_5_8() {
+        for release in ["5.8", "5.8-rc1", "5.10.0-28-cloud-arm64", "6.1.0", "10.0.1"] {
+            assert!(syncfs_reports_errors(release), "{release}");
+        }
+        for release in ["5.7.19", "4.18.0-513.el8.x86_64", "3.10.0", "5", "v6.1", ""] {
+            assert!(!syncfs_reports_errors(release), "{release}");
+        }
+    }
+}

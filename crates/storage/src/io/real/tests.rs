@@ -1,0 +1,143 @@
+//! Tests of the real disk, with and without the calls that only Linux has.
+
+use super::*;
+
+/// Runs a test with the calls of this system, and again with the portable ones.
+fn on_each_disk(test: impl Fn(RealDisk)) {
+    for new in [RealDisk::new, RealDisk::portable] {
+        let dir = tempfile::tempdir().unwrap();
+        test(new(&dir.path().join("a/b")).unwrap());
+    }
+}
+
+#[test]
+fn vectored_writes_are_read_back() {
+    on_each_disk(|disk| {
+        let file = disk.open(Path::new("f"), OpenMode::CreateNew).unwrap();
+        let bytes: Vec<u8> = (0..10_000u32).flat_map(u32::to_le_bytes).collect();
+        let mut slices: Vec<&[u8]> = bytes.chunks(7).collect();
+        slices.insert(0, &[]);
+        file.write_at(Position::new(3), &slices).unwrap();
+        file.sync().unwrap();
+        file.populate(Position::new(5000), 20_000).unwrap();
+        assert_eq!(file.read(Position::new(3), bytes.len()).unwrap(), bytes);
+        let mut buffer = vec![0; 4];
+        file.read_into(Position::new(7), &mut buffer).unwrap();
+        assert_eq!(buffer, 1u32.to_le_bytes());
+
+        let borrowed = file.read(Position::new(3), 8).unwrap();
+        file.allocate(1 << 20).unwrap();
+        assert_eq!(file.len().unwrap(), 1 << 20);
+        assert_eq!(
+            file.read(Position::new((1 << 20) - 4), 4).unwrap(),
+            [0; 4][..]
+        );
+        file.deallocate_from(Position::new(4096));
+        assert_eq!(file.len().unwrap(), 1 << 20);
+        assert_eq!(borrowed, bytes[..8]);
+    });
+}
+
+#[test]
+#[cfg(target_os = "linux")]
+fn reads_release_the_map_and_slices_stay_valid() {
+    use crate::io::mmap::RELEASE_AFTER_BYTES;
+
+    on_each_disk(|disk| {
+        let count_maps = || {
+            let maps = fs::read_to_string("/proc/self/maps").unwrap();
+            let name = disk.root.canonicalize().unwrap();
+            maps.matches(name.to_str().unwrap()).count()
+        };
+        let file = disk.open(Path::new("f"), OpenMode::CreateNew).unwrap();
+        file.allocate(RELEASE_AFTER_BYTES as u64).unwrap();
+        file.write_at(Position::new(0), &[b"1234"]).unwrap();
+        let read = |len| file.read(Position::new(0), len).unwrap();
+        read(RELEASE_AFTER_BYTES - 1);
+        assert_eq!(count_maps(), 1);
+        read(1);
+        assert_eq!(count_maps(), 0);
+
+        let kept: Vec<Bytes> = (0..10).map(|_| read(RELEASE_AFTER_BYTES)).collect();
+        assert_eq!(count_maps(), 2, "kept slices should not multiply the maps");
+        assert!(kept.iter().all(|bytes| bytes.starts_with(b"1234")));
+        drop(kept);
+        read(1);
+        assert_eq!(count_maps(), 0);
+    });
+}
+
+#[test]
+fn reading_past_the_end_is_an_error() {
+    on_each_disk(|disk| {
+        let file = disk.open(Path::new("f"), OpenMode::CreateNew).unwrap();
+        file.write_at(Position::new(0), &[b"1234"]).unwrap();
+        for (position, len) in [(0, 5), (4, 1), (u64::MAX, 1), (9, usize::MAX)] {
+            assert!(file.read(Position::new(position), len).is_err());
+            assert!(file.populate(Position::new(position), len).is_err());
+        }
+        assert!(file.read(Position::new(4), 0).unwrap().is_empty());
+    });
+}
+
+#[test]
+fn failed_sync_is_remembered() {
+    // The kernel cannot sync a pipe.
+    let (_reader, writer) = io::pipe().unwrap();
+    let file = RealFile::open(
+        std::os::fd::OwnedFd::from(writer).into(),
+        kernel::NATIVE,
+        None,
+    )
+    .unwrap();
+    let [first, second] = [(); 2].map(|()| file.sync().unwrap_err().to_string());
+    assert!(!first.contains("earlier") && second.contains("earlier"));
+}
+
+#[test]
+fn directory_operations_and_locks_work() {
+    on_each_disk(|disk| {
+        let missing = disk.open(Path::new("f"), OpenMode::Read).unwrap_err();
+        assert_eq!(missing.kind(), io::ErrorKind::NotFound);
+        disk.create_dir_all(Path::new("x/y")).unwrap();
+        disk.open(Path::new("x/2"), OpenMode::CreateNew).unwrap();
+        disk.open(Path::new("x/1"), OpenMode::CreateNew).unwrap();
+        assert!(disk.open(Path::new("x/1"), OpenMode::CreateNew).is_err());
+        disk.rename(Path::new("x/1"), Path::new("x/2")).unwrap();
+        assert_eq!(disk.list(Path::new("x")).unwrap(), ["2", "y"]);
+        disk.sync_dir(Path::new("x")).unwrap();
+        disk.remove_dir_all(Path::new("x")).unwrap();
+        disk.remove_dir_all(Path::new("x")).unwrap();
+        assert!(!disk.exists(Path::new("x")));
+        assert!(disk.free_bytes().unwrap() > 0);
+        let lock = disk.lock(Path::new("lock")).unwrap();
+        let held = disk.lock(Path::new("lock")).unwrap_err();
+        assert_eq!(held.kind(), io::ErrorKind::WouldBlock);
+        drop(lock);
+        disk.lock(Path::new("lock")).unwrap();
+    });
+}
+
+#[test]
+fn allocation_keeps_the_content_and_never_shrinks_the_file() {
+    on_each_disk(|disk| {
+        let file = disk.open(Path::new("f"), OpenMode::CreateNew).unwrap();
+        file.write_at(Position::new(0), &[b"1234"]).unwrap();
+        for len in [2, 100_000, 0, 50_000] {
+            file.allocate(len).unwrap();
+        }
+        file.start_writeback(Position::new(0), 100_000);
+        file.evict_from_cache(Position::new(0), 100_000);
+        let mut expected = b"1234".to_vec();
+        expected.resize(100_000, 0);
+        assert_eq!(file.len().unwrap(), 100_000);
+        assert_eq!(file.read(Position::new(0), 100_000).unwrap(), expected);
+    });
+}
+
+#[test]
+fn portable_disk_does_not_claim_to_have_synced_all_files() {
+    let dir = tempfile::tempdir().unwrap();
+    let disk = RealDisk::portable(dir.path()).unwrap();
+    assert!(is_unsupported(&disk.sync_all().unwrap_err()));
+}
