@@ -7,33 +7,32 @@ on:
   schedule:
     - cron: "0 2 * * *"
 
+permissions:
+  contents: read
+
 env:
-  CARGO_TERM_COLOR: always
   CARGO_INCREMENTAL: 0
 
 jobs:
-  # The fast tier runs for every change. Its jobs run in parallel, and each should take at most
-  # 10 minutes with a warm cache. The timeout allows for a build without a cache.
-  fast:
+  # Together, these jobs are `.ci/run`.
+  linux:
     name: ${{ matrix.name }}
     runs-on: ubuntu-latest
-    timeout-minutes: 20
+    timeout-minutes: 40
     strategy:
       fail-fast: false
       matrix:
         include:
           - name: lints
-            run: |
-              cargo fmt --all --check
-              cargo clippy --workspace --all-targets --locked -- -D warnings
-          - name: crate-tests
-            run: cargo test --workspace --exclude quipu-tests --locked
-          - name: end-to-end-tests
-            run: cargo test -p quipu-tests --locked
-          - name: simulator
-            run: cargo run --release --locked -p quipu-sim -- --seeds 30 --minutes-each 5 --jobs 4
+            steps: lint clippy
+          - name: tests
+            steps: build test
+          - name: samples
+            steps: downloads release sim-sample clients-sample chaos-sample
     steps:
       - uses: actions/checkout@v4
+      - uses: mamba-org/setup-micromamba@v2
+        if: matrix.name == 'lints'
       - uses: actions/cache@v4
         with:
           path: |
@@ -41,13 +40,51 @@ jobs:
             target
           key: ${{ runner.os }}-${{ matrix.name }}-${{ hashFiles('Cargo.lock', 'rust-toolchain.toml') }}
           restore-keys: ${{ runner.os }}-${{ matrix.name }}-
-      - run: ${{ matrix.run }}
+      - if: matrix.name != 'samples'
+        run: .ci/run ${{ matrix.steps }}
+      # The chaos tests need root.
+      - if: matrix.name == 'samples'
+        run: sudo --preserve-env env "PATH=$PATH" .ci/run ${{ matrix.steps }}
+      - if: matrix.name == 'samples'
+        run: sudo chown -R "$USER" ~/.cargo target
+
+  # Other tests read /proc, connect from 127.0.0.2, or replace a function of Linux's C library.
+  macos:
+    name: macOS
+    runs-on: macos-latest
+    timeout-minutes: 40
+    steps:
+      - uses: actions/checkout@v4
+      - uses: actions/cache@v4
+        with:
+          path: |
+            ~/.cargo/registry
+            target
+          key: ${{ runner.os }}-${{ hashFiles('Cargo.lock', 'rust-toolchain.toml') }}
+          restore-keys: ${{ runner.os }}-
+      - run: cargo build --locked -p quipu -p quipu-export
+      - run: QUIPU=$PWD/target/debug/quipu tests/macos/smoke
+      # macOS starts a shell with a limit of 256 open files.
+      - run: ulimit -n 10240 && cargo test --locked -p quipu-model -p quipu-storage
+
+  advisories:
+    name: Security advisories of dependencies
+    runs-on: ubuntu-latest
+    timeout-minutes: 10
+    steps:
+      - uses: actions/checkout@v4
+      - uses: EmbarkStudios/cargo-deny-action@v2
+        with:
+          command: check advisories
 
   everything:
     name: Everything, nightly
     if: github.event_name == 'schedule'
     runs-on: ubuntu-latest
-    timeout-minutes: 90
+    timeout-minutes: 150
     steps:
       - uses: actions/checkout@v4
-      - run: .ci/run
+      - uses: mamba-org/setup-micromamba@v2
+      - run: |
+          sudo --preserve-env env "PATH=$PATH" sh -c \
+            'git config --global --add safe.directory "*" && .ci/run --all'
