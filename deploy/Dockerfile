@@ -1,4 +1,4 @@
-# The image of a broker. It contains only the static binary, not even a shell.
+# The image of a broker. It contains the two static programs and CA roots, but no shell.
 #
 # Build the image:
 #   deploy/build-static && docker build -t quipu -f deploy/Dockerfile target/image
@@ -13,7 +13,12 @@
 # There is no HEALTHCHECK, because the right check depends on the environment. See
 # deploy/compose.yaml and deploy/helm/quipu.
 FROM scratch
-COPY quipu /quipu
+COPY quipu quipu-export /
+COPY licenses /usr/share/doc/quipu
+# The roots verify the servers of webhooks, token issuers and object stores.
+COPY ca-certificates.crt /etc/ssl/certs/ca-certificates.crt
+# `quipu demo` keeps its data here.
+COPY --chown=65532:65532 data /tmp
 # A new volume that is mounted on one of these empty directories inherits its owner.
 COPY --chown=65532:65532 data /var/lib/quipu
 COPY --chown=65532:65532 data /certs

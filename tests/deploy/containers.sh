@@ -13,6 +13,7 @@ try_containers() {
   fi
   check "the image is built" quietly docker build -t quipu -f deploy/Dockerfile target/image
   check "it runs as its own user and prints its version" output_is "$("$QUIPU" --version)" docker run --rm --network none quipu --version
+  check "it contains the exporter" quietly docker run --rm --network none --entrypoint /quipu-export quipu --version
   compose_up=yes
   check "three brokers are started" quietly compose up -d
   if [ "$(docker ps -q | wc -l)" -ne 3 ]; then

@@ -1,0 +1,20 @@
+# shellcheck shell=bash disable=SC2154,SC2034 # The parts of tests/install/run share variables.
+# Installs both programs with `cargo install` from a git URL.
+
+try_cargo_install() {
+  require "cargo installs both programs" quietly install_from_git || return 0
+  quipu=("$PWD/bin/quipu")
+  require "a broker starts" serve "${quipu[@]}" dev --data-dir data || return 0
+  exercise lake
+  check "the broker stops" stop_broker
+}
+
+# A copy of the checkout's build saves compiling the dependencies. Cargo compiles Quipu's own crates
+# from the clone, and would overwrite those of the checkout in the original directory.
+install_from_git() {
+  local built=${CARGO_TARGET_DIR:-$repository/target}/release
+  mkdir target
+  [ ! -d "$built" ] || cp -a --reflink=auto "$built" target/
+  make_clone &&
+    CARGO_TARGET_DIR=$PWD/target cargo install --root "$PWD" --locked --git "file://$clone" quipu quipu-export
+}
