@@ -14,6 +14,7 @@ use quipu_model::TimestampMs;
 use rustix::process::{Resource, getrlimit};
 
 use super::{
+    deprecated::with_aliases,
     lags::{GroupLag, age_seconds},
     machine::open_files,
     report::VERSION,
@@ -178,8 +179,9 @@ const QUEUE_METRICS: [Definition<GroupValue>; 7] = [
 /// # Errors
 /// Returns an error if a metric cannot be encoded.
 pub(crate) fn encode_metrics(registry: &Registry, sample: Sample) -> Result<String, fmt::Error> {
-    let mut body = String::new();
-    text::encode_registry(&mut body, registry)?;
+    let mut registered = String::new();
+    text::encode_registry(&mut registered, registry)?;
+    let mut body = with_aliases(&registered)?;
     // The metrics of the process have no prefix, so the sample needs a registry of its own.
     let mut sampled = Registry::default();
     sampled.register_collector(Box::new(sample));
