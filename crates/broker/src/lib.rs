@@ -34,6 +34,7 @@ mod transactions;
 pub use config::{BrokerConfig, Enforcement, KeySource, Membership, OidcConfig, SecurityConfig};
 pub use error::{BrokerError, NodeAddress, NodeFailure, Outcome, Reason};
 pub use events::{EventLog, NodeEvent};
+pub use health::described_problems;
 pub use metadata::contains_credentials;
 pub use node::{Addresses, Broker};
 pub use quipu_transport::{

@@ -71,7 +71,10 @@ fn write_tables(
     max_rows: usize,
 ) -> io::Result<()> {
     for node in &current.missing_nodes {
-        writeln!(out, "node {node} does not respond: its figures are missing")?;
+        writeln!(
+            out,
+            "node {node} does not respond or has an older version: its figures are missing"
+        )?;
     }
     if !current.nodes.is_empty() {
         let headings = [
@@ -215,7 +218,7 @@ mod tests {
         let mut out = Vec::new();
         write_tables(&mut out, &current, &previous, 2).unwrap();
         let expected = "\
-node 2 does not respond: its figures are missing
+node 2 does not respond or has an older version: its figures are missing
 TOPIC  RECORDS/S  IN/S  OUT/S  SIZE
 
 GROUP  TOPIC  LAG   AGE      CONSUMED/S  DELAYED  DEAD-LETTERS

@@ -252,7 +252,8 @@ pub(crate) async fn nodes(visit: &Visit, statistics: &Statistics) -> Result<Vec<
             address: node.address,
             rack: state.rack,
             state: match state.draining {
-                _ if statistics.missing_nodes.contains(&node.id) => "unreachable",
+                // A node of an older version is reached, but has no statistics.
+                _ if !state.reached && statistics.missing_nodes.contains(&node.id) => "unreachable",
                 true => "draining",
                 false => "up",
             },

@@ -7,14 +7,15 @@ use std::{
 };
 
 use futures::future::join_all;
-use quipu_model::{PartitionId, PartitionKey, TopicId};
+use quipu_model::{NodeId, PartitionId, PartitionKey, TopicId};
 use quipu_proto::peer::v1::{
     CheckNodeRequest, CheckNodeResponse, LedPartitions, health_client::HealthClient,
 };
 use tokio::time::{Instant, timeout_at};
-use tonic::Code;
+use tonic::{Code, Status, transport::Channel};
 
 use super::{
+    described,
     node::{check_node, members},
     problems::Problems,
     report::{ClusterHealth, HealthProblem, ProblemKind},
@@ -69,20 +70,24 @@ async fn fetch_report(core: &Core, member: &NodeAddress) -> Report {
     }
     let deadline = Instant::now() + REPORT_TIMEOUT;
     let channel = connect(&core.connector(), &member.address, deadline).await?;
-    let mut client = HealthClient::new(channel);
-    let asking = timeout_at(deadline, client.check_node(CheckNodeRequest {}));
-    let report = asking
+    let report = timeout_at(deadline, ask(channel, member.id))
         .await
         .map_err(|_| format!("no response within {REPORT_TIMEOUT:?}"))?
-        .map_err(|status| match status.code() {
-            Code::Unimplemented => "its version does not report health: upgrade it".to_owned(),
-            _ => status.message().to_owned(),
-        })?
-        .into_inner();
+        .map_err(|status| status.message().to_owned())?;
     if report.node_id != member.id.get() {
         return Err(format!("node {} responds at this address", report.node_id));
     }
     Ok(report)
+}
+
+async fn ask(channel: Channel, node: NodeId) -> Result<CheckNodeResponse, Status> {
+    let mut client = HealthClient::new(channel.clone());
+    match client.check_node(CheckNodeRequest {}).await {
+        Err(status) if status.code() == Code::Unimplemented => {
+            described::fetch_report(channel, node).await
+        }
+        response => Ok(response?.into_inner()),
+    }
 }
 
 /// Returns the report of this node.

@@ -7,6 +7,7 @@
 //! without a leader.
 
 mod cluster;
+mod described;
 mod metrics;
 mod node;
 mod problems;
@@ -14,6 +15,7 @@ mod report;
 mod service;
 
 pub(crate) use cluster::check_cluster;
+pub use described::described_problems;
 pub(crate) use metrics::HealthMetrics;
 pub(crate) use node::{most_severe_problem, not_ready_reason};
 pub use report::{ClusterHealth, HealthProblem, ProblemKind};

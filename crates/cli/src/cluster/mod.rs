@@ -1,6 +1,7 @@
 //! `quipu cluster`.
 
 mod history;
+mod older_nodes;
 mod rebalance;
 mod status;
 

@@ -1,16 +1,17 @@
 //! `quipu cluster status`.
 
 use std::{
+    collections::BTreeSet,
     io::{Write, stdout},
     time::Duration,
 };
 
 use anyhow::{Result, ensure};
-use quipu_client::{ClusterHealth, HealthProblem, ProblemKind};
+use quipu_client::{ClusterHealth, ErrorKind, HealthProblem, ProblemKind};
 use serde_json::{Value, json};
 use tokio::time::Instant;
 
-use super::admin;
+use super::{admin, older_nodes};
 use crate::{connect::ConnectArgs, progress};
 
 /// The interval between health checks while waiting.
@@ -61,7 +62,13 @@ fn count_faults(health: &ClusterHealth) -> usize {
 }
 
 async fn check(connect: &ConnectArgs) -> Result<ClusterHealth> {
-    Ok(admin(connect).await?.check_health().await?)
+    let admin = admin(connect).await?;
+    match admin.check_health().await {
+        Err(error) if error.kind() == ErrorKind::Malformed => {
+            older_nodes::check(connect, admin.describe_cluster().await?).await
+        }
+        checked => Ok(checked?),
+    }
 }
 
 fn to_json(health: &ClusterHealth) -> Value {
@@ -74,7 +81,7 @@ fn to_json(health: &ClusterHealth) -> Value {
             "message": problem.message,
         })
     });
-    json!({
+    let mut object = json!({
         "healthy": count_faults(health) == 0,
         "cluster_id": health.cluster_id,
         "metadata_leader": (health.metadata_leader > 0).then_some(health.metadata_leader),
@@ -83,7 +90,30 @@ fn to_json(health: &ClusterHealth) -> Value {
         "problems": problems.collect::<Value>(),
         "uneven_replicas": health.uneven_replicas,
         "uneven_leaders": health.uneven_leaders,
-    })
+    });
+    add_deprecated_fields(&mut object, health);
+    object
+}
+
+/// Adds the fields that `metadata_leader` and `problems` replace. Scripts still read them.
+fn add_deprecated_fields(object: &mut Value, health: &ClusterHealth) {
+    let mut unreachable = BTreeSet::new();
+    let mut of_nodes = Vec::new();
+    let mut of_partitions = Vec::new();
+    for problem in &health.problems {
+        let HealthProblem { topic, message, .. } = problem;
+        if problem.kind() == ProblemKind::NodeUnreachable {
+            unreachable.insert(problem.node);
+        } else if topic.is_empty() {
+            of_nodes.push(json!({"node": problem.node, "trouble": message}));
+        }
+        let entry = |number| json!({"topic": topic, "partition": number, "trouble": message});
+        of_partitions.extend(problem.partitions.iter().map(entry));
+    }
+    object["controller"] = json!(health.metadata_leader);
+    object["nodes_not_reached"] = json!(unreachable);
+    object["node_troubles"] = json!(of_nodes);
+    object["troubles"] = json!(of_partitions);
 }
 
 fn print(out: &mut impl Write, health: &ClusterHealth) -> Result<()> {
@@ -176,6 +206,35 @@ mod tests {
             text.ends_with("\n5 more problem(s): --json lists all\n"),
             "{text}"
         );
+    }
+
+    #[test]
+    fn json_repeats_the_problems_in_the_deprecated_fields() {
+        let problem = |kind: ProblemKind, node, topic: &str, partitions| HealthProblem {
+            kind: kind.into(),
+            node,
+            topic: topic.to_owned(),
+            partitions,
+            message: "m".to_owned(),
+        };
+        let object = super::to_json(&ClusterHealth {
+            metadata_leader: 2,
+            problems: vec![
+                problem(ProblemKind::NodeUnreachable, 3, "", vec![]),
+                problem(ProblemKind::NodeDiskFull, 1, "", vec![]),
+                problem(ProblemKind::ReplicaBehind, 3, "t", vec![4]),
+            ],
+            ..ClusterHealth::default()
+        });
+        let expected = serde_json::json!({
+            "controller": 2,
+            "nodes_not_reached": [3],
+            "node_troubles": [{"node": 1, "trouble": "m"}],
+            "troubles": [{"topic": "t", "partition": 4, "trouble": "m"}],
+        });
+        for (name, value) in expected.as_object().unwrap() {
+            assert_eq!(&object[name], value, "{name}");
+        }
     }
 
     #[test]
