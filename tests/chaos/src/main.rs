@@ -24,6 +24,7 @@ mod proxy;
 mod queues;
 mod rounds;
 mod shell;
+mod skips;
 mod transactions;
 mod trials;
 mod upkeep;
@@ -190,7 +191,9 @@ fn start() -> Result<bool> {
     if args.keep || !matches!(well, Ok(true)) {
         println!("kept for inspection: {}", scratch.keep().display());
     }
-    well
+    let well = well?;
+    skips::ensure_none()?;
+    Ok(well)
 }
 
 /// Exits on SIGTERM and SIGINT. The first process of a PID namespace ignores signals without a
@@ -245,7 +248,7 @@ fn available_faults(args: &Args, isolated: bool) -> Result<Vec<Fault>> {
     let mut available_faults = Vec::new();
     for fault in asked {
         match lacks(&fault) {
-            Some(what) => println!("skipped: {fault:?}, which needs {what}"),
+            Some(what) => skips::record(&fault, what),
             None => available_faults.push(fault),
         }
     }
@@ -320,7 +323,7 @@ fn losses(args: &Args, isolated: bool) -> Vec<NodeFailure> {
         |loss: &NodeFailure| isolated || matches!(loss, NodeFailure::Kill | NodeFailure::Stop);
     let (can, cannot): (Vec<_>, Vec<_>) = asked.iter().partition(|loss| can(loss));
     for loss in cannot {
-        println!("skipped: {loss:?}, which needs {ISOLATION_TOOLS}");
+        skips::record(&loss, ISOLATION_TOOLS);
     }
     can
 }

@@ -54,7 +54,7 @@ impl Options {
                 Fault::LateEnd if self.class_path.is_none() => "the Java copiers",
                 _ => return true,
             };
-            println!("skipped: {fault:?}, which needs {missing}");
+            crate::skips::record(fault, missing);
             false
         });
         faults
