@@ -1,110 +1,23 @@
-//! Exhausts resources: slow readers, file size limits, full disks. Memory use must stay bounded, no
+//! Exhausts resources: slow readers, file size limits, open files. Memory use must stay bounded, no
 //! acknowledged record may be lost, and the broker must report the cause.
 
+mod records;
+
 use std::{
-    fs,
     io::{Read, Write},
     net::TcpStream,
-    path::Path,
-    process::Command,
 };
 
 use anyhow::{Context, Result, ensure};
 use futures::{StreamExt, TryStreamExt};
 use quipu_client::{Client, GroupOffset, Offset};
 use quipu_proto::v1::{
-    Acks, CreateTopicRequest, FetchRequest, FetchStreamRequest, ListOffsetsRequest, PlainRecord,
-    PlainRecords, ProduceRequest, admin_client::AdminClient, list_offsets_request::At,
-    list_offsets_request::Latest, log_client::LogClient, produce_request::Payload,
+    Acks, FetchStreamRequest, PlainRecord, PlainRecords, ProduceRequest, produce_request::Payload,
 };
-use quipu_tests::{Broker, Launch, scratch};
+use quipu_tests::{Launch, scratch};
 use rustix::process::{Resource, getrlimit, setrlimit};
-use tonic::{Status, transport::Channel};
 
-/// The size of a record that fits into a batch of the default size.
-const RECORD_BYTES: usize = 900_000;
-
-async fn log(broker: &Broker) -> Result<LogClient<Channel>> {
-    Ok(LogClient::connect(format!("http://{}", broker.grpc())).await?)
-}
-
-async fn create_topic(broker: &Broker) -> Result<()> {
-    let mut admin = AdminClient::connect(format!("http://{}", broker.grpc())).await?;
-    let request = CreateTopicRequest {
-        name: "t".to_owned(),
-        partitions: 1,
-        ..CreateTopicRequest::default()
-    };
-    admin.create_topic(request).await?;
-    Ok(())
-}
-
-/// Writes one large record. All bytes of its value are its number.
-async fn append(client: &mut LogClient<Channel>, number: u64) -> Result<u64, Status> {
-    let record = PlainRecord {
-        value: Some(vec![number as u8; RECORD_BYTES].into()),
-        ..PlainRecord::default()
-    };
-    let request = ProduceRequest {
-        transactional_id: String::new(),
-        correlation_id: number,
-        topic: "t".to_owned(),
-        partition: 0,
-        acks: Acks::All.into(),
-        timeout_ms: 0,
-        payload: Some(Payload::Records(PlainRecords {
-            records: vec![record],
-        })),
-    };
-    let response = client.produce(request).await?.into_inner();
-    response
-        .base_offset
-        .ok_or_else(|| Status::internal("an acknowledgement has no offset"))
-}
-
-async fn end(client: &mut LogClient<Channel>) -> Result<u64> {
-    let request = ListOffsetsRequest {
-        isolation: quipu_proto::v1::Isolation::ReadCommitted.into(),
-        topic: "t".to_owned(),
-        partition: 0,
-        at: Some(At::Latest(Latest {})),
-    };
-    Ok(client.list_offsets(request).await?.into_inner().offset)
-}
-
-/// Reads the records 0 to `end` and checks the last byte of each value. Only the header count
-/// follows it in the batch.
-async fn check(client: &mut LogClient<Channel>, end: u64) -> Result<()> {
-    for offset in 0..end {
-        let request = FetchRequest {
-            topic: "t".to_owned(),
-            partition: 0,
-            offset,
-            max_bytes: 1,
-            ..FetchRequest::default()
-        };
-        let batches = client.fetch(request).await?.into_inner().batches;
-        ensure!(
-            batches.get(batches.len() - 2) == Some(&(offset as u8)),
-            "offset {offset} has another record"
-        );
-    }
-    Ok(())
-}
-
-/// Appends records until one is rejected. Returns the number of acknowledged records and the error.
-async fn append_until_refused(
-    client: &mut LogClient<Channel>,
-    max_appends: u64,
-) -> Result<(u64, Status)> {
-    for number in 0..max_appends {
-        match append(client, number).await {
-            Ok(offset) => ensure!(offset == number, "offset {offset} instead of {number}"),
-            Err(refusal) => return Ok((number, refusal)),
-        }
-    }
-    anyhow::bail!("{max_appends} appends were accepted")
-}
+use records::{append, append_until_refused, check, create_topic, end, log, no_panic};
 
 #[test]
 fn idle_kafka_connections_use_little_memory() -> Result<()> {
@@ -258,33 +171,6 @@ async fn too_small_file_size_limit_is_reported() -> Result<()> {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "needs the right to mount a file system: run it as root, or under `unshare -Urm`"]
-async fn full_disk_rejects_appends_and_recovers() -> Result<()> {
-    let dir = scratch()?;
-    let mount = SmallDisk::mount(&dir.path().join("disk"))?;
-    let ballast = mount.path.join("ballast");
-    fs::write(&ballast, vec![1; 200 << 20])?;
-    let launch = || Launch::dev(&mount.path.join("data")).log(&dir.path().join("log"));
-    let broker = launch().start()?;
-    create_topic(&broker).await?;
-    let mut client = log(&broker).await?;
-    let (acknowledged, refusal) = append_until_refused(&mut client, 2000).await?;
-    assert!(refusal.message().contains("room"), "{refusal}");
-    check(&mut client, acknowledged).await?;
-    no_panic(&broker)?;
-    broker.kill()?;
-
-    let broker = launch().start()?;
-    let mut client = log(&broker).await?;
-    assert!(end(&mut client).await? >= acknowledged);
-    check(&mut client, acknowledged).await?;
-    fs::remove_file(&ballast)?;
-    let next = append(&mut client, acknowledged).await?;
-    assert!(next >= acknowledged);
-    no_panic(&broker)
-}
-
-#[tokio::test(flavor = "multi_thread")]
 async fn open_file_limit_is_raised_and_reported() -> Result<()> {
     let dir = scratch()?;
     let data = dir.path().join("data");
@@ -315,36 +201,4 @@ async fn open_file_limit_is_raised_and_reported() -> Result<()> {
     let broker = launch().start()?;
     check(&mut log(&broker).await?, 2).await?;
     no_panic(&broker)
-}
-
-fn no_panic(broker: &Broker) -> Result<()> {
-    let log = broker.log()?;
-    ensure!(!log.contains("panicked"), "{log}");
-    Ok(())
-}
-
-/// An in-memory file system of 768 MB. Dropping it unmounts it.
-struct SmallDisk {
-    path: std::path::PathBuf,
-}
-
-impl SmallDisk {
-    fn mount(path: &Path) -> Result<Self> {
-        fs::create_dir(path)?;
-        let output = Command::new("mount")
-            .args(["-t", "tmpfs", "-o", "size=768m", "tmpfs"])
-            .arg(path)
-            .output()?;
-        let error = String::from_utf8_lossy(&output.stderr);
-        ensure!(output.status.success(), "no small disk: {error}");
-        let path = path.to_owned();
-        Ok(Self { path })
-    }
-}
-
-impl Drop for SmallDisk {
-    fn drop(&mut self) {
-        // Unmount lazily, because a killed broker may still use the file system.
-        let _ = Command::new("umount").arg("-l").arg(&self.path).status();
-    }
 }
