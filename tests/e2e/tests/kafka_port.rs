@@ -2,7 +2,7 @@
 //! and not allocate memory for data that was only announced.
 
 use std::{
-    io::{Read, Write},
+    io::{ErrorKind, Read, Write},
     net::TcpStream,
     thread,
     time::{Duration, Instant},
@@ -19,15 +19,12 @@ const MAX_MEMORY_GROWTH_BYTES: u64 = 64 << 20;
 
 fn send(broker: &Broker, bytes: &[u8]) -> Result<TcpStream> {
     let mut stream = TcpStream::connect(broker.kafka())?;
-    stream.set_read_timeout(Some(Duration::from_secs(60)))?;
+    // After 30 s, the broker closes every silent connection, whatever it has sent.
+    stream.set_read_timeout(Some(Duration::from_secs(20)))?;
     stream.write_all(bytes)?;
     Ok(stream)
 }
 
-#[allow(
-    clippy::disallowed_methods,
-    reason = "there is no event for a line in another process's log"
-)]
 fn wait_for_log(broker: &Broker, words: &str) -> Result<()> {
     let end = Instant::now() + Duration::from_secs(60);
     loop {
@@ -61,14 +58,16 @@ fn malformed_requests_close_connection_and_are_logged() -> Result<()> {
             &[
                 0, 0, 0, 14, 0, 3, 0, 1, 0, 0, 0, 1, 0xff, 0xff, 0x7f, 0xff, 0xff, 0xff,
             ],
-            "",
+            "exceeds the size of the request",
         ),
     ];
     for (bytes, words) in bad {
         let mut stream = send(&broker, bytes)?;
         let mut answer = Vec::new();
-        // A connection reset is allowed as well.
-        let _ = stream.read_to_end(&mut answer);
+        if let Err(error) = stream.read_to_end(&mut answer) {
+            let is_reset = error.kind() == ErrorKind::ConnectionReset;
+            ensure!(is_reset, "{bytes:?} did not close the connection: {error}");
+        }
         ensure!(
             answer.is_empty(),
             "{bytes:?} received a response: {answer:?}"
