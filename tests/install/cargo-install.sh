@@ -9,12 +9,13 @@ try_cargo_install() {
   check "the broker stops" stop_broker
 }
 
-# A copy of the checkout's build saves compiling the dependencies. Cargo compiles Quipu's own crates
-# from the clone, and would overwrite those of the checkout in the original directory.
+# A copy of the checkout's build saves compiling the dependencies. Cargo would also accept Quipu's
+# own crates from that copy, so remove their fingerprints to compile them from the clone.
 install_from_git() {
   local built=${CARGO_TARGET_DIR:-$repository/target}/release
   mkdir target
   [ ! -d "$built" ] || cp -a --reflink=auto "$built" target/
+  rm -rf target/release/.fingerprint/{quipu,base2histogram}-*
   make_clone &&
     CARGO_TARGET_DIR=$PWD/target cargo install --root "$PWD" --locked --git "file://$clone" quipu quipu-export
 }
