@@ -6,17 +6,15 @@ use quipu_model::{
     Offset, TimestampMs,
     acl::{Acl, InvalidAcl, Operation, PatternType, Permission, Principal, ResourceType},
 };
+use quipu_proto::v1;
 pub use quipu_proto::v1::User as UserDescription;
-use quipu_proto::v1::{self, access_client::AccessClient};
 use secrecy::{ExposeSecret, SecretString};
 
 use crate::{
     cluster::Cluster,
     error::{Error, Result},
+    rpc,
 };
-
-/// The largest response lists 10,000 users with 64 roles of 255 bytes each.
-const MAX_RESPONSE_BYTES: usize = 192 << 20;
 
 /// A change of a user, for [`Access::alter_user`]. The default changes nothing.
 #[derive(Clone, Debug, Default)]
@@ -70,19 +68,6 @@ pub struct Access {
     cluster: Arc<Cluster>,
 }
 
-/// Calls `$method` of the access service through `$retry`, one of the `call_` methods of `Cluster`.
-macro_rules! call {
-    ($cluster:expr, $retry:ident, $method:ident, $request:expr) => {{
-        let call = |channel| {
-            let mut client =
-                AccessClient::new(channel).max_decoding_message_size(MAX_RESPONSE_BYTES);
-            let request = $request.clone();
-            async move { client.$method(request).await }
-        };
-        $cluster.$retry(call).await
-    }};
-}
-
 impl Access {
     pub(crate) fn new(cluster: Arc<Cluster>) -> Self {
         Self { cluster }
@@ -102,7 +87,10 @@ impl Access {
             add_roles: change.add_roles,
             remove_roles: change.remove_roles,
         };
-        call!(self.cluster, call_non_idempotent, alter_user, request).map(drop)
+        self.cluster
+            .call_non_idempotent(&rpc::access::ALTER_USER.with(&request))
+            .await
+            .map(drop)
     }
 
     /// Deletes the credentials and roles of a user, and the ACLs that allow the user something.
@@ -113,7 +101,10 @@ impl Access {
         let request = v1::DeleteUserRequest {
             name: name.to_owned(),
         };
-        call!(self.cluster, call_non_idempotent, delete_user, request).map(drop)
+        self.cluster
+            .call_non_idempotent(&rpc::access::DELETE_USER.with(&request))
+            .await
+            .map(drop)
     }
 
     /// Returns all users with credentials or roles, sorted by name.
@@ -122,7 +113,11 @@ impl Access {
     /// Returns an error if the call is forbidden or no broker responds.
     pub async fn list_users(&self) -> Result<Vec<UserDescription>> {
         let request = v1::ListUsersRequest {};
-        Ok(call!(self.cluster, call_idempotent, list_users, request)?.users)
+        Ok(self
+            .cluster
+            .call_idempotent(&rpc::access::LIST_USERS.with(&request))
+            .await?
+            .users)
     }
 
     /// Creates up to 1 MB of ACLs atomically. Existing ACLs are not an error.
@@ -131,7 +126,10 @@ impl Access {
     /// Returns an error if an ACL is invalid, the call is forbidden or the cluster unavailable.
     pub async fn create_acls(&self, acls: &[Acl]) -> Result<()> {
         let request = encode_acls(acls);
-        call!(self.cluster, call_idempotent, create_acls, request).map(drop)
+        self.cluster
+            .call_idempotent(&rpc::access::CREATE_ACLS.with(&request))
+            .await
+            .map(drop)
     }
 
     /// Deletes exactly these ACLs, up to 1 MB. Returns those that existed.
@@ -140,7 +138,10 @@ impl Access {
     /// Returns an error if an ACL is invalid, the call is forbidden or the cluster unavailable.
     pub async fn delete_acls(&self, acls: &[Acl]) -> Result<Vec<Acl>> {
         let request = encode_acls(acls);
-        let deleted = call!(self.cluster, call_non_idempotent, delete_acls, request)?;
+        let deleted = self
+            .cluster
+            .call_non_idempotent(&rpc::access::DELETE_ACLS.with(&request))
+            .await?;
         deleted.acls.into_iter().map(decode_acl).collect()
     }
 
@@ -150,7 +151,10 @@ impl Access {
     /// Returns an error if the call is forbidden or no broker responds.
     pub async fn list_acls(&self) -> Result<Vec<Acl>> {
         let request = v1::ListAclsRequest {};
-        let listed = call!(self.cluster, call_idempotent, list_acls, request)?;
+        let listed = self
+            .cluster
+            .call_idempotent(&rpc::access::LIST_ACLS.with(&request))
+            .await?;
         listed.acls.into_iter().map(decode_acl).collect()
     }
 
@@ -173,7 +177,10 @@ impl Access {
             name: name.to_owned(),
             operation: operation.code().into(),
         };
-        let response = call!(self.cluster, call_idempotent, check_access, request)?;
+        let response = self
+            .cluster
+            .call_idempotent(&rpc::access::CHECK_ACCESS.with(&request))
+            .await?;
         Ok(AccessDecision {
             allowed: response.allowed,
             acl: response.acl.map(decode_acl).transpose()?,
@@ -186,7 +193,10 @@ impl Access {
     /// Returns an error if the call is forbidden or no broker responds.
     pub async fn history(&self, from: Offset) -> Result<HistoryPage> {
         let request = v1::ListHistoryRequest { offset: from.get() };
-        let page = call!(self.cluster, call_idempotent, list_history, request)?;
+        let page = self
+            .cluster
+            .call_idempotent(&rpc::access::LIST_HISTORY.with(&request))
+            .await?;
         let entries = page.entries.into_iter().map(|entry| HistoryEntry {
             offset: Offset::new(entry.offset),
             timestamp: TimestampMs::new(entry.timestamp_ms),

@@ -5,13 +5,13 @@
 
 use std::{collections::HashMap, sync::Arc};
 
+use futures::future::BoxFuture;
 use quipu_model::{Isolation, Offset, TimestampMs};
 use quipu_proto::v1::{
     self, AddPartitionsRequest, AlterTopicConfigRequest, CheckHealthRequest, CreateTopicRequest,
     DeleteRecordsRequest, DeleteTopicRequest, DescribeClusterRequest, DrainNodeRequest,
     ListOffsetsRequest, ListQuotasRequest, ListTopicsRequest, PlanRebalanceRequest,
     ReassignPartitionRequest, RemoveNodeRequest, TransferLeaderRequest,
-    admin_client::AdminClient,
     delete_records_request::{Before, HighWatermark},
     list_offsets_request::{At, Earliest, Latest},
 };
@@ -24,9 +24,10 @@ pub use quipu_proto::v1::{
 
 use crate::{
     Result,
-    cluster::{Cluster, MAX_MESSAGE_BYTES, log_client},
+    cluster::Cluster,
     error::Error,
     retry::{Attempt, is_transient, retry},
+    rpc,
 };
 
 /// The name and settings of a topic to create.
@@ -110,24 +111,6 @@ pub struct Admin {
     cluster: Arc<Cluster>,
 }
 
-/// Makes one call of the admin service, on whichever node can handle it. Use `call_idempotent` if
-/// the call can safely be repeated, otherwise `call_non_idempotent`.
-macro_rules! call {
-    ($self:ident, $kind:ident, $method:ident, $request:expr) => {{
-        let request = $request;
-        $self
-            .cluster
-            .$kind(|channel| {
-                let request = request.clone();
-                // The list of a few thousand topics exceeds the default limit.
-                let mut client =
-                    AdminClient::new(channel).max_decoding_message_size(MAX_MESSAGE_BYTES);
-                async move { client.$method(request).await }
-            })
-            .await
-    }};
-}
-
 impl Admin {
     pub(crate) fn new(cluster: Arc<Cluster>) -> Self {
         Self { cluster }
@@ -148,7 +131,12 @@ impl Admin {
             replication_factor: topic.replication_factor.unwrap_or(0),
             config: topic.config,
         };
-        require(call!(self, call_non_idempotent, create_topic, request)?.topic)
+        require(
+            self.cluster
+                .call_non_idempotent(&rpc::admin::CREATE_TOPIC.with(&request))
+                .await?
+                .topic,
+        )
     }
 
     /// Returns all topics, sorted by name. Internal topics (`__…`) are included only on request.
@@ -156,13 +144,11 @@ impl Admin {
     /// # Errors
     /// Returns an error if no broker responds.
     pub async fn list_topics(&self, include_internal: bool) -> Result<Vec<Topic>> {
-        let mut topics = call!(
-            self,
-            call_idempotent,
-            list_topics,
-            ListTopicsRequest { include_internal }
-        )?
-        .topics;
+        let mut topics = self
+            .cluster
+            .call_idempotent(&rpc::admin::LIST_TOPICS.with(&ListTopicsRequest { include_internal }))
+            .await?
+            .topics;
         topics.sort_by(|a, b| a.name.cmp(&b.name));
         Ok(topics)
     }
@@ -192,7 +178,12 @@ impl Admin {
             set,
             reset,
         };
-        require(call!(self, call_idempotent, alter_topic_config, request)?.topic)
+        require(
+            self.cluster
+                .call_idempotent(&rpc::admin::ALTER_TOPIC_CONFIG.with(&request))
+                .await?
+                .topic,
+        )
     }
 
     /// Deletes a topic and all its records.
@@ -203,7 +194,9 @@ impl Admin {
         let request = DeleteTopicRequest {
             name: name.to_owned(),
         };
-        call!(self, call_non_idempotent, delete_topic, request)?;
+        self.cluster
+            .call_non_idempotent(&rpc::admin::DELETE_TOPIC.with(&request))
+            .await?;
         self.cluster.invalidate_topic(name);
         Ok(())
     }
@@ -220,7 +213,12 @@ impl Admin {
             name: name.to_owned(),
             partitions,
         };
-        let topic = require(call!(self, call_non_idempotent, add_partitions, request)?.topic)?;
+        let topic = require(
+            self.cluster
+                .call_non_idempotent(&rpc::admin::ADD_PARTITIONS.with(&request))
+                .await?
+                .topic,
+        )?;
         self.cluster.invalidate_topic(name);
         Ok(topic)
     }
@@ -244,7 +242,10 @@ impl Admin {
             partition,
             replicas,
         };
-        call!(self, call_non_idempotent, reassign_partition, request).map(drop)
+        self.cluster
+            .call_non_idempotent(&rpc::admin::REASSIGN_PARTITION.with(&request))
+            .await
+            .map(drop)
     }
 
     /// Deletes all records of a partition before an offset. Without an offset, deletes all
@@ -270,7 +271,10 @@ impl Admin {
             partition,
             before: Some(before),
         };
-        let response = call!(self, call_non_idempotent, delete_records, request)?;
+        let response = self
+            .cluster
+            .call_non_idempotent(&rpc::admin::DELETE_RECORDS.with(&request))
+            .await?;
         Ok(Offset::new(response.log_start_offset))
     }
 
@@ -284,7 +288,9 @@ impl Admin {
             partition,
             to,
         };
-        call!(self, call_non_idempotent, transfer_leader, request)?;
+        self.cluster
+            .call_non_idempotent(&rpc::admin::TRANSFER_LEADER.with(&request))
+            .await?;
         self.cluster.invalidate_topic(topic);
         Ok(())
     }
@@ -297,12 +303,11 @@ impl Admin {
     /// # Errors
     /// Returns an error if a node is unreachable.
     pub async fn plan_rebalance(&self, leaders_only: bool) -> Result<RebalancePlan> {
-        call!(
-            self,
-            call_idempotent,
-            plan_rebalance,
-            PlanRebalanceRequest { leaders_only }
-        )
+        self.cluster
+            .call_idempotent(
+                &rpc::admin::PLAN_REBALANCE.with(&PlanRebalanceRequest { leaders_only }),
+            )
+            .await
     }
 
     /// Starts to move all replicas of a node to other nodes. The node receives no new partitions.
@@ -314,13 +319,10 @@ impl Admin {
     /// Returns an error if the node does not exist, or if there are too few other nodes for its
     /// replicas.
     pub async fn drain_node(&self, node: u64) -> Result<()> {
-        call!(
-            self,
-            call_non_idempotent,
-            drain_node,
-            DrainNodeRequest { node_id: node }
-        )
-        .map(drop)
+        self.cluster
+            .call_non_idempotent(&rpc::admin::DRAIN_NODE.with(&DrainNodeRequest { node_id: node }))
+            .await
+            .map(drop)
     }
 
     /// Removes an empty node from the cluster permanently. Its id is never used again.
@@ -328,13 +330,12 @@ impl Admin {
     /// # Errors
     /// Returns an error if the node does not exist or still has replicas.
     pub async fn remove_node(&self, node: u64) -> Result<()> {
-        call!(
-            self,
-            call_non_idempotent,
-            remove_node,
-            RemoveNodeRequest { node_id: node }
-        )
-        .map(drop)
+        self.cluster
+            .call_non_idempotent(
+                &rpc::admin::REMOVE_NODE.with(&RemoveNodeRequest { node_id: node }),
+            )
+            .await
+            .map(drop)
     }
 
     /// Sets or removes a quota, and returns the resulting one.
@@ -346,7 +347,10 @@ impl Admin {
     /// # Errors
     /// Returns an error if a name is too long, or if the maximum number of quotas exists.
     pub async fn alter_quota(&self, change: QuotaChange) -> Result<Quota> {
-        let answer = call!(self, call_non_idempotent, alter_quota, change)?;
+        let answer = self
+            .cluster
+            .call_non_idempotent(&rpc::admin::ALTER_QUOTA.with(&change))
+            .await?;
         Ok(answer.quota.unwrap_or_default())
     }
 
@@ -355,7 +359,11 @@ impl Admin {
     /// # Errors
     /// Returns an error if no broker responds.
     pub async fn list_quotas(&self) -> Result<Vec<Quota>> {
-        Ok(call!(self, call_idempotent, list_quotas, ListQuotasRequest {})?.quotas)
+        Ok(self
+            .cluster
+            .call_idempotent(&rpc::admin::LIST_QUOTAS.with(&ListQuotasRequest {}))
+            .await?
+            .quotas)
     }
 
     /// Looks up an offset by position or timestamp.
@@ -381,7 +389,9 @@ impl Admin {
     /// # Errors
     /// Returns an error if no broker responds, or if none has joined the cluster yet.
     pub async fn check_health(&self) -> Result<ClusterHealth> {
-        call!(self, call_idempotent, check_health, CheckHealthRequest {})
+        self.cluster
+            .call_idempotent(&rpc::admin::CHECK_HEALTH.with(&CheckHealthRequest {}))
+            .await
     }
 
     /// Returns the nodes of the cluster and their state.
@@ -389,50 +399,49 @@ impl Admin {
     /// # Errors
     /// Returns an error if no broker responds.
     pub async fn describe_cluster(&self) -> Result<ClusterDescription> {
-        call!(
-            self,
-            call_idempotent,
-            describe_cluster,
-            DescribeClusterRequest {}
-        )
+        self.cluster
+            .call_idempotent(&rpc::admin::DESCRIBE_CLUSTER.with(&DescribeClusterRequest {}))
+            .await
     }
 }
 
 /// Looks up an offset at the leader of a partition, and follows redirects to a new leader.
 /// `isolation` determines where the partition ends.
-pub(crate) async fn list_offset(
-    cluster: &Cluster,
-    topic: &str,
+pub(crate) fn list_offset<'a>(
+    cluster: &'a Cluster,
+    topic: &'a str,
     partition: u32,
     at: OffsetSpec,
     isolation: Isolation,
-) -> Result<ListedOffset> {
-    let request = &ListOffsetsRequest {
-        topic: topic.to_owned(),
-        partition,
-        at: Some(match at {
-            OffsetSpec::Earliest => At::Earliest(Earliest {}),
-            OffsetSpec::Latest | OffsetSpec::LastStable => At::Latest(Latest {}),
-            OffsetSpec::Timestamp(timestamp) => At::TimestampMs(timestamp.get()),
-        }),
-        isolation: isolation_to_proto(isolation).into(),
-    };
-    let look_up = |attempt: Attempt| async move {
-        let leader = match attempt.leader() {
-            Some(leader) => leader.into(),
-            None => {
-                let (not_before, number) = (attempt.not_before(), attempt.number);
-                let read_replica = cluster.read_replica(topic, partition, not_before, number);
-                read_replica.await?
-            }
+) -> BoxFuture<'a, Result<ListedOffset>> {
+    Box::pin(async move {
+        let request = ListOffsetsRequest {
+            topic: topic.to_owned(),
+            partition,
+            at: Some(match at {
+                OffsetSpec::Earliest => At::Earliest(Earliest {}),
+                OffsetSpec::Latest | OffsetSpec::LastStable => At::Latest(Latest {}),
+                OffsetSpec::Timestamp(timestamp) => At::TimestampMs(timestamp.get()),
+            }),
+            isolation: isolation_to_proto(isolation).into(),
         };
-        let call = |channel| async move { log_client(channel).list_offsets(request.clone()).await };
-        cluster.call_at(&leader, attempt.deadline, call).await
-    };
-    let answer = retry(cluster.request_timeout(), is_transient, look_up).await?;
-    Ok(ListedOffset {
-        offset: Offset::new(answer.offset),
-        timestamp: answer.timestamp_ms.map(TimestampMs::new),
+        let call = &rpc::log::LIST_OFFSETS.with(&request);
+        let look_up = |attempt: Attempt| async move {
+            let leader = match attempt.leader() {
+                Some(leader) => leader.into(),
+                None => {
+                    let (not_before, number) = (attempt.not_before(), attempt.number);
+                    let read_replica = cluster.read_replica(topic, partition, not_before, number);
+                    read_replica.await?
+                }
+            };
+            cluster.call_at(&leader, attempt.deadline, call).await
+        };
+        let answer = retry(cluster.request_timeout(), is_transient, look_up).await?;
+        Ok(ListedOffset {
+            offset: Offset::new(answer.offset),
+            timestamp: answer.timestamp_ms.map(TimestampMs::new),
+        })
     })
 }
 

@@ -2,6 +2,7 @@
 
 use std::{sync::Arc, time::Duration};
 
+use futures::future::BoxFuture;
 use quipu_model::ProducerId;
 use tonic::transport::Channel;
 
@@ -36,24 +37,29 @@ impl Client {
     /// Returns an error if a setting or a file is invalid, if the TLS handshake or the
     /// authentication fails, or if no broker is reachable for 3 s.
     pub async fn connect(config: impl Into<ClientConfig>) -> Result<Self> {
-        let config = config.into();
-        let client = Self::from_dial(config.clone(), dial_tcp(&config))?;
-        // Later, the client retries if a file or a token is unavailable.
-        if let Some(tls) = &config.tls {
-            tls.load().await?;
-        }
-        if let Some(credentials) = &config.credentials {
-            credentials.authorization().await?;
-        }
-        let described = match client.cluster.describe(INITIAL_CONNECT_TIMEOUT).await {
-            Ok(described) => described,
-            Err(error) => return Err(Self::explain_connect_error(&config, error).await),
-        };
-        let nodes = described.nodes.iter().map(|node| node.address.as_str());
-        client
-            .cluster
-            .add_discovered(nodes.filter(|address| !address.is_empty()));
-        Ok(client)
+        Self::connect_tcp(config.into()).await
+    }
+
+    fn connect_tcp(config: ClientConfig) -> BoxFuture<'static, Result<Self>> {
+        Box::pin(async move {
+            let client = Self::from_dial(config.clone(), dial_tcp(&config))?;
+            // Later, the client retries if a file or a token is unavailable.
+            if let Some(tls) = &config.tls {
+                tls.load().await?;
+            }
+            if let Some(credentials) = &config.credentials {
+                credentials.authorization().await?;
+            }
+            let described = match client.cluster.describe(INITIAL_CONNECT_TIMEOUT).await {
+                Ok(described) => described,
+                Err(error) => return Err(Self::explain_connect_error(&config, error).await),
+            };
+            let nodes = described.nodes.iter().map(|node| node.address.as_str());
+            client
+                .cluster
+                .add_discovered(nodes.filter(|address| !address.is_empty()));
+            Ok(client)
+        })
     }
 
     /// Returns a more helpful error if one of the addresses belongs to a listener other than gRPC.

@@ -3,7 +3,6 @@
 use std::{
     collections::HashMap,
     fmt,
-    future::Future,
     sync::{
         Arc,
         atomic::{AtomicUsize, Ordering},
@@ -11,25 +10,23 @@ use std::{
     time::Duration,
 };
 
+use futures::future::BoxFuture;
 use parking_lot::Mutex;
 use quipu_model::TopicConfig;
 use quipu_proto::v1::{
-    self, DescribeTopicRequest, admin_client::AdminClient, groups_client::GroupsClient,
-    log_client::LogClient, queue_client::QueueClient, transactions_client::TransactionsClient,
+    self, DescribeTopicRequest, groups_client::GroupsClient, log_client::LogClient,
+    queue_client::QueueClient,
 };
-use tokio::time::{Instant, timeout_at};
-use tonic::{
-    Status,
-    metadata::{Ascii, MetadataValue},
-};
+use tokio::time::Instant;
+use tonic::metadata::{Ascii, MetadataValue};
 
 use crate::{
     ClientConfig,
     broker_channel::{BrokerChannel, ClusterId},
     dial::Dial,
     duration::bounded,
-    error::{Error, ErrorKind, ErrorReason, Outcome, Result},
-    retry::{is_safe_to_retry, is_transient, retry},
+    error::{Error, ErrorKind, Result},
+    rpc,
     topics::CachedTopic,
 };
 
@@ -84,30 +81,10 @@ pub(crate) fn groups_client(channel: BrokerChannel) -> GroupsClient<BrokerChanne
     GroupsClient::new(channel).max_decoding_message_size(MAX_MESSAGE_BYTES)
 }
 
-pub(crate) fn transactions_client(channel: BrokerChannel) -> TransactionsClient<BrokerChannel> {
-    TransactionsClient::new(channel).max_decoding_message_size(MAX_MESSAGE_BYTES)
-}
-
 pub(crate) fn queue_client(channel: BrokerChannel) -> QueueClient<BrokerChannel> {
     // A response can have 1 MiB of other messages before the largest record.
     QueueClient::new(channel).max_decoding_message_size(MAX_MESSAGE_BYTES + (2 << 20))
 }
-
-/// Calls `$method` of the queue service through `$retry`, one of the `call_` methods of `Cluster`.
-macro_rules! call_queue {
-    ($cluster:expr, $retry:ident, $method:ident, $request:expr) => {{
-        let call = |channel| {
-            let request = $cluster.with_client_id($request.clone());
-            async move {
-                $crate::cluster::queue_client(channel)
-                    .$method(request)
-                    .await
-            }
-        };
-        $cluster.$retry(call).await
-    }};
-}
-pub(crate) use call_queue;
 
 impl Cluster {
     /// # Errors
@@ -208,192 +185,41 @@ impl Cluster {
         self.config.request_timeout
     }
 
-    /// Calls one node, which must respond before the deadline.
-    pub(crate) async fn call_at<T, F>(
-        &self,
-        address: &str,
-        deadline: Instant,
-        call: impl FnOnce(BrokerChannel) -> F,
-    ) -> Result<T>
-    where
-        F: Future<Output = Result<tonic::Response<T>, tonic::Status>>,
-    {
-        let channel = self.channel(address)?;
-        let began = Instant::now();
-        match timeout_at(deadline, call(channel)).await {
-            Ok(Ok(response)) => Ok(response.into_inner()),
-            Ok(Err(status)) => Err(Error::from_status(address, &status)),
-            Err(_) => Err(Error::no_response(address, began.elapsed())),
-        }
-    }
-
-    /// Makes a call that must not be repeated after an indefinite error.
-    ///
-    /// Any broker accepts the call or redirects it. The client retries it until the request
-    /// timeout, but only after definite errors.
-    pub(crate) async fn call_non_idempotent<T, F>(
-        &self,
-        call: impl Fn(BrokerChannel) -> F,
-    ) -> Result<T>
-    where
-        F: Future<Output = Result<tonic::Response<T>, tonic::Status>>,
-    {
-        let time = self.config.request_timeout;
-        let should_retry = |error: &Error| is_safe_to_retry(error) && is_transient(error);
-        retry(time, should_retry, |attempt| {
-            self.try_brokers(attempt.deadline, time, is_safe_to_retry, &call)
-        })
-        .await
-    }
-
-    /// Makes a call that can safely be repeated, on any broker that responds. It is retried until
-    /// the request timeout.
-    pub(crate) async fn call_idempotent<T, F>(&self, call: impl Fn(BrokerChannel) -> F) -> Result<T>
-    where
-        F: Future<Output = Result<tonic::Response<T>, tonic::Status>>,
-    {
-        let time = self.config.request_timeout;
-        self.call_idempotent_while(time, is_transient, call).await
-    }
-
-    /// Like [`Cluster::call_idempotent`], with another time limit and another condition for
-    /// retries.
-    pub(crate) async fn call_idempotent_while<T, F>(
-        &self,
-        time: Duration,
-        should_retry: impl Fn(&Error) -> bool,
-        call: impl Fn(BrokerChannel) -> F,
-    ) -> Result<T>
-    where
-        F: Future<Output = Result<tonic::Response<T>, tonic::Status>>,
-    {
-        self.call_any(time, should_retry, Error::is_retryable, call)
-            .await
-    }
-
-    /// Calls one broker after another while `should_try_next` returns `true` for the error. Repeats
-    /// the whole pass while `should_retry` returns `true`.
-    async fn call_any<T, F>(
-        &self,
-        time: Duration,
-        should_retry: impl Fn(&Error) -> bool,
-        should_try_next: impl Fn(&Error) -> bool,
-        call: impl Fn(BrokerChannel) -> F,
-    ) -> Result<T>
-    where
-        F: Future<Output = Result<tonic::Response<T>, tonic::Status>>,
-    {
-        let began = Instant::now();
-        retry(time, should_retry, |attempt| {
-            // Increase the timeout with each attempt, in case all brokers are slow.
-            let broker_timeout = LOOKUP_TIMEOUT.max(began.elapsed());
-            self.try_brokers(attempt.deadline, broker_timeout, &should_try_next, &call)
-        })
-        .await
-    }
-
-    /// Tries one broker after another. If one of them redirects the call to another node, the
-    /// result of that node is final. If there are several brokers, each may take at most
-    /// `broker_timeout`.
-    async fn try_brokers<T, F>(
-        &self,
-        deadline: Instant,
-        broker_timeout: Duration,
-        should_try_next: impl Fn(&Error) -> bool,
-        call: &impl Fn(BrokerChannel) -> F,
-    ) -> Result<T>
-    where
-        F: Future<Output = Result<tonic::Response<T>, tonic::Status>>,
-    {
-        let brokers = self.brokers_to_try();
-        let is_single = brokers.len() == 1;
-        let mut best_error: Option<Error> = None;
-        let mut outcome = Outcome::Definite;
-        for (index, address) in brokers {
-            // Start with this broker next time, to skip those that did not respond.
-            self.prefer_broker(index);
-            let broker_deadline = match is_single {
-                true => deadline,
-                false => deadline.min(Instant::now() + broker_timeout),
-            };
-            let error = match self.call_at(&address, broker_deadline, call).await {
-                Ok(response) => return Ok(response),
-                Err(error) => error.after(outcome),
-            };
-            outcome = error.outcome();
-            if let Some(leader) = error.leader() {
-                return self
-                    .call_at(leader, deadline, call)
-                    .await
-                    .map_err(|error| error.after(outcome));
-            }
-            // Another address may still lead to the client's cluster.
-            if !should_try_next(&error) && !error.is(ErrorReason::OtherCluster) {
-                return Err(error);
-            }
-            // An error that a broker returned is more informative than a failed connection.
-            let is_better = match (best_error.as_ref().map(Error::kind), error.kind()) {
-                (None, _) | (_, ErrorKind::Broker(_)) => true,
-                (Some(ErrorKind::Broker(_)), _) => false,
-                (Some(_), kind) => kind == ErrorKind::Tls,
-            };
-            if is_better {
-                best_error = Some(error);
-            }
-        }
-        let error = best_error.unwrap_or_else(|| Error::invalid("no broker address was given"));
-        Err(error.after(outcome))
-    }
-
     /// Returns the nodes of the cluster. Fails early if no broker is reachable for
     /// `unreachable_timeout`.
-    pub(crate) async fn describe(
+    pub(crate) fn describe(
         &self,
         unreachable_timeout: Duration,
-    ) -> Result<v1::DescribeClusterResponse> {
-        let began = Instant::now();
-        let should_retry = |error: &Error| {
-            error.is_retryable()
-                && error.kind() != ErrorKind::Tls
-                && (error.kind() != ErrorKind::Unreachable || began.elapsed() < unreachable_timeout)
-        };
-        let call = |channel| async move {
-            let request = v1::DescribeClusterRequest {};
-            AdminClient::new(channel).describe_cluster(request).await
-        };
-        self.call_idempotent_while(self.config.request_timeout, should_retry, call)
-            .await
+    ) -> BoxFuture<'_, Result<v1::DescribeClusterResponse>> {
+        Box::pin(async move {
+            let began = Instant::now();
+            let should_retry = |error: &Error| {
+                error.is_retryable()
+                    && error.kind() != ErrorKind::Tls
+                    && (error.kind() != ErrorKind::Unreachable
+                        || began.elapsed() < unreachable_timeout)
+            };
+            let call = rpc::admin::DESCRIBE_CLUSTER.with(&v1::DescribeClusterRequest {});
+            self.call_idempotent_while(self.config.request_timeout, &should_retry, &call)
+                .await
+        })
     }
 
     /// Returns the nodes that are up. They take over the work of the others.
-    pub(crate) async fn reached_nodes(&self) -> Result<Vec<v1::Node>> {
-        let v1::DescribeClusterResponse {
-            mut nodes, states, ..
-        } = self.describe(self.config.request_timeout).await?;
-        let is_reached = |id| states.iter().any(|state| state.id == id && state.reached);
-        nodes.retain(|node| is_reached(node.id) && !node.address.is_empty());
-        Ok(nodes)
-    }
-
-    /// Like [`Cluster::call_idempotent`]. A broker may not know a new topic or queue yet, so it
-    /// counts as missing only if no broker knows it.
-    pub(crate) async fn call_where_known<T, F>(
-        &self,
-        call: impl Fn(BrokerChannel) -> F,
-    ) -> Result<T>
-    where
-        F: Future<Output = Result<tonic::Response<T>, tonic::Status>>,
-    {
-        let should_try_next = |error: &Error| error.is_retryable() || error.is_unknown_resource();
-        let time = self.config.request_timeout;
-        self.call_any(time, is_transient, should_try_next, call)
-            .await
+    pub(crate) fn reached_nodes(&self) -> BoxFuture<'_, Result<Vec<v1::Node>>> {
+        Box::pin(async move {
+            let v1::DescribeClusterResponse {
+                mut nodes, states, ..
+            } = self.describe(self.config.request_timeout).await?;
+            let is_reached = |id| states.iter().any(|state| state.id == id && state.reached);
+            nodes.retain(|node| is_reached(node.id) && !node.address.is_empty());
+            Ok(nodes)
+        })
     }
 
     /// Requests the description of a topic from any broker that knows it.
     pub(crate) async fn describe_topic(&self, topic: &str) -> Result<v1::DescribeTopicResponse> {
-        self.call_where_known(|channel| describe(channel, topic.to_owned()))
-            .await
+        self.call_where_known(&describe_call(topic)).await
     }
 
     /// Requests a node's description of a topic. If other brokers are known, the node has only
@@ -407,9 +233,11 @@ impl Cluster {
             0 | 1 => self.config.request_timeout,
             _ => self.config.request_timeout.min(LOOKUP_TIMEOUT),
         };
-        self.call_at(address, Instant::now() + broker_timeout, |channel| {
-            describe(channel, topic.to_owned())
-        })
+        self.call_at(
+            address,
+            Instant::now() + broker_timeout,
+            &describe_call(topic),
+        )
         .await
     }
 }
@@ -425,10 +253,7 @@ fn client_id_value(client_id: &str) -> Result<MetadataValue<Ascii>> {
         .map_err(|error| Error::invalid(format_args!("invalid client id {client_id:?}: {error}")))
 }
 
-async fn describe(
-    channel: BrokerChannel,
-    name: String,
-) -> Result<tonic::Response<v1::DescribeTopicResponse>, Status> {
-    let request = DescribeTopicRequest { name };
-    AdminClient::new(channel).describe_topic(request).await
+fn describe_call(topic: &str) -> rpc::Call<v1::DescribeTopicResponse> {
+    let name = topic.to_owned();
+    rpc::admin::DESCRIBE_TOPIC.with(&DescribeTopicRequest { name })
 }

@@ -2,7 +2,7 @@
 
 use std::{collections::VecDeque, sync::Arc, time::Duration};
 
-use futures::{StreamExt, stream::FuturesUnordered};
+use futures::{StreamExt, future::BoxFuture, stream::FuturesUnordered};
 use quipu_model::LeaderEpoch;
 use quipu_proto::v1;
 use tokio::time::{Instant, sleep, sleep_until};
@@ -68,14 +68,16 @@ fn poll_backoff(since: Instant) -> Duration {
 
 impl Cluster {
     /// Requests the number of partitions of a topic. A cached number may be too small.
-    pub(crate) async fn partition_count(&self, topic: &str) -> Result<u32> {
-        let (cached, now) = (self.cached_topic(topic), Instant::now());
-        let mut cached = cached.lock().await;
-        let metadata = self
-            .topic_metadata(&mut cached, topic, Some(now), None, |_| true)
-            .await?;
-        // The protocol numbers partitions with 32 bits.
-        Ok(metadata.partitions() as u32)
+    pub(crate) fn partition_count<'a>(&'a self, topic: &'a str) -> BoxFuture<'a, Result<u32>> {
+        Box::pin(async move {
+            let (cached, now) = (self.cached_topic(topic), Instant::now());
+            let mut cached = cached.lock().await;
+            let metadata = self
+                .topic_metadata(&mut cached, topic, Some(now), None, |_| true)
+                .await?;
+            // The protocol numbers partitions with 32 bits.
+            Ok(metadata.partitions() as u32)
+        })
     }
 
     /// Returns the leader of a partition. Uses cached metadata unless it is older than
@@ -107,69 +109,74 @@ impl Cluster {
 
     /// Like [`Cluster::leader`], but waits for an election to finish. The wait is short if a broker
     /// reports why there is no leader.
-    pub(crate) async fn await_leader(
-        &self,
-        topic: &str,
+    pub(crate) fn await_leader<'a>(
+        &'a self,
+        topic: &'a str,
         partition: u32,
         mut not_before: Option<Instant>,
-    ) -> Result<PartitionLeader> {
-        let began = Instant::now();
-        loop {
-            let error = match self.leader(topic, partition, not_before).await {
-                Err(error) if error.is_retryable() => error,
-                result => return result,
-            };
-            let timeout = match error.is(ErrorReason::NotLeader) {
-                true => REPORTED_OUTAGE_TIMEOUT,
-                false => LEADER_WAIT_TIMEOUT,
-            };
-            if began.elapsed() > timeout {
-                return Err(error);
+    ) -> BoxFuture<'a, Result<PartitionLeader>> {
+        Box::pin(async move {
+            let began = Instant::now();
+            loop {
+                let error = match self.leader(topic, partition, not_before).await {
+                    Err(error) if error.is_retryable() => error,
+                    result => return result,
+                };
+                let timeout = match error.is(ErrorReason::NotLeader) {
+                    true => REPORTED_OUTAGE_TIMEOUT,
+                    false => LEADER_WAIT_TIMEOUT,
+                };
+                if began.elapsed() > timeout {
+                    return Err(error);
+                }
+                sleep(poll_backoff(began)).await;
+                not_before = Instant::now().checked_sub(MIN_REFRESH_INTERVAL);
             }
-            sleep(poll_backoff(began)).await;
-            not_before = Instant::now().checked_sub(MIN_REFRESH_INTERVAL);
-        }
+        })
     }
 
     /// Waits until another node leads the partition in a newer epoch than `current_epoch`. The node
     /// at `silent`, which did not respond, is not queried.
-    pub(crate) async fn await_newer_leader(
-        &self,
-        topic: &str,
+    pub(crate) fn await_newer_leader<'a>(
+        &'a self,
+        topic: &'a str,
         partition: u32,
-        silent: &str,
+        silent: &'a str,
         current_epoch: LeaderEpoch,
-    ) -> PartitionLeader {
-        let is_newer =
-            |leader: &PartitionLeader| leader.epoch > current_epoch && &*leader.address != silent;
-        let is_sufficient = |metadata: &TopicMetadata| {
-            metadata
-                .leader(partition)
-                .is_some_and(|leader| is_newer(&leader))
-        };
-        let began = Instant::now();
-        loop {
-            let not_before = Instant::now().checked_sub(MIN_REFRESH_INTERVAL);
-            let found = {
-                let cached = self.cached_topic(topic);
-                let mut cached = cached.lock().await;
-                let metadata = self.topic_metadata(
-                    &mut cached,
-                    topic,
-                    not_before,
-                    Some(silent),
-                    is_sufficient,
-                );
-                metadata
-                    .await
-                    .ok()
-                    .and_then(|metadata| metadata.leader(partition))
+    ) -> BoxFuture<'a, PartitionLeader> {
+        Box::pin(async move {
+            let is_newer = |leader: &PartitionLeader| {
+                leader.epoch > current_epoch && &*leader.address != silent
             };
-            if let Some(leader) = found.filter(is_newer) {
-                return leader;
+            let is_sufficient = |metadata: &TopicMetadata| {
+                metadata
+                    .leader(partition)
+                    .is_some_and(|leader| is_newer(&leader))
+            };
+            let began = Instant::now();
+            loop {
+                let not_before = Instant::now().checked_sub(MIN_REFRESH_INTERVAL);
+                let found = {
+                    let cached = self.cached_topic(topic);
+                    let mut cached = cached.lock().await;
+                    let metadata = self.topic_metadata(
+                        &mut cached,
+                        topic,
+                        not_before,
+                        Some(silent),
+                        is_sufficient,
+                    );
+                    metadata
+                        .await
+                        .ok()
+                        .and_then(|metadata| metadata.leader(partition))
+                };
+                if let Some(leader) = found.filter(is_newer) {
+                    return leader;
+                }
+                sleep(poll_backoff(began)).await;
             }
-            sleep(poll_backoff(began)).await;
-        }
+        })
     }
 
     /// Returns the newest known leader epoch of a partition.
@@ -185,22 +192,24 @@ impl Cluster {
     ///
     /// This is the leader, if it is known. Otherwise, each attempt returns another broker, because
     /// every replica serves the records that it knows to be committed.
-    pub(crate) async fn read_replica(
-        &self,
-        topic: &str,
+    pub(crate) fn read_replica<'a>(
+        &'a self,
+        topic: &'a str,
         partition: u32,
         not_before: Option<Instant>,
         attempt: u32,
-    ) -> Result<Box<str>> {
-        match self.leader(topic, partition, not_before).await {
-            Ok(leader) => Ok(leader.address),
-            Err(error) if error.is_retryable() => {
-                let brokers = self.brokers();
-                let any = brokers.get(attempt as usize % brokers.len().max(1));
-                any.map(|broker| broker.as_str().into()).ok_or(error)
+    ) -> BoxFuture<'a, Result<Box<str>>> {
+        Box::pin(async move {
+            match self.leader(topic, partition, not_before).await {
+                Ok(leader) => Ok(leader.address),
+                Err(error) if error.is_retryable() => {
+                    let brokers = self.brokers();
+                    let any = brokers.get(attempt as usize % brokers.len().max(1));
+                    any.map(|broker| broker.as_str().into()).ok_or(error)
+                }
+                Err(error) => Err(error),
             }
-            Err(error) => Err(error),
-        }
+        })
     }
 
     /// Removes a topic from the cache.

@@ -7,19 +7,22 @@ mod merge;
 use std::{sync::Arc, time::Duration};
 
 use futures::future::join_all;
+use quipu_proto::v1::ReadEventsRequest;
 pub use quipu_proto::v1::{
     ClientStatistics, GroupStatistics, HistoryRange, NodeEvent, NodeUsage, PartitionLag,
     PartitionStatistics, ReadHistoryRequest as HistoryQuery,
     ReadStatisticsRequest as StatisticsQuery, Series, Throughput, TopicStatistics,
 };
-use quipu_proto::v1::{ReadEventsRequest, monitor_client::MonitorClient};
 use tokio::time::Instant;
 
-use crate::{Result, broker_channel::BrokerChannel, cluster::Cluster};
+use crate::{
+    Result,
+    cluster::Cluster,
+    rpc::{self, Call},
+};
 
 /// How long a node may take to respond. A view of the cluster must not wait for a failed node.
 const NODE_TIMEOUT: Duration = Duration::from_secs(2);
-const MAX_RESPONSE_BYTES: usize = 32 << 20;
 
 /// Reads the figures of a cluster. Get it from [`Client::monitor`](crate::Client::monitor).
 ///
@@ -73,10 +76,8 @@ impl Monitor {
     /// # Errors
     /// Returns an error if no node responds.
     pub async fn statistics(&self, query: &StatisticsQuery) -> Result<Statistics> {
-        let read = |mut client: MonitorClient<_>| async move {
-            client.read_statistics(query.clone()).await
-        };
-        let Responses { received, missing } = self.ask(None, read).await?;
+        let read = rpc::monitor::READ_STATISTICS.with(query);
+        let Responses { received, missing } = self.ask(None, &read).await?;
         Ok(merge::statistics(received, missing))
     }
 
@@ -89,9 +90,8 @@ impl Monitor {
     /// # Errors
     /// Returns an error if no node responds, or if the query is invalid.
     pub async fn history(&self, node: Option<u64>, query: &HistoryQuery) -> Result<History> {
-        let read =
-            |mut client: MonitorClient<_>| async move { client.read_history(query.clone()).await };
-        let Responses { received, missing } = self.ask(node, read).await?;
+        let read = rpc::monitor::READ_HISTORY.with(query);
+        let Responses { received, missing } = self.ask(node, &read).await?;
         let mut history = merge::history(query.series(), &received);
         history.incomplete |= !missing.is_empty();
         Ok(history)
@@ -102,29 +102,17 @@ impl Monitor {
     /// # Errors
     /// Returns an error if no node responds.
     pub async fn events(&self, node: Option<u64>) -> Result<Vec<NodeEvent>> {
-        let read = |mut client: MonitorClient<_>| async move {
-            client.read_events(ReadEventsRequest {}).await
-        };
-        let responses = self.ask(node, read).await?.received.into_iter();
+        let read = rpc::monitor::READ_EVENTS.with(&ReadEventsRequest {});
+        let responses = self.ask(node, &read).await?.received.into_iter();
         let mut events: Vec<_> = responses.flat_map(|response| response.events).collect();
         events.sort_by_key(|event| std::cmp::Reverse(event.time_ms));
         Ok(events)
     }
 
-    async fn ask<T, F>(
-        &self,
-        only: Option<u64>,
-        call: impl Fn(MonitorClient<BrokerChannel>) -> F,
-    ) -> Result<Responses<T>>
-    where
-        F: Future<Output = Result<tonic::Response<T>, tonic::Status>>,
-    {
+    async fn ask<T>(&self, only: Option<u64>, call: &Call<T>) -> Result<Responses<T>> {
         let mut nodes = self.cluster.describe(NODE_TIMEOUT).await?.nodes;
         nodes.retain(|node| only.is_none_or(|id| id == node.id));
         let deadline = Instant::now() + NODE_TIMEOUT;
-        let call = |channel| {
-            call(MonitorClient::new(channel).max_decoding_message_size(MAX_RESPONSE_BYTES))
-        };
         let calls = nodes
             .iter()
             .map(|node| self.cluster.call_at(&node.address, deadline, call));

@@ -9,9 +9,10 @@ use quipu_proto::v1::{self, create_schedule_request::When};
 
 use crate::{
     Client, Record, Result,
-    cluster::{Cluster, MAX_QUEUE_PAYLOAD_BYTES, call_queue},
+    cluster::{Cluster, MAX_QUEUE_PAYLOAD_BYTES},
     error::Error,
     producer::now,
+    rpc,
 };
 
 /// Stores records that the cluster publishes later, exactly once for each due time.
@@ -77,7 +78,11 @@ impl Scheduler {
         let request = v1::ListSchedulesRequest {
             topic: topic.to_owned(),
         };
-        Ok(call_queue!(self.cluster, call_where_known, list_schedules, request)?.schedules)
+        Ok(self
+            .cluster
+            .call_where_known(&rpc::queue::LIST_SCHEDULES.with(&request))
+            .await?
+            .schedules)
     }
 
     /// Deletes a periodic schedule. Returns whether it existed.
@@ -89,7 +94,11 @@ impl Scheduler {
             topic: topic.to_owned(),
             name: name.to_owned(),
         };
-        Ok(call_queue!(self.cluster, call_non_idempotent, delete_schedule, request)?.deleted)
+        Ok(self
+            .cluster
+            .call_non_idempotent(&rpc::queue::DELETE_SCHEDULE.with(&request))
+            .await?
+            .deleted)
     }
 
     async fn create(&self, record: Record<'_>, when: When) -> Result<()> {
@@ -98,11 +107,18 @@ impl Scheduler {
             record: Some(plain_record(&record)?),
             when: Some(when),
         };
-        match call_queue!(self.cluster, call_non_idempotent, create_schedule, request) {
+        match self
+            .cluster
+            .call_non_idempotent(&rpc::queue::CREATE_SCHEDULE.with(&request))
+            .await
+        {
             Err(error) if error.is_unknown_resource() => {
                 // If the topic is new, this makes the client prefer a broker that knows it.
                 self.cluster.describe_topic(record.topic).await?;
-                call_queue!(self.cluster, call_non_idempotent, create_schedule, request).map(drop)
+                self.cluster
+                    .call_non_idempotent(&rpc::queue::CREATE_SCHEDULE.with(&request))
+                    .await
+                    .map(drop)
             }
             created => created.map(drop),
         }

@@ -3,6 +3,7 @@
 use std::{collections::VecDeque, convert::Infallible, future::ready, sync::Arc, time::Duration};
 
 use base64::{Engine, prelude::BASE64_STANDARD};
+use futures::future::BoxFuture;
 use http::HeaderValue;
 use parking_lot::Mutex;
 use quipu_client::{Client, ClientConfig, Credentials, Producer, ProducerConfig, SecretString};
@@ -41,37 +42,39 @@ impl Connection {
 pub(crate) struct Connections(Mutex<VecDeque<Arc<Connection>>>);
 
 impl Connections {
-    pub(crate) async fn get(
-        &self,
-        cluster: &ClientConfig,
-        authorization: Option<&HeaderValue>,
-    ) -> Result<Arc<Connection>> {
-        // An insecure cluster has no users. The header may be meant for a proxy.
-        let authorization = authorization.filter(|_| cluster.tls.is_some());
-        if let Some(known) = self.find(authorization) {
-            return Ok(known);
-        }
-        let client = Client::connect(ClientConfig {
-            client_id: CLIENT_ID.to_owned(),
-            request_timeout: REQUEST_TIMEOUT,
-            credentials: authorization.map(credentials).transpose()?,
-            ..cluster.clone()
-        });
-        let connection = Arc::new(Connection {
-            client: client.await?,
-            authorization: authorization.cloned().map(|mut header| {
-                header.set_sensitive(true);
-                header
-            }),
-            producer: OnceCell::new(),
-        });
-        let mut all = self.0.lock();
-        all.retain(|other| other.authorization != connection.authorization);
-        if all.len() == MAX_CONNECTIONS {
-            all.pop_front();
-        }
-        all.push_back(Arc::clone(&connection));
-        Ok(connection)
+    pub(crate) fn get<'a>(
+        &'a self,
+        cluster: &'a ClientConfig,
+        authorization: Option<&'a HeaderValue>,
+    ) -> BoxFuture<'a, Result<Arc<Connection>>> {
+        Box::pin(async move {
+            // An insecure cluster has no users. The header may be meant for a proxy.
+            let authorization = authorization.filter(|_| cluster.tls.is_some());
+            if let Some(known) = self.find(authorization) {
+                return Ok(known);
+            }
+            let client = Client::connect(ClientConfig {
+                client_id: CLIENT_ID.to_owned(),
+                request_timeout: REQUEST_TIMEOUT,
+                credentials: authorization.map(credentials).transpose()?,
+                ..cluster.clone()
+            });
+            let connection = Arc::new(Connection {
+                client: client.await?,
+                authorization: authorization.cloned().map(|mut header| {
+                    header.set_sensitive(true);
+                    header
+                }),
+                producer: OnceCell::new(),
+            });
+            let mut all = self.0.lock();
+            all.retain(|other| other.authorization != connection.authorization);
+            if all.len() == MAX_CONNECTIONS {
+                all.pop_front();
+            }
+            all.push_back(Arc::clone(&connection));
+            Ok(connection)
+        })
     }
 
     fn find(&self, authorization: Option<&HeaderValue>) -> Option<Arc<Connection>> {

@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use anyhow::Result;
 use clap::Args;
+use futures::future::BoxFuture;
 use quipu_client::{Client, ClientConfig};
 use quipu_model::units::parse_timeout;
 
@@ -33,20 +34,22 @@ pub struct ConnectArgs {
 }
 
 impl ConnectArgs {
-    pub async fn connect(&self) -> Result<Client> {
-        self.connect_as("").await
+    pub fn connect(&self) -> BoxFuture<'_, Result<Client>> {
+        Box::pin(async move { self.connect_as("").await })
     }
 
     /// Connects with a client id, which quotas apply to.
-    pub async fn connect_as(&self, client_id: &str) -> Result<Client> {
-        let defaults = ClientConfig::new(&self.broker);
-        let config = ClientConfig {
-            client_id: client_id.to_owned(),
-            request_timeout: self.timeout.unwrap_or(defaults.request_timeout),
-            tls: self.login.tls(),
-            credentials: self.login.credentials()?,
-            ..defaults
-        };
-        Ok(Client::connect(config).await?)
+    pub fn connect_as<'a>(&'a self, client_id: &'a str) -> BoxFuture<'a, Result<Client>> {
+        Box::pin(async move {
+            let defaults = ClientConfig::new(&self.broker);
+            let config = ClientConfig {
+                client_id: client_id.to_owned(),
+                request_timeout: self.timeout.unwrap_or(defaults.request_timeout),
+                tls: self.login.tls(),
+                credentials: self.login.credentials()?,
+                ..defaults
+            };
+            Ok(Client::connect(config).await?)
+        })
     }
 }

@@ -2,6 +2,7 @@
 
 use anyhow::{Result, bail, ensure};
 use clap::{Args, ValueEnum};
+use futures::future::BoxFuture;
 use quipu_client::{
     Admin, Assignment, Client, ConsumerConfig, EndOffset, Isolation, Offset, OffsetSpec,
     StartOffset,
@@ -53,8 +54,8 @@ enum IsolationArg {
 }
 
 impl ReadArgs {
-    pub async fn connect(&self) -> Result<Client> {
-        self.connect.connect_as(&self.client_id).await
+    pub fn connect(&self) -> BoxFuture<'_, Result<Client>> {
+        Box::pin(async move { self.connect.connect_as(&self.client_id).await })
     }
 
     pub fn consumer_config(&self) -> ConsumerConfig {
@@ -69,37 +70,51 @@ impl ReadArgs {
     }
 
     /// Returns the offset up to which a partition can be read without waiting.
-    pub async fn readable_end(&self, admin: &Admin, partition: u32) -> Result<Offset> {
-        let at = match self.isolation {
-            IsolationArg::Committed => OffsetSpec::LastStable,
-            IsolationArg::Uncommitted => OffsetSpec::Latest,
-        };
-        Ok(admin.list_offset(&self.topic, partition, at).await?.offset)
+    pub fn readable_end<'a>(
+        &'a self,
+        admin: &'a Admin,
+        partition: u32,
+    ) -> BoxFuture<'a, Result<Offset>> {
+        Box::pin(async move {
+            let at = match self.isolation {
+                IsolationArg::Committed => OffsetSpec::LastStable,
+                IsolationArg::Uncommitted => OffsetSpec::Latest,
+            };
+            Ok(admin.list_offset(&self.topic, partition, at).await?.offset)
+        })
     }
 
     /// Returns the partitions to read.
-    pub async fn partitions(&self, admin: &Admin) -> Result<Vec<u32>> {
-        let known = admin.describe_topic(&self.topic).await?.partitions.len();
-        select_partitions(&self.topic, known, &self.partition)
+    pub fn partitions<'a>(&'a self, admin: &'a Admin) -> BoxFuture<'a, Result<Vec<u32>>> {
+        Box::pin(async move {
+            let known = admin.describe_topic(&self.topic).await?.partitions.len();
+            select_partitions(&self.topic, known, &self.partition)
+        })
     }
 
     /// Returns the range to read in each of the partitions.
-    pub async fn assignments(&self, admin: &Admin, partitions: &[u32]) -> Result<Vec<Assignment>> {
-        let mut assignments = Vec::new();
-        for &partition in partitions {
-            if let (StartOffset::Offset(offset), false) = (self.from, self.follow) {
-                let latest = admin.list_offset(&self.topic, partition, OffsetSpec::Latest);
-                let latest = latest.await?.offset;
-                ensure!(
-                    offset <= latest,
-                    "--from {offset} is past the end of partition {partition} of topic {:?}, which is {latest}: use a smaller offset, or --follow to wait",
-                    self.topic
-                );
+    pub fn assignments<'a>(
+        &'a self,
+        admin: &'a Admin,
+        partitions: &'a [u32],
+    ) -> BoxFuture<'a, Result<Vec<Assignment>>> {
+        Box::pin(async move {
+            let mut assignments = Vec::new();
+            for &partition in partitions {
+                if let (StartOffset::Offset(offset), false) = (self.from, self.follow) {
+                    let latest = admin.list_offset(&self.topic, partition, OffsetSpec::Latest);
+                    let latest = latest.await?.offset;
+                    ensure!(
+                        offset <= latest,
+                        "--from {offset} is past the end of partition {partition} of topic {:?}, which is {latest}: use a smaller offset, or --follow to wait",
+                        self.topic
+                    );
+                }
+                let end = self.end(admin, partition).await?;
+                assignments.push(Assignment::new(&self.topic, partition, self.from).until(end));
             }
-            let end = self.end(admin, partition).await?;
-            assignments.push(Assignment::new(&self.topic, partition, self.from).until(end));
-        }
-        Ok(assignments)
+            Ok(assignments)
+        })
     }
 
     async fn end(&self, admin: &Admin, partition: u32) -> Result<EndOffset> {

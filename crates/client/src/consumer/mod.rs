@@ -17,7 +17,7 @@ use std::{
 };
 
 use bytes::Bytes;
-use futures::Stream;
+use futures::{Stream, future::BoxFuture};
 use quipu_model::{
     Isolation, Offset, TimestampMs, TraceContext,
     batch::{Record as StoredRecord, RecordHeader},
@@ -150,36 +150,42 @@ impl Consumer {
         &mut self,
         assignments: impl IntoIterator<Item = Assignment>,
     ) -> Result<()> {
-        self.config.check()?;
-        let mut partitions: Vec<AssignedPartition> = Vec::new();
-        for assignment in assignments {
-            let Assignment {
-                topic, partition, ..
-            } = &assignment;
-            let same = |p: &AssignedPartition| *p.topic == **topic && p.partition == *partition;
-            if partitions.iter().any(same) {
-                return Err(Error::invalid(format_args!(
-                    "{topic}/{partition} is assigned twice"
-                )));
+        self.assign_all(assignments.into_iter().collect()).await
+    }
+
+    fn assign_all(&mut self, assignments: Vec<Assignment>) -> BoxFuture<'_, Result<()>> {
+        Box::pin(async move {
+            self.config.check()?;
+            let mut partitions: Vec<AssignedPartition> = Vec::new();
+            for assignment in assignments {
+                let Assignment {
+                    topic, partition, ..
+                } = &assignment;
+                let same = |p: &AssignedPartition| *p.topic == **topic && p.partition == *partition;
+                if partitions.iter().any(same) {
+                    return Err(Error::invalid(format_args!(
+                        "{topic}/{partition} is assigned twice"
+                    )));
+                }
+                let position = self
+                    .resolve_start(topic, *partition, assignment.start)
+                    .await?;
+                let end = self.resolve_end(&assignment).await?;
+                partitions.push(AssignedPartition::new(
+                    topic.as_ref().into(),
+                    *partition,
+                    position,
+                    end,
+                ));
             }
-            let position = self
-                .resolve_start(topic, *partition, assignment.start)
-                .await?;
-            let end = self.resolve_end(&assignment).await?;
-            partitions.push(AssignedPartition::new(
-                topic.as_ref().into(),
-                *partition,
-                position,
-                end,
-            ));
-        }
-        for partition in &mut partitions {
-            partition.fetch_task = self.spawn_fetch_task(partition);
-        }
-        self.partitions = partitions;
-        self.next_partition = 0;
-        self.current = None;
-        Ok(())
+            for partition in &mut partitions {
+                partition.fetch_task = self.spawn_fetch_task(partition);
+            }
+            self.partitions = partitions;
+            self.next_partition = 0;
+            self.current = None;
+            Ok(())
+        })
     }
 
     /// Stops reading a partition until [`Consumer::resume`], and discards its buffered records.

@@ -7,6 +7,7 @@ mod topic_name;
 use std::{collections::HashMap, ops::Range};
 
 use bytes::Bytes;
+use futures::future::BoxFuture;
 use quipu_model::{
     Offset, RedrivenOffsets, TimestampMs,
     batch::{Record as StoredRecord, RecordHeader},
@@ -154,30 +155,35 @@ impl DeadLetterQueue {
     }
 
     /// Returns the selected partitions, each with its redriven offsets.
-    async fn partitions(&self, filter: &DeadLetterFilter) -> Result<Vec<(u32, RedrivenOffsets)>> {
-        let admin = self.client.admin();
-        let known = admin.describe_topic(&self.topic).await?.partitions.len();
-        if let Some(partition) = filter.partition
-            && partition as usize >= known
-        {
-            return Err(Error::invalid(format_args!(
-                "{} has no partition {partition}: its partitions are 0 to {}",
-                self.topic,
-                known.saturating_sub(1)
-            )));
-        }
-        let mut stored = self.fetch_redriven_offsets().await?;
-        let mut partitions = Vec::new();
-        let meant = (0..)
-            .take(known)
-            .filter(|partition| filter.partition.is_none_or(|only| only == *partition));
-        for partition in meant {
-            let mut redriven_offsets = stored.remove(&partition).unwrap_or_default();
-            let earliest = admin.list_offset(&self.topic, partition, OffsetSpec::Earliest);
-            redriven_offsets.advance_to(earliest.await?.offset.get());
-            partitions.push((partition, redriven_offsets));
-        }
-        Ok(partitions)
+    fn partitions<'a>(
+        &'a self,
+        filter: &'a DeadLetterFilter,
+    ) -> BoxFuture<'a, Result<Vec<(u32, RedrivenOffsets)>>> {
+        Box::pin(async move {
+            let admin = self.client.admin();
+            let known = admin.describe_topic(&self.topic).await?.partitions.len();
+            if let Some(partition) = filter.partition
+                && partition as usize >= known
+            {
+                return Err(Error::invalid(format_args!(
+                    "{} has no partition {partition}: its partitions are 0 to {}",
+                    self.topic,
+                    known.saturating_sub(1)
+                )));
+            }
+            let mut stored = self.fetch_redriven_offsets().await?;
+            let mut partitions = Vec::new();
+            let meant = (0..)
+                .take(known)
+                .filter(|partition| filter.partition.is_none_or(|only| only == *partition));
+            for partition in meant {
+                let mut redriven_offsets = stored.remove(&partition).unwrap_or_default();
+                let earliest = admin.list_offset(&self.topic, partition, OffsetSpec::Earliest);
+                redriven_offsets.advance_to(earliest.await?.offset.get());
+                partitions.push((partition, redriven_offsets));
+            }
+            Ok(partitions)
+        })
     }
 
     fn group(&self) -> String {
@@ -199,33 +205,35 @@ impl DeadLetterQueue {
         Ok(redriven_offsets.collect())
     }
 
-    async fn open<'a>(
-        &self,
+    fn open<'a: 'b, 'b>(
+        &'b self,
         filter: &'a DeadLetterFilter,
         partition: u32,
-        redriven_offsets: &RedrivenOffsets,
-    ) -> Result<DeadLetterReader<'a>> {
-        let admin = self.client.admin();
-        let first = match filter.include_redriven {
-            true => {
-                let earliest = admin.list_offset(&self.topic, partition, OffsetSpec::Earliest);
-                earliest.await?.offset
-            }
-            false => Offset::new(redriven_offsets.next()),
-        };
-        let start = filter.from.map_or(first, |from| from.max(first));
-        let mut consumer = self.client.consumer(ConsumerConfig::default());
-        let assignment = Assignment::new(&self.topic, partition, StartOffset::Offset(start));
-        consumer
-            .assign([assignment.until(EndOffset::Latest)])
-            .await?;
-        Ok(DeadLetterReader {
-            consumer,
-            filter,
-            partition,
-            redriven_offsets: redriven_offsets.clone(),
-            records: Vec::new().into_iter(),
-            span_start: start.get(),
+        redriven_offsets: &'b RedrivenOffsets,
+    ) -> BoxFuture<'b, Result<DeadLetterReader<'a>>> {
+        Box::pin(async move {
+            let admin = self.client.admin();
+            let first = match filter.include_redriven {
+                true => {
+                    let earliest = admin.list_offset(&self.topic, partition, OffsetSpec::Earliest);
+                    earliest.await?.offset
+                }
+                false => Offset::new(redriven_offsets.next()),
+            };
+            let start = filter.from.map_or(first, |from| from.max(first));
+            let mut consumer = self.client.consumer(ConsumerConfig::default());
+            let assignment = Assignment::new(&self.topic, partition, StartOffset::Offset(start));
+            consumer
+                .assign([assignment.until(EndOffset::Latest)])
+                .await?;
+            Ok(DeadLetterReader {
+                consumer,
+                filter,
+                partition,
+                redriven_offsets: redriven_offsets.clone(),
+                records: Vec::new().into_iter(),
+                span_start: start.get(),
+            })
         })
     }
 }

@@ -2,6 +2,7 @@
 
 use std::ops::Range;
 
+use futures::future::BoxFuture;
 use quipu_model::{Offset, headers};
 
 use super::{DeadLetter, DeadLetterFilter, DeadLetterQueue, RedriveSummary, RedrivenOffsets};
@@ -43,16 +44,18 @@ impl<'a> PartitionRedrive<'a> {
 
     /// Redrives the selected dead letters. After an error, the progress is committed nevertheless,
     /// so that the next redrive does not send the same records again.
-    pub(super) async fn run(
+    pub(super) fn run(
         mut self,
-        filter: &DeadLetterFilter,
-        summary: &mut RedriveSummary,
-    ) -> Result<()> {
-        let sent = self.send_all(filter, summary).await;
-        let committed = self.commit_progress().await;
-        sent?;
-        summary.sent += committed?;
-        Ok(())
+        filter: &'a DeadLetterFilter,
+        summary: &'a mut RedriveSummary,
+    ) -> BoxFuture<'a, Result<()>> {
+        Box::pin(async move {
+            let sent = self.send_all(filter, summary).await;
+            let committed = self.commit_progress().await;
+            sent?;
+            summary.sent += committed?;
+            Ok(())
+        })
     }
 
     async fn send_all(

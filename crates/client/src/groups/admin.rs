@@ -1,10 +1,8 @@
 //! Administration of consumer groups and their committed offsets.
 
-use std::{
-    collections::{BTreeMap, HashSet},
-    sync::atomic::{AtomicU32, Ordering},
-};
+use std::collections::{BTreeMap, HashSet};
 
+use futures::future::BoxFuture;
 use quipu_model::{LeaderEpoch, Offset, TimestampMs};
 use quipu_proto::v1::{
     CommitOffsetsRequest, DeleteGroupRequest, DeleteOffsetsRequest, DescribeGroupRequest,
@@ -19,9 +17,10 @@ use tokio::time::{Instant, sleep};
 use super::coordinator;
 use crate::{
     Admin, Result,
-    cluster::{Cluster, LEADER_WAIT_TIMEOUT, groups_client},
+    cluster::{Cluster, LEADER_WAIT_TIMEOUT},
     error::{Error, node_address},
     retry::{Attempt, MAX_BACKOFF, is_transient, retry},
+    rpc,
 };
 
 /// The committed offset of a group in one partition.
@@ -55,22 +54,6 @@ impl GroupOffset {
     }
 }
 
-/// Makes one call of the groups service, on the coordinator of a group. Tries the known coordinator
-/// first if there is one.
-macro_rules! call_coordinator {
-    ($cluster:expr, $group:expr, $method:ident, $request:expr) => {
-        call_coordinator!($cluster, $group, None, $method, $request)
-    };
-    ($cluster:expr, $group:expr, $known:expr, $method:ident, $request:expr) => {{
-        let request = $request;
-        coordinator::call($cluster, $group, $known, |channel| {
-            let request = request.clone();
-            async move { groups_client(channel).$method(request).await }
-        })
-        .await
-    }};
-}
-
 impl Admin {
     /// Returns all consumer groups of the cluster, sorted by name.
     ///
@@ -100,7 +83,8 @@ impl Admin {
         let request = DescribeGroupRequest {
             group: group.to_owned(),
         };
-        call_coordinator!(self.cluster(), group, describe_group, request)
+        let call = rpc::groups::DESCRIBE_GROUP.with(&request);
+        coordinator::call(self.cluster(), group, None, &call).await
     }
 
     /// Returns all committed offsets of a group.
@@ -134,7 +118,10 @@ impl Admin {
             group: group.to_owned(),
             topics: by_topic(partitions),
         };
-        call_coordinator!(self.cluster(), group, delete_offsets, request).map(drop)
+        let call = rpc::groups::DELETE_OFFSETS.with(&request);
+        coordinator::call(self.cluster(), group, None, &call)
+            .await
+            .map(drop)
     }
 
     /// Deletes a group and its committed offsets. The group must not have members.
@@ -145,7 +132,10 @@ impl Admin {
         let request = DeleteGroupRequest {
             group: group.to_owned(),
         };
-        call_coordinator!(self.cluster(), group, delete_group, request).map(drop)
+        let call = rpc::groups::DELETE_GROUP.with(&request);
+        coordinator::call(self.cluster(), group, None, &call)
+            .await
+            .map(drop)
     }
 }
 
@@ -156,14 +146,9 @@ async fn list_groups_at(
     deadline: Instant,
 ) -> Result<Vec<GroupListing>> {
     let give_up_at = Instant::now() + LEADER_WAIT_TIMEOUT;
+    let call = rpc::groups::LIST_GROUPS.with(&ListGroupsRequest {});
     loop {
-        let listed = cluster
-            .call_at(address, deadline, |channel| async move {
-                groups_client(channel)
-                    .list_groups(ListGroupsRequest {})
-                    .await
-            })
-            .await?;
+        let listed = cluster.call_at(address, deadline, &call).await?;
         if !listed.loading || Instant::now() > give_up_at {
             return Ok(listed.groups);
         }
@@ -173,77 +158,77 @@ async fn list_groups_at(
 
 /// Returns the committed offsets of a group for these partitions, or for all partitions if the list
 /// is empty. With `require_stable`, waits for transactions that have pending offsets.
-pub(super) async fn fetch_offsets(
-    cluster: &Cluster,
-    group: &str,
+pub(super) fn fetch_offsets<'a>(
+    cluster: &'a Cluster,
+    group: &'a str,
     coordinator: Option<Box<str>>,
-    partitions: &[(&str, u32)],
+    partitions: &'a [(&'a str, u32)],
     require_stable: bool,
-) -> Result<Vec<GroupOffset>> {
-    let request = FetchOffsetsRequest {
-        require_stable,
-        group: group.to_owned(),
-        topics: by_topic(partitions),
-    };
-    let fetched = call_coordinator!(cluster, group, coordinator, fetch_offsets, request)?;
-    let mut offsets = Vec::new();
-    for TopicOffsets { topic, partitions } in fetched.topics {
-        offsets.extend(partitions.into_iter().map(|found| GroupOffset {
-            topic: topic.clone(),
-            partition: found.partition,
-            offset: Offset::new(found.offset),
-            leader_epoch: found.leader_epoch.map(LeaderEpoch::new),
-            metadata: found.metadata,
-            committed_at: TimestampMs::new(found.committed_at_ms),
-        }));
-    }
-    Ok(offsets)
+) -> BoxFuture<'a, Result<Vec<GroupOffset>>> {
+    Box::pin(async move {
+        let request = FetchOffsetsRequest {
+            require_stable,
+            group: group.to_owned(),
+            topics: by_topic(partitions),
+        };
+        let call = rpc::groups::FETCH_OFFSETS.with(&request);
+        let fetched = coordinator::call(cluster, group, coordinator, &call).await?;
+        let mut offsets = Vec::new();
+        for TopicOffsets { topic, partitions } in fetched.topics {
+            offsets.extend(partitions.into_iter().map(|found| GroupOffset {
+                topic: topic.clone(),
+                partition: found.partition,
+                offset: Offset::new(found.offset),
+                leader_epoch: found.leader_epoch.map(LeaderEpoch::new),
+                metadata: found.metadata,
+                committed_at: TimestampMs::new(found.committed_at_ms),
+            }));
+        }
+        Ok(offsets)
+    })
 }
 
 /// Commits offsets for a group, immediately or with a transaction.
-pub(super) async fn commit_offsets(
-    cluster: &Cluster,
-    group: &str,
+pub(super) fn commit_offsets<'a>(
+    cluster: &'a Cluster,
+    group: &'a str,
     coordinator: Option<Box<str>>,
     member: Option<GroupMember>,
     transaction: Option<TransactionalProducer>,
-    offsets: &[GroupOffset],
-) -> Result<()> {
-    let mut topics = BTreeMap::<&str, Vec<PartitionOffset>>::new();
-    for offset in offsets {
-        let partition = PartitionOffset {
-            partition: offset.partition,
-            offset: offset.offset.get(),
-            leader_epoch: offset.leader_epoch.map(LeaderEpoch::get),
-            metadata: offset.metadata.clone(),
-            committed_at_ms: 0,
+    offsets: &'a [GroupOffset],
+) -> BoxFuture<'a, Result<()>> {
+    Box::pin(async move {
+        let mut topics = BTreeMap::<&str, Vec<PartitionOffset>>::new();
+        for offset in offsets {
+            let partition = PartitionOffset {
+                partition: offset.partition,
+                offset: offset.offset.get(),
+                leader_epoch: offset.leader_epoch.map(LeaderEpoch::get),
+                metadata: offset.metadata.clone(),
+                committed_at_ms: 0,
+            };
+            topics.entry(&offset.topic).or_default().push(partition);
+        }
+        let topics = topics.into_iter().map(|(topic, partitions)| TopicOffsets {
+            topic: topic.to_owned(),
+            partitions,
+        });
+        let request = CommitOffsetsRequest {
+            group: group.to_owned(),
+            member,
+            transaction,
+            topics: topics.collect(),
         };
-        topics.entry(&offset.topic).or_default().push(partition);
-    }
-    let topics = topics.into_iter().map(|(topic, partitions)| TopicOffsets {
-        topic: topic.to_owned(),
-        partitions,
-    });
-    let request = CommitOffsetsRequest {
-        group: group.to_owned(),
-        member,
-        transaction,
-        topics: topics.collect(),
-    };
-    let calls = AtomicU32::new(0);
-    let call = |channel| {
-        calls.fetch_add(1, Ordering::Relaxed);
-        let request = request.clone();
-        async move { groups_client(channel).commit_offsets(request).await }
-    };
-    let answer = coordinator::call(cluster, group, coordinator, call).await?;
-    let refused = answer.refused.into_iter().find_map(|refused| refused.error);
-    match refused {
-        None => Ok(()),
-        // An earlier attempt may have stored the offset.
-        Some(error) if calls.into_inner() > 1 => Err(Error::from_proto(error).into_indefinite()),
-        Some(error) => Err(Error::from_proto(error)),
-    }
+        let call = rpc::groups::COMMIT_OFFSETS.with(&request);
+        let answer = coordinator::call(cluster, group, coordinator, &call).await?;
+        let refused = answer.refused.into_iter().find_map(|refused| refused.error);
+        match refused {
+            None => Ok(()),
+            // An earlier attempt may have stored the offset.
+            Some(error) if call.attempts() > 1 => Err(Error::from_proto(error).into_indefinite()),
+            Some(error) => Err(Error::from_proto(error)),
+        }
+    })
 }
 
 fn by_topic(partitions: &[(&str, u32)]) -> Vec<TopicPartitions> {

@@ -5,6 +5,7 @@
 
 use std::{collections::HashMap, sync::Arc};
 
+use futures::future::BoxFuture;
 use parking_lot::Mutex;
 use quipu_model::Offset;
 use quipu_proto::v1::TransactionalProducer;
@@ -137,23 +138,28 @@ impl PositionTracker {
         }
     }
 
-    pub(super) async fn rewind(&mut self, consumer: &mut Consumer) -> Result<()> {
-        let names: Vec<_> = self.partitions.keys().map(|it| (&*it.0, it.1)).collect();
-        let committed = self.progress.stable_offsets(&names).await?.into_iter();
-        let committed: HashMap<TopicPartition, Offset> = committed
-            .map(|it| ((it.topic.into(), it.partition), it.offset))
-            .collect();
-        for (partition, tracked) in &mut self.partitions {
-            let offset = *committed.get(partition).unwrap_or(&tracked.ownership.start);
-            consumer
-                .seek(&partition.0, partition.1, StartOffset::Offset(offset))
-                .await?;
-            self.progress.mark_processed(partition, offset);
-            tracked.captured = offset;
-            *tracked.sent.lock() = offset;
-        }
-        self.interrupted = None;
-        Ok(())
+    pub(super) fn rewind<'a>(
+        &'a mut self,
+        consumer: &'a mut Consumer,
+    ) -> BoxFuture<'a, Result<()>> {
+        Box::pin(async move {
+            let names: Vec<_> = self.partitions.keys().map(|it| (&*it.0, it.1)).collect();
+            let committed = self.progress.stable_offsets(&names).await?.into_iter();
+            let committed: HashMap<TopicPartition, Offset> = committed
+                .map(|it| ((it.topic.into(), it.partition), it.offset))
+                .collect();
+            for (partition, tracked) in &mut self.partitions {
+                let offset = *committed.get(partition).unwrap_or(&tracked.ownership.start);
+                consumer
+                    .seek(&partition.0, partition.1, StartOffset::Offset(offset))
+                    .await?;
+                self.progress.mark_processed(partition, offset);
+                tracked.captured = offset;
+                *tracked.sent.lock() = offset;
+            }
+            self.interrupted = None;
+            Ok(())
+        })
     }
 
     fn check_ownership(&self) -> Result<()> {

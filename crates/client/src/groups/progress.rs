@@ -2,6 +2,7 @@
 
 use std::{collections::HashMap, ops::Range, sync::Arc, time::Duration};
 
+use futures::future::BoxFuture;
 use parking_lot::Mutex;
 use quipu_model::Offset;
 use quipu_proto::v1::GroupMember;
@@ -128,21 +129,23 @@ impl Progress {
     }
 
     /// Returns the committed offsets of these partitions, once no transaction can change them.
-    pub(super) async fn stable_offsets(
-        &self,
-        partitions: &[(&str, u32)],
-    ) -> Result<Vec<GroupOffset>> {
-        if partitions.is_empty() {
-            return Ok(Vec::new());
-        }
-        fetch_offsets(
-            &self.cluster,
-            &self.group,
-            self.coordinator(),
-            partitions,
-            true,
-        )
-        .await
+    pub(super) fn stable_offsets<'a>(
+        &'a self,
+        partitions: &'a [(&'a str, u32)],
+    ) -> BoxFuture<'a, Result<Vec<GroupOffset>>> {
+        Box::pin(async move {
+            if partitions.is_empty() {
+                return Ok(Vec::new());
+            }
+            fetch_offsets(
+                &self.cluster,
+                &self.group,
+                self.coordinator(),
+                partitions,
+                true,
+            )
+            .await
+        })
     }
 
     /// Starts to measure the poll interval after a record was returned.
@@ -176,18 +179,23 @@ impl Progress {
     ///
     /// # Errors
     /// Returns an error if the coordinator rejects the commit or does not respond in time.
-    pub(super) async fn commit(&self, only: Option<&[TopicPartition]>) -> Result<()> {
-        let _guard = self.commit_lock.lock().await;
-        let due: Vec<(TopicPartition, Offset)> = {
-            let partitions = self.partitions.lock();
-            let wanted = partitions
-                .iter()
-                .filter(|(partition, _)| only.is_none_or(|only| only.contains(partition)));
-            let due = wanted.filter(|(_, state)| state.processed != state.committed);
-            due.filter_map(|(partition, state)| Some((partition.clone(), state.processed?)))
-                .collect()
-        };
-        self.commit_locked(&due).await
+    pub(super) fn commit<'a>(
+        &'a self,
+        only: Option<&'a [TopicPartition]>,
+    ) -> BoxFuture<'a, Result<()>> {
+        Box::pin(async move {
+            let _guard = self.commit_lock.lock().await;
+            let due: Vec<(TopicPartition, Offset)> = {
+                let partitions = self.partitions.lock();
+                let wanted = partitions
+                    .iter()
+                    .filter(|(partition, _)| only.is_none_or(|only| only.contains(partition)));
+                let due = wanted.filter(|(_, state)| state.processed != state.committed);
+                due.filter_map(|(partition, state)| Some((partition.clone(), state.processed?)))
+                    .collect()
+            };
+            self.commit_locked(&due).await
+        })
     }
 
     /// Commits these offsets.

@@ -5,11 +5,7 @@ use std::time::Duration;
 use quipu_model::{ProducerEpoch, ProducerId, ProducerIdentity};
 use quipu_proto::v1::InitProducerIdRequest;
 
-use crate::{
-    Result,
-    cluster::{Cluster, log_client},
-    error::Error,
-};
+use crate::{Result, cluster::Cluster, error::Error, rpc};
 
 /// Returns the same producer id with the next epoch, or `None` after the last epoch.
 pub(super) fn next_epoch(identity: ProducerIdentity) -> Option<ProducerIdentity> {
@@ -19,13 +15,9 @@ pub(super) fn next_epoch(identity: ProducerIdentity) -> Option<ProducerIdentity>
 
 /// Requests a new producer id. Retries for at most `time`.
 pub(crate) async fn init(cluster: &Cluster, time: Duration) -> Result<ProducerIdentity> {
-    let call = |channel| async move {
-        log_client(channel)
-            .init_producer_id(InitProducerIdRequest {})
-            .await
-    };
+    let call = rpc::log::INIT_PRODUCER_ID.with(&InitProducerIdRequest {});
     let answer = cluster
-        .call_idempotent_while(time, Error::is_retryable, call)
+        .call_idempotent_while(time, &Error::is_retryable, &call)
         .await?;
     from_proto(answer.producer_id, answer.producer_epoch)
 }

@@ -19,6 +19,7 @@ mod sequenced;
 
 use std::{pin::pin, sync::Arc, time::Duration};
 
+use futures::future::BoxFuture;
 use quipu_model::{ProducerIdentity, TimestampMs, TopicConfig};
 use tokio::{
     sync::{SemaphorePermit, mpsc, oneshot},
@@ -77,15 +78,20 @@ pub struct Producer {
 }
 
 impl Producer {
-    pub(crate) async fn start(cluster: Arc<Cluster>, config: ProducerConfig) -> Result<Self> {
-        config.check()?;
-        let config = config.bounded();
-        let identity = if config.is_idempotent() {
-            Some(identity::init(&cluster, config.delivery_timeout).await?)
-        } else {
-            None
-        };
-        Ok(Self::spawn(cluster, Accumulator::new(config), identity))
+    pub(crate) fn start(
+        cluster: Arc<Cluster>,
+        config: ProducerConfig,
+    ) -> BoxFuture<'static, Result<Self>> {
+        Box::pin(async move {
+            config.check()?;
+            let config = config.bounded();
+            let identity = if config.is_idempotent() {
+                Some(identity::init(&cluster, config.delivery_timeout).await?)
+            } else {
+                None
+            };
+            Ok(Self::spawn(cluster, Accumulator::new(config), identity))
+        })
     }
 
     /// Starts a producer whose records belong to `transaction`. `config` must be valid.

@@ -13,9 +13,10 @@ use tokio::time::Instant;
 use super::{Record, now};
 use crate::{
     Result,
-    cluster::{Cluster, log_client},
+    cluster::Cluster,
     error::Error,
     retry::{Attempt, retry},
+    rpc,
 };
 
 /// The maximum time for one batch, including retries.
@@ -109,12 +110,11 @@ impl SequencedProducer {
             .cluster
             .await_leader(topic, partition, attempt.not_before());
         let leader = leader.await?.address;
-        let request = request.clone();
-        let produce = |channel| async move { log_client(channel).produce(request).await };
+        let produce = rpc::log::PRODUCE.with(request);
         // Leave time for another attempt if the request is lost.
         let request_deadline = Instant::now() + self.cluster.request_timeout();
         let deadline = attempt.deadline.min(request_deadline);
-        match self.cluster.call_at(&leader, deadline, produce).await {
+        match self.cluster.call_at(&leader, deadline, &produce).await {
             Ok(stored) => Ok(stored.base_offset.map(Offset::new)),
             Err(error) if error.is(ErrorReason::DuplicateSequence) => Ok(None),
             Err(error) => Err(error),

@@ -10,7 +10,7 @@ pub use quipu_proto::v1::Subscription;
 use secrecy::ExposeSecret;
 
 pub use self::secret::{WebhookError, WebhookSecret};
-use crate::{Client, Queue, QueueConfig, QueueName, Result, cluster::call_queue};
+use crate::{Client, Queue, QueueConfig, QueueName, Result, rpc};
 
 /// The parameters of [`Subscriptions::create`].
 #[derive(Clone, Debug)]
@@ -73,7 +73,10 @@ impl Subscriptions {
             secret: config.secret.map(|it| it.expose_secret().to_owned()),
         };
         let cluster = self.client.cluster();
-        call_queue!(cluster, call_idempotent, create_subscription, request).map(drop)
+        cluster
+            .call_idempotent(&rpc::queue::CREATE_SUBSCRIPTION.with(&request))
+            .await
+            .map(drop)
     }
 
     /// Returns the subscriptions, sorted by topic and group. It omits those for which the client
@@ -83,7 +86,10 @@ impl Subscriptions {
     /// Returns an error if no broker responds.
     pub async fn list(&self) -> Result<Vec<Subscription>> {
         let (cluster, request) = (self.client.cluster(), v1::ListSubscriptionsRequest {});
-        Ok(call_queue!(cluster, call_idempotent, list_subscriptions, request)?.subscriptions)
+        Ok(cluster
+            .call_idempotent(&rpc::queue::LIST_SUBSCRIPTIONS.with(&request))
+            .await?
+            .subscriptions)
     }
 
     /// Deletes a subscription and its queue. The topic and the dead letters stay.
@@ -95,7 +101,10 @@ impl Subscriptions {
             .find_broker()
             .await?;
         let (cluster, request) = (self.client.cluster(), name(topic, group));
-        call_queue!(cluster, call_non_idempotent, delete_subscription, request).map(drop)
+        cluster
+            .call_non_idempotent(&rpc::queue::DELETE_SUBSCRIPTION.with(&request))
+            .await
+            .map(drop)
     }
 }
 

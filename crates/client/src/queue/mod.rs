@@ -29,9 +29,7 @@ pub use self::{
 };
 use crate::{
     Client, DeliveryFuture, Payload, Producer, ProducerConfig, Record, RecordMetadata, Result,
-    borrow_headers,
-    cluster::{Cluster, call_queue},
-    error::Error,
+    borrow_headers, cluster::Cluster, error::Error, rpc,
 };
 
 /// The parameters of [`Queue::create`].
@@ -126,7 +124,10 @@ impl Queue {
     /// Returns an error if a partition of any queue is unavailable.
     pub async fn list(client: &Client) -> Result<Vec<QueueDescription>> {
         let (cluster, request) = (client.cluster(), v1::ListQueuesRequest {});
-        Ok(call_queue!(cluster, call_idempotent, list_queues, request)?.queues)
+        Ok(cluster
+            .call_idempotent(&rpc::queue::LIST_QUEUES.with(&request))
+            .await?
+            .queues)
     }
 
     /// Creates the queue, and its topic if necessary. If the queue exists, only changes the given
@@ -147,7 +148,10 @@ impl Queue {
             keep_existing_settings,
             ..config.into_request(self.name.clone())
         };
-        call_queue!(self.cluster, call_idempotent, create_queue, request).map(drop)
+        self.cluster
+            .call_idempotent(&rpc::queue::CREATE_QUEUE.with(&request))
+            .await
+            .map(drop)
     }
 
     /// Returns the length and the settings of the queue. The settings are empty unless the client
@@ -156,7 +160,9 @@ impl Queue {
     /// # Errors
     /// Returns an error if the queue is unknown or unavailable.
     pub async fn describe(&self) -> Result<QueueDescription> {
-        call_queue!(self.cluster, call_where_known, describe_queue, self.name)
+        self.cluster
+            .call_where_known(&rpc::queue::DESCRIBE_QUEUE.with(&self.name))
+            .await
     }
 
     /// Returns the name of the dead-letter topic, or `None` if the queue drops dead letters. The
@@ -183,7 +189,10 @@ impl Queue {
     /// Returns an error if the queue is unknown or unavailable.
     pub async fn purge(&self) -> Result<()> {
         self.find_broker().await?;
-        call_queue!(self.cluster, call_non_idempotent, purge_queue, self.name).map(drop)
+        self.cluster
+            .call_non_idempotent(&rpc::queue::PURGE_QUEUE.with(&self.name))
+            .await
+            .map(drop)
     }
 
     /// Deletes the queue. The topic and its records stay.
@@ -193,7 +202,10 @@ impl Queue {
     /// stored yet.
     pub async fn delete(&self) -> Result<()> {
         self.find_broker().await?;
-        call_queue!(self.cluster, call_non_idempotent, delete_queue, self.name).map(drop)
+        self.cluster
+            .call_non_idempotent(&rpc::queue::DELETE_QUEUE.with(&self.name))
+            .await
+            .map(drop)
     }
 
     /// Makes the client prefer a broker that responds and knows the queue, before a call that it
@@ -213,7 +225,11 @@ impl Queue {
             partition,
             from_offset: from.get(),
         };
-        Ok(call_queue!(self.cluster, call_where_known, list_pending, request)?.ranges)
+        Ok(self
+            .cluster
+            .call_where_known(&rpc::queue::LIST_PENDING.with(&request))
+            .await?
+            .ranges)
     }
 
     /// Locks a pending message for the queue's lock duration, even if a consumer holds it.
@@ -228,7 +244,10 @@ impl Queue {
             partition,
             offset: offset.get(),
         };
-        let message = call_queue!(self.cluster, call_non_idempotent, claim, request)?;
+        let message = self
+            .cluster
+            .call_non_idempotent(&rpc::queue::CLAIM.with(&request))
+            .await?;
         Ok(Message::new(settler, message))
     }
 

@@ -2,7 +2,7 @@
 
 use std::{sync::Arc, time::Duration};
 
-use futures::{FutureExt, StreamExt, stream::FuturesUnordered};
+use futures::{FutureExt, StreamExt, future::BoxFuture, stream::FuturesUnordered};
 use tokio::{
     sync::mpsc,
     task::JoinSet,
@@ -89,29 +89,35 @@ pub struct Receiver {
 }
 
 impl Receiver {
-    pub(super) async fn start(settler: Arc<Settler>, config: ReceiverConfig) -> Result<Self> {
-        config.check()?;
-        let held = Held::new(config.prefetch, config.buffer_bytes);
-        let (sender, messages) = mpsc::unbounded_channel();
-        let stream = MessageStream {
-            settler: Arc::clone(&settler),
-            member: settler.member(config.lock_duration),
-            held: Arc::clone(&held),
-            messages: sender,
-            message_bytes: INITIAL_MESSAGE_BYTES,
-        };
-        let connection = stream.connect(None).await?;
-        let mut tasks = JoinSet::new();
-        tasks.spawn(stream.run(connection));
-        if let Some(duration) = config.lock_duration.filter(|_| config.extend_locks) {
-            tasks.spawn(extend_locks(Arc::clone(&settler), Arc::clone(&held), duration).map(Ok));
-        }
-        Ok(Self {
-            settler,
-            held,
-            messages,
-            tasks,
-            error: None,
+    pub(super) fn start(
+        settler: Arc<Settler>,
+        config: ReceiverConfig,
+    ) -> BoxFuture<'static, Result<Self>> {
+        Box::pin(async move {
+            config.check()?;
+            let held = Held::new(config.prefetch, config.buffer_bytes);
+            let (sender, messages) = mpsc::unbounded_channel();
+            let stream = MessageStream {
+                settler: Arc::clone(&settler),
+                member: settler.member(config.lock_duration),
+                held: Arc::clone(&held),
+                messages: sender,
+                message_bytes: INITIAL_MESSAGE_BYTES,
+            };
+            let connection = stream.connect(None).await?;
+            let mut tasks = JoinSet::new();
+            tasks.spawn(stream.run(connection));
+            if let Some(duration) = config.lock_duration.filter(|_| config.extend_locks) {
+                tasks
+                    .spawn(extend_locks(Arc::clone(&settler), Arc::clone(&held), duration).map(Ok));
+            }
+            Ok(Self {
+                settler,
+                held,
+                messages,
+                tasks,
+                error: None,
+            })
         })
     }
 

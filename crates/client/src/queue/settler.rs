@@ -6,10 +6,7 @@
 use std::{
     collections::{HashMap, VecDeque},
     pin::Pin,
-    sync::{
-        Arc,
-        atomic::{AtomicU32, Ordering},
-    },
+    sync::Arc,
     task::{Context, Poll},
     time::Duration,
 };
@@ -25,10 +22,11 @@ use super::held::Slot;
 use crate::{
     Result,
     backoff::backoff,
-    cluster::{Cluster, MAX_QUEUE_PAYLOAD_BYTES, queue_client},
+    cluster::{Cluster, MAX_QUEUE_PAYLOAD_BYTES},
     duration::bounded,
     error::{Error, ErrorReason},
     retry::{INITIAL_BACKOFF, MAX_BACKOFF, is_transient},
+    rpc,
 };
 
 /// The broker's limit for one request.
@@ -191,10 +189,11 @@ impl Settler {
     /// belongs to one delivery.
     async fn send(&self, mut batch: Vec<Pending>) {
         let deadline = Instant::now() + self.cluster.request_timeout();
-        let calls = AtomicU32::new(0);
+        let mut calls = 0;
         loop {
-            let mut response = self.call(&batch, &calls).await;
-            let calls = calls.load(Ordering::Relaxed);
+            let call = self.call(&batch);
+            let mut response = self.cluster.call_where_known(&call).await;
+            calls += call.attempts();
             for (index, pending) in (0..).zip(std::mem::take(&mut batch)) {
                 let error = match &mut response {
                     Ok(response) => response.errors.remove(&index).map(Error::from_proto),
@@ -215,17 +214,12 @@ impl Settler {
         }
     }
 
-    async fn call(&self, batch: &[Pending], calls: &AtomicU32) -> Result<v1::SettleResponse> {
-        let call = |channel| {
-            calls.fetch_add(1, Ordering::Relaxed);
-            let request = self.cluster.with_client_id(v1::SettleRequest {
-                queue: Some(self.queue.clone()),
-                member_id: self.member_id.clone(),
-                settlements: batch.iter().map(|it| it.settlement.clone()).collect(),
-            });
-            async move { queue_client(channel).settle(request).await }
-        };
-        self.cluster.call_where_known(call).await
+    fn call(&self, batch: &[Pending]) -> rpc::Call<v1::SettleResponse> {
+        rpc::queue::SETTLE.with(&v1::SettleRequest {
+            queue: Some(self.queue.clone()),
+            member_id: self.member_id.clone(),
+            settlements: batch.iter().map(|it| it.settlement.clone()).collect(),
+        })
     }
 
     fn finish(&self, pending: Pending, result: Result<()>) {

@@ -16,9 +16,10 @@ use super::{
 };
 use crate::{
     Result,
-    cluster::{Cluster, transactions_client},
+    cluster::Cluster,
     error::{Error, ErrorReason},
     retry::{Attempt, is_safe_to_retry, is_transient, retry},
+    rpc,
 };
 
 const STATE_TOPIC: &str = "__transaction_state";
@@ -66,9 +67,8 @@ impl Transactions {
         };
         let nodes = self.cluster.reached_nodes().await?;
         let mut coordinator = Coordinator::new(Arc::clone(&self.cluster), id, &nodes);
-        let describe = coordinator.call(is_transient, |mut client| async move {
-            client.describe(request.clone()).await
-        });
+        let call = rpc::transactions::DESCRIBE.with(request);
+        let describe = coordinator.call(is_transient, &call);
         let described = describe.await?.transaction.unwrap_or_default();
         let node = nodes
             .iter()
@@ -89,9 +89,8 @@ impl Transactions {
         let nodes = self.cluster.reached_nodes().await?;
         let mut coordinator = Coordinator::new(Arc::clone(&self.cluster), id, &nodes);
         // After a lost response, another request could abort the next transaction.
-        let abort = coordinator.call(is_safe_to_retry, |mut client| async move {
-            client.abort(request.clone()).await
-        });
+        let call = rpc::transactions::ABORT.with(request);
+        let abort = coordinator.call(is_safe_to_retry, &call);
         abort.await.map(drop)
     }
 
@@ -100,11 +99,7 @@ impl Transactions {
     /// # Errors
     /// Returns an error if a node that is up does not respond.
     pub async fn open(&self) -> Result<Vec<OpenTransaction>> {
-        let call = |channel| async move {
-            transactions_client(channel)
-                .list_open(v1::ListOpenRequest {})
-                .await
-        };
+        let call = &rpc::transactions::LIST_OPEN.with(&v1::ListOpenRequest {});
         let once = |attempt: Attempt| async move {
             let mut all = BTreeSet::new();
             for node in self.cluster.reached_nodes().await? {
@@ -165,11 +160,7 @@ impl Transactions {
             producer_id: producer.id.get(),
             producer_epoch: producer.epoch.get().into(),
         };
-        let call = |channel| async move {
-            transactions_client(channel)
-                .abort_hanging(request.clone())
-                .await
-        };
+        let call = &rpc::transactions::ABORT_HANGING.with(request);
         let cluster = &self.cluster;
         let once = |attempt: Attempt| async move {
             let leader = cluster.await_leader(topic, partition, attempt.not_before());
@@ -225,7 +216,7 @@ impl Transactions {
         let request = v1::ListTransactionsRequest {
             open_for_ms: open_for.map(|time| u64::try_from(time.as_millis()).unwrap_or(u64::MAX)),
         };
-        let call = |channel| async move { transactions_client(channel).list(request).await };
+        let call = &rpc::transactions::LIST.with(&request);
         let mut all = BTreeMap::new();
         for node in nodes {
             let listed = self.cluster.call_at(&node.address, deadline, call).await?;

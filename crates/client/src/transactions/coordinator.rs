@@ -2,18 +2,19 @@
 
 use std::{sync::Arc, time::Duration};
 
-use futures::{StreamExt, stream::FuturesUnordered};
-use quipu_proto::v1::{DescribeTransactionRequest, Node, transactions_client::TransactionsClient};
+use bytes::Bytes;
+use futures::{StreamExt, future::BoxFuture, stream::FuturesUnordered};
+use quipu_proto::v1::{DescribeTransactionRequest, Node};
 use rand::seq::IndexedRandom;
 use tokio::time::{Instant, sleep};
 
 use crate::{
     Result,
-    broker_channel::BrokerChannel,
-    cluster::{Cluster, transactions_client},
+    cluster::Cluster,
     error::Error,
     leaders::LEADER_SILENCE_TIMEOUT,
     retry::{Attempt, retry_with_backoff},
+    rpc::{self, Call, EncodedCall},
 };
 
 /// The maximum delay between two attempts. It is short because open transactions block consumers.
@@ -45,31 +46,38 @@ impl Coordinator {
 
     /// Calls the coordinator, and repeats the call until the request timeout while `should_retry`
     /// accepts its errors.
-    pub(super) async fn call<T, F>(
+    pub(super) async fn call<R>(
         &mut self,
         should_retry: fn(&Error) -> bool,
-        call: impl Fn(TransactionsClient<BrokerChannel>) -> F,
-    ) -> Result<T>
-    where
-        F: Future<Output = Result<tonic::Response<T>, tonic::Status>>,
-    {
-        let (this, call) = (&*self, &call);
-        let once = |attempt: Attempt| async move {
-            let address = this.choose_node(&attempt);
-            let call = |channel| call(transactions_client(channel));
-            let response = tokio::select! {
-                biased;
-                response = this.cluster.call_at(&address, attempt.deadline, call) => response,
-                successor = this.await_successor(&address) => {
-                    Err(Error::leader_replaced(&address, successor))
-                }
+        call: &Call<R>,
+    ) -> Result<R> {
+        call.decode(self.send(should_retry, call.encoded()).await?)
+    }
+
+    fn send<'a>(
+        &'a mut self,
+        should_retry: fn(&Error) -> bool,
+        call: &'a EncodedCall,
+    ) -> BoxFuture<'a, Result<Bytes>> {
+        Box::pin(async move {
+            let this = &*self;
+            let once = |attempt: Attempt| async move {
+                let address = this.choose_node(&attempt);
+                let response = tokio::select! {
+                    biased;
+                    response = this.cluster.send_to(&address, attempt.deadline, call) => response,
+                    successor = this.await_successor(&address) => {
+                        Err(Error::leader_replaced(&address, successor))
+                    }
+                };
+                Ok((response?, address))
             };
-            Ok((response?, address))
-        };
-        let time = self.cluster.request_timeout();
-        let (response, address) = retry_with_backoff(time, MAX_BACKOFF, should_retry, once).await?;
-        self.address = Some(address);
-        Ok(response)
+            let time = self.cluster.request_timeout();
+            let (response, address) =
+                retry_with_backoff(time, MAX_BACKOFF, should_retry, once).await?;
+            self.address = Some(address);
+            Ok(response)
+        })
     }
 
     fn choose_node(&self, attempt: &Attempt) -> String {
@@ -108,9 +116,13 @@ impl Coordinator {
         let request = DescribeTransactionRequest {
             transactional_id: self.id.clone(),
         };
-        let call = |channel| async move { transactions_client(channel).describe(request).await };
+        let call = rpc::transactions::DESCRIBE.with(&request);
         let deadline = Instant::now() + LEADER_SILENCE_TIMEOUT;
-        let error = self.cluster.call_at(&address, deadline, call).await.err()?;
+        let error = self
+            .cluster
+            .call_at(&address, deadline, &call)
+            .await
+            .err()?;
         error.leader().map(Box::from)
     }
 }

@@ -8,6 +8,7 @@ use std::sync::{
     atomic::{AtomicBool, AtomicUsize, Ordering},
 };
 
+use futures::future::BoxFuture;
 use quipu_model::{Decision, ProducerIdentity, TransactionalId};
 use quipu_proto::v1::{self, EndTransactionRequest, InitTransactionsRequest};
 
@@ -19,6 +20,7 @@ use crate::{
     cluster::Cluster,
     error::{Error, ErrorReason},
     producer::{CurrentTransaction, identity},
+    rpc,
 };
 
 #[derive(Debug)]
@@ -45,33 +47,34 @@ pub(super) struct Session {
 }
 
 impl Session {
-    pub(super) async fn init(
+    pub(super) fn init(
         cluster: Arc<Cluster>,
         id: &str,
         config: TransactionalProducerConfig,
-    ) -> Result<Self> {
-        config.check()?;
-        let id = TransactionalId::new(id).map_err(Error::invalid)?;
-        let (mut config, timeout) = (config.producer, config.transaction_timeout);
-        config.delivery_timeout = config.delivery_timeout.min(timeout);
-        let request = &InitTransactionsRequest {
-            transactional_id: id.to_string(),
-            timeout_ms: u32::try_from(timeout.as_millis()).unwrap_or(u32::MAX),
-        };
-        let nodes = cluster.reached_nodes().await?;
-        let mut coordinator = Coordinator::new(Arc::clone(&cluster), id.as_str(), &nodes);
-        let init = coordinator.call(Error::is_retryable, |mut client| async move {
-            client.init(request.clone()).await
-        });
-        let identity = assigned_identity(init.await?.producer)?;
-        let current = Arc::new(CurrentTransaction::new(id, identity));
-        Ok(Self {
-            producer: Producer::transactional(cluster, config, Arc::clone(&current)),
-            current,
-            coordinator,
-            phase: Phase::Ended(Decision::Abort),
-            has_writes: AtomicBool::new(false),
-            unfinished_offsets: AtomicUsize::new(0),
+    ) -> BoxFuture<'_, Result<Self>> {
+        Box::pin(async move {
+            config.check()?;
+            let id = TransactionalId::new(id).map_err(Error::invalid)?;
+            let (mut config, timeout) = (config.producer, config.transaction_timeout);
+            config.delivery_timeout = config.delivery_timeout.min(timeout);
+            let request = &InitTransactionsRequest {
+                transactional_id: id.to_string(),
+                timeout_ms: u32::try_from(timeout.as_millis()).unwrap_or(u32::MAX),
+            };
+            let nodes = cluster.reached_nodes().await?;
+            let mut coordinator = Coordinator::new(Arc::clone(&cluster), id.as_str(), &nodes);
+            let call = rpc::transactions::INIT.with(request);
+            let init = coordinator.call(Error::is_retryable, &call);
+            let identity = assigned_identity(init.await?.producer)?;
+            let current = Arc::new(CurrentTransaction::new(id, identity));
+            Ok(Self {
+                producer: Producer::transactional(cluster, config, Arc::clone(&current)),
+                current,
+                coordinator,
+                phase: Phase::Ended(Decision::Abort),
+                has_writes: AtomicBool::new(false),
+                unfinished_offsets: AtomicUsize::new(0),
+            })
         })
     }
 
@@ -107,17 +110,19 @@ impl Session {
         sent.inspect_err(|error| self.current.fail(error))
     }
 
-    pub(super) async fn commit(&mut self) -> Result<(), TransactionError> {
-        let result = match self.flush().await {
-            Ok(()) => self.request_commit(Outcome::Definite).await,
-            Err(cause) => Err(TransactionError::Aborted(cause)),
-        };
-        if let Err(TransactionError::Aborted(_)) = result
-            && let Err(fenced @ TransactionError::Fenced(_)) = self.abort().await
-        {
-            return Err(fenced);
-        }
-        result
+    pub(super) fn commit(&mut self) -> BoxFuture<'_, Result<(), TransactionError>> {
+        Box::pin(async move {
+            let result = match self.flush().await {
+                Ok(()) => self.request_commit(Outcome::Definite).await,
+                Err(cause) => Err(TransactionError::Aborted(cause)),
+            };
+            if let Err(TransactionError::Aborted(_)) = result
+                && let Err(fenced @ TransactionError::Fenced(_)) = self.abort().await
+            {
+                return Err(fenced);
+            }
+            result
+        })
     }
 
     pub(super) fn is_resolved(&self) -> bool {
@@ -125,18 +130,20 @@ impl Session {
     }
 
     /// Ends the last transaction unless it has ended, and returns the decision.
-    pub(super) async fn resolve(&mut self) -> Result<Decision, TransactionError> {
-        loop {
-            match &self.phase {
-                Phase::Ended(decision) => return Ok(*decision),
-                Phase::Fenced(error) => return Err(error.clone()),
-                Phase::Open => self.abort().await?,
-                Phase::Committing => match self.request_commit(Outcome::Indefinite).await {
-                    Ok(()) | Err(TransactionError::Aborted(_)) => {}
-                    Err(error) => return Err(error),
-                },
+    pub(super) fn resolve(&mut self) -> BoxFuture<'_, Result<Decision, TransactionError>> {
+        Box::pin(async move {
+            loop {
+                match &self.phase {
+                    Phase::Ended(decision) => return Ok(*decision),
+                    Phase::Fenced(error) => return Err(error.clone()),
+                    Phase::Open => self.abort().await?,
+                    Phase::Committing => match self.request_commit(Outcome::Indefinite).await {
+                        Ok(()) | Err(TransactionError::Aborted(_)) => {}
+                        Err(error) => return Err(error),
+                    },
+                }
             }
-        }
+        })
     }
 
     /// Waits until the brokers have all parts of the transaction.
@@ -192,11 +199,8 @@ impl Session {
                 producer: Some(self.to_proto()),
                 commit: decision == Decision::Commit,
             };
-            let end = self
-                .coordinator
-                .call(Error::is_retryable, |mut client| async move {
-                    client.end(request.clone()).await
-                });
+            let call = rpc::transactions::END.with(request);
+            let end = self.coordinator.call(Error::is_retryable, &call);
             next = assigned_identity(end.await?.producer).map_err(Error::into_indefinite)?;
         }
         self.current.advance(next);

@@ -2,33 +2,39 @@
 
 use std::collections::HashMap;
 
+use futures::future::BoxFuture;
 use quipu_model::Offset;
 
 use super::config::WorkerConfig;
 use crate::{Client, ErrorReason, Queue, QueueConfig, Result};
 
 /// Returns the worker's queue. Creates it if it does not exist.
-pub(super) async fn open_queue(client: &Client, config: &WorkerConfig) -> Result<Queue> {
-    let queue = Queue::with_group(client, &config.topic, &config.group);
-    let new = QueueConfig {
-        partitions: None,
-        settings: config.queue_settings(),
-        start_offsets: committed_offsets(client, config).await?,
-    };
-    queue.create_with(new, !config.overwrite_settings).await?;
-    let current = queue.describe().await?.settings;
-    for (setting, configured) in config.queue_settings() {
-        if let Some(actual) = current.get(&setting).filter(|it| **it != configured) {
-            tracing::warn!(
-                group = config.group,
-                setting,
-                configured,
-                actual,
-                "the queue keeps a setting that differs from the worker's: set overwrite_settings to change it"
-            );
+pub(super) fn open_queue<'a>(
+    client: &'a Client,
+    config: &'a WorkerConfig,
+) -> BoxFuture<'a, Result<Queue>> {
+    Box::pin(async move {
+        let queue = Queue::with_group(client, &config.topic, &config.group);
+        let new = QueueConfig {
+            partitions: None,
+            settings: config.queue_settings(),
+            start_offsets: committed_offsets(client, config).await?,
+        };
+        queue.create_with(new, !config.overwrite_settings).await?;
+        let current = queue.describe().await?.settings;
+        for (setting, configured) in config.queue_settings() {
+            if let Some(actual) = current.get(&setting).filter(|it| **it != configured) {
+                tracing::warn!(
+                    group = config.group,
+                    setting,
+                    configured,
+                    actual,
+                    "the queue keeps a setting that differs from the worker's: set overwrite_settings to change it"
+                );
+            }
         }
-    }
-    Ok(queue)
+        Ok(queue)
+    })
 }
 
 /// Returns the offsets that a consumer group with the same name has committed.
