@@ -12,6 +12,7 @@ use std::{
     time::Duration,
 };
 
+use futures::future::BoxFuture;
 use prometheus_client::registry::Registry;
 use quipu_storage::{
     OpenError, RecoveryReport, StorageFailure, Store, UnrecoveredStore,
@@ -50,6 +51,8 @@ pub struct Addresses {
     pub http: SocketAddr,
 }
 
+type ServeGrpc<'a> = dyn FnOnce(BrokerApi, GrpcServer) -> BoxFuture<'static, ()> + Send + 'a;
+
 /// A running node.
 #[derive(Debug)]
 pub struct Broker {
@@ -82,82 +85,89 @@ impl Broker {
     /// # Errors
     /// Returns an error if an address is in use, the settings contradict each other, a certificate
     /// is unusable, the data directory cannot be opened, or the cluster metadata cannot be read.
-    pub async fn start<S>(
+    pub async fn start(
         config: BrokerConfig,
-        serve_grpc: impl FnOnce(BrokerApi, GrpcServer) -> S,
-    ) -> Result<Self, StartError>
-    where
-        S: Future<Output = ()> + Send + 'static,
-    {
-        let (grpc_listener, grpc) = listen("gRPC", config.grpc_listen)?;
-        let (http_listener, http) = listen("HTTP", config.http_listen)?;
-        let addresses = Addresses { grpc, http };
-        let advertised = advertised(&config, addresses.grpc);
-        let clock = Arc::new(ClusterClock::new(Arc::new(SystemClock::default())));
-        let mut registry = Registry::with_prefix("quipu");
-        let security = transport_security(&config, &advertised, &clock, &mut registry)?;
-        let bootstrap = BootstrapConfig::new(&config, advertised.clone())?;
-        let (store, recovery) = open_store(&config, Arc::clone(&clock) as _).await?;
-        let (failure_sender, failure) = watch::channel(None);
-        let failed = failure_sender.clone();
-        store.on_failure(Box::new(move |cause| {
-            tracing::error!(error = %cause, "the store failed");
-            failed.send_replace(Some(cause.into()));
-        }));
+        serve_grpc: impl FnOnce(BrokerApi, GrpcServer) -> BoxFuture<'static, ()> + Send,
+    ) -> Result<Self, StartError> {
+        Self::start_with(config, Box::new(serve_grpc)).await
+    }
 
-        let link_bytes = peer::max_link_bytes(config.memory_bytes);
-        let links = PeerLinks::new(config.node_id, link_bytes, Connector::new(security.clone()));
-        let parts = Parts {
-            config: &config,
-            bootstrap: &bootstrap,
-            store,
-            clock,
-            security,
-            connected_nodes: watch::Sender::default(),
-            rejected_nodes: watch::Sender::default(),
-        };
-        let core = parts.core(Arc::clone(&links), &mut registry);
-        let host = parts.into_host(&core, failure_sender.clone());
-        let health = HealthMetrics::new(&mut registry);
-        let leader_changes = health.leader_changes.clone();
-        links.start(Arc::clone(&host) as _);
-        core.set_peers(&links);
-        let api = BrokerApi::new(Arc::clone(&core));
-        let grpc = grpc_server(&core, Arc::clone(&host), grpc_listener, &config);
-        let (console, http_stop) = (http::Console::default(), CancellationToken::new());
-        let broker = Self {
-            client_servers: vec![tokio::spawn(serve_grpc(api, grpc))],
-            http: spawn_http(
-                &core,
-                http_listener,
-                registry,
-                health,
-                Arc::clone(&console),
-                http_stop.clone(),
-            ),
-            console,
-            advertised_grpc: advertised,
-            core: Arc::clone(&core),
-            links: Arc::clone(&links),
-            addresses,
-            recovery,
-            failure,
-            shutdown_grace: config.shutdown_grace,
-            http_stop,
-            background: TaskTracker::new(),
-        };
-        let startup = Startup {
-            replicator: core.replicator.clone(),
-            core,
-            host,
-            links,
-            bootstrap,
-            leader_changes,
-            retention_interval: config.retention_interval,
-            failure: failure_sender,
-            background: broker.background.clone(),
-        };
-        broker.run_startup(startup).await
+    fn start_with<'a>(
+        config: BrokerConfig,
+        serve_grpc: Box<ServeGrpc<'a>>,
+    ) -> BoxFuture<'a, Result<Self, StartError>> {
+        Box::pin(async move {
+            let (grpc_listener, grpc) = listen("gRPC", config.grpc_listen)?;
+            let (http_listener, http) = listen("HTTP", config.http_listen)?;
+            let addresses = Addresses { grpc, http };
+            let advertised = advertised(&config, addresses.grpc);
+            let clock = Arc::new(ClusterClock::new(Arc::new(SystemClock::default())));
+            let mut registry = Registry::with_prefix("quipu");
+            let security = transport_security(&config, &advertised, &clock, &mut registry)?;
+            let bootstrap = BootstrapConfig::new(&config, advertised.clone())?;
+            let (store, recovery) = open_store(&config, Arc::clone(&clock) as _).await?;
+            let (failure_sender, failure) = watch::channel(None);
+            let failed = failure_sender.clone();
+            store.on_failure(Box::new(move |cause| {
+                tracing::error!(error = %cause, "the store failed");
+                failed.send_replace(Some(cause.into()));
+            }));
+
+            let link_bytes = peer::max_link_bytes(config.memory_bytes);
+            let links =
+                PeerLinks::new(config.node_id, link_bytes, Connector::new(security.clone()));
+            let parts = Parts {
+                config: &config,
+                bootstrap: &bootstrap,
+                store,
+                clock,
+                security,
+                connected_nodes: watch::Sender::default(),
+                rejected_nodes: watch::Sender::default(),
+            };
+            let core = parts.core(Arc::clone(&links), &mut registry);
+            let host = parts.into_host(&core, failure_sender.clone());
+            let health = HealthMetrics::new(&mut registry);
+            let leader_changes = health.leader_changes.clone();
+            links.start(Arc::clone(&host) as _);
+            core.set_peers(&links);
+            let api = BrokerApi::new(Arc::clone(&core));
+            let grpc = grpc_server(&core, Arc::clone(&host), grpc_listener, &config);
+            let (console, http_stop) = (http::Console::default(), CancellationToken::new());
+            let broker = Self {
+                client_servers: vec![tokio::spawn(serve_grpc(api, grpc))],
+                http: spawn_http(
+                    &core,
+                    http_listener,
+                    registry,
+                    health,
+                    Arc::clone(&console),
+                    http_stop.clone(),
+                ),
+                console,
+                advertised_grpc: advertised,
+                core: Arc::clone(&core),
+                links: Arc::clone(&links),
+                addresses,
+                recovery,
+                failure,
+                shutdown_grace: config.shutdown_grace,
+                http_stop,
+                background: TaskTracker::new(),
+            };
+            let startup = Startup {
+                replicator: core.replicator.clone(),
+                core,
+                host,
+                links,
+                bootstrap,
+                leader_changes,
+                retention_interval: config.retention_interval,
+                failure: failure_sender,
+                background: broker.background.clone(),
+            };
+            broker.run_startup(startup).await
+        })
     }
 
     /// Runs the startup. A single node waits for it. Other nodes run it in the background, because
@@ -274,35 +284,37 @@ impl Broker {
     ///
     /// # Errors
     /// Returns an error if the disk fails. Acknowledged records are safe nevertheless.
-    pub async fn shutdown(self) -> Result<(), StorageFailure> {
-        tracing::info!("shutting down");
-        // This must come first. Otherwise, other nodes return leadership to this one if it is the
-        // preferred leader.
-        self.core.replicator.drain();
-        self.core.drain_subscriptions(self.shutdown_grace).await;
-        step_down(&self.core, self.shutdown_grace).await;
-        self.core.stop.cancel();
-        let deadline = Instant::now() + self.shutdown_grace;
-        for mut server in self.client_servers {
-            if timeout_at(deadline, &mut server).await.is_err() {
-                tracing::warn!(
-                    "requests were still in flight after {:?}: their connections were closed",
-                    self.shutdown_grace
-                );
-                server.abort();
+    pub fn shutdown(self) -> BoxFuture<'static, Result<(), StorageFailure>> {
+        Box::pin(async move {
+            tracing::info!("shutting down");
+            // This must come first. Otherwise, other nodes return leadership to this one if it is the
+            // preferred leader.
+            self.core.replicator.drain();
+            self.core.drain_subscriptions(self.shutdown_grace).await;
+            step_down(&self.core, self.shutdown_grace).await;
+            self.core.stop.cancel();
+            let deadline = Instant::now() + self.shutdown_grace;
+            for mut server in self.client_servers {
+                if timeout_at(deadline, &mut server).await.is_err() {
+                    tracing::warn!(
+                        "requests were still in flight after {:?}: their connections were closed",
+                        self.shutdown_grace
+                    );
+                    server.abort();
+                }
             }
-        }
-        self.background.close();
-        self.background.wait().await;
-        stop_partitions(&self.core.table).await;
-        self.links.shutdown().await;
-        let store = Arc::clone(&self.core.store);
-        let closed = tokio::task::spawn_blocking(move || store.close()).await;
-        self.http_stop.cancel();
-        self.http.abort();
-        let _ = self.http.await;
-        tracing::info!("the broker is down");
-        closed.unwrap_or(Ok(()))
+            self.background.close();
+            self.background.wait().await;
+            stop_partitions(&self.core.table).await;
+            self.links.shutdown().await;
+            let store = Arc::clone(&self.core.store);
+            let closed = tokio::task::spawn_blocking(move || store.close()).await;
+            self.http_stop.cancel();
+            self.http.abort();
+            let _ = self.http.await;
+            tracing::info!("the broker is down");
+            closed.unwrap_or(Ok(()))
+        })
     }
 }
 

@@ -1,5 +1,6 @@
 //! Adds the public services to the gRPC port of a node.
 
+use futures::future::BoxFuture;
 use quipu_broker::api::BrokerApi;
 use quipu_proto::v1::{
     access_server::{self, AccessServer},
@@ -24,49 +25,53 @@ use crate::{
 const MAX_HEALTH_MESSAGE_BYTES: usize = 1 << 10;
 
 /// Serves the public API on the gRPC port, until the node stops and the last request has ended.
-pub async fn serve(api: BrokerApi, server: GrpcServer) {
-    let log = LogServer::new(LogService)
-        .max_decoding_message_size(MAX_MESSAGE_BYTES)
-        .max_encoding_message_size(MAX_MESSAGE_BYTES);
-    let log = ThrottledService {
-        api: api.clone(),
-        service: log,
-    };
-    let admin = AdminServer::new(AdminService).max_decoding_message_size(MAX_ADMIN_MESSAGE_BYTES);
-    let groups =
-        GroupsServer::new(GroupsService).max_decoding_message_size(MAX_ADMIN_MESSAGE_BYTES);
-    let queue = QueueServer::new(QueueService).max_decoding_message_size(MAX_ADMIN_MESSAGE_BYTES);
-    let access =
-        AccessServer::new(AccessService).max_decoding_message_size(MAX_ADMIN_MESSAGE_BYTES);
-    let transactions = TransactionsServer::new(TransactionsService)
-        .max_decoding_message_size(MAX_ADMIN_MESSAGE_BYTES);
-    let monitor =
-        MonitorServer::new(MonitorService).max_decoding_message_size(MAX_ADMIN_MESSAGE_BYTES);
-    let (reporter, health) = tonic_health::server::health_reporter();
-    let server = server
-        .add_client_service(checked(&api, log))
-        .add_client_service(checked(&api, admin))
-        .add_client_service(checked(&api, groups))
-        .add_client_service(checked(&api, queue))
-        .add_client_service(checked(&api, access))
-        .add_client_service(checked(&api, transactions))
-        .add_client_service(checked(&api, monitor))
-        .add_client_service(health.max_decoding_message_size(MAX_HEALTH_MESSAGE_BYTES));
-    let server = match (reflection().build_v1(), reflection().build_v1alpha()) {
-        (Ok(v1), Ok(v1alpha)) => server
-            .add_client_service(checked(&api, v1))
-            .add_client_service(checked(&api, v1alpha)),
-        (Err(error), _) | (_, Err(error)) => {
-            tracing::error!(%error, "gRPC reflection is not available: use the .proto files");
-            server
-        }
-    };
-    report_health(&reporter, ServingStatus::Serving).await;
-    let report_stop = async move {
-        api.stopping().await;
-        report_health(&reporter, ServingStatus::NotServing).await;
-    };
-    tokio::join!(report_stop, server.serve());
+pub fn serve(api: BrokerApi, server: GrpcServer) -> BoxFuture<'static, ()> {
+    Box::pin(async move {
+        let log = LogServer::new(LogService)
+            .max_decoding_message_size(MAX_MESSAGE_BYTES)
+            .max_encoding_message_size(MAX_MESSAGE_BYTES);
+        let log = ThrottledService {
+            api: api.clone(),
+            service: log,
+        };
+        let admin =
+            AdminServer::new(AdminService).max_decoding_message_size(MAX_ADMIN_MESSAGE_BYTES);
+        let groups =
+            GroupsServer::new(GroupsService).max_decoding_message_size(MAX_ADMIN_MESSAGE_BYTES);
+        let queue =
+            QueueServer::new(QueueService).max_decoding_message_size(MAX_ADMIN_MESSAGE_BYTES);
+        let access =
+            AccessServer::new(AccessService).max_decoding_message_size(MAX_ADMIN_MESSAGE_BYTES);
+        let transactions = TransactionsServer::new(TransactionsService)
+            .max_decoding_message_size(MAX_ADMIN_MESSAGE_BYTES);
+        let monitor =
+            MonitorServer::new(MonitorService).max_decoding_message_size(MAX_ADMIN_MESSAGE_BYTES);
+        let (reporter, health) = tonic_health::server::health_reporter();
+        let server = server
+            .add_client_service(checked(&api, log))
+            .add_client_service(checked(&api, admin))
+            .add_client_service(checked(&api, groups))
+            .add_client_service(checked(&api, queue))
+            .add_client_service(checked(&api, access))
+            .add_client_service(checked(&api, transactions))
+            .add_client_service(checked(&api, monitor))
+            .add_client_service(health.max_decoding_message_size(MAX_HEALTH_MESSAGE_BYTES));
+        let server = match (reflection().build_v1(), reflection().build_v1alpha()) {
+            (Ok(v1), Ok(v1alpha)) => server
+                .add_client_service(checked(&api, v1))
+                .add_client_service(checked(&api, v1alpha)),
+            (Err(error), _) | (_, Err(error)) => {
+                tracing::error!(%error, "gRPC reflection is not available: use the .proto files");
+                server
+            }
+        };
+        report_health(&reporter, ServingStatus::Serving).await;
+        let report_stop = async move {
+            api.stopping().await;
+            report_health(&reporter, ServingStatus::NotServing).await;
+        };
+        tokio::join!(report_stop, server.serve());
+    })
 }
 
 /// Authentication comes first, because the cluster id is hidden from unknown clients.

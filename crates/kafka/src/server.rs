@@ -2,6 +2,7 @@
 
 use std::{io, net::SocketAddr, sync::Arc, time::Duration};
 
+use futures::future::BoxFuture;
 use quipu_broker::api::BrokerApi;
 use quipu_transport::{Alpn, ConnectionSlot, ConnectionSlots, PendingConnection, Stream};
 use tokio::{
@@ -58,56 +59,58 @@ impl KafkaListener {
     }
 
     /// Serves clients until the node stops. Requests that have started are still answered.
-    pub async fn serve(self, api: BrokerApi) {
-        let shared = Arc::new(Shared {
-            api: api.clone(),
-            slots: ConnectionSlots::new(self.config.max_connections),
-            config: Arc::new(self.config),
-            share_sessions: Arc::default(),
-            refusals: LogLimit::new(),
-        });
-        let acceptor = api.acceptor();
-        let mut connections = JoinSet::new();
-        let stopping = api.stopping();
-        tokio::pin!(stopping);
-        loop {
-            let accepted = tokio::select! {
-                () = &mut stopping => break,
-                accepted = self.listener.accept() => accepted,
-                // Removes a connection that has ended.
-                Some(_) = connections.join_next() => continue,
-            };
-            let (stream, peer) = match accepted {
-                Ok(accepted) => accepted,
-                Err(error) => {
-                    // The usual cause is too many open files, which lasts until a connection ends.
-                    tracing::warn!(%error, "a Kafka connection could not be accepted");
-                    tokio::time::sleep(Duration::from_millis(100)).await;
+    pub fn serve(self, api: BrokerApi) -> BoxFuture<'static, ()> {
+        Box::pin(async move {
+            let shared = Arc::new(Shared {
+                api: api.clone(),
+                slots: ConnectionSlots::new(self.config.max_connections),
+                config: Arc::new(self.config),
+                share_sessions: Arc::default(),
+                refusals: LogLimit::new(),
+            });
+            let acceptor = api.acceptor();
+            let mut connections = JoinSet::new();
+            let stopping = api.stopping();
+            tokio::pin!(stopping);
+            loop {
+                let accepted = tokio::select! {
+                    () = &mut stopping => break,
+                    accepted = self.listener.accept() => accepted,
+                    // Removes a connection that has ended.
+                    Some(_) = connections.join_next() => continue,
+                };
+                let (stream, peer) = match accepted {
+                    Ok(accepted) => accepted,
+                    Err(error) => {
+                        // The usual cause is too many open files, which lasts until a connection ends.
+                        tracing::warn!(%error, "a Kafka connection could not be accepted");
+                        tokio::time::sleep(Duration::from_millis(100)).await;
+                        continue;
+                    }
+                };
+                // Close the connection if the node is not ready, so that the client tries another
+                // broker.
+                if !api.is_ready() {
+                    tracing::debug!(%peer, "a Kafka client connected before the node was ready");
                     continue;
                 }
-            };
-            // Close the connection if the node is not ready, so that the client tries another
-            // broker.
-            if !api.is_ready() {
-                tracing::debug!(%peer, "a Kafka client connected before the node was ready");
-                continue;
-            }
-            // An insecure node has no separate limit for new connections.
-            let slot = (!api.is_secure()).then(|| shared.take_slot(peer));
-            match slot.transpose() {
-                Ok(slot) => {
-                    let pending = acceptor.admit(peer.ip()).await;
-                    connections.spawn(Arc::clone(&shared).serve(Accepted {
-                        stream,
-                        peer,
-                        pending,
-                        slot,
-                    }));
+                // An insecure node has no separate limit for new connections.
+                let slot = (!api.is_secure()).then(|| shared.take_slot(peer));
+                match slot.transpose() {
+                    Ok(slot) => {
+                        let pending = acceptor.admit(peer.ip()).await;
+                        connections.spawn(Arc::clone(&shared).serve(Accepted {
+                            stream,
+                            peer,
+                            pending,
+                            slot,
+                        }));
+                    }
+                    Err(error) => shared.log_refusal(peer, &error),
                 }
-                Err(error) => shared.log_refusal(peer, &error),
             }
-        }
-        while connections.join_next().await.is_some() {}
+            while connections.join_next().await.is_some() {}
+        })
     }
 }
 
@@ -134,25 +137,27 @@ struct Accepted {
 type Authenticated = (FrameReader<Stream>, Arc<Client>, ConnectionSlot);
 
 impl Shared {
-    async fn serve(self: Arc<Self>, accepted: Accepted) {
-        let peer = accepted.peer;
-        let (frames, client, _slot) = tokio::select! {
-            () = self.api.stopping() => return,
-            // The box keeps the state of the handshakes out of the memory of idle connections.
-            result = Box::pin(self.authenticate(accepted)) => match result {
-                Ok(authenticated) => authenticated,
-                Err(error) => return self.log_refusal(peer, &error),
-            },
-        };
-        let served = Connection::new(frames, Arc::clone(&client)).serve().await;
-        client.end_share_sessions().await;
-        match served {
-            Ok(()) => {}
-            Err(error) if error.is_expected() => {
-                tracing::debug!(%peer, %error, "a Kafka connection ended");
+    fn serve(self: Arc<Self>, accepted: Accepted) -> BoxFuture<'static, ()> {
+        Box::pin(async move {
+            let peer = accepted.peer;
+            let (frames, client, _slot) = tokio::select! {
+                () = self.api.stopping() => return,
+                // The box keeps the state of the handshakes out of the memory of idle connections.
+                result = Box::pin(self.authenticate(accepted)) => match result {
+                    Ok(authenticated) => authenticated,
+                    Err(error) => return self.log_refusal(peer, &error),
+                },
+            };
+            let served = Connection::new(frames, Arc::clone(&client)).serve().await;
+            client.end_share_sessions().await;
+            match served {
+                Ok(()) => {}
+                Err(error) if error.is_expected() => {
+                    tracing::debug!(%peer, %error, "a Kafka connection ended");
+                }
+                Err(error) => tracing::warn!(%peer, %error, "a Kafka connection was closed"),
             }
-            Err(error) => tracing::warn!(%peer, %error, "a Kafka connection was closed"),
-        }
+        })
     }
 
     async fn authenticate(&self, accepted: Accepted) -> Result<Authenticated, ConnectionError> {

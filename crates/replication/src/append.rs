@@ -248,20 +248,22 @@ impl Partition {
     /// Ensures that openraft does not reject the next proposal because acknowledgements from a
     /// quorum are missing. Uses at most half of the remaining time, so that the caller can still
     /// return a definite error instead of a timeout.
-    pub(crate) async fn confirm_quorum(
-        &self,
-        raft_handle: &RaftHandle,
+    pub(crate) fn confirm_quorum<'a>(
+        &'a self,
+        raft_handle: &'a RaftHandle,
         deadline: Instant,
-    ) -> Result<(), AppendError> {
-        self.inner().quiescence.wake();
-        let left = deadline.saturating_duration_since(Instant::now());
-        let timeout = (left / 2).min(CONFIRMATION_TIMEOUT);
-        let confirmed = raft_handle.confirm_leadership(timeout).await;
-        if confirmed.is_err() && timeout == CONFIRMATION_TIMEOUT {
-            let failures = &self.inner().failed_confirmations;
-            failures.fetch_add(1, Ordering::Relaxed);
-        }
-        confirmed.map_err(|leader| self.not_leader(leader))
+    ) -> BoxFuture<'a, Result<(), AppendError>> {
+        Box::pin(async move {
+            self.inner().quiescence.wake();
+            let left = deadline.saturating_duration_since(Instant::now());
+            let timeout = (left / 2).min(CONFIRMATION_TIMEOUT);
+            let confirmed = raft_handle.confirm_leadership(timeout).await;
+            if confirmed.is_err() && timeout == CONFIRMATION_TIMEOUT {
+                let failures = &self.inner().failed_confirmations;
+                failures.fetch_add(1, Ordering::Relaxed);
+            }
+            confirmed.map_err(|leader| self.not_leader(leader))
+        })
     }
 
     /// Records that a batch was rejected, so that the producer's later batches are rejected too.
@@ -398,35 +400,37 @@ impl Partition {
     /// Waits until this replica can no longer expect to learn the result of an append. This is the
     /// case after [`QUORUM_LOSS_TIMEOUT`] as a leader without responses from a quorum, or after the
     /// same time without being the leader. Another replica may still know the result.
-    pub(crate) async fn quorum_lost(&self) {
-        if self
-            .raft_handle()
-            .is_ok_and(|raft_handle| raft_handle.is_sole_voter())
-        {
-            // The only voter waits only for its own disk.
-            return pending().await;
-        }
-        let began = Instant::now();
-        let mut deposed_at = None;
-        loop {
-            tokio::time::sleep(LEASE / 2).await;
-            match self.raft_handle() {
-                Ok(raft_handle) if raft_handle.leading().is_ok() => {
-                    deposed_at = None;
-                    // After a wake-up, the last response is from before the group quiesced. So
-                    // allow the full timeout for new responses.
-                    if began.elapsed() >= QUORUM_LOSS_TIMEOUT && raft_handle.has_lost_quorum() {
-                        return;
+    pub(crate) fn quorum_lost(&self) -> BoxFuture<'_, ()> {
+        Box::pin(async move {
+            if self
+                .raft_handle()
+                .is_ok_and(|raft_handle| raft_handle.is_sole_voter())
+            {
+                // The only voter waits only for its own disk.
+                return pending().await;
+            }
+            let began = Instant::now();
+            let mut deposed_at = None;
+            loop {
+                tokio::time::sleep(LEASE / 2).await;
+                match self.raft_handle() {
+                    Ok(raft_handle) if raft_handle.leading().is_ok() => {
+                        deposed_at = None;
+                        // After a wake-up, the last response is from before the group quiesced. So
+                        // allow the full timeout for new responses.
+                        if began.elapsed() >= QUORUM_LOSS_TIMEOUT && raft_handle.has_lost_quorum() {
+                            return;
+                        }
                     }
-                }
-                _ => {
-                    let deposed_at = deposed_at.get_or_insert_with(Instant::now);
-                    if deposed_at.elapsed() >= QUORUM_LOSS_TIMEOUT {
-                        return;
+                    _ => {
+                        let deposed_at = deposed_at.get_or_insert_with(Instant::now);
+                        if deposed_at.elapsed() >= QUORUM_LOSS_TIMEOUT {
+                            return;
+                        }
                     }
                 }
             }
-        }
+        })
     }
 
     /// Waits until the record at `offset` is committed. The record was in the log while this

@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use futures::future::BoxFuture;
 use quipu_storage::{ReadError, ReserveError};
 
 use crate::{
@@ -26,44 +27,48 @@ impl Partition {
     ///
     /// # Errors
     /// Returns an error if the log is damaged or cannot be read.
-    pub(crate) async fn receive_copy(
+    pub(crate) fn receive_copy(
         &self,
         request: CopyRequest,
-    ) -> Result<CopyResponse, AppendError> {
-        let uncommitted = request.uncommitted;
-        let end = match uncommitted {
-            true => self.log().state().end_offset,
-            false => self.inner().replica.high_watermark(),
-        };
-        let CopyRequest { from, up_to, .. } = request;
-        if from > end || (up_to > end && !uncommitted) {
-            let start = self.start_offset();
-            return Ok(CopyResponse::OutOfRange { start, end });
-        }
-        let max_bytes = MAX_COPY_BYTES.min(request.max_bytes as usize);
-        let log = Arc::clone(self.log());
-        let reading = blocking(self.store(), move || {
-            if uncommitted {
-                return log.read_for_repair(from, max_bytes);
+    ) -> BoxFuture<'_, Result<CopyResponse, AppendError>> {
+        Box::pin(async move {
+            let uncommitted = request.uncommitted;
+            let end = match uncommitted {
+                true => self.log().state().end_offset,
+                false => self.inner().replica.high_watermark(),
+            };
+            let CopyRequest { from, up_to, .. } = request;
+            if from > end || (up_to > end && !uncommitted) {
+                let start = self.start_offset();
+                return Ok(CopyResponse::OutOfRange { start, end });
             }
-            log.read_for_transfer(from, max_bytes, up_to)
-        });
-        match reading.await.map_err(|error| failed(&error))? {
-            Ok(read) => {
-                self.inner()
-                    .metrics
-                    .catch_up_sent_bytes
-                    .inc_by(read.bytes.len() as u64);
-                Ok(CopyResponse::Batches {
-                    bytes: read.bytes,
-                    next_offset: read.next_offset,
-                })
+            let max_bytes = MAX_COPY_BYTES.min(request.max_bytes as usize);
+            let log = Arc::clone(self.log());
+            let reading = blocking(self.store(), move || {
+                if uncommitted {
+                    return log.read_for_repair(from, max_bytes);
+                }
+                log.read_for_transfer(from, max_bytes, up_to)
+            });
+            match reading.await.map_err(|error| failed(&error))? {
+                Ok(read) => {
+                    self.inner()
+                        .metrics
+                        .catch_up_sent_bytes
+                        .inc_by(read.bytes.len() as u64);
+                    Ok(CopyResponse::Batches {
+                        bytes: read.bytes,
+                        next_offset: read.next_offset,
+                    })
+                }
+                // The range was trimmed.
+                Err(ReadError::OutOfRange { start, .. }) => {
+                    Ok(CopyResponse::OutOfRange { start, end })
+                }
+                Err(ReadError::Damaged(damage)) => Err(ReserveError::Damaged(damage).into()),
+                Err(error @ ReadError::Io { .. }) => Err(failed(&error)),
             }
-            // The range was trimmed.
-            Err(ReadError::OutOfRange { start, .. }) => Ok(CopyResponse::OutOfRange { start, end }),
-            Err(ReadError::Damaged(damage)) => Err(ReserveError::Damaged(damage).into()),
-            Err(error @ ReadError::Io { .. }) => Err(failed(&error)),
-        }
+        })
     }
 
     /// Returns a snapshot of the applied part of this log, and this replica's current vote. The
@@ -73,21 +78,27 @@ impl Partition {
     /// # Errors
     /// Returns an error if this replica is not running, does not know a leader, has not applied any
     /// entry, or cannot read its log.
-    pub(crate) async fn receive_snapshot_request(&self) -> Result<SnapshotRequest, AppendError> {
-        self.raft_handle()?;
-        let replica = Arc::clone(&self.inner().replica);
-        let point = replica.applied_point().map_err(|error| failed(&error))?;
-        let point = point.ok_or_else(|| failed(&"this replica has not applied any entry yet"))?;
-        let leader = self.log().vote().filter(|vote| vote.committed);
-        let leader = leader.ok_or_else(|| failed(&"this replica does not know the leader yet"))?;
-        let (last, end) = (from_raft_id(&point.last), point.next_offset);
-        let reading = blocking(self.store(), move || replica.log.manifest(last, end));
-        let log = reading.await.map_err(|error| failed(&error))?;
-        let log = log.map_err(|error| failed(&error))?;
-        Ok(SnapshotRequest::from_raft(
-            to_raft_vote(leader),
-            to_raft_snapshot(point, Some(log)),
-        ))
+    pub(crate) fn receive_snapshot_request(
+        &self,
+    ) -> BoxFuture<'_, Result<SnapshotRequest, AppendError>> {
+        Box::pin(async move {
+            self.raft_handle()?;
+            let replica = Arc::clone(&self.inner().replica);
+            let point = replica.applied_point().map_err(|error| failed(&error))?;
+            let point =
+                point.ok_or_else(|| failed(&"this replica has not applied any entry yet"))?;
+            let leader = self.log().vote().filter(|vote| vote.committed);
+            let leader =
+                leader.ok_or_else(|| failed(&"this replica does not know the leader yet"))?;
+            let (last, end) = (from_raft_id(&point.last), point.next_offset);
+            let reading = blocking(self.store(), move || replica.log.manifest(last, end));
+            let log = reading.await.map_err(|error| failed(&error))?;
+            let log = log.map_err(|error| failed(&error))?;
+            Ok(SnapshotRequest::from_raft(
+                to_raft_vote(leader),
+                to_raft_snapshot(point, Some(log)),
+            ))
+        })
     }
 }
 

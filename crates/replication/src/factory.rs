@@ -2,6 +2,7 @@
 
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
+use futures::future::BoxFuture;
 use openraft::{
     EmptyNode, StorageHelper,
     errors::{InitializeError, RaftError},
@@ -36,53 +37,58 @@ pub(crate) struct ReplicaFactory {
 }
 
 impl ReplicaFactory {
-    pub(crate) async fn start(&self, replica: &Arc<Replica>) -> Result<StartedRaft, String> {
-        let membership = newest_membership(replica).await?;
-        let own = replica.node.get();
-        let is_bootstrapped = membership.voter_ids().next().is_some();
-        let must_bootstrap = !is_bootstrapped && !self.initial_voters.is_empty();
-        let voters: Vec<u64> = if is_bootstrapped {
-            membership.voter_ids().collect()
-        } else {
-            self.initial_voters.keys().copied().collect()
-        };
-        let alone = voters == [own];
-        let may_vote = replica.log.may_vote();
-        let has_other_voters = !alone && voters.contains(&own) && may_vote;
-        let raft = Raft::new(
-            own,
-            // A replica without a vote needs no timer. Neither does a group with a single voter,
-            // because no other replica can be elected, and the voter requests its own election
-            // below.
-            config(has_other_voters).map_err(|e| e.to_string())?,
-            self.network.clone(),
-            LogStore::new(Arc::clone(replica), &membership),
-            StateMachine::new(Arc::clone(replica)),
-        )
-        .await
-        .map_err(|e| e.to_string())?;
-        if is_bootstrapped && alone && may_vote {
-            let electing = raft.trigger().elect(false).await;
-            electing.map_err(|e| e.to_string())?;
-        }
-        if must_bootstrap && self.bootstrap_delay.is_zero() {
-            bootstrap(&raft, self.initial_voters.clone()).await?;
-        } else if must_bootstrap {
-            let (raft, initial_voters, bootstrap_delay) = (
-                raft.clone(),
-                self.initial_voters.clone(),
-                self.bootstrap_delay,
-            );
-            tokio::spawn(async move {
-                tokio::time::sleep(bootstrap_delay).await;
-                // If the replica was shut down in the meantime, it does not form the group. If it
-                // failed, the supervisor restarts it.
-                drop(bootstrap(&raft, initial_voters).await);
-            });
-        }
-        Ok(StartedRaft {
-            raft_handle: RaftHandle::new(raft),
-            must_campaign: is_bootstrapped && has_other_voters,
+    pub(crate) fn start<'a>(
+        &'a self,
+        replica: &'a Arc<Replica>,
+    ) -> BoxFuture<'a, Result<StartedRaft, String>> {
+        Box::pin(async move {
+            let membership = newest_membership(replica).await?;
+            let own = replica.node.get();
+            let is_bootstrapped = membership.voter_ids().next().is_some();
+            let must_bootstrap = !is_bootstrapped && !self.initial_voters.is_empty();
+            let voters: Vec<u64> = if is_bootstrapped {
+                membership.voter_ids().collect()
+            } else {
+                self.initial_voters.keys().copied().collect()
+            };
+            let alone = voters == [own];
+            let may_vote = replica.log.may_vote();
+            let has_other_voters = !alone && voters.contains(&own) && may_vote;
+            let raft = Raft::new(
+                own,
+                // A replica without a vote needs no timer. Neither does a group with a single voter,
+                // because no other replica can be elected, and the voter requests its own election
+                // below.
+                config(has_other_voters).map_err(|e| e.to_string())?,
+                self.network.clone(),
+                LogStore::new(Arc::clone(replica), &membership),
+                StateMachine::new(Arc::clone(replica)),
+            )
+            .await
+            .map_err(|e| e.to_string())?;
+            if is_bootstrapped && alone && may_vote {
+                let electing = raft.trigger().elect(false).await;
+                electing.map_err(|e| e.to_string())?;
+            }
+            if must_bootstrap && self.bootstrap_delay.is_zero() {
+                bootstrap(&raft, self.initial_voters.clone()).await?;
+            } else if must_bootstrap {
+                let (raft, initial_voters, bootstrap_delay) = (
+                    raft.clone(),
+                    self.initial_voters.clone(),
+                    self.bootstrap_delay,
+                );
+                tokio::spawn(async move {
+                    tokio::time::sleep(bootstrap_delay).await;
+                    // If the replica was shut down in the meantime, it does not form the group. If it
+                    // failed, the supervisor restarts it.
+                    drop(bootstrap(&raft, initial_voters).await);
+                });
+            }
+            Ok(StartedRaft {
+                raft_handle: RaftHandle::new(raft),
+                must_campaign: is_bootstrapped && has_other_voters,
+            })
         })
     }
 }

@@ -5,6 +5,7 @@ use std::{
     time::Duration,
 };
 
+use futures::future::BoxFuture;
 use openraft::{
     ChangeMembers, EmptyNode, Precondition,
     async_runtime::watch::WatchReceiver as _,
@@ -52,39 +53,41 @@ impl Partition {
     /// # Errors
     /// Returns an error if this replica is not the leader, or a change is still in progress when
     /// the timeout expires.
-    pub async fn stable_membership(
-        &self,
-        voters: &BTreeSet<NodeId>,
+    pub fn stable_membership<'a>(
+        &'a self,
+        voters: &'a BTreeSet<NodeId>,
         timeout: Duration,
-    ) -> Result<Option<StableMembership>, AppendError> {
-        let (mut raft_handle, _) = self.leading()?;
-        let settling = async {
-            while is_changing(&raft_handle.server.borrow_watched()) {
-                if raft_handle.server.changed().await.is_err() {
-                    return Err(self.proposal_error(ProposalFailure::Stopped));
+    ) -> BoxFuture<'a, Result<Option<StableMembership>, AppendError>> {
+        Box::pin(async move {
+            let (mut raft_handle, _) = self.leading()?;
+            let settling = async {
+                while is_changing(&raft_handle.server.borrow_watched()) {
+                    if raft_handle.server.changed().await.is_err() {
+                        return Err(self.proposal_error(ProposalFailure::Stopped));
+                    }
                 }
-            }
-            let term = raft_handle
-                .leading()
-                .map_err(|other| self.not_leader(other))?;
-            let leader = Vote {
-                term,
-                node: raft_handle.node(),
-                committed: true,
+                let term = raft_handle
+                    .leading()
+                    .map_err(|other| self.not_leader(other))?;
+                let leader = Vote {
+                    term,
+                    node: raft_handle.node(),
+                    committed: true,
+                };
+                let stored = raft_handle
+                    .server
+                    .borrow_watched()
+                    .membership_config
+                    .clone();
+                let members = Members::from_membership(stored.membership());
+                let id = stored.log_id().as_ref();
+                let index = id.map_or(RaftIndex::default(), |id| RaftIndex::new(id.index));
+                let as_wanted = members.voters == *voters && members.learners.is_empty();
+                Ok(as_wanted.then_some(StableMembership { leader, index }))
             };
-            let stored = raft_handle
-                .server
-                .borrow_watched()
-                .membership_config
-                .clone();
-            let members = Members::from_membership(stored.membership());
-            let id = stored.log_id().as_ref();
-            let index = id.map_or(RaftIndex::default(), |id| RaftIndex::new(id.index));
-            let as_wanted = members.voters == *voters && members.learners.is_empty();
-            Ok(as_wanted.then_some(StableMembership { leader, index }))
-        };
-        let stable_membership = tokio::time::timeout(timeout, settling).await;
-        stable_membership.unwrap_or(Err(AppendError::TimedOut(timeout)))
+            let stable_membership = tokio::time::timeout(timeout, settling).await;
+            stable_membership.unwrap_or(Err(AppendError::TimedOut(timeout)))
+        })
     }
 
     /// Returns the progress of the other members. Empty if this replica is not the leader.
@@ -100,11 +103,17 @@ impl Partition {
     /// # Errors
     /// Returns an error if this replica is not the leader, or the timeout expires. After a timeout,
     /// the change may still take effect.
-    pub async fn add_learner(&self, node: NodeId, timeout: Duration) -> Result<(), AppendError> {
-        let node = node.get();
-        let change = Change::AddNodes(BTreeMap::from([(node, EmptyNode {})]));
-        let is_member = move |members: &Membership| members.get_node(&node).is_some();
-        self.change_members(change, is_member, timeout).await
+    pub fn add_learner(
+        &self,
+        node: NodeId,
+        timeout: Duration,
+    ) -> BoxFuture<'_, Result<(), AppendError>> {
+        Box::pin(async move {
+            let node = node.get();
+            let change = Change::AddNodes(BTreeMap::from([(node, EmptyNode {})]));
+            let is_member = move |members: &Membership| members.get_node(&node).is_some();
+            self.change_members(change, is_member, timeout).await
+        })
     }
 
     /// Replaces the voters by the given nodes, which must all be members. Must be called on the
@@ -120,18 +129,20 @@ impl Partition {
     /// # Errors
     /// Returns an error if this replica is not the leader, or the timeout expires. After a timeout,
     /// the change may still take effect.
-    pub async fn change_voters(
-        &self,
-        voters: &[NodeId],
+    pub fn change_voters<'a>(
+        &'a self,
+        voters: &'a [NodeId],
         timeout: Duration,
-    ) -> Result<(), AppendError> {
-        let voters: BTreeSet<u64> = voters.iter().map(|voter| voter.get()).collect();
-        let change = Change::ReplaceAllVoters(voters.clone());
-        let are_voters = move |members: &Membership| match &members.get_joint_config()[..] {
-            [only] => *only == voters,
-            _ => false,
-        };
-        self.change_members(change, are_voters, timeout).await
+    ) -> BoxFuture<'a, Result<(), AppendError>> {
+        Box::pin(async move {
+            let voters: BTreeSet<u64> = voters.iter().map(|voter| voter.get()).collect();
+            let change = Change::ReplaceAllVoters(voters.clone());
+            let are_voters = move |members: &Membership| match &members.get_joint_config()[..] {
+                [only] => *only == voters,
+                _ => false,
+            };
+            self.change_members(change, are_voters, timeout).await
+        })
     }
 
     /// Removes a learner from the group. Must be called on the leader. Does nothing if the node is
@@ -140,11 +151,17 @@ impl Partition {
     /// # Errors
     /// Returns an error if the node is a voter, this replica is not the leader, or the timeout
     /// expires. After a timeout, the change may still take effect.
-    pub async fn remove_learner(&self, node: NodeId, timeout: Duration) -> Result<(), AppendError> {
-        let node = node.get();
-        let change = Change::RemoveNodes(BTreeSet::from([node]));
-        let is_gone = move |members: &Membership| members.get_node(&node).is_none();
-        self.change_members(change, is_gone, timeout).await
+    pub fn remove_learner(
+        &self,
+        node: NodeId,
+        timeout: Duration,
+    ) -> BoxFuture<'_, Result<(), AppendError>> {
+        Box::pin(async move {
+            let node = node.get();
+            let change = Change::RemoveNodes(BTreeSet::from([node]));
+            let is_gone = move |members: &Membership| members.get_node(&node).is_none();
+            self.change_members(change, is_gone, timeout).await
+        })
     }
 
     async fn change_members(

@@ -6,6 +6,7 @@ use std::{
     time::Duration,
 };
 
+use futures::future::BoxFuture;
 use openraft::{ServerState, metrics::WaitError};
 use quipu_model::{LeaderEpoch, NodeId, Offset, PartitionKey, Term, TimestampMs, TopicConfig};
 use quipu_storage::{
@@ -211,13 +212,15 @@ impl Partition {
     }
 
     /// Returns the first committed record whose timestamp is not before `timestamp`.
-    pub async fn offset_for_timestamp(
+    pub fn offset_for_timestamp(
         &self,
         timestamp: TimestampMs,
-    ) -> Result<Option<TimestampedOffset>, ReadError> {
-        let up_to = self.inner.replica.high_watermark();
-        self.blocking(move |log| log.offset_for_timestamp(timestamp, up_to))
-            .await
+    ) -> BoxFuture<'_, Result<Option<TimestampedOffset>, ReadError>> {
+        Box::pin(async move {
+            let up_to = self.inner.replica.high_watermark();
+            self.blocking(move |log| log.offset_for_timestamp(timestamp, up_to))
+                .await
+        })
     }
 
     /// Returns the first record with the greatest timestamp. Waits a few seconds for uncommitted
@@ -225,15 +228,19 @@ impl Partition {
     ///
     /// # Errors
     /// Returns an error if the log cannot be read.
-    pub async fn offset_of_max_timestamp(&self) -> Result<Option<TimestampedOffset>, ReadError> {
-        let end = self.log().state().end_offset;
-        let mut committed = self.high_watermark();
-        let waiting = committed.wait_for(|committed| *committed >= end);
-        // After the timeout, only committed records are considered.
-        let _ = tokio::time::timeout(COMMIT_TIMEOUT, waiting).await;
-        let up_to = self.inner.replica.high_watermark();
-        self.blocking(move |log| log.offset_of_max_timestamp(up_to))
-            .await
+    pub fn offset_of_max_timestamp(
+        &self,
+    ) -> BoxFuture<'_, Result<Option<TimestampedOffset>, ReadError>> {
+        Box::pin(async move {
+            let end = self.log().state().end_offset;
+            let mut committed = self.high_watermark();
+            let waiting = committed.wait_for(|committed| *committed >= end);
+            // After the timeout, only committed records are considered.
+            let _ = tokio::time::timeout(COMMIT_TIMEOUT, waiting).await;
+            let up_to = self.inner.replica.high_watermark();
+            self.blocking(move |log| log.offset_of_max_timestamp(up_to))
+                .await
+        })
     }
 
     /// Returns where a leader epoch ends in the log. If the log has no such epoch, returns the end
@@ -241,13 +248,15 @@ impl Partition {
     ///
     /// # Errors
     /// Returns an error if the log cannot be read.
-    pub async fn end_offset_for_epoch(
+    pub fn end_offset_for_epoch(
         &self,
         epoch: LeaderEpoch,
-    ) -> Result<Option<TermEnd>, ReadError> {
-        let up_to = self.inner.replica.high_watermark();
-        let term = Term::new(u64::try_from(epoch.get()).unwrap_or(0));
-        self.blocking(move |log| log.end_of_term(term, up_to)).await
+    ) -> BoxFuture<'_, Result<Option<TermEnd>, ReadError>> {
+        Box::pin(async move {
+            let up_to = self.inner.replica.high_watermark();
+            let term = Term::new(u64::try_from(epoch.get()).unwrap_or(0));
+            self.blocking(move |log| log.end_of_term(term, up_to)).await
+        })
     }
 
     /// Returns the leader, if known, and its epoch, as far as this replica knows.
@@ -292,20 +301,22 @@ impl Partition {
     ///
     /// # Errors
     /// Returns an error if this replica does not lead in that epoch, or no quorum responds in time.
-    pub async fn confirm_leadership(
+    pub fn confirm_leadership(
         &self,
         epoch: LeaderEpoch,
         timeout: Duration,
-    ) -> Result<(), AppendError> {
-        let deadline = Instant::now() + timeout;
-        let (raft_handle, term) = self.leading_in_epoch(Some(epoch), deadline).await?;
-        // A transfer ends the lease, so recent acknowledgements no longer prove the leadership.
-        let has_lease = *self.inner.network.transferred_term.lock() < term;
-        let left = deadline.saturating_duration_since(Instant::now());
-        match has_lease || raft_handle.heartbeat_quorum(left).await {
-            true => Ok(()),
-            false => Err(self.not_leader(None)),
-        }
+    ) -> BoxFuture<'_, Result<(), AppendError>> {
+        Box::pin(async move {
+            let deadline = Instant::now() + timeout;
+            let (raft_handle, term) = self.leading_in_epoch(Some(epoch), deadline).await?;
+            // A transfer ends the lease, so recent acknowledgements no longer prove the leadership.
+            let has_lease = *self.inner.network.transferred_term.lock() < term;
+            let left = deadline.saturating_duration_since(Instant::now());
+            match has_lease || raft_handle.heartbeat_quorum(left).await {
+                true => Ok(()),
+                false => Err(self.not_leader(None)),
+            }
+        })
     }
 
     /// Returns whether the group is quiesced, as far as this replica knows.
@@ -315,21 +326,23 @@ impl Partition {
 
     /// Waits until this replica is the leader and has applied an entry of its own term. From then
     /// on, its high watermark covers every record that was ever acknowledged.
-    pub async fn wait_leader(&self, timeout: Duration) -> Result<(), AppendError> {
-        let raft = self.raft()?;
-        let wait = raft.wait(Some(timeout));
-        let waiting = wait.metrics(
-            |metrics| {
-                let term = metrics.last_applied.map(|id| id.leader_id.term);
-                metrics.state == ServerState::Leader && term == Some(metrics.current_term)
-            },
-            "leads and has applied an entry of its term",
-        );
-        match waiting.await {
-            Ok(_) => Ok(()),
-            Err(WaitError::Timeout(..)) => Err(self.not_leader(self.leader().0)),
-            Err(WaitError::ShuttingDown) => Err(self.shutdown_error()),
-        }
+    pub fn wait_leader(&self, timeout: Duration) -> BoxFuture<'_, Result<(), AppendError>> {
+        Box::pin(async move {
+            let raft = self.raft()?;
+            let wait = raft.wait(Some(timeout));
+            let waiting = wait.metrics(
+                |metrics| {
+                    let term = metrics.last_applied.map(|id| id.leader_id.term);
+                    metrics.state == ServerState::Leader && term == Some(metrics.current_term)
+                },
+                "leads and has applied an entry of its term",
+            );
+            match waiting.await {
+                Ok(_) => Ok(()),
+                Err(WaitError::Timeout(..)) => Err(self.not_leader(self.leader().0)),
+                Err(WaitError::ShuttingDown) => Err(self.shutdown_error()),
+            }
+        })
     }
 
     /// Returns the damage that prevents the partition from being served, if any.
@@ -371,22 +384,24 @@ impl Partition {
 
     /// Stops the replica. Batches in flight receive an indefinite error, and later requests are
     /// rejected.
-    pub async fn shutdown(&self) {
-        if let Ok((raft_handle, _)) = self.leading()
-            && self.inner.quiescence.wake()
-        {
-            // Quiesced followers would otherwise wait for this leader forever.
-            raft_handle.heartbeat_quorum(SHUTDOWN_WAKE_TIMEOUT).await;
-        }
-        // Wait for the appends that already hold or wait for the lock.
-        let _append_guard = self.inner.append_lock.lock().await;
-        let run_state = self.inner.lifecycle.shut_down();
-        self.inner.lifecycle.notify_watchers();
-        self.inner.repairer.stop().await;
-        if let RunState::Running(raft_handle) = run_state
-            && let Err(error) = raft_handle.raft.shutdown().await
-        {
-            tracing::warn!(topic_id = %self.key().topic, partition = %self.key().partition, %error, "the replica did not stop cleanly");
-        }
+    pub fn shutdown(&self) -> BoxFuture<'_, ()> {
+        Box::pin(async move {
+            if let Ok((raft_handle, _)) = self.leading()
+                && self.inner.quiescence.wake()
+            {
+                // Quiesced followers would otherwise wait for this leader forever.
+                raft_handle.heartbeat_quorum(SHUTDOWN_WAKE_TIMEOUT).await;
+            }
+            // Wait for the appends that already hold or wait for the lock.
+            let _append_guard = self.inner.append_lock.lock().await;
+            let run_state = self.inner.lifecycle.shut_down();
+            self.inner.lifecycle.notify_watchers();
+            self.inner.repairer.stop().await;
+            if let RunState::Running(raft_handle) = run_state
+                && let Err(error) = raft_handle.raft.shutdown().await
+            {
+                tracing::warn!(topic_id = %self.key().topic, partition = %self.key().partition, %error, "the replica did not stop cleanly");
+            }
+        })
     }
 }

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use futures::{
     StreamExt,
-    future::ready,
+    future::{BoxFuture, ready},
     stream::{self, BoxStream},
 };
 use openraft::{EntryPayload, raft::AppendEntriesRequest};
@@ -123,60 +123,66 @@ impl Partition {
     }
 
     /// Handles a candidate's request for this replica's vote.
-    pub(crate) async fn receive_vote(
+    pub(crate) fn receive_vote(
         &self,
         request: VoteRequest,
-    ) -> Result<VoteResponse, AppendError> {
-        // A dormant replica votes, but does not campaign before its turn.
-        if !self.inner().quiescence.is_dormant() {
-            self.inner().quiescence.wake();
-        }
-        let raft_handle = self.raft_handle()?;
-        if !self.log().may_vote() {
-            return Ok(raft_handle.vote_rejection());
-        }
-        let answer = raft_handle.raft.vote(request.into_raft()).await;
-        answer.map(VoteResponse::from_raft).map_err(failed)
+    ) -> BoxFuture<'_, Result<VoteResponse, AppendError>> {
+        Box::pin(async move {
+            // A dormant replica votes, but does not campaign before its turn.
+            if !self.inner().quiescence.is_dormant() {
+                self.inner().quiescence.wake();
+            }
+            let raft_handle = self.raft_handle()?;
+            if !self.log().may_vote() {
+                return Ok(raft_handle.vote_rejection());
+            }
+            let answer = raft_handle.raft.vote(request.into_raft()).await;
+            answer.map(VoteResponse::from_raft).map_err(failed)
+        })
     }
 
     /// Handles a pre-vote request, which asks whether this replica would grant its vote.
-    pub(crate) async fn receive_pre_vote(
+    pub(crate) fn receive_pre_vote(
         &self,
         request: VoteRequest,
-    ) -> Result<VoteResponse, AppendError> {
-        let raft_handle = self.raft_handle()?;
-        let quiescence = &self.inner().quiescence;
-        if !self.log().may_vote()
-            || quiescence
-                .rejects_pre_vote_while_quiesced(&raft_handle)
-                .await
-        {
-            return Ok(raft_handle.vote_rejection());
-        }
-        let request = request.into_raft();
-        let last = request.last_log_id;
-        let answer = raft_handle.raft.pre_vote(request).await.map_err(failed)?;
-        if !answer.vote_granted && answer.last_log_id > last {
-            self.request_election();
-        }
-        Ok(VoteResponse::from_raft(answer))
+    ) -> BoxFuture<'_, Result<VoteResponse, AppendError>> {
+        Box::pin(async move {
+            let raft_handle = self.raft_handle()?;
+            let quiescence = &self.inner().quiescence;
+            if !self.log().may_vote()
+                || quiescence
+                    .rejects_pre_vote_while_quiesced(&raft_handle)
+                    .await
+            {
+                return Ok(raft_handle.vote_rejection());
+            }
+            let request = request.into_raft();
+            let last = request.last_log_id;
+            let answer = raft_handle.raft.pre_vote(request).await.map_err(failed)?;
+            if !answer.vote_granted && answer.last_log_id > last {
+                self.request_election();
+            }
+            Ok(VoteResponse::from_raft(answer))
+        })
     }
 
     /// Installs a snapshot from a leader that can no longer send all missing entries. The missing
     /// data is first copied from the leader. If the copy is interrupted, it resumes when the leader
     /// sends the snapshot again.
-    async fn receive_snapshot(
+    fn receive_snapshot(
         &self,
         request: SnapshotRequest,
-    ) -> Result<SnapshotResponse, AppendError> {
-        let (vote, snapshot) = request.into_raft().map_err(|error| self.invalid(error))?;
-        self.inner().quiescence.on_leader_message();
-        if let Some(log) = &snapshot.snapshot.log {
-            let leader = NodeId::new(vote.leader_id().voted_for);
-            self.copy_from(leader, log).await?;
-        }
-        let answer = self.raft()?.install_full_snapshot(vote, snapshot).await;
-        answer.map(SnapshotResponse::from_raft).map_err(failed)
+    ) -> BoxFuture<'_, Result<SnapshotResponse, AppendError>> {
+        Box::pin(async move {
+            let (vote, snapshot) = request.into_raft().map_err(|error| self.invalid(error))?;
+            self.inner().quiescence.on_leader_message();
+            if let Some(log) = &snapshot.snapshot.log {
+                let leader = NodeId::new(vote.leader_id().voted_for);
+                self.copy_from(leader, log).await?;
+            }
+            let answer = self.raft()?.install_full_snapshot(vote, snapshot).await;
+            answer.map(SnapshotResponse::from_raft).map_err(failed)
+        })
     }
 
     /// Handles a leader's request that this replica takes over the leadership.

@@ -2,6 +2,7 @@
 
 use std::{sync::Arc, time::Duration};
 
+use futures::future::BoxFuture;
 use openraft::errors::ClientWriteError;
 use quipu_model::{NodeId, Offset, Term, TimestampMs};
 use quipu_storage::RetentionPolicy;
@@ -27,12 +28,12 @@ impl Partition {
     /// # Errors
     /// Returns an error if this replica is not the leader, or the partition or the store has
     /// failed.
-    pub async fn enforce_retention(
+    pub fn enforce_retention(
         &self,
         policy: RetentionPolicy,
         now: TimestampMs,
-    ) -> Result<Offset, AppendError> {
-        self.enforce_retention_keeping(policy, now, None).await
+    ) -> BoxFuture<'_, Result<Offset, AppendError>> {
+        Box::pin(async move { self.enforce_retention_keeping(policy, now, None).await })
     }
 
     /// Like [`Partition::enforce_retention`], but deletes no record from `keep_from` on because of
@@ -40,41 +41,43 @@ impl Partition {
     ///
     /// # Errors
     /// Returns the same errors as [`Partition::enforce_retention`].
-    pub async fn enforce_retention_keeping(
+    pub fn enforce_retention_keeping(
         &self,
         policy: RetentionPolicy,
         now: TimestampMs,
         keep_from: Option<Offset>,
-    ) -> Result<Offset, AppendError> {
-        let (raft_handle, term) = self.leading()?;
-        let log = Arc::clone(self.log());
-        log.set_committed(self.inner().replica.high_watermark());
-        let start = self.start_offset();
-        let asking = blocking(self.store(), move || {
-            log.roll_if_due(now)?;
-            let point = log.retention_point(policy, now);
-            if keep_from.is_none() || point <= keep_from {
-                return Ok(point);
+    ) -> BoxFuture<'_, Result<Offset, AppendError>> {
+        Box::pin(async move {
+            let (raft_handle, term) = self.leading()?;
+            let log = Arc::clone(self.log());
+            log.set_committed(self.inner().replica.high_watermark());
+            let start = self.start_offset();
+            let asking = blocking(self.store(), move || {
+                log.roll_if_due(now)?;
+                let point = log.retention_point(policy, now);
+                if keep_from.is_none() || point <= keep_from {
+                    return Ok(point);
+                }
+                let by_size = log.retention_point(
+                    RetentionPolicy {
+                        max_age_ms: None,
+                        ..policy
+                    },
+                    now,
+                );
+                Ok(by_size.max(keep_from).filter(|point| *point > start))
+            });
+            let point = match asking.await {
+                Ok(Ok(point)) => point,
+                Ok(Err(error)) => return Err(self.log_error(error)),
+                Err(error) => return Err(AppendError::Fatal(error.to_string())),
+            };
+            let committed = self.inner().replica.high_watermark();
+            match point.filter(|point| *point <= committed) {
+                Some(before) => self.trim(&raft_handle, term, before).await,
+                None => Ok(self.start_offset()),
             }
-            let by_size = log.retention_point(
-                RetentionPolicy {
-                    max_age_ms: None,
-                    ..policy
-                },
-                now,
-            );
-            Ok(by_size.max(keep_from).filter(|point| *point > start))
-        });
-        let point = match asking.await {
-            Ok(Ok(point)) => point,
-            Ok(Err(error)) => return Err(self.log_error(error)),
-            Err(error) => return Err(AppendError::Fatal(error.to_string())),
-        };
-        let committed = self.inner().replica.high_watermark();
-        match point.filter(|point| *point <= committed) {
-            Some(before) => self.trim(&raft_handle, term, before).await,
-            None => Ok(self.start_offset()),
-        }
+        })
     }
 
     /// Deletes all records before an offset. The deletion is a Raft entry, so all replicas start
@@ -83,16 +86,18 @@ impl Partition {
     /// # Errors
     /// Returns [`AppendError::Refused`] if not all records before the offset are committed, and
     /// other errors if this replica is not the leader, or the partition or the store has failed.
-    pub async fn delete_before(&self, before: Offset) -> Result<Offset, AppendError> {
-        let (raft_handle, term) = self.leading()?;
-        let end = self.inner().replica.high_watermark();
-        if before > end {
-            return Err(AppendError::Refused {
-                key: self.key(),
-                reason: format!("records can be deleted up to offset {end}, not {before}"),
-            });
-        }
-        self.trim(&raft_handle, term, before).await
+    pub fn delete_before(&self, before: Offset) -> BoxFuture<'_, Result<Offset, AppendError>> {
+        Box::pin(async move {
+            let (raft_handle, term) = self.leading()?;
+            let end = self.inner().replica.high_watermark();
+            if before > end {
+                return Err(AppendError::Refused {
+                    key: self.key(),
+                    reason: format!("records can be deleted up to offset {end}, not {before}"),
+                });
+            }
+            self.trim(&raft_handle, term, before).await
+        })
     }
 
     async fn trim(
@@ -120,28 +125,30 @@ impl Partition {
     ///
     /// # Errors
     /// Returns an error if the partition or the store has failed.
-    pub async fn prepare_compaction(&self, now: TimestampMs) -> Result<(), AppendError> {
-        let (store, log) = (Arc::clone(self.store()), Arc::clone(self.log()));
-        let committed = self.inner().replica.high_watermark();
-        let asking = blocking(self.store(), move || {
-            log.roll_if_due(now)?;
-            let point = log.compaction_purge_point(committed, now);
-            // The applied state, above all the membership, must be durable before its entries are
-            // purged, and only sealed segments are compacted.
-            if point.is_some() {
-                store.checkpoint()?;
+    pub fn prepare_compaction(&self, now: TimestampMs) -> BoxFuture<'_, Result<(), AppendError>> {
+        Box::pin(async move {
+            let (store, log) = (Arc::clone(self.store()), Arc::clone(self.log()));
+            let committed = self.inner().replica.high_watermark();
+            let asking = blocking(self.store(), move || {
+                log.roll_if_due(now)?;
+                let point = log.compaction_purge_point(committed, now);
+                // The applied state, above all the membership, must be durable before its entries are
+                // purged, and only sealed segments are compacted.
+                if point.is_some() {
+                    store.checkpoint()?;
+                }
+                Ok(point)
+            });
+            match asking.await {
+                Ok(Ok(None)) => Ok(()),
+                Ok(Ok(point)) => {
+                    self.inner().replica.requested_purge.send_replace(point);
+                    Ok(())
+                }
+                Ok(Err(error)) => Err(self.log_error(error)),
+                Err(error) => Err(AppendError::Fatal(error.to_string())),
             }
-            Ok(point)
-        });
-        match asking.await {
-            Ok(Ok(None)) => Ok(()),
-            Ok(Ok(point)) => {
-                self.inner().replica.requested_purge.send_replace(point);
-                Ok(())
-            }
-            Ok(Err(error)) => Err(self.log_error(error)),
-            Err(error) => Err(AppendError::Fatal(error.to_string())),
-        }
+        })
     }
 
     async fn propose_trim(

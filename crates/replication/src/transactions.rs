@@ -7,7 +7,7 @@
 
 use std::time::Duration;
 
-use futures::FutureExt;
+use futures::{FutureExt, future::BoxFuture};
 use quipu_model::{
     Decision, ProducerIdentity, RecordBatch, TimestampMs, TransactionNumber, batch::Marker,
 };
@@ -87,15 +87,17 @@ impl Partition {
     ///
     /// # Errors
     /// Returns the errors of [`Partition::append`]. A retry is always safe.
-    pub async fn write_marker(
+    pub fn write_marker(
         &self,
         marker: Marker,
         now: TimestampMs,
         timeout: Duration,
-    ) -> Result<(), AppendError> {
-        self.append(marker.to_batch(now), Acks::All, timeout)
-            .await
-            .map(drop)
+    ) -> BoxFuture<'_, Result<(), AppendError>> {
+        Box::pin(async move {
+            self.append(marker.to_batch(now), Acks::All, timeout)
+                .await
+                .map(drop)
+        })
     }
 
     /// Aborts an open transaction without its coordinator.
@@ -103,23 +105,25 @@ impl Partition {
     /// # Errors
     /// Returns [`AppendError::NotInTransaction`] if the producer has no open transaction in this
     /// epoch, and the errors of [`Partition::append`].
-    pub async fn abort_hanging(
+    pub fn abort_hanging(
         &self,
         producer: ProducerIdentity,
         now: TimestampMs,
         timeout: Duration,
-    ) -> Result<(), AppendError> {
-        if !producer.id.is_some() {
-            return Err(AppendError::NotInTransaction {
-                key: self.key(),
-                producer: producer.id,
-            });
-        }
-        let marker = Marker {
-            producer,
-            number: TransactionNumber::default(),
-            decision: Decision::Abort,
-        };
-        self.write_marker(marker, now, timeout).await
+    ) -> BoxFuture<'_, Result<(), AppendError>> {
+        Box::pin(async move {
+            if !producer.id.is_some() {
+                return Err(AppendError::NotInTransaction {
+                    key: self.key(),
+                    producer: producer.id,
+                });
+            }
+            let marker = Marker {
+                producer,
+                number: TransactionNumber::default(),
+                decision: Decision::Abort,
+            };
+            self.write_marker(marker, now, timeout).await
+        })
     }
 }

@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use futures::future::BoxFuture;
 use openraft::async_runtime::watch::WatchReceiver as _;
 use quipu_model::{NodeId, Term, Vote};
 use tokio::time::Instant;
@@ -31,21 +32,27 @@ impl Partition {
     /// # Errors
     /// Returns [`AppendError::Refused`] if `to` is not a voter, does not respond or is far behind.
     /// After a timeout, another replica may still become the leader.
-    pub async fn transfer_leader(&self, to: NodeId, timeout: Duration) -> Result<(), AppendError> {
-        let deadline = Instant::now() + timeout;
-        let (raft_handle, term) = self.leading()?;
-        if raft_handle.node() == to {
-            return Ok(());
-        }
-        let transferring = async {
-            self.confirm_quorum(&raft_handle, deadline).await?;
-            self.check_target(&raft_handle, to).await?;
-            self.transfer(&raft_handle, term, to, deadline).await
-        };
-        match tokio::time::timeout_at(deadline, transferring).await {
-            Ok(result) => result,
-            Err(_) => Err(AppendError::TimedOut(timeout)),
-        }
+    pub fn transfer_leader(
+        &self,
+        to: NodeId,
+        timeout: Duration,
+    ) -> BoxFuture<'_, Result<(), AppendError>> {
+        Box::pin(async move {
+            let deadline = Instant::now() + timeout;
+            let (raft_handle, term) = self.leading()?;
+            if raft_handle.node() == to {
+                return Ok(());
+            }
+            let transferring = async {
+                self.confirm_quorum(&raft_handle, deadline).await?;
+                self.check_target(&raft_handle, to).await?;
+                self.transfer(&raft_handle, term, to, deadline).await
+            };
+            match tokio::time::timeout_at(deadline, transferring).await {
+                Ok(result) => result,
+                Err(_) => Err(AppendError::TimedOut(timeout)),
+            }
+        })
     }
 
     /// Transfers the leadership to the voter with the most entries. Must be called on the leader.
@@ -53,26 +60,28 @@ impl Partition {
     ///
     /// # Errors
     /// Returns the same errors as [`Partition::transfer_leader`].
-    pub async fn step_down(&self, timeout: Duration) -> Result<bool, AppendError> {
-        let deadline = Instant::now() + timeout;
-        let (raft_handle, _) = self.leading()?;
-        if self.confirm_quorum(&raft_handle, deadline).await.is_err() {
-            return Ok(false);
-        }
-        let voters = raft_handle.members().voters;
-        let mut others = raft_handle.progress();
-        others.retain(|other| voters.contains(&other.node));
-        others.sort_by_key(|other| std::cmp::Reverse(other.matched));
-        for other in others {
-            let left = deadline.saturating_duration_since(Instant::now());
-            match self.transfer_leader(other.node, left).await {
-                Err(AppendError::Refused { .. }) => {}
-                // No quorum responds any more.
-                Err(AppendError::NotLeader { leader: None, .. }) => return Ok(false),
-                result => return result.map(|()| true),
+    pub fn step_down(&self, timeout: Duration) -> BoxFuture<'_, Result<bool, AppendError>> {
+        Box::pin(async move {
+            let deadline = Instant::now() + timeout;
+            let (raft_handle, _) = self.leading()?;
+            if self.confirm_quorum(&raft_handle, deadline).await.is_err() {
+                return Ok(false);
             }
-        }
-        Ok(false)
+            let voters = raft_handle.members().voters;
+            let mut others = raft_handle.progress();
+            others.retain(|other| voters.contains(&other.node));
+            others.sort_by_key(|other| std::cmp::Reverse(other.matched));
+            for other in others {
+                let left = deadline.saturating_duration_since(Instant::now());
+                match self.transfer_leader(other.node, left).await {
+                    Err(AppendError::Refused { .. }) => {}
+                    // No quorum responds any more.
+                    Err(AppendError::NotLeader { leader: None, .. }) => return Ok(false),
+                    result => return result.map(|()| true),
+                }
+            }
+            Ok(false)
+        })
     }
 
     /// Checks that `to` can take over the leadership. This is necessary because a leader cannot

@@ -8,6 +8,7 @@ use std::{
     time::Duration,
 };
 
+use futures::future::BoxFuture;
 use http::{HeaderValue, header::X_CONTENT_TYPE_OPTIONS};
 use hyper::{server::conn::http1, service::service_fn};
 use hyper_util::rt::TokioIo;
@@ -59,44 +60,46 @@ impl SqsListener {
     }
 
     /// Serves clients until the node stops. Requests that have started get 2 more seconds.
-    pub async fn serve(self, api: BrokerApi) {
-        let shared = Arc::new(Shared::new(api.clone(), self.config));
-        let acceptor = api.acceptor();
-        let mut connections = JoinSet::new();
-        let mut stopping = pin!(api.stopping());
-        loop {
-            let accepted = tokio::select! {
-                () = &mut stopping => break,
-                accepted = self.listener.accept() => accepted,
-                Some(_) = connections.join_next() => continue,
-            };
-            let (stream, peer) = match accepted {
-                Ok(accepted) => accepted,
-                Err(error) => {
-                    tracing::warn!(%error, "an SQS connection could not be accepted");
-                    sleep(ACCEPT_BACKOFF).await;
-                    continue;
-                }
-            };
-            let slot = match api.is_secure() {
-                true => OnceLock::new(),
-                false => {
-                    let Some(slot) = shared.slots.take(peer.ip()) else {
-                        tracing::warn!(%peer, "SQS connection limit reached (total or per address): closing the new connection");
+    pub fn serve(self, api: BrokerApi) -> BoxFuture<'static, ()> {
+        Box::pin(async move {
+            let shared = Arc::new(Shared::new(api.clone(), self.config));
+            let acceptor = api.acceptor();
+            let mut connections = JoinSet::new();
+            let mut stopping = pin!(api.stopping());
+            loop {
+                let accepted = tokio::select! {
+                    () = &mut stopping => break,
+                    accepted = self.listener.accept() => accepted,
+                    Some(_) = connections.join_next() => continue,
+                };
+                let (stream, peer) = match accepted {
+                    Ok(accepted) => accepted,
+                    Err(error) => {
+                        tracing::warn!(%error, "an SQS connection could not be accepted");
+                        sleep(ACCEPT_BACKOFF).await;
                         continue;
-                    };
-                    OnceLock::from(slot)
-                }
-            };
-            let (shared, pending) = (Arc::clone(&shared), acceptor.admit(peer.ip()).await);
-            connections.spawn(async move {
-                if let Err(error) = serve_connection(stream, shared, pending, slot).await {
-                    tracing::debug!(%peer, %error, "an SQS connection ended");
-                }
-            });
-        }
-        drop(self.listener);
-        while connections.join_next().await.is_some() {}
+                    }
+                };
+                let slot = match api.is_secure() {
+                    true => OnceLock::new(),
+                    false => {
+                        let Some(slot) = shared.slots.take(peer.ip()) else {
+                            tracing::warn!(%peer, "SQS connection limit reached (total or per address): closing the new connection");
+                            continue;
+                        };
+                        OnceLock::from(slot)
+                    }
+                };
+                let (shared, pending) = (Arc::clone(&shared), acceptor.admit(peer.ip()).await);
+                connections.spawn(async move {
+                    if let Err(error) = serve_connection(stream, shared, pending, slot).await {
+                        tracing::debug!(%peer, %error, "an SQS connection ended");
+                    }
+                });
+            }
+            drop(self.listener);
+            while connections.join_next().await.is_some() {}
+        })
     }
 }
 

@@ -2,6 +2,7 @@
 
 use std::{fmt::Display, future::poll_fn, io, net::IpAddr, pin::pin, sync::Arc, time::Duration};
 
+use futures::future::BoxFuture;
 use quipu_auth::Origin;
 use tokio::{
     io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt},
@@ -58,21 +59,23 @@ impl Acceptor {
     /// # Errors
     /// Returns an error if the handshake fails or takes more than 10 s, if the client lacks the
     /// required TLS, or if the connection is evicted. The caller does not need to log the error.
-    pub async fn handshake(
-        &self,
+    pub fn handshake<'a>(
+        &'a self,
         tcp: TcpStream,
         alpn: Alpn,
-        pending: &PendingConnection,
-    ) -> io::Result<(Stream, Origin)> {
-        let (stream, origin) = self.open(tcp, alpn, pending).await?;
-        if !self.lacks_tls(&origin) {
-            return Ok((stream, origin));
-        }
-        // A Kafka client would read any hint as the length of a huge response.
-        if alpn == Alpn::Http1 {
-            close_with(stream, HTTP_HINT).await;
-        }
-        Err(io::Error::new(io::ErrorKind::InvalidData, TLS_REQUIRED))
+        pending: &'a PendingConnection,
+    ) -> BoxFuture<'a, io::Result<(Stream, Origin)>> {
+        Box::pin(async move {
+            let (stream, origin) = self.open(tcp, alpn, pending).await?;
+            if !self.lacks_tls(&origin) {
+                return Ok((stream, origin));
+            }
+            // A Kafka client would read any hint as the length of a huge response.
+            if alpn == Alpn::Http1 {
+                close_with(stream, HTTP_HINT).await;
+            }
+            Err(io::Error::new(io::ErrorKind::InvalidData, TLS_REQUIRED))
+        })
     }
 
     /// Whether the node must refuse a connection because it is not encrypted.

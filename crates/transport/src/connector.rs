@@ -2,6 +2,7 @@
 
 use std::{io, sync::Arc};
 
+use futures::future::BoxFuture;
 use http::Uri;
 use hyper_util::rt::TokioIo;
 use rustls::{InvalidMessage, pki_types::ServerName};
@@ -33,14 +34,19 @@ impl Connector {
     ///
     /// # Errors
     /// Returns an error if the endpoint is unreachable, or does not prove that it is a node.
-    pub async fn connect(&self, endpoint: Endpoint) -> Result<Channel, tonic::transport::Error> {
-        let Some(security) = self.security.clone() else {
-            return endpoint.connect().await;
-        };
-        let dialer = tower::service_fn(move |uri| dial(Arc::clone(&security), uri));
-        endpoint
-            .connect_with_connector(dialer.map_response(TokioIo::new))
-            .await
+    pub fn connect(
+        &self,
+        endpoint: Endpoint,
+    ) -> BoxFuture<'_, Result<Channel, tonic::transport::Error>> {
+        Box::pin(async move {
+            let Some(security) = self.security.clone() else {
+                return endpoint.connect().await;
+            };
+            let dialer = tower::service_fn(move |uri| dial(Arc::clone(&security), uri));
+            endpoint
+                .connect_with_connector(dialer.map_response(TokioIo::new))
+                .await
+        })
     }
 }
 

@@ -2,6 +2,7 @@
 
 use std::{convert::Infallible, sync::Arc, time::Duration};
 
+use futures::future::BoxFuture;
 use http::{Request, Response};
 use prometheus_client::metrics::gauge::Gauge;
 use tokio::net::TcpListener;
@@ -118,21 +119,24 @@ impl GrpcServer {
     }
 
     /// Serves requests until the node stops and the last request has ended.
-    pub async fn serve(self) {
-        let listener = Listener::grpc(self.listener, self.acceptor);
-        let incoming = connections::accept(listener, self.max_connections, self.open_connections);
-        let serving = tonic::transport::Server::builder()
-            .max_frame_size(MAX_FRAME_BYTES)
-            .initial_stream_window_size(STREAM_WINDOW_BYTES)
-            .initial_connection_window_size(CONNECTION_WINDOW_BYTES)
-            .max_concurrent_streams(MAX_STREAMS_PER_CONNECTION)
-            .http2_max_header_list_size(MAX_HEADER_LIST_BYTES)
-            .http2_keepalive_interval(Some(KEEPALIVE_INTERVAL))
-            .http2_keepalive_timeout(Some(KEEPALIVE_TIMEOUT))
-            .add_routes(self.routes)
-            .serve_with_incoming_shutdown(incoming, self.stop.cancelled_owned());
-        if let Err(error) = serving.await {
-            tracing::error!(%error, "the gRPC server failed");
-        }
+    pub fn serve(self) -> BoxFuture<'static, ()> {
+        Box::pin(async move {
+            let listener = Listener::grpc(self.listener, self.acceptor);
+            let incoming =
+                connections::accept(listener, self.max_connections, self.open_connections);
+            let serving = tonic::transport::Server::builder()
+                .max_frame_size(MAX_FRAME_BYTES)
+                .initial_stream_window_size(STREAM_WINDOW_BYTES)
+                .initial_connection_window_size(CONNECTION_WINDOW_BYTES)
+                .max_concurrent_streams(MAX_STREAMS_PER_CONNECTION)
+                .http2_max_header_list_size(MAX_HEADER_LIST_BYTES)
+                .http2_keepalive_interval(Some(KEEPALIVE_INTERVAL))
+                .http2_keepalive_timeout(Some(KEEPALIVE_TIMEOUT))
+                .add_routes(self.routes)
+                .serve_with_incoming_shutdown(incoming, self.stop.cancelled_owned());
+            if let Err(error) = serving.await {
+                tracing::error!(%error, "the gRPC server failed");
+            }
+        })
     }
 }

@@ -2,6 +2,7 @@
 
 use std::{sync::Arc, time::Duration};
 
+use futures::future::BoxFuture;
 use prometheus_client::{
     metrics::{counter::Counter, gauge::Gauge},
     registry::Registry,
@@ -95,21 +96,23 @@ impl TransportSecurity {
 
     /// Reloads changed certificates every 30 s. Ends connections that do not authenticate in time
     /// or whose certificates become invalid. Never returns.
-    pub async fn maintain(self: Arc<Self>) {
-        let reloading = async {
-            loop {
-                let _ = timeout(RELOAD_INTERVAL, self.reload.notified()).await;
-                self.run_blocking(Certificates::reload).await;
-            }
-        };
-        let checking = async {
-            loop {
-                sleep(CHECK_INTERVAL).await;
-                self.pending.end_overdue();
-                self.run_blocking(Certificates::check_peers).await;
-            }
-        };
-        tokio::join!(reloading, checking);
+    pub fn maintain(self: Arc<Self>) -> BoxFuture<'static, ()> {
+        Box::pin(async move {
+            let reloading = async {
+                loop {
+                    let _ = timeout(RELOAD_INTERVAL, self.reload.notified()).await;
+                    self.run_blocking(Certificates::reload).await;
+                }
+            };
+            let checking = async {
+                loop {
+                    sleep(CHECK_INTERVAL).await;
+                    self.pending.end_overdue();
+                    self.run_blocking(Certificates::check_peers).await;
+                }
+            };
+            tokio::join!(reloading, checking);
+        })
     }
 
     async fn run_blocking(self: &Arc<Self>, work: fn(&Certificates)) {

@@ -5,6 +5,7 @@
 
 use std::{net::IpAddr, sync::Arc};
 
+use futures::future::BoxFuture;
 use quipu_auth::{ExposeSecret, ScramCredential, ScramHash, SecretString};
 use quipu_model::{
     Offset,
@@ -103,39 +104,43 @@ impl Session {
     ///
     /// # Errors
     /// Returns an error if the change is rejected or the cluster metadata cannot be changed now.
-    pub async fn alter_user(&self, change: UserChange) -> Result<(), BrokerError> {
-        let core = self.authorize_security(Operation::Alter)?;
-        let mut set_scram: Vec<_> = change.set_scram.iter().map(encode_credential).collect();
-        if let Some(password) = change.password {
-            set_scram.extend(derive_credentials(password).await?);
-        }
-        let alter = AlterUser {
-            name: change.name,
-            create: change.create,
-            set_scram,
-            remove_scram: change
-                .remove_scram
-                .iter()
-                .map(|hash| hash.code().into())
-                .collect(),
-            access_key: change.access_key.map(|key| key.expose_secret().to_owned()),
-            add_roles: change.add_roles,
-            remove_roles: change.remove_roles,
-        };
-        core.change_on_all_nodes(Change::AlterUser(alter), self.author())
-            .await
+    pub fn alter_user(&self, change: UserChange) -> BoxFuture<'_, Result<(), BrokerError>> {
+        Box::pin(async move {
+            let core = self.authorize_security(Operation::Alter)?;
+            let mut set_scram: Vec<_> = change.set_scram.iter().map(encode_credential).collect();
+            if let Some(password) = change.password {
+                set_scram.extend(derive_credentials(password).await?);
+            }
+            let alter = AlterUser {
+                name: change.name,
+                create: change.create,
+                set_scram,
+                remove_scram: change
+                    .remove_scram
+                    .iter()
+                    .map(|hash| hash.code().into())
+                    .collect(),
+                access_key: change.access_key.map(|key| key.expose_secret().to_owned()),
+                add_roles: change.add_roles,
+                remove_roles: change.remove_roles,
+            };
+            core.change_on_all_nodes(Change::AlterUser(alter), self.author())
+                .await
+        })
     }
 
     /// Deletes the credentials and roles of a user, and the ACLs that allow the user something.
     ///
     /// # Errors
     /// Returns an error if the user has none of them or the cluster metadata cannot be changed now.
-    pub async fn delete_user(&self, name: &str) -> Result<(), BrokerError> {
-        let core = self.authorize_security(Operation::Alter)?;
-        let delete = Change::DeleteUser(DeleteUserRequest {
-            name: name.to_owned(),
-        });
-        core.change_on_all_nodes(delete, self.author()).await
+    pub fn delete_user<'a>(&'a self, name: &'a str) -> BoxFuture<'a, Result<(), BrokerError>> {
+        Box::pin(async move {
+            let core = self.authorize_security(Operation::Alter)?;
+            let delete = Change::DeleteUser(DeleteUserRequest {
+                name: name.to_owned(),
+            });
+            core.change_on_all_nodes(delete, self.author()).await
+        })
     }
 
     /// Returns all ACLs, sorted.
@@ -156,14 +161,16 @@ impl Session {
     /// # Errors
     /// Returns an error if an ACL is invalid, if the ACLs exceed 1 MB or the limit of the cluster,
     /// or if the cluster metadata cannot be changed now.
-    pub async fn create_acls(&self, acls: &[Acl]) -> Result<(), BrokerError> {
-        let core = self.authorize_security(Operation::Alter)?;
-        let change = AclsChanged {
-            created: acls.iter().map(encode_acl).collect(),
-            deleted: Vec::new(),
-        };
-        core.change_on_all_nodes(Change::AlterAcls(change), self.author())
-            .await
+    pub fn create_acls<'a>(&'a self, acls: &'a [Acl]) -> BoxFuture<'a, Result<(), BrokerError>> {
+        Box::pin(async move {
+            let core = self.authorize_security(Operation::Alter)?;
+            let change = AclsChanged {
+                created: acls.iter().map(encode_acl).collect(),
+                deleted: Vec::new(),
+            };
+            core.change_on_all_nodes(Change::AlterAcls(change), self.author())
+                .await
+        })
     }
 
     /// Deletes the ACLs that `is_selected` accepts, and returns them.
@@ -219,11 +226,13 @@ impl Session {
     ///
     /// # Errors
     /// Returns an error if the client may not describe the cluster, or if the node is not ready.
-    pub async fn history(&self, from: Offset) -> Result<HistoryPage, BrokerError> {
-        let core = match self.unrestricted().access {
-            Some(_) => self.authorize_security(Operation::Describe)?,
-            None => self.unrestricted(),
-        };
-        core.controller()?.history(from).await
+    pub fn history(&self, from: Offset) -> BoxFuture<'_, Result<HistoryPage, BrokerError>> {
+        Box::pin(async move {
+            let core = match self.unrestricted().access {
+                Some(_) => self.authorize_security(Operation::Describe)?,
+                None => self.unrestricted(),
+            };
+            core.controller()?.history(from).await
+        })
     }
 }

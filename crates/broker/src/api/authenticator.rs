@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use futures::future::BoxFuture;
 use parking_lot::Mutex;
 use quipu_auth::{
     AuthenticationError, Credentials, HeaderDigest, Identity, Mechanism, Origin, Proof,
@@ -88,27 +89,32 @@ impl Authenticator {
 
     /// Authenticates a gRPC or HTTP request. Its `Authorization` header takes precedence over the
     /// certificate. A repeated header is not verified again. An insecure node ignores the header.
-    pub async fn with_header(&self, header: Option<&[u8]>) -> Result<Arc<Caller>, BrokerError> {
-        let header = header.filter(|_| self.core.access.is_some());
-        let digest = header.map(HeaderDigest::of);
-        let last = self.last.lock().clone();
-        if let Some((_, caller)) = last.filter(|(known, _)| *known == digest)
-            && caller.check_authenticated().is_ok()
-        {
-            return Ok(caller);
-        }
-        let caller = match header {
-            None => self.without_credentials()?,
-            Some(header) => {
-                let access = self.access()?;
-                let identity = self
-                    .verify(access, Credentials::from_header(header))
-                    .await?;
-                Caller::authenticated(access, identity, self.origin.address, None)
+    pub fn with_header<'a>(
+        &'a self,
+        header: Option<&'a [u8]>,
+    ) -> BoxFuture<'a, Result<Arc<Caller>, BrokerError>> {
+        Box::pin(async move {
+            let header = header.filter(|_| self.core.access.is_some());
+            let digest = header.map(HeaderDigest::of);
+            let last = self.last.lock().clone();
+            if let Some((_, caller)) = last.filter(|(known, _)| *known == digest)
+                && caller.check_authenticated().is_ok()
+            {
+                return Ok(caller);
             }
-        };
-        *self.last.lock() = Some((digest, Arc::clone(&caller)));
-        Ok(caller)
+            let caller = match header {
+                None => self.without_credentials()?,
+                Some(header) => {
+                    let access = self.access()?;
+                    let identity = self
+                        .verify(access, Credentials::from_header(header))
+                        .await?;
+                    Caller::authenticated(access, identity, self.origin.address, None)
+                }
+            };
+            *self.last.lock() = Some((digest, Arc::clone(&caller)));
+            Ok(caller)
+        })
     }
 
     /// Authenticates a request that is signed with the secret access key of a user.
@@ -151,38 +157,45 @@ impl Authenticator {
     }
 
     /// Processes the next message of a SASL exchange.
-    pub async fn sasl(&self, state: SaslState, message: &[u8]) -> Result<SaslStep, BrokerError> {
-        let (access, address) = (self.access()?, self.origin.address);
-        let attempt = Attempt::new(access, address);
-        let (identity, reply) = match state {
-            SaslState::Started(Mechanism::Scram(hash)) => {
-                let request = attempt.checked(None, ScramRequest::parse(message)).await?;
-                // The id of the cluster is random, and only authenticated clients learn it.
-                let seed = self.core.metadata.image().cluster_id.unwrap_or_default();
-                let policy = self.core.metadata.policy();
-                let credential = policy.scram_credential(request.user(), hash, seed.as_bytes());
-                let exchange =
-                    request.challenge(credential, &format!("{:032x}", rand::random::<u128>()));
-                return Ok(SaslStep::Continue {
-                    reply: exchange.challenge().to_owned(),
-                    state: SaslState::Challenged(Box::new(exchange)),
-                });
-            }
-            SaslState::Challenged(exchange) => attempt.scram(*exchange, message).await?,
-            SaslState::Started(Mechanism::Plain) => (
-                self.verify(access, Credentials::from_plain(message))
-                    .await?,
-                String::new(),
-            ),
-            SaslState::Started(Mechanism::OAuthBearer) => (
-                self.verify(access, Credentials::from_oauthbearer(message))
-                    .await?,
-                String::new(),
-            ),
-        };
-        let caller = Caller::authenticated(access, identity, address, access.config.max_session);
-        caller.check_authenticated()?;
-        Ok(SaslStep::Done { reply, caller })
+    pub fn sasl<'a>(
+        &'a self,
+        state: SaslState,
+        message: &'a [u8],
+    ) -> BoxFuture<'a, Result<SaslStep, BrokerError>> {
+        Box::pin(async move {
+            let (access, address) = (self.access()?, self.origin.address);
+            let attempt = Attempt::new(access, address);
+            let (identity, reply) = match state {
+                SaslState::Started(Mechanism::Scram(hash)) => {
+                    let request = attempt.checked(None, ScramRequest::parse(message)).await?;
+                    // The id of the cluster is random, and only authenticated clients learn it.
+                    let seed = self.core.metadata.image().cluster_id.unwrap_or_default();
+                    let policy = self.core.metadata.policy();
+                    let credential = policy.scram_credential(request.user(), hash, seed.as_bytes());
+                    let exchange =
+                        request.challenge(credential, &format!("{:032x}", rand::random::<u128>()));
+                    return Ok(SaslStep::Continue {
+                        reply: exchange.challenge().to_owned(),
+                        state: SaslState::Challenged(Box::new(exchange)),
+                    });
+                }
+                SaslState::Challenged(exchange) => attempt.scram(*exchange, message).await?,
+                SaslState::Started(Mechanism::Plain) => (
+                    self.verify(access, Credentials::from_plain(message))
+                        .await?,
+                    String::new(),
+                ),
+                SaslState::Started(Mechanism::OAuthBearer) => (
+                    self.verify(access, Credentials::from_oauthbearer(message))
+                        .await?,
+                    String::new(),
+                ),
+            };
+            let caller =
+                Caller::authenticated(access, identity, address, access.config.max_session);
+            caller.check_authenticated()?;
+            Ok(SaslStep::Done { reply, caller })
+        })
     }
 
     async fn verify(

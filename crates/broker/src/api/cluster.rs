@@ -2,6 +2,7 @@
 
 use std::collections::HashMap;
 
+use futures::future::BoxFuture;
 use quipu_model::{NodeId, PartitionId, TimestampMs, acl::Operation};
 use quipu_proto::peer::v1::{DrainNode, Reassign, RemoveNode, change_request::Change};
 
@@ -50,8 +51,10 @@ impl Session {
     ///
     /// # Errors
     /// Returns an error if this node has not joined the cluster yet or was removed from it.
-    pub async fn check_health(&self) -> Result<ClusterHealth, BrokerError> {
-        check_cluster(self.authorize(Operation::Describe, Resource::Cluster)?).await
+    pub fn check_health(&self) -> BoxFuture<'_, Result<ClusterHealth, BrokerError>> {
+        Box::pin(async move {
+            check_cluster(self.authorize(Operation::Describe, Resource::Cluster)?).await
+        })
     }
 
     /// Plans the fewest changes that spread replicas and leaders evenly over the nodes. With
@@ -59,9 +62,14 @@ impl Session {
     ///
     /// # Errors
     /// Returns an error if a node is unreachable.
-    pub async fn plan_rebalance(&self, leaders_only: bool) -> Result<RebalancePlan, BrokerError> {
-        let core = self.authorize(Operation::Describe, Resource::Cluster)?;
-        core.plan_rebalance(leaders_only).await
+    pub fn plan_rebalance(
+        &self,
+        leaders_only: bool,
+    ) -> BoxFuture<'_, Result<RebalancePlan, BrokerError>> {
+        Box::pin(async move {
+            let core = self.authorize(Operation::Describe, Resource::Cluster)?;
+            core.plan_rebalance(leaders_only).await
+        })
     }
 
     /// Starts the reassignment of a partition to other nodes.
@@ -69,21 +77,23 @@ impl Session {
     /// # Errors
     /// Returns an error if the reassignment is rejected or the cluster metadata cannot be changed
     /// now.
-    pub async fn reassign(
-        &self,
-        topic: &str,
+    pub fn reassign<'a>(
+        &'a self,
+        topic: &'a str,
         partition: PartitionId,
-        replicas: &[NodeId],
-    ) -> Result<(), BrokerError> {
-        let core = self.authorize(Operation::Alter, Resource::Cluster)?;
-        let reassign = Change::Reassign(Reassign {
-            name: topic.to_owned(),
-            partition: partition.get(),
-            replicas: replicas.iter().map(|node| node.get()).collect(),
-        });
-        core.controller()?
-            .change_and_wait(reassign, self.author())
-            .await
+        replicas: &'a [NodeId],
+    ) -> BoxFuture<'a, Result<(), BrokerError>> {
+        Box::pin(async move {
+            let core = self.authorize(Operation::Alter, Resource::Cluster)?;
+            let reassign = Change::Reassign(Reassign {
+                name: topic.to_owned(),
+                partition: partition.get(),
+                replicas: replicas.iter().map(|node| node.get()).collect(),
+            });
+            core.controller()?
+                .change_and_wait(reassign, self.author())
+                .await
+        })
     }
 
     /// Transfers the leadership of a partition from this node to another replica.
@@ -91,40 +101,46 @@ impl Session {
     /// # Errors
     /// Returns an error if this node does not lead the partition or the other replica cannot lead
     /// it.
-    pub async fn transfer_leader(
-        &self,
-        topic: &str,
+    pub fn transfer_leader<'a>(
+        &'a self,
+        topic: &'a str,
         partition: PartitionId,
         to: NodeId,
-    ) -> Result<(), BrokerError> {
-        let core = self.authorize(Operation::Alter, Resource::Cluster)?;
-        core.transfer_leader(topic, partition, to).await
+    ) -> BoxFuture<'a, Result<(), BrokerError>> {
+        Box::pin(async move {
+            let core = self.authorize(Operation::Alter, Resource::Cluster)?;
+            core.transfer_leader(topic, partition, to).await
+        })
     }
 
     /// Starts to move all replicas of a node to other nodes.
     ///
     /// # Errors
     /// Returns an error if the change is rejected or the cluster metadata cannot be changed now.
-    pub async fn drain_node(&self, node: NodeId) -> Result<(), BrokerError> {
-        let core = self.authorize(Operation::Alter, Resource::Cluster)?;
-        let node_id = node.get();
-        let drain = Change::DrainNode(DrainNode { node_id });
-        core.controller()?
-            .change_and_wait(drain, self.author())
-            .await
+    pub fn drain_node(&self, node: NodeId) -> BoxFuture<'_, Result<(), BrokerError>> {
+        Box::pin(async move {
+            let core = self.authorize(Operation::Alter, Resource::Cluster)?;
+            let node_id = node.get();
+            let drain = Change::DrainNode(DrainNode { node_id });
+            core.controller()?
+                .change_and_wait(drain, self.author())
+                .await
+        })
     }
 
     /// Removes a drained node from the cluster.
     ///
     /// # Errors
     /// Returns an error if the change is rejected or the cluster metadata cannot be changed now.
-    pub async fn remove_node(&self, node: NodeId) -> Result<(), BrokerError> {
-        let core = self.authorize(Operation::Alter, Resource::Cluster)?;
-        let node_id = node.get();
-        let remove = Change::RemoveNode(RemoveNode { node_id });
-        core.controller()?
-            .change_and_wait(remove, self.author())
-            .await
+    pub fn remove_node(&self, node: NodeId) -> BoxFuture<'_, Result<(), BrokerError>> {
+        Box::pin(async move {
+            let core = self.authorize(Operation::Alter, Resource::Cluster)?;
+            let node_id = node.get();
+            let remove = Change::RemoveNode(RemoveNode { node_id });
+            core.controller()?
+                .change_and_wait(remove, self.author())
+                .await
+        })
     }
 
     /// Returns all quotas, sorted by user and client id. Defaults come before names.
@@ -150,8 +166,10 @@ impl Session {
     ///
     /// # Errors
     /// Returns an error if the change is rejected or the cluster metadata cannot be changed now.
-    pub async fn alter_quota(&self, change: QuotaChange) -> Result<Quota, BrokerError> {
-        let core = self.authorize(Operation::AlterConfigs, Resource::Cluster)?;
-        core.controller()?.alter_quota(change, self.author()).await
+    pub fn alter_quota(&self, change: QuotaChange) -> BoxFuture<'_, Result<Quota, BrokerError>> {
+        Box::pin(async move {
+            let core = self.authorize(Operation::AlterConfigs, Resource::Cluster)?;
+            core.controller()?.alter_quota(change, self.author()).await
+        })
     }
 }

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeSet;
 
+use futures::future::BoxFuture;
 use quipu_coordinator::{
     Subscriber,
     group::{
@@ -50,9 +51,14 @@ impl Session {
     ///
     /// # Errors
     /// Returns an error if the group has no coordinator at present.
-    pub async fn find_coordinator(&self, group: &GroupId) -> Result<NodeId, BrokerError> {
-        let core = self.authorize(Operation::Describe, Resource::Group(group))?;
-        Ok(core.find_coordinator(group).await?.id)
+    pub fn find_coordinator<'a>(
+        &'a self,
+        group: &'a GroupId,
+    ) -> BoxFuture<'a, Result<NodeId, BrokerError>> {
+        Box::pin(async move {
+            let core = self.authorize(Operation::Describe, Resource::Group(group))?;
+            Ok(core.find_coordinator(group).await?.id)
+        })
     }
 
     /// Returns the address of a group's coordinator. Unlike [`Session::find_coordinator`], it waits
@@ -60,30 +66,37 @@ impl Session {
     ///
     /// # Errors
     /// Returns an error if the group has no coordinator at present.
-    pub async fn wait_for_coordinator(&self, group: &GroupId) -> Result<NodeAddress, BrokerError> {
-        let core = self.authorize(Operation::Describe, Resource::Group(group))?;
-        core.wait_for_coordinator(group).await
+    pub fn wait_for_coordinator<'a>(
+        &'a self,
+        group: &'a GroupId,
+    ) -> BoxFuture<'a, Result<NodeAddress, BrokerError>> {
+        Box::pin(async move {
+            let core = self.authorize(Operation::Describe, Resource::Group(group))?;
+            core.wait_for_coordinator(group).await
+        })
     }
 
     /// Connects a member to its coordinator, which then pushes assignments to it.
     ///
     /// # Errors
     /// Returns an error if another node is the coordinator, with its address if it is known.
-    pub async fn connect_member(
-        &self,
-        group: &GroupId,
-        member: &MemberId,
-    ) -> Result<MemberSession, BrokerError> {
-        let core = self.authorize(Operation::Read, Resource::Group(group))?;
-        Ok(MemberSession {
-            member: core.open_session(group, member).await?,
-            grant: self.grant(&[(ResourceType::Group, group.as_str())]),
+    pub fn connect_member<'a>(
+        &'a self,
+        group: &'a GroupId,
+        member: &'a MemberId,
+    ) -> BoxFuture<'a, Result<MemberSession, BrokerError>> {
+        Box::pin(async move {
+            let core = self.authorize(Operation::Read, Resource::Group(group))?;
+            Ok(MemberSession {
+                member: core.open_session(group, member).await?,
+                grant: self.grant(&[(ResourceType::Group, group.as_str())]),
+            })
         })
     }
 
     /// Returns the error for a [`MemberSession`] that has ended. It names the new coordinator.
-    pub async fn coordinator_moved_error(&self, group: &GroupId) -> BrokerError {
-        self.unrestricted().coordinator_moved_error(group).await
+    pub fn coordinator_moved_error<'a>(&'a self, group: &'a GroupId) -> BoxFuture<'a, BrokerError> {
+        Box::pin(async move { self.unrestricted().coordinator_moved_error(group).await })
     }
 
     /// Adds a member to a classic group, or lets it rejoin. Resolves when all members have joined
@@ -92,21 +105,23 @@ impl Session {
     /// # Errors
     /// Returns an error if the coordinator rejects the member, or if this node does not coordinate
     /// the group.
-    pub async fn join_group(
+    pub fn join_group(
         &self,
         group: GroupId,
         join: ClassicJoin,
-    ) -> Result<Joined, GroupRequestError> {
-        let core = self.authorize(Operation::Read, Resource::Group(&group))?;
-        let result =
-            core.request_from_coordinator(group, |groups, group, request_id, now, effects| {
-                groups.join_classic(now, group, (request_id, join), effects);
-            });
-        match result.await? {
-            Reply::Joined(joined) => Ok(joined),
-            Reply::Refused(error) => Err(error.into()),
-            Reply::Synced(_) => Err(unexpected_reply_error().into()),
-        }
+    ) -> BoxFuture<'_, Result<Joined, GroupRequestError>> {
+        Box::pin(async move {
+            let core = self.authorize(Operation::Read, Resource::Group(&group))?;
+            let result =
+                core.request_from_coordinator(group, |groups, group, request_id, now, effects| {
+                    groups.join_classic(now, group, (request_id, join), effects);
+                });
+            match result.await? {
+                Reply::Joined(joined) => Ok(joined),
+                Reply::Refused(error) => Err(error.into()),
+                Reply::Synced(_) => Err(unexpected_reply_error().into()),
+            }
+        })
     }
 
     /// Returns the assignment of a member of a classic group. Resolves when the group leader has
@@ -115,21 +130,23 @@ impl Session {
     /// # Errors
     /// Returns an error if the coordinator rejects the member, or if this node does not coordinate
     /// the group.
-    pub async fn sync_group(
+    pub fn sync_group(
         &self,
         group: GroupId,
         sync: ClassicSync,
-    ) -> Result<Synced, GroupRequestError> {
-        let core = self.authorize(Operation::Read, Resource::Group(&group))?;
-        let result =
-            core.request_from_coordinator(group, |groups, group, request_id, now, effects| {
-                groups.sync_classic(now, group, (request_id, sync), effects);
-            });
-        match result.await? {
-            Reply::Synced(synced) => Ok(synced),
-            Reply::Refused(error) => Err(error.into()),
-            Reply::Joined(_) => Err(unexpected_reply_error().into()),
-        }
+    ) -> BoxFuture<'_, Result<Synced, GroupRequestError>> {
+        Box::pin(async move {
+            let core = self.authorize(Operation::Read, Resource::Group(&group))?;
+            let result =
+                core.request_from_coordinator(group, |groups, group, request_id, now, effects| {
+                    groups.sync_classic(now, group, (request_id, sync), effects);
+                });
+            match result.await? {
+                Reply::Synced(synced) => Ok(synced),
+                Reply::Refused(error) => Err(error.into()),
+                Reply::Joined(_) => Err(unexpected_reply_error().into()),
+            }
+        })
     }
 
     /// Processes the heartbeat of a member of a classic group.
@@ -137,16 +154,18 @@ impl Session {
     /// # Errors
     /// Returns an error if the member is unknown in this generation, if the group is rebalancing,
     /// or if this node does not coordinate the group.
-    pub async fn heartbeat_group(
+    pub fn heartbeat_group(
         &self,
         group: GroupId,
         member: ClassicMember,
-    ) -> Result<(), GroupRequestError> {
-        let core = self.authorize(Operation::Read, Resource::Group(&group))?;
-        let result = core.call_coordinator(group, move |groups, group, now, _| {
-            groups.heartbeat_classic(now, group, &member)
-        });
-        Ok(result.await??)
+    ) -> BoxFuture<'_, Result<(), GroupRequestError>> {
+        Box::pin(async move {
+            let core = self.authorize(Operation::Read, Resource::Group(&group))?;
+            let result = core.call_coordinator(group, move |groups, group, now, _| {
+                groups.heartbeat_classic(now, group, &member)
+            });
+            Ok(result.await??)
+        })
     }
 
     /// Removes a member from a classic group. The caller gives its member id, its instance id, or
@@ -154,18 +173,20 @@ impl Session {
     ///
     /// # Errors
     /// Returns an error if the member is unknown, or if this node does not coordinate the group.
-    pub async fn leave_group(
+    pub fn leave_group(
         &self,
         group: GroupId,
         member: Option<MemberId>,
         instance: Option<Box<str>>,
-    ) -> Result<(), GroupRequestError> {
-        let core = self.authorize(Operation::Read, Resource::Group(&group))?;
-        let leaving = core.call_coordinator(group, move |groups, group, now, effects| {
-            let member = (member.as_ref(), instance.as_deref());
-            groups.leave_classic(now, group, member, effects)
-        });
-        Ok(leaving.await??)
+    ) -> BoxFuture<'_, Result<(), GroupRequestError>> {
+        Box::pin(async move {
+            let core = self.authorize(Operation::Read, Resource::Group(&group))?;
+            let leaving = core.call_coordinator(group, move |groups, group, now, effects| {
+                let member = (member.as_ref(), instance.as_deref());
+                groups.leave_classic(now, group, member, effects)
+            });
+            Ok(leaving.await??)
+        })
     }
 
     /// Processes a `ConsumerGroupHeartbeat`: the member joins a group whose partitions the
@@ -174,18 +195,20 @@ impl Session {
     /// # Errors
     /// Returns an error if the request is invalid, if the member is unknown, or if this node does
     /// not coordinate the group.
-    pub async fn consumer_group_heartbeat(
+    pub fn consumer_group_heartbeat(
         &self,
         group: GroupId,
         mut heartbeat: ConsumerHeartbeat,
-    ) -> Result<ConsumerHeartbeatResponse, GroupRequestError> {
-        let core = self.authorize(Operation::Read, Resource::Group(&group))?;
-        self.authorize_subscription(heartbeat.topics.iter().flatten())?;
-        heartbeat.subscriber = self.subscriber()?;
-        let result = core.call_coordinator(group, move |groups, group, now, effects| {
-            groups.consumer_heartbeat(now, group, &heartbeat, effects)
-        });
-        Ok(result.await??)
+    ) -> BoxFuture<'_, Result<ConsumerHeartbeatResponse, GroupRequestError>> {
+        Box::pin(async move {
+            let core = self.authorize(Operation::Read, Resource::Group(&group))?;
+            self.authorize_subscription(heartbeat.topics.iter().flatten())?;
+            heartbeat.subscriber = self.subscriber()?;
+            let result = core.call_coordinator(group, move |groups, group, now, effects| {
+                groups.consumer_heartbeat(now, group, &heartbeat, effects)
+            });
+            Ok(result.await??)
+        })
     }
 
     /// Removes a member that uses `ConsumerGroupHeartbeat`. If it leaves temporarily, its
@@ -193,52 +216,58 @@ impl Session {
     ///
     /// # Errors
     /// Returns an error if the member is unknown, or if this node does not coordinate the group.
-    pub async fn consumer_group_leave(
+    pub fn consumer_group_leave(
         &self,
         group: GroupId,
         member: MemberId,
         instance: Option<Box<str>>,
         is_temporary: bool,
-    ) -> Result<(), GroupRequestError> {
-        let core = self.authorize(Operation::Read, Resource::Group(&group))?;
-        let result = core.call_coordinator(group, move |groups, group, now, effects| {
-            let member = (&member, instance.as_deref());
-            groups.consumer_leave(now, group, member, is_temporary, effects)
-        });
-        Ok(result.await??)
+    ) -> BoxFuture<'_, Result<(), GroupRequestError>> {
+        Box::pin(async move {
+            let core = self.authorize(Operation::Read, Resource::Group(&group))?;
+            let result = core.call_coordinator(group, move |groups, group, now, effects| {
+                let member = (&member, instance.as_deref());
+                groups.consumer_leave(now, group, member, is_temporary, effects)
+            });
+            Ok(result.await??)
+        })
     }
 
     /// Checks that an offset to commit is not past the end of its partition.
     ///
     /// # Errors
     /// Returns an error if this node leads the partition and the offset is past its end.
-    pub async fn check_not_past_end(
+    pub fn check_not_past_end(
         &self,
         key: PartitionKey,
         offset: Offset,
-    ) -> Result<(), BrokerError> {
-        let core = self.authorize(Operation::Describe, Resource::TopicId(key.topic))?;
-        core.check_not_past_end(key, offset).await
+    ) -> BoxFuture<'_, Result<(), BrokerError>> {
+        Box::pin(async move {
+            let core = self.authorize(Operation::Describe, Resource::TopicId(key.topic))?;
+            core.check_not_past_end(key, offset).await
+        })
     }
 
     /// Stores offsets. Returns the partitions whose offsets were rejected.
     ///
     /// # Errors
     /// Returns an error if no offset was stored.
-    pub async fn commit_offsets(
+    pub fn commit_offsets(
         &self,
         group: GroupId,
         committer: Committer,
         offsets: Vec<(PartitionKey, CommittedOffset)>,
-    ) -> Result<Vec<(PartitionKey, GroupError)>, GroupRequestError> {
-        let core = self.authorize(Operation::Read, Resource::Group(&group))?;
-        for (key, _) in &offsets {
-            self.authorize(Operation::Read, Resource::TopicId(key.topic))?;
-        }
-        let committing = core.call_coordinator(group, |groups, group, now, effects| {
-            groups.commit(now, group, Commit { committer, offsets }, effects)
-        });
-        Ok(committing.await??)
+    ) -> BoxFuture<'_, Result<Vec<(PartitionKey, GroupError)>, GroupRequestError>> {
+        Box::pin(async move {
+            let core = self.authorize(Operation::Read, Resource::Group(&group))?;
+            for (key, _) in &offsets {
+                self.authorize(Operation::Read, Resource::TopicId(key.topic))?;
+            }
+            let committing = core.call_coordinator(group, |groups, group, now, effects| {
+                groups.commit(now, group, Commit { committer, offsets }, effects)
+            });
+            Ok(committing.await??)
+        })
     }
 
     /// Stores offsets that take effect when the producer commits its current transaction. Returns
@@ -247,36 +276,38 @@ impl Session {
     /// # Errors
     /// Returns an error if no offset was stored. `NotCoordinator` always refers to the group
     /// coordinator, never to the transaction coordinator.
-    pub async fn commit_offsets_in_transaction(
-        &self,
-        producer: &TransactionalProducer,
+    pub fn commit_offsets_in_transaction<'a>(
+        &'a self,
+        producer: &'a TransactionalProducer,
         group: GroupId,
         committer: Committer,
         offsets: Vec<(PartitionKey, CommittedOffset)>,
-    ) -> Result<Vec<(PartitionKey, GroupError)>, GroupRequestError> {
-        self.authorize(Operation::Write, Resource::TransactionalId(&producer.id))?;
-        let core = self.authorize(Operation::Read, Resource::Group(&group))?;
-        for (key, _) in &offsets {
-            self.authorize(Operation::Read, Resource::TopicId(key.topic))?;
-        }
-        let participant = PartitionKey {
-            topic: MetadataImage::OFFSETS_TOPIC_ID,
-            partition: core.group_partition(&group).await?,
-        };
-        let id = producer.identity.id;
-        let issuing = core.call_coordinator(group.clone(), move |groups, _, _, _| {
-            groups.issue_ticket(id)
-        });
-        let ticket = issuing.await?;
-        let registered = core.register_participant(producer, participant).await;
-        let number = registered.map_err(registration_error)?;
-        let committing = core.call_coordinator(group, move |groups, group, now, effects| {
-            let commit = Commit { committer, offsets };
-            let registration = groups.redeem(ticket, number);
-            registration.map(|it| groups.commit_pending(now, group, it, commit, effects))
-        });
-        let committed = committing.await?;
-        Ok(committed.map_err(|void| void_ticket_error(void, producer))??)
+    ) -> BoxFuture<'a, Result<Vec<(PartitionKey, GroupError)>, GroupRequestError>> {
+        Box::pin(async move {
+            self.authorize(Operation::Write, Resource::TransactionalId(&producer.id))?;
+            let core = self.authorize(Operation::Read, Resource::Group(&group))?;
+            for (key, _) in &offsets {
+                self.authorize(Operation::Read, Resource::TopicId(key.topic))?;
+            }
+            let participant = PartitionKey {
+                topic: MetadataImage::OFFSETS_TOPIC_ID,
+                partition: core.group_partition(&group).await?,
+            };
+            let id = producer.identity.id;
+            let issuing = core.call_coordinator(group.clone(), move |groups, _, _, _| {
+                groups.issue_ticket(id)
+            });
+            let ticket = issuing.await?;
+            let registered = core.register_participant(producer, participant).await;
+            let number = registered.map_err(registration_error)?;
+            let committing = core.call_coordinator(group, move |groups, group, now, effects| {
+                let commit = Commit { committer, offsets };
+                let registration = groups.redeem(ticket, number);
+                registration.map(|it| groups.commit_pending(now, group, it, commit, effects))
+            });
+            let committed = committing.await?;
+            Ok(committed.map_err(|void| void_ticket_error(void, producer))??)
+        })
     }
 
     /// Returns the committed offsets of the given partitions, or of all partitions. Partitions
@@ -286,27 +317,29 @@ impl Session {
     /// # Errors
     /// Returns an error if the member is unknown or has another epoch, or if this node does not
     /// coordinate the group.
-    pub async fn fetch_offsets(
+    pub fn fetch_offsets(
         &self,
         group: GroupId,
         member: Option<(Box<str>, Option<u64>)>,
         partitions: Option<Vec<PartitionKey>>,
-    ) -> Result<FetchedOffsets, GroupRequestError> {
-        let core = self.authorize(Operation::Describe, Resource::Group(&group))?;
-        let fetching = core.read_coordinator(group, move |groups, group| {
-            if let Some((member, epoch)) = member {
-                groups.check_reader(group, &member, epoch)?;
-            }
-            Ok::<_, GroupError>(FetchedOffsets {
-                committed: groups.fetch(group, partitions.as_deref()),
-                unstable: groups.unstable(group, partitions.as_deref()),
-            })
-        });
-        let mut offsets = fetching.await??;
-        let is_visible = |key: &PartitionKey| self.may_describe(Resource::TopicId(key.topic));
-        offsets.committed.retain(|(key, _)| is_visible(key));
-        offsets.unstable.retain(is_visible);
-        Ok(offsets)
+    ) -> BoxFuture<'_, Result<FetchedOffsets, GroupRequestError>> {
+        Box::pin(async move {
+            let core = self.authorize(Operation::Describe, Resource::Group(&group))?;
+            let fetching = core.read_coordinator(group, move |groups, group| {
+                if let Some((member, epoch)) = member {
+                    groups.check_reader(group, &member, epoch)?;
+                }
+                Ok::<_, GroupError>(FetchedOffsets {
+                    committed: groups.fetch(group, partitions.as_deref()),
+                    unstable: groups.unstable(group, partitions.as_deref()),
+                })
+            });
+            let mut offsets = fetching.await??;
+            let is_visible = |key: &PartitionKey| self.may_describe(Resource::TopicId(key.topic));
+            offsets.committed.retain(|(key, _)| is_visible(key));
+            offsets.unstable.retain(is_visible);
+            Ok(offsets)
+        })
     }
 
     /// Deletes committed offsets of a group without members.
@@ -314,19 +347,21 @@ impl Session {
     /// # Errors
     /// Returns an error if the group does not exist or has members, or if this node does not
     /// coordinate it.
-    pub async fn delete_offsets(
+    pub fn delete_offsets(
         &self,
         group: GroupId,
         partitions: Vec<PartitionKey>,
-    ) -> Result<(), GroupRequestError> {
-        let core = self.authorize(Operation::Delete, Resource::Group(&group))?;
-        for key in &partitions {
-            self.authorize(Operation::Read, Resource::TopicId(key.topic))?;
-        }
-        let deleting = core.call_coordinator(group, move |groups, group, _, effects| {
-            groups.delete_offsets(group, &partitions, effects)
-        });
-        Ok(deleting.await??)
+    ) -> BoxFuture<'_, Result<(), GroupRequestError>> {
+        Box::pin(async move {
+            let core = self.authorize(Operation::Delete, Resource::Group(&group))?;
+            for key in &partitions {
+                self.authorize(Operation::Read, Resource::TopicId(key.topic))?;
+            }
+            let deleting = core.call_coordinator(group, move |groups, group, _, effects| {
+                groups.delete_offsets(group, &partitions, effects)
+            });
+            Ok(deleting.await??)
+        })
     }
 
     /// Deletes a group without members.
@@ -334,32 +369,36 @@ impl Session {
     /// # Errors
     /// Returns an error if the group does not exist or has members, or if this node does not
     /// coordinate it.
-    pub async fn delete_group(&self, group: GroupId) -> Result<(), GroupRequestError> {
-        let core = self.authorize(Operation::Delete, Resource::Group(&group))?;
-        let deleting = core.call_coordinator(group, |groups, group, _, effects| {
-            groups.delete(group, effects)
-        });
-        Ok(deleting.await??)
+    pub fn delete_group(&self, group: GroupId) -> BoxFuture<'_, Result<(), GroupRequestError>> {
+        Box::pin(async move {
+            let core = self.authorize(Operation::Delete, Resource::Group(&group))?;
+            let deleting = core.call_coordinator(group, |groups, group, _, effects| {
+                groups.delete(group, effects)
+            });
+            Ok(deleting.await??)
+        })
     }
 
     /// Checks that every group can have a coordinator, so that a list of groups can be complete.
     ///
     /// # Errors
     /// Returns an error that names the missing nodes if a quorum stays lost.
-    pub async fn check_coordinator_quorums(&self) -> Result<(), BrokerError> {
-        self.unrestricted().check_coordinator_quorums().await
+    pub fn check_coordinator_quorums(&self) -> BoxFuture<'_, Result<(), BrokerError>> {
+        Box::pin(async move { self.unrestricted().check_coordinator_quorums().await })
     }
 
     /// Returns the groups that this node coordinates, and whether it is still loading others.
     ///
     /// # Errors
     /// Returns an error if the node is overloaded.
-    pub async fn list_groups(&self) -> Result<(Vec<GroupSummary>, bool), BrokerError> {
-        let (mut groups, loading) = self.unrestricted().groups.list().await?;
-        if !self.may_describe(Resource::Cluster) {
-            groups.retain(|summary| self.may_describe(Resource::Group(&summary.group)));
-        }
-        Ok((groups, loading))
+    pub fn list_groups(&self) -> BoxFuture<'_, Result<(Vec<GroupSummary>, bool), BrokerError>> {
+        Box::pin(async move {
+            let (mut groups, loading) = self.unrestricted().groups.list().await?;
+            if !self.may_describe(Resource::Cluster) {
+                groups.retain(|summary| self.may_describe(Resource::Group(&summary.group)));
+            }
+            Ok((groups, loading))
+        })
     }
 
     /// Describes a group of any kind, without the topics that the client may not describe.
@@ -368,22 +407,25 @@ impl Session {
     /// Returns an error if the group does not exist, or if this node does not coordinate it. As in
     /// Kafka, the request also fails if a member has an assigned topic that the client may not
     /// describe. This rule does not apply to classic groups.
-    pub async fn describe_group(
+    pub fn describe_group(
         &self,
         group: GroupId,
-    ) -> Result<GroupDescription, GroupRequestError> {
-        let core = self.authorize(Operation::Describe, Resource::Group(&group))?;
-        let describing = core.call_coordinator(group, |groups, group, _, _| groups.describe(group));
-        let mut description = describing.await??;
-        for member in &mut description.members {
-            if description.summary.kind != GroupKind::Classic {
-                for key in member.assignment.owned.iter().chain(&member.target) {
-                    self.check(Operation::Describe, Resource::TopicId(key.topic))?;
+    ) -> BoxFuture<'_, Result<GroupDescription, GroupRequestError>> {
+        Box::pin(async move {
+            let core = self.authorize(Operation::Describe, Resource::Group(&group))?;
+            let describing =
+                core.call_coordinator(group, |groups, group, _, _| groups.describe(group));
+            let mut description = describing.await??;
+            for member in &mut description.members {
+                if description.summary.kind != GroupKind::Classic {
+                    for key in member.assignment.owned.iter().chain(&member.target) {
+                        self.check(Operation::Describe, Resource::TopicId(key.topic))?;
+                    }
                 }
+                self.hide_topics(member);
             }
-            self.hide_topics(member);
-        }
-        Ok(description)
+            Ok(description)
+        })
     }
 
     /// Removes the topics that the client may not describe. Returns whether there were any.
@@ -399,10 +441,16 @@ impl Session {
     ///
     /// # Errors
     /// Returns an error if the group does not exist, or if this node does not coordinate it.
-    pub async fn group_summary(&self, group: GroupId) -> Result<GroupSummary, GroupRequestError> {
-        let core = self.authorize(Operation::Describe, Resource::Group(&group))?;
-        let describing = core.call_coordinator(group, |groups, group, _, _| groups.describe(group));
-        Ok(describing.await??.summary)
+    pub fn group_summary(
+        &self,
+        group: GroupId,
+    ) -> BoxFuture<'_, Result<GroupSummary, GroupRequestError>> {
+        Box::pin(async move {
+            let core = self.authorize(Operation::Describe, Resource::Group(&group))?;
+            let describing =
+                core.call_coordinator(group, |groups, group, _, _| groups.describe(group));
+            Ok(describing.await??.summary)
+        })
     }
 
     /// Describes a classic group. A group that only has committed offsets is described as a group
@@ -412,22 +460,24 @@ impl Session {
     /// # Errors
     /// Returns an error if the group does not exist or is of another kind, or if this node does not
     /// coordinate it.
-    pub async fn describe_classic_group(
+    pub fn describe_classic_group(
         &self,
         group: GroupId,
-    ) -> Result<ClassicDescription, GroupRequestError> {
-        let core = self.authorize(Operation::Describe, Resource::Group(&group))?;
-        let describing = core.call_coordinator(group, |groups, group, _, _| {
-            Ok::<_, GroupError>((groups.describe_classic(group)?, groups.describe(group)?))
-        });
-        let (mut description, parsed) = describing.await??;
-        for (member, mut parsed) in description.members.iter_mut().zip(parsed.members) {
-            if &*description.protocol_type == "consumer" && self.hide_topics(&mut parsed) {
-                member.metadata.clear();
-                member.assignment.clear();
+    ) -> BoxFuture<'_, Result<ClassicDescription, GroupRequestError>> {
+        Box::pin(async move {
+            let core = self.authorize(Operation::Describe, Resource::Group(&group))?;
+            let describing = core.call_coordinator(group, |groups, group, _, _| {
+                Ok::<_, GroupError>((groups.describe_classic(group)?, groups.describe(group)?))
+            });
+            let (mut description, parsed) = describing.await??;
+            for (member, mut parsed) in description.members.iter_mut().zip(parsed.members) {
+                if &*description.protocol_type == "consumer" && self.hide_topics(&mut parsed) {
+                    member.metadata.clear();
+                    member.assignment.clear();
+                }
             }
-        }
-        Ok(description)
+            Ok(description)
+        })
     }
 
     /// Returns the key of a partition, given the name of its topic.

@@ -2,6 +2,8 @@
 
 use std::time::Duration;
 
+use futures::future::BoxFuture;
+
 use super::session::{Resource, Session};
 use crate::{
     events::NodeEvent,
@@ -18,19 +20,21 @@ impl Session {
     /// Returns the current figures of the topics and groups that the client may describe. The
     /// result includes `usage` and `clients` only if the caller has `Describe` on the cluster. The
     /// call takes at most about a second.
-    pub async fn statistics(&self, selection: Selection<'_>) -> NodeStatistics {
-        let core = self.unrestricted();
-        let sample = current_sample(core, MAX_LAG_AGE, LAG_TIMEOUT).await;
-        let mut report = core.statistics.report(&sample, selection);
-        if !self.may_describe(Resource::Cluster) {
-            (report.usage, report.clients) = (None, Vec::new());
-        }
-        let is_visible = |topic: &str| self.may_describe(Resource::Topic(topic));
-        report.topics.retain(|it| is_visible(it.topic.as_str()));
-        report.groups.retain(|it| {
-            is_visible(it.topic.as_str()) && self.may_describe(Resource::Group(&it.group))
-        });
-        report
+    pub fn statistics<'a>(&'a self, selection: Selection<'a>) -> BoxFuture<'a, NodeStatistics> {
+        Box::pin(async move {
+            let core = self.unrestricted();
+            let sample = current_sample(core, MAX_LAG_AGE, LAG_TIMEOUT).await;
+            let mut report = core.statistics.report(&sample, selection);
+            if !self.may_describe(Resource::Cluster) {
+                (report.usage, report.clients) = (None, Vec::new());
+            }
+            let is_visible = |topic: &str| self.may_describe(Resource::Topic(topic));
+            report.topics.retain(|it| is_visible(it.topic.as_str()));
+            report.groups.retain(|it| {
+                is_visible(it.topic.as_str()) && self.may_describe(Resource::Group(&it.group))
+            });
+            report
+        })
     }
 
     /// Returns the history of this node. Series that the client may not describe have no values.

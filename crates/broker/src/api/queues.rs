@@ -8,7 +8,7 @@ use std::{
     sync::Arc,
 };
 
-use futures::future::join_all;
+use futures::future::{BoxFuture, join_all};
 use quipu_coordinator::{
     group::{GroupId, MemberId},
     queue::{PendingRecords, QueueError},
@@ -40,31 +40,41 @@ impl Session {
     ///
     /// # Errors
     /// Returns an error if a setting is invalid, or if the cluster cannot store the queue now.
-    pub async fn create_queue(&self, queue: &QueueName, new: NewQueue) -> Result<(), BrokerError> {
-        self.authorize(Operation::Read, Resource::Topic(queue.topic.as_str()))?;
-        let group = Resource::Group(&queue.group);
-        // Each worker declares its queue when it starts. That needs no right to change it.
-        if !self.may(Operation::AlterConfigs, group)
-            && self.may(Operation::Read, group)
-            && self.is_declared(queue, &new)
-        {
-            return Ok(());
-        }
-        self.authorize_new_queue(queue, &new)?
-            .create_queue(queue, new, self.author())
-            .await
+    pub fn create_queue<'a>(
+        &'a self,
+        queue: &'a QueueName,
+        new: NewQueue,
+    ) -> BoxFuture<'a, Result<(), BrokerError>> {
+        Box::pin(async move {
+            self.authorize(Operation::Read, Resource::Topic(queue.topic.as_str()))?;
+            let group = Resource::Group(&queue.group);
+            // Each worker declares its queue when it starts. That needs no right to change it.
+            if !self.may(Operation::AlterConfigs, group)
+                && self.may(Operation::Read, group)
+                && self.is_declared(queue, &new)
+            {
+                return Ok(());
+            }
+            self.authorize_new_queue(queue, &new)?
+                .create_queue(queue, new, self.author())
+                .await
+        })
     }
 
     /// Returns all queues with their lengths, including Kafka's share groups.
     ///
     /// # Errors
     /// Returns an error if a partition is unavailable.
-    pub async fn list_queues(&self) -> Result<BTreeMap<QueueName, QueueLength>, BrokerError> {
-        // Hidden topics are not queried, because an error would name them.
-        let is_visible = |topic: &str| self.may_describe(Resource::Topic(topic));
-        let mut queues = self.unrestricted().list_queues(is_visible).await?;
-        queues.retain(|queue, _| self.may_describe(Resource::Group(&queue.group)));
-        Ok(queues)
+    pub fn list_queues(
+        &self,
+    ) -> BoxFuture<'_, Result<BTreeMap<QueueName, QueueLength>, BrokerError>> {
+        Box::pin(async move {
+            // Hidden topics are not queried, because an error would name them.
+            let is_visible = |topic: &str| self.may_describe(Resource::Topic(topic));
+            let mut queues = self.unrestricted().list_queues(is_visible).await?;
+            queues.retain(|queue, _| self.may_describe(Resource::Group(&queue.group)));
+            Ok(queues)
+        })
     }
 
     /// Returns the settings that were given for a queue, including its labels. This needs no other
@@ -96,34 +106,49 @@ impl Session {
     ///
     /// # Errors
     /// Returns an error if the queue is unknown or unavailable.
-    pub async fn queue_length(&self, queue: &QueueName) -> Result<QueueLength, BrokerError> {
-        self.authorize_queue(Operation::Describe, queue)?
-            .queue_length(queue)
-            .await
+    pub fn queue_length<'a>(
+        &'a self,
+        queue: &'a QueueName,
+    ) -> BoxFuture<'a, Result<QueueLength, BrokerError>> {
+        Box::pin(async move {
+            self.authorize_queue(Operation::Describe, queue)?
+                .queue_length(queue)
+                .await
+        })
     }
 
     /// Finishes all messages of a queue, except dead letters. The records stay in the topic.
     ///
     /// # Errors
     /// Returns an error if the queue is unknown or unavailable.
-    pub async fn purge_queue(&self, queue: &QueueName) -> Result<(), BrokerError> {
-        self.authorize_queue(Operation::Read, queue)?
-            .purge_queue(queue)
-            .await?;
-        let (group, topic) = (queue.group.as_str(), &queue.topic);
-        self.caller()
-            .audit_change(format_args!("purged queue {group:?} of {topic}"));
-        Ok(())
+    pub fn purge_queue<'a>(
+        &'a self,
+        queue: &'a QueueName,
+    ) -> BoxFuture<'a, Result<(), BrokerError>> {
+        Box::pin(async move {
+            self.authorize_queue(Operation::Read, queue)?
+                .purge_queue(queue)
+                .await?;
+            let (group, topic) = (queue.group.as_str(), &queue.topic);
+            self.caller()
+                .audit_change(format_args!("purged queue {group:?} of {topic}"));
+            Ok(())
+        })
     }
 
     /// Deletes a queue. The topic stays.
     ///
     /// # Errors
     /// Returns an error if the queue is unknown, is unavailable, or has pending dead letters.
-    pub async fn delete_queue(&self, queue: &QueueName) -> Result<(), BrokerError> {
-        self.authorize_queue(Operation::Delete, queue)?
-            .delete_queue(queue, self.author())
-            .await
+    pub fn delete_queue<'a>(
+        &'a self,
+        queue: &'a QueueName,
+    ) -> BoxFuture<'a, Result<(), BrokerError>> {
+        Box::pin(async move {
+            self.authorize_queue(Operation::Delete, queue)?
+                .delete_queue(queue, self.author())
+                .await
+        })
     }
 
     /// Waits until the client's quota allows more records, and charges them.
@@ -142,38 +167,40 @@ impl Session {
     ///
     /// # Errors
     /// Returns an error if the topic does not exist.
-    pub async fn send(
-        &self,
-        topic: &str,
-        records: &[Record],
-    ) -> Result<Vec<Result<(PartitionId, Offset), BrokerError>>, BrokerError> {
-        let core = self.authorize(Operation::Write, Resource::Topic(topic))?;
-        let topic = &Arc::clone(&core.topic(topic)?.topic);
-        self.throttle_records(records).await;
-        let partitions = topic.assignments.len() as u32;
-        let any = rand::random_range(0..partitions);
-        let mut by_partition = BTreeMap::<_, Vec<usize>>::new();
-        for (index, record) in records.iter().enumerate() {
-            let partition = record
-                .key
-                .as_ref()
-                .map_or(any, |key| partition_for_key(key, partitions));
-            by_partition
-                .entry(PartitionId::new(partition))
-                .or_default()
-                .push(index);
-        }
-        let appending = by_partition
-            .into_iter()
-            .map(|(partition, indexes)| async move {
-                let batch = build_batch(indexes.iter().map(|index| &records[*index]));
-                let base =
-                    async { core.append_anywhere(&topic.name, partition, batch?).await }.await;
-                let positions = (0..).map(|number| Ok((partition, base.clone()?.plus(number))));
-                indexes.into_iter().zip(positions).collect::<Vec<_>>()
-            });
-        let results: BTreeMap<_, _> = join_all(appending).await.into_iter().flatten().collect();
-        Ok(results.into_values().collect())
+    pub fn send<'a>(
+        &'a self,
+        topic: &'a str,
+        records: &'a [Record],
+    ) -> BoxFuture<'a, Result<Vec<Result<(PartitionId, Offset), BrokerError>>, BrokerError>> {
+        Box::pin(async move {
+            let core = self.authorize(Operation::Write, Resource::Topic(topic))?;
+            let topic = &Arc::clone(&core.topic(topic)?.topic);
+            self.throttle_records(records).await;
+            let partitions = topic.assignments.len() as u32;
+            let any = rand::random_range(0..partitions);
+            let mut by_partition = BTreeMap::<_, Vec<usize>>::new();
+            for (index, record) in records.iter().enumerate() {
+                let partition = record
+                    .key
+                    .as_ref()
+                    .map_or(any, |key| partition_for_key(key, partitions));
+                by_partition
+                    .entry(PartitionId::new(partition))
+                    .or_default()
+                    .push(index);
+            }
+            let appending = by_partition
+                .into_iter()
+                .map(|(partition, indexes)| async move {
+                    let batch = build_batch(indexes.iter().map(|index| &records[*index]));
+                    let base =
+                        async { core.append_anywhere(&topic.name, partition, batch?).await }.await;
+                    let positions = (0..).map(|number| Ok((partition, base.clone()?.plus(number))));
+                    indexes.into_iter().zip(positions).collect::<Vec<_>>()
+                });
+            let results: BTreeMap<_, _> = join_all(appending).await.into_iter().flatten().collect();
+            Ok(results.into_values().collect())
+        })
     }
 
     /// Returns a receiver that locks messages for a member.
@@ -200,121 +227,140 @@ impl Session {
     ///
     /// # Errors
     /// Returns an error if the queue is unknown.
-    pub async fn settle(
-        &self,
-        queue: &QueueName,
-        member: &MemberId,
+    pub fn settle<'a>(
+        &'a self,
+        queue: &'a QueueName,
+        member: &'a MemberId,
         settlements: Vec<Settlement>,
-    ) -> Result<Vec<Result<(), BrokerError>>, BrokerError> {
-        Ok(self
-            .authorize_queue(Operation::Read, queue)?
-            .settle(queue, member, settlements)
-            .await)
+    ) -> BoxFuture<'a, Result<Vec<Result<(), BrokerError>>, BrokerError>> {
+        Box::pin(async move {
+            Ok(self
+                .authorize_queue(Operation::Read, queue)?
+                .settle(queue, member, settlements)
+                .await)
+        })
     }
 
     /// Returns up to 1,000 ranges of messages that were delivered and are not finished.
     ///
     /// # Errors
     /// Returns an error if the partition is unknown or unavailable.
-    pub async fn list_pending(
-        &self,
-        queue: &QueueName,
+    pub fn list_pending<'a>(
+        &'a self,
+        queue: &'a QueueName,
         partition: PartitionId,
         from: Offset,
-    ) -> Result<Vec<PendingRecords>, BrokerError> {
-        let core = self.authorize_queue(Operation::Describe, queue)?;
-        let reply = core
-            .on_leader(
-                queue,
-                partition,
-                queue_call::Operation::ListPending(from.get()),
-            )
-            .await?;
-        reply.pending.into_iter().map(decode_pending).collect()
+    ) -> BoxFuture<'a, Result<Vec<PendingRecords>, BrokerError>> {
+        Box::pin(async move {
+            let core = self.authorize_queue(Operation::Describe, queue)?;
+            let reply = core
+                .on_leader(
+                    queue,
+                    partition,
+                    queue_call::Operation::ListPending(from.get()),
+                )
+                .await?;
+            reply.pending.into_iter().map(decode_pending).collect()
+        })
     }
 
     /// Locks a pending message for a member, even if another member holds it.
     ///
     /// # Errors
     /// Returns an error if the message is not pending or its partition is unavailable.
-    pub async fn claim(
-        &self,
-        member: &QueueMember,
+    pub fn claim<'a>(
+        &'a self,
+        member: &'a QueueMember,
         partition: PartitionId,
         offset: Offset,
-    ) -> Result<QueueMessage, BrokerError> {
-        let core = self.authorize_queue(Operation::Read, &member.queue)?;
-        check_lock_duration(member.lock_duration)?;
-        let claim = v1::ClaimRequest {
-            member: Some(member.into()),
-            partition: partition.get(),
-            offset: offset.get(),
-        };
-        let mut reply = core
-            .on_leader(
-                &member.queue,
-                partition,
-                queue_call::Operation::Claim(claim),
-            )
-            .await?;
-        Ok(reply
-            .messages
-            .pop()
-            .ok_or(QueueError::NotPending(offset))?
-            .into())
+    ) -> BoxFuture<'a, Result<QueueMessage, BrokerError>> {
+        Box::pin(async move {
+            let core = self.authorize_queue(Operation::Read, &member.queue)?;
+            check_lock_duration(member.lock_duration)?;
+            let claim = v1::ClaimRequest {
+                member: Some(member.into()),
+                partition: partition.get(),
+                offset: offset.get(),
+            };
+            let mut reply = core
+                .on_leader(
+                    &member.queue,
+                    partition,
+                    queue_call::Operation::Claim(claim),
+                )
+                .await?;
+            Ok(reply
+                .messages
+                .pop()
+                .ok_or(QueueError::NotPending(offset))?
+                .into())
+        })
     }
 
     /// Stores a record of at most 1 MiB that the cluster appends to a topic later.
     ///
     /// # Errors
     /// Returns an error if the topic is unknown, or if the record or its schedule is invalid.
-    pub async fn create_schedule(
-        &self,
-        topic: &str,
+    pub fn create_schedule<'a>(
+        &'a self,
+        topic: &'a str,
         record: Record,
         time: PublishTime,
-    ) -> Result<(), BrokerError> {
-        let core = self.authorize(Operation::Write, Resource::Topic(topic))?;
-        self.throttle_records(std::slice::from_ref(&record)).await;
-        let PublishTime::Cron(Cron { name, expression }) = &time else {
-            return core.create_schedule(topic, record, time).await;
-        };
-        // No quota limits the repetitions.
-        if core
-            .quotas
-            .max_burst_bytes(&self.quota_client(), Traffic::Produce)
-            < usize::MAX
-        {
-            self.check(Operation::Alter, Resource::Topic(topic))?;
-        }
-        let description = format!("stored schedule {name:?} of {topic}: {expression:?}");
-        core.create_schedule(topic, record, time).await?;
-        self.caller().audit_change(description);
-        Ok(())
+    ) -> BoxFuture<'a, Result<(), BrokerError>> {
+        Box::pin(async move {
+            let core = self.authorize(Operation::Write, Resource::Topic(topic))?;
+            self.throttle_records(std::slice::from_ref(&record)).await;
+            let PublishTime::Cron(Cron { name, expression }) = &time else {
+                return core.create_schedule(topic, record, time).await;
+            };
+            // No quota limits the repetitions.
+            if core
+                .quotas
+                .max_burst_bytes(&self.quota_client(), Traffic::Produce)
+                < usize::MAX
+            {
+                self.check(Operation::Alter, Resource::Topic(topic))?;
+            }
+            let description = format!("stored schedule {name:?} of {topic}: {expression:?}");
+            core.create_schedule(topic, record, time).await?;
+            self.caller().audit_change(description);
+            Ok(())
+        })
     }
 
     /// Returns the periodic schedules of a topic, sorted by name.
     ///
     /// # Errors
     /// Returns an error if the topic is unknown or its schedules are unavailable.
-    pub async fn list_schedules(&self, topic: &str) -> Result<Vec<Cron>, BrokerError> {
-        self.authorize(Operation::Describe, Resource::Topic(topic))?
-            .update_schedules(topic, None)
-            .await
+    pub fn list_schedules<'a>(
+        &'a self,
+        topic: &'a str,
+    ) -> BoxFuture<'a, Result<Vec<Cron>, BrokerError>> {
+        Box::pin(async move {
+            self.authorize(Operation::Describe, Resource::Topic(topic))?
+                .update_schedules(topic, None)
+                .await
+        })
     }
 
     /// Deletes a periodic schedule. Returns whether it existed.
     ///
     /// # Errors
     /// Returns an error if the topic is unknown or its schedules are unavailable.
-    pub async fn delete_schedule(&self, topic: &str, name: &str) -> Result<bool, BrokerError> {
-        let core = self.authorize(Operation::Write, Resource::Topic(topic))?;
-        let before = core.update_schedules(topic, Some(name.to_owned())).await?;
-        let existed = before.iter().any(|schedule| schedule.name == name);
-        if existed {
-            self.caller()
-                .audit_change(format_args!("deleted schedule {name:?} of {topic}"));
-        }
-        Ok(existed)
+    pub fn delete_schedule<'a>(
+        &'a self,
+        topic: &'a str,
+        name: &'a str,
+    ) -> BoxFuture<'a, Result<bool, BrokerError>> {
+        Box::pin(async move {
+            let core = self.authorize(Operation::Write, Resource::Topic(topic))?;
+            let before = core.update_schedules(topic, Some(name.to_owned())).await?;
+            let existed = before.iter().any(|schedule| schedule.name == name);
+            if existed {
+                self.caller()
+                    .audit_change(format_args!("deleted schedule {name:?} of {topic}"));
+            }
+            Ok(existed)
+        })
     }
 }

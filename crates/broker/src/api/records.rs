@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use futures::future::BoxFuture;
 use quipu_coordinator::transaction::TransactionVersion;
 use quipu_model::{
     Isolation, LeaderEpoch, Offset, PartitionId, ProducerId, TransactionalId,
@@ -130,14 +131,16 @@ impl Session {
     ///
     /// # Errors
     /// Returns an error if this node does not serve the partition or the offset is out of range.
-    pub async fn fetch(&self, request: Fetch<'_>) -> Result<Fetched, BrokerError> {
-        let core = self.authorize(Operation::Read, Resource::Topic(request.topic))?;
-        let (topic, may_wait) = (request.topic, !request.max_wait.is_zero());
-        let fetched = core.fetch(request).await?;
-        if may_wait {
-            self.check(Operation::Read, Resource::Topic(topic))?;
-        }
-        Ok(fetched)
+    pub fn fetch<'a>(&'a self, request: Fetch<'a>) -> BoxFuture<'a, Result<Fetched, BrokerError>> {
+        Box::pin(async move {
+            let core = self.authorize(Operation::Read, Resource::Topic(request.topic))?;
+            let (topic, may_wait) = (request.topic, !request.max_wait.is_zero());
+            let fetched = core.fetch(request).await?;
+            if may_wait {
+                self.check(Operation::Read, Resource::Topic(topic))?;
+            }
+            Ok(fetched)
+        })
     }
 
     /// Streams a partition from an offset on, up to `end` if it is given. A message has at most
@@ -190,15 +193,17 @@ impl Session {
     ///
     /// # Errors
     /// Returns an error if this node does not serve the partition.
-    pub async fn list_offset(
-        &self,
-        topic: &str,
+    pub fn list_offset<'a>(
+        &'a self,
+        topic: &'a str,
         partition: PartitionId,
         query: OffsetQuery,
         isolation: Isolation,
-    ) -> Result<ListedOffset, BrokerError> {
-        let core = self.authorize(Operation::Describe, Resource::Topic(topic))?;
-        core.list_offset(topic, partition, query, isolation).await
+    ) -> BoxFuture<'a, Result<ListedOffset, BrokerError>> {
+        Box::pin(async move {
+            let core = self.authorize(Operation::Describe, Resource::Topic(topic))?;
+            core.list_offset(topic, partition, query, isolation).await
+        })
     }
 
     /// Looks up the end offset of a leader epoch. Returns `None` if the epoch is newer than all
@@ -206,14 +211,16 @@ impl Session {
     ///
     /// # Errors
     /// Returns an error if this node does not serve the partition.
-    pub async fn end_offset_for_epoch(
-        &self,
-        topic: &str,
+    pub fn end_offset_for_epoch<'a>(
+        &'a self,
+        topic: &'a str,
         partition: PartitionId,
         epoch: LeaderEpoch,
-    ) -> Result<Option<EpochEnd>, BrokerError> {
-        let core = self.authorize(Operation::Describe, Resource::Topic(topic))?;
-        core.end_offset_for_epoch(topic, partition, epoch).await
+    ) -> BoxFuture<'a, Result<Option<EpochEnd>, BrokerError>> {
+        Box::pin(async move {
+            let core = self.authorize(Operation::Describe, Resource::Topic(topic))?;
+            core.end_offset_for_epoch(topic, partition, epoch).await
+        })
     }
 
     /// Permanently deletes the records before an offset, or all records if `before` is `None`.
@@ -222,18 +229,20 @@ impl Session {
     /// # Errors
     /// Returns an error if this node does not lead the partition, the offset is beyond its end, or
     /// the topic is internal.
-    pub async fn delete_records(
-        &self,
-        topic: &str,
+    pub fn delete_records<'a>(
+        &'a self,
+        topic: &'a str,
         partition: PartitionId,
         before: Option<Offset>,
-    ) -> Result<Offset, BrokerError> {
-        let core = self.authorize(Operation::Delete, Resource::Topic(topic))?;
-        let start = core.delete_records(topic, partition, before).await?;
-        self.caller().audit_change(format_args!(
-            "deleted the records before offset {start} in partition {partition} of {topic}"
-        ));
-        Ok(start)
+    ) -> BoxFuture<'a, Result<Offset, BrokerError>> {
+        Box::pin(async move {
+            let core = self.authorize(Operation::Delete, Resource::Topic(topic))?;
+            let start = core.delete_records(topic, partition, before).await?;
+            self.caller().audit_change(format_args!(
+                "deleted the records before offset {start} in partition {partition} of {topic}"
+            ));
+            Ok(start)
+        })
     }
 
     /// Returns a new producer id. Each id is assigned only once. The client needs `Write` on any
@@ -241,14 +250,16 @@ impl Session {
     ///
     /// # Errors
     /// Returns an error if the cluster metadata cannot be changed now.
-    pub async fn next_producer_id(&self) -> Result<ProducerId, BrokerError> {
-        let core = match self
-            .caller()
-            .evaluate(|rights| rights.allows_any(Operation::Write, ResourceType::Topic))?
-        {
-            true => self.unrestricted(),
-            false => self.authorize(Operation::IdempotentWrite, Resource::Cluster)?,
-        };
-        core.controller()?.next_producer_id().await
+    pub fn next_producer_id(&self) -> BoxFuture<'_, Result<ProducerId, BrokerError>> {
+        Box::pin(async move {
+            let core = match self
+                .caller()
+                .evaluate(|rights| rights.allows_any(Operation::Write, ResourceType::Topic))?
+            {
+                true => self.unrestricted(),
+                false => self.authorize(Operation::IdempotentWrite, Resource::Cluster)?,
+            };
+            core.controller()?.next_producer_id().await
+        })
     }
 }

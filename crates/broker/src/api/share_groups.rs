@@ -2,6 +2,7 @@
 
 use std::{sync::Arc, time::Duration};
 
+use futures::future::BoxFuture;
 use quipu_coordinator::{
     group::{GroupId, MemberId, ShareHeartbeat, ShareHeartbeatResponse},
     queue::{Acknowledgement, SessionEnd},
@@ -22,17 +23,19 @@ impl Session {
     /// # Errors
     /// Returns an error if the request is invalid, if the member is unknown, or if this node does
     /// not coordinate the group.
-    pub async fn share_group_heartbeat(
+    pub fn share_group_heartbeat(
         &self,
         group: GroupId,
         heartbeat: ShareHeartbeat,
-    ) -> Result<ShareHeartbeatResponse, GroupRequestError> {
-        let core = self.authorize(Operation::Read, Resource::Group(&group))?;
-        self.authorize_subscription(heartbeat.topics.iter().flatten())?;
-        let result = core.call_coordinator(group, move |groups, group, now, effects| {
-            groups.share_heartbeat(now, group, &heartbeat, effects)
-        });
-        Ok(result.await??)
+    ) -> BoxFuture<'_, Result<ShareHeartbeatResponse, GroupRequestError>> {
+        Box::pin(async move {
+            let core = self.authorize(Operation::Read, Resource::Group(&group))?;
+            self.authorize_subscription(heartbeat.topics.iter().flatten())?;
+            let result = core.call_coordinator(group, move |groups, group, now, effects| {
+                groups.share_heartbeat(now, group, &heartbeat, effects)
+            });
+            Ok(result.await??)
+        })
     }
 
     /// Creates a share group without members, unless it exists.
@@ -40,28 +43,35 @@ impl Session {
     /// # Errors
     /// Returns an error if the group has members or is of another kind, or if this node does not
     /// coordinate it.
-    pub async fn create_share_group(&self, group: GroupId) -> Result<(), GroupRequestError> {
-        let core = self.authorize(Operation::Read, Resource::Group(&group))?;
-        let creating = core.call_coordinator(group, |groups, group, now, effects| {
-            groups.create_share_group(now, group, effects)
-        });
-        Ok(creating.await??)
+    pub fn create_share_group(
+        &self,
+        group: GroupId,
+    ) -> BoxFuture<'_, Result<(), GroupRequestError>> {
+        Box::pin(async move {
+            let core = self.authorize(Operation::Read, Resource::Group(&group))?;
+            let creating = core.call_coordinator(group, |groups, group, now, effects| {
+                groups.create_share_group(now, group, effects)
+            });
+            Ok(creating.await??)
+        })
     }
 
     /// Removes a member of a share group.
     ///
     /// # Errors
     /// Returns an error if the member is unknown, or if this node does not coordinate the group.
-    pub async fn share_group_leave(
+    pub fn share_group_leave(
         &self,
         group: GroupId,
         member: MemberId,
-    ) -> Result<(), GroupRequestError> {
-        let core = self.authorize(Operation::Read, Resource::Group(&group))?;
-        let result = core.call_coordinator(group, move |groups, group, now, effects| {
-            groups.share_leave(now, group, &member, effects)
-        });
-        Ok(result.await??)
+    ) -> BoxFuture<'_, Result<(), GroupRequestError>> {
+        Box::pin(async move {
+            let core = self.authorize(Operation::Read, Resource::Group(&group))?;
+            let result = core.call_coordinator(group, move |groups, group, now, effects| {
+                groups.share_leave(now, group, &member, effects)
+            });
+            Ok(result.await??)
+        })
     }
 
     /// Locks records of a partition for a member of a queue group and returns them. Returns nothing
@@ -69,10 +79,15 @@ impl Session {
     ///
     /// # Errors
     /// Returns an error if this node does not lead the partition.
-    pub async fn receive(&self, request: Receive<'_>) -> Result<Received, BrokerError> {
-        self.authorize(Operation::Read, Resource::Group(request.group))?;
-        let core = self.authorize(Operation::Read, Resource::Topic(request.topic))?;
-        core.receive(request).await
+    pub fn receive<'a>(
+        &'a self,
+        request: Receive<'a>,
+    ) -> BoxFuture<'a, Result<Received, BrokerError>> {
+        Box::pin(async move {
+            self.authorize(Operation::Read, Resource::Group(request.group))?;
+            let core = self.authorize(Operation::Read, Resource::Topic(request.topic))?;
+            core.receive(request).await
+        })
     }
 
     /// Resolves when [`Session::receive`] may find records that it did not find before, or when
@@ -93,17 +108,19 @@ impl Session {
     /// # Errors
     /// Returns an error if the member does not hold a record, or if this node does not lead the
     /// partition.
-    pub async fn acknowledge(
-        &self,
-        group: &GroupId,
-        member: &MemberId,
-        partition: (&str, PartitionId),
+    pub fn acknowledge<'a>(
+        &'a self,
+        group: &'a GroupId,
+        member: &'a MemberId,
+        partition: (&'a str, PartitionId),
         acknowledgements: Vec<Acknowledgement>,
-    ) -> Result<(), QueueRequestError> {
-        self.authorize(Operation::Read, Resource::Group(group))?;
-        let core = self.authorize(Operation::Read, Resource::Topic(partition.0))?;
-        let acknowledging = core.acknowledge(group, member, partition, acknowledgements);
-        acknowledging.await
+    ) -> BoxFuture<'a, Result<(), QueueRequestError>> {
+        Box::pin(async move {
+            self.authorize(Operation::Read, Resource::Group(group))?;
+            let core = self.authorize(Operation::Read, Resource::Topic(partition.0))?;
+            let acknowledging = core.acknowledge(group, member, partition, acknowledgements);
+            acknowledging.await
+        })
     }
 
     /// Releases the records that a member of a queue group holds in the given partitions.
@@ -130,43 +147,50 @@ impl Session {
 
     /// Describes or changes a queue group in several partitions, whichever nodes lead them. Returns
     /// one result for each partition, in the same order.
-    pub async fn manage_queues(
-        &self,
-        group: &GroupId,
-        actions: &[(PartitionKey, QueueAction)],
-    ) -> Vec<ManagedOffsets> {
-        let authorized = actions.iter().try_for_each(|(key, action)| {
-            let (on_group, on_topic) = match action {
-                QueueAction::Describe => (Operation::Describe, Operation::Describe),
-                QueueAction::Reset(_) => (Operation::Read, Operation::Read),
-                QueueAction::Delete => (Operation::Delete, Operation::Read),
-            };
-            self.authorize(on_group, Resource::Group(group))?;
-            self.authorize(on_topic, Resource::TopicId(key.topic))
-                .map(drop)
-        });
-        match authorized {
-            Ok(()) => self.unrestricted().manage_queues(group, actions).await,
-            Err(error) => vec![Err(error); actions.len()],
-        }
+    pub fn manage_queues<'a>(
+        &'a self,
+        group: &'a GroupId,
+        actions: &'a [(PartitionKey, QueueAction)],
+    ) -> BoxFuture<'a, Vec<ManagedOffsets>> {
+        Box::pin(async move {
+            let authorized = actions.iter().try_for_each(|(key, action)| {
+                let (on_group, on_topic) = match action {
+                    QueueAction::Describe => (Operation::Describe, Operation::Describe),
+                    QueueAction::Reset(_) => (Operation::Read, Operation::Read),
+                    QueueAction::Delete => (Operation::Delete, Operation::Read),
+                };
+                self.authorize(on_group, Resource::Group(group))?;
+                self.authorize(on_topic, Resource::TopicId(key.topic))
+                    .map(drop)
+            });
+            match authorized {
+                Ok(()) => self.unrestricted().manage_queues(group, actions).await,
+                Err(error) => vec![Err(error); actions.len()],
+            }
+        })
     }
 
     /// Deletes the state of a queue group in all topics. The client needs no rights on the topics.
     ///
     /// # Errors
     /// Returns an error if the leader of a partition does not answer.
-    pub async fn delete_queue_state(&self, group: &GroupId) -> Result<(), BrokerError> {
-        let core = self.authorize(Operation::Delete, Resource::Group(group))?;
-        let mut actions = Vec::new();
-        for topic in core.queue_topics() {
-            let keys = (0..topic.assignments.len() as u32).map(|number| PartitionKey {
-                topic: topic.id,
-                partition: PartitionId::new(number),
-            });
-            actions.extend(keys.map(|key| (key, QueueAction::Delete)));
-        }
-        let results = core.manage_queues(group, &actions).await;
-        results.into_iter().try_for_each(|result| result.map(drop))
+    pub fn delete_queue_state<'a>(
+        &'a self,
+        group: &'a GroupId,
+    ) -> BoxFuture<'a, Result<(), BrokerError>> {
+        Box::pin(async move {
+            let core = self.authorize(Operation::Delete, Resource::Group(group))?;
+            let mut actions = Vec::new();
+            for topic in core.queue_topics() {
+                let keys = (0..topic.assignments.len() as u32).map(|number| PartitionKey {
+                    topic: topic.id,
+                    partition: PartitionId::new(number),
+                });
+                actions.extend(keys.map(|key| (key, QueueAction::Delete)));
+            }
+            let results = core.manage_queues(group, &actions).await;
+            results.into_iter().try_for_each(|result| result.map(drop))
+        })
     }
 
     /// Returns the effective settings of a group.

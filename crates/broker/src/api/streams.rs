@@ -2,6 +2,7 @@
 
 use std::{sync::Arc, time::Duration};
 
+use futures::future::BoxFuture;
 use quipu_coordinator::group::{Join, MemberNotification};
 use quipu_model::PartitionKey;
 
@@ -56,17 +57,19 @@ impl QueueReceiver {
     /// # Errors
     /// Returns an error if the client may no longer read the queue, if the queue no longer exists,
     /// or if all its partitions have been unreachable for 10 seconds.
-    pub async fn take(&mut self, max_messages: u32) -> Result<Taken, BrokerError> {
-        self.grant.check()?;
-        let taken = self.receiver.take(max_messages).await?;
-        // A client can delay the request for any time by not reading its other responses.
-        if let Err(error) = self.grant.check() {
-            self.receiver.requeue(taken).await;
-            return Err(error);
-        }
-        let sizes = taken.messages.iter().map(|it| record_bytes(&it.record));
-        self.traffic.fetched(sizes.sum());
-        Ok(taken)
+    pub fn take(&mut self, max_messages: u32) -> BoxFuture<'_, Result<Taken, BrokerError>> {
+        Box::pin(async move {
+            self.grant.check()?;
+            let taken = self.receiver.take(max_messages).await?;
+            // A client can delay the request for any time by not reading its other responses.
+            if let Err(error) = self.grant.check() {
+                self.receiver.requeue(taken).await;
+                return Err(error);
+            }
+            let sizes = taken.messages.iter().map(|it| record_bytes(&it.record));
+            self.traffic.fetched(sizes.sum());
+            Ok(taken)
+        })
     }
 }
 
@@ -85,11 +88,17 @@ impl MemberSession {
     }
 
     /// Adds the member to its group, or changes its subscription.
-    pub async fn join(&self, session: &Session, mut join: Join) -> Result<(), BrokerError> {
-        self.grant.check()?;
-        session.authorize_subscription(&join.spec.topics)?;
-        join.spec.subscriber = session.subscriber()?;
-        self.member.join(join).await
+    pub fn join<'a>(
+        &'a self,
+        session: &'a Session,
+        mut join: Join,
+    ) -> BoxFuture<'a, Result<(), BrokerError>> {
+        Box::pin(async move {
+            self.grant.check()?;
+            session.authorize_subscription(&join.spec.topics)?;
+            join.spec.subscriber = session.subscriber()?;
+            self.member.join(join).await
+        })
     }
 
     /// Restarts the member's session timeout.
@@ -99,18 +108,22 @@ impl MemberSession {
     }
 
     /// Confirms that the member has stopped reading partitions that were revoked in `epoch`.
-    pub async fn release(
+    pub fn release(
         &self,
         epoch: u64,
         partitions: Vec<PartitionKey>,
-    ) -> Result<(), BrokerError> {
-        self.grant.check()?;
-        self.member.release(epoch, partitions).await
+    ) -> BoxFuture<'_, Result<(), BrokerError>> {
+        Box::pin(async move {
+            self.grant.check()?;
+            self.member.release(epoch, partitions).await
+        })
     }
 
     /// Removes the member from its group.
-    pub async fn leave(self) -> Result<(), BrokerError> {
-        self.grant.check()?;
-        self.member.leave().await
+    pub fn leave(self) -> BoxFuture<'static, Result<(), BrokerError>> {
+        Box::pin(async move {
+            self.grant.check()?;
+            self.member.leave().await
+        })
     }
 }

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 
+use futures::future::BoxFuture;
 use quipu_model::acl::Operation;
 
 use super::session::{Resource, Session};
@@ -16,18 +17,20 @@ impl Session {
     ///
     /// # Errors
     /// Returns an error if a parameter is invalid, or if the cluster cannot store it now.
-    pub async fn create_subscription(
-        &self,
-        queue: &QueueName,
+    pub fn create_subscription<'a>(
+        &'a self,
+        queue: &'a QueueName,
         new: NewSubscription,
-    ) -> Result<(), BrokerError> {
-        // A subscription can make the brokers send requests to any address that they can reach. The
-        // client therefore needs `Alter` on the cluster.
-        self.authorize(Operation::Alter, Resource::Cluster)?;
-        self.authorize(Operation::Read, Resource::Topic(queue.topic.as_str()))?;
-        self.authorize_new_queue(queue, &new.queue)?
-            .create_subscription(queue, new, self.author())
-            .await
+    ) -> BoxFuture<'a, Result<(), BrokerError>> {
+        Box::pin(async move {
+            // A subscription can make the brokers send requests to any address that they can reach. The
+            // client therefore needs `Alter` on the cluster.
+            self.authorize(Operation::Alter, Resource::Cluster)?;
+            self.authorize(Operation::Read, Resource::Topic(queue.topic.as_str()))?;
+            self.authorize_new_queue(queue, &new.queue)?
+                .create_subscription(queue, new, self.author())
+                .await
+        })
     }
 
     /// Returns the URL of each subscription. The client needs `DescribeConfigs` on the group and
@@ -55,21 +58,26 @@ impl Session {
     /// # Errors
     /// Returns an error if the queue has no subscription. Also returns the errors of
     /// [`Session::delete_queue`].
-    pub async fn delete_subscription(&self, queue: &QueueName) -> Result<(), BrokerError> {
-        let core = self.authorize_queue(Operation::Delete, queue)?;
-        let QueueName { topic, group } = queue;
-        let image = core.metadata.image();
-        if !image
-            .subscriptions()
-            .any(|it| it.0.name == *topic && it.1 == group)
-        {
-            return Err(BrokerError::new(
-                Reason::UnknownGroup,
-                format!(
-                    "topic {topic} has no push subscription with group {group}: quipu push list shows the subscriptions"
-                ),
-            ));
-        }
-        core.delete_queue(queue, self.author()).await
+    pub fn delete_subscription<'a>(
+        &'a self,
+        queue: &'a QueueName,
+    ) -> BoxFuture<'a, Result<(), BrokerError>> {
+        Box::pin(async move {
+            let core = self.authorize_queue(Operation::Delete, queue)?;
+            let QueueName { topic, group } = queue;
+            let image = core.metadata.image();
+            if !image
+                .subscriptions()
+                .any(|it| it.0.name == *topic && it.1 == group)
+            {
+                return Err(BrokerError::new(
+                    Reason::UnknownGroup,
+                    format!(
+                        "topic {topic} has no push subscription with group {group}: quipu push list shows the subscriptions"
+                    ),
+                ));
+            }
+            core.delete_queue(queue, self.author()).await
+        })
     }
 }

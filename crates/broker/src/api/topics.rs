@@ -2,6 +2,7 @@
 
 use std::{collections::HashMap, sync::Arc};
 
+use futures::future::BoxFuture;
 use quipu_model::{TopicId, TopicName, acl::Operation};
 use quipu_proto::peer::v1::{AlterTopic, change_request::Change};
 
@@ -92,9 +93,11 @@ impl Session {
     ///
     /// # Errors
     /// Returns an error if the topic is rejected or the cluster metadata cannot be changed now.
-    pub async fn create_topic(&self, new: NewTopic) -> Result<Arc<Topic>, BrokerError> {
-        let core = self.authorize_new_topic(&new.name)?;
-        core.create_topic(new, self.author()).await
+    pub fn create_topic(&self, new: NewTopic) -> BoxFuture<'_, Result<Arc<Topic>, BrokerError>> {
+        Box::pin(async move {
+            let core = self.authorize_new_topic(&new.name)?;
+            core.create_topic(new, self.author()).await
+        })
     }
 
     /// Authorizes the creation of a topic in advance, like [`Session::check`].
@@ -146,38 +149,44 @@ impl Session {
     ///
     /// # Errors
     /// Returns an error if the change is rejected or the cluster metadata cannot be changed now.
-    pub async fn alter_topic(
-        &self,
-        name: &str,
+    pub fn alter_topic<'a>(
+        &'a self,
+        name: &'a str,
         set: HashMap<String, String>,
         reset: Vec<String>,
-    ) -> Result<Arc<Topic>, BrokerError> {
-        let core = self.authorize(Operation::AlterConfigs, Resource::Topic(name))?;
-        let controller = core.controller()?;
-        controller
-            .alter_topic(name, set, reset, self.author())
-            .await
+    ) -> BoxFuture<'a, Result<Arc<Topic>, BrokerError>> {
+        Box::pin(async move {
+            let core = self.authorize(Operation::AlterConfigs, Resource::Topic(name))?;
+            let controller = core.controller()?;
+            controller
+                .alter_topic(name, set, reset, self.author())
+                .await
+        })
     }
 
     /// Increases the number of partitions of a topic to `partitions`.
     ///
     /// # Errors
     /// Returns an error if the change is rejected or the cluster metadata cannot be changed now.
-    pub async fn add_partitions(
-        &self,
-        name: &str,
+    pub fn add_partitions<'a>(
+        &'a self,
+        name: &'a str,
         partitions: u32,
-    ) -> Result<Arc<Topic>, BrokerError> {
-        let core = self.authorize(Operation::Alter, Resource::Topic(name))?;
-        core.add_partitions(name, partitions, self.author()).await
+    ) -> BoxFuture<'a, Result<Arc<Topic>, BrokerError>> {
+        Box::pin(async move {
+            let core = self.authorize(Operation::Alter, Resource::Topic(name))?;
+            core.add_partitions(name, partitions, self.author()).await
+        })
     }
 
     /// Deletes a topic and waits until its files on this node are deleted.
     ///
     /// # Errors
     /// Returns an error if the deletion is rejected or the cluster metadata cannot be changed now.
-    pub async fn delete_topic(&self, name: &str) -> Result<(), BrokerError> {
-        let core = self.authorize(Operation::Delete, Resource::Topic(name))?;
-        core.controller()?.delete_topic(name, self.author()).await
+    pub fn delete_topic<'a>(&'a self, name: &'a str) -> BoxFuture<'a, Result<(), BrokerError>> {
+        Box::pin(async move {
+            let core = self.authorize(Operation::Delete, Resource::Topic(name))?;
+            core.controller()?.delete_topic(name, self.author()).await
+        })
     }
 }

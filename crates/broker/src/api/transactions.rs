@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use futures::future::BoxFuture;
 use quipu_coordinator::{
     group::GroupId,
     transaction::{Request, TransactionView},
@@ -25,12 +26,14 @@ impl Session {
     ///
     /// # Errors
     /// Returns an error if the id has no coordinator at present.
-    pub async fn find_transaction_coordinator(
-        &self,
-        id: &TransactionalId,
-    ) -> Result<NodeAddress, BrokerError> {
-        let core = self.authorize(Operation::Describe, Resource::TransactionalId(id))?;
-        core.locate_coordinator(Coordinated::Transaction(id)).await
+    pub fn find_transaction_coordinator<'a>(
+        &'a self,
+        id: &'a TransactionalId,
+    ) -> BoxFuture<'a, Result<NodeAddress, BrokerError>> {
+        Box::pin(async move {
+            let core = self.authorize(Operation::Describe, Resource::TransactionalId(id))?;
+            core.locate_coordinator(Coordinated::Transaction(id)).await
+        })
     }
 
     /// Starts a new epoch and aborts the open transaction. A running producer passes its identity
@@ -39,41 +42,45 @@ impl Session {
     ///
     /// # Errors
     /// Returns an error if this node is not the coordinator, or if the coordinator refuses.
-    pub async fn init_transactions(
-        &self,
-        id: &TransactionalId,
+    pub fn init_transactions<'a>(
+        &'a self,
+        id: &'a TransactionalId,
         timeout: Duration,
         current: Option<ProducerIdentity>,
-    ) -> Result<ProducerIdentity, BrokerError> {
-        self.write_transaction(
-            id,
-            Request::Init {
-                timeout,
-                current,
-                spare_id: None,
-            },
-        )
-        .await
+    ) -> BoxFuture<'a, Result<ProducerIdentity, BrokerError>> {
+        Box::pin(async move {
+            self.write_transaction(
+                id,
+                Request::Init {
+                    timeout,
+                    current,
+                    spare_id: None,
+                },
+            )
+            .await
+        })
     }
 
     /// Adds all of these partitions to the transaction, or none of them.
     ///
     /// # Errors
     /// Returns an error if this node is not the coordinator, or if the coordinator refuses.
-    pub async fn add_partitions_to_transaction(
-        &self,
-        sender: &TransactionalProducer,
-        partitions: &[(&str, PartitionId)],
-    ) -> Result<(), BrokerError> {
-        self.check(Operation::Write, Resource::TransactionalId(&sender.id))?;
-        let keys = partitions
-            .iter()
-            .map(|(topic, partition)| self.participant(topic, *partition));
-        let request = Request::Add {
-            producer: sender.identity,
-            partitions: keys.collect::<Result<_, _>>()?,
-        };
-        self.write_transaction(&sender.id, request).await.map(drop)
+    pub fn add_partitions_to_transaction<'a>(
+        &'a self,
+        sender: &'a TransactionalProducer,
+        partitions: &'a [(&'a str, PartitionId)],
+    ) -> BoxFuture<'a, Result<(), BrokerError>> {
+        Box::pin(async move {
+            self.check(Operation::Write, Resource::TransactionalId(&sender.id))?;
+            let keys = partitions
+                .iter()
+                .map(|(topic, partition)| self.participant(topic, *partition));
+            let request = Request::Add {
+                producer: sender.identity,
+                partitions: keys.collect::<Result<_, _>>()?,
+            };
+            self.write_transaction(&sender.id, request).await.map(drop)
+        })
     }
 
     /// Returns the key of a partition that the client may add to a transaction.
@@ -97,59 +104,70 @@ impl Session {
     ///
     /// # Errors
     /// Returns an error if this node is not the coordinator, or if the coordinator refuses.
-    pub async fn add_group_to_transaction(
-        &self,
-        sender: &TransactionalProducer,
-        group: &GroupId,
-    ) -> Result<(), BrokerError> {
-        self.check(Operation::Write, Resource::TransactionalId(&sender.id))?;
-        let core = self.authorize(Operation::Read, Resource::Group(group))?;
-        let key = core
-            .coordinator_partition(Coordinated::Group(group))
-            .await?;
-        let request = Request::Add {
-            producer: sender.identity,
-            partitions: vec![key],
-        };
-        self.write_transaction(&sender.id, request).await.map(drop)
+    pub fn add_group_to_transaction<'a>(
+        &'a self,
+        sender: &'a TransactionalProducer,
+        group: &'a GroupId,
+    ) -> BoxFuture<'a, Result<(), BrokerError>> {
+        Box::pin(async move {
+            self.check(Operation::Write, Resource::TransactionalId(&sender.id))?;
+            let core = self.authorize(Operation::Read, Resource::Group(group))?;
+            let key = core
+                .coordinator_partition(Coordinated::Group(group))
+                .await?;
+            let request = Request::Add {
+                producer: sender.identity,
+                partitions: vec![key],
+            };
+            self.write_transaction(&sender.id, request).await.map(drop)
+        })
     }
 
     /// Makes a decision durable. Returns the identity for the next transaction.
     ///
     /// # Errors
     /// Returns an error if this node is not the coordinator, or if the coordinator refuses.
-    pub async fn end_transaction(
-        &self,
-        sender: &TransactionalProducer,
+    pub fn end_transaction<'a>(
+        &'a self,
+        sender: &'a TransactionalProducer,
         decision: Decision,
-    ) -> Result<ProducerIdentity, BrokerError> {
-        let request = Request::End {
-            producer: sender.identity,
-            decision,
-            version: sender.version,
-            spare_id: None,
-        };
-        self.write_transaction(&sender.id, request).await
+    ) -> BoxFuture<'a, Result<ProducerIdentity, BrokerError>> {
+        Box::pin(async move {
+            let request = Request::End {
+                producer: sender.identity,
+                decision,
+                version: sender.version,
+                spare_id: None,
+            };
+            self.write_transaction(&sender.id, request).await
+        })
     }
 
     /// Waits up to five seconds until the last decision has reached all partitions.
-    pub async fn wait_for_markers(&self, id: &TransactionalId) {
-        // The decision is durable, so the markers follow in any case.
-        drop(self.write_transaction(id, Request::AwaitMarkers).await);
+    pub fn wait_for_markers<'a>(&'a self, id: &'a TransactionalId) -> BoxFuture<'a, ()> {
+        Box::pin(async move {
+            // The decision is durable, so the markers follow in any case.
+            drop(self.write_transaction(id, Request::AwaitMarkers).await);
+        })
     }
 
     /// Aborts the open transaction of an id as if it had timed out.
     ///
     /// # Errors
     /// Returns an error if this node is not the coordinator, or if the coordinator refuses.
-    pub async fn abort_transaction(&self, id: &TransactionalId) -> Result<(), BrokerError> {
-        let core = self.authorize(Operation::Write, Resource::TransactionalId(id))?;
-        core.check_transactions_used(id)?;
-        core.request_transaction(id, Request::Abort).await?;
-        self.caller()
-            .audit_change(format_args!("aborted the transaction of {:?}", id.as_str()));
-        self.wait_for_markers(id).await;
-        Ok(())
+    pub fn abort_transaction<'a>(
+        &'a self,
+        id: &'a TransactionalId,
+    ) -> BoxFuture<'a, Result<(), BrokerError>> {
+        Box::pin(async move {
+            let core = self.authorize(Operation::Write, Resource::TransactionalId(id))?;
+            core.check_transactions_used(id)?;
+            core.request_transaction(id, Request::Abort).await?;
+            self.caller()
+                .audit_change(format_args!("aborted the transaction of {:?}", id.as_str()));
+            self.wait_for_markers(id).await;
+            Ok(())
+        })
     }
 
     async fn write_transaction(
@@ -165,20 +183,22 @@ impl Session {
     ///
     /// # Errors
     /// Returns an error if this node is not the coordinator, or if the id is unknown.
-    pub async fn describe_transaction(
-        &self,
-        id: &TransactionalId,
-    ) -> Result<(TransactionView, Vec<(TopicName, PartitionId)>), BrokerError> {
-        let core = self.authorize(Operation::Describe, Resource::TransactionalId(id))?;
-        let (view, keys) = core.describe_transaction(id).await?;
-        let named = keys
-            .into_iter()
-            .filter_map(|key| Some((core.topic_name(key.topic)?, key.partition)));
-        let mut visible: Vec<_> = named
-            .filter(|(topic, _)| self.may_describe(Resource::Topic(topic.as_str())))
-            .collect();
-        visible.sort_unstable();
-        Ok((view, visible))
+    pub fn describe_transaction<'a>(
+        &'a self,
+        id: &'a TransactionalId,
+    ) -> BoxFuture<'a, Result<(TransactionView, Vec<(TopicName, PartitionId)>), BrokerError>> {
+        Box::pin(async move {
+            let core = self.authorize(Operation::Describe, Resource::TransactionalId(id))?;
+            let (view, keys) = core.describe_transaction(id).await?;
+            let named = keys
+                .into_iter()
+                .filter_map(|key| Some((core.topic_name(key.topic)?, key.partition)));
+            let mut visible: Vec<_> = named
+                .filter(|(topic, _)| self.may_describe(Resource::Topic(topic.as_str())))
+                .collect();
+            visible.sort_unstable();
+            Ok((view, visible))
+        })
     }
 
     /// Returns the ids that this node coordinates. With `open_for`, returns only those whose
@@ -186,13 +206,15 @@ impl Session {
     ///
     /// # Errors
     /// Returns an error if a coordinator is unavailable.
-    pub async fn list_transactions(
+    pub fn list_transactions(
         &self,
         open_for: Option<Duration>,
-    ) -> Result<Vec<TransactionView>, BrokerError> {
-        let mut views = self.unrestricted().list_transactions(open_for).await?;
-        views.retain(|view| self.may_describe(Resource::TransactionalId(&view.id)));
-        Ok(views)
+    ) -> BoxFuture<'_, Result<Vec<TransactionView>, BrokerError>> {
+        Box::pin(async move {
+            let mut views = self.unrestricted().list_transactions(open_for).await?;
+            views.retain(|view| self.may_describe(Resource::TransactionalId(&view.id)));
+            Ok(views)
+        })
     }
 
     /// Returns the producers that the local replica of a partition remembers.
@@ -249,19 +271,21 @@ impl Session {
     /// # Errors
     /// Returns an error if this node does not lead the partition, or if the producer has no open
     /// transaction there in this epoch.
-    pub async fn abort_hanging_transaction(
-        &self,
-        topic: &str,
+    pub fn abort_hanging_transaction<'a>(
+        &'a self,
+        topic: &'a str,
         partition: PartitionId,
         producer: ProducerIdentity,
-    ) -> Result<(), BrokerError> {
-        let core = self.authorize(Operation::Alter, Resource::Cluster)?;
-        core.abort_hanging_transaction(topic, partition, producer)
-            .await?;
-        self.caller().audit_change(format_args!(
-            "aborted the transaction of producer {} in partition {partition} of {topic}",
-            producer.id
-        ));
-        Ok(())
+    ) -> BoxFuture<'a, Result<(), BrokerError>> {
+        Box::pin(async move {
+            let core = self.authorize(Operation::Alter, Resource::Cluster)?;
+            core.abort_hanging_transaction(topic, partition, producer)
+                .await?;
+            self.caller().audit_change(format_args!(
+                "aborted the transaction of producer {} in partition {partition} of {topic}",
+                producer.id
+            ));
+            Ok(())
+        })
     }
 }

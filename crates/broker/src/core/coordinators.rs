@@ -2,6 +2,7 @@
 
 use std::fmt;
 
+use futures::future::BoxFuture;
 use quipu_coordinator::group::GroupId;
 use quipu_model::{PartitionId, PartitionKey, TransactionalId};
 use quipu_proto::peer::v1::{CreateOffsetsTopic, CreateTransactionsTopic, change_request::Change};
@@ -54,45 +55,51 @@ impl Core {
     }
 
     /// Returns the partition with the state of a name. Creates its topic if it does not exist.
-    pub(crate) async fn coordinator_partition(
-        &self,
-        of: Coordinated<'_>,
-    ) -> Result<PartitionKey, BrokerError> {
-        if let Some(key) = self.coordinator_key(of) {
-            return Ok(key);
-        }
-        let create = match of {
-            Coordinated::Group(_) => Change::CreateOffsetsTopic(CreateOffsetsTopic {}),
-            Coordinated::Transaction(_) => {
-                self.check_transactions_supported()?;
-                Change::CreateTransactionsTopic(CreateTransactionsTopic {})
+    pub(crate) fn coordinator_partition<'a>(
+        &'a self,
+        of: Coordinated<'a>,
+    ) -> BoxFuture<'a, Result<PartitionKey, BrokerError>> {
+        Box::pin(async move {
+            if let Some(key) = self.coordinator_key(of) {
+                return Ok(key);
             }
-        };
-        self.controller()?.change_and_wait(create, None).await?;
-        self.coordinator_key(of).ok_or_else(not_coordinator_error)
+            let create = match of {
+                Coordinated::Group(_) => Change::CreateOffsetsTopic(CreateOffsetsTopic {}),
+                Coordinated::Transaction(_) => {
+                    self.check_transactions_supported()?;
+                    Change::CreateTransactionsTopic(CreateTransactionsTopic {})
+                }
+            };
+            self.controller()?.change_and_wait(create, None).await?;
+            self.coordinator_key(of).ok_or_else(not_coordinator_error)
+        })
     }
 
     /// Returns the node that coordinates a name.
     ///
     /// # Errors
     /// Returns an error if the name has no coordinator at present.
-    pub(crate) async fn locate_coordinator(
-        &self,
-        of: Coordinated<'_>,
-    ) -> Result<NodeAddress, BrokerError> {
-        let key = self.coordinator_partition(of).await?;
-        self.coordinator_of(key).ok_or_else(|| {
-            if let Some(lost) = self.lost_quorum(key) {
-                // The other nodes may be starting too.
-                let is_starting = self.groups.started.elapsed() < Controller::STARTUP_GRACE_PERIOD;
-                let reason = match is_starting {
-                    true => Reason::CoordinatorLoading,
-                    false => Reason::QuorumLost,
-                };
-                return BrokerError::new(reason, format!("{of} has no coordinator: {lost}"));
-            }
-            let message = format!("{key}, which holds {of}, has no known leader: retry shortly");
-            self.with_partition_name(key, BrokerError::new(Reason::CoordinatorLoading, message))
+    pub(crate) fn locate_coordinator<'a>(
+        &'a self,
+        of: Coordinated<'a>,
+    ) -> BoxFuture<'a, Result<NodeAddress, BrokerError>> {
+        Box::pin(async move {
+            let key = self.coordinator_partition(of).await?;
+            self.coordinator_of(key).ok_or_else(|| {
+                if let Some(lost) = self.lost_quorum(key) {
+                    // The other nodes may be starting too.
+                    let is_starting =
+                        self.groups.started.elapsed() < Controller::STARTUP_GRACE_PERIOD;
+                    let reason = match is_starting {
+                        true => Reason::CoordinatorLoading,
+                        false => Reason::QuorumLost,
+                    };
+                    return BrokerError::new(reason, format!("{of} has no coordinator: {lost}"));
+                }
+                let message =
+                    format!("{key}, which holds {of}, has no known leader: retry shortly");
+                self.with_partition_name(key, BrokerError::new(Reason::CoordinatorLoading, message))
+            })
         })
     }
 

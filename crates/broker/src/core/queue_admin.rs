@@ -2,7 +2,7 @@
 
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
-use futures::future::join_all;
+use futures::future::{BoxFuture, join_all};
 use quipu_coordinator::{
     group::GroupId,
     queue::{Effects, QueueCoordinator, QueueError},
@@ -77,30 +77,34 @@ impl Core {
 
     /// Describes or changes a queue group in several partitions. Returns one result for each of
     /// them, in the same order.
-    pub(crate) async fn manage_queues(
-        &self,
-        group: &GroupId,
-        actions: &[(PartitionKey, QueueAction)],
-    ) -> Vec<ManagedOffsets> {
-        let mut by_leader = BTreeMap::<Option<NodeId>, Vec<usize>>::new();
-        for (index, (key, _)) in actions.iter().enumerate() {
-            let replica = self.table.replica(*key);
-            let leader = self.leaders.newest(*key, replica.as_ref());
-            let leader = leader.map(|(leader, _)| leader);
-            by_leader.entry(leader).or_default().push(index);
-        }
-        let asking = by_leader.into_iter().map(async |(leader, indexes)| {
-            let own: Vec<_> = indexes.iter().map(|index| actions[*index]).collect();
-            let results = match leader {
-                Some(leader) if leader == self.node => self.manage_own_queues(group, &own).await,
-                leader => self.ask_leader(leader, group, &own).await,
-            };
-            indexes.into_iter().zip(results).collect::<Vec<_>>()
-        });
-        let results = join_all(asking).await;
-        let mut results: Vec<_> = results.into_iter().flatten().collect();
-        results.sort_by_key(|(index, _)| *index);
-        results.into_iter().map(|(_, result)| result).collect()
+    pub(crate) fn manage_queues<'a>(
+        &'a self,
+        group: &'a GroupId,
+        actions: &'a [(PartitionKey, QueueAction)],
+    ) -> BoxFuture<'a, Vec<ManagedOffsets>> {
+        Box::pin(async move {
+            let mut by_leader = BTreeMap::<Option<NodeId>, Vec<usize>>::new();
+            for (index, (key, _)) in actions.iter().enumerate() {
+                let replica = self.table.replica(*key);
+                let leader = self.leaders.newest(*key, replica.as_ref());
+                let leader = leader.map(|(leader, _)| leader);
+                by_leader.entry(leader).or_default().push(index);
+            }
+            let asking = by_leader.into_iter().map(async |(leader, indexes)| {
+                let own: Vec<_> = indexes.iter().map(|index| actions[*index]).collect();
+                let results = match leader {
+                    Some(leader) if leader == self.node => {
+                        self.manage_own_queues(group, &own).await
+                    }
+                    leader => self.ask_leader(leader, group, &own).await,
+                };
+                indexes.into_iter().zip(results).collect::<Vec<_>>()
+            });
+            let results = join_all(asking).await;
+            let mut results: Vec<_> = results.into_iter().flatten().collect();
+            results.sort_by_key(|(index, _)| *index);
+            results.into_iter().map(|(_, result)| result).collect()
+        })
     }
 
     async fn ask_leader(

@@ -6,6 +6,7 @@
 
 use std::{collections::HashMap, ops::Range, sync::Arc, time::Duration};
 
+use futures::future::BoxFuture;
 use quipu_model::{
     LeaderEpoch, NodeId, Offset, ProducerId, TopicName, acl::Principal, batch::split_batches,
 };
@@ -301,13 +302,13 @@ impl Controller {
         change: Change,
         author: Author<'_>,
     ) -> Result<(), BrokerError> {
-        let changed = Box::pin(self.change_or_forward(change, 0, author)).await?;
+        let changed = self.change_or_forward(change, 0, author).await?;
         wait_for(self.reconciled.clone(), changed.offset).await
     }
 
     /// Makes a change that no client has requested, on this node or on the leader.
     pub(crate) async fn change(&self, change: Change) -> Result<Changed, BrokerError> {
-        Box::pin(self.change_or_forward(change, 0, None)).await
+        self.change_or_forward(change, 0, None).await
     }
 
     /// Makes a change that was already forwarded `hops` times. During an election, waits for the
@@ -316,63 +317,67 @@ impl Controller {
     /// # Errors
     /// Returns an error if the change is rejected, if the quorum is lost, or if there is no leader
     /// in time.
-    pub(crate) async fn change_or_forward(
-        &self,
+    pub(crate) fn change_or_forward<'a>(
+        &'a self,
         change: Change,
         hops: u32,
-        author: Author<'_>,
-    ) -> Result<Changed, BrokerError> {
-        if change.encoded_len() > Self::MAX_CHANGE_BYTES {
-            return Err(BrokerError::new(
-                Reason::InvalidRequest,
-                "the change exceeds 1 MB: split it into several requests",
-            ));
-        }
-        let deadline = Instant::now() + Self::TIMEOUT;
-        let mut leadership = self.partition.leadership();
-        // A lost quorum only interrupts waiting. It never interrupts a change that may take effect.
-        let lost = self.quorum_lost();
-        tokio::pin!(lost);
-        loop {
-            let leader = tokio::select! {
-                leader = self.leader(&mut leadership, deadline) => leader?,
-                error = &mut lost => return Err(error),
-            };
-            let tried = match leader {
-                Leader::Local(epoch) => self.change_as_leader(epoch, change.clone(), author).await,
-                Leader::Remote(node) if hops < Self::MAX_HOPS => {
-                    self.forward(&node, change.clone(), hops, deadline, author)
-                        .await
-                }
-                Leader::Remote(node) => {
-                    return Err(BrokerError {
-                        leader: Some(node),
-                        ..no_leader_error()
-                    });
-                }
-            };
-            match tried {
-                // The change had no effect, so it can be sent to the next leader.
-                Err(error)
-                    if error.reason == Reason::NotLeader
-                        && error.outcome == Outcome::Definite
-                        && Instant::now() < deadline =>
-                {
-                    tokio::select! {
-                        () = tokio::time::sleep(Self::FORWARD_BACKOFF) => {}
-                        error = &mut lost => return Err(error),
-                    }
-                }
-                // A client that creates a topic if it is missing uses the topic next.
-                Err(error) if error.reason == Reason::TopicAlreadyExists => {
-                    let applied = *self.metadata.applied().borrow();
-                    // The refusal is correct even if this node is slow or stops.
-                    let _ = wait_for(self.reconciled.clone(), applied).await;
-                    return Err(error);
-                }
-                tried => return tried,
+        author: Author<'a>,
+    ) -> BoxFuture<'a, Result<Changed, BrokerError>> {
+        Box::pin(async move {
+            if change.encoded_len() > Self::MAX_CHANGE_BYTES {
+                return Err(BrokerError::new(
+                    Reason::InvalidRequest,
+                    "the change exceeds 1 MB: split it into several requests",
+                ));
             }
-        }
+            let deadline = Instant::now() + Self::TIMEOUT;
+            let mut leadership = self.partition.leadership();
+            // A lost quorum only interrupts waiting. It never interrupts a change that may take effect.
+            let lost = self.quorum_lost();
+            tokio::pin!(lost);
+            loop {
+                let leader = tokio::select! {
+                    leader = self.leader(&mut leadership, deadline) => leader?,
+                    error = &mut lost => return Err(error),
+                };
+                let tried = match leader {
+                    Leader::Local(epoch) => {
+                        self.change_as_leader(epoch, change.clone(), author).await
+                    }
+                    Leader::Remote(node) if hops < Self::MAX_HOPS => {
+                        self.forward(&node, change.clone(), hops, deadline, author)
+                            .await
+                    }
+                    Leader::Remote(node) => {
+                        return Err(BrokerError {
+                            leader: Some(node),
+                            ..no_leader_error()
+                        });
+                    }
+                };
+                match tried {
+                    // The change had no effect, so it can be sent to the next leader.
+                    Err(error)
+                        if error.reason == Reason::NotLeader
+                            && error.outcome == Outcome::Definite
+                            && Instant::now() < deadline =>
+                    {
+                        tokio::select! {
+                            () = tokio::time::sleep(Self::FORWARD_BACKOFF) => {}
+                            error = &mut lost => return Err(error),
+                        }
+                    }
+                    // A client that creates a topic if it is missing uses the topic next.
+                    Err(error) if error.reason == Reason::TopicAlreadyExists => {
+                        let applied = *self.metadata.applied().borrow();
+                        // The refusal is correct even if this node is slow or stops.
+                        let _ = wait_for(self.reconciled.clone(), applied).await;
+                        return Err(error);
+                    }
+                    tried => return tried,
+                }
+            }
+        })
     }
 
     /// Resolves when the quorum of the metadata voters has been lost for

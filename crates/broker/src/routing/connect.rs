@@ -2,6 +2,7 @@
 
 use std::{error::Error, time::Duration};
 
+use futures::future::BoxFuture;
 use quipu_transport::Connector;
 use tokio::time::{Instant, timeout_at};
 use tonic::transport::{Channel, Endpoint};
@@ -14,18 +15,20 @@ const PING_INTERVAL: Duration = Duration::from_secs(1);
 ///
 /// # Errors
 /// Returns an error if the node does not accept the connection before the deadline.
-pub(crate) async fn connect(
-    connector: &Connector,
-    address: &str,
+pub(crate) fn connect<'a>(
+    connector: &'a Connector,
+    address: &'a str,
     deadline: Instant,
-) -> Result<Channel, String> {
-    let endpoint = Endpoint::from_shared(format!("http://{address}"))
-        .map_err(|error| error.to_string())?
-        .connect_timeout(CONNECT_TIMEOUT)
-        .http2_keep_alive_interval(PING_INTERVAL);
-    let connecting = timeout_at(deadline, connector.connect(endpoint)).await;
-    let connected = connecting.map_err(|_| "the connection timed out".to_owned())?;
-    connected.map_err(|error| root_cause(&error))
+) -> BoxFuture<'a, Result<Channel, String>> {
+    Box::pin(async move {
+        let endpoint = Endpoint::from_shared(format!("http://{address}"))
+            .map_err(|error| error.to_string())?
+            .connect_timeout(CONNECT_TIMEOUT)
+            .http2_keep_alive_interval(PING_INTERVAL);
+        let connecting = timeout_at(deadline, connector.connect(endpoint)).await;
+        let connected = connecting.map_err(|_| "the connection timed out".to_owned())?;
+        connected.map_err(|error| root_cause(&error))
+    })
 }
 
 /// Returns the message of the last error in the chain. The transport's outer errors do not name the

@@ -3,6 +3,7 @@
 use std::{path::Path, time::Duration};
 
 use bytes::Bytes;
+use futures::future::BoxFuture;
 use http::{HeaderMap, Method, StatusCode};
 use http_body_util::{BodyExt, LengthLimitError, Limited};
 use tokio::time::timeout;
@@ -28,14 +29,21 @@ pub struct DownloadError {
 /// # Errors
 /// Returns an error unless the server sends status 200 and at most 1 MiB within 10 s. A redirect is
 /// an error.
-pub async fn download(url: &str, extra_ca: &Path) -> Result<Bytes, DownloadError> {
-    timeout(DOWNLOAD_TIMEOUT, get(url, extra_ca))
-        .await
-        .unwrap_or_else(|_| Err(format!("no complete response within {DOWNLOAD_TIMEOUT:?}").into()))
-        .map_err(|cause| DownloadError {
-            url: url.to_owned(),
-            cause,
-        })
+pub fn download<'a>(
+    url: &'a str,
+    extra_ca: &'a Path,
+) -> BoxFuture<'a, Result<Bytes, DownloadError>> {
+    Box::pin(async move {
+        timeout(DOWNLOAD_TIMEOUT, get(url, extra_ca))
+            .await
+            .unwrap_or_else(|_| {
+                Err(format!("no complete response within {DOWNLOAD_TIMEOUT:?}").into())
+            })
+            .map_err(|cause| DownloadError {
+                url: url.to_owned(),
+                cause,
+            })
+    })
 }
 
 async fn get(url: &str, extra_ca: &Path) -> Result<Bytes, Cause> {

@@ -9,6 +9,7 @@ use std::{
 };
 
 use bytes::Bytes;
+use futures::future::BoxFuture;
 use http::{HeaderMap, Method, Request, Response, StatusCode, header};
 use http_body_util::{BodyExt, Full, Limited};
 use hyper::{body::Incoming, client::conn::http1};
@@ -76,32 +77,34 @@ impl HttpEndpoint {
     ///
     /// # Errors
     /// Returns an error if the connection fails or no status arrives within `limit`.
-    pub async fn post(
-        &self,
-        headers: &HeaderMap,
-        body: &Bytes,
+    pub fn post<'a>(
+        &'a self,
+        headers: &'a HeaderMap,
+        body: &'a Bytes,
         limit: Duration,
-    ) -> Result<StatusCode, RequestError> {
-        let deadline = Instant::now() + limit;
-        let posting = async {
-            let send = |connection| self.send(connection, Method::POST, headers, body.clone());
-            if let Some(idle) = self.take_idle()
-                && let Ok(sent) = send(idle).await
-            {
-                return Ok(sent);
+    ) -> BoxFuture<'a, Result<StatusCode, RequestError>> {
+        Box::pin(async move {
+            let deadline = Instant::now() + limit;
+            let posting = async {
+                let send = |connection| self.send(connection, Method::POST, headers, body.clone());
+                if let Some(idle) = self.take_idle()
+                    && let Ok(sent) = send(idle).await
+                {
+                    return Ok(sent);
+                }
+                send(self.connect().await?).await
+            };
+            let (response, connection) = timeout_at(deadline, posting)
+                .await
+                .unwrap_or_else(|_| Err(format!("no response within {limit:?}").into()))
+                .map_err(RequestError)?;
+            let status = response.status();
+            let discarding = Limited::new(response.into_body(), MAX_RESPONSE_BYTES).collect();
+            if let Ok(Ok(_)) = timeout(DISCARD_TIMEOUT.min(limit / 2), discarding).await {
+                self.idle.lock().push((connection, Instant::now()));
             }
-            send(self.connect().await?).await
-        };
-        let (response, connection) = timeout_at(deadline, posting)
-            .await
-            .unwrap_or_else(|_| Err(format!("no response within {limit:?}").into()))
-            .map_err(RequestError)?;
-        let status = response.status();
-        let discarding = Limited::new(response.into_body(), MAX_RESPONSE_BYTES).collect();
-        if let Ok(Ok(_)) = timeout(DISCARD_TIMEOUT.min(limit / 2), discarding).await {
-            self.idle.lock().push((connection, Instant::now()));
-        }
-        Ok(status)
+            Ok(status)
+        })
     }
 
     fn take_idle(&self) -> Option<Connection> {

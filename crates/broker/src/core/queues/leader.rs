@@ -2,6 +2,7 @@
 
 use std::{collections::HashMap, sync::Arc, time::Duration};
 
+use futures::future::BoxFuture;
 use quipu_coordinator::{
     group::{GroupId, MemberId},
     queue::{OffsetRange, QueueError, Settle},
@@ -29,86 +30,88 @@ impl Core {
     ///
     /// # Errors
     /// Returns an error if the operation fails or this node is not the leader.
-    pub(crate) async fn perform(
-        self: &Arc<Self>,
-        name: &QueueName,
+    pub(crate) fn perform<'a>(
+        self: &'a Arc<Self>,
+        name: &'a QueueName,
         partition: PartitionId,
         operation: Operation,
-    ) -> Result<QueueReply, BrokerError> {
-        let (topic, group) = (name.topic.as_str(), &name.group);
-        self.check_metadata(name, partition, &operation)?;
-        let led = || self.led_queue(topic, partition);
-        let mut reply = QueueReply::default();
-        match operation {
-            Operation::Open(open) => {
-                led()
-                    .await?
-                    .open(group, open.start_offset.map(Offset::new))
-                    .await?
-            }
-            Operation::Take(take) => {
-                let (led, member) = (led().await?, take.member.unwrap_or_default().try_into()?);
-                let QueueProgress {
-                    high_watermark,
-                    available,
-                } = led.progress();
-                if let Some(messages) = led.take(&member, take.max_messages).await? {
-                    let sizes = messages.iter().map(|it| record_bytes(&it.record));
-                    led.traffic.fetched(sizes.sum());
-                    reply.messages = messages.into_iter().map(Into::into).collect();
-                    reply.progress = Some(peer::QueueProgress {
-                        high_watermark: high_watermark.get(),
+    ) -> BoxFuture<'a, Result<QueueReply, BrokerError>> {
+        Box::pin(async move {
+            let (topic, group) = (name.topic.as_str(), &name.group);
+            self.check_metadata(name, partition, &operation)?;
+            let led = || self.led_queue(topic, partition);
+            let mut reply = QueueReply::default();
+            match operation {
+                Operation::Open(open) => {
+                    led()
+                        .await?
+                        .open(group, open.start_offset.map(Offset::new))
+                        .await?
+                }
+                Operation::Take(take) => {
+                    let (led, member) = (led().await?, take.member.unwrap_or_default().try_into()?);
+                    let QueueProgress {
+                        high_watermark,
                         available,
-                    });
+                    } = led.progress();
+                    if let Some(messages) = led.take(&member, take.max_messages).await? {
+                        let sizes = messages.iter().map(|it| record_bytes(&it.record));
+                        led.traffic.fetched(sizes.sum());
+                        reply.messages = messages.into_iter().map(Into::into).collect();
+                        reply.progress = Some(peer::QueueProgress {
+                            high_watermark: high_watermark.get(),
+                            available,
+                        });
+                    }
+                }
+                Operation::Wait(seen) => {
+                    let seen = QueueProgress {
+                        high_watermark: Offset::new(seen.high_watermark),
+                        available: seen.available,
+                    };
+                    let _ = tokio::time::timeout(
+                        MAX_WAIT,
+                        self.queue_changed(topic, partition, Some(seen)),
+                    )
+                    .await;
+                }
+                Operation::Settle(request) => {
+                    reply.settle_errors = led().await?.settle(group.clone(), request).await?
+                }
+                Operation::Claim(claim) => {
+                    let member = claim.member.unwrap_or_default().try_into()?;
+                    let claimed = led()
+                        .await?
+                        .claim(member, Offset::new(claim.offset))
+                        .await?;
+                    reply.messages = claimed.into_iter().map(Into::into).collect();
+                }
+                Operation::ListPending(from) => {
+                    reply.pending = led()
+                        .await?
+                        .pending(group.clone(), Offset::new(from))
+                        .await?
+                }
+                Operation::Describe(all) => {
+                    let lengths = led()
+                        .await?
+                        .lengths(Some(group).filter(|_| !all))
+                        .await?
+                        .into_iter();
+                    reply.lengths = lengths
+                        .map(|(group, length)| (group.as_str().to_owned(), length.into()))
+                        .collect();
+                }
+                Operation::Purge(deletes) => led().await?.purge(group.clone(), deletes).await?,
+                Operation::Append(append) => {
+                    reply.base_offset = self.append_here(topic, partition, append).await?.get()
+                }
+                Operation::UpdateSchedules(update) => {
+                    reply.schedules = led().await?.update_schedules(group, update.delete).await?
                 }
             }
-            Operation::Wait(seen) => {
-                let seen = QueueProgress {
-                    high_watermark: Offset::new(seen.high_watermark),
-                    available: seen.available,
-                };
-                let _ = tokio::time::timeout(
-                    MAX_WAIT,
-                    self.queue_changed(topic, partition, Some(seen)),
-                )
-                .await;
-            }
-            Operation::Settle(request) => {
-                reply.settle_errors = led().await?.settle(group.clone(), request).await?
-            }
-            Operation::Claim(claim) => {
-                let member = claim.member.unwrap_or_default().try_into()?;
-                let claimed = led()
-                    .await?
-                    .claim(member, Offset::new(claim.offset))
-                    .await?;
-                reply.messages = claimed.into_iter().map(Into::into).collect();
-            }
-            Operation::ListPending(from) => {
-                reply.pending = led()
-                    .await?
-                    .pending(group.clone(), Offset::new(from))
-                    .await?
-            }
-            Operation::Describe(all) => {
-                let lengths = led()
-                    .await?
-                    .lengths(Some(group).filter(|_| !all))
-                    .await?
-                    .into_iter();
-                reply.lengths = lengths
-                    .map(|(group, length)| (group.as_str().to_owned(), length.into()))
-                    .collect();
-            }
-            Operation::Purge(deletes) => led().await?.purge(group.clone(), deletes).await?,
-            Operation::Append(append) => {
-                reply.base_offset = self.append_here(topic, partition, append).await?.get()
-            }
-            Operation::UpdateSchedules(update) => {
-                reply.schedules = led().await?.update_schedules(group, update.delete).await?
-            }
-        }
-        Ok(reply)
+            Ok(reply)
+        })
     }
 
     /// Checks that this node has applied the metadata that the sender of an operation has seen.

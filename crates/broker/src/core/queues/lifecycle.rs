@@ -5,7 +5,7 @@ use std::{
     sync::Arc,
 };
 
-use futures::{StreamExt, TryStreamExt, stream};
+use futures::{StreamExt, TryStreamExt, future::BoxFuture, stream};
 use quipu_coordinator::{group::GroupId, queue::QueueError};
 use quipu_model::{Offset, PartitionId, PartitionKey, TopicName};
 use quipu_proto::peer::v1::{
@@ -59,38 +59,40 @@ impl Core {
     }
 
     /// Returns a topic. Creates it if it does not exist.
-    pub(super) async fn ensure_topic(
-        &self,
-        name: &TopicName,
+    pub(super) fn ensure_topic<'a>(
+        &'a self,
+        name: &'a TopicName,
         partitions: Option<u32>,
         settings: HashMap<String, String>,
-        author: Author<'_>,
-    ) -> Result<Arc<Topic>, BrokerError> {
-        if name.is_internal() {
-            return Err(internal_topic_error(name));
-        }
-        if let Ok(known) = self.topic(name.as_str()) {
-            return Ok(Arc::clone(&known.topic));
-        }
-        let new = NewTopic {
-            name: name.to_string(),
-            partitions,
-            replication_factor: None,
-            placement: Vec::new(),
-            settings,
-        };
-        match self.create_topic(new, author).await {
-            Err(error) if error.reason == Reason::TopicAlreadyExists => {
-                let known = self.metadata.image().topic(name).cloned();
-                known.ok_or_else(|| {
-                    BrokerError::new(
-                        Reason::CoordinatorLoading,
-                        format!("topic {name} is being created: retry shortly"),
-                    )
-                })
+        author: Author<'a>,
+    ) -> BoxFuture<'a, Result<Arc<Topic>, BrokerError>> {
+        Box::pin(async move {
+            if name.is_internal() {
+                return Err(internal_topic_error(name));
             }
-            created => created,
-        }
+            if let Ok(known) = self.topic(name.as_str()) {
+                return Ok(Arc::clone(&known.topic));
+            }
+            let new = NewTopic {
+                name: name.to_string(),
+                partitions,
+                replication_factor: None,
+                placement: Vec::new(),
+                settings,
+            };
+            match self.create_topic(new, author).await {
+                Err(error) if error.reason == Reason::TopicAlreadyExists => {
+                    let known = self.metadata.image().topic(name).cloned();
+                    known.ok_or_else(|| {
+                        BrokerError::new(
+                            Reason::CoordinatorLoading,
+                            format!("topic {name} is being created: retry shortly"),
+                        )
+                    })
+                }
+                created => created,
+            }
+        })
     }
 
     /// Creates a queue and its topic. If the queue exists, only changes its settings.
@@ -112,39 +114,42 @@ impl Core {
     }
 
     /// Stores the topic, the settings and the start offsets of a queue. Returns the topic.
-    pub(super) async fn open_queue(
-        self: &Arc<Self>,
-        name: &QueueName,
+    pub(super) fn open_queue<'a>(
+        self: &'a Arc<Self>,
+        name: &'a QueueName,
         mut new: NewQueue,
-        author: Author<'_>,
-    ) -> Result<Arc<Topic>, BrokerError> {
-        self.check_ready()?;
-        let image = self.metadata.image();
-        let given = image.group_configs.given(&name.group);
-        new.settings
-            .retain(|setting, _| !(new.keep_existing_settings && given.contains_key(setting)));
-        let set = image
-            .group_configs
-            .settings_for_queue(&name.topic, &name.group, new.settings)?;
-        let deleted = queue_topics(&given)
-            .filter(|id| image.topic_by_id(*id).is_none())
-            .map(queue_setting)
-            .collect();
-        let alter = alter_group(name, set, deleted);
-        validate_change(&image, alter.clone())?;
-        let topic = self
-            .ensure_topic(&name.topic, new.partitions, new.topic_settings, author)
-            .await?;
-        self.controller()?.change_and_wait(alter, author).await?;
-        self.create_queue_state(topic.id).await?;
+        author: Author<'a>,
+    ) -> BoxFuture<'a, Result<Arc<Topic>, BrokerError>> {
+        Box::pin(async move {
+            self.check_ready()?;
+            let image = self.metadata.image();
+            let given = image.group_configs.given(&name.group);
+            new.settings
+                .retain(|setting, _| !(new.keep_existing_settings && given.contains_key(setting)));
+            let set =
+                image
+                    .group_configs
+                    .settings_for_queue(&name.topic, &name.group, new.settings)?;
+            let deleted = queue_topics(&given)
+                .filter(|id| image.topic_by_id(*id).is_none())
+                .map(queue_setting)
+                .collect();
+            let alter = alter_group(name, set, deleted);
+            validate_change(&image, alter.clone())?;
+            let topic = self
+                .ensure_topic(&name.topic, new.partitions, new.topic_settings, author)
+                .await?;
+            self.controller()?.change_and_wait(alter, author).await?;
+            self.create_queue_state(topic.id).await?;
 
-        let open = |partition| {
-            Operation::Open(OpenQueue {
-                start_offset: new.start_offsets.get(&partition).map(|it| it.get()),
-            })
-        };
-        self.in_all_partitions(name, &open).await?;
-        Ok(topic)
+            let open = |partition| {
+                Operation::Open(OpenQueue {
+                    start_offset: new.start_offsets.get(&partition).map(|it| it.get()),
+                })
+            };
+            self.in_all_partitions(name, &open).await?;
+            Ok(topic)
+        })
     }
 
     async fn in_all_partitions(

@@ -2,7 +2,7 @@
 
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
-use futures::future::join_all;
+use futures::future::{BoxFuture, join_all};
 use quipu_coordinator::group::MemberId;
 use quipu_model::{
     Offset, PartitionId, RecordBatch, TopicName,
@@ -64,9 +64,7 @@ impl Core {
     ) -> Result<QueueReply, BrokerError> {
         let key = self.partition_key(name.topic.as_str(), partition.get())?;
         let result = match self.leader_of(key) {
-            Some(leader) if leader == self.node => {
-                Box::pin(self.perform(name, partition, operation)).await
-            }
+            Some(leader) if leader == self.node => self.perform(name, partition, operation).await,
             leader => {
                 let call = QueueCall {
                     queue: Some(name.into()),
@@ -102,33 +100,36 @@ impl Core {
     ///
     /// # Errors
     /// Returns an error if the operation fails or the partition has no leader in time.
-    pub(crate) async fn on_leader(
-        self: &Arc<Self>,
-        name: &QueueName,
+    pub(crate) fn on_leader<'a>(
+        self: &'a Arc<Self>,
+        name: &'a QueueName,
         partition: PartitionId,
         operation: Operation,
-    ) -> Result<QueueReply, BrokerError> {
-        let deadline = Instant::now() + TIMEOUT;
-        let is_idempotent = !matches!(operation, Operation::Append(_) | Operation::Purge(false));
-        let mut outcome = Outcome::Definite;
-        loop {
-            let error = match self.try_on_leader(name, partition, operation.clone()).await {
-                Ok(reply) => return Ok(reply),
-                Err(error) => error,
-            };
-            if error.outcome == Outcome::Indefinite {
-                outcome = Outcome::Indefinite;
+    ) -> BoxFuture<'a, Result<QueueReply, BrokerError>> {
+        Box::pin(async move {
+            let deadline = Instant::now() + TIMEOUT;
+            let is_idempotent =
+                !matches!(operation, Operation::Append(_) | Operation::Purge(false));
+            let mut outcome = Outcome::Definite;
+            loop {
+                let error = match self.try_on_leader(name, partition, operation.clone()).await {
+                    Ok(reply) => return Ok(reply),
+                    Err(error) => error,
+                };
+                if error.outcome == Outcome::Indefinite {
+                    outcome = Outcome::Indefinite;
+                }
+                let is_safe = is_idempotent || outcome == Outcome::Definite;
+                if !is_transient(&error)
+                    || !is_safe
+                    || Instant::now() >= deadline
+                    || self.stop.is_cancelled()
+                {
+                    return Err(BrokerError { outcome, ..error });
+                }
+                sleep(STATE_POLL_INTERVAL).await;
             }
-            let is_safe = is_idempotent || outcome == Outcome::Definite;
-            if !is_transient(&error)
-                || !is_safe
-                || Instant::now() >= deadline
-                || self.stop.is_cancelled()
-            {
-                return Err(BrokerError { outcome, ..error });
-            }
-            sleep(STATE_POLL_INTERVAL).await;
-        }
+        })
     }
 
     /// Appends a batch to a partition that any node may lead. Returns the offset of its first
