@@ -1,0 +1,66 @@
+"""Runs one node of any release on loopback ports."""
+
+import os
+import signal
+import socket
+import subprocess
+import time
+
+PATIENCE = 120
+
+
+def free_address():
+    with socket.socket() as probe:
+        probe.bind(("127.0.0.1", 0))
+        return f"127.0.0.1:{probe.getsockname()[1]}"
+
+
+def until(what, probe):
+    """Returns the first true result of `probe`."""
+    deadline = time.monotonic() + PATIENCE
+    while not (result := probe()):
+        assert time.monotonic() < deadline, f"timed out: {what}"
+        time.sleep(0.2)
+    return result
+
+
+def run(binary, brokers, arguments, text="", directory=None):
+    return subprocess.run(
+        [binary, *arguments],
+        input=text,
+        capture_output=True,
+        text=True,
+        cwd=directory,
+        env={**os.environ, "QUIPU_BROKER": brokers},
+        timeout=2 * PATIENCE,
+        check=False,
+    )
+
+
+class Node:
+    """The addresses stay the same for each start."""
+
+    def __init__(self, data):
+        self.data = data
+        self.log = data.with_suffix(".log")
+        self.grpc, self.kafka, self.http, self.sqs = (free_address() for _ in range(4))
+        self.process = None
+
+    def start(self, binary, *arguments):
+        options = ["--data-dir", self.data, "--grpc-listen", self.grpc]
+        options += ["--kafka-listen", self.kafka, "--http-listen", self.http]
+        # A release without the SQS endpoint ignores the variable, but would refuse the option.
+        environment = {**os.environ, "QUIPU_SQS_LISTEN": self.sqs}
+        with self.log.open("a") as log:
+            self.process = subprocess.Popen(
+                [binary, *arguments, *options], stdout=log, stderr=log, env=environment
+            )
+
+    def stop(self):
+        self.process.send_signal(signal.SIGTERM)
+        assert self.process.wait(PATIENCE) == 0, self.log.read_text()
+
+    def kill(self):
+        if self.process:
+            self.process.kill()
+            self.process.wait()

@@ -1,0 +1,376 @@
+#!/usr/bin/env python3
+"""Writes data/RELEASE-stopped.tar.gz and data/RELEASE-killed.tar.gz with a release's binary.
+
+Usage: tests/compatibility/write_data.py RELEASE BINARY
+
+An archive contains a data directory, and the steps that check it. tests/e2e/tests/compatibility/
+data.rs describes the steps. They must hold at any later date, so no topic has a retention time, and
+no step depends on a lock or a transaction being open.
+"""
+
+import base64
+import json
+import shlex
+import shutil
+import subprocess
+import sys
+import tempfile
+import urllib.request
+from pathlib import Path
+
+import kafka_requests as kafka
+from node import Node, run, until
+
+FOREVER = 2**63 - 1
+ADMIN = "--certs-dir data/certs/users/admin"
+ADA = "--tls-ca data/certs/ca.crt --user ada --password-file ada.password"
+
+
+def lines(values):
+    return "".join(f"{value}\n" for value in values)
+
+
+def words(command):
+    """Commands print only the values of records, unless they have a format."""
+    prints_records = command.startswith(("consume", "queue receive", "queue claim"))
+    is_raw = prints_records and "--format" not in command
+    return shlex.split(command) + (["--format", "raw"] if is_raw else [])
+
+
+def text_step(command, output=None, text=""):
+    return {"kind": "text", "arguments": words(command), "input": text, "output": output}
+
+
+def json_step(command, *output):
+    return {"kind": "json", "arguments": words(command), "output": output}
+
+
+def kafka_step(request, response):
+    request, response = (base64.b64encode(it).decode() for it in (request, response))
+    return {"kind": "kafka", "request": request, "response": response}
+
+
+class Writer:
+    def __init__(self, binary, directory):
+        self.binary = binary
+        self.directory = directory
+        self.node = Node(directory / "data")
+        self.checks = {"stored": [], "writes": [], "written": [], "secure": []}
+        self.commands = self.ok("--help").split()
+
+    def run(self, command, text=""):
+        return run(self.binary, self.node.grpc, words(command), text, self.directory)
+
+    def ok(self, command, text=""):
+        done = self.run(command, text)
+        assert done.returncode == 0, f"{command}: {done.stderr}"
+        return done.stdout
+
+    def start(self, *arguments, login=""):
+        self.node.start(self.binary, "dev", *arguments)
+        until("the start", lambda: self.run(f"cluster status {login}").returncode == 0)
+
+    def create(self, topic, options=""):
+        self.ok(f"topic create {topic} --config retention.ms=-1 {options}")
+
+    def stays(self, step):
+        self.checks["stored"].append(step)
+        self.checks["written"].append(step)
+
+    def changes(self, before, write, after):
+        self.checks["stored"].append(before)
+        self.checks["writes"] += write
+        self.checks["written"].append(after)
+
+    def recorded(self, command):
+        """A step that expects the JSON that this release prints."""
+        return json_step(command, *map(json.loads, self.ok(command).splitlines()))
+
+    def holds(self, topic, values, partition=0):
+        """Expects these values with all their fields, and appends another one."""
+        command = f"consume {topic} --partition {partition} --format json"
+        before = self.recorded(command)
+        assert [it["value"] for it in before["output"]] == values, (topic, before)
+        new = {"offset": before["output"][-1]["offset"] + 1, "key": "new", "value": "record"}
+        produce = f"produce {topic} --partition {partition} --key-separator :"
+        after = json_step(command, *before["output"], new)
+        self.changes(before, [text_step(produce, text="new:record\n")], after)
+
+    def send(self, request):
+        return kafka.exchange(self.node.kafka, request)
+
+
+def write_segments(writer):
+    """Sealed, compacted and truncated segments."""
+    values = [f"{number:04}" * 60 for number in range(100)]
+    for topic in ("sealed", "truncated"):
+        writer.create(topic, "--config segment.bytes=4096")
+        writer.ok(f"produce {topic} --batch-bytes 1KiB", lines(values))
+    writer.ok("topic delete-records truncated --partition 0 --before 33")
+    writer.holds("sealed", values)
+
+    settings = {
+        "cleanup.policy": "compact",
+        "segment.bytes": 4096,
+        "min.cleanable.dirty.ratio": 0.01,
+        "delete.retention.ms": FOREVER,
+    }
+    writer.create("compacted", " ".join(f"--config {k}={v}" for k, v in settings.items()))
+    writer.ok("produce compacted --key-separator :", "deleted:x\n")
+    writer.send(kafka.produce("compacted", kafka.record(b"deleted", None)))
+    records = lines(f"k{n % 7}:{value}" for n, value in enumerate(values))
+    writer.ok("produce compacted --key-separator : --batch-bytes 1KiB", records)
+    until("compaction", lambda: writer.ok("consume compacted --format json").count("\n") < 40)
+    # Later compactions would change the expected records.
+    writer.ok(f"topic alter compacted --config min.compaction.lag.ms={FOREVER}")
+    return values
+
+
+def write_topics(writer, values):
+    writer.ok("topic delete-records truncated --partition 0 --before 50")
+    writer.holds("truncated", values[50:])
+    compacted = writer.recorded("consume compacted --format json")["output"]
+    latest = {record["key"]: record["value"] for record in compacted}
+    assert latest == {"deleted": None} | {f"k{n % 7}": it for n, it in enumerate(values)}
+    writer.holds("compacted", [record["value"] for record in compacted])
+
+    writer.create("plain", "--partitions 2 --config max.message.bytes=50000")
+    writer.ok("produce plain --partition 0", "first\n")
+    for record in [
+        kafka.record(b"k", b"v", [(b"text", "é".encode()), (b"empty", None)]),
+        kafka.record(b"\xff", b""),
+        kafka.record(b"tombstone", None),
+    ]:
+        writer.send(kafka.produce("plain", record))
+    writer.holds("plain", ["first", "v", "", None])
+    writer.ok("topic alter plain --partitions 3 --config segment.ms=86400000")
+    writer.ok("produce plain --partition 2", "added\n")
+    writer.holds("plain", ["added"], partition=2)
+
+    writer.create("compressed", "--config message.timestamp.type=LogAppendTime")
+    codecs = ["gzip", "snappy", "lz4", "zstd"]
+    for codec in codecs:
+        writer.ok(f"produce compressed --compression {codec}", lines([codec * 50] * 3))
+    writer.holds("compressed", [codec * 50 for codec in codecs for _ in range(3)])
+
+    writer.create("deleted")
+    writer.ok("produce deleted", "gone\n")
+    writer.ok("topic delete deleted")
+    writer.stays({"kind": "refused", "arguments": ["consume", "deleted"], "error": "deleted"})
+
+    for topic in ("plain", "compressed", "compacted", "sealed"):
+        step = writer.recorded(f"topic describe {topic} --json")
+        [described] = step["output"]
+        writer.stays(step | {"output": [{name: described[name] for name in ("id", "config")}]})
+    [status] = writer.recorded("cluster status --json")["output"]
+    writer.stays(json_step("cluster status --json", {"cluster_id": status["cluster_id"]}))
+
+
+def write_producer(writer, topic):
+    """The node recognizes a repeated batch, and accepts the next one."""
+    writer.create(topic)
+    producer = until("a producer id", lambda: kafka.init_producer(writer.node.kafka))
+    values = [f"sequence {n}" for n in range(3)]
+    records = [kafka.record(None, value.encode()) for value in values]
+    requests = [kafka.produce(topic, it, producer, n) for n, it in enumerate(records)]
+    steps = [kafka_step(it, kafka.produced(topic, n)) for n, it in enumerate(requests)]
+    for number in (0, 1):
+        assert writer.send(requests[number]) == kafka.produced(topic, number)
+        writer.stays(steps[number])
+    before, after = (text_step(f"consume {topic}", lines(it)) for it in (values[:2], values))
+    writer.changes(before, [steps[2]], after)
+
+
+def write_groups(writer):
+    writer.create("read")
+    writer.ok("produce read", lines(range(10)))
+    assert writer.ok("consume read --group native --count 4") == lines(range(4))
+
+    def at(offset):
+        return kafka_step(
+            kafka.fetch_offset("native", "read"), kafka.fetched_offset("read", offset, "")
+        )
+
+    resume = text_step("consume read --group native --count 3", lines(range(4, 7)))
+    writer.changes(at(4), [resume], at(7))
+    commit = kafka.commit_offset("classic", "read", 9, "note")
+    until("a commit", lambda: kafka.succeeds(writer.node.kafka, commit))
+    fetch = kafka.fetch_offset("classic", "read")
+    writer.stays(kafka_step(fetch, kafka.fetched_offset("read", 9, "note")))
+    writer.ok("quota set billing --produce 10MiB --fetch 50MiB")
+    writer.ok("quota set --default --fetch 1GiB")
+    writer.stays(writer.recorded("quota list --json"))
+
+
+def write_users(writer):
+    (writer.directory / "ada.password").write_text("only for this test\n")
+    writer.start("--secure", login=ADMIN)
+    for topic in ("public", "private"):
+        writer.create(topic, ADMIN)
+        writer.ok(f"produce {topic} {ADMIN}", f"{topic}\n")
+    for command in [
+        "user create ada --role analysts --new-password-file ada.password",
+        "user create shop",
+        "user access-key shop",
+        "acl allow Role:analysts --read --topic 'p*'",
+        "acl deny ada --all --topic private",
+        "acl allow shop --write --transactional-id 'shop-*'",
+        "quota set --for-user ada --produce 10MiB",
+    ]:
+        writer.ok(f"{command} {ADMIN}")
+    assert writer.ok(f"consume public {ADA}") == "public\n"
+    refused = words(f"consume private {ADA}")
+    writer.checks["secure"] += [
+        writer.recorded(f"user list --json {ADMIN}"),
+        writer.recorded(f"acl list --json {ADMIN}"),
+        text_step(f"consume public {ADA}", "public\n"),
+        {"kind": "refused", "arguments": refused, "error": "User:ada"},
+    ]
+    writer.node.stop()
+    shutil.rmtree(writer.directory / "data/certs")
+
+
+def write_queues(writer):
+    writer.create("jobs")
+    writer.create("jobs.dead")
+    writer.ok("queue create jobs --dead-letter-topic jobs.dead --backoff 1s,2s --max-attempts 7")
+    writer.ok("queue send jobs", lines(["accepted", "dead", "locked"]))
+    assert writer.ok("queue receive jobs --count 1") == "accepted\n"
+    assert writer.ok("queue receive jobs --count 1 --action reject") == "dead\n"
+    body = {"QueueUrl": f"http://{writer.node.sqs}/000000000000/jobs", "VisibilityTimeout": 43200}
+    headers = {
+        "Content-Type": "application/x-amz-json-1.0",
+        "X-Amz-Target": "AmazonSQS.ReceiveMessage",
+    }
+    body = json.dumps(body | {"WaitTimeSeconds": 20}).encode()
+    receive = urllib.request.Request(f"http://{writer.node.sqs}/", body, headers)
+    with urllib.request.urlopen(receive, timeout=60) as response:
+        assert [it["Body"] for it in json.load(response)["Messages"]] == ["locked"]
+    writer.ok("queue send jobs --at 2200-01-01T00:00:00Z", "delayed\n")
+    writer.ok("queue send jobs", "waiting\n")
+    until("the dead letter", lambda: writer.ok("consume jobs.dead") == "dead\n")
+    writer.stays(writer.recorded("dlq list jobs.dead --json"))
+
+    [queue] = writer.recorded("queue describe jobs --json")["output"]
+    kept = {"settings": queue["settings"], "delayed": 1}
+    take = [
+        text_step("queue claim jobs --partition 0 --offset 2 --action accept", "locked\n"),
+        text_step("queue receive jobs --count 1 --wait 60s", "waiting\n"),
+    ]
+    describe = "queue describe jobs --json"
+    writer.changes(
+        json_step(describe, kept), take, json_step(describe, kept | {"waiting": 0, "locked": 0})
+    )
+
+    writer.create("reminders")
+    writer.ok("schedule create reminders backup --cron '0 3 29 2 *' --name leap-day --key k")
+    writer.stays(writer.recorded("schedule list reminders --json"))
+    # The topic stays empty, so the node never calls the URL.
+    writer.create("hooks")
+    writer.ok("push create hooks --url https://hooks.invalid/orders --order key")
+    writer.stays(writer.recorded("push list --json"))
+
+
+def write_transactions(writer):
+    address = writer.node.kafka
+    writer.create("ledger", "--config segment.bytes=4096")
+    for name, commit in [("committed", True), ("aborted", False), ("open", None)]:
+        producer = until(name, lambda name=name: kafka.init_producer(address, name))
+        assert kafka.succeeds(address, kafka.add_partition(name, producer, "ledger"))
+        # These batches fill more than one segment.
+        record = kafka.record(None, name.encode())
+        for sequence in range(60):
+            writer.send(kafka.produce("ledger", record, producer, sequence, name))
+        if commit is not None:
+            assert kafka.succeeds(address, kafka.end_transaction(name, producer, commit))
+    writer.ok("produce ledger", "later\n")
+    everything = lines(["committed"] * 60 + ["aborted"] * 60 + ["open"] * 60 + ["later"])
+    read_all = "consume ledger --isolation uncommitted"
+    assert writer.ok(read_all) == everything
+    assert writer.ok("consume ledger") == lines(["committed"] * 60)
+    writer.stays(text_step(read_all, everything))
+    writer.changes(
+        json_step("txn describe committed --json", {"state": "COMMITTED"}),
+        [{"kind": "attempt", "arguments": ["txn", "abort", "open", "--yes"]}],
+        text_step("consume ledger", lines(["committed"] * 60 + ["later"])),
+    )
+
+
+def write_export(writer):
+    """crates/export/tests/export/older_release.rs continues this export."""
+
+    def produce(partition, numbers):
+        writer.ok(f"produce t --partition {partition}", lines(f'{{"n": {n}}}' for n in numbers))
+
+    writer.create("t", "--partitions 2")
+    produce(0, range(20))
+    produce(1, range(100, 110))
+    writer.ok("export t --out out --from 5")
+    produce(0, range(20, 30))
+
+
+def write_due_record(writer):
+    """The record is due after the node has ended, so the next version must publish it, once."""
+    writer.create("due")
+    writer.ok("schedule create due once --delay 15s")
+    writer.stays(text_step("consume due", "once\n"))
+
+
+def write_large_append(writer):
+    """Since bbb5521, the write-ahead log has only a reference to such a batch."""
+    value = "0123456789" * 70_000
+    writer.ok("produce large", lines(["small", value]))
+    writer.holds("large", ["small", value])
+    with urllib.request.urlopen(f"http://{writer.node.http}/metrics", timeout=60) as response:
+        assert "quipu_wal_referenced_bytes_total 0" not in response.read().decode().splitlines()
+
+
+def write(writer):
+    if "user" in writer.commands:
+        write_users(writer)
+    writer.start()
+    values = write_segments(writer)
+    write_producer(writer, "checkpointed")
+    # A log uses references only after a checkpoint.
+    writer.create("large")
+    writer.node.stop()
+    writer.start()
+    write_topics(writer, values)
+    # Deleting records and topics has caused the last checkpoint. If the node is killed, the next
+    # version must replay all further data.
+    write_producer(writer, "logged")
+    write_groups(writer)
+    for command, part in [
+        ("queue", write_queues),
+        ("txn", write_transactions),
+        ("export", write_export),
+        ("schedule", write_due_record),
+    ]:
+        if command in writer.commands:
+            part(writer)
+    write_large_append(writer)
+
+
+def main(release, binary):
+    for ending, end in [("stopped", Node.stop), ("killed", Node.kill)]:
+        with tempfile.TemporaryDirectory() as name:
+            directory = Path(name)
+            writer = Writer(Path(binary).resolve(), directory)
+            try:
+                write(writer)
+                end(writer.node)
+            finally:
+                writer.node.kill()
+            writer.node.log.unlink()
+            (directory / "checks.json").write_text(json.dumps(writer.checks))
+            archive = Path(__file__).parent / "data" / f"{release}-{ending}.tar.gz"
+            # Most bytes are the zeros of reserved space.
+            options = ["--sparse", "--hole-detection=raw", "--sort=name", "--numeric-owner"]
+            subprocess.run(["tar", *options, "-czf", archive, "-C", directory, "."], check=True)
+            print(f"{archive}: {archive.stat().st_size} bytes")
+
+
+if __name__ == "__main__":
+    if len(sys.argv) != 3:
+        sys.exit(__doc__)
+    main(*sys.argv[1:])
