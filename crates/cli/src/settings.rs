@@ -2,6 +2,8 @@
 //! file.
 
 mod console;
+#[cfg(test)]
+mod reference;
 mod security;
 
 use std::{net::SocketAddr, num::NonZeroU64, path::PathBuf};

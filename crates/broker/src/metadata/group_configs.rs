@@ -18,8 +18,8 @@ use quipu_proto::{
 };
 
 pub(crate) use self::config::{BACKOFF, DeadLetterTarget, DeliveryOrder, SCHEDULER_GROUP};
-use self::config::{DEFAULTS, QUEUE_DEFAULTS, TOPIC_PREFIX, invalid};
 pub use self::config::{GroupConfig, LABEL_PREFIX, OffsetReset};
+use self::config::{TOPIC_PREFIX, invalid};
 pub(crate) use self::push::{PushTarget, is_push_setting, is_secret_setting};
 use crate::error::BrokerError;
 
@@ -76,7 +76,7 @@ impl Default for GroupConfigs {
             queues: Arc::default(),
             subscriptions: HashMap::new(),
         };
-        let config = QUEUE_DEFAULTS
+        let config = GroupConfig::QUEUE_DEFAULTS
             .map(|(name, value)| (name.to_owned(), value.to_owned()))
             .into();
         configs.apply(GroupConfigChanged {
@@ -168,7 +168,7 @@ impl GroupConfigs {
         mut requested: HashMap<String, String>,
     ) -> Result<HashMap<String, String>, BrokerError> {
         let mut all = self.given(group);
-        for (name, value) in QUEUE_DEFAULTS
+        for (name, value) in GroupConfig::QUEUE_DEFAULTS
             .into_iter()
             .filter(|(name, _)| !all.contains_key(*name))
         {
@@ -189,7 +189,7 @@ impl GroupConfigs {
     /// Returns all settings of a group, sorted by name.
     pub(crate) fn list(&self, group: &GroupId) -> Vec<GroupSetting> {
         let own = self.by_group.get(group);
-        let settings = DEFAULTS.into_iter().map(|(name, default)| {
+        let settings = GroupConfig::DEFAULTS.into_iter().map(|(name, default)| {
             let given = own.and_then(|own| own.given.get(name));
             GroupSetting {
                 name,
@@ -285,9 +285,7 @@ mod tests {
     use quipu_coordinator::group::GroupId;
     use quipu_proto::{internal::v1::metadata_record::Record, peer::v1::AlterGroup};
 
-    use super::{
-        DEFAULTS, GroupConfig, GroupConfigs, OffsetReset, PushTarget, TopicId, queue_setting,
-    };
+    use super::{GroupConfig, GroupConfigs, OffsetReset, PushTarget, TopicId, queue_setting};
     use crate::error::BrokerError;
 
     fn group() -> GroupId {
@@ -320,7 +318,7 @@ mod tests {
     #[test]
     fn listed_defaults_are_effective() {
         let mut config = GroupConfig::default();
-        for (name, value) in DEFAULTS {
+        for (name, value) in GroupConfig::DEFAULTS {
             config.set(name, value).unwrap();
         }
         assert_eq!(config, GroupConfig::default());

@@ -1,4 +1,4 @@
-//! The settings of one group. `docs/queues.md` describes them.
+//! The settings of one group. `docs/settings.md` is generated from their comments and defaults.
 
 use std::{collections::HashMap, ops::RangeInclusive, str::FromStr, sync::Arc, time::Duration};
 
@@ -22,62 +22,65 @@ pub(super) const PUSH_PREFIX: &str = "quipu.push.";
 /// The maximum size of the names and values of a group's settings.
 const MAX_SETTINGS_BYTES: usize = 64 << 10;
 
+/// `errors.deadletterqueue.copy.record.enable`: whether a dead letter contains the record, or only
+/// headers that identify it.
 const COPY_RECORD: &str = "errors.deadletterqueue.copy.record.enable";
+/// `errors.deadletterqueue.topic.name`: the topic for dead letters. The name can contain `{topic}`
+/// and `{group}`. If it is empty, the group drops dead letters.
 const DEAD_LETTER_TOPIC: &str = "errors.deadletterqueue.topic.name";
+/// `quipu.share.backoff.ms`: the delays after failures, such as `1000,5000,60000`, each up to 366
+/// days. The last one repeats. Each gets up to 20 % of jitter.
 pub(crate) const BACKOFF: &str = "quipu.share.backoff.ms";
+/// `quipu.share.dedup.window.ms`: the time within which the group skips a repeated message id, up
+/// to 7 days.
 const DEDUP_WINDOW: &str = "quipu.share.dedup.window.ms";
+/// `quipu.share.filter.header`: `NAME=PATTERN`: a regular expression that the whole value of this
+/// header must match.
 const HEADER_FILTER: &str = "quipu.share.filter.header";
+/// `quipu.share.filter.key`: a regular expression that the whole key must match.
 const KEY_FILTER: &str = "quipu.share.filter.key";
+/// `quipu.share.headers`: whether headers control delivery times, expiry and priorities.
 const HEADERS: &str = "quipu.share.headers";
+/// `quipu.share.max.length`: the maximum number of messages in each partition, or -1 for no limit.
 const MAX_LENGTH: &str = "quipu.share.max.length";
+/// `quipu.share.member.max.locks`: the maximum number of messages that one consumer locks in a
+/// partition, 1 to 1,000,000.
 const MAX_MEMBER_LOCKS: &str = "quipu.share.member.max.locks";
+/// `quipu.share.order`: the messages that the group delivers one after another: `none`, those with
+/// the same `key`, or all of a `partition`.
 const ORDER: &str = "quipu.share.order";
+/// `quipu.share.overflow`: the effect of the maximum length. With `reject`, producers get a
+/// retryable error while that many messages are unfinished; batches in flight can exceed the limit.
+/// With `drop-oldest`, the queue keeps only that many waiting messages.
 const OVERFLOW: &str = "quipu.share.overflow";
+/// `quipu.share.retain.unfinished`: whether `retention.ms` spares unfinished messages.
 const RETAIN: &str = "quipu.share.retain.unfinished";
+/// `share.auto.offset.reset`: the first record of a new group: `earliest`, `latest`, or
+/// `by_duration:` and a duration such as `P1DT12H`.
 const OFFSET_RESET: &str = "share.auto.offset.reset";
+/// `share.delivery.count.limit`: the number of failures that makes a dead letter: 1 to 10,000, or
+/// -1 for no limit.
 const MAX_FAILURES: &str = "share.delivery.count.limit";
+/// `share.heartbeat.interval.ms`: the time between the heartbeats of a Kafka client: 0.1 s to 10
+/// min, and less than the session timeout.
 const HEARTBEAT_INTERVAL: &str = "share.heartbeat.interval.ms";
+/// `share.isolation.level`: `read_committed` or `read_uncommitted`. Kafka's default is
+/// `read_uncommitted`.
 const ISOLATION_LEVEL: &str = "share.isolation.level";
+/// `share.partition.max.record.locks`: the maximum number of locked messages in each partition, 1
+/// to 1,000,000.
 const MAX_LOCKS: &str = "share.partition.max.record.locks";
+/// `share.record.lock.duration.ms`: the time for which a delivered message stays locked, 1 s to 12
+/// h.
 const LOCK_DURATION: &str = "share.record.lock.duration.ms";
+/// `share.renew.acknowledge.enable`: with `false`, a Kafka client that renews a lock gets
+/// `INVALID_RECORD_STATE`.
 const RENEWAL: &str = "share.renew.acknowledge.enable";
+/// `share.session.timeout.ms`: the time without a heartbeat after which a Kafka client leaves the
+/// group, 1 s to 1 h.
 const SESSION_TIMEOUT: &str = "share.session.timeout.ms";
 
-/// All settings and their default values.
-pub(super) const DEFAULTS: [(&str, &str); 20] = [
-    (COPY_RECORD, "false"),
-    (DEAD_LETTER_TOPIC, ""),
-    (BACKOFF, ""),
-    (DEDUP_WINDOW, "0"),
-    (HEADER_FILTER, ""),
-    (KEY_FILTER, ""),
-    (HEADERS, "false"),
-    (MAX_LENGTH, "-1"),
-    (MAX_MEMBER_LOCKS, "1000000"),
-    (ORDER, "none"),
-    (OVERFLOW, "reject"),
-    (RETAIN, "false"),
-    (OFFSET_RESET, "latest"),
-    (MAX_FAILURES, "5"),
-    (HEARTBEAT_INTERVAL, "5000"),
-    (ISOLATION_LEVEL, "read_committed"),
-    (MAX_LOCKS, "2000"),
-    (LOCK_DURATION, "30000"),
-    (RENEWAL, "true"),
-    (SESSION_TIMEOUT, "45000"),
-];
-
 const DEFAULT_DEAD_LETTER_TEMPLATE: &str = "{topic}.{group}.dead";
-
-/// The settings of a new queue. Unlike Kafka's defaults, they never skip or discard a record.
-pub(super) const QUEUE_DEFAULTS: [(&str, &str); 6] = [
-    (COPY_RECORD, "true"),
-    (DEAD_LETTER_TOPIC, DEFAULT_DEAD_LETTER_TEMPLATE),
-    (HEADERS, "true"),
-    (RETAIN, "true"),
-    (OFFSET_RESET, "earliest"),
-    (MAX_LOCKS, "120000"),
-];
 
 /// The topics to which new settings direct the dead letters of a group.
 pub(crate) enum DeadLetterTarget {
@@ -157,6 +160,40 @@ impl Default for GroupConfig {
 }
 
 impl GroupConfig {
+    /// All settings and their default values.
+    pub const DEFAULTS: [(&'static str, &'static str); 20] = [
+        (COPY_RECORD, "false"),
+        (DEAD_LETTER_TOPIC, ""),
+        (BACKOFF, ""),
+        (DEDUP_WINDOW, "0"),
+        (HEADER_FILTER, ""),
+        (KEY_FILTER, ""),
+        (HEADERS, "false"),
+        (MAX_LENGTH, "-1"),
+        (MAX_MEMBER_LOCKS, "1000000"),
+        (ORDER, "none"),
+        (OVERFLOW, "reject"),
+        (RETAIN, "false"),
+        (OFFSET_RESET, "latest"),
+        (MAX_FAILURES, "5"),
+        (HEARTBEAT_INTERVAL, "5000"),
+        (ISOLATION_LEVEL, "read_committed"),
+        (MAX_LOCKS, "2000"),
+        (LOCK_DURATION, "30000"),
+        (RENEWAL, "true"),
+        (SESSION_TIMEOUT, "45000"),
+    ];
+
+    /// The settings of a new queue. Unlike Kafka's defaults, they never skip or discard a record.
+    pub const QUEUE_DEFAULTS: [(&'static str, &'static str); 6] = [
+        (COPY_RECORD, "true"),
+        (DEAD_LETTER_TOPIC, DEFAULT_DEAD_LETTER_TEMPLATE),
+        (HEADERS, "true"),
+        (RETAIN, "true"),
+        (OFFSET_RESET, "earliest"),
+        (MAX_LOCKS, "120000"),
+    ];
+
     /// Parses the settings that a client has given.
     pub(super) fn checked(given: &HashMap<String, String>) -> Result<Self, BrokerError> {
         if given
@@ -273,7 +310,7 @@ impl GroupConfig {
                 .any(|prefix| name.starts_with(prefix)) => {}
             _ => {
                 let name: String = name.chars().take(64).collect();
-                let names = DEFAULTS.map(|(name, _)| name).join(", ");
+                let names = Self::DEFAULTS.map(|(name, _)| name).join(", ");
                 return Err(invalid(format!(
                     "unknown group setting {name:?}: the settings are {names}"
                 )));
