@@ -15,7 +15,7 @@ fn sources() -> Vec<PathBuf> {
     files
 }
 
-fn files_in(directories: &[&str]) -> Vec<PathBuf> {
+pub(crate) fn files_in(directories: &[&str]) -> Vec<PathBuf> {
     let mut found = Vec::new();
     let mut open: Vec<PathBuf> = directories
         .iter()
