@@ -14,8 +14,24 @@ use crate::{error::Reason, traffic::Transferred};
 
 #[derive(Clone, Debug, PartialEq, Eq, Hash, EncodeLabelSet)]
 struct FailureLabels {
-    reason: String,
+    reason: &'static str,
 }
+
+impl From<Reason> for FailureLabels {
+    fn from(reason: Reason) -> Self {
+        let reason = quipu_proto::v1::ErrorReason::from(reason).as_str_name();
+        Self { reason }
+    }
+}
+
+/// The reasons whose series start at 0. Prometheus sees no increase in the first value of a series.
+const COMMON_FAILURES: [Reason; 5] = [
+    Reason::NotLeader,
+    Reason::TimedOut,
+    Reason::DiskFull,
+    Reason::Overloaded,
+    Reason::PartitionDamaged,
+];
 
 #[derive(Clone, Debug, PartialEq, Eq, Hash, EncodeLabelSet)]
 struct AcksLabels {
@@ -68,6 +84,9 @@ impl Metrics {
             connections: Gauge::default(),
             queue_memory: Gauge::default(),
         };
+        for reason in COMMON_FAILURES {
+            drop(metrics.append_failures.get_or_create(&reason.into()));
+        }
         metrics.register_latencies(registry);
         metrics.register_counts(registry);
         metrics
@@ -184,12 +203,7 @@ impl Metrics {
     }
 
     pub(crate) fn append_failed(&self, reason: Reason) {
-        let reason = quipu_proto::v1::ErrorReason::from(reason)
-            .as_str_name()
-            .to_owned();
-        self.append_failures
-            .get_or_create(&FailureLabels { reason })
-            .inc();
+        self.append_failures.get_or_create(&reason.into()).inc();
     }
 
     pub(crate) fn fetched(&self, took: Duration, bytes: u64) {
