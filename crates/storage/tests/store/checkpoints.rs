@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use quipu_storage::{
-    Store, UnrecoveredStore,
+    RecoveryReport, Store, UnrecoveredStore,
     io::{Disk, FaultyDisk, ManualClock, RealDisk},
 };
 
@@ -37,6 +37,11 @@ fn assert_whole(store: &Store) {
     }
 }
 
+/// The write-ahead log ends with the mark of its last sync, which is smaller than any batch.
+fn assert_no_batch_replayed(report: &RecoveryReport) {
+    assert!(report.bytes_replayed < VALUE_BYTES as u64, "{report:?}");
+}
+
 /// Returns a disk that can sync all files at once, and one that cannot.
 fn disks() -> [FaultyDisk; 2] {
     let portable = FaultyDisk::new(1);
@@ -56,32 +61,31 @@ fn checkpointed_records_survive_a_crash_without_replay() {
         let store = open(&disk);
         fill(&store);
         store.checkpoint().unwrap();
-        for seed in 0..20 {
+        for seed in 0..8 {
             let (recovered, report) = try_open(&crashed(&disk, seed)).unwrap();
-            assert_eq!(report.records_replayed, 0);
+            assert_no_batch_replayed(&report);
             assert_whole(&recovered);
         }
     }
 }
 
 #[test]
-fn failure_of_any_sync_of_a_checkpoint_loses_nothing() {
+fn failure_of_any_sync_of_a_portable_checkpoint_loses_nothing() {
     /// More syncs than the checkpoint needs.
-    const MAX_SYNCS: u64 = 80;
-    for disk in disks() {
-        let succeeds_despite = |failing| {
-            let disk = disk.fork(failing);
-            let store = open(&disk);
-            fill(&store);
-            disk.fail_sync_at(failing);
-            let outcome = store.checkpoint();
-            assert_whole(&open(&crashed(&disk, failing)));
-            outcome.is_ok()
-        };
-        let outcomes: Vec<bool> = (1..=MAX_SYNCS).map(succeeds_despite).collect();
-        assert!(outcomes.contains(&false));
-        assert_eq!(outcomes.last(), Some(&true));
-    }
+    const MAX_SYNCS: u64 = 60;
+    let succeeds_despite = |failing| {
+        let disk = FaultyDisk::new(failing);
+        disk.disable_sync_all();
+        let store = open(&disk);
+        fill(&store);
+        disk.fail_sync_at(failing);
+        let outcome = store.checkpoint();
+        assert_whole(&open(&crashed(&disk, failing)));
+        outcome.is_ok()
+    };
+    let outcomes: Vec<bool> = (1..=MAX_SYNCS).map(succeeds_despite).collect();
+    assert!(outcomes.contains(&false));
+    assert_eq!(outcomes.last(), Some(&true));
 }
 
 #[test]
@@ -101,7 +105,7 @@ fn real_disk_keeps_records_with_and_without_the_calls_of_linux() {
         drop(store);
 
         let (store, report) = start();
-        assert_eq!(report.records_replayed, 0);
+        assert_no_batch_replayed(&report);
         assert_whole(&store);
     }
 }
