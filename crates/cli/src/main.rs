@@ -5,6 +5,8 @@ mod acl;
 mod bench;
 mod cert;
 mod cluster;
+#[cfg(test)]
+mod compatibility;
 mod confirm;
 mod consume;
 mod demo;
@@ -175,6 +177,7 @@ fn main() -> ExitCode {
 /// With huge pages, the mostly unused ring buffers of a Raft group would take 2 MiB of memory each.
 /// An error means that the kernel has no huge pages.
 fn disable_huge_pages() {
+    #[cfg(target_os = "linux")]
     let _ = rustix::thread::disable_transparent_huge_pages(true);
 }
 

@@ -8,4 +8,5 @@
 mod decoding;
 mod exactly_once;
 mod fixture;
+mod older_release;
 mod stream;
