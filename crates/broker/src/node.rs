@@ -287,8 +287,8 @@ impl Broker {
     pub fn shutdown(self) -> BoxFuture<'static, Result<(), StorageFailure>> {
         Box::pin(async move {
             tracing::info!("shutting down");
-            // This must come first. Otherwise, other nodes return leadership to this one if it is the
-            // preferred leader.
+            // This must come first. Otherwise, other nodes return leadership to this one if it is
+            // the preferred leader.
             self.core.replicator.drain();
             self.core.drain_subscriptions(self.shutdown_grace).await;
             step_down(&self.core, self.shutdown_grace).await;

@@ -82,7 +82,8 @@ impl KafkaListener {
                 let (stream, peer) = match accepted {
                     Ok(accepted) => accepted,
                     Err(error) => {
-                        // The usual cause is too many open files, which lasts until a connection ends.
+                        // The usual cause is too many open files, which lasts until a connection
+                        // ends.
                         tracing::warn!(%error, "a Kafka connection could not be accepted");
                         tokio::time::sleep(Duration::from_millis(100)).await;
                         continue;

@@ -56,9 +56,9 @@ impl ReplicaFactory {
             let has_other_voters = !alone && voters.contains(&own) && may_vote;
             let raft = Raft::new(
                 own,
-                // A replica without a vote needs no timer. Neither does a group with a single voter,
-                // because no other replica can be elected, and the voter requests its own election
-                // below.
+                // A replica without a vote needs no timer. Neither does a group with a single
+                // voter, because no other replica can be elected, and the voter requests its own
+                // election below.
                 config(has_other_voters).map_err(|e| e.to_string())?,
                 self.network.clone(),
                 LogStore::new(Arc::clone(replica), &membership),
@@ -80,8 +80,8 @@ impl ReplicaFactory {
                 );
                 tokio::spawn(async move {
                     tokio::time::sleep(bootstrap_delay).await;
-                    // If the replica was shut down in the meantime, it does not form the group. If it
-                    // failed, the supervisor restarts it.
+                    // If the replica was shut down in the meantime, it does not form the group. If
+                    // it failed, the supervisor restarts it.
                     drop(bootstrap(&raft, initial_voters).await);
                 });
             }

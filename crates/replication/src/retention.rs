@@ -132,8 +132,8 @@ impl Partition {
             let asking = blocking(self.store(), move || {
                 log.roll_if_due(now)?;
                 let point = log.compaction_purge_point(committed, now);
-                // The applied state, above all the membership, must be durable before its entries are
-                // purged, and only sealed segments are compacted.
+                // The applied state, above all the membership, must be durable before its entries
+                // are purged, and only sealed segments are compacted.
                 if point.is_some() {
                     store.checkpoint()?;
                 }

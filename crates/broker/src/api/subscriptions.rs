@@ -23,8 +23,8 @@ impl Session {
         new: NewSubscription,
     ) -> BoxFuture<'a, Result<(), BrokerError>> {
         Box::pin(async move {
-            // A subscription can make the brokers send requests to any address that they can reach. The
-            // client therefore needs `Alter` on the cluster.
+            // A subscription can make the brokers send requests to any address that they can reach.
+            // The client therefore needs `Alter` on the cluster.
             self.authorize(Operation::Alter, Resource::Cluster)?;
             self.authorize(Operation::Read, Resource::Topic(queue.topic.as_str()))?;
             self.authorize_new_queue(queue, &new.queue)?

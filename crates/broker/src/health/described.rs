@@ -74,7 +74,7 @@ pub fn described_problems(
             let message = format!("node {id} is being decommissioned");
             problems.add_node(ProblemKind::NodeDraining, id, message);
         }
-        // This one field stands for both a full and a failed disk.
+        // This one field reports both a full and a failed disk.
         if !state.trouble.is_empty() {
             problems.add_node(ProblemKind::Unknown, id, state.trouble.clone());
         }

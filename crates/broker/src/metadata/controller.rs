@@ -332,7 +332,8 @@ impl Controller {
             }
             let deadline = Instant::now() + Self::TIMEOUT;
             let mut leadership = self.partition.leadership();
-            // A lost quorum only interrupts waiting. It never interrupts a change that may take effect.
+            // A lost quorum only interrupts waiting. It never interrupts a change that may take
+            // effect.
             let lost = self.quorum_lost();
             tokio::pin!(lost);
             loop {

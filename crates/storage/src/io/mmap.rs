@@ -49,7 +49,7 @@ impl Map {
         &self.bytes
     }
 
-    /// Tells the kernel how a range will be used.
+    /// Advises the kernel on the use of a range.
     #[cfg(target_os = "linux")]
     pub(super) fn advise(
         &self,
