@@ -6,7 +6,7 @@ use quipu_model::{
     batch::{Compression, Record, RecordHeader},
 };
 
-use crate::fixture::Fixture;
+use crate::fixture::{self, Fixture};
 
 /// Returns the batches that the other implementations wrote with this codec.
 fn reference_batches(codec: Compression) -> [RecordBatch; 2] {
