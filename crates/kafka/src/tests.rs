@@ -238,10 +238,14 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Client<S> {
         }
     }
 
+    /// Waits until the node responds or closes the connection. The time is limited, because the
+    /// node closes every silent connection after its default `request_timeout`, whatever it sent.
     async fn is_closed(&mut self) -> bool {
+        let limit = KafkaConfig::default().request_timeout * 2 / 3;
         let mut byte = [0; 1];
+        let read = tokio::time::timeout(limit, self.stream.read(&mut byte)).await;
         // A reset also counts as a close.
-        !matches!(self.stream.read(&mut byte).await, Ok(1))
+        !matches!(read.expect("the node neither responds nor closes"), Ok(1))
     }
 }
 

@@ -73,11 +73,15 @@ fn request_sent_byte_by_byte_times_out() {
     };
     with_node(config, |address| async move {
         let mut client = connect(address).await;
-        client.stream.write_all(&[0, 0, 4, 0]).await.unwrap();
-        // At this rate, the request would take about a minute.
-        while client.stream.write_all(&[0]).await.is_ok() {
+        // The request is valid. At this rate, it would take about a minute.
+        let request = metadata_request(&"c".repeat(1000));
+        for byte in request {
+            if client.stream.write_all(&[byte]).await.is_err() {
+                return;
+            }
             tokio::time::sleep(Duration::from_millis(50)).await;
         }
+        panic!("the node has waited for the whole request");
     });
 }
 
@@ -86,7 +90,7 @@ fn truncated_request_is_not_executed() {
     with_node(KafkaConfig::default(), |address| async move {
         let mut client = connect(address).await;
         client.create("orders").await;
-        let whole = metadata_request();
+        let whole = metadata_request("test");
         for length in 1..whole.len() {
             let mut cut = connect(address).await;
             cut.stream.write_all(&whole[..length]).await.unwrap();
@@ -99,13 +103,13 @@ fn truncated_request_is_not_executed() {
 }
 
 /// Encodes a request for the metadata of all topics.
-fn metadata_request() -> Bytes {
+fn metadata_request(client_id: &str) -> Bytes {
     let mut writer = Writer::default();
     let header = RequestHeader {
         request_api_key: MetadataRequest::KEY,
         request_api_version: METADATA_VERSION,
         correlation_id: 1,
-        client_id: Some("test".into()),
+        client_id: Some(client_id.into()),
     };
     header.encode(&mut writer, 1);
     MetadataRequest::default().encode(&mut writer, METADATA_VERSION);
@@ -141,7 +145,7 @@ fn client_that_reads_no_responses_is_disconnected() {
     with_node(config, |address| async move {
         let mut client = connect(address).await;
         client.create("orders").await;
-        let many = metadata_request().repeat(100);
+        let many = metadata_request("test").repeat(100);
         // The node stops reading when its responses are not read. The buffers between both fill up,
         // and the node closes the connection.
         while client.stream.write_all(&many).await.is_ok() {}
