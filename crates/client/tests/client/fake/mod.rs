@@ -329,11 +329,6 @@ impl Broker {
         records.map(Result::unwrap).collect()
     }
 
-    pub fn group_offset(&self, group: &str, topic: &str, partition: u32) -> Option<u64> {
-        let key = (group.to_owned(), topic.to_owned(), partition);
-        self.state.lock().offsets.get(&key).copied()
-    }
-
     fn append(&self, request: &ProduceRequest) -> ProduceResponse {
         let Some(Payload::Batch(bytes)) = request.payload.clone() else {
             panic!("clients send valid batches");
