@@ -8,7 +8,7 @@ use std::{
 
 use anyhow::{Context, Result, ensure};
 
-use crate::{Broker, Launch, free_address, quipu, run};
+use crate::{Broker, Launch, free_address, quipu, run, slots::Slot};
 
 /// The nodes of a cluster by id. Nodes 1 to 3 form the cluster, and the others join it.
 #[derive(Debug)]
@@ -16,13 +16,16 @@ pub struct Cluster {
     directory: PathBuf,
     addresses: BTreeMap<u64, String>,
     running: BTreeMap<u64, Broker>,
+    /// The last field, so that the nodes are killed before another cluster starts.
+    _slot: Slot,
 }
 
 impl Cluster {
     /// The number of nodes that form the cluster.
     pub const INITIAL_NODES: u64 = 3;
 
-    /// Configures the first three nodes without starting them.
+    /// Configures the first three nodes without starting them. Waits while too many other
+    /// clusters exist, so a test must drop one cluster before it prepares the next.
     ///
     /// # Errors
     /// Returns an error if no port is available.
@@ -33,6 +36,7 @@ impl Cluster {
             directory,
             addresses: addresses.collect::<Result<_>>()?,
             running: BTreeMap::new(),
+            _slot: Slot::take(),
         })
     }
 

@@ -6,8 +6,10 @@
 
 mod broker;
 mod cluster;
+pub mod compatibility;
 mod http;
 mod ports;
+mod slots;
 
 pub use broker::{Broker, Launch};
 pub use cluster::Cluster;

@@ -8,7 +8,7 @@ use std::{
 };
 
 use anyhow::{Context, Result, ensure};
-use quipu_client::{Client, ErrorReason, NewTopic};
+use quipu_client::{ErrorReason, NewTopic};
 use quipu_tests::{Broker, Launch, quipu, scratch};
 use serde_json::Value;
 
@@ -245,7 +245,7 @@ fn user_errors_are_one_line() -> Result<()> {
 async fn a_topic_is_usable_when_its_creation_is_refused_as_a_duplicate() -> Result<()> {
     let dir = scratch()?;
     let broker = Launch::dev(&dir.path().join("data")).start()?;
-    let admin = Client::connect(broker.grpc()).await?.admin();
+    let admin = crate::patient::connect(broker.grpc()).await?.admin();
     // The clients that lose the first race create the next topic while the broker is still busy.
     let create_and_use = async || {
         for (name, partitions) in [("large", 500), ("small", 1)] {

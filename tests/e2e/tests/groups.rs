@@ -87,7 +87,7 @@ async fn cluster(directory: &Path, nodes: u64) -> (Vec<Node>, Client) {
     let brokers = brokers.join(",");
     let client = timeout(WAIT_TIMEOUT, async {
         loop {
-            if let Ok(client) = Client::connect(brokers.as_str()).await {
+            if let Ok(client) = crate::patient::connect(&brokers).await {
                 let known = client.admin().describe_cluster().await;
                 if known.is_ok_and(|known| known.nodes.len() as u64 == nodes) {
                     return client;

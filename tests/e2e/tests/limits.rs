@@ -10,7 +10,7 @@ use std::{
 
 use anyhow::{Context, Result, ensure};
 use futures::{StreamExt, TryStreamExt};
-use quipu_client::{Client, GroupOffset, Offset};
+use quipu_client::{GroupOffset, NewTopic, Offset};
 use quipu_proto::v1::{
     Acks, FetchStreamRequest, PlainRecord, PlainRecords, ProduceRequest, produce_request::Payload,
 };
@@ -106,7 +106,7 @@ async fn many_groups_use_bounded_memory() -> Result<()> {
     let dir = scratch()?;
     let broker = Launch::dev(&dir.path().join("data")).start()?;
     create_topic(&broker).await?;
-    let client = Client::connect(broker.grpc()).await?;
+    let client = crate::patient::connect(broker.grpc()).await?;
     let admin = client.admin();
     let store = |number: u64| {
         let random = number.wrapping_mul(0x9e37_79b9_7f4a_7c15);
@@ -176,7 +176,10 @@ async fn open_file_limit_is_raised_and_reported() -> Result<()> {
     let data = dir.path().join("data");
     let launch = || Launch::dev(&data).prelude("ulimit -n 200 && ulimit -S -n 100");
     let broker = launch().start()?;
-    broker.client_ok(&["topic", "create", "t", "--partitions", "200"], b"")?;
+    let admin = crate::patient::connect(broker.grpc()).await?.admin();
+    admin
+        .create_topic(NewTopic::new("t").partitions(200))
+        .await?;
     let mut client = log(&broker).await?;
     append(&mut client, 0).await?;
     let mut partition = 0;

@@ -8,6 +8,8 @@
 
 mod bit_flips;
 mod broker;
+#[path = "../../compatibility/client/mod.rs"]
+mod client_items;
 mod cluster;
 mod cluster_status;
 mod command_line;
@@ -21,6 +23,8 @@ mod links;
 mod manifests;
 mod module_cycles;
 mod monitoring;
+mod old_client;
+mod patient;
 mod patterns;
 mod push;
 mod queue_commands;

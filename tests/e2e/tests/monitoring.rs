@@ -20,7 +20,7 @@ const WAIT_TIMEOUT: Duration = Duration::from_secs(120);
 async fn start() -> Result<(Broker, Client, TempDir)> {
     let directory = scratch()?;
     let broker = Launch::dev(&directory.path().join("data")).start()?;
-    let client = Client::connect(broker.grpc()).await?;
+    let client = crate::patient::connect(broker.grpc()).await?;
     Ok((broker, client, directory))
 }
 
