@@ -4,12 +4,6 @@ use std::{fmt, fs::File, io, ops::Range};
 
 use super::mmap::Map;
 
-/// The calls of the system that the program was built for.
-#[cfg(target_os = "linux")]
-pub(super) const NATIVE: &dyn Kernel = &super::linux::Linux;
-#[cfg(not(target_os = "linux"))]
-pub(super) const NATIVE: &dyn Kernel = &Portable;
-
 /// Calls that make the disk faster. Durability depends on none of them: a system may ignore a hint,
 /// and the caller has a portable replacement for each call that returns `Unsupported`.
 pub(super) trait Kernel: fmt::Debug + Send + Sync {

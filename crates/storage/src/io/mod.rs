@@ -25,6 +25,12 @@ use std::{fmt, io, path::Path, sync::Arc};
 use bytes::Bytes;
 use quipu_model::{Position, TimestampMs};
 
+/// The calls of the system that the program was built for.
+#[cfg(target_os = "linux")]
+const NATIVE_KERNEL: &dyn kernel::Kernel = &linux::Linux;
+#[cfg(not(target_os = "linux"))]
+const NATIVE_KERNEL: &dyn kernel::Kernel = &kernel::Portable;
+
 /// The mode in which [`Disk::open`] opens a file.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum OpenMode {

@@ -27,7 +27,7 @@ use rustix::{
 
 use super::{
     Clock, Disk, DiskFile, OpenMode, is_unsupported,
-    kernel::{self, Kernel, Portable},
+    kernel::{Kernel, Portable},
     mmap::{Map, MapSlot},
     reserved_fds::{Refill, ReservedFds},
 };
@@ -66,7 +66,7 @@ impl RealDisk {
             root: root.to_path_buf(),
             files: ReservedFds::new(root_dir.try_clone()?),
             root_dir,
-            kernel: kernel::NATIVE,
+            kernel: super::NATIVE_KERNEL,
         })
     }
 

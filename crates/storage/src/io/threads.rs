@@ -9,7 +9,7 @@ use std::{
 
 use parking_lot::{Condvar, Mutex};
 
-use super::{Schedule, Worker, WorkerHandle, Workers, kernel};
+use super::{Schedule, Worker, WorkerHandle, Workers};
 
 /// Runs each worker on its own thread.
 #[derive(Clone, Copy, Debug)]
@@ -75,7 +75,7 @@ impl Workers for Threads {
 
 fn run(mut worker: Box<dyn Worker>, signal: &Signal) {
     if worker.is_low_priority() {
-        kernel::NATIVE.lower_thread_priority();
+        super::NATIVE_KERNEL.lower_thread_priority();
     }
     let mut timed_out = false;
     loop {
