@@ -35,6 +35,9 @@ use crate::{
     },
 };
 
+/// The position of a sent record, or its error.
+type Sent = Result<(PartitionId, Offset), BrokerError>;
+
 impl Session {
     /// Creates a queue, and its topic if necessary. If the queue exists, only changes its settings.
     ///
@@ -171,7 +174,7 @@ impl Session {
         &'a self,
         topic: &'a str,
         records: &'a [Record],
-    ) -> BoxFuture<'a, Result<Vec<Result<(PartitionId, Offset), BrokerError>>, BrokerError>> {
+    ) -> BoxFuture<'a, Result<Vec<Sent>, BrokerError>> {
         Box::pin(async move {
             let core = self.authorize(Operation::Write, Resource::Topic(topic))?;
             let topic = &Arc::clone(&core.topic(topic)?.topic);

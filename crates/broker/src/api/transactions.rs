@@ -21,6 +21,8 @@ use crate::{
     transactions::TransactionalProducer,
 };
 
+type NamedPartitions = Vec<(TopicName, PartitionId)>;
+
 impl Session {
     /// Returns the node that coordinates a transactional id.
     ///
@@ -186,7 +188,7 @@ impl Session {
     pub fn describe_transaction<'a>(
         &'a self,
         id: &'a TransactionalId,
-    ) -> BoxFuture<'a, Result<(TransactionView, Vec<(TopicName, PartitionId)>), BrokerError>> {
+    ) -> BoxFuture<'a, Result<(TransactionView, NamedPartitions), BrokerError>> {
         Box::pin(async move {
             let core = self.authorize(Operation::Describe, Resource::TransactionalId(id))?;
             let (view, keys) = core.describe_transaction(id).await?;
