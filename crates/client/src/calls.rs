@@ -15,6 +15,10 @@ use crate::{
     rpc::{Call, EncodedCall},
 };
 
+/// How long a broker waits for other nodes before it reports a lost quorum. If no broker responds,
+/// the client waits this much longer, because the remaining brokers may be in that state.
+const BROKER_QUORUM_WAIT: Duration = Duration::from_secs(2);
+
 /// Decides whether a failed call is repeated.
 pub(crate) type ShouldRetry<'a> = &'a (dyn Fn(&Error) -> bool + Sync);
 
@@ -108,7 +112,10 @@ impl Cluster {
             let began = Instant::now();
             retry(time, should_retry, |attempt| {
                 // Increase the timeout with each attempt, in case all brokers are slow.
-                let broker_timeout = LOOKUP_TIMEOUT.max(began.elapsed());
+                let mut broker_timeout = LOOKUP_TIMEOUT.max(began.elapsed());
+                if attempt.follows_silence() {
+                    broker_timeout += BROKER_QUORUM_WAIT;
+                }
                 self.try_brokers(attempt.deadline, broker_timeout, should_try_next, call)
             })
             .await

@@ -7,7 +7,7 @@ use tokio::time::{Instant, sleep, timeout_at};
 use crate::{
     Outcome, Result,
     backoff::backoff,
-    error::{Error, ErrorReason},
+    error::{Error, ErrorKind, ErrorReason},
 };
 
 pub(crate) const INITIAL_BACKOFF: Duration = Duration::from_millis(10);
@@ -28,6 +28,12 @@ impl Attempt {
     /// The address to which the previous attempt was redirected.
     pub(crate) fn leader(&self) -> Option<&str> {
         self.last.as_ref()?.0.leader()
+    }
+
+    /// Returns whether the previous attempt failed without a response from a broker.
+    pub(crate) fn follows_silence(&self) -> bool {
+        let kind = self.last.as_ref().map(|(error, _)| error.kind());
+        kind.is_some_and(|kind| !matches!(kind, ErrorKind::Broker(_)))
     }
 
     /// The time of the last failure. Metadata from before this time may have caused the failure,

@@ -3,8 +3,8 @@
 use std::{sync::Arc, time::Duration};
 
 use quipu_client::{
-    Assignment, Client, ConsumerConfig, EndOffset, ErrorKind, ErrorReason, GroupConfig,
-    ProducerConfig, Record, Result, StartOffset,
+    Assignment, Client, ClientConfig, ConsumerConfig, EndOffset, ErrorKind, ErrorReason,
+    GroupConfig, ProducerConfig, Record, Result, StartOffset,
 };
 use tokio::time::{Instant, sleep};
 
@@ -117,4 +117,18 @@ async fn coordinator_lookup_is_repeated_while_the_coordinator_moves() {
     let error = admin.list_group_offsets("g").await.unwrap_err();
     assert_eq!(error.kind(), ErrorKind::Broker(ErrorReason::QuorumLost));
     assert!(began.elapsed() <= 6 * SECOND, "{:?}", began.elapsed());
+}
+
+#[tokio::test(start_paused = true)]
+async fn short_timeout_reports_the_lost_quorum_instead_of_a_dead_broker() {
+    let survivor = Broker::start(1, |_| ProduceBehavior::Normal);
+    survivor.set_leader("", 1);
+    *survivor.quorum_wait.lock() = Duration::from_millis(2100);
+    let dead = survivor.add_broker("dead:9093", |_| ProduceBehavior::Normal);
+    dead.set_down(true);
+    let mut config = ClientConfig::new("dead:9093,fake:9093");
+    config.request_timeout = 5 * SECOND;
+    let admin = Broker::client_for_with([&dead, &survivor], config).admin();
+    let error = admin.list_group_offsets("g").await.unwrap_err();
+    assert_eq!(error.kind(), ErrorKind::Broker(ErrorReason::QuorumLost));
 }

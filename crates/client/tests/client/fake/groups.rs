@@ -36,6 +36,8 @@ impl Groups for Services {
     ) -> Result<Response<FindCoordinatorResponse>, Status> {
         self.0.respond_or_fail().await?;
         if self.0.leader.lock().0.is_empty() {
+            let wait = *self.0.quorum_wait.lock();
+            tokio::time::sleep(wait).await;
             return Err(status(ErrorReason::QuorumLost, true));
         }
         let coordinator = Node {

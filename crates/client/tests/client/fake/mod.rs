@@ -85,6 +85,8 @@ pub struct Broker {
     is_behind: AtomicBool,
     /// The number of lookups that will fail with a broken connection.
     broken_lookups: AtomicU32,
+    /// How long a lookup of a coordinator waits before it reports a lost quorum.
+    pub quorum_wait: Mutex<Duration>,
     late: Mutex<Vec<ProduceRequest>>,
     requests: AtomicU64,
     /// The throttle time in fetch responses, in milliseconds.
@@ -165,6 +167,7 @@ impl Broker {
             silent: AtomicBool::new(false),
             is_behind: AtomicBool::new(false),
             broken_lookups: AtomicU32::new(0),
+            quorum_wait: Mutex::default(),
             late: Mutex::default(),
             requests: AtomicU64::new(0),
             throttle_fetches: AtomicU32::new(0),
@@ -201,6 +204,13 @@ impl Broker {
 
     pub fn client_for<const N: usize>(brokers: [&Arc<Self>; N]) -> Client {
         let config = ClientConfig::new(&brokers.map(|broker| broker.address).join(","));
+        Self::client_for_with(brokers, config)
+    }
+
+    pub fn client_for_with<const N: usize>(
+        brokers: [&Arc<Self>; N],
+        config: ClientConfig,
+    ) -> Client {
         let brokers = brokers.map(Arc::clone);
         let dial = move |address: &str| {
             let broker = brokers.iter().find(|broker| broker.address == address);
