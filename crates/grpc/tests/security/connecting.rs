@@ -4,10 +4,9 @@ use quipu_client::{
     Client, ClientConfig, Credentials, ErrorKind, ErrorReason, Outcome, ReceiverConfig, TlsConfig,
     TlsIdentity,
 };
-use tokio::{
-    fs,
-    net::{TcpListener, TcpStream},
-};
+use tokio::fs;
+#[cfg(target_os = "linux")]
+use tokio::net::{TcpListener, TcpStream};
 
 use super::fixture::{Certs, HOUR_MS, SecureNode, config, promptly, queue, token};
 use crate::support::Node;
