@@ -31,7 +31,8 @@ impl KeySet {
     /// # Errors
     /// Returns an error if no key remains.
     pub fn parse(json: &[u8]) -> Result<Self, InvalidKeySet> {
-        let document: Value = serde_json::from_slice(json).map_err(|_| InvalidKeySet)?;
+        let json = quipu_model::text::normalize(json).map_err(|_| InvalidKeySet)?;
+        let document: Value = serde_json::from_slice(&json).map_err(|_| InvalidKeySet)?;
         let listed = document["keys"].as_array().into_iter().flatten();
         let keys = listed.filter(|key| key["use"] != "enc").filter_map(|key| {
             let jwk: Jwk = serde_json::from_value(key.clone()).ok()?;

@@ -11,6 +11,7 @@ use base64::{Engine, prelude::BASE64_STANDARD};
 use futures::{FutureExt, TryFutureExt, future::BoxFuture};
 use http::HeaderValue;
 use parking_lot::Mutex;
+use quipu_model::text;
 use secrecy::{ExposeSecret, SecretString};
 use tokio::{
     io::AsyncReadExt,
@@ -207,11 +208,13 @@ impl TokenCache {
 }
 
 async fn read_token(path: &Path) -> io::Result<SecretString> {
-    let (file, mut token) = (tokio::fs::File::open(path).await?, String::new());
-    file.take(MAX_HEADER_BYTES as u64)
-        .read_to_string(&mut token)
+    let file = tokio::fs::File::open(path).await?;
+    let mut bytes = Vec::new();
+    // UTF-16 has two bytes for each character of a token.
+    file.take(2 * MAX_HEADER_BYTES as u64)
+        .read_to_end(&mut bytes)
         .await?;
-    Ok(token.into())
+    Ok(text::decode(&bytes).map_err(io::Error::other)?.into())
 }
 
 fn no_token_error(cause: impl fmt::Display) -> Error {

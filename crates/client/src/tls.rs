@@ -2,10 +2,13 @@
 
 use std::{
     fmt::Display,
+    fs::File,
+    io::Read,
     path::{Path, PathBuf},
     sync::Arc,
 };
 
+use quipu_model::text;
 use rustls::{
     RootCertStore,
     pki_types::{CertificateDer, PrivateKeyDer, pem::PemObject},
@@ -16,6 +19,8 @@ use crate::error::{Error, Result};
 
 /// The name of HTTP/2 in the TLS handshake.
 pub(crate) const ALPN_HTTP2: &[u8] = b"h2";
+
+const MAX_FILE_BYTES: u64 = 16 << 20;
 
 /// The TLS settings of a [`Client`](crate::Client). All files are in the PEM format.
 ///
@@ -92,8 +97,7 @@ fn connector(roots: RootCertStore, identity: Option<&TlsIdentity>) -> Result<Tls
     let mut config = match identity {
         None => builder.with_no_client_auth(),
         Some(TlsIdentity { cert, key }) => {
-            let secret = PrivateKeyDer::from_pem_file(key)
-                .map_err(|error| file_error("private key", key, error))?;
+            let secret = read_pem::<PrivateKeyDer>(key, "private key")?.swap_remove(0);
             builder.with_client_auth_cert(read_certificates(cert)?, secret).map_err(|error| {
                 let (key, cert) = (key.display(), cert.display());
                 Error::invalid(format_args!(
@@ -109,13 +113,27 @@ fn connector(roots: RootCertStore, identity: Option<&TlsIdentity>) -> Result<Tls
 }
 
 fn read_certificates(path: &Path) -> Result<Vec<CertificateDer<'static>>> {
-    let certificates: Vec<_> = CertificateDer::pem_file_iter(path)
-        .and_then(Iterator::collect)
-        .map_err(|error| file_error("certificate", path, error))?;
-    match certificates.is_empty() {
-        true => Err(file_error("certificate", path, "the file contains none")),
-        false => Ok(certificates),
+    read_pem(path, "certificate")
+}
+
+/// Returns at least one object.
+#[expect(clippy::disallowed_methods, reason = "the application's own files")]
+fn read_pem<T: PemObject>(path: &Path, content: &str) -> Result<Vec<T>> {
+    let mut bytes = Vec::new();
+    File::open(path)
+        .and_then(|file| file.take(MAX_FILE_BYTES + 1).read_to_end(&mut bytes))
+        .map_err(|error| file_error(content, path, error))?;
+    if bytes.len() as u64 > MAX_FILE_BYTES {
+        return Err(file_error(content, path, "the file is larger than 16 MiB"));
     }
+    let pem = text::normalize(&bytes).map_err(|error| file_error(content, path, error))?;
+    // The parser's errors can quote the file, which may contain a key.
+    let cause = match T::pem_slice_iter(&pem).collect::<Result<Vec<_>, _>>() {
+        Ok(objects) if !objects.is_empty() => return Ok(objects),
+        Ok(_) => "the file contains none",
+        Err(_) => "the file is damaged, or has lost its line breaks",
+    };
+    Err(file_error(content, path, cause))
 }
 
 fn file_error(content: &str, path: &Path, cause: impl Display) -> Error {

@@ -15,6 +15,7 @@ mod partitioner;
 mod redriven_offsets;
 mod rfc3339;
 mod shell;
+pub mod text;
 mod topic_config;
 mod topic_values;
 mod trace_context;

@@ -10,6 +10,7 @@ use std::{
 
 use anyhow::{Context, Result, ensure};
 use quipu_client::SecretString;
+use quipu_model::text;
 use tempfile::NamedTempFile;
 
 const MAX_FILE_BYTES: u64 = 16 << 20;
@@ -22,18 +23,19 @@ pub enum Readers {
     All = 0o644,
 }
 
-/// Reads a text file of at most 16 MiB.
+/// Reads a text file of at most 16 MiB, in UTF-8 or UTF-16.
 pub fn read(path: &Path) -> Result<String> {
-    let mut text = String::new();
+    let cannot_read = || format!("cannot read {}", path.display());
+    let mut bytes = Vec::new();
     File::open(path)
-        .and_then(|file| file.take(MAX_FILE_BYTES + 1).read_to_string(&mut text))
-        .with_context(|| format!("cannot read {}", path.display()))?;
+        .and_then(|file| file.take(MAX_FILE_BYTES + 1).read_to_end(&mut bytes))
+        .with_context(cannot_read)?;
     ensure!(
-        text.len() as u64 <= MAX_FILE_BYTES,
+        bytes.len() as u64 <= MAX_FILE_BYTES,
         "{} is larger than 16 MiB: check the path",
         path.display()
     );
-    Ok(text)
+    text::decode(&bytes).with_context(cannot_read)
 }
 
 /// Reads a password. A line break at the end of the file is not part of it.

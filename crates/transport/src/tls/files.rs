@@ -8,6 +8,7 @@ use std::{
     path::{Path, PathBuf},
 };
 
+use quipu_model::text::normalize;
 use rustls::pki_types::{
     CertificateDer, CertificateRevocationListDer, PrivateKeyDer, pem::PemObject,
 };
@@ -91,6 +92,7 @@ pub(super) fn read_pem<T: PemObject>(path: &Path, what: &str) -> Result<Vec<T>, 
             format!("the file is larger than {MAX_FILE_BYTES} bytes"),
         ));
     }
+    let text = normalize(&text).map_err(|error| TlsError::new(path, error))?;
     // The parser's errors can quote the file, which may contain a key.
     let objects = T::pem_slice_iter(&text).collect::<Result<Vec<_>, _>>().ok();
     objects
