@@ -52,7 +52,7 @@ impl From<CompressionArg> for Compression {
     }
 }
 
-/// A time in RFC 3339 or in milliseconds since 1970.
+/// A time in RFC 3339, a date, or a number of seconds or milliseconds since 1970.
 pub(crate) fn parse_timestamp(text: &str) -> Result<TimestampMs, String> {
     parse_time(text, now())
 }

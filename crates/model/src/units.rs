@@ -83,20 +83,43 @@ pub fn parse_digits(text: &str) -> Option<u64> {
     }
 }
 
-/// A time in RFC 3339 or in milliseconds since 1970, or a duration before `now`, such as `-1h`.
+/// A time that [`parse_instant`] accepts, or a duration before `now`, such as `-1h`.
 pub fn parse_time(text: &str, now: TimestampMs) -> Result<TimestampMs, String> {
     if let Some(ago) = text.strip_prefix('-') {
         let ago = i64::try_from(parse_duration(ago)?.as_millis()).unwrap_or(i64::MAX);
         return Ok(TimestampMs::new(now.get().saturating_sub(ago).max(0)));
     }
-    if let Some(ms) = parse_digits(text).and_then(|ms| i64::try_from(ms).ok()) {
-        return Ok(TimestampMs::new(ms));
+    parse_instant(text).map_err(|error| format!("{error}; a duration before now is written as -1h"))
+}
+
+/// A time in RFC 3339, a date, which begins at midnight in UTC, or a number of seconds or
+/// milliseconds since 1970.
+pub fn parse_instant(text: &str) -> Result<TimestampMs, String> {
+    if let Some(number) = parse_digits(text) {
+        // Seconds begin in 2001 and milliseconds in 1973. Both end in 5138.
+        return match i64::try_from(number).unwrap_or(i64::MAX) {
+            seconds @ 1_000_000_000..100_000_000_000 => Ok(TimestampMs::new(seconds * 1000)),
+            ms @ (0 | 100_000_000_000..100_000_000_000_000) => Ok(TimestampMs::new(ms)),
+            ..1_000_000_000 => Err(format!(
+                "{text} would be a time in 1970: write a date as 2026-11-24, and such a time as 1970-01-01T00:00:01Z"
+            )),
+            _ => Err(format!(
+                "{text} looks like microseconds or nanoseconds: use seconds or milliseconds since 1970"
+            )),
+        };
     }
-    TimestampMs::parse_rfc3339(text).ok_or_else(|| {
-        format!(
-            "{text:?} is not a time: use 2026-11-24T10:00:00Z, milliseconds since 1970, or a duration before now such as -1h"
-        )
-    })
+    let with = |suffix: &str| TimestampMs::parse_rfc3339(&format!("{text}{suffix}"));
+    if let Some(time) = with("").or_else(|| with("T00:00:00Z")) {
+        return Ok(time);
+    }
+    if with("Z").or_else(|| with(":00Z")).is_some() {
+        return Err(format!(
+            "{text:?} has no time zone: write it as 2026-11-24T10:00:00Z for UTC, or as 2026-11-24T10:00:00+01:00"
+        ));
+    }
+    Err(format!(
+        "{text:?} is not a time: use 2026-11-24T10:00:00Z, 2026-11-24, or seconds or milliseconds since 1970"
+    ))
 }
 
 /// The value of a setting. It can have a unit if the name ends with `.ms` or `.bytes`.
@@ -194,5 +217,30 @@ mod tests {
         assert_eq!(parse_timeout("30"), Ok(Duration::from_secs(30)));
         assert_eq!(parse_timeout("2m"), Ok(Duration::from_secs(120)));
         assert!(parse_timeout("0").is_err() && parse_timeout("2d").is_err());
+    }
+
+    #[test]
+    fn times_have_one_meaning_or_are_refused() {
+        let parse = super::parse_instant;
+        let midnight = TimestampMs::new(1_798_243_200_000);
+        for text in [
+            "1798243200",
+            "1798243200000",
+            "2026-12-26",
+            "2026-12-26T01:00:00+01:00",
+        ] {
+            assert_eq!(parse(text), Ok(midnight), "{text}");
+        }
+        assert_eq!(parse("0"), Ok(TimestampMs::new(0)));
+        for (text, cause) in [
+            ("20261226", "1970"),
+            ("2026", "1970"),
+            ("1798243200000000", "microseconds"),
+            ("2026-12-26 10:00:00", "time zone"),
+            ("2026-12-26T10:00", "time zone"),
+            ("2026-13-01", "not a time"),
+        ] {
+            assert!(parse(text).unwrap_err().contains(cause), "{text}");
+        }
     }
 }

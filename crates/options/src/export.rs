@@ -33,8 +33,8 @@ pub struct ExportArgs {
     #[arg(long, value_name = "P")]
     pub partition: Vec<u32>,
     /// Start a new export at: earliest, latest, an offset, -N (N offsets before the end of each
-    /// partition) or @TIME (@-1h, @2026-11-24T10:00:00Z or milliseconds since 1970) [default:
-    /// earliest]
+    /// partition) or @TIME (@-1h, @2026-11-24, @2026-11-24T10:00:00Z, or seconds or milliseconds
+    /// since 1970) [default: earliest]
     #[arg(long, value_name = "POSITION", allow_hyphen_values = true)]
     pub from: Option<StartOffset>,
     /// Stop before: an offset, latest (the current end) or @TIME

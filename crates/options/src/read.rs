@@ -18,7 +18,7 @@ pub struct ReadArgs {
     #[arg(long, value_name = "P")]
     pub partition: Vec<u32>,
     /// Start at: earliest, latest, an offset, -N (N offsets before the end of each partition) or
-    /// @TIME (@-1h, @2026-11-24T10:00:00Z or milliseconds since 1970)
+    /// @TIME (@-1h, @2026-11-24, @2026-11-24T10:00:00Z, or seconds or milliseconds since 1970)
     #[arg(
         long,
         value_name = "POSITION",
