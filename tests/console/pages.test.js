@@ -26,7 +26,7 @@ await node.produce("odd", [
   { key: SCRIPT, value: SCRIPT, headers: twice },
   { value_base64: "/wD+" },
   { key: "empty", value: "" },
-  { key: "tombstone", value: null, timestamp: 9_000_000_000_000_000 },
+  { key: "tombstone", value: null, offset: 0, timestamp: 9_000_000_000_000_000 },
 ]);
 node.sh("quipu produce odd", `${"x".repeat(20_000_000)}\n`);
 node.sh("quipu queue create jobs; quipu queue send jobs", "resize 1.png\nresize 2.png\nresize 3.png\n");

@@ -4,8 +4,14 @@ use std::io::{self, Write};
 
 use base64::{Engine, prelude::BASE64_STANDARD};
 use quipu_client::TimestampMs;
-use quipu_model::batch::{Record, RecordHeader};
+use quipu_model::{
+    batch::{Record, RecordHeader},
+    units,
+};
 use serde::{Deserialize, Deserializer, Serialize, de::IgnoredAny};
+use serde_json::value::RawValue;
+
+use crate::error::Error;
 
 /// A record as it is printed. Bytes that are not UTF-8 are in the `_base64` fields.
 #[derive(Serialize)]
@@ -95,15 +101,14 @@ pub struct ParsedRecord {
 struct Line {
     #[serde(default, rename = "topic")]
     _topic: IgnoredAny,
-    #[serde(default, rename = "offset")]
-    _offset: IgnoredAny,
+    offset: Option<IgnoredAny>,
     partition: Option<u32>,
-    timestamp: Option<i64>,
-    key: Option<String>,
+    timestamp: Option<Time>,
+    key: Option<Box<RawValue>>,
     key_base64: Option<String>,
     /// `None` if the field is missing.
     #[serde(default, deserialize_with = "present")]
-    value: Option<Option<String>>,
+    value: Option<Option<Box<RawValue>>>,
     value_base64: Option<String>,
     #[serde(default)]
     headers: Vec<LineHeader>,
@@ -113,11 +118,34 @@ struct Line {
 #[serde(deny_unknown_fields)]
 struct LineHeader {
     key: String,
-    value: Option<String>,
+    value: Option<Box<RawValue>>,
     value_base64: Option<String>,
 }
 
-fn present<'de, D: Deserializer<'de>>(field: D) -> Result<Option<Option<String>>, D::Error> {
+#[derive(Deserialize)]
+#[serde(
+    untagged,
+    expecting = "the timestamp is neither a whole number nor a text"
+)]
+enum Time {
+    Number(i64),
+    Text(String),
+}
+
+impl Time {
+    /// A record with an offset was read from a topic, so its timestamp is in milliseconds even if
+    /// it is small.
+    fn resolve(self, has_offset: bool) -> Result<TimestampMs, InvalidRecord> {
+        match self {
+            Self::Number(milliseconds) if has_offset => Ok(TimestampMs::new(milliseconds)),
+            Self::Number(number) => units::parse_instant(&number.to_string()),
+            Self::Text(text) => units::parse_instant(&text),
+        }
+        .map_err(InvalidRecord::Timestamp)
+    }
+}
+
+fn present<'de, D: Deserializer<'de>>(field: D) -> Result<Option<Option<Box<RawValue>>>, D::Error> {
     Option::deserialize(field).map(Some)
 }
 
@@ -129,6 +157,10 @@ pub enum InvalidRecord {
     Json(serde_json::Error),
     #[error("the field \"value\" is missing; null makes a tombstone")]
     NoValue,
+    #[error("the text is an array: write one object on each line, for example with jq -c '.[]'")]
+    Array,
+    #[error("timestamp: {0}")]
+    Timestamp(String),
     #[error("{0} is given both as text and as base64: give one of them")]
     TextAndBase64(&'static str),
     #[error("{0} is not valid base64: {1}")]
@@ -142,13 +174,32 @@ impl ParsedRecord {
     /// # Errors
     /// Returns an error if the line has no value, or a field that a record does not have.
     pub fn parse(line: &[u8]) -> Result<Self, InvalidRecord> {
+        if is_array(line) {
+            return Err(InvalidRecord::Array);
+        }
         Self::from_line(serde_json::from_slice(line).map_err(InvalidRecord::Json)?)
     }
 
-    /// Parses a sequence of objects, each of which can span several lines.
-    pub(crate) fn parse_all(text: &[u8]) -> impl Iterator<Item = Result<Self, InvalidRecord>> {
-        let lines = serde_json::Deserializer::from_slice(text).into_iter();
-        lines.map(|line| Self::from_line(line.map_err(InvalidRecord::Json)?))
+    /// Parses an array or a sequence of objects, each of which can span several lines.
+    pub(crate) fn parse_all(text: &[u8]) -> crate::error::Result<Vec<Self>> {
+        let invalid = |number: usize, error: InvalidRecord| {
+            Error::invalid(format_args!("record {number} is invalid: {error}"))
+        };
+        let objects: Vec<&RawValue> = if is_array(text) {
+            serde_json::from_slice(text)
+                .map_err(|error| Error::invalid(format_args!("the array is invalid: {error}")))?
+        } else {
+            (1..)
+                .zip(serde_json::Deserializer::from_slice(text).into_iter())
+                .map(|(number, it)| it.map_err(|error| invalid(number, InvalidRecord::Json(error))))
+                .collect::<Result<_, _>>()?
+        };
+        (1..)
+            .zip(objects)
+            .map(|(number, it)| {
+                Self::parse(it.get().as_bytes()).map_err(|error| invalid(number, error))
+            })
+            .collect()
     }
 
     fn from_line(line: Line) -> Result<Self, InvalidRecord> {
@@ -161,7 +212,10 @@ impl ParsedRecord {
         };
         Ok(Self {
             partition: line.partition,
-            timestamp: line.timestamp.map(TimestampMs::new),
+            timestamp: line
+                .timestamp
+                .map(|time| time.resolve(line.offset.is_some()))
+                .transpose()?,
             key: decode("key", line.key, line.key_base64)?,
             value: decode("value", line.value.flatten(), line.value_base64)?,
             headers: line
@@ -173,14 +227,28 @@ impl ParsedRecord {
     }
 }
 
+fn is_array(json: &[u8]) -> bool {
+    json.trim_ascii_start().starts_with(b"[")
+}
+
+/// Returns the content of a string. Any other value keeps its JSON, so numbers keep all digits.
+fn content(value: &RawValue) -> Result<Vec<u8>, InvalidRecord> {
+    let json = value.get();
+    if !json.starts_with('"') {
+        return Ok(json.into());
+    }
+    let text: String = serde_json::from_str(json).map_err(InvalidRecord::Json)?;
+    Ok(text.into_bytes())
+}
+
 fn decode(
     field: &'static str,
-    text: Option<String>,
+    text: Option<Box<RawValue>>,
     base64: Option<String>,
 ) -> Result<Option<Vec<u8>>, InvalidRecord> {
     match (text, base64) {
         (Some(_), Some(_)) => Err(InvalidRecord::TextAndBase64(field)),
-        (text, None) => Ok(text.map(String::into_bytes)),
+        (text, None) => text.as_deref().map(content).transpose(),
         (None, Some(base64)) => match BASE64_STANDARD.decode(base64) {
             Ok(bytes) => Ok(Some(bytes)),
             Err(error) => Err(InvalidRecord::Base64(field, error)),
@@ -242,10 +310,35 @@ mod tests {
             r#"{"key":"a","vlaue":"b"}"#,
             r#"{"value":"a","value_base64":"YQ=="}"#,
             r#"{"value_base64":"?"}"#,
-            r#"{"value":1}"#,
+            r#"[{"value":"a"}]"#,
+            r#"{"value":"a","timestamp":20261226}"#,
             r#"{"value":"a"} {"value":"b"}"#,
         ] {
             assert!(ParsedRecord::parse(bad.as_bytes()).is_err(), "{bad}");
         }
+    }
+
+    #[test]
+    fn values_that_are_not_strings_keep_their_json() {
+        let line = br#"{"key":12345678901234567890123,"value":{"b":1.50,"a":[true]}}"#;
+        let record = ParsedRecord::parse(line).unwrap();
+        assert_eq!(record.key.unwrap(), b"12345678901234567890123");
+        assert_eq!(record.value.unwrap(), br#"{"b":1.50,"a":[true]}"#);
+    }
+
+    #[test]
+    fn timestamp_is_in_seconds_in_milliseconds_or_a_date() {
+        for time in ["1798243200", "1798243200000", r#""2026-12-26""#] {
+            let line = format!(r#"{{"value":"a","timestamp":{time}}}"#);
+            let record = ParsedRecord::parse(line.as_bytes()).unwrap();
+            assert_eq!(record.timestamp.unwrap().get(), 1_798_243_200_000, "{time}");
+        }
+    }
+
+    #[test]
+    fn array_and_sequence_give_the_same_records() {
+        let array = ParsedRecord::parse_all(br#" [{"value":"a"}, {"value":null}]"#).unwrap();
+        let sequence = ParsedRecord::parse_all(br#"{"value":"a"} {"value":null}"#).unwrap();
+        assert_eq!((array.len(), &array), (2, &sequence));
     }
 }

@@ -5,7 +5,7 @@ mod groups;
 mod records;
 mod topics;
 
-use std::sync::Arc;
+use std::{borrow::Cow, sync::Arc};
 
 use axum::{
     Router,
@@ -13,6 +13,7 @@ use axum::{
     routing::{get, post},
 };
 use http::header;
+use quipu_model::text;
 use serde::{Serialize, de::DeserializeOwned};
 use serde_json::json;
 
@@ -65,5 +66,10 @@ fn reply(body: impl Serialize) -> Result<Response> {
 
 fn parse_body<T: DeserializeOwned>(body: &[u8]) -> Result<T> {
     let invalid = |error| Error::invalid(format_args!("the JSON body is invalid: {error}"));
-    serde_json::from_slice(body).map_err(invalid)
+    serde_json::from_slice(&body_text(body)?).map_err(invalid)
+}
+
+fn body_text(body: &[u8]) -> Result<Cow<'_, [u8]>> {
+    let invalid = |error| Error::invalid(format_args!("the body is invalid: {error}"));
+    text::normalize(body).map_err(invalid)
 }

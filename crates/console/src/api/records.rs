@@ -52,18 +52,14 @@ pub(super) async fn download(
     Ok((headers, value.ok_or_else(missing)?).into_response())
 }
 
-/// The body is a sequence of JSON objects. Nothing is stored if one of them is malformed.
+/// The body is an array or a sequence of objects. Nothing is stored if one of them is malformed.
 pub(super) async fn produce(
     visit: Visit,
     Path(topic): Path<String>,
     body: Bytes,
 ) -> Result<Response> {
     visit.params.accept_only(&[])?;
-    let mut parsed = Vec::new();
-    for (number, record) in (1..).zip(ParsedRecord::parse_all(&body)) {
-        let invalid = |error| Error::invalid(format_args!("record {number} is invalid: {error}"));
-        parsed.push(record.map_err(invalid)?);
-    }
+    let parsed = ParsedRecord::parse_all(&super::body_text(&body)?)?;
     if parsed.is_empty() {
         return Err(Error::invalid(
             r#"the body is empty: send records such as {"value":"a"}"#,
