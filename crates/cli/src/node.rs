@@ -114,7 +114,7 @@ pub(crate) async fn dev(args: DevArgs) -> Result<()> {
 /// Runs a node of a cluster until it is stopped by a signal or a failure.
 pub(crate) async fn server(args: ServerArgs) -> Result<()> {
     let file = match &args.config {
-        Some(path) => read_file(path)?,
+        Some(path) => FileSettings::read(path)?,
         None => FileSettings::default(),
     };
     let node_id = args.node_id.or(file.node_id);
@@ -133,16 +133,6 @@ pub(crate) async fn server(args: ServerArgs) -> Result<()> {
     serve(config, kafka, sqs, &settings.console, async |_| ()).await
 }
 
-#[allow(
-    clippy::disallowed_methods,
-    reason = "the configuration is read before the node opens its disk"
-)]
-fn read_file(path: &Path) -> Result<FileSettings> {
-    let name = || format!("configuration file {}", path.display());
-    let text = std::fs::read_to_string(path).with_context(name)?;
-    FileSettings::parse(&text).with_context(name)
-}
-
 /// Binds the Kafka listener. This happens before the node starts, because the node registers the
 /// address with the cluster.
 async fn bind_kafka_listener(
@@ -156,7 +146,7 @@ async fn bind_kafka_listener(
     let listener = bound.with_context(|| {
         format!("cannot listen for Kafka clients on {address}: choose another address with --kafka-listen")
     })?;
-    let advertised = settings.kafka_advertise.clone();
+    let advertised = settings.advertised_kafka()?;
     config.advertised_kafka =
         Some(advertised.unwrap_or_else(|| listener.default_advertised_address()));
     Ok(listener)
@@ -185,10 +175,7 @@ fn broker_config(node_id: NodeId, settings: &NodeSettings) -> Result<BrokerConfi
     let missing = |flag: &str| format!("{flag} is missing");
     let mut config = BrokerConfig::new(
         node_id,
-        settings
-            .data_dir
-            .clone()
-            .with_context(|| missing("--data-dir"))?,
+        settings.data_dir()?,
         settings
             .grpc_listen
             .with_context(|| missing("--grpc-listen"))?,
@@ -201,7 +188,7 @@ fn broker_config(node_id: NodeId, settings: &NodeSettings) -> Result<BrokerConfi
     config.membership = membership;
     config.events = crate::logging::EVENTS.clone();
     config.rack = settings.rack.clone().unwrap_or_default();
-    config.advertised_grpc = settings.advertised_grpc.clone();
+    config.advertised_grpc = settings.advertised_grpc()?;
     let connections = settings.max_connections.unwrap_or(config.max_connections);
     let listeners = 2 + u64::from(settings.sqs_listen.is_some());
     config.max_connections = limit_connections(connections, listeners);

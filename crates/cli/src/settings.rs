@@ -2,11 +2,16 @@
 //! file.
 
 mod console;
+mod file;
 #[cfg(test)]
 mod reference;
 mod security;
 
-use std::{net::SocketAddr, num::NonZeroU64, path::PathBuf};
+use std::{
+    net::{IpAddr, SocketAddr},
+    num::NonZeroU64,
+    path::PathBuf,
+};
 
 use anyhow::{Context, Result, ensure};
 use clap::Args;
@@ -16,8 +21,11 @@ use quipu_model::NodeId;
 use quipu_sqs::SqsConfig;
 use serde::Deserialize;
 
-pub(crate) use self::console::{ConsoleMode, ConsoleSettings};
 use self::security::SecuritySettings;
+pub(crate) use self::{
+    console::{ConsoleMode, ConsoleSettings},
+    file::FileSettings,
+};
 use crate::units::parse_bytes;
 
 /// The settings that can come from options, environment variables or the configuration file. A
@@ -207,6 +215,27 @@ impl NodeSettings {
         })
     }
 
+    pub(crate) fn advertised_kafka(&self) -> Result<Option<String>> {
+        let address = self.kafka_advertise.as_deref().map(advertised);
+        address.transpose().context("--kafka-advertise")
+    }
+
+    pub(crate) fn advertised_grpc(&self) -> Result<Option<String>> {
+        let address = self.advertised_grpc.as_deref().map(advertised);
+        address.transpose().context("--advertised-grpc")
+    }
+
+    /// A `~` is not expanded, because a node that has its data in `./~` would start without it.
+    pub(crate) fn data_dir(&self) -> Result<PathBuf> {
+        let dir = self.data_dir.clone().context("--data-dir is missing")?;
+        ensure!(
+            !dir.starts_with("~") || dir.exists(),
+            "the data directory {} begins with ~, which only a shell expands: write the full path",
+            dir.display()
+        );
+        Ok(dir)
+    }
+
     pub(crate) fn memory_bytes(&self) -> Result<Option<usize>> {
         let parsed = self.memory.as_deref().map(parse_bytes).transpose();
         parsed.map_err(anyhow::Error::msg).context("memory")
@@ -248,35 +277,32 @@ fn voter(text: &str) -> Result<NodeAddress> {
 
 fn address(text: &str) -> Result<String> {
     let text = text.trim();
+    ensure!(
+        !text.contains("://"),
+        "{text:?} is not of the form HOST:PORT: leave out the part up to ://"
+    );
     let (host, port) = text
         .rsplit_once(':')
         .with_context(|| format!("{text:?} is not of the form HOST:PORT"))?;
     ensure!(
-        !host.is_empty() && port.parse::<u16>().is_ok_and(|port| port > 0),
+        !host.is_empty()
+            && !host.contains([' ', ',', '/'])
+            && port.parse::<u16>().is_ok_and(|port| port > 0),
         "{text:?} is not of the form HOST:PORT"
     );
     Ok(text.to_owned())
 }
 
-/// The contents of a configuration file.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub(crate) struct FileSettings {
-    pub(crate) node_id: Option<u64>,
-    pub(crate) node: NodeSettings,
-}
-
-impl FileSettings {
-    pub(crate) fn parse(text: &str) -> Result<Self> {
-        let mut table: toml::Table = text.parse()?;
-        let node_id = match table.remove("node_id") {
-            None => None,
-            Some(id) => Some(id.try_into().context("node_id")?),
-        };
-        Ok(Self {
-            node_id,
-            node: table.try_into()?,
-        })
-    }
+/// An address that the node gives to clients, which connect to it.
+fn advertised(text: &str) -> Result<String> {
+    let address = address(text)?;
+    let host = address.rsplit_once(':').map_or("", |(host, _)| host);
+    let ip = host.trim_matches(['[', ']']).parse::<IpAddr>();
+    ensure!(
+        !ip.is_ok_and(|ip| ip.is_unspecified()),
+        "clients cannot connect to {address}: give a name or an address of this machine"
+    );
+    Ok(address)
 }
 
 #[cfg(test)]
@@ -393,5 +419,27 @@ mod tests {
         let refusal = FileSettings::parse("grcp_listen = \"0.0.0.0:9093\"").unwrap_err();
         assert!(format!("{refusal:#}").contains("grcp_listen"));
         assert!(FileSettings::parse("node_id = \"one\"").is_err());
+    }
+
+    #[test]
+    fn advertised_address_must_be_usable_by_clients() {
+        for good in ["localhost:9092", "10.0.0.1:9092", "[::1]:9092"] {
+            assert_eq!(super::advertised(good).unwrap(), good);
+        }
+        for bad in [
+            "localhost",
+            "PLAINTEXT://a:9092",
+            "a:1,b:1",
+            "0.0.0.0:9092",
+            "[::]:9092",
+        ] {
+            assert!(super::advertised(bad).is_err(), "{bad}");
+        }
+    }
+
+    #[test]
+    fn data_directory_with_a_tilde_is_refused() {
+        let file = FileSettings::parse("data_dir = '~/quipu'").unwrap();
+        assert!(file.node.data_dir().is_err());
     }
 }

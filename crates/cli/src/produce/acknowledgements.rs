@@ -9,10 +9,13 @@ use quipu_client::DeliveryFuture;
 /// The maximum number of unacknowledged records. The producer's buffer limits their size.
 const MAX_UNACKNOWLEDGED: usize = 1 << 18;
 
-/// Counts acknowledgements in the order of the input. Each line is one record.
+/// Counts acknowledgements in the order of the input. Each line is at most one record.
 #[derive(Debug, Default)]
 pub(super) struct Acknowledgements {
-    pending: VecDeque<DeliveryFuture>,
+    /// The records without a result, each with the number of its line.
+    pending: VecDeque<(u64, DeliveryFuture)>,
+    /// The number of lines that were sent or skipped.
+    lines: u64,
     acknowledged: u64,
     failure: Option<Failure>,
 }
@@ -35,29 +38,38 @@ impl Acknowledgements {
         self.failure.is_some()
     }
 
+    pub(super) fn skip_line(&mut self) {
+        self.lines += 1;
+    }
+
     /// Adds the record of the next line. Waits for the oldest record if there are too many. Cancel
     /// safe.
     pub(super) async fn add(&mut self, delivery: DeliveryFuture) {
-        self.pending.push_back(delivery);
+        self.lines += 1;
+        self.pending.push_back((self.lines, delivery));
         if self.pending.len() >= MAX_UNACKNOWLEDGED
-            && let Some(oldest) = self.pending.front_mut()
+            && let Some((line, oldest)) = self.pending.front_mut()
         {
+            let line = *line;
             let result = oldest.await;
             self.pending.pop_front();
-            self.record_result(result.map(drop).map_err(Error::from));
+            self.record_result(line, result.map(drop).map_err(Error::from));
             self.record_finished();
         }
     }
 
     /// Counts the oldest records whose results are known.
     pub(super) fn record_finished(&mut self) {
-        while let Some(result) = self.pending.front_mut().and_then(FutureExt::now_or_never) {
+        while let Some((line, oldest)) = self.pending.front_mut()
+            && let Some(result) = oldest.now_or_never()
+        {
+            let line = *line;
             self.pending.pop_front();
-            self.record_result(result.map(drop).map_err(Error::from));
+            self.record_result(line, result.map(drop).map_err(Error::from));
         }
     }
 
-    fn record_result(&mut self, result: Result<()>) {
+    fn record_result(&mut self, line: u64, result: Result<()>) {
         match (result, &mut self.failure) {
             (Ok(()), failure) => {
                 self.acknowledged += 1;
@@ -65,14 +77,14 @@ impl Acknowledgements {
                     failure.acknowledged_after += 1;
                 }
             }
-            (Err(cause), None) => self.fail(cause),
+            (Err(cause), None) => self.fail(line, cause),
             (Err(_), Some(_)) => {}
         }
     }
 
-    fn fail(&mut self, cause: Error) {
+    fn fail(&mut self, line: u64, cause: Error) {
         self.failure = Some(Failure {
-            line: self.acknowledged + 1,
+            line,
             cause,
             acknowledged_after: 0,
         });
@@ -85,17 +97,17 @@ impl Acknowledgements {
     /// message contains the line from which to continue, and the cause.
     pub(super) fn finish(mut self, read: Result<()>) -> Result<u64> {
         let mut stopped = read.err();
-        for delivery in std::mem::take(&mut self.pending) {
+        for (line, delivery) in std::mem::take(&mut self.pending) {
             let result = match delivery.now_or_never() {
                 Some(result) => result.map(drop).map_err(Error::from),
                 None => Err(stopped
                     .take()
                     .unwrap_or_else(|| anyhow!("the record was not acknowledged"))),
             };
-            self.record_result(result);
+            self.record_result(line, result);
         }
         if let (Some(cause), None) = (stopped, &self.failure) {
-            self.fail(cause);
+            self.fail(self.lines + 1, cause);
         }
         match self.failure {
             None => Ok(self.acknowledged),

@@ -1,33 +1,67 @@
 //! Reading of lines from standard input.
 
-use std::io::{self, Read};
+use std::{
+    borrow::Cow,
+    io::{self, Read},
+};
 
 use anyhow::{Context, Result, bail};
 use bytes::{Bytes, BytesMut};
+use clap::Args;
+use quipu_model::text::Normalizer;
 use tokio::sync::mpsc;
 
 /// The maximum number of bytes per read.
 const BLOCK_BYTES: usize = 1 << 20;
 
-/// Reads standard input in a separate thread. Each block contains complete lines. The last line
-/// does not need a newline.
-pub(crate) fn read_blocks(max_line_bytes: usize) -> mpsc::Receiver<Result<Bytes>> {
-    let (sender, blocks) = mpsc::channel(2);
-    std::thread::spawn(move || {
-        let mut lines = LineBlocks::new(io::stdin().lock(), max_line_bytes);
-        // Ends after the input, or when the receiver is dropped.
-        while let Some(block) = lines.next_block().transpose() {
-            if sender.blocking_send(block).is_err() {
-                return;
+/// How a command splits its input into lines.
+#[derive(Clone, Copy, Debug, Args)]
+pub(crate) struct LineArgs {
+    /// Keep every byte except the line feeds. Without it, a byte order mark and the carriage return
+    /// at the end of a line are removed, and UTF-16 is converted to UTF-8
+    #[arg(long)]
+    raw: bool,
+}
+
+impl LineArgs {
+    /// Reads standard input in a separate thread. Each block contains complete lines. The last line
+    /// does not need a newline.
+    pub(crate) fn read_blocks(self, max_line_bytes: usize) -> mpsc::Receiver<Result<Bytes>> {
+        let (sender, blocks) = mpsc::channel(2);
+        std::thread::spawn(move || {
+            let mut lines = LineBlocks::new(io::stdin().lock(), self, max_line_bytes);
+            // Ends after the input, or when the receiver is dropped.
+            while let Some(block) = lines.next_block().transpose() {
+                let has_failed = block.is_err();
+                if sender.blocking_send(block).is_err() || has_failed {
+                    return;
+                }
             }
-        }
-    });
-    blocks
+        });
+        blocks
+    }
+
+    /// Splits a block into lines without their ends.
+    pub(crate) fn lines(self, block: &[u8]) -> impl Iterator<Item = &[u8]> {
+        split_lines(block).map(move |line| match line {
+            [text @ .., b'\r'] if !self.raw => text,
+            _ => line,
+        })
+    }
+}
+
+/// Empty lines are often an accident of an editor, but an empty value is valid.
+pub(crate) fn warn_of_empty_lines(count: u64) {
+    if count > 0 {
+        eprintln!("warning: {count} blank line(s) became records with an empty value");
+    }
 }
 
 #[derive(Debug)]
 struct LineBlocks<R> {
     input: R,
+    /// `None` if the input is raw.
+    normalizer: Option<Normalizer>,
     max_line_bytes: usize,
     /// The start of an incomplete line.
     rest: BytesMut,
@@ -35,9 +69,10 @@ struct LineBlocks<R> {
 }
 
 impl<R: Read> LineBlocks<R> {
-    fn new(input: R, max_line_bytes: usize) -> Self {
+    fn new(input: R, args: LineArgs, max_line_bytes: usize) -> Self {
         Self {
             input,
+            normalizer: (!args.raw).then(Normalizer::default),
             max_line_bytes,
             rest: BytesMut::new(),
             ended: false,
@@ -61,6 +96,7 @@ impl<R: Read> LineBlocks<R> {
             self.rest.truncate(start + read.as_ref().unwrap_or(&0));
             self.ended = !matches!(read, Ok(1..));
             read.context("cannot read standard input")?;
+            self.normalize_from(start)?;
             if let Some(last) = memchr::memrchr(b'\n', &self.rest[searched..]) {
                 return Ok(Some(self.rest.split_to(searched + last + 1).freeze()));
             }
@@ -68,6 +104,18 @@ impl<R: Read> LineBlocks<R> {
         }
         let last = self.rest.split().freeze();
         Ok((!last.is_empty()).then_some(last))
+    }
+
+    fn normalize_from(&mut self, start: usize) -> Result<()> {
+        let Some(normalizer) = &mut self.normalizer else {
+            return Ok(());
+        };
+        let text = normalizer.push(&self.rest[start..], self.ended);
+        if let Cow::Owned(text) = text.context("the input is not text, and --raw is not set")? {
+            self.rest.truncate(start);
+            self.rest.extend_from_slice(&text);
+        }
+        Ok(())
     }
 }
 
@@ -80,8 +128,7 @@ fn read_retrying(input: &mut impl Read, buffer: &mut [u8]) -> io::Result<usize> 
     }
 }
 
-/// Splits a block into lines without their newlines.
-pub(crate) fn lines(block: &[u8]) -> impl Iterator<Item = &[u8]> {
+fn split_lines(block: &[u8]) -> impl Iterator<Item = &[u8]> {
     let mut rest = block;
     std::iter::from_fn(move || {
         if rest.is_empty() {
@@ -98,7 +145,7 @@ pub(crate) fn lines(block: &[u8]) -> impl Iterator<Item = &[u8]> {
 mod tests {
     use std::io::{self, Read};
 
-    use super::{LineBlocks, lines};
+    use super::{LineArgs, LineBlocks};
 
     /// A reader that returns a few bytes at a time.
     struct Trickle<'a>(&'a [u8], usize);
@@ -114,10 +161,14 @@ mod tests {
     }
 
     fn split(input: &[u8], step: usize) -> Vec<Vec<u8>> {
-        let mut blocks = LineBlocks::new(Trickle(input, step), 1 << 20);
+        split_with(LineArgs { raw: true }, input, step)
+    }
+
+    fn split_with(args: LineArgs, input: &[u8], step: usize) -> Vec<Vec<u8>> {
+        let mut blocks = LineBlocks::new(Trickle(input, step), args, 1 << 20);
         let mut found = Vec::new();
         while let Some(block) = blocks.next_block().unwrap() {
-            found.extend(lines(&block).map(<[u8]>::to_vec));
+            found.extend(args.lines(&block).map(<[u8]>::to_vec));
         }
         found
     }
@@ -132,6 +183,22 @@ mod tests {
             assert_eq!(split(b"a\r\nno end", step), [&b"a\r"[..], b"no end"]);
             assert!(split(b"", step).is_empty());
             assert_eq!(split(b"\n", step), [b""]);
+        }
+    }
+
+    #[test]
+    fn files_from_windows_give_the_lines_of_a_clean_file() {
+        let text = "\u{feff}ada:größe\r\nbob\r\n";
+        let utf16: Vec<u8> = text.encode_utf16().flat_map(u16::to_le_bytes).collect();
+        for step in [1, 3, 1000] {
+            for saved in [text.as_bytes(), &utf16] {
+                let lines = split_with(LineArgs { raw: false }, saved, step);
+                assert_eq!(lines, ["ada:größe".as_bytes(), b"bob"]);
+            }
+            assert_eq!(
+                split(text.as_bytes(), step)[0],
+                "\u{feff}ada:größe\r".as_bytes()
+            );
         }
     }
 }

@@ -21,7 +21,7 @@ use tokio::{
 
 use self::{
     acknowledgements::Acknowledgements,
-    lines::{lines, read_blocks},
+    lines::{LineArgs, warn_of_empty_lines},
 };
 use crate::{
     connect::ConnectArgs,
@@ -91,6 +91,8 @@ pub(crate) struct ProduceArgs {
     #[arg(long, value_name = "ID", default_value = "quipu-produce")]
     client_id: String,
     #[command(flatten)]
+    input: LineArgs,
+    #[command(flatten)]
     connect: ConnectArgs,
 }
 
@@ -137,6 +139,7 @@ async fn produce(args: ProduceArgs, mut stop: Stop) -> Result<()> {
         producer: &producer,
         separator: args.key_separator.as_deref().map(Finder::new),
         has_key: false,
+        empty_lines: 0,
         acknowledgements: Acknowledgements::default(),
     };
     let mut read = sender.send_all(&mut stop, !is_typed).await;
@@ -154,6 +157,7 @@ async fn produce(args: ProduceArgs, mut stop: Stop) -> Result<()> {
         read = Ok(());
     }
     let has_key = sender.has_key;
+    warn_of_empty_lines(sender.empty_lines);
     let acknowledged = sender.acknowledgements.finish(read)?;
     eprintln!("{acknowledged} records acknowledged");
     if args.key_separator.is_some() && !has_key && acknowledged > 0 {
@@ -169,13 +173,14 @@ struct Sender<'a> {
     separator: Option<Finder<'a>>,
     /// Whether any line contained the key separator.
     has_key: bool,
+    empty_lines: u64,
     acknowledgements: Acknowledgements,
 }
 
 impl Sender<'_> {
     /// Sends lines until the input ends, a record fails or a signal stops the command.
     async fn send_all(&mut self, stop: &mut Stop, show_progress: bool) -> Result<()> {
-        let mut blocks = read_blocks(match self.args.format {
+        let mut blocks = self.args.input.read_blocks(match self.args.format {
             InputFormat::Text => MAX_TEXT_BYTES,
             InputFormat::Json => MAX_JSON_BYTES,
         });
@@ -205,9 +210,12 @@ impl Sender<'_> {
         let Some(block) = blocks.recv().await else {
             return Ok(false);
         };
-        for line in lines(&block?) {
+        for line in self.args.input.lines(&block?) {
             match self.args.format {
                 InputFormat::Text => self.send_text(line).await?,
+                InputFormat::Json if line.trim_ascii().is_empty() => {
+                    self.acknowledgements.skip_line()
+                }
                 InputFormat::Json => self.send_json(line).await?,
             }
         }
@@ -216,6 +224,7 @@ impl Sender<'_> {
     }
 
     async fn send_text(&mut self, line: &[u8]) -> Result<()> {
+        self.empty_lines += u64::from(line.is_empty());
         let separator = self.separator.as_ref();
         let key = separator.and_then(|separator| Some((separator.find(line)?, separator.needle())));
         let record = Record::new(&self.args.topic);

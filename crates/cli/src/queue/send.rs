@@ -12,7 +12,7 @@ use quipu_model::TopicConfig;
 
 use crate::{
     connect::ConnectArgs,
-    produce::lines::{lines, read_blocks},
+    produce::lines::{LineArgs, warn_of_empty_lines},
     units::parse_duration,
     values::{parse_pair, parse_timestamp},
 };
@@ -46,6 +46,8 @@ pub(super) struct SendArgs {
     /// The id for deduplication. The input must be one line
     #[arg(long)]
     id: Option<String>,
+    #[command(flatten)]
+    input: LineArgs,
     #[command(flatten)]
     connect: ConnectArgs,
 }
@@ -84,16 +86,20 @@ pub(super) async fn run(args: SendArgs) -> Result<()> {
     if stdin().is_terminal() {
         eprintln!("Type one message on each line. Ctrl-D ends the input.");
     }
-    let mut blocks = read_blocks(TopicConfig::MAX_MESSAGE_BYTES_LIMIT as usize);
+    let mut blocks = args
+        .input
+        .read_blocks(TopicConfig::MAX_MESSAGE_BYTES_LIMIT as usize);
     let mut sent = 0;
+    let mut empty_lines = 0;
     while let Some(block) = blocks.recv().await {
         let block = block?;
         ensure!(
-            args.id.is_none() || sent + lines(&block).count() <= 1,
+            args.id.is_none() || sent + args.input.lines(&block).count() <= 1,
             "the queue would skip further lines with the same --id: send one line at a time"
         );
         let mut deliveries = Vec::new();
-        for line in lines(&block) {
+        for line in args.input.lines(&block) {
+            empty_lines += u64::from(line.is_empty());
             deliveries.push(queue.enqueue(args.message(line)).await?);
         }
         for delivery in deliveries {
@@ -103,6 +109,7 @@ pub(super) async fn run(args: SendArgs) -> Result<()> {
                 .with_context(|| format!("line {sent} was not acknowledged"))?;
         }
     }
+    warn_of_empty_lines(empty_lines);
     eprintln!("sent: {sent}");
     Ok(())
 }
