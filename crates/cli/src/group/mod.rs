@@ -237,7 +237,7 @@ fn describe(group: &GroupDescription, progress: &[Progress], json: bool) -> Resu
     writeln!(
         out,
         "group {}: {} {}, members {}, lag {lag}",
-        listing.group,
+        table::escape(&listing.group),
         kind(&listing),
         listing.state,
         listing.members

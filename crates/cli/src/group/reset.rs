@@ -3,12 +3,13 @@
 use std::{
     collections::BTreeSet,
     io::{Write, stdout},
-    path::PathBuf,
+    path::{Path, PathBuf},
 };
 
 use anyhow::{Context, Result, bail, ensure};
 use clap::{ArgGroup, Args};
 use quipu_client::{Admin, GroupOffset, Offset, StartOffset};
+use quipu_options::files;
 use serde_json::{Value, json};
 
 use crate::{connect::ConnectArgs, table};
@@ -34,7 +35,8 @@ pub(super) struct ResetArgs {
     #[arg(long, value_name = "P", requires = "topic")]
     partition: Vec<u32>,
     /// The new position: earliest, latest, an offset, -N (N offsets before the end of each
-    /// partition) or @TIME (@-1h, @2026-11-24T10:00:00Z or milliseconds since 1970)
+    /// partition) or @TIME (@-1h, @2026-11-24, @2026-11-24T10:00:00Z, or seconds or milliseconds
+    /// since 1970)
     #[arg(
         long,
         value_name = "POSITION",
@@ -63,9 +65,10 @@ pub(super) async fn run(args: ResetArgs) -> Result<()> {
     if let Some(path) = &args.to_file {
         return save(&admin, &args, path).await;
     }
+    let stored = admin.list_group_offsets(&args.name).await?;
     let requested = match &args.from_file {
         Some(path) => read(path)?,
-        None => new_offsets(&admin, &args).await?,
+        None => new_offsets(&admin, &args, &stored).await?,
     };
     ensure!(
         !requested.is_empty(),
@@ -76,26 +79,43 @@ pub(super) async fn run(args: ResetArgs) -> Result<()> {
     for mut offset in requested {
         let start = StartOffset::Offset(offset.offset);
         let inside_log = admin.resolve_offset(&offset.topic, offset.partition, start);
-        offset.offset = inside_log.await?;
+        let inside_log = inside_log.await?;
+        // A shift stops at the end. Any other offset beyond it would skip all unread records.
+        ensure!(
+            args.shift_by.is_some() || offset.offset <= inside_log,
+            "offset {} is beyond the end of partition {} of topic {:?}, which is {inside_log}: write a time as @TIME, and the end as latest. No offset was changed",
+            offset.offset,
+            offset.partition,
+            offset.topic
+        );
+        offset.offset = inside_log;
         offsets.push(offset);
     }
     if !args.dry_run {
         admin.alter_group_offsets(&args.name, &offsets).await?;
     }
     let row = |offset: &GroupOffset| {
+        let previous = find(&stored, &offset.topic, offset.partition);
         [
             offset.topic.clone(),
             offset.partition.to_string(),
             offset.offset.to_string(),
+            previous.map_or_else(|| "-".to_owned(), |it| it.offset.to_string()),
         ]
     };
     let rows: Vec<_> = offsets.iter().map(row).collect();
     table::write(
         &mut stdout().lock(),
-        ["TOPIC", "PARTITION", "OFFSET"],
+        ["TOPIC", "PARTITION", "OFFSET", "PREVIOUS"],
         &rows,
     )?;
     Ok(())
+}
+
+fn find<'a>(offsets: &'a [GroupOffset], topic: &str, partition: u32) -> Option<&'a GroupOffset> {
+    offsets
+        .iter()
+        .find(|it| it.topic == topic && it.partition == partition)
 }
 
 /// The partitions whose offsets change.
@@ -129,16 +149,18 @@ async fn partitions(
 }
 
 /// The new offset of each partition.
-async fn new_offsets(admin: &Admin, args: &ResetArgs) -> Result<Vec<GroupOffset>> {
-    let stored = admin.list_group_offsets(&args.name).await?;
+async fn new_offsets(
+    admin: &Admin,
+    args: &ResetArgs,
+    stored: &[GroupOffset],
+) -> Result<Vec<GroupOffset>> {
     let mut offsets = Vec::new();
-    for (topic, partition) in partitions(admin, args, &stored).await? {
+    for (topic, partition) in partitions(admin, args, stored).await? {
         let offset = match (args.to, args.shift_by) {
+            (Some(StartOffset::Offset(offset)), _) => offset,
             (Some(to), _) => admin.resolve_offset(&topic, partition, to).await?,
             (None, Some(records)) => {
-                let same =
-                    |known: &&GroupOffset| known.topic == topic && known.partition == partition;
-                let Some(known) = stored.iter().find(same) else {
+                let Some(known) = find(stored, &topic, partition) else {
                     continue;
                 };
                 Offset::new(known.offset.get().saturating_add_signed(records))
@@ -175,11 +197,13 @@ async fn save(admin: &Admin, args: &ResetArgs, path: &PathBuf) -> Result<()> {
     Ok(())
 }
 
-fn read(path: &PathBuf) -> Result<Vec<GroupOffset>> {
-    let text =
-        std::fs::read_to_string(path).with_context(|| format!("cannot read {}", path.display()))?;
+fn read(path: &Path) -> Result<Vec<GroupOffset>> {
+    let text = files::read(path)?;
     let mut offsets = Vec::new();
     for (line, text) in (1..).zip(text.lines()) {
+        if text.trim().is_empty() {
+            continue;
+        }
         let offset = read_line(text)
             .with_context(|| format!("line {line} of {} is not an offset", path.display()))?;
         offsets.push(offset);
