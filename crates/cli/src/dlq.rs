@@ -5,8 +5,8 @@ use std::io::{Write, stdout};
 use anyhow::{Result, bail, ensure};
 use clap::{Args, Subcommand};
 use quipu_client::{
-    Client, DeadLetter, DeadLetterFilter, DeadLetterQueue, ErrorReason, Offset, Queue, QueueName,
-    StoredRecord, TimestampMs, dead_letter_topic,
+    Client, DeadLetter, DeadLetterFilter, DeadLetterQueue, Error, ErrorReason, Offset, Queue,
+    QueueName, StoredRecord, TimestampMs, dead_letter_topic,
 };
 use serde_json::{Value, json};
 
@@ -94,42 +94,50 @@ impl Source {
     async fn resolve(&self, client: &Client) -> Result<(String, Option<QueueName>)> {
         let topic = self.topic.clone();
         client.admin().describe_topic(&topic).await?;
-        let mut first = None;
-        if self.group.is_none() {
-            let everything = DeadLetterFilter {
-                include_redriven: true,
-                ..DeadLetterFilter::default()
-            };
-            first = read(&DeadLetterQueue::new(client, &topic), &everything, 1)
-                .await?
-                .0
-                .pop();
-        }
-        if first.as_ref().is_some_and(|it| it.failure.is_some()) {
-            return Ok((topic, None));
-        }
         let group = self.group.as_ref().unwrap_or(&topic).clone();
-        let letters = match Queue::with_group(client, &topic, &group)
-            .dead_letter_topic()
-            .await
-        {
+        let queue = Queue::with_group(client, &topic, &group);
+        let letters = match queue.dead_letter_topic().await {
             Ok(Some(letters)) => letters,
             Ok(None) => bail!(
                 "group {group:?} drops its dead letters: keep them with quipu queue create --dead-letter-topic"
             ),
+            Err(error) if error.is_retryable() => return Err(error.into()),
             // Dead letters outlast their queue.
-            Err(error) if error.is_unknown_resource() => {
-                let letters = dead_letter_topic(&topic, &group)?;
-                ensure!(
-                    first.is_none() || exists(client, &letters).await?,
-                    "topic {topic:?} holds no dead letters: give the group that failed with --group"
-                );
-                letters
+            Err(error) if error.is_unknown_resource() && self.group.is_some() => {
+                dead_letter_topic(&topic, &group)?
             }
-            Err(error) => return Err(error.into()),
+            Err(error) if self.group.is_some() => return Err(error.into()),
+            Err(error) => match dead_letter_topic(&topic, &group) {
+                Ok(letters) if error.is_unknown_resource() && exists(client, &letters).await? => {
+                    letters
+                }
+                _ => {
+                    return check_letters(client, &topic, error)
+                        .await
+                        .map(|()| (topic, None));
+                }
+            },
         };
         Ok((letters, Some(QueueName { topic, group })))
     }
+}
+
+/// Explains why a topic that is neither a queue nor a dead-letter topic was refused. The records
+/// only select the message: a redrive checks the origin of each one.
+async fn check_letters(client: &Client, topic: &str, queue_error: Error) -> Result<()> {
+    let everything = DeadLetterFilter {
+        include_redriven: true,
+        ..DeadLetterFilter::default()
+    };
+    let (first, _) = read(&DeadLetterQueue::new(client, topic), &everything, 1).await?;
+    if first.iter().all(|it| it.failure.is_some()) {
+        return Ok(());
+    }
+    ensure!(
+        !queue_error.is_unknown_resource(),
+        "topic {topic:?} holds no dead letters: give the group that failed with --group"
+    );
+    Err(queue_error.into())
 }
 
 async fn exists(client: &Client, topic: &str) -> Result<bool> {
@@ -378,7 +386,7 @@ async fn redrive(letters: &DeadLetterQueue, filter: &DeadLetterFilter) -> Result
     if redriven.skipped > 0 {
         write!(
             out,
-            "; skipped: {}, whose value is not in the dead-letter topic or which no queue wrote",
+            "; skipped: {}, whose value is not in the dead-letter topic or which no queue with this dead-letter topic wrote",
             redriven.skipped
         )?;
     }

@@ -84,7 +84,7 @@ pub struct RedriveSummary {
     /// The number of redriven dead letters.
     pub sent: u64,
     /// The number of dead letters that cannot be redriven, because their value was omitted or no
-    /// queue wrote them.
+    /// queue with this dead-letter topic wrote them.
     pub skipped: u64,
 }
 
@@ -134,6 +134,10 @@ impl DeadLetterQueue {
     /// The records get a new timestamp and three more headers: `quipu-redriven` identifies the dead
     /// letter, and `quipu-redriven-to` and `quipu-redriven-for` name its queue. Other queues of the
     /// topic skip them.
+    ///
+    /// Unless the filter names a queue, a dead letter is sent only if its queue has this
+    /// dead-letter topic. If the topic does not have its default name, this check needs
+    /// `DescribeConfigs` on the queue's group.
     ///
     /// Progress is committed every thousand records, and after an error. If the process ends during
     /// a redrive that is then repeated, up to that many records are sent twice.

@@ -1,14 +1,14 @@
 //! Sends the dead letters of one partition back to their original topics.
 
-use std::ops::Range;
+use std::{collections::HashSet, ops::Range, sync::Arc};
 
 use futures::future::BoxFuture;
 use quipu_model::{Offset, headers};
 
 use super::{DeadLetter, DeadLetterFilter, DeadLetterQueue, RedriveSummary, RedrivenOffsets};
 use crate::{
-    DeliveryFuture, FailureMetadata, GroupOffset, Payload, Producer, Record, Result,
-    borrow_headers, error::Error,
+    DeliveryFuture, FailureMetadata, GroupOffset, Payload, Producer, Queue, Record, Result,
+    borrow_headers, dead_letter_topic, error::Error,
 };
 
 /// The number of dead letters after which the progress of a redrive is committed.
@@ -23,6 +23,8 @@ pub(super) struct PartitionRedrive<'a> {
     /// The dead letters in `redriven` and in `unacknowledged`.
     sent: RedrivenOffsets,
     unacknowledged: Vec<(Range<u64>, DeliveryFuture)>,
+    /// The topics and groups that are known to have this dead-letter topic.
+    origins: HashSet<(Arc<str>, String)>,
 }
 
 impl<'a> PartitionRedrive<'a> {
@@ -39,6 +41,7 @@ impl<'a> PartitionRedrive<'a> {
             sent: redriven.clone(),
             redriven,
             unacknowledged: Vec::new(),
+            origins: HashSet::new(),
         }
     }
 
@@ -73,6 +76,11 @@ impl<'a> PartitionRedrive<'a> {
                     continue;
                 }
             };
+            // A filter's queue comes from the caller, and the reader returns only its dead letters.
+            if filter.queue.is_none() && !self.is_origin(failure).await? {
+                summary.skipped += 1;
+                continue;
+            }
             self.sent.insert(span.clone());
             if self.sent.encode().is_none() {
                 return Err(Error::invalid(format_args!(
@@ -87,6 +95,28 @@ impl<'a> PartitionRedrive<'a> {
             }
         }
         Ok(())
+    }
+
+    /// Returns whether the queue that a dead letter names has this dead-letter topic. Any producer
+    /// can write those headers, so they alone must not choose the topic that a redrive writes to.
+    async fn is_origin(&mut self, failure: &FailureMetadata) -> Result<bool> {
+        let FailureMetadata { topic, group, .. } = failure;
+        let origin = (Arc::clone(topic), group.clone());
+        // Dead letters outlast their queue, and a transforming worker has no queue.
+        if dead_letter_topic(topic, group).is_ok_and(|name| name == self.queue.topic)
+            || self.origins.contains(&origin)
+        {
+            return Ok(true);
+        }
+        let queue = Queue::with_group(&self.queue.client, topic, group);
+        match queue.dead_letter_topic().await {
+            Ok(Some(name)) if name == self.queue.topic => {
+                self.origins.insert(origin);
+                Ok(true)
+            }
+            Err(error) if error.is_retryable() => Err(error),
+            _ => Ok(false),
+        }
     }
 
     async fn resend(

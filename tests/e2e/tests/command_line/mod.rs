@@ -1,5 +1,7 @@
 //! Tests interrupted commands, and the backup and restoration of a topic with the command line.
 
+mod input;
+mod redrive;
 mod transactions;
 
 use std::{

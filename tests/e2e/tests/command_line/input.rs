@@ -1,0 +1,75 @@
+//! Tests input as people save or type it.
+
+use std::{fs, process::Command};
+
+use anyhow::Result;
+use quipu_tests::{Launch, quipu, run, scratch};
+
+#[test]
+fn file_from_windows_is_stored_like_a_clean_one() -> Result<()> {
+    let dir = scratch()?;
+    let broker = Launch::dev(&dir.path().join("data")).start()?;
+    let saved = "\u{feff}{\"value\":\"a\"}\r\n\r\n{\"value\":{\"n\":1}}\r\n\r\n";
+    let utf16: Vec<u8> = saved.encode_utf16().flat_map(u16::to_le_bytes).collect();
+    for (topic, input) in [("utf8", saved.as_bytes()), ("utf16", &utf16)] {
+        broker.client_ok(&["topic", "create", topic], b"")?;
+        broker.client_ok(&["produce", topic, "--format", "json"], input)?;
+        let stored = broker.client_ok(&["consume", topic, "--format", "raw"], b"")?;
+        assert_eq!(stored, "a\n{\"n\":1}\n");
+    }
+    // Skipped lines count for the line from which to continue.
+    let broken = format!("{saved}oops");
+    let output = broker.client(&["produce", "utf8", "--format", "json"], broken.as_bytes())?;
+    let message = String::from_utf8(output.stderr)?;
+    assert!(message.contains("from line 5 on"), "{message}");
+    Ok(())
+}
+
+#[test]
+fn reset_refuses_an_offset_beyond_the_end_and_shows_the_previous_one() -> Result<()> {
+    let dir = scratch()?;
+    let broker = Launch::dev(&dir.path().join("data")).start()?;
+    broker.client_ok(&["topic", "create", "t"], b"")?;
+    broker.client_ok(&["produce", "t"], b"a\nb\nc\n")?;
+    let reset = |to| ["group", "reset-offsets", "g", "--topic", "t", "--to", to];
+    broker.client_ok(&reset("1"), b"")?;
+    let output = broker.client(&reset("1798243200000"), b"")?;
+    let message = String::from_utf8(output.stderr)?;
+    assert!(message.contains("beyond the end"), "{message}");
+    let table = broker.client_ok(&reset("3"), b"")?;
+    let row: Vec<_> = table.split_whitespace().skip(4).collect();
+    assert_eq!(row, ["t", "0", "3", "1"]);
+    Ok(())
+}
+
+#[test]
+fn error_about_a_damaged_key_does_not_quote_it() -> Result<()> {
+    let dir = scratch()?;
+    let command = |arguments: &str| {
+        let mut command = Command::new(quipu());
+        run(command.current_dir(&dir).args(arguments.split(' ')), b"")
+    };
+    assert!(
+        command("cert init certs --node localhost")?
+            .status
+            .success()
+    );
+    let key = dir.path().join("certs/users/admin/client.key");
+    fs::write(&key, fs::read_to_string(&key)?.replace('\n', " "))?;
+    let output = command("topic list --certs-dir certs/users/admin --broker 127.0.0.1:1")?;
+    assert_eq!(
+        String::from_utf8(output.stderr)?,
+        "error: cannot read a private key from certs/users/admin/client.key (the file is damaged, \
+         or has lost its line breaks): use a readable PEM file\n"
+    );
+    Ok(())
+}
+
+#[test]
+fn endless_configuration_file_is_refused() -> Result<()> {
+    let mut server = Command::new(quipu());
+    let output = run(server.args(["server", "--config", "/dev/zero"]), b"")?;
+    let message = String::from_utf8(output.stderr)?;
+    assert!(message.contains("larger than 16 MiB"), "{message}");
+    Ok(())
+}

@@ -1,0 +1,41 @@
+//! Tests that the headers of records do not choose the topic that a redrive writes to.
+
+use anyhow::Result;
+use quipu_tests::{Broker, Launch, scratch};
+
+/// Writes a record that claims to be a dead letter of the queue `origin`.
+fn forge(broker: &Broker, topic: &str, origin: &str) -> Result<()> {
+    let headers = format!(
+        "origin-topic={origin} group={origin} origin-partition=0 origin-offset=0 \
+         origin-timestamp-ms=1 attempts=1 first-failed-ms=1 failed-ms=1 cause=x"
+    );
+    let flags: Vec<_> = headers
+        .split(' ')
+        .map(|it| format!("--header=quipu-{it}"))
+        .collect();
+    let mut arguments = vec!["produce", topic];
+    arguments.extend(flags.iter().map(String::as_str));
+    broker.client_ok(&arguments, b"pay\n").map(drop)
+}
+
+#[test]
+fn redrive_writes_only_to_the_queues_of_the_dead_letter_topic() -> Result<()> {
+    let dir = scratch()?;
+    let broker = Launch::dev(&dir.path().join("data")).start()?;
+    let run = |line: &str| broker.client_ok(&line.split(' ').collect::<Vec<_>>(), b"");
+    run("topic create failed")?;
+    run("topic create notes")?;
+    run("queue create payments --partitions 1")?;
+    run("queue create jobs --partitions 1 --dead-letter-topic failed")?;
+    for topic in ["jobs", "notes", "failed"] {
+        forge(&broker, topic, "payments")?;
+    }
+    forge(&broker, "failed", "jobs")?;
+
+    assert!(run("dlq redrive notes")?.starts_with("sent back: 0; skipped: 1"));
+    assert!(run("dlq redrive failed")?.starts_with("sent back: 1; skipped: 1"));
+    assert_eq!(run("dlq redrive jobs")?, "sent back: 0\n");
+    assert_eq!(run("consume payments")?, "");
+    assert_eq!(run("consume jobs --format raw")?, "pay\npay\n");
+    Ok(())
+}
