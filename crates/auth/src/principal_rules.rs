@@ -55,6 +55,14 @@ impl PrincipalRules {
             }
         })
     }
+
+    /// Returns the user of a certificate whose subject is `name`, if that is another name. Kafka
+    /// uses the subject itself, so an ACL from Kafka would not apply to this certificate.
+    pub fn renamed(&self, name: &str) -> Option<String> {
+        let is_subject = name.starts_with("CN=") || name.contains(",CN=");
+        self.user_name(name)
+            .filter(|user| is_subject && user != name)
+    }
 }
 
 impl FromStr for PrincipalRules {

@@ -21,7 +21,7 @@ use super::session::{Resource, Session};
 use crate::{
     config::Enforcement,
     core::Core,
-    error::BrokerError,
+    error::{BrokerError, Reason},
     metadata::{HistoryPage, derive_credentials, encode_acl, encode_credential},
 };
 
@@ -164,6 +164,15 @@ impl Session {
     pub fn create_acls<'a>(&'a self, acls: &'a [Acl]) -> BoxFuture<'a, Result<(), BrokerError>> {
         Box::pin(async move {
             let core = self.authorize_security(Operation::Alter)?;
+            let rules = &core.access()?.config.tls.rules.principal_rules;
+            for Acl { principal, .. } in acls {
+                if let Some(user) = rules.renamed(principal.name()) {
+                    let message = format!(
+                        "an ACL for {principal} would have no effect, because a certificate with this subject is the user {user:?}: write User:{user}, or start the nodes with --principal-rules DEFAULT"
+                    );
+                    return Err(BrokerError::new(Reason::InvalidRequest, message));
+                }
+            }
             let change = AclsChanged {
                 created: acls.iter().map(encode_acl).collect(),
                 deleted: Vec::new(),

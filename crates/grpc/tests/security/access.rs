@@ -130,3 +130,15 @@ async fn insecure_node_has_a_history_but_no_users() {
     assert_ne!(access.history(Offset::ZERO).await.unwrap().entries, []);
     node.stop().await;
 }
+
+#[tokio::test]
+async fn acl_for_a_subject_that_is_another_user_is_refused() {
+    let secure = SecureNode::start().await;
+    let access = secure.admin.access();
+    let right = [(Read, ResourceType::Topic, TOPIC)];
+    let refused = access.create_acls(&acls("CN=intern", &right)).await;
+    let error = refused.unwrap_err().to_string();
+    assert!(error.contains("write User:intern"), "{error}");
+    let whole_subject = acls("CN=intern,O=Example", &right);
+    access.create_acls(&whole_subject).await.unwrap();
+}
