@@ -94,6 +94,18 @@ impl Source {
     async fn resolve(&self, client: &Client) -> Result<(String, Option<QueueName>)> {
         let topic = self.topic.clone();
         client.admin().describe_topic(&topic).await?;
+        let first = match self.group {
+            None => first_record(client, &topic).await?,
+            Some(_) => None,
+        };
+        // Any producer can write these headers, so they are only a hint at the queue to ask.
+        let claimed = first.as_ref().and_then(|it| it.failure.as_ref());
+        if let Some(origin) = claimed {
+            let queue = Queue::with_group(client, &origin.topic, &origin.group);
+            if matches!(queue.dead_letter_topic().await, Ok(Some(name)) if name == topic) {
+                return Ok((topic, None));
+            }
+        }
         let group = self.group.as_ref().unwrap_or(&topic).clone();
         let queue = Queue::with_group(client, &topic, &group);
         let letters = match queue.dead_letter_topic().await {
@@ -101,43 +113,35 @@ impl Source {
             Ok(None) => bail!(
                 "group {group:?} drops its dead letters: keep them with quipu queue create --dead-letter-topic"
             ),
-            Err(error) if error.is_retryable() => return Err(error.into()),
+            // The topic is no queue. A redrive checks the origin of each of its records.
+            Err(error) if claimed.is_some() && !error.is_retryable() => return Ok((topic, None)),
             // Dead letters outlast their queue.
-            Err(error) if error.is_unknown_resource() && self.group.is_some() => {
-                dead_letter_topic(&topic, &group)?
+            Err(error) if error.is_unknown_resource() => {
+                let letters = dead_letter_topic(&topic, &group)?;
+                ensure!(
+                    first.is_none() || exists(client, &letters).await?,
+                    "topic {topic:?} holds no dead letters: give the group that failed with --group"
+                );
+                letters
             }
-            Err(error) if self.group.is_some() => return Err(error.into()),
-            Err(error) => match dead_letter_topic(&topic, &group) {
-                Ok(letters) if error.is_unknown_resource() && exists(client, &letters).await? => {
-                    letters
-                }
-                _ => {
-                    return check_letters(client, &topic, error)
-                        .await
-                        .map(|()| (topic, None));
-                }
-            },
+            Err(error) => return Err(error.into()),
         };
         Ok((letters, Some(QueueName { topic, group })))
     }
 }
 
-/// Explains why a topic that is neither a queue nor a dead-letter topic was refused. The records
-/// only select the message: a redrive checks the origin of each one.
-async fn check_letters(client: &Client, topic: &str, queue_error: Error) -> Result<()> {
+/// Returns `None` if the topic is empty or the user may not read it. The dead letters of a queue
+/// need no right to read the queue itself.
+async fn first_record(client: &Client, topic: &str) -> Result<Option<DeadLetter>> {
     let everything = DeadLetterFilter {
         include_redriven: true,
         ..DeadLetterFilter::default()
     };
-    let (first, _) = read(&DeadLetterQueue::new(client, topic), &everything, 1).await?;
-    if first.iter().all(|it| it.failure.is_some()) {
-        return Ok(());
+    match read(&DeadLetterQueue::new(client, topic), &everything, 1).await {
+        Ok((mut records, _)) => Ok(records.pop()),
+        Err(error) if error.downcast_ref().is_some_and(Error::is_forbidden) => Ok(None),
+        Err(error) => Err(error),
     }
-    ensure!(
-        !queue_error.is_unknown_resource(),
-        "topic {topic:?} holds no dead letters: give the group that failed with --group"
-    );
-    Err(queue_error.into())
 }
 
 async fn exists(client: &Client, topic: &str) -> Result<bool> {
