@@ -2,7 +2,7 @@
 //! run -p quipu-sim --release -- --seeds N`.
 #![allow(clippy::unwrap_used, reason = "tests")]
 
-use std::process::Command;
+use std::{process::Command, thread};
 
 /// Runs the simulator. Returns whether it succeeded, and its output.
 fn simulate(arguments: &[&str]) -> (bool, String) {
@@ -29,8 +29,12 @@ fn returning_replica_catches_up() {
 #[test]
 fn same_seed_gives_same_trace() {
     let run = |seed| simulate(&["--one", seed, "--minutes-each=0.2"]).1;
-    let first = run("--first-seed=7");
+    let [first, again, other] = thread::scope(|scope| {
+        ["--first-seed=7", "--first-seed=7", "--first-seed=8"]
+            .map(|seed| scope.spawn(move || run(seed)))
+            .map(|running| running.join().unwrap())
+    });
     assert!(first.contains("fingerprint"), "{first}");
-    assert_eq!(first, run("--first-seed=7"));
-    assert_ne!(first, run("--first-seed=8"));
+    assert_eq!(first, again);
+    assert_ne!(first, other);
 }
