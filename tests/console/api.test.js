@@ -98,6 +98,7 @@ test("bad requests get an error and store nothing", async () => {
     [400, "GET", "/topics?sort=colour"],
     [400, "POST", "/dead-letters/strict/strict/redrive"],
     [400, "POST", "/dead-letters/strict/strict/redrive?all=0"],
+    [400, "POST", "/groups/g/offsets", { topic: "strict", to: "1798243200000" }],
     [400, "POST", "/groups/g/offsets?dry_run", { topic: "strict", to: "latest" }],
     [400, "POST", "/groups/g/offsets?dry-run=true", { topic: "strict", to: "latest" }],
     [400, "POST", "/groups/g/offsets?dry_run=true", { topic: "strict", cursor: "0:99" }],

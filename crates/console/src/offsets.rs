@@ -5,7 +5,11 @@ use std::collections::HashMap;
 use quipu_client::{GroupOffset, StartOffset};
 use serde::Serialize;
 
-use crate::{error::Result, records::Cursor, visit::Visit};
+use crate::{
+    error::{Error, Result},
+    records::Cursor,
+    visit::Visit,
+};
 
 /// The effect of a change on one partition.
 #[derive(Debug, Serialize)]
@@ -21,7 +25,16 @@ pub(crate) async fn resolve(visit: &Visit, topic: &str, to: StartOffset) -> Resu
     let admin = visit.admin();
     let count = admin.describe_topic(topic).await?.partitions.len();
     let partitions: Vec<u32> = (0..).take(count).collect();
-    Cursor::resolve(&admin, topic, &partitions, to).await
+    let targets = Cursor::resolve(&admin, topic, &partitions, to).await?;
+    // Moving to the end instead would skip all unread records.
+    if let StartOffset::Offset(wanted) = to
+        && let Some((partition, end)) = targets.0.iter().find(|(_, it)| **it < wanted)
+    {
+        return Err(Error::invalid(format_args!(
+            "offset {wanted} is beyond the end of partition {partition}, which is {end}: write a time as @TIME, and the end as latest"
+        )));
+    }
+    Ok(targets)
 }
 
 pub(crate) async fn compare(

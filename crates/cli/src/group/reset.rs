@@ -91,6 +91,12 @@ pub(super) async fn run(args: ResetArgs) -> Result<()> {
         offset.offset = inside_log;
         offsets.push(offset);
     }
+    if stored.is_empty() {
+        eprintln!(
+            "warning: group {:?} has no offsets yet: check its name",
+            args.name
+        );
+    }
     if !args.dry_run {
         admin.alter_group_offsets(&args.name, &offsets).await?;
     }
