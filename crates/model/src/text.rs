@@ -103,7 +103,7 @@ fn identify(start: &[u8]) -> Result<(Encoding, usize), InvalidText> {
         [0xff, 0xfe, 0, 0, ..] | [0, 0, 0xfe, 0xff, ..] => Err(InvalidText::Utf32),
         [0xff, 0xfe, ..] => Ok((Encoding::Utf16(u16::from_le_bytes), 2)),
         [0xfe, 0xff, ..] => Ok((Encoding::Utf16(u16::from_be_bytes), 2)),
-        [b' '..=b'~', 0, b' '..=b'~', 0, ..] | [0, b' '..=b'~', 0, b' '..=b'~', ..] => {
+        [1..=255, 0, 1..=255, 0, ..] | [0, 1..=255, 0, 1..=255, ..] => {
             Err(InvalidText::UnmarkedUtf16)
         }
         _ => Ok((Encoding::Unchanged, 0)),
@@ -152,6 +152,7 @@ mod tests {
         for (saved, error) in [
             (&b"one\ngr\xf6\xdfe"[..], InvalidText::NotUtf8(2)),
             (b"a\0b\0", InvalidText::UnmarkedUtf16),
+            (b"\xc9\0m\0", InvalidText::UnmarkedUtf16),
             (b"\0a\0b", InvalidText::UnmarkedUtf16),
             (b"\xff\xfe\0\0a\0\0\0", InvalidText::Utf32),
             (b"\xff\xfea\0b", InvalidText::BrokenUtf16),

@@ -101,7 +101,7 @@ pub fn parse_instant(text: &str) -> Result<TimestampMs, String> {
             seconds @ 1_000_000_000..100_000_000_000 => Ok(TimestampMs::new(seconds * 1000)),
             ms @ (0 | 100_000_000_000..100_000_000_000_000) => Ok(TimestampMs::new(ms)),
             ..1_000_000_000 => Err(format!(
-                "{text} would be a time in 1970: write a date as 2026-11-24, and such a time as 1970-01-01T00:00:01Z"
+                "{text} is too small for seconds or milliseconds since 1970: write a date as 2026-11-24, and an old time as 1970-01-01T00:00:01Z"
             )),
             _ => Err(format!(
                 "{text} looks like microseconds or nanoseconds: use seconds or milliseconds since 1970"
