@@ -30,7 +30,9 @@ build_image() {
   entry_point=$(image_setting 'Entrypoint[0]')
   user=$(image_setting User)
   mapfile -t environment < <(image_setting 'Env[]')
-  mkdir -p "$root/proc"
+  mkdir -p "$root/proc" "$root/dev"
+  # Every engine provides these devices. The static programs read their random numbers from them.
+  mknod -m 666 "$root/dev/random" c 1 8 && mknod -m 666 "$root/dev/urandom" c 1 9
 }
 
 has_public_root() {
