@@ -36,8 +36,8 @@ pub(crate) struct Accumulator {
 #[derive(Debug, Default)]
 struct Topics {
     known: HashMap<Box<str>, Arc<Topic>>,
-    /// The partitions of topics that `forget_topic` removed. A caller that looked up such a topic
-    /// and then waited for buffer space can still add its record to one of these partitions.
+    /// The partitions of topics that `forget_topic` removed. They may hold records, and a caller
+    /// that looked up such a topic and then waited for buffer space can still add one.
     forgotten: Vec<Weak<Partition>>,
 }
 
@@ -46,6 +46,19 @@ impl Topics {
         let known = self.known.values().flat_map(|topic| &topic.partitions);
         let forgotten = self.forgotten.iter().filter_map(Weak::upgrade);
         known.cloned().chain(forgotten)
+    }
+
+    /// Removes the forgotten partitions of a topic that has `count` partitions, and returns them.
+    fn take_forgotten(&mut self, name: &str, count: u32) -> Vec<Arc<Partition>> {
+        let belongs = |it: &Arc<Partition>| *it.topic == *name && it.id < count;
+        let mut taken = Vec::new();
+        self.forgotten.retain(|partition| {
+            let found = partition.upgrade().filter(belongs);
+            let stays = found.is_none();
+            taken.extend(found);
+            stays
+        });
+        taken
     }
 }
 
@@ -134,14 +147,14 @@ impl Accumulator {
         if self.closed.load(Ordering::Relaxed) {
             return Err(Error::closed());
         }
-        let known = topics.known.get(name);
-        let existing = known.map_or(0, |topic| topic.partitions.len());
-        if let Some(topic) = known.filter(|_| existing >= partitions as usize) {
-            return Ok(Arc::clone(topic));
-        }
-        let added = partitions as usize - existing;
-        let first = self.partitions.fetch_add(added, Ordering::Relaxed);
-        let topic = Arc::new(Topic::new(name, partitions, first, known.map(Arc::as_ref)));
+        let known = topics.known.get(name).cloned();
+        let mut kept = match known {
+            Some(topic) if topic.partitions.len() >= partitions as usize => return Ok(topic),
+            Some(topic) => topic.partitions.clone(),
+            None => Vec::new(),
+        };
+        kept.extend(topics.take_forgotten(name, partitions));
+        let topic = Arc::new(Topic::new(name, partitions, kept, &self.partitions));
         topics.known.insert(name.into(), Arc::clone(&topic));
         Ok(topic)
     }
@@ -178,29 +191,28 @@ impl Accumulator {
 }
 
 impl Topic {
-    /// Keeps the partitions of `smaller`, because their sequence numbers must continue.
-    fn new(name: &str, count: u32, first_index: usize, smaller: Option<&Self>) -> Self {
+    /// Reuses the partitions in `kept`. Their sequence numbers must continue, and records in a
+    /// second buffer for the same partition would overtake theirs.
+    fn new(name: &str, count: u32, kept: Vec<Arc<Partition>>, next_index: &AtomicUsize) -> Self {
         let name: Arc<str> = name.into();
-        let (mut partitions, sticky) = match smaller {
-            Some(topic) => (topic.partitions.clone(), Arc::clone(&topic.sticky)),
-            None => (Vec::new(), Arc::default()),
-        };
+        let sticky = kept
+            .first()
+            .map_or_else(Arc::default, |it| Arc::clone(&it.sticky));
         sticky.partitions.store(count, Ordering::Relaxed);
         sticky
             .current
             .store(rand::random_range(0..count.max(1)), Ordering::Relaxed);
-        let added = (partitions.len() as u32..count).zip(first_index..);
-        partitions.extend(added.map(|(id, index)| {
-            Arc::new(Partition {
-                index,
-                topic: Arc::clone(&name),
-                id,
-                sticky: Arc::clone(&sticky),
-                pending: Mutex::default(),
-            })
-        }));
+        let mut kept: HashMap<_, _> = kept.into_iter().map(|it| (it.id, it)).collect();
+        let new = |id| Partition {
+            index: next_index.fetch_add(1, Ordering::Relaxed),
+            topic: Arc::clone(&name),
+            id,
+            sticky: Arc::clone(&sticky),
+            pending: Mutex::default(),
+        };
+        let partitions = (0..count).map(|id| kept.remove(&id).unwrap_or_else(|| new(id).into()));
         Self {
-            partitions,
+            partitions: partitions.collect(),
             sticky,
             checked_at: Mutex::new(Instant::now()),
         }

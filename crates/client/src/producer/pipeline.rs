@@ -348,7 +348,9 @@ impl PartitionPipeline {
             self.fenced |= at == 0 && error.is(ErrorReason::ProducerFenced);
         } else if !error.is_retryable() {
             if error.is_stale_metadata() {
-                accumulator.forget_topic(&self.partition);
+                self.forget_topic(accumulator);
+                self.redirected_to = Some(None);
+                self.leader_not_before = Some(now);
             }
             if let Some(entry) = self.queue.remove(at) {
                 settle(accumulator, &entry.state, entry.reserved, Err(error));
@@ -363,6 +365,13 @@ impl PartitionPipeline {
         }
         self.phase = Phase::Draining;
         self.last_error = Some(error);
+    }
+
+    /// Lets the next record look the topic up again. A topic that is created again starts with the
+    /// first leader epoch.
+    fn forget_topic(&mut self, accumulator: &Accumulator) {
+        accumulator.forget_topic(&self.partition);
+        self.epoch = NO_EPOCH;
     }
 
     /// Restarts the silence timeout after a response from the leader.
@@ -429,7 +438,7 @@ impl PartitionPipeline {
     /// batches.
     pub(super) fn on_lookup_failed(&mut self, accumulator: &Accumulator, error: Error) {
         if !error.is_retryable() {
-            accumulator.forget_topic(&self.partition);
+            self.forget_topic(accumulator);
             // The topic's next pipelines would repeat the sequences of this transaction.
             accumulator.fail_transaction(&error);
             self.fail_all(accumulator, &error);

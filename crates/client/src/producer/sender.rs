@@ -58,7 +58,7 @@ struct Sender {
     /// The number of pipelines at which the abandoned ones are removed.
     cleanup_at: usize,
     /// The partitions that have or had a pipeline, by topic and number. A partition gets another
-    /// pipeline if its topic is forgotten and looked up again.
+    /// pipeline if its topic is looked up again after its first pipeline was removed.
     known_partitions: HashSet<(Arc<str>, u32)>,
     connections: HashMap<Box<str>, Connection>,
     generations: u64,

@@ -34,8 +34,8 @@ const SEQUENCE_MODULUS: u64 = 1 << 31;
 /// that arrive late.
 ///
 /// Send one batch at a time, and the next one only after the previous one is stored. The partition
-/// remembers the producer as long as it retains the last batch. If the application pauses for
-/// longer than the topic's retention, a batch may be stored twice.
+/// remembers the producer for seven days after its last batch, whatever the topic's retention is.
+/// If the application pauses for longer, a batch may be stored twice.
 #[derive(Clone, Debug)]
 pub struct SequencedProducer {
     cluster: Arc<Cluster>,

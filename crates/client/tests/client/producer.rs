@@ -525,6 +525,25 @@ async fn temporarily_unknown_topic_loses_only_rejected_records() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn backlog_is_not_overtaken_after_a_topic_was_temporarily_unknown() {
+    let broker = Broker::start(1, |n| match n {
+        0 => ProduceBehavior::Refused(ErrorReason::UnknownTopic, false),
+        _ => ProduceBehavior::Delayed(Duration::from_millis(10)),
+    });
+    let producer = producer(&broker, small_batches()).await;
+    let values = values(2 * RECORDS);
+    let (backlog, later) = values.split_at(RECORDS);
+    let mut deliveries = send_all(&producer, backlog).await;
+    let refused = deliveries.remove(0).await.unwrap_err();
+    assert!(refused.is(ErrorReason::UnknownTopic));
+    send_all(&producer, later).await;
+    producer.close().await.unwrap();
+    let stored = broker.values(0);
+    assert!(stored.len() > 2 * RECORDS - 10, "{}", stored.len());
+    assert_eq!(stored, values[values.len() - stored.len()..]);
+}
+
+#[tokio::test(start_paused = true)]
 async fn throttled_producer_waits_and_loses_nothing() {
     const WAIT: Duration = Duration::from_secs(3);
     let arrivals: Arc<Mutex<Vec<Instant>>> = Arc::default();
