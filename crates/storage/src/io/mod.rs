@@ -10,6 +10,7 @@ mod mmap;
 mod real;
 mod reserved_fds;
 mod small_files;
+mod supervised;
 mod threads;
 mod workers;
 
@@ -17,6 +18,8 @@ pub use clock::ManualClock;
 pub use faulty::FaultyDisk;
 pub use real::{RealDisk, SystemClock};
 pub(crate) use small_files::{read_file, replace_file, write_file};
+pub(crate) use supervised::Supervised;
+pub use supervised::panic_message;
 pub use threads::Threads;
 pub use workers::{Schedule, Worker, WorkerHandle, Workers};
 
@@ -30,6 +33,10 @@ use quipu_model::{Position, TimestampMs};
 const NATIVE_KERNEL: &dyn kernel::Kernel = &linux::Linux;
 #[cfg(not(target_os = "linux"))]
 const NATIVE_KERNEL: &dyn kernel::Kernel = &kernel::Portable;
+
+/// For more files than this, one sync of the whole file system is cheaper than a sync of each,
+/// although it also waits for the data of other processes.
+pub(crate) const MAX_FILE_SYNCS: usize = 8;
 
 /// The mode in which [`Disk::open`] opens a file.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

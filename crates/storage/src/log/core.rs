@@ -1,6 +1,6 @@
 //! The state of a partition's log without the write-ahead log. Appends and replay both use it.
 
-use std::{io, path::PathBuf, sync::Arc};
+use std::{collections::HashSet, io, path::PathBuf, sync::Arc};
 
 use bytes::Bytes;
 use quipu_model::{
@@ -8,8 +8,10 @@ use quipu_model::{
     batch::{BatchHeader, Marker},
 };
 
+pub(super) use super::closed_segments::ClosedSegment;
 use super::{
     active::{ActiveSegment, FS_BLOCK_BYTES, StampedBatch, grow},
+    closed_segments::ClosedSegments,
     manifest::Manifest,
     marker_index::MAX_INDEXED_MARKERS,
     producers::ProducerTable,
@@ -19,17 +21,6 @@ use super::{
     types::{Control, ControlKind},
 };
 use crate::io::{Disk, DiskFile, OpenMode, is_disk_full};
-
-/// A closed segment. Until it is sealed, this includes the producer state at its end.
-#[derive(Clone, Debug)]
-pub(super) struct ClosedSegment {
-    pub(super) segment: Arc<Segment>,
-    /// The encoded producer snapshot. `None` once it is stored in a file.
-    pub(super) producers: Option<Bytes>,
-    /// The checksums of the segment's blocks, if all of its content was written since the node
-    /// started.
-    pub(super) block_crcs: Option<Arc<[u32]>>,
-}
 
 /// A preallocated file that becomes the next segment, so that closing a segment cannot fail because
 /// of a full disk.
@@ -52,7 +43,7 @@ pub(super) struct LogCore {
     pub(super) dir: PathBuf,
     pub(super) disk: Arc<dyn Disk>,
     pub(super) config: TopicConfig,
-    pub(super) closed: Vec<ClosedSegment>,
+    pub(super) closed: ClosedSegments,
     pub(super) active: Option<ActiveSegment>,
     pub(super) spare: Option<SpareFile>,
     /// The size of pending batches with reserved space. The file of the active segment has this
@@ -119,7 +110,7 @@ impl LogCore {
             dir,
             disk,
             config,
-            closed: Vec::new(),
+            closed: ClosedSegments::default(),
             active: None,
             spare: None,
             reserved_bytes: 0,
@@ -149,7 +140,30 @@ impl LogCore {
     }
 
     pub(super) fn size_bytes(&self) -> u64 {
-        self.segments().map(|segment| segment.len()).sum()
+        let active = self.active.as_ref();
+        self.closed.bytes() + active.map_or(0, |active| active.segment.len())
+    }
+
+    /// Returns the last segment that starts at or before an offset.
+    pub(super) fn segment_at(&self, offset: Offset) -> Option<&Arc<Segment>> {
+        let active = self.active.as_ref().map(|active| &active.segment);
+        active.filter(|it| it.base <= offset).or_else(|| {
+            let after = self.closed.partition_point(|it| it.segment.base <= offset);
+            Some(&self.closed.get(after.checked_sub(1)?)?.segment)
+        })
+    }
+
+    /// Returns the segments with this base offset.
+    pub(super) fn starting_at(&self, base: Offset) -> impl Iterator<Item = &Arc<Segment>> {
+        let closed = self.closed.starting_at(base).1.iter();
+        let active = self.active.as_ref().map(|active| &active.segment);
+        let active = active.filter(|it| it.base == base);
+        closed.map(|closed| &closed.segment).chain(active)
+    }
+
+    pub(super) fn holds(&self, segment: &Arc<Segment>) -> bool {
+        self.starting_at(segment.base)
+            .any(|held| Arc::ptr_eq(held, segment))
     }
 
     pub(super) fn active_begins_below(&self, offset: Offset) -> bool {
@@ -418,7 +432,7 @@ impl LogCore {
         let mut removed = Vec::new();
         if end < self.end_offset {
             self.move_reserved_space()?;
-            let mut all = std::mem::take(&mut self.closed);
+            let mut all = std::mem::take(&mut *self.closed);
             all.extend(self.active.take().map(|active| ClosedSegment {
                 segment: active.segment,
                 producers: None,
@@ -491,7 +505,8 @@ impl LogCore {
     ) -> Result<Vec<Arc<Segment>>, CoreError> {
         self.write_pending()?;
         self.move_reserved_space()?;
-        let is_replaced = |old: &&Arc<Segment>| !segments.iter().any(|new| Arc::ptr_eq(old, new));
+        let kept: HashSet<_> = segments.iter().map(Arc::as_ptr).collect();
+        let is_replaced = |old: &&Arc<Segment>| !kept.contains(&Arc::as_ptr(old));
         let removed = self.segments().filter(is_replaced).cloned().collect();
         let closed = segments.into_iter().map(|segment| {
             // Mark the reused segments as not compacted, too: the segments before them come from
@@ -503,7 +518,7 @@ impl LogCore {
                 block_crcs: None,
             }
         });
-        self.closed = closed.collect();
+        *self.closed = closed.collect();
         self.active = None;
         self.install_count += 1;
         self.compacted_to = Offset::ZERO;

@@ -35,7 +35,10 @@ impl PartitionLog {
         self.check_undamaged()?;
         let (view, start) = {
             let inner = self.inner.lock();
-            (LogView::new(&inner), inner.core.start_offset)
+            (
+                LogView::new(&inner, RaftIndex::default()..inner.core.next_index()),
+                inner.core.start_offset,
+            )
         };
         let terms = view.raft.terms();
         let after = terms.partition_point(|(begun, _)| *begun <= term);

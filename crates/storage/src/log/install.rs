@@ -52,9 +52,7 @@ impl PartitionLog {
         let mut inner = self.inner.lock();
         inner.check_writable()?;
         if let Err(error) = self.check_complete(&inner, transfer) {
-            let is_local = |segment: &&Arc<Segment>| {
-                inner.core.segments().any(|here| Arc::ptr_eq(here, segment))
-            };
+            let is_local = |segment: &&Arc<Segment>| inner.core.holds(segment);
             let moved = segments.iter().filter(|segment| !is_local(segment));
             let moved: Vec<_> = moved.cloned().collect();
             inner.obsolete.extend(files_of(&moved));
@@ -151,9 +149,7 @@ impl PartitionLog {
     fn check_complete(&self, inner: &Inner, transfer: &LogTransfer) -> Result<(), AppendError> {
         let manifest = &transfer.manifest;
         let held = |received: &ReceivedSegment| match received {
-            ReceivedSegment::Local(kept) => {
-                inner.core.segments().any(|here| Arc::ptr_eq(here, kept))
-            }
+            ReceivedSegment::Local(kept) => inner.core.holds(kept),
             ReceivedSegment::Copied(_) => true,
         };
         if transfer.is_complete() && transfer.received.iter().all(held) {

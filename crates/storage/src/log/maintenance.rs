@@ -1,6 +1,7 @@
 //! Checkpoints, retention, and the removal of partitions.
 
 use std::{
+    collections::HashSet,
     path::{Path, PathBuf},
     sync::Arc,
 };
@@ -10,9 +11,8 @@ use quipu_model::{LogId, Offset, RaftIndex, TimestampMs};
 
 use super::{
     AppendError, Inner, PartitionLog,
-    check::check_unsealed,
     core::ClosedSegment,
-    segment::{Segment, SegmentError},
+    segment::{Segment, parse_base_offset},
     state::PartitionState,
     types::RetentionPolicy,
 };
@@ -47,57 +47,6 @@ pub(crate) struct CapturedPartition {
 }
 
 impl PartitionLog {
-    /// Seals the segments that were closed since the last checkpoint. Normally this uses the
-    /// checksums that were computed during the appends. If the node has restarted since, the
-    /// batches are checked first, because a seal must not confirm corrupt bytes. Blocks, but holds
-    /// no lock during I/O.
-    pub(crate) fn seal_closed(&self) -> std::io::Result<()> {
-        let (raft, unsealed) = {
-            let inner = self.inner.lock();
-            if inner.removed {
-                return Ok(());
-            }
-            let to_seal = |closed: &&ClosedSegment| {
-                !closed.segment.is_sealed() && !closed.segment.is_newly_truncated()
-            };
-            let unsealed: Vec<_> = inner.core.closed.iter().filter(to_seal).cloned().collect();
-            (Arc::clone(&inner.core.raft), unsealed)
-        };
-        for closed in unsealed {
-            if self.damage().is_some() {
-                break;
-            }
-            let segment = &closed.segment;
-            let checked = match &closed.block_crcs {
-                Some(_) => Ok(()),
-                None => check_unsealed(segment, &raft).map(drop),
-            };
-            match checked {
-                Ok(()) => {}
-                Err(SegmentError::Io(error)) => return Err(error),
-                Err(corrupt) => {
-                    self.read_error(segment, corrupt);
-                    continue;
-                }
-            }
-            let (producers, crcs) = (closed.producers.as_deref(), closed.block_crcs.as_deref());
-            segment.seal(&*self.context.disk, producers, crcs)?;
-            segment.set_scrubbed_at(self.context.clock.monotonic());
-            let mut inner = self.inner.lock();
-            for closed in inner
-                .core
-                .closed
-                .iter_mut()
-                .filter(|closed| Arc::ptr_eq(&closed.segment, segment))
-            {
-                closed.producers = None;
-                closed.block_crcs = None;
-            }
-            inner.captured = None;
-        }
-        Ok(())
-    }
-
     pub(crate) fn sealed_segments(&self) -> Vec<Arc<Segment>> {
         let inner = self.inner.lock();
         let sealed = inner.core.segments().filter(|segment| segment.is_sealed());
@@ -166,30 +115,46 @@ impl PartitionLog {
             .truncated
             .iter()
             .for_each(|truncated| truncated.clear_newly_truncated());
+        let removed: HashSet<_> = captured.obsolete.iter().collect();
         let mut inner = self.inner.lock();
-        inner
-            .obsolete
-            .retain(|path| !captured.obsolete.contains(path));
-        // Rename the files under the lock, so that a new segment with the same name is not removed
-        // by mistake. The removal can take a while, so it happens without the lock.
-        let aside: Vec<PathBuf> = captured
-            .obsolete
-            .iter()
-            .filter(|path| !inner.uses(path))
-            .filter_map(|path| {
-                let aside = path.with_added_extension("gone");
-                self.context.disk.rename(path, &aside).ok().map(|()| aside)
-            })
-            .collect();
+        inner.obsolete.retain(|path| !removed.contains(path));
+        let start = inner.core.start_offset;
         inner.checkpointed_applied = captured.applied;
         inner.removed_entries.finish_checkpoint();
         let sealed_to = std::mem::replace(&mut inner.checkpointed_sealed_to, captured.sealed_to);
         drop(inner);
-        self.context.remove_files_now(&aside);
+        for path in &captured.obsolete {
+            self.remove_obsolete(path, start);
+        }
         if sealed_to != captured.sealed_to
             && let Some(SealedHook(callback)) = self.on_sealed.get()
         {
             callback();
+        }
+    }
+
+    /// Removes a file, unless a new segment has taken its name.
+    fn remove_obsolete(&self, path: &PathBuf, log_start: Offset) {
+        if !self.context.disk.exists(path) {
+            return;
+        }
+        // Appends start no segment below the log start offset. The names of copied and compacted
+        // segments have a new generation.
+        let is_trimmed = base_of(path).is_some_and(|base| base < log_start);
+        let inner = self.inner.lock();
+        if inner.uses(path) {
+            return;
+        }
+        if is_trimmed {
+            drop(inner);
+            return self.context.remove_files_now(std::slice::from_ref(path));
+        }
+        // Only the rename needs the lock. The removal can take a while.
+        let aside = path.with_added_extension("gone");
+        let renamed = self.context.disk.rename(path, &aside);
+        drop(inner);
+        if renamed.is_ok() {
+            self.context.remove_files_now(&[aside]);
         }
     }
 
@@ -351,12 +316,17 @@ impl PartitionLog {
     }
 }
 
+fn base_of(path: &Path) -> Option<Offset> {
+    parse_base_offset(path.file_name()?.to_str()?)
+}
+
 impl Inner {
     /// Returns whether a file belongs to a segment of the log.
     fn uses(&self, path: &Path) -> bool {
-        let name = path.with_extension("");
-        let mut segments = self.core.segments();
-        segments.any(|segment| segment.path.with_extension("") == name)
+        base_of(path).is_some_and(|base| {
+            let mut segments = self.core.starting_at(base);
+            segments.any(|segment| segment.path.file_stem() == path.file_stem())
+        })
     }
 
     pub(super) fn partition_state(&self, key: quipu_model::PartitionKey) -> PartitionState {

@@ -4,6 +4,7 @@
 mod active;
 mod append;
 mod check;
+mod closed_segments;
 mod compact;
 mod contiguous;
 mod copied_batches;
@@ -28,6 +29,7 @@ mod replace_segments;
 mod replay_reference;
 mod scan;
 mod seal;
+mod sealing;
 mod segment;
 mod segment_age;
 mod segment_repair;
@@ -157,7 +159,7 @@ impl PartitionLog {
             start_offset: core.start_offset,
             end_offset: core.end_offset,
             size_bytes: core.size_bytes(),
-            segments: core.segments().count() as u32,
+            segments: (core.closed.len() + usize::from(core.active.is_some())) as u32,
         }
     }
 
@@ -272,8 +274,7 @@ impl PartitionLog {
     }
 
     fn holds(&self, segment: &Arc<Segment>) -> bool {
-        let inner = self.inner.lock();
-        inner.core.segments().any(|held| Arc::ptr_eq(held, segment))
+        self.inner.lock().core.holds(segment)
     }
 
     /// Converts the error of a failed change. A failed write stops the node. Corruption stops only

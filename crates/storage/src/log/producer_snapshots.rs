@@ -98,7 +98,7 @@ impl LogCore {
         ProducerSnapshots {
             disk: Arc::clone(&self.disk),
             base_producer_snapshot: self.base_producer_snapshot.clone(),
-            closed: self.closed.clone(),
+            closed: self.closed.to_vec(),
             active: self.active.as_ref().map(|a| Arc::clone(&a.segment)),
         }
     }

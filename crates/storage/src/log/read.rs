@@ -60,8 +60,7 @@ impl PartitionLog {
             if from < start || up_to > core.end_offset || from > up_to {
                 return Err(self.out_of_range(from, start, core.end_offset));
             }
-            let holds = |segment: &&Arc<Segment>| segment.base <= from;
-            core.segments().rev().find(holds).cloned()
+            core.segment_at(from).cloned()
         };
         let Some(segment) = segment.filter(|_| from < up_to) else {
             return Ok(ReadBatches::empty(from));
@@ -102,12 +101,12 @@ impl PartitionLog {
     /// recently, so a read normally finds them in the page cache.
     pub fn is_cached(&self, from: Offset) -> bool {
         let inner = self.inner.lock();
-        let newest_sealed = inner
+        // Segments are sealed in order.
+        let segment = inner
             .core
-            .segments()
-            .rev()
-            .find(|segment| segment.is_sealed());
-        newest_sealed.is_none_or(|segment| segment.next_offset() <= from)
+            .segment_at(from)
+            .or_else(|| inner.core.segments().next());
+        segment.is_none_or(|segment| !segment.is_sealed() || segment.next_offset() <= from)
     }
 
     /// Returns the first record below `up_to` whose timestamp is `timestamp` or later.
@@ -144,13 +143,13 @@ impl PartitionLog {
     pub fn term_of(&self, index: RaftIndex) -> Option<Term> {
         let inner = self.inner.lock();
         inner.core.last.filter(|last| index <= last.index)?;
-        LogView::new(&inner).term_of(index)
+        LogView::new(&inner, index..index).term_of(index)
     }
 
     /// Returns the first and the last entry of each term in a range. Raft uses them to find the
     /// last entry that two logs have in common.
     pub fn key_log_ids(&self, first: RaftIndex, last: RaftIndex) -> Vec<LogId> {
-        let view = LogView::new(&self.inner.lock());
+        let view = LogView::new(&self.inner.lock(), first..first);
         let mut ids = Vec::new();
         let mut push = |index: RaftIndex| {
             let id = view.term_of(index).map(|term| LogId { term, index });
@@ -255,7 +254,10 @@ impl PartitionLog {
         // the log is truncated meanwhile.
         let (view, end) = {
             let inner = self.inner.lock();
-            (LogView::new(&inner), end.min(inner.core.next_index()))
+            (
+                LogView::new(&inner, first..end),
+                end.min(inner.core.next_index()),
+            )
         };
         let mut out = Vec::new();
         let mut index = first.max(
@@ -316,8 +318,7 @@ impl PartitionLog {
         if from == end {
             return Ok(None);
         }
-        let holds = |segment: &&Arc<Segment>| segment.base <= from;
-        Ok(inner.core.segments().rev().find(holds).cloned())
+        Ok(inner.core.segment_at(from).cloned())
     }
 
     pub(super) fn prepare_index(&self, segment: &Segment) {
@@ -341,9 +342,16 @@ pub(super) struct LogView {
 }
 
 impl LogView {
-    pub(super) fn new(inner: &Inner) -> Self {
+    /// Creates a view with the segments that contain `entries`.
+    pub(super) fn new(inner: &Inner, entries: std::ops::Range<RaftIndex>) -> Self {
+        let closed = &inner.core.closed;
+        let after = closed.partition_point(|it| it.segment.first_index <= entries.start);
+        let closed = closed[after.saturating_sub(1)..].iter();
+        let active = inner.core.active.as_ref().map(|active| &active.segment);
+        let segments = closed.map(|it| &it.segment).chain(active);
+        let segments = segments.take_while(|it| it.first_index <= entries.end);
         Self {
-            segments: inner.core.segments().cloned().collect(),
+            segments: segments.cloned().collect(),
             raft: Arc::clone(&inner.core.raft),
             last_purged: inner.core.last_purged,
         }

@@ -35,10 +35,8 @@ impl PartitionLog {
         let mut inner = self.inner.lock();
         check_not_reinstalled(&inner, install_count)?;
         let closed = &mut inner.core.closed;
-        let start = closed
-            .iter()
-            .position(|closed| Some(&closed.segment.base) == members.first().map(|m| &m.base))
-            .ok_or(CompactionError::Changed)?;
+        let start = members.first().and_then(|first| closed.position(first));
+        let start = start.ok_or(CompactionError::Changed)?;
         let range = start..start + members.len();
         let there = closed.get(range.clone()).ok_or(CompactionError::Changed)?;
         let same = there
@@ -68,8 +66,7 @@ impl PartitionLog {
     ) -> Result<(), CompactionError> {
         let mut inner = self.inner.lock();
         check_not_reinstalled(&inner, install_count)?;
-        let holds = |closed: &ClosedSegment| Arc::ptr_eq(&closed.segment, segment);
-        if !inner.core.closed.iter().any(holds) {
+        if inner.core.closed.position(segment).is_none() {
             return Err(CompactionError::Changed);
         }
         segment.set_compacted(Some(compacted));

@@ -504,14 +504,14 @@ impl Segment {
         }
     }
 
-    /// Seals a closed segment: makes first its data durable, then its checksums. Blocks.
-    pub(super) fn seal(
+    /// Returns the seal of a closed segment. Writes the files that the seal refers to, and the seal
+    /// under a temporary name. Nothing is synced. Blocks.
+    pub(super) fn write_seal(
         &self,
         disk: &dyn Disk,
         producers: Option<&[u8]>,
         block_crcs: Option<&[u32]>,
-    ) -> io::Result<()> {
-        self.file.sync()?;
+    ) -> io::Result<Seal> {
         let index = self
             .with_index(SparseIndex::encode)
             .map_err(|error| match error {
@@ -542,15 +542,19 @@ impl Segment {
         if let Some(markers) = &markers {
             crate::io::write_file(disk, &self.path.with_extension("markers"), markers)?;
         }
-        crate::io::replace_file(disk, &self.path.with_extension("seal"), &seal.encode())?;
+        crate::io::write_file(disk, &self.path.with_extension("tmp"), &seal.encode())?;
+        Ok(seal)
+    }
+
+    /// Starts to use a seal whose file is durable.
+    pub(super) fn set_sealed(&self, disk: &dyn Disk, seal: Seal) {
         let _ = self.seal.set(seal);
         self.load_index(disk);
-        if markers.is_some() {
+        if matches!(*self.markers.read(), Some(MarkerIndex::InMemory(_))) {
             self.map_markers(disk);
         }
         self.file
             .deallocate_from(Position::new(self.len().next_multiple_of(4096)));
-        Ok(())
     }
 
     fn block_crcs(&self) -> io::Result<Vec<u32>> {

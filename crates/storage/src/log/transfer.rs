@@ -139,9 +139,7 @@ impl LogTransfer {
     pub fn is_valid(&self) -> bool {
         let inner = self.log.inner.lock();
         self.received.iter().all(|received| match received {
-            ReceivedSegment::Local(kept) => {
-                inner.core.segments().any(|here| Arc::ptr_eq(here, kept))
-            }
+            ReceivedSegment::Local(kept) => inner.core.holds(kept),
             ReceivedSegment::Copied(_) => true,
         })
     }
@@ -478,12 +476,11 @@ impl PartitionLog {
     fn find_identical(&self, target: ManifestSegment) -> Option<Arc<Segment>> {
         let inner = self.inner.lock();
         let same = |segment: &&Arc<Segment>| {
-            segment.base == target.base
-                && segment.next_offset() == target.next_offset
+            segment.next_offset() == target.next_offset
                 && segment.len() == target.bytes
                 && segment.checksum().is_some()
                 && segment.checksum() == target.checksum
         };
-        inner.core.segments().find(same).cloned()
+        inner.core.starting_at(target.base).find(same).cloned()
     }
 }

@@ -186,7 +186,11 @@ impl PartitionLog {
 
 /// Returns the paths of all files of the segments.
 pub(super) fn files_of(segments: &[Arc<Segment>]) -> Vec<PathBuf> {
-    let beside = || EXTENSIONS.iter().chain(&["log.damaged", "seal.damaged"]);
+    let beside = || {
+        EXTENSIONS
+            .iter()
+            .chain(&["tmp", "log.damaged", "seal.damaged"])
+    };
     segments
         .iter()
         .flat_map(|segment| beside().map(|extension| segment.path.with_extension(extension)))

@@ -11,7 +11,7 @@ use std::{
 use super::{Context, Partitions, ballast, format};
 use crate::{
     PartitionLog,
-    io::{is_disk_full, is_unsupported},
+    io::{MAX_FILE_SYNCS, is_disk_full, is_unsupported},
     log::CapturedPartition,
     wal::{Lsn, StorageFailure},
 };
@@ -113,10 +113,6 @@ fn write_states(context: &Context, reflected: Lsn, logs: &[Arc<PartitionLog>]) -
         .for_each(|(log, captured)| log.finish_checkpoint(captured));
     Ok(())
 }
-
-/// For more files than this, one sync of the whole file system is cheaper than a sync of each,
-/// although it also waits for the data of other processes.
-const MAX_FILE_SYNCS: usize = 8;
 
 /// Makes the content and the names of unsealed segments durable.
 fn sync_segments<'a>(

@@ -67,9 +67,10 @@ pub(super) fn start(context: &Arc<Context>, partitions: &Partitions) -> io::Resu
         pass: None,
         failed: None,
     };
-    let worker = context
-        .workers
-        .start("quipu-compactor", Box::new(compactor))?;
+    let worker =
+        context
+            .wal
+            .start_worker(&*context.workers, "quipu-compactor", Box::new(compactor))?;
     let _ = context
         .compactor
         .set(CompactorHandle { worker, is_stopped });

@@ -77,9 +77,10 @@ pub(super) fn start(context: &Arc<Context>, partitions: &Partitions) -> io::Resu
         cached: CachedRanges::default(),
         next_scrub_at: Some(context.clock.monotonic()),
     };
-    let worker = context
-        .workers
-        .start("quipu-keeper", Box::new(housekeeper))?;
+    let worker =
+        context
+            .wal
+            .start_worker(&*context.workers, "quipu-keeper", Box::new(housekeeper))?;
     let _ = context.tasks.set((sender, worker));
     Ok(())
 }

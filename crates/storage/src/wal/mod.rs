@@ -30,7 +30,7 @@ use quipu_model::{LogId, Offset, PartitionKey, Position};
 
 use crate::{
     ReserveError,
-    io::{DiskFile, Workers},
+    io::{DiskFile, Supervised, Worker, WorkerHandle, Workers},
 };
 use shared::Shared;
 
@@ -294,11 +294,26 @@ impl Wal {
         let wal = Self { shared };
         // A worker can be woken only after its handle is stored here. It misses no earlier change,
         // because it runs a step before it first waits.
-        let writer = workers.start("wal-writer", Box::new(writer))?;
+        let writer = wal.start_worker(workers, "wal-writer", Box::new(writer))?;
         wal.shared.writer.get_or_init(|| writer);
-        let preallocator = workers.start("wal-spares", Box::new(preallocator))?;
+        let preallocator = wal.start_worker(workers, "wal-spares", Box::new(preallocator))?;
         wal.shared.preallocator.get_or_init(|| preallocator);
         Ok(wal)
+    }
+
+    /// Starts a worker of the store. Its panic stops the log, and with it the node.
+    pub(crate) fn start_worker(
+        &self,
+        workers: &dyn Workers,
+        name: &'static str,
+        worker: Box<dyn Worker>,
+    ) -> std::io::Result<Arc<dyn WorkerHandle>> {
+        let shared = Arc::clone(&self.shared);
+        let on_panic = Box::new(move |message: &str| {
+            let error = std::io::Error::other(format!("its thread panicked: {message}"));
+            shared.fail(name, "the data directory".as_ref(), error);
+        });
+        workers.start(name, Box::new(Supervised { worker, on_panic }))
     }
 
     fn join(&self) {
