@@ -18,6 +18,10 @@ pub enum AuthenticationError {
     WrongNonce,
     #[error("the token is signed with an unknown key")]
     UnknownKey,
+    #[error(
+        "the algorithm of the token is not supported: sign with RS256, PS256, ES256, their longer forms, or Ed25519"
+    )]
+    UnsupportedAlgorithm,
     #[error("the signature of the token is invalid")]
     WrongSignature,
     #[error("the claim `{0}` of the token is missing or not acceptable")]

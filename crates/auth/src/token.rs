@@ -1,5 +1,7 @@
 //! Verifies JSON Web Tokens (RFC 7519) against the public keys of an identity provider.
 
+use aws_lc_rs::signature::{ECDSA_P521_SHA512_FIXED, ED25519, UnparsedPublicKey};
+use base64::{Engine, prelude::BASE64_URL_SAFE_NO_PAD};
 use jsonwebtoken::{AlgorithmFamily, DecodingKey, Validation, jwk::Jwk};
 use quipu_model::TimestampMs;
 use secrecy::{ExposeSecret, SecretString};
@@ -15,6 +17,7 @@ use crate::{
 const MAX_CLOCK_SKEW_MS: i64 = 30_000;
 /// A token without a key id can match several keys. This limits the work for a forged one.
 const MAX_KEYS_PER_TOKEN: usize = 4;
+const P521_BYTES: usize = 66;
 
 /// The error for a document without usable keys.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
@@ -23,7 +26,42 @@ pub struct InvalidKeySet;
 
 /// The public signing keys of an identity provider, with their ids.
 #[derive(Debug, Default)]
-pub struct KeySet(Vec<(Option<String>, DecodingKey)>);
+pub struct KeySet {
+    keys: Vec<(Option<String>, DecodingKey)>,
+    direct: Vec<DirectKey>,
+}
+
+/// A key for an algorithm that the JWT library does not know by its name.
+#[derive(Debug)]
+struct DirectKey {
+    id: Option<String>,
+    algorithm: &'static str,
+    key: UnparsedPublicKey<Vec<u8>>,
+}
+
+impl DirectKey {
+    fn parse(jwk: &Value) -> Option<Self> {
+        let bytes = |name: &str| BASE64_URL_SAFE_NO_PAD.decode(jwk[name].as_str()?).ok();
+        let (algorithm, key) = match jwk["crv"].as_str()? {
+            "Ed25519" => ("Ed25519", UnparsedPublicKey::new(&ED25519, bytes("x")?)),
+            "P-521" => {
+                // Some providers drop the leading zeros of a coordinate.
+                let mut point = vec![4];
+                for coordinate in [bytes("x")?, bytes("y")?] {
+                    point.resize(point.len() + P521_BYTES.checked_sub(coordinate.len())?, 0);
+                    point.extend(coordinate);
+                }
+                (
+                    "ES512",
+                    UnparsedPublicKey::new(&ECDSA_P521_SHA512_FIXED, point),
+                )
+            }
+            _ => return None,
+        };
+        let id = jwk["kid"].as_str().map(str::to_owned);
+        Some(Self { id, algorithm, key })
+    }
+}
 
 impl KeySet {
     /// Parses a JSON Web Key Set (RFC 7517). Symmetric, unknown and encryption keys are skipped.
@@ -34,21 +72,59 @@ impl KeySet {
         let json = quipu_model::text::normalize(json).map_err(|_| InvalidKeySet)?;
         let document: Value = serde_json::from_slice(&json).map_err(|_| InvalidKeySet)?;
         let listed = document["keys"].as_array().into_iter().flatten();
-        let keys = listed.filter(|key| key["use"] != "enc").filter_map(|key| {
+        let listed = listed.filter(|key| key["use"] != "enc");
+        let direct = listed.clone().filter_map(DirectKey::parse).collect();
+        let keys = listed.filter_map(|key| {
             let jwk: Jwk = serde_json::from_value(key.clone()).ok()?;
             let key = DecodingKey::from_jwk(&jwk).ok()?;
             (key.family() != AlgorithmFamily::Hmac).then_some((jwk.common.key_id, key))
         });
-        Some(Self(keys.collect()))
-            .filter(|keys| !keys.0.is_empty())
-            .ok_or(InvalidKeySet)
+        Some(Self {
+            keys: keys.collect(),
+            direct,
+        })
+        .filter(|set| !set.keys.is_empty() || !set.direct.is_empty())
+        .ok_or(InvalidKeySet)
     }
 
     /// Returns the claims of a token that one of the keys has signed.
     fn claims(&self, token: &str) -> Result<Value, AuthenticationError> {
+        let header = json_part(token.split('.').next())?;
+        match header["alg"]
+            .as_str()
+            .ok_or(AuthenticationError::Malformed)?
+        {
+            "ES512" | "Ed25519" => self.claims_directly(token, &header),
+            "RS256" | "RS384" | "RS512" | "PS256" | "PS384" | "PS512" | "ES256" | "ES384"
+            | "EdDSA" => self.claims_by_library(token),
+            _ => Err(AuthenticationError::UnsupportedAlgorithm),
+        }
+    }
+
+    fn claims_directly(&self, token: &str, header: &Value) -> Result<Value, AuthenticationError> {
+        let matching = self.direct.iter().filter(|key| {
+            header["alg"] == key.algorithm
+                && (header["kid"].is_null() || header["kid"].as_str() == key.id.as_deref())
+        });
+        let mut matching = matching.take(MAX_KEYS_PER_TOKEN).peekable();
+        matching.peek().ok_or(AuthenticationError::UnknownKey)?;
+        let (signed, signature) = token
+            .rsplit_once('.')
+            .ok_or(AuthenticationError::Malformed)?;
+        let signature = BASE64_URL_SAFE_NO_PAD.decode(signature).unwrap_or_default();
+        // RFC 7515 forbids accepting a token with a critical extension that is not understood.
+        if !header["crit"].is_null()
+            || !matching.any(|it| it.key.verify(signed.as_bytes(), &signature).is_ok())
+        {
+            return Err(AuthenticationError::WrongSignature);
+        }
+        json_part(signed.split_once('.').map(|(_, claims)| claims))
+    }
+
+    fn claims_by_library(&self, token: &str) -> Result<Value, AuthenticationError> {
         let header =
             jsonwebtoken::decode_header(token).map_err(|_| AuthenticationError::Malformed)?;
-        let matching = self.0.iter().filter(|(id, key)| {
+        let matching = self.keys.iter().filter(|(id, key)| {
             key.family() == header.alg.family() && (header.kid.is_none() || *id == header.kid)
         });
         let mut matching = matching.take(MAX_KEYS_PER_TOKEN).peekable();
@@ -65,12 +141,18 @@ impl KeySet {
     }
 }
 
+fn json_part(part: Option<&str>) -> Result<Value, AuthenticationError> {
+    let json = part.and_then(|part| BASE64_URL_SAFE_NO_PAD.decode(part).ok());
+    let value = json.and_then(|json| serde_json::from_slice(&json).ok());
+    value.ok_or(AuthenticationError::Malformed)
+}
+
 /// The claims that a token must have.
 #[derive(Clone, Debug)]
 pub struct TokenRules {
     /// The exact value of `iss`.
     pub issuer: String,
-    /// A value of `aud`.
+    /// A value of `aud`. In a token without that claim, the value of `client_id` or `azp`.
     pub audience: String,
     /// The claim that names the user, usually `sub`.
     pub user_claim: String,
@@ -91,12 +173,13 @@ impl TokenRules {
         if claims["iss"] != self.issuer {
             return Err(Claim("iss"));
         }
-        let mut audiences = claims["aud"]
-            .as_array()
-            .into_iter()
-            .flatten()
-            .chain([&claims["aud"]]);
-        if !audiences.any(|audience| *audience == self.audience) {
+        // A token that has an audience is for that service, whichever client has requested it.
+        let audiences = match &claims["aud"] {
+            Value::Null => vec![&claims["client_id"], &claims["azp"]],
+            Value::Array(audiences) => audiences.iter().collect(),
+            audience => vec![audience],
+        };
+        if !audiences.iter().any(|audience| **audience == self.audience) {
             return Err(Claim("aud"));
         }
         let time_ms = |claim| Ok((claims[claim].as_f64().ok_or(Claim(claim))? * 1000.0) as i64);

@@ -5,13 +5,16 @@ use aws_lc_rs::{
     rand::SystemRandom,
     rsa::KeySize,
     signature::{
-        ECDSA_P256_SHA256_FIXED_SIGNING, EcdsaKeyPair, Ed25519KeyPair, KeyPair, RSA_PKCS1_SHA256,
+        ECDSA_P256_SHA256_FIXED_SIGNING, ECDSA_P384_SHA384_FIXED_SIGNING,
+        ECDSA_P521_SHA512_FIXED_SIGNING, EcdsaKeyPair, Ed25519KeyPair, KeyPair, RSA_PKCS1_SHA256,
         RsaKeyPair,
     },
 };
 use base64::{Engine, prelude::BASE64_URL_SAFE_NO_PAD};
 use quipu_auth::{
-    AuthenticationError::{self, Claim, InvalidName, Malformed, UnknownKey, WrongSignature},
+    AuthenticationError::{
+        self, Claim, InvalidName, UnknownKey, UnsupportedAlgorithm, WrongSignature,
+    },
     Identity, InvalidKeySet, KeySet, Proof, TokenRules,
 };
 use quipu_model::TimestampMs;
@@ -96,8 +99,9 @@ fn rsa_and_ecdsa_tokens_prove_their_user_until_they_expire() {
 #[test]
 fn unsigned_tokens_are_refused() {
     for (algorithm, error) in [
-        ("none", Malformed),
-        ("None", Malformed),
+        ("none", UnsupportedAlgorithm),
+        ("None", UnsupportedAlgorithm),
+        ("Ed25519", WrongSignature),
         ("EdDSA", WrongSignature),
     ] {
         let unsigned = token(json!({"alg": algorithm, "kid": "1"}), claims(), |_| "");
@@ -116,7 +120,7 @@ fn a_published_key_is_never_an_hmac_secret() {
     let forged = token(json!({"alg": "HS256", "kid": "1"}), claims(), |text| {
         hmac::sign(&secret, text)
     });
-    assert_eq!(verify(forged, &keys).err(), Some(UnknownKey));
+    assert_eq!(verify(forged, &keys).err(), Some(UnsupportedAlgorithm));
 }
 
 #[test]
@@ -131,9 +135,11 @@ fn the_header_selects_only_among_the_providers_keys() {
         (json!({"jwk": jwk(3)}), 3, Some(WrongSignature)),
         (json!({"crit": ["x"], "x": "y"}), 1, Some(WrongSignature)),
     ] {
-        header["alg"] = json!("EdDSA");
-        let token = token(header.clone(), claims(), |text| key(signer).sign(text));
-        assert_eq!(verify(token, &[jwk(1), jwk(2)]).err(), expected, "{header}");
+        for algorithm in ["EdDSA", "Ed25519"] {
+            header["alg"] = json!(algorithm);
+            let token = token(header.clone(), claims(), |text| key(signer).sign(text));
+            assert_eq!(verify(token, &[jwk(1), jwk(2)]).err(), expected, "{header}");
+        }
     }
 }
 
@@ -200,4 +206,39 @@ fn a_key_set_needs_one_public_signing_key() {
     keys[0]["use"] = json!("enc");
     assert!(key_set(&keys).is_err());
     assert!(KeySet::parse(b"<html>").is_err());
+}
+
+#[test]
+fn tokens_of_the_longer_curves_are_verified() {
+    for (algorithm, curve, signing) in [
+        ("ES384", "P-384", &ECDSA_P384_SHA384_FIXED_SIGNING),
+        ("ES512", "P-521", &ECDSA_P521_SHA512_FIXED_SIGNING),
+    ] {
+        let [own, other] = [(); 2].map(|()| EcdsaKeyPair::generate(signing).unwrap());
+        let point = &own.public_key().as_ref()[1..];
+        let (x, y) = point.split_at(point.len() / 2);
+        let keys =
+            [json!({"kty": "EC", "alg": algorithm, "crv": curve, "x": encode(x), "y": encode(y)})];
+        for (signer, expected) in [(&own, None), (&other, Some(WrongSignature))] {
+            let sign = |text: &[u8]| signer.sign(&SystemRandom::new(), text).unwrap();
+            let token = token(json!({"alg": algorithm}), claims(), sign);
+            assert_eq!(verify(token, &keys).err(), expected, "{algorithm}");
+        }
+    }
+}
+
+#[test]
+fn a_token_without_an_audience_can_name_its_client() {
+    for claim in ["client_id", "azp"] {
+        for (audience, client, expected) in [
+            (Value::Null, "quipu", None),
+            (Value::Null, "web", Some(Claim("aud"))),
+            (json!("web"), "quipu", Some(Claim("aud"))),
+        ] {
+            let mut claims = claims();
+            (claims["aud"], claims[claim]) = (audience, json!(client));
+            let token = token(json!({"alg": "EdDSA"}), claims, |text| key(1).sign(text));
+            assert_eq!(verify(token, &[jwk(1)]).err(), expected, "{claim}");
+        }
+    }
 }
