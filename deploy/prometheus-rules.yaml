@@ -9,6 +9,13 @@ groups:
         labels: {severity: page}
         annotations:
           summary: "{{ $labels.instance }} is down or unreachable"
+      # With service discovery, the series `up` of a pod ends when the pod is gone.
+      - alert: QuipuNoBrokers
+        expr: absent(up{job="quipu"})
+        for: 2m
+        labels: {severity: page}
+        annotations:
+          summary: "Prometheus finds no broker: all are gone, or their job is not named quipu"
       - alert: QuipuPartitionsLeaderless
         expr: max(quipu_partitions_leaderless) > 0
         for: 30s
@@ -149,6 +156,11 @@ groups:
         labels: {severity: ticket}
         annotations:
           summary: "the queue has dead letters: see `quipu dlq list {{ $labels.topic }} --group {{ $labels.group }}`"
+      - alert: QuipuMessagesDropped
+        expr: sum by (topic, group) (increase(quipu_messages_dropped_total[10m])) > 0
+        labels: {severity: ticket}
+        annotations:
+          summary: "{{ $labels.group }} has dropped messages of {{ $labels.topic }}: give it a dead-letter topic, or raise its length limit"
       - alert: QuipuRecordsNearDeletion
         expr: max by (topic, group) (quipu_queue_retention_ratio) > 0.8
         labels: {severity: page}

@@ -1,4 +1,4 @@
-# Unit tests for the alerts on groups: promtool test rules tests/deploy/alerts.yaml
+# Unit tests for the alerts: promtool test rules tests/deploy/alerts.yaml
 #
 # Two nodes report each group. The group "slow" exceeds the threshold, and "fine" does not.
 rule_files: [../../deploy/prometheus-rules.yaml]
@@ -49,3 +49,20 @@ tests:
         exp_alerts:
           - exp_labels: {severity: page, topic: t, group: slow}
             exp_annotations: {summary: "retention will delete records of t that slow has not processed"}
+  - interval: 1m
+    input_series:
+      - {series: 'up{job="quipu",instance="a"}', values: 1x5 stale}
+      - {series: 'quipu_messages_dropped_total{instance="a",topic="t",group="slow"}', values: 0 0 1x3}
+      - {series: 'quipu_messages_dropped_total{instance="a",topic="t",group="fine"}', values: 7x5}
+    alert_rule_test:
+      - {alertname: QuipuNoBrokers, eval_time: 5m, exp_alerts: []}
+      - alertname: QuipuNoBrokers
+        eval_time: 10m
+        exp_alerts:
+          - exp_labels: {severity: page, job: quipu}
+            exp_annotations: {summary: "Prometheus finds no broker: all are gone, or their job is not named quipu"}
+      - alertname: QuipuMessagesDropped
+        eval_time: 5m
+        exp_alerts:
+          - exp_labels: *slow
+            exp_annotations: {summary: "slow has dropped messages of t: give it a dead-letter topic, or raise its length limit"}

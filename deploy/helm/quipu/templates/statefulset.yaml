@@ -13,7 +13,7 @@ spec:
   ordinals:
     start: {{ .Values.firstNodeId }}
   # The first start needs all voters at the same time. Updates still restart one pod after the
-  # other.
+  # other, and before-upgrade.yaml checks that none is down.
   podManagementPolicy: Parallel
   updateStrategy:
     type: RollingUpdate
@@ -158,8 +158,8 @@ spec:
             periodSeconds: 10
             timeoutSeconds: 5
             failureThreshold: 6
-          # Checks that the node is a member, knows the leader of the metadata and has started its
-          # partitions.
+          # Checks that the node is a member, knows the leader of the metadata and that its
+          # replicas have caught up since its start.
           readinessProbe:
             httpGet:
               path: /readyz
