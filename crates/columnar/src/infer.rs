@@ -3,9 +3,11 @@
 use std::collections::HashSet;
 
 use jiter::{Jiter, JiterResult, Peek};
+use quipu_decode::{DecodeError, Decoder, Expected, SchemaId};
 
 use crate::{
-    decoder::{DecodeError, Decoder, SchemaId, parser},
+    avro,
+    object::{Object, parser, syntax_error},
     scalar,
     schema::{Scalar, Schema},
     shape::{Members, Shape},
@@ -30,18 +32,19 @@ impl Inference {
     /// # Errors
     /// Returns an error if the value cannot be decoded. It then has no effect on the schema.
     pub fn observe(&mut self, decoder: &Decoder, value: &[u8]) -> Result<(), DecodeError> {
-        let Some(object) = decoder.decode(value, &mut self.buffer)? else {
+        let Some(object) = Object::decode(decoder, value, &Expected::Any, &mut self.buffer)? else {
             return Ok(());
         };
-        let mut json = parser(object.json);
-        json.next_skip()?;
-        json.finish()?;
+        let mut json = parser(&object.json);
+        json.next_skip().map_err(syntax_error)?;
+        json.finish().map_err(syntax_error)?;
         match object.avro {
             Some((id, schema)) if self.known_schemas.insert(id) => {
-                schema.describe(&mut self.members);
+                avro::describe(schema, &mut self.members);
             }
             Some(_) => {}
-            None => observe_object(&mut self.members, &mut parser(object.json), 0)?,
+            None => observe_object(&mut self.members, &mut parser(&object.json), 0)
+                .map_err(syntax_error)?,
         }
         Ok(())
     }

@@ -19,15 +19,14 @@
 
 mod avro;
 mod column;
-mod decoder;
 mod infer;
+mod object;
 mod scalar;
 mod schema;
 mod shape;
 mod table;
 
-pub use avro::{AvroSchema, InvalidAvroSchema};
-pub use decoder::{DecodeError, Decoder, RegisteredSchema, SchemaId};
 pub use infer::Inference;
+pub use quipu_decode::{AvroSchema, DecodeError, Decoder, RegisteredSchema, SchemaId};
 pub use schema::{IncompatibleSchema, Schema};
 pub use table::TableBuilder;

@@ -27,6 +27,9 @@ impl Shape {
             (Self::Scalar(known), _) if *known == scalar => scalar,
             (Self::Scalar(Scalar::Integer), Scalar::Float)
             | (Self::Scalar(Scalar::Float), Scalar::Integer) => Scalar::Float,
+            // Avro lets a field change between these types.
+            (Self::Scalar(Scalar::String), Scalar::Bytes)
+            | (Self::Scalar(Scalar::Bytes), Scalar::String) => Scalar::Bytes,
             _ => Scalar::Json,
         });
     }

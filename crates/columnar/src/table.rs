@@ -12,11 +12,12 @@ use arrow_array::{
 use arrow_buffer::OffsetBuffer;
 use arrow_schema::Field;
 use jiter::JiterResult;
+use quipu_decode::{DecodeError, Decoder, Expected};
 use quipu_model::{TimestampMs, batch::Record};
 
 use crate::{
     column::{Columns, Tally, list_item},
-    decoder::{DecodeError, Decoder, parser},
+    object::{self, Object, parser, syntax_error},
     schema::{Schema, Type},
 };
 
@@ -44,6 +45,7 @@ pub struct TableBuilder {
     values: BinaryBuilder,
     errors: StringBuilder,
     tombstones: BooleanBuilder,
+    expected: Expected,
     /// The JSON of an Avro record.
     buffer: Vec<u8>,
     /// The number of columns.
@@ -73,6 +75,7 @@ impl TableBuilder {
             values: BinaryBuilder::new(),
             errors: StringBuilder::new(),
             tombstones: BooleanBuilder::new(),
+            expected: object::expected(&schema.fields),
             buffer: Vec::new(),
             width: FIXED_COLUMNS + widths.sum::<usize>(),
             bytes: 0,
@@ -117,10 +120,10 @@ impl TableBuilder {
         value: &[u8],
         row: usize,
     ) -> Result<bool, DecodeError> {
-        let Some(object) = decoder.decode(value, &mut self.buffer)? else {
+        let Some(object) = Object::decode(decoder, value, &self.expected, &mut self.buffer)? else {
             return Ok(false);
         };
-        self.fields.push(object.json, row)?;
+        self.fields.push(&object.json, row).map_err(syntax_error)?;
         self.bytes += object.json.len() + self.fields.tally.cells * CELL_BYTES;
         Ok(true)
     }

@@ -9,7 +9,6 @@ mod export;
 mod file;
 mod manifest;
 mod partition;
-mod registry;
 mod report;
 mod sample;
 mod store;

@@ -18,6 +18,7 @@ pub(crate) fn is_transient(error: &anyhow::Error) -> bool {
     error.chain().any(|cause| {
         let client = cause.downcast_ref::<quipu_client::Error>();
         cause.is::<Transient>()
+            || cause.is::<quipu_registry::Unavailable>()
             || client.is_some_and(|error| {
                 error.is_retryable()
                     || matches!(error.kind(), ErrorKind::TimedOut | ErrorKind::Unreachable)

@@ -1,13 +1,12 @@
 //! Chooses and prepares the decoder for the values of a topic.
 
-use std::{collections::HashMap, fmt, sync::Arc};
+use std::{fmt, sync::Arc};
 
 use anyhow::{Context, Result, bail, ensure};
-use quipu_columnar::{AvroSchema, Decoder, Schema, SchemaId};
+use quipu_columnar::{AvroSchema, Decoder, Schema};
 use quipu_options::{Decode, DecodeArgs, files};
+use quipu_registry::{Registry, ValueDecoder};
 use serde::{Deserialize, Serialize};
-
-use crate::registry::{MAX_CACHED_SCHEMAS, Registry};
 
 /// The kind of a [`Decoder`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -34,8 +33,7 @@ impl fmt::Display for Encoding {
 /// The user's description of the values.
 #[derive(Clone, Debug)]
 pub(crate) struct Values {
-    decoder: Decoder,
-    registry: Option<Arc<Registry>>,
+    decoder: ValueDecoder,
     /// The content of `--schema`.
     pub(crate) schema: Option<Schema>,
     /// Whether the options leave it open if the values are JSON or raw.
@@ -53,32 +51,27 @@ impl Values {
             args.decode != Decode::Raw || schema.is_none(),
             "--decode raw has no columns for fields: remove --schema"
         );
-        let mut registry = None;
         let decoder = match (args.decode, &args.avro_schema, &args.registry) {
             (Decode::Raw | Decode::Json, Some(_), _) => bail!("--avro-schema needs --decode avro"),
-            (Decode::Raw, None, _) => Decoder::Raw,
-            (Decode::Json, None, _) | (Decode::Auto, None, None) => Decoder::Json,
+            (Decode::Raw, None, _) => Decoder::Raw.into(),
+            (Decode::Json, None, _) | (Decode::Auto, None, None) => Decoder::Json.into(),
             (_, Some(path), _) => {
                 let schema = AvroSchema::parse(&files::read(path)?, &[])
                     .with_context(|| format!("cannot use {}", path.display()))?;
-                Decoder::Avro(Arc::new(schema))
+                Decoder::Avro(Arc::new(schema)).into()
             }
-            (_, None, Some(url)) => {
-                registry = Some(Arc::new(Registry::new(url)?));
-                Decoder::Confluent(HashMap::new())
-            }
+            (_, None, Some(url)) => Arc::new(Registry::new(url)?).into(),
             (Decode::Avro, None, None) => bail!("--decode avro needs --registry or --avro-schema"),
         };
         Ok(Self {
             decoder,
-            registry,
             schema,
             may_be_raw: !args.describes_values() && args.registry.is_none(),
         })
     }
 
     pub(crate) fn encoding(&self) -> Encoding {
-        match self.decoder {
+        match self.decoder.decoder() {
             Decoder::Raw => Encoding::Raw,
             Decoder::Json => Encoding::Json,
             Decoder::Avro(_) => Encoding::Avro,
@@ -87,20 +80,11 @@ impl Values {
     }
 
     pub(crate) fn stop_decoding(&mut self) {
-        self.decoder = Decoder::Raw;
+        self.decoder = Decoder::Raw.into();
     }
 
     /// Returns a decoder that knows the schema of this value, if the value names one.
     pub(crate) async fn decoder_for(&mut self, value: Option<&[u8]>) -> Result<&Decoder> {
-        if let (Decoder::Confluent(schemas), Some(registry)) = (&mut self.decoder, &self.registry)
-            && let Some((id, _)) = value.and_then(SchemaId::split)
-            && !schemas.contains_key(&id)
-        {
-            if schemas.len() >= MAX_CACHED_SCHEMAS {
-                schemas.clear();
-            }
-            schemas.insert(id, registry.schema(id).await?);
-        }
-        Ok(&self.decoder)
+        self.decoder.decoder_for(value).await
     }
 }

@@ -8,7 +8,7 @@ use toml::Value;
 
 use crate::manifests::{Member, members, read_toml};
 
-const ALLOWED_DEPENDENCIES: [(&str, &[&str]); 19] = [
+const ALLOWED_DEPENDENCIES: [(&str, &[&str]); 21] = [
     // Replaces a dependency of openraft.
     ("base2histogram", &[]),
     ("quipu-model", &[]),
@@ -28,13 +28,19 @@ const ALLOWED_DEPENDENCIES: [(&str, &[&str]); 19] = [
         ],
     ),
     ("quipu-client", &["quipu-proto", "quipu-model"]),
-    ("quipu-console", &["quipu-client", "quipu-model"]),
+    ("quipu-decode", &[]),
+    ("quipu-registry", &["quipu-decode", "quipu-model"]),
+    (
+        "quipu-console",
+        &["quipu-client", "quipu-registry", "quipu-model"],
+    ),
     ("quipu-options", &["quipu-client", "quipu-model"]),
-    ("quipu-columnar", &["quipu-model"]),
+    ("quipu-columnar", &["quipu-decode", "quipu-model"]),
     (
         "quipu-export",
         &[
             "quipu-columnar",
+            "quipu-registry",
             "quipu-options",
             "quipu-client",
             "quipu-model",
@@ -80,6 +86,8 @@ const ALLOWED_DEPENDENCIES: [(&str, &[&str]); 19] = [
             "quipu-auth",
             "quipu-client",
             "quipu-console",
+            "quipu-decode",
+            "quipu-registry",
             "quipu-options",
             "quipu-storage",
             "quipu-model",

@@ -158,9 +158,81 @@ fn a_schema_that_expands_exponentially_is_cut_off() {
 }
 
 #[test]
-fn only_schemas_of_records_are_accepted() {
-    for text in ["", r#""string""#, r#"["null", "int"]"#, r#""Undefined""#] {
+fn text_that_is_no_schema_is_refused() {
+    for text in [
+        "",
+        "{}",
+        r#""Undefined""#,
+        r#"{"type":"record","name":"","fields":7}"#,
+    ] {
         assert!(AvroSchema::parse(text, &[]).is_err(), "{text}");
+    }
+}
+
+fn registered(schemas: &[Value]) -> Decoder {
+    let entries = (1..).zip(schemas).map(|(id, schema)| {
+        let (id, _) = SchemaId::split(&[0, 0, 0, 0, id]).unwrap();
+        (id, RegisteredSchema::Avro(parse(schema)))
+    });
+    Decoder::Confluent(entries.collect())
+}
+
+#[test]
+fn a_value_that_is_no_record_gets_one_column() {
+    for (schema, value, expected) in [
+        (json!("string"), &b"\0\0\0\0\x01\x04hi"[..], json!("hi")),
+        (json!("bytes"), b"\0\0\0\0\x01hi", json!("hi")),
+        (json!(["null", "int"]), b"\0\0\0\0\x01\x02\x0e", json!(7)),
+    ] {
+        let decoder = registered(&[schema]);
+        let rows = convert(&decoder, &infer(&decoder, &[value]), &[value]);
+        assert_eq!(rows, [json!({"value": expected})]);
+    }
+}
+
+#[test]
+fn a_field_keeps_its_value_if_it_changes_between_string_and_bytes() {
+    let version = |name: &str| {
+        let list = json!({"type": "array", "items": ["null", name]});
+        record("Order", &[("code", json!(name)), ("tags", list)])
+    };
+    let decoder = registered(&[version("bytes"), version("string")]);
+    let values = [
+        b"\0\0\0\0\x01\x08paid\x02\x02\x08gift\0",
+        b"\0\0\0\0\x02\x08paid\x02\x02\x08gift\0",
+    ];
+    let row = json!({"code": "paid", "tags": ["gift"]});
+    for sample in [&values[..1], &values[1..], &values[..]] {
+        let rows = convert(&decoder, &infer(&decoder, sample), &values);
+        assert_eq!(rows, [row.clone(), row.clone()]);
+    }
+    let not_text = [b"\0\0\0\0\x01\x02\xff\0"];
+    let rows = convert(&decoder, &infer(&decoder, &values[1..]), &not_text);
+    assert_eq!(rows[0]["_rest"], r#"{"code":{"base64":"/w=="}}"#);
+    assert!(rows[0]["code"].is_null() && rows[0]["_error"].is_string());
+}
+
+#[test]
+fn parts_of_a_schema_that_decoding_does_not_need_are_not_checked() {
+    let uuid = json!({"type": "string", "logicalType": "uuid"});
+    let field =
+        |extra: &str, value: Value| json!([{"name": "a-b", "type": "string", extra: value}]);
+    for (attribute, value) in [
+        ("namespace", json!("shop-db.public.1")),
+        ("namespace", Value::Null),
+        ("name", json!("shop-db.Order$1")),
+        ("type", json!("error")),
+        ("doc", Value::Null),
+        ("aliases", json!(["old-order"])),
+        ("fields", field("default", Value::Null)),
+        ("fields", field("order", json!("up"))),
+        ("fields", field("type", uuid)),
+    ] {
+        let mut schema = record("Order", &[("a-b", json!("string"))]);
+        schema[attribute] = value;
+        let (decoder, values) = (Decoder::Avro(parse(&schema)), [b"\x02x"]);
+        let rows = convert(&decoder, &infer(&decoder, &values), &values);
+        assert_eq!(rows, [json!({"a-b": "x"})], "{schema}");
     }
 }
 

@@ -19,6 +19,8 @@ use crate::transient::Transient;
 const REQUEST_TIMEOUT: &str = "15m";
 const RETRY_TIMEOUT: Duration = Duration::from_secs(30);
 const PROBE_FILE: &str = "_probe";
+/// S3 sends these errors with the status 400, although the same request can succeed.
+const TRANSIENT_CODES: [&str; 4] = ["RequestTimeout<", "IncompleteBody", "BadDigest", "Throttl"];
 
 #[derive(Clone, Debug)]
 pub(super) struct Bucket {
@@ -115,11 +117,27 @@ impl Bucket {
     }
 }
 
-/// The library has specific errors for the refusals that a retry cannot change.
+/// The library has specific errors for most refusals that a retry cannot change.
 fn classify(error: Error) -> anyhow::Error {
     match error {
-        Error::Generic { source, .. } => Transient(source.to_string()).into(),
+        Error::Generic { source, .. } => match source.to_string() {
+            text if is_refusal(&text) => anyhow::anyhow!(
+                "{text}: check the bucket, AWS_REGION and the credentials, then start the export again"
+            ),
+            text => Transient(text).into(),
+        },
         // The text of these errors already includes their causes.
         _ => anyhow::anyhow!("{error}"),
+    }
+}
+
+/// The library keeps the type of a failed request private, so only its text has the status.
+fn is_refusal(text: &str) -> bool {
+    let status = text.split_once("non-2xx status code: ");
+    match status.and_then(|(_, rest)| rest.get(..3)?.parse::<u16>().ok()) {
+        Some(408 | 409 | 429) => false,
+        Some(300..=499 | 501) => !TRANSIENT_CODES.iter().any(|code| text.contains(code)),
+        Some(_) => false,
+        None => text.contains("redirect without LOCATION"),
     }
 }

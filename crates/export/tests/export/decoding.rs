@@ -132,3 +132,84 @@ fn a_missing_or_unavailable_registry_never_leaves_undecoded_rows() {
     fixture.await_numbers(0, 0..2);
     exporter.await_line("schema 2");
 }
+
+#[test]
+fn a_schema_that_the_registry_learns_late_decodes_the_later_records() {
+    let fixture = Fixture::new(1);
+    let is_known = Arc::new(AtomicBool::new(false));
+    let schema = json!({"type": "record", "name": "N", "fields": [{"name": "n", "type": "long"}]});
+    let url = serve(Router::new().fallback({
+        let is_known = Arc::clone(&is_known);
+        move || async move {
+            match is_known.load(Ordering::SeqCst) {
+                true => (
+                    StatusCode::OK,
+                    json!({"schema": schema.to_string()}).to_string(),
+                ),
+                false => (StatusCode::NOT_FOUND, r#"{"error_code":40403}"#.to_owned()),
+            }
+        }
+    }));
+    fixture.produce(0, 0..1);
+    fixture.produce_lines(0, b"\0\0\0\0\x01\x02");
+    let exporter = fixture.spawn(&format!(
+        "export t --out out --registry {url} --follow --interval 20ms"
+    ));
+    exporter.await_line("schema 1");
+    is_known.store(true, Ordering::SeqCst);
+    let is_decoded = (0..600).any(|_| {
+        fixture.produce_lines(0, b"\0\0\0\0\x01\x0e");
+        std::thread::sleep(std::time::Duration::from_millis(50));
+        let batches = fixture.batches(0);
+        batches
+            .iter()
+            .any(|batch| batch["n"].is_valid(batch.num_rows() - 1) && batch.num_rows() > 1)
+    });
+    assert!(is_decoded);
+}
+
+#[test]
+fn consume_decodes_avro_unless_only_a_variable_asks_for_it() {
+    let fixture = Fixture::new(1);
+    let url = registry(Arc::new(AtomicBool::new(true)));
+    let stored = b"\0\0\0\0\x01\x00\x0e\nplain\n\0\0\0\0\x03x\n";
+    fixture.produce_lines(0, stored);
+    for options in ["", "--last 3", "--group g"] {
+        let output = fixture.ok(&format!(
+            "consume t --format raw --registry {url} {options}"
+        ));
+        assert_eq!(output.stdout, b"{\"n\":7}\nplain\n\0\0\0\0\x03x\n");
+        assert!(stderr(&output).contains("offset 2 of partition 0"));
+    }
+    let mut copy = fixture.command("consume t --format raw");
+    assert_eq!(
+        copy.env("QUIPU_REGISTRY", &url).output().unwrap().stdout,
+        stored
+    );
+    fixture.fails(
+        &format!("consume t --registry {url}/wrong"),
+        "check the URL",
+    );
+}
+
+#[test]
+fn a_lasting_refusal_of_s3_ends_an_export_that_follows() {
+    let fixture = Fixture::new(1);
+    fixture.produce(0, 0..1);
+    for (status, code) in [(400, "ExpiredToken"), (301, "PermanentRedirect")] {
+        let response = (
+            StatusCode::from_u16(status).unwrap(),
+            format!("<Error><Code>{code}</Code></Error>"),
+        );
+        let endpoint = serve(Router::new().fallback(move || async move { response }));
+        let mut export = fixture.command("export t --out s3://lake/x --follow --interval 20ms");
+        export.envs([
+            ("AWS_ENDPOINT_URL", &*endpoint),
+            ("AWS_ACCESS_KEY_ID", "test"),
+            ("AWS_SECRET_ACCESS_KEY", "test"),
+            ("AWS_REGION", "us-east-1"),
+        ]);
+        let message = stderr(&export.output().unwrap());
+        assert!(message.contains("start the export again"), "{message}");
+    }
+}

@@ -28,7 +28,7 @@ fn the_stream_contains_the_selected_range() {
     assert_eq!(consume("--partition 0 --from -3 --count 2"), [7, 8]);
     assert_eq!(consume("--from latest --log off"), [0; 0]);
     fixture.fails("consume t --format arrow --group g", "--from");
-    fixture.fails("consume t --decode raw", "--format arrow");
+    fixture.fails("consume t --decode json", "--format arrow");
 }
 
 #[test]

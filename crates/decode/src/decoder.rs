@@ -1,10 +1,8 @@
-//! Turns the value of a record into a JSON object.
+//! Turns the value of a record into JSON.
 
 use std::{collections::HashMap, fmt, sync::Arc};
 
-use jiter::{Jiter, JiterError, Peek};
-
-use crate::avro::AvroSchema;
+use crate::{avro::AvroSchema, expected::Expected};
 
 /// The id of a schema in a registry.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
@@ -41,6 +39,13 @@ pub enum RegisteredSchema {
     Unusable(Arc<str>),
 }
 
+impl RegisteredSchema {
+    /// Returns whether data with this schema can be decoded.
+    pub fn is_usable(&self) -> bool {
+        !matches!(self, Self::Unusable(_))
+    }
+}
+
 /// The encoding of the values.
 #[derive(Clone, Debug)]
 pub enum Decoder {
@@ -48,7 +53,7 @@ pub enum Decoder {
     Raw,
     /// Each value is a JSON object. `NaN` and `Infinity` are accepted as numbers.
     Json,
-    /// Each value is an Avro record without a header.
+    /// Each value is in Avro, without a header.
     Avro(Arc<AvroSchema>),
     /// A value names its schema, as described at [`SchemaId::split`], or is a JSON object. The
     /// caller adds the schemas before it decodes the values that name them.
@@ -75,27 +80,27 @@ pub enum DecodeError {
     UnusableSchema(SchemaId, Arc<str>),
 }
 
-impl From<JiterError> for DecodeError {
-    fn from(error: JiterError) -> Self {
-        Self::Json(error.to_string())
-    }
-}
-
 /// A decoded value.
-pub(crate) struct Object<'a> {
-    /// Text that begins as a JSON object. The rest of its syntax is not checked.
-    pub(crate) json: &'a str,
+#[derive(Debug)]
+pub struct Decoded<'a> {
+    /// Data that was not Avro is unchanged, and its syntax is not checked.
+    pub json: &'a [u8],
     /// The writer's schema, if the value was Avro.
-    pub(crate) avro: Option<(Option<SchemaId>, &'a AvroSchema)>,
+    pub avro: Option<(Option<SchemaId>, &'a AvroSchema)>,
 }
 
 impl Decoder {
-    /// Returns `None` for [`Decoder::Raw`]. Avro is converted to JSON in `buffer`.
-    pub(crate) fn decode<'a>(
+    /// Returns `None` for [`Decoder::Raw`]. Avro is converted to JSON in `buffer`. `expected`
+    /// returns the reader's types for a writer's schema.
+    ///
+    /// # Errors
+    /// Returns an error if the value does not match its schema, or if the schema is not known.
+    pub fn decode<'a, 'e>(
         &'a self,
         value: &'a [u8],
+        expected: impl FnOnce(&AvroSchema) -> &'e Expected,
         buffer: &'a mut Vec<u8>,
-    ) -> Result<Option<Object<'a>>, DecodeError> {
+    ) -> Result<Option<Decoded<'a>>, DecodeError> {
         let (data, avro) = match (self, SchemaId::split(value)) {
             (Self::Raw, _) => return Ok(None),
             (Self::Avro(schema), _) => (value, Some((None, &**schema))),
@@ -110,23 +115,23 @@ impl Decoder {
                 None => return Err(DecodeError::NeedsRegistry(id)),
             },
         };
-        let json = match avro {
-            Some((_, schema)) => {
-                buffer.clear();
-                schema.to_json(data, buffer).map_err(DecodeError::Avro)?;
-                &buffer[..]
-            }
-            None => data,
+        let Some((id, schema)) = avro else {
+            return Ok(Some(Decoded { json: data, avro }));
         };
-        match str::from_utf8(json) {
-            Ok(json) if matches!(parser(json).peek(), Ok(Peek::Object)) => {
-                Ok(Some(Object { json, avro }))
-            }
-            _ => Err(DecodeError::NotAnObject),
-        }
+        buffer.clear();
+        let converted = schema.to_json(data, id.is_some(), expected(schema), buffer);
+        converted.map_err(|error| DecodeError::Avro(error.to_string()))?;
+        Ok(Some(Decoded { json: buffer, avro }))
     }
-}
 
-pub(crate) fn parser(json: &str) -> Jiter<'_> {
-    Jiter::new(json.as_bytes()).with_allow_inf_nan()
+    /// Returns a value as JSON, or `None` if it needs no decoding.
+    ///
+    /// # Errors
+    /// Returns the errors of [`decode`](Self::decode).
+    pub fn to_json(&self, value: &[u8]) -> Result<Option<Vec<u8>>, DecodeError> {
+        let mut buffer = Vec::new();
+        let decoded = self.decode(value, |_| &Expected::Any, &mut buffer)?;
+        let changed = decoded.filter(|it| it.avro.is_some() || it.json.len() < value.len());
+        Ok(changed.map(|decoded| decoded.json.to_vec()))
+    }
 }

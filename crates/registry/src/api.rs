@@ -1,19 +1,21 @@
-//! Reads schemas from a registry that has the REST API of Confluent's Schema Registry.
+//! The requests to a registry, and the cache of its responses.
 
 use std::{
     collections::{HashMap, HashSet},
+    fmt,
     ops::RangeInclusive,
     sync::Arc,
     time::Duration,
 };
 
 use anyhow::{Context, Result, bail, ensure};
-use quipu_columnar::{AvroSchema, RegisteredSchema, SchemaId};
+use quipu_decode::{AvroSchema, RegisteredSchema, SchemaId};
 use reqwest::{StatusCode, Url};
 use serde::Deserialize;
-use tokio::sync::Mutex;
-
-use crate::transient::Transient;
+use tokio::{
+    sync::Mutex,
+    time::{Instant, sleep},
+};
 
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(30);
 const MAX_RESPONSE_BYTES: usize = 16 << 20;
@@ -24,13 +26,43 @@ pub(crate) const MAX_CACHED_SCHEMAS: usize = 10_000;
 /// status.
 const NOT_FOUND_CODES: RangeInclusive<u32> = 40401..=40403;
 
-#[derive(Debug)]
-pub(crate) struct Registry {
+/// The instances of a registry learn of a new schema at different times. A schema that is missing
+/// is requested again after these pauses.
+const PAUSES: [Duration; 3] = [
+    Duration::from_millis(50),
+    Duration::from_millis(250),
+    Duration::from_millis(700),
+];
+/// Corrupt records must not slow a reader down, so only one miss in this time gets the pauses.
+const PAUSE_INTERVAL: Duration = Duration::from_secs(10);
+/// The time for which the cache remembers that a schema cannot be used.
+const UNUSABLE_LIFETIME: Duration = Duration::from_secs(1);
+
+/// The error of a request that can succeed later.
+#[derive(Debug, thiserror::Error)]
+#[error("{0}")]
+pub struct Unavailable(String);
+
+/// A schema registry.
+pub struct Registry {
     http: reqwest::Client,
     url: Url,
     /// The URL without its credentials, for messages.
     name: String,
-    cache: Mutex<HashMap<SchemaId, RegisteredSchema>>,
+    cache: Mutex<Cache>,
+}
+
+impl fmt::Debug for Registry {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_tuple("Registry").field(&self.name).finish()
+    }
+}
+
+#[derive(Default)]
+struct Cache {
+    /// Each schema with the time of its response.
+    schemas: HashMap<SchemaId, (RegisteredSchema, Instant)>,
+    paused_at: Option<Instant>,
 }
 
 #[derive(Debug, Deserialize)]
@@ -54,7 +86,11 @@ struct Failure {
 }
 
 impl Registry {
-    pub(crate) fn new(url: &str) -> Result<Self> {
+    /// Takes the value of `--registry`, and sends no request.
+    ///
+    /// # Errors
+    /// Returns an error if the text is not an HTTP URL.
+    pub fn new(url: &str) -> Result<Self> {
         let url = Url::parse(url).ok();
         let url = url.filter(|url| matches!(url.scheme(), "http" | "https"));
         let url = url.context("--registry is not a URL: use http://HOST:PORT or https://HOST")?;
@@ -72,21 +108,34 @@ impl Registry {
     /// undecoded records in files that never change.
     pub(crate) async fn schema(&self, id: SchemaId) -> Result<RegisteredSchema> {
         let mut cache = self.cache.lock().await;
-        if let Some(schema) = cache.get(&id) {
+        if let Some((schema, received)) = cache.schemas.get(&id)
+            && (schema.is_usable() || received.elapsed() < UNUSABLE_LIFETIME)
+        {
             return Ok(schema.clone());
         }
-        let schema = self
-            .fetch(id)
-            .await
-            .with_context(|| format!("cannot read schema {id} from the registry {}", self.name))?;
-        if cache.len() >= MAX_CACHED_SCHEMAS {
-            cache.clear();
+        let failed = || format!("cannot read schema {id} from the registry {}", self.name);
+        let mut schema = self.fetch(id).await.with_context(failed)?;
+        let may_pause = cache
+            .paused_at
+            .is_none_or(|at| at.elapsed() > PAUSE_INTERVAL);
+        for pause in PAUSES {
+            if schema.is_some() || !may_pause {
+                break;
+            }
+            cache.paused_at = Some(Instant::now());
+            sleep(pause).await;
+            schema = self.fetch(id).await.with_context(failed)?;
         }
-        cache.insert(id, schema.clone());
+        let missing = || RegisteredSchema::Unusable("which the registry does not have".into());
+        let schema = schema.unwrap_or_else(missing);
+        if cache.schemas.len() >= MAX_CACHED_SCHEMAS {
+            cache.schemas.clear();
+        }
+        cache.schemas.insert(id, (schema.clone(), Instant::now()));
         Ok(schema)
     }
 
-    async fn fetch(&self, id: SchemaId) -> Result<RegisteredSchema> {
+    async fn fetch(&self, id: SchemaId) -> Result<Option<RegisteredSchema>> {
         let unusable = |reason: String| RegisteredSchema::Unusable(reason.into());
         // Registries take signed ids, and refuse the path of a larger one.
         let entry = match i32::try_from(id.get()) {
@@ -94,9 +143,9 @@ impl Registry {
             Err(_) => None,
         };
         let Some(entry) = entry else {
-            return Ok(unusable("which the registry does not have".into()));
+            return Ok(None);
         };
-        Ok(match entry.schema_type.as_deref() {
+        Ok(Some(match entry.schema_type.as_deref() {
             None | Some("AVRO") => {
                 let references = self.references(entry.references.unwrap_or_default());
                 let references = references.await?;
@@ -108,7 +157,7 @@ impl Registry {
             }
             Some("JSON") => RegisteredSchema::Json,
             Some(other) => unusable(format!("which has the unsupported type {other}")),
-        })
+        }))
     }
 
     /// Returns the schemas that a schema uses, each after the schemas that it uses itself. Returns
@@ -144,7 +193,7 @@ impl Registry {
             segments.pop_if_empty().extend(path);
         }
         let failed = |error: reqwest::Error| {
-            Transient(format!("{:#}", anyhow::Error::new(error.without_url())))
+            Unavailable(format!("{:#}", anyhow::Error::new(error.without_url())))
         };
         let mut response = self.http.get(url).send().await.map_err(failed)?;
         let mut body = Vec::new();
@@ -163,7 +212,7 @@ impl Registry {
                 Ok(None)
             }
             status if status.is_server_error() || status == StatusCode::TOO_MANY_REQUESTS => {
-                bail!(Transient(format!("it responded with {status}")))
+                bail!(Unavailable(format!("it responded with {status}")))
             }
             status => bail!("it responded with {status}: check the URL and the credentials"),
         }

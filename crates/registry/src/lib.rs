@@ -1,0 +1,9 @@
+//! Reads schemas from a registry that has the REST API of Confluent's Schema Registry.
+#![forbid(unsafe_code)]
+#![warn(missing_docs)]
+
+mod api;
+mod values;
+
+pub use api::{Registry, Unavailable};
+pub use values::ValueDecoder;
