@@ -85,9 +85,48 @@ def test_a_long_poll_gets_a_delayed_message_when_it_is_due():
         assert time.time() - started >= 0.999
 
 
-def test_only_the_latest_receipt_settles_a_message():
-    url = create(VisibilityTimeout="0")
+def test_an_older_receipt_deletes_a_message_but_does_not_change_its_visibility():
+    url = create()
     sqs.send_message(QueueUrl=url, MessageBody="again")
+    [first] = receive(url, VisibilityTimeout=0)
+    receive(url)
+    sqs.change_message_visibility(QueueUrl=url, ReceiptHandle=first["ReceiptHandle"], VisibilityTimeout=0)
+    assert attribute(url, "ApproximateNumberOfMessagesNotVisible") == "1"
+    sqs.delete_message(QueueUrl=url, ReceiptHandle=first["ReceiptHandle"])
+    assert attribute(url, "ApproximateNumberOfMessagesNotVisible") == "0"
+    assert receive(url, WaitTimeSeconds=0) == []
+
+
+def redrive_policy(dead):
+    return json.dumps({"deadLetterTargetArn": attribute(dead, "QueueArn"), "maxReceiveCount": 1})
+
+
+def test_a_message_can_be_deleted_after_its_last_timeout():
+    dead = create()
+    url = create(RedrivePolicy=redrive_policy(dead))
+    for body in ["slow", "poison"]:
+        sqs.send_message(QueueUrl=url, MessageBody=body)
+    slow, _ = receive(url, VisibilityTimeout=1)
+    wait_for(lambda: attribute(url, "ApproximateNumberOfMessages") == "2", "the end of the timeouts")
+    sqs.delete_message(QueueUrl=url, ReceiptHandle=slow["ReceiptHandle"])
+    assert receive(url, WaitTimeSeconds=0) == []
+    assert bodies(receive(dead)) == ["poison"]
+
+
+def test_a_dead_letter_waits_until_its_deleted_queue_is_created_again():
+    dead = create()
+    url = create(RedrivePolicy=redrive_policy(dead))
+    sqs.delete_queue(QueueUrl=dead)
+    sqs.send_message(QueueUrl=url, MessageBody="poison")
+    receive(url, VisibilityTimeout=0)
+    assert receive(url, WaitTimeSeconds=2) == []
+    sqs.create_queue(QueueName=dead.rsplit("/", 1)[1], Attributes={"MessageRetentionPeriod": "1209600"})
+    assert bodies(receive(dead)) == ["poison"]
+
+
+def test_only_the_latest_receipt_settles_a_message_of_a_fifo_queue():
+    url = create(".fifo", VisibilityTimeout="0", FifoQueue="true", ContentBasedDeduplication="true")
+    sqs.send_message(QueueUrl=url, MessageBody="again", MessageGroupId="a")
     [first] = receive(url)
     [second] = receive(url, WaitTimeSeconds=0, VisibilityTimeout=600)
     sqs.change_message_visibility(QueueUrl=url, ReceiptHandle=second["ReceiptHandle"], VisibilityTimeout=1)
@@ -130,12 +169,13 @@ def test_a_dead_letter_moves_back_to_its_queue(suffix):
     sent = sqs.send_message(QueueUrl=url, MessageBody="poison", MessageGroupId="a")
     for _ in range(2):
         sqs.change_message_visibility_batch(QueueUrl=url, Entries=receipts(receive(url), VisibilityTimeout=0))
+    assert receive(url, WaitTimeSeconds=0) == []
     [letter] = receive(dead, VisibilityTimeout=0)
     assert letter["MessageId"] == sent["MessageId"]
-    assert receive(url, WaitTimeSeconds=0) == []
     sqs.start_message_move_task(SourceArn=arn)
     assert wait_for_task(arn, "COMPLETED")["ApproximateNumberOfMessagesMoved"] == 1
-    assert bodies(receive(url)) == ["poison"]
+    [again] = receive(url)
+    assert again["Body"] == "poison" and again["MessageId"] != sent["MessageId"]
     assert receive(dead, WaitTimeSeconds=0) == []
 
 

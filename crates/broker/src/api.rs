@@ -74,7 +74,7 @@ pub use quipu_coordinator::group::{
 };
 pub use quipu_coordinator::queue::{
     AcknowledgeKind, Acknowledgement, AcquireMode, Acquired, GroupSettings, OffsetRange,
-    PendingRecords, PendingState, QueueError, SessionEnd, SettleAction,
+    PendingRecords, PendingState, QueueError, Retries, SessionEnd, SettleAction,
 };
 pub use quipu_coordinator::transaction::{
     MAX_TRANSACTION_TIMEOUT, TransactionState, TransactionVersion, TransactionView,

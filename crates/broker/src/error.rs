@@ -382,6 +382,9 @@ pub enum NodeFailure {
     /// The first failed write or sync.
     #[error(transparent)]
     Storage(#[from] StorageFailure),
+    /// A task that the node depends on has ended.
+    #[error(transparent)]
+    Task(#[from] quipu_replication::TaskFailure),
     /// The node could not join its cluster.
     #[error("{0}")]
     Start(String),

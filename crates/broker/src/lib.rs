@@ -23,6 +23,7 @@ mod node;
 mod partitions;
 mod queues;
 mod quorum;
+mod read_starts;
 mod retention;
 mod routing;
 mod sampler;

@@ -12,8 +12,12 @@ use std::{
     time::Duration,
 };
 
-use futures::future::BoxFuture;
+use futures::{
+    FutureExt,
+    future::{BoxFuture, select_all},
+};
 use prometheus_client::registry::Registry;
+use quipu_replication::TaskOwner;
 use quipu_storage::{
     OpenError, RecoveryReport, StorageFailure, Store, UnrecoveredStore,
     io::{Clock, RealDisk, SystemClock},
@@ -135,7 +139,7 @@ impl Broker {
             let grpc = grpc_server(&core, Arc::clone(&host), grpc_listener, &config);
             let (console, http_stop) = (http::Console::default(), CancellationToken::new());
             let broker = Self {
-                client_servers: vec![tokio::spawn(serve_grpc(api, grpc))],
+                client_servers: vec![spawn_server(&core, "gRPC server", serve_grpc(api, grpc))],
                 http: spawn_http(
                     &core,
                     http_listener,
@@ -173,12 +177,15 @@ impl Broker {
     /// Runs the startup. A single node waits for it. Other nodes run it in the background, because
     /// it may depend on nodes that are not started yet.
     async fn run_startup(self, startup: Startup) -> Result<Self, StartError> {
-        self.background.spawn(sampler::run(Arc::clone(&self.core)));
+        let (owner, stop) = (self.core.replicator.tasks(), &self.core.stop);
+        let sampling = sampler::run(Arc::clone(&self.core)).map(drop).boxed();
+        self.background
+            .spawn(owner.own_until("statistics", stop.clone(), sampling));
         // A node may need new certificates to join its cluster, so reloading starts first.
         if let Some(security) = self.core.transport_security.clone() {
-            let stop = self.core.stop.clone();
+            let reloading = owner.own_until("certificates", stop.clone(), security.maintain());
             self.background
-                .spawn(stop.run_until_cancelled_owned(security.maintain()));
+                .spawn(stop.clone().run_until_cancelled_owned(reloading));
         }
         if startup.bootstrap.is_single_node() {
             if let Err(error) = startup.run().await {
@@ -186,8 +193,8 @@ impl Broker {
                 return Err(error);
             }
         } else {
-            let (failure, stop) = (startup.failure.clone(), self.core.stop.clone());
-            self.background.spawn(async move {
+            let (failure, stop) = (startup.failure.clone(), stop.clone());
+            let starting = async move {
                 let started = tokio::select! {
                     () = stop.cancelled() => return,
                     started = startup.run() => started,
@@ -196,7 +203,8 @@ impl Broker {
                     tracing::error!(%error, "the node did not start");
                     failure.send_replace(Some(NodeFailure::Start(error.to_string())));
                 }
-            });
+            };
+            self.background.spawn(owner.own("start", starting.boxed()));
         }
         tracing::info!(
             node = %self.core.node,
@@ -233,7 +241,8 @@ impl Broker {
         S: Future<Output = ()> + Send + 'static,
     {
         let api = BrokerApi::new(Arc::clone(&self.core));
-        self.client_servers.push(tokio::spawn(serve(api)));
+        let server = spawn_server(&self.core, "server for clients", Box::pin(serve(api)));
+        self.client_servers.push(server);
     }
 
     /// Returns the `host:port` at which clients reach the gRPC listener.
@@ -267,13 +276,14 @@ impl Broker {
     /// calling [`Broker::shutdown`].
     pub fn failed(&self) -> impl Future<Output = NodeFailure> + Send + 'static {
         let mut failure = self.failure.clone();
+        let tasks = [self.core.replicator.tasks(), self.links.tasks()].map(TaskOwner::failed);
         async move {
-            let cause = failure.wait_for(Option::is_some).await;
-            let cause = cause.ok().and_then(|cause| cause.clone());
-            match cause {
-                Some(cause) => cause,
-                // All senders are dropped, so the node was shut down and cannot fail any more.
-                None => std::future::pending().await,
+            let reported = async { failure.wait_for(Option::is_some).await.ok()?.clone() };
+            tokio::select! {
+                // A task that reports its cause also ends.
+                biased;
+                Some(cause) = reported => cause,
+                (cause, ..) = select_all(tasks) => cause.into(),
             }
         }
     }
@@ -390,6 +400,12 @@ async fn open_store(
     .await?
 }
 
+/// Spawns a server that must run until the node stops.
+fn spawn_server(core: &Core, name: &'static str, server: BoxFuture<'static, ()>) -> JoinHandle<()> {
+    let owner = core.replicator.tasks();
+    tokio::spawn(owner.own_until(name, core.stop.clone(), server))
+}
+
 fn spawn_http(
     core: &Arc<Core>,
     listener: TcpListener,
@@ -399,11 +415,12 @@ fn spawn_http(
     stop: CancellationToken,
 ) -> JoinHandle<()> {
     let serving = http::serve(listener, Arc::clone(core), registry, health, console, stop);
-    tokio::spawn(async move {
+    let serving = async move {
         if let Err(error) = serving.await {
             tracing::error!(%error, "the HTTP server failed");
         }
-    })
+    };
+    spawn_server(core, "HTTP server", serving.boxed())
 }
 
 /// Transfers the leadership of all partitions that this node leads to other nodes.

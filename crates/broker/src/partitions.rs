@@ -17,6 +17,7 @@ pub(crate) use self::reconcile::{Reconciler, ReplicaListener};
 use crate::{
     error::{BrokerError, Reason},
     metadata::{Assignment, METADATA_KEY, Topic},
+    read_starts::ReadStarts,
     traffic::TrafficCounters,
 };
 
@@ -75,6 +76,7 @@ pub(crate) struct TopicPartitions {
     pub(crate) topic: Arc<Topic>,
     /// Successive entries of a topic share the counters.
     pub(crate) traffic: Arc<TrafficCounters>,
+    pub(crate) read_starts: Arc<ReadStarts>,
     /// The location of each partition, by partition number.
     locations: Box<[ReplicaLocation]>,
 }
@@ -98,6 +100,7 @@ impl TopicPartitions {
         Self {
             topic,
             traffic,
+            read_starts: before.map_or_else(Arc::default, |it| Arc::clone(&it.read_starts)),
             locations,
         }
     }

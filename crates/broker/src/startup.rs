@@ -2,7 +2,7 @@
 
 use std::{collections::HashSet, io, net::SocketAddr, path::PathBuf, sync::Arc, time::Duration};
 
-use futures::future::BoxFuture;
+use futures::{FutureExt, future::BoxFuture};
 use prometheus_client::metrics::counter::Counter;
 use quipu_model::{NodeId, TopicConfig, acl::Principal};
 use quipu_proto::peer::v1::{AlterUser, RegisterNode};
@@ -20,6 +20,7 @@ use crate::{
     config::{BrokerConfig, Membership},
     core::Core,
     error::{BrokerError, NodeAddress, NodeFailure, Reason},
+    health::wait_until_caught_up,
     metadata::{
         Controller, ControllerChannel, FEATURE_LEVEL, METADATA_KEY, MetadataImage, ReplayError,
         Replayer, derive_credentials,
@@ -193,22 +194,47 @@ impl Startup {
             }
             registered => registered?,
         }
+        // A ready node reports topics that its table lacks as unknown.
+        let applied = *core.metadata.applied().borrow();
+        let mut reconciled = reconciler.reconciled.subscribe();
+        tokio::select! {
+            _ = reconciled.wait_for(|offset| *offset >= applied) => {}
+            _ = removed.wait_for(|removed| *removed) => return Ok(()),
+        }
         reconciler.caught_up().await;
         core.ready.send_replace(true);
         core.set_peers(&self.links);
-        self.background.spawn(until_stopped(
-            core,
-            publish_feature_level(Arc::clone(core), registration),
-        ));
+        let publishing = publish_feature_level(Arc::clone(core), registration);
+        self.spawn_finite("feature level", Box::pin(publishing));
+        let core = Arc::clone(core);
+        let catching_up = async move {
+            wait_until_caught_up(&core).await;
+            core.caught_up.send_replace(true);
+        };
+        self.spawn_finite("check of the replicas", Box::pin(catching_up));
         Ok(())
+    }
+
+    /// Spawns a task that must run until the node stops or is removed from the cluster.
+    fn spawn(&self, name: &'static str, task: BoxFuture<'static, ()>) {
+        let (owner, stop) = (self.replicator.tasks(), self.core.serving.clone());
+        let task = owner.own_until(name, stop.clone(), task);
+        self.background.spawn(stop.run_until_cancelled_owned(task));
+    }
+
+    /// Spawns a task that may end earlier.
+    fn spawn_finite(&self, name: &'static str, task: BoxFuture<'static, ()>) {
+        let (task, stop) = (
+            self.replicator.tasks().own(name, task),
+            self.core.serving.clone(),
+        );
+        self.background.spawn(stop.run_until_cancelled_owned(task));
     }
 
     /// Waits for the other initial voters before the first start of a cluster. See
     /// [`wait_for_bootstrap`].
     async fn wait_for_voters(&self) -> Result<(), StartError> {
-        let log = self.core.store.partition(METADATA_KEY);
-        let begun = log.is_some_and(|log| log.state().last.is_some() || log.vote().is_some());
-        if begun || self.bootstrap.voters.is_empty() {
+        if self.host.forming_with().is_empty() {
             return Ok(());
         }
         match wait_for_bootstrap(&self.host, &self.bootstrap.initial_voters()).await {
@@ -275,33 +301,29 @@ impl Startup {
         wake: Arc<Notify>,
     ) {
         let core = &self.core;
-        let spawn = |task| drop(self.background.spawn(task));
-        spawn(until_stopped(core, Arc::clone(reconciler).follow()));
-        spawn(until_stopped(
-            core,
-            follow_metadata(replayer, self.failure.clone()),
-        ));
-        spawn(until_stopped(
-            core,
-            retention::run(Arc::clone(core), self.retention_interval),
-        ));
-        spawn(until_stopped(core, Arc::clone(core).forward_queues()));
-        spawn(until_stopped(core, Arc::clone(core).push_subscriptions()));
-        spawn(until_stopped(core, Arc::clone(core).deliver_markers()));
+        let shared = || Arc::clone(core);
+        self.spawn("reconciliation", Arc::clone(reconciler).follow().boxed());
+        let following = follow_metadata(replayer, self.failure.clone());
+        self.spawn("cluster metadata", following.boxed());
+        self.spawn(
+            "retention",
+            retention::run(shared(), self.retention_interval).boxed(),
+        );
+        self.spawn("forwarding of queues", shared().forward_queues().boxed());
+        self.spawn("push subscriptions", shared().push_subscriptions().boxed());
+        self.spawn("delivery of markers", shared().deliver_markers().boxed());
         if let Some(access) = &core.access {
-            spawn(until_stopped(core, Arc::clone(access).run()));
+            self.spawn("access control", Arc::clone(access).run().boxed());
         }
-        let groups = Arc::clone(&core.groups);
         let enforcement = core.access.as_ref().map(|it| it.config.enforcement);
         let enforces_acls = enforcement == Some(crate::config::Enforcement::Enforce);
-        spawn(until_stopped(
-            core,
-            groups.follow_topics(Arc::clone(&core.metadata), enforces_acls),
-        ));
-        let renewal = renew_revisions(Arc::clone(core), Arc::clone(&self.links));
-        spawn(until_stopped(core, renewal));
-        let (links, following) = (Arc::clone(&self.links), Arc::clone(core));
-        spawn(until_stopped(core, follow_cluster_nodes(links, following)));
+        let topics =
+            Arc::clone(&core.groups).follow_topics(Arc::clone(&core.metadata), enforces_acls);
+        self.spawn("topics of groups", topics.boxed());
+        let links = || Arc::clone(&self.links);
+        self.spawn("revisions", renew_revisions(shared(), links()).boxed());
+        self.spawn("nodes", follow_cluster_nodes(links(), shared()).boxed());
+        self.spawn("addresses", try_other_addresses(links(), shared()).boxed());
         let reassignment = ReassignmentController {
             members: MetadataMembers {
                 node: core.node,
@@ -314,10 +336,10 @@ impl Startup {
             links: Arc::clone(&self.links),
             disk_full: self.host.disk_full.subscribe(),
         };
-        spawn(until_stopped(core, reassignment.run()));
+        self.spawn("reassignment", reassignment.run().boxed());
     }
 
-    /// Spawned without [`until_stopped`], because the watcher itself stops the other tasks.
+    /// The watcher outlives the other tasks, because it is the one that stops them.
     fn watch_for_removal(&self, registration: &Arc<Registration>) {
         let removal = RemovalWatcher {
             core: Arc::clone(&self.core),
@@ -325,7 +347,11 @@ impl Startup {
             registration: Arc::clone(registration),
             refusal: self.host.refusal.subscribe(),
         };
-        self.background.spawn(removal.run());
+        let watching = self
+            .replicator
+            .tasks()
+            .own("removal", removal.run().boxed());
+        self.background.spawn(watching);
     }
 
     async fn registration(
@@ -370,19 +396,6 @@ impl Startup {
     }
 }
 
-type Task = std::pin::Pin<Box<dyn Future<Output = ()> + Send>>;
-
-/// Wraps a task so that it ends when the node stops or is removed from the cluster.
-fn until_stopped(core: &Arc<Core>, task: impl Future<Output = ()> + Send + 'static) -> Task {
-    let stop = core.serving.clone();
-    Box::pin(async move {
-        tokio::select! {
-            () = stop.cancelled() => {}
-            () = task => {}
-        }
-    })
-}
-
 async fn publish_feature_level(core: Arc<Core>, registration: Arc<Registration>) {
     if let Ok(controller) = core.controller() {
         registration
@@ -410,5 +423,17 @@ async fn follow_cluster_nodes(links: Arc<PeerLinks>, core: Arc<Core>) {
         core.set_peers(&links);
         let image = core.metadata.image();
         core.leaders.retain(|key| image.assignment(key).is_some());
+    }
+}
+
+/// Lets the links that are down try another address.
+async fn try_other_addresses(links: Arc<PeerLinks>, core: Arc<Core>) {
+    // A link needs up to three seconds to connect and to exchange hellos.
+    const INTERVAL: Duration = Duration::from_secs(3);
+    loop {
+        tokio::time::sleep(INTERVAL).await;
+        let is_registered = *core.ready.borrow();
+        core.node_addresses.try_other_addresses(is_registered);
+        core.set_peers(&links);
     }
 }

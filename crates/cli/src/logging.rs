@@ -22,6 +22,11 @@ pub(crate) fn init(args: &LogArgs, default: &str, has_audit_log: bool) -> Result
     if has_audit_log && !filter.to_string().contains(AUDIT_TARGET) {
         filter = filter.add_directive(format!("{AUDIT_TARGET}=info").parse()?);
     }
+    // openraft logs routine events as errors, such as a heartbeat of a replica that is stopping. A
+    // node reports the failure of a replica itself.
+    if !filter.to_string().contains("openraft") {
+        filter = filter.add_directive("openraft=off".parse()?);
+    }
     let subscriber = tracing_subscriber::registry().with(filter);
     subscriber
         .with(args.layer())

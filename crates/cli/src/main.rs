@@ -124,8 +124,8 @@ impl Command {
     /// Raft library are left out: replicas log failures themselves.
     fn default_log(&self) -> &'static str {
         match self {
-            Self::Server(_) => "info,openraft=error",
-            Self::Dev(_) => "warn,openraft=error",
+            Self::Server(_) => "info",
+            Self::Dev(_) => "warn",
             // Only the log shows that a group member is waiting for a missing topic or coordinator.
             Self::Consume(_) => "off,quipu_client::groups=warn",
             _ => "off",

@@ -91,7 +91,8 @@ pub(crate) async fn run(args: PushArgs) -> Result<()> {
         PushCommand::Create(args) => create(*args).await,
         PushCommand::List { json, connect } => {
             let subscriptions = Subscriptions::new(&connect.connect().await?);
-            print(subscriptions.list().await?, json)
+            let disabled = subscriptions.list_disabled().await?;
+            print(subscriptions.list().await?, &disabled, json)
         }
         PushCommand::Delete { target, confirm } => {
             let (topic, group) = target.names();
@@ -147,20 +148,32 @@ fn read_secret(path: &Path) -> Result<WebhookSecret> {
     secret.with_context(|| path.display().to_string())
 }
 
-fn print(subscriptions: Vec<Subscription>, json: bool) -> Result<()> {
+fn print(
+    subscriptions: Vec<Subscription>,
+    disabled: &[quipu_client::QueueName],
+    json: bool,
+) -> Result<()> {
     let named = subscriptions
         .into_iter()
         .map(|it| (it.queue.unwrap_or_default(), it.url));
     if json {
         let objects =
-            named.map(|(it, url)| json!({"topic": it.topic, "group": it.group, "url": url}));
+            named.map(|(it, url)| json!({"topic": it.topic, "group": it.group, "url": url, "disabled": disabled.contains(&it)}));
         return Ok(writeln!(stdout(), "{}", objects.collect::<Value>())?);
     }
-    let rows = named.map(|(it, url)| [it.topic, printable(it.group.as_bytes(), usize::MAX), url]);
+    let rows = named.map(|(it, url)| {
+        let state = if disabled.contains(&it) {
+            "disabled by status 410"
+        } else {
+            "active"
+        };
+        let group = printable(it.group.as_bytes(), usize::MAX);
+        [it.topic, group, url, state.to_owned()]
+    });
     let rows: Vec<_> = rows.collect();
     Ok(table::write(
         &mut stdout(),
-        ["TOPIC", "GROUP", "URL"],
+        ["TOPIC", "GROUP", "URL", "STATE"],
         &rows,
     )?)
 }

@@ -226,13 +226,15 @@ impl Queue for QueueService {
         request: Request<v1::ListSubscriptionsRequest>,
     ) -> Reply<v1::ListSubscriptionsResponse> {
         let (session, _) = accept(request)?;
-        let urls = session.list_subscriptions()?.into_iter();
-        let subscriptions = urls.map(|(name, url)| v1::Subscription {
-            queue: Some((&name).into()),
-            url,
-        });
-        let subscriptions = subscriptions.collect();
-        filtered(&session, v1::ListSubscriptionsResponse { subscriptions })
+        let mut response = v1::ListSubscriptionsResponse::default();
+        for (name, (url, is_disabled)) in session.list_subscriptions()? {
+            response
+                .disabled
+                .extend(is_disabled.then(|| (&name).into()));
+            let queue = Some((&name).into());
+            response.subscriptions.push(v1::Subscription { queue, url });
+        }
+        filtered(&session, response)
     }
 
     async fn delete_subscription(

@@ -563,3 +563,11 @@ fn committed_offsets_are_fetched_unchanged() {
         assert_eq!(client.offsets().await, [(-2, 3, 0), (-1, -1, 0)]);
     });
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn panic_of_a_server_fails_the_node_with_its_cause() {
+    let mut node = Node::start(|_| {}, KafkaConfig::default()).await;
+    node.broker.attach(|_| async { panic!("out of yarn") });
+    let cause = node.broker.failed().await.to_string();
+    assert!(cause.contains("out of yarn"), "{cause}");
+}

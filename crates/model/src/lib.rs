@@ -12,6 +12,7 @@ mod ids;
 mod ignored_settings;
 mod numbers;
 mod partitioner;
+pub mod pem;
 mod redriven_offsets;
 mod rfc3339;
 mod shell;

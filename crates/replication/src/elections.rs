@@ -54,7 +54,8 @@ impl Elections {
             quiescence.become_dormant();
         };
         if let Some(replica) = self.queue.begin_or_wait(turn, replica, wait) {
-            tokio::spawn(Arc::clone(self).execute_turns(turn, replica));
+            let turns = Arc::clone(self).execute_turns(turn, replica);
+            self.node_replicas.tasks.spawn("elections", Box::pin(turns));
         }
     }
 

@@ -43,6 +43,7 @@ mod retention;
 mod sequencer;
 mod state_machine;
 mod supervisor;
+mod tasks;
 mod transactions;
 mod transfer;
 mod transport;
@@ -60,4 +61,5 @@ pub use messages::{
 };
 pub use partition::Partition;
 pub use replicator::{Replicator, StartMode};
+pub use tasks::{TaskFailure, TaskOwner};
 pub use transport::{AppendResponseStream, NoPeers, Transport, TransportError, TransportFuture};

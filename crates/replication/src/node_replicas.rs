@@ -12,7 +12,7 @@ use parking_lot::Mutex;
 use quipu_model::{NodeId, PartitionKey};
 use tokio::time::Instant;
 
-use crate::{node_status::NodeStatus, quiescence::Quiescence};
+use crate::{node_status::NodeStatus, quiescence::Quiescence, tasks::TaskOwner};
 
 /// The minimum time over which the groups of a lost node are woken, so that its followers do not
 /// all campaign at once.
@@ -41,6 +41,7 @@ pub(crate) struct NodeReplicas {
     status: Arc<NodeStatus>,
     /// The number of awake replicas, and the time at which they were counted.
     awake: Mutex<Option<(Instant, usize)>>,
+    pub(crate) tasks: TaskOwner,
 }
 
 impl NodeReplicas {
@@ -113,7 +114,8 @@ impl NodeReplicas {
     /// and in which `node` lacks entries.
     pub(crate) fn record_found_node(self: &Arc<Self>, node: NodeId) {
         if self.status.record_found_node(node) {
-            tokio::spawn(Arc::clone(self).wake_groups_followed_by(node));
+            let waking = Arc::clone(self).wake_groups_followed_by(node);
+            self.tasks.spawn("waking of groups", Box::pin(waking));
         }
     }
 

@@ -32,6 +32,7 @@ use crate::{
     raft_handle::{Raft, RaftHandle},
     repair::Repairer,
     replica::Replica,
+    tasks::TaskOwner,
 };
 
 /// The time for which a leader that shuts down waits for responses from the replicas that it wakes.
@@ -75,6 +76,11 @@ impl Partition {
     /// Returns the key of the partition.
     pub fn key(&self) -> PartitionKey {
         self.log().key()
+    }
+
+    /// Returns the owner of this node's background tasks.
+    pub fn tasks(&self) -> &TaskOwner {
+        &self.inner.node_replicas.tasks
     }
 
     pub(crate) fn inner(&self) -> &Arc<Inner> {

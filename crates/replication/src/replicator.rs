@@ -29,6 +29,7 @@ use crate::{
     repair::Repairer,
     replica::Replica,
     supervisor::{ReplicaOptions, supervise},
+    tasks::TaskOwner,
     transport::Transport,
 };
 
@@ -81,6 +82,11 @@ impl Replicator {
         }
     }
 
+    /// Returns the owner of this node's background tasks.
+    pub fn tasks(&self) -> &TaskOwner {
+        &self.node_replicas.tasks
+    }
+
     /// Sets the time without traffic after which a group quiesces. The default is 10 s, the maximum
     /// is one year. If many replicas on the node are awake, groups quiesce sooner.
     ///
@@ -113,7 +119,8 @@ impl Replicator {
     /// Must be called within a Tokio runtime.
     pub fn node_lost(&self, node: NodeId) {
         self.node_replicas.status().record_lost_node(node);
-        tokio::spawn(Arc::clone(&self.node_replicas).wake_groups_led_by(node));
+        let waking = Arc::clone(&self.node_replicas).wake_groups_led_by(node);
+        self.tasks().spawn("waking of groups", Box::pin(waking));
     }
 
     /// Reports that a lost node is connected again. The broker must call this, because groups may
@@ -131,7 +138,8 @@ impl Replicator {
     /// Must be called within a Tokio runtime.
     pub fn node_exited(&self, node: NodeId) {
         self.node_replicas.status().record_lost_node(node);
-        tokio::spawn(replace_leaders_on(Arc::clone(&self.node_replicas), node));
+        let replacing = replace_leaders_on(Arc::clone(&self.node_replicas), node);
+        self.tasks().spawn("failover", Box::pin(replacing));
     }
 
     /// Prepares the shutdown of this node. Its replicas continue to vote and to store entries, but
@@ -238,12 +246,8 @@ impl Replicator {
         if must_campaign {
             self.elections.schedule(&inner.quiescence, rank);
         }
-        tokio::spawn(supervise(
-            Arc::clone(&inner),
-            factory,
-            raft_handle,
-            self.options,
-        ));
+        let supervising = supervise(Arc::clone(&inner), factory, raft_handle, self.options);
+        self.tasks().spawn("replica", Box::pin(supervising));
         Ok(Partition::new(inner))
     }
 

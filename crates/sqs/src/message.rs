@@ -190,8 +190,7 @@ pub(crate) fn to_json(
         attributes.insert(ENCODING_ATTRIBUTE, "base64");
         STANDARD.encode(value)
     });
-    let id = headers::parse(&record.headers, ID_HEADER)
-        .unwrap_or_else(|| derived_id(queue, message.receipt));
+    let id = stored_id(&record.headers).unwrap_or_else(|| derived_id(queue, message.receipt));
     let system = system_attributes(caller, queue, message)
         .filter(|(name, _)| wanted.system.contains(&"All") || wanted.system.contains(name));
     json!({
@@ -202,6 +201,16 @@ pub(crate) fn to_json(
         "MessageAttributes": attributes.to_json(),
         "MD5OfMessageAttributes": attributes.md5(),
     })
+}
+
+/// Returns the id of a message that was sent through SQS. Each redrive makes a new message, whose
+/// id follows from the position of its dead letter.
+fn stored_id(all: &[RecordHeader]) -> Option<Uuid> {
+    let id: Uuid = headers::parse(all, ID_HEADER)?;
+    match headers::text(all, headers::REDRIVEN) {
+        Some(position) => sha256(format!("{id} {position}")).get(..32)?.parse().ok(),
+        None => Some(id),
+    }
 }
 
 /// Returns a stable id for a record that came through another protocol.

@@ -12,6 +12,7 @@ mod broker;
 mod client_items;
 mod cluster;
 mod cluster_status;
+mod cluster_view;
 mod command_line;
 mod compatibility;
 mod corruption_repair;

@@ -5,7 +5,8 @@ use std::time::{Duration, SystemTime};
 use anyhow::{Context, Result, bail};
 use futures::{StreamExt, TryStreamExt, stream};
 use quipu_client::{
-    Client, GroupOffset, NewTopic, Offset, ProducerConfig, Record, TransactionalProducerConfig,
+    Client, GroupConfig, GroupOffset, NewTopic, Offset, ProducerConfig, Record, StartOffset,
+    TransactionalProducerConfig,
     monitor::{GroupStatistics, HistoryQuery, Series, Statistics, StatisticsQuery},
 };
 use quipu_model::TimestampMs;
@@ -306,4 +307,21 @@ async fn series_grow_with_topics_and_groups_but_not_with_partitions() -> Result<
     client.admin().delete_topic("topic-0").await?;
     client.admin().delete_group("group \"1\"").await?;
     has_series(9 * TOPICS - 9 - 5).await
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn lag_counts_assigned_partitions_without_a_commit() -> Result<()> {
+    let (broker, client, _directory) = start().await?;
+    run(&broker, "topic create orders --partitions 1", "")?;
+    run(&broker, "produce orders", "a\nb\nc\nd\ne\n")?;
+    let mut member = client.group_consumer(GroupConfig {
+        start: StartOffset::Offset(Offset::new(2)),
+        ..GroupConfig::new("billing", "orders")
+    })?;
+    // A batch counts as processed only when the member asks for the next one.
+    member.next_batch().await.context("no records")??;
+    group_with(&client, "billing", |group| group.lag == 3).await?;
+    let described = run(&broker, "group describe billing --json", "")?;
+    assert!(described.contains(r#""lag":3"#), "{described}");
+    Ok(())
 }

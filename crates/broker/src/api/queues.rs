@@ -26,7 +26,7 @@ use super::{
     streams::QueueReceiver,
 };
 use crate::{
-    core::{self, NewQueue, build_batch},
+    core::{self, BatchSource, NewQueue, build_batch},
     error::BrokerError,
     metadata::Traffic,
     queues::{
@@ -196,8 +196,11 @@ impl Session {
                 .into_iter()
                 .map(|(partition, indexes)| async move {
                     let batch = build_batch(indexes.iter().map(|index| &records[*index]));
-                    let base =
-                        async { core.append_anywhere(&topic.name, partition, batch?).await }.await;
+                    let base = async {
+                        core.append_anywhere(&topic.name, partition, batch?, BatchSource::Client)
+                            .await
+                    }
+                    .await;
                     let positions = (0..).map(|number| Ok((partition, base.clone()?.plus(number))));
                     indexes.into_iter().zip(positions).collect::<Vec<_>>()
                 });

@@ -135,7 +135,7 @@ impl Session {
         Box::pin(async move {
             let core = self.authorize(Operation::Read, Resource::Topic(request.topic))?;
             let (topic, may_wait) = (request.topic, !request.max_wait.is_zero());
-            let fetched = core.fetch(request).await?;
+            let fetched = core.fetch(request, &self.reader()).await?;
             if may_wait {
                 self.check(Operation::Read, Resource::Topic(topic))?;
             }
@@ -160,6 +160,11 @@ impl Session {
         end: Option<Offset>,
     ) -> Result<FetchStream, BrokerError> {
         let core = self.authorize(Operation::Read, Resource::Topic(topic))?;
+        if let Ok(entry) = core.topic(topic)
+            && entry.find(partition).is_ok()
+        {
+            entry.read_starts.note(partition, &self.reader(), offset);
+        }
         Ok(FetchStream {
             stream: core.fetch_stream(
                 self.quota_client(),

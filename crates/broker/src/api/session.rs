@@ -16,6 +16,7 @@ use crate::{
     error::{BrokerError, Reason},
     metadata::{Author, MetadataImage, SCHEDULER_GROUP},
     queues::scheduled,
+    read_starts::Reader,
     traffic::TrafficCounters,
 };
 
@@ -54,6 +55,8 @@ pub struct Session {
     /// the core.
     core: Arc<Core>,
     caller: Arc<Caller>,
+    /// Distinguishes the reads of sessions with the same client id.
+    id: u64,
     client_id: Mutex<Arc<str>>,
     /// The counters of the client id. `None` until the session transfers records.
     traffic: Mutex<Option<Arc<TrafficCounters>>>,
@@ -64,6 +67,7 @@ impl Session {
         Self {
             core,
             caller,
+            id: rand::random(),
             client_id: Mutex::new(client_id.into()),
             traffic: Mutex::default(),
         }
@@ -81,6 +85,13 @@ impl Session {
     /// Returns the name that the client has chosen for itself. It selects the client's quota.
     pub fn client_id(&self) -> Arc<str> {
         Arc::clone(&self.client_id.lock())
+    }
+
+    pub(super) fn reader(&self) -> Reader {
+        Reader {
+            session: self.id,
+            client_id: self.client_id(),
+        }
     }
 
     /// Changes the client id. Each Kafka request can have a different client id.

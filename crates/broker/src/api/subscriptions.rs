@@ -33,12 +33,12 @@ impl Session {
         })
     }
 
-    /// Returns the URL of each subscription. The client needs `DescribeConfigs` on the group and
-    /// `Describe` on the topic to see it.
+    /// Returns the URL of each subscription, and whether it is disabled. The client needs
+    /// `DescribeConfigs` on the group and `Describe` on the topic to see it.
     ///
     /// # Errors
     /// Returns an error if the node is starting.
-    pub fn list_subscriptions(&self) -> Result<BTreeMap<QueueName, String>, BrokerError> {
+    pub fn list_subscriptions(&self) -> Result<BTreeMap<QueueName, (String, bool)>, BrokerError> {
         let core = self.unrestricted();
         core.check_ready()?;
         let image = core.metadata.image();
@@ -48,7 +48,10 @@ impl Session {
         });
         let urls = visible.map(|(topic, group, target)| {
             let (topic, group) = (topic.name.clone(), group.clone());
-            (QueueName { topic, group }, target.url.to_string())
+            (
+                QueueName { topic, group },
+                (target.url.to_string(), target.is_disabled),
+            )
         });
         Ok(urls.collect())
     }

@@ -37,6 +37,13 @@ impl ControllerChannel for GrpcControllerChannel {
         self.node_addresses.address_of(node)
     }
 
+    fn unreachable_nodes(&self) -> Vec<NodeId> {
+        let others = self.node_addresses.others().into_keys();
+        others
+            .filter(|node| !self.node_addresses.is_reachable(*node))
+            .collect()
+    }
+
     fn lost_quorum(&self, voters: &[NodeId]) -> Option<QuorumLost> {
         self.node_addresses.lost_quorum(voters)
     }

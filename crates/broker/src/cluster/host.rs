@@ -19,7 +19,7 @@ use tokio::sync::watch;
 use super::revisions::DirectoryCheck;
 use crate::{
     error::NodeFailure,
-    metadata::{Metadata, node_removed_error},
+    metadata::{METADATA_KEY, Metadata, node_removed_error},
     partitions::PartitionTable,
     routing::LeaderTable,
 };
@@ -65,6 +65,37 @@ impl NodeHost {
         });
     }
 
+    /// Returns the initial voters in ascending order if this node has yet to form its cluster.
+    pub(crate) fn forming_with(&self) -> Vec<NodeId> {
+        let log = self.store.partition(METADATA_KEY);
+        if log.is_some_and(|log| log.state().last.is_some() || log.vote().is_some()) {
+            return Vec::new();
+        }
+        let mut voters = self.initial_voters.to_vec();
+        voters.sort_unstable();
+        voters
+    }
+
+    /// Checks that a peer that forms a cluster forms the cluster of this node. Otherwise, it would
+    /// count this node as one of its voters, and reject the right one afterwards.
+    fn check_forming(&self, peer: &NodeIdentity) -> Result<(), String> {
+        let (node, own) = (peer.node, self.forming_with());
+        let is_same_cluster = match own.is_empty() {
+            true => {
+                self.initial_voters.contains(&node)
+                    || self.metadata.image().nodes.contains_key(&node)
+            }
+            false => own == peer.forming_with,
+        };
+        if peer.forming_with.is_empty() || is_same_cluster {
+            return Ok(());
+        }
+        Err(format!(
+            "node {node} forms a new cluster, but node {} belongs to a cluster with other voters: give all nodes the same --voters, and stop any other broker at their addresses",
+            self.node
+        ))
+    }
+
     /// Whether the data directory lacks a revision. A peer's rejection does not prove this, because
     /// it may refer to an outdated hello from this node.
     fn lacks(&self, revision: Revision) -> bool {
@@ -80,6 +111,7 @@ impl Host for NodeHost {
             directory_id: self.store.directory_id(),
             cluster_id: self.metadata.image().cluster_id,
             revisions: self.store.revisions(),
+            forming_with: self.forming_with(),
         }
     }
 
@@ -91,6 +123,9 @@ impl Host for NodeHost {
         let (node, image) = (peer.node, self.metadata.image());
         if image.removed_nodes.contains(&node) {
             return Box::pin(ready(Err(node_removed_error(node).message.into())));
+        }
+        if let Err(reason) = self.check_forming(&peer) {
+            return Box::pin(ready(Err(reason.into())));
         }
         let check = DirectoryCheck {
             store: Arc::clone(&self.store),

@@ -41,7 +41,7 @@ impl ReplicaListener for LeadershipListener {
         let (key, leader_changes) = (running.partition.key(), self.leader_changes.clone());
         let mut leadership = running.partition.leadership();
         leadership.mark_changed();
-        tokio::spawn(async move {
+        let announcing = async move {
             loop {
                 tokio::select! {
                     () = stopped.cancelled() => return,
@@ -57,6 +57,8 @@ impl ReplicaListener for LeadershipListener {
                     reassignment.notify_one();
                 }
             }
-        });
+        };
+        let tasks = running.partition.tasks();
+        tasks.spawn("announcement of leaders", Box::pin(announcing));
     }
 }

@@ -68,8 +68,13 @@ impl<S: StateMachine> Runtime<S> {
     const RELOAD_BACKOFF: Duration = Duration::from_millis(200);
     const BARRIER_TIMEOUT: Duration = Duration::from_secs(10);
 
-    /// Runs until the replica stops.
-    pub(crate) async fn run(self) {
+    /// Starts a task that runs until the replica stops.
+    pub(crate) fn spawn(self) {
+        let owner = self.partition.tasks().clone();
+        owner.spawn(self.topic, Box::pin(self.run()));
+    }
+
+    async fn run(self) {
         tokio::select! {
             () = self.stopped.cancelled() => {}
             () = self.follow_leadership() => {}

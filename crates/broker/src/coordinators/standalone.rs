@@ -52,7 +52,7 @@ impl<S: StateMachine> StandaloneRuntime<S> {
             topics: watch::Sender::new(Arc::new(topics)).subscribe(),
             started: Instant::now(),
         };
-        tokio::spawn(runtime.run());
+        runtime.spawn();
         Self {
             handle,
             _stop_guard: stopped.drop_guard(),

@@ -15,6 +15,7 @@ use crate::{
     isolation::{LogEnds, batch_places, read_stored, visible_batches},
     memory::MemoryPermit,
     metadata::Traffic,
+    read_starts::Reader,
 };
 
 /// A fetch request.
@@ -112,13 +113,21 @@ impl Core {
     ///
     /// # Errors
     /// Returns an error if this node does not serve the partition or the offset is out of range.
-    pub(crate) async fn fetch(&self, request: Fetch<'_>) -> Result<Fetched, BrokerError> {
+    pub(crate) async fn fetch(
+        &self,
+        request: Fetch<'_>,
+        reader: &Reader,
+    ) -> Result<Fetched, BrokerError> {
         let started = Instant::now();
         let found = self.find(request.topic, request.partition)?;
         let partition = &found.running.partition;
         if let Some(error) = self.redirect_error(partition) {
             return Err(error);
         }
+        found
+            .topic
+            .read_starts
+            .note(request.partition, reader, request.offset);
         let mut high_watermark = partition.high_watermark();
         let max_bytes = self.fetch_bytes(request.max_bytes);
         let min_bytes = request.min_bytes.min(max_bytes);

@@ -21,7 +21,7 @@ use std::{
     sync::{Arc, OnceLock},
 };
 
-use quipu_model::{NodeId, PartitionId, PartitionKey, TimestampMs, TopicId};
+use quipu_model::{NodeId, PartitionId, PartitionKey, TimestampMs, TopicId, TopicName};
 use quipu_replication::{AppendError, Partition, Replicator};
 use quipu_storage::{Store, io::Clock as _};
 use quipu_transport::{Acceptor, ClusterClock, Connector, TransportSecurity, peer::PeerLinks};
@@ -37,10 +37,10 @@ pub use offsets::{EpochEnd, ListedOffset, OffsetQuery};
 pub use produce::{Appended, Payload, Prepared, Produce};
 pub(crate) use queue_admin::QueuesService;
 pub use queue_admin::{ManagedOffsets, QueueAction, QueueOffsets};
+pub(crate) use queues::{BatchSource, QueueReceiver, build_batch};
 pub use queues::{
     NewQueue, NewSubscription, QueueProgress, QueueRequestError, Receive, Received, Taken,
 };
-pub(crate) use queues::{QueueReceiver, build_batch};
 pub(crate) use quotas::{QuotaClient, Quotas};
 pub(crate) use rebalance::plan;
 pub use rebalance::{PlannedMove, RebalancePlan};
@@ -84,6 +84,8 @@ pub(crate) struct Core {
     pub(crate) controller: OnceLock<Controller>,
     /// Whether the node is registered and has applied all metadata up to its registration.
     pub(crate) ready: watch::Sender<bool>,
+    /// Whether the node's replicas have received the records that they missed before its start.
+    pub(crate) caught_up: watch::Sender<bool>,
     pub(crate) replicator: Replicator,
     pub(crate) metrics: Metrics,
     pub(crate) statistics: Statistics,
@@ -130,7 +132,7 @@ impl Core {
     /// Connects to all known nodes. Once this node is ready, also checks its clock against their
     /// clocks. Until then, its copy of the metadata may lack nodes.
     pub(crate) fn set_peers(&self, links: &PeerLinks) {
-        let others = self.node_addresses.others();
+        let others = self.node_addresses.for_links();
         if *self.ready.borrow() {
             self.clock.set_others(&others.keys().copied().collect());
         }
@@ -163,8 +165,21 @@ impl Core {
             Ok(entry) if entry.topic.is_hidden() => Err(BrokerError::unknown_topic(name)),
             // The topic may exist, because the local metadata is incomplete during startup.
             Err(_) if !*self.ready.borrow() => Err(self.starting_error()),
+            // The table follows the metadata image with a delay.
+            Err(_) if self.is_in_image(name) => Err(BrokerError::new(
+                Reason::NotLeader,
+                format!("topic {name} is starting on this node: retry shortly"),
+            )),
             found => found,
         }
+    }
+
+    fn is_in_image(&self, topic: &str) -> bool {
+        let image = self.metadata.image();
+        let topic = TopicName::new(topic)
+            .ok()
+            .and_then(|name| image.topic(&name));
+        topic.is_some_and(|topic| !topic.is_hidden())
     }
 
     /// Returns the interface for changes of the cluster metadata.

@@ -8,6 +8,7 @@ mod leader;
 mod lifecycle;
 mod observe;
 mod push;
+mod push_pause;
 mod receiver;
 mod route;
 mod schedules;
@@ -18,7 +19,7 @@ use std::{sync::Arc, time::Duration};
 use bytes::Bytes;
 use quipu_coordinator::{
     group::{GroupId, MemberId},
-    queue::{Acknowledgement, AcquireMode, Acquired, QueueError, SessionEnd},
+    queue::{Acknowledgement, AcquireMode, Acquired, QueueError, Retries, SessionEnd},
 };
 use quipu_model::{Isolation, Offset, PartitionId, PartitionKey, TopicId};
 use quipu_proto::peer::v1::{CreateQueueState, change_request::Change};
@@ -26,7 +27,7 @@ use quipu_replication::{AppendError, Partition};
 use tokio::time::Instant;
 
 pub(crate) use self::receiver::QueueReceiver;
-pub(crate) use self::route::build_batch;
+pub(crate) use self::route::{BatchSource, build_batch};
 pub use self::{lifecycle::NewQueue, receiver::Taken, subscriptions::NewSubscription};
 use super::{Core, RequestPartition};
 use crate::{
@@ -53,6 +54,7 @@ pub struct Receive<'a> {
     /// The maximum number of bytes. The first batch is returned whatever its size.
     pub max_bytes: usize,
     pub mode: AcquireMode,
+    pub retries: Retries,
 }
 
 /// The state of a partition when a request found no records.

@@ -37,6 +37,8 @@ pub struct PartitionDescription {
     pub joining: Box<[NodeId]>,
     /// The replicas that are unreachable or far behind. Known only if this node is the leader.
     pub lagging: Box<[NodeId]>,
+    /// The replicas on nodes that this node does not reach.
+    pub offline: Box<[NodeId]>,
     pub log_start: Offset,
     pub high_watermark: Offset,
     pub size_bytes: u64,
@@ -261,6 +263,12 @@ impl Core {
             leaving: assignment.leaving.clone(),
             joining: assignment.joining.clone(),
             lagging: Box::default(),
+            offline: assignment
+                .replicas
+                .iter()
+                .copied()
+                .filter(|it| !reached(it))
+                .collect(),
             log_start: Offset::ZERO,
             high_watermark: Offset::ZERO,
             size_bytes: 0,

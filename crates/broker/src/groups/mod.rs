@@ -39,13 +39,20 @@ use crate::{
 /// How long a measurement waits for the offsets of a coordinator.
 const COMMITS_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// The committed offset of a group in one partition.
+/// The position of a group in one partition.
 #[derive(Debug)]
-pub(crate) struct GroupCommit {
+pub(crate) struct GroupPartitionPosition {
     pub(crate) group: GroupId,
     pub(crate) key: PartitionKey,
-    pub(crate) offset: Offset,
-    pub(crate) committed_at: TimestampMs,
+    pub(crate) position: Position,
+}
+
+#[derive(Debug)]
+pub(crate) enum Position {
+    /// The committed offset, and the time of its commit.
+    Committed(Offset, TimestampMs),
+    /// There is no commit. A member with this client id owns the partition.
+    OwnedBy(Box<str>),
 }
 
 /// The groups that this node coordinates.
@@ -116,7 +123,7 @@ impl Groups {
             topics: self.topics.subscribe(),
             started: self.started,
         };
-        tokio::spawn(runtime.run());
+        runtime.spawn();
     }
 
     /// Informs the coordinators of changed topics and ACLs, until the node stops.
@@ -173,9 +180,9 @@ impl Groups {
         Ok((groups, loading))
     }
 
-    /// Returns the committed offsets of all coordinators that respond. The offsets of a group are
-    /// consecutive and sorted by partition.
-    pub(crate) async fn commits(&self) -> Vec<GroupCommit> {
+    /// Returns the positions of all coordinators that respond. Those of a group are consecutive and
+    /// sorted by partition.
+    pub(crate) async fn positions(&self) -> Vec<GroupPartitionPosition> {
         let partitions: Vec<_> = self.partitions.read().values().cloned().collect();
         let reads = partitions.iter().map(|partition| {
             let reading = partition.coordinator.call(|groups, _, _| {
@@ -183,14 +190,23 @@ impl Groups {
                     let CommittedPosition::At(offset) = stored.position else {
                         return None;
                     };
-                    Some(GroupCommit {
-                        group: group.clone(),
-                        key,
-                        offset,
-                        committed_at: stored.committed_at,
-                    })
+                    let position = Position::Committed(offset, stored.committed_at);
+                    Some((group.clone(), key, position))
                 });
-                commits.collect::<Vec<_>>()
+                let owned = groups.uncommitted().into_iter();
+                let owned =
+                    owned.map(|(group, key, client)| (group, key, Position::OwnedBy(client)));
+                let all = commits.chain(owned);
+                let all = all.map(|(group, key, position)| GroupPartitionPosition {
+                    group,
+                    key,
+                    position,
+                });
+                let mut all: Vec<_> = all.collect();
+                all.sort_by(|a, b| (&a.group, a.key).cmp(&(&b.group, b.key)));
+                // Two members of a classic group can claim the same partition.
+                all.dedup_by(|a, b| a.key == b.key && a.group == b.group);
+                all
             });
             timeout(COMMITS_TIMEOUT, reading)
         });

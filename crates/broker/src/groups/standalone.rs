@@ -62,7 +62,7 @@ impl StandaloneCoordinator {
             topics: watch::Sender::new(topics).subscribe(),
             started: Instant::now(),
         };
-        tokio::spawn(runtime.run());
+        runtime.spawn();
         Self {
             coordinator,
             _stop_guard: stopped.drop_guard(),

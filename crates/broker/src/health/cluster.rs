@@ -31,6 +31,7 @@ use crate::{
 /// The time limit for a member's report. The member itself waits up to two seconds for replicas
 /// that are behind.
 const REPORT_TIMEOUT: Duration = Duration::from_secs(5);
+const CATCH_UP_CHECK_INTERVAL: Duration = Duration::from_millis(200);
 
 /// The report of a member, or the reason why there is none.
 type Report = Result<CheckNodeResponse, String>;
@@ -62,6 +63,25 @@ pub(crate) async fn check_cluster(core: &Core) -> Result<ClusterHealth, BrokerEr
             .filter(|planned| planned.changes_leader())
             .count() as u32,
     })
+}
+
+/// Waits until no leader reports that a replica of this node is behind. Partitions without a leader
+/// do not count, because one of them would keep all nodes from becoming ready.
+pub(crate) async fn wait_until_caught_up(core: &Core) {
+    let objects = async |member: &NodeAddress| match fetch_report(core, member).await {
+        Ok(report) => (report.problems.into_iter().map(HealthProblem::from))
+            .any(|it| it.kind == ProblemKind::ReplicaBehind && it.node == Some(core.node)),
+        Err(_) => core.node_addresses.is_reachable(member.id),
+    };
+    loop {
+        // The other nodes can register new addresses meanwhile.
+        let mut others = members(core);
+        others.retain(|member| member.id != core.node);
+        if !join_all(others.iter().map(&objects)).await.contains(&true) {
+            return;
+        }
+        tokio::time::sleep(CATCH_UP_CHECK_INTERVAL).await;
+    }
 }
 
 async fn fetch_report(core: &Core, member: &NodeAddress) -> Report {

@@ -14,7 +14,7 @@ mod problems;
 mod report;
 mod service;
 
-pub(crate) use cluster::check_cluster;
+pub(crate) use cluster::{check_cluster, wait_until_caught_up};
 pub use described::described_problems;
 pub(crate) use metrics::HealthMetrics;
 pub(crate) use node::{most_severe_problem, not_ready_reason};

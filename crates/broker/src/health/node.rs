@@ -45,11 +45,14 @@ impl NodeProblem {
     }
 }
 
-/// Returns the reason why the node does not serve clients, or `None` if it does.
+/// Returns the reason why the node does not serve clients or cannot replace another node yet.
 pub(crate) fn not_ready_reason(core: &Core) -> Option<String> {
     let mut problems = own_problems(core).into_iter();
-    let problem = problems.find(NodeProblem::stops_service)?;
-    Some(problem.message)
+    let problem = problems.find(NodeProblem::stops_service);
+    problem.map(|problem| problem.message).or_else(|| {
+        let reason = "the replicas of this node are catching up with their leaders";
+        (!*core.caught_up.borrow()).then(|| reason.to_owned())
+    })
 }
 
 /// Returns the most severe problem of the node itself.

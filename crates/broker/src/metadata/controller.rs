@@ -26,7 +26,7 @@ use tokio::{
 
 use super::{
     Metadata, MetadataImage, Topic,
-    decide::{decide, find_mutable_topic},
+    decide::{decide_avoiding, find_mutable_topic},
     history::{self, HistoryEntry, HistoryPage},
     quotas::{Quota, QuotaChange},
     records::{self, Author},
@@ -83,6 +83,8 @@ pub(crate) struct Changed {
 pub(crate) trait ControllerChannel: std::fmt::Debug + Send + Sync + 'static {
     /// Returns the address of a node, if it is known.
     fn address_of(&self, node: NodeId) -> Option<NodeAddress>;
+    /// Returns the registered nodes that this node does not reach.
+    fn unreachable_nodes(&self) -> Vec<NodeId>;
     /// Returns the unreachable voters if this node cannot reach a quorum of `voters`.
     fn lost_quorum(&self, voters: &[NodeId]) -> Option<QuorumLost>;
     /// Sends a change to another node.
@@ -459,7 +461,7 @@ impl Controller {
         let image = self.metadata.image();
         let records = match planned {
             Some((planned_for, records)) if Arc::ptr_eq(&planned_for, &image) => records,
-            _ => decide(&image, change)?,
+            _ => decide_avoiding(&image, change, &self.controller_channel.unreachable_nodes())?,
         };
         let first_producer_id = image.next_producer_id;
         if records.is_empty() {
@@ -498,8 +500,9 @@ impl Controller {
     /// planning does not block other changes. The plan is valid only for the returned image.
     async fn plan_early(&self, change: Change) -> Option<(Arc<MetadataImage>, Vec<Record>)> {
         let image = self.metadata.image();
+        let down = self.controller_channel.unreachable_nodes();
         let planning = tokio::task::spawn_blocking(move || {
-            let records = decide(&image, change).ok()?;
+            let records = decide_avoiding(&image, change, &down).ok()?;
             Some((image, records))
         });
         planning.await.ok()?

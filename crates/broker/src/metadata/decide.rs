@@ -41,14 +41,19 @@ type Decided = Result<Vec<Record>, BrokerError>;
 
 /// Returns the records for a change. Returns no records if the change is already in effect.
 pub(super) fn decide(image: &MetadataImage, change: Change) -> Decided {
-    let records = decide_change(image, change)?;
+    decide_avoiding(image, change, &[])
+}
+
+/// Like [`decide`], but keeps new replicas away from the nodes in `down` if possible.
+pub(super) fn decide_avoiding(image: &MetadataImage, change: Change, down: &[NodeId]) -> Decided {
+    let records = decide_change(image, change, down)?;
     check_feature_level(image, &records)?;
     Ok(with_state_topics(image, records))
 }
 
-fn decide_change(image: &MetadataImage, change: Change) -> Decided {
+fn decide_change(image: &MetadataImage, change: Change, down: &[NodeId]) -> Decided {
     match change {
-        Change::CreateTopic(new) => create_topic(image, new, TopicId::new(Uuid::new_v4())),
+        Change::CreateTopic(new) => create_topic(image, new, TopicId::new(Uuid::new_v4()), down),
         Change::AlterTopic(alter) => alter_topic(image, alter),
         Change::DeleteTopic(delete) => {
             let topic_id = id_of(&*find_mutable_topic(image, &delete.name)?);
@@ -59,20 +64,22 @@ fn decide_change(image: &MetadataImage, change: Change) -> Decided {
         }
         Change::RegisterNode(node) => register_node(image, &node),
         Change::ReserveProducerIds(wanted) => Ok(vec![reserve_producer_ids(image, &wanted)]),
-        Change::AddPartitions(add) => add_partitions(image, &add),
+        Change::AddPartitions(add) => add_partitions(image, &add, down),
         Change::Reassign(reassign) => begin_reassignment(image, &reassign),
         Change::FinishReassignment(finish) => Ok(vec![finish_reassignment(finish)]),
-        Change::DrainNode(drain) => drain_node(image, NodeId::new(drain.node_id)),
+        Change::DrainNode(drain) => drain_node(image, NodeId::new(drain.node_id), down),
         Change::RemoveNode(remove) => remove_node(image, NodeId::new(remove.node_id)),
         Change::CreateOffsetsTopic(_) => create_coordinator_topic(
             image,
             MetadataImage::OFFSETS_TOPIC,
             MetadataImage::OFFSETS_TOPIC_ID,
+            down,
         ),
         Change::CreateTransactionsTopic(_) => create_coordinator_topic(
             image,
             MetadataImage::TRANSACTIONS_TOPIC,
             MetadataImage::TRANSACTIONS_TOPIC_ID,
+            down,
         ),
         Change::AlterQuota(alter) | Change::AlterUserQuota(alter) => {
             Ok(image.quotas.decide(alter)?.into_iter().collect())
@@ -130,7 +137,7 @@ pub(crate) fn internal_topic_error(name: &TopicName) -> BrokerError {
     )
 }
 
-fn create_topic(image: &MetadataImage, new: CreateTopic, id: TopicId) -> Decided {
+fn create_topic(image: &MetadataImage, new: CreateTopic, id: TopicId, down: &[NodeId]) -> Decided {
     let name = TopicName::new(&new.name)?;
     if name.is_internal() {
         return Err(internal_topic_error(&name));
@@ -142,7 +149,7 @@ fn create_topic(image: &MetadataImage, new: CreateTopic, id: TopicId) -> Decided
         ));
     }
     let partitions = match new.placement.is_empty() {
-        true => assign_replicas(image, &name, &new)?,
+        true => assign_replicas(image, &name, &new, down)?,
         false => check_placement(image, &new.placement)?,
     };
     let replicas = partitions.first().map_or(0, |first| first.replicas.len());
@@ -162,9 +169,10 @@ fn assign_replicas(
     image: &MetadataImage,
     name: &TopicName,
     new: &CreateTopic,
+    down: &[NodeId],
 ) -> Result<Vec<PartitionAssignment>, BrokerError> {
     let partitions = check_partitions(new.partitions.max(1))?;
-    let mut placement = Placement::new(image);
+    let mut placement = Placement::new(image, down);
     let wanted = new.replication_factor as usize;
     if wanted == 0 || wanted > placement.node_count() {
         // Wait for all initial voters, because the replication factor does not increase later.
@@ -179,7 +187,7 @@ fn assign_replicas(
 
 /// Returns the default replication factor of a new topic.
 pub(crate) fn default_replication_factor(image: &MetadataImage) -> usize {
-    default_factor(&Placement::new(image))
+    default_factor(&Placement::new(image, &[]))
 }
 
 fn default_factor(placement: &Placement<'_>) -> usize {
@@ -216,12 +224,17 @@ fn check_placement(
 
 /// Creates the topic of a coordinator. Fails until enough initial voters are registered, so
 /// that the topic gets the full number of replicas.
-fn create_coordinator_topic(image: &MetadataImage, name: &str, id: TopicId) -> Decided {
+fn create_coordinator_topic(
+    image: &MetadataImage,
+    name: &str,
+    id: TopicId,
+    down: &[NodeId],
+) -> Decided {
     if image.topic_by_id(id).is_some() {
         return Ok(Vec::new());
     }
     check_formed(image, name, Reason::CoordinatorLoading)?;
-    let mut placement = Placement::new(image);
+    let mut placement = Placement::new(image, down);
     let factor = placement.node_count().clamp(1, DEFAULT_REPLICATION_FACTOR);
     Ok(vec![Record::TopicCreated(TopicCreated {
         name: name.to_owned(),
@@ -316,7 +329,7 @@ fn reserve_producer_ids(image: &MetadataImage, wanted: &ReserveProducerIds) -> R
     })
 }
 
-fn add_partitions(image: &MetadataImage, add: &AddPartitions) -> Decided {
+fn add_partitions(image: &MetadataImage, add: &AddPartitions, down: &[NodeId]) -> Decided {
     let topic = find_mutable_topic(image, &add.name)?;
     let (before, wanted) = (topic.assignments.len(), check_partitions(add.partitions)?);
     let more = (wanted as usize).saturating_sub(before);
@@ -329,7 +342,7 @@ fn add_partitions(image: &MetadataImage, add: &AddPartitions) -> Decided {
             ),
         ));
     }
-    let mut placement = Placement::new(image);
+    let mut placement = Placement::new(image, down);
     let factor = check_factor(topic.replication_factor(), placement.node_count())?;
     let partitions = place(&mut placement, wanted - before as u32, factor);
     Ok(vec![Record::PartitionsAdded(PartitionsAdded {
@@ -404,7 +417,7 @@ fn finish_reassignment(finish: FinishReassignment) -> Record {
 }
 
 /// Marks a node as draining and moves its replicas to other nodes.
-fn drain_node(image: &MetadataImage, node: NodeId) -> Decided {
+fn drain_node(image: &MetadataImage, node: NodeId, down: &[NodeId]) -> Decided {
     known_node(image, node)?;
     let mut drained = image.clone();
     let draining = Record::NodeDraining(NodeDraining {
@@ -413,7 +426,7 @@ fn drain_node(image: &MetadataImage, node: NodeId) -> Decided {
     if let Some(known) = drained.nodes.get_mut(&node) {
         known.draining = true;
     }
-    let mut placement = Placement::new(&drained);
+    let mut placement = Placement::new(&drained, down);
     let mut records = vec![draining];
     for topic in image.topics().filter(|topic| !topic.is_hidden()) {
         for (partition, assignment) in (0..).zip(topic.assignments.iter()) {

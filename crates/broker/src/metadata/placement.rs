@@ -16,6 +16,7 @@ pub(super) struct Placement<'a> {
 struct Load<'a> {
     node: NodeId,
     rack: &'a str,
+    is_down: bool,
     replicas: usize,
     /// The number of partitions whose preferred leader is this node.
     leads: usize,
@@ -23,8 +24,8 @@ struct Load<'a> {
 
 impl<'a> Placement<'a> {
     /// Creates the loads from the assignments of an image. Nodes that are being drained are left
-    /// out.
-    pub(super) fn new(image: &'a MetadataImage) -> Self {
+    /// out. Those in `down` get replicas only if there are too few others.
+    pub(super) fn new(image: &'a MetadataImage, down: &[NodeId]) -> Self {
         let mut held: HashMap<NodeId, (usize, usize)> = HashMap::new();
         let topics = image.topics().filter(|topic| !topic.is_hidden());
         for assignment in topics.flat_map(|topic| topic.assignments.iter()) {
@@ -43,6 +44,7 @@ impl<'a> Placement<'a> {
                 Load {
                     node: *node,
                     rack: &known.rack,
+                    is_down: down.contains(node),
                     replicas,
                     leads,
                 }
@@ -81,7 +83,7 @@ impl<'a> Placement<'a> {
                 // Balance the leaders first, because they serve all reads and writes, and then the
                 // number of replicas.
                 let leading = if leads { load.leads } else { 0 };
-                (crowded, leading, load.replicas, load.node)
+                (load.is_down, crowded, leading, load.replicas, load.node)
             });
             let Some(load) = best else { break };
             load.replicas += 1;
@@ -126,7 +128,7 @@ mod tests {
     }
 
     fn placed(image: &MetadataImage, partitions: usize, factor: usize) -> Vec<Vec<u64>> {
-        let mut placement = Placement::new(image);
+        let mut placement = Placement::new(image, &[]);
         let numbers = |nodes: Vec<NodeId>| nodes.iter().map(|node| node.get()).collect();
         (0..partitions)
             .map(|_| numbers(placement.place(factor)))
@@ -169,5 +171,15 @@ mod tests {
             })
             .unwrap();
         assert_eq!(placed(&image, 2, 3), [vec![1, 3], vec![3, 1]]);
+    }
+
+    #[test]
+    fn nodes_that_are_down_get_replicas_last() {
+        let (image, down) = (image(&["a", "b", "c", "c", "c"]), [1, 2].map(NodeId::new));
+        let mut placement = Placement::new(&image, &down);
+        for _ in 0..6 {
+            assert!(placement.place(3).iter().all(|node| !down.contains(node)));
+            assert!(down.contains(&placement.place(4)[3]));
+        }
     }
 }

@@ -113,6 +113,7 @@ impl Parts<'_> {
             connected_nodes: self.connected_nodes.subscribe(),
             controller: OnceLock::new(),
             ready: watch::Sender::new(false),
+            caught_up: watch::Sender::new(self.bootstrap.is_single_node()),
             replicator,
             metrics,
             statistics: Statistics::new(

@@ -86,6 +86,8 @@ impl Reconciler {
         let mut applied = self.metadata.applied();
         let mut caught_up = self.caught_up.subscribe();
         let mut backoff = Self::MIN_START_BACKOFF;
+        // The image may have changed before this task started.
+        applied.mark_changed();
         loop {
             let failed = *self.caught_up.borrow() && self.has_unstarted();
             if !failed {

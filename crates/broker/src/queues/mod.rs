@@ -139,7 +139,11 @@ impl Queues {
             return;
         };
         let (upkeep, requests) = mpsc::unbounded_channel();
-        let partition = Arc::new(QueuePartition::new(Arc::clone(&self.metadata), upkeep));
+        let partition = Arc::new(QueuePartition::new(
+            data,
+            Arc::clone(&self.metadata),
+            upkeep,
+        ));
         let mut partitions = self.partitions.write();
         partitions.retain(|_, known| known.strong_count() > 0);
         partitions.insert(data, Arc::downgrade(&partition));
@@ -174,14 +178,17 @@ impl Queues {
             data,
         };
         let stopped = running.stopped.clone();
-        tokio::spawn(runtime.run());
-        tokio::spawn(async move {
+        runtime.spawn();
+        let maintaining = async move {
             tokio::select! {
                 () = stopped.cancelled() => {}
                 () = upkeep.run() => {}
                 () = follower.run() => {}
             }
-        });
+        };
+        state
+            .tasks()
+            .spawn("upkeep of queues", Box::pin(maintaining));
     }
 
     /// Returns the queue groups of a partition, if this node has a replica of its state.

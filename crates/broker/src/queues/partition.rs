@@ -8,7 +8,7 @@ use quipu_coordinator::{
     group::GroupId,
     queue::{Effects, QueueCoordinator, QueueNotification},
 };
-use quipu_model::Offset;
+use quipu_model::{Offset, PartitionKey};
 use tokio::{
     sync::{Notify, mpsc, watch},
     time::Instant,
@@ -49,10 +49,13 @@ pub(crate) struct QueuePartition {
 
 impl QueuePartition {
     pub(super) fn new(
+        data: PartitionKey,
         metadata: Arc<Metadata>,
         upkeep: mpsc::UnboundedSender<QueueNotification>,
     ) -> Self {
         let events = Arc::new(QueueEvents {
+            data,
+            metadata: Arc::clone(&metadata),
             // A random start keeps the counts of different nodes apart.
             available: watch::Sender::new(rand::random::<u64>() >> 1),
             forwarding_due: Notify::new(),
@@ -170,6 +173,8 @@ impl QueuePartition {
 /// Receives the notifications of a coordinator.
 #[derive(Debug)]
 struct QueueEvents {
+    data: PartitionKey,
+    metadata: Arc<Metadata>,
     /// Increases whenever records become available.
     available: watch::Sender<u64>,
     forwarding_due: Notify,
@@ -183,6 +188,16 @@ impl NotificationHandler<QueueNotification> for QueueEvents {
             QueueNotification::Available(_) => self.available.send_modify(|count| *count += 1),
             QueueNotification::ForwardingDue => self.forwarding_due.notify_one(),
             QueueNotification::FullAt(limit) => *self.full_at.lock() = limit,
+            QueueNotification::Skipped {
+                group,
+                range,
+                cause,
+            } => {
+                let image = self.metadata.image();
+                let topic = image.topic_by_id(self.data.topic);
+                let topic = topic.map_or("", |topic| topic.name.as_str());
+                tracing::warn!(%topic, partition = %self.data.partition, offset = %range.first, records = range.len(), group = group.as_str(), error = &*cause, "a group skipped records that reached its delivery limit: give it a dead-letter topic to keep such records");
+            }
             // Ignore send errors: the upkeep task ends only when the replica stops.
             notification => drop(self.upkeep.send(notification)),
         }

@@ -56,7 +56,7 @@ impl StandaloneQueues {
             state,
             requests,
         };
-        tokio::spawn(runtime.run());
+        runtime.spawn();
         tokio::spawn(stopped.clone().run_until_cancelled_owned(upkeep.run()));
         Self {
             coordinator,

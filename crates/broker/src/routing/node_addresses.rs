@@ -5,6 +5,7 @@ use std::{
     sync::Arc,
 };
 
+use parking_lot::Mutex;
 use quipu_model::NodeId;
 use tokio::sync::watch;
 
@@ -15,6 +16,8 @@ use crate::{error::NodeAddress, metadata::Metadata, quorum::QuorumLost};
 pub(crate) struct NodeAddresses {
     node: NodeId,
     configured: HashMap<NodeId, String>,
+    /// The nodes whose links use the configured address instead of the registered one.
+    uses_configured: Mutex<HashSet<NodeId>>,
     metadata: Arc<Metadata>,
     connected_nodes: watch::Receiver<HashSet<NodeId>>,
     rejected_nodes: watch::Receiver<BTreeMap<NodeId, String>>,
@@ -37,6 +40,7 @@ impl NodeAddresses {
         Self {
             node,
             configured: configured.collect(),
+            uses_configured: Mutex::default(),
             metadata,
             connected_nodes,
             rejected_nodes,
@@ -101,5 +105,29 @@ impl NodeAddresses {
         others.extend(registered.map(|(node, known)| (*node, known.address.clone())));
         others.remove(&self.node);
         others
+    }
+
+    /// Returns the addresses for the links to all other nodes.
+    pub(crate) fn for_links(&self) -> HashMap<NodeId, String> {
+        let mut others = self.others();
+        for node in &*self.uses_configured.lock() {
+            if let Some((address, configured)) = others.get_mut(node).zip(self.configured.get(node))
+            {
+                address.clone_from(configured);
+            }
+        }
+        others
+    }
+
+    /// Changes the addresses of the links that are down. A starting node alternates between the
+    /// registered and the configured address: if all nodes have moved, none can register its new
+    /// address until they have found each other. A registered node relies on the metadata.
+    pub(crate) fn try_other_addresses(&self, is_registered: bool) {
+        let mut uses_configured = self.uses_configured.lock();
+        for node in self.configured.keys().filter(|it| !self.is_reachable(**it)) {
+            if !uses_configured.remove(node) && !is_registered {
+                uses_configured.insert(*node);
+            }
+        }
     }
 }

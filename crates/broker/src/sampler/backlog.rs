@@ -12,6 +12,7 @@ use tokio::time::{Instant, timeout_at};
 use crate::{
     core::{Core, retention_ratio},
     isolation::{HiddenBatches, LogEnds, batch_places, read_stored},
+    read_starts::ReadStart,
 };
 
 /// The time after which a request reads no more timestamps. The next request continues, because it
@@ -37,7 +38,19 @@ pub(super) async fn measure_here(
         let Some(running) = running.ok().filter(|it| it.is_serving_leader()) else {
             continue;
         };
-        let mut backlog = measure(&running.partition, position, deadline).await;
+        let start = position.reader.as_ref().and_then(|reader| {
+            let max_age = Duration::from_millis(reader.max_age_ms);
+            let partition = running.partition.key().partition;
+            entry
+                .read_starts
+                .find(partition, &reader.client_id, max_age)
+        });
+        let offset = match start {
+            Some(ReadStart::Known(offset) | ReadStart::Likely(offset)) => offset,
+            None => Offset::new(position.offset),
+        };
+        let mut backlog = measure(&running.partition, offset, position, deadline).await;
+        backlog.reader_start = matches!(start, Some(ReadStart::Known(_))).then_some(offset.get());
         backlog.retention_ratio = retention_ratio(
             &entry.topic.config,
             &running.partition,
@@ -52,9 +65,13 @@ pub(super) async fn measure_here(
     MeasureBacklogsResponse { backlogs }
 }
 
-async fn measure(partition: &Partition, position: &GroupPosition, deadline: Instant) -> Backlog {
+async fn measure(
+    partition: &Partition,
+    offset: Offset,
+    position: &GroupPosition,
+    deadline: Instant,
+) -> Backlog {
     let (log_start, ends) = (partition.start_offset(), LogEnds::of(partition));
-    let offset = Offset::new(position.offset);
     let mut unread = offset.max(log_start).min(ends.high_watermark);
     let mut timestamp_ms = position.timestamp_ms.filter(|_| unread == offset);
     if timestamp_ms.is_none()
@@ -79,6 +96,7 @@ async fn measure(partition: &Partition, position: &GroupPosition, deadline: Inst
         timestamp_ms,
         previous_timestamp_ms,
         retention_ratio: 0.0,
+        reader_start: None,
         provisional: unread >= ends.last_stable_offset,
     }
 }

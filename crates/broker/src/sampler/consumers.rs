@@ -1,6 +1,7 @@
 //! Measures the lag of the consumer groups that this node coordinates.
 //!
-//! The coordinator sends the committed offsets to the leaders of their partitions.
+//! The coordinator sends the committed offsets to the leaders of their partitions. Without a
+//! commit, the leader looks up where the owner of the partition began to read.
 
 use std::collections::HashMap;
 
@@ -9,28 +10,33 @@ use futures::future::join_all;
 use prometheus_client::metrics::histogram::{Histogram, exponential_buckets};
 use quipu_coordinator::queue::Outcomes;
 use quipu_model::{NodeId, Offset, RedrivenOffsets, TimestampMs};
-use quipu_proto::peer::v1::{Backlog, GroupPosition, MeasureBacklogsRequest};
+use quipu_proto::peer::v1::{Backlog, GroupPosition, MeasureBacklogsRequest, Reader};
+use tokio::time::Instant;
 
 use super::{backlog, peers};
 use crate::{
     core::Core,
-    groups::GroupCommit,
+    groups::{GroupPartitionPosition, Position},
     queues::{QueueLength, QueueName},
     statistics::{GroupLag, Lags, PartitionProgress},
 };
 
 /// The maximum number of positions in one call. Its messages stay below gRPC's limit of 4 MiB.
-const MAX_POSITIONS: usize = 20_000;
+const MAX_POSITIONS: usize = 10_000;
+const MAX_CLIENT_ID_BYTES: usize = 255;
 
-/// A committed offset, with the previous measurement of its partition.
+/// A position, with the previous measurement of its partition.
 struct Measured<'a> {
-    commit: &'a GroupCommit,
+    commit: &'a GroupPartitionPosition,
+    /// The start of the previous measurement.
+    previous_at: Instant,
     before: Option<&'a PartitionProgress>,
 }
 
 /// Returns the lags, with the outcomes since the previous measurement.
 pub(super) async fn measure(core: &Core, previous: &Lags) -> Lags {
-    let (commits, image) = (core.groups.commits().await, core.metadata.image());
+    let (commits, image) = (core.groups.positions().await, core.metadata.image());
+    let previous_at = previous.started.unwrap_or(core.groups.started);
     let (mut groups, mut all) = (Vec::new(), Vec::new());
     for commits in commits.chunk_by(|a, b| a.key.topic == b.key.topic && a.group == b.group) {
         let Some(topic) = image.topic_by_id(commits[0].key.topic) else {
@@ -49,7 +55,11 @@ pub(super) async fn measure(core: &Core, previous: &Lags) -> Lags {
         all.extend(commits.iter().map(|commit| {
             let index = known.binary_search_by_key(&commit.key.partition, |it| it.partition);
             let before = index.ok().map(|index| &known[index]);
-            Measured { commit, before }
+            Measured {
+                commit,
+                previous_at,
+                before,
+            }
         }));
     }
     let backlogs = ask_leaders(core, &all).await;
@@ -62,11 +72,10 @@ pub(super) async fn measure(core: &Core, previous: &Lags) -> Lags {
         for (measured, backlog) in all[range.clone()].iter().zip(&backlogs[range]) {
             let Some(backlog) = backlog else { continue };
             measured.add_to(&mut lag, backlog);
-            if let Some(timestamp) = backlog.previous_timestamp_ms {
-                let latency = measured
-                    .commit
-                    .committed_at
-                    .since(TimestampMs::new(timestamp));
+            if let Some(timestamp) = backlog.previous_timestamp_ms
+                && let Position::Committed(_, committed_at) = measured.commit.position
+            {
+                let latency = committed_at.since(TimestampMs::new(timestamp));
                 let histogram = lags.end_to_end.entry(name.group.clone());
                 // The buckets range from 10 ms to 11 minutes.
                 let new = || Histogram::new(exponential_buckets(0.01, 4.0, 9));
@@ -118,9 +127,39 @@ async fn ask_leaders(core: &Core, all: &[Measured<'_>]) -> Vec<Option<Backlog>> 
 }
 
 impl Measured<'_> {
+    /// Returns the previous measurement, unless its position was only assumed.
+    fn known_before(&self) -> Option<&PartitionProgress> {
+        self.before.filter(|it| it.assumed_since.is_none())
+    }
+
+    /// Returns the offset from which the lag counts, if it is known.
+    fn offset(&self) -> Option<Offset> {
+        match self.commit.position {
+            Position::Committed(offset, _) => Some(offset),
+            Position::OwnedBy(_) => Some(self.known_before()?.committed),
+        }
+    }
+
+    /// Returns a time before which the owner did not have the partition.
+    fn assigned_after(&self) -> Instant {
+        let earlier = self.before.and_then(|it| it.assumed_since);
+        earlier.unwrap_or(self.previous_at)
+    }
+
+    fn reader(&self) -> Option<Reader> {
+        let Position::OwnedBy(client_id) = &self.commit.position else {
+            return None;
+        };
+        let is_needed = self.offset().is_none() && client_id.len() <= MAX_CLIENT_ID_BYTES;
+        is_needed.then(|| Reader {
+            client_id: client_id.as_ref().to_owned(),
+            max_age_ms: self.assigned_after().elapsed().as_millis() as u64 + 1,
+        })
+    }
+
     fn position(&self) -> GroupPosition {
-        let GroupCommit { key, offset, .. } = *self.commit;
-        let unchanged = self.before.filter(|it| it.committed == offset);
+        let (key, offset) = (self.commit.key, self.offset().unwrap_or_default());
+        let unchanged = self.known_before().filter(|it| it.committed == offset);
         GroupPosition {
             topic_id: Bytes::copy_from_slice(key.topic.as_bytes()),
             partition: key.partition.get(),
@@ -130,19 +169,22 @@ impl Measured<'_> {
                 .and_then(|it| it.oldest)
                 .map(TimestampMs::get),
             has_advanced: self.before.is_some_and(|it| it.committed < offset),
+            reader: self.reader(),
         }
     }
 
     fn add_to(&self, lag: &mut GroupLag, backlog: &Backlog) {
+        let known = self.offset().or(backlog.reader_start.map(Offset::new));
         let progress = PartitionProgress {
             partition: self.commit.key.partition,
-            committed: self.commit.offset,
+            committed: known.unwrap_or(Offset::new(backlog.offset)),
+            assumed_since: known.is_none().then(|| self.assigned_after()),
             unread: Offset::new(backlog.offset),
             oldest: backlog.timestamp_ms.map(TimestampMs::new),
             is_provisional: backlog.provisional,
             high_watermark: Offset::new(backlog.high_watermark),
         };
-        let outcomes = self.before.map(|before| Outcomes {
+        let outcomes = self.known_before().map(|before| Outcomes {
             accepted: progress.committed.min(progress.unread).since(before.unread),
             lost: Offset::new(backlog.log_start_offset)
                 .since(before.unread.max(progress.committed)),

@@ -39,7 +39,10 @@ pub(crate) struct GroupLag {
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct PartitionProgress {
     pub(crate) partition: PartitionId,
+    /// Without a commit, this is the offset at which the partition's owner began to read.
     pub(crate) committed: Offset,
+    /// Set while `committed` is only assumed. The owner received the partition after this time.
+    pub(crate) assumed_since: Option<Instant>,
     /// The first unread record. It is after `committed` if markers or deleted records come first.
     pub(crate) unread: Offset,
     /// The timestamp of that record, if it is known.

@@ -127,7 +127,7 @@ impl Transactions {
             topics: watch::Sender::default().subscribe(),
             started: Instant::now(),
         };
-        tokio::spawn(runtime.run());
+        runtime.spawn();
     }
 
     pub(crate) fn coordinator(&self, partition: PartitionId) -> Result<Handle, BrokerError> {

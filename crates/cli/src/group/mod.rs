@@ -84,7 +84,7 @@ pub(crate) async fn run(args: GroupArgs) -> Result<()> {
             let client = shared.connect.connect().await?;
             let group = client.admin().describe_group(&name).await?;
             let mut progress = progress(&client.admin(), &name, &group).await?;
-            add_ages(&client, name, &mut progress).await;
+            add_measurements(&client, name, &mut progress).await;
             describe(&group, &progress, shared.json)
         }
         GroupCommand::ResetOffsets(args) => reset::run(args).await,
@@ -145,6 +145,8 @@ struct Progress {
     topic: String,
     partition: u32,
     stored: Option<GroupOffset>,
+    /// Without a stored offset: where the owner began to read, or else the start of the log.
+    start: Option<Offset>,
     /// The end of the partition. `None` if it has no leader.
     end: Option<Offset>,
     member: Option<String>,
@@ -154,8 +156,8 @@ struct Progress {
 
 impl Progress {
     fn lag(&self) -> Option<u64> {
-        let stored = self.stored.as_ref()?.offset;
-        Some(self.end?.since(stored))
+        let stored = self.stored.as_ref().map(|stored| stored.offset);
+        Some(self.end?.since(stored.or(self.start)?))
     }
 }
 
@@ -174,13 +176,20 @@ async fn progress(admin: &Admin, name: &str, group: &GroupDescription) -> Result
             }
         }
     }
+    let is_share_group = group.group.as_ref().is_some_and(|it| kind(it) == "share");
     let mut all = Vec::new();
     for ((topic, partition), (stored, member)) in partitions {
         // A partition without a leader is shown without its end.
         let end = admin
             .list_offset(&topic, partition, OffsetSpec::Latest)
             .await;
+        let mut start = None;
+        if stored.is_none() && end.is_ok() && !is_share_group {
+            let earliest = admin.list_offset(&topic, partition, OffsetSpec::Earliest);
+            start = earliest.await.ok().map(|start| start.offset);
+        }
         all.push(Progress {
+            start,
             end: end.ok().map(|end| end.offset),
             topic,
             partition,
@@ -192,29 +201,31 @@ async fn progress(admin: &Admin, name: &str, group: &GroupDescription) -> Result
     Ok(all)
 }
 
-async fn add_ages(client: &Client, group: String, progress: &mut [Progress]) {
+async fn add_measurements(client: &Client, group: String, progress: &mut [Progress]) {
     let query = StatisticsQuery {
         group,
         ..StatisticsQuery::default()
     };
     // Brokers of older versions have no statistics.
     let statistics = client.monitor().statistics(&query).await;
-    let mut ages = BTreeMap::new();
+    let mut measured = BTreeMap::new();
     for group in statistics.iter().flat_map(|it| &it.groups) {
         for it in &group.partitions {
-            ages.insert(
-                (&*group.topic, it.partition, it.committed_offset),
-                it.lag_seconds,
-            );
+            measured.insert((&*group.topic, it.partition), it);
         }
     }
     for it in progress {
-        // The measurement can be older than the commit.
-        let key = it
-            .stored
-            .as_ref()
-            .map(|stored| (&*it.topic, it.partition, stored.offset.get()));
-        it.lag_seconds = key.and_then(|key| ages.get(&key).copied());
+        let Some(measured) = measured.get(&(&*it.topic, it.partition)) else {
+            continue;
+        };
+        let offset = Offset::new(measured.committed_offset);
+        match &it.stored {
+            // The measurement can be older than the commit.
+            Some(stored) if stored.offset != offset => continue,
+            Some(_) => {}
+            None => it.start = it.start.max(Some(offset)),
+        }
+        it.lag_seconds = Some(measured.lag_seconds);
     }
 }
 

@@ -85,11 +85,21 @@ impl Subscriptions {
     /// # Errors
     /// Returns an error if no broker responds.
     pub async fn list(&self) -> Result<Vec<Subscription>> {
-        let (cluster, request) = (self.client.cluster(), v1::ListSubscriptionsRequest {});
-        Ok(cluster
-            .call_idempotent(&rpc::queue::LIST_SUBSCRIPTIONS.with(&request))
-            .await?
-            .subscriptions)
+        Ok(self.describe().await?.subscriptions)
+    }
+
+    /// Returns the subscriptions that deliver nothing, because their endpoint responded with status
+    /// 410. [`Subscriptions::create`] enables them again.
+    ///
+    /// # Errors
+    /// Returns an error if no broker responds.
+    pub async fn list_disabled(&self) -> Result<Vec<QueueName>> {
+        Ok(self.describe().await?.disabled)
+    }
+
+    async fn describe(&self) -> Result<v1::ListSubscriptionsResponse> {
+        let call = rpc::queue::LIST_SUBSCRIPTIONS.with(&v1::ListSubscriptionsRequest {});
+        self.client.cluster().call_idempotent(&call).await
     }
 
     /// Deletes a subscription and its queue. The topic and the dead letters stay.

@@ -24,6 +24,7 @@ pub struct Acquire<'a> {
     pub member: &'a MemberId,
     pub max_records: u32,
     pub mode: AcquireMode,
+    pub retries: Retries,
     /// The duration of the locks, if it differs from that of the group.
     pub lock_duration: Option<Duration>,
     /// The ranges that the caller has read from the log, in ascending order. If the group scans,
@@ -63,6 +64,21 @@ pub struct Acquired {
     /// The number of earlier deliveries that failed.
     pub failures: u16,
     pub first_failed_at: Option<TimestampMs>,
+    /// Whether the record has failed before and is not delivered again.
+    pub is_last_attempt: bool,
+}
+
+/// How a request treats records that have failed before.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Retries {
+    /// They are separated from each other.
+    Separated,
+    /// The response contains other records, so it must not contain a last attempt.
+    NoLastAttempt,
+    /// The member receives none, because it holds a last attempt of another partition.
+    Withheld,
+    /// They are delivered like new records, because no record can crash the member.
+    Together,
 }
 
 /// The result of [`Group::choose`].
@@ -81,7 +97,7 @@ impl QueueCoordinator {
     /// Returns the offsets to read from the log for [`QueueCoordinator::acquire`], in ascending
     /// order. `request.read` is ignored. If the result is empty, wait for
     /// [`Available`](super::QueueNotification::Available) or a higher high watermark. Returns
-    /// `None` after removing expired records; the caller must ask again then.
+    /// `None` after removing expired or exhausted records; the caller must ask again then.
     ///
     /// # Errors
     /// Returns an error if the group does not exist.
@@ -96,9 +112,27 @@ impl QueueCoordinator {
         let (known, settings) = (self.find(group)?, self.settings.of(group));
         let free = known.free_locks(request.member, settings);
         let max_records = free.min(request.max_records.into());
-        let mut ranges = known.order.select(max_records, known.delivered);
+        let admitted = known.admitted_failures(request, settings);
+        let first_usable = |run| match admitted {
+            u16::MAX => Some(run),
+            _ => known.waiting_where(run, |it| it <= admitted).next(),
+        };
+        let mut ranges = known
+            .order
+            .select(max_records, known.delivered, first_usable);
         if request.mode == AcquireMode::KeyBatches {
-            ranges = known.order.with_followers(ranges, max_records, |_| true);
+            let is_usable = |offset: Offset| first_usable(offset.into()).is_some();
+            ranges = known.order.with_followers(ranges, max_records, is_usable);
+        }
+        let exhausted = |range| known.waiting_where(range, |it| settings.is_exhausted(it));
+        let first_exhausted = ranges.iter().copied().flat_map(exhausted).next();
+        if let Some(run) = first_exhausted {
+            let nearby = OffsetRange::new(run.first, run.first.plus(Self::MAX_EXPIRED_RECORDS));
+            let runs: Vec<_> = exhausted(nearby).collect();
+            return self.settle_with(now, group, effects, |settlement| {
+                runs.into_iter().for_each(|run| settlement.give_up(run));
+                Ok(None)
+            });
         }
         let is_expired =
             |at: Option<TimestampMs>| now.confirmed && at.is_some_and(|at| at <= now.wall);
@@ -128,7 +162,11 @@ impl QueueCoordinator {
                 OffsetRange::new(known.next, high_watermark).take(left),
             );
         }
-        self.find_mut(group)?.short_of_locks |= free < request.max_records.into() || !has_memory;
+        let ranges = known.shorten(ranges, request, settings);
+        let is_short = free < request.max_records.into() || !has_memory;
+        // The member's other partitions also wait for the end of its last attempt.
+        let is_short = is_short || known.holds_last_attempt(request.member);
+        self.find_mut(group)?.short_of_locks |= is_short;
         Ok(Some(ranges))
     }
 
@@ -151,7 +189,12 @@ impl QueueCoordinator {
                 max: self.limits.bytes,
             });
         }
-        let Choice { mut records, gaps } = known.choose(request, settings);
+        let admitted = known.admitted_failures(request, settings);
+        let admits = |failures| failures <= admitted && !settings.is_exhausted(failures);
+        let Choice {
+            mut records,
+            mut gaps,
+        } = known.choose(request, settings, &admits);
         if request.mode == AcquireMode::KeyBatches {
             let read: Vec<_> = request
                 .read
@@ -162,9 +205,16 @@ impl QueueCoordinator {
             let max = known
                 .free_locks(request.member, settings)
                 .min(request.max_records.into());
-            records = known
-                .order
-                .with_followers(records, max, |offset| covers(&read, offset));
+            let is_available = |offset: Offset| {
+                covers(&read, offset) && known.waiting_where(offset.into(), admits).next().is_some()
+            };
+            records = known.order.with_followers(records, max, is_available);
+        }
+        let chosen_end = records.last().map(|range| range.end);
+        let records = known.shorten(records, request, settings);
+        if records.last().map(|range| range.end) != chosen_end {
+            // A later gap would finish the new records that were left out.
+            gaps.retain(|gap| gap.end <= known.next);
         }
         let lock = Change::Lock {
             member: request.member.clone(),
@@ -173,9 +223,24 @@ impl QueueCoordinator {
         };
         // The locks come first, because finishing a gap also finishes all new records before it.
         self.store(now, group, vec![lock, Change::Finish(gaps)], effects);
+        let acquired = self
+            .find(group)?
+            .acquired(&records, self.settings.of(group));
         let known = self.find_mut(group)?;
         known.delivered += records.iter().map(|range| range.len()).sum::<u64>();
-        Ok(known.acquired(&records))
+        if let Some(last) = acquired.iter().find(|it| it.is_last_attempt) {
+            let offset = last.range.first;
+            known
+                .last_attempts
+                .insert(request.member, offset, &known.locks);
+        }
+        Ok(acquired)
+    }
+
+    /// Returns whether a member holds a record on its last attempt.
+    pub fn holds_last_attempt(&self, group: &GroupId, member: &MemberId) -> bool {
+        self.find(group)
+            .is_ok_and(|it| it.holds_last_attempt(member))
     }
 
     /// Locks a record that was delivered before, even if it is delayed or another member holds it.
@@ -203,7 +268,9 @@ impl QueueCoordinator {
             ranges: vec![offset.into()],
         };
         self.store(now, group, vec![lock], effects);
-        Ok(self.find(group)?.acquired(&[offset.into()]))
+        Ok(self
+            .find(group)?
+            .acquired(&[offset.into()], self.settings.of(group)))
     }
 }
 
@@ -224,7 +291,7 @@ impl Group {
     }
 
     /// Describes locked records.
-    fn acquired(&self, ranges: &[OffsetRange]) -> Vec<Acquired> {
+    fn acquired(&self, ranges: &[OffsetRange], settings: &GroupSettings) -> Vec<Acquired> {
         let mut acquired = Vec::new();
         for (mut rest, lock) in ranges
             .iter()
@@ -241,6 +308,7 @@ impl Group {
                     deliveries: lock.counts.deliveries,
                     failures: lock.counts.failures,
                     first_failed_at,
+                    is_last_attempt: settings.is_last_attempt(lock.counts.failures),
                 });
             }
         }
@@ -250,7 +318,12 @@ impl Group {
     /// Chooses records from the ranges that the caller has read. The offsets of waiting records
     /// are lower than those of new ones, so waiting records come first, and the oldest before the
     /// others.
-    fn choose(&self, request: &Acquire<'_>, settings: &GroupSettings) -> Choice {
+    fn choose(
+        &self,
+        request: &Acquire<'_>,
+        settings: &GroupSettings,
+        admits: &dyn Fn(u16) -> bool,
+    ) -> Choice {
         let free = self.free_locks(request.member, settings);
         let requested = u64::from(request.max_records).min(free);
         let max_records = match request.mode {
@@ -259,6 +332,7 @@ impl Group {
         };
         let mut chooser = Chooser {
             group: self,
+            admits,
             next: self.next,
             allows_new: self.allows_new(settings),
             left: max_records,
@@ -289,6 +363,8 @@ impl Group {
 
 struct Chooser<'a> {
     group: &'a Group,
+    /// Whether a waiting record with this number of failures may be chosen.
+    admits: &'a dyn Fn(u16) -> bool,
     /// The first offset that was never delivered, counting the records chosen so far as delivered.
     next: Offset,
     allows_new: bool,
@@ -300,7 +376,8 @@ struct Chooser<'a> {
 impl Chooser<'_> {
     /// Chooses the deliverable records of a batch.
     fn take(&mut self, batch: OffsetRange) {
-        for run in self.group.order.eligible_in(batch) {
+        let eligible = self.group.order.eligible_in(batch).into_iter();
+        for run in eligible.flat_map(|run| self.group.waiting_where(run, self.admits)) {
             let run = run.take(self.left);
             self.left -= run.len();
             push_range(&mut self.choice.records, run);

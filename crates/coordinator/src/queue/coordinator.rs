@@ -14,6 +14,7 @@ use super::{
     error::QueueError,
     group::Group,
     locks::Tenths,
+    range::OffsetRange,
     records::QueueRecord,
     settings::{Overflow, QueueLimits, QueueSettings},
     settlement::Settlement,
@@ -35,6 +36,12 @@ pub enum QueueNotification {
     /// A group reaches its maximum length at this high watermark, so the partition must reject
     /// records from then on. `None` if no group has such a limit.
     FullAt(Option<(Offset, GroupId)>),
+    /// A group without a dead-letter topic has finished records that used all their attempts.
+    Skipped {
+        group: GroupId,
+        range: OffsetRange,
+        cause: Arc<str>,
+    },
     /// The log has grown much since the last snapshot. Call [`QueueCoordinator::begin_snapshot`].
     SnapshotDue,
     /// A snapshot is complete. The records before this offset are no longer needed.
@@ -305,6 +312,15 @@ impl QueueCoordinator {
     ) -> Result<T, QueueError> {
         let mut settlement = Settlement::new(self.find(id)?, self.settings.of(id), now.wall);
         let result = settle(&mut settlement)?;
+        for (range, cause) in settlement.skipped.drain(..) {
+            let group = id.clone();
+            let skipped = QueueNotification::Skipped {
+                group,
+                range,
+                cause,
+            };
+            effects.notifications.push(skipped);
+        }
         let (changes, outcomes) = settlement.finish();
         self.find_mut(id)?.outcomes = outcomes;
         self.store(now, id, changes, effects);

@@ -8,6 +8,7 @@ use quipu_model::{Offset, TimestampMs};
 use super::{
     change::{Change, Chunk, Details, Forwarding, Unfinished},
     delays::Delays,
+    last_attempts::LastAttempts,
     locks::{Counts, Locks, Tenths},
     message_ids::MessageIds,
     order::Order,
@@ -55,6 +56,7 @@ pub(super) struct Group {
     pub(super) order: Order,
     pub(super) ids: MessageIds,
     pub(super) forwarding: Option<Forwarding>,
+    pub(super) last_attempts: LastAttempts,
     /// Whether a member received fewer records than it could because of a limit on locks.
     pub(super) short_of_locks: bool,
     /// Whether the members were notified of scheduled records that are due.

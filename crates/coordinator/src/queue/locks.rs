@@ -106,6 +106,11 @@ impl Locks {
         self.holders.index(member)
     }
 
+    pub(super) fn is_held_by(&self, offset: Offset, member: &MemberId) -> bool {
+        let lock = self.runs.get(offset);
+        lock.is_some_and(|lock| self.holder(member) == Some(lock.holder))
+    }
+
     pub(super) fn holder_id(&self, lock: Lock) -> Option<&MemberId> {
         self.holders.id(lock.holder)
     }

@@ -32,11 +32,13 @@ mod error;
 mod fields;
 mod forward;
 mod group;
+mod last_attempts;
 mod locks;
 mod message_ids;
 mod order;
 mod range;
 mod records;
+mod retries;
 mod runs;
 mod scan;
 mod schedule;
@@ -49,7 +51,7 @@ mod view;
 
 pub use self::{
     acknowledge::{AcknowledgeKind, Acknowledgement, SessionEnd, Settle, SettleAction},
-    acquire::{Acquire, AcquireMode, Acquired, ReadRange},
+    acquire::{Acquire, AcquireMode, Acquired, ReadRange, Retries},
     change::Forwarding,
     coordinator::{Effects, QueueCoordinator, QueueNotification},
     error::QueueError,

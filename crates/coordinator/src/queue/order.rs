@@ -158,8 +158,14 @@ impl Order {
     }
 
     /// Returns the next eligible records, in ascending order. `delivered` is the number of records
-    /// that the group has delivered before.
-    pub(super) fn select(&self, max_records: u64, delivered: u64) -> Vec<OffsetRange> {
+    /// that the group has delivered before. `first_usable` returns the first part of a run that may
+    /// be selected.
+    pub(super) fn select(
+        &self,
+        max_records: u64,
+        delivered: u64,
+        first_usable: impl Fn(OffsetRange) -> Option<OffsetRange>,
+    ) -> Vec<OffsetRange> {
         let interval = Self::OLDEST_FIRST_INTERVAL;
         let oldest = (delivered % interval + max_records) / interval;
         let levels = self
@@ -173,10 +179,11 @@ impl Order {
         for (mut left, by_priority) in [(max_records - oldest, true), (oldest, false)] {
             while left > 0 {
                 let mut heads = levels.iter_mut().filter_map(|(level, from)| {
-                    let (run, ()) = level
+                    let run = level
                         .overlapping(OffsetRange::ALL.starting_at(*from))
-                        .next()?;
-                    Some((run.take(left), from))
+                        .find_map(|(run, ())| first_usable(run));
+                    *from = run.map_or(OffsetRange::MAX_END, |run| run.first);
+                    Some((run?.take(left), from))
                 });
                 let next = match by_priority {
                     true => heads.next(),

@@ -24,6 +24,9 @@ pub struct GroupSettings {
     pub backoff: Arc<[Duration]>,
     /// Whether records that cannot be processed become dead letters. Otherwise, they are finished.
     pub has_dead_letters: bool,
+    /// Whether a record that has reached `max_failures` waits until a member asks for it, and only
+    /// then becomes a dead letter. Its last member can accept it until then.
+    pub defers_dead_letters: bool,
     /// Whether the group delivers only records that the caller has scanned.
     pub scans: bool,
     /// Whether the caller forwards the waiting records to another topic. The group then has no
@@ -55,6 +58,7 @@ impl Default for GroupSettings {
             max_member_locks: 1_000_000,
             backoff: Arc::default(),
             has_dead_letters: false,
+            defers_dead_letters: false,
             scans: false,
             publishes: false,
             dedup_window: Duration::ZERO,

@@ -1,6 +1,6 @@
 //! Collects the changes with which an event ends or extends deliveries.
 
-use std::time::Duration;
+use std::{sync::Arc, time::Duration};
 
 use quipu_model::{Offset, TimestampMs};
 
@@ -24,6 +24,7 @@ pub(super) struct Settlement<'a> {
     requeued: Vec<OffsetRange>,
     first_failures: Vec<OffsetRange>,
     outcomes: Outcomes,
+    pub(super) skipped: Vec<(OffsetRange, Arc<str>)>,
 }
 
 impl<'a> Settlement<'a> {
@@ -38,6 +39,7 @@ impl<'a> Settlement<'a> {
             requeued: Vec::new(),
             first_failures: Vec::new(),
             outcomes: group.outcomes,
+            skipped: Vec::new(),
         }
     }
 
@@ -81,11 +83,12 @@ impl<'a> Settlement<'a> {
     pub(super) fn retry(&mut self, range: OffsetRange, delay: Option<Duration>, cause: &str) {
         for (run, lock) in self.group.locks.overlapping(range) {
             let failures = lock.counts.failed().failures;
-            if self
+            let is_last = self
                 .settings
                 .max_failures
-                .is_some_and(|max| failures >= max)
-            {
+                .is_some_and(|max| failures >= max);
+            if is_last && !self.settings.defers_dead_letters {
+                self.note_skipped(run, cause);
                 self.reject(run, cause);
                 continue;
             }
@@ -130,11 +133,25 @@ impl<'a> Settlement<'a> {
         self.make_dead(offset.into(), false, "the message expired");
     }
 
+    /// Makes waiting records that have used all their attempts dead letters.
+    pub(super) fn give_up(&mut self, range: OffsetRange) {
+        let cause = "the message reached the maximum number of deliveries";
+        self.note_skipped(range, cause);
+        self.make_dead(range, false, cause);
+    }
+
+    /// Notes records that have used all their attempts, if no dead letter will show them.
+    fn note_skipped(&mut self, range: OffsetRange, cause: &str) {
+        if !self.settings.has_dead_letters {
+            self.skipped.push((range, shortened(cause)));
+        }
+    }
+
     fn make_dead(&mut self, range: OffsetRange, failed: bool, cause: &str) {
         if !self.settings.has_dead_letters || range.is_empty() {
             return self.discard(range);
         }
-        let cause = cause[..cause.floor_char_boundary(MAX_CAUSE_BYTES)].into();
+        let cause = shortened(cause);
         self.changes.push(Change::Dead {
             failed,
             cause,
@@ -163,4 +180,8 @@ impl<'a> Settlement<'a> {
             .extend(last.into_iter().filter(|change| !change.is_empty()));
         (self.changes, self.outcomes)
     }
+}
+
+fn shortened(cause: &str) -> Arc<str> {
+    cause[..cause.floor_char_boundary(MAX_CAUSE_BYTES)].into()
 }

@@ -153,6 +153,7 @@ async fn connect_as_peer(node: &Node) -> tonic::Streaming<peer::Answers> {
         directory_id: vec![2; 16].into(),
         cluster_id: None,
         revisions: None,
+        ..peer::Hello::default()
     };
     let first = peer::Requests {
         hello: Some(hello),

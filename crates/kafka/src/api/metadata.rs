@@ -210,6 +210,10 @@ fn describe(client: &Arc<Client>, name: Text) -> MetadataResponseTopic {
 pub(crate) fn describe_partition(partition: &PartitionDescription) -> MetadataResponsePartition {
     let leader = partition.leader.as_ref().map(|leader| broker_id(leader.id));
     let replicas: Vec<i32> = partition.replicas.iter().copied().map(broker_id).collect();
+    let is_in_sync = |node: &&quipu_model::NodeId| {
+        !partition.offline.contains(node) && !partition.lagging.contains(node)
+    };
+    let in_sync = partition.replicas.iter().filter(is_in_sync);
     MetadataResponsePartition {
         error_code: match leader {
             Some(_) => ErrorCode::None.code(),
@@ -218,9 +222,9 @@ pub(crate) fn describe_partition(partition: &PartitionDescription) -> MetadataRe
         partition_index: partition.partition.get() as i32,
         leader_id: leader.unwrap_or(-1),
         leader_epoch: partition.leader_epoch.get(),
-        isr_nodes: replicas.clone(),
+        isr_nodes: in_sync.copied().map(broker_id).collect(),
         replica_nodes: replicas,
-        offline_replicas: Vec::new(),
+        offline_replicas: partition.offline.iter().copied().map(broker_id).collect(),
     }
 }
 

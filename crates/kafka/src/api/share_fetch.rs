@@ -7,7 +7,7 @@ use std::{
 };
 
 use futures::{StreamExt, stream::FuturesUnordered};
-use quipu_broker::api::{AcquireMode, Acquired, Receive, Received};
+use quipu_broker::api::{AcquireMode, Acquired, Receive, Received, Retries};
 use quipu_model::{PartitionKey, acl::Operation};
 use tokio::time::Instant;
 
@@ -232,6 +232,7 @@ async fn receive(
     let (group, member) = key;
     let (mut records, mut bytes) = (limits.records, limits.bytes);
     let mut fetched = Vec::with_capacity(partitions.len());
+    let mut retries = Retries::Separated;
     for (partition, name) in partitions {
         if records == 0 || bytes == 0 {
             break;
@@ -246,6 +247,7 @@ async fn receive(
                     max_records: records,
                     max_bytes: bytes,
                     mode: limits.mode,
+                    retries,
                 });
                 receiving.await.map_err(PartitionError::from)
             }
@@ -258,6 +260,11 @@ async fn receive(
             let count: u64 = received.acquired.iter().map(|it| it.range.len()).sum();
             records = records.saturating_sub(u32::try_from(count).unwrap_or(u32::MAX));
             bytes = bytes.saturating_sub(received.batches.len());
+            // A crash of the consumer fails the records of all partitions in the response.
+            retries = Retries::NoLastAttempt;
+            if received.acquired.iter().any(|it| it.is_last_attempt) {
+                records = 0;
+            }
         }
         fetched.push((*partition, received));
     }

@@ -962,6 +962,18 @@ pub struct GroupPosition {
     /// Whether the group has advanced since the last call.
     #[prost(bool, tag = "5")]
     pub has_advanced: bool,
+    /// Set if the group has no committed offset and its position is not known yet. The leader then
+    /// looks up where this member began to read.
+    #[prost(message, optional, tag = "6")]
+    pub reader: ::core::option::Option<Reader>,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct Reader {
+    #[prost(string, tag = "1")]
+    pub client_id: ::prost::alloc::string::String,
+    /// The member received the partition at most this long ago.
+    #[prost(uint64, tag = "2")]
+    pub max_age_ms: u64,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct MeasureBacklogsResponse {
@@ -989,6 +1001,9 @@ pub struct Backlog {
     /// Whether the record may still be aborted or compacted, so that it must be looked up again.
     #[prost(bool, tag = "7")]
     pub provisional: bool,
+    /// Where the reader began. Unset if the leader has assumed a position instead.
+    #[prost(uint64, optional, tag = "8")]
+    pub reader_start: ::core::option::Option<u64>,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct ReadRedrivesRequest {
@@ -1413,6 +1428,9 @@ pub struct Hello {
     /// The history of the sender's data directory. Earlier versions do not send it.
     #[prost(message, optional, tag = "6")]
     pub revisions: ::core::option::Option<Revisions>,
+    /// The initial voters, in ascending order, while the sender waits to form a cluster with them.
+    #[prost(uint64, repeated, tag = "7")]
+    pub forming_with: ::prost::alloc::vec::Vec<u64>,
 }
 /// The newest revisions of a data directory. A directory enters a new revision at every start, and
 /// regularly while its node runs. The receiver remembers the newest one. If a node later connects
@@ -2269,6 +2287,13 @@ pub struct TakeMessages {
     pub member: ::core::option::Option<super::super::v1::QueueMember>,
     #[prost(uint32, tag = "2")]
     pub max_messages: u32,
+    /// Set while the member holds a last attempt of another partition. It then receives only messages
+    /// that have never failed.
+    #[prost(bool, tag = "3")]
+    pub withholds_retries: bool,
+    /// Whether the previous reply of this partition had holds_last_attempt.
+    #[prost(bool, tag = "4")]
+    pub held_last_attempt: bool,
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct QueueProgress {
@@ -2317,6 +2342,9 @@ pub struct QueueReply {
     pub base_offset: u64,
     #[prost(message, repeated, tag = "8")]
     pub schedules: ::prost::alloc::vec::Vec<super::super::v1::Cron>,
+    /// Whether the member that takes messages holds one on its last attempt.
+    #[prost(bool, tag = "9")]
+    pub holds_last_attempt: bool,
 }
 /// Generated client implementations.
 pub mod queues_client {

@@ -5750,6 +5750,7 @@ pub struct GroupStatistics {
 pub struct PartitionLag {
     #[prost(uint32, tag = "1")]
     pub partition: u32,
+    /// Without a commit: the offset at which the owner of the partition began to read.
     #[prost(uint64, tag = "2")]
     pub committed_offset: u64,
     #[prost(uint64, tag = "3")]
@@ -6677,6 +6678,10 @@ pub struct ListSubscriptionsResponse {
     /// Sorted by topic and group.
     #[prost(message, repeated, tag = "1")]
     pub subscriptions: ::prost::alloc::vec::Vec<Subscription>,
+    /// The subscriptions that deliver nothing, because their endpoint responded with status 410.
+    /// CreateSubscription enables them again.
+    #[prost(message, repeated, tag = "2")]
+    pub disabled: ::prost::alloc::vec::Vec<QueueName>,
 }
 /// A queue whose messages the brokers deliver to an HTTP endpoint.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]

@@ -5,7 +5,7 @@ use std::{collections::HashMap, time::Duration};
 use futures::future::try_join_all;
 use quipu_broker::{
     BrokerError, Reason,
-    api::{MemberId, SettleAction, Settlement},
+    api::{MemberId, QueueMember, Receipt, SettleAction, Settlement},
 };
 use serde_json::Value;
 
@@ -45,12 +45,46 @@ impl Intent {
         Ok((member, Settlement { receipt, action }))
     }
 
-    fn error(self, error: BrokerError) -> SqsError {
-        match (self, error.reason) {
-            (Self::Delete, Reason::NotLocked) => Code::ReceiptHandleIsInvalid
-                .error("the receipt handle has expired: use a longer visibility timeout"),
-            _ => error.into(),
+    /// Handles a receipt whose delivery has ended. A standard queue tolerates it, as in AWS. A FIFO
+    /// queue refuses it, because another consumer may be processing the message in its turn.
+    async fn on_expired(self, caller: &Caller, queue: &Queue, receipt: Receipt) -> Result<()> {
+        let message = "the receipt handle has expired: use a longer visibility timeout";
+        match (self, queue.is_fifo()) {
+            (Self::Delete, true) => Err(Code::ReceiptHandleIsInvalid.error(message)),
+            (Self::ChangeVisibility, true) => Err(Code::MessageNotInflight.error(message)),
+            (Self::Delete, false) => delete_later_delivery(caller, queue, receipt).await,
+            (Self::ChangeVisibility, false) => Ok(()),
         }
+    }
+}
+
+/// Deletes a message that was delivered again. It would otherwise become a dead letter, although
+/// its deletion has succeeded.
+async fn delete_later_delivery(caller: &Caller, queue: &Queue, older: Receipt) -> Result<()> {
+    let member = QueueMember {
+        queue: queue.id.clone(),
+        id: MemberId::generate("sqs"),
+        lock_duration: None,
+        batch_keys: false,
+    };
+    let deleting = async {
+        let session = &caller.session;
+        let claimed = session
+            .claim(&member, older.partition, older.offset)
+            .await?;
+        let accept = vec![Settlement {
+            receipt: claimed.receipt,
+            action: SettleAction::Accept,
+        }];
+        let results = session.settle(&queue.id, &member.id, accept).await?;
+        results
+            .into_iter()
+            .collect::<std::result::Result<(), BrokerError>>()
+    };
+    match deleting.await {
+        // The message has left the queue, or another request is deleting it.
+        Err(error) if error.reason == Reason::NotLocked => Ok(()),
+        deleted => Ok(deleted?),
     }
 }
 
@@ -95,7 +129,7 @@ async fn settle(
             Ok((member, settlement)) => by_member
                 .entry(member)
                 .or_default()
-                .extend([(index, settlement)]),
+                .extend([((index, settlement.receipt), settlement)]),
             Err(error) => results[index] = Err(error),
         }
     }
@@ -105,10 +139,14 @@ async fn settle(
             let outcomes = caller.session.settle(&queue.id, &member, settlements).await;
             outcomes.map(|outcomes| indexes.into_iter().zip(outcomes))
         });
-    for (index, outcome) in try_join_all(calls).await?.into_iter().flatten() {
-        if let Err(error) = outcome {
-            results[index] = Err(intent.error(error));
-        }
+    for ((index, receipt), outcome) in try_join_all(calls).await?.into_iter().flatten() {
+        let outcome = match outcome {
+            Err(error) if error.reason == Reason::NotLocked => {
+                intent.on_expired(caller, queue, receipt).await
+            }
+            outcome => outcome.map_err(SqsError::from),
+        };
+        results[index] = outcome.map(|()| Value::Null);
     }
     Ok(results)
 }

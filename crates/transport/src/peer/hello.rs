@@ -27,6 +27,7 @@ pub(super) fn new_hello(own: &NodeIdentity, target: NodeId) -> Hello {
             newest: revisions.newest().number,
             ids: revisions.ids().to_vec(),
         }),
+        forming_with: own.forming_with.iter().map(|node| node.get()).collect(),
     }
 }
 
@@ -83,5 +84,6 @@ pub(super) fn check_hello(
         directory_id,
         cluster_id,
         revisions: revisions.transpose()?.map(Arc::new),
+        forming_with: hello.forming_with.into_iter().map(NodeId::new).collect(),
     })
 }

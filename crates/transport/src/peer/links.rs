@@ -11,7 +11,7 @@ use parking_lot::Mutex;
 use quipu_model::{LeaderEpoch, NodeId, PartitionKey};
 use quipu_proto::peer::v1::{self, answer, request::Kind};
 use quipu_replication::{
-    AppendRequest, AppendResponseStream, Request, Response, Transport, TransportError,
+    AppendRequest, AppendResponseStream, Request, Response, TaskOwner, Transport, TransportError,
     TransportFuture,
 };
 use tokio_util::{sync::CancellationToken, task::TaskTracker};
@@ -43,6 +43,7 @@ pub struct PeerLinks {
     state: Mutex<State>,
     stop: CancellationToken,
     link_tasks: TaskTracker,
+    owner: TaskOwner,
 }
 
 impl PeerLinks {
@@ -56,7 +57,13 @@ impl PeerLinks {
             state: Mutex::default(),
             stop: CancellationToken::new(),
             link_tasks: TaskTracker::new(),
+            owner: TaskOwner::default(),
         })
+    }
+
+    /// Returns the owner of the tasks that maintain the links.
+    pub fn tasks(&self) -> &TaskOwner {
+        &self.owner
     }
 
     /// Starts to connect to the other nodes.
@@ -100,8 +107,9 @@ impl PeerLinks {
                     self.connector.clone(),
                 );
                 for class in LinkClass::ALL {
+                    let maintaining = Box::pin(Arc::clone(&peer).maintain_link(class));
                     self.link_tasks
-                        .spawn(Arc::clone(&peer).maintain_link(class));
+                        .spawn(self.owner.own("link to a node", maintaining));
                 }
                 place.insert(peer);
             }

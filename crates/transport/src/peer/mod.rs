@@ -62,6 +62,9 @@ pub struct NodeIdentity {
     pub cluster_id: Option<Uuid>,
     /// The revisions of its data directory. Earlier versions do not send them.
     pub revisions: Option<Arc<Revisions>>,
+    /// The initial voters, in ascending order, while the node waits to form a cluster with them.
+    /// Empty at all other times.
+    pub forming_with: Vec<NodeId>,
 }
 
 /// The reason why a node rejects another one.

@@ -37,8 +37,9 @@ fn serve(node: &Node, connections: Vec<Vec<String>>) -> HttpEndpoint {
 
 async fn post(endpoint: &HttpEndpoint) -> Result<u16, RequestError> {
     let (headers, body) = (HeaderMap::new(), Bytes::new());
-    let status = endpoint.post(&headers, &body, Duration::from_secs(120));
-    Ok(status.await?.as_u16())
+    let limit = Duration::from_secs(120);
+    let posted = endpoint.post(&headers, &body, limit, std::time::UNIX_EPOCH);
+    Ok(posted.await?.status.as_u16())
 }
 
 #[tokio::test]

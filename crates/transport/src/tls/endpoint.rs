@@ -5,7 +5,7 @@ use std::{
     net::ToSocketAddrs,
     path::{Path, PathBuf},
     sync::Arc,
-    time::Duration,
+    time::{Duration, SystemTime},
 };
 
 use bytes::Bytes;
@@ -19,7 +19,6 @@ use rustls::{ClientConfig, RootCertStore, crypto::aws_lc_rs, pki_types::Certific
 use tokio::{
     io::{AsyncRead, AsyncWrite},
     net::TcpStream,
-    sync::OnceCell,
     task::spawn_blocking,
     time::{Instant, timeout, timeout_at},
 };
@@ -35,6 +34,9 @@ const DISCARD_TIMEOUT: Duration = Duration::from_secs(1);
 /// An older idle connection is not reused, because a firewall may have dropped it silently.
 const MAX_IDLE_TIME: Duration = Duration::from_secs(30);
 
+/// The time after which a new connection reads the CAs again.
+const MAX_CA_AGE: Duration = Duration::from_secs(30);
+
 pub(super) type Cause = Box<dyn Error + Send + Sync>;
 
 /// A request that received no response.
@@ -42,12 +44,33 @@ pub(super) type Cause = Box<dyn Error + Send + Sync>;
 #[error("{0}")]
 pub struct RequestError(Cause);
 
+/// The parts of a response that the sender of a webhook uses.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Posted {
+    pub status: StatusCode,
+    /// The delay that the header `Retry-After` requests.
+    pub retry_after: Option<Duration>,
+}
+
+/// Parses `Retry-After`: a number of seconds, or a date. A date counts from the header `Date` if
+/// the response has one, so that a wrong clock of the server has no effect.
+fn retry_after(headers: &HeaderMap, now: SystemTime) -> Option<Duration> {
+    let text = |name| Some(headers.get(name)?.to_str().ok()?.trim());
+    let date = |name| httpdate::parse_http_date(text(name)?).ok();
+    if let Ok(seconds) = text(header::RETRY_AFTER)?.parse() {
+        return Some(Duration::from_secs(seconds));
+    }
+    let sent_at = date(header::DATE).unwrap_or(now);
+    date(header::RETRY_AFTER)?.duration_since(sent_at).ok()
+}
+
 /// A URL with its idle connections. It follows no redirects and presents no certificate.
 #[derive(Debug)]
 pub struct HttpEndpoint {
     url: HttpUrl,
     extra_ca: Option<PathBuf>,
-    tls: OnceCell<Arc<ClientConfig>>,
+    /// The TLS settings, with the time at which their CAs were read.
+    tls: Mutex<Option<(Arc<ClientConfig>, Instant)>>,
     lookup: Arc<tokio::sync::Mutex<()>>,
     /// At most one for each concurrent request, with the time of its last response.
     idle: Mutex<Vec<(Connection, Instant)>>,
@@ -66,13 +89,13 @@ impl HttpEndpoint {
         Self {
             url,
             extra_ca,
-            tls: OnceCell::new(),
+            tls: Mutex::default(),
             lookup: Arc::default(),
             idle: Mutex::default(),
         }
     }
 
-    /// Sends a POST request and returns the status of its response. If a reused connection breaks,
+    /// Sends a POST request and returns the head of its response. If a reused connection breaks,
     /// the request is sent once more, so the server must tolerate duplicates.
     ///
     /// # Errors
@@ -82,7 +105,8 @@ impl HttpEndpoint {
         headers: &'a HeaderMap,
         body: &'a Bytes,
         limit: Duration,
-    ) -> BoxFuture<'a, Result<StatusCode, RequestError>> {
+        now: SystemTime,
+    ) -> BoxFuture<'a, Result<Posted, RequestError>> {
         Box::pin(async move {
             let deadline = Instant::now() + limit;
             let posting = async {
@@ -98,12 +122,15 @@ impl HttpEndpoint {
                 .await
                 .unwrap_or_else(|_| Err(format!("no response within {limit:?}").into()))
                 .map_err(RequestError)?;
-            let status = response.status();
+            let posted = Posted {
+                status: response.status(),
+                retry_after: retry_after(response.headers(), now),
+            };
             let discarding = Limited::new(response.into_body(), MAX_RESPONSE_BYTES).collect();
             if let Ok(Ok(_)) = timeout(DISCARD_TIMEOUT.min(limit / 2), discarding).await {
                 self.idle.lock().push((connection, Instant::now()));
             }
-            Ok(status)
+            Ok(posted)
         })
     }
 
@@ -133,6 +160,35 @@ impl HttpEndpoint {
     }
 
     pub(super) async fn connect(&self) -> Result<Connection, Cause> {
+        let tcp = self.connect_tcp().await?;
+        if !self.url.uses_tls {
+            return handshake(tcp).await;
+        }
+        let known = self.tls.lock().clone();
+        let tcp = match known.filter(|(_, read_at)| read_at.elapsed() < MAX_CA_AGE) {
+            Some((config, _)) => match self.connect_tls(config, tcp).await {
+                // The CA of the server may have been added since the files were read.
+                Err(_) => self.connect_tcp().await?,
+                connected => return connected,
+            },
+            None => tcp,
+        };
+        let extra_ca = self.extra_ca.clone();
+        let config = spawn_blocking(move || client_config(extra_ca.as_deref())).await??;
+        *self.tls.lock() = Some((Arc::clone(&config), Instant::now()));
+        self.connect_tls(config, tcp).await
+    }
+
+    async fn connect_tls(
+        &self,
+        config: Arc<ClientConfig>,
+        tcp: TcpStream,
+    ) -> Result<Connection, Cause> {
+        let connector = TlsConnector::from(config);
+        handshake(connector.connect(self.url.host.clone(), tcp).await?).await
+    }
+
+    async fn connect_tcp(&self) -> Result<TcpStream, Cause> {
         let (host, port) = (self.url.host.clone(), self.url.port);
         // A lookup cannot be cancelled, so a slow name server must not occupy many threads.
         let turn = Arc::clone(&self.lookup).lock_owned().await;
@@ -142,15 +198,7 @@ impl HttpEndpoint {
         });
         let tcp = TcpStream::connect(lookup.await??.as_slice()).await?;
         tcp.set_nodelay(true)?;
-        if !self.url.uses_tls {
-            return handshake(tcp).await;
-        }
-        let load = || {
-            let extra_ca = self.extra_ca.clone();
-            async { spawn_blocking(move || client_config(extra_ca.as_deref())).await? }
-        };
-        let connector = TlsConnector::from(Arc::clone(self.tls.get_or_try_init(load).await?));
-        handshake(connector.connect(self.url.host.clone(), tcp).await?).await
+        Ok(tcp)
     }
 }
 
@@ -178,4 +226,32 @@ fn client_config(extra_ca: Option<&Path>) -> Result<Arc<ClientConfig>, Cause> {
         .with_root_certificates(roots)
         .with_no_client_auth();
     Ok(Arc::new(config))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn retry_after_is_seconds_or_a_date() {
+        let (noon, later) = (
+            "Sat, 26 Dec 2026 12:00:00 GMT",
+            "Sat, 26 Dec 2026 12:02:00 GMT",
+        );
+        let now = httpdate::parse_http_date(noon).unwrap() + Duration::from_secs(20);
+        for (given, date, seconds) in [
+            ("3600", None, Some(3600)),
+            (later, None, Some(100)),
+            (later, Some(noon), Some(120)),
+            (noon, None, None),
+            ("-1", None, None),
+            ("soon", None, None),
+        ] {
+            let mut headers = HeaderMap::new();
+            headers.insert(header::RETRY_AFTER, given.parse().unwrap());
+            headers.extend(date.map(|date| (header::DATE, date.parse().unwrap())));
+            let expected = seconds.map(Duration::from_secs);
+            assert_eq!(retry_after(&headers, now), expected, "{given}");
+        }
+    }
 }

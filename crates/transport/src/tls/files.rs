@@ -8,7 +8,7 @@ use std::{
     path::{Path, PathBuf},
 };
 
-use quipu_model::text::normalize;
+use quipu_model::{pem, text::normalize};
 use rustls::pki_types::{
     CertificateDer, CertificateRevocationListDer, PrivateKeyDer, pem::PemObject,
 };
@@ -97,10 +97,11 @@ pub(super) fn read_pem<T: PemObject>(path: &Path, what: &str) -> Result<Vec<T>, 
     let objects = T::pem_slice_iter(&text).collect::<Result<Vec<_>, _>>().ok();
     objects
         .filter(|objects| !objects.is_empty())
-        .ok_or_else(|| {
-            TlsError::new(
+        .ok_or_else(|| match pem::explain_file(&text) {
+            Some(cause) => TlsError::new(path, cause),
+            None => TlsError::new(
                 path,
                 format!("the file is damaged or contains no {what} in PEM format"),
-            )
+            ),
         })
 }

@@ -3,7 +3,7 @@
 use std::{sync::Arc, time::Duration};
 
 use quipu_auth::{Certificate, NODE_URI};
-use quipu_model::TimestampMs;
+use quipu_model::{TimestampMs, pem};
 use quipu_storage::io::Clock;
 use rustls::{
     CertificateError, ClientConfig, Error, ServerConfig,
@@ -59,7 +59,10 @@ impl Generation {
                         format!("the key does not match {cert}: replace both files together"),
                     )
                 }
-                error => TlsError::new(&config.key, error),
+                error => match pem::explain_error(&error) {
+                    Some(cause) => TlsError::new(&config.key, cause),
+                    None => TlsError::new(&config.key, error),
+                },
             })?;
         let servers = Alpn::ALL.map(|alpn| {
             let mut server = server.clone();
@@ -168,6 +171,9 @@ fn check_own(
 }
 
 fn explain(error: &Error, own: &Certificate, config: &TlsConfig) -> String {
+    if let Some(cause) = pem::explain_error(error) {
+        return cause.to_owned();
+    }
     let Error::InvalidCertificate(error) = error else {
         return error.to_string();
     };

@@ -13,7 +13,7 @@ mod url;
 pub(crate) use certificates::Certificates;
 pub use config::{Alpn, TlsConfig, TlsMode};
 pub use download::{DownloadError, download};
-pub use endpoint::{HttpEndpoint, RequestError};
+pub use endpoint::{HttpEndpoint, Posted, RequestError};
 pub use files::TlsError;
 pub(crate) use trust::{Role, server_name};
 pub use url::{HttpUrl, InvalidUrl};

@@ -6,6 +6,7 @@ use axum::{
     Router,
     body::Bytes,
     http::{HeaderMap, StatusCode},
+    response::{IntoResponse, Response},
     routing::post,
 };
 use tokio::{
@@ -26,7 +27,7 @@ pub(crate) struct Endpoint {
 pub(crate) struct Request {
     pub(crate) headers: HeaderMap,
     pub(crate) body: Bytes,
-    status: oneshot::Sender<StatusCode>,
+    status: oneshot::Sender<Response>,
 }
 
 impl Endpoint {
@@ -41,7 +42,11 @@ impl Endpoint {
                 body,
                 status,
             });
-            async { chosen.await.unwrap_or(StatusCode::INTERNAL_SERVER_ERROR) }
+            async {
+                chosen
+                    .await
+                    .unwrap_or(StatusCode::INTERNAL_SERVER_ERROR.into_response())
+            }
         };
         let routes = Router::new().route("/hook", post(handler));
         tokio::spawn(axum::serve(listener, routes).into_future());
@@ -62,7 +67,11 @@ impl Request {
     }
 
     pub(crate) fn respond(self, status: u16) {
+        self.respond_with(StatusCode::from_u16(status).unwrap());
+    }
+
+    pub(crate) fn respond_with(self, response: impl IntoResponse) {
         // The broker may be gone.
-        let _ = self.status.send(StatusCode::from_u16(status).unwrap());
+        let _ = self.status.send(response.into_response());
     }
 }

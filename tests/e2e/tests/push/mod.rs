@@ -163,7 +163,8 @@ async fn subscription_is_listed_changed_and_deleted() {
     request.respond(200);
 
     node.run("queue create orders --group plain").unwrap();
-    let expected = json!([{"topic": TOPIC, "group": TOPIC, "url": endpoint.url}]);
+    let expected =
+        json!([{"disabled": false, "topic": TOPIC, "group": TOPIC, "url": endpoint.url}]);
     assert_eq!(node.json("push list"), expected);
     let refused = node.run("push delete orders --group plain").unwrap_err();
     assert!(refused.to_string().contains("no push subscription"));
@@ -312,4 +313,24 @@ async fn next_leader_delivers_when_the_leader_is_killed() {
         () = wait_until_finished(&queue) => {}
         () = accepting => {}
     }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn endpoint_can_delay_and_disable_its_subscription() {
+    let node = Node::start(scratch().unwrap()).await;
+    let mut endpoint = Endpoint::start().await;
+    node.subscribe(&endpoint.url, "--backoff 1ms --lock 10m");
+    node.send(NewMessage::new("a")).await;
+    let (request, asked) = (endpoint.next().await, std::time::Instant::now());
+    request.respond_with((http::StatusCode::TOO_MANY_REQUESTS, [("retry-after", "2")]));
+    let request = endpoint.next().await;
+    assert!(asked.elapsed() >= Duration::from_secs(2));
+
+    request.respond(410);
+    eventually(async || (node.json("push list")[0]["disabled"] == true).then_some(())).await;
+    node.subscribe(&endpoint.url, "");
+    assert_eq!(node.json("push list")[0]["disabled"], false);
+    // Status 410 is not a failure of the message.
+    let request = endpoint.next().await;
+    assert_eq!(request.header("quipu-attempt"), Some("2"));
 }

@@ -5,8 +5,8 @@ use std::time::Duration;
 use quipu_coordinator::{
     group::MemberId,
     queue::{
-        Acquire, AcquireMode, Attributes, KeyHash, MessageId, QueueError, ReadRange, ScannedRecord,
-        Settle, SettleAction,
+        Acquire, AcquireMode, Attributes, KeyHash, MessageId, QueueError, ReadRange, Retries,
+        ScannedRecord, Settle, SettleAction,
     },
 };
 use quipu_model::Offset;
@@ -215,6 +215,7 @@ fn acquire(
         member,
         max_records,
         mode: AcquireMode::Strict,
+        retries: Retries::Separated,
         lock_duration: Some(lock),
         read: &[],
     };

@@ -5,7 +5,8 @@ use std::{cmp::Reverse, time::Duration};
 use quipu_coordinator::{
     group::{GroupId, MemberId},
     queue::{
-        Acquire, AcquireMode, Acquired, OffsetRange, QueueError, ReadRange, ScanPlan, push_range,
+        Acquire, AcquireMode, Acquired, OffsetRange, QueueError, ReadRange, Retries, ScanPlan,
+        push_range,
     },
 };
 use quipu_model::{Offset, PartitionId, TimestampMs, batch::Record, headers};
@@ -33,6 +34,7 @@ struct Demand {
     member: MemberId,
     max_records: u32,
     mode: AcquireMode,
+    retries: Retries,
     lock_duration: Option<Duration>,
     /// Whether a missing group is created, as Kafka's clients expect.
     creates_group: bool,
@@ -58,6 +60,7 @@ impl Demand {
             member: &self.member,
             max_records: self.max_records,
             mode: self.mode,
+            retries: self.retries,
             lock_duration: self.lock_duration,
             read,
         }
@@ -79,6 +82,7 @@ impl LedQueue<'_> {
             member: request.member.clone(),
             max_records: request.max_records,
             mode: request.mode,
+            retries: request.retries,
             lock_duration: None,
             creates_group: true,
         };
@@ -125,6 +129,7 @@ impl LedQueue<'_> {
         &self,
         member: &QueueMember,
         max_records: u32,
+        retries: Retries,
     ) -> Result<Option<Vec<QueueMessage>>, BrokerError> {
         let group = &member.queue.group;
         let mode = if member.batch_keys {
@@ -137,6 +142,7 @@ impl LedQueue<'_> {
             member: member.id.clone(),
             max_records,
             mode,
+            retries,
             lock_duration: member.lock_duration,
             creates_group: false,
         };
@@ -170,6 +176,18 @@ impl LedQueue<'_> {
             }
         }
         Ok(None)
+    }
+
+    /// Returns whether a member holds a message on its last attempt.
+    pub(super) async fn holds_last_attempt(
+        &self,
+        member: &QueueMember,
+    ) -> Result<bool, BrokerError> {
+        let (group, member) = (member.queue.group.clone(), member.id.clone());
+        let asking = self
+            .queue
+            .prepare(move |queues, _, _| queues.holds_last_attempt(&group, &member));
+        asking.await
     }
 
     /// Enqueues the event that locks records. The future resolves when the locks are stored.

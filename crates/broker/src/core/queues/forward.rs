@@ -3,6 +3,7 @@
 
 use std::{collections::HashMap, sync::Arc, time::Duration};
 
+use futures::FutureExt;
 use quipu_coordinator::{
     group::GroupId,
     queue::{Forwarding, Outbox, Outgoing, push_range},
@@ -13,9 +14,12 @@ use quipu_model::{
 };
 use quipu_storage::io::Clock as _;
 use quipu_transport::ClockProblem;
-use tokio::{task::JoinSet, time::sleep};
+use tokio::time::sleep;
 
-use super::{LedQueue, route::build_batch};
+use super::{
+    LedQueue,
+    route::{BatchSource, build_batch},
+};
 use crate::{
     core::Core,
     error::{BrokerError, Reason},
@@ -31,15 +35,14 @@ const MAX_BATCH_BYTES: usize = 1 << 20;
 impl Core {
     /// Runs a task that forwards records for each state partition that starts on this node.
     pub(crate) async fn forward_queues(self: Arc<Self>) {
-        let mut tasks = JoinSet::new();
         loop {
             for (key, queue, stopped) in self.queues.started_partitions().await {
-                tasks
-                    .spawn(stopped.run_until_cancelled_owned(
-                        Arc::clone(&self).forward_partition(key, queue),
-                    ));
+                let forwarding = Arc::clone(&self).forward_partition(key, queue);
+                let forwarding = stopped.run_until_cancelled_owned(forwarding);
+                self.replicator
+                    .tasks()
+                    .spawn("forwarding of a queue", forwarding.map(drop).boxed());
             }
-            while tasks.try_join_next().is_some() {}
         }
     }
 
@@ -168,7 +171,7 @@ impl LedQueue<'_> {
             let partition = PartitionId::new(batch.partition.get() % partitions);
             match self
                 .core
-                .append_anywhere(&target.name, partition, built)
+                .append_anywhere(&target.name, partition, built, BatchSource::Forwarded)
                 .await
             {
                 // An earlier attempt stored these records and some that were deleted since.
@@ -198,6 +201,13 @@ impl LedQueue<'_> {
         let Some(name) = config.dead_letter_topic(&self.topic.name, group)? else {
             return Ok(None);
         };
+        // A topic that is created here would prevent the creation of the queue with its attributes.
+        if config.is_sqs_queue && self.core.metadata.image().topic(&name).is_none() {
+            return Err(BrokerError::new(
+                Reason::UnknownTopic,
+                format!("dead-letter queue {name} does not exist: create it again"),
+            ));
+        }
         let settings = HashMap::from([("retention.ms".to_owned(), "-1".to_owned())]);
         self.core
             .ensure_topic(&name, None, settings, None)

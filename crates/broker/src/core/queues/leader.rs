@@ -5,7 +5,7 @@ use std::{collections::HashMap, sync::Arc, time::Duration};
 use futures::future::BoxFuture;
 use quipu_coordinator::{
     group::{GroupId, MemberId},
-    queue::{OffsetRange, QueueError, Settle},
+    queue::{OffsetRange, QueueError, Retries, Settle},
 };
 use quipu_model::{Offset, PartitionId, TimestampMs};
 use quipu_proto::{
@@ -54,7 +54,18 @@ impl Core {
                         high_watermark,
                         available,
                     } = led.progress();
-                    if let Some(messages) = led.take(&member, take.max_messages).await? {
+                    let retries = match take.withholds_retries {
+                        true => Retries::Withheld,
+                        false => Retries::Separated,
+                    };
+                    let taken = led.take(&member, take.max_messages, retries).await?;
+                    let has_retries = taken.iter().flatten().any(|it| it.failures > 0);
+                    if has_retries || take.held_last_attempt {
+                        // An error must not discard the messages, which are locked.
+                        let holds = led.holds_last_attempt(&member).await;
+                        reply.holds_last_attempt = holds.unwrap_or(false);
+                    }
+                    if let Some(messages) = taken {
                         let sizes = messages.iter().map(|it| record_bytes(&it.record));
                         led.traffic.fetched(sizes.sum());
                         reply.messages = messages.into_iter().map(Into::into).collect();

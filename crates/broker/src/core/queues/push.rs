@@ -3,22 +3,31 @@
 //! The node acts as an ordinary member of the queue, so the queue provides the locks, retries and
 //! dead letters. Subscriptions share no slots and no connections.
 
-use std::{sync::Arc, time::Duration};
+use std::{
+    sync::Arc,
+    time::{Duration, UNIX_EPOCH},
+};
 
+use futures::future::BoxFuture;
+use http::StatusCode;
 use parking_lot::Mutex;
 use quipu_coordinator::{
     group::{GroupId, MemberId},
-    queue::SettleAction,
+    queue::{Retries, SettleAction},
 };
 use quipu_model::PartitionId;
 use quipu_transport::tls::HttpEndpoint;
 use tokio::{
     sync::{OwnedSemaphorePermit, Semaphore},
-    time::{Instant, sleep},
+    time::{Instant, sleep, sleep_until},
 };
 use tokio_util::sync::{CancellationToken, DropGuard};
 
-use super::QueueProgress;
+use super::{
+    QueueProgress,
+    lifecycle::alter_group,
+    push_pause::{MAX_RETRY_AFTER, Pause},
+};
 use crate::{
     core::Core,
     error::BrokerError,
@@ -32,6 +41,9 @@ const MAX_REQUESTS: usize = 16;
 const RETRY_BACKOFF: Duration = Duration::from_millis(250);
 /// How long a stopping node waits for a response before it requeues the message.
 const DRAIN_TIMEOUT: Duration = Duration::from_secs(2);
+/// How long a node sends nothing after status 410. The metadata disables the subscription sooner,
+/// unless it cannot be changed.
+const GONE_PAUSE: Duration = Duration::from_secs(60);
 const WARNING_INTERVAL: Duration = Duration::from_secs(60);
 
 pub(super) struct Pusher {
@@ -43,6 +55,7 @@ pub(super) struct Pusher {
     pub(super) target: Arc<PushTarget>,
     endpoint: HttpEndpoint,
     slots: Arc<Semaphore>,
+    pause: Mutex<Pause>,
     warned_at: Mutex<Option<Instant>>,
 }
 
@@ -77,6 +90,7 @@ impl Pusher {
                 || Arc::new(Semaphore::new(MAX_REQUESTS)),
                 |it| Arc::clone(&it.slots),
             ),
+            pause: Mutex::default(),
             warned_at: Mutex::default(),
         }
     }
@@ -84,11 +98,13 @@ impl Pusher {
     /// Takes messages from a partition until the guard is dropped. Requests in flight continue.
     pub(super) fn start(self: &Arc<Self>, partition: PartitionId) -> DropGuard {
         let stop = self.core.queues.push_stop.child_token();
-        self.core
-            .queues
-            .push_tasks
-            .spawn(Arc::clone(self).run(partition, stop.clone()));
+        self.spawn(Box::pin(Arc::clone(self).run(partition, stop.clone())));
         stop.drop_guard()
+    }
+
+    fn spawn(&self, task: BoxFuture<'static, ()>) {
+        let owned = self.core.replicator.tasks().own("push subscription", task);
+        self.core.queues.push_tasks.spawn(owned);
     }
 
     async fn run(self: Arc<Self>, partition: PartitionId, stop: CancellationToken) {
@@ -115,6 +131,13 @@ impl Pusher {
             sleep(RETRY_BACKOFF).await;
         }
         let mut slots = Arc::clone(&self.slots).acquire_owned().await.ok()?;
+        let paused_until = || self.pause.lock().until();
+        while let Some(until) = paused_until() {
+            // The slots are shared with the pusher of the subscription's next URL.
+            drop(slots);
+            sleep_until(until).await;
+            slots = Arc::clone(&self.slots).acquire_owned().await.ok()?;
+        }
         while let Ok(slot) = Arc::clone(&self.slots).try_acquire_owned() {
             slots.merge(slot);
         }
@@ -157,17 +180,20 @@ impl Pusher {
             batch_keys: false,
         };
         let progress = led.progress();
-        let messages = match led.take(&member, slots.num_permits() as u32).await? {
+        let messages = match led
+            .take(&member, slots.num_permits() as u32, Retries::Together)
+            .await?
+        {
             Some(messages) if !messages.is_empty() => messages,
             complete => return Ok(Search::Empty(complete.map(|_| progress))),
         };
         for message in messages {
             let (pusher, slot) = (Arc::clone(self), slots.split(1));
-            self.core.queues.push_tasks.spawn(async move {
+            self.spawn(Box::pin(async move {
                 // The other half of the lock is left for the settlement.
                 pusher.deliver(message, lock / 2).await;
                 drop(slot);
-            });
+            }));
         }
         Ok(Search::Delivering)
     }
@@ -195,18 +221,59 @@ impl Pusher {
     /// The cause of a failure contains neither the URL nor the body of the response, because the
     /// readers of dead letters may have no right to them.
     async fn post(&self, message: &QueueMessage, limit: Duration) -> SettleAction {
-        let headers = webhook_headers(&self.topic, message, &self.target.secret, self.core.now());
+        let now = self.core.now();
+        let headers = webhook_headers(&self.topic, message, &self.target.secret, now);
         let body = message.record.value.clone().unwrap_or_default();
-        let cause = match self.endpoint.post(&headers, &body, limit).await {
-            Ok(status) if status.is_success() => return SettleAction::Accept,
-            Ok(status) => format!("the endpoint responded with HTTP status {status}"),
-            Err(error) => format!("the request to the endpoint failed: {error}"),
+        let now = UNIX_EPOCH + Duration::from_millis(now.get().unsigned_abs());
+        let posted = self.endpoint.post(&headers, &body, limit, now).await;
+        if let Ok(posted) = posted {
+            self.pause.lock().on_response(posted);
+        }
+        let (cause, requested) = match posted {
+            Ok(posted) if posted.status.is_success() => return SettleAction::Accept,
+            Ok(posted) if posted.status == StatusCode::GONE => {
+                self.disable().await;
+                return SettleAction::Requeue;
+            }
+            Ok(posted) => (
+                format!("the endpoint responded with HTTP status {}", posted.status),
+                posted.retry_after,
+            ),
+            Err(error) => (format!("the request to the endpoint failed: {error}"), None),
         };
         let mut warned_at = self.warned_at.lock();
         if warned_at.is_none_or(|at| at.elapsed() >= WARNING_INTERVAL) {
             *warned_at = Some(Instant::now());
             tracing::warn!(topic = %self.queue.topic, group = %self.queue.group, error = %cause, "a push subscription could not deliver a message");
         }
-        SettleAction::Retry { delay: None, cause }
+        let config = self.core.group_config(&self.queue.group);
+        let mut backoff = config
+            .queue
+            .backoff
+            .iter()
+            .take(usize::from(message.failures) + 1);
+        let backoff = backoff.next_back().copied().unwrap_or_default();
+        let delay = requested.map(|delay| delay.min(MAX_RETRY_AFTER));
+        let delay = delay.filter(|delay| *delay > backoff);
+        SettleAction::Retry { delay, cause }
+    }
+
+    /// Stops the subscription on all nodes, because its endpoint is gone. The messages stay.
+    async fn disable(&self) {
+        {
+            let mut pause = self.pause.lock();
+            let is_first = pause.until().is_none();
+            pause.extend(GONE_PAUSE);
+            if !is_first {
+                return;
+            }
+        }
+        let (topic, group) = (&self.queue.topic, self.queue.group.as_str());
+        tracing::warn!(%topic, group, "a push subscription is disabled, because its endpoint responded with HTTP status 410: enable it with `quipu push create`, or delete it");
+        let change = alter_group(&self.queue, self.target.disabled(self.topic.id), Vec::new());
+        if let Ok(controller) = self.core.controller() {
+            // After an error, the next response with this status repeats the change.
+            let _ = controller.change(change).await;
+        }
     }
 }

@@ -42,6 +42,8 @@ pub(crate) struct QueueReceiver {
     candidates: VecDeque<PartitionId>,
     /// The other partitions. Each future resolves when its partition may have messages again.
     idle: FuturesUnordered<BoxFuture<'static, PartitionId>>,
+    /// The partition in which the member holds a message on its last attempt.
+    last_attempt_in: Option<PartitionId>,
     throttled_until: Instant,
     /// The time since which all requests have failed.
     failing_since: Option<Instant>,
@@ -72,6 +74,7 @@ impl QueueReceiver {
             partitions: 0,
             candidates: VecDeque::new(),
             idle: FuturesUnordered::new(),
+            last_attempt_in: None,
             throttled_until,
             failing_since: None,
         };
@@ -130,10 +133,14 @@ impl QueueReceiver {
                 .reserve_for_response(MAX_TAKE_BYTES.min(self.core.fetch_memory.total()))
                 .await?,
         );
-        while let Some(partition) = self.candidates.pop_front() {
+        // The partition stays a candidate during the request, because the future may be dropped.
+        while let Some(&partition) = self.candidates.front() {
+            let held_last_attempt = self.last_attempt_in == Some(partition);
             let take = Operation::Take(TakeMessages {
                 member: Some((&self.member).into()),
                 max_messages: max_messages.min(MAX_MESSAGES),
+                withholds_retries: self.last_attempt_in.is_some() && !held_last_attempt,
+                held_last_attempt,
             });
             let started = Instant::now();
             let reply = match self
@@ -154,8 +161,13 @@ impl QueueReceiver {
                 }
                 Err(error) => return Err(error),
             };
+            if reply.holds_last_attempt {
+                self.last_attempt_in = Some(partition);
+            } else if held_last_attempt {
+                self.end_last_attempt();
+            }
             if !reply.messages.is_empty() {
-                self.candidates.push_back(partition);
+                self.candidates.rotate_left(1);
                 return self
                     .charge(
                         reply.messages.into_iter().map(Into::into).collect(),
@@ -164,9 +176,18 @@ impl QueueReceiver {
                     .await;
             }
             let changed = self.changed(partition, reply.progress)?;
+            self.candidates.pop_front();
             self.idle.push(changed.map(move |()| partition).boxed());
         }
         Ok(Taken::default())
+    }
+
+    /// Makes all partitions candidates, because they may have withheld messages.
+    fn end_last_attempt(&mut self) {
+        self.idle.clear();
+        let first = self.last_attempt_in.take().unwrap_or_default().get();
+        let partitions = (first..self.partitions).chain(0..first);
+        self.candidates = partitions.map(PartitionId::new).collect();
     }
 
     /// Returns messages that were not sent, so that they do not count as failed deliveries.

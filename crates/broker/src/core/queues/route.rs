@@ -33,6 +33,22 @@ pub(super) fn is_transient(error: &BrokerError) -> bool {
     error.reason.is_retryable() && !is_full || error.reason == Reason::OffsetOutOfRange
 }
 
+/// Marks the errors of a repeated settlement. An earlier attempt may have settled the messages.
+fn mark_indefinite(reply: &mut QueueReply) {
+    for error in reply.settle_errors.values_mut() {
+        error.set_outcome(v1::Outcome::Indefinite);
+    }
+}
+
+/// The source of a batch.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum BatchSource {
+    /// The limits of the topic apply.
+    Client,
+    /// The batch contains copies of stored records, which must not be refused for their size.
+    Forwarded,
+}
+
 /// Builds a batch. The offsets of the records are ignored.
 pub(crate) fn build_batch<'a>(
     records: impl IntoIterator<Item = &'a Record>,
@@ -113,7 +129,12 @@ impl Core {
             let mut outcome = Outcome::Definite;
             loop {
                 let error = match self.try_on_leader(name, partition, operation.clone()).await {
-                    Ok(reply) => return Ok(reply),
+                    Ok(mut reply) => {
+                        if outcome == Outcome::Indefinite {
+                            mark_indefinite(&mut reply);
+                        }
+                        return Ok(reply);
+                    }
                     Err(error) => error,
                 };
                 if error.outcome == Outcome::Indefinite {
@@ -142,12 +163,11 @@ impl Core {
         topic: &TopicName,
         partition: PartitionId,
         batch: RecordBatch,
+        source: BatchSource,
     ) -> Result<Offset, BrokerError> {
-        // Only forwarded batches have a producer id.
-        let is_forwarded = batch.header().producer_id.is_some();
         let append = Operation::Append(AppendBatch {
             batch: batch.into_bytes(),
-            is_forwarded,
+            is_forwarded: source == BatchSource::Forwarded,
         });
         let reply = self
             .on_leader(&QueueName::new(topic.as_str(), "")?, partition, append)
@@ -202,5 +222,23 @@ impl Core {
             }
         }
         results
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn errors_of_a_repeated_settlement_are_indefinite() {
+        let refused = BrokerError::new(Reason::NotLocked, "the message is not locked");
+        let mut reply = QueueReply {
+            settle_errors: [(0, refused.into())].into(),
+            ..QueueReply::default()
+        };
+        mark_indefinite(&mut reply);
+        let error = BrokerError::from(reply.settle_errors.remove(&0).unwrap());
+        assert_eq!(error.reason, Reason::NotLocked);
+        assert_eq!(error.outcome, Outcome::Indefinite);
     }
 }

@@ -84,7 +84,8 @@ impl Core {
                 .await?;
             self.create_queue_state(created.id).await?;
         }
-        self.append_anywhere(&queue.topic, partition, batch).await?;
+        self.append_anywhere(&queue.topic, partition, batch, super::BatchSource::Client)
+            .await?;
         if partition == scheduled::CRON_PARTITION {
             self.update_schedules(topic, None).await?;
         }

@@ -52,7 +52,8 @@ impl Core {
         let subscribe = |topic| {
             let mut set = PushTarget::settings(topic, &new.url, new.secret.as_ref())?;
             set.insert(queue_setting(topic), name.topic.to_string());
-            Ok::<_, BrokerError>(alter_group(name, set, Vec::new()))
+            let reset = vec![PushTarget::disabling_setting(topic)];
+            Ok::<_, BrokerError>(alter_group(name, set, reset))
         };
         // A refused subscription must not leave a queue behind, which would hold back retention.
         let image = self.metadata.image();
@@ -96,7 +97,7 @@ impl Core {
         mut before: HashMap<(TopicId, GroupId), Running>,
     ) -> HashMap<(TopicId, GroupId), Running> {
         let (image, mut now) = (self.metadata.image(), HashMap::new());
-        for (topic, group, target) in image.subscriptions() {
+        for (topic, group, target) in image.subscriptions().filter(|it| !it.2.is_disabled) {
             let key = (topic.id, group.clone());
             let mut running = match before.remove(&key) {
                 Some(kept) if Arc::ptr_eq(&kept.pusher.target, target) => kept,

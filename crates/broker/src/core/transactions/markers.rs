@@ -34,12 +34,14 @@ impl Core {
         let mut deliveries = self.transactions.deliveries.lock().await;
         while let Some(delivery) = deliveries.recv().await {
             let (core, in_flight) = (Arc::clone(&self), Arc::clone(&in_flight));
-            tokio::spawn(async move {
+            let delivering = async move {
                 tokio::select! {
                     () = core.deliver(&delivery, &in_flight) => {}
                     () = delivery.stopped.cancelled() => {}
                 }
-            });
+            };
+            let tasks = self.replicator.tasks();
+            tasks.spawn("delivery of markers", Box::pin(delivering));
         }
     }
 

@@ -53,7 +53,7 @@ fn cluster(nodes: u64) -> MetadataImage {
     }
     let factor = nodes.min(3) as u32;
     let topic = new_topic("orders", 2, factor);
-    let records = create_topic(&image, topic, TopicId::from_bytes([7; 16])).unwrap();
+    let records = create_topic(&image, topic, TopicId::from_bytes([7; 16]), &[]).unwrap();
     apply_records(&mut image, records);
     image
 }

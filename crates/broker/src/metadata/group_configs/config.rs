@@ -15,6 +15,9 @@ use crate::error::{BrokerError, Reason};
 pub(crate) const SCHEDULER_GROUP: &str = "__scheduler";
 /// The prefix of settings that have no effect. Applications and protocols store data in them.
 pub const LABEL_PREFIX: &str = "quipu.label.";
+/// The label that the SQS endpoint gives to each queue that it creates. It is the only label with
+/// an effect: nodes of older releases would refuse a setting for this purpose.
+const SQS_QUEUE_LABEL: &str = "quipu.label.sqs.CreatedTimestamp";
 /// The prefix of the settings that name the topics of a group's queues. The topic id follows it.
 pub(super) const TOPIC_PREFIX: &str = "quipu.queue.";
 /// The prefix of the settings that store push subscriptions.
@@ -136,6 +139,8 @@ pub struct GroupConfig {
     pub(crate) retains_unfinished: bool,
     /// Whether a dead letter contains the key, the value and the headers of its record.
     pub(crate) copies_dead_letters: bool,
+    /// Whether dead letters follow the rules of SQS.
+    pub(crate) is_sqs_queue: bool,
     /// The name of the dead-letter topic with placeholders. Empty if there is none.
     dead_letter_template: String,
 }
@@ -154,6 +159,7 @@ impl Default for GroupConfig {
             reads_headers: false,
             retains_unfinished: false,
             copies_dead_letters: false,
+            is_sqs_queue: false,
             dead_letter_template: String::new(),
         }
     }
@@ -226,6 +232,8 @@ impl GroupConfig {
             let _ = config.set(name, value);
         }
         config.queue.has_dead_letters = !config.dead_letter_template.is_empty();
+        config.is_sqs_queue = given.contains_key(SQS_QUEUE_LABEL);
+        config.queue.defers_dead_letters = config.is_sqs_queue;
         config.queue.publishes = group.as_str() == SCHEDULER_GROUP;
         config.queue.scans = config.reads_headers
             || config.order != DeliveryOrder::None

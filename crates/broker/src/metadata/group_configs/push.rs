@@ -1,5 +1,5 @@
-//! Push subscriptions. A subscription is two settings of a queue's group, whose names end with the
-//! id of the topic. It therefore never applies to another topic, even if that has the same name.
+//! Push subscriptions. A subscription is a few settings of a queue's group, whose names end with
+//! the id of the topic. It therefore never applies to another topic, even one with the same name.
 //!
 //! Clients can neither read nor write these settings as settings.
 
@@ -14,12 +14,17 @@ use crate::error::BrokerError;
 
 const URL_PREFIX: &str = "quipu.push.url.";
 const SECRET_PREFIX: &str = "quipu.push.secret.";
+/// The setting contains the URL that responded with status 410. A late response therefore does not
+/// disable the next URL.
+const GONE_PREFIX: &str = "quipu.push.gone.";
 
 /// The endpoint to which the brokers deliver the messages of a queue.
 #[derive(Clone, Debug)]
 pub(crate) struct PushTarget {
     pub(crate) url: HttpUrl,
     pub(crate) secret: SigningSecret,
+    /// Whether the endpoint has asked to receive nothing more.
+    pub(crate) is_disabled: bool,
 }
 
 impl PushTarget {
@@ -42,11 +47,21 @@ impl PushTarget {
         Ok(settings)
     }
 
+    /// Returns the settings that disable this target.
+    pub(crate) fn disabled(&self, topic: TopicId) -> HashMap<String, String> {
+        HashMap::from([(Self::disabling_setting(topic), self.url.to_string())])
+    }
+
+    pub(crate) fn disabling_setting(topic: TopicId) -> String {
+        format!("{GONE_PREFIX}{topic}")
+    }
+
     pub(super) fn stored(topic: TopicId, settings: &HashMap<String, String>) -> Option<Self> {
         let get = |prefix| settings.get(&format!("{prefix}{topic}"));
         Some(Self {
             url: get(URL_PREFIX)?.parse().ok()?,
             secret: SigningSecret::parse(get(SECRET_PREFIX)?).ok()?,
+            is_disabled: get(GONE_PREFIX) == get(URL_PREFIX),
         })
     }
 }
@@ -64,6 +79,12 @@ pub(crate) fn is_secret_setting(name: &str) -> bool {
 /// # Errors
 /// Returns an error if a subscription has no secret.
 pub(super) fn prune(settings: &mut HashMap<String, String>) -> Result<usize, BrokerError> {
+    let is_obsolete = |name: &&String| {
+        let topic = name.strip_prefix(GONE_PREFIX);
+        topic.is_some_and(|topic| !settings.contains_key(&format!("{TOPIC_PREFIX}{topic}")))
+    };
+    let obsolete: Vec<_> = settings.keys().filter(is_obsolete).cloned().collect();
+    settings.retain(|name, _| !obsolete.contains(name));
     let urls = settings.keys().filter_map(|it| it.strip_prefix(URL_PREFIX));
     let topics: Vec<_> = urls.map(str::to_owned).collect();
     let mut remaining = 0;

@@ -118,6 +118,29 @@ impl GroupCoordinator {
         })
     }
 
+    /// Returns the partitions that members own and in which their group has no committed offset,
+    /// with the client id of each owner.
+    pub fn uncommitted(&self) -> Vec<(GroupId, PartitionKey, Box<str>)> {
+        let mut found = Vec::new();
+        for (name, group) in &self.groups {
+            let members = match &group.members {
+                Members::Consumer(members) => members.members().collect(),
+                Members::Classic(members) => members.members(&self.topics),
+                Members::None | Members::Share(_) => Vec::new(),
+            };
+            let is_committed = |key: &PartitionKey| {
+                let position = group.offsets.get(*key).map(|stored| stored.position);
+                matches!(position, Some(crate::group::CommittedPosition::At(_)))
+            };
+            for member in members {
+                let owned = member.assignment.owned.iter();
+                let owned = owned.filter(|key| !is_committed(key));
+                found.extend(owned.map(|key| (name.clone(), *key, member.spec.client.clone())));
+            }
+        }
+        found
+    }
+
     /// Deletes offsets of a group without members.
     ///
     /// # Errors

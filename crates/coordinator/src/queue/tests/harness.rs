@@ -10,7 +10,7 @@ use crate::{
     queue::{
         AcknowledgeKind, Acknowledgement, Acquire, AcquireMode, Effects, GroupSettings,
         OffsetRange, QueueCoordinator, QueueError, QueueLimits, QueueNotification, QueueRecord,
-        QueueSettings, QueueView, ReadRange, SessionEnd,
+        QueueSettings, QueueView, ReadRange, Retries, SessionEnd,
     },
 };
 
@@ -33,6 +33,7 @@ pub(super) struct Harness {
     pub(super) log: Vec<StoredBytes>,
     pub(super) elapsed: Duration,
     pub(super) notifications: Vec<QueueNotification>,
+    pub(super) retries: Retries,
     /// The offset of the first record in `log`.
     log_start: u64,
     settings: Arc<QueueSettings>,
@@ -60,6 +61,7 @@ impl Harness {
             log: Vec::new(),
             elapsed: Duration::from_secs(1_000),
             notifications: Vec::new(),
+            retries: Retries::Separated,
             log_start: 0,
             settings,
             adjust,
@@ -168,6 +170,7 @@ impl Harness {
         read: &[ReadRange],
     ) -> Vec<(u64, u64, u16)> {
         let request = Acquire {
+            retries: self.retries,
             lock_duration: None,
             member,
             max_records,
@@ -194,15 +197,20 @@ impl Harness {
         end: Offset,
     ) -> Vec<OffsetRange> {
         let request = Acquire {
+            retries: self.retries,
             member,
             max_records,
             mode: AcquireMode::Strict,
             lock_duration: None,
             read: &[],
         };
-        let wanted =
-            self.event(|queues, now, fx| queues.deliverable(now, group, &request, end, fx));
-        wanted.unwrap().unwrap()
+        loop {
+            let wanted =
+                self.event(|queues, now, fx| queues.deliverable(now, group, &request, end, fx));
+            if let Some(wanted) = wanted.unwrap() {
+                return wanted;
+            }
+        }
     }
 
     /// Acknowledges ranges, each given by its first offset, its end and the kind.

@@ -89,6 +89,7 @@ fn no_records_are_locked_without_memory() {
     let a = member("a");
     assert_eq!(harness.acquire(&a, 5), [(0, 5, 1)]);
     let request = Acquire {
+        retries: crate::queue::Retries::Separated,
         lock_duration: None,
         member: &a,
         max_records: 1,

@@ -31,8 +31,11 @@ fn an_expired_lock_returns_the_records_as_failed() {
     assert!(harness.woke());
     let late = harness.acknowledge(&a, &[(0, 1, Accept)]);
     assert_eq!(late, Err(QueueError::NotHeld(Offset::new(0))));
-    assert_eq!(harness.acquire(&b, 10), [(0, 10, 2)]);
-    harness.advance(DURATION);
+    // Each record is alone on its last attempt.
+    for offset in 0..10 {
+        assert_eq!(harness.acquire(&b, 10), [(offset, offset + 1, 2)]);
+        harness.advance(DURATION);
+    }
     assert_eq!(harness.start(), 10);
 }
 
@@ -49,8 +52,8 @@ fn a_closed_session_returns_its_records_without_a_failure() {
         harness.end_session(&a, SessionEnd::Closed);
     }
     // A lost session counts as a failed delivery, because a record may have crashed the member.
-    for delivery in 6..=7 {
-        assert_eq!(harness.acquire(&a, 3), [(1, 4, delivery)]);
+    for acquired in [(1, 4, 6), (1, 2, 7), (2, 3, 7), (3, 4, 7)] {
+        assert_eq!(harness.acquire(&a, 3), [acquired]);
         harness.end_session(&a, SessionEnd::Lost);
     }
     assert_eq!(harness.acquire(&a, 3), [(4, 7, 1)]);

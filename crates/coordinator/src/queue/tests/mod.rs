@@ -9,4 +9,5 @@ mod model;
 mod offsets;
 mod records;
 mod replay;
+mod retries;
 mod scanning;

@@ -17,7 +17,7 @@ use crate::{
     group::{GroupId, MemberId},
     queue::{
         AcknowledgeKind, Acknowledgement, Acquire, AcquireMode, Effects, GroupSettings,
-        OffsetRange, PendingState, ReadRange, SessionEnd,
+        OffsetRange, PendingState, ReadRange, Retries, SessionEnd,
     },
 };
 
@@ -184,6 +184,8 @@ impl Driver {
             queues.snapshots.min_changed_bytes = 300;
             queues.snapshots.max_chunk_runs = 2;
         });
+        // `retries.rs` tests the separation of failed records.
+        harness.retries = Retries::Together;
         let mut groups = BTreeMap::new();
         for name in GROUPS {
             let group = GroupId::new(name).unwrap();
@@ -236,6 +238,7 @@ impl Driver {
             false => AcquireMode::WholeBatches,
         };
         let request = Acquire {
+            retries: Retries::Together,
             lock_duration: None,
             member,
             max_records,
@@ -381,6 +384,7 @@ impl Driver {
     /// Crashes after an event whose records are lost, so its result was never sent.
     fn restart(&mut self, group: &GroupId, member: &MemberId) {
         let request = Acquire {
+            retries: Retries::Together,
             lock_duration: None,
             member,
             max_records: 5,

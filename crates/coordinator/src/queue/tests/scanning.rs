@@ -93,6 +93,7 @@ impl Queue {
                 .unwrap();
         }
         let request = Acquire {
+            retries: crate::queue::Retries::Separated,
             member,
             max_records,
             mode,

@@ -310,6 +310,7 @@ impl Peer for Scripted {
             cluster_id: None,
             // Earlier versions send no revisions.
             revisions: None,
+            ..Hello::default()
         };
         let answers = requests.into_inner().filter_map(move |requests| {
             let answers = requests.and_then(|requests| match requests.hello {

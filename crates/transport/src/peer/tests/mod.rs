@@ -96,6 +96,7 @@ impl TestHost {
             directory_id: [node as u8; 16],
             cluster_id: Some(CLUSTER),
             revisions: revisions(&[1]),
+            forming_with: Vec::new(),
         };
         Arc::new(Self {
             identity: Mutex::new(identity),

@@ -32,6 +32,7 @@ fn hello() -> Requests {
         directory_id: Bytes::from_static(&[1; 16]),
         cluster_id: None,
         revisions: None,
+        ..Hello::default()
     };
     Requests {
         hello: Some(hello),

@@ -1,0 +1,100 @@
+//! The offsets at which clients began to read the partitions of a topic.
+//!
+//! A group without a committed offset has no stored position, and a fetch does not name its group.
+//! The client id connects a member to its reads. The lag counts from the first read, not from the
+//! latest one, because clients fetch far ahead of their applications.
+
+use std::{
+    collections::{HashMap, VecDeque},
+    sync::Arc,
+    time::Duration,
+};
+
+use parking_lot::Mutex;
+use quipu_model::{Offset, PartitionId};
+use tokio::time::Instant;
+
+/// The number of readers that each partition remembers.
+const MAX_READERS: usize = 16;
+const MAX_CLIENT_ID_BYTES: usize = 255;
+
+/// A client that reads.
+#[derive(Clone, Debug)]
+pub(crate) struct Reader {
+    pub(crate) session: u64,
+    pub(crate) client_id: Arc<str>,
+}
+
+/// Where a member began to read.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum ReadStart {
+    /// Its client began to read after the member had received the partition.
+    Known(Offset),
+    /// A client with its id began to read earlier.
+    Likely(Offset),
+}
+
+/// The readers of each partition, oldest first.
+#[derive(Debug, Default)]
+pub(crate) struct ReadStarts(Mutex<HashMap<PartitionId, VecDeque<Start>>>);
+
+type Start = (Reader, Offset, Instant);
+
+impl ReadStarts {
+    /// Remembers the offset of a read, unless its session has read the partition before.
+    pub(crate) fn note(&self, partition: PartitionId, reader: &Reader, offset: Offset) {
+        let mut partitions = self.0.lock();
+        let starts = partitions.entry(partition).or_default();
+        let is_known = starts.iter().any(|it| it.0.session == reader.session);
+        if is_known || reader.client_id.len() > MAX_CLIENT_ID_BYTES {
+            return;
+        }
+        if starts.len() == MAX_READERS {
+            starts.pop_front();
+        }
+        starts.push_back((reader.clone(), offset, Instant::now()));
+    }
+
+    /// Looks up a member that received the partition at most `max_age` ago.
+    pub(crate) fn find(
+        &self,
+        partition: PartitionId,
+        client_id: &str,
+        max_age: Duration,
+    ) -> Option<ReadStart> {
+        let partitions = self.0.lock();
+        let starts = partitions.get(&partition)?.iter();
+        let mut own = starts.filter(|(reader, ..)| *reader.client_id == *client_id);
+        let known = own.clone().find(|(.., at)| at.elapsed() <= max_age);
+        let known = known.map(|(_, offset, _)| ReadStart::Known(*offset));
+        known.or_else(|| Some(ReadStart::Likely(own.next_back()?.1)))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test(start_paused = true)]
+    async fn first_read_since_the_assignment_counts() {
+        let (starts, partition) = (ReadStarts::default(), PartitionId::new(0));
+        let note = |session, client_id: &str, offset| {
+            let client_id = client_id.into();
+            starts.note(
+                partition,
+                &Reader { session, client_id },
+                Offset::new(offset),
+            );
+        };
+        let find = |client_id| starts.find(partition, client_id, Duration::from_secs(10));
+        note(1, "billing", 3);
+        note(1, "billing", 900);
+        tokio::time::advance(Duration::from_secs(60)).await;
+        assert_eq!(find("billing"), Some(ReadStart::Likely(Offset::new(3))));
+        note(2, "audit", 5);
+        note(3, "billing", 40);
+        note(4, "billing", 70);
+        assert_eq!(find("billing"), Some(ReadStart::Known(Offset::new(40))));
+        assert_eq!(find("other"), None);
+    }
+}

@@ -1,0 +1,130 @@
+//! Records that have failed before.
+
+use std::collections::BTreeSet;
+
+use quipu_model::Offset;
+use rand::{RngExt, SeedableRng, rngs::SmallRng};
+
+use super::harness::{Harness, group, member, range};
+use crate::queue::{
+    AcknowledgeKind, AcquireMode, GroupSettings, QueueNotification, ReadRange, Retries, SessionEnd,
+    Settle, SettleAction,
+};
+
+fn with_limit(max_failures: Option<u16>) -> GroupSettings {
+    GroupSettings {
+        max_failures,
+        ..GroupSettings::default()
+    }
+}
+
+/// Returns a group whose first 20 records have failed once and have one attempt left.
+fn before_last_attempts() -> Harness {
+    let mut harness = Harness::with_group(with_limit(Some(2)));
+    harness.acquire(&member("a"), 20);
+    harness.end_session(&member("a"), SessionEnd::Lost);
+    harness
+}
+
+#[test]
+fn record_that_crashes_its_consumer_spares_all_others() {
+    for seed in 0..200 {
+        let mut random = SmallRng::seed_from_u64(seed);
+        let (limit, poison) = (random.random_range(2..8), random.random_range(0..40));
+        let mode = [AcquireMode::Strict, AcquireMode::WholeBatches][random.random_range(0..2)];
+        let (max_records, prefetched) = (random.random_range(1..50), random.random_range(1..4));
+        let mut harness = Harness::with_group(with_limit(Some(limit)));
+        let (worker, mut handled) = (member("a"), BTreeSet::new());
+        while harness.start() < 40 {
+            let responses = (0..prefetched).map(|_| harness.acquire_in(&worker, max_records, mode));
+            let held: Vec<_> = responses.flatten().collect();
+            if held.iter().any(|it| (it.0..it.1).contains(&poison)) {
+                harness.end_session(&worker, SessionEnd::Lost);
+                continue;
+            }
+            for (first, end, _) in held {
+                handled.extend(first..end);
+                let accepted = [(first, end, AcknowledgeKind::Accept)];
+                harness.acknowledge(&worker, &accepted).unwrap();
+            }
+        }
+        let missing: Vec<_> = (0..40).filter(|it| !handled.contains(it)).collect();
+        assert_eq!(missing, [poison], "seed {seed}");
+        let skipped = harness.notifications.iter().filter_map(|it| match it {
+            QueueNotification::Skipped { range, .. } => Some(*range),
+            _ => None,
+        });
+        let expected = [range(poison, poison + 1)];
+        assert_eq!(skipped.collect::<Vec<_>>(), expected, "seed {seed}");
+        assert_eq!(harness.queues.take_outcomes()[0].1.dropped, 1);
+    }
+}
+
+#[test]
+fn responses_shrink_from_half_of_the_limit_on() {
+    for (limit, expected) in [
+        (Some(5), &[40, 40, 40, 20, 1][..]),
+        (Some(8), &[40, 40, 40, 40, 20, 10, 5, 1]),
+        (None, &[40, 40, 40, 40, 40, 20, 10, 5, 2, 1, 1]),
+    ] {
+        let (mut harness, a) = (Harness::with_group(with_limit(limit)), member("a"));
+        for size in expected {
+            let (first, end, _) = harness.acquire(&a, 40)[0];
+            assert_eq!((first, end), (0, *size), "{limit:?}");
+            harness.end_session(&a, SessionEnd::Lost);
+        }
+    }
+}
+
+#[test]
+fn member_with_a_last_attempt_receives_only_new_records() {
+    let (mut harness, a, b) = (before_last_attempts(), member("a"), member("b"));
+    assert_eq!(harness.acquire(&a, 10), [(0, 1, 2)]);
+    assert_eq!(harness.acquire(&a, 10), [(20, 30, 1)]);
+    assert_eq!(harness.acquire(&b, 10), [(1, 2, 2)]);
+    harness.woke();
+    let accepted = [(0, 1, AcknowledgeKind::Accept)];
+    harness.acknowledge(&a, &accepted).unwrap();
+    assert!(harness.woke());
+    harness.retries = Retries::Withheld;
+    assert_eq!(harness.acquire(&a, 5), [(30, 35, 1)]);
+    harness.retries = Retries::NoLastAttempt;
+    assert_eq!(harness.acquire(&a, 5), [(35, 40, 1)]);
+    harness.retries = Retries::Together;
+    assert_eq!(harness.acquire(&b, 10), [(2, 12, 2)]);
+}
+
+#[test]
+fn gap_does_not_finish_the_records_that_a_last_attempt_displaces() {
+    let mut harness = before_last_attempts();
+    let read = [ReadRange {
+        range: range(0, 40),
+        batches: vec![range(0, 30)],
+    }];
+    let acquired = harness.acquire_read(&member("a"), 100, AcquireMode::Strict, &read);
+    assert_eq!(acquired, [(0, 1, 2)]);
+    assert_eq!(harness.view().next.get(), 20);
+}
+
+#[test]
+fn deferred_dead_letter_can_be_accepted_until_a_member_asks_for_it() {
+    let mut harness = Harness::with_group(GroupSettings {
+        has_dead_letters: true,
+        defers_dead_letters: true,
+        ..with_limit(Some(1))
+    });
+    let a = member("a");
+    harness.acquire(&a, 3);
+    harness.advance(GroupSettings::default().lock_duration * 2);
+    harness.restart();
+    let late = [Settle {
+        offset: Offset::new(1),
+        delivery: 1,
+        action: SettleAction::Accept,
+    }];
+    let settled = harness.event(|it, now, fx| it.settle(now, &group(), &a, &late, fx));
+    assert_eq!(settled, Ok(vec![Ok(())]));
+    assert_eq!((harness.view().waiting, harness.view().dead), (2, 0));
+    assert_eq!(harness.acquire(&a, 1), [(3, 4, 1)]);
+    assert_eq!((harness.view().waiting, harness.view().dead), (0, 2));
+}
