@@ -2,6 +2,7 @@
 
 import assert from "node:assert/strict";
 import { readFileSync } from "node:fs";
+import { createServer } from "node:http";
 import { test } from "node:test";
 import { eventually, Node, range } from "./lib.js";
 
@@ -96,6 +97,9 @@ test("bad requests get an error and store nothing", async () => {
     [404, "GET", "/topics/strict/records?partition=7"],
     [400, "GET", "/topics/strict/search?text=(&regex=true"],
     [400, "GET", "/topics?sort=colour"],
+    [400, "GET", "/topics/strict/records?from=1798243200000"],
+    [400, "PATCH", "/topics/strict", { config: { "retention.ms": {} } }],
+    [400, "POST", "/dead-letters/strict/strict/discard"],
     [400, "POST", "/dead-letters/strict/strict/redrive"],
     [400, "POST", "/dead-letters/strict/strict/redrive?all=0"],
     [400, "POST", "/groups/g/offsets", { topic: "strict", to: "1798243200000" }],
@@ -110,6 +114,36 @@ test("bad requests get an error and store nothing", async () => {
     assert.ok((await response.json()).error);
   }
   assert.deepEqual((await node.api("GET", "/topics/strict/records")).records, []);
+});
+
+test("settings take their natural types, and those without an effect are named", async () => {
+  const config = { "retention.ms": 60000, "cleanup.policy": ["compact", "delete"], preallocate: false };
+  const topic = await node.api("POST", "/topics", { name: "typed", config });
+  assert.deepEqual([topic.config["retention.ms"], topic.config["cleanup.policy"]], ["60000", "compact,delete"]);
+  assert.deepEqual(topic.ignored_config, ["preallocate"]);
+});
+
+test("a discarded dead letter is no longer listed", async () => {
+  node.sh("quipu queue create junk --partitions 1; quipu queue send junk; quipu queue receive junk --count 2 --settle reject", "a\nb\n");
+  const count = async () => (await node.api("GET", "/dead-letters/junk/junk")).items.length;
+  await eventually(async () => assert.equal(await count(), 2));
+  assert.deepEqual(await node.api("POST", "/dead-letters/junk/junk/discard?letter=0:1"), { discarded: 1 });
+  assert.equal(await count(), 1);
+});
+
+test("pages and searches decode Avro with a registry", async (context) => {
+  const schema = JSON.stringify({ type: "record", name: "Order", fields: [{ name: "item", type: "string" }] });
+  const registry = createServer((_, response) => response.end(JSON.stringify({ schema })));
+  await new Promise((resolve) => registry.listen(0, "127.0.0.1", resolve));
+  context.after(() => registry.close().closeAllConnections());
+  const decoding = await Node.start("dev", "--registry", `http://127.0.0.1:${registry.address().port}`);
+  await decoding.api("POST", "/topics", { name: "avro" });
+  const value = "\0\0\0\0\x01\x08loom";
+  await decoding.produce("avro", [{ value }]);
+  const found = await decoding.api("GET", "/topics/avro/search?field=item=loom");
+  assert.equal(found.records[0].value, '{"item":"loom"}');
+  assert.match(await (await fetch(`${decoding.url}/topics/avro/records/0/0`)).text(), /&quot;item&quot;/);
+  assert.equal((await decoding.api("GET", "/topics/avro/records")).records[0].value, value);
 });
 
 test("lists are filtered, sorted and paged", async () => {

@@ -1,5 +1,6 @@
 //! `quipu consume`.
 
+mod decoding;
 mod group;
 mod last;
 
@@ -11,6 +12,7 @@ use futures::FutureExt;
 use quipu_client::{Assignment, Client, StartOffset};
 use quipu_options::{DecodeArgs, ReadArgs};
 
+use self::decoding::Decoding;
 use crate::{
     exporter,
     format::{Format, Printer},
@@ -26,6 +28,7 @@ Examples:
   quipu consume orders --partition 5 --from 100 --to 200
   quipu consume orders --group billing --follow
   quipu consume orders --isolation uncommitted
+  quipu consume orders --registry http://localhost:8081
   quipu consume orders --format json > orders.json
   quipu consume orders --from @-1h --format arrow > orders.arrows";
 
@@ -77,10 +80,6 @@ impl ConsumeArgs {
             !is_arrow || (self.group.is_none() && self.last.is_none()),
             "--format arrow reads a range: use --from and --to instead of --group or --last"
         );
-        ensure!(
-            is_arrow || !self.decode.describes_values(),
-            "--decode, --schema and --avro-schema work only with --format arrow"
-        );
         let format = match self.format {
             ConsumeFormat::Text => Format::Text,
             ConsumeFormat::Json => Format::Json,
@@ -94,6 +93,7 @@ impl ConsumeArgs {
 
 pub(crate) async fn run(args: ConsumeArgs) -> Result<()> {
     let printer = args.printer()?.ok_or_else(exporter::execute)?;
+    let mut decoding = Decoding::new(&args.decode, printer.format)?;
     let ConsumeArgs {
         read: args,
         group,
@@ -103,7 +103,7 @@ pub(crate) async fn run(args: ConsumeArgs) -> Result<()> {
     let client = args.connect().await?;
     if let Some(group) = &group {
         return signals::finish_on_signal(|stop| {
-            group::run(&args, &client, group, Output::new(printer), stop)
+            group::run(&args, &client, group, Output::new(printer), decoding, stop)
         })
         .await;
     }
@@ -111,7 +111,8 @@ pub(crate) async fn run(args: ConsumeArgs) -> Result<()> {
     let partitions = args.partitions(&admin).await?;
     let assignments = match last {
         Some(count) => {
-            let ends = last::print(&args, &client, &partitions, count, printer).await?;
+            let ends =
+                last::print(&args, &client, &partitions, count, printer, &mut decoding).await?;
             if !args.follow {
                 return Ok(());
             }
@@ -123,7 +124,7 @@ pub(crate) async fn run(args: ConsumeArgs) -> Result<()> {
         }
         None => args.assignments(&admin, &partitions).await?,
     };
-    print_records(&args, &client, assignments, Output::new(printer)).await
+    print_records(&args, &client, assignments, Output::new(printer), decoding).await
 }
 
 /// Prints records until the end. No signal handler is installed, so SIGINT and SIGTERM end the
@@ -133,6 +134,7 @@ async fn print_records(
     client: &Client,
     assignments: Vec<Assignment>,
     mut out: Output,
+    mut decoding: Decoding,
 ) -> Result<()> {
     let mut consumer = client.consumer(args.consumer_config());
     consumer.assign(assignments).await?;
@@ -150,10 +152,12 @@ async fn print_records(
                 }
             }
         };
-        let Some(chunk) = chunk.transpose()? else {
+        let Some(mut chunk) = chunk.transpose()? else {
             break;
         };
-        out.print(&chunk, usize::try_from(left).unwrap_or(usize::MAX))?;
+        let count = usize::try_from(left).unwrap_or(usize::MAX);
+        decoding.apply(&mut chunk, count).await?;
+        out.print(&chunk, count)?;
         left = left.saturating_sub(chunk.records.len() as u64);
     }
     out.flush()?;

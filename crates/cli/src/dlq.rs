@@ -10,7 +10,7 @@ use quipu_client::{
 };
 use serde_json::{Value, json};
 
-use crate::{connect::ConnectArgs, json, table};
+use crate::{confirm::ConfirmArgs, connect::ConnectArgs, json, table};
 
 #[derive(Debug, Args)]
 pub(crate) struct DlqArgs {
@@ -32,7 +32,7 @@ Examples:
         source: Source,
         #[command(flatten)]
         filter: Filter,
-        /// Include records that were sent back already
+        /// Include records that were sent back or discarded
         #[arg(long)]
         all: bool,
         /// List at most N records
@@ -72,6 +72,20 @@ Examples:
         source: Source,
         #[command(flatten)]
         filter: Filter,
+    },
+    /// Discard dead-letter records. They are no longer counted, listed or sent back. The
+    /// dead-letter topic keeps them until its retention ends
+    #[command(after_help = "\
+Examples:
+  quipu dlq discard jobs
+  quipu dlq discard orders --group billing --partition 0 --from 5 --to 6")]
+    Discard {
+        #[command(flatten)]
+        source: Source,
+        #[command(flatten)]
+        filter: Filter,
+        #[command(flatten)]
+        confirm: ConfirmArgs,
     },
 }
 
@@ -184,14 +198,15 @@ impl Filter {
 pub(crate) async fn run(args: DlqArgs) -> Result<()> {
     let (DlqCommand::List { source, .. }
     | DlqCommand::Show { source, .. }
-    | DlqCommand::Redrive { source, .. }) = &args.command;
+    | DlqCommand::Redrive { source, .. }
+    | DlqCommand::Discard { source, .. }) = &args.command;
     let client = source.connect.connect().await?;
     let (topic, queue) = source.resolve(&client).await?;
     if !exists(&client, &topic).await? {
         eprintln!("no dead letters");
         return Ok(());
     }
-    let letters = DeadLetterQueue::new(&client, topic);
+    let letters = DeadLetterQueue::new(&client, &topic);
     match args.command {
         DlqCommand::List {
             filter,
@@ -208,6 +223,15 @@ pub(crate) async fn run(args: DlqArgs) -> Result<()> {
         } => show(&letters, partition, offset, json).await,
         DlqCommand::Redrive { filter, .. } => {
             redrive(&letters, &filter.letters(queue, false)).await
+        }
+        DlqCommand::Discard {
+            filter, confirm, ..
+        } => {
+            confirm.ask(&format!(
+                "Discard the selected dead letters in topic {topic}?"
+            ))?;
+            let count = letters.discard(&filter.letters(queue, false)).await?;
+            Ok(writeln!(stdout(), "discarded: {count}")?)
         }
     }
 }
@@ -268,7 +292,11 @@ async fn list(
 fn row(letter: &DeadLetter) -> [String; 7] {
     let failure = letter.failure.as_ref();
     let or_dash = |text: Option<String>| text.unwrap_or_else(|| "-".to_owned());
-    let mark = if letter.redriven { " (sent back)" } else { "" };
+    let mark = if letter.redriven {
+        " (sent back or discarded)"
+    } else {
+        ""
+    };
     let cause = failure.map(|failure| printable(failure.cause.as_bytes(), 100));
     [
         letter.partition.to_string(),
@@ -339,7 +367,7 @@ async fn show(letters: &DeadLetterQueue, partition: u32, offset: u64, json: bool
     };
     writeln!(out, "{:13} {}", "key", bytes(letter.key.as_deref()))?;
     for header in &letter.headers {
-        let (name, value) = (header.key_str(), bytes(header.value.as_deref()));
+        let (name, value) = (bytes(Some(&header.key)), bytes(header.value.as_deref()));
         writeln!(out, "{:13} {name}: {value}", "header")?;
     }
     let value = match letter.value_omitted {

@@ -240,12 +240,13 @@ async fn serve(
         // The data files contain credentials, so other users of the machine must not read them.
         umask(Mode::RWXG | Mode::RWXO);
     }
+    let registry = console.registry()?;
     let ca = config.security.as_ref().map(|it| it.tls.ca.clone());
     let mut broker = tokio::select! {
         broker = Broker::start(config, quipu_grpc::serve) => broker?,
         _ = signals.next() => return Ok(()),
     };
-    if let Some(console) = console.config(broker.advertised_grpc(), ca) {
+    if let Some(console) = console.config(broker.advertised_grpc(), ca, registry) {
         broker.attach_console(quipu_console::router(console));
     }
     broker.attach(|api| kafka.serve(api));

@@ -8,7 +8,7 @@ use std::{
 use anyhow::{Context, Result};
 use clap::{Args, Subcommand};
 use quipu_client::{Admin, NewTopic, PartitionDescription, Topic, TopicDescription};
-use quipu_model::Offset;
+use quipu_model::{IgnoredSetting, Offset};
 use serde_json::{Value, json};
 
 use crate::{
@@ -156,6 +156,9 @@ impl Shared {
     }
 
     fn print(&self, topic: &Topic, done: &str) -> Result<()> {
+        for name in IgnoredSetting::among(&topic.config) {
+            eprintln!("warning: {name} is stored for Kafka's tools, but has no effect in Quipu");
+        }
         let mut out = stdout().lock();
         if self.json {
             writeln!(out, "{}", topic_json(topic))?;
@@ -297,8 +300,13 @@ fn describe(description: &TopicDescription, json: bool) -> Result<()> {
         "topic {} ({}): partitions {}, replicas {}",
         topic.name, topic.id, topic.partitions, topic.replication_factor
     )?;
+    let ignored = IgnoredSetting::among(&topic.config);
     for (name, value) in topic.config.iter().collect::<BTreeMap<_, _>>() {
-        writeln!(out, "  {name}={value}")?;
+        let note = match ignored.contains(&name.as_str()) {
+            true => " (no effect)",
+            false => "",
+        };
+        writeln!(out, "  {name}={}{note}", table::escape(value))?;
     }
     let rows: Vec<_> = description.partitions.iter().map(partition_row).collect();
     let headings = [

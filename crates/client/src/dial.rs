@@ -112,6 +112,9 @@ fn handshake_error(address: &str, error: &io::Error) -> Error {
             "{address} closed the connection during the TLS handshake: check that the broker uses TLS and accepts the client certificate"
         ));
     };
+    if let Some(cause) = quipu_model::pem::explain_error(cause) {
+        return Error::tls(format_args!("cannot verify {address}: {cause}"));
+    }
     match cause {
         InvalidMessage(_) => Error::tls(format_args!(
             "{address} does not use TLS: remove the client's TLS settings, or start the broker with certificates"

@@ -8,7 +8,7 @@ use std::{
     sync::Arc,
 };
 
-use quipu_model::text;
+use quipu_model::{pem, text};
 use rustls::{
     RootCertStore,
     pki_types::{CertificateDer, PrivateKeyDer, pem::PemObject},
@@ -100,6 +100,9 @@ fn connector(roots: RootCertStore, identity: Option<&TlsIdentity>) -> Result<Tls
             let secret = read_pem::<PrivateKeyDer>(key, "private key")?.swap_remove(0);
             builder.with_client_auth_cert(read_certificates(cert)?, secret).map_err(|error| {
                 let (key, cert) = (key.display(), cert.display());
+                if let Some(cause) = pem::explain_error(&error) {
+                    return Error::invalid(format_args!("cannot use {cert} with {key}: {cause}"));
+                }
                 Error::invalid(format_args!(
                     "{key} cannot be used with {cert} ({error}): use the key of this certificate"
                 ))
@@ -126,14 +129,20 @@ fn read_pem<T: PemObject>(path: &Path, content: &str) -> Result<Vec<T>> {
     if bytes.len() as u64 > MAX_FILE_BYTES {
         return Err(file_error(content, path, "the file is larger than 16 MiB"));
     }
-    let pem = text::normalize(&bytes).map_err(|error| file_error(content, path, error))?;
+    let text = text::normalize(&bytes).map_err(|error| file_error(content, path, error))?;
     // The parser's errors can quote the file, which may contain a key.
-    let cause = match T::pem_slice_iter(&pem).collect::<Result<Vec<_>, _>>() {
+    let cause = match T::pem_slice_iter(&text).collect::<Result<Vec<_>, _>>() {
         Ok(objects) if !objects.is_empty() => return Ok(objects),
         Ok(_) => "the file contains none",
         Err(_) => "the file is damaged, or has lost its line breaks",
     };
-    Err(file_error(content, path, cause))
+    Err(match pem::explain_file(&text) {
+        Some(cause) => Error::invalid(format_args!(
+            "cannot read a {content} from {}: {cause}",
+            path.display()
+        )),
+        None => file_error(content, path, cause),
+    })
 }
 
 fn file_error(content: &str, path: &Path, cause: impl Display) -> Error {

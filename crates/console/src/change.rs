@@ -53,6 +53,7 @@ pub(crate) enum Change {
     },
     PurgeQueue(QueueName),
     Redrive(QueueName, Vec<LetterId>),
+    Discard(QueueName, Vec<LetterId>),
     AbortTransaction {
         id: String,
         started_at: i64,
@@ -112,12 +113,14 @@ impl Change {
             "delete-group" => Self::DeleteGroup { group: group? },
             "purge-queue" => Self::PurgeQueue(queue()?),
             "redrive-all" => Self::Redrive(queue()?, Vec::new()),
-            "redrive" if form.get("letter").is_none() => {
+            "discard-all" => Self::Discard(queue()?, Vec::new()),
+            "redrive" | "discard" if form.get("letter").is_none() => {
                 return Err(Error::invalid(
                     "no dead letter is selected: select at least one",
                 ));
             }
             "redrive" => Self::Redrive(queue()?, LetterId::parse_all(form.all("letter"))?),
+            "discard" => Self::Discard(queue()?, LetterId::parse_all(form.all("letter"))?),
             "abort-transaction" => Self::AbortTransaction {
                 id: form.require("id")?,
                 started_at: form.require("started_at")?,
@@ -131,6 +134,7 @@ impl Change {
         match self {
             Self::DeleteTopic { topic } => Some(topic),
             Self::DeleteGroup { group } | Self::PurgeQueue(QueueName { group, .. }) => Some(group),
+            Self::Discard(queue, selection) if selection.is_empty() => Some(&queue.group),
             _ => None,
         }
     }
@@ -197,7 +201,8 @@ impl Change {
             ),
             Self::DeleteGroup { group } => format!("quipu group delete {}", word(group)),
             Self::PurgeQueue(queue) => format!("quipu queue purge {}", queue_words(queue)),
-            Self::Redrive(queue, selection) => redrive_command(queue, selection),
+            Self::Redrive(queue, selection) => dlq_command("redrive", queue, selection),
+            Self::Discard(queue, selection) => dlq_command("discard", queue, selection),
             Self::AbortTransaction { id, .. } => format!("quipu txn abort {}", word(id)),
         }
     }
@@ -260,6 +265,10 @@ impl Change {
                     ),
                 });
             }
+            Self::Discard(queue, selection) => {
+                let count = dead_letters::discard(visit, queue, selection).await?;
+                return Ok(format!("Discarded: {count}."));
+            }
             Self::AbortTransaction { id, started_at } => {
                 let current = client.transactions().describe(id).await?.started_at;
                 if current != Some(TimestampMs::new(*started_at)) {
@@ -298,8 +307,8 @@ fn copy(record: Record) -> ParsedRecord {
     }
 }
 
-fn redrive_command(queue: &QueueName, selection: &[LetterId]) -> String {
-    let all = format!("quipu dlq redrive {}", queue_words(queue));
+fn dlq_command(verb: &str, queue: &QueueName, selection: &[LetterId]) -> String {
+    let all = format!("quipu dlq {verb} {}", queue_words(queue));
     let is_next =
         |a: &LetterId, b: &LetterId| a.partition == b.partition && a.offset.plus(1) == b.offset;
     let commands = selection.chunk_by(is_next).map(|run| {

@@ -1,7 +1,10 @@
 //! The settings of a console.
 
+use std::sync::Arc;
+
 use http::StatusCode;
 use quipu_client::ClientConfig;
+use quipu_registry::Registry;
 
 use crate::error::{Error, Result};
 
@@ -16,6 +19,8 @@ pub struct ConsoleConfig {
     pub hosts: Vec<String>,
     /// The link from a record to its trace. The trace id replaces `{id}`.
     pub trace_url: Option<String>,
+    /// The source of the schemas with which pages and searches decode records.
+    pub registry: Option<Arc<Registry>>,
 }
 
 /// The features of a console. Each mode includes the previous ones.

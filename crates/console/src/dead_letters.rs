@@ -1,4 +1,4 @@
-//! Lists the dead letters of a group, and sends them back.
+//! Lists the dead letters of a group, and sends them back or discards them.
 
 use std::num::NonZeroUsize;
 
@@ -10,7 +10,7 @@ use quipu_client::{
 use crate::{
     error::{Error, Result},
     listing::PAGE_ROWS,
-    records::Preview,
+    records::{Decoding, Preview},
     visit::Visit,
 };
 
@@ -21,7 +21,7 @@ pub(crate) struct Letter {
     pub(crate) failure: Option<FailureMetadata>,
 }
 
-/// One page of the dead letters that were not sent back.
+/// One page of the dead letters that were neither sent back nor discarded.
 #[derive(Debug)]
 pub(crate) struct Letters {
     /// The dead-letter topic.
@@ -60,6 +60,12 @@ pub(crate) async fn list(visit: &Visit, queue: &QueueName) -> Result<Letters> {
         // The first dead letter creates the topic.
         Err(error) if error.is(ErrorReason::UnknownTopic) => {}
         read => read?,
+    }
+    let mut decoding = Decoding::new(visit);
+    for letter in &mut letters.items {
+        if decoding.apply(&mut letter.preview.record).await.is_none() {
+            letter.preview.record = Preview::of(&letter.preview.record).record;
+        }
     }
     Ok(letters)
 }
@@ -114,16 +120,7 @@ pub(crate) async fn redrive(
     selection: &[LetterId],
 ) -> Result<RedriveSummary> {
     let source = DeadLetterQueue::new(visit.client(), topic_of(visit, queue).await?);
-    let single = |id: &LetterId| DeadLetterFilter {
-        partition: Some(id.partition),
-        from: Some(id.offset),
-        to: Some(id.offset.plus(1)),
-        ..filter(queue)
-    };
-    let filters = match selection {
-        [] => vec![filter(queue)],
-        _ => selection.iter().map(single).collect(),
-    };
+    let filters = filters(queue, selection);
     let console = visit.console.clone();
     let task = tokio::spawn(async move {
         let _alone = console.redriving.lock().await;
@@ -138,6 +135,35 @@ pub(crate) async fn redrive(
     });
     task.await
         .map_err(|it| Error::unavailable(it).indefinite())?
+}
+
+/// Discards the selected dead letters, or all if the selection is empty. Returns their number.
+pub(crate) async fn discard(
+    visit: &Visit,
+    queue: &QueueName,
+    selection: &[LetterId],
+) -> Result<u64> {
+    let source = DeadLetterQueue::new(visit.client(), topic_of(visit, queue).await?);
+    let _alone = visit.console.redriving.lock().await;
+    let mut count = 0;
+    for filter in filters(queue, selection) {
+        let discarded = source.discard(&filter).await;
+        count += discarded.map_err(|error| Error::from(error).indefinite())?;
+    }
+    Ok(count)
+}
+
+fn filters(queue: &QueueName, selection: &[LetterId]) -> Vec<DeadLetterFilter> {
+    let single = |id: &LetterId| DeadLetterFilter {
+        partition: Some(id.partition),
+        from: Some(id.offset),
+        to: Some(id.offset.plus(1)),
+        ..filter(queue)
+    };
+    match selection {
+        [] => vec![filter(queue)],
+        _ => selection.iter().map(single).collect(),
+    }
 }
 
 fn filter(queue: &QueueName) -> DeadLetterFilter {

@@ -111,6 +111,7 @@ mod tests {
             cluster: "node-1:9093".into(),
             hosts: vec!["node-1:9093".to_owned()],
             trace_url: None,
+            registry: None,
         };
         let mut map = HeaderMap::new();
         for (name, value) in headers {

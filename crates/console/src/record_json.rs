@@ -152,12 +152,11 @@ fn present<'de, D: Deserializer<'de>>(field: D) -> Result<Option<Option<Box<RawV
 /// The reason why a text is not a record.
 #[derive(Debug, thiserror::Error)]
 pub enum InvalidRecord {
-    // The parser sees a single line, so its line number is always 1 and would be misleading.
-    #[error("{}", .0.to_string().replace("line 1 ", ""))]
+    #[error("{}", describe(.0))]
     Json(serde_json::Error),
     #[error("the field \"value\" is missing; null makes a tombstone")]
     NoValue,
-    #[error("the text is an array: write one object on each line, for example with jq -c '.[]'")]
+    #[error("the text is an array: a record is an object")]
     Array,
     #[error("timestamp: {0}")]
     Timestamp(String),
@@ -165,6 +164,18 @@ pub enum InvalidRecord {
     TextAndBase64(&'static str),
     #[error("{0} is not valid base64: {1}")]
     Base64(&'static str, base64::DecodeError),
+}
+
+/// The parser sees a single record, so its line numbers are not those of the input.
+fn describe(error: &serde_json::Error) -> String {
+    let text = match error.line() {
+        0 | 1 => error.to_string().replace("line 1 ", ""),
+        _ => format!("{error} of the record"),
+    };
+    match text.starts_with("unknown field") {
+        true => text + r#"; put the data into "value", as in {"value":{"id":1}}"#,
+        false => text,
+    }
 }
 
 impl ParsedRecord {

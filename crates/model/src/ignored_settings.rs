@@ -1,5 +1,7 @@
 //! Kafka's topic settings that have no effect in Quipu.
 
+use std::collections::HashMap;
+
 use crate::ConfigError;
 
 /// A topic setting of Kafka that has no effect in Quipu. Its value is validated, stored and
@@ -110,6 +112,19 @@ impl IgnoredSetting {
     /// Returns the setting with this name, if there is one.
     pub fn find(name: &str) -> Option<&'static Self> {
         Self::ALL.iter().find(|setting| setting.name == name)
+    }
+
+    /// Returns the names of the settings of a topic that ask for something that Quipu does not do.
+    pub fn among(config: &HashMap<String, String>) -> Vec<&'static str> {
+        let is_changed = |setting: &&Self| {
+            let value = config.get(setting.name);
+            value.is_some_and(|value| Some(value.as_str()) != setting.default)
+        };
+        Self::ALL
+            .iter()
+            .filter(is_changed)
+            .map(|it| it.name)
+            .collect()
     }
 
     /// Validates a value by Kafka's rules.

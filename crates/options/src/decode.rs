@@ -1,10 +1,10 @@
-//! The options that turn the values of records into columns.
+//! The options that decode the values of records.
 
 use std::path::PathBuf;
 
 use clap::{Args, ValueEnum};
 
-const HEADING: &str = "Column options";
+const HEADING: &str = "Decoding options";
 
 #[derive(Clone, Debug, Args)]
 pub struct DecodeArgs {

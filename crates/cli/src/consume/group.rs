@@ -7,6 +7,7 @@ use futures::FutureExt;
 use quipu_client::{Client, GroupConfig, GroupConsumer, GroupDescription, Offset};
 use quipu_options::ReadArgs;
 
+use super::decoding::Decoding;
 use crate::{
     output::{self, Output},
     signals::Stop,
@@ -20,6 +21,7 @@ pub(super) async fn run(
     client: &Client,
     group: &str,
     out: Output,
+    decoding: Decoding,
     stop: Stop,
 ) -> Result<()> {
     // Fail early if the coordinator is unavailable, because a member would wait for it forever.
@@ -33,7 +35,16 @@ pub(super) async fn run(
         consumer: args.consumer_config(),
         ..GroupConfig::new(group, args.topic.as_str())
     })?;
-    let read = read(args, client, group, &mut consumer, ends, out, stop).await;
+    let read = read(
+        args,
+        client,
+        group,
+        &mut consumer,
+        ends,
+        (out, decoding),
+        stop,
+    )
+    .await;
     let closed = consumer.close().await;
     read?;
     Ok(closed?)
@@ -65,7 +76,7 @@ async fn read(
     group: &str,
     consumer: &mut GroupConsumer,
     ends: Option<HashMap<u32, Offset>>,
-    mut out: Output,
+    (mut out, mut decoding): (Output, Decoding),
     mut stop: Stop,
 ) -> Result<()> {
     let mut closed = pin!(output::closed());
@@ -85,7 +96,7 @@ async fn read(
                 () = &mut closed => break,
             },
         };
-        let Some(chunk) = chunk.transpose()? else {
+        let Some(mut chunk) = chunk.transpose()? else {
             break;
         };
         let count =
@@ -96,6 +107,7 @@ async fn read(
         // Records count as processed only after they are written. If the write fails, the group
         // reads them again.
         consumer.mark_processed(&chunk.topic, chunk.partition, first.offset);
+        decoding.apply(&mut chunk, count).await?;
         out.print(&chunk, count)?;
         out.flush()?;
         // The position lies after the markers that follow the batch, so they do not count as lag.

@@ -12,6 +12,7 @@ use quipu_client::{
 };
 use quipu_options::ReadArgs;
 
+use super::decoding::Decoding;
 use crate::format::Printer;
 
 /// A printed record. Lines sort by timestamp, then by position.
@@ -71,6 +72,7 @@ async fn search(
     client: &Client,
     mut searches: BTreeMap<u32, Search>,
     newest: &mut NewestRecords,
+    decoding: &mut Decoding,
 ) -> Result<()> {
     let mut step = newest.count as u64;
     while !searches.is_empty() {
@@ -84,7 +86,8 @@ async fn search(
         }
         let mut consumer = client.consumer(args.consumer_config());
         consumer.assign(assignments).await?;
-        while let Some(chunk) = consumer.next_batch().await.transpose()? {
+        while let Some(mut chunk) = consumer.next_batch().await.transpose()? {
+            decoding.apply(&mut chunk, usize::MAX).await?;
             newest.add(&chunk)?;
             if let Some(search) = searches.get_mut(&chunk.partition) {
                 search.found += chunk.records.len();
@@ -104,6 +107,7 @@ pub(super) async fn print(
     partitions: &[u32],
     count: usize,
     printer: Printer,
+    decoding: &mut Decoding,
 ) -> Result<Vec<(u32, Offset)>> {
     let admin = client.admin();
     let (mut ends, mut searches) = (Vec::new(), BTreeMap::new());
@@ -122,7 +126,7 @@ pub(super) async fn print(
         printer,
         lines: BinaryHeap::new(),
     };
-    search(args, client, searches, &mut newest).await?;
+    search(args, client, searches, &mut newest, decoding).await?;
     let mut out = stdout().lock();
     // The heap contains reversed lines, so its ascending order is from the newest to the oldest.
     for Reverse(line) in newest.lines.into_sorted_vec().into_iter().rev() {

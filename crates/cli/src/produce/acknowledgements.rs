@@ -9,13 +9,37 @@ use quipu_client::DeliveryFuture;
 /// The maximum number of unacknowledged records. The producer's buffer limits their size.
 const MAX_UNACKNOWLEDGED: usize = 1 << 18;
 
-/// Counts acknowledgements in the order of the input. Each line is at most one record.
-#[derive(Debug, Default)]
+/// The place at which a record begins in the input.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Place {
+    pub(super) line: u64,
+    pub(super) form: Form,
+}
+
+/// The form of a record determines how the user continues from it.
+#[derive(Clone, Copy, Debug)]
+pub(super) enum Form {
+    Line,
+    /// An item of an array.
+    Item,
+    /// A row below a header.
+    Row,
+}
+
+impl Place {
+    pub(super) fn line(line: u64) -> Self {
+        let form = Form::Line;
+        Self { line, form }
+    }
+}
+
+/// Counts acknowledgements in the order of the input.
+#[derive(Debug)]
 pub(super) struct Acknowledgements {
-    /// The records without a result, each with the number of its line.
-    pending: VecDeque<(u64, DeliveryFuture)>,
-    /// The number of lines that were sent or skipped.
-    lines: u64,
+    /// The records without a result.
+    pending: VecDeque<(Place, DeliveryFuture)>,
+    /// The place of the next record. A record in a single line is followed by the next line.
+    pub(super) next: Place,
     acknowledged: u64,
     failure: Option<Failure>,
 }
@@ -23,13 +47,22 @@ pub(super) struct Acknowledgements {
 /// The first line that was not acknowledged.
 #[derive(Debug)]
 struct Failure {
-    line: u64,
+    place: Place,
     cause: Error,
     /// The number of later lines that were acknowledged.
     acknowledged_after: u64,
 }
 
 impl Acknowledgements {
+    pub(super) fn new() -> Self {
+        Self {
+            pending: VecDeque::new(),
+            next: Place::line(1),
+            acknowledged: 0,
+            failure: None,
+        }
+    }
+
     pub(super) fn acknowledged(&self) -> u64 {
         self.acknowledged
     }
@@ -38,38 +71,33 @@ impl Acknowledgements {
         self.failure.is_some()
     }
 
-    pub(super) fn skip_line(&mut self) {
-        self.lines += 1;
-    }
-
-    /// Adds the record of the next line. Waits for the oldest record if there are too many. Cancel
-    /// safe.
+    /// Adds the next record. Waits for the oldest record if there are too many. Cancel safe.
     pub(super) async fn add(&mut self, delivery: DeliveryFuture) {
-        self.lines += 1;
-        self.pending.push_back((self.lines, delivery));
+        self.pending.push_back((self.next, delivery));
+        self.next.line += 1;
         if self.pending.len() >= MAX_UNACKNOWLEDGED
-            && let Some((line, oldest)) = self.pending.front_mut()
+            && let Some((place, oldest)) = self.pending.front_mut()
         {
-            let line = *line;
+            let place = *place;
             let result = oldest.await;
             self.pending.pop_front();
-            self.record_result(line, result.map(drop).map_err(Error::from));
+            self.record_result(place, result.map(drop).map_err(Error::from));
             self.record_finished();
         }
     }
 
     /// Counts the oldest records whose results are known.
     pub(super) fn record_finished(&mut self) {
-        while let Some((line, oldest)) = self.pending.front_mut()
+        while let Some((place, oldest)) = self.pending.front_mut()
             && let Some(result) = oldest.now_or_never()
         {
-            let line = *line;
+            let place = *place;
             self.pending.pop_front();
-            self.record_result(line, result.map(drop).map_err(Error::from));
+            self.record_result(place, result.map(drop).map_err(Error::from));
         }
     }
 
-    fn record_result(&mut self, line: u64, result: Result<()>) {
+    fn record_result(&mut self, place: Place, result: Result<()>) {
         match (result, &mut self.failure) {
             (Ok(()), failure) => {
                 self.acknowledged += 1;
@@ -77,14 +105,14 @@ impl Acknowledgements {
                     failure.acknowledged_after += 1;
                 }
             }
-            (Err(cause), None) => self.fail(line, cause),
+            (Err(cause), None) => self.fail(place, cause),
             (Err(_), Some(_)) => {}
         }
     }
 
-    fn fail(&mut self, line: u64, cause: Error) {
+    fn fail(&mut self, place: Place, cause: Error) {
         self.failure = Some(Failure {
-            line,
+            place,
             cause,
             acknowledged_after: 0,
         });
@@ -97,17 +125,17 @@ impl Acknowledgements {
     /// message contains the line from which to continue, and the cause.
     pub(super) fn finish(mut self, read: Result<()>) -> Result<u64> {
         let mut stopped = read.err();
-        for (line, delivery) in std::mem::take(&mut self.pending) {
+        for (place, delivery) in std::mem::take(&mut self.pending) {
             let result = match delivery.now_or_never() {
                 Some(result) => result.map(drop).map_err(Error::from),
                 None => Err(stopped
                     .take()
                     .unwrap_or_else(|| anyhow!("the record was not acknowledged"))),
             };
-            self.record_result(line, result);
+            self.record_result(place, result);
         }
         if let (Some(cause), None) = (stopped, &self.failure) {
-            self.fail(self.lines + 1, cause);
+            self.fail(self.next, cause);
         }
         match self.failure {
             None => Ok(self.acknowledged),
@@ -118,16 +146,28 @@ impl Acknowledgements {
 
 impl Failure {
     fn into_error(self, acknowledged: u64) -> Error {
-        let Self { line, cause, .. } = self;
+        let (Place { line, form }, cause) = (self.place, self.cause);
         if acknowledged == 0 {
+            let cause = match line {
+                1 => cause,
+                _ => cause.context(format!("line {line}")),
+            };
             return cause.context("no record was acknowledged");
         }
         let twice = match self.acknowledged_after {
             0 => String::new(),
             after => format!(" ({after} later lines are already stored and would be stored again)"),
         };
+        let remedy = match form {
+            Form::Line => format!("send the input from line {line} on"),
+            Form::Row => format!("send the header and the rows from line {line} on"),
+            Form::Item => {
+                let before = acknowledged - self.acknowledged_after;
+                format!("leave out the first {before} record(s)")
+            }
+        };
         anyhow!(
-            "line {line}: {cause:#}; {acknowledged} record(s) acknowledged: to continue, send the input from line {line} on{twice}"
+            "line {line}: {cause:#}; {acknowledged} record(s) acknowledged: to continue, {remedy}{twice}"
         )
     }
 }

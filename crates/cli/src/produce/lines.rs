@@ -1,35 +1,23 @@
-//! Reading of lines from standard input.
+//! Reading of lines from the input.
 
-use std::{
-    borrow::Cow,
-    io::{self, Read},
-};
+use std::borrow::Cow;
 
 use anyhow::{Context, Result, bail};
 use bytes::{Bytes, BytesMut};
-use clap::Args;
-use quipu_model::text::Normalizer;
 use tokio::sync::mpsc;
+
+use super::input::{Input, InputArgs};
 
 /// The maximum number of bytes per read.
 const BLOCK_BYTES: usize = 1 << 20;
 
-/// How a command splits its input into lines.
-#[derive(Clone, Copy, Debug, Args)]
-pub(crate) struct LineArgs {
-    /// Keep every byte except the line feeds. Without it, a byte order mark and the carriage return
-    /// at the end of a line are removed, and UTF-16 is converted to UTF-8
-    #[arg(long)]
-    raw: bool,
-}
-
-impl LineArgs {
-    /// Reads standard input in a separate thread. Each block contains complete lines. The last line
+impl Input {
+    /// Reads in a separate thread. Each block contains complete lines. The last line
     /// does not need a newline.
     pub(crate) fn read_blocks(self, max_line_bytes: usize) -> mpsc::Receiver<Result<Bytes>> {
         let (sender, blocks) = mpsc::channel(2);
         std::thread::spawn(move || {
-            let mut lines = LineBlocks::new(io::stdin().lock(), self, max_line_bytes);
+            let mut lines = LineBlocks::new(self, max_line_bytes);
             // Ends after the input, or when the receiver is dropped.
             while let Some(block) = lines.next_block().transpose() {
                 let has_failed = block.is_err();
@@ -40,12 +28,19 @@ impl LineArgs {
         });
         blocks
     }
+}
 
+impl InputArgs {
     /// Splits a block into lines without their ends.
-    pub(crate) fn lines(self, block: &[u8]) -> impl Iterator<Item = &[u8]> {
-        split_lines(block).map(move |line| match line {
-            [text @ .., b'\r'] if !self.raw => text,
-            _ => line,
+    pub(crate) fn lines<'a>(&self, block: &'a [u8]) -> impl Iterator<Item = &'a [u8]> + use<'a> {
+        let is_raw = self.raw;
+        split_lines(block).map(move |line| match is_raw {
+            true => line,
+            // Files that are joined with `cat` keep their byte order marks.
+            false => {
+                let line = line.strip_suffix(b"\r").unwrap_or(line);
+                line.strip_prefix("\u{feff}".as_bytes()).unwrap_or(line)
+            }
         })
     }
 }
@@ -57,22 +52,18 @@ pub(crate) fn warn_of_empty_lines(count: u64) {
     }
 }
 
-#[derive(Debug)]
-struct LineBlocks<R> {
-    input: R,
-    /// `None` if the input is raw.
-    normalizer: Option<Normalizer>,
+struct LineBlocks {
+    input: Input,
     max_line_bytes: usize,
     /// The start of an incomplete line.
     rest: BytesMut,
     ended: bool,
 }
 
-impl<R: Read> LineBlocks<R> {
-    fn new(input: R, args: LineArgs, max_line_bytes: usize) -> Self {
+impl LineBlocks {
+    fn new(input: Input, max_line_bytes: usize) -> Self {
         Self {
             input,
-            normalizer: (!args.raw).then(Normalizer::default),
             max_line_bytes,
             rest: BytesMut::new(),
             ended: false,
@@ -92,10 +83,10 @@ impl<R: Read> LineBlocks<R> {
                 );
             }
             self.rest.resize(start + BLOCK_BYTES, 0);
-            let read = read_retrying(&mut self.input, &mut self.rest[start..]);
+            let read = self.input.read(&mut self.rest[start..]);
             self.rest.truncate(start + read.as_ref().unwrap_or(&0));
             self.ended = !matches!(read, Ok(1..));
-            read.context("cannot read standard input")?;
+            read?;
             self.normalize_from(start)?;
             if let Some(last) = memchr::memrchr(b'\n', &self.rest[searched..]) {
                 return Ok(Some(self.rest.split_to(searched + last + 1).freeze()));
@@ -107,7 +98,7 @@ impl<R: Read> LineBlocks<R> {
     }
 
     fn normalize_from(&mut self, start: usize) -> Result<()> {
-        let Some(normalizer) = &mut self.normalizer else {
+        let Some(normalizer) = &mut self.input.normalizer else {
             return Ok(());
         };
         let text = normalizer.push(&self.rest[start..], self.ended);
@@ -116,15 +107,6 @@ impl<R: Read> LineBlocks<R> {
             self.rest.extend_from_slice(&text);
         }
         Ok(())
-    }
-}
-
-fn read_retrying(input: &mut impl Read, buffer: &mut [u8]) -> io::Result<usize> {
-    loop {
-        match input.read(buffer) {
-            Err(error) if error.kind() == io::ErrorKind::Interrupted => {}
-            read => return read,
-        }
     }
 }
 
@@ -143,29 +125,16 @@ fn split_lines(block: &[u8]) -> impl Iterator<Item = &[u8]> {
 
 #[cfg(test)]
 mod tests {
-    use std::io::{self, Read};
-
-    use super::{LineArgs, LineBlocks};
-
-    /// A reader that returns a few bytes at a time.
-    struct Trickle<'a>(&'a [u8], usize);
-
-    impl Read for Trickle<'_> {
-        fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
-            let count = self.1.min(self.0.len()).min(buffer.len());
-            let (now, later) = self.0.split_at(count);
-            buffer[..count].copy_from_slice(now);
-            self.0 = later;
-            Ok(count)
-        }
-    }
+    use super::LineBlocks;
+    use crate::produce::input::{InputArgs, trickle};
 
     fn split(input: &[u8], step: usize) -> Vec<Vec<u8>> {
-        split_with(LineArgs { raw: true }, input, step)
+        split_with(true, input, step)
     }
 
-    fn split_with(args: LineArgs, input: &[u8], step: usize) -> Vec<Vec<u8>> {
-        let mut blocks = LineBlocks::new(Trickle(input, step), args, 1 << 20);
+    fn split_with(raw: bool, input: &[u8], step: usize) -> Vec<Vec<u8>> {
+        let args = InputArgs { file: None, raw };
+        let mut blocks = LineBlocks::new(trickle(input, step, raw), 1 << 20);
         let mut found = Vec::new();
         while let Some(block) = blocks.next_block().unwrap() {
             found.extend(args.lines(&block).map(<[u8]>::to_vec));
@@ -192,7 +161,7 @@ mod tests {
         let utf16: Vec<u8> = text.encode_utf16().flat_map(u16::to_le_bytes).collect();
         for step in [1, 3, 1000] {
             for saved in [text.as_bytes(), &utf16] {
-                let lines = split_with(LineArgs { raw: false }, saved, step);
+                let lines = split_with(false, saved, step);
                 assert_eq!(lines, ["ada:größe".as_bytes(), b"bob"]);
             }
             assert_eq!(

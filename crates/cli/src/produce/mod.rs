@@ -1,15 +1,19 @@
 //! `quipu produce`.
 
 mod acknowledgements;
+mod csv;
+pub(crate) mod input;
+mod json;
 pub(crate) mod lines;
+mod parsing;
 
 use std::{
-    io::{IsTerminal, stdin},
+    io::{IsTerminal, stderr},
     pin::pin,
     time::Duration,
 };
 
-use anyhow::{Context, Result, anyhow, ensure};
+use anyhow::{Result, anyhow, ensure};
 use bytes::Bytes;
 use clap::{Args, ValueEnum};
 use memchr::memmem::Finder;
@@ -21,7 +25,10 @@ use tokio::{
 
 use self::{
     acknowledgements::Acknowledgements,
-    lines::{LineArgs, warn_of_empty_lines},
+    csv::CsvArgs,
+    input::{Input, InputArgs},
+    lines::warn_of_empty_lines,
+    parsing::Block,
 };
 use crate::{
     connect::ConnectArgs,
@@ -32,16 +39,17 @@ use crate::{
     values::{AcksArg, CompressionArg, parse_pair, unescape},
 };
 
-/// The maximum length of a line of text. It fits into the largest possible batch.
-const MAX_TEXT_BYTES: usize = 31 << 20;
-/// The maximum length of a line of JSON, in which a byte can take six characters.
-const MAX_JSON_BYTES: usize = 6 * MAX_TEXT_BYTES;
+/// The maximum length of a line or a row. It fits into the largest possible batch.
+const MAX_RECORD_BYTES: usize = 31 << 20;
 /// The time for which the command waits for in-flight records after a signal.
 const DRAIN_TIMEOUT: Duration = Duration::from_secs(2);
 const PROGRESS_INTERVAL: Duration = Duration::from_millis(500);
+/// The time between the lines that report the progress of a file if there is no terminal.
+const LOG_INTERVAL: Duration = Duration::from_secs(5);
 
 const EXAMPLES: &str = r#"Examples:
-  quipu produce orders < lines.txt
+  quipu produce orders lines.txt
+  quipu produce orders orders.csv --format csv --key-column customer
   echo 'ada:buys a loom' | quipu produce orders --key-separator :
   quipu produce orders --key-separator '\t' < keyed.tsv
   echo '{"key":"ada","value":null}' | quipu produce orders --format json
@@ -51,9 +59,11 @@ const EXAMPLES: &str = r#"Examples:
 enum InputFormat {
     /// The line is the value, after the key if --key-separator is given
     Text,
-    /// One JSON object on each line, as `quipu consume --format json` prints it. Only "value" is
+    /// Objects as `quipu consume --format json` prints them, or arrays of them. Only "value" is
     /// required; null makes a tombstone
     Json,
+    /// A table with a header. Each row becomes a JSON object with a string for each column
+    Csv,
 }
 
 #[derive(Debug, Args)]
@@ -61,7 +71,7 @@ enum InputFormat {
 pub(crate) struct ProduceArgs {
     /// The topic to write to
     topic: String,
-    /// How to read a line
+    /// How to read the input
     #[arg(long, value_enum, default_value = "text")]
     format: InputFormat,
     /// The text between key and value. \t, \n, \r, \0, \\ and \xNN are interpreted. A line without
@@ -91,25 +101,41 @@ pub(crate) struct ProduceArgs {
     #[arg(long, value_name = "ID", default_value = "quipu-produce")]
     client_id: String,
     #[command(flatten)]
-    input: LineArgs,
+    input: InputArgs,
     #[command(flatten)]
     connect: ConnectArgs,
+    #[command(flatten)]
+    csv: CsvArgs,
 }
 
 pub(crate) async fn run(args: ProduceArgs) -> Result<()> {
-    let is_json = args.format == InputFormat::Json;
+    let [is_text, is_json, is_csv] =
+        [InputFormat::Text, InputFormat::Json, InputFormat::Csv].map(|it| it == args.format);
     ensure!(
-        !is_json || args.key_separator.is_none(),
-        "--key-separator works only with --format text; in JSON, the key has its own field"
+        is_text || args.key_separator.is_none(),
+        "--key-separator works only with --format text; JSON has the field key, and CSV has --key-column"
+    );
+    ensure!(
+        is_csv || args.csv == CsvArgs::default(),
+        "--key-column, --delimiter and --header-line work only with --format csv"
+    );
+    ensure!(
+        !is_csv || !args.input.raw,
+        "--raw does not work with --format csv"
     );
     ensure!(
         is_json || !args.keep_partitions,
         "--keep-partitions works only with --format json"
     );
-    signals::finish_on_signal(|stop| produce(args, stop)).await
+    let input = args.input.open()?;
+    let extension = args.input.file().and_then(|path| path.extension());
+    if is_text && args.key_separator.is_none() && extension.is_some_and(|it| it == "csv") {
+        eprintln!("warning: each line is stored as text: --format csv turns rows into JSON");
+    }
+    signals::finish_on_signal(|stop| produce(args, input, stop)).await
 }
 
-async fn produce(args: ProduceArgs, mut stop: Stop) -> Result<()> {
+async fn produce(args: ProduceArgs, input: Input, mut stop: Stop) -> Result<()> {
     let client = args.connect.connect_as(&args.client_id).await?;
     // Fails before the input is read if the topic does not exist.
     let topic = client.admin().describe_topic(&args.topic).await?;
@@ -130,7 +156,7 @@ async fn produce(args: ProduceArgs, mut stop: Stop) -> Result<()> {
             ..defaults
         })
         .await?;
-    let is_typed = stdin().is_terminal();
+    let is_typed = args.input.is_typed();
     if is_typed {
         eprintln!("Type one record on each line. Ctrl-D ends the input.");
     }
@@ -140,9 +166,9 @@ async fn produce(args: ProduceArgs, mut stop: Stop) -> Result<()> {
         separator: args.key_separator.as_deref().map(Finder::new),
         has_key: false,
         empty_lines: 0,
-        acknowledgements: Acknowledgements::default(),
+        acknowledgements: Acknowledgements::new(),
     };
-    let mut read = sender.send_all(&mut stop, !is_typed).await;
+    let mut read = sender.send_all(input, &mut stop, !is_typed).await;
     // The result is ignored, because each record reports its own.
     let mut closing = pin!(producer.close());
     let is_closed = tokio::select! {
@@ -166,7 +192,13 @@ async fn produce(args: ProduceArgs, mut stop: Stop) -> Result<()> {
     Ok(())
 }
 
-/// Sends lines as records.
+/// The input, as a thread reads it.
+enum Blocks {
+    Lines(mpsc::Receiver<Result<Bytes>>),
+    Records(mpsc::Receiver<Block>),
+}
+
+/// Sends the records of the input.
 struct Sender<'a> {
     args: &'a ProduceArgs,
     producer: &'a Producer,
@@ -178,12 +210,20 @@ struct Sender<'a> {
 }
 
 impl Sender<'_> {
-    /// Sends lines until the input ends, a record fails or a signal stops the command.
-    async fn send_all(&mut self, stop: &mut Stop, show_progress: bool) -> Result<()> {
-        let mut blocks = self.args.input.read_blocks(match self.args.format {
-            InputFormat::Text => MAX_TEXT_BYTES,
-            InputFormat::Json => MAX_JSON_BYTES,
-        });
+    /// Sends records until the input ends, a record fails or a signal stops the command.
+    async fn send_all(&mut self, input: Input, stop: &mut Stop, show_progress: bool) -> Result<()> {
+        let csv = self.args.csv.clone();
+        let mut blocks = match self.args.format {
+            InputFormat::Text => Blocks::Lines(input.read_blocks(MAX_RECORD_BYTES)),
+            InputFormat::Json => Blocks::Records(parsing::spawn(input, json::parse)),
+            InputFormat::Csv => Blocks::Records(parsing::spawn(input, |it| csv.parse(it))),
+        };
+        let is_logged = self.args.input.file().is_some() && !stderr().is_terminal();
+        let interval = if is_logged {
+            LOG_INTERVAL
+        } else {
+            PROGRESS_INTERVAL
+        };
         let mut shown = Instant::now();
         let read = loop {
             tokio::select! {
@@ -195,9 +235,12 @@ impl Sender<'_> {
                     Err(error) => break Err(error),
                 },
             }
-            if show_progress && shown.elapsed() >= PROGRESS_INTERVAL {
+            if show_progress && shown.elapsed() >= interval {
                 let acknowledged = self.acknowledgements.acknowledged();
-                progress::show(&format!("{acknowledged} records acknowledged"))?;
+                match is_logged {
+                    true => eprintln!("{acknowledged} records so far"),
+                    false => progress::show(&format!("{acknowledged} records acknowledged"))?,
+                }
                 shown = Instant::now();
             }
         };
@@ -205,18 +248,25 @@ impl Sender<'_> {
         read
     }
 
-    /// Sends the next block of lines. Returns `false` at the end of the input.
-    async fn send_block(&mut self, blocks: &mut mpsc::Receiver<Result<Bytes>>) -> Result<bool> {
-        let Some(block) = blocks.recv().await else {
-            return Ok(false);
-        };
-        for line in self.args.input.lines(&block?) {
-            match self.args.format {
-                InputFormat::Text => self.send_text(line).await?,
-                InputFormat::Json if line.trim_ascii().is_empty() => {
-                    self.acknowledgements.skip_line()
+    /// Sends the next block. Returns `false` at the end of the input.
+    async fn send_block(&mut self, blocks: &mut Blocks) -> Result<bool> {
+        match blocks {
+            Blocks::Lines(blocks) => {
+                let Some(block) = blocks.recv().await else {
+                    return Ok(false);
+                };
+                for line in self.args.input.lines(&block?) {
+                    self.send_text(line).await?;
                 }
-                InputFormat::Json => self.send_json(line).await?,
+            }
+            Blocks::Records(blocks) => {
+                let Some(block) = blocks.recv().await else {
+                    return Ok(false);
+                };
+                for (place, record) in block {
+                    self.acknowledgements.next = place;
+                    self.send_parsed(record?).await?;
+                }
             }
         }
         self.acknowledgements.record_finished();
@@ -239,8 +289,7 @@ impl Sender<'_> {
         self.send(record, self.args.partition, &[]).await
     }
 
-    async fn send_json(&mut self, line: &[u8]) -> Result<()> {
-        let parsed = ParsedRecord::parse(line).context("not a record in JSON")?;
+    async fn send_parsed(&mut self, parsed: ParsedRecord) -> Result<()> {
         let mut record = Record::new(&self.args.topic);
         if let Some(key) = &parsed.key {
             record = record.key(key);

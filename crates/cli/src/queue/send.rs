@@ -1,9 +1,6 @@
 //! `quipu queue send`.
 
-use std::{
-    io::{IsTerminal, stdin},
-    time::Duration,
-};
+use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
 use clap::Args;
@@ -12,7 +9,7 @@ use quipu_model::TopicConfig;
 
 use crate::{
     connect::ConnectArgs,
-    produce::lines::{LineArgs, warn_of_empty_lines},
+    produce::{input::InputArgs, lines::warn_of_empty_lines},
     units::parse_duration,
     values::{parse_pair, parse_timestamp},
 };
@@ -47,7 +44,7 @@ pub(super) struct SendArgs {
     #[arg(long)]
     id: Option<String>,
     #[command(flatten)]
-    input: LineArgs,
+    input: InputArgs,
     #[command(flatten)]
     connect: ConnectArgs,
 }
@@ -78,17 +75,16 @@ impl SendArgs {
 }
 
 pub(super) async fn run(args: SendArgs) -> Result<()> {
+    let input = args.input.open()?;
     let client = args.connect.connect().await?;
     client.admin().describe_topic(&args.topic).await?;
     let mut config = ProducerConfig::default();
     config.delivery_timeout = args.connect.timeout.unwrap_or(config.delivery_timeout);
     let queue = Queue::new(&client, &args.topic).with_producer(client.producer(config).await?);
-    if stdin().is_terminal() {
+    if args.input.is_typed() {
         eprintln!("Type one message on each line. Ctrl-D ends the input.");
     }
-    let mut blocks = args
-        .input
-        .read_blocks(TopicConfig::MAX_MESSAGE_BYTES_LIMIT as usize);
+    let mut blocks = input.read_blocks(TopicConfig::MAX_MESSAGE_BYTES_LIMIT as usize);
     let mut sent = 0;
     let mut empty_lines = 0;
     while let Some(block) = blocks.recv().await {

@@ -1,10 +1,12 @@
 //! The settings of the web console and the HTTP API.
 
-use std::path::PathBuf;
+use std::{convert::Infallible, fmt, path::PathBuf, str::FromStr, sync::Arc};
 
+use anyhow::Result;
 use clap::{Args, ValueEnum};
 use quipu_client::{ClientConfig, TlsConfig};
 use quipu_console::{ConsoleConfig, Mode};
+use quipu_registry::Registry;
 use serde::Deserialize;
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Args, Deserialize)]
@@ -20,6 +22,32 @@ pub(crate) struct ConsoleSettings {
     /// The link from a record to its trace, such as http://jaeger:16686/trace/{id}
     #[arg(long, env = "QUIPU_TRACE_URL", value_name = "URL")]
     trace_url: Option<String>,
+    /// The schema registry with which the console decodes Avro. The URL can contain a user and a
+    /// password
+    #[arg(
+        long,
+        env = "QUIPU_REGISTRY",
+        value_name = "URL",
+        hide_env_values = true
+    )]
+    registry: Option<SecretUrl>,
+}
+
+#[derive(Clone, PartialEq, Eq, Deserialize)]
+struct SecretUrl(String);
+
+impl FromStr for SecretUrl {
+    type Err = Infallible;
+
+    fn from_str(text: &str) -> Result<Self, Infallible> {
+        Ok(Self(text.to_owned()))
+    }
+}
+
+impl fmt::Debug for SecretUrl {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("SecretUrl")
+    }
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum, Deserialize)]
@@ -49,11 +77,23 @@ impl ConsoleSettings {
             console: self.console.or(other.console),
             console_host: self.console_host.or(other.console_host),
             trace_url: self.trace_url.or(other.trace_url),
+            registry: self.registry.or(other.registry),
         }
     }
 
+    pub(crate) fn registry(&self) -> Result<Option<Arc<Registry>>> {
+        let url = self.registry.as_ref();
+        url.map(|url| Registry::new(&url.0).map(Arc::new))
+            .transpose()
+    }
+
     /// Returns `None` if the console is off. `ca` verifies the nodes of a secure cluster.
-    pub(crate) fn config(&self, grpc: &str, ca: Option<PathBuf>) -> Option<ConsoleConfig> {
+    pub(crate) fn config(
+        &self,
+        grpc: &str,
+        ca: Option<PathBuf>,
+        registry: Option<Arc<Registry>>,
+    ) -> Option<ConsoleConfig> {
         let mode = match self.console.unwrap_or(ConsoleMode::Status) {
             ConsoleMode::Off => return None,
             ConsoleMode::Status => Mode::Status,
@@ -74,6 +114,7 @@ impl ConsoleSettings {
             },
             hosts: hosts.collect(),
             trace_url: self.trace_url.clone(),
+            registry,
         })
     }
 }

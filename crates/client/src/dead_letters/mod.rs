@@ -1,5 +1,6 @@
-//! Reading and redriving of dead letters.
+//! Reading, redriving and discarding of dead letters.
 
+mod discard;
 mod failure_metadata;
 mod redrive;
 mod topic_name;
@@ -17,8 +18,8 @@ use quipu_model::{
 use self::redrive::PartitionRedrive;
 pub use self::{failure_metadata::FailureMetadata, topic_name::dead_letter_topic};
 use crate::{
-    Assignment, Client, ConsumerConfig, EndOffset, ErrorReason, OffsetSpec, ProducerConfig,
-    QueueName, Result, StartOffset, error::Error,
+    Assignment, Client, ConsumerConfig, EndOffset, ErrorReason, GroupOffset, OffsetSpec,
+    ProducerConfig, QueueName, Result, StartOffset, error::Error,
 };
 
 /// A record from a dead-letter topic: the consumers of a queue could not process it.
@@ -41,7 +42,7 @@ pub struct DeadLetter {
     /// Whether the value and headers are missing, because they were too large or the queue does not
     /// copy them. They are available in the original topic, as long as it retains them.
     pub value_omitted: bool,
-    /// Whether the dead letter was already redriven.
+    /// Whether the dead letter was already redriven or discarded.
     pub redriven: bool,
     /// A copy of `failure`.
     #[deprecated(note = "use `failure`")]
@@ -65,7 +66,7 @@ pub struct DeadLetterFilter {
     pub to: Option<Offset>,
     /// Only records with this key.
     pub key: Option<Bytes>,
-    /// Also dead letters that were already redriven.
+    /// Also dead letters that were already redriven or discarded.
     pub include_redriven: bool,
 }
 
@@ -91,8 +92,8 @@ pub struct RedriveSummary {
 /// A dead-letter topic. [`Queue::dead_letter_topic`](crate::Queue::dead_letter_topic) returns its
 /// name.
 ///
-/// Redriving does not delete dead letters. The offsets of the redriven ones are stored as the
-/// committed offsets of the group `<topic>.redrive`.
+/// Neither redriving nor discarding deletes dead letters. The offsets of the handled ones are
+/// stored as the committed offsets of the group `<topic>.redrive`.
 #[derive(Clone, Debug)]
 pub struct DeadLetterQueue {
     client: Client,
@@ -156,6 +157,29 @@ impl DeadLetterQueue {
         }
         producer.close().await?;
         Ok(summary)
+    }
+
+    /// Discards the selected dead letters, and returns their number. They are then treated like
+    /// redriven ones: they are not counted, listed or sent back.
+    ///
+    /// # Errors
+    /// Returns an error if the dead-letter topic cannot be read, or if so many separate offsets
+    /// were handled that they cannot be stored. Each partition changes completely or not at all.
+    pub async fn discard(&self, filter: &DeadLetterFilter) -> Result<u64> {
+        let mut count = 0;
+        for (partition, handled) in self.partitions(filter).await? {
+            count += discard::discard(self, filter, partition, handled).await?;
+        }
+        Ok(count)
+    }
+
+    async fn commit(&self, partition: u32, handled: &RedrivenOffsets) -> Result<()> {
+        let offset = GroupOffset {
+            metadata: handled.encode_fitting(),
+            ..GroupOffset::new(&self.topic, partition, Offset::new(handled.next()))
+        };
+        let admin = self.client.admin();
+        admin.alter_group_offsets(&self.group(), &[offset]).await
     }
 
     /// Returns the selected partitions, each with its redriven offsets.

@@ -3,12 +3,12 @@
 use std::{collections::HashSet, ops::Range, sync::Arc};
 
 use futures::future::BoxFuture;
-use quipu_model::{Offset, headers};
+use quipu_model::headers;
 
 use super::{DeadLetter, DeadLetterFilter, DeadLetterQueue, RedriveSummary, RedrivenOffsets};
 use crate::{
-    DeliveryFuture, FailureMetadata, GroupOffset, Payload, Producer, Queue, Record, Result,
-    borrow_headers, dead_letter_topic, error::Error,
+    DeliveryFuture, FailureMetadata, Payload, Producer, Queue, Record, Result, borrow_headers,
+    dead_letter_topic, error::Error,
 };
 
 /// The number of dead letters after which the progress of a redrive is committed.
@@ -163,15 +163,7 @@ impl<'a> PartitionRedrive<'a> {
             }
         }
         if acknowledged > 0 {
-            let next = Offset::new(self.redriven.next());
-            let offset = GroupOffset {
-                metadata: self.redriven.encode_fitting(),
-                ..GroupOffset::new(&self.queue.topic, self.partition, next)
-            };
-            let admin = self.queue.client.admin();
-            admin
-                .alter_group_offsets(&self.queue.group(), &[offset])
-                .await?;
+            self.queue.commit(self.partition, &self.redriven).await?;
         }
         first_failure.map(|()| acknowledged)
     }

@@ -113,6 +113,22 @@ pub(super) async fn redrive(
     visit: Visit,
     Path((topic, group)): Path<(String, String)>,
 ) -> Result<Response> {
+    let selection = selection(&visit)?;
+    let summary = dead_letters::redrive(&visit, &QueueName { topic, group }, &selection).await?;
+    reply(json!({ "sent": summary.sent, "skipped": summary.skipped }))
+}
+
+pub(super) async fn discard(
+    visit: Visit,
+    Path((topic, group)): Path<(String, String)>,
+) -> Result<Response> {
+    let selection = selection(&visit)?;
+    let count = dead_letters::discard(&visit, &QueueName { topic, group }, &selection).await?;
+    reply(json!({ "discarded": count }))
+}
+
+/// Returns nothing if all dead letters are selected.
+fn selection(visit: &Visit) -> Result<Vec<LetterId>> {
     visit.params.accept_only(&["all", "letter"])?;
     let selection = LetterId::parse_all(visit.params.all("letter"))?;
     if selection.is_empty() != visit.params.flag("all")? {
@@ -120,6 +136,5 @@ pub(super) async fn redrive(
             "give either letter=PARTITION:OFFSET or all=true",
         ));
     }
-    let summary = dead_letters::redrive(&visit, &QueueName { topic, group }, &selection).await?;
-    reply(json!({ "sent": summary.sent, "skipped": summary.skipped }))
+    Ok(selection)
 }

@@ -56,6 +56,10 @@ pub(crate) fn routes() -> Router<Arc<Console>> {
             "/dead-letters/{topic}/{group}/redrive",
             post(groups::redrive),
         )
+        .route(
+            "/dead-letters/{topic}/{group}/discard",
+            post(groups::discard),
+        )
         .fallback(async || Error::not_found("the API has no such path: see docs/http-api.md"))
 }
 

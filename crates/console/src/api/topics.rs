@@ -5,7 +5,7 @@ use std::collections::HashMap;
 use axum::{extract::Path, response::Response};
 use bytes::Bytes;
 use quipu_client::{NewTopic, Topic};
-use quipu_model::units::parse_setting_value;
+use quipu_model::{IgnoredSetting, units::parse_setting_value};
 use serde::Deserialize;
 use serde_json::{Value, json};
 
@@ -23,14 +23,14 @@ struct Create {
     partitions: Option<u32>,
     replication_factor: Option<u32>,
     #[serde(default)]
-    config: HashMap<String, String>,
+    config: HashMap<String, Value>,
 }
 
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
 struct Alter {
     /// `null` returns a setting to its default.
-    config: HashMap<String, Option<String>>,
+    config: HashMap<String, Value>,
 }
 
 pub(super) async fn list(visit: Visit) -> Result<Response> {
@@ -48,13 +48,12 @@ pub(super) async fn describe(visit: Visit, Path(topic): Path<String>) -> Result<
 
 pub(super) async fn create(visit: Visit, body: Bytes) -> Result<Response> {
     visit.params.accept_only(&[])?;
-    let mut request: Create = parse_body(&body)?;
-    apply_units(&mut request.config)?;
+    let request: Create = parse_body(&body)?;
     let topic = NewTopic {
         name: request.name,
         partitions: request.partitions,
         replication_factor: request.replication_factor,
-        config: request.config,
+        config: settings(request.config)?,
     };
     reply(topic_json(&visit.admin().create_topic(topic).await?))
 }
@@ -65,14 +64,10 @@ pub(super) async fn alter(
     body: Bytes,
 ) -> Result<Response> {
     visit.params.accept_only(&[])?;
-    let (mut set, mut reset) = (HashMap::new(), Vec::new());
-    for (name, value) in parse_body::<Alter>(&body)?.config {
-        match value {
-            Some(value) => drop(set.insert(name, value)),
-            None => reset.push(name),
-        }
-    }
-    apply_units(&mut set)?;
+    let mut config = parse_body::<Alter>(&body)?.config;
+    let reset = config.extract_if(|_, value| value.is_null());
+    let reset: Vec<_> = reset.map(|(name, _)| name).collect();
+    let set = settings(config)?;
     let altered = visit.admin().alter_topic_config(&topic, set, reset).await?;
     reply(topic_json(&altered))
 }
@@ -83,11 +78,30 @@ pub(super) async fn delete(visit: Visit, Path(topic): Path<String>) -> Result<Re
     reply(json!({}))
 }
 
-fn apply_units(settings: &mut HashMap<String, String>) -> Result<()> {
-    for (name, value) in settings {
-        *value = parse_setting_value(name, value).map_err(Error::invalid)?;
+/// Converts settings to the texts that the broker takes.
+fn settings(config: HashMap<String, Value>) -> Result<HashMap<String, String>> {
+    let convert = |(name, value): (String, Value)| {
+        let items = value
+            .as_array()
+            .map_or(std::slice::from_ref(&value), Vec::as_slice);
+        let texts: Option<Vec<_>> = items.iter().map(scalar_text).collect();
+        let texts = texts.ok_or_else(|| {
+            Error::invalid(format_args!(
+                "setting {name:?} is invalid: use a text, a number, a boolean or a list of them"
+            ))
+        })?;
+        let text = parse_setting_value(&name, &texts.join(",")).map_err(Error::invalid)?;
+        Ok((name, text))
+    };
+    config.into_iter().map(convert).collect()
+}
+
+fn scalar_text(value: &Value) -> Option<String> {
+    match value {
+        Value::String(text) => Some(text.clone()),
+        Value::Number(_) | Value::Bool(_) => Some(value.to_string()),
+        _ => None,
     }
-    Ok(())
 }
 
 fn topic_json(topic: &Topic) -> Value {
@@ -96,5 +110,6 @@ fn topic_json(topic: &Topic) -> Value {
         "partitions": topic.partitions,
         "replication_factor": topic.replication_factor,
         "config": topic.config,
+        "ignored_config": IgnoredSetting::among(&topic.config),
     })
 }

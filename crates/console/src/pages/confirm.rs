@@ -96,6 +96,14 @@ fn describe(change: &Change) -> (String, String) {
             },
             links::dead_letters(&queue.topic, &queue.group),
         ),
+        Change::Discard(queue, selection) => (
+            match selection.len() {
+                0 => format!("Discard all dead letters of {}", queue.group),
+                1 => format!("Discard 1 dead letter of {}", queue.group),
+                count => format!("Discard {count} dead letters of {}", queue.group),
+            },
+            links::dead_letters(&queue.topic, &queue.group),
+        ),
         Change::AbortTransaction { id, .. } => (
             format!("Abort the transaction of {id}"),
             "/transactions".into(),
@@ -114,6 +122,10 @@ async fn preview(visit: &Visit, change: &Change) -> Result<Markup> {
             Change::Redrive(queue, _) => p {
                 "The messages are appended to " (queue.topic) " again. Other queues of the topic skip them, "
                 "but consumer groups read them."
+            },
+            Change::Discard(..) => p {
+                "The dead letters are no longer counted, listed or sent back. "
+                "The dead-letter topic keeps their records until its retention ends."
             },
             _ => {}
         }

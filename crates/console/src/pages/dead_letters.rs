@@ -51,11 +51,13 @@ pub(super) async fn page(visit: Visit, Path((topic, group)): Path<(String, Strin
             button { "Filter" }
         }
         @if letters.items.is_empty() {
-            p.empty { "There are no such dead letters. Those that were sent back are not listed." }
+            p.empty { "There are no such dead letters. Those that were sent back or discarded are not listed." }
         } @else if visit.allows(Mode::Full) {
             (layout::change_form(&visit, &[("topic", &queue.topic), ("group", &queue.group)], html! {
                 button.primary name="action" value="redrive" { "Send back the selected…" }
                 @if filter.is_none() { button name="action" value="redrive-all" { "Send back all…" } }
+                button name="action" value="discard" { "Discard the selected…" }
+                @if filter.is_none() { button name="action" value="discard-all" { "Discard all…" } }
                 button #select-all type="button" hidden { "Select this page" }
                 (table)
             }))

@@ -22,7 +22,9 @@ pub(super) async fn page(
     visit: Visit,
     Path((topic, partition, requested)): Path<(String, u32, u64)>,
 ) -> Page {
-    let record = records::record_at(&visit, &topic, partition, requested).await?;
+    let mut record = records::record_at(&visit, &topic, partition, requested).await?;
+    let stored = record.value.clone();
+    let undecoded = records::Decoding::new(&visit).apply(&mut record).await;
     let previous = records::search_before(&visit, &topic, partition, record.offset).await?;
     let admin = visit.admin();
     let end = admin
@@ -44,6 +46,8 @@ pub(super) async fn page(
             @if offset + 1 < end.get() { a.button href=(link(offset + 1)) { "Next" } }
         }
         @if offset != requested { p.notice { "Offset " (requested) " has no record. This is the next one." } }
+        @if let Some(reason) = undecoded { p.notice { "The record is shown as it is stored: " (reason) } }
+        @if stored != record.value { p.muted { "The value is decoded with its registered schema. The download has the stored bytes." } }
         @if let Some(failure) = FailureMetadata::parse(&record.headers) { (failure_trail(&failure)) }
         dl.fields {
             dt { "Time" } dd { (format::time(record.timestamp.get())) }

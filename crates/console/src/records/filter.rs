@@ -65,6 +65,10 @@ impl Filter {
         })
     }
 
+    pub(super) fn has_conditions(&self) -> bool {
+        self.pattern.is_some() || self.field.is_some()
+    }
+
     pub(super) fn matches(&self, record: &StoredRecord) -> bool {
         self.has_pattern(record) && self.has_field(record.value.as_deref().unwrap_or_default())
     }

@@ -3,7 +3,8 @@
 use std::time::Duration;
 
 use quipu_client::{
-    Assignment, Consumer, ConsumerConfig, EndOffset, ErrorReason, Offset, StartOffset, StoredRecord,
+    Assignment, Consumer, ConsumerConfig, EndOffset, ErrorReason, Offset, OffsetSpec, StartOffset,
+    StoredRecord,
 };
 use quipu_model::units::parse_duration;
 use serde_json::{Value, json};
@@ -103,6 +104,22 @@ async fn starting_cursor(visit: &Visit, topic: &str, partitions: &[u32]) -> Resu
     others.retain(|partition| cursor.get(*partition).is_none());
     let from = visit.params.parse("from")?.unwrap_or(StartOffset::Earliest);
     let others = Cursor::resolve(&visit.admin(), topic, &others, from).await?;
+    for (partition, offset) in others
+        .0
+        .iter()
+        .filter(|_| matches!(from, StartOffset::Offset(_)))
+    {
+        let end = visit
+            .admin()
+            .list_offset(topic, *partition, OffsetSpec::Latest)
+            .await?
+            .offset;
+        if *offset > end {
+            return Err(Error::invalid(format_args!(
+                "from={offset} is past the end of partition {partition}, which is {end}: use a smaller offset, or @ before a time"
+            )));
+        }
+    }
     cursor.0.extend(others.0);
     Ok(cursor)
 }

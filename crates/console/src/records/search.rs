@@ -11,7 +11,7 @@ use quipu_client::{
 };
 use tokio::{runtime::Handle, sync::oneshot, time::Instant, try_join};
 
-use super::{cursor::Cursor, filter::Filter, preview::Preview};
+use super::{cursor::Cursor, decoding::Decoding, filter::Filter, preview::Preview};
 use crate::{
     error::{Error, Result},
     listing::PAGE_ROWS,
@@ -89,8 +89,9 @@ pub(crate) async fn search_before(
     let _turn = visit.reader().await?;
     let start = Cursor::resolve(&visit.admin(), topic, &[partition], StartOffset::Earliest).await?;
     let end = Cursor([(partition, offset)].into());
-    let step = Search::new(visit, topic, Filter::default(), &start, end).run(1);
-    let found = step.await?.found.pop();
+    let mut search = Search::new(visit, topic, Filter::default(), &start, end);
+    search.decoding = Decoding::default();
+    let found = search.run(1).await?.found.pop();
     Ok(found.map(|found| found.preview.record.offset))
 }
 
@@ -133,6 +134,7 @@ struct Search {
     consumer: Consumer,
     topic: String,
     filter: Filter,
+    decoding: Decoding,
     lanes: Vec<Lane>,
     end: Cursor,
 }
@@ -154,6 +156,7 @@ impl Search {
             }),
             topic: topic.to_owned(),
             filter,
+            decoding: Decoding::new(visit),
             lanes: lanes.collect(),
             end,
         }
@@ -232,9 +235,16 @@ impl Search {
         let (mut bytes, mut oldest) = (0, lane.read_time.min(i64::MAX - 1));
         lane.read_from = from;
         while let Some(batch) = self.consumer.next_batch().await {
-            for record in batch?.records {
+            for mut record in batch?.records {
                 bytes += record.value.as_ref().map_or(0, Bytes::len) as u64 + 64;
                 oldest = oldest.min(record.timestamp.get());
+                self.decoding.apply(&mut record).await;
+                // A search in undecoded records would miss matches.
+                if let Some(failure) = self.decoding.failure()
+                    && self.filter.has_conditions()
+                {
+                    return Err(Error::unavailable(failure));
+                }
                 if !self.filter.matches(&record) {
                     continue;
                 }

@@ -3,6 +3,7 @@
 use std::{fs, process::Command};
 
 use anyhow::Result;
+use base64::{Engine, prelude::BASE64_STANDARD};
 use quipu_tests::{Launch, quipu, run, scratch};
 
 #[test]
@@ -71,5 +72,91 @@ fn endless_configuration_file_is_refused() -> Result<()> {
     let output = run(server.args(["server", "--config", "/dev/zero"]), b"")?;
     let message = String::from_utf8(output.stderr)?;
     assert!(message.contains("larger than 16 MiB"), "{message}");
+    Ok(())
+}
+
+#[test]
+fn rows_of_a_file_become_keyed_records() -> Result<()> {
+    let dir = scratch()?;
+    let broker = Launch::dev(&dir.path().join("data")).start()?;
+    broker.client_ok(&["topic", "create", "t"], b"")?;
+    let file = dir.path().join("orders.csv");
+    fs::write(&file, "Orders\r\n\r\nname;sum\r\nada;1,5\r\nbob\r\n")?;
+    let file = file.to_str().unwrap();
+    let output = broker.client(
+        &["produce", "t", file, "--format=csv", "--key-column=name"],
+        b"",
+    )?;
+    let message = String::from_utf8(output.stderr)?;
+    assert!(
+        message.contains("the header and the rows from line 5 on"),
+        "{message}"
+    );
+    let stored = broker.client_ok(&["consume", "t"], b"")?;
+    assert_eq!(stored, "0\t0\tada\t{\"name\":\"ada\",\"sum\":\"1,5\"}\n");
+    Ok(())
+}
+
+#[test]
+fn setting_without_an_effect_says_so() -> Result<()> {
+    let dir = scratch()?;
+    let broker = Launch::dev(&dir.path().join("data")).start()?;
+    let output = broker.client(
+        &["topic", "create", "t", "--config=segment.jitter.ms=5"],
+        b"",
+    )?;
+    let warning = String::from_utf8(output.stderr)?;
+    assert!(
+        warning.contains("segment.jitter.ms") && warning.contains("no effect"),
+        "{warning}"
+    );
+    let described = broker.client_ok(&["topic", "describe", "t"], b"")?;
+    assert_eq!(described.matches("(no effect)").count(), 1, "{described}");
+    Ok(())
+}
+
+#[test]
+fn unusable_certificate_is_refused_with_its_cause() -> Result<()> {
+    let dir = scratch()?;
+    let command = |arguments: &str| {
+        let mut command = Command::new(quipu());
+        let output = run(command.current_dir(&dir).args(arguments.split(' ')), b"")?;
+        anyhow::Ok(String::from_utf8(output.stderr)?)
+    };
+    command("cert init certs --node localhost")?;
+    for (owner, line) in [
+        (
+            "users/admin/client",
+            "topic list --certs-dir certs/users/admin --broker 127.0.0.1:1",
+        ),
+        (
+            "nodes/localhost/node",
+            "server --node-id 1 --data-dir data --certs-dir certs/nodes/localhost --grpc-listen 127.0.0.1:0 --http-listen 127.0.0.1:0 --kafka-listen 127.0.0.1:0",
+        ),
+    ] {
+        let [cert, key] = ["crt", "key"].map(|it| dir.path().join(format!("certs/{owner}.{it}")));
+        let pem = fs::read_to_string(&cert)?;
+        let body = pem.lines().skip(1).take_while(|it| !it.starts_with('-'));
+        let der = BASE64_STANDARD.decode(body.collect::<String>())?;
+        let mut first_version = der.clone();
+        assert_eq!(der[8..13], [0xa0, 3, 2, 1, 2]);
+        first_version[12] = 0;
+        let first_version = format!(
+            "-----BEGIN CERTIFICATE-----\n{}\n-----END CERTIFICATE-----\n",
+            BASE64_STANDARD.encode(first_version)
+        );
+        let encrypted = fs::read_to_string(&key)?.replace("PRIVATE", "ENCRYPTED PRIVATE");
+        for (file, contents, cause) in [
+            (&cert, first_version.into_bytes(), "X.509 version 1"),
+            (&cert, der, "in DER"),
+            (&key, encrypted.into_bytes(), "the key is encrypted"),
+        ] {
+            let original = fs::read(file)?;
+            fs::write(file, contents)?;
+            let message = command(line)?;
+            assert!(message.contains(cause), "{line}: {message}");
+            fs::write(file, original)?;
+        }
+    }
     Ok(())
 }

@@ -39,3 +39,25 @@ fn redrive_writes_only_to_the_queues_of_the_dead_letter_topic() -> Result<()> {
     assert_eq!(run("consume jobs --format raw")?, "pay\npay\n");
     Ok(())
 }
+
+#[test]
+fn discarded_dead_letters_are_neither_listed_nor_sent_back() -> Result<()> {
+    let dir = scratch()?;
+    let broker = Launch::dev(&dir.path().join("data")).start()?;
+    let run = |line: &str| broker.client_ok(&line.split(' ').collect::<Vec<_>>(), b"");
+    run("topic create failed")?;
+    for queue in ["jobs", "mail"] {
+        run(&format!(
+            "queue create {queue} --partitions 1 --dead-letter-topic failed"
+        ))?;
+    }
+    for queue in ["jobs", "mail", "jobs", "jobs"] {
+        forge(&broker, "failed", queue)?;
+    }
+    assert_eq!(run("dlq discard jobs --from 2 --to 3")?, "discarded: 1\n");
+    assert_eq!(run("dlq list jobs --json")?.lines().count(), 2);
+    assert_eq!(run("dlq discard jobs")?, "discarded: 2\n");
+    assert_eq!(run("dlq redrive jobs")?, "sent back: 0\n");
+    assert_eq!(run("dlq redrive mail")?, "sent back: 1\n");
+    Ok(())
+}

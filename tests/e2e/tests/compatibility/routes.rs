@@ -21,6 +21,7 @@ fn candidates(broker: &Broker) -> Result<BTreeSet<String>> {
         cluster: broker.grpc().into(),
         hosts: Vec::new(),
         trace_url: None,
+        registry: None,
     });
     let source = fs::read_to_string(repository().join("crates/broker/src/http.rs"))?;
     let text = format!("{console:?}{source}");

@@ -1,0 +1,109 @@
+//! The names of the columns, and the conversion of a row to a record.
+
+use std::collections::HashSet;
+
+use anyhow::{Context, Result, bail, ensure};
+
+use super::rows::{Row, is_blank};
+use crate::json::ParsedRecord;
+
+#[derive(Debug)]
+pub(super) struct Header {
+    line: u64,
+    names: Vec<String>,
+    key: Option<usize>,
+    /// Whether the writer puts spaces around delimiters.
+    is_padded: bool,
+}
+
+impl Header {
+    pub(super) fn new(row: &Row, line: u64, key_column: Option<&str>) -> Result<Self> {
+        let cells = &row.cells[..row.width()];
+        let names = cells.iter().map(|cell| text(cell, true));
+        let names = names.collect::<Result<Vec<_>>>()?;
+        let mut seen = HashSet::new();
+        if let Some(name) = names.iter().find(|it| !it.is_empty() && !seen.insert(*it)) {
+            bail!(
+                "the header has the column {name:?} twice: rename one, or give the line of the header with --header-line"
+            );
+        }
+        let key = key_column.map(|key| {
+            let position = names.iter().position(|name| name == key);
+            position.with_context(|| {
+                format!("the header has no column {key:?}: give --key-column one of {names:?}")
+            })
+        });
+        let is_padded = |pair: &[Vec<u8>]| pair[0].ends_with(b" ") || pair[1].starts_with(b" ");
+        Ok(Self {
+            line,
+            key: key.transpose()?,
+            is_padded: cells.len() > 1 && cells.windows(2).all(is_padded),
+            names,
+        })
+    }
+
+    /// Returns a name that is a number. It suggests that the table has no header.
+    pub(super) fn number(&self) -> Option<&str> {
+        let is_number = |name: &&String| {
+            name.contains(|c: char| c.is_ascii_digit()) && name.parse::<f64>().is_ok()
+        };
+        self.names.iter().find(is_number).map(String::as_str)
+    }
+
+    /// Returns `None` for a repetition of the header, which files have if they were joined.
+    pub(super) fn record(&self, row: &Row) -> Result<Option<ParsedRecord>> {
+        let (columns, line) = (self.names.len(), self.line);
+        ensure!(
+            row.cells.len() >= columns && row.width() <= columns,
+            "the row has {} cell(s), but the header in line {line} has {columns}: put quotes around a cell with a delimiter, or check --delimiter and --header-line",
+            row.cells.len()
+        );
+        let is_name = |(name, cell): (&String, &Vec<u8>)| {
+            let cell = cell.strip_prefix("\u{feff}".as_bytes()).unwrap_or(cell);
+            name.as_bytes() == cell.trim_ascii()
+        };
+        if columns > 1 && self.names.iter().zip(&row.cells).all(is_name) {
+            return Ok(None);
+        }
+        let (mut key, mut value) = (None, vec![b'{']);
+        for (column, (name, cell)) in self.names.iter().zip(&row.cells).enumerate() {
+            let name = match name.as_str() {
+                "" if is_blank(cell) => continue,
+                "" if column == 0 && !self.names.iter().any(|it| it == "index") => "index",
+                "" => bail!(
+                    "column {} has a value, but no name in line {line}: name it, or give the line of the header with --header-line",
+                    column + 1
+                ),
+                name => name,
+            };
+            let cell = text(cell, self.is_padded)?;
+            value.extend((value.len() > 1).then_some(b','));
+            serde_json::to_writer(&mut value, name)?;
+            value.push(b':');
+            serde_json::to_writer(&mut value, &cell)?;
+            if self.key == Some(column) && !cell.is_empty() {
+                key = Some(cell.into_bytes());
+            }
+        }
+        value.push(b'}');
+        Ok(Some(ParsedRecord {
+            key,
+            value: Some(value),
+            ..ParsedRecord::default()
+        }))
+    }
+}
+
+fn text(cell: &[u8], is_padded: bool) -> Result<String> {
+    let text = str::from_utf8(cell).ok();
+    let text = text.context("the row is not valid UTF-8: save the file as \"CSV UTF-8\"")?;
+    let text = text.replace("\r\n", "\n");
+    if !is_padded {
+        return Ok(text);
+    }
+    // The parser takes quotes after a space for a part of the text.
+    let quoted = text
+        .strip_prefix(' ')
+        .and_then(|it| it.trim().strip_prefix('"')?.strip_suffix('"'));
+    Ok(quoted.map_or_else(|| text.trim().to_owned(), |it| it.replace("\"\"", "\"")))
+}

@@ -1,0 +1,149 @@
+//! Turns the rows of a CSV file into JSON objects.
+
+mod header;
+mod layout;
+mod rows;
+#[cfg(test)]
+mod tests;
+
+use std::{io::BufRead, num::NonZeroU64};
+
+use anyhow::{Result, bail, ensure};
+use clap::Args;
+
+use self::{
+    header::Header,
+    rows::{Row, Rows, skip_line_ends},
+};
+use super::{
+    acknowledgements::{Form, Place},
+    parsing::Parsing,
+};
+use crate::values::unescape;
+
+/// The layout is found in this many lines, or in fewer if they are long.
+const SAMPLE_LINES: usize = 50;
+const SAMPLE_BYTES: usize = 1 << 20;
+
+#[derive(Clone, Debug, Default, PartialEq, Eq, Args)]
+#[command(next_help_heading = "CSV options")]
+pub(super) struct CsvArgs {
+    /// The column whose cell is the key. The value has this column too
+    #[arg(long, value_name = "NAME")]
+    key_column: Option<String>,
+    /// The character between cells [default: a comma, a semicolon, a tab or |, whichever fits]
+    #[arg(long, value_name = "CHARACTER", value_parser = parse_delimiter)]
+    delimiter: Option<u8>,
+    /// The line with the names of the columns [default: the first one after any title]
+    #[arg(long, value_name = "N")]
+    header_line: Option<NonZeroU64>,
+}
+
+fn parse_delimiter(text: &str) -> Result<u8, &'static str> {
+    match unescape(text).as_deref() {
+        Ok([byte]) if byte.is_ascii() && !b"\"\r\n".contains(byte) => Ok(*byte),
+        _ => Err(r"use one ASCII character, or \t for a tab"),
+    }
+}
+
+impl CsvArgs {
+    pub(super) fn parse(self, input: &mut Parsing) -> Result<()> {
+        let (mut rows, Some(header)) = self.read_header(input)? else {
+            return Ok(());
+        };
+        while let Some(row) = next_row(&mut rows, input)? {
+            check_quotes(&row)?;
+            if let Some(record) = header.record(&row)? {
+                input.push(record)?;
+            }
+        }
+        Ok(())
+    }
+
+    /// Returns no header if the input is blank.
+    fn read_header(&self, input: &mut Parsing) -> Result<(Rows, Option<Header>)> {
+        if let [b'P', b'K', 3, 4, ..] | [0xd0, 0xcf, 0x11, 0xe0, ..] | [0x1f, 0x8b, ..] =
+            input.peek(4)?
+        {
+            bail!("the input is a workbook or an archive: unpack it, or save it as \"CSV UTF-8\"");
+        }
+        let mut delimiter = self.delimiter;
+        // Excel reads the delimiter from such a line.
+        if let [b's', b'e', b'p', b'=', declared, b'\r' | b'\n', ..] = input.peek(6)? {
+            delimiter.get_or_insert(*declared);
+            input.consume(5);
+        }
+        while self
+            .header_line
+            .is_some_and(|line| input.line() < line.get())
+        {
+            ensure!(
+                !input.fill_buf()?.is_empty(),
+                "the input ends before --header-line"
+            );
+            input.consume(1);
+        }
+        let sample = sample(input)?;
+        let delimiter = delimiter.map_or_else(|| layout::delimiter(sample), Ok)?;
+        let key_column = self.key_column.as_deref();
+        let title_rows = match self.header_line {
+            Some(_) => 0,
+            None => layout::title_rows(&layout::rows(sample, delimiter), key_column),
+        };
+        let mut rows = Rows::new(delimiter);
+        for _ in 0..title_rows {
+            next_row(&mut rows, input)?;
+        }
+        let Some(row) = next_row(&mut rows, input)? else {
+            return Ok((rows, None));
+        };
+        check_quotes(&row)?;
+        let line = input.place.line;
+        let header = Header::new(&row, line, key_column)?;
+        if let (None, None, Some(number)) = (self.header_line, key_column, header.number()) {
+            bail!(
+                "the header has the number {number} as a name: add a line with the names of the columns, or confirm this one with --header-line {line}"
+            );
+        }
+        if title_rows > 0 {
+            eprintln!("The header is in line {line}. The lines above it are skipped.");
+        }
+        Ok((rows, Some(header)))
+    }
+}
+
+/// Returns the first lines without consuming them.
+fn sample(input: &mut Parsing) -> Result<&[u8]> {
+    let (mut length, mut lines) = (0, 0);
+    while lines < SAMPLE_LINES && length < SAMPLE_BYTES {
+        let text = input.peek(length + 1)?;
+        let Some(byte) = text.get(length) else { break };
+        let is_end = |byte: &u8| matches!(byte, b'\r' | b'\n');
+        lines += usize::from(is_end(byte) && !text[..length].last().is_none_or(is_end));
+        length += 1;
+    }
+    Ok(&input.peek(length)?[..length])
+}
+
+/// Returns the next row that is not blank.
+fn next_row(rows: &mut Rows, input: &mut Parsing) -> Result<Option<Row>> {
+    loop {
+        skip_line_ends(input)?;
+        input.place = Place {
+            line: input.line(),
+            form: Form::Row,
+        };
+        match rows.next(input)? {
+            Some(row) if row.filled() == 0 && !row.has_stray_quote => {}
+            row => return Ok(row),
+        }
+    }
+}
+
+fn check_quotes(row: &Row) -> Result<()> {
+    ensure!(
+        !row.has_stray_quote,
+        "a quote in the row is not closed, or is inside of a quoted cell: write a quote in a cell as \"\""
+    );
+    Ok(())
+}

@@ -1,0 +1,89 @@
+//! Splits CSV into rows of cells.
+
+use std::io::BufRead;
+
+use anyhow::{Result, ensure};
+use csv_core::{ReadFieldResult, Reader, ReaderBuilder};
+
+use crate::produce::MAX_RECORD_BYTES;
+
+/// The limit of a spreadsheet.
+const MAX_CELLS: usize = 16_384;
+
+#[derive(Debug, Default)]
+pub(super) struct Row {
+    pub(super) cells: Vec<Vec<u8>>,
+    /// Whether a quote is not closed, or is closed in the middle of a cell.
+    pub(super) has_stray_quote: bool,
+}
+
+impl Row {
+    /// Returns the number of cells that are not blank.
+    pub(super) fn filled(&self) -> usize {
+        self.cells.iter().filter(|cell| !is_blank(cell)).count()
+    }
+
+    /// Returns the number of cells up to the last one that is not blank.
+    pub(super) fn width(&self) -> usize {
+        let last = self.cells.iter().rposition(|cell| !is_blank(cell));
+        last.map_or(0, |last| last + 1)
+    }
+}
+
+/// Some Windows programs end a file with Ctrl-Z.
+pub(super) fn is_blank(cell: &[u8]) -> bool {
+    matches!(cell.trim_ascii(), b"" | b"\x1a")
+}
+
+pub(super) struct Rows(Reader);
+
+impl Rows {
+    pub(super) fn new(delimiter: u8) -> Self {
+        Self(ReaderBuilder::new().delimiter(delimiter).build())
+    }
+
+    /// Reads the next row. Call [`skip_line_ends`] first.
+    pub(super) fn next(&mut self, input: &mut impl BufRead) -> Result<Option<Row>> {
+        let (mut row, mut cell) = (Row::default(), Vec::new());
+        let (mut bytes, mut quotes) = (0, 0);
+        let mut output = [0; 1024];
+        loop {
+            let text = input.fill_buf()?;
+            let (result, read, written) = self.0.read_field(text, &mut output);
+            quotes += count_quotes(&text[..read]);
+            input.consume(read);
+            cell.extend_from_slice(&output[..written]);
+            bytes += read;
+            ensure!(
+                bytes <= MAX_RECORD_BYTES && row.cells.len() < MAX_CELLS,
+                "the row has more than {MAX_RECORD_BYTES} bytes or {MAX_CELLS} cells: check that each quote is closed"
+            );
+            match result {
+                ReadFieldResult::InputEmpty | ReadFieldResult::OutputFull => {}
+                ReadFieldResult::End => return Ok(None),
+                ReadFieldResult::Field { record_end } => {
+                    // The library accepts any quotes, and would join the rows after a stray one.
+                    let kept = count_quotes(&cell);
+                    row.has_stray_quote |= quotes != kept && quotes != 2 * kept + 2;
+                    row.cells.push(std::mem::take(&mut cell));
+                    quotes = 0;
+                    if record_end {
+                        return Ok(Some(row));
+                    }
+                }
+            }
+        }
+    }
+}
+
+/// Moves to the start of the next row, so that the caller knows its line.
+pub(super) fn skip_line_ends(input: &mut impl BufRead) -> Result<()> {
+    while let Some(b'\r' | b'\n') = input.fill_buf()?.first() {
+        input.consume(1);
+    }
+    Ok(())
+}
+
+fn count_quotes(bytes: &[u8]) -> usize {
+    bytes.iter().filter(|byte| **byte == b'"').count()
+}

@@ -1,0 +1,101 @@
+use std::num::NonZeroU64;
+
+use super::CsvArgs;
+use crate::produce::parsing::parse_all;
+
+fn parse(saved: impl AsRef<[u8]>, args: &CsvArgs) -> Vec<String> {
+    let args = args.clone();
+    parse_all(saved, |input| args.parse(input))
+}
+
+fn keyed() -> CsvArgs {
+    CsvArgs {
+        key_column: Some("name".into()),
+        ..CsvArgs::default()
+    }
+}
+
+#[test]
+fn each_way_to_save_a_table_gives_the_same_records() {
+    let clean = "name,city,sum\nada,Köln,\"1,5\"\nbob,,007\n";
+    let utf16 = format!("\u{feff}{}", clean.replace('\n', "\r\n"));
+    let utf16: Vec<u8> = utf16.encode_utf16().flat_map(u16::to_le_bytes).collect();
+    for saved in [
+        clean.as_bytes(),
+        &utf16,
+        clean.replace('\n', "\r").as_bytes(),
+        "name;city;sum\nada;Köln;1,5\nbob;;007".as_bytes(),
+        "name\tcity\tsum\nada\tKöln\t1,5\nbob\t\t007\n\x1a".as_bytes(),
+        "sep=|\nname|city|sum|\nada|Köln|1,5|\nbob||007|\n".as_bytes(),
+        "name; city; sum\nada; \"Köln\"; 1,5\nbob; ; 007\n".as_bytes(),
+        "Sales, March;;\n;;\nname;city;sum\n\nada;Köln;1,5\n;;\nbob;;007\n;;\n".as_bytes(),
+        format!("Sales\nby city\nin EUR\n\n{clean}").as_bytes(),
+        "name,city,sum\nada,Köln,\"1,5\"\n\u{feff}name,city,sum\n\"bob\",\"\",\"007\"".as_bytes(),
+    ] {
+        for (args, keys) in [(keyed(), ["ada", "bob"]), (CsvArgs::default(), ["-", "-"])] {
+            let found = parse(saved, &args);
+            let found: Vec<_> = found
+                .iter()
+                .map(|it| it.split_once(' ').unwrap().1)
+                .collect();
+            let expected = [
+                format!(r#"{} {{"name":"ada","city":"Köln","sum":"1,5"}}"#, keys[0]),
+                format!(r#"{} {{"name":"bob","city":"","sum":"007"}}"#, keys[1]),
+            ];
+            assert_eq!(found, expected, "{}", saved.escape_ascii());
+        }
+    }
+}
+
+#[test]
+fn a_quoted_cell_keeps_its_quotes_and_lines() {
+    let found = parse(
+        "name,note\r\nada,\"a \"\"b\"\"\r\nc\"\r\n\r\n,5\" nail\r\n",
+        &keyed(),
+    );
+    let expected = [
+        r#"2 ada {"name":"ada","note":"a \"b\"\nc"}"#,
+        r#"5 - {"name":"","note":"5\" nail"}"#,
+    ];
+    assert_eq!(found, expected);
+}
+
+#[test]
+fn a_table_that_is_ambiguous_or_broken_is_refused_with_its_line() {
+    for (saved, error) in [
+        (
+            &b"a,b\nx,y\nx,y,z\nx,y\nx,y\n"[..],
+            "3 the row has 3 cell(s), but the header in line 1 has 2",
+        ),
+        (b"a,b\nx,y\nx\n", "3 the row has 1 cell(s)"),
+        (b"a,b\nx,\"y\nx,z\n", "2 a quote in the row is not closed"),
+        (
+            b"a,b\nx,\"y\nx,\"z\"\n",
+            "2 a quote in the row is not closed",
+        ),
+        (b"a,b\nx,K\xf6ln\n", "2 the row is not valid UTF-8"),
+        (b"a,a\nx,y\n", "1 the header has the column \"a\" twice"),
+        (b"a,,c\nx,y,z\n", "2 column 2 has a value, but no name"),
+        (b"ada,17\nbob,4\n", "1 the header has the number 17"),
+        (b"a,b;c\nx,y;z\n", "1 both ',' and ';' can be the delimiter"),
+        (b"PK\x03\x04", "1 the input is a workbook"),
+    ] {
+        let found = parse(saved, &CsvArgs::default());
+        assert!(found.last().unwrap().starts_with(error), "{found:?}");
+    }
+    let found = parse("Name,sum\nada,1\n", &keyed());
+    assert!(found[0].ends_with(r#"one of ["Name", "sum"]"#), "{found:?}");
+}
+
+#[test]
+fn options_settle_what_the_file_leaves_open() {
+    let args = CsvArgs {
+        key_column: None,
+        delimiter: Some(b';'),
+        header_line: NonZeroU64::new(2),
+    };
+    let found = parse("Sales;March\r\na,b;2026\r\nx,y;z\r\n", &args);
+    assert_eq!(found, [r#"3 - {"a,b":"x,y","2026":"z"}"#]);
+    let found = parse("Sales, March\nname,city,sum\nada,Rom,1\n", &keyed());
+    assert_eq!(found, [r#"3 ada {"name":"ada","city":"Rom","sum":"1"}"#]);
+}
