@@ -8,23 +8,26 @@
 //! durable together. A checkpoint later allows the write-ahead log to discard older entries. Reads
 //! return slices of memory-mapped segments.
 
+mod config;
+mod context;
+mod error;
 pub mod inspect;
 pub mod io;
 mod latency;
+mod layout;
 mod log;
 mod store;
 mod wal;
 
+pub use config::StoreConfig;
+pub use error::{OpenError, PartitionDamage, ReserveError, StorageFailure};
 pub use latency::{LatencyCounts, LatencyHistogram};
 pub use log::{
     AbortedTransaction, AppendError, Applied, Control, ControlKind, DamagedLog, EntryInfo,
     EntryKind, InvalidCopy, InvalidManifest, LogEntry, LogState, LogTransfer, LogTransferError,
     MAX_PRODUCER_BATCHES, Manifest, ManifestSegment, PartitionLog, Payload, ProducerBatch,
-    ProducerEntry, ReadBatches, ReadError, RepairError, Reservation, ReserveError, RetentionPolicy,
+    ProducerEntry, ReadBatches, ReadError, RepairError, Reservation, RetentionPolicy,
     SegmentRepair, TermEnd, TimestampedOffset, check_copied_batches,
 };
-pub use store::{
-    OpenError, PartitionDamage, RecoveryReport, Revision, Revisions, Store, StoreConfig,
-    UnrecoveredStore,
-};
-pub use wal::{Completion, StorageFailure};
+pub use store::{RecoveryReport, Revision, Revisions, Store, UnrecoveredStore};
+pub use wal::Completion;

@@ -12,16 +12,11 @@ use std::{
 
 /// The cycles that remain: the parent of the modules, the modules, and the reason. Remove an entry
 /// when its cycle is gone.
-const ALLOWED_CYCLES: [(&str, &str, &str); 5] = [
+const ALLOWED_CYCLES: [(&str, &str, &str); 3] = [
     (
         "model::batch",
         "compression error",
         "an error of a codec names the codec",
-    ),
-    (
-        "storage",
-        "log store wal",
-        "they share errors and the context of the store",
     ),
     (
         "storage::log",
@@ -32,11 +27,6 @@ const ALLOWED_CYCLES: [(&str, &str, &str); 5] = [
         "storage::log",
         "scan segment state",
         "a segment scans itself, and its state names its file",
-    ),
-    (
-        "storage::store",
-        "checkpoint compactor context housekeeper removed scrub",
-        "the context contains the handles of the workers that use it",
     ),
 ];
 

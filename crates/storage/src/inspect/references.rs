@@ -8,8 +8,8 @@ use super::{damaged, io_error, read};
 use crate::{
     OpenError,
     io::{Disk, OpenMode},
+    layout::partition_dir,
     log::BatchReference,
-    store::partition_dir,
     wal::{Lsn, RecordKind, ReplayedRecord},
 };
 

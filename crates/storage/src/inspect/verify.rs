@@ -13,14 +13,12 @@ use super::{batches, damaged, io_error, read, references::References};
 use crate::{
     OpenError,
     io::{Disk, OpenMode, SystemClock, read_file},
+    layout::partition_dir,
     log::{
         BLOCK_BYTES, MarkerFile, PartitionState, Seal, SegmentState, load_valid_index,
         read_damage_marker,
     },
-    store::{
-        LOCK_FILE, REVISIONS_FILE, partition_dir, read_format, read_peers, read_raft_state,
-        read_revisions,
-    },
+    store::{LOCK_FILE, REVISIONS_FILE, read_format, read_peers, read_raft_state, read_revisions},
     wal::{Lsn, RecordKind, ReplayedRecord, UnrecoveredWal, WalConfig},
 };
 

@@ -6,15 +6,16 @@ use bytes::{Buf, BufMut, Bytes, BytesMut};
 use quipu_model::{LogId, NodeId, Offset, RaftIndex, RecordBatch, Term, TimestampMs, Vote};
 
 use super::{
-    AppendError, Inner, PartitionLog, ReserveError,
+    AppendError, Inner, PartitionLog,
     active::ActiveSegment,
     core::CoreError,
     reference::RemovedEntries,
     types::{Control, EntryInfo, EntryKind, LogEntry, Payload},
 };
 use crate::{
+    error::{ReserveError, StorageFailure},
     io::is_disk_full,
-    wal::{Completion, RecordKind, StorageFailure, WalRecord, WalReservation},
+    wal::{Completion, RecordKind, WalRecord, WalReservation},
 };
 
 /// Disk space for a batch, reserved before the batch is proposed, so that its append cannot fail

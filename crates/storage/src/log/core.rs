@@ -233,6 +233,7 @@ impl LogCore {
             .record_batch(&stamped.header, stamped.marker, stamped.base_offset, now);
         self.end_offset = stamped.next_offset();
         self.record_entry(id);
+        self.assert_positions();
         Ok(stamped)
     }
 
@@ -454,6 +455,7 @@ impl LogCore {
         }
         Arc::make_mut(&mut self.raft).truncate_from(next_index_after(last));
         self.last = last.or(self.last_purged);
+        self.assert_positions();
         Ok(removed)
     }
 
@@ -491,6 +493,7 @@ impl LogCore {
             self.last_purged = Some(up_to);
         }
         self.prune_raft_metadata();
+        self.assert_positions();
         Ok(removed)
     }
 
@@ -536,6 +539,7 @@ impl LogCore {
         self.raft = Arc::new(raft);
         self.producers = ProducerTable::decode(&manifest.producers).unwrap_or_default();
         self.base_producer_snapshot = manifest.base_producer_snapshot.clone();
+        self.assert_positions();
         Ok(removed)
     }
 

@@ -21,7 +21,7 @@ use super::PartitionLog;
 use crate::{
     PartitionDamage,
     io::{Disk, is_disk_full, read_file, replace_file},
-    store::crc_line,
+    layout::crc_line,
 };
 
 pub(super) const DAMAGE_MARKER_FILE: &str = "damaged";

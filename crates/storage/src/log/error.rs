@@ -61,34 +61,6 @@ pub enum ReadError {
     },
 }
 
-/// The reason why no space can be reserved for a batch.
-#[derive(Clone, Debug, thiserror::Error)]
-pub enum ReserveError {
-    /// The disk is full. Nothing was written, and reads still work. Writes continue once there is
-    /// space.
-    #[error(
-        "no room for {bytes} more bytes in {path}: {detail}; free space on the disk, or reduce the topics' retention"
-    )]
-    DiskFull {
-        /// The directory that needs the space.
-        path: PathBuf,
-        /// The number of bytes that were requested.
-        bytes: u64,
-        /// The error of the operating system.
-        detail: String,
-    },
-    /// Too many batches are in flight, or too much data waits for a checkpoint. Both conditions end
-    /// without intervention.
-    #[error("the log waits for a checkpoint to complete: retry shortly")]
-    Busy,
-    /// The partition is damaged and accepts no writes until it is repaired.
-    #[error(transparent)]
-    Damaged(#[from] Arc<PartitionDamage>),
-    /// The store has failed or was closed.
-    #[error(transparent)]
-    Failed(#[from] StorageFailure),
-}
-
 /// The reason why a damaged partition is not repaired yet.
 #[derive(Debug, thiserror::Error)]
 pub enum RepairError {

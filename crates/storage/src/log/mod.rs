@@ -4,6 +4,7 @@
 mod active;
 mod append;
 mod check;
+mod checkpoint;
 mod closed_segments;
 mod compact;
 mod contiguous;
@@ -15,19 +16,23 @@ mod epochs;
 mod error;
 mod index;
 mod install;
-mod maintenance;
 mod manifest;
 mod marker_index;
+mod positions;
 mod producer_snapshots;
 mod producers;
+mod purge_points;
 mod raft_metadata;
 mod read;
 mod recover;
 mod reference;
+mod removal;
 mod repair;
 mod replace_segments;
 mod replay_reference;
+mod retention;
 mod scan;
+mod scrub;
 mod seal;
 mod sealing;
 mod segment;
@@ -51,11 +56,20 @@ use bytes::Bytes;
 use parking_lot::Mutex;
 use quipu_model::{LogId, Offset, PartitionKey, ProducerId, RaftIndex, TopicConfig, Vote};
 
+use self::{
+    checkpoint::SealedHook,
+    core::{CoreError, LogCore},
+    damage::DamageLatch,
+    reference::RemovedEntries,
+    segment::SegmentError,
+};
+use crate::{PartitionDamage, context::Context, error::StorageFailure, wal::Lsn};
+
 pub use self::{
     append::Reservation,
     copied_batches::{InvalidCopy, check_copied_batches},
     epochs::TermEnd,
-    error::{AppendError, ReadError, RepairError, ReserveError},
+    error::{AppendError, ReadError, RepairError},
     manifest::{InvalidManifest, Manifest, ManifestSegment},
     producers::MAX_PRODUCER_BATCHES,
     repair::DamagedLog,
@@ -67,11 +81,11 @@ pub use self::{
     },
 };
 pub(crate) use self::{
+    checkpoint::CapturedPartition,
     compact::{CompactionError, CompactionPass, CompactionPlan},
     corrupt_ranges::load_valid_index,
     damage::read_damage_marker,
     index::{ENTRY_LEN, decode as decode_index_entry},
-    maintenance::CapturedPartition,
     marker_index::MarkerFile,
     producers::ProducerTable,
     recover::RecoveringLog,
@@ -79,18 +93,6 @@ pub(crate) use self::{
     seal::{BLOCK_BYTES, Seal},
     segment::Segment,
     state::{PartitionState, STATE_FORMAT, SegmentState},
-};
-use self::{
-    core::{CoreError, LogCore},
-    damage::DamageLatch,
-    maintenance::SealedHook,
-    reference::RemovedEntries,
-    segment::SegmentError,
-};
-use crate::{
-    PartitionDamage,
-    store::Context,
-    wal::{Lsn, StorageFailure},
 };
 
 /// The log of one partition. The handle can be shared. Only one task at a time may append (Raft's),

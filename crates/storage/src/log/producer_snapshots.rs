@@ -134,6 +134,7 @@ impl LogCore {
     ) -> Vec<Arc<Segment>> {
         let base = self.base_after_trim(before);
         self.start_offset = self.start_offset.max(before.min(self.end_offset));
+        self.assert_positions();
         if base != base_producer_snapshot.0 {
             return Vec::new();
         }

@@ -43,8 +43,8 @@ use super::{
 };
 use crate::{
     PartitionDamage,
+    context::Context,
     io::{Disk, OpenMode, is_disk_full, read_file},
-    store::Context,
     wal::{Lsn, RecordKind, ReplayedRecord},
 };
 

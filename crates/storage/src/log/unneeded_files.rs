@@ -10,7 +10,7 @@ use super::{
     segment_repair,
     transfer::INCOMING_DIR,
 };
-use crate::store::Context;
+use crate::context::Context;
 
 /// Returns the files of removed segments, and files from after the checkpoint whose batches the
 /// replay wrote to other files. They are not removed until the next checkpoint, because the last

@@ -8,12 +8,14 @@ use std::{
     sync::Arc,
 };
 
-use super::{Context, Partitions, ballast, format};
+use super::{Partitions, ballast, format};
 use crate::{
     PartitionLog,
+    context::Context,
+    error::StorageFailure,
     io::{MAX_FILE_SYNCS, is_disk_full, is_unsupported},
     log::CapturedPartition,
-    wal::{Lsn, StorageFailure},
+    wal::Lsn,
 };
 
 /// Runs a checkpoint. A full disk is not a failure: no data is lost, and a later checkpoint may

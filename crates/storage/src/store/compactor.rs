@@ -4,22 +4,18 @@ use std::{
     io,
     sync::{
         Arc,
-        atomic::{AtomicBool, AtomicU64, Ordering},
+        atomic::{AtomicBool, Ordering},
     },
     time::Duration,
 };
 
-use prometheus_client::{
-    metrics::{counter::Counter, gauge::Gauge},
-    registry::Registry,
-};
-
 use quipu_model::PartitionKey;
 
-use super::{Context, Partitions};
+use super::Partitions;
 use crate::{
     PartitionLog,
-    io::{Schedule, Worker, WorkerHandle},
+    context::{CompactorHandle, Context},
+    io::{Schedule, Worker},
     log::{CompactionError, CompactionPass, CompactionPlan},
 };
 
@@ -28,25 +24,6 @@ const POLL_INTERVAL: Duration = Duration::from_secs(15);
 
 /// The delay after a failed pass.
 const FAILURE_BACKOFF: Duration = Duration::from_secs(60);
-
-/// The handle of the running worker, which can stop it.
-#[derive(Debug)]
-pub(super) struct CompactorHandle {
-    worker: Arc<dyn WorkerHandle>,
-    is_stopped: Arc<AtomicBool>,
-}
-
-impl CompactorHandle {
-    pub(super) fn wake(&self) {
-        self.worker.wake();
-    }
-
-    pub(super) fn stop(&self) {
-        self.is_stopped.store(true, Ordering::Release);
-        self.worker.wake();
-        self.worker.join();
-    }
-}
 
 struct Compactor {
     context: Arc<Context>,
@@ -166,45 +143,5 @@ impl Compactor {
             }
             None => Schedule::After(POLL_INTERVAL),
         }
-    }
-}
-
-/// The metrics of compaction.
-#[derive(Debug, Default)]
-pub(super) struct CompactionMetrics {
-    read_bytes: Counter,
-    written_bytes: Counter,
-    passes: Counter,
-    failures: Counter,
-    dirty_ratio: Gauge<f64, AtomicU64>,
-}
-
-impl CompactionMetrics {
-    pub(super) fn register(&self, registry: &mut Registry) {
-        registry.register(
-            "storage_compaction_read_bytes",
-            "Bytes that compaction read from segments",
-            self.read_bytes.clone(),
-        );
-        registry.register(
-            "storage_compaction_written_bytes",
-            "Bytes that compaction wrote to new segments",
-            self.written_bytes.clone(),
-        );
-        registry.register(
-            "storage_compaction_passes",
-            "Completed compactions of a partition",
-            self.passes.clone(),
-        );
-        registry.register(
-            "storage_compaction_failures",
-            "Compactions of a partition that failed and are retried. The log has the reason, usually a full disk",
-            self.failures.clone(),
-        );
-        registry.register(
-            "storage_compaction_dirty_ratio",
-            "Largest share of a compacted topic's partition that is not compacted yet, from 0 to 1. If it stays far above min.cleanable.dirty.ratio, compaction is too slow",
-            self.dirty_ratio.clone(),
-        );
     }
 }

@@ -13,9 +13,10 @@ use std::path::Path;
 use bytes::{Buf, BufMut, Bytes};
 use uuid::Uuid;
 
-use super::OpenError;
 use crate::{
+    error::OpenError,
     io::{Disk, read_file, replace_file},
+    layout::crc_line,
     log::{PartitionState, STATE_FORMAT},
     wal::Lsn,
 };
@@ -33,11 +34,6 @@ pub(super) fn create_format(disk: &dyn Disk) -> Result<[u8; 16], OpenError> {
     replace_file(disk, Path::new(FORMAT_FILE), text.as_bytes())
         .map_err(|error| io_error("writing", FORMAT_FILE, error))?;
     Ok(id.into_bytes())
-}
-
-/// Returns the last line of a text file: the checksum of the lines before it.
-pub(crate) fn crc_line(lines: &str) -> String {
-    format!("crc {:08x}\n", crc32fast::hash(lines.as_bytes()))
 }
 
 /// Reads the format file, and returns the directory id if this version supports the format.

@@ -11,20 +11,13 @@ use std::{
     time::Duration,
 };
 
-use quipu_model::{PartitionKey, Position};
+use quipu_model::Position;
 
-use super::{Context, Partitions, checkpoint, removed::RemovedDir, scrub::Scrubber};
-use crate::io::{DiskFile, Schedule, Worker};
-
-/// A background task.
-#[derive(Debug)]
-pub(crate) enum Task {
-    Checkpoint,
-    Writeback(Arc<dyn DiskFile>, Position, u64),
-    EmptyDir(RemovedDir),
-    MarkDamaged(PartitionKey),
-    Stop,
-}
+use super::{Partitions, checkpoint, scrub::Scrubber};
+use crate::{
+    context::{Context, Task},
+    io::{DiskFile, Schedule, Worker},
+};
 
 /// The worker that runs checkpoints and other background tasks.
 struct Housekeeper {

@@ -9,8 +9,14 @@ use std::{
 
 use quipu_model::{PartitionKey, TopicConfig};
 
-use super::{OpenError, Store, format::io_error, partition_dir};
-use crate::{PartitionLog, io::is_disk_full, log::RecoveringLog, wal::StorageFailure};
+use super::{Store, format::io_error};
+use crate::{
+    PartitionLog,
+    error::{OpenError, StorageFailure},
+    io::is_disk_full,
+    layout::partition_dir,
+    log::RecoveringLog,
+};
 
 impl Store {
     /// Creates an empty partition, or returns the existing one with the new settings.

@@ -3,85 +3,36 @@
 mod ballast;
 mod checkpoint;
 mod compactor;
-mod context;
-mod error;
 mod format;
 mod housekeeper;
 mod lifecycle;
 mod open;
 mod peers;
-mod removed;
 mod revisions;
 mod scrub;
 
-use std::{
-    collections::HashMap,
-    path::{Path, PathBuf},
-    sync::Arc,
-    time::Duration,
-};
+use std::{collections::HashMap, sync::Arc};
 
 use parking_lot::{Mutex, RwLock};
 use prometheus_client::registry::Registry;
 use quipu_model::{NodeId, PartitionKey};
 
-pub(crate) use self::{
+use crate::{
+    LatencyCounts, PartitionLog,
     context::Context,
-    format::{RAFT_STATE_FILE, crc_line, read_format, read_raft_state, read_raft_state_at},
+    error::{OpenError, StorageFailure},
+};
+
+pub(crate) use self::{
+    format::{RAFT_STATE_FILE, read_format, read_raft_state, read_raft_state_at},
     open::LOCK_FILE,
     peers::read as read_peers,
     revisions::{REVISIONS_FILE, read as read_revisions},
 };
 pub use self::{
-    error::{OpenError, PartitionDamage},
     open::{RecoveryReport, UnrecoveredStore},
     revisions::{Revision, Revisions},
 };
-use crate::{LatencyCounts, PartitionLog, wal::StorageFailure};
-
-/// The settings of a store.
-#[derive(Clone, Debug)]
-pub struct StoreConfig {
-    /// The size of each write-ahead log file in bytes.
-    pub wal_file_bytes: u64,
-    /// A checkpoint starts when this many bytes of the write-ahead log wait for one.
-    pub checkpoint_bytes: u64,
-    /// Appends are delayed when this many bytes wait for a checkpoint.
-    pub wal_max_bytes: u64,
-    /// An append of at least this many bytes is written only to its segment. This saves a write and
-    /// costs a sync. The write-ahead log refers to the batches, and counts them as its own bytes.
-    pub min_referenced_bytes: u64,
-    /// The number of recently written bytes that stay in the page cache for readers that follow the
-    /// end of the log. Older data is read from the disk. The limit makes writes cheaper, because
-    /// they reuse the memory of older data. The store releases complete ranges of 8 MiB. The
-    /// operating system manages the rest.
-    pub cached_bytes: u64,
-    /// The interval at which the background scrub checks each closed segment.
-    pub scrub_interval: Duration,
-    /// The number of bytes per second that the scrub reads. 0 disables it.
-    pub scrub_bytes_per_second: u64,
-    /// The number of bytes per second that compaction reads and writes in total. 0 disables it.
-    pub compaction_bytes_per_second: u64,
-    /// The maximum size of compaction's key table in bytes. Each key needs about 22 bytes. If a
-    /// partition has more new keys, several passes compact it.
-    pub compaction_memory_bytes: usize,
-}
-
-impl Default for StoreConfig {
-    fn default() -> Self {
-        Self {
-            wal_file_bytes: 64 << 20,
-            checkpoint_bytes: 256 << 20,
-            wal_max_bytes: 1 << 30,
-            min_referenced_bytes: 512 << 10,
-            cached_bytes: 512 << 20,
-            scrub_interval: Duration::from_secs(24 * 60 * 60),
-            scrub_bytes_per_second: 8 << 20,
-            compaction_bytes_per_second: 32 << 20,
-            compaction_memory_bytes: 56_000_000,
-        }
-    }
-}
 
 /// An open data directory.
 ///
@@ -245,12 +196,4 @@ impl Drop for Store {
         self.stop_logs();
         self.context.wal.abandon();
     }
-}
-
-/// Returns the directory of a partition. Its name consists of ids, never of names that a client has
-/// chosen.
-pub(crate) fn partition_dir(key: PartitionKey) -> PathBuf {
-    Path::new("topics")
-        .join(key.topic.to_string())
-        .join(key.partition.to_string())
 }

@@ -11,15 +11,17 @@ use parking_lot::{Mutex, RwLock};
 use quipu_model::{PartitionId, PartitionKey, TopicConfig, TopicId};
 
 use super::{
-    Context, OpenError, PartitionDamage, Store, StoreConfig, compactor,
-    context::StoreMetrics,
+    Store, compactor,
     format::{self, FORMAT_FILE, RAFT_STATE_FILE, io_error},
-    housekeeper, partition_dir,
-    removed::RemovedDir,
+    housekeeper,
 };
 use crate::{
     PartitionLog,
+    config::StoreConfig,
+    context::{Context, RemovedDir, StoreMetrics},
+    error::{OpenError, PartitionDamage},
     io::{Clock, Disk, OpenMode, Threads, Workers},
+    layout::partition_dir,
     log::RecoveringLog,
     wal::{Lsn, RecordKind, UnrecoveredWal, WalConfig},
 };

@@ -12,11 +12,14 @@ use quipu_model::NodeId;
 use uuid::Uuid;
 
 use super::{
-    OpenError,
-    format::{crc_line, io_error},
+    format::io_error,
     revisions::{Revision, Revisions},
 };
-use crate::io::{Disk, is_disk_full, read_file, replace_file};
+use crate::{
+    error::OpenError,
+    io::{Disk, is_disk_full, read_file, replace_file},
+    layout::crc_line,
+};
 
 const PEERS_FILE: &str = "peers";
 const HEADER: &str = "peers 2\n";

@@ -20,8 +20,12 @@ use std::{
 use parking_lot::Mutex;
 use uuid::Uuid;
 
-use super::{OpenError, format::crc_line, format::io_error};
-use crate::io::{Disk, is_disk_full, read_file, replace_file};
+use super::format::io_error;
+use crate::{
+    error::OpenError,
+    io::{Disk, is_disk_full, read_file, replace_file},
+    layout::crc_line,
+};
 
 pub(crate) const REVISIONS_FILE: &str = "revisions";
 const HEADER: &str = "revisions 1\n";

@@ -7,8 +7,8 @@ use std::{
     time::Duration,
 };
 
-use super::{Context, Partitions};
-use crate::{PartitionLog, log::Segment};
+use super::Partitions;
+use crate::{PartitionLog, context::Context, log::Segment};
 
 /// The number of bytes that are read at a time. A waiting checkpoint is delayed by at most one such
 /// read.

@@ -27,12 +27,13 @@ use std::{
 use bytes::Bytes;
 use prometheus_client::registry::Registry;
 use quipu_model::{LogId, Offset, PartitionKey, Position};
+use shared::Shared;
 
 use crate::{
     ReserveError,
+    error::StorageFailure,
     io::{DiskFile, Supervised, Worker, WorkerHandle, Workers},
 };
-use shared::Shared;
 
 const DIRECTORY: &str = "wal";
 
@@ -136,20 +137,6 @@ pub(crate) struct ReferencedRange {
     pub(crate) bytes: u64,
     /// Whether the name of the file has to be made durable, too.
     pub(crate) needs_dir_sync: bool,
-}
-
-/// The first failed write or sync. After it, the store acknowledges nothing more.
-#[derive(Clone, Debug, thiserror::Error)]
-#[error(
-    "{operation} failed on {path}: {error}; nothing more is acknowledged: check the disk, then restart the broker"
-)]
-pub struct StorageFailure {
-    /// The operation that failed.
-    pub operation: &'static str,
-    /// The file or directory.
-    pub path: PathBuf,
-    /// The error of the operating system.
-    pub error: Arc<std::io::Error>,
 }
 
 /// A callback for submitted records. It is called once they are durable, or with an error if the

@@ -2,7 +2,8 @@
 
 use std::{collections::BTreeMap, path::PathBuf, sync::Arc};
 
-use super::{ReferencedRange, StorageFailure, shared::Shared};
+use super::{ReferencedRange, shared::Shared};
+use crate::error::StorageFailure;
 
 /// Makes the ranges of a group commit durable, with one sync for each file.
 pub(super) fn sync<'a>(

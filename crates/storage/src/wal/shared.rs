@@ -10,12 +10,13 @@ use std::{
 use parking_lot::Mutex;
 
 use super::{
-    Completion, DIRECTORY, Lsn, ReferencedRange, StorageFailure, WalConfig, WalFile, WalRecord,
+    Completion, DIRECTORY, Lsn, ReferencedRange, WalConfig, WalFile, WalRecord,
     format::{FILE_HEADER_LEN, FRAME_HEADER_LEN, frame_len, payload_len},
     metrics::WalMetrics,
 };
 use crate::{
     ReserveError,
+    error::StorageFailure,
     io::{Clock, Disk, WorkerHandle},
 };
 

@@ -6,12 +6,15 @@ use bytes::Bytes;
 use quipu_model::{LogId, Offset, PartitionKey, Position};
 
 use super::{
-    DIRECTORY, Lsn, RecordKind, StorageFailure, WalFile, WalRecord,
+    DIRECTORY, Lsn, RecordKind, WalFile, WalRecord,
     format::{ALIGNMENT, FRAME_HEADER_LEN, encode_file_header, encode_frame_header, payload_len},
     referenced,
     shared::{LiveFile, QueuedRecord, Shared, State, room, stopped_failure},
 };
-use crate::io::{Schedule, Worker};
+use crate::{
+    error::StorageFailure,
+    io::{Schedule, Worker},
+};
 
 /// The maximum size of a group commit in bytes. It limits how long the first record waits for the
 /// others.
@@ -253,7 +256,13 @@ impl Writer {
             file.file
                 .sync()
                 .map_err(|error| self.shared.fail("sync", &file.path, error))?;
-            self.shared.state.lock().flushed = last;
+            let mut state = self.shared.state.lock();
+            let (flushed, next) = (state.flushed, state.next);
+            assert!(
+                flushed <= last && last < next,
+                "record {last} is flushed after {flushed}, and the next one is {next}"
+            );
+            state.flushed = last;
         }
         Ok(())
     }

@@ -1,5 +1,9 @@
 //! The state that all partitions of a store share.
 
+mod metrics;
+mod removed;
+mod workers;
+
 use std::{
     collections::BTreeSet,
     path::{Path, PathBuf},
@@ -11,21 +15,19 @@ use std::{
 };
 
 use parking_lot::Mutex;
-use prometheus_client::{
-    metrics::{counter::Counter, histogram::Histogram},
-    registry::{Registry, Unit},
-};
 use quipu_model::{PartitionKey, Position};
 
-use super::{
-    StoreConfig,
-    compactor::{CompactionMetrics, CompactorHandle},
-    housekeeper::Task,
-    removed::RemovedDir,
-};
 use crate::{
+    config::StoreConfig,
+    error::StorageFailure,
     io::{Clock, Disk, DiskFile, WorkerHandle, Workers},
-    wal::{StorageFailure, Wal, stopped_failure},
+    wal::{Wal, stopped_failure},
+};
+
+pub(crate) use self::{
+    metrics::StoreMetrics,
+    removed::RemovedDir,
+    workers::{CompactorHandle, Task},
 };
 
 #[derive(Debug)]
@@ -33,19 +35,19 @@ pub(crate) struct Context {
     pub(crate) disk: Arc<dyn Disk>,
     pub(crate) clock: Arc<dyn Clock>,
     pub(crate) wal: Wal,
-    pub(super) workers: Arc<dyn Workers>,
-    pub(super) config: StoreConfig,
-    pub(super) metrics: StoreMetrics,
+    pub(crate) workers: Arc<dyn Workers>,
+    pub(crate) config: StoreConfig,
+    pub(crate) metrics: StoreMetrics,
     /// The task queue and the worker of the housekeeper. Empty until the recovery is complete.
-    pub(super) tasks: OnceLock<(mpsc::Sender<Task>, Arc<dyn WorkerHandle>)>,
-    pub(super) compactor: OnceLock<CompactorHandle>,
+    pub(crate) tasks: OnceLock<(mpsc::Sender<Task>, Arc<dyn WorkerHandle>)>,
+    pub(crate) compactor: OnceLock<CompactorHandle>,
     /// Whether a checkpoint was requested and has not started yet.
-    pub(super) checkpoint_requested: AtomicBool,
+    pub(crate) checkpoint_requested: AtomicBool,
     /// The directories of removed partitions. Each one stays until a checkpoint includes the
     /// removal.
-    pub(super) removed: Mutex<Vec<RemovedDir>>,
+    pub(crate) removed: Mutex<Vec<RemovedDir>>,
     /// Topic directories that may be empty because a partition directory was deleted from them.
-    pub(super) left_topics: Mutex<BTreeSet<PathBuf>>,
+    pub(crate) left_topics: Mutex<BTreeSet<PathBuf>>,
     /// Held during a checkpoint. Two concurrent checkpoints could write their states in the wrong
     /// order.
     pub(crate) checkpointing: Mutex<()>,
@@ -86,7 +88,7 @@ impl Context {
     }
 
     /// Deletes the files of a removed partition in the background.
-    pub(super) fn empty_dir(&self, removed: RemovedDir) {
+    pub(crate) fn empty_dir(&self, removed: RemovedDir) {
         self.enqueue(Task::EmptyDir(removed));
     }
 
@@ -99,7 +101,7 @@ impl Context {
         }
     }
 
-    pub(super) fn remove_dir_now(&self, dir: &Path) {
+    pub(crate) fn remove_dir_now(&self, dir: &Path) {
         if let Err(error) = self.disk.remove_dir_all(dir) {
             tracing::warn!(path = %dir.display(), %error, "could not remove a directory that is no longer needed");
         }
@@ -120,7 +122,7 @@ impl Context {
     }
 
     /// Stops the compactor, and the housekeeper after it has finished its queue.
-    pub(super) fn stop_workers(&self) {
+    pub(crate) fn stop_workers(&self) {
         if let Some(compactor) = self.compactor.get() {
             compactor.stop();
         }
@@ -141,7 +143,7 @@ impl Context {
     }
 
     /// Waits until a completion of the write-ahead log sends its result to `flushed`.
-    pub(super) fn wait_flushed(
+    pub(crate) fn wait_flushed(
         &self,
         flushed: &mpsc::Receiver<Result<(), StorageFailure>>,
     ) -> Result<(), StorageFailure> {
@@ -152,39 +154,5 @@ impl Context {
         });
         // The writer calls every completion, even when it stops.
         result.unwrap_or_else(|| flushed.recv().unwrap_or_else(|_| Err(stopped_failure())))
-    }
-}
-
-/// The metrics of the store, except those of the write-ahead log.
-#[derive(Debug)]
-pub(super) struct StoreMetrics {
-    pub(super) checkpoints: Counter,
-    pub(super) checkpoint_seconds: Histogram,
-    pub(super) compaction: CompactionMetrics,
-}
-
-impl StoreMetrics {
-    pub(super) fn new() -> Self {
-        let buckets = prometheus_client::metrics::histogram::exponential_buckets(0.001, 2.0, 15);
-        Self {
-            checkpoints: Counter::default(),
-            checkpoint_seconds: Histogram::new(buckets),
-            compaction: CompactionMetrics::default(),
-        }
-    }
-
-    pub(super) fn register(&self, registry: &mut Registry) {
-        registry.register(
-            "storage_checkpoints",
-            "Completed checkpoints. If it does not rise under load, checkpoints fail; the log has the reason",
-            self.checkpoints.clone(),
-        );
-        registry.register_with_unit(
-            "storage_checkpoint",
-            "Seconds to complete a checkpoint. High values mean a slow disk, and can delay appends",
-            Unit::Seconds,
-            self.checkpoint_seconds.clone(),
-        );
-        self.compaction.register(registry);
     }
 }

@@ -1,6 +1,6 @@
-//! The errors of opening a data directory or one of its partitions.
+//! The errors that the write-ahead log, the partitions and the store share.
 
-use std::{io, path::PathBuf};
+use std::{io, path::PathBuf, sync::Arc};
 
 use quipu_model::PartitionKey;
 
@@ -67,4 +67,46 @@ pub enum OpenError {
         /// The error of the operating system.
         error: io::Error,
     },
+}
+
+/// The first failed write or sync. After it, the store acknowledges nothing more.
+#[derive(Clone, Debug, thiserror::Error)]
+#[error(
+    "{operation} failed on {path}: {error}; nothing more is acknowledged: check the disk, then restart the broker"
+)]
+pub struct StorageFailure {
+    /// The operation that failed.
+    pub operation: &'static str,
+    /// The file or directory.
+    pub path: PathBuf,
+    /// The error of the operating system.
+    pub error: Arc<io::Error>,
+}
+
+/// The reason why no space can be reserved for a batch.
+#[derive(Clone, Debug, thiserror::Error)]
+pub enum ReserveError {
+    /// The disk is full. Nothing was written, and reads still work. Writes continue once there is
+    /// space.
+    #[error(
+        "no room for {bytes} more bytes in {path}: {detail}; free space on the disk, or reduce the topics' retention"
+    )]
+    DiskFull {
+        /// The directory that needs the space.
+        path: PathBuf,
+        /// The number of bytes that were requested.
+        bytes: u64,
+        /// The error of the operating system.
+        detail: String,
+    },
+    /// Too many batches are in flight, or too much data waits for a checkpoint. Both conditions end
+    /// without intervention.
+    #[error("the log waits for a checkpoint to complete: retry shortly")]
+    Busy,
+    /// The partition is damaged and accepts no writes until it is repaired.
+    #[error(transparent)]
+    Damaged(#[from] Arc<PartitionDamage>),
+    /// The store has failed or was closed.
+    #[error(transparent)]
+    Failed(#[from] StorageFailure),
 }

@@ -12,8 +12,8 @@ use std::{
 
 use quipu_model::{PartitionId, PartitionKey, TopicId};
 
-use super::{Context, partition_dir};
-use crate::{io::Disk, wal::Lsn};
+use super::Context;
+use crate::{io::Disk, layout::partition_dir, wal::Lsn};
 
 /// The number of removed partitions after which a checkpoint is requested. Otherwise, their
 /// directories would accumulate on a node with few writes, on disk and in memory.
@@ -24,16 +24,16 @@ const REMOVED_SUFFIX: &str = ".gone";
 /// The directory of a removed partition.
 #[derive(Clone, Debug)]
 pub(crate) struct RemovedDir {
-    pub(super) key: PartitionKey,
-    pub(super) path: PathBuf,
+    pub(crate) key: PartitionKey,
+    pub(crate) path: PathBuf,
     /// The partition's records up to this LSN are void.
-    pub(super) lsn: Lsn,
+    pub(crate) lsn: Lsn,
 }
 
 impl RemovedDir {
     /// Parses the name of an entry in a topic's directory. Returns `None` if it is not the
     /// directory of a removed partition.
-    pub(super) fn parse(topic: TopicId, dir: &Path, name: &str) -> Option<Self> {
+    pub(crate) fn parse(topic: TopicId, dir: &Path, name: &str) -> Option<Self> {
         let (partition, lsn) = name.strip_suffix(REMOVED_SUFFIX)?.split_once('.')?;
         let partition = PartitionId::new(partition.parse().ok()?);
         Some(Self {
@@ -44,7 +44,7 @@ impl RemovedDir {
     }
 
     /// Deletes the contents of the directory. If this fails, the next start tries again.
-    pub(super) fn empty(&self, disk: &dyn Disk) {
+    pub(crate) fn empty(&self, disk: &dyn Disk) {
         let names = match disk.list(&self.path) {
             Err(error) if error.kind() == io::ErrorKind::NotFound => return,
             names => names,
@@ -68,7 +68,7 @@ impl Context {
     ///
     /// # Errors
     /// Returns an error if the disk fails.
-    pub(super) fn rename_removed(
+    pub(crate) fn rename_removed(
         &self,
         key: PartitionKey,
         lsn: Lsn,
@@ -97,7 +97,7 @@ impl Context {
 
     /// Deletes the directories of removed partitions if a checkpoint up to `reflected` includes the
     /// removal.
-    pub(super) fn forget_removed(&self, reflected: Lsn) {
+    pub(crate) fn forget_removed(&self, reflected: Lsn) {
         let covered: Vec<_> = self
             .removed
             .lock()
@@ -112,7 +112,7 @@ impl Context {
 
     /// Deletes the directories of topics that have no partitions here any more. The caller must
     /// ensure that no partition is created concurrently.
-    pub(super) fn remove_empty_topics(&self) {
+    pub(crate) fn remove_empty_topics(&self) {
         let left = std::mem::take(&mut *self.left_topics.lock());
         let is_empty = |dir: &&PathBuf| self.disk.list(dir).is_ok_and(|names| names.is_empty());
         let empty = left.iter().filter(is_empty);

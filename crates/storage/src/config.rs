@@ -1,0 +1,47 @@
+//! The settings of a store.
+
+use std::time::Duration;
+
+/// The settings of a store.
+#[derive(Clone, Debug)]
+pub struct StoreConfig {
+    /// The size of each write-ahead log file in bytes.
+    pub wal_file_bytes: u64,
+    /// A checkpoint starts when this many bytes of the write-ahead log wait for one.
+    pub checkpoint_bytes: u64,
+    /// Appends are delayed when this many bytes wait for a checkpoint.
+    pub wal_max_bytes: u64,
+    /// An append of at least this many bytes is written only to its segment. This saves a write and
+    /// costs a sync. The write-ahead log refers to the batches, and counts them as its own bytes.
+    pub min_referenced_bytes: u64,
+    /// The number of recently written bytes that stay in the page cache for readers that follow the
+    /// end of the log. Older data is read from the disk. The limit makes writes cheaper, because
+    /// they reuse the memory of older data. The store releases complete ranges of 8 MiB. The
+    /// operating system manages the rest.
+    pub cached_bytes: u64,
+    /// The interval at which the background scrub checks each closed segment.
+    pub scrub_interval: Duration,
+    /// The number of bytes per second that the scrub reads. 0 disables it.
+    pub scrub_bytes_per_second: u64,
+    /// The number of bytes per second that compaction reads and writes in total. 0 disables it.
+    pub compaction_bytes_per_second: u64,
+    /// The maximum size of compaction's key table in bytes. Each key needs about 22 bytes. If a
+    /// partition has more new keys, several passes compact it.
+    pub compaction_memory_bytes: usize,
+}
+
+impl Default for StoreConfig {
+    fn default() -> Self {
+        Self {
+            wal_file_bytes: 64 << 20,
+            checkpoint_bytes: 256 << 20,
+            wal_max_bytes: 1 << 30,
+            min_referenced_bytes: 512 << 10,
+            cached_bytes: 512 << 20,
+            scrub_interval: Duration::from_secs(24 * 60 * 60),
+            scrub_bytes_per_second: 8 << 20,
+            compaction_bytes_per_second: 32 << 20,
+            compaction_memory_bytes: 56_000_000,
+        }
+    }
+}

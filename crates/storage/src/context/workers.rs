@@ -1,0 +1,42 @@
+//! The requests to the workers of a store.
+
+use std::sync::{
+    Arc,
+    atomic::{AtomicBool, Ordering},
+};
+
+use quipu_model::{PartitionKey, Position};
+
+use crate::{
+    context::RemovedDir,
+    io::{DiskFile, WorkerHandle},
+};
+
+/// A background task.
+#[derive(Debug)]
+pub(crate) enum Task {
+    Checkpoint,
+    Writeback(Arc<dyn DiskFile>, Position, u64),
+    EmptyDir(RemovedDir),
+    MarkDamaged(PartitionKey),
+    Stop,
+}
+
+/// The handle of the running worker, which can stop it.
+#[derive(Debug)]
+pub(crate) struct CompactorHandle {
+    pub(crate) worker: Arc<dyn WorkerHandle>,
+    pub(crate) is_stopped: Arc<AtomicBool>,
+}
+
+impl CompactorHandle {
+    pub(crate) fn wake(&self) {
+        self.worker.wake();
+    }
+
+    pub(crate) fn stop(&self) {
+        self.is_stopped.store(true, Ordering::Release);
+        self.worker.wake();
+        self.worker.join();
+    }
+}

@@ -1,0 +1,189 @@
+//! The part of a checkpoint that belongs to one partition.
+
+use std::{
+    collections::HashSet,
+    path::{Path, PathBuf},
+    sync::Arc,
+};
+
+use bytes::Bytes;
+use quipu_model::{LogId, Offset};
+
+use super::{
+    Inner, PartitionLog,
+    segment::{Segment, parse_base_offset},
+    state::PartitionState,
+};
+use crate::io::DiskFile;
+
+/// A function that is called after segments were sealed.
+pub(super) struct SealedHook(Box<dyn Fn() + Send + Sync>);
+
+impl std::fmt::Debug for SealedHook {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.write_str("SealedHook")
+    }
+}
+
+/// The state that a checkpoint captures from a partition.
+#[derive(Debug)]
+pub(crate) struct CapturedPartition {
+    /// The encoded [`PartitionState`].
+    pub(crate) state: Bytes,
+    /// The files to sync before the state is stored.
+    pub(crate) unsynced: Vec<(PathBuf, Arc<dyn DiskFile>)>,
+    /// The files to remove once the state is durable.
+    pub(crate) obsolete: Vec<PathBuf>,
+    /// The segments that were truncated since the last checkpoint.
+    truncated: Vec<Arc<Segment>>,
+    applied: Option<LogId>,
+    /// The end of the last sealed segment.
+    sealed_to: Option<Offset>,
+}
+
+impl PartitionLog {
+    /// Returns the partition's state for a checkpoint. If nothing has changed, this is the state of
+    /// the last checkpoint. Returns `None` if the partition was removed.
+    pub(crate) fn capture(&self) -> Option<CapturedPartition> {
+        let mut inner = self.inner.lock();
+        if inner.removed {
+            return None;
+        }
+        if let Some(state) = inner.captured.clone() {
+            return Some(CapturedPartition {
+                state,
+                unsynced: Vec::new(),
+                obsolete: Vec::new(),
+                truncated: Vec::new(),
+                applied: inner.applied.0,
+                sealed_to: inner.checkpointed_sealed_to,
+            });
+        }
+        inner.removed_entries.capture();
+        let mut encoded = Vec::new();
+        inner.partition_state(self.key).encode(&mut encoded);
+        let state = Bytes::from(encoded);
+        inner.captured = Some(state.clone());
+        let unsealed = inner.core.segments().filter(|segment| !segment.is_sealed());
+        let unsynced = unsealed
+            .map(|segment| (segment.path.clone(), Arc::clone(&segment.file)))
+            .collect();
+        // A new segment can have the name of a removed one. This checkpoint needs its file, even if
+        // the segment is removed before the checkpoint ends.
+        let unused = inner.obsolete.iter().filter(|path| !inner.uses(path));
+        let obsolete = unused.cloned().collect();
+        let truncated = inner.core.segments().filter(|s| s.is_newly_truncated());
+        let truncated = truncated.cloned().collect();
+        let sealed = inner.core.segments().rfind(|s| s.is_sealed());
+        let sealed_to = sealed.map(|segment| segment.next_offset());
+        Some(CapturedPartition {
+            state,
+            unsynced,
+            obsolete,
+            truncated,
+            applied: inner.applied.0,
+            sealed_to,
+        })
+    }
+
+    /// Removes the files that only earlier checkpoints refer to. Called once the checkpoint with
+    /// the captured state is durable.
+    pub(crate) fn finish_checkpoint(&self, captured: &CapturedPartition) {
+        captured
+            .truncated
+            .iter()
+            .for_each(|truncated| truncated.clear_newly_truncated());
+        let removed: HashSet<_> = captured.obsolete.iter().collect();
+        let mut inner = self.inner.lock();
+        inner.obsolete.retain(|path| !removed.contains(path));
+        let start = inner.core.start_offset;
+        inner.checkpointed_applied = captured.applied;
+        inner.removed_entries.finish_checkpoint();
+        let sealed_to = std::mem::replace(&mut inner.checkpointed_sealed_to, captured.sealed_to);
+        drop(inner);
+        for path in &captured.obsolete {
+            self.remove_obsolete(path, start);
+        }
+        if sealed_to != captured.sealed_to
+            && let Some(SealedHook(callback)) = self.on_sealed.get()
+        {
+            callback();
+        }
+    }
+
+    /// Removes a file, unless a new segment has taken its name.
+    fn remove_obsolete(&self, path: &PathBuf, log_start: Offset) {
+        if !self.context.disk.exists(path) {
+            return;
+        }
+        // Appends start no segment below the log start offset. The names of copied and compacted
+        // segments have a new generation.
+        let is_trimmed = base_of(path).is_some_and(|base| base < log_start);
+        let inner = self.inner.lock();
+        if inner.uses(path) {
+            return;
+        }
+        if is_trimmed {
+            drop(inner);
+            return self.context.remove_files_now(std::slice::from_ref(path));
+        }
+        // Only the rename needs the lock. The removal can take a while.
+        let aside = path.with_added_extension("gone");
+        let renamed = self.context.disk.rename(path, &aside);
+        drop(inner);
+        if renamed.is_ok() {
+            self.context.remove_files_now(&[aside]);
+        }
+    }
+
+    /// Discards the captured state, because its checkpoint has failed.
+    pub(crate) fn discard_capture(&self) {
+        self.inner.lock().captured = None;
+    }
+
+    /// Sets a function that is called after a checkpoint if more segments are sealed than
+    /// before. It runs on the thread of the checkpoint and must not block.
+    pub fn on_sealed(&self, f: Box<dyn Fn() + Send + Sync>) {
+        // Only the first function is kept.
+        drop(self.on_sealed.set(SealedHook(f)));
+    }
+}
+
+fn base_of(path: &Path) -> Option<Offset> {
+    parse_base_offset(path.file_name()?.to_str()?)
+}
+
+impl Inner {
+    /// Returns whether a file belongs to a segment of the log.
+    fn uses(&self, path: &Path) -> bool {
+        base_of(path).is_some_and(|base| {
+            let mut segments = self.core.starting_at(base);
+            segments.any(|segment| segment.path.file_stem() == path.file_stem())
+        })
+    }
+
+    pub(super) fn partition_state(&self, key: quipu_model::PartitionKey) -> PartitionState {
+        let core = &self.core;
+        let mut segments: Vec<_> = core.segments().map(|segment| segment.state()).collect();
+        segments.extend(&self.unopened_segments);
+        segments.sort_by_key(|segment| segment.base);
+        PartitionState {
+            key,
+            lsn: self.lsn,
+            segment_bytes: core.config.segment_bytes,
+            start_offset: core.start_offset,
+            end_offset: core.end_offset,
+            last_purged: core.last_purged,
+            last: core.last,
+            applied: self.applied.0,
+            vote: core.vote,
+            min_vote_index: core.min_vote_index,
+            membership: self.applied.1.clone(),
+            terms: core.raft.terms().to_vec(),
+            controls: core.raft.controls().clone(),
+            segments,
+            compacted_to: core.compacted_to,
+            base_producer_snapshot: core.base_producer_snapshot.clone(),
+        }
+    }
+}

@@ -1,0 +1,53 @@
+//! Finds the entries up to which the Raft log can be purged.
+
+use quipu_model::{LogId, Offset, RaftIndex};
+
+use super::PartitionLog;
+
+impl PartitionLog {
+    /// Returns an entry up to which the Raft log can be purged, and the offset after that entry.
+    /// Followers may still lack purged entries. They then copy segments instead.
+    ///
+    /// The entry is the last one of a sealed segment. At least one more closed segment and at least
+    /// `keep_bytes` of data follow it. The last checkpoint shows that the entry was applied.
+    /// Returns `None` if there is nothing more to purge.
+    pub fn transfer_purge_point(&self, keep_bytes: u64) -> Option<(LogId, Offset)> {
+        let inner = self.inner.lock();
+        let core = &inner.core;
+        let applied = inner.checkpointed_applied?;
+        let mut kept = core.active.as_ref().map_or(0, |active| active.len());
+        let mut at = core.closed.len();
+        while at > 1 && (kept < keep_bytes || at == core.closed.len()) {
+            at -= 1;
+            kept += core.closed.get(at)?.segment.len();
+        }
+        let (before, next) = (core.closed.get(at.checked_sub(1)?)?, core.closed.get(at)?);
+        let index = RaftIndex::new(next.segment.first_index.get().checked_sub(1)?);
+        let purged = core.last_purged;
+        let possible = kept >= keep_bytes
+            && before.segment.is_sealed()
+            && index <= applied.index
+            && purged.is_none_or(|purged| purged.index < index);
+        let term = core.raft.term_of(index)?;
+        possible.then_some((LogId { term, index }, next.segment.base))
+    }
+
+    /// Returns the entry of the last trimmed batch, and the offset after it. The Raft log can be
+    /// purged up to this entry. Returns `None` if nothing was trimmed since the last purge.
+    pub fn purge_point(&self) -> Option<(LogId, Offset)> {
+        let inner = self.inner.lock();
+        let core = &inner.core;
+        let (next_index, next_offset) = match core.segments().next() {
+            Some(first) => (first.first_index, first.base),
+            None => (core.next_index(), core.end_offset),
+        };
+        let purged = core
+            .last_purged
+            .map_or(0, |purged| purged.index.next().get());
+        // Control entries after that batch may not be committed yet.
+        let mut unpurged = (purged..next_index.get()).rev().map(RaftIndex::new);
+        let index = unpurged.find(|index| core.raft.control(*index).is_none())?;
+        let term = core.raft.term_of(index)?;
+        Some((LogId { term, index }, next_offset))
+    }
+}

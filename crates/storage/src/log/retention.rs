@@ -1,0 +1,77 @@
+//! Closes segments by age, and finds those that retention may delete.
+
+use quipu_model::{Offset, TimestampMs};
+
+use super::{AppendError, Inner, PartitionLog, core::ClosedSegment, types::RetentionPolicy};
+
+impl PartitionLog {
+    /// Returns the offset up to which the policy allows records to be deleted. This is always the
+    /// end of a closed segment, and never beyond the [last stable offset](Self::set_committed).
+    /// Returns `None` if all segments must be retained.
+    pub fn retention_point(&self, policy: RetentionPolicy, now: TimestampMs) -> Option<Offset> {
+        let inner = self.inner.lock();
+        let mut bytes = inner.core.size_bytes();
+        let mut point = None;
+        let unstable = inner.core.producers.unstable();
+        for (at, ClosedSegment { segment, .. }) in inner.core.closed.iter().enumerate() {
+            let age_ms = now
+                .get()
+                .saturating_sub(inner.core.max_timestamp_ms(at, now));
+            let too_old = policy
+                .max_age_ms
+                .is_some_and(|most| age_ms > 0 && age_ms as u64 > most);
+            let too_large = policy
+                .max_bytes
+                .is_some_and(|most| bytes - segment.len() >= most);
+            let too_many = policy
+                .max_records
+                .is_some_and(|most| inner.core.end_offset.since(segment.next_offset()) >= most);
+            if !(too_old || too_large || too_many) || unstable.any_below(segment.next_offset()) {
+                break;
+            }
+            bytes -= segment.len();
+            point = Some(segment.next_offset());
+        }
+        point
+    }
+
+    /// Closes the active segment if it is old enough (`segment.ms`, `retention.ms`,
+    /// `max.compaction.lag.ms`) or if it reaches a retention limit by itself. Retention and
+    /// compaction can then process its records, even if no new records arrive.
+    ///
+    /// # Errors
+    /// Returns an error if the partition or the store has failed.
+    pub fn roll_if_due(&self, now: TimestampMs) -> Result<(), AppendError> {
+        self.check_undamaged()?;
+        let mut inner = self.inner.lock();
+        inner.check_writable()?;
+        let core = &inner.core;
+        let is_old = core.active.as_ref().is_some_and(|active| {
+            let age_ms = now.get().saturating_sub(active.segment.created.get());
+            age_ms > 0 && age_ms as u64 >= core.segment_lifetime_ms()
+        });
+        if is_old || core.active_exceeds_retention() {
+            self.close_active(&mut inner)?;
+        }
+        Ok(())
+    }
+
+    /// Closes the active segment. If the disk has no space for the reserved bytes in the next
+    /// segment, the active segment stays open.
+    pub(super) fn close_active(&self, inner: &mut Inner) -> Result<(), AppendError> {
+        match inner.core.has_space_in_next(0) {
+            Ok(true) => {}
+            Ok(false) => return Ok(()),
+            Err(error) => {
+                let path = inner.core.dir.clone();
+                return Err(self.fail("allocate", path, error).into());
+            }
+        }
+        let base = inner.core.active.as_ref().map(|active| active.segment.base);
+        let closed = inner.core.close_active();
+        closed.map_err(|error| self.append_error(error))?;
+        inner.core.last_closed_at = base.map(|base| (base, self.context.clock.now()));
+        inner.captured = None;
+        Ok(())
+    }
+}
