@@ -4,7 +4,10 @@ use quipu_storage::Store;
 use tokio::task::JoinError;
 
 /// Runs `f` on a thread that may block, or on the calling thread if the store is single-threaded.
-pub(crate) async fn blocking<T: Send + 'static>(
+///
+/// # Errors
+/// Returns an error if `f` panics, or if the runtime shuts down.
+pub async fn blocking<T: Send + 'static>(
     store: &Store,
     f: impl FnOnce() -> T + Send + 'static,
 ) -> Result<T, JoinError> {

@@ -52,6 +52,7 @@ mod type_config;
 #[cfg(test)]
 mod tests;
 
+pub use blocking::blocking;
 pub use error::{Acks, AppendError, Appended};
 pub use members::{FollowerProgress, Leadership, Members, StableMembership};
 pub use messages::{

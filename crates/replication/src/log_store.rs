@@ -182,10 +182,16 @@ impl RaftLogStorage<TypeConfig> for LogStore {
         // The truncated entries may include the membership that set this flag. `false` is always
         // safe, but slower.
         self.sole_voter = false;
-        self.replica
-            .log
-            .truncate_after(last)
-            .map_err(io::Error::other)
+        let truncated = self.replica.log.truncate_after(last);
+        truncated.map_err(io::Error::other)?;
+        let (log, committed) = (&self.replica.log, self.replica.high_watermark());
+        let end = log.state().end_offset;
+        assert!(
+            committed <= end,
+            "{} is truncated to {end}, below its high watermark {committed}",
+            log.key()
+        );
+        Ok(())
     }
 
     async fn purge(&mut self, upto: RaftLogId) -> Result<(), io::Error> {

@@ -246,6 +246,22 @@ impl Replica {
             }
             further
         });
+        if cfg!(debug_assertions) {
+            self.assert_positions();
+        }
+    }
+
+    /// Checks that the committed records are in the log. It takes the lock of the log, so only a
+    /// debug build calls it.
+    fn assert_positions(&self) {
+        let high_watermark = self.high_watermark();
+        let (stable, state) = (self.log.stable_offset(high_watermark), self.log.state());
+        let positions = [state.start_offset, stable, high_watermark, state.end_offset];
+        assert!(
+            positions.is_sorted() || self.log.damage().is_some(),
+            "the start, the stable offset, the high watermark and the end of {} are {positions:?}",
+            self.log.key()
+        );
     }
 
     /// Sets the outcome of a pending append and notifies its waiters. Only the first call has an
