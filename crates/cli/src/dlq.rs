@@ -132,10 +132,13 @@ impl Source {
             // Dead letters outlast their queue.
             Err(error) if error.is_unknown_resource() => {
                 let letters = dead_letter_topic(&topic, &group)?;
-                ensure!(
-                    first.is_none() || exists(client, &letters).await?,
-                    "topic {topic:?} holds no dead letters: give the group that failed with --group"
-                );
+                if !exists(client, &letters).await? {
+                    ensure!(
+                        first.is_none(),
+                        "topic {topic:?} holds no dead letters: give the group that failed with --group"
+                    );
+                    eprintln!("warning: topic {topic:?} has no queue with the group {group:?}");
+                }
                 letters
             }
             Err(error) => return Err(error.into()),
@@ -156,6 +159,12 @@ async fn first_record(client: &Client, topic: &str) -> Result<Option<DeadLetter>
         Err(error) if error.downcast_ref().is_some_and(Error::is_forbidden) => Ok(None),
         Err(error) => Err(error),
     }
+}
+
+/// Returns `false` also if the user may not describe the queue.
+pub(crate) async fn is_queue(client: &Client, topic: &str, group: &str) -> bool {
+    let queue = Queue::with_group(client, topic, group);
+    queue.dead_letter_topic().await.is_ok()
 }
 
 async fn exists(client: &Client, topic: &str) -> Result<bool> {
@@ -183,15 +192,19 @@ struct Filter {
 }
 
 impl Filter {
-    fn letters(self, queue: Option<QueueName>, redriven: bool) -> DeadLetterFilter {
-        DeadLetterFilter {
+    fn letters(self, queue: Option<QueueName>, redriven: bool) -> Result<DeadLetterFilter> {
+        ensure!(
+            self.to.is_none_or(|to| self.from.unwrap_or(0) < to),
+            "the range is empty: --to is the offset after the last record"
+        );
+        Ok(DeadLetterFilter {
             queue,
             partition: self.partition,
             from: self.from.map(Offset::new),
             to: self.to.map(Offset::new),
             key: self.key.map(Into::into),
             include_redriven: redriven,
-        }
+        })
     }
 }
 
@@ -206,6 +219,11 @@ pub(crate) async fn run(args: DlqArgs) -> Result<()> {
         eprintln!("no dead letters");
         return Ok(());
     }
+    if is_queue(&client, &topic, &topic).await {
+        eprintln!(
+            "warning: {topic:?} is also a queue, as in SQS. This command does not see which messages its consumers have deleted, and they still receive those that it discards or sends back"
+        );
+    }
     let letters = DeadLetterQueue::new(&client, &topic);
     match args.command {
         DlqCommand::List {
@@ -214,7 +232,7 @@ pub(crate) async fn run(args: DlqArgs) -> Result<()> {
             limit,
             json,
             ..
-        } => list(&letters, &filter.letters(queue, all), limit, json).await,
+        } => list(&letters, &filter.letters(queue, all)?, limit, json).await,
         DlqCommand::Show {
             partition,
             offset,
@@ -222,7 +240,7 @@ pub(crate) async fn run(args: DlqArgs) -> Result<()> {
             ..
         } => show(&letters, partition, offset, json).await,
         DlqCommand::Redrive { filter, .. } => {
-            redrive(&letters, &filter.letters(queue, false)).await
+            redrive(&letters, &filter.letters(queue, false)?).await
         }
         DlqCommand::Discard {
             filter, confirm, ..
@@ -230,7 +248,7 @@ pub(crate) async fn run(args: DlqArgs) -> Result<()> {
             confirm.ask(&format!(
                 "Discard the selected dead letters in topic {topic}?"
             ))?;
-            let count = letters.discard(&filter.letters(queue, false)).await?;
+            let count = letters.discard(&filter.letters(queue, false)?).await?;
             Ok(writeln!(stdout(), "discarded: {count}")?)
         }
     }

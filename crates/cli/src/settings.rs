@@ -238,7 +238,13 @@ impl NodeSettings {
 
     pub(crate) fn memory_bytes(&self) -> Result<Option<usize>> {
         let parsed = self.memory.as_deref().map(parse_bytes).transpose();
-        parsed.map_err(anyhow::Error::msg).context("memory")
+        let bytes = parsed.map_err(anyhow::Error::msg).context("memory")?;
+        if let Some(bytes) = bytes.filter(|bytes| *bytes < 1 << 16) {
+            anyhow::bail!(
+                "memory: {bytes} bytes cannot hold a request: add a unit, as in {bytes}MiB"
+            );
+        }
+        Ok(bytes)
     }
 
     pub(crate) fn compaction_bytes(&self) -> Result<Option<usize>> {
@@ -327,6 +333,8 @@ mod tests {
         assert_eq!(settings.grpc_listen.map(|a| a.port()), Some(1));
         assert_eq!(settings.data_dir, Some("/data".into()));
         assert_eq!(settings.memory_bytes().unwrap(), Some(1 << 30));
+        let without_unit = FileSettings::parse("memory = 512").unwrap().node;
+        assert!(without_unit.memory_bytes().is_err());
         assert_eq!(settings.catch_up_bytes().unwrap(), None);
     }
 

@@ -246,10 +246,21 @@ fn is_array(json: &[u8]) -> bool {
 fn content(value: &RawValue) -> Result<Vec<u8>, InvalidRecord> {
     let json = value.get();
     if !json.starts_with('"') {
-        return Ok(json.into());
+        return Ok(without_layout(json));
     }
     let text: String = serde_json::from_str(json).map_err(InvalidRecord::Json)?;
     Ok(text.into_bytes())
+}
+
+/// Removes the white space between tokens, so that the layout of a file changes no key or value.
+fn without_layout(json: &str) -> Vec<u8> {
+    let (mut is_quoted, mut is_escaped) = (false, false);
+    let is_content = |byte: &u8| {
+        is_quoted ^= *byte == b'"' && !is_escaped;
+        is_escaped = *byte == b'\\' && !is_escaped;
+        is_quoted || !byte.is_ascii_whitespace()
+    };
+    json.bytes().filter(is_content).collect()
 }
 
 fn decode(
@@ -351,5 +362,14 @@ mod tests {
         let array = ParsedRecord::parse_all(br#" [{"value":"a"}, {"value":null}]"#).unwrap();
         let sequence = ParsedRecord::parse_all(br#"{"value":"a"} {"value":null}"#).unwrap();
         assert_eq!((array.len(), &array), (2, &sequence));
+    }
+
+    #[test]
+    fn layout_changes_no_key_or_value() {
+        let json =
+            "{\"key\": [1, 2], \"value\": {\r\n  \"a \\\" b\\\\\": 1.50,\n\t\"c\": \" \"\n}}";
+        let record = ParsedRecord::parse(json.as_bytes()).unwrap();
+        assert_eq!(record.key.unwrap(), b"[1,2]");
+        assert_eq!(record.value.unwrap(), br#"{"a \" b\\":1.50,"c":" "}"#);
     }
 }

@@ -4,15 +4,16 @@ use std::{
     collections::BTreeSet,
     io::{Write, stdout},
     path::{Path, PathBuf},
+    time::Duration,
 };
 
 use anyhow::{Context, Result, bail, ensure};
 use clap::{ArgGroup, Args};
-use quipu_client::{Admin, GroupOffset, Offset, StartOffset};
+use quipu_client::{Admin, GroupOffset, Offset, StartOffset, TimestampMs};
 use quipu_options::files;
 use serde_json::{Value, json};
 
-use crate::{connect::ConnectArgs, table};
+use crate::{connect::ConnectArgs, dlq, table, values::now};
 
 #[derive(Debug, Args)]
 #[command(group = ArgGroup::new("position").required(true), after_help = "\
@@ -61,18 +62,29 @@ pub(super) struct ResetArgs {
 }
 
 pub(super) async fn run(args: ResetArgs) -> Result<()> {
-    let admin = args.connect.connect().await?.admin();
+    let client = args.connect.connect().await?;
+    let admin = client.admin();
     if let Some(path) = &args.to_file {
         return save(&admin, &args, path).await;
     }
     let stored = admin.list_group_offsets(&args.name).await?;
+    for topic in args.topic.iter().filter(|_| stored.is_empty()) {
+        ensure!(
+            !dlq::is_queue(&client, topic, &args.name).await,
+            "group {:?} is a queue, which has no offsets: create another queue on the topic to read it again",
+            args.name
+        );
+    }
+    if let Some(StartOffset::Timestamp(time)) = args.to {
+        eprintln!("The time is {}.", past_time(time, now())?);
+    }
     let requested = match &args.from_file {
         Some(path) => read(path)?,
         None => new_offsets(&admin, &args, &stored).await?,
     };
     ensure!(
         !requested.is_empty(),
-        "group {:?} has no offsets to change: name the topic with --topic",
+        "group {:?} has no offsets to change: check its name, or give --topic and --to",
         args.name
     );
     let mut offsets = Vec::new();
@@ -116,6 +128,17 @@ pub(super) async fn run(args: ResetArgs) -> Result<()> {
         &rows,
     )?;
     Ok(())
+}
+
+/// Returns a time as text. One in the future is a mistake that would skip all unread records. A day
+/// allows for the time zone of a plain date.
+fn past_time(time: TimestampMs, now: TimestampMs) -> Result<String> {
+    let text = time.to_rfc3339().unwrap_or_else(|| time.get().to_string());
+    ensure!(
+        time.since(now) <= Duration::from_secs(86_400),
+        "the time {text} is in the future: write it as @2026-11-24T10:00:00Z, or the end as latest. No offset was changed"
+    );
+    Ok(text)
 }
 
 fn find<'a>(offsets: &'a [GroupOffset], topic: &str, partition: u32) -> Option<&'a GroupOffset> {
@@ -236,7 +259,7 @@ fn read_line(text: &str) -> Result<GroupOffset> {
 
 #[cfg(test)]
 mod tests {
-    use super::read_line;
+    use super::{TimestampMs, past_time, read_line};
 
     #[test]
     fn saved_offsets_are_read_and_other_lines_are_refused() {
@@ -246,5 +269,13 @@ mod tests {
         for bad in ["", "{}", r#"{"topic":"t","partition":-1,"offset":7}"#] {
             assert!(read_line(bad).is_err(), "{bad}");
         }
+    }
+
+    #[test]
+    fn date_without_separators_is_not_taken_for_the_end() {
+        let now = TimestampMs::new(1_798_000_000_000);
+        let error = past_time(TimestampMs::new(20_261_222_100_000), now).unwrap_err();
+        assert!(error.to_string().contains("2612-"), "{error}");
+        assert!(past_time(now, now).unwrap().starts_with("2026-12-"));
     }
 }

@@ -129,8 +129,17 @@ pub(crate) async fn run(args: ProduceArgs) -> Result<()> {
     );
     let input = args.input.open()?;
     let extension = args.input.file().and_then(|path| path.extension());
-    if is_text && args.key_separator.is_none() && extension.is_some_and(|it| it == "csv") {
-        eprintln!("warning: each line is stored as text: --format csv turns rows into JSON");
+    let advice = match extension
+        .map(|it| it.to_string_lossy().to_lowercase())
+        .as_deref()
+    {
+        Some("csv" | "tsv") => Some("--format csv turns rows into JSON"),
+        Some("json") => Some("use --format json for records, or put each value on one line"),
+        Some("xlsx" | "xls" | "ods" | "zip" | "gz") => Some("unpack the file, or save it as CSV"),
+        _ => None,
+    };
+    if let Some(advice) = advice.filter(|_| is_text && args.key_separator.is_none()) {
+        eprintln!("warning: each line is stored as text: {advice}");
     }
     signals::finish_on_signal(|stop| produce(args, input, stop)).await
 }

@@ -33,7 +33,10 @@ impl FileSettings {
         let mut checked = Table::new();
         // The error of a whole table would not name the setting.
         for (key, value) in table {
-            checked.insert(key.clone(), as_option(&key, value));
+            // Options have hyphens where settings have underscores.
+            let name = key.replace('-', "_");
+            let earlier = checked.insert(name.clone(), as_option(&name, value));
+            anyhow::ensure!(earlier.is_none(), "{} is set twice", locate(text, &key));
             node = checked
                 .clone()
                 .try_into()

@@ -28,7 +28,10 @@ impl Header {
             );
         }
         let key = key_column.map(|key| {
-            let position = names.iter().position(|name| name == key);
+            let mut similar =
+                (0..names.len()).filter(|at| names[*at].to_lowercase() == key.to_lowercase());
+            let only_similar = similar.next().filter(|_| similar.next().is_none());
+            let position = names.iter().position(|name| name == key).or(only_similar);
             position.with_context(|| {
                 format!("the header has no column {key:?}: give --key-column one of {names:?}")
             })

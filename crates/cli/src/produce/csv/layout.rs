@@ -60,7 +60,14 @@ pub(super) fn title_rows(rows: &[Row], key_column: Option<&str>) -> usize {
     // The name of the key settles it, unless that would skip a row with all columns.
     let first_full = rows.iter().position(|row| named(row) >= width);
     let with_key = rows.iter().position(|row| has_key(row) && is_wide(row));
+    // A row with notes at its side is wider than the header above it and than most rows below.
+    let below = rows.get(first_wide + 1..).unwrap_or_default();
+    let narrow_header = rows[..first_wide].iter().position(|row| {
+        let alike = below.iter().filter(|it| it.width() == row.width());
+        row.filled() > 1 && 2 * alike.count() > below.len()
+    });
     with_key
         .filter(|at| first_full.is_none_or(|full| *at <= full))
+        .or(narrow_header)
         .unwrap_or(first_wide)
 }

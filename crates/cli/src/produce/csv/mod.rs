@@ -88,7 +88,15 @@ impl CsvArgs {
         let key_column = self.key_column.as_deref();
         let title_rows = match self.header_line {
             Some(_) => 0,
-            None => layout::title_rows(&layout::rows(sample, delimiter), key_column),
+            None => {
+                let rows = layout::rows(sample, delimiter);
+                let title_rows = layout::title_rows(&rows, key_column);
+                ensure!(
+                    2 * title_rows <= rows.len(),
+                    "most lines have fewer cells than the last ones: put quotes around cells with a delimiter, or give the line of the header with --header-line"
+                );
+                title_rows
+            }
         };
         let mut rows = Rows::new(delimiter);
         for _ in 0..title_rows {
@@ -106,7 +114,12 @@ impl CsvArgs {
             );
         }
         if title_rows > 0 {
-            eprintln!("The header is in line {line}. The lines above it are skipped.");
+            let names: Vec<_> = row
+                .cells
+                .iter()
+                .map(|it| String::from_utf8_lossy(it))
+                .collect();
+            eprintln!("The header is in line {line}: {names:?}. The lines above it are skipped.");
         }
         Ok((rows, Some(header)))
     }

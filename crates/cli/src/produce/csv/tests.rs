@@ -99,3 +99,24 @@ fn options_settle_what_the_file_leaves_open() {
     let found = parse("Sales, March\nname,city,sum\nada,Rom,1\n", &keyed());
     assert_eq!(found, [r#"3 ada {"name":"ada","city":"Rom","sum":"1"}"#]);
 }
+
+#[test]
+fn key_column_may_differ_in_case_unless_that_is_ambiguous() {
+    assert!(parse("NAME,x\nada,b\n", &keyed())[0].contains(" ada {"));
+    assert!(parse("NAME,name\nb,ada\n", &keyed())[0].contains(" ada {"));
+    assert!(parse("NAME,Name\nada,b\n", &keyed())[0].contains("has no column"));
+}
+
+#[test]
+fn row_of_data_does_not_become_the_header() {
+    for (saved, cause) in [
+        (
+            "name,sum,,,\nada,x,note,more,\nbob,y,,,\ncy,z,,,\n",
+            "header in line 1",
+        ),
+        ("name\nada\nbob\nSmith, John\nDoe, Jane\n", "--header-line"),
+    ] {
+        let found = parse(saved, &CsvArgs::default());
+        assert!(found.len() == 1 && found[0].contains(cause), "{found:?}");
+    }
+}
