@@ -46,7 +46,7 @@ pub(super) async fn run(settings: &Settings, report: &mut Report) -> Result<()> 
     .await?;
     let api = api.context("the broker has not started its server")?;
     let admin = session(&api, "admin")?;
-    retry(|| async { Ok(admin.create_acls(&acls()?).await?) }).await?;
+    retry(|| async { Ok(admin.access().create_acls(&acls()?).await?) }).await?;
     let user = session(&api, USER)?;
     ensure!(
         !user.may(Operation::Write, Resource::Topic("other")),

@@ -11,6 +11,7 @@ use secrecy::{ExposeSecret, SecretString};
 
 use crate::{
     acls::{Acls, Rights},
+    principal_rules::PrincipalRules,
     scram::{ScramCredential, ScramHash},
 };
 
@@ -109,12 +110,21 @@ impl Policy {
     }
 
     /// Returns the rights of a principal and of its roles.
-    pub fn rights(&self, principal: &Principal, address: Option<IpAddr>) -> Rights {
+    pub fn rights(
+        &self,
+        principal: &Principal,
+        address: Option<IpAddr>,
+        rules: &PrincipalRules,
+    ) -> Rights {
         let roles = self
             .user(principal)
             .into_iter()
             .flat_map(|user| &user.roles);
-        let principals: Vec<_> = roles.chain([principal]).cloned().collect();
+        let principals: Vec<_> = roles
+            .chain([principal])
+            .cloned()
+            .chain(rules.subject_of(principal))
+            .collect();
         self.acls.rights(&principals, address)
     }
 }

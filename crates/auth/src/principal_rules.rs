@@ -2,6 +2,7 @@
 
 use std::str::FromStr;
 
+use quipu_model::acl::Principal;
 use regex::Regex;
 
 /// The reason why a list of rules is invalid.
@@ -56,12 +57,20 @@ impl PrincipalRules {
         })
     }
 
-    /// Returns the user of a certificate whose subject is `name`, if that is another name. Kafka
-    /// uses the subject itself, so an ACL from Kafka would not apply to this certificate.
+    /// Returns the subject that is a second name of `user` in ACLs. Kafka names the holder of a
+    /// certificate by its subject, and without rules, ACLs from Kafka must keep their meaning.
+    pub(crate) fn subject_of(&self, user: &Principal) -> Option<Principal> {
+        let subject = format!("CN={}", user.as_str().strip_prefix("User:")?);
+        let is_same_user = self.0.is_empty() && self.user_name(&subject)? == user.name();
+        Principal::user(&subject).ok().filter(|_| is_same_user)
+    }
+
+    /// Returns the user of a certificate whose subject is `name`, if a rule gives it another name.
+    /// An ACL for the subject would not apply to this certificate.
     pub fn renamed(&self, name: &str) -> Option<String> {
         let is_subject = name.starts_with("CN=") || name.contains(",CN=");
         self.user_name(name)
-            .filter(|user| is_subject && user != name)
+            .filter(|user| is_subject && user != name && !self.0.is_empty())
     }
 }
 

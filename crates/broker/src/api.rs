@@ -11,6 +11,7 @@ mod monitor;
 mod queue_rights;
 mod queues;
 mod records;
+mod services;
 mod session;
 mod share_groups;
 mod streams;
@@ -20,47 +21,34 @@ mod transactions;
 
 use std::{sync::Arc, time::Duration};
 
-use quipu_model::NodeId;
-use quipu_model::TimestampMs;
+use quipu_model::{NodeId, TimestampMs};
 use quipu_transport::Acceptor;
 use uuid::Uuid;
 
+pub(crate) use self::services::Services;
 pub use self::{
-    access::{AccessDecision, UserChange, UserDescription},
+    access::{AccessCalls, AccessDecision, UserChange, UserDescription},
     authenticator::{Authenticator, SaslState, SaslStep},
-    groups::FetchedOffsets,
-    records::ChargedProduce,
+    cluster::ClusterCalls,
+    groups::{FetchedOffsets, GroupCalls},
+    monitor::MonitorCalls,
+    queues::QueueCalls,
+    records::{ChargedProduce, RecordCalls},
     session::{Resource, Session},
+    share_groups::ShareGroupCalls,
     streams::{FetchStream, MemberSession, QueueReceiver},
+    subscriptions::SubscriptionCalls,
+    topics::TopicCalls,
+    transactions::TransactionCalls,
 };
 pub use crate::{
     access::Caller,
-    coordinators::StandaloneRuntime,
-    core::{
-        Appended, ClusterDescription, EpochEnd, Fetch, Fetched, ListedOffset, ManagedOffsets,
-        NewQueue, NewSubscription, NodeDescription, NodeLoad, OffsetQuery, PartitionDescription,
-        Payload, PlannedMove, Prepared, Produce, QueueAction, QueueOffsets, QueueProgress,
-        QueueRequestError, RebalancePlan, Receive, Received, Taken,
-    },
-    error::GroupRequestError,
-    groups::StandaloneCoordinator,
     health::{ClusterHealth, HealthProblem, ProblemKind},
-    memory::{ClientMemory, MAX_SMALL_REQUEST_BYTES, MAX_TINY_REQUEST_BYTES, MemoryPermit},
-    metadata::{
-        Assignment, GroupConfig, GroupSetting, HistoryEntry, HistoryPage, LABEL_PREFIX,
-        MIN_INSYNC_REPLICAS, NewTopic, OffsetReset, Quota, QuotaChange, QuotaUser, Topic, Traffic,
-        check_setting_name, decode_acl, encode_acl, majority,
-    },
-    queues::{
-        Cron, PublishTime, QueueLength, QueueMember, QueueMessage, QueueName, Receipt, Settlement,
-        StandaloneQueues, decode_record, encode_pending, encode_record,
-    },
     statistics::{
         ClientStatistics, GroupStatistics, HistoryColumns, HistoryQuery, HistoryRange,
         NodeStatistics, NodeUsage, PartitionLag, PartitionStatistics, Selection, Series,
         Throughput, TopicStatistics,
     },
-    transactions::TransactionalProducer,
 };
 pub use quipu_auth::{
     ExposeSecret, InvalidCredential, Mechanism, Origin, ScramCredential, ScramHash, SecretString,
@@ -74,80 +62,96 @@ pub use quipu_coordinator::group::{
 };
 pub use quipu_coordinator::queue::{
     AcknowledgeKind, Acknowledgement, AcquireMode, Acquired, GroupSettings, OffsetRange,
-    PendingRecords, PendingState, QueueError, Retries, SessionEnd, SettleAction,
+    PendingRecords, PendingState, QueueError, Receipt, Retries, SessionEnd, SettleAction,
+    Settlement,
 };
 pub use quipu_coordinator::transaction::{
     MAX_TRANSACTION_TIMEOUT, TransactionState, TransactionVersion, TransactionView,
+};
+pub use quipu_metadata::{
+    Assignment, GroupConfig, GroupRequestError, GroupSetting, HistoryEntry, HistoryPage,
+    LABEL_PREFIX, MIN_INSYNC_REPLICAS, NewTopic, OffsetReset, Quota, QuotaChange, QuotaUser, Topic,
+    Traffic, check_setting_name, decode_acl, encode_acl, majority,
+};
+pub use quipu_node::{
+    Appended, ClientMemory, ClusterDescription, EpochEnd, Fetch, Fetched, ListedOffset,
+    MAX_SMALL_REQUEST_BYTES, MAX_TINY_REQUEST_BYTES, MemoryPermit, NodeDescription, NodeLoad,
+    OffsetQuery, PartitionDescription, Payload, PlannedMove, Prepared, Produce, RebalancePlan,
+    StandaloneCoordinator, StandaloneRuntime, TransactionalProducer,
+};
+pub use quipu_queues::{
+    Cron, ManagedOffsets, NewQueue, NewSubscription, PublishTime, QueueAction, QueueLength,
+    QueueMember, QueueMessage, QueueName, QueueOffsets, QueueProgress, QueueRequestError, Receive,
+    Received, StandaloneQueues, Taken, decode_record, decode_settlement, encode_pending,
+    encode_record,
 };
 pub use quipu_replication::Acks;
 pub use quipu_storage::AbortedTransaction;
 pub use quipu_storage::ProducerEntry;
 
-use crate::core::Core;
-
 /// The handle of a node for a protocol server. It serves no request itself. Cloning it is cheap.
 #[derive(Clone, Debug)]
 pub struct BrokerApi {
-    core: Arc<Core>,
+    services: Arc<Services>,
 }
 
 impl BrokerApi {
-    pub(crate) fn new(core: Arc<Core>) -> Self {
-        Self { core }
+    pub(crate) fn new(services: Arc<Services>) -> Self {
+        Self { services }
     }
 
     /// Returns the acceptor, which applies TLS and the limits before authentication.
     pub fn acceptor(&self) -> Acceptor {
-        self.core.acceptor()
+        self.services.acceptor.clone()
     }
 
     /// Returns the authenticator for a new connection.
     pub fn authenticator(&self, origin: Origin) -> Authenticator {
-        Authenticator::new(Arc::clone(&self.core), origin)
+        Authenticator::new(Arc::clone(&self.services), origin)
     }
 
     /// Returns whether the node authenticates and authorizes its clients.
     pub fn is_secure(&self) -> bool {
-        self.core.access.is_some()
+        self.services.access.is_some()
     }
 
     /// Opens the session of a client. An empty client id selects the default quota.
     pub fn session(&self, caller: Arc<Caller>, client_id: &str) -> Session {
-        Session::new(Arc::clone(&self.core), caller, client_id)
+        Session::new(Arc::clone(&self.services), caller, client_id)
     }
 
     /// Returns the time after which a client must repeat its SASL authentication, if there is one.
     pub fn max_session(&self) -> Option<Duration> {
-        self.core.access.as_ref()?.config.max_session
+        self.services.access.as_ref()?.config.max_session
     }
 
     /// Returns whether all nodes run a version with transactions.
     pub fn supports_transactions(&self) -> bool {
-        self.core.check_transactions_supported().is_ok()
+        self.services.node.check_transactions_supported().is_ok()
     }
 
     /// Returns the id of this node.
     pub fn node(&self) -> NodeId {
-        self.core.node
+        self.services.node.id
     }
 
     /// Returns the id of the cluster, or `None` until the initial voters have formed it.
     pub fn cluster_id(&self) -> Option<Uuid> {
-        self.core.metadata.image().cluster_id
+        self.services.node.metadata.image().cluster_id
     }
 
     /// Returns the time of the node's clock.
     pub fn now(&self) -> TimestampMs {
-        self.core.now()
+        self.services.node.now()
     }
 
     /// Whether the node has joined its cluster and loaded the metadata.
     pub fn is_ready(&self) -> bool {
-        *self.core.ready.borrow()
+        *self.services.node.ready.borrow()
     }
 
     /// Resolves when the node stops. The caller must not accept more requests then.
     pub fn stopping(&self) -> impl Future<Output = ()> + Send + use<> {
-        self.core.stop.clone().cancelled_owned()
+        self.services.node.stop.clone().cancelled_owned()
     }
 }

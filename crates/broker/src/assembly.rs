@@ -1,225 +1,349 @@
-//! Creates the parts of a node and connects them.
+//! Creates the components of a node and connects them. They open no socket and no file themselves,
+//! so the simulator runs them too.
 
 use std::{
-    collections::{BTreeMap, HashSet},
     sync::{Arc, OnceLock},
+    time::Duration,
 };
 
+use futures::future::BoxFuture;
 use prometheus_client::registry::Registry;
 use quipu_coordinator::group::{Limits, MemberMemory};
-use quipu_model::NodeId;
+use quipu_metadata::Metadata;
+use quipu_node::{
+    Appender, ClientShares, Fetcher, Groups, MemoryBudget, Metrics, Node, NodeAddresses,
+    PartitionTable, PeerConnections, Quotas, Transactions, TransactionsService, stop_partitions,
+};
 use quipu_proto::peer::v1::{
     controller_server::ControllerServer, health_server::HealthServer, lag_server::LagServer,
     queues_server::QueuesServer, transactions_server::TransactionsServer,
 };
+use quipu_queues::{Queues, QueuesService};
 use quipu_replication::Replicator;
-use quipu_storage::{Store, io::Clock as _};
+use quipu_storage::Store;
 use quipu_transport::{
-    ClusterClock, GrpcLimits, GrpcServer, MAX_ADMIN_MESSAGE_BYTES, MAX_MESSAGE_BYTES,
-    SecuritySettings, TransportSecurity,
-    peer::{self, PeerLinks, Throttle},
-    tls::TlsError,
+    Acceptor, ClusterClock, MAX_ADMIN_MESSAGE_BYTES, MAX_MESSAGE_BYTES, TransportSecurity,
+    peer::{Host, Throttle},
 };
-use tokio::{net::TcpListener, sync::watch};
-use tokio_util::sync::CancellationToken;
+use tokio::{sync::watch, time::Instant};
+use tokio_util::{sync::CancellationToken, task::TaskTracker};
+use tonic::service::Routes;
 
 use crate::{
     access::Access,
-    cluster::{ControllerService, NodeHost},
-    config::{BrokerConfig, Enforcement},
-    core::{Core, QueuesService, Quotas, TransactionsService},
-    error::NodeFailure,
-    groups::Groups,
-    health::HealthService,
-    memory::{ClientShares, MemoryBudget},
-    metadata::Metadata,
-    metrics::Metrics,
-    partitions::PartitionTable,
-    queues::Queues,
-    routing::{LeaderTable, NodeAddresses, PeerConnections},
-    sampler::LagService,
-    startup::BootstrapConfig,
+    api::{BrokerApi, Services},
+    cluster::{ControllerService, NodeHost, set_peers},
+    config::BrokerConfig,
+    failure::NodeFailure,
+    health::{HealthChecker, HealthMetrics, HealthService},
+    sampler::{LagService, Sampler},
+    startup::{BootstrapConfig, StartError},
     statistics::Statistics,
-    transactions::Transactions,
 };
 
-/// The parts that the core and the host share. The core serves clients, and the host serves other
-/// nodes.
-pub(super) struct Parts<'a> {
-    pub(super) config: &'a BrokerConfig,
-    pub(super) bootstrap: &'a BootstrapConfig,
-    pub(super) store: Arc<Store>,
-    pub(super) clock: Arc<ClusterClock>,
-    pub(super) security: Option<Arc<TransportSecurity>>,
-    pub(super) connected_nodes: watch::Sender<HashSet<NodeId>>,
-    pub(super) rejected_nodes: watch::Sender<BTreeMap<NodeId, String>>,
+pub use quipu_node::{Dialer, PeerChannel};
+
+pub use crate::{cluster::Links, startup::Startup};
+
+/// What a node needs from its process.
+#[derive(Debug)]
+pub struct Environment {
+    /// The `host:port` of the gRPC listener.
+    pub advertised: String,
+    pub store: Arc<Store>,
+    pub clock: Arc<ClusterClock>,
+    pub replicator: Replicator,
+    pub links: Arc<dyn Links>,
+    pub dialer: Arc<dyn Dialer>,
+    /// `None` on an insecure node.
+    pub security: Option<Arc<TransportSecurity>>,
 }
 
-impl Parts<'_> {
-    pub(super) fn core(&self, links: Arc<PeerLinks>, registry: &mut Registry) -> Arc<Core> {
-        let (config, store, clock) = (self.config, &self.store, &self.clock);
-        store.register_metrics(registry);
-        let metrics = Metrics::new(registry);
-        let replicator = Replicator::new(config.node_id, Arc::clone(store), links);
-        replicator.register_metrics(registry);
-        let metadata = Arc::new(Metadata::new(&self.bootstrap.initial_voters()));
-        let node_addresses = Arc::new(NodeAddresses::new(
-            config.node_id,
-            &self.bootstrap.voters,
-            Arc::clone(&metadata),
-            self.connected_nodes.subscribe(),
-            self.rejected_nodes.subscribe(),
-        ));
-        let stop = CancellationToken::new();
-        let groups = Groups::new(config.node_id, Arc::clone(clock) as _, group_limits(config));
-        let table = Arc::new(PartitionTable::new(config.node_id));
-        let leaders = Arc::<LeaderTable>::default();
-        let queues = Queues::new(
-            config,
-            Arc::clone(clock) as _,
-            Arc::clone(&table),
-            Arc::clone(&leaders),
-            Arc::clone(&metadata),
-        );
-        let produce_memory =
-            MemoryBudget::with_reserve(config.memory_bytes / 2 - member_memory_bytes(config));
-        let fetch_memory = MemoryBudget::new(config.memory_bytes / 2);
-        Arc::new(Core {
-            node: config.node_id,
-            store: Arc::clone(store),
-            clock: Arc::clone(clock),
-            table,
-            access: config.security.clone().map(|security| {
-                Arc::new(Access::new(
-                    security,
-                    Arc::clone(&metadata),
-                    Arc::clone(clock) as _,
-                    registry,
-                ))
-            }),
-            transport_security: self.security.clone(),
-            quotas: Quotas::new(Arc::clone(&metadata), registry),
-            metadata,
-            leaders,
-            groups: Arc::new(groups),
-            queues: Arc::new(queues),
-            transactions: Arc::new(Transactions::new(
-                config.node_id,
-                Arc::clone(clock) as _,
-                registry,
-            )),
-            peers: PeerConnections::default(),
-            node_addresses,
-            connected_nodes: self.connected_nodes.subscribe(),
-            controller: OnceLock::new(),
-            ready: watch::Sender::new(false),
-            caught_up: watch::Sender::new(self.bootstrap.is_single_node()),
+/// The components of a node, without its listeners.
+#[derive(Debug)]
+pub struct Parts {
+    pub(crate) services: Arc<Services>,
+    pub(crate) host: Arc<NodeHost>,
+    pub(crate) health_metrics: Arc<HealthMetrics>,
+    links: Arc<dyn Links>,
+    /// Tracks the tasks that run until the node stops.
+    pub(crate) background: TaskTracker,
+}
+
+/// The services for other nodes, except that of the links.
+pub(crate) struct PeerServices {
+    pub(crate) controller: ControllerServer<ControllerService>,
+    pub(crate) queues: QueuesServer<QueuesService>,
+    pub(crate) transactions: TransactionsServer<TransactionsService>,
+    pub(crate) health: HealthServer<HealthService>,
+    pub(crate) lag: LagServer<LagService>,
+}
+
+impl Parts {
+    /// Creates a node. It joins its cluster when the caller runs the [`Startup`].
+    ///
+    /// # Errors
+    /// Returns an error if the list of voters is invalid.
+    pub fn new(
+        config: &BrokerConfig,
+        environment: &Environment,
+        registry: &mut Registry,
+    ) -> Result<(Self, Startup), StartError> {
+        let Environment {
+            store,
             replicator,
+            links,
+            ..
+        } = environment;
+        let bootstrap = BootstrapConfig::new(config, environment.advertised.clone())?;
+        store.register_metrics(registry);
+        replicator.register_metrics(registry);
+        let host = Arc::new(host(config, environment, &bootstrap));
+        let failure = host.failure.clone();
+        store.on_failure(Box::new(move |cause| {
+            tracing::error!(error = %cause, "the store failed");
+            failure.send_replace(Some(cause.into()));
+        }));
+        let node = Arc::new(node(&host, environment, &bootstrap));
+        let services = Arc::new(services(config, environment, &node, registry));
+        services
+            .health
+            .caught_up
+            .send_replace(bootstrap.is_single_node());
+        let parts = Self {
+            services: Arc::clone(&services),
+            host: Arc::clone(&host),
+            health_metrics: Arc::new(HealthMetrics::new(registry)),
+            links: Arc::clone(links),
+            background: TaskTracker::new(),
+        };
+        let startup = Startup {
+            serving: node.stop.child_token(),
+            node,
+            store: Arc::clone(store),
+            groups: Arc::clone(&services.groups),
+            transactions: Arc::clone(&services.transactions),
+            queues: Arc::clone(&services.queues),
+            health: Arc::clone(&services.health),
+            access: services.access.clone(),
+            failure: host.failure.clone(),
+            host,
+            links: Arc::clone(links),
+            replicator: replicator.clone(),
+            bootstrap,
+            leader_changes: parts.health_metrics.leader_changes.clone(),
+            retention_interval: config.retention_interval,
+            background: parts.background.clone(),
+        };
+        Ok((parts, startup))
+    }
+
+    /// Returns the handle for the servers of client protocols.
+    pub fn api(&self) -> BrokerApi {
+        BrokerApi::new(Arc::clone(&self.services))
+    }
+
+    /// Returns the node as its links use it.
+    pub fn host(&self) -> Arc<dyn Host> {
+        Arc::clone(&self.host) as _
+    }
+
+    /// Gives the links the addresses of the other nodes. Call it once they have their host.
+    pub fn connect(&self) {
+        set_peers(&self.services.node, &*self.links);
+    }
+
+    pub(crate) fn peer_services(&self) -> PeerServices {
+        let Services {
+            node,
+            queues,
+            transactions,
+            health,
+            sampler,
+            ..
+        } = &*self.services;
+        PeerServices {
+            controller: ControllerServer::new(ControllerService {
+                node: Arc::clone(node),
+            })
+            .max_decoding_message_size(MAX_ADMIN_MESSAGE_BYTES),
+            queues: QueuesServer::new(QueuesService {
+                queues: Arc::clone(queues),
+            })
+            .max_decoding_message_size(MAX_MESSAGE_BYTES),
+            transactions: TransactionsServer::new(TransactionsService {
+                transactions: Arc::clone(transactions),
+            }),
+            health: HealthServer::new(HealthService {
+                checker: Arc::clone(health),
+            }),
+            lag: LagServer::new(LagService {
+                sampler: Arc::clone(sampler),
+            }),
+        }
+    }
+
+    /// Returns the services that the channels of a [`Dialer`] reach.
+    pub fn peer_routes(&self) -> Routes {
+        let services = self.peer_services();
+        Routes::new(services.controller)
+            .add_service(services.queues)
+            .add_service(services.transactions)
+            .add_service(services.health)
+            .add_service(services.lag)
+    }
+
+    /// Resolves when the node has failed and cannot continue.
+    pub fn failed(&self) -> BoxFuture<'static, NodeFailure> {
+        let mut failure = self.host.failure.subscribe();
+        let task = self.services.node.tasks.failed();
+        Box::pin(async move {
+            let reported = async { failure.wait_for(Option::is_some).await.ok()?.clone() };
+            tokio::select! {
+                // A task that reports its cause also ends.
+                biased;
+                Some(cause) = reported => cause,
+                cause = task => cause.into(),
+            }
+        })
+    }
+
+    /// Transfers the leaderships to other nodes, and then makes the node refuse requests.
+    pub async fn leave(&self, limit: Duration) {
+        let Services { node, queues, .. } = &*self.services;
+        // This must come first. Otherwise, other nodes return leadership to this one if it is the
+        // preferred leader.
+        self.host.replicator.drain();
+        queues.drain_subscriptions(limit).await;
+        step_down(node, queues, limit).await;
+        node.stop.cancel();
+    }
+
+    /// Stops the tasks, the partitions and the links. The store stays open.
+    pub async fn stop(&self) {
+        self.services.node.stop.cancel();
+        self.background.close();
+        self.background.wait().await;
+        stop_partitions(&self.services.node.table).await;
+        self.links.shutdown().await;
+    }
+}
+
+/// The host serves other nodes. It keeps what they report, and the [`Node`] reads it.
+fn host(config: &BrokerConfig, environment: &Environment, bootstrap: &BootstrapConfig) -> NodeHost {
+    NodeHost {
+        node: config.node_id,
+        initial_voters: bootstrap.initial_voters(),
+        store: Arc::clone(&environment.store),
+        data_dir: config.data_dir.clone(),
+        clock: Arc::clone(&environment.clock),
+        table: Arc::new(PartitionTable::new(config.node_id)),
+        metadata: Arc::new(Metadata::new(&bootstrap.initial_voters())),
+        leaders: Arc::default(),
+        replicator: environment.replicator.clone(),
+        connected_nodes: watch::Sender::default(),
+        disk_full: watch::Sender::default(),
+        catch_up_throttle: Throttle::new(config.catch_up_rate),
+        refusal: watch::Sender::new(None),
+        rejected_nodes: watch::Sender::default(),
+        failure: watch::Sender::new(None),
+    }
+}
+
+fn node(host: &NodeHost, environment: &Environment, bootstrap: &BootstrapConfig) -> Node {
+    Node {
+        id: host.node,
+        clock: Arc::clone(&host.clock),
+        table: Arc::clone(&host.table),
+        metadata: Arc::clone(&host.metadata),
+        leaders: Arc::clone(&host.leaders),
+        node_addresses: Arc::new(NodeAddresses::new(
+            host.node,
+            &bootstrap.voters,
+            Arc::clone(&host.metadata),
+            host.connected_nodes.subscribe(),
+            host.rejected_nodes.subscribe(),
+        )),
+        peers: PeerConnections::new(Arc::clone(&environment.dialer)),
+        connected_nodes: host.connected_nodes.subscribe(),
+        controller: OnceLock::new(),
+        ready: watch::Sender::new(false),
+        removed: watch::Sender::new(false),
+        stop: CancellationToken::new(),
+        tasks: host.replicator.tasks().clone(),
+        started: Instant::now(),
+    }
+}
+
+fn services(
+    config: &BrokerConfig,
+    environment: &Environment,
+    node: &Arc<Node>,
+    registry: &mut Registry,
+) -> Services {
+    let node = || Arc::clone(node);
+    let metadata = || Arc::clone(&node().metadata);
+    let metrics = Arc::new(Metrics::new(registry));
+    let produce_memory =
+        MemoryBudget::with_reserve(config.memory_bytes / 2 - member_memory_bytes(config));
+    let fetch_memory = MemoryBudget::new(config.memory_bytes / 2);
+    let groups = Arc::new(Groups::new(node(), group_limits(config)));
+    let transactions = Arc::new(Transactions::new(node(), Arc::clone(&groups), registry));
+    let appender = Arc::new(Appender {
+        node: node(),
+        transactions: Arc::clone(&transactions),
+        produce_memory: produce_memory.clone(),
+        metrics: Arc::clone(&metrics),
+    });
+    let fetcher = Arc::new(Fetcher {
+        node: node(),
+        fetch_memory: fetch_memory.clone(),
+        quotas: Quotas::new(metadata(), registry),
+        metrics: Arc::clone(&metrics),
+    });
+    let cluster_ca = config.security.as_ref().map(|it| it.tls.ca.clone());
+    let queues = Arc::new(Queues::new(
+        Arc::clone(&appender),
+        Arc::clone(&fetcher),
+        config.memory_bytes,
+        cluster_ca,
+    ));
+    Services {
+        node: node(),
+        client_shares: ClientShares::new(&produce_memory, &fetch_memory),
+        access: config.security.clone().map(|security| {
+            let clock = Arc::clone(&environment.clock);
+            Arc::new(Access::new(security, metadata(), clock, registry))
+        }),
+        acceptor: Acceptor::new(environment.security.clone()),
+        health: Arc::new(HealthChecker {
+            node: node(),
+            store: Arc::clone(&environment.store),
+            replicator: environment.replicator.clone(),
+            transactions: Arc::clone(&transactions),
+            produce_memory,
+            fetch_memory,
+            transport_security: environment.security.clone(),
+            caught_up: watch::Sender::new(false),
+        }),
+        sampler: Arc::new(Sampler {
+            node: node(),
+            store: Arc::clone(&environment.store),
+            groups: Arc::clone(&groups),
+            queues: Arc::clone(&queues),
             metrics,
             statistics: Statistics::new(
                 config.data_dir.clone(),
                 config.events.clone(),
-                clock.now(),
+                node().now(),
             ),
-            client_shares: ClientShares::new(&produce_memory, &fetch_memory),
-            produce_memory,
-            fetch_memory,
-            removed: watch::Sender::new(false),
-            serving: stop.child_token(),
-            stop,
-        })
+        }),
+        appender,
+        fetcher,
+        groups,
+        transactions,
+        queues,
     }
-
-    pub(super) fn into_host(
-        self,
-        core: &Core,
-        failure: watch::Sender<Option<NodeFailure>>,
-    ) -> Arc<NodeHost> {
-        Arc::new(NodeHost {
-            node: self.config.node_id,
-            initial_voters: self.bootstrap.initial_voters(),
-            store: self.store,
-            data_dir: self.config.data_dir.clone(),
-            clock: self.clock,
-            table: Arc::clone(&core.table),
-            metadata: Arc::clone(&core.metadata),
-            leaders: Arc::clone(&core.leaders),
-            replicator: core.replicator.clone(),
-            connected_nodes: self.connected_nodes,
-            disk_full: watch::Sender::default(),
-            catch_up_throttle: Throttle::new(self.config.catch_up_rate),
-            refusal: watch::Sender::new(None),
-            rejected_nodes: self.rejected_nodes,
-            failure,
-        })
-    }
-}
-
-/// Loads the certificates of a secure node.
-pub(super) fn transport_security(
-    config: &BrokerConfig,
-    advertised_grpc: &str,
-    clock: &Arc<ClusterClock>,
-    registry: &mut Registry,
-) -> Result<Option<Arc<TransportSecurity>>, TlsError> {
-    let Some(security) = &config.security else {
-        return Ok(None);
-    };
-    let addresses = [advertised_grpc]
-        .into_iter()
-        .chain(config.advertised_kafka.as_deref());
-    let hosts = addresses.map(|address| address.rsplit_once(':').map_or(address, |(host, _)| host));
-    let settings = SecuritySettings {
-        tls: security.tls.clone(),
-        hosts: hosts.map(str::to_owned).collect(),
-        enforces_acls: security.enforcement == Enforcement::Enforce,
-        max_connections: config.max_connections,
-    };
-    TransportSecurity::load(settings, Arc::clone(clock) as _, registry).map(Some)
-}
-
-/// Creates the gRPC server with the services for other nodes.
-pub(super) fn grpc_server(
-    core: &Arc<Core>,
-    host: Arc<NodeHost>,
-    listener: TcpListener,
-    config: &BrokerConfig,
-) -> GrpcServer {
-    let limits = GrpcLimits {
-        max_connections: config.max_connections,
-        max_arriving_bytes: config.memory_bytes / 8,
-    };
-    let max_link_bytes = peer::max_link_bytes(config.memory_bytes);
-    let links = peer::service(host, core.stop.clone(), max_link_bytes);
-    let controller = ControllerServer::new(ControllerService {
-        core: Arc::clone(core),
-    });
-    let queues = QueuesServer::new(QueuesService {
-        core: Arc::clone(core),
-    });
-    let transactions = TransactionsServer::new(TransactionsService {
-        core: Arc::clone(core),
-    });
-    let health = HealthServer::new(HealthService {
-        core: Arc::clone(core),
-    });
-    let lag = LagServer::new(LagService {
-        core: Arc::clone(core),
-    });
-    let open_connections = core.metrics.connections.clone();
-    GrpcServer::new(
-        listener,
-        core.acceptor(),
-        limits,
-        links,
-        open_connections,
-        core.stop.clone(),
-    )
-    .add_node_service(controller.max_decoding_message_size(MAX_ADMIN_MESSAGE_BYTES))
-    .add_node_service(queues.max_decoding_message_size(MAX_MESSAGE_BYTES))
-    .add_node_service(transactions)
-    .add_node_service(health)
-    .add_node_service(lag)
 }
 
 /// The part of the memory that is reserved for the members of groups.
@@ -233,4 +357,19 @@ fn group_limits(config: &BrokerConfig) -> Limits {
         offsets_retention: config.offsets_retention,
         ..Limits::default()
     }
+}
+
+/// Transfers the leadership of all partitions that this node leads to other nodes.
+async fn step_down(node: &Node, queues: &Queues, timeout: Duration) {
+    let topics = node.table.snapshot();
+    let led = topics.values().flat_map(|topic| topic.running());
+    let led = led.filter(|running| running.partition.is_leader());
+    let transfers = led.map(|running| async {
+        let partition = &running.partition;
+        queues.drain(partition.key()).await;
+        if let Err(error) = partition.step_down(timeout).await {
+            tracing::info!(topic_id = %partition.key().topic, partition = %partition.key().partition, %error, "could not transfer leadership before the shutdown");
+        }
+    });
+    futures::future::join_all(transfers).await;
 }

@@ -3,11 +3,12 @@
 use std::{net::SocketAddr, num::NonZeroU64, path::PathBuf, time::Duration};
 
 use quipu_auth::{SecretString, TokenRules};
+use quipu_metadata::NodeAddress;
 use quipu_model::{NodeId, acl::Principal};
 use quipu_storage::StoreConfig;
 use quipu_transport::tls::TlsConfig;
 
-use crate::{error::NodeAddress, events::EventLog};
+use crate::events::EventLog;
 
 /// 64 MiB/s, a fifth of the throughput of a low-cost disk.
 const DEFAULT_CATCH_UP_RATE: NonZeroU64 = NonZeroU64::MIN.saturating_add((64 << 20) - 1);

@@ -21,6 +21,7 @@ use axum::{
 use http::{HeaderMap, StatusCode, header};
 use parking_lot::Mutex;
 use prometheus_client::registry::Registry;
+use quipu_metadata::{BrokerError, Reason};
 use quipu_model::acl::Operation;
 use tokio::net::TcpListener;
 use tokio_util::sync::CancellationToken;
@@ -28,9 +29,7 @@ use tower::ServiceExt;
 
 use self::{client::Client, connections::LimitedListener};
 use crate::{
-    api::{BrokerApi, Resource},
-    core::Core,
-    error::{BrokerError, Reason},
+    api::{BrokerApi, Resource, Services},
     health::{HealthMetrics, not_ready_reason},
     sampler,
     statistics::encode_metrics,
@@ -39,9 +38,9 @@ use crate::{
 #[derive(Debug)]
 struct Shared {
     api: BrokerApi,
-    core: Arc<Core>,
+    services: Arc<Services>,
     registry: Mutex<Registry>,
-    health: HealthMetrics,
+    health: Arc<HealthMetrics>,
 }
 
 /// The routes for all other paths. They are set after the node has started.
@@ -53,16 +52,16 @@ pub(crate) type Console = Arc<OnceLock<Router>>;
 /// Returns an error if the listener fails.
 pub(crate) async fn serve(
     listener: TcpListener,
-    core: Arc<Core>,
+    services: Arc<Services>,
     registry: Registry,
-    health: HealthMetrics,
+    health: Arc<HealthMetrics>,
     console: Console,
     stop: CancellationToken,
 ) -> io::Result<()> {
-    let listener = LimitedListener::new(listener, core.acceptor());
+    let listener = LimitedListener::new(listener, services.acceptor.clone());
     let shared = Arc::new(Shared {
-        api: BrokerApi::new(Arc::clone(&core)),
-        core,
+        api: BrokerApi::new(Arc::clone(&services)),
+        services,
         registry: Mutex::new(registry),
         health,
     });
@@ -146,12 +145,17 @@ async fn metrics(
     if let Err(error) = session.and_then(|it| it.check(Operation::Describe, Resource::Cluster)) {
         return refusal(&error);
     }
-    let core = &shared.core;
-    let topics = core.table.snapshot();
+    let services = &shared.services;
+    let topics = services.node.table.snapshot();
     let running = topics.values().flat_map(|topic| topic.running());
-    core.metrics
+    services
+        .fetcher
+        .metrics
         .count_partitions(running.map(|running| &running.partition));
-    let (sample, ()) = tokio::join!(sampler::scrape(core), shared.health.update(core));
+    let (sample, ()) = tokio::join!(
+        sampler::scrape(&services.sampler),
+        shared.health.update(&services.health)
+    );
     match encode_metrics(&shared.registry.lock(), sample) {
         Ok(body) => reply(
             StatusCode::OK,
@@ -172,7 +176,7 @@ async fn healthz(
     ConnectInfo(client): ConnectInfo<Client>,
     headers: HeaderMap,
 ) -> Response {
-    match shared.core.store.failure() {
+    match shared.services.health.store.failure() {
         None => reply(StatusCode::OK, TEXT_PLAIN, "ok\n".to_owned()),
         Some(failure) => failed_check(&shared.api, &client, &headers, failure.to_string()).await,
     }
@@ -184,7 +188,7 @@ async fn readyz(
     ConnectInfo(client): ConnectInfo<Client>,
     headers: HeaderMap,
 ) -> Response {
-    match not_ready_reason(&shared.core) {
+    match not_ready_reason(&shared.services.health) {
         None => reply(StatusCode::OK, TEXT_PLAIN, "ready\n".to_owned()),
         Some(reason) => failed_check(&shared.api, &client, &headers, reason).await,
     }

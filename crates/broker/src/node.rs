@@ -1,7 +1,5 @@
 //! Starts, runs and stops a node.
 
-mod parts;
-
 use std::{
     fs::{self, Permissions},
     io,
@@ -12,39 +10,32 @@ use std::{
     time::Duration,
 };
 
-use futures::{
-    FutureExt,
-    future::{BoxFuture, select_all},
-};
+use futures::{FutureExt, future::BoxFuture};
 use prometheus_client::registry::Registry;
-use quipu_replication::TaskOwner;
+use quipu_replication::Replicator;
 use quipu_storage::{
     OpenError, RecoveryReport, StorageFailure, Store, UnrecoveredStore,
     io::{Clock, RealDisk, SystemClock},
 };
 use quipu_transport::{
-    ClusterClock, Connector, GrpcServer,
+    ClusterClock, Connector, GrpcLimits, GrpcServer, SecuritySettings, TransportSecurity,
     peer::{self, PeerLinks},
+    tls::TlsError,
 };
 use tokio::{
     net::TcpListener,
-    sync::watch,
     task::JoinHandle,
     time::{Instant, timeout_at},
 };
-use tokio_util::{sync::CancellationToken, task::TaskTracker};
+use tokio_util::sync::CancellationToken;
 
-use self::parts::{Parts, grpc_server, transport_security};
 use crate::{
     api::BrokerApi,
+    assembly::{Environment, Parts},
     cluster::older_copy_error,
-    config::BrokerConfig,
-    core::Core,
-    error::NodeFailure,
-    health::HealthMetrics,
-    http,
-    partitions::stop_partitions,
-    sampler,
+    config::{BrokerConfig, Enforcement},
+    failure::NodeFailure,
+    http, sampler,
     startup::{BootstrapConfig, StartError, Startup},
 };
 
@@ -60,13 +51,13 @@ type ServeGrpc<'a> = dyn FnOnce(BrokerApi, GrpcServer) -> BoxFuture<'static, ()>
 /// A running node.
 #[derive(Debug)]
 pub struct Broker {
-    core: Arc<Core>,
+    parts: Parts,
     links: Arc<PeerLinks>,
     addresses: Addresses,
     recovery: RecoveryReport,
-    failure: watch::Receiver<Option<NodeFailure>>,
+
     shutdown_grace: Duration,
-    /// Cancelled after `core.stop`, so that the health endpoints work until the end of the
+    /// Cancelled after the node has stopped, so that the health endpoints work until the end of the
     /// shutdown.
     http_stop: CancellationToken,
     /// The servers for clients.
@@ -74,7 +65,6 @@ pub struct Broker {
     http: JoinHandle<()>,
     console: http::Console,
     advertised_grpc: String,
-    background: TaskTracker,
 }
 
 impl Broker {
@@ -108,67 +98,48 @@ impl Broker {
             let clock = Arc::new(ClusterClock::new(Arc::new(SystemClock::default())));
             let mut registry = Registry::with_prefix("quipu");
             let security = transport_security(&config, &advertised, &clock, &mut registry)?;
-            let bootstrap = BootstrapConfig::new(&config, advertised.clone())?;
+            // A wrong list of voters must not create a data directory.
+            BootstrapConfig::new(&config, advertised.clone())?;
             let (store, recovery) = open_store(&config, Arc::clone(&clock) as _).await?;
-            let (failure_sender, failure) = watch::channel(None);
-            let failed = failure_sender.clone();
-            store.on_failure(Box::new(move |cause| {
-                tracing::error!(error = %cause, "the store failed");
-                failed.send_replace(Some(cause.into()));
-            }));
-
+            let connector = Connector::new(security.clone());
             let link_bytes = peer::max_link_bytes(config.memory_bytes);
-            let links =
-                PeerLinks::new(config.node_id, link_bytes, Connector::new(security.clone()));
-            let parts = Parts {
-                config: &config,
-                bootstrap: &bootstrap,
+            let links = PeerLinks::new(config.node_id, link_bytes, connector.clone());
+            let environment = Environment {
+                advertised,
+                replicator: Replicator::new(
+                    config.node_id,
+                    Arc::clone(&store),
+                    Arc::clone(&links) as _,
+                ),
                 store,
                 clock,
+                links: Arc::clone(&links) as _,
+                dialer: Arc::new(connector),
                 security,
-                connected_nodes: watch::Sender::default(),
-                rejected_nodes: watch::Sender::default(),
             };
-            let core = parts.core(Arc::clone(&links), &mut registry);
-            let host = parts.into_host(&core, failure_sender.clone());
-            let health = HealthMetrics::new(&mut registry);
-            let leader_changes = health.leader_changes.clone();
-            links.start(Arc::clone(&host) as _);
-            core.set_peers(&links);
-            let api = BrokerApi::new(Arc::clone(&core));
-            let grpc = grpc_server(&core, Arc::clone(&host), grpc_listener, &config);
+            let (parts, startup) = Parts::new(&config, &environment, &mut registry)?;
+            links.start(parts.host());
+            parts.connect();
+
+            let grpc = serve_grpc(parts.api(), grpc_server(&parts, grpc_listener, &config));
             let (console, http_stop) = (http::Console::default(), CancellationToken::new());
             let broker = Self {
-                client_servers: vec![spawn_server(&core, "gRPC server", serve_grpc(api, grpc))],
+                client_servers: vec![spawn_server(&parts, "gRPC server", grpc)],
                 http: spawn_http(
-                    &core,
+                    &parts,
                     http_listener,
                     registry,
-                    health,
                     Arc::clone(&console),
                     http_stop.clone(),
                 ),
                 console,
-                advertised_grpc: advertised,
-                core: Arc::clone(&core),
-                links: Arc::clone(&links),
+                advertised_grpc: environment.advertised,
+                parts,
+                links,
                 addresses,
                 recovery,
-                failure,
                 shutdown_grace: config.shutdown_grace,
                 http_stop,
-                background: TaskTracker::new(),
-            };
-            let startup = Startup {
-                replicator: core.replicator.clone(),
-                core,
-                host,
-                links,
-                bootstrap,
-                leader_changes,
-                retention_interval: config.retention_interval,
-                failure: failure_sender,
-                background: broker.background.clone(),
             };
             broker.run_startup(startup).await
         })
@@ -177,15 +148,20 @@ impl Broker {
     /// Runs the startup. A single node waits for it. Other nodes run it in the background, because
     /// it may depend on nodes that are not started yet.
     async fn run_startup(self, startup: Startup) -> Result<Self, StartError> {
-        let (owner, stop) = (self.core.replicator.tasks(), &self.core.stop);
-        let sampling = sampler::run(Arc::clone(&self.core)).map(drop).boxed();
-        self.background
-            .spawn(owner.own_until("statistics", stop.clone(), sampling));
+        let Parts {
+            services,
+            background,
+            ..
+        } = &self.parts;
+        let (owner, stop) = (&services.node.tasks, &services.node.stop);
+        let sampling = sampler::run(Arc::clone(&services.sampler))
+            .map(drop)
+            .boxed();
+        background.spawn(owner.own_until("statistics", stop.clone(), sampling));
         // A node may need new certificates to join its cluster, so reloading starts first.
-        if let Some(security) = self.core.transport_security.clone() {
+        if let Some(security) = services.health.transport_security.clone() {
             let reloading = owner.own_until("certificates", stop.clone(), security.maintain());
-            self.background
-                .spawn(stop.clone().run_until_cancelled_owned(reloading));
+            background.spawn(stop.clone().run_until_cancelled_owned(reloading));
         }
         if startup.bootstrap.is_single_node() {
             if let Err(error) = startup.run().await {
@@ -204,10 +180,10 @@ impl Broker {
                     failure.send_replace(Some(NodeFailure::Start(error.to_string())));
                 }
             };
-            self.background.spawn(owner.own("start", starting.boxed()));
+            background.spawn(owner.own("start", starting.boxed()));
         }
         tracing::info!(
-            node = %self.core.node,
+            node = %services.node.id,
             grpc = %self.addresses.grpc,
             http = %self.addresses.http,
             partitions = self.recovery.partitions,
@@ -219,14 +195,13 @@ impl Broker {
 
     /// Stops the servers, links and partitions of a node that failed to start.
     async fn abort_start(self) {
-        self.core.stop.cancel();
+        self.parts.services.node.stop.cancel();
         self.http_stop.cancel();
         for server in self.client_servers.into_iter().chain([self.http]) {
             server.abort();
             let _ = server.await;
         }
-        self.links.shutdown().await;
-        stop_partitions(&self.core.table).await;
+        self.parts.stop().await;
     }
 
     /// Returns the addresses on which the node listens.
@@ -240,8 +215,8 @@ impl Broker {
     where
         S: Future<Output = ()> + Send + 'static,
     {
-        let api = BrokerApi::new(Arc::clone(&self.core));
-        let server = spawn_server(&self.core, "server for clients", Box::pin(serve(api)));
+        let api = self.parts.api();
+        let server = spawn_server(&self.parts, "server for clients", Box::pin(serve(api)));
         self.client_servers.push(server);
     }
 
@@ -262,7 +237,7 @@ impl Broker {
     /// Starts to reload the certificates now instead of within 30 s. If the new ones are unusable,
     /// the node logs the reason and keeps the previous ones. An insecure node does nothing.
     pub fn reload_certificates(&self) {
-        if let Some(security) = &self.core.transport_security {
+        if let Some(security) = &self.parts.services.health.transport_security {
             security.request_reload();
         }
     }
@@ -275,15 +250,12 @@ impl Broker {
     /// Resolves when the node has failed and cannot continue. The process must then exit without
     /// calling [`Broker::shutdown`].
     pub fn failed(&self) -> impl Future<Output = NodeFailure> + Send + 'static {
-        let mut failure = self.failure.clone();
-        let tasks = [self.core.replicator.tasks(), self.links.tasks()].map(TaskOwner::failed);
+        let (parts, links) = (self.parts.failed(), self.links.tasks().failed());
         async move {
-            let reported = async { failure.wait_for(Option::is_some).await.ok()?.clone() };
             tokio::select! {
-                // A task that reports its cause also ends.
                 biased;
-                Some(cause) = reported => cause,
-                (cause, ..) = select_all(tasks) => cause.into(),
+                cause = parts => cause,
+                cause = links => cause.into(),
             }
         }
     }
@@ -297,12 +269,7 @@ impl Broker {
     pub fn shutdown(self) -> BoxFuture<'static, Result<(), StorageFailure>> {
         Box::pin(async move {
             tracing::info!("shutting down");
-            // This must come first. Otherwise, other nodes return leadership to this one if it is
-            // the preferred leader.
-            self.core.replicator.drain();
-            self.core.drain_subscriptions(self.shutdown_grace).await;
-            step_down(&self.core, self.shutdown_grace).await;
-            self.core.stop.cancel();
+            self.parts.leave(self.shutdown_grace).await;
             let deadline = Instant::now() + self.shutdown_grace;
             for mut server in self.client_servers {
                 if timeout_at(deadline, &mut server).await.is_err() {
@@ -313,11 +280,8 @@ impl Broker {
                     server.abort();
                 }
             }
-            self.background.close();
-            self.background.wait().await;
-            stop_partitions(&self.core.table).await;
-            self.links.shutdown().await;
-            let store = Arc::clone(&self.core.store);
+            self.parts.stop().await;
+            let store = Arc::clone(&self.parts.host.store);
             let closed = tokio::task::spawn_blocking(move || store.close()).await;
             self.http_stop.cancel();
             self.http.abort();
@@ -401,39 +365,82 @@ async fn open_store(
 }
 
 /// Spawns a server that must run until the node stops.
-fn spawn_server(core: &Core, name: &'static str, server: BoxFuture<'static, ()>) -> JoinHandle<()> {
-    let owner = core.replicator.tasks();
-    tokio::spawn(owner.own_until(name, core.stop.clone(), server))
+fn spawn_server(
+    parts: &Parts,
+    name: &'static str,
+    server: BoxFuture<'static, ()>,
+) -> JoinHandle<()> {
+    let node = &parts.services.node;
+    tokio::spawn(node.tasks.own_until(name, node.stop.clone(), server))
 }
 
 fn spawn_http(
-    core: &Arc<Core>,
+    parts: &Parts,
     listener: TcpListener,
     registry: Registry,
-    health: HealthMetrics,
+
     console: http::Console,
     stop: CancellationToken,
 ) -> JoinHandle<()> {
-    let serving = http::serve(listener, Arc::clone(core), registry, health, console, stop);
+    let (services, health) = (
+        Arc::clone(&parts.services),
+        Arc::clone(&parts.health_metrics),
+    );
+    let serving = http::serve(listener, services, registry, health, console, stop);
     let serving = async move {
         if let Err(error) = serving.await {
             tracing::error!(%error, "the HTTP server failed");
         }
     };
-    spawn_server(core, "HTTP server", serving.boxed())
+    spawn_server(parts, "HTTP server", serving.boxed())
 }
 
-/// Transfers the leadership of all partitions that this node leads to other nodes.
-async fn step_down(core: &Core, timeout: Duration) {
-    let topics = core.table.snapshot();
-    let led = topics.values().flat_map(|topic| topic.running());
-    let led = led.filter(|running| running.partition.is_leader());
-    let transfers = led.map(|running| async {
-        let partition = &running.partition;
-        core.queues.drain(partition.key()).await;
-        if let Err(error) = partition.step_down(timeout).await {
-            tracing::info!(topic_id = %partition.key().topic, partition = %partition.key().partition, %error, "could not transfer leadership before the shutdown");
-        }
-    });
-    futures::future::join_all(transfers).await;
+/// Loads the certificates of a secure node.
+fn transport_security(
+    config: &BrokerConfig,
+    advertised_grpc: &str,
+    clock: &Arc<ClusterClock>,
+    registry: &mut Registry,
+) -> Result<Option<Arc<TransportSecurity>>, TlsError> {
+    let Some(security) = &config.security else {
+        return Ok(None);
+    };
+    let addresses = [advertised_grpc]
+        .into_iter()
+        .chain(config.advertised_kafka.as_deref());
+    let hosts = addresses.map(|address| address.rsplit_once(':').map_or(address, |(host, _)| host));
+    let settings = SecuritySettings {
+        tls: security.tls.clone(),
+        hosts: hosts.map(str::to_owned).collect(),
+        enforces_acls: security.enforcement == Enforcement::Enforce,
+        max_connections: config.max_connections,
+    };
+    TransportSecurity::load(settings, Arc::clone(clock) as _, registry).map(Some)
+}
+
+/// Creates the gRPC server with the services for other nodes.
+fn grpc_server(parts: &Parts, listener: TcpListener, config: &BrokerConfig) -> GrpcServer {
+    let limits = GrpcLimits {
+        max_connections: config.max_connections,
+        max_arriving_bytes: config.memory_bytes / 8,
+    };
+    let (services, peers) = (&parts.services, parts.peer_services());
+    let stop = &services.node.stop;
+    let max_link_bytes = peer::max_link_bytes(config.memory_bytes);
+    let links = peer::service(parts.host(), stop.clone(), max_link_bytes);
+    let open_connections = services.fetcher.metrics.connections.clone();
+    let acceptor = services.acceptor.clone();
+    GrpcServer::new(
+        listener,
+        acceptor,
+        limits,
+        links,
+        open_connections,
+        stop.clone(),
+    )
+    .add_node_service(peers.controller)
+    .add_node_service(peers.queues)
+    .add_node_service(peers.transactions)
+    .add_node_service(peers.health)
+    .add_node_service(peers.lag)
 }

@@ -3,22 +3,22 @@
 use std::{sync::Arc, time::Duration};
 
 use quipu_model::{TimestampMs, TopicConfig};
+use quipu_node::{Node, TopicPartitions};
+use quipu_queues::Queues;
 use quipu_storage::{RetentionPolicy, io::Clock};
-
-use crate::{core::Core, partitions::TopicPartitions};
 
 /// Enforces retention and prepares compaction periodically until the node stops. The interval
 /// varies randomly by up to 20%.
-pub(crate) async fn run(core: Arc<Core>, interval: Duration) {
+pub(crate) async fn run(node: Arc<Node>, queues: Arc<Queues>, interval: Duration) {
     loop {
         // The variation keeps nodes that started together from deleting at the same moment.
         let wait = interval.mul_f64(rand::random_range(0.8..1.2));
         tokio::select! {
             () = tokio::time::sleep(wait) => {}
-            () = core.stop.cancelled() => return,
+            () = node.stop.cancelled() => return,
         }
-        for topic in core.table.snapshot().values() {
-            enforce(&core, topic).await;
+        for topic in node.table.snapshot().values() {
+            enforce(&node, &queues, topic).await;
         }
     }
 }
@@ -44,18 +44,18 @@ pub fn policy(config: &TopicConfig, clock: &dyn Clock) -> (RetentionPolicy, Time
     (policy, confirmed.unwrap_or_else(|| clock.now()))
 }
 
-async fn enforce(core: &Core, topic: &TopicPartitions) {
+async fn enforce(node: &Node, queues: &Queues, topic: &TopicPartitions) {
     let config = &topic.topic.config;
     for running in topic.running() {
         let partition = &running.partition;
-        if core.stop.is_cancelled() {
+        if node.stop.is_cancelled() {
             return;
         }
         if partition.damage().is_some() {
             continue;
         }
         if config.cleanup.compact
-            && let Some(now) = core.clock.confirmed()
+            && let Some(now) = node.clock.confirmed()
             && let Err(error) = partition.prepare_compaction(now).await
         {
             tracing::warn!(topic = %topic.topic.name, partition = %partition.key().partition, %error, "could not start compaction");
@@ -64,8 +64,8 @@ async fn enforce(core: &Core, topic: &TopicPartitions) {
             continue;
         }
         let before = partition.start_offset();
-        let (policy, now) = policy(config, &*core.clock);
-        let keep_from = core.retained_by_queues(partition.key()).await;
+        let (policy, now) = policy(config, &*node.clock);
+        let keep_from = queues.retained_by_queues(partition.key()).await;
         match partition
             .enforce_retention_keeping(policy, now, keep_from)
             .await

@@ -4,28 +4,30 @@ use std::{collections::HashSet, io, net::SocketAddr, path::PathBuf, sync::Arc, t
 
 use futures::{FutureExt, future::BoxFuture};
 use prometheus_client::metrics::counter::Counter;
+use quipu_metadata::{
+    BrokerError, Controller, ControllerChannel, FEATURE_LEVEL, METADATA_KEY, MetadataImage,
+    NodeAddress, Reason, ReplayError, Replayer, derive_credentials,
+};
 use quipu_model::{NodeId, TopicConfig, acl::Principal};
+use quipu_node::{Groups, Node, Reconciler, Transactions};
 use quipu_proto::peer::v1::{AlterUser, RegisterNode};
+use quipu_queues::Queues;
 use quipu_replication::{Partition, Replicator, StartMode};
-use quipu_storage::{OpenError, PartitionDamage};
-use quipu_transport::{peer::PeerLinks, tls::TlsError};
+use quipu_storage::{OpenError, PartitionDamage, Store};
+use quipu_transport::tls::TlsError;
 use tokio::sync::{Notify, watch};
-use tokio_util::task::TaskTracker;
+use tokio_util::{sync::CancellationToken, task::TaskTracker};
 
 use crate::{
+    access::Access,
     cluster::{
-        BootstrapOutcome, GrpcControllerChannel, LeadershipListener, MetadataMembers, NodeHost,
-        ReassignmentController, Registration, RemovalWatcher, renew_revisions, wait_for_bootstrap,
+        BootstrapOutcome, GrpcControllerChannel, LeadershipListener, Links, MetadataMembers,
+        NodeHost, ReassignmentController, Registration, RemovalWatcher, renew_revisions, set_peers,
+        wait_for_bootstrap,
     },
     config::{BrokerConfig, Membership},
-    core::Core,
-    error::{BrokerError, NodeAddress, NodeFailure, Reason},
-    health::wait_until_caught_up,
-    metadata::{
-        Controller, ControllerChannel, FEATURE_LEVEL, METADATA_KEY, MetadataImage, ReplayError,
-        Replayer, derive_credentials,
-    },
-    partitions::Reconciler,
+    failure::NodeFailure,
+    health::{HealthChecker, wait_until_caught_up},
     retention,
 };
 
@@ -126,10 +128,18 @@ impl BootstrapConfig {
 
 /// The parts of a node that its startup needs.
 #[derive(Debug)]
-pub(crate) struct Startup {
-    pub(crate) core: Arc<Core>,
+pub struct Startup {
+    pub(crate) node: Arc<Node>,
+    pub(crate) store: Arc<Store>,
+    pub(crate) groups: Arc<Groups>,
+    pub(crate) transactions: Arc<Transactions>,
+    pub(crate) queues: Arc<Queues>,
+    pub(crate) health: Arc<HealthChecker>,
+    pub(crate) access: Option<Arc<Access>>,
+    /// Cancelled when the node stops or is removed from the cluster.
+    pub(crate) serving: CancellationToken,
     pub(crate) host: Arc<NodeHost>,
-    pub(crate) links: Arc<PeerLinks>,
+    pub(crate) links: Arc<dyn Links>,
     pub(crate) replicator: Replicator,
     pub(crate) bootstrap: BootstrapConfig,
     pub(crate) leader_changes: Counter,
@@ -147,16 +157,16 @@ impl Startup {
     ///
     /// # Errors
     /// Returns an error if the metadata cannot be read or the cluster rejects this node.
-    pub(crate) fn run(self) -> BoxFuture<'static, Result<(), StartError>> {
+    pub fn run(self) -> BoxFuture<'static, Result<(), StartError>> {
         // Without the box, each crate that starts a broker would compile all its background tasks.
         Box::pin(self.join_cluster())
     }
 
     async fn join_cluster(self) -> Result<(), StartError> {
-        let core = &self.core;
+        let node = &self.node;
         self.wait_for_voters().await?;
         let partition = self.start_metadata().await?;
-        let mut replayer = Replayer::new(partition.clone(), Arc::clone(&core.metadata));
+        let mut replayer = Replayer::new(partition.clone(), Arc::clone(&node.metadata));
         let unreadable = |error: ReplayError| StartError::MetadataUnreadable(error.to_string());
         replayer.catch_up().await.map_err(unreadable)?;
 
@@ -166,50 +176,50 @@ impl Startup {
         reconciler.insert_metadata_partition(partition.clone());
         reconciler.reconcile().await;
         let controller_channel: Arc<dyn ControllerChannel> = Arc::new(GrpcControllerChannel {
-            connector: self.core.connector(),
-            node_addresses: Arc::clone(&core.node_addresses),
+            dialer: Arc::clone(&node.peers.dialer),
+            node_addresses: Arc::clone(&node.node_addresses),
         });
         let registration = Arc::new(self.registration(Arc::clone(&controller_channel)).await?);
         let controller = Controller::new(
-            core.node,
+            node.id,
             partition.clone(),
-            Arc::clone(&core.metadata),
+            Arc::clone(&node.metadata),
             reconciler.reconciled.subscribe(),
-            Arc::clone(&core.clock) as _,
+            Arc::clone(&node.clock) as _,
             controller_channel,
         );
         // This cannot fail, because a node starts only once.
-        let _ = core.controller.set(controller);
+        let _ = node.controller.set(controller);
         self.spawn_background_tasks(replayer, &reconciler, partition, wake);
         self.watch_for_removal(&registration);
-        let mut removed = core.removed.subscribe();
+        let mut removed = node.removed.subscribe();
         let registered = tokio::select! {
             registered = self.register(&registration) => registered,
             _ = removed.wait_for(|removed| *removed) => return Ok(()),
         };
         match registered {
             Err(error) if error.reason == Reason::NodeRemoved => {
-                core.removed.send_replace(true);
+                node.removed.send_replace(true);
                 return Ok(());
             }
             registered => registered?,
         }
         // A ready node reports topics that its table lacks as unknown.
-        let applied = *core.metadata.applied().borrow();
+        let applied = *node.metadata.applied().borrow();
         let mut reconciled = reconciler.reconciled.subscribe();
         tokio::select! {
             _ = reconciled.wait_for(|offset| *offset >= applied) => {}
             _ = removed.wait_for(|removed| *removed) => return Ok(()),
         }
         reconciler.caught_up().await;
-        core.ready.send_replace(true);
-        core.set_peers(&self.links);
-        let publishing = publish_feature_level(Arc::clone(core), registration);
+        node.ready.send_replace(true);
+        set_peers(node, &*self.links);
+        let publishing = publish_feature_level(Arc::clone(node), registration);
         self.spawn_finite("feature level", Box::pin(publishing));
-        let core = Arc::clone(core);
+        let health = Arc::clone(&self.health);
         let catching_up = async move {
-            wait_until_caught_up(&core).await;
-            core.caught_up.send_replace(true);
+            wait_until_caught_up(&health).await;
+            health.caught_up.send_replace(true);
         };
         self.spawn_finite("check of the replicas", Box::pin(catching_up));
         Ok(())
@@ -217,7 +227,7 @@ impl Startup {
 
     /// Spawns a task that must run until the node stops or is removed from the cluster.
     fn spawn(&self, name: &'static str, task: BoxFuture<'static, ()>) {
-        let (owner, stop) = (self.replicator.tasks(), self.core.serving.clone());
+        let (owner, stop) = (self.replicator.tasks(), self.serving.clone());
         let task = owner.own_until(name, stop.clone(), task);
         self.background.spawn(stop.run_until_cancelled_owned(task));
     }
@@ -226,7 +236,7 @@ impl Startup {
     fn spawn_finite(&self, name: &'static str, task: BoxFuture<'static, ()>) {
         let (task, stop) = (
             self.replicator.tasks().own(name, task),
-            self.core.serving.clone(),
+            self.serving.clone(),
         );
         self.background.spawn(stop.run_until_cancelled_owned(task));
     }
@@ -244,7 +254,7 @@ impl Startup {
     }
 
     async fn start_metadata(&self) -> Result<Partition, StartError> {
-        let image = self.core.metadata.image();
+        let image = self.node.metadata.image();
         let topic = image.topic_by_id(MetadataImage::TOPIC_ID);
         let config = topic.map_or_else(TopicConfig::default, |topic| topic.config.clone());
         let initial_voters = self.bootstrap.initial_voters();
@@ -268,24 +278,24 @@ impl Startup {
     }
 
     fn reconciler(&self, wake: &Arc<Notify>) -> Arc<Reconciler> {
-        let core = &self.core;
+        let node = &self.node;
         let replica_listener = LeadershipListener {
-            node: core.node,
+            node: node.id,
             links: Arc::clone(&self.links),
-            leaders: Arc::clone(&core.leaders),
+            leaders: Arc::clone(&node.leaders),
             reassignment: Arc::clone(wake),
             leader_changes: self.leader_changes.clone(),
-            groups: Arc::clone(&core.groups),
-            transactions: Arc::clone(&core.transactions),
-            queues: Arc::clone(&core.queues),
+            groups: Arc::clone(&self.groups),
+            transactions: Arc::clone(&self.transactions),
+            queues: Arc::clone(&self.queues),
         };
         Arc::new(Reconciler {
-            node: core.node,
-            store: Arc::clone(&core.store),
+            node: node.id,
+            store: Arc::clone(&self.store),
             replicator: self.replicator.clone(),
-            table: Arc::clone(&core.table),
-            metadata: Arc::clone(&core.metadata),
-            stop: core.serving.clone(),
+            table: Arc::clone(&node.table),
+            metadata: Arc::clone(&node.metadata),
+            stop: self.serving.clone(),
             reconciled: watch::Sender::default(),
             caught_up: watch::Sender::new(false),
             replica_listener: Arc::new(replica_listener),
@@ -300,37 +310,47 @@ impl Startup {
         partition: Partition,
         wake: Arc<Notify>,
     ) {
-        let core = &self.core;
-        let shared = || Arc::clone(core);
+        let node = &self.node;
+        let shared = || Arc::clone(node);
+        let queues = || Arc::clone(&self.queues);
         self.spawn("reconciliation", Arc::clone(reconciler).follow().boxed());
         let following = follow_metadata(replayer, self.failure.clone());
         self.spawn("cluster metadata", following.boxed());
         self.spawn(
             "retention",
-            retention::run(shared(), self.retention_interval).boxed(),
+            retention::run(shared(), queues(), self.retention_interval).boxed(),
         );
-        self.spawn("forwarding of queues", shared().forward_queues().boxed());
-        self.spawn("push subscriptions", shared().push_subscriptions().boxed());
-        self.spawn("delivery of markers", shared().deliver_markers().boxed());
-        if let Some(access) = &core.access {
+        self.spawn("forwarding of queues", queues().forward_queues().boxed());
+        self.spawn("push subscriptions", queues().push_subscriptions().boxed());
+        self.spawn(
+            "delivery of markers",
+            Arc::clone(&self.transactions).deliver_markers().boxed(),
+        );
+        if let Some(access) = &self.access {
             self.spawn("access control", Arc::clone(access).run().boxed());
         }
-        let enforcement = core.access.as_ref().map(|it| it.config.enforcement);
-        let enforces_acls = enforcement == Some(crate::config::Enforcement::Enforce);
-        let topics =
-            Arc::clone(&core.groups).follow_topics(Arc::clone(&core.metadata), enforces_acls);
+        let security = self.access.as_ref().map(|access| &access.config);
+        let rules = security
+            .filter(|it| it.enforcement == crate::config::Enforcement::Enforce)
+            .map(|it| it.tls.rules.principal_rules.clone());
+        let topics = Arc::clone(&self.groups).follow_topics(Arc::clone(&node.metadata), rules);
         self.spawn("topics of groups", topics.boxed());
         let links = || Arc::clone(&self.links);
-        self.spawn("revisions", renew_revisions(shared(), links()).boxed());
+        self.spawn(
+            "revisions",
+            renew_revisions(shared(), Arc::clone(&self.store), links()).boxed(),
+        );
         self.spawn("nodes", follow_cluster_nodes(links(), shared()).boxed());
         self.spawn("addresses", try_other_addresses(links(), shared()).boxed());
         let reassignment = ReassignmentController {
             members: MetadataMembers {
-                node: core.node,
+                node: node.id,
                 partition,
-                metadata: Arc::clone(&core.metadata),
+                metadata: Arc::clone(&node.metadata),
             },
-            core: Arc::clone(core),
+            node: shared(),
+            queues: queues(),
+            replicator: self.replicator.clone(),
             wake,
             connected_nodes: self.host.connected_nodes.subscribe(),
             links: Arc::clone(&self.links),
@@ -342,7 +362,8 @@ impl Startup {
     /// The watcher outlives the other tasks, because it is the one that stops them.
     fn watch_for_removal(&self, registration: &Arc<Registration>) {
         let removal = RemovalWatcher {
-            core: Arc::clone(&self.core),
+            node: Arc::clone(&self.node),
+            serving: self.serving.clone(),
             links: Arc::clone(&self.links),
             registration: Arc::clone(registration),
             refusal: self.host.refusal.subscribe(),
@@ -358,7 +379,7 @@ impl Startup {
         &self,
         controller_channel: Arc<dyn ControllerChannel>,
     ) -> Result<Registration, BrokerError> {
-        let access = self.core.access.as_ref();
+        let access = self.access.as_ref();
         let first_user = match access.and_then(|access| access.config.admin_password.clone()) {
             Some(password) => Some(AlterUser {
                 name: Principal::admin().name().to_owned(),
@@ -371,35 +392,35 @@ impl Startup {
             node: RegisterNode {
                 node_id: self.bootstrap.node.get(),
                 address: self.bootstrap.advertised.clone(),
-                directory_id: self.core.store.directory_id().to_vec().into(),
+                directory_id: self.store.directory_id().to_vec().into(),
                 rack: self.bootstrap.rack.clone(),
                 kafka_address: self.bootstrap.advertised_kafka.clone(),
                 feature_level: FEATURE_LEVEL,
                 first_user,
             },
             seeds: self.bootstrap.seeds.clone(),
-            node_addresses: Arc::clone(&self.core.node_addresses),
+            node_addresses: Arc::clone(&self.node.node_addresses),
             controller_channel,
         })
     }
 
     /// Registers the node and waits until the local image includes the registration.
     async fn register(&self, registration: &Registration) -> Result<(), BrokerError> {
-        let controller = self.core.controller()?;
+        let controller = self.node.controller()?;
         let registered = registration
-            .register(controller, &self.core.metadata)
+            .register(controller, &self.node.metadata)
             .await?;
-        let mut applied = self.core.metadata.applied();
+        let mut applied = self.node.metadata.applied();
         // This cannot fail, because the sender lives as long as the image.
         let _ = applied.wait_for(|applied| *applied >= registered).await;
         Ok(())
     }
 }
 
-async fn publish_feature_level(core: Arc<Core>, registration: Arc<Registration>) {
-    if let Ok(controller) = core.controller() {
+async fn publish_feature_level(node: Arc<Node>, registration: Arc<Registration>) {
+    if let Ok(controller) = node.controller() {
         registration
-            .publish_feature_level(controller, &core.metadata)
+            .publish_feature_level(controller, &node.metadata)
             .await;
     }
 }
@@ -416,24 +437,24 @@ async fn follow_metadata(replayer: Replayer, failure: watch::Sender<Option<NodeF
 
 /// Updates the links when nodes are registered or removed, and forgets the leaders of deleted
 /// partitions.
-async fn follow_cluster_nodes(links: Arc<PeerLinks>, core: Arc<Core>) {
-    let mut applied = core.metadata.applied();
+async fn follow_cluster_nodes(links: Arc<dyn Links>, node: Arc<Node>) {
+    let mut applied = node.metadata.applied();
     applied.mark_changed();
     while applied.changed().await.is_ok() {
-        core.set_peers(&links);
-        let image = core.metadata.image();
-        core.leaders.retain(|key| image.assignment(key).is_some());
+        set_peers(&node, &*links);
+        let image = node.metadata.image();
+        node.leaders.retain(|key| image.assignment(key).is_some());
     }
 }
 
 /// Lets the links that are down try another address.
-async fn try_other_addresses(links: Arc<PeerLinks>, core: Arc<Core>) {
+async fn try_other_addresses(links: Arc<dyn Links>, node: Arc<Node>) {
     // A link needs up to three seconds to connect and to exchange hellos.
     const INTERVAL: Duration = Duration::from_secs(3);
     loop {
         tokio::time::sleep(INTERVAL).await;
-        let is_registered = *core.ready.borrow();
-        core.node_addresses.try_other_addresses(is_registered);
-        core.set_peers(&links);
+        let is_registered = *node.ready.borrow();
+        node.node_addresses.try_other_addresses(is_registered);
+        set_peers(&node, &*links);
     }
 }

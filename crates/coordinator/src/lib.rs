@@ -6,6 +6,7 @@
 //! interface between the two.
 #![forbid(unsafe_code)]
 
+mod counts;
 pub mod group;
 pub mod queue;
 mod state_machine;

@@ -39,7 +39,7 @@ impl Access for AccessService {
             remove_roles: request.remove_roles,
             ..UserChange::default()
         };
-        session.alter_user(change).await?;
+        session.access().alter_user(change).await?;
         Ok(Response::new(v1::AlterUserResponse {}))
     }
 
@@ -48,7 +48,7 @@ impl Access for AccessService {
         request: Request<v1::DeleteUserRequest>,
     ) -> Reply<v1::DeleteUserResponse> {
         let (session, request) = accept(request)?;
-        session.delete_user(&request.name).await?;
+        session.access().delete_user(&request.name).await?;
         Ok(Response::new(v1::DeleteUserResponse {}))
     }
 
@@ -57,13 +57,19 @@ impl Access for AccessService {
         request: Request<v1::ListUsersRequest>,
     ) -> Reply<v1::ListUsersResponse> {
         let (session, _) = accept(request)?;
-        let users = session.users()?.into_iter().map(encode_user).collect();
+        let users = session
+            .access()
+            .users()?
+            .into_iter()
+            .map(encode_user)
+            .collect();
         Ok(Response::new(v1::ListUsersResponse { users }))
     }
 
     async fn create_acls(&self, request: Request<v1::AclList>) -> Reply<v1::CreateAclsResponse> {
         let (session, request) = accept(request)?;
         session
+            .access()
             .create_acls(&acls_to_change(&session, &request)?)
             .await?;
         Ok(Response::new(v1::CreateAclsResponse {}))
@@ -72,13 +78,16 @@ impl Access for AccessService {
     async fn delete_acls(&self, request: Request<v1::AclList>) -> Reply<v1::AclList> {
         let (session, request) = accept(request)?;
         let selected: HashSet<_> = acls_to_change(&session, &request)?.into_iter().collect();
-        let deleted = session.delete_acls(|acl| selected.contains(acl)).await?;
+        let deleted = session
+            .access()
+            .delete_acls(|acl| selected.contains(acl))
+            .await?;
         Ok(acl_list(&deleted))
     }
 
     async fn list_acls(&self, request: Request<v1::ListAclsRequest>) -> Reply<v1::AclList> {
         let (session, _) = accept(request)?;
-        Ok(acl_list(&session.acls()?))
+        Ok(acl_list(&session.access().acls()?))
     }
 
     async fn check_access(
@@ -98,7 +107,10 @@ impl Access for AccessService {
         request: Request<v1::ListHistoryRequest>,
     ) -> Reply<v1::ListHistoryResponse> {
         let (session, request) = accept(request)?;
-        let page = session.history(Offset::new(request.offset)).await?;
+        let page = session
+            .access()
+            .history(Offset::new(request.offset))
+            .await?;
         let entries = page.entries.into_iter().map(|entry| v1::HistoryEntry {
             offset: entry.offset.get(),
             timestamp_ms: entry.timestamp.get(),
@@ -113,7 +125,7 @@ impl Access for AccessService {
 }
 
 fn acls_to_change(session: &Session, list: &v1::AclList) -> Result<Vec<Acl>, BrokerError> {
-    session.check_security_admin(Operation::Alter)?;
+    session.access().check_security_admin(Operation::Alter)?;
     list.acls.iter().map(|acl| Ok(decode_acl(acl)?)).collect()
 }
 
@@ -127,7 +139,7 @@ fn decide(
     session: &Session,
     request: v1::CheckAccessRequest,
 ) -> Result<AccessDecision, BrokerError> {
-    session.check_security_admin(Operation::Describe)?;
+    session.access().check_security_admin(Operation::Describe)?;
     // The fields follow the same rules as those of an ACL.
     let query = decode_acl(&v1::Acl {
         principal: request.principal,
@@ -138,7 +150,9 @@ fn decide(
         ..v1::Acl::default()
     })?;
     let resource = (query.resource_type, query.name.as_str());
-    session.check_access(&query.principal, query.host, query.operation, resource)
+    session
+        .access()
+        .check_access(&query.principal, query.host, query.operation, resource)
 }
 
 fn encode_user(user: UserDescription) -> v1::User {

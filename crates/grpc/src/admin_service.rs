@@ -46,7 +46,7 @@ impl Admin for AdminService {
             placement: Vec::new(),
             settings: request.config,
         };
-        let topic = session.create_topic(new).await?;
+        let topic = session.topics().create_topic(new).await?;
         Ok(Response::new(CreateTopicResponse {
             topic: Some(convert::topic(&session, &topic)),
         }))
@@ -57,7 +57,7 @@ impl Admin for AdminService {
         request: Request<ListTopicsRequest>,
     ) -> Result<Response<ListTopicsResponse>, Status> {
         let (session, request) = accept(request)?;
-        let mut topics = session.topics()?;
+        let mut topics = session.topics().list()?;
         topics.retain(|topic| request.include_internal || !topic.name.is_internal());
         filtered(
             &session,
@@ -75,7 +75,7 @@ impl Admin for AdminService {
         request: Request<DescribeTopicRequest>,
     ) -> Result<Response<DescribeTopicResponse>, Status> {
         let (session, request) = accept(request)?;
-        let (topic, partitions) = session.describe_topic(&request.name)?;
+        let (topic, partitions) = session.topics().describe_topic(&request.name)?;
         filtered(
             &session,
             DescribeTopicResponse {
@@ -98,6 +98,7 @@ impl Admin for AdminService {
             check_setting_name(name).map_err(BrokerError::from)?;
         }
         let topic = session
+            .topics()
             .alter_topic(&request.name, request.set, request.reset)
             .await?;
         Ok(Response::new(AlterTopicConfigResponse {
@@ -110,7 +111,7 @@ impl Admin for AdminService {
         request: Request<DeleteTopicRequest>,
     ) -> Result<Response<DeleteTopicResponse>, Status> {
         let (session, request) = accept(request)?;
-        session.delete_topic(&request.name).await?;
+        session.topics().delete_topic(&request.name).await?;
         Ok(Response::new(DeleteTopicResponse {}))
     }
 
@@ -119,13 +120,13 @@ impl Admin for AdminService {
         request: Request<DescribeClusterRequest>,
     ) -> Result<Response<DescribeClusterResponse>, Status> {
         let (session, _) = accept(request)?;
-        let cluster = session.cluster();
-        let loads = session.node_loads();
+        let cluster = session.cluster().describe();
+        let loads = session.cluster().node_loads();
         let states = cluster.nodes.iter().map(|node| {
             let id = node.address.id;
             let load = loads.get(&id).copied().unwrap_or_default();
             // This node knows only its own problems.
-            let problem = (id == session.node()).then(|| session.node_problem());
+            let problem = (id == session.node()).then(|| session.cluster().node_problem());
             convert::node_state(node, load, problem.flatten())
         });
         Ok(Response::new(DescribeClusterResponse {
@@ -146,7 +147,7 @@ impl Admin for AdminService {
         request: Request<CheckHealthRequest>,
     ) -> Result<Response<CheckHealthResponse>, Status> {
         let (session, _) = accept(request)?;
-        let health = session.check_health().await?;
+        let health = session.cluster().check_health().await?;
         Ok(Response::new(convert::health_response(health)))
     }
 
@@ -156,6 +157,7 @@ impl Admin for AdminService {
     ) -> Result<Response<AddPartitionsResponse>, Status> {
         let (session, request) = accept(request)?;
         let topic = session
+            .topics()
             .add_partitions(&request.name, request.partitions)
             .await?;
         Ok(Response::new(AddPartitionsResponse {
@@ -171,6 +173,7 @@ impl Admin for AdminService {
         let partition = PartitionId::new(request.partition);
         let replicas: Vec<_> = request.replicas.into_iter().map(NodeId::new).collect();
         session
+            .cluster()
             .reassign(&request.topic, partition, &replicas)
             .await?;
         Ok(Response::new(ReassignPartitionResponse {}))
@@ -181,7 +184,10 @@ impl Admin for AdminService {
         request: Request<PlanRebalanceRequest>,
     ) -> Result<Response<PlanRebalanceResponse>, Status> {
         let (session, request) = accept(request)?;
-        let plan = session.plan_rebalance(request.leaders_only).await?;
+        let plan = session
+            .cluster()
+            .plan_rebalance(request.leaders_only)
+            .await?;
         Ok(Response::new(PlanRebalanceResponse {
             moves: plan.moves.iter().map(convert::planned_move).collect(),
             in_progress: plan.in_progress.iter().map(convert::planned_move).collect(),
@@ -196,6 +202,7 @@ impl Admin for AdminService {
         let partition = PartitionId::new(request.partition);
         let to = NodeId::new(request.to);
         session
+            .cluster()
             .transfer_leader(&request.topic, partition, to)
             .await?;
         Ok(Response::new(TransferLeaderResponse {}))
@@ -216,7 +223,9 @@ impl Admin for AdminService {
             }
         };
         let partition = PartitionId::new(request.partition);
-        let deleting = session.delete_records(&request.topic, partition, before);
+        let deleting = session
+            .records()
+            .delete_records(&request.topic, partition, before);
         Ok(Response::new(DeleteRecordsResponse {
             log_start_offset: deleting.await?.get(),
         }))
@@ -227,7 +236,10 @@ impl Admin for AdminService {
         request: Request<DrainNodeRequest>,
     ) -> Result<Response<DrainNodeResponse>, Status> {
         let (session, request) = accept(request)?;
-        session.drain_node(NodeId::new(request.node_id)).await?;
+        session
+            .cluster()
+            .drain_node(NodeId::new(request.node_id))
+            .await?;
         Ok(Response::new(DrainNodeResponse {}))
     }
 
@@ -236,7 +248,10 @@ impl Admin for AdminService {
         request: Request<RemoveNodeRequest>,
     ) -> Result<Response<RemoveNodeResponse>, Status> {
         let (session, request) = accept(request)?;
-        session.remove_node(NodeId::new(request.node_id)).await?;
+        session
+            .cluster()
+            .remove_node(NodeId::new(request.node_id))
+            .await?;
         Ok(Response::new(RemoveNodeResponse {}))
     }
 
@@ -251,7 +266,7 @@ impl Admin for AdminService {
             produce_bytes_per_second: request.produce_bytes_per_second,
             fetch_bytes_per_second: request.fetch_bytes_per_second,
         };
-        let quota = convert::quota(session.alter_quota(change).await?);
+        let quota = convert::quota(session.cluster().alter_quota(change).await?);
         Ok(Response::new(AlterQuotaResponse { quota: Some(quota) }))
     }
 
@@ -260,7 +275,12 @@ impl Admin for AdminService {
         request: Request<ListQuotasRequest>,
     ) -> Result<Response<ListQuotasResponse>, Status> {
         let (session, _) = accept(request)?;
-        let quotas = session.quotas()?.into_iter().map(convert::quota).collect();
+        let quotas = session
+            .cluster()
+            .quotas()?
+            .into_iter()
+            .map(convert::quota)
+            .collect();
         Ok(Response::new(ListQuotasResponse { quotas }))
     }
 }

@@ -42,7 +42,7 @@ impl groups_server::Groups for GroupsService {
     ) -> Result<Response<FindCoordinatorResponse>, Status> {
         let (session, request) = accept(request)?;
         let group = group_id(&request.group)?;
-        let coordinator = session.wait_for_coordinator(&group).await?;
+        let coordinator = session.groups().wait_for_coordinator(&group).await?;
         Ok(Response::new(FindCoordinatorResponse {
             coordinator: Some(Node::from(coordinator)),
         }))
@@ -68,7 +68,7 @@ impl groups_server::Groups for GroupsService {
             true => None,
             false => Some(partition_keys(&session, &request.topics)?),
         };
-        let fetch = session.fetch_offsets(group, None, wanted);
+        let fetch = session.groups().fetch_offsets(group, None, wanted);
         let fetched = fetch.await.map_err(BrokerError::from)?;
         if request.require_stable {
             check_stable(&session, &request.group, &fetched.unstable)?;
@@ -88,7 +88,7 @@ impl groups_server::Groups for GroupsService {
         session.check(Operation::Delete, Resource::Group(&group))?;
         check_topics(&session, Operation::Read, &request.topics)?;
         let partitions = partition_keys(&session, &request.topics)?;
-        let deleting = session.delete_offsets(group, partitions);
+        let deleting = session.groups().delete_offsets(group, partitions);
         deleting.await.map_err(BrokerError::from)?;
         Ok(Response::new(DeleteOffsetsResponse {}))
     }
@@ -98,8 +98,8 @@ impl groups_server::Groups for GroupsService {
         request: Request<ListGroupsRequest>,
     ) -> Result<Response<ListGroupsResponse>, Status> {
         let (session, _) = accept(request)?;
-        session.check_coordinator_quorums().await?;
-        let (groups, loading) = session.list_groups().await?;
+        session.groups().check_coordinator_quorums().await?;
+        let (groups, loading) = session.groups().list_groups().await?;
         filtered(
             &session,
             ListGroupsResponse {
@@ -115,8 +115,8 @@ impl groups_server::Groups for GroupsService {
     ) -> Result<Response<DescribeGroupResponse>, Status> {
         let (session, request) = accept(request)?;
         let group = group_id(&request.group)?;
-        let coordinator = session.wait_for_coordinator(&group).await?;
-        let describing = session.describe_group(group);
+        let coordinator = session.groups().wait_for_coordinator(&group).await?;
+        let describing = session.groups().describe_group(group);
         let described: GroupDescription = describing.await.map_err(BrokerError::from)?;
         let members = described.members.iter();
         filtered(
@@ -139,7 +139,7 @@ impl groups_server::Groups for GroupsService {
     ) -> Result<Response<DeleteGroupResponse>, Status> {
         let (session, request) = accept(request)?;
         let group = group_id(&request.group)?;
-        let deleting = session.delete_group(group);
+        let deleting = session.groups().delete_group(group);
         deleting.await.map_err(BrokerError::from)?;
         Ok(Response::new(DeleteGroupResponse {}))
     }
@@ -184,9 +184,15 @@ async fn commit(
         return Ok(refused);
     }
     let errors = match &producer {
-        None => session.commit_offsets(group, committer, offsets).await?,
+        None => {
+            session
+                .groups()
+                .commit_offsets(group, committer, offsets)
+                .await?
+        }
         Some(producer) => {
             session
+                .groups()
                 .commit_offsets_in_transaction(producer, group, committer, offsets)
                 .await?
         }
@@ -207,7 +213,7 @@ async fn committed(
     session.check(Operation::Read, Resource::Topic(topic))?;
     let key = session.partition_key(topic, partition.partition)?;
     let offset = Offset::new(partition.offset);
-    session.check_not_past_end(key, offset).await?;
+    session.groups().check_not_past_end(key, offset).await?;
     Ok((
         key,
         CommittedOffset {

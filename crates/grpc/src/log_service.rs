@@ -62,7 +62,7 @@ impl Log for LogService {
         request: Request<FetchStreamRequest>,
     ) -> Result<Response<Self::FetchStreamStream>, Status> {
         let (session, request) = accept(request)?;
-        let stream = session.fetch_stream(
+        let stream = session.records().fetch_stream(
             &request.topic,
             PartitionId::new(request.partition),
             Offset::new(request.offset),
@@ -80,8 +80,8 @@ impl Log for LogService {
         let (session, request) = accept(request)?;
         let fetched = read(&session, &request).await?;
         let bytes = fetched.batches.len();
-        let memory = ResponseMemory::from(session.take_response_memory(bytes)?);
-        let throttle = session.charge_fetch(bytes);
+        let memory = ResponseMemory::from(session.records().take_response_memory(bytes)?);
+        let throttle = session.records().charge_fetch(bytes);
         let mut response = Response::new(convert::fetch_response(fetched, throttle));
         response.extensions_mut().insert(memory);
         Ok(response)
@@ -93,10 +93,12 @@ impl Log for LogService {
     ) -> Result<Response<FetchRecordsResponse>, Status> {
         let (session, request) = accept(request)?;
         let fetched = read(&session, &request).await?;
-        let _read = session.take_response_memory(fetched.batches.len())?;
+        let _read = session
+            .records()
+            .take_response_memory(fetched.batches.len())?;
         let decoded = DecodedRecords::new(&fetched, &request).await?;
-        let held = ResponseMemory::from(session.take_response_memory(decoded.bytes)?);
-        let throttle = session.charge_fetch(decoded.bytes);
+        let held = ResponseMemory::from(session.records().take_response_memory(decoded.bytes)?);
+        let throttle = session.records().charge_fetch(decoded.bytes);
         let mut response = Response::new(FetchRecordsResponse {
             records: decoded.records,
             next_offset: decoded.next.get(),
@@ -119,6 +121,7 @@ impl Log for LogService {
         let query = convert::offset_query(request.at)?;
         let partition = PartitionId::new(request.partition);
         let listed = session
+            .records()
             .list_offset(&request.topic, partition, query, isolation)
             .await?;
         Ok(Response::new(convert::list_offsets_response(listed)))
@@ -129,7 +132,7 @@ impl Log for LogService {
         request: Request<InitProducerIdRequest>,
     ) -> Result<Response<InitProducerIdResponse>, Status> {
         let (session, _) = accept(request)?;
-        let id = session.next_producer_id().await?;
+        let id = session.records().next_producer_id().await?;
         Ok(Response::new(InitProducerIdResponse {
             producer_id: id.get(),
             producer_epoch: 0,
@@ -144,11 +147,11 @@ async fn read(session: &Session, request: &FetchRequest) -> Result<Fetched, Brok
         partition: PartitionId::new(request.partition),
         offset: Offset::new(request.offset),
         isolation: convert::isolation(request.isolation)?,
-        max_bytes: convert::max_bytes(request.max_bytes).min(session.max_fetch_bytes()),
+        max_bytes: convert::max_bytes(request.max_bytes).min(session.records().max_fetch_bytes()),
         min_bytes: request.min_bytes as usize,
         max_wait: Duration::from_millis(request.max_wait_ms.into()),
     };
-    Ok(session.fetch(fetch).await?.into_visible())
+    Ok(session.records().fetch(fetch).await?.into_visible())
 }
 
 /// Returns the messages of a fetch stream. Each is read only when the connection has capacity for

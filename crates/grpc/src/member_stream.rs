@@ -68,7 +68,11 @@ impl SessionHandler {
         };
         let group = GroupId::new(&join.group)?;
         let member = MemberId::new(&join.member_id)?;
-        let mut member = self.session.connect_member(&group, &member).await?;
+        let mut member = self
+            .session
+            .groups()
+            .connect_member(&group, &member)
+            .await?;
         if self.join(&member, join).await?.is_err() {
             return Ok(());
         }
@@ -83,7 +87,7 @@ impl SessionHandler {
                         self.respond(Response::Assignment(assignment)).await
                     }
                     Some(MemberNotification::Fenced(error)) => return Err(error.into()),
-                    None => return Err(self.session.coordinator_moved_error(&group).await),
+                    None => return Err(self.session.groups().coordinator_moved_error(&group).await),
                 },
                 request = self.next() => match request {
                     // If the connection breaks without a `Leave`, the member may return until its

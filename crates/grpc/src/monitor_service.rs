@@ -26,7 +26,7 @@ impl Monitor for MonitorService {
     ) -> Result<Response<v1::NodeStatistics>, Status> {
         let (session, request) = accept(request)?;
         let selection = selection(&request.topic, &request.group);
-        let statistics = session.statistics(selection).await;
+        let statistics = session.monitor().statistics(selection).await;
         let response = v1::NodeStatistics {
             node_id: session.node().get(),
             usage: statistics.usage.map(usage),
@@ -52,7 +52,7 @@ impl Monitor for MonitorService {
             ))
         };
         let all: Option<Vec<_>> = request.series.iter().copied().map(series).collect();
-        let history = session.statistics_history(HistoryQuery {
+        let history = session.monitor().statistics_history(HistoryQuery {
             series: &all.ok_or_else(|| unknown("series"))?,
             range: match request.range.try_into().map_err(|_| unknown("range"))? {
                 v1::HistoryRange::Hour => HistoryRange::Hour,
@@ -75,12 +75,16 @@ impl Monitor for MonitorService {
         request: Request<v1::ReadEventsRequest>,
     ) -> Result<Response<v1::ReadEventsResponse>, Status> {
         let (session, _) = accept(request)?;
-        let events = session.events().into_iter().map(|event| v1::NodeEvent {
-            node_id: session.node().get(),
-            time_ms: event.time.get(),
-            error: event.is_error,
-            message: event.message,
-        });
+        let events = session
+            .monitor()
+            .events()
+            .into_iter()
+            .map(|event| v1::NodeEvent {
+                node_id: session.node().get(),
+                time_ms: event.time.get(),
+                error: event.is_error,
+                message: event.message,
+            });
         let events = events.collect();
         filtered(&session, v1::ReadEventsResponse { events })
     }

@@ -27,7 +27,7 @@ pub(crate) fn prepare(
         Ok(parsed) => parsed,
         Err(error) => return (Duration::ZERO, Err(error)),
     };
-    let charged = session.charge_produce(produce.payload.size());
+    let charged = session.records().charge_produce(produce.payload.size());
     let prepared = match transaction {
         None => charged.prepare(produce),
         Some(id) => charged.prepare_transactional(produce, &id, TransactionVersion::V2),

@@ -1,10 +1,12 @@
 //! The service `quipu.v1.Queue`.
 
 use futures::{StreamExt, stream::BoxStream};
-use quipu_broker::BrokerError;
-use quipu_broker::api::{
-    Cron, MemberId, NewQueue, NewSubscription, PublishTime, QueueName, Resource, Settlement,
-    decode_record, encode_pending,
+use quipu_broker::{
+    BrokerError,
+    api::{
+        Cron, MemberId, NewQueue, NewSubscription, PublishTime, QueueName, Resource, decode_record,
+        decode_settlement, encode_pending,
+    },
 };
 use quipu_model::{Offset, PartitionId, TimestampMs, acl::Operation};
 use quipu_proto::v1::{self, create_schedule_request::When, queue_server::Queue};
@@ -32,7 +34,7 @@ impl Queue for QueueService {
     ) -> Reply<v1::CreateQueueResponse> {
         let (session, request) = accept(request)?;
         let (name, new) = new_queue(request)?;
-        session.create_queue(&name, new).await?;
+        session.queues().create_queue(&name, new).await?;
         Ok(Response::new(v1::CreateQueueResponse {}))
     }
 
@@ -42,6 +44,7 @@ impl Queue for QueueService {
     ) -> Reply<v1::ListQueuesResponse> {
         let (session, _) = accept(request)?;
         let queues = session
+            .queues()
             .list_queues()
             .await?
             .into_iter()
@@ -61,9 +64,9 @@ impl Queue for QueueService {
     async fn describe_queue(&self, request: Request<v1::QueueName>) -> Reply<v1::QueueDescription> {
         let (session, name) = accept(request)?;
         let name = QueueName::try_from(name)?;
-        let length = session.queue_length(&name).await?;
+        let length = session.queues().queue_length(&name).await?;
         let settings = match session.may(Operation::DescribeConfigs, Resource::Group(&name.group)) {
-            true => session.group_settings(&name.group)?,
+            true => session.share_groups().group_settings(&name.group)?,
             false => Vec::new(),
         };
         filtered(
@@ -81,7 +84,7 @@ impl Queue for QueueService {
 
     async fn purge_queue(&self, request: Request<v1::QueueName>) -> Reply<v1::PurgeQueueResponse> {
         let (session, name) = accept(request)?;
-        session.purge_queue(&name.try_into()?).await?;
+        session.queues().purge_queue(&name.try_into()?).await?;
         Ok(Response::new(v1::PurgeQueueResponse {}))
     }
 
@@ -90,7 +93,7 @@ impl Queue for QueueService {
         request: Request<v1::QueueName>,
     ) -> Reply<v1::DeleteQueueResponse> {
         let (session, name) = accept(request)?;
-        session.delete_queue(&name.try_into()?).await?;
+        session.queues().delete_queue(&name.try_into()?).await?;
         Ok(Response::new(v1::DeleteQueueResponse {}))
     }
 
@@ -119,9 +122,12 @@ impl Queue for QueueService {
         let settlements = request
             .settlements
             .into_iter()
-            .map(Settlement::try_from)
+            .map(decode_settlement)
             .collect::<Result<_, _>>()?;
-        let results = session.settle(&queue, &member, settlements).await?;
+        let results = session
+            .queues()
+            .settle(&queue, &member, settlements)
+            .await?;
         let errors = (0..)
             .zip(results)
             .filter_map(|(index, result)| Some((index, result.err()?.into())));
@@ -137,6 +143,7 @@ impl Queue for QueueService {
         let (session, request) = accept(request)?;
         let queue = request.queue.unwrap_or_default().try_into()?;
         let pending = session
+            .queues()
             .list_pending(
                 &queue,
                 PartitionId::new(request.partition),
@@ -152,6 +159,7 @@ impl Queue for QueueService {
         let (session, request) = accept(request)?;
         let member = request.member.unwrap_or_default().try_into()?;
         let message = session
+            .queues()
             .claim(
                 &member,
                 PartitionId::new(request.partition),
@@ -178,6 +186,7 @@ impl Queue for QueueService {
         };
         let record = decode_record(request.record.unwrap_or_default(), Offset::ZERO);
         session
+            .queues()
             .create_schedule(&request.topic, record, time)
             .await?;
         Ok(Response::new(v1::CreateScheduleResponse {}))
@@ -188,7 +197,11 @@ impl Queue for QueueService {
         request: Request<v1::ListSchedulesRequest>,
     ) -> Reply<v1::ListSchedulesResponse> {
         let (session, request) = accept(request)?;
-        let schedules = session.list_schedules(&request.topic).await?.into_iter();
+        let schedules = session
+            .queues()
+            .list_schedules(&request.topic)
+            .await?
+            .into_iter();
         let schedules = schedules.map(|Cron { name, expression }| v1::Cron { name, expression });
         Ok(Response::new(v1::ListSchedulesResponse {
             schedules: schedules.collect(),
@@ -201,6 +214,7 @@ impl Queue for QueueService {
     ) -> Reply<v1::DeleteScheduleResponse> {
         let (session, request) = accept(request)?;
         let deleted = session
+            .queues()
             .delete_schedule(&request.topic, &request.name)
             .await?;
         Ok(Response::new(v1::DeleteScheduleResponse { deleted }))
@@ -217,7 +231,10 @@ impl Queue for QueueService {
             url: request.url,
             secret: request.secret.map(Into::into),
         };
-        session.create_subscription(&name, new).await?;
+        session
+            .subscriptions()
+            .create_subscription(&name, new)
+            .await?;
         Ok(Response::new(v1::CreateSubscriptionResponse {}))
     }
 
@@ -227,7 +244,7 @@ impl Queue for QueueService {
     ) -> Reply<v1::ListSubscriptionsResponse> {
         let (session, _) = accept(request)?;
         let mut response = v1::ListSubscriptionsResponse::default();
-        for (name, (url, is_disabled)) in session.list_subscriptions()? {
+        for (name, (url, is_disabled)) in session.subscriptions().list_subscriptions()? {
             response
                 .disabled
                 .extend(is_disabled.then(|| (&name).into()));
@@ -242,7 +259,10 @@ impl Queue for QueueService {
         request: Request<v1::QueueName>,
     ) -> Reply<v1::DeleteQueueResponse> {
         let (session, name) = accept(request)?;
-        session.delete_subscription(&name.try_into()?).await?;
+        session
+            .subscriptions()
+            .delete_subscription(&name.try_into()?)
+            .await?;
         Ok(Response::new(v1::DeleteQueueResponse {}))
     }
 }

@@ -71,7 +71,7 @@ impl Member {
                 let member = request.member.ok_or_else(|| {
                     invalid_request_error("the first request of the stream must name the member")
                 })?;
-                self.receiver = Some(self.session.queue_receiver(member.try_into()?)?);
+                self.receiver = Some(self.session.queues().queue_receiver(member.try_into()?)?);
                 return Ok(Some(ReceiveResponse::default()));
             }
         }

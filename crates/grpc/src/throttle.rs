@@ -128,7 +128,7 @@ where
         let throttle_time = session
             .zip(traffic)
             .map_or(Duration::ZERO, |(session, traffic)| {
-                session.throttle_time(traffic)
+                session.records().throttle_time(traffic)
             });
         // `poll_ready` was called on the original service, so the original must handle this call.
         // The clone takes its place.

@@ -39,7 +39,10 @@ impl Transactions for TransactionsService {
         let (session, request) = accept(request)?;
         let id = transactional_id(&request.transactional_id)?;
         let timeout = convert::milliseconds(request.timeout_ms).unwrap_or(DEFAULT_TIMEOUT);
-        let identity = session.init_transactions(&id, timeout, None).await?;
+        let identity = session
+            .transactions()
+            .init_transactions(&id, timeout, None)
+            .await?;
         Ok(Response::new(InitTransactionsResponse {
             producer: Some(producer(&id, identity)),
         }))
@@ -55,8 +58,11 @@ impl Transactions for TransactionsService {
             true => Decision::Commit,
             false => Decision::Abort,
         };
-        let next = session.end_transaction(&current, decision).await?;
-        session.wait_for_markers(&current.id).await;
+        let next = session
+            .transactions()
+            .end_transaction(&current, decision)
+            .await?;
+        session.transactions().wait_for_markers(&current.id).await;
         Ok(Response::new(EndTransactionResponse {
             producer: Some(producer(&current.id, next)),
         }))
@@ -68,7 +74,7 @@ impl Transactions for TransactionsService {
     ) -> Result<Response<DescribeTransactionResponse>, Status> {
         let (session, request) = accept(request)?;
         let id = transactional_id(&request.transactional_id)?;
-        let (view, partitions) = session.describe_transaction(&id).await?;
+        let (view, partitions) = session.transactions().describe_transaction(&id).await?;
         let transaction = Some(v1::TransactionDescription {
             partitions: partitions.into_iter().map(partition).collect(),
             ..description(&view)
@@ -82,7 +88,7 @@ impl Transactions for TransactionsService {
     ) -> Result<Response<ListTransactionsResponse>, Status> {
         let (session, request) = accept(request)?;
         let open_for = request.open_for_ms.map(Duration::from_millis);
-        let views = session.list_transactions(open_for).await?;
+        let views = session.transactions().list_transactions(open_for).await?;
         let transactions = views.iter().map(description).collect();
         filtered(&session, ListTransactionsResponse { transactions })
     }
@@ -93,7 +99,7 @@ impl Transactions for TransactionsService {
     ) -> Result<Response<AbortTransactionResponse>, Status> {
         let (session, request) = accept(request)?;
         let id = transactional_id(&request.transactional_id)?;
-        session.abort_transaction(&id).await?;
+        session.transactions().abort_transaction(&id).await?;
         Ok(Response::new(AbortTransactionResponse {}))
     }
 
@@ -102,7 +108,7 @@ impl Transactions for TransactionsService {
         request: Request<ListOpenRequest>,
     ) -> Result<Response<ListOpenResponse>, Status> {
         let (session, _) = accept(request)?;
-        let open = session.open_transactions()?.into_iter();
+        let open = session.transactions().open_transactions()?.into_iter();
         let open = open.filter_map(|(topic, number, id, entry)| {
             Some(v1::OpenTransaction {
                 partition: Some(partition((topic, number))),
@@ -124,6 +130,7 @@ impl Transactions for TransactionsService {
         let v1::TransactionPartition { topic, partition } = request.partition.unwrap_or_default();
         let identity = convert::producer_identity(request.producer_id, request.producer_epoch)?;
         session
+            .transactions()
             .abort_hanging_transaction(&topic, PartitionId::new(partition), identity)
             .await?;
         Ok(Response::new(AbortHangingResponse {}))

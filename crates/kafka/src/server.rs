@@ -1,15 +1,13 @@
 //! The listener for Kafka clients.
 
-use std::{io, net::SocketAddr, sync::Arc, time::Duration};
+use std::{io, net::SocketAddr, sync::Arc};
 
 use futures::future::BoxFuture;
 use quipu_broker::api::BrokerApi;
-use quipu_transport::{Alpn, ConnectionSlot, ConnectionSlots, PendingConnection, Stream};
-use tokio::{
-    net::{TcpListener, TcpStream},
-    task::JoinSet,
-    time::Instant,
+use quipu_transport::{
+    Accepted, Admission, Alpn, ConnectionSlot, ConnectionSlots, Front, Stream, serve_front,
 };
+use tokio::{net::TcpListener, time::Instant};
 
 use crate::{
     client::Client,
@@ -60,58 +58,19 @@ impl KafkaListener {
 
     /// Serves clients until the node stops. Requests that have started are still answered.
     pub fn serve(self, api: BrokerApi) -> BoxFuture<'static, ()> {
-        Box::pin(async move {
-            let shared = Arc::new(Shared {
-                api: api.clone(),
-                slots: ConnectionSlots::new(self.config.max_connections),
-                config: Arc::new(self.config),
-                share_sessions: Arc::default(),
-                refusals: LogLimit::new(),
-            });
-            let acceptor = api.acceptor();
-            let mut connections = JoinSet::new();
-            let stopping = api.stopping();
-            tokio::pin!(stopping);
-            loop {
-                let accepted = tokio::select! {
-                    () = &mut stopping => break,
-                    accepted = self.listener.accept() => accepted,
-                    // Removes a connection that has ended.
-                    Some(_) = connections.join_next() => continue,
-                };
-                let (stream, peer) = match accepted {
-                    Ok(accepted) => accepted,
-                    Err(error) => {
-                        // The usual cause is too many open files, which lasts until a connection
-                        // ends.
-                        tracing::warn!(%error, "a Kafka connection could not be accepted");
-                        tokio::time::sleep(Duration::from_millis(100)).await;
-                        continue;
-                    }
-                };
-                // Close the connection if the node is not ready, so that the client tries another
-                // broker.
-                if !api.is_ready() {
-                    tracing::debug!(%peer, "a Kafka client connected before the node was ready");
-                    continue;
-                }
-                // An insecure node has no separate limit for new connections.
-                let slot = (!api.is_secure()).then(|| shared.take_slot(peer));
-                match slot.transpose() {
-                    Ok(slot) => {
-                        let pending = acceptor.admit(peer.ip()).await;
-                        connections.spawn(Arc::clone(&shared).serve(Accepted {
-                            stream,
-                            peer,
-                            pending,
-                            slot,
-                        }));
-                    }
-                    Err(error) => shared.log_refusal(peer, &error),
-                }
-            }
-            while connections.join_next().await.is_some() {}
-        })
+        let shared = Arc::new(Shared {
+            api: api.clone(),
+            slots: ConnectionSlots::new(self.config.max_connections),
+            config: Arc::new(self.config),
+            share_sessions: Arc::default(),
+            refusals: LogLimit::new(),
+        });
+        serve_front(
+            self.listener,
+            api.acceptor(),
+            shared,
+            Box::pin(api.stopping()),
+        )
     }
 }
 
@@ -125,19 +84,26 @@ struct Shared {
     refusals: LogLimit,
 }
 
-/// A new connection.
-struct Accepted {
-    stream: TcpStream,
-    peer: SocketAddr,
-    pending: PendingConnection,
-    /// On a secure node, only an authenticated client gets a slot.
-    slot: Option<ConnectionSlot>,
-}
-
 /// A connection whose client is known.
 type Authenticated = (FrameReader<Stream>, Arc<Client>, ConnectionSlot);
 
-impl Shared {
+impl Front for Shared {
+    fn admit(&self, peer: SocketAddr) -> Admission {
+        // Close the connection if the node is not ready, so that the client tries another broker.
+        if !self.api.is_ready() {
+            tracing::debug!(%peer, "a Kafka client connected before the node was ready");
+            return Admission::Refused;
+        }
+        // An insecure node has no separate limit for new connections.
+        if self.api.is_secure() {
+            return Admission::WithoutSlot;
+        }
+        let slot = self
+            .take_slot(peer)
+            .inspect_err(|error| self.log_refusal(peer, error));
+        slot.map_or(Admission::Refused, Admission::WithSlot)
+    }
+
     fn serve(self: Arc<Self>, accepted: Accepted) -> BoxFuture<'static, ()> {
         Box::pin(async move {
             let peer = accepted.peer;
@@ -160,7 +126,9 @@ impl Shared {
             }
         })
     }
+}
 
+impl Shared {
     async fn authenticate(&self, accepted: Accepted) -> Result<Authenticated, ConnectionError> {
         let Accepted {
             stream,

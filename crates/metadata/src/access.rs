@@ -14,7 +14,7 @@ use quipu_proto::{
     v1,
 };
 
-pub(crate) use self::wire::encode_credential;
+pub use self::wire::encode_credential;
 pub use self::wire::{decode_acl, encode_acl};
 use self::wire::{decode_credential, decode_user, encode_user};
 use crate::error::{BrokerError, Reason};
@@ -40,7 +40,7 @@ fn check_secret(what: &str, secret: &str, bytes: RangeInclusive<usize>) -> Resul
 }
 
 /// Derives the credentials of all SCRAM mechanisms from a password.
-pub(crate) async fn derive_credentials(
+pub async fn derive_credentials(
     password: SecretString,
 ) -> Result<Vec<stored::ScramCredential>, BrokerError> {
     check_secret("password", password.expose_secret(), PASSWORD_BYTES)?;
@@ -57,7 +57,7 @@ fn parse_user(name: &str) -> Result<Principal, BrokerError> {
 }
 
 /// Returns the records for a change of a user.
-pub(super) fn alter_user(policy: &Policy, alter: AlterUser) -> Result<Vec<Record>, BrokerError> {
+pub(crate) fn alter_user(policy: &Policy, alter: AlterUser) -> Result<Vec<Record>, BrokerError> {
     let principal = parse_user(&alter.name)?;
     let mut user = match policy.user(&principal) {
         Some(user) if alter.create && !user.scram.is_empty() => {
@@ -114,7 +114,7 @@ fn change_roles(user: &mut User, add: &[String], remove: &[String]) -> Result<()
 
 /// Returns the records that delete a user. The user may still have a certificate or a token, so it
 /// keeps the ACLs that deny it something, and inherits those of its roles.
-pub(super) fn delete_user(policy: &Policy, name: &str) -> Result<Vec<Record>, BrokerError> {
+pub(crate) fn delete_user(policy: &Policy, name: &str) -> Result<Vec<Record>, BrokerError> {
     let principal = parse_user(name)?;
     let roles = policy.user(&principal).map(|user| &user.roles);
     let mut change = AclsChanged::default();
@@ -147,7 +147,7 @@ pub(super) fn delete_user(policy: &Policy, name: &str) -> Result<Vec<Record>, Br
 }
 
 /// Returns the records for a change of ACLs, without the parts that are already in effect.
-pub(super) fn alter_acls(
+pub(crate) fn alter_acls(
     policy: &Policy,
     change: &AclsChanged,
 ) -> Result<Vec<Record>, BrokerError> {
@@ -172,11 +172,11 @@ pub(super) fn alter_acls(
     ))
 }
 
-pub(super) fn apply_user(policy: &mut Policy, changed: UserChanged) -> Result<(), BrokerError> {
+pub(crate) fn apply_user(policy: &mut Policy, changed: UserChanged) -> Result<(), BrokerError> {
     decode_user(changed).map(|(principal, user)| policy.set_user(principal, user))
 }
 
-pub(super) fn apply_acls(policy: &mut Policy, changed: &AclsChanged) -> Result<(), BrokerError> {
+pub(crate) fn apply_acls(policy: &mut Policy, changed: &AclsChanged) -> Result<(), BrokerError> {
     for acl in &changed.deleted {
         policy.acls.remove(&decode_acl(acl)?);
     }
@@ -230,7 +230,7 @@ mod tests {
         assert!(policy.user(&ada).is_none());
         assert!(
             !policy
-                .rights(&ada, None)
+                .rights(&ada, None, &quipu_auth::PrincipalRules::default())
                 .allows(Operation::Read, ResourceType::Topic, "payroll")
         );
     }

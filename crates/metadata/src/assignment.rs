@@ -25,7 +25,7 @@ pub struct Assignment {
 
 impl Assignment {
     /// Creates the assignment of a new partition.
-    pub(super) fn new(replicas: Box<[NodeId]>) -> Self {
+    pub fn new(replicas: Box<[NodeId]>) -> Self {
         Self {
             initial_voters: replicas.clone(),
             replicas,
@@ -36,17 +36,17 @@ impl Assignment {
     }
 
     /// Returns whether a node must have a replica at present.
-    pub(crate) fn holds(&self, node: NodeId) -> bool {
+    pub fn holds(&self, node: NodeId) -> bool {
         self.replicas.contains(&node) || self.leaving.contains(&node)
     }
 
     /// Returns whether a reassignment is in progress.
-    pub(crate) fn is_moving(&self) -> bool {
+    pub fn is_moving(&self) -> bool {
         !self.leaving.is_empty() || !self.joining.is_empty()
     }
 
     /// Starts a reassignment.
-    pub(super) fn begin_reassignment(&mut self, replicas: Box<[NodeId]>) {
+    pub(crate) fn begin_reassignment(&mut self, replicas: Box<[NodeId]>) {
         let holders = self.replicas.iter().chain(&*self.leaving);
         let (mut leaving, mut held) = (Vec::new(), Vec::new());
         for node in holders.copied() {
@@ -65,7 +65,7 @@ impl Assignment {
 
     /// Finishes the reassignment to `replicas`. Returns `false` if the target has changed since, or
     /// if a later stable membership is known.
-    pub(super) fn end_reassignment(
+    pub(crate) fn end_reassignment(
         &mut self,
         replicas: &[NodeId],
         stable_membership: Option<StableMembership>,
@@ -92,7 +92,7 @@ impl From<&PartitionAssignment> for Assignment {
 }
 
 /// Returns the stable membership after a reassignment, if the record contains it.
-pub(super) fn stable_membership(done: &ReassignmentDone) -> Option<StableMembership> {
+pub(crate) fn stable_membership(done: &ReassignmentDone) -> Option<StableMembership> {
     (done.term > 0).then(|| StableMembership {
         leader: Vote {
             term: Term::new(done.term),
@@ -104,6 +104,6 @@ pub(super) fn stable_membership(done: &ReassignmentDone) -> Option<StableMembers
 }
 
 /// Converts numbers to node ids.
-pub(super) fn node_ids(ids: &[u64]) -> Box<[NodeId]> {
+pub(crate) fn node_ids(ids: &[u64]) -> Box<[NodeId]> {
     ids.iter().map(|id| NodeId::new(*id)).collect()
 }

@@ -14,32 +14,32 @@ use std::collections::{BTreeMap, VecDeque};
 
 use quipu_model::{NodeId, PartitionId, PartitionKey};
 
-use super::MetadataImage;
+use crate::MetadataImage;
 
 /// A change of a partition's replicas. The first replica is the preferred leader.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct Move {
-    pub(crate) key: PartitionKey,
-    pub(crate) from: Vec<NodeId>,
-    pub(crate) to: Vec<NodeId>,
+pub struct Move {
+    pub key: PartitionKey,
+    pub from: Vec<NodeId>,
+    pub to: Vec<NodeId>,
 }
 
 impl Move {
     /// Returns the number of replicas that must be copied to another node.
-    pub(crate) fn copies(&self) -> usize {
+    pub fn copies(&self) -> usize {
         let new = self.to.iter().filter(|node| !self.from.contains(node));
         new.count()
     }
 
     /// Returns whether the preferred leader changes.
-    pub(crate) fn changes_leader(&self) -> bool {
+    pub fn changes_leader(&self) -> bool {
         self.from.first() != self.to.first()
     }
 }
 
 /// Plans the fewest changes that spread replicas and leaders evenly. With `leaders_only`, no
 /// replica moves.
-pub(crate) fn plan_moves(image: &MetadataImage, leaders_only: bool) -> Vec<Move> {
+pub fn plan_moves(image: &MetadataImage, leaders_only: bool) -> Vec<Move> {
     let mut balancer = Balancer::new(image);
     if !leaders_only {
         balancer.balance_replicas();

@@ -24,16 +24,14 @@ use tokio::{
     time::{Instant, timeout_at},
 };
 
-use super::{
+use crate::{
     Metadata, MetadataImage, Topic,
     decide::{decide_avoiding, find_mutable_topic},
+    error::{BrokerError, NodeAddress, Outcome, Reason},
     history::{self, HistoryEntry, HistoryPage},
+    quorum::QuorumLost,
     quotas::{Quota, QuotaChange},
     records::{self, Author},
-};
-use crate::{
-    error::{BrokerError, NodeAddress, Outcome, Reason},
-    quorum::QuorumLost,
 };
 
 /// The parameters of a new topic.
@@ -71,16 +69,16 @@ fn placement(replicas: &[NodeId]) -> PartitionPlacement {
 
 /// The result of a successful change.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Changed {
+pub struct Changed {
     /// The metadata offset at which the change takes effect.
-    pub(crate) offset: Offset,
+    pub offset: Offset,
     /// The first reserved producer id, if the change reserved any.
-    pub(crate) first_producer_id: i64,
+    pub first_producer_id: i64,
 }
 
 /// Sends changes to other nodes.
 #[tonic::async_trait]
-pub(crate) trait ControllerChannel: std::fmt::Debug + Send + Sync + 'static {
+pub trait ControllerChannel: std::fmt::Debug + Send + Sync + 'static {
     /// Returns the address of a node, if it is known.
     fn address_of(&self, node: NodeId) -> Option<NodeAddress>;
     /// Returns the registered nodes that this node does not reach.
@@ -102,7 +100,7 @@ pub(crate) trait ControllerChannel: std::fmt::Debug + Send + Sync + 'static {
 
 /// Makes or forwards all changes of the metadata.
 #[derive(Debug)]
-pub(crate) struct Controller {
+pub struct Controller {
     node: NodeId,
     partition: Partition,
     metadata: Arc<Metadata>,
@@ -117,11 +115,11 @@ pub(crate) struct Controller {
 
 impl Controller {
     /// How long the quorum must be lost before changes fail. Links may break for a moment.
-    pub(crate) const QUORUM_LOSS_TIMEOUT: Duration = Duration::from_secs(2);
+    pub const QUORUM_LOSS_TIMEOUT: Duration = Duration::from_secs(2);
     /// How long a node waits for the quorum after its start, because the other nodes may be
     /// starting too.
-    pub(crate) const STARTUP_GRACE_PERIOD: Duration = Duration::from_secs(15);
-    pub(crate) const QUORUM_POLL_INTERVAL: Duration = Duration::from_millis(100);
+    pub const STARTUP_GRACE_PERIOD: Duration = Duration::from_secs(15);
+    pub const QUORUM_POLL_INTERVAL: Duration = Duration::from_millis(100);
     const TIMEOUT: Duration = Duration::from_secs(30);
     /// The maximum number of times that a change is forwarded. The receiver may have been deposed
     /// in the meantime.
@@ -135,7 +133,7 @@ impl Controller {
     const HISTORY_PAGE_BYTES: usize = 256 << 10;
     const PRODUCER_ID_BLOCK_SIZE: u32 = 1000;
 
-    pub(crate) fn new(
+    pub fn new(
         node: NodeId,
         partition: Partition,
         metadata: Arc<Metadata>,
@@ -157,7 +155,7 @@ impl Controller {
     }
 
     /// Creates a topic and waits until its partitions on this node have started.
-    pub(crate) async fn create_topic(
+    pub async fn create_topic(
         &self,
         new: NewTopic,
         author: Author<'_>,
@@ -172,7 +170,7 @@ impl Controller {
     }
 
     /// Sets and resets the settings of a topic.
-    pub(crate) async fn alter_topic(
+    pub async fn alter_topic(
         &self,
         name: &str,
         set: HashMap<String, String>,
@@ -195,7 +193,7 @@ impl Controller {
     }
 
     /// Increases the number of partitions of a topic to `partitions`.
-    pub(crate) async fn add_partitions(
+    pub async fn add_partitions(
         &self,
         name: &str,
         partitions: u32,
@@ -211,11 +209,7 @@ impl Controller {
     }
 
     /// Deletes a topic and waits until its files on this node are removed.
-    pub(crate) async fn delete_topic(
-        &self,
-        name: &str,
-        author: Author<'_>,
-    ) -> Result<(), BrokerError> {
+    pub async fn delete_topic(&self, name: &str, author: Author<'_>) -> Result<(), BrokerError> {
         let delete = DeleteTopic {
             name: name.to_owned(),
         };
@@ -226,7 +220,7 @@ impl Controller {
     }
 
     /// Changes a quota. Returns the new quota.
-    pub(crate) async fn alter_quota(
+    pub async fn alter_quota(
         &self,
         alter: QuotaChange,
         author: Author<'_>,
@@ -242,7 +236,7 @@ impl Controller {
     }
 
     /// Returns a producer id that was never used and will not be used again.
-    pub(crate) async fn next_producer_id(&self) -> Result<ProducerId, BrokerError> {
+    pub async fn next_producer_id(&self) -> Result<ProducerId, BrokerError> {
         let mut ids = self.producer_ids.lock().await;
         if ids.is_empty() {
             let reserve = ReserveProducerIds {
@@ -263,7 +257,7 @@ impl Controller {
     }
 
     /// Reads the changes that this node has applied, from an offset on.
-    pub(crate) async fn history(&self, from: Offset) -> Result<HistoryPage, BrokerError> {
+    pub async fn history(&self, from: Offset) -> Result<HistoryPage, BrokerError> {
         let end = *self.metadata.applied().borrow();
         if from >= end {
             return Ok(HistoryPage::default());
@@ -294,12 +288,12 @@ impl Controller {
     }
 
     /// Returns whether the leader of the metadata partition is known.
-    pub(crate) fn knows_leader(&self) -> bool {
+    pub fn knows_leader(&self) -> bool {
         self.partition.leadership().borrow().leader.is_some()
     }
 
     /// Makes a change and waits until it is effective on this node.
-    pub(crate) async fn change_and_wait(
+    pub async fn change_and_wait(
         &self,
         change: Change,
         author: Author<'_>,
@@ -309,7 +303,7 @@ impl Controller {
     }
 
     /// Makes a change that no client has requested, on this node or on the leader.
-    pub(crate) async fn change(&self, change: Change) -> Result<Changed, BrokerError> {
+    pub async fn change(&self, change: Change) -> Result<Changed, BrokerError> {
         self.change_or_forward(change, 0, None).await
     }
 
@@ -319,7 +313,7 @@ impl Controller {
     /// # Errors
     /// Returns an error if the change is rejected, if the quorum is lost, or if there is no leader
     /// in time.
-    pub(crate) fn change_or_forward<'a>(
+    pub fn change_or_forward<'a>(
         &'a self,
         change: Change,
         hops: u32,

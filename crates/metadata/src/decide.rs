@@ -16,16 +16,16 @@ use quipu_proto::{
 };
 use uuid::Uuid;
 
-use super::{
+use crate::{
     MetadataImage, Topic, access,
     assignment::node_ids,
     balance::plan_moves,
+    error::{BrokerError, Reason},
     placement::Placement,
     queue_state::{create_queue_state, with_state_topics},
     registration::{check_feature_level, register_node},
     settings::{StoredSettings, check_min_insync_replicas},
 };
-use crate::error::{BrokerError, Reason};
 
 /// The maximum number of partitions of a topic.
 const MAX_PARTITIONS: u32 = 10_000;
@@ -40,12 +40,12 @@ const COORDINATOR_PARTITIONS: u32 = 16;
 type Decided = Result<Vec<Record>, BrokerError>;
 
 /// Returns the records for a change. Returns no records if the change is already in effect.
-pub(super) fn decide(image: &MetadataImage, change: Change) -> Decided {
+pub(crate) fn decide(image: &MetadataImage, change: Change) -> Decided {
     decide_avoiding(image, change, &[])
 }
 
 /// Like [`decide`], but keeps new replicas away from the nodes in `down` if possible.
-pub(super) fn decide_avoiding(image: &MetadataImage, change: Change, down: &[NodeId]) -> Decided {
+pub(crate) fn decide_avoiding(image: &MetadataImage, change: Change, down: &[NodeId]) -> Decided {
     let records = decide_change(image, change, down)?;
     check_feature_level(image, &records)?;
     Ok(with_state_topics(image, records))
@@ -96,7 +96,7 @@ fn decide_change(image: &MetadataImage, change: Change, down: &[NodeId]) -> Deci
 ///
 /// # Errors
 /// Returns an error if the change would be rejected.
-pub(crate) fn validate_change(image: &MetadataImage, change: Change) -> Result<(), BrokerError> {
+pub fn validate_change(image: &MetadataImage, change: Change) -> Result<(), BrokerError> {
     decide(image, change).map(drop)
 }
 
@@ -109,7 +109,7 @@ fn id_of(topic: &Topic) -> bytes::Bytes {
 }
 
 /// Returns a topic that clients may change.
-pub(super) fn find_mutable_topic(
+pub(crate) fn find_mutable_topic(
     image: &MetadataImage,
     name: &str,
 ) -> Result<Arc<Topic>, BrokerError> {
@@ -130,7 +130,7 @@ fn find_movable_topic(image: &MetadataImage, name: &str) -> Result<Arc<Topic>, B
 }
 
 /// The error for a write to an internal topic.
-pub(crate) fn internal_topic_error(name: &TopicName) -> BrokerError {
+pub fn internal_topic_error(name: &TopicName) -> BrokerError {
     refused(
         Reason::InternalTopic,
         format!("topic {name} is internal: clients cannot write, create, alter or delete it"),
@@ -186,7 +186,7 @@ fn assign_replicas(
 }
 
 /// Returns the default replication factor of a new topic.
-pub(crate) fn default_replication_factor(image: &MetadataImage) -> usize {
+pub fn default_replication_factor(image: &MetadataImage) -> usize {
     default_factor(&Placement::new(image, &[]))
 }
 

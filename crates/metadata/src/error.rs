@@ -6,7 +6,7 @@ use std::fmt;
 
 use quipu_coordinator::{group::GroupError, queue::QueueError, transaction::TransactionError};
 use quipu_model::{
-    ConfigError, InvalidTopicName, InvalidTransactionalId, NodeId, PartitionKey, TransactionalId,
+    ConfigError, InvalidTopicName, InvalidTransactionalId, NodeId, TransactionalId,
     acl::InvalidAcl, batch::BatchError,
 };
 use quipu_replication::AppendError;
@@ -173,7 +173,7 @@ impl BrokerError {
     }
 
     /// The error for a request that the transaction coordinator has rejected.
-    pub(crate) fn transaction(id: &TransactionalId, error: TransactionError) -> Self {
+    pub fn transaction(id: &TransactionalId, error: TransactionError) -> Self {
         let reason = match error {
             TransactionError::UnknownId => Reason::UnknownTransactionalId,
             TransactionError::Fenced => Reason::ProducerFenced,
@@ -374,21 +374,4 @@ impl From<GroupRequestError> for BrokerError {
             GroupRequestError::Node(error) => error,
         }
     }
-}
-
-/// A failure that ends the node.
-#[derive(Clone, Debug, thiserror::Error)]
-pub enum NodeFailure {
-    /// The first failed write or sync.
-    #[error(transparent)]
-    Storage(#[from] StorageFailure),
-    /// A task that the node depends on has ended.
-    #[error(transparent)]
-    Task(#[from] quipu_replication::TaskFailure),
-    /// The node could not join its cluster.
-    #[error("{0}")]
-    Start(String),
-    /// The node cannot apply further cluster metadata.
-    #[error("the cluster metadata in {key} cannot be applied: {detail}")]
-    Metadata { key: PartitionKey, detail: String },
 }

@@ -6,20 +6,20 @@
 
 use quipu_proto::internal::v1::metadata_record::Record;
 
-use super::group_configs::is_push_setting;
+use crate::group_configs::is_push_setting;
 
 /// The level of this version. Increase it for each new kind of record.
-pub(crate) const FEATURE_LEVEL: u32 = 3;
+pub const FEATURE_LEVEL: u32 = 3;
 /// The level from which a replica tracks transactions.
-pub(crate) const TRANSACTIONS_LEVEL: u32 = 2;
+pub const TRANSACTIONS_LEVEL: u32 = 2;
 /// No transaction can begin before this topic exists, so its record has their level.
-pub(super) const TRANSACTIONS_TOPIC: &str = "__transaction_state";
+pub(crate) const TRANSACTIONS_TOPIC: &str = "__transaction_state";
 /// The level of push subscriptions. An older node would not deliver their messages. It would also
 /// reveal their secrets, and let any client with rights on a group change them.
 const PUSH_LEVEL: u32 = 3;
 
 /// Returns the lowest level that knows a record.
-pub(super) fn level_of(record: &Record) -> u32 {
+pub(crate) fn level_of(record: &Record) -> u32 {
     match record {
         Record::TopicCreated(topic) if topic.name == TRANSACTIONS_TOPIC => TRANSACTIONS_LEVEL,
         Record::GroupConfigChanged(it) if it.config.keys().any(|name| is_push_setting(name)) => {

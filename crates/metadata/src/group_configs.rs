@@ -17,10 +17,11 @@ use quipu_proto::{
     peer::v1::AlterGroup,
 };
 
-pub(crate) use self::config::{BACKOFF, DeadLetterTarget, DeliveryOrder, SCHEDULER_GROUP};
+pub use self::config::{BACKOFF, DeadLetterTarget, DeliveryOrder, SCHEDULER_GROUP};
 pub use self::config::{GroupConfig, LABEL_PREFIX, OffsetReset};
 use self::config::{TOPIC_PREFIX, invalid};
-pub(crate) use self::push::{PushTarget, is_push_setting, is_secret_setting};
+pub(crate) use self::push::is_secret_setting;
+pub use self::push::{PushTarget, is_push_setting};
 use crate::error::BrokerError;
 
 /// The maximum number of groups with their own settings.
@@ -48,7 +49,7 @@ struct OwnConfig {
 
 /// The settings of all groups.
 #[derive(Clone, Debug)]
-pub(crate) struct GroupConfigs {
+pub struct GroupConfigs {
     /// The groups that were created as queues of each topic.
     by_topic: HashMap<TopicId, BTreeSet<GroupId>>,
     by_group: BTreeMap<GroupId, OwnConfig>,
@@ -57,12 +58,12 @@ pub(crate) struct GroupConfigs {
 }
 
 /// Returns the name of the setting that makes a group a queue of a topic.
-pub(crate) fn queue_setting(topic: TopicId) -> String {
+pub fn queue_setting(topic: TopicId) -> String {
     format!("{TOPIC_PREFIX}{topic}")
 }
 
 /// Returns the topics of the queues that a group's settings name.
-pub(crate) fn queue_topics(given: &HashMap<String, String>) -> impl Iterator<Item = TopicId> {
+pub fn queue_topics(given: &HashMap<String, String>) -> impl Iterator<Item = TopicId> {
     given
         .keys()
         .filter_map(|name| TopicId::parse(name.strip_prefix(TOPIC_PREFIX)?))
@@ -89,25 +90,25 @@ impl Default for GroupConfigs {
 
 impl GroupConfigs {
     /// Returns the groups that were created as queues of a topic.
-    pub(crate) fn queues_of(&self, topic: TopicId) -> impl Iterator<Item = &GroupId> {
+    pub fn queues_of(&self, topic: TopicId) -> impl Iterator<Item = &GroupId> {
         self.by_topic.get(&topic).into_iter().flatten()
     }
 
-    pub(crate) fn is_queue(&self, topic: TopicId, group: &GroupId) -> bool {
+    pub fn is_queue(&self, topic: TopicId, group: &GroupId) -> bool {
         self.by_topic
             .get(&topic)
             .is_some_and(|groups| groups.contains(group))
     }
 
     /// Returns whether a group is a queue of this topic, or may be a share group that reads it.
-    pub(crate) fn may_read(&self, topic: TopicId, group: &GroupId) -> bool {
+    pub fn may_read(&self, topic: TopicId, group: &GroupId) -> bool {
         let is_share_group = |own: &OwnConfig| queue_topics(&own.given).next().is_none();
         self.is_queue(topic, group) || self.by_group.get(group).is_some_and(is_share_group)
     }
 
     /// Returns the names of the dead-letter topics. For share groups, it returns only the names
     /// that do not depend on the topic.
-    pub(crate) fn dead_letter_topics<'a>(
+    pub fn dead_letter_topics<'a>(
         &self,
         name_of: impl Fn(TopicId) -> Option<&'a TopicName>,
     ) -> BTreeSet<TopicName> {
@@ -124,7 +125,7 @@ impl GroupConfigs {
     }
 
     /// Forgets the push subscriptions of a deleted topic, so that they do not count for the limit.
-    pub(super) fn forget_subscriptions(&mut self, topic: TopicId) {
+    pub(crate) fn forget_subscriptions(&mut self, topic: TopicId) {
         for ((_, group), _) in self.subscriptions.extract_if(|(it, _), _| *it == topic) {
             if let Some(own) = self.by_group.get_mut(&group) {
                 let id = topic.to_string();
@@ -133,23 +134,23 @@ impl GroupConfigs {
         }
     }
 
-    pub(super) fn subscriptions(&self) -> &HashMap<(TopicId, GroupId), Arc<PushTarget>> {
+    pub(crate) fn subscriptions(&self) -> &HashMap<(TopicId, GroupId), Arc<PushTarget>> {
         &self.subscriptions
     }
 
     /// Returns the effective settings of a group.
-    pub(crate) fn config(&self, group: &GroupId) -> Arc<GroupConfig> {
+    pub fn config(&self, group: &GroupId) -> Arc<GroupConfig> {
         let own = self.by_group.get(group);
         own.map_or_else(Arc::default, |own| Arc::clone(&own.config))
     }
 
     /// Returns whether a group has settings of its own.
-    pub(crate) fn contains(&self, group: &GroupId) -> bool {
+    pub fn contains(&self, group: &GroupId) -> bool {
         self.by_group.contains_key(group)
     }
 
     /// Returns the settings of a group as clients gave them.
-    pub(crate) fn given(&self, group: &GroupId) -> HashMap<String, String> {
+    pub fn given(&self, group: &GroupId) -> HashMap<String, String> {
         self.by_group
             .get(group)
             .map(|own| (*own.given).clone())
@@ -161,7 +162,7 @@ impl GroupConfigs {
     ///
     /// # Errors
     /// Returns an error if the resulting settings are invalid for the topic.
-    pub(crate) fn settings_for_queue(
+    pub fn settings_for_queue(
         &self,
         topic: &TopicName,
         group: &GroupId,
@@ -182,12 +183,12 @@ impl GroupConfigs {
     }
 
     /// Returns the settings of all queue groups.
-    pub(crate) fn queues(&self) -> Arc<QueueSettings> {
+    pub fn queues(&self) -> Arc<QueueSettings> {
         Arc::clone(&self.queues)
     }
 
     /// Returns all settings of a group, sorted by name.
-    pub(crate) fn list(&self, group: &GroupId) -> Vec<GroupSetting> {
+    pub fn list(&self, group: &GroupId) -> Vec<GroupSetting> {
         let own = self.by_group.get(group);
         let settings = GroupConfig::DEFAULTS.into_iter().map(|(name, default)| {
             let given = own.and_then(|own| own.given.get(name));
@@ -205,7 +206,7 @@ impl GroupConfigs {
     /// # Errors
     /// Returns an error if a setting is unknown or invalid, or if the cluster has too many groups
     /// with settings or too many push subscriptions.
-    pub(crate) fn decide(&self, alter: AlterGroup) -> Result<Option<Record>, BrokerError> {
+    pub fn decide(&self, alter: AlterGroup) -> Result<Option<Record>, BrokerError> {
         let group = GroupId::new(&alter.group)?;
         let own = self.by_group.get(&group);
         let mut before = self.given(&group);

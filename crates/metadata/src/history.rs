@@ -9,7 +9,7 @@ use quipu_proto::{
     v1,
 };
 
-use super::{MetadataImage, access::decode_acl, group_configs::is_secret_setting};
+use crate::{MetadataImage, access::decode_acl, group_configs::is_secret_setting};
 
 /// A change of the cluster metadata.
 #[derive(Clone, Debug)]
@@ -30,7 +30,7 @@ pub struct HistoryPage {
 }
 
 /// Returns one line for each change in a record. Topics that `image` lacks are named by their ids.
-pub(super) fn describe(record: &Record, image: &MetadataImage) -> Vec<String> {
+pub(crate) fn describe(record: &Record, image: &MetadataImage) -> Vec<String> {
     let id = |bytes: &[u8]| TopicId::from_bytes(bytes.try_into().unwrap_or_default());
     let topic = |bytes: &[u8]| {
         let known = image.topic_by_id(id(bytes));

@@ -18,15 +18,15 @@ use quipu_proto::internal::v1::{
 };
 use uuid::Uuid;
 
-use super::{
+use crate::{
     access,
     assignment::{self, Assignment},
+    error::BrokerError,
     features,
     group_configs::{GroupConfigs, PushTarget},
     quotas::ClientQuotas,
     settings::StoredSettings,
 };
-use crate::error::BrokerError;
 
 /// A topic with the assignments of its partitions.
 #[derive(Clone, Debug, PartialEq)]
@@ -74,40 +74,40 @@ impl Topic {
 
 /// A registered node.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct RegisteredNode {
-    pub(crate) address: String,
+pub struct RegisteredNode {
+    pub address: String,
     /// The `host:port` of its Kafka listener. Empty if it has none.
-    pub(crate) kafka_address: String,
+    pub kafka_address: String,
     /// The id of its data directory.
-    pub(crate) directory_id: [u8; 16],
+    pub directory_id: [u8; 16],
     /// The rack of the node. Empty if unknown.
-    pub(crate) rack: String,
+    pub rack: String,
     /// Whether the node is being drained.
-    pub(crate) draining: bool,
-    pub(crate) feature_level: u32,
+    pub draining: bool,
+    pub feature_level: u32,
 }
 
 /// The state after all records up to some offset. Clones share the topics.
 #[derive(Clone, Debug)]
-pub(crate) struct MetadataImage {
-    pub(crate) cluster_id: Option<Uuid>,
-    pub(crate) nodes: HashMap<NodeId, RegisteredNode>,
+pub struct MetadataImage {
+    pub cluster_id: Option<Uuid>,
+    pub nodes: HashMap<NodeId, RegisteredNode>,
     /// The ids of the nodes that were removed from the cluster.
-    pub(crate) removed_nodes: BTreeSet<NodeId>,
+    pub removed_nodes: BTreeSet<NodeId>,
     /// The first producer id that is not reserved yet.
-    pub(crate) next_producer_id: i64,
-    pub(crate) quotas: Arc<ClientQuotas>,
-    pub(crate) group_configs: Arc<GroupConfigs>,
-    pub(crate) policy: Arc<Policy>,
+    pub next_producer_id: i64,
+    pub quotas: Arc<ClientQuotas>,
+    pub group_configs: Arc<GroupConfigs>,
+    pub policy: Arc<Policy>,
     /// The lowest feature level that knows all applied records.
-    pub(crate) used_feature_level: u32,
+    pub used_feature_level: u32,
     by_name: HashMap<TopicName, Arc<Topic>>,
     by_id: HashMap<TopicId, Arc<Topic>>,
 }
 
 /// The reason why a record was not applied.
 #[derive(Debug, thiserror::Error)]
-pub(crate) enum ImageError {
+pub enum ImageError {
     #[error("{field} of a {record} record is not 16 bytes long")]
     InvalidId {
         record: &'static str,
@@ -162,25 +162,25 @@ impl ImageError {
 
 impl MetadataImage {
     /// The name of the metadata topic.
-    pub(crate) const TOPIC: &'static str = "__cluster_metadata";
+    pub const TOPIC: &'static str = "__cluster_metadata";
     /// The id of the metadata topic, which is the same in every cluster.
-    pub(crate) const TOPIC_ID: TopicId =
+    pub const TOPIC_ID: TopicId =
         TopicId::from_bytes([0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 1]);
 
     /// The name of the topic that stores the state of consumer groups.
-    pub(crate) const OFFSETS_TOPIC: &'static str = "__consumer_offsets";
+    pub const OFFSETS_TOPIC: &'static str = "__consumer_offsets";
     /// The id of `__consumer_offsets`, which is the same in every cluster.
-    pub(crate) const OFFSETS_TOPIC_ID: TopicId =
+    pub const OFFSETS_TOPIC_ID: TopicId =
         TopicId::from_bytes([0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 2]);
 
     /// The name of the topic that stores the state of transactions.
-    pub(crate) const TRANSACTIONS_TOPIC: &'static str = super::features::TRANSACTIONS_TOPIC;
+    pub const TRANSACTIONS_TOPIC: &'static str = super::features::TRANSACTIONS_TOPIC;
     /// The id of `__transaction_state`, which is the same in every cluster.
-    pub(crate) const TRANSACTIONS_TOPIC_ID: TopicId =
+    pub const TRANSACTIONS_TOPIC_ID: TopicId =
         TopicId::from_bytes([0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 3]);
 
     /// Creates the image before the first record. It contains only the metadata topic.
-    pub(crate) fn empty(metadata_voters: &[NodeId]) -> Self {
+    pub fn empty(metadata_voters: &[NodeId]) -> Self {
         let topic = Arc::new(Topic::cluster_metadata(metadata_voters));
         Self {
             cluster_id: None,
@@ -196,36 +196,34 @@ impl MetadataImage {
         }
     }
 
-    pub(crate) fn topic(&self, name: &TopicName) -> Option<&Arc<Topic>> {
+    pub fn topic(&self, name: &TopicName) -> Option<&Arc<Topic>> {
         self.by_name.get(name)
     }
 
-    pub(crate) fn topics(&self) -> impl Iterator<Item = &Arc<Topic>> {
+    pub fn topics(&self) -> impl Iterator<Item = &Arc<Topic>> {
         self.by_id.values()
     }
 
-    pub(crate) fn topic_by_id(&self, id: TopicId) -> Option<&Arc<Topic>> {
+    pub fn topic_by_id(&self, id: TopicId) -> Option<&Arc<Topic>> {
         self.by_id.get(&id)
     }
 
     /// Returns the push subscriptions, in no particular order. A target stays the same object until
     /// a setting of its group changes.
-    pub(crate) fn subscriptions(
-        &self,
-    ) -> impl Iterator<Item = (&Arc<Topic>, &GroupId, &Arc<PushTarget>)> {
+    pub fn subscriptions(&self) -> impl Iterator<Item = (&Arc<Topic>, &GroupId, &Arc<PushTarget>)> {
         let all = self.group_configs.subscriptions().iter();
         all.filter_map(|((topic, group), target)| Some((self.topic_by_id(*topic)?, group, target)))
     }
 
     /// Returns the assignment of a partition.
-    pub(crate) fn assignment(&self, key: PartitionKey) -> Option<&Assignment> {
+    pub fn assignment(&self, key: PartitionKey) -> Option<&Assignment> {
         let topic = self.by_id.get(&key.topic)?;
         topic.assignments.get(key.partition.get() as usize)
     }
 
     /// Returns whether a partition is assigned to other nodes only. This is never true for the
     /// metadata partition, because every node has a replica of it.
-    pub(crate) fn is_assigned_elsewhere(&self, key: PartitionKey, node: NodeId) -> bool {
+    pub fn is_assigned_elsewhere(&self, key: PartitionKey, node: NodeId) -> bool {
         let assignment = self.assignment(key);
         key != METADATA_KEY && assignment.is_some_and(|assignment| !assignment.holds(node))
     }
@@ -234,7 +232,7 @@ impl MetadataImage {
     ///
     /// # Errors
     /// Returns an error if the record contradicts earlier ones. The image is then unchanged.
-    pub(crate) fn apply(&mut self, record: MetadataRecord) -> Result<(), ImageError> {
+    pub fn apply(&mut self, record: MetadataRecord) -> Result<(), ImageError> {
         let record = record.record.ok_or(ImageError::UnknownKind)?;
         self.used_feature_level = self.used_feature_level.max(features::level_of(&record));
         match record {
@@ -434,7 +432,7 @@ impl MetadataImage {
 }
 
 /// The metadata partition.
-pub(crate) const METADATA_KEY: PartitionKey = PartitionKey {
+pub const METADATA_KEY: PartitionKey = PartitionKey {
     topic: MetadataImage::TOPIC_ID,
     partition: quipu_model::PartitionId::new(0),
 };

@@ -4,11 +4,11 @@ use std::collections::HashMap;
 
 use quipu_model::NodeId;
 
-use super::MetadataImage;
+use crate::MetadataImage;
 
 /// The load of each node that may receive replicas.
 #[derive(Debug)]
-pub(super) struct Placement<'a> {
+pub(crate) struct Placement<'a> {
     nodes: Vec<Load<'a>>,
 }
 
@@ -25,7 +25,7 @@ struct Load<'a> {
 impl<'a> Placement<'a> {
     /// Creates the loads from the assignments of an image. Nodes that are being drained are left
     /// out. Those in `down` get replicas only if there are too few others.
-    pub(super) fn new(image: &'a MetadataImage, down: &[NodeId]) -> Self {
+    pub(crate) fn new(image: &'a MetadataImage, down: &[NodeId]) -> Self {
         let mut held: HashMap<NodeId, (usize, usize)> = HashMap::new();
         let topics = image.topics().filter(|topic| !topic.is_hidden());
         for assignment in topics.flat_map(|topic| topic.assignments.iter()) {
@@ -55,18 +55,18 @@ impl<'a> Placement<'a> {
     }
 
     /// Returns the number of nodes that may receive replicas.
-    pub(super) fn node_count(&self) -> usize {
+    pub(crate) fn node_count(&self) -> usize {
         self.nodes.len()
     }
 
     /// Selects the nodes for a new partition. Returns fewer nodes if there are not enough. The
     /// first is the preferred leader.
-    pub(super) fn place(&mut self, replication_factor: usize) -> Vec<NodeId> {
+    pub(crate) fn place(&mut self, replication_factor: usize) -> Vec<NodeId> {
         self.complete(Vec::new(), replication_factor)
     }
 
     /// Adds nodes to `chosen` until it has `replication_factor` nodes or no node is left.
-    pub(super) fn complete(
+    pub(crate) fn complete(
         &mut self,
         mut chosen: Vec<NodeId>,
         replication_factor: usize,
@@ -109,7 +109,7 @@ mod tests {
     };
 
     use super::Placement;
-    use crate::metadata::MetadataImage;
+    use crate::MetadataImage;
 
     fn image(racks: &[&str]) -> MetadataImage {
         let mut image = MetadataImage::empty(&[NodeId::new(1)]);

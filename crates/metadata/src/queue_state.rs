@@ -17,8 +17,10 @@ use quipu_proto::{
     peer::v1::CreateQueueState,
 };
 
-use super::{MetadataImage, Topic};
-use crate::error::{BrokerError, Reason};
+use crate::{
+    MetadataImage, Topic,
+    error::{BrokerError, Reason},
+};
 
 /// The byte of a UUID whose upper half is the version.
 const VERSION_BYTE: usize = 6;
@@ -34,7 +36,7 @@ fn with_version(id: TopicId, version: u8) -> TopicId {
 }
 
 /// Returns the partition that stores the state of the queue groups of a partition.
-pub(crate) fn queue_state_key(key: PartitionKey) -> PartitionKey {
+pub fn queue_state_key(key: PartitionKey) -> PartitionKey {
     PartitionKey {
         topic: with_version(key.topic, CUSTOM),
         ..key
@@ -42,7 +44,7 @@ pub(crate) fn queue_state_key(key: PartitionKey) -> PartitionKey {
 }
 
 /// Returns the data partition of a state partition, or `None` if `key` is not a state partition.
-pub(crate) fn queue_data_key(key: PartitionKey) -> Option<PartitionKey> {
+pub fn queue_data_key(key: PartitionKey) -> Option<PartitionKey> {
     let is_state = key.topic.as_bytes()[VERSION_BYTE] & 0xf0 == CUSTOM;
     is_state.then(|| PartitionKey {
         topic: with_version(key.topic, RANDOM),
@@ -52,14 +54,14 @@ pub(crate) fn queue_data_key(key: PartitionKey) -> Option<PartitionKey> {
 
 impl Topic {
     /// Returns whether this topic stores the state of the queue groups of another topic.
-    pub(crate) fn is_queue_state(&self) -> bool {
+    pub fn is_queue_state(&self) -> bool {
         self.name
             .as_str()
             .starts_with(TopicName::QUEUE_STATE_PREFIX)
     }
 
     /// Returns whether clients cannot see the topic.
-    pub(crate) fn is_hidden(&self) -> bool {
+    pub fn is_hidden(&self) -> bool {
         self.is_cluster_metadata() || self.is_queue_state()
     }
 }
@@ -68,7 +70,7 @@ impl Topic {
 ///
 /// # Errors
 /// Returns an error if there is no such topic, or if it is internal.
-pub(super) fn create_queue_state(
+pub(crate) fn create_queue_state(
     image: &MetadataImage,
     create: &CreateQueueState,
 ) -> Result<Vec<Record>, BrokerError> {
@@ -117,7 +119,7 @@ pub(super) fn create_queue_state(
 }
 
 /// Repeats the changes of topics for their state topics.
-pub(super) fn with_state_topics(image: &MetadataImage, records: Vec<Record>) -> Vec<Record> {
+pub(crate) fn with_state_topics(image: &MetadataImage, records: Vec<Record>) -> Vec<Record> {
     let mut all = Vec::with_capacity(records.len());
     for record in records {
         let repeated = for_state_topic(image, &record);
@@ -164,7 +166,7 @@ mod tests {
     };
 
     use super::{queue_data_key, queue_state_key};
-    use crate::metadata::{MetadataImage, Topic, decide::decide};
+    use crate::{MetadataImage, Topic, decide::decide};
 
     fn apply(image: &mut MetadataImage, change: Change) {
         for record in decide(image, change).unwrap() {

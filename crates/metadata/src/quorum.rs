@@ -8,7 +8,7 @@ use crate::error::NodeAddress;
 
 /// Too few voters of a group are reachable to elect a leader or to commit entries.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct QuorumLost {
+pub struct QuorumLost {
     /// The unreachable voters.
     missing: Vec<NodeAddress>,
     /// The unreachable voters that other nodes reject because of their data directory.
@@ -20,7 +20,7 @@ pub(crate) struct QuorumLost {
 impl QuorumLost {
     /// Returns `None` if a quorum is reachable. `missing` returns the address of a voter if it is
     /// unreachable.
-    pub(crate) fn check(
+    pub fn check(
         voters: &[NodeId],
         missing: impl Fn(NodeId) -> Option<NodeAddress>,
     ) -> Option<Self> {
@@ -36,7 +36,7 @@ impl QuorumLost {
 
     /// Marks the unreachable voters that other nodes reject. Starting these voters would not
     /// restore the quorum.
-    pub(crate) fn with_rejected(mut self, is_rejected: impl Fn(NodeId) -> bool) -> Self {
+    pub fn with_rejected(mut self, is_rejected: impl Fn(NodeId) -> bool) -> Self {
         let rejected = self.missing.extract_if(.., |node| is_rejected(node.id));
         self.rejected = rejected.collect();
         self

@@ -13,7 +13,7 @@ use crate::error::{BrokerError, Reason};
 /// The maximum number of quotas that name a user or a client id.
 pub(crate) const MAX_QUOTAS: usize = 4096;
 /// The maximum length of a client id with its own quota, in bytes.
-pub(crate) const MAX_CLIENT_ID_BYTES: usize = 255;
+pub const MAX_CLIENT_ID_BYTES: usize = 255;
 
 /// The kind of traffic that a quota limits.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -114,7 +114,7 @@ impl Rates {
 
 /// The clients that share a rate.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum SharedBy {
+pub enum SharedBy {
     User,
     UserAndClientId,
     ClientId,
@@ -122,11 +122,11 @@ pub(crate) enum SharedBy {
 
 /// The rate limit of a client.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct Rate {
-    pub(crate) bytes_per_second: NonZeroU64,
-    pub(crate) shared_by: SharedBy,
+pub struct Rate {
+    pub bytes_per_second: NonZeroU64,
+    pub shared_by: SharedBy,
     /// Whether the rate applies separately to any client id that a client chooses.
-    pub(crate) for_any_client_id: bool,
+    pub for_any_client_id: bool,
 }
 
 /// A value for each name, and a default, whose name is `None`.
@@ -198,7 +198,7 @@ impl UserRates {
 
 /// All quotas.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct ClientQuotas {
+pub struct ClientQuotas {
     by_user: ByName<UserRates>,
     by_client: ByName<Rates>,
     /// The number of quotas that name a user or a client id.
@@ -216,7 +216,7 @@ impl ClientQuotas {
     }
 
     /// Returns all quotas, sorted by user and client id. Defaults come before names.
-    pub(crate) fn list(&self) -> Vec<Quota> {
+    pub fn list(&self) -> Vec<Quota> {
         let of_clients = self.by_client.iter();
         let mut quotas: Vec<_> = of_clients
             .map(|(id, rates)| rates.into_quota(None, id))
@@ -264,7 +264,7 @@ impl ClientQuotas {
     ///
     /// # Errors
     /// Returns an error if there are too many quotas, or if the user or the client id is invalid.
-    pub(crate) fn decide(&self, alter: AlterQuotaRequest) -> Result<Option<Record>, BrokerError> {
+    pub fn decide(&self, alter: AlterQuotaRequest) -> Result<Option<Record>, BrokerError> {
         let refused = |message: String| BrokerError::new(Reason::InvalidRequest, message);
         let (user, client_id) = (alter.user.map(QuotaUser::from), alter.client_id.as_deref());
         check_owner(user.as_ref(), client_id).map_err(refused)?;

@@ -8,26 +8,26 @@ use quipu_model::{
 };
 use quipu_proto::internal::v1::{MetadataRecord, metadata_record::Record};
 
-use super::group_configs::is_secret_setting;
+use crate::group_configs::is_secret_setting;
 
 /// The header that names the [`Author`] of a record.
 const PRINCIPAL_HEADER: &str = "principal";
 
 /// The client that requests a change. `None` if the cluster makes the change by itself.
-pub(crate) type Author<'a> = Option<&'a Principal>;
+pub type Author<'a> = Option<&'a Principal>;
 
 /// A record of the metadata log.
 pub(crate) struct StoredRecord {
-    pub(crate) offset: Offset,
-    pub(crate) timestamp: TimestampMs,
+    pub offset: Offset,
+    pub timestamp: TimestampMs,
     /// Empty if the record has no [`Author`].
-    pub(crate) principal: String,
-    pub(crate) message: MetadataRecord,
+    pub principal: String,
+    pub message: MetadataRecord,
 }
 
 /// The reason why a metadata record cannot be decoded.
 #[derive(Debug, thiserror::Error)]
-pub(crate) enum DecodeError {
+pub enum DecodeError {
     #[error("its batch is unreadable: {0}")]
     Batch(#[from] BatchError),
     #[error("the record at offset {offset} has no value")]

@@ -7,8 +7,12 @@ use quipu_proto::{
 };
 use uuid::Uuid;
 
-use super::{MetadataImage, access::alter_user, features::level_of};
-use crate::error::{BrokerError, Reason};
+use crate::{
+    MetadataImage,
+    access::alter_user,
+    error::{BrokerError, Reason},
+    features::level_of,
+};
 
 /// The upper limit of a cluster's first producer id. It leaves room for later ids below 2^53, so
 /// that programs that store numbers as doubles represent them exactly.
@@ -16,7 +20,7 @@ const FIRST_PRODUCER_ID_LIMIT: u128 = 1 << 52;
 
 /// Registers a node. A node id belongs to one data directory, because another directory lacks the
 /// data that the node has acknowledged.
-pub(super) fn register_node(
+pub(crate) fn register_node(
     image: &MetadataImage,
     node: &RegisterNode,
 ) -> Result<Vec<Record>, BrokerError> {
@@ -82,7 +86,7 @@ fn form_cluster(node_id: u64) -> Vec<Record> {
 /// The error for a decommissioned node. Its id cannot be reused, not even with an empty data
 /// directory. A replica that was disconnected may still count the old node as a voter, and the new
 /// directory does not contain the votes that the old node gave.
-pub(crate) fn node_removed_error(node: NodeId) -> BrokerError {
+pub fn node_removed_error(node: NodeId) -> BrokerError {
     BrokerError::new(
         Reason::NodeRemoved,
         format!(
@@ -92,7 +96,7 @@ pub(crate) fn node_removed_error(node: NodeId) -> BrokerError {
 }
 
 /// The error for a node whose data directory is not the registered one.
-pub(crate) fn directory_mismatch_error(node: NodeId) -> BrokerError {
+pub fn directory_mismatch_error(node: NodeId) -> BrokerError {
     BrokerError::new(
         Reason::InvalidRequest,
         format!(
@@ -102,7 +106,7 @@ pub(crate) fn directory_mismatch_error(node: NodeId) -> BrokerError {
 }
 
 /// Checks that all nodes know these records.
-pub(super) fn check_feature_level(
+pub(crate) fn check_feature_level(
     image: &MetadataImage,
     records: &[Record],
 ) -> Result<(), BrokerError> {

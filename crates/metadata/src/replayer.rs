@@ -13,7 +13,7 @@ use quipu_replication::Partition;
 use quipu_storage::{ReadBatches, ReadError};
 use tokio::sync::watch;
 
-use super::{
+use crate::{
     image::{ImageError, MetadataImage},
     quotas::{Rate, Traffic},
     records::{self, DecodeError},
@@ -22,21 +22,21 @@ use super::{
 /// The newest image, and the offset up to which records were applied. Readers load the image
 /// without a lock.
 #[derive(Debug)]
-pub(crate) struct Metadata {
+pub struct Metadata {
     image: ArcSwap<MetadataImage>,
     applied: watch::Sender<Offset>,
 }
 
 impl Metadata {
-    pub(crate) fn new(metadata_voters: &[NodeId]) -> Self {
+    pub fn new(metadata_voters: &[NodeId]) -> Self {
         Self {
             image: ArcSwap::from_pointee(MetadataImage::empty(metadata_voters)),
             applied: watch::Sender::new(Offset::ZERO),
         }
     }
 
-    #[cfg(test)]
-    pub(crate) fn from_image(image: MetadataImage) -> Self {
+    /// Returns metadata that never changes.
+    pub fn from_image(image: MetadataImage) -> Self {
         Self {
             image: ArcSwap::from_pointee(image),
             applied: watch::Sender::new(Offset::ZERO),
@@ -44,33 +44,33 @@ impl Metadata {
     }
 
     /// Returns the newest image.
-    pub(crate) fn image(&self) -> Arc<MetadataImage> {
+    pub fn image(&self) -> Arc<MetadataImage> {
         self.image.load_full()
     }
 
     /// Returns the newest users and ACLs.
-    pub(crate) fn policy(&self) -> Arc<Policy> {
+    pub fn policy(&self) -> Arc<Policy> {
         Arc::clone(&self.image.load().policy)
     }
 
     /// Returns whether a version of the users and ACLs is the newest one.
-    pub(crate) fn is_current_policy(&self, policy: &Weak<Policy>) -> bool {
+    pub fn is_current_policy(&self, policy: &Weak<Policy>) -> bool {
         std::ptr::eq(policy.as_ptr(), &*self.image.load().policy)
     }
 
     /// Returns the rate limit of a client, if it has one.
-    pub(crate) fn rate(&self, user: &str, client_id: &str, traffic: Traffic) -> Option<Rate> {
+    pub fn rate(&self, user: &str, client_id: &str, traffic: Traffic) -> Option<Rate> {
         self.image.load().quotas.rate(user, client_id, traffic)
     }
 
     /// Returns the offset after the last applied record. The image is at least as new as this
     /// offset.
-    pub(crate) fn applied(&self) -> watch::Receiver<Offset> {
+    pub fn applied(&self) -> watch::Receiver<Offset> {
         self.applied.subscribe()
     }
 
     /// Waits until a node is removed from the cluster.
-    pub(crate) async fn wait_for_removal(&self, node: NodeId) {
+    pub async fn wait_for_removal(&self, node: NodeId) {
         let is_removed = |_: &Offset| self.image().removed_nodes.contains(&node);
         // The sender is part of `self`, so this cannot fail.
         let _ = self.applied().wait_for(is_removed).await;
@@ -79,7 +79,7 @@ impl Metadata {
 
 /// The reason why the replay cannot continue.
 #[derive(Debug, thiserror::Error)]
-pub(crate) enum ReplayError {
+pub enum ReplayError {
     #[error(transparent)]
     Read(#[from] ReadError),
     #[error(transparent)]
@@ -90,7 +90,7 @@ pub(crate) enum ReplayError {
 
 /// Replays the metadata partition into the image.
 #[derive(Debug)]
-pub(crate) struct Replayer {
+pub struct Replayer {
     partition: Partition,
     metadata: Arc<Metadata>,
     image: MetadataImage,
@@ -102,7 +102,7 @@ pub(crate) struct Replayer {
 impl Replayer {
     const READ_BYTES: usize = 1 << 20;
 
-    pub(crate) fn new(partition: Partition, metadata: Arc<Metadata>) -> Self {
+    pub fn new(partition: Partition, metadata: Arc<Metadata>) -> Self {
         Self {
             image: MetadataImage::clone(&metadata.image()),
             next: partition.start_offset(),
@@ -114,7 +114,7 @@ impl Replayer {
     }
 
     /// Applies all records below the high watermark and publishes the image.
-    pub(crate) async fn catch_up(&mut self) -> Result<(), ReplayError> {
+    pub async fn catch_up(&mut self) -> Result<(), ReplayError> {
         let end = *self.high_watermark.borrow_and_update();
         while self.next < end {
             let read = self.read().await?;
@@ -170,7 +170,7 @@ impl Replayer {
 
     /// Returns the topics whose deletion was replayed since the last call. Their files may remain
     /// after a crash.
-    pub(crate) fn take_deleted(&mut self) -> HashSet<TopicId> {
+    pub fn take_deleted(&mut self) -> HashSet<TopicId> {
         std::mem::take(&mut self.deleted)
     }
 
@@ -178,7 +178,7 @@ impl Replayer {
     ///
     /// # Errors
     /// Returns an error if a record cannot be read or applied.
-    pub(crate) async fn follow(mut self) -> Result<(), ReplayError> {
+    pub async fn follow(mut self) -> Result<(), ReplayError> {
         while self.high_watermark.changed().await.is_ok() {
             self.catch_up().await?;
             self.deleted.clear();

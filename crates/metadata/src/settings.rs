@@ -10,12 +10,12 @@ pub const MIN_INSYNC_REPLICAS: &str = "min.insync.replicas";
 
 /// The settings of a topic, in the two fields of a metadata record.
 #[derive(Debug, PartialEq, Eq)]
-pub(super) struct StoredSettings {
+pub(crate) struct StoredSettings {
     /// The effective settings, in a format that every version can read.
-    pub(super) config: HashMap<String, String>,
+    pub config: HashMap<String, String>,
     /// The original text of settings that `config` does not preserve: settings without effect, and
     /// values that were normalized or limited.
-    pub(super) as_given: HashMap<String, String>,
+    pub as_given: HashMap<String, String>,
 }
 
 impl StoredSettings {
@@ -23,7 +23,7 @@ impl StoredSettings {
     ///
     /// # Errors
     /// Returns an error if a name is unknown or a value is invalid.
-    pub(super) fn new(given: HashMap<String, String>) -> Result<Self, ConfigError> {
+    pub(crate) fn new(given: HashMap<String, String>) -> Result<Self, ConfigError> {
         let mut effective = TopicConfig::default();
         let mut as_given = HashMap::new();
         for (name, value) in &given {
@@ -55,7 +55,7 @@ impl StoredSettings {
     }
 
     /// Returns all settings as the client gave them.
-    pub(super) fn into_given(self) -> HashMap<String, String> {
+    pub(crate) fn into_given(self) -> HashMap<String, String> {
         let mut given = self.config;
         given.extend(self.as_given);
         given
@@ -81,7 +81,7 @@ pub fn check_setting_name(name: &str) -> Result<(), ConfigError> {
 ///
 /// # Errors
 /// Returns an error if the value is invalid.
-pub(super) fn check_min_insync_replicas(
+pub(crate) fn check_min_insync_replicas(
     given: &HashMap<String, String>,
     replicas: usize,
 ) -> Result<(), ConfigError> {

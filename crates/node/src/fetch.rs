@@ -3,18 +3,19 @@
 use std::{sync::Arc, time::Duration};
 
 use bytes::Bytes;
+use quipu_metadata::{BrokerError, Reason, Traffic};
 use quipu_model::{Isolation, LeaderEpoch, Offset, PartitionId};
 use quipu_replication::{Leadership, Partition};
 use quipu_storage::{AbortedTransaction, ReadBatches, ReadError};
 use tokio::{sync::watch, time::Instant};
 use tokio_util::task::AbortOnDropHandle;
 
-use super::{Core, QuotaClient, RequestPartition};
 use crate::{
-    error::{BrokerError, Reason},
     isolation::{LogEnds, batch_places, read_stored, visible_batches},
-    memory::MemoryPermit,
-    metadata::Traffic,
+    memory::{MemoryBudget, MemoryPermit},
+    metrics::Metrics,
+    node::{Node, RequestPartition},
+    quotas::{QuotaClient, Quotas},
     read_starts::Reader,
 };
 
@@ -107,21 +108,27 @@ impl Fetched {
     }
 }
 
-impl Core {
+/// Reads the partitions of a node for consumers.
+#[derive(Debug)]
+pub struct Fetcher {
+    pub node: Arc<Node>,
+    /// Limits the memory of fetch responses that the clients have not received yet.
+    pub fetch_memory: MemoryBudget,
+    pub quotas: Quotas,
+    pub metrics: Arc<Metrics>,
+}
+
+impl Fetcher {
     /// Returns batches from an offset on, as soon as there are enough bytes or the wait time has
     /// passed.
     ///
     /// # Errors
     /// Returns an error if this node does not serve the partition or the offset is out of range.
-    pub(crate) async fn fetch(
-        &self,
-        request: Fetch<'_>,
-        reader: &Reader,
-    ) -> Result<Fetched, BrokerError> {
+    pub async fn fetch(&self, request: Fetch<'_>, reader: &Reader) -> Result<Fetched, BrokerError> {
         let started = Instant::now();
-        let found = self.find(request.topic, request.partition)?;
+        let found = self.node.find(request.topic, request.partition)?;
         let partition = &found.running.partition;
-        if let Some(error) = self.redirect_error(partition) {
+        if let Some(error) = self.node.redirect_error(partition) {
             return Err(error);
         }
         found
@@ -144,12 +151,12 @@ impl Core {
             )
             .await;
             let (read, aborted) =
-                read.map_err(|error| self.with_partition_name(partition.key(), error))?;
+                read.map_err(|error| self.node.with_partition_name(partition.key(), error))?;
             let batches = &read.bytes;
             // Fail an empty fetch if the quorum is lost. Otherwise, a consumer at the end of the
             // log would keep polling a deposed leader.
             if batches.is_empty()
-                && let Some(error) = self.no_quorum_error(partition)
+                && let Some(error) = self.node.no_quorum_error(partition)
             {
                 return Err(error);
             }
@@ -161,11 +168,11 @@ impl Core {
             }
             tokio::select! {
                 changed = high_watermark.changed() => if changed.is_err() {
-                    return Err(self.stopped_error(request.topic));
+                    return Err(self.node.stopped_error(request.topic));
                 },
                 () = tokio::time::sleep_until(deadline) => {}
                 () = found.running.stopped.cancelled() => {
-                    return Err(self.stopped_error(request.topic));
+                    return Err(self.node.stopped_error(request.topic));
                 }
             }
         }
@@ -173,14 +180,14 @@ impl Core {
 
     /// Resolves when the offset at which a reader stops differs from `seen`, or when this node no
     /// longer serves the partition.
-    pub(crate) async fn readable_end_changed(
+    pub async fn readable_end_changed(
         &self,
         topic: &str,
         partition: PartitionId,
         isolation: Isolation,
         seen: Offset,
     ) {
-        let Ok(found) = self.find(topic, partition) else {
+        let Ok(found) = self.node.find(topic, partition) else {
             return;
         };
         let mut high_watermark = found.running.partition.high_watermark();
@@ -189,7 +196,7 @@ impl Core {
         // evaluates the condition, and the condition takes the same lock again. If a sender waited
         // for the lock in between, both would deadlock.
         let elsewhere = async {
-            while self.redirect_error(&found.running.partition).is_none()
+            while self.node.redirect_error(&found.running.partition).is_none()
                 && leadership.changed().await.is_ok()
             {}
         };
@@ -217,7 +224,7 @@ impl Core {
     /// # Errors
     /// Returns an error if this node does not serve the partition. If the offset is out of range,
     /// the first message reports it.
-    pub(crate) fn fetch_stream(
+    pub fn fetch_stream(
         self: &Arc<Self>,
         client: QuotaClient,
         (topic, partition): (&str, PartitionId),
@@ -226,12 +233,12 @@ impl Core {
         max_bytes: usize,
         end: Option<Offset>,
     ) -> Result<FetchStream, BrokerError> {
-        let found = self.find(topic, partition)?;
-        if let Some(error) = self.redirect_error(&found.running.partition) {
+        let found = self.node.find(topic, partition)?;
+        if let Some(error) = self.node.redirect_error(&found.running.partition) {
             return Err(error);
         }
         Ok(FetchStream {
-            core: Arc::clone(self),
+            fetcher: Arc::clone(self),
             client,
             high_watermark: found.running.partition.high_watermark(),
             leadership: found.running.partition.leadership(),
@@ -260,8 +267,8 @@ const LEADERSHIP_CONFIRMATION_TIMEOUT: Duration = Duration::from_secs(1);
 /// message. While the consumer catches up, and if the memory budget allows it, it also holds the
 /// memory of the next message.
 #[derive(Debug)]
-pub(crate) struct FetchStream {
-    core: Arc<Core>,
+pub struct FetchStream {
+    fetcher: Arc<Fetcher>,
     /// The client whose quota is charged.
     client: QuotaClient,
     found: RequestPartition,
@@ -294,7 +301,7 @@ impl FetchStream {
     /// # Errors
     /// Returns an error if the partition is no longer served or no longer contains the offset. The
     /// stream then ends.
-    pub(crate) async fn next(&mut self) -> Result<Option<(Fetched, Duration)>, BrokerError> {
+    pub async fn next(&mut self) -> Result<Option<(Fetched, Duration)>, BrokerError> {
         self.memory = None;
         if self.end.is_some_and(|end| self.next >= end) {
             return Ok(None);
@@ -311,9 +318,14 @@ impl FetchStream {
             _ => read,
         };
         let bytes = read.bytes.len();
-        self.core.metrics.fetched(started.elapsed(), bytes as u64);
+        self.fetcher
+            .metrics
+            .fetched(started.elapsed(), bytes as u64);
         self.found.topic.traffic.fetched(bytes);
-        let throttle = self.core.quotas.charge(&self.client, Traffic::Fetch, bytes);
+        let throttle = self
+            .fetcher
+            .quotas
+            .charge(&self.client, Traffic::Fetch, bytes);
         let fetched = Fetched::new(&self.found.running.partition, ends, read, Vec::new());
         Ok(Some((fetched, throttle)))
     }
@@ -328,8 +340,12 @@ impl FetchStream {
                 read_visible(partition, self.next, max_bytes, self.isolation, ends).await
             }
         };
-        let read = read.map_err(|error| self.core.with_partition_name(partition.key(), error))?;
-        let memory = self.core.fetch_memory.take(read.bytes.len())?;
+        let read = read.map_err(|error| {
+            self.fetcher
+                .node
+                .with_partition_name(partition.key(), error)
+        })?;
+        let memory = self.fetcher.fetch_memory.take(read.bytes.len())?;
         Ok((read, memory))
     }
 
@@ -337,14 +353,14 @@ impl FetchStream {
     /// served.
     async fn wait_for_quota(&self) {
         tokio::select! {
-            () = self.core.quotas.wait_for_quota(&self.client, Traffic::Fetch) => {}
+            () = self.fetcher.quotas.wait_for_quota(&self.client, Traffic::Fetch) => {}
             () = self.found.running.stopped.cancelled() => {}
         }
     }
 
     /// Returns the maximum size of a message in bytes.
     fn max_read_bytes(&self) -> usize {
-        let quotas = &self.core.quotas;
+        let quotas = &self.fetcher.quotas;
         self.max_bytes
             .min(quotas.max_burst_bytes(&self.client, Traffic::Fetch))
     }
@@ -359,7 +375,7 @@ impl FetchStream {
             return;
         }
         let (from, max_bytes) = (self.next, self.max_read_bytes());
-        let Some(memory) = self.core.fetch_memory.take_spare(max_bytes) else {
+        let Some(memory) = self.fetcher.fetch_memory.take_spare(max_bytes) else {
             return;
         };
         let (partition, isolation) = (partition.clone(), self.isolation);
@@ -391,7 +407,7 @@ impl FetchStream {
                 // The other replicas may have elected a new leader while this node is disconnected
                 // from them.
                 () = tokio::time::sleep(QUORUM_CHECK_INTERVAL) => {
-                    if let Some(error) = self.core.no_quorum_error(&self.found.running.partition) {
+                    if let Some(error) = self.fetcher.node.no_quorum_error(&self.found.running.partition) {
                         return Err(error);
                     }
                 }
@@ -401,7 +417,7 @@ impl FetchStream {
                     if changed.is_err() {
                         return Err(self.stopped_error());
                     }
-                    if let Some(error) = self.core.redirect_error(&self.found.running.partition) {
+                    if let Some(error) = self.fetcher.node.redirect_error(&self.found.running.partition) {
                         return Err(error);
                     }
                 }
@@ -410,7 +426,8 @@ impl FetchStream {
     }
 
     fn stopped_error(&self) -> BrokerError {
-        self.core
+        self.fetcher
+            .node
             .stopped_error(self.found.topic.topic.name.as_str())
     }
 }

@@ -13,18 +13,18 @@ const MIN_SLICE_BYTES: usize = 256 << 10;
 
 /// The ends of a partition at one moment.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct LogEnds {
-    pub(crate) high_watermark: Offset,
-    pub(crate) last_stable_offset: Offset,
+pub struct LogEnds {
+    pub high_watermark: Offset,
+    pub last_stable_offset: Offset,
 }
 
 impl LogEnds {
-    pub(crate) fn of(partition: &Partition) -> Self {
+    pub fn of(partition: &Partition) -> Self {
         let high_watermark = *partition.high_watermark().borrow();
         Self::at(partition, high_watermark)
     }
 
-    pub(crate) fn at(partition: &Partition, high_watermark: Offset) -> Self {
+    pub fn at(partition: &Partition, high_watermark: Offset) -> Self {
         Self {
             high_watermark,
             last_stable_offset: partition.stable_offset(high_watermark),
@@ -32,7 +32,7 @@ impl LogEnds {
     }
 
     /// Returns the offset at which a reader stops.
-    pub(crate) fn readable(self, isolation: Isolation) -> Offset {
+    pub fn readable(self, isolation: Isolation) -> Offset {
         match isolation {
             Isolation::ReadCommitted => self.last_stable_offset,
             Isolation::ReadUncommitted => self.high_watermark,
@@ -42,7 +42,7 @@ impl LogEnds {
 
 /// Reads batches as they are stored, with the aborted transactions that the reader must skip.
 /// Returns no batches at or after the reader's end.
-pub(crate) async fn read_stored(
+pub async fn read_stored(
     partition: &Partition,
     from: Offset,
     max_bytes: usize,
@@ -58,18 +58,19 @@ pub(crate) async fn read_stored(
 }
 
 /// Recognizes markers and the batches of aborted transactions.
-pub(crate) struct HiddenBatches {
+#[derive(Debug)]
+pub struct HiddenBatches {
     /// Sorted by producer and offset. The transactions of one producer do not overlap.
     aborted: Vec<AbortedTransaction>,
 }
 
 impl HiddenBatches {
-    pub(crate) fn new(mut aborted: Vec<AbortedTransaction>) -> Self {
+    pub fn new(mut aborted: Vec<AbortedTransaction>) -> Self {
         aborted.sort_unstable_by_key(|it| (it.producer, it.marker_offset));
         Self { aborted }
     }
 
-    pub(crate) fn contains(&self, header: &BatchHeader) -> bool {
+    pub fn contains(&self, header: &BatchHeader) -> bool {
         let (producer, offset) = (header.producer_id, header.base_offset);
         let is_aborted = || {
             let is_earlier =
@@ -89,7 +90,7 @@ struct Run {
 
 /// Removes markers and aborted batches. The result ends early if that avoids a large copy. Its next
 /// offset is that of the first visible batch that it leaves out.
-pub(crate) fn visible_batches(read: ReadBatches, aborted: Vec<AbortedTransaction>) -> ReadBatches {
+pub fn visible_batches(read: ReadBatches, aborted: Vec<AbortedTransaction>) -> ReadBatches {
     if !read.has_transactions {
         return read;
     }
@@ -125,7 +126,7 @@ pub(crate) fn visible_batches(read: ReadBatches, aborted: Vec<AbortedTransaction
 }
 
 /// Returns the header and the position of each complete batch.
-pub(crate) fn batch_places(bytes: &[u8]) -> impl Iterator<Item = (BatchHeader, Range<usize>)> {
+pub fn batch_places(bytes: &[u8]) -> impl Iterator<Item = (BatchHeader, Range<usize>)> {
     let mut position = 0;
     std::iter::from_fn(move || {
         let header = BatchHeader::parse(bytes.get(position..)?).ok()?;

@@ -11,6 +11,7 @@ use std::{
 };
 
 use parking_lot::Mutex;
+use quipu_metadata::{BrokerError, Reason};
 use quipu_transport::AddressShares;
 use tokio::{
     sync::{OwnedSemaphorePermit, Semaphore},
@@ -18,12 +19,11 @@ use tokio::{
 };
 
 pub use self::client::ClientMemory;
-pub(crate) use self::client::ClientShares;
-use crate::error::{BrokerError, Reason};
+pub use self::client::ClientShares;
 
 /// A budget of bytes. Bytes return to the budget when their permit is dropped.
 #[derive(Clone, Debug)]
-pub(crate) struct MemoryBudget {
+pub struct MemoryBudget {
     semaphore: Arc<Semaphore>,
     total: usize,
     /// Additional memory for tiny requests, which they use when the budget is used up.
@@ -101,13 +101,13 @@ impl MemoryBudget {
     /// The part of a budget that is reserved for tiny requests: a sixteenth.
     const RESERVE_DIVISOR: usize = 16;
 
-    pub(crate) fn new(bytes: usize) -> Self {
+    pub fn new(bytes: usize) -> Self {
         Self::with_reserve_of(0, bytes)
     }
 
     /// Creates a budget with a reserve for tiny requests, so that they are served while larger ones
     /// wait for memory.
-    pub(crate) fn with_reserve(bytes: usize) -> Self {
+    pub fn with_reserve(bytes: usize) -> Self {
         let reserve = bytes / Self::RESERVE_DIVISOR;
         Self::with_reserve_of(reserve, bytes - reserve)
     }
@@ -135,7 +135,7 @@ impl MemoryBudget {
 
     /// Returns whether no request received memory for ten seconds and the first failed request
     /// would still fail.
-    pub(crate) fn is_starved(&self) -> bool {
+    pub fn is_starved(&self) -> bool {
         let first = *self.shortage.first.lock();
         first.is_some_and(|(since, bytes)| {
             since.elapsed() >= Self::STARVATION_TIMEOUT
@@ -144,12 +144,12 @@ impl MemoryBudget {
     }
 
     /// Returns the size of the budget, which is also the limit for one request.
-    pub(crate) fn total(&self) -> usize {
+    pub fn total(&self) -> usize {
         self.total
     }
 
     /// Takes bytes, or returns an error if they are not available now.
-    pub(crate) fn take(&self, bytes: usize) -> Result<MemoryPermit, BrokerError> {
+    pub fn take(&self, bytes: usize) -> Result<MemoryPermit, BrokerError> {
         if bytes > self.total {
             return Err(self.exceeds_budget_error(bytes));
         }
@@ -185,7 +185,7 @@ impl MemoryBudget {
     ///
     /// # Errors
     /// Returns an error if the budget is smaller than `bytes`.
-    pub(crate) async fn wait(&self, bytes: usize) -> Result<MemoryPermit, BrokerError> {
+    pub async fn wait(&self, bytes: usize) -> Result<MemoryPermit, BrokerError> {
         let permits = u32::try_from(bytes).ok().filter(|_| bytes <= self.total);
         let permits = permits.ok_or_else(|| self.exceeds_budget_error(bytes))?;
         if let Some(permit) = self.take_free(bytes) {
@@ -223,7 +223,7 @@ impl MemoryBudget {
     }
 
     /// Returns the number of bytes in use.
-    pub(crate) fn used(&self) -> usize {
+    pub fn used(&self) -> usize {
         self.total - self.semaphore.available_permits()
     }
 }
@@ -233,7 +233,7 @@ mod tests {
     use std::time::Duration;
 
     use super::MemoryBudget;
-    use crate::error::Reason;
+    use quipu_metadata::Reason;
 
     #[tokio::test(start_paused = true)]
     async fn budget_is_starved_after_ten_seconds_without_memory() {

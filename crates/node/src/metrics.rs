@@ -7,10 +7,11 @@ use prometheus_client::{
     metrics::{counter::Counter, family::Family, gauge::Gauge},
     registry::{Registry, Unit},
 };
+use quipu_metadata::Reason;
 use quipu_replication::{Acks, Partition};
 use quipu_storage::{LatencyCounts, LatencyHistogram};
 
-use crate::{error::Reason, traffic::Transferred};
+use crate::traffic::Transferred;
 
 #[derive(Clone, Debug, PartialEq, Eq, Hash, EncodeLabelSet)]
 struct FailureLabels {
@@ -40,7 +41,7 @@ struct AcksLabels {
 
 /// The metrics of the broker. The store registers its own metrics.
 #[derive(Debug)]
-pub(crate) struct Metrics {
+pub struct Metrics {
     /// Append latencies by `acks`. The next three fields are the members of this family, to avoid a
     /// lookup for each request.
     append: Family<AcksLabels, LatencyHistogram, fn() -> LatencyHistogram>,
@@ -57,14 +58,14 @@ pub(crate) struct Metrics {
     partitions: Gauge,
     partitions_led: Gauge,
     /// The number of open gRPC connections.
-    pub(crate) connections: Gauge,
+    pub connections: Gauge,
     /// The memory of the state of queues, in bytes.
-    pub(crate) queue_memory: Gauge,
+    pub queue_memory: Gauge,
 }
 
 impl Metrics {
     /// Creates and registers the metrics.
-    pub(crate) fn new(registry: &mut Registry) -> Self {
+    pub fn new(registry: &mut Registry) -> Self {
         let append = Family::new_with_constructor(latency_histogram as fn() -> LatencyHistogram);
         let by = |acks| append.get_or_create(&AcksLabels { acks }).clone();
         let metrics = Self {
@@ -167,7 +168,7 @@ impl Metrics {
     }
 
     /// Updates the numbers of running replicas and of led partitions.
-    pub(crate) fn count_partitions<'a>(&self, running: impl Iterator<Item = &'a Partition>) {
+    pub fn count_partitions<'a>(&self, running: impl Iterator<Item = &'a Partition>) {
         let (mut all, mut led) = (0, 0);
         for partition in running {
             all += 1;
@@ -177,7 +178,7 @@ impl Metrics {
         self.partitions_led.set(led);
     }
 
-    pub(crate) fn transferred(&self) -> Transferred {
+    pub fn transferred(&self) -> Transferred {
         Transferred {
             records_in: self.records_in.get(),
             bytes_in: self.bytes_in.get(),
@@ -185,12 +186,12 @@ impl Metrics {
         }
     }
 
-    pub(crate) fn produce_latencies(&self) -> LatencyCounts {
+    pub fn produce_latencies(&self) -> LatencyCounts {
         let acknowledged = self.append_all.counts().plus(&self.append_leader.counts());
         acknowledged.plus(&self.append_none.counts())
     }
 
-    pub(crate) fn appended(&self, acks: Acks, took: Duration, bytes: u64, records: u64) {
+    pub fn appended(&self, acks: Acks, took: Duration, bytes: u64, records: u64) {
         let histogram = match acks {
             Acks::All => &self.append_all,
             Acks::Leader => &self.append_leader,
@@ -206,7 +207,7 @@ impl Metrics {
         self.append_failures.get_or_create(&reason.into()).inc();
     }
 
-    pub(crate) fn fetched(&self, took: Duration, bytes: u64) {
+    pub fn fetched(&self, took: Duration, bytes: u64) {
         self.fetch.observe(took);
         self.bytes_out.inc_by(bytes);
         self.fetches.inc();

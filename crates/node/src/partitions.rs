@@ -9,29 +9,26 @@ use std::{
 
 use arc_swap::ArcSwap;
 use parking_lot::Mutex;
+use quipu_metadata::{Assignment, BrokerError, METADATA_KEY, Reason, Topic};
 use quipu_model::{NodeId, PartitionId, PartitionKey, TopicId};
 use quipu_replication::Partition;
 use tokio_util::sync::CancellationToken;
 
-pub(crate) use self::reconcile::{Reconciler, ReplicaListener};
-use crate::{
-    error::{BrokerError, Reason},
-    metadata::{Assignment, METADATA_KEY, Topic},
-    read_starts::ReadStarts,
-    traffic::TrafficCounters,
-};
+use crate::{read_starts::ReadStarts, traffic::TrafficCounters};
+
+pub use self::reconcile::{Reconciler, ReplicaListener};
 
 /// A running replica.
 #[derive(Clone, Debug)]
-pub(crate) struct RunningReplica {
-    pub(crate) partition: Partition,
+pub struct RunningReplica {
+    pub partition: Partition,
     /// Cancelled when the replica is removed or the node stops.
-    pub(crate) stopped: CancellationToken,
+    pub stopped: CancellationToken,
 }
 
 impl RunningReplica {
     /// Returns whether the replica leads and knows all committed records.
-    pub(crate) fn is_serving_leader(&self) -> bool {
+    pub fn is_serving_leader(&self) -> bool {
         self.partition.leadership().borrow().ready
     }
 }
@@ -72,11 +69,11 @@ impl ReplicaLocation {
 
 /// A topic with its replicas on this node.
 #[derive(Clone, Debug)]
-pub(crate) struct TopicPartitions {
-    pub(crate) topic: Arc<Topic>,
+pub struct TopicPartitions {
+    pub topic: Arc<Topic>,
     /// Successive entries of a topic share the counters.
-    pub(crate) traffic: Arc<TrafficCounters>,
-    pub(crate) read_starts: Arc<ReadStarts>,
+    pub traffic: Arc<TrafficCounters>,
+    pub read_starts: Arc<ReadStarts>,
     /// The location of each partition, by partition number.
     locations: Box<[ReplicaLocation]>,
 }
@@ -117,7 +114,7 @@ impl TopicPartitions {
     /// # Errors
     /// Returns an error if the partition does not exist, if it is on other nodes, or if its replica
     /// has not started.
-    pub(crate) fn find(&self, partition: PartitionId) -> Result<&RunningReplica, BrokerError> {
+    pub fn find(&self, partition: PartitionId) -> Result<&RunningReplica, BrokerError> {
         let location = usize::try_from(partition.get())
             .ok()
             .and_then(|index| self.locations.get(index))
@@ -152,11 +149,7 @@ impl TopicPartitions {
     }
 
     /// Stores the result of an attempt to start a replica.
-    pub(crate) fn started(
-        &self,
-        partition: PartitionId,
-        result: Result<RunningReplica, BrokerError>,
-    ) {
+    pub fn started(&self, partition: PartitionId, result: Result<RunningReplica, BrokerError>) {
         if let Some(ReplicaLocation::Local(start)) = self.locations.get(partition.get() as usize) {
             match result {
                 // If a replica is already stored, keep it.
@@ -174,7 +167,7 @@ impl TopicPartitions {
     }
 
     /// Returns the number of local replicas without an attempt to start them.
-    pub(crate) fn not_attempted(&self) -> usize {
+    pub fn not_attempted(&self) -> usize {
         let not_attempted =
             |start: &StartState| start.running.get().is_none() && start.failure.lock().is_none();
         self.local_replicas()
@@ -191,25 +184,25 @@ impl TopicPartitions {
     }
 
     /// Returns the partitions whose local replica failed to start, with the error.
-    pub(crate) fn failed(&self) -> impl Iterator<Item = (PartitionId, BrokerError)> {
+    pub fn failed(&self) -> impl Iterator<Item = (PartitionId, BrokerError)> {
         self.local_replicas()
             .filter(|(_, start)| start.running.get().is_none())
             .filter_map(|(key, start)| Some((key.partition, start.failure.lock().clone()?)))
     }
 
     /// Returns the running replicas.
-    pub(crate) fn running(&self) -> impl Iterator<Item = &RunningReplica> {
+    pub fn running(&self) -> impl Iterator<Item = &RunningReplica> {
         self.locations.iter().filter_map(ReplicaLocation::running)
     }
 
     /// Returns the partitions that this node leads, in ascending order.
-    pub(crate) fn led(&self) -> impl Iterator<Item = &Partition> {
+    pub fn led(&self) -> impl Iterator<Item = &Partition> {
         let led = self.running().filter(|it| it.is_serving_leader());
         led.map(|running| &running.partition)
     }
 
     /// Returns the running replicas with the assignments of their partitions.
-    pub(crate) fn assigned(&self) -> impl Iterator<Item = (&Assignment, &RunningReplica)> {
+    pub fn assigned(&self) -> impl Iterator<Item = (&Assignment, &RunningReplica)> {
         let locations = self.topic.assignments.iter().zip(&self.locations);
         locations.filter_map(|(assignment, location)| Some((assignment, location.running()?)))
     }
@@ -233,25 +226,25 @@ impl TopicPartitions {
 
 /// A replica that must be removed from this node.
 #[derive(Debug)]
-pub(crate) struct RemovedReplica {
-    pub(crate) key: PartitionKey,
+pub struct RemovedReplica {
+    pub key: PartitionKey,
     /// `None` if the replica did not start.
-    pub(crate) running: Option<RunningReplica>,
+    pub running: Option<RunningReplica>,
 }
 
 /// A snapshot of all topics.
 #[derive(Debug, Default)]
-pub(crate) struct Topics {
+pub struct Topics {
     by_name: HashMap<Box<str>, Arc<TopicPartitions>>,
     by_id: HashMap<TopicId, Arc<TopicPartitions>>,
 }
 
 impl Topics {
-    pub(crate) fn values(&self) -> impl Iterator<Item = &Arc<TopicPartitions>> {
+    pub fn values(&self) -> impl Iterator<Item = &Arc<TopicPartitions>> {
         self.by_id.values()
     }
 
-    pub(crate) fn get(&self, topic: TopicId) -> Option<&Arc<TopicPartitions>> {
+    pub fn get(&self, topic: TopicId) -> Option<&Arc<TopicPartitions>> {
         self.by_id.get(&topic)
     }
 }
@@ -270,16 +263,16 @@ impl FromIterator<Arc<TopicPartitions>> for Topics {
 
 /// The changes that [`PartitionTable::replace`] made.
 #[derive(Debug)]
-pub(crate) struct TableChanges {
+pub struct TableChanges {
     /// The replicas that were removed from the table.
-    pub(crate) removed: Vec<RemovedReplica>,
+    pub removed: Vec<RemovedReplica>,
     /// The entries whose topic has changed.
     pub(crate) altered: Vec<Arc<TopicPartitions>>,
 }
 
 /// All topics, with the replicas of this node.
 #[derive(Debug)]
-pub(crate) struct PartitionTable {
+pub struct PartitionTable {
     node: NodeId,
     topics: ArcSwap<Topics>,
     replace_lock: Mutex<()>,
@@ -287,7 +280,7 @@ pub(crate) struct PartitionTable {
 
 impl PartitionTable {
     /// Creates an empty table for node `node`.
-    pub(crate) fn new(node: NodeId) -> Self {
+    pub fn new(node: NodeId) -> Self {
         Self {
             node,
             topics: ArcSwap::default(),
@@ -299,7 +292,7 @@ impl PartitionTable {
     ///
     /// # Errors
     /// Returns an error if the topic does not exist.
-    pub(crate) fn topic(&self, name: &str) -> Result<Arc<TopicPartitions>, BrokerError> {
+    pub fn topic(&self, name: &str) -> Result<Arc<TopicPartitions>, BrokerError> {
         self.topics
             .load()
             .by_name
@@ -309,12 +302,12 @@ impl PartitionTable {
     }
 
     /// Returns a snapshot of all topics.
-    pub(crate) fn snapshot(&self) -> Arc<Topics> {
+    pub fn snapshot(&self) -> Arc<Topics> {
         self.topics.load_full()
     }
 
     /// Returns the running local replica of a partition.
-    pub(crate) fn replica(&self, key: PartitionKey) -> Option<Partition> {
+    pub fn replica(&self, key: PartitionKey) -> Option<Partition> {
         let topics = self.topics.load();
         let location = topics
             .by_id
@@ -325,7 +318,7 @@ impl PartitionTable {
     }
 
     /// Replaces the topics in the table by `wanted`. Replicas that are in both stay.
-    pub(crate) fn replace(&self, wanted: impl Iterator<Item = Arc<Topic>>) -> TableChanges {
+    pub fn replace(&self, wanted: impl Iterator<Item = Arc<Topic>>) -> TableChanges {
         let _guard = self.replace_lock.lock();
         let before = self.topics.load_full();
         let mut altered = Vec::new();
@@ -351,7 +344,7 @@ impl PartitionTable {
 }
 
 /// Stops all partitions. The metadata partition is the last.
-pub(crate) async fn stop_partitions(table: &PartitionTable) {
+pub async fn stop_partitions(table: &PartitionTable) {
     let topics = table.snapshot();
     let running = |metadata: bool| {
         topics

@@ -5,19 +5,19 @@ use std::{sync::Arc, time::Duration};
 use bytes::Bytes;
 use futures::FutureExt;
 use quipu_coordinator::transaction::TransactionVersion;
+use quipu_metadata::{BrokerError, Reason, internal_topic_error};
 use quipu_model::{
     Offset, PartitionId, PartitionKey, RecordBatch, TimestampMs, TimestampType, TopicConfig,
-    TransactionalId,
+    TopicName, TransactionalId,
 };
-use quipu_replication::Acks;
+use quipu_replication::{Acks, Partition};
 use tokio::time::Instant;
 
-use super::{Core, RequestPartition};
 use crate::{
-    error::{BrokerError, Reason},
-    memory::MemoryPermit,
-    metadata::internal_topic_error,
-    transactions::TransactionalProducer,
+    memory::{MemoryBudget, MemoryPermit},
+    metrics::Metrics,
+    node::{Node, RequestPartition},
+    transactions::{TransactionalProducer, Transactions},
 };
 
 /// A produce request.
@@ -53,7 +53,7 @@ impl Produce<'_> {
 /// A checked request with reserved memory, ready to append.
 #[derive(Debug)]
 pub struct Prepared {
-    core: Arc<Core>,
+    appender: Arc<Appender>,
     found: RequestPartition,
     batch: RecordBatch,
     producer: Option<TransactionalProducer>,
@@ -76,24 +76,46 @@ pub struct Appended {
     pub append_time: Option<TimestampMs>,
 }
 
-impl Core {
+/// Refuses the batches for a partition whose readers cannot take more records.
+pub trait Admission: Sync {
+    /// # Errors
+    /// Returns the error for the producer.
+    fn admit(&self, topic: &TopicName, partition: &Partition) -> Result<(), BrokerError>;
+}
+
+/// Appends the batches of producers to the partitions that a node leads.
+#[derive(Debug)]
+pub struct Appender {
+    pub node: Arc<Node>,
+    pub transactions: Arc<Transactions>,
+    /// Limits the memory of unanswered produce requests.
+    pub produce_memory: MemoryBudget,
+    pub metrics: Arc<Metrics>,
+}
+
+impl Appender {
     /// Checks a produce request: topic, partition, size, CRC and every record.
     ///
     /// # Errors
     /// Returns an error if a check fails or the node has no memory for the request. Nothing was
     /// appended.
-    pub(crate) fn prepare(self: &Arc<Self>, request: Produce<'_>) -> Result<Prepared, BrokerError> {
-        self.prepare_in(None, request)
+    pub fn prepare(
+        self: &Arc<Self>,
+        request: Produce<'_>,
+        admission: &dyn Admission,
+    ) -> Result<Prepared, BrokerError> {
+        self.prepare_in(None, request, admission)
     }
 
-    /// Like [`Core::prepare`]. A batch must be transactional exactly if `transaction` is set.
-    pub(crate) fn prepare_in(
+    /// Like [`Appender::prepare`]. A batch must be transactional exactly if `transaction` is set.
+    pub fn prepare_in(
         self: &Arc<Self>,
         transaction: Option<(&TransactionalId, TransactionVersion)>,
         request: Produce<'_>,
+        admission: &dyn Admission,
     ) -> Result<Prepared, BrokerError> {
         let started = Instant::now();
-        let found = self.find(request.topic, request.partition)?;
+        let found = self.node.find(request.topic, request.partition)?;
         let topic = &found.topic.topic;
         if topic.name.is_internal() {
             return Err(internal_topic_error(&topic.name));
@@ -112,15 +134,15 @@ impl Core {
                 ),
             ));
         }
-        self.check_queue_length(&topic.name, &found.running.partition)?;
+        admission.admit(&topic.name, &found.running.partition)?;
         let memory = match &request.payload {
             Payload::Reserved(_) => None,
             _ => Some(self.produce_memory.take(size)?),
         };
         let timeout = request.timeout.unwrap_or(Produce::DEFAULT_TIMEOUT);
-        let batch = request.payload.check(&topic.config, self.now())?;
+        let batch = request.payload.check(&topic.config, self.node.now())?;
         Ok(Prepared {
-            core: Arc::clone(self),
+            appender: Arc::clone(self),
             producer: transactional_producer(&batch, transaction)?,
             batch,
             found,
@@ -224,7 +246,7 @@ impl Prepared {
         self.batch.bytes().len()
     }
 
-    pub(crate) fn records(&self) -> u64 {
+    pub fn records(&self) -> u64 {
         self.batch.header().record_count.into()
     }
 
@@ -234,7 +256,7 @@ impl Prepared {
     /// Returns an error if the batch was rejected or its outcome is unknown.
     /// [`BrokerError::outcome`] distinguishes the two.
     pub async fn append(self) -> Result<Appended, BrokerError> {
-        let metrics = &self.core.metrics;
+        let metrics = &self.appender.metrics;
         let bytes = self.batch.bytes().len() as u64;
         let records = self.records();
         let partition = &self.found.running.partition;
@@ -242,7 +264,7 @@ impl Prepared {
         let (batch, append_time) = match config.timestamp_type {
             TimestampType::CreateTime => (self.batch, None),
             TimestampType::LogAppendTime => {
-                let now = self.core.now();
+                let now = self.appender.node.now();
                 (self.batch.with_append_time(now), Some(now))
             }
         };
@@ -253,17 +275,21 @@ impl Prepared {
                 .await
                 .map(Ok),
             Some(producer) => {
-                let core = Arc::clone(&self.core);
+                let transactions = Arc::clone(&self.appender.transactions);
                 // Boxed so that appends without a transaction keep a small future.
-                let register =
-                    async move { core.register_participant(&producer, key).boxed().await };
+                let register = async move {
+                    transactions
+                        .register_participant(&producer, key)
+                        .boxed()
+                        .await
+                };
                 partition
                     .append_transactional(batch, self.timeout, register)
                     .boxed()
                     .await
             }
         };
-        match result.unwrap_or_else(|error| Err(self.core.append_error(key, error))) {
+        match result.unwrap_or_else(|error| Err(self.appender.node.append_error(key, error))) {
             Ok(appended) => {
                 metrics.appended(self.acks, self.started.elapsed(), bytes, records);
                 if !appended.duplicate {

@@ -4,7 +4,11 @@
 //! Every request is served, whatever its size, and the client is delayed afterwards. Therefore no
 //! request is too large for a quota, and no throttled request occupies memory.
 
-use std::{collections::HashMap, sync::Arc, sync::atomic::AtomicU64, time::Duration};
+use std::{
+    collections::HashMap,
+    sync::{Arc, atomic::AtomicU64},
+    time::Duration,
+};
 
 use parking_lot::Mutex;
 use prometheus_client::{
@@ -12,10 +16,9 @@ use prometheus_client::{
     metrics::{counter::Counter, family::Family},
     registry::{Registry, Unit},
 };
+use quipu_metadata::{MAX_CLIENT_ID_BYTES, Metadata, Rate, SharedBy, Traffic};
 use quipu_model::acl::Principal;
 use tokio::time::{Instant, sleep};
-
-use crate::metadata::{MAX_CLIENT_ID_BYTES, Metadata, Rate, SharedBy, Traffic};
 
 /// The maximum throttle time. Debt beyond it is dropped, which limits the effect of a single large
 /// request.
@@ -62,9 +65,9 @@ impl TokenBucket {
 
 /// The names that select the quota of a client.
 #[derive(Clone, Debug)]
-pub(crate) struct QuotaClient {
-    pub(crate) user: Principal,
-    pub(crate) id: Arc<str>,
+pub struct QuotaClient {
+    pub user: Principal,
+    pub id: Arc<str>,
 }
 
 /// The names that the clients of a bucket have in common. Creating a key allocates nothing.
@@ -161,7 +164,7 @@ struct TrafficLabels {
 
 /// The quota state of all clients.
 #[derive(Debug)]
-pub(crate) struct Quotas {
+pub struct Quotas {
     metadata: Arc<Metadata>,
     produce: Meter,
     fetch: Meter,
@@ -169,7 +172,7 @@ pub(crate) struct Quotas {
 
 impl Quotas {
     /// Creates the quotas and registers their metrics.
-    pub(crate) fn new(metadata: Arc<Metadata>, registry: &mut Registry) -> Self {
+    pub fn new(metadata: Arc<Metadata>, registry: &mut Registry) -> Self {
         let bytes = Family::<TrafficLabels, Counter>::default();
         let seconds = Family::<TrafficLabels, Counter<f64, AtomicU64>>::default();
         registry.register_with_unit(
@@ -205,7 +208,7 @@ impl Quotas {
 
     /// Counts bytes that a client sent or receives. Returns how long the client has to wait before
     /// its next request of the same kind, in whole milliseconds and at most 30 s.
-    pub(crate) fn charge(&self, client: &QuotaClient, traffic: Traffic, bytes: usize) -> Duration {
+    pub fn charge(&self, client: &QuotaClient, traffic: Traffic, bytes: usize) -> Duration {
         let wait = self.take(client, traffic, bytes);
         if !wait.is_zero() {
             let meter = self.meter(traffic);
@@ -216,7 +219,7 @@ impl Quotas {
     }
 
     /// Returns the remaining throttle time of a client.
-    pub(crate) fn throttle_time(&self, client: &QuotaClient, traffic: Traffic) -> Duration {
+    pub fn throttle_time(&self, client: &QuotaClient, traffic: Traffic) -> Duration {
         self.take(client, traffic, 0)
     }
 
@@ -234,7 +237,7 @@ impl Quotas {
 
     /// Returns the maximum number of bytes to send to a client at once. A larger message would
     /// exceed the burst size and delay the client unnecessarily.
-    pub(crate) fn max_burst_bytes(&self, client: &QuotaClient, traffic: Traffic) -> usize {
+    pub fn max_burst_bytes(&self, client: &QuotaClient, traffic: Traffic) -> usize {
         let rate = self.metadata.rate(client.user.name(), &client.id, traffic);
         rate.map_or(usize::MAX, |rate| {
             let rate = rate.bytes_per_second.get() as f64;

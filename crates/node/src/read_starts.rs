@@ -20,14 +20,14 @@ const MAX_CLIENT_ID_BYTES: usize = 255;
 
 /// A client that reads.
 #[derive(Clone, Debug)]
-pub(crate) struct Reader {
-    pub(crate) session: u64,
-    pub(crate) client_id: Arc<str>,
+pub struct Reader {
+    pub session: u64,
+    pub client_id: Arc<str>,
 }
 
 /// Where a member began to read.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum ReadStart {
+pub enum ReadStart {
     /// Its client began to read after the member had received the partition.
     Known(Offset),
     /// A client with its id began to read earlier.
@@ -36,13 +36,13 @@ pub(crate) enum ReadStart {
 
 /// The readers of each partition, oldest first.
 #[derive(Debug, Default)]
-pub(crate) struct ReadStarts(Mutex<HashMap<PartitionId, VecDeque<Start>>>);
+pub struct ReadStarts(Mutex<HashMap<PartitionId, VecDeque<Start>>>);
 
 type Start = (Reader, Offset, Instant);
 
 impl ReadStarts {
     /// Remembers the offset of a read, unless its session has read the partition before.
-    pub(crate) fn note(&self, partition: PartitionId, reader: &Reader, offset: Offset) {
+    pub fn note(&self, partition: PartitionId, reader: &Reader, offset: Offset) {
         let mut partitions = self.0.lock();
         let starts = partitions.entry(partition).or_default();
         let is_known = starts.iter().any(|it| it.0.session == reader.session);
@@ -56,7 +56,7 @@ impl ReadStarts {
     }
 
     /// Looks up a member that received the partition at most `max_age` ago.
-    pub(crate) fn find(
+    pub fn find(
         &self,
         partition: PartitionId,
         client_id: &str,
@@ -65,8 +65,12 @@ impl ReadStarts {
         let partitions = self.0.lock();
         let starts = partitions.get(&partition)?.iter();
         let mut own = starts.filter(|(reader, ..)| *reader.client_id == *client_id);
-        let known = own.clone().find(|(.., at)| at.elapsed() <= max_age);
-        let known = known.map(|(_, offset, _)| ReadStart::Known(*offset));
+        let recent = own.clone().filter(|(.., at)| at.elapsed() <= max_age);
+        // Members of several groups can share a client id. The lowest offset hides no lag.
+        let known = recent
+            .map(|(_, offset, _)| *offset)
+            .min()
+            .map(ReadStart::Known);
         known.or_else(|| Some(ReadStart::Likely(own.next_back()?.1)))
     }
 }
@@ -96,5 +100,7 @@ mod tests {
         note(4, "billing", 70);
         assert_eq!(find("billing"), Some(ReadStart::Known(Offset::new(40))));
         assert_eq!(find("other"), None);
+        note(5, "billing", 0);
+        assert_eq!(find("billing"), Some(ReadStart::Known(Offset::ZERO)));
     }
 }

@@ -7,7 +7,7 @@ use quipu_replication::Partition;
 
 /// Returns the largest share that the record at `offset` has used of the topic's limits on age,
 /// size and number. Retention may delete the record at 1. Without `age`, the age does not count.
-pub(crate) fn retention_ratio(
+pub fn retention_ratio(
     config: &TopicConfig,
     partition: &Partition,
     offset: Offset,

@@ -15,35 +15,35 @@ use quipu_model::acl::Principal;
 const MAX_CLIENTS: usize = 4096;
 const MAX_CLIENT_ID_BYTES: usize = 255;
 /// The name of the sum of all topics, groups or clients that exceed a limit.
-pub(crate) const OTHER: &str = "_other";
+pub const OTHER: &str = "_other";
 
 /// The totals since the start of the node.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(crate) struct Transferred {
-    pub(crate) records_in: u64,
-    pub(crate) bytes_in: u64,
-    pub(crate) bytes_out: u64,
+pub struct Transferred {
+    pub records_in: u64,
+    pub bytes_in: u64,
+    pub bytes_out: u64,
 }
 
 /// The counters of a topic or a client.
 #[derive(Debug, Default)]
-pub(crate) struct TrafficCounters {
+pub struct TrafficCounters {
     records_in: AtomicU64,
     bytes_in: AtomicU64,
     bytes_out: AtomicU64,
 }
 
 impl TrafficCounters {
-    pub(crate) fn produced(&self, records: u64, bytes: u64) {
+    pub fn produced(&self, records: u64, bytes: u64) {
         self.records_in.fetch_add(records, Relaxed);
         self.bytes_in.fetch_add(bytes, Relaxed);
     }
 
-    pub(crate) fn fetched(&self, bytes: usize) {
+    pub fn fetched(&self, bytes: usize) {
         self.bytes_out.fetch_add(bytes as u64, Relaxed);
     }
 
-    pub(crate) fn read(&self) -> Transferred {
+    pub fn read(&self) -> Transferred {
         Transferred {
             records_in: self.records_in.load(Relaxed),
             bytes_in: self.bytes_in.load(Relaxed),
@@ -53,14 +53,14 @@ impl TrafficCounters {
 }
 
 /// A client id with its user. The user is `None` on an insecure node.
-pub(crate) type ClientName = (Arc<str>, Option<Principal>);
+pub type ClientName = (Arc<str>, Option<Principal>);
 
 /// The counters of all clients. A session looks up its counters once.
 #[derive(Debug, Default)]
-pub(crate) struct ClientTraffic(Mutex<HashMap<ClientName, Arc<TrafficCounters>>>);
+pub struct ClientTraffic(Mutex<HashMap<ClientName, Arc<TrafficCounters>>>);
 
 impl ClientTraffic {
-    pub(crate) fn of(&self, mut client: ClientName) -> Arc<TrafficCounters> {
+    pub fn of(&self, mut client: ClientName) -> Arc<TrafficCounters> {
         let mut clients = self.0.lock();
         let is_full = clients.len() >= MAX_CLIENTS && !clients.contains_key(&client);
         if is_full || client.0.len() > MAX_CLIENT_ID_BYTES {
@@ -69,14 +69,14 @@ impl ClientTraffic {
         Arc::clone(clients.entry(client).or_default())
     }
 
-    pub(crate) fn read(&self) -> HashMap<ClientName, Transferred> {
+    pub fn read(&self) -> HashMap<ClientName, Transferred> {
         let clients = self.0.lock();
         let totals = clients.iter().map(|(name, it)| (name.clone(), it.read()));
         totals.collect()
     }
 
     /// Removes the clients that have no session and have transferred nothing since `earlier`.
-    pub(crate) fn remove_idle(&self, earlier: &HashMap<ClientName, Transferred>) {
+    pub fn remove_idle(&self, earlier: &HashMap<ClientName, Transferred>) {
         self.0.lock().retain(|name, counters| {
             Arc::strong_count(counters) > 1 || earlier.get(name) != Some(&counters.read())
         });

@@ -5,17 +5,19 @@ use std::{cmp::Reverse, time::Duration};
 use quipu_coordinator::{
     group::{GroupId, MemberId},
     queue::{
-        Acquire, AcquireMode, Acquired, OffsetRange, QueueError, ReadRange, Retries, ScanPlan,
-        push_range,
+        Acquire, AcquireMode, Acquired, OffsetRange, QueueError, ReadRange, Receipt, Retries,
+        ScanPlan, push_range,
     },
 };
+use quipu_metadata::{BrokerError, DeliveryOrder, OffsetReset, Reason};
 use quipu_model::{Offset, PartitionId, TimestampMs, batch::Record, headers};
 
-use super::{LedQueue, Receive, Received, batches::read_records};
 use crate::{
-    error::{BrokerError, Reason},
-    metadata::{DeliveryOrder, OffsetReset},
-    queues::{DecodedRecords, QueueMember, QueueMessage, Receipt, inspect},
+    batches::read_records,
+    inspect::inspect,
+    led::LedQueue,
+    messages::{QueueMember, QueueMessage, Receive, Received},
+    pages::DecodedRecords,
 };
 
 /// The maximum number of reads for one request. Another read is necessary if compaction has removed
@@ -25,7 +27,7 @@ const MAX_READS: usize = 32;
 const MAX_SCANS: usize = 32;
 const MAX_SCAN_BYTES: usize = 4 << 20;
 /// The maximum size of the messages that a member takes at once, unless there is only one.
-pub(super) const MAX_TAKE_BYTES: usize = 1 << 20;
+pub(crate) const MAX_TAKE_BYTES: usize = 1 << 20;
 
 /// The parts of a request for records that events need.
 #[derive(Clone, Debug)]
@@ -76,7 +78,7 @@ enum Step {
 
 impl LedQueue<'_> {
     /// Locks records and returns their batches as they are stored.
-    pub(super) async fn receive(&self, request: &Receive<'_>) -> Result<Received, BrokerError> {
+    pub(crate) async fn receive(&self, request: &Receive<'_>) -> Result<Received, BrokerError> {
         let mut demand = Demand {
             group: request.group.clone(),
             member: request.member.clone(),
@@ -86,7 +88,7 @@ impl LedQueue<'_> {
             lock_duration: None,
             creates_group: true,
         };
-        let config = self.core.group_config(request.group);
+        let config = self.queues.group_config(request.group);
         let (scans, isolation) = (config.queue.scans, config.isolation);
         for _ in 0..MAX_READS {
             let turn = self.queue.turn(request.group).lock_owned().await;
@@ -125,7 +127,7 @@ impl LedQueue<'_> {
     }
 
     /// Locks records and returns them as messages. Returns `None` if the search is incomplete.
-    pub(super) async fn take(
+    pub(crate) async fn take(
         &self,
         member: &QueueMember,
         max_records: u32,
@@ -152,7 +154,6 @@ impl LedQueue<'_> {
                 break;
             };
             let read = self
-                .core
                 .queues
                 .pages
                 .read(&self.data, self.isolation(group), &wanted, MAX_TAKE_BYTES)
@@ -166,7 +167,7 @@ impl LedQueue<'_> {
             let locking = self.lock(demand.clone(), read_ranges(&read));
             drop(turn);
             let mut messages = messages(self.data.key().partition, read.records, &locking.await?);
-            if messages.len() > 1 && self.core.group_config(group).order == DeliveryOrder::None {
+            if messages.len() > 1 && self.queues.group_config(group).order == DeliveryOrder::None {
                 messages.sort_by_key(|it| {
                     Reverse(headers::parse(&it.record.headers, headers::PRIORITY).unwrap_or(0_u64))
                 });
@@ -179,7 +180,7 @@ impl LedQueue<'_> {
     }
 
     /// Returns whether a member holds a message on its last attempt.
-    pub(super) async fn holds_last_attempt(
+    pub(crate) async fn holds_last_attempt(
         &self,
         member: &QueueMember,
     ) -> Result<bool, BrokerError> {
@@ -240,7 +241,7 @@ impl LedQueue<'_> {
     }
 
     /// Scans the records that are new or due. Returns whether none remain.
-    pub(super) async fn catch_up(&self, group: &GroupId) -> Result<bool, BrokerError> {
+    pub(crate) async fn catch_up(&self, group: &GroupId) -> Result<bool, BrokerError> {
         let (log_start, end) = (self.data.start_offset(), self.readable_end(group));
         for _ in 0..MAX_SCANS {
             let _turn = self.queue.turn(group).lock_owned().await;
@@ -261,7 +262,6 @@ impl LedQueue<'_> {
 
     async fn scan(&self, group: &GroupId, plan: ScanPlan) -> Result<(), BrokerError> {
         let read = self
-            .core
             .queues
             .pages
             .read(
@@ -272,7 +272,7 @@ impl LedQueue<'_> {
             )
             .await?;
         let (config, queue) = (
-            self.core.group_config(group),
+            self.queues.group_config(group),
             (self.topic.name.as_str(), group),
         );
         let records = read
@@ -286,10 +286,7 @@ impl LedQueue<'_> {
                 .iter()
                 .all(|record| record.deliver_at > Some(plan.time))
         {
-            self.core
-                .queues
-                .pages
-                .evict(&self.data, config.isolation, range);
+            self.queues.pages.evict(&self.data, config.isolation, range);
         }
         let (group, read) = (
             group.clone(),
@@ -305,19 +302,19 @@ impl LedQueue<'_> {
     }
 
     /// Creates a group, unless it exists. Without `start`, the settings of the group determine it.
-    pub(super) async fn open(
+    pub(crate) async fn open(
         &self,
         group: &GroupId,
         start: Option<Offset>,
     ) -> Result<(), BrokerError> {
         let (log_start, end) = (self.data.start_offset(), self.readable_end(group));
-        let start = match (start, self.core.group_config(group).offset_reset) {
+        let start = match (start, self.queues.group_config(group).offset_reset) {
             (Some(start), _) => start.max(log_start).min(self.high_watermark()),
             (None, OffsetReset::Earliest) => log_start,
             (None, OffsetReset::Latest) => end,
             (None, OffsetReset::MaxAge(age)) => {
                 let age = i64::try_from(age.as_millis()).unwrap_or(i64::MAX);
-                let oldest = TimestampMs::new(self.core.now().get().saturating_sub(age));
+                let oldest = TimestampMs::new(self.queues.node.now().get().saturating_sub(age));
                 let record = self.data.offset_for_timestamp(oldest).await?;
                 record.map_or(end, |record| record.offset.min(end))
             }
@@ -330,12 +327,12 @@ impl LedQueue<'_> {
     }
 
     /// Locks a pending record for a member.
-    pub(super) async fn claim(
+    pub(crate) async fn claim(
         &self,
         member: QueueMember,
         offset: Offset,
     ) -> Result<Vec<QueueMessage>, BrokerError> {
-        let record = match self.core.queues.pages.record(&self.data, offset).await {
+        let record = match self.queues.pages.record(&self.data, offset).await {
             Err(error) if error.reason == Reason::OffsetOutOfRange => None,
             record => record?,
         };

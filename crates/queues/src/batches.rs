@@ -4,13 +4,10 @@ use std::ops::Range;
 
 use bytes::Bytes;
 use quipu_coordinator::queue::{Acquired, OffsetRange, ReadRange};
+use quipu_metadata::BrokerError;
 use quipu_model::{Isolation, Offset};
+use quipu_node::{HiddenBatches, LogEnds, batch_places, read_stored};
 use quipu_replication::Partition;
-
-use crate::{
-    error::BrokerError,
-    isolation::{HiddenBatches, LogEnds, batch_places, read_stored},
-};
 
 /// The place of a batch in the bytes that were read.
 #[derive(Debug)]
@@ -24,8 +21,8 @@ struct BatchPlace {
 
 /// The data read from the log for a request.
 #[derive(Debug, Default)]
-pub(super) struct ReadRecords {
-    pub(super) ranges: Vec<ReadRange>,
+pub(crate) struct ReadRecords {
+    pub(crate) ranges: Vec<ReadRange>,
     chunks: Vec<Bytes>,
     batches: Vec<BatchPlace>,
 }
@@ -33,7 +30,7 @@ pub(super) struct ReadRecords {
 impl ReadRecords {
     /// Returns the batches that contain acquired records. They are copied only if they are not
     /// consecutive in the log.
-    pub(super) fn batches_of(&self, acquired: &[Acquired]) -> Bytes {
+    pub(crate) fn batches_of(&self, acquired: &[Acquired]) -> Bytes {
         let mut parts: Vec<(usize, usize, usize)> = Vec::new();
         let mut acquired = acquired.iter().map(|acquired| acquired.range).peekable();
         for batch in &self.batches {
@@ -65,7 +62,7 @@ impl ReadRecords {
 }
 
 /// Reads the batches that contain the wanted offsets, in ascending order.
-pub(super) async fn read_records(
+pub(crate) async fn read_records(
     partition: &Partition,
     isolation: Isolation,
     wanted: &[OffsetRange],

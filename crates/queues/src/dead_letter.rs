@@ -3,7 +3,7 @@
 use quipu_coordinator::queue::Outgoing;
 use quipu_model::{PartitionId, TimestampMs, TopicConfig, TraceContext, batch::Record, headers};
 
-use super::{messages::QueueName, pages::record_bytes};
+use crate::{messages::QueueName, pages::record_bytes};
 
 /// The maximum size of a record that is copied. It leaves room for the headers of the failure.
 const MAX_COPIED_BYTES: usize = TopicConfig::MAX_MESSAGE_BYTES_LIMIT as usize - (16 << 10);

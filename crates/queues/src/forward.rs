@@ -8,6 +8,7 @@ use quipu_coordinator::{
     group::GroupId,
     queue::{Forwarding, Outbox, Outgoing, push_range},
 };
+use quipu_metadata::{BrokerError, Reason, Topic};
 use quipu_model::{
     PartitionId, PartitionKey, ProducerEpoch, Sequence, TimestampMs, batch::Record, headers,
     partition_for_key,
@@ -16,15 +17,15 @@ use quipu_storage::io::Clock as _;
 use quipu_transport::ClockProblem;
 use tokio::time::sleep;
 
-use super::{
-    LedQueue,
-    route::{BatchSource, build_batch},
-};
 use crate::{
-    core::Core,
-    error::{BrokerError, Reason},
-    metadata::Topic,
-    queues::{Cron, QueueName, QueuePartition, dead_letter, record_bytes, scheduled},
+    dead_letter::dead_letter,
+    led::LedQueue,
+    messages::{BatchSource, Cron, QueueName},
+    new_batch::build_batch,
+    pages::record_bytes,
+    partition::QueuePartition,
+    queues::Queues,
+    scheduled,
 };
 
 const MIN_RETRY_BACKOFF: Duration = Duration::from_millis(20);
@@ -32,15 +33,15 @@ const MAX_RETRY_BACKOFF: Duration = Duration::from_secs(5);
 /// The maximum size of a batch with more than one record.
 const MAX_BATCH_BYTES: usize = 1 << 20;
 
-impl Core {
+impl Queues {
     /// Runs a task that forwards records for each state partition that starts on this node.
-    pub(crate) async fn forward_queues(self: Arc<Self>) {
+    pub async fn forward_queues(self: Arc<Self>) {
         loop {
-            for (key, queue, stopped) in self.queues.started_partitions().await {
+            for (key, queue, stopped) in self.started_partitions().await {
                 let forwarding = Arc::clone(&self).forward_partition(key, queue);
                 let forwarding = stopped.run_until_cancelled_owned(forwarding);
-                self.replicator
-                    .tasks()
+                self.node
+                    .tasks
                     .spawn("forwarding of a queue", forwarding.map(drop).boxed());
             }
         }
@@ -48,7 +49,7 @@ impl Core {
 
     async fn forward_partition(self: Arc<Self>, key: PartitionKey, queue: Arc<QueuePartition>) {
         let mut backoff = MIN_RETRY_BACKOFF;
-        while let Some(topic) = self.topic_name(key.topic) {
+        while let Some(topic) = self.node.topic_name(key.topic) {
             if !queue.is_active() {
                 // The coordinator sends this notification when it has loaded its state.
                 queue.forwarding_due().await;
@@ -85,16 +86,19 @@ struct Copied {
 impl LedQueue<'_> {
     /// Forwards one batch of each group. If no group has one, waits until that may have changed.
     async fn forward_or_wait(&self) -> Result<(), BrokerError> {
-        let (mut appended, mut metadata) =
-            (self.data.high_watermark(), self.core.metadata.applied());
+        let (mut appended, mut metadata) = (
+            self.data.high_watermark(),
+            self.queues.node.metadata.applied(),
+        );
         appended.mark_unchanged();
         metadata.mark_unchanged();
         let (mut is_busy, mut failure) = (false, Ok(()));
         let target = scheduled::target_of(&self.topic.name);
         if let Some(target) = target {
-            if self.core.topic_name(target).is_none() {
+            if self.queues.node.topic_name(target).is_none() {
                 return self
-                    .core
+                    .queues
+                    .node
                     .controller()?
                     .delete_topic(self.topic.name.as_str(), None)
                     .await;
@@ -121,7 +125,7 @@ impl LedQueue<'_> {
 
     /// Scans the records of a schedule topic. Returns whether none remain.
     async fn find_due(&self, group: &GroupId) -> Result<bool, BrokerError> {
-        let clock = &self.core.clock;
+        let clock = &self.queues.node.clock;
         // A node whose own clock differs uses the time of the majority.
         if clock.confirmed().is_none() && !matches!(clock.problem(), Some(ClockProblem::Differs(_)))
         {
@@ -170,7 +174,7 @@ impl LedQueue<'_> {
             // The group may have received another dead-letter topic since the batch began.
             let partition = PartitionId::new(batch.partition.get() % partitions);
             match self
-                .core
+                .queues
                 .append_anywhere(&target.name, partition, built, BatchSource::Forwarded)
                 .await
             {
@@ -193,23 +197,25 @@ impl LedQueue<'_> {
 
     /// Returns the topic to which a group forwards records. Creates a missing dead-letter topic.
     async fn target(&self, group: &GroupId) -> Result<Option<Arc<Topic>>, BrokerError> {
-        let config = self.core.group_config(group);
+        let config = self.queues.group_config(group);
         if config.queue.publishes {
             let target = scheduled::target_of(&self.topic.name);
-            return Ok(target.and_then(|id| self.core.metadata.image().topic_by_id(id).cloned()));
+            return Ok(
+                target.and_then(|id| self.queues.node.metadata.image().topic_by_id(id).cloned())
+            );
         }
         let Some(name) = config.dead_letter_topic(&self.topic.name, group)? else {
             return Ok(None);
         };
         // A topic that is created here would prevent the creation of the queue with its attributes.
-        if config.is_sqs_queue && self.core.metadata.image().topic(&name).is_none() {
+        if config.is_sqs_queue && self.queues.node.metadata.image().topic(&name).is_none() {
             return Err(BrokerError::new(
                 Reason::UnknownTopic,
                 format!("dead-letter queue {name} does not exist: create it again"),
             ));
         }
         let settings = HashMap::from([("retention.ms".to_owned(), "-1".to_owned())]);
-        self.core
+        self.queues
             .ensure_topic(&name, None, settings, None)
             .await
             .map(Some)
@@ -223,7 +229,7 @@ impl LedQueue<'_> {
         target: &Topic,
         is_resent: bool,
     ) -> Result<Vec<Copied>, BrokerError> {
-        let (config, now) = (self.core.group_config(group), self.core.now());
+        let (config, now) = (self.queues.group_config(group), self.queues.node.now());
         let queue = QueueName {
             topic: self.topic.name.clone(),
             group: group.clone(),
@@ -234,7 +240,6 @@ impl LedQueue<'_> {
             // A batch that is sent again must stay small, even if copying was enabled in between.
             let copies_record = config.copies_dead_letters && bytes <= 2 * MAX_BATCH_BYTES;
             let mut copy = match self
-                .core
                 .queues
                 .pages
                 .record(&self.data, outgoing.offset)
@@ -290,7 +295,7 @@ impl LedQueue<'_> {
             .and_then(|last| Some((last.producer, last.epoch.get().checked_add(1)?)))
         {
             Some(next) => next,
-            None => (self.core.controller()?.next_producer_id().await?, 0),
+            None => (self.queues.node.controller()?.next_producer_id().await?, 0),
         };
         let batch = Forwarding {
             producer,

@@ -1,17 +1,18 @@
 //! Moves a group past offsets that have no record for it, such as markers and aborted records.
 
 use quipu_coordinator::{group::GroupId, queue::QueueError};
+use quipu_metadata::BrokerError;
 use quipu_replication::Partition;
 
-use crate::{core::Core, error::BrokerError, queues::QueuePartition};
+use crate::{partition::QueuePartition, queues::Queues};
 
 /// The maximum number of reads for one request. The next request continues from there.
 const MAX_READS: usize = 32;
 
-impl Core {
+impl Queues {
     /// Finishes the offsets before the next new record of a group. They would otherwise count as
     /// its backlog until a member requests records.
-    pub(in crate::core) async fn skip_gaps(
+    pub(crate) async fn skip_gaps(
         &self,
         data: &Partition,
         queue: &QueuePartition,
@@ -28,7 +29,6 @@ impl Core {
                 break;
             };
             let read = self
-                .queues
                 .pages
                 .read(data, isolation, &[view.next.into()], 0)
                 .await?;

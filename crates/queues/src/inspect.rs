@@ -4,10 +4,9 @@ use quipu_coordinator::{
     group::GroupId,
     queue::{Attributes, KeyHash, MessageId, ScannedRecord},
 };
+use quipu_metadata::{DeliveryOrder, GroupConfig};
 use quipu_model::{TimestampMs, batch::Record, headers};
 use twox_hash::{XxHash3_64, XxHash3_128};
-
-use crate::metadata::{DeliveryOrder, GroupConfig};
 
 /// Returns the attributes of a record, or `None` if the group skips the record. A malformed header
 /// has no effect, because the record is already stored.

@@ -3,16 +3,15 @@
 use std::{sync::Arc, time::Duration};
 
 use quipu_model::{NodeId, PartitionKey};
+use quipu_node::Node;
 use quipu_replication::{Leadership, Partition};
 use tokio::sync::watch;
 
-use super::Queues;
-
 /// Transfers the leadership of a state partition to the leader of its data partition.
-pub(super) struct LeadershipFollower {
-    pub(super) queues: Arc<Queues>,
-    pub(super) state: Partition,
-    pub(super) data: PartitionKey,
+pub(crate) struct LeadershipFollower {
+    pub node: Arc<Node>,
+    pub state: Partition,
+    pub data: PartitionKey,
 }
 
 impl LeadershipFollower {
@@ -24,8 +23,8 @@ impl LeadershipFollower {
     const POLL_INTERVAL: Duration = Duration::from_secs(1);
 
     /// Runs until the replica stops.
-    pub(super) async fn run(self) {
-        let node = self.queues.node;
+    pub(crate) async fn run(self) {
+        let node = self.node.id;
         let mut leadership = self.state.leadership();
         let mut members = self.state.members();
         loop {
@@ -34,7 +33,7 @@ impl LeadershipFollower {
                 // The replica is being removed.
                 std::future::pending::<()>().await;
             }
-            let replica = self.queues.table.replica(self.data);
+            let replica = self.node.table.replica(self.data);
             // Subscribe before the leader is read, so that no change is missed.
             let data_leadership = replica.as_ref().map(Partition::leadership);
             let Some(leader) = self.leader_elsewhere(replica.as_ref()) else {
@@ -57,9 +56,9 @@ impl LeadershipFollower {
     /// Returns the leader of the data partition if it is another node that can also lead the state
     /// partition.
     fn leader_elsewhere(&self, replica: Option<&Partition>) -> Option<NodeId> {
-        let (leader, _) = self.queues.leaders.newest(self.data, replica)?;
+        let (leader, _) = self.node.leaders.newest(self.data, replica)?;
         let votes = self.state.members().borrow().voters.contains(&leader);
-        Some(leader).filter(|leader| *leader != self.queues.node && votes)
+        Some(leader).filter(|leader| *leader != self.node.id && votes)
     }
 }
 

@@ -7,19 +7,19 @@ use std::{
 
 use futures::{StreamExt, TryStreamExt, future::BoxFuture, stream};
 use quipu_coordinator::{group::GroupId, queue::QueueError};
-use quipu_model::{Offset, PartitionId, PartitionKey, TopicName};
-use quipu_proto::peer::v1::{
-    AlterGroup, OpenQueue, QueueReply, change_request::Change, queue_call::Operation,
+use quipu_metadata::{
+    Author, BrokerError, NewTopic, Reason, Topic, internal_topic_error, queue_setting,
+    queue_state_key, queue_topics, validate_change,
 };
+use quipu_model::{Offset, PartitionId, PartitionKey, TopicName};
+use quipu_proto::peer::v1::{AlterGroup, change_request::Change};
 
 use crate::{
-    core::Core,
-    error::{BrokerError, Reason},
-    metadata::{
-        Author, NewTopic, Topic, internal_topic_error, queue_setting, queue_state_key,
-        queue_topics, validate_change,
-    },
-    queues::{QueueLength, QueueName, scheduled},
+    messages::{QueueLength, QueueName},
+    operations::{Delete, Describe, Open, Place, Purge},
+    peer::Remote,
+    queues::Queues,
+    scheduled,
 };
 
 /// The maximum number of partitions that one request addresses at the same time.
@@ -40,26 +40,31 @@ pub struct NewQueue {
     pub start_offsets: HashMap<PartitionId, Offset>,
 }
 
-impl Core {
+impl Queues {
     /// Returns the topic of a queue.
     ///
     /// # Errors
     /// Returns an error if the topic does not exist or has never had a queue.
-    pub(crate) fn queue_topic(&self, name: &QueueName) -> Result<Arc<Topic>, BrokerError> {
-        self.check_ready()?;
-        let topic = &self.topic(name.topic.as_str())?.topic;
+    pub fn queue_topic(&self, name: &QueueName) -> Result<Arc<Topic>, BrokerError> {
+        self.node.check_ready()?;
+        let topic = &self.node.topic(name.topic.as_str())?.topic;
         let first = PartitionKey {
             topic: topic.id,
             partition: PartitionId::default(),
         };
-        match self.metadata.image().assignment(queue_state_key(first)) {
+        match self
+            .node
+            .metadata
+            .image()
+            .assignment(queue_state_key(first))
+        {
             Some(_) => Ok(Arc::clone(topic)),
             None => Err(name.unknown_error()),
         }
     }
 
     /// Returns a topic. Creates it if it does not exist.
-    pub(super) fn ensure_topic<'a>(
+    pub(crate) fn ensure_topic<'a>(
         &'a self,
         name: &'a TopicName,
         partitions: Option<u32>,
@@ -70,7 +75,7 @@ impl Core {
             if name.is_internal() {
                 return Err(internal_topic_error(name));
             }
-            if let Ok(known) = self.topic(name.as_str()) {
+            if let Ok(known) = self.node.topic(name.as_str()) {
                 return Ok(Arc::clone(&known.topic));
             }
             let new = NewTopic {
@@ -80,9 +85,9 @@ impl Core {
                 placement: Vec::new(),
                 settings,
             };
-            match self.create_topic(new, author).await {
+            match self.node.create_topic(new, author).await {
                 Err(error) if error.reason == Reason::TopicAlreadyExists => {
-                    let known = self.metadata.image().topic(name).cloned();
+                    let known = self.node.metadata.image().topic(name).cloned();
                     known.ok_or_else(|| {
                         BrokerError::new(
                             Reason::CoordinatorLoading,
@@ -99,7 +104,7 @@ impl Core {
     ///
     /// # Errors
     /// Returns an error if a setting is invalid, or if the cluster cannot store the queue now.
-    pub(crate) async fn create_queue(
+    pub async fn create_queue(
         self: &Arc<Self>,
         name: &QueueName,
         new: NewQueue,
@@ -108,21 +113,22 @@ impl Core {
         let topic = self.open_queue(name, new, author).await?;
         // This comes last, so that no member receives messages before the start offsets are stored.
         let set = HashMap::from([(queue_setting(topic.id), topic.name.to_string())]);
-        self.controller()?
+        self.node
+            .controller()?
             .change_and_wait(alter_group(name, set, Vec::new()), author)
             .await
     }
 
     /// Stores the topic, the settings and the start offsets of a queue. Returns the topic.
-    pub(super) fn open_queue<'a>(
+    pub(crate) fn open_queue<'a>(
         self: &'a Arc<Self>,
         name: &'a QueueName,
         mut new: NewQueue,
         author: Author<'a>,
     ) -> BoxFuture<'a, Result<Arc<Topic>, BrokerError>> {
         Box::pin(async move {
-            self.check_ready()?;
-            let image = self.metadata.image();
+            self.node.check_ready()?;
+            let image = self.node.metadata.image();
             let given = image.group_configs.given(&name.group);
             new.settings
                 .retain(|setting, _| !(new.keep_existing_settings && given.contains_key(setting)));
@@ -139,28 +145,32 @@ impl Core {
             let topic = self
                 .ensure_topic(&name.topic, new.partitions, new.topic_settings, author)
                 .await?;
-            self.controller()?.change_and_wait(alter, author).await?;
+            self.node
+                .controller()?
+                .change_and_wait(alter, author)
+                .await?;
             self.create_queue_state(topic.id).await?;
 
-            let open = |partition| {
-                Operation::Open(OpenQueue {
-                    start_offset: new.start_offsets.get(&partition).map(|it| it.get()),
-                })
+            let open = |partition| Open {
+                group: &name.group,
+                start: new.start_offsets.get(&partition).copied(),
             };
             self.in_all_partitions(name, &open).await?;
             Ok(topic)
         })
     }
 
-    async fn in_all_partitions(
+    async fn in_all_partitions<O: Remote>(
         self: &Arc<Self>,
         name: &QueueName,
-        operation: &(dyn Fn(PartitionId) -> Operation + Sync),
-    ) -> Result<Vec<QueueReply>, BrokerError> {
+        operation: &(dyn Fn(PartitionId) -> O + Sync),
+    ) -> Result<Vec<O::Reply>, BrokerError> {
         let partitions =
             (0..self.queue_topic(name)?.assignments.len() as u32).map(PartitionId::new);
-        let calls =
-            partitions.map(|partition| self.on_leader(name, partition, operation(partition)));
+        let calls = partitions.map(|partition| {
+            self.on_leader(Place::new(&name.topic, partition), operation(partition))
+        });
+        let calls: Vec<_> = calls.collect();
         stream::iter(calls)
             .buffer_unordered(MAX_CONCURRENT_PARTITIONS)
             .try_collect()
@@ -173,20 +183,20 @@ impl Core {
         name: &QueueName,
         all: bool,
     ) -> Result<BTreeMap<QueueName, QueueLength>, BrokerError> {
-        let replies = self
-            .in_all_partitions(name, &|_| Operation::Describe(all))
-            .await?;
+        let only = Some(&name.group).filter(|_| !all);
+        let replies = self.in_all_partitions(name, &|_| Describe { only }).await?;
         let mut lengths = BTreeMap::<_, QueueLength>::new();
-        for (group, length) in replies.into_iter().flat_map(|reply| reply.lengths) {
+        for (group, length) in replies.into_iter().flatten() {
+            let topic = name.topic.clone();
             lengths
-                .entry(QueueName::new(name.topic.as_str(), &group)?)
+                .entry(QueueName { topic, group })
                 .or_default()
-                .add(length.into());
+                .add(length);
         }
         Ok(lengths)
     }
 
-    pub(crate) async fn queue_length(
+    pub async fn queue_length(
         self: &Arc<Self>,
         name: &QueueName,
     ) -> Result<QueueLength, BrokerError> {
@@ -196,11 +206,11 @@ impl Core {
             .ok_or_else(|| name.unknown_error())
     }
 
-    pub(crate) async fn list_queues(
+    pub async fn list_queues(
         self: &Arc<Self>,
         is_visible: impl Fn(&str) -> bool,
     ) -> Result<BTreeMap<QueueName, QueueLength>, BrokerError> {
-        self.check_ready()?;
+        self.node.check_ready()?;
         let mut queues = BTreeMap::new();
         for topic in self.queue_topics() {
             if scheduled::target_of(&topic.name).is_some() || !is_visible(topic.name.as_str()) {
@@ -220,22 +230,22 @@ impl Core {
     }
 
     /// Returns whether a group was created as a queue of any existing topic.
-    pub(crate) fn has_queues(&self, group: &GroupId) -> bool {
-        let image = self.metadata.image();
+    pub fn has_queues(&self, group: &GroupId) -> bool {
+        let image = self.node.metadata.image();
         queue_topics(&image.group_configs.given(group))
             .any(|topic| image.topic_by_id(topic).is_some())
     }
 
-    pub(crate) async fn purge_queue(self: &Arc<Self>, name: &QueueName) -> Result<(), BrokerError> {
+    pub async fn purge_queue(self: &Arc<Self>, name: &QueueName) -> Result<(), BrokerError> {
         self.queue_length(name).await?;
-        self.in_all_partitions(name, &|_| Operation::Purge(false))
+        self.in_all_partitions(name, &|_| Purge { group: &name.group })
             .await
             .map(drop)
     }
 
     /// Deletes a queue and the settings of its group. The settings stay if
     /// the group has other queues.
-    pub(crate) async fn delete_queue(
+    pub async fn delete_queue(
         self: &Arc<Self>,
         name: &QueueName,
         author: Author<'_>,
@@ -245,16 +255,18 @@ impl Core {
         }
         // This comes first, so that the leaders do not create the group again.
         let reset = vec![queue_setting(self.queue_topic(name)?.id)];
-        self.controller()?
+        self.node
+            .controller()?
             .change_and_wait(alter_group(name, HashMap::new(), reset), author)
             .await?;
-        self.in_all_partitions(name, &|_| Operation::Purge(true))
+        self.in_all_partitions(name, &|_| Delete { group: &name.group })
             .await?;
         if self.has_queues(&name.group) {
             return Ok(());
         }
-        let given = self.metadata.image().group_configs.given(&name.group);
-        self.controller()?
+        let given = self.node.metadata.image().group_configs.given(&name.group);
+        self.node
+            .controller()?
             .change_and_wait(
                 alter_group(name, HashMap::new(), given.into_keys().collect()),
                 author,
@@ -263,7 +275,7 @@ impl Core {
     }
 }
 
-pub(super) fn alter_group(
+pub(crate) fn alter_group(
     name: &QueueName,
     set: HashMap<String, String>,
     reset: Vec<String>,

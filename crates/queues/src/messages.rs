@@ -2,13 +2,15 @@
 
 use std::time::Duration;
 
+use bytes::Bytes;
 use quipu_coordinator::{
     group::{GroupId, MemberId},
-    queue::{QueueView, SettleAction},
+    queue::{
+        AcquireMode, Acquired, QueueError, QueueView, Receipt, Retries, SettleAction, Settlement,
+    },
 };
-use quipu_model::{Offset, PartitionId, TimestampMs, TopicName, batch::Record};
-
-use crate::error::{BrokerError, Reason};
+use quipu_metadata::{BrokerError, Reason};
+use quipu_model::{LeaderEpoch, Offset, PartitionId, TimestampMs, TopicName, batch::Record};
 
 /// The maximum duration of a lock, as in SQS.
 const MAX_LOCK_DURATION: Duration = Duration::from_secs(12 * 3600);
@@ -33,7 +35,7 @@ impl QueueName {
         })
     }
 
-    pub(crate) fn unknown_error(&self) -> BrokerError {
+    pub fn unknown_error(&self) -> BrokerError {
         let Self { topic, group } = self;
         BrokerError::new(
             Reason::UnknownGroup,
@@ -53,15 +55,6 @@ pub struct QueueMember {
     pub batch_keys: bool,
 }
 
-/// Identifies one delivery of a message.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Receipt {
-    pub partition: PartitionId,
-    pub offset: Offset,
-    /// The number of the delivery, from 1.
-    pub delivery: u16,
-}
-
 /// A record that is locked for a member.
 #[derive(Clone, Debug)]
 pub struct QueueMessage {
@@ -72,25 +65,16 @@ pub struct QueueMessage {
     pub first_failed_at: Option<TimestampMs>,
 }
 
-/// The outcome of a delivery. A delay is at most 366 days, and a lock lasts at most 12 hours.
-#[derive(Clone, Debug)]
-pub struct Settlement {
-    pub receipt: Receipt,
-    pub action: SettleAction,
-}
-
-impl Settlement {
-    pub(crate) fn check(&self) -> Result<(), BrokerError> {
-        match self.action {
-            SettleAction::Extend(duration) => check_lock_duration(duration),
-            SettleAction::Retry { delay, .. } if delay > Some(MAX_RETRY_DELAY) => {
-                Err(BrokerError::new(
-                    Reason::InvalidRequest,
-                    "the delay is too long: use at most 366 days",
-                ))
-            }
-            _ => Ok(()),
+pub(crate) fn check_settlement(settlement: &Settlement) -> Result<(), BrokerError> {
+    match settlement.action {
+        SettleAction::Extend(duration) => check_lock_duration(duration),
+        SettleAction::Retry { delay, .. } if delay > Some(MAX_RETRY_DELAY) => {
+            Err(BrokerError::new(
+                Reason::InvalidRequest,
+                "the delay is too long: use at most 366 days",
+            ))
         }
+        _ => Ok(()),
     }
 }
 
@@ -120,7 +104,7 @@ pub struct QueueLength {
 
 impl QueueLength {
     /// Counts the messages of a group that stops at `end`, without the timestamp of the oldest.
-    pub(crate) fn of(view: &QueueView, end: Offset) -> Self {
+    pub fn of(view: &QueueView, end: Offset) -> Self {
         Self {
             waiting: view.waiting + end.since(view.next),
             locked: view.locked,
@@ -130,7 +114,7 @@ impl QueueLength {
         }
     }
 
-    pub(crate) fn add(&mut self, other: Self) {
+    pub fn add(&mut self, other: Self) {
         self.waiting += other.waiting;
         self.locked += other.locked;
         self.delayed += other.delayed;
@@ -153,3 +137,87 @@ pub enum PublishTime {
     At(TimestampMs),
     Cron(Cron),
 }
+
+/// The request of a queue group's member for records of a partition.
+#[derive(Clone, Debug)]
+pub struct Receive<'a> {
+    pub group: &'a GroupId,
+    pub member: &'a MemberId,
+    pub topic: &'a str,
+    pub partition: PartitionId,
+    pub max_records: u32,
+    /// The maximum number of bytes. The first batch is returned whatever its size.
+    pub max_bytes: usize,
+    pub mode: AcquireMode,
+    pub retries: Retries,
+}
+
+/// The reason why a request of a queue group's member failed.
+#[derive(Clone, Debug, thiserror::Error)]
+pub enum QueueRequestError {
+    /// The queue group rejected the request.
+    #[error(transparent)]
+    Refused(#[from] QueueError),
+    /// The leader was not reached, or the result could not be stored.
+    #[error(transparent)]
+    Node(#[from] BrokerError),
+}
+
+/// The state of a partition when a request found no records.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct QueueProgress {
+    pub high_watermark: Offset,
+    pub available: u64,
+}
+
+/// The records that a member has acquired.
+#[derive(Clone, Debug)]
+pub struct Received {
+    /// The complete batches that contain the records. They can also contain records that the member
+    /// has not acquired.
+    pub batches: Bytes,
+    pub acquired: Vec<Acquired>,
+    /// `None` if this node cannot serve queue groups of the partition yet.
+    pub progress: Option<QueueProgress>,
+}
+
+impl Received {
+    pub(crate) fn nothing(progress: Option<QueueProgress>) -> Self {
+        Self {
+            batches: Bytes::new(),
+            acquired: Vec::new(),
+            progress,
+        }
+    }
+}
+
+/// The source of a batch.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum BatchSource {
+    /// The limits of the topic apply.
+    Client,
+    /// The batch contains copies of stored records, which must not be refused for their size.
+    Forwarded,
+}
+
+/// A change of a queue group in one partition.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum QueueAction {
+    Describe,
+    /// The group continues at this offset. It is created if it does not exist.
+    Reset(Offset),
+    Delete,
+}
+
+/// The progress of a queue group in one partition.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct QueueOffsets {
+    /// The first offset that is not finished.
+    pub start: Offset,
+    /// The number of records that are not finished.
+    pub lag: u64,
+    pub leader_epoch: LeaderEpoch,
+}
+
+/// The progress after an action. `None` if the group does not exist in the partition.
+pub type ManagedOffsets = Result<Option<QueueOffsets>, BrokerError>;

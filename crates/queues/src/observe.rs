@@ -3,31 +3,35 @@
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
 use futures::future::join_all;
-use quipu_coordinator::group::GroupId;
+use quipu_coordinator::{group::GroupId, queue::Outcomes};
+use quipu_metadata::{BrokerError, Reason, queue_state_key};
 use quipu_model::{Offset, PartitionKey, TopicName};
+use quipu_node::{Admission, retention_ratio};
 use quipu_replication::Partition;
 use tokio::time::{Instant, timeout, timeout_at};
 
-use super::LedQueue;
 use crate::{
-    core::{Core, retention_ratio},
-    error::{BrokerError, Reason},
-    metadata::queue_state_key,
-    queues::{QueueLength, QueueName},
-    statistics::GroupLag,
+    led::LedQueue,
+    messages::{QueueLength, QueueName},
+    queues::Queues,
 };
 
 /// How long retention and metrics wait for a coordinator.
 const TIMEOUT: Duration = Duration::from_secs(2);
 
-impl Core {
+/// The figures of a queue in one partition.
+#[derive(Clone, Debug)]
+pub struct QueueFigures {
+    pub length: QueueLength,
+    pub retention_ratio: f64,
+    /// The outcomes since the previous measurement.
+    pub outcomes: Outcomes,
+}
+
+impl Admission for Queues {
     /// Checks that no queue of a partition has reached its maximum length.
-    pub(crate) fn check_queue_length(
-        &self,
-        topic: &TopicName,
-        data: &Partition,
-    ) -> Result<(), BrokerError> {
-        let queue = self.queues.partition(data.key());
+    fn admit(&self, topic: &TopicName, data: &Partition) -> Result<(), BrokerError> {
+        let queue = self.partition(data.key());
         match queue.and_then(|queue| queue.full_group(*data.high_watermark().borrow())) {
             Some(group) if data.is_leader() => Err(BrokerError::new(
                 Reason::QueueFull,
@@ -39,13 +43,15 @@ impl Core {
             _ => Ok(()),
         }
     }
+}
 
+impl Queues {
     /// Returns the first offset that queues need to keep, however old its record is.
-    pub(crate) async fn retained_by_queues(&self, key: PartitionKey) -> Option<Offset> {
-        let image = self.metadata.image();
+    pub async fn retained_by_queues(&self, key: PartitionKey) -> Option<Offset> {
+        let image = self.node.metadata.image();
         image.assignment(queue_state_key(key))?;
         // If the state is unavailable, any record may be needed.
-        let Some(queue) = self.queues.partition(key) else {
+        let Some(queue) = self.partition(key) else {
             return Some(Offset::ZERO);
         };
         let asking = queue.call(move |queues, _, _| {
@@ -65,10 +71,10 @@ impl Core {
 
     /// Returns the figures of each queue in each partition that this node leads. The outcomes are
     /// those since the previous call.
-    pub(crate) async fn measure_queues(self: &Arc<Self>) -> Vec<(QueueName, GroupLag)> {
+    pub async fn measure_queues(self: &Arc<Self>) -> Vec<(QueueName, QueueFigures)> {
         let deadline = Instant::now() + TIMEOUT;
-        let measuring = self.queues.keys().into_iter().map(|key| async move {
-            let topic = self.topic_name(key.topic)?;
+        let measuring = self.keys().into_iter().map(|key| async move {
+            let topic = self.node.topic_name(key.topic)?;
             let led = timeout_at(deadline, self.led_queue(topic.as_str(), key.partition));
             led.await.ok()?.ok()?.measure(deadline).await
         });
@@ -78,14 +84,14 @@ impl Core {
 }
 
 impl LedQueue<'_> {
-    async fn measure(&self, deadline: Instant) -> Option<Vec<(QueueName, GroupLag)>> {
+    async fn measure(&self, deadline: Instant) -> Option<Vec<(QueueName, QueueFigures)>> {
         // An idle queue needs only this one event.
         let reading = self.queue.prepare(|queues, _, _| {
             let views = queues.groups().map(|(id, view)| (id.clone(), view));
             (views.collect::<BTreeMap<_, _>>(), queues.take_outcomes())
         });
         let (views, outcomes) = timeout_at(deadline, reading).await.ok()?.ok()?;
-        let (image, end) = (self.core.metadata.image(), self.high_watermark());
+        let (image, end) = (self.queues.node.metadata.image(), self.high_watermark());
         let is_idle = views.values().all(|view| view.lag(end) == 0)
             && (image.group_configs.queues_of(self.topic.id)).all(|it| views.contains_key(it));
         let mut lengths: BTreeMap<_, _> = views
@@ -98,12 +104,10 @@ impl LedQueue<'_> {
         let mut outcomes: BTreeMap<_, _> = outcomes.into_iter().collect();
         let lags = lengths.into_iter().map(|(group, length)| {
             let oldest = views.get(&group).map_or(Offset::ZERO, |view| view.oldest);
-            let lag = GroupLag {
-                is_queue: true,
+            let lag = QueueFigures {
                 length,
                 retention_ratio: self.retention_ratio(&group, oldest, length),
                 outcomes: outcomes.remove(&group).unwrap_or_default(),
-                ..GroupLag::default()
             };
             let topic = self.topic.name.clone();
             (QueueName { topic, group }, lag)
@@ -115,9 +119,9 @@ impl LedQueue<'_> {
         if length.waiting + length.locked == 0 {
             return 0.0;
         }
-        let expires = !self.core.group_config(group).retains_unfinished;
+        let expires = !self.queues.group_config(group).retains_unfinished;
         let timestamp = length.oldest.filter(|_| expires);
-        let age = timestamp.map(|timestamp| self.core.now().since(timestamp));
+        let age = timestamp.map(|timestamp| self.queues.node.now().since(timestamp));
         retention_ratio(&self.topic.config, &self.data, oldest, age)
     }
 }

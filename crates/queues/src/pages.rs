@@ -8,17 +8,14 @@ use std::{
 use bytes::{Bytes, BytesMut};
 use parking_lot::Mutex;
 use quipu_coordinator::queue::{OffsetRange, push_range};
+use quipu_metadata::BrokerError;
 use quipu_model::{
     Isolation, Offset, PartitionKey,
     batch::{Compression, Record, RecordBatch, RecordHeader, split_batches},
 };
+use quipu_node::{LogEnds, read_stored, visible_batches};
 use quipu_replication::Partition;
 use tokio::sync::Semaphore;
-
-use crate::{
-    error::BrokerError,
-    isolation::{LogEnds, read_stored, visible_batches},
-};
 
 /// The size of a read from the log. The first batch is read whatever its size.
 const READ_BYTES: usize = 32 << 10;
@@ -31,7 +28,7 @@ const MAX_PAGE_BYTES: usize = 2 << 20;
 static DECOMPRESSION_PERMITS: Semaphore = Semaphore::const_new(2);
 
 /// Returns the approximate memory of a decoded record.
-pub(crate) fn record_bytes(record: &Record) -> usize {
+pub fn record_bytes(record: &Record) -> usize {
     let length = |bytes: &Option<Bytes>| bytes.as_ref().map_or(0, Bytes::len);
     let headers = record
         .headers
@@ -141,16 +138,16 @@ impl Page {
 
 /// The records of the first part of the requested ranges.
 #[derive(Debug, Default)]
-pub(crate) struct DecodedRecords {
+pub struct DecodedRecords {
     /// The offsets that were read. Some may have no record. The last range can extend past the
     /// requested ones, over offsets without a record.
     pub(crate) ranges: Vec<OffsetRange>,
-    pub(crate) records: Vec<Record>,
+    pub records: Vec<Record>,
 }
 
 /// The pages that were decoded last. Committed records never change, so pages stay valid.
 #[derive(Debug)]
-pub(crate) struct PageCache {
+pub struct PageCache {
     max_bytes: usize,
     pages: Mutex<Pages>,
 }
@@ -179,7 +176,7 @@ struct Pages {
 }
 
 impl PageCache {
-    pub(crate) fn new(max_bytes: usize) -> Self {
+    pub fn new(max_bytes: usize) -> Self {
         Self {
             max_bytes,
             pages: Mutex::default(),
@@ -191,7 +188,7 @@ impl PageCache {
     ///
     /// # Errors
     /// Returns an error if the log cannot be read.
-    pub(crate) async fn read(
+    pub async fn read(
         &self,
         partition: &Partition,
         isolation: Isolation,
@@ -240,7 +237,7 @@ impl PageCache {
     ///
     /// # Errors
     /// Returns an error if the log cannot be read.
-    pub(crate) async fn record(
+    pub async fn record(
         &self,
         partition: &Partition,
         offset: Offset,

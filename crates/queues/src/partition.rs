@@ -8,16 +8,12 @@ use quipu_coordinator::{
     group::GroupId,
     queue::{Effects, QueueCoordinator, QueueNotification},
 };
+use quipu_metadata::{BrokerError, Metadata};
 use quipu_model::{Offset, PartitionKey};
+use quipu_node::{CoordinatorHandle, NotificationHandler};
 use tokio::{
     sync::{Notify, mpsc, watch},
     time::Instant,
-};
-
-use crate::{
-    coordinators::{CoordinatorHandle, NotificationHandler},
-    error::BrokerError,
-    metadata::Metadata,
 };
 
 /// How long a leader waits for acknowledgements before a planned leadership transfer.
@@ -37,8 +33,8 @@ enum KafkaDeliveries {
 
 /// The queue groups of one partition.
 #[derive(Debug)]
-pub(crate) struct QueuePartition {
-    pub(super) coordinator: Arc<CoordinatorHandle<QueueCoordinator>>,
+pub struct QueuePartition {
+    pub coordinator: Arc<CoordinatorHandle<QueueCoordinator>>,
     metadata: Arc<Metadata>,
     events: Arc<QueueEvents>,
     /// For each group, the lock of the request that reads records for it. Without the lock, several
@@ -48,7 +44,7 @@ pub(crate) struct QueuePartition {
 }
 
 impl QueuePartition {
-    pub(super) fn new(
+    pub fn new(
         data: PartitionKey,
         metadata: Arc<Metadata>,
         upkeep: mpsc::UnboundedSender<QueueNotification>,
@@ -77,7 +73,7 @@ impl QueuePartition {
     /// # Errors
     /// Returns an error if this node does not lead the state partition, or could not store the
     /// result.
-    pub(crate) fn call<T: Send + 'static>(
+    pub fn call<T: Send + 'static>(
         &self,
         event: impl FnOnce(&mut QueueCoordinator, Now, &mut Effects) -> T + Send + 'static,
     ) -> impl Future<Output = Result<T, BrokerError>> {
@@ -93,7 +89,7 @@ impl QueuePartition {
     ///
     /// # Errors
     /// Returns an error if this node does not lead the state partition.
-    pub(crate) async fn prepare<T: Send + 'static>(
+    pub async fn prepare<T: Send + 'static>(
         &self,
         event: impl FnOnce(&mut QueueCoordinator, Now, &mut Effects) -> T + Send + 'static,
     ) -> Result<T, BrokerError> {
@@ -111,7 +107,7 @@ impl QueuePartition {
     }
 
     /// Returns a receiver that changes whenever more records of a group can be delivered.
-    pub(crate) fn available(&self) -> watch::Receiver<u64> {
+    pub fn available(&self) -> watch::Receiver<u64> {
         self.events.available.subscribe()
     }
 
@@ -148,7 +144,7 @@ impl QueuePartition {
     }
 
     /// Pauses deliveries to Kafka clients, and waits a limited time for their acknowledgements.
-    pub(super) async fn drain(&self) {
+    pub async fn drain(&self) {
         let deadline = Instant::now() + DRAIN_TIMEOUT;
         match &mut *self.kafka.lock() {
             kafka @ KafkaDeliveries::Active => {

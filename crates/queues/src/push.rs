@@ -13,8 +13,9 @@ use http::StatusCode;
 use parking_lot::Mutex;
 use quipu_coordinator::{
     group::{GroupId, MemberId},
-    queue::{Retries, SettleAction},
+    queue::{Retries, SettleAction, Settlement},
 };
+use quipu_metadata::{BrokerError, PushTarget, Topic};
 use quipu_model::PartitionId;
 use quipu_transport::tls::HttpEndpoint;
 use tokio::{
@@ -23,16 +24,12 @@ use tokio::{
 };
 use tokio_util::sync::{CancellationToken, DropGuard};
 
-use super::{
-    QueueProgress,
-    lifecycle::alter_group,
-    push_pause::{MAX_RETRY_AFTER, Pause},
-};
 use crate::{
-    core::Core,
-    error::BrokerError,
-    metadata::{PushTarget, Topic},
-    queues::{QueueMember, QueueMessage, QueueName, Settlement, webhook_headers},
+    lifecycle::alter_group,
+    messages::{QueueMember, QueueMessage, QueueName, QueueProgress},
+    push_pause::{MAX_RETRY_AFTER, Pause},
+    queues::Queues,
+    webhook::webhook_headers,
 };
 
 /// The maximum number of concurrent requests of a subscription on one node.
@@ -46,13 +43,13 @@ const DRAIN_TIMEOUT: Duration = Duration::from_secs(2);
 const GONE_PAUSE: Duration = Duration::from_secs(60);
 const WARNING_INTERVAL: Duration = Duration::from_secs(60);
 
-pub(super) struct Pusher {
-    core: Arc<Core>,
+pub(crate) struct Pusher {
+    queues: Arc<Queues>,
     /// Only its name and its id are used, so it may be outdated.
     topic: Arc<Topic>,
     queue: QueueName,
     member: MemberId,
-    pub(super) target: Arc<PushTarget>,
+    pub target: Arc<PushTarget>,
     endpoint: HttpEndpoint,
     slots: Arc<Semaphore>,
     pause: Mutex<Pause>,
@@ -67,22 +64,22 @@ enum Search {
 }
 
 impl Pusher {
-    pub(super) fn new(
-        core: &Arc<Core>,
+    pub(crate) fn new(
+        queues: &Arc<Queues>,
         topic: &Arc<Topic>,
         group: &GroupId,
         target: &Arc<PushTarget>,
         replaced: Option<&Self>,
     ) -> Self {
-        let cluster_ca = core.access.as_ref().map(|it| it.config.tls.ca.clone());
+        let cluster_ca = queues.cluster_ca.clone();
         Self {
-            core: Arc::clone(core),
+            queues: Arc::clone(queues),
             topic: Arc::clone(topic),
             queue: QueueName {
                 topic: topic.name.clone(),
                 group: group.clone(),
             },
-            member: MemberId::generate(&format!("push-{}", core.node)),
+            member: MemberId::generate(&format!("push-{}", queues.node.id)),
             target: Arc::clone(target),
             endpoint: HttpEndpoint::new(target.url.clone(), cluster_ca),
             // The requests of the replaced pusher continue, so they still count.
@@ -96,15 +93,15 @@ impl Pusher {
     }
 
     /// Takes messages from a partition until the guard is dropped. Requests in flight continue.
-    pub(super) fn start(self: &Arc<Self>, partition: PartitionId) -> DropGuard {
-        let stop = self.core.queues.push_stop.child_token();
+    pub(crate) fn start(self: &Arc<Self>, partition: PartitionId) -> DropGuard {
+        let stop = self.queues.push_stop.child_token();
         self.spawn(Box::pin(Arc::clone(self).run(partition, stop.clone())));
         stop.drop_guard()
     }
 
     fn spawn(&self, task: BoxFuture<'static, ()>) {
-        let owned = self.core.replicator.tasks().own("push subscription", task);
-        self.core.queues.push_tasks.spawn(owned);
+        let owned = self.queues.node.tasks.own("push subscription", task);
+        self.queues.push_tasks.spawn(owned);
     }
 
     async fn run(self: Arc<Self>, partition: PartitionId, stop: CancellationToken) {
@@ -114,7 +111,7 @@ impl Pusher {
             match Box::pin(self.take(partition, slots)).await {
                 Ok(Search::Delivering) => {}
                 Ok(Search::Empty(seen)) => {
-                    let changed = self.core.queue_changed(topic, partition, seen);
+                    let changed = self.queues.queue_changed(topic, partition, seen);
                     stop.run_until_cancelled(changed).await;
                 }
                 Err(error) => {
@@ -146,8 +143,12 @@ impl Pusher {
 
     /// Returns `None` if the replica has not started, or if it stops.
     async fn wait_for_leadership(&self, partition: PartitionId) -> Option<()> {
-        let found = self.core.find(self.queue.topic.as_str(), partition).ok()?;
-        let (mut leadership, node) = (found.running.partition.leadership(), self.core.node);
+        let found = self
+            .queues
+            .node
+            .find(self.queue.topic.as_str(), partition)
+            .ok()?;
+        let (mut leadership, node) = (found.running.partition.leadership(), self.queues.node.id);
         let leading = async {
             let led = leadership.wait_for(|now| now.leader == Some(node)).await;
             led.ok().map(drop)
@@ -162,14 +163,14 @@ impl Pusher {
         mut slots: OwnedSemaphorePermit,
     ) -> Result<Search, BrokerError> {
         let led = self
-            .core
+            .queues
             .led_queue(self.queue.topic.as_str(), partition)
             .await?;
         if led.topic.id != self.topic.id {
             return Err(self.queue.unknown_error());
         }
         let lock = self
-            .core
+            .queues
             .group_config(&self.queue.group)
             .queue
             .lock_duration;
@@ -200,7 +201,7 @@ impl Pusher {
 
     async fn deliver(&self, message: QueueMessage, limit: Duration) {
         let draining = async {
-            self.core.queues.push_stop.cancelled().await;
+            self.queues.push_stop.cancelled().await;
             sleep(DRAIN_TIMEOUT).await;
         };
         let action = tokio::select! {
@@ -209,7 +210,7 @@ impl Pusher {
         };
         let receipt = message.receipt;
         // After an error, the lock expires and the message is delivered again.
-        self.core
+        self.queues
             .settle(
                 &self.queue,
                 &self.member,
@@ -221,7 +222,7 @@ impl Pusher {
     /// The cause of a failure contains neither the URL nor the body of the response, because the
     /// readers of dead letters may have no right to them.
     async fn post(&self, message: &QueueMessage, limit: Duration) -> SettleAction {
-        let now = self.core.now();
+        let now = self.queues.node.now();
         let headers = webhook_headers(&self.topic, message, &self.target.secret, now);
         let body = message.record.value.clone().unwrap_or_default();
         let now = UNIX_EPOCH + Duration::from_millis(now.get().unsigned_abs());
@@ -246,7 +247,7 @@ impl Pusher {
             *warned_at = Some(Instant::now());
             tracing::warn!(topic = %self.queue.topic, group = %self.queue.group, error = %cause, "a push subscription could not deliver a message");
         }
-        let config = self.core.group_config(&self.queue.group);
+        let config = self.queues.group_config(&self.queue.group);
         let mut backoff = config
             .queue
             .backoff
@@ -271,7 +272,7 @@ impl Pusher {
         let (topic, group) = (&self.queue.topic, self.queue.group.as_str());
         tracing::warn!(%topic, group, "a push subscription is disabled, because its endpoint responded with HTTP status 410: enable it with `quipu push create`, or delete it");
         let change = alter_group(&self.queue, self.target.disabled(self.topic.id), Vec::new());
-        if let Ok(controller) = self.core.controller() {
+        if let Ok(controller) = self.queues.node.controller() {
             // After an error, the next response with this status repeats the change.
             let _ = controller.change(change).await;
         }

@@ -10,11 +10,11 @@ const MIN_PAUSE: Duration = Duration::from_secs(1);
 /// The maximum pause if the endpoint does not request one.
 const MAX_PAUSE: Duration = Duration::from_secs(60);
 /// The maximum delay that an endpoint can request.
-pub(super) const MAX_RETRY_AFTER: Duration = Duration::from_secs(24 * 60 * 60);
+pub(crate) const MAX_RETRY_AFTER: Duration = Duration::from_secs(24 * 60 * 60);
 
 /// The time in which a subscription sends no new requests.
 #[derive(Debug, Default)]
-pub(super) struct Pause {
+pub(crate) struct Pause {
     until: Option<Instant>,
     /// The previous pause since the last success. Each further one is twice as long.
     previous: Duration,
@@ -22,11 +22,11 @@ pub(super) struct Pause {
 
 impl Pause {
     /// Returns the end of the pause, or `None` if requests may be sent.
-    pub(super) fn until(&self) -> Option<Instant> {
+    pub(crate) fn until(&self) -> Option<Instant> {
         self.until.filter(|until| *until > Instant::now())
     }
 
-    pub(super) fn on_response(&mut self, posted: Posted) {
+    pub(crate) fn on_response(&mut self, posted: Posted) {
         let is_overloaded = match posted.status {
             StatusCode::TOO_MANY_REQUESTS
             | StatusCode::BAD_GATEWAY
@@ -46,7 +46,7 @@ impl Pause {
         }
     }
 
-    pub(super) fn extend(&mut self, pause: Duration) {
+    pub(crate) fn extend(&mut self, pause: Duration) {
         self.until = self.until.max(Some(Instant::now() + pause));
     }
 }

@@ -3,19 +3,20 @@
 use std::{collections::VecDeque, fmt, sync::Arc, time::Duration};
 
 use futures::{FutureExt, StreamExt, future::BoxFuture, stream::FuturesUnordered};
-use quipu_coordinator::queue::SettleAction;
+use quipu_coordinator::queue::{Retries, SettleAction, Settlement};
+use quipu_metadata::{BrokerError, Reason, Traffic};
 use quipu_model::PartitionId;
-use quipu_proto::peer::v1::{QueueProgress, QueueReply, TakeMessages, queue_call::Operation};
+use quipu_node::{ClientMemory, MemoryPermit, QuotaClient};
 use tokio::time::{Instant, sleep, sleep_until};
 use tokio_util::task::AbortOnDropHandle;
 
-use super::{STATE_POLL_INTERVAL, acquire::MAX_TAKE_BYTES, route::is_transient};
 use crate::{
-    core::{Core, QuotaClient},
-    error::{BrokerError, Reason},
-    memory::{ClientMemory, MemoryPermit},
-    metadata::Traffic,
-    queues::{QueueMember, QueueMessage, Settlement, check_lock_duration, record_bytes},
+    acquire::MAX_TAKE_BYTES,
+    messages::{QueueMember, QueueMessage, QueueProgress, check_lock_duration},
+    operations::{Delivery, Place, Take, Wait},
+    pages::record_bytes,
+    queues::Queues,
+    retry::{STATE_POLL_INTERVAL, is_transient},
 };
 
 /// The maximum number of messages that a member takes at once.
@@ -32,8 +33,8 @@ pub struct Taken {
 }
 
 /// Locks messages for one member. It visits the partitions in turn, whichever nodes lead them.
-pub(crate) struct QueueReceiver {
-    core: Arc<Core>,
+pub struct QueueReceiver {
+    queues: Arc<Queues>,
     member: QueueMember,
     client: QuotaClient,
     memory: ClientMemory,
@@ -58,16 +59,17 @@ impl fmt::Debug for QueueReceiver {
 }
 
 impl QueueReceiver {
-    pub(crate) fn new(
-        core: Arc<Core>,
+    pub fn new(
+        queues: Arc<Queues>,
         member: QueueMember,
         client: QuotaClient,
         memory: ClientMemory,
     ) -> Result<Self, BrokerError> {
         check_lock_duration(member.lock_duration)?;
-        let throttled_until = Instant::now() + core.quotas.throttle_time(&client, Traffic::Fetch);
+        let throttled_until =
+            Instant::now() + queues.fetcher.quotas.throttle_time(&client, Traffic::Fetch);
         let mut receiver = Self {
-            core,
+            queues,
             member,
             client,
             memory,
@@ -88,10 +90,11 @@ impl QueueReceiver {
 
     fn find_partitions(&mut self) -> Result<(), BrokerError> {
         let queue = &self.member.queue;
-        let topic = self.core.queue_topic(queue)?;
+        let topic = self.queues.queue_topic(queue)?;
         let partitions = topic.assignments.len() as u32;
         if !self
-            .core
+            .queues
+            .node
             .metadata
             .image()
             .group_configs
@@ -106,7 +109,7 @@ impl QueueReceiver {
     }
 
     /// Resolves when [`QueueReceiver::take`] may find messages. This method is cancel safe.
-    pub(crate) async fn ready(&mut self) {
+    pub async fn ready(&mut self) {
         if self.throttled_until > Instant::now() {
             sleep_until(self.throttled_until).await;
         }
@@ -125,29 +128,30 @@ impl QueueReceiver {
     /// # Errors
     /// Returns an error if the queue no longer exists, or if all its partitions have been
     /// unreachable for 10 seconds.
-    pub(crate) async fn take(&mut self, max_messages: u32) -> Result<Taken, BrokerError> {
+    pub async fn take(&mut self, max_messages: u32) -> Result<Taken, BrokerError> {
         self.find_partitions()?;
         // Locks must not expire while the response waits for memory.
         drop(
             self.memory
-                .reserve_for_response(MAX_TAKE_BYTES.min(self.core.fetch_memory.total()))
+                .reserve_for_response(MAX_TAKE_BYTES.min(self.queues.fetcher.fetch_memory.total()))
                 .await?,
         );
         // The partition stays a candidate during the request, because the future may be dropped.
         while let Some(&partition) = self.candidates.front() {
             let held_last_attempt = self.last_attempt_in == Some(partition);
-            let take = Operation::Take(TakeMessages {
-                member: Some((&self.member).into()),
+            let take = Take {
+                member: &self.member,
                 max_messages: max_messages.min(MAX_MESSAGES),
-                withholds_retries: self.last_attempt_in.is_some() && !held_last_attempt,
+                retries: if self.last_attempt_in.is_some() && !held_last_attempt {
+                    Retries::Withheld
+                } else {
+                    Retries::Separated
+                },
                 held_last_attempt,
-            });
+            };
+            let at = Place::new(&self.member.queue.topic, partition);
             let started = Instant::now();
-            let reply = match self
-                .core
-                .try_on_leader(&self.member.queue, partition, take)
-                .await
-            {
+            let reply = match self.queues.try_on_leader(at, &take).await {
                 Ok(reply) => {
                     self.failing_since = None;
                     reply
@@ -157,7 +161,7 @@ impl QueueReceiver {
                     if (is_transient(&error) || error.reason == Reason::PartitionDamaged)
                         && self.failing_since.get_or_insert(started).elapsed() < OUTAGE_TIMEOUT =>
                 {
-                    QueueReply::default()
+                    Delivery::default()
                 }
                 Err(error) => return Err(error),
             };
@@ -168,12 +172,7 @@ impl QueueReceiver {
             }
             if !reply.messages.is_empty() {
                 self.candidates.rotate_left(1);
-                return self
-                    .charge(
-                        reply.messages.into_iter().map(Into::into).collect(),
-                        started,
-                    )
-                    .await;
+                return self.charge(reply.messages, started).await;
             }
             let changed = self.changed(partition, reply.progress)?;
             self.candidates.pop_front();
@@ -191,13 +190,13 @@ impl QueueReceiver {
     }
 
     /// Returns messages that were not sent, so that they do not count as failed deliveries.
-    pub(crate) async fn requeue(&mut self, taken: Taken) {
+    pub async fn requeue(&mut self, taken: Taken) {
         let settlements = taken.messages.iter().map(|message| Settlement {
             receipt: message.receipt,
             action: SettleAction::Requeue,
         });
         // After an error, the locks expire.
-        self.core
+        self.queues
             .settle(&self.member.queue, &self.member.id, settlements.collect())
             .await;
     }
@@ -211,9 +210,16 @@ impl QueueReceiver {
             .iter()
             .map(|message| record_bytes(&message.record))
             .sum();
-        self.core.metrics.fetched(started.elapsed(), bytes as u64);
-        self.throttled_until =
-            Instant::now() + self.core.quotas.charge(&self.client, Traffic::Fetch, bytes);
+        self.queues
+            .fetcher
+            .metrics
+            .fetched(started.elapsed(), bytes as u64);
+        self.throttled_until = Instant::now()
+            + self
+                .queues
+                .fetcher
+                .quotas
+                .charge(&self.client, Traffic::Fetch, bytes);
         let memory = self
             .memory
             .reserve_for_response(bytes.min(MAX_TAKE_BYTES))
@@ -234,9 +240,11 @@ impl QueueReceiver {
         let Some(seen) = seen else {
             return Ok(sleep(STATE_POLL_INTERVAL).boxed());
         };
-        let (core, queue) = (Arc::clone(&self.core), self.member.queue.clone());
-        let key = core.partition_key(queue.topic.as_str(), partition.get())?;
-        let mut waits = self.core.queues.waits.lock();
+        let (queues, queue) = (Arc::clone(&self.queues), self.member.queue.clone());
+        let key = queues
+            .node
+            .partition_key(queue.topic.as_str(), partition.get())?;
+        let mut waits = self.queues.waits.lock();
         let known = waits.get(&key).filter(|(progress, _)| *progress == seen);
         if let Some(wait) = known
             .and_then(|(_, wait)| wait.upgrade())
@@ -246,8 +254,8 @@ impl QueueReceiver {
         }
         let wait = async move {
             // The next `take` reports the error.
-            if core
-                .try_on_leader(&queue, partition, Operation::Wait(seen))
+            if queues
+                .try_on_leader(Place::new(&queue.topic, partition), &Wait { seen })
                 .await
                 .is_err()
             {

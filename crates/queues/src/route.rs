@@ -1,156 +1,96 @@
-//! Sends the operations of the queue API to the leaders of partitions.
+//! Runs operations on the leaders of partitions, and retries them.
 
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
 use futures::future::{BoxFuture, join_all};
-use quipu_coordinator::group::MemberId;
-use quipu_model::{
-    Offset, PartitionId, RecordBatch, TopicName,
-    batch::{BatchBuilder, Compression, Record},
+use quipu_coordinator::{
+    group::MemberId,
+    queue::{PendingRecords, QueueError, Settlement},
 };
-use quipu_proto::{
-    peer::v1::{
-        AppendBatch, QueueCall, QueueReply, queue_call::Operation, queues_client::QueuesClient,
-    },
-    v1,
-};
-use tokio::time::{Instant, sleep};
+use quipu_metadata::{BrokerError, Outcome, Reason};
+use quipu_model::{Offset, PartitionId, PartitionKey, RecordBatch, TopicName};
 
-use super::STATE_POLL_INTERVAL;
 use crate::{
-    core::Core,
-    error::{BrokerError, Outcome, Reason},
-    queues::{QueueName, Settlement},
+    messages::{
+        BatchSource, QueueMember, QueueMessage, QueueName, check_lock_duration, check_settlement,
+    },
+    operations::{Append, Claim, ListPending, Operation, Place, Settle},
+    peer::Remote,
+    queues::Queues,
+    retry::{Attempts, is_state_unavailable, is_transient},
 };
 
 /// The time limit of an operation, including retries.
 const TIMEOUT: Duration = Duration::from_secs(10);
 
-/// Returns whether an operation may succeed after a new leader or new metadata has arrived.
-pub(super) fn is_transient(error: &BrokerError) -> bool {
-    let is_full = matches!(error.reason, Reason::QueueFull | Reason::DiskFull);
-    // Retention can delete records while they are being read.
-    error.reason.is_retryable() && !is_full || error.reason == Reason::OffsetOutOfRange
-}
-
-/// Marks the errors of a repeated settlement. An earlier attempt may have settled the messages.
-fn mark_indefinite(reply: &mut QueueReply) {
-    for error in reply.settle_errors.values_mut() {
-        error.set_outcome(v1::Outcome::Indefinite);
-    }
-}
-
-/// The source of a batch.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum BatchSource {
-    /// The limits of the topic apply.
-    Client,
-    /// The batch contains copies of stored records, which must not be refused for their size.
-    Forwarded,
-}
-
-/// Builds a batch. The offsets of the records are ignored.
-pub(crate) fn build_batch<'a>(
-    records: impl IntoIterator<Item = &'a Record>,
-) -> Result<RecordBatch, BrokerError> {
-    let mut builder = BatchBuilder::new(Compression::None);
-    for record in records {
-        let headers: Vec<_> = record
-            .headers
-            .iter()
-            .map(|it| (it.key_str(), it.value.as_deref()))
-            .collect();
-        builder.append(
-            record.timestamp,
-            record.key.as_deref(),
-            record.value.as_deref(),
-            &headers,
-        );
-    }
-    Ok(builder.build()?)
-}
-
-impl Core {
-    /// Sends an operation to the current leader once.
-    pub(super) async fn try_on_leader(
+impl Queues {
+    /// Performs an operation on this node. Waits for at most `limit` until the node also leads the
+    /// state partition.
+    pub(crate) async fn on_this_node<O: Operation>(
         self: &Arc<Self>,
-        name: &QueueName,
-        partition: PartitionId,
-        operation: Operation,
-    ) -> Result<QueueReply, BrokerError> {
-        let key = self.partition_key(name.topic.as_str(), partition.get())?;
-        let result = match self.leader_of(key) {
-            Some(leader) if leader == self.node => self.perform(name, partition, operation).await,
-            leader => {
-                let call = QueueCall {
-                    queue: Some(name.into()),
-                    partition: partition.get(),
-                    operation: Some(operation),
-                };
-                let send = |channel| async {
-                    QueuesClient::new(channel)
-                        .max_decoding_message_size(usize::MAX)
-                        .call(call)
-                        .await
-                };
-                let reply = Box::pin(self.call_leader(key, leader, send)).await;
-                reply.and_then(|mut reply| {
-                    reply
-                        .error
-                        .take()
-                        .map_or(Ok(reply), |error| Err(error.into()))
-                })
+        at: Place<'_>,
+        operation: &O,
+        limit: Duration,
+    ) -> Result<O::Reply, BrokerError> {
+        let mut attempts = Attempts::new(limit, false, is_state_unavailable);
+        loop {
+            match operation.perform(self, at).await {
+                Ok(reply) => return Ok(reply),
+                Err(error) => {
+                    attempts
+                        .failed(error, self.node.stop.is_cancelled())
+                        .await?
+                }
             }
+        }
+    }
+
+    /// Sends an operation to the current leader once.
+    pub(crate) async fn try_on_leader<O: Remote>(
+        self: &Arc<Self>,
+        at: Place<'_>,
+        operation: &O,
+    ) -> Result<O::Reply, BrokerError> {
+        let key = self.node.partition_key(at.topic, at.partition.get())?;
+        let result = match self.node.leader_of(key) {
+            Some(leader) if leader == self.node.id => operation.perform(self, at).await,
+            leader => self.on_peer(key, leader, at, operation).await,
         };
-        result.map_err(|error| match error.reason {
+        result.map_err(|error| self.leader_error(key, error))
+    }
+
+    fn leader_error(&self, key: PartitionKey, error: BrokerError) -> BrokerError {
+        match error.reason {
             // The leader has not applied the metadata that this node has.
             Reason::UnknownTopic | Reason::UnknownPartition => BrokerError {
                 reason: Reason::NotLeader,
                 ..error
             },
-            _ => self.with_partition_name(key, error),
-        })
+            _ => self.node.with_partition_name(key, error),
+        }
     }
 
     /// Sends an operation to the leader of a partition, and retries it while the leader changes.
     ///
     /// # Errors
     /// Returns an error if the operation fails or the partition has no leader in time.
-    pub(crate) fn on_leader<'a>(
-        self: &'a Arc<Self>,
-        name: &'a QueueName,
-        partition: PartitionId,
-        operation: Operation,
-    ) -> BoxFuture<'a, Result<QueueReply, BrokerError>> {
-        Box::pin(async move {
-            let deadline = Instant::now() + TIMEOUT;
-            let is_idempotent =
-                !matches!(operation, Operation::Append(_) | Operation::Purge(false));
-            let mut outcome = Outcome::Definite;
-            loop {
-                let error = match self.try_on_leader(name, partition, operation.clone()).await {
-                    Ok(mut reply) => {
-                        if outcome == Outcome::Indefinite {
-                            mark_indefinite(&mut reply);
-                        }
-                        return Ok(reply);
-                    }
-                    Err(error) => error,
-                };
-                if error.outcome == Outcome::Indefinite {
-                    outcome = Outcome::Indefinite;
+    pub(crate) async fn on_leader<O: Remote>(
+        self: &Arc<Self>,
+        at: Place<'_>,
+        operation: O,
+    ) -> Result<O::Reply, BrokerError> {
+        let mut attempts = Attempts::new(TIMEOUT, O::IS_IDEMPOTENT, is_transient);
+        loop {
+            match self.try_on_leader(at, &operation).await {
+                Ok(reply) if attempts.outcome == Outcome::Definite => return Ok(reply),
+                Ok(reply) => return Ok(O::after_unknown_attempt(reply)),
+                Err(error) => {
+                    attempts
+                        .failed(error, self.node.stop.is_cancelled())
+                        .await?
                 }
-                let is_safe = is_idempotent || outcome == Outcome::Definite;
-                if !is_transient(&error)
-                    || !is_safe
-                    || Instant::now() >= deadline
-                    || self.stop.is_cancelled()
-                {
-                    return Err(BrokerError { outcome, ..error });
-                }
-                sleep(STATE_POLL_INTERVAL).await;
             }
-        })
+        }
     }
 
     /// Appends a batch to a partition that any node may lead. Returns the offset of its first
@@ -158,87 +98,86 @@ impl Core {
     ///
     /// # Errors
     /// Returns an error if the batch is rejected or its outcome is unknown.
-    pub(crate) async fn append_anywhere(
-        self: &Arc<Self>,
-        topic: &TopicName,
+    pub fn append_anywhere<'a>(
+        self: &'a Arc<Self>,
+        topic: &'a TopicName,
         partition: PartitionId,
         batch: RecordBatch,
         source: BatchSource,
-    ) -> Result<Offset, BrokerError> {
-        let append = Operation::Append(AppendBatch {
-            batch: batch.into_bytes(),
-            is_forwarded: source == BatchSource::Forwarded,
-        });
-        let reply = self
-            .on_leader(&QueueName::new(topic.as_str(), "")?, partition, append)
-            .await?;
-        Ok(Offset::new(reply.base_offset))
+    ) -> BoxFuture<'a, Result<Offset, BrokerError>> {
+        let batch = batch.into_bytes();
+        Box::pin(self.on_leader(Place::new(topic, partition), Append { batch, source }))
     }
 
     /// Settles deliveries in any partitions. Returns one result for each, in the same order.
-    pub(crate) async fn settle(
-        self: &Arc<Self>,
-        name: &QueueName,
-        member: &MemberId,
+    pub fn settle<'a>(
+        self: &'a Arc<Self>,
+        name: &'a QueueName,
+        member: &'a MemberId,
         settlements: Vec<Settlement>,
-    ) -> Vec<Result<(), BrokerError>> {
-        let mut results: Vec<_> = settlements.iter().map(Settlement::check).collect();
+    ) -> BoxFuture<'a, Vec<Result<(), BrokerError>>> {
+        let mut results: Vec<_> = settlements.iter().map(check_settlement).collect();
         let mut by_partition = BTreeMap::<_, (Vec<_>, Vec<_>)>::new();
-        for (index, settlement) in settlements
-            .into_iter()
-            .enumerate()
-            .filter(|(index, _)| results[*index].is_ok())
-        {
+        let numbered = settlements.into_iter().enumerate();
+        for (index, settlement) in numbered.filter(|(index, _)| results[*index].is_ok()) {
             let (indexes, settlements) = by_partition
                 .entry(settlement.receipt.partition)
                 .or_default();
             indexes.push(index);
-            settlements.push(settlement.into());
+            settlements.push(settlement);
         }
         let settling =
             by_partition
                 .into_iter()
-                .map(|(partition, (indexes, settlements))| async move {
-                    let request = v1::SettleRequest {
-                        queue: None,
-                        member_id: member.as_str().to_owned(),
-                        settlements,
+                .map(move |(partition, (indexes, settlements))| async move {
+                    let settle = Settle {
+                        group: &name.group,
+                        member,
+                        settlements: settlements.into(),
                     };
                     (
                         indexes,
-                        self.on_leader(name, partition, Operation::Settle(request))
+                        self.on_leader(Place::new(&name.topic, partition), settle)
                             .await,
                     )
                 });
-        for (indexes, mut reply) in join_all(settling).await {
-            for (position, index) in (0..).zip(indexes) {
-                results[index] = match &mut reply {
-                    Ok(reply) => reply
-                        .settle_errors
-                        .remove(&position)
-                        .map_or(Ok(()), |error| Err(error.into())),
-                    Err(error) => Err(error.clone()),
-                };
+        Box::pin(async move {
+            for (indexes, reply) in join_all(settling).await {
+                let replies = reply.unwrap_or_else(|error| vec![Err(error); indexes.len()]);
+                for (index, result) in indexes.into_iter().zip(replies) {
+                    results[index] = result;
+                }
             }
-        }
-        results
+            results
+        })
     }
-}
 
-#[cfg(test)]
-mod tests {
-    use super::*;
+    /// Lists the unfinished messages of a partition from an offset on.
+    pub fn list_pending<'a>(
+        self: &'a Arc<Self>,
+        name: &'a QueueName,
+        partition: PartitionId,
+        from: Offset,
+    ) -> BoxFuture<'a, Result<Vec<PendingRecords>, BrokerError>> {
+        let group = &name.group;
+        Box::pin(self.on_leader(
+            Place::new(&name.topic, partition),
+            ListPending { group, from },
+        ))
+    }
 
-    #[test]
-    fn errors_of_a_repeated_settlement_are_indefinite() {
-        let refused = BrokerError::new(Reason::NotLocked, "the message is not locked");
-        let mut reply = QueueReply {
-            settle_errors: [(0, refused.into())].into(),
-            ..QueueReply::default()
-        };
-        mark_indefinite(&mut reply);
-        let error = BrokerError::from(reply.settle_errors.remove(&0).unwrap());
-        assert_eq!(error.reason, Reason::NotLocked);
-        assert_eq!(error.outcome, Outcome::Indefinite);
+    /// Locks an unfinished message for a member, even if another member holds it.
+    pub fn claim<'a>(
+        self: &'a Arc<Self>,
+        member: &'a QueueMember,
+        partition: PartitionId,
+        offset: Offset,
+    ) -> BoxFuture<'a, Result<QueueMessage, BrokerError>> {
+        Box::pin(async move {
+            check_lock_duration(member.lock_duration)?;
+            let at = Place::new(&member.queue.topic, partition);
+            let claimed = self.on_leader(at, Claim { member, offset }).await?;
+            Ok(claimed.ok_or(QueueError::NotPending(offset))?)
+        })
     }
 }

@@ -8,15 +8,12 @@
 use std::str::FromStr;
 
 use chrono::DateTime;
+use quipu_metadata::{BrokerError, Reason, SCHEDULER_GROUP};
 use quipu_model::{PartitionId, TimestampMs, TopicId, TopicName, batch::Record, headers};
 
-use super::messages::{Cron, QueueName};
-use crate::{
-    error::{BrokerError, Reason},
-    metadata::SCHEDULER_GROUP,
-};
+use crate::messages::{Cron, QueueName};
 
-pub(crate) const TOPIC_PREFIX: &str = "__scheduled-";
+pub const TOPIC_PREFIX: &str = "__scheduled-";
 pub(crate) const ONCE_PARTITION: PartitionId = PartitionId::new(0);
 pub(crate) const CRON_PARTITION: PartitionId = PartitionId::new(1);
 
@@ -31,13 +28,13 @@ pub(crate) fn queue_of(target: TopicId) -> Result<QueueName, BrokerError> {
 }
 
 /// Returns the topic to which a schedule topic publishes, or `None` for any other topic.
-pub(crate) fn target_of(topic: &TopicName) -> Option<TopicId> {
+pub fn target_of(topic: &TopicName) -> Option<TopicId> {
     TopicId::parse(topic.as_str().strip_prefix(TOPIC_PREFIX)?)
 }
 
 impl Cron {
     /// Returns the schedule of a periodic record.
-    pub(crate) fn of(record: &Record) -> Option<Self> {
+    pub fn of(record: &Record) -> Option<Self> {
         let text = |name| headers::text(&record.headers, name).map(str::to_owned);
         Some(Self {
             name: text(NAME_HEADER)?,

@@ -6,36 +6,34 @@ use std::{
 };
 
 use quipu_coordinator::group::GroupId;
+use quipu_metadata::{BrokerError, Reason, internal_topic_error};
 use quipu_model::{batch::Record, headers};
-use quipu_proto::{
-    peer::v1::{UpdateSchedules, queue_call::Operation},
-    v1,
-};
 
-use super::{LedQueue, route::build_batch};
 use crate::{
-    core::Core,
-    error::{BrokerError, Reason},
-    metadata::internal_topic_error,
-    queues::{Cron, PublishTime, scheduled},
+    led::LedQueue,
+    messages::{BatchSource, Cron, PublishTime},
+    new_batch::build_batch,
+    operations::{Place, UpdateSchedules},
+    queues::Queues,
+    scheduled,
 };
 
 /// The maximum number of periodic schedules of a topic.
 const MAX_SCHEDULES: usize = 1000;
 
-impl Core {
+impl Queues {
     /// Stores a record that is published to a topic later.
-    pub(crate) async fn create_schedule(
+    pub async fn create_schedule(
         self: &Arc<Self>,
         topic: &str,
         mut record: Record,
         time: PublishTime,
     ) -> Result<(), BrokerError> {
-        let target = Arc::clone(&self.topic(topic)?.topic);
+        let target = Arc::clone(&self.node.topic(topic)?.topic);
         if target.name.is_internal() {
             return Err(internal_topic_error(&target.name));
         }
-        record.timestamp = self.now();
+        record.timestamp = self.node.now();
         record.headers.retain(|it| {
             ![scheduled::NAME_HEADER, scheduled::EXPRESSION_HEADER].contains(&it.key_str())
         });
@@ -56,7 +54,7 @@ impl Core {
                         ),
                     ));
                 }
-                let first = cron.next_time(self.now())?;
+                let first = cron.next_time(self.node.now())?;
                 record
                     .headers
                     .push(headers::new(scheduled::NAME_HEADER, cron.name));
@@ -84,7 +82,7 @@ impl Core {
                 .await?;
             self.create_queue_state(created.id).await?;
         }
-        self.append_anywhere(&queue.topic, partition, batch, super::BatchSource::Client)
+        self.append_anywhere(&queue.topic, partition, batch, BatchSource::Client)
             .await?;
         if partition == scheduled::CRON_PARTITION {
             self.update_schedules(topic, None).await?;
@@ -93,35 +91,32 @@ impl Core {
     }
 
     /// Returns the periodic schedules of a topic, and deletes the one with the given name.
-    pub(crate) async fn update_schedules(
+    pub async fn update_schedules(
         self: &Arc<Self>,
         topic: &str,
         delete: Option<String>,
     ) -> Result<Vec<Cron>, BrokerError> {
-        self.check_ready()?;
-        let queue = scheduled::queue_of(self.topic(topic)?.topic.id)?;
+        self.node.check_ready()?;
+        let queue = scheduled::queue_of(self.node.topic(topic)?.topic.id)?;
         if self.queue_topic(&queue).is_err() {
             return Ok(Vec::new());
         }
-        let update = Operation::UpdateSchedules(UpdateSchedules { delete });
-        let schedules = self
-            .on_leader(&queue, scheduled::CRON_PARTITION, update)
-            .await?
-            .schedules;
-        Ok(schedules
-            .into_iter()
-            .map(|v1::Cron { name, expression }| Cron { name, expression })
-            .collect())
+        let update = UpdateSchedules {
+            group: &queue.group,
+            delete,
+        };
+        self.on_leader(Place::new(&queue.topic, scheduled::CRON_PARTITION), update)
+            .await
     }
 }
 
 impl LedQueue<'_> {
     /// Returns the newest schedule of each name. Removes the older ones, and the one to delete.
-    pub(super) async fn update_schedules(
+    pub(crate) async fn update_schedules(
         &self,
         group: &GroupId,
         delete: Option<String>,
-    ) -> Result<Vec<v1::Cron>, BrokerError> {
+    ) -> Result<Vec<Cron>, BrokerError> {
         self.open(group, None).await?;
         self.catch_up(group).await?;
         let own = group.clone();
@@ -131,7 +126,7 @@ impl LedQueue<'_> {
             .call(move |queues, _, _| queues.undelivered(&own))
             .await??
         {
-            let record = self.core.queues.pages.record(&self.data, offset).await?;
+            let record = self.queues.pages.record(&self.data, offset).await?;
             if let Some(cron) = record.as_ref().and_then(Cron::of) {
                 obsolete.extend(
                     newest
@@ -150,7 +145,7 @@ impl LedQueue<'_> {
         purging.await??;
         Ok(newest
             .into_iter()
-            .map(|(name, (_, expression))| v1::Cron { name, expression })
+            .map(|(name, (_, expression))| Cron { name, expression })
             .collect())
     }
 }

@@ -6,7 +6,9 @@ use quipu_coordinator::{
     Now,
     queue::{Effects, QueueCoordinator, QueueNotification},
 };
+use quipu_metadata::BrokerError;
 use quipu_model::NodeId;
+use quipu_node::{CoordinatorHandle, NotificationHandler, Runtime};
 use quipu_replication::Partition;
 use quipu_storage::io::Clock;
 use tokio::{
@@ -15,11 +17,7 @@ use tokio::{
 };
 use tokio_util::sync::{CancellationToken, DropGuard};
 
-use super::{Queues, upkeep::Upkeep};
-use crate::{
-    coordinators::{CoordinatorHandle, NotificationHandler, Runtime},
-    error::BrokerError,
-};
+use crate::{queues::Queues, upkeep::Upkeep};
 
 /// Coordinates the queue groups of a replica of a state partition while that replica leads. Stops
 /// when it is dropped.

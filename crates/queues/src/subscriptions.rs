@@ -4,19 +4,16 @@ use std::{collections::HashMap, sync::Arc, time::Duration};
 
 use quipu_auth::SecretString;
 use quipu_coordinator::group::GroupId;
+use quipu_metadata::{Author, BACKOFF, BrokerError, PushTarget, queue_setting, validate_change};
 use quipu_model::{PartitionId, TopicId};
 use tokio::time::timeout;
 use tokio_util::sync::DropGuard;
 
-use super::{
-    lifecycle::{NewQueue, alter_group},
-    push::Pusher,
-};
 use crate::{
-    core::Core,
-    error::BrokerError,
-    metadata::{Author, BACKOFF, PushTarget, queue_setting, validate_change},
-    queues::QueueName,
+    lifecycle::{NewQueue, alter_group},
+    messages::QueueName,
+    push::Pusher,
+    queues::Queues,
 };
 
 /// With the default limit of five failures, an endpoint may be down for more than an hour.
@@ -37,18 +34,18 @@ struct Running {
     partitions: HashMap<PartitionId, DropGuard>,
 }
 
-impl Core {
+impl Queues {
     /// Creates or changes a queue and its push subscription.
     ///
     /// # Errors
     /// Returns an error if a parameter is invalid, or if the cluster cannot store it now.
-    pub(crate) async fn create_subscription(
+    pub async fn create_subscription(
         self: &Arc<Self>,
         name: &QueueName,
         mut new: NewSubscription,
         author: Author<'_>,
     ) -> Result<(), BrokerError> {
-        self.check_ready()?;
+        self.node.check_ready()?;
         let subscribe = |topic| {
             let mut set = PushTarget::settings(topic, &new.url, new.secret.as_ref())?;
             set.insert(queue_setting(topic), name.topic.to_string());
@@ -56,7 +53,7 @@ impl Core {
             Ok::<_, BrokerError>(alter_group(name, set, reset))
         };
         // A refused subscription must not leave a queue behind, which would hold back retention.
-        let image = self.metadata.image();
+        let image = self.node.metadata.image();
         let known = image.topic(&name.topic);
         let id = known.map_or_else(|| TopicId::from_bytes([0; 16]), |topic| topic.id);
         validate_change(&image, subscribe(id)?)?;
@@ -65,16 +62,17 @@ impl Core {
             backoff.or_insert_with(|| DEFAULT_BACKOFF_MS.to_owned());
         }
         let topic = self.open_queue(name, new.queue, author).await?;
-        self.controller()?
+        self.node
+            .controller()?
             .change_and_wait(subscribe(topic.id)?, author)
             .await
     }
 
     /// Delivers the messages of all subscriptions until the future is dropped.
-    pub(crate) async fn push_subscriptions(self: Arc<Self>) {
+    pub async fn push_subscriptions(self: Arc<Self>) {
         // Until the node is ready, its metadata may contain deleted subscriptions.
-        let _ = self.ready.subscribe().wait_for(|ready| *ready).await;
-        let (mut applied, mut running) = (self.metadata.applied(), HashMap::new());
+        let _ = self.node.ready.subscribe().wait_for(|ready| *ready).await;
+        let (mut applied, mut running) = (self.node.metadata.applied(), HashMap::new());
         loop {
             running = self.update_pushers(running);
             if applied.changed().await.is_err() {
@@ -85,10 +83,10 @@ impl Core {
 
     /// Stops all deliveries and waits until they are settled. This must precede the stop of the
     /// node, which refuses settlements. After `limit`, the remaining locks are left to expire.
-    pub(crate) async fn drain_subscriptions(&self, limit: Duration) {
-        self.queues.push_stop.cancel();
-        self.queues.push_tasks.close();
-        let _ = timeout(limit, self.queues.push_tasks.wait()).await;
+    pub async fn drain_subscriptions(&self, limit: Duration) {
+        self.push_stop.cancel();
+        self.push_tasks.close();
+        let _ = timeout(limit, self.push_tasks.wait()).await;
     }
 
     /// Starts the tasks that the metadata requires, and stops all others.
@@ -96,7 +94,7 @@ impl Core {
         self: &Arc<Self>,
         mut before: HashMap<(TopicId, GroupId), Running>,
     ) -> HashMap<(TopicId, GroupId), Running> {
-        let (image, mut now) = (self.metadata.image(), HashMap::new());
+        let (image, mut now) = (self.node.metadata.image(), HashMap::new());
         for (topic, group, target) in image.subscriptions().filter(|it| !it.2.is_disabled) {
             let key = (topic.id, group.clone());
             let mut running = match before.remove(&key) {
@@ -111,7 +109,7 @@ impl Core {
             };
             let partitions = (0..).map(PartitionId::new).zip(&*topic.assignments);
             for (partition, assignment) in partitions {
-                if assignment.holds(self.node) {
+                if assignment.holds(self.node.id) {
                     let task = running.partitions.entry(partition);
                     task.or_insert_with(|| running.pusher.start(partition));
                 } else {

@@ -3,21 +3,20 @@
 use std::sync::Arc;
 
 use quipu_coordinator::queue::{QueueCoordinator, QueueNotification};
+use quipu_node::CoordinatorHandle;
 use quipu_replication::Partition;
 use tokio::sync::mpsc;
 
-use crate::coordinators::CoordinatorHandle;
-
 /// Keeps a state partition small.
-pub(super) struct Upkeep {
-    pub(super) coordinator: Arc<CoordinatorHandle<QueueCoordinator>>,
-    pub(super) state: Partition,
-    pub(super) requests: mpsc::UnboundedReceiver<QueueNotification>,
+pub(crate) struct Upkeep {
+    pub coordinator: Arc<CoordinatorHandle<QueueCoordinator>>,
+    pub state: Partition,
+    pub requests: mpsc::UnboundedReceiver<QueueNotification>,
 }
 
 impl Upkeep {
     /// Runs until the replica stops.
-    pub(super) async fn run(mut self) {
+    pub(crate) async fn run(mut self) {
         while let Some(request) = self.requests.recv().await {
             let done = match request {
                 QueueNotification::SnapshotDue => {

@@ -3,10 +3,11 @@
 use base64::{Engine, prelude::BASE64_STANDARD};
 use http::{HeaderMap, HeaderValue};
 use quipu_auth::SigningSecret;
+use quipu_coordinator::queue::Receipt;
+use quipu_metadata::Topic;
 use quipu_model::{TimestampMs, TraceContext, headers};
 
-use super::messages::{QueueMessage, Receipt};
-use crate::metadata::Topic;
+use crate::messages::QueueMessage;
 
 /// The maximum size of a key or a content type that is sent. Servers reject large headers.
 const MAX_FIELD_BYTES: usize = 1024;

@@ -4,16 +4,16 @@ use std::time::Duration;
 
 use quipu_coordinator::{
     group::MemberId,
-    queue::{OffsetRange, PendingRecords, PendingState, SettleAction},
+    queue::{OffsetRange, PendingRecords, PendingState, Receipt, SettleAction, Settlement},
 };
+use quipu_metadata::{BrokerError, Reason};
 use quipu_model::{
     Offset, PartitionId, TimestampMs,
     batch::{Record, RecordHeader},
 };
 use quipu_proto::v1::{self, pending_range::State};
 
-use super::messages::{QueueLength, QueueMember, QueueMessage, QueueName, Receipt, Settlement};
-use crate::error::{BrokerError, Reason};
+use crate::messages::{QueueLength, QueueMember, QueueMessage, QueueName};
 
 fn milliseconds(duration: Duration) -> u64 {
     duration.as_millis().try_into().unwrap_or(u64::MAX)
@@ -64,24 +64,67 @@ impl TryFrom<v1::QueueMember> for QueueMember {
     }
 }
 
-impl From<Receipt> for v1::Receipt {
-    fn from(receipt: Receipt) -> Self {
-        Self {
-            partition: receipt.partition.get(),
-            offset: receipt.offset.get(),
-            delivery: receipt.delivery.into(),
-        }
+fn encode_receipt(receipt: Receipt) -> v1::Receipt {
+    v1::Receipt {
+        partition: receipt.partition.get(),
+        offset: receipt.offset.get(),
+        delivery: receipt.delivery.into(),
     }
 }
 
-impl From<v1::Receipt> for Receipt {
-    fn from(receipt: v1::Receipt) -> Self {
-        Self {
-            partition: PartitionId::new(receipt.partition),
-            offset: Offset::new(receipt.offset),
-            delivery: count(receipt.delivery),
-        }
+fn decode_receipt(receipt: v1::Receipt) -> Receipt {
+    Receipt {
+        partition: PartitionId::new(receipt.partition),
+        offset: Offset::new(receipt.offset),
+        delivery: count(receipt.delivery),
     }
+}
+
+pub(crate) fn encode_settlement(settlement: Settlement) -> v1::Settlement {
+    let (action, duration, cause) = match settlement.action {
+        SettleAction::Accept => (v1::SettleAction::Accept, None, String::new()),
+        SettleAction::Retry { delay, cause } => (v1::SettleAction::Retry, delay, cause),
+        SettleAction::Reject { cause } => (v1::SettleAction::Reject, None, cause),
+        SettleAction::Requeue => (v1::SettleAction::Requeue, None, String::new()),
+        SettleAction::Extend(duration) => (v1::SettleAction::Extend, duration, String::new()),
+    };
+    v1::Settlement {
+        receipt: Some(encode_receipt(settlement.receipt)),
+        action: action.into(),
+        duration_ms: duration.map(milliseconds),
+        cause,
+    }
+}
+
+/// Converts a settlement from its message.
+///
+/// # Errors
+/// Returns an error if the message lacks its receipt or its action.
+pub fn decode_settlement(settlement: v1::Settlement) -> Result<Settlement, BrokerError> {
+    let incomplete = || {
+        BrokerError::new(
+            Reason::InvalidRequest,
+            "a settlement is incomplete: set its receipt and its action",
+        )
+    };
+    let duration = settlement.duration_ms.map(Duration::from_millis);
+    let action = match settlement.action() {
+        v1::SettleAction::Accept => SettleAction::Accept,
+        v1::SettleAction::Retry => SettleAction::Retry {
+            delay: duration,
+            cause: settlement.cause,
+        },
+        v1::SettleAction::Reject => SettleAction::Reject {
+            cause: settlement.cause,
+        },
+        v1::SettleAction::Requeue => SettleAction::Requeue,
+        v1::SettleAction::Extend => SettleAction::Extend(duration),
+        v1::SettleAction::Unspecified => return Err(incomplete()),
+    };
+    Ok(Settlement {
+        receipt: decode_receipt(settlement.receipt.ok_or_else(incomplete)?),
+        action,
+    })
 }
 
 /// Converts a record to its plain form.
@@ -119,7 +162,7 @@ pub fn decode_record(record: v1::PlainRecord, offset: Offset) -> Record {
 impl From<QueueMessage> for v1::QueueMessage {
     fn from(message: QueueMessage) -> Self {
         Self {
-            receipt: Some(message.receipt.into()),
+            receipt: Some(encode_receipt(message.receipt)),
             record: Some(encode_record(message.record)),
             failures: message.failures.into(),
             first_failed_at_ms: message.first_failed_at.map(TimestampMs::get),
@@ -129,62 +172,13 @@ impl From<QueueMessage> for v1::QueueMessage {
 
 impl From<v1::QueueMessage> for QueueMessage {
     fn from(message: v1::QueueMessage) -> Self {
-        let receipt = Receipt::from(message.receipt.unwrap_or_default());
+        let receipt = decode_receipt(message.receipt.unwrap_or_default());
         Self {
             receipt,
             record: decode_record(message.record.unwrap_or_default(), receipt.offset),
             failures: count(message.failures),
             first_failed_at: message.first_failed_at_ms.map(TimestampMs::new),
         }
-    }
-}
-
-impl From<Settlement> for v1::Settlement {
-    fn from(settlement: Settlement) -> Self {
-        let (action, duration, cause) = match settlement.action {
-            SettleAction::Accept => (v1::SettleAction::Accept, None, String::new()),
-            SettleAction::Retry { delay, cause } => (v1::SettleAction::Retry, delay, cause),
-            SettleAction::Reject { cause } => (v1::SettleAction::Reject, None, cause),
-            SettleAction::Requeue => (v1::SettleAction::Requeue, None, String::new()),
-            SettleAction::Extend(duration) => (v1::SettleAction::Extend, duration, String::new()),
-        };
-        Self {
-            receipt: Some(settlement.receipt.into()),
-            action: action.into(),
-            duration_ms: duration.map(milliseconds),
-            cause,
-        }
-    }
-}
-
-impl TryFrom<v1::Settlement> for Settlement {
-    type Error = BrokerError;
-
-    fn try_from(settlement: v1::Settlement) -> Result<Self, BrokerError> {
-        let incomplete = || {
-            BrokerError::new(
-                Reason::InvalidRequest,
-                "a settlement is incomplete: set its receipt and its action",
-            )
-        };
-        let duration = settlement.duration_ms.map(Duration::from_millis);
-        let action = match settlement.action() {
-            v1::SettleAction::Accept => SettleAction::Accept,
-            v1::SettleAction::Retry => SettleAction::Retry {
-                delay: duration,
-                cause: settlement.cause,
-            },
-            v1::SettleAction::Reject => SettleAction::Reject {
-                cause: settlement.cause,
-            },
-            v1::SettleAction::Requeue => SettleAction::Requeue,
-            v1::SettleAction::Extend => SettleAction::Extend(duration),
-            v1::SettleAction::Unspecified => return Err(incomplete()),
-        };
-        Ok(Self {
-            receipt: settlement.receipt.ok_or_else(incomplete)?.into(),
-            action,
-        })
     }
 }
 

@@ -278,14 +278,19 @@ impl Queue {
     }
 
     pub(crate) fn visibility_seconds(&self, caller: &Caller) -> u64 {
-        match caller.session.lock_duration(&self.id.group).as_secs() {
+        match caller
+            .session
+            .share_groups()
+            .lock_duration(&self.id.group)
+            .as_secs()
+        {
             1 if self.number("VisibilityTimeout") == Some(0) => 0,
             seconds => seconds,
         }
     }
 
     pub(crate) fn dead_letter_topic(&self, caller: &Caller) -> Option<String> {
-        let config = caller.session.group_config(&self.id.group);
+        let config = caller.session.share_groups().group_config(&self.id.group);
         Some(
             config
                 .dead_letter_topic(&self.id.topic, &self.id.group)
@@ -297,6 +302,7 @@ impl Queue {
     fn redrive_policy(&self, caller: &Caller) -> Option<String> {
         let count = caller
             .session
+            .share_groups()
             .group_config(&self.id.group)
             .queue
             .max_failures?;

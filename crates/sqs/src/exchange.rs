@@ -89,7 +89,7 @@ impl Client {
             let (result, mut memory) = actions::perform(&caller, &action, Params(&params)).await?;
             let text = protocol.encode(&action, result, id);
             if memory.is_none() && text.len() > MAX_TINY_REQUEST_BYTES {
-                memory = Some(caller.session.take_response_memory(text.len())?);
+                memory = Some(caller.session.records().take_response_memory(text.len())?);
             }
             Ok(ResponseBody {
                 text,

@@ -152,7 +152,15 @@ impl MoveTask {
         }
         Rights::MOVE.check(&caller.session, &source.id)?;
         let remaining = self.total.saturating_sub(self.moved);
-        if remaining == 0 || caller.session.queue_length(&source.id).await?.waiting == 0 {
+        if remaining == 0
+            || caller
+                .session
+                .queues()
+                .queue_length(&source.id)
+                .await?
+                .waiting
+                == 0
+        {
             self.status = Status::Completed;
             return Ok(());
         }
@@ -176,7 +184,7 @@ impl MoveTask {
     /// Moves up to `max` messages and returns their number. After an error, it requeues the rest.
     async fn move_messages(&mut self, caller: &Caller, source: &Queue, max: u32) -> Result<u64> {
         let member = MemberId::generate("sqs-move");
-        let mut receiver = caller.session.queue_receiver(QueueMember {
+        let mut receiver = caller.session.queues().queue_receiver(QueueMember {
             queue: source.id.clone(),
             id: member.clone(),
             lock_duration: Some(REPORT_TIMEOUT),
@@ -202,6 +210,7 @@ impl MoveTask {
         }
         for settled in caller
             .session
+            .queues()
             .settle(&source.id, &member, settlements)
             .await?
         {
@@ -246,7 +255,7 @@ impl MoveTask {
                 && marks.iter().all(|mark| mark.key != it.key)
         });
         copy.headers.extend(marks);
-        for stored in caller.session.send(topic, &[copy]).await? {
+        for stored in caller.session.queues().send(topic, &[copy]).await? {
             stored?;
         }
         Ok(())

@@ -43,8 +43,8 @@ impl Caller {
         let find = || -> Result<Queue> {
             let id = QueueName::new(name, "")?;
             rights.check(&self.session, &id)?;
-            let settings = self.session.queue_settings(&id)?;
-            let (topic, _) = self.session.describe_topic(name)?;
+            let settings = self.session.queues().queue_settings(&id)?;
+            let (topic, _) = self.session.topics().describe_topic(name)?;
             Ok(Queue {
                 id,
                 topic,
@@ -86,6 +86,7 @@ impl Caller {
     ) -> Result<()> {
         Ok(self
             .session
+            .share_groups()
             .alter_group(&queue.id.group, set, reset, false)
             .await?)
     }

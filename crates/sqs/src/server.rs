@@ -13,12 +13,13 @@ use http::{HeaderValue, header::X_CONTENT_TYPE_OPTIONS};
 use hyper::{server::conn::http1, service::service_fn};
 use hyper_util::rt::TokioIo;
 use quipu_broker::api::BrokerApi;
-use quipu_transport::{Alpn, ConnectionSlot, PendingConnection, Stream};
+use quipu_transport::{
+    Accepted, Admission, Alpn, ConnectionSlot, Front, PendingConnection, Stream, serve_front,
+};
 use tokio::{
     net::{TcpListener, TcpStream},
     sync::watch,
-    task::JoinSet,
-    time::{sleep, timeout},
+    time::timeout,
 };
 
 use crate::{
@@ -28,7 +29,6 @@ use crate::{
 
 /// The size of a connection's buffer, which limits the URL and the headers of a request.
 const MAX_HEAD_BYTES: usize = 32 << 10;
-const ACCEPT_BACKOFF: Duration = Duration::from_millis(100);
 /// The time in which a stopping node still answers the requests that have started.
 const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(2);
 
@@ -61,44 +61,40 @@ impl SqsListener {
 
     /// Serves clients until the node stops. Requests that have started get 2 more seconds.
     pub fn serve(self, api: BrokerApi) -> BoxFuture<'static, ()> {
+        let shared = Arc::new(Shared::new(api.clone(), self.config));
+        serve_front(
+            self.listener,
+            api.acceptor(),
+            shared,
+            Box::pin(api.stopping()),
+        )
+    }
+}
+
+impl Front for Shared {
+    fn admit(&self, peer: SocketAddr) -> Admission {
+        if self.api.is_secure() {
+            return Admission::WithoutSlot;
+        }
+        let Some(slot) = self.slots.take(peer.ip()) else {
+            tracing::warn!(%peer, "SQS connection limit reached (total or per address): closing the new connection");
+            return Admission::Refused;
+        };
+        Admission::WithSlot(slot)
+    }
+
+    fn serve(self: Arc<Self>, connection: Accepted) -> BoxFuture<'static, ()> {
         Box::pin(async move {
-            let shared = Arc::new(Shared::new(api.clone(), self.config));
-            let acceptor = api.acceptor();
-            let mut connections = JoinSet::new();
-            let mut stopping = pin!(api.stopping());
-            loop {
-                let accepted = tokio::select! {
-                    () = &mut stopping => break,
-                    accepted = self.listener.accept() => accepted,
-                    Some(_) = connections.join_next() => continue,
-                };
-                let (stream, peer) = match accepted {
-                    Ok(accepted) => accepted,
-                    Err(error) => {
-                        tracing::warn!(%error, "an SQS connection could not be accepted");
-                        sleep(ACCEPT_BACKOFF).await;
-                        continue;
-                    }
-                };
-                let slot = match api.is_secure() {
-                    true => OnceLock::new(),
-                    false => {
-                        let Some(slot) = shared.slots.take(peer.ip()) else {
-                            tracing::warn!(%peer, "SQS connection limit reached (total or per address): closing the new connection");
-                            continue;
-                        };
-                        OnceLock::from(slot)
-                    }
-                };
-                let (shared, pending) = (Arc::clone(&shared), acceptor.admit(peer.ip()).await);
-                connections.spawn(async move {
-                    if let Err(error) = serve_connection(stream, shared, pending, slot).await {
-                        tracing::debug!(%peer, %error, "an SQS connection ended");
-                    }
-                });
+            let Accepted {
+                stream,
+                peer,
+                pending,
+                slot,
+            } = connection;
+            let slot = slot.map_or_else(OnceLock::new, OnceLock::from);
+            if let Err(error) = serve_connection(stream, self, pending, slot).await {
+                tracing::debug!(%peer, %error, "an SQS connection ended");
             }
-            drop(self.listener);
-            while connections.join_next().await.is_some() {}
         })
     }
 }

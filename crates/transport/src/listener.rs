@@ -4,7 +4,7 @@ use std::{io, net::SocketAddr, time::Duration};
 
 use quipu_auth::Origin;
 use tokio::{
-    net::{TcpListener, TcpSocket},
+    net::{TcpListener, TcpSocket, TcpStream},
     task::JoinSet,
 };
 
@@ -27,6 +27,23 @@ pub fn bind(address: SocketAddr) -> io::Result<TcpListener> {
     socket.set_reuseaddr(true)?;
     socket.bind(address)?;
     socket.listen(MAX_BACKLOG)
+}
+
+/// Returns the next TCP connection.
+pub(crate) async fn accept(listener: &TcpListener) -> (TcpStream, SocketAddr) {
+    loop {
+        match listener.accept().await {
+            Ok(accepted) => return accepted,
+            Err(error) => {
+                let listener = listener
+                    .local_addr()
+                    .map(|it| it.to_string())
+                    .unwrap_or_default();
+                tracing::warn!(%listener, %error, "could not accept a connection");
+                tokio::time::sleep(ACCEPT_BACKOFF).await;
+            }
+        }
+    }
 }
 
 /// Accepts connections. Each handshake has its own task, so a slow client delays no other.
@@ -69,22 +86,15 @@ impl Listener {
     /// Returns the next established connection.
     pub async fn accept(&mut self) -> (Stream, Origin) {
         loop {
-            let accepted = tokio::select! {
+            let (tcp, peer) = tokio::select! {
                 biased;
                 Some(finished) = self.handshakes.join_next() => match finished {
                     Ok(Ok(connection)) => return connection,
                     _ => continue,
                 },
-                accepted = self.tcp.accept() => accepted,
+                accepted = accept(&self.tcp) => accepted,
             };
-            let (tcp, peer) = match accepted {
-                Ok(accepted) => accepted,
-                Err(error) => {
-                    tracing::warn!(%error, "could not accept a connection");
-                    tokio::time::sleep(ACCEPT_BACKOFF).await;
-                    continue;
-                }
-            };
+
             let (acceptor, alpn) = (self.acceptor.clone(), self.alpn);
             let pending = acceptor.admit(peer.ip()).await;
             let handshake = async move {

@@ -8,7 +8,7 @@ use toml::Value;
 
 use crate::manifests::{Member, members, read_toml};
 
-const ALLOWED_DEPENDENCIES: [(&str, &[&str]); 21] = [
+const ALLOWED_DEPENDENCIES: [(&str, &[&str]); 24] = [
     // Replaces a dependency of openraft.
     ("base2histogram", &[]),
     ("quipu-model", &[]),
@@ -48,8 +48,50 @@ const ALLOWED_DEPENDENCIES: [(&str, &[&str]); 21] = [
     ),
     ("quipu-architectures", &[]),
     (
+        "quipu-metadata",
+        &[
+            "quipu-auth",
+            "quipu-replication",
+            "quipu-storage",
+            "quipu-coordinator",
+            "quipu-transport",
+            "quipu-proto",
+            "quipu-model",
+        ],
+    ),
+    (
+        "quipu-node",
+        &[
+            "quipu-metadata",
+            "quipu-auth",
+            "quipu-replication",
+            "quipu-storage",
+            "quipu-coordinator",
+            "quipu-transport",
+            "quipu-proto",
+            "quipu-model",
+        ],
+    ),
+    (
+        "quipu-queues",
+        &[
+            "quipu-node",
+            "quipu-metadata",
+            "quipu-auth",
+            "quipu-replication",
+            "quipu-storage",
+            "quipu-coordinator",
+            "quipu-transport",
+            "quipu-proto",
+            "quipu-model",
+        ],
+    ),
+    (
         "quipu-broker",
         &[
+            "quipu-queues",
+            "quipu-node",
+            "quipu-metadata",
             "quipu-auth",
             "quipu-replication",
             "quipu-storage",

@@ -7,7 +7,7 @@ use proptest::{
     prelude::*,
     sample::{Index, select},
 };
-use quipu_auth::{Policy, Rights, User};
+use quipu_auth::{Policy, PrincipalRules, Rights, User};
 use quipu_model::acl::{
     Acl,
     Operation::{self, All, Alter, AlterConfigs, Delete, Describe, DescribeConfigs, Read, Write},
@@ -130,7 +130,7 @@ proptest! {
         assert!(policy.acls.list().iter().eq(list.iter().copied()));
 
         let address: Option<IpAddr> = address.map(|text| text.parse().unwrap());
-        let rights = policy.rights(&user("ada"), address);
+        let rights = policy.rights(&user("ada"), address, &PrincipalRules::default());
         // The rights share their indexes with the policy, and must not change with it.
         pool.iter().for_each(|acl| policy.acls.remove(acl));
         let hosts = [None, address.map(|address| address.to_canonical())];
@@ -146,7 +146,11 @@ proptest! {
 fn readable<const N: usize>(acls: &[Acl], topics: [&str; N]) -> [bool; N] {
     let mut policy = Policy::default();
     acls.iter().for_each(|acl| policy.acls.insert(acl));
-    topics.map(|topic| policy.rights(&user("ada"), None).allows(Read, Topic, topic))
+    topics.map(|topic| {
+        policy
+            .rights(&user("ada"), None, &PrincipalRules::default())
+            .allows(Read, Topic, topic)
+    })
 }
 
 #[test]
@@ -169,4 +173,27 @@ fn a_literal_is_not_a_prefix() {
         readable(&acls, ["orders", "orders.eu", "order"]),
         [true, false, false]
     );
+}
+
+#[test]
+fn acl_for_a_subject_applies_to_its_user_only_without_rules() {
+    let mut policy = Policy::default();
+    policy.acls.insert(&Acl {
+        principal: user("CN=ada"),
+        host: None,
+        operation: Read,
+        permission: Allow,
+        resource_type: Topic,
+        pattern_type: Literal,
+        name: "orders".into(),
+    });
+    let reads = |name, rules: &PrincipalRules| {
+        let rights = policy.rights(&user(name), None, rules);
+        rights.allows(Read, Topic, "orders")
+    };
+    assert!(reads("ada", &PrincipalRules::default()));
+    assert!(!reads("bob", &PrincipalRules::default()));
+    let kafka = "DEFAULT".parse().unwrap();
+    assert!(reads("CN=ada", &kafka));
+    assert!(!reads("ada", &kafka));
 }

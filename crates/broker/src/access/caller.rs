@@ -9,6 +9,7 @@ use std::{
 
 use arc_swap::{ArcSwap, Guard};
 use quipu_auth::{Identity, Policy, Proof, Rights};
+use quipu_metadata::{BrokerError, Reason};
 use quipu_model::{
     TimestampMs,
     acl::{Operation, Principal, ResourceType},
@@ -18,10 +19,7 @@ use super::{
     Access,
     audit::{Entry, Event},
 };
-use crate::{
-    config::Enforcement,
-    error::{BrokerError, Reason},
-};
+use crate::config::Enforcement;
 
 /// An authenticated client. Each check uses the newest users and ACLs of the node.
 #[derive(Debug)]
@@ -58,6 +56,7 @@ impl State {
         expires: Option<TimestampMs>,
     ) -> Arc<Self> {
         let policy = access.metadata.policy();
+        let rules = &access.config.tls.rules.principal_rules;
         let is_super_user = match identity.proof {
             Proof::Certificate { is_node: true } => true,
             // The identity provider chooses these names, and may have an `admin` of its own.
@@ -68,7 +67,8 @@ impl State {
             expires,
             policy: Arc::downgrade(&policy),
             is_revoked: policy.is_revoked(&identity),
-            rights: (!is_super_user).then(|| policy.rights(&identity.principal, Some(address))),
+            rights: (!is_super_user)
+                .then(|| policy.rights(&identity.principal, Some(address), rules)),
             identity,
         })
     }

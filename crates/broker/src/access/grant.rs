@@ -2,11 +2,11 @@
 
 use std::{future::pending, sync::Arc, time::Duration};
 
+use quipu_metadata::BrokerError;
 use quipu_model::acl::{Operation, ResourceType};
 use tokio::time::timeout;
 
 use super::Caller;
-use crate::error::BrokerError;
 
 /// A caller's right to read some resources.
 #[derive(Debug)]

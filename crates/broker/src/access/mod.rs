@@ -10,13 +10,15 @@ mod verify;
 use std::sync::Arc;
 
 use prometheus_client::registry::Registry;
+use quipu_metadata::Metadata;
 use quipu_storage::io::Clock;
 use tokio::sync::Semaphore;
 
-pub use self::caller::Caller;
 use self::{audit::AuditLog, failures::RecentFailures, token_keys::TokenKeys};
+use crate::config::SecurityConfig;
+
+pub use self::caller::Caller;
 pub(crate) use self::{grant::Grant, verify::Attempt};
-use crate::{config::SecurityConfig, metadata::Metadata};
 
 /// The maximum number of concurrent key derivations. Each occupies a processor for milliseconds.
 const MAX_DERIVATIONS: usize = 2;

@@ -5,6 +5,7 @@ use std::{net::IpAddr, sync::Arc, time::Duration};
 use quipu_auth::{
     AuthenticationError, Credentials, Identity, Proof, ScramExchange, SecretString, user_principal,
 };
+use quipu_metadata::{BrokerError, Reason};
 use quipu_model::acl::Principal;
 use tokio::time::{Instant, sleep_until};
 
@@ -12,7 +13,6 @@ use super::{
     Access,
     audit::{Entry, Event},
 };
-use crate::error::{BrokerError, Reason};
 
 /// The time from an attempt to its failure. It hides which check has failed.
 const FAILURE_DELAY: Duration = Duration::from_millis(100);

@@ -7,6 +7,9 @@ use std::{net::IpAddr, sync::Arc};
 
 use futures::future::BoxFuture;
 use quipu_auth::{ExposeSecret, ScramCredential, ScramHash, SecretString};
+use quipu_metadata::{
+    BrokerError, HistoryPage, Reason, derive_credentials, encode_acl, encode_credential,
+};
 use quipu_model::{
     Offset,
     acl::{Acl, CLUSTER_NAME, Operation, Principal, ResourceType},
@@ -17,13 +20,11 @@ use quipu_proto::{
     v1::DeleteUserRequest,
 };
 
-use super::session::{Resource, Session};
-use crate::{
-    config::Enforcement,
-    core::Core,
-    error::{BrokerError, Reason},
-    metadata::{HistoryPage, derive_credentials, encode_acl, encode_credential},
+use super::{
+    Services,
+    session::{Resource, Session},
 };
+use crate::config::Enforcement;
 
 /// A change of a user. The user is created if necessary.
 #[derive(Debug, Default)]
@@ -52,7 +53,7 @@ pub struct UserDescription {
     pub roles: Vec<Principal>,
 }
 
-/// The result of [`Session::check_access`].
+/// The result of [`AccessCalls::check_access`].
 #[derive(Clone, Debug)]
 pub struct AccessDecision {
     pub is_allowed: bool,
@@ -60,31 +61,46 @@ pub struct AccessDecision {
     pub acl: Option<Acl>,
 }
 
+/// The requests of a session about users and ACLs.
+#[derive(Clone, Copy, Debug)]
+pub struct AccessCalls<'a> {
+    session: &'a Session,
+}
+
 impl Session {
+    /// Returns the requests about users and ACLs.
+    pub fn access(&self) -> AccessCalls<'_> {
+        AccessCalls { session: self }
+    }
+
+    fn authorize_security(&self, operation: Operation) -> Result<&Arc<Services>, BrokerError> {
+        let services = self.unrestricted();
+        services.access()?;
+        let cluster = (ResourceType::Cluster, CLUSTER_NAME);
+        self.caller()
+            .authorize(operation, cluster, &Resource::Cluster, Enforcement::Enforce)?;
+        services.node.check_ready().map(|()| services)
+    }
+}
+
+impl<'a> AccessCalls<'a> {
     /// Checks that the client may describe or alter users and ACLs.
     ///
     /// # Errors
     /// Returns an error if the client may not, or if the node is insecure or not ready.
-    pub fn check_security_admin(&self, operation: Operation) -> Result<(), BrokerError> {
-        self.authorize_security(operation).map(drop)
-    }
-
-    fn authorize_security(&self, operation: Operation) -> Result<&Arc<Core>, BrokerError> {
-        let core = self.unrestricted();
-        core.access()?;
-        let cluster = (ResourceType::Cluster, CLUSTER_NAME);
-        self.caller()
-            .authorize(operation, cluster, &Resource::Cluster, Enforcement::Enforce)?;
-        core.check_ready().map(|()| core)
+    pub fn check_security_admin(self, operation: Operation) -> Result<(), BrokerError> {
+        self.session.authorize_security(operation).map(drop)
     }
 
     /// Returns all users with credentials or roles, sorted by name.
     ///
     /// # Errors
     /// Returns an error if the client may not describe the cluster.
-    pub fn users(&self) -> Result<Vec<UserDescription>, BrokerError> {
+    pub fn users(self) -> Result<Vec<UserDescription>, BrokerError> {
         let policy = self
+            .session
             .authorize_security(Operation::Describe)?
+            .node
             .metadata
             .policy();
         let users = policy.users().map(|(principal, user)| UserDescription {
@@ -104,9 +120,9 @@ impl Session {
     ///
     /// # Errors
     /// Returns an error if the change is rejected or the cluster metadata cannot be changed now.
-    pub fn alter_user(&self, change: UserChange) -> BoxFuture<'_, Result<(), BrokerError>> {
+    pub fn alter_user(self, change: UserChange) -> BoxFuture<'a, Result<(), BrokerError>> {
         Box::pin(async move {
-            let core = self.authorize_security(Operation::Alter)?;
+            let services = self.session.authorize_security(Operation::Alter)?;
             let mut set_scram: Vec<_> = change.set_scram.iter().map(encode_credential).collect();
             if let Some(password) = change.password {
                 set_scram.extend(derive_credentials(password).await?);
@@ -124,7 +140,9 @@ impl Session {
                 add_roles: change.add_roles,
                 remove_roles: change.remove_roles,
             };
-            core.change_on_all_nodes(Change::AlterUser(alter), self.author())
+            services
+                .node
+                .change_on_all_nodes(Change::AlterUser(alter), self.session.author())
                 .await
         })
     }
@@ -133,13 +151,16 @@ impl Session {
     ///
     /// # Errors
     /// Returns an error if the user has none of them or the cluster metadata cannot be changed now.
-    pub fn delete_user<'a>(&'a self, name: &'a str) -> BoxFuture<'a, Result<(), BrokerError>> {
+    pub fn delete_user(self, name: &'a str) -> BoxFuture<'a, Result<(), BrokerError>> {
         Box::pin(async move {
-            let core = self.authorize_security(Operation::Alter)?;
+            let services = self.session.authorize_security(Operation::Alter)?;
             let delete = Change::DeleteUser(DeleteUserRequest {
                 name: name.to_owned(),
             });
-            core.change_on_all_nodes(delete, self.author()).await
+            services
+                .node
+                .change_on_all_nodes(delete, self.session.author())
+                .await
         })
     }
 
@@ -147,9 +168,11 @@ impl Session {
     ///
     /// # Errors
     /// Returns an error if the client may not describe the cluster.
-    pub fn acls(&self) -> Result<Vec<Acl>, BrokerError> {
+    pub fn acls(self) -> Result<Vec<Acl>, BrokerError> {
         Ok(self
+            .session
             .authorize_security(Operation::Describe)?
+            .node
             .metadata
             .policy()
             .acls
@@ -161,10 +184,10 @@ impl Session {
     /// # Errors
     /// Returns an error if an ACL is invalid, if the ACLs exceed 1 MB or the limit of the cluster,
     /// or if the cluster metadata cannot be changed now.
-    pub fn create_acls<'a>(&'a self, acls: &'a [Acl]) -> BoxFuture<'a, Result<(), BrokerError>> {
+    pub fn create_acls(self, acls: &'a [Acl]) -> BoxFuture<'a, Result<(), BrokerError>> {
         Box::pin(async move {
-            let core = self.authorize_security(Operation::Alter)?;
-            let rules = &core.access()?.config.tls.rules.principal_rules;
+            let services = self.session.authorize_security(Operation::Alter)?;
+            let rules = &services.access()?.config.tls.rules.principal_rules;
             for Acl { principal, .. } in acls {
                 if let Some(user) = rules.renamed(principal.name()) {
                     let message = format!(
@@ -177,7 +200,9 @@ impl Session {
                 created: acls.iter().map(encode_acl).collect(),
                 deleted: Vec::new(),
             };
-            core.change_on_all_nodes(Change::AlterAcls(change), self.author())
+            services
+                .node
+                .change_on_all_nodes(Change::AlterAcls(change), self.session.author())
                 .await
         })
     }
@@ -187,21 +212,25 @@ impl Session {
     /// # Errors
     /// Returns an error if the ACLs exceed 1 MB or the cluster metadata cannot be changed now.
     pub async fn delete_acls(
-        &self,
+        self,
         is_selected: impl Fn(&Acl) -> bool,
     ) -> Result<Vec<Acl>, BrokerError> {
-        let core = self.authorize_security(Operation::Alter)?;
+        let services = self.session.authorize_security(Operation::Alter)?;
         // The empty change brings this node up to date, so that it overlooks no ACL.
-        core.controller()?
+        services
+            .node
+            .controller()?
             .change_and_wait(Change::AlterAcls(AclsChanged::default()), None)
             .await?;
-        let mut acls = core.metadata.policy().acls.list();
+        let mut acls = services.node.metadata.policy().acls.list();
         acls.retain(is_selected);
         let change = AclsChanged {
             created: Vec::new(),
             deleted: acls.iter().map(encode_acl).collect(),
         };
-        core.change_on_all_nodes(Change::AlterAcls(change), self.author())
+        services
+            .node
+            .change_on_all_nodes(Change::AlterAcls(change), self.session.author())
             .await?;
         Ok(acls)
     }
@@ -211,20 +240,25 @@ impl Session {
     /// # Errors
     /// Returns an error if the client may not describe the cluster.
     pub fn check_access(
-        &self,
+        self,
         principal: &Principal,
         host: Option<IpAddr>,
         operation: Operation,
         (resource_type, name): (ResourceType, &str),
     ) -> Result<AccessDecision, BrokerError> {
-        let core = self.authorize_security(Operation::Describe)?;
-        if core.access()?.config.super_users.contains(principal) {
+        let services = self.session.authorize_security(Operation::Describe)?;
+        if services.access()?.config.super_users.contains(principal) {
             return Ok(AccessDecision {
                 is_allowed: true,
                 acl: None,
             });
         }
-        let rights = core.metadata.policy().rights(principal, host);
+        let rules = &services.access()?.config.tls.rules.principal_rules;
+        let rights = services
+            .node
+            .metadata
+            .policy()
+            .rights(principal, host, rules);
         Ok(AccessDecision {
             is_allowed: rights.allows(operation, resource_type, name),
             acl: rights.deciding_acl(operation, resource_type, name),
@@ -235,13 +269,13 @@ impl Session {
     ///
     /// # Errors
     /// Returns an error if the client may not describe the cluster, or if the node is not ready.
-    pub fn history(&self, from: Offset) -> BoxFuture<'_, Result<HistoryPage, BrokerError>> {
+    pub fn history(self, from: Offset) -> BoxFuture<'a, Result<HistoryPage, BrokerError>> {
         Box::pin(async move {
-            let core = match self.unrestricted().access {
-                Some(_) => self.authorize_security(Operation::Describe)?,
-                None => self.unrestricted(),
+            let services = match self.session.unrestricted().access {
+                Some(_) => self.session.authorize_security(Operation::Describe)?,
+                None => self.session.unrestricted(),
             };
-            core.controller()?.history(from).await
+            services.node.controller()?.history(from).await
         })
     }
 }

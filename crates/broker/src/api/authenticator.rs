@@ -8,13 +8,13 @@ use quipu_auth::{
     AuthenticationError, Credentials, HeaderDigest, Identity, Mechanism, Origin, Proof,
     ScramExchange, ScramHash, ScramRequest, SecretString,
 };
+use quipu_metadata::{BrokerError, Reason};
 use quipu_model::acl::Principal;
 
+use super::Services;
 use crate::{
     access::{Access, Attempt, Caller},
     config::Enforcement,
-    core::Core,
-    error::{BrokerError, Reason},
 };
 
 /// The only interface of a connection that is not authenticated.
@@ -23,7 +23,7 @@ use crate::{
 /// fail with a retryable error if the node is starting, or after too many wrong guesses.
 #[derive(Debug)]
 pub struct Authenticator {
-    core: Arc<Core>,
+    services: Arc<Services>,
     origin: Origin,
     /// The `Authorization` header of the last request, and its caller.
     last: Mutex<Option<(Option<HeaderDigest>, Arc<Caller>)>>,
@@ -44,9 +44,9 @@ pub enum SaslStep {
 }
 
 impl Authenticator {
-    pub(super) fn new(core: Arc<Core>, origin: Origin) -> Self {
+    pub(super) fn new(services: Arc<Services>, origin: Origin) -> Self {
         Self {
-            core,
+            services,
             origin,
             last: Mutex::default(),
         }
@@ -55,14 +55,14 @@ impl Authenticator {
     /// Authenticates a client that sends no credentials: by its certificate, or as `User:ANONYMOUS`
     /// if the node enforces no ACLs.
     pub fn without_credentials(&self) -> Result<Arc<Caller>, BrokerError> {
-        let Some(access) = &self.core.access else {
+        let Some(access) = &self.services.access else {
             return Ok(Caller::insecure(self.origin.address));
         };
         let (principal, proof) = match (&self.origin.certificate, access.config.enforcement) {
             (Some(holder), _) => {
                 // Administrators must be able to ask why a node is not ready.
                 if !holder.is_node && !access.config.super_users.contains(&holder.principal) {
-                    self.core.check_ready()?;
+                    self.services.node.check_ready()?;
                 }
                 (
                     holder.principal.clone(),
@@ -94,7 +94,7 @@ impl Authenticator {
         header: Option<&'a [u8]>,
     ) -> BoxFuture<'a, Result<Arc<Caller>, BrokerError>> {
         Box::pin(async move {
-            let header = header.filter(|_| self.core.access.is_some());
+            let header = header.filter(|_| self.services.access.is_some());
             let digest = header.map(HeaderDigest::of);
             let last = self.last.lock().clone();
             if let Some((_, caller)) = last.filter(|(known, _)| *known == digest)
@@ -125,7 +125,7 @@ impl Authenticator {
         is_signed_with: impl FnOnce(&SecretString) -> bool,
     ) -> Result<Arc<Caller>, BrokerError> {
         let (access, address) = (self.access()?, self.origin.address);
-        let policy = self.core.metadata.policy();
+        let policy = self.services.node.metadata.policy();
         let known = Principal::user(user)
             .ok()
             .and_then(|user| policy.user(&user));
@@ -145,7 +145,7 @@ impl Authenticator {
     /// Returns the SASL mechanisms for this connection. An insecure node has none. Mechanisms that
     /// transmit a secret need TLS.
     pub fn mechanisms(&self) -> Vec<Mechanism> {
-        let Some(access) = &self.core.access else {
+        let Some(access) = &self.services.access else {
             return Vec::new();
         };
         let mut mechanisms = Vec::from(ScramHash::VALUES.map(Mechanism::Scram));
@@ -169,8 +169,14 @@ impl Authenticator {
                 SaslState::Started(Mechanism::Scram(hash)) => {
                     let request = attempt.checked(None, ScramRequest::parse(message)).await?;
                     // The id of the cluster is random, and only authenticated clients learn it.
-                    let seed = self.core.metadata.image().cluster_id.unwrap_or_default();
-                    let policy = self.core.metadata.policy();
+                    let seed = self
+                        .services
+                        .node
+                        .metadata
+                        .image()
+                        .cluster_id
+                        .unwrap_or_default();
+                    let policy = self.services.node.metadata.policy();
                     let credential = policy.scram_credential(request.user(), hash, seed.as_bytes());
                     let exchange =
                         request.challenge(credential, &format!("{:032x}", rand::random::<u128>()));
@@ -216,7 +222,7 @@ impl Authenticator {
 
     /// A node that is not ready may have outdated users and ACLs.
     fn access(&self) -> Result<&Arc<Access>, BrokerError> {
-        self.core.check_ready()?;
-        self.core.access()
+        self.services.node.check_ready()?;
+        self.services.access()
     }
 }

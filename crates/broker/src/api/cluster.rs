@@ -3,57 +3,74 @@
 use std::collections::HashMap;
 
 use futures::future::BoxFuture;
+use quipu_metadata::{BrokerError, Quota, QuotaChange};
 use quipu_model::{NodeId, PartitionId, TimestampMs, acl::Operation};
+use quipu_node::{ClusterDescription, NodeLoad, RebalancePlan};
 use quipu_proto::peer::v1::{DrainNode, Reassign, RemoveNode, change_request::Change};
 
 use super::session::{Resource, Session};
-use crate::{
-    core::{ClusterDescription, NodeLoad, RebalancePlan},
-    error::BrokerError,
-    health::{ClusterHealth, check_cluster, most_severe_problem},
-    metadata::{Quota, QuotaChange},
-};
+use crate::health::{ClusterHealth, check_cluster, most_severe_problem};
+
+/// The requests of a session about nodes, leaders, health and quotas.
+#[derive(Clone, Copy, Debug)]
+pub struct ClusterCalls<'a> {
+    session: &'a Session,
+}
 
 impl Session {
+    /// Returns the requests about nodes, leaders, health and quotas.
+    pub fn cluster(&self) -> ClusterCalls<'_> {
+        ClusterCalls { session: self }
+    }
+
     /// Returns the id of this node.
     pub fn node(&self) -> NodeId {
-        self.unrestricted().node
+        self.unrestricted().node.id
     }
 
     /// Resolves when the node stops. The caller must not accept more requests then.
     pub fn stopping(&self) -> impl Future<Output = ()> + Send + use<> {
-        self.unrestricted().stop.clone().cancelled_owned()
+        self.unrestricted().node.stop.clone().cancelled_owned()
     }
 
     /// Returns the current time according to the node's clock.
     pub fn now(&self) -> TimestampMs {
-        self.unrestricted().now()
+        self.unrestricted().node.now()
     }
+}
 
+impl<'a> ClusterCalls<'a> {
     /// Returns the id, the controller and the nodes of the cluster.
-    pub fn cluster(&self) -> ClusterDescription {
-        self.unrestricted().describe_cluster()
+    pub fn describe(self) -> ClusterDescription {
+        self.session.unrestricted().node.describe_cluster()
     }
 
     /// Counts the replicas and leaders of each node.
-    pub fn node_loads(&self) -> HashMap<NodeId, NodeLoad> {
-        self.unrestricted().node_loads()
+    pub fn node_loads(self) -> HashMap<NodeId, NodeLoad> {
+        self.session.unrestricted().node.node_loads()
     }
 
     /// Returns the most severe problem of this node.
-    pub fn node_problem(&self) -> Option<String> {
+    pub fn node_problem(self) -> Option<String> {
         // Every client asks when it connects, so a missing right is no event for the audit log.
-        self.may_describe(Resource::Cluster)
-            .then(|| most_severe_problem(self.unrestricted()))?
+        self.session
+            .may_describe(Resource::Cluster)
+            .then(|| most_severe_problem(&self.session.unrestricted().health))?
     }
 
     /// Checks all nodes and all partitions.
     ///
     /// # Errors
     /// Returns an error if this node has not joined the cluster yet or was removed from it.
-    pub fn check_health(&self) -> BoxFuture<'_, Result<ClusterHealth, BrokerError>> {
+    pub fn check_health(self) -> BoxFuture<'a, Result<ClusterHealth, BrokerError>> {
         Box::pin(async move {
-            check_cluster(self.authorize(Operation::Describe, Resource::Cluster)?).await
+            check_cluster(
+                &self
+                    .session
+                    .authorize(Operation::Describe, Resource::Cluster)?
+                    .health,
+            )
+            .await
         })
     }
 
@@ -63,12 +80,14 @@ impl Session {
     /// # Errors
     /// Returns an error if a node is unreachable.
     pub fn plan_rebalance(
-        &self,
+        self,
         leaders_only: bool,
-    ) -> BoxFuture<'_, Result<RebalancePlan, BrokerError>> {
+    ) -> BoxFuture<'a, Result<RebalancePlan, BrokerError>> {
         Box::pin(async move {
-            let core = self.authorize(Operation::Describe, Resource::Cluster)?;
-            core.plan_rebalance(leaders_only).await
+            let services = self
+                .session
+                .authorize(Operation::Describe, Resource::Cluster)?;
+            services.node.plan_rebalance(leaders_only).await
         })
     }
 
@@ -77,21 +96,25 @@ impl Session {
     /// # Errors
     /// Returns an error if the reassignment is rejected or the cluster metadata cannot be changed
     /// now.
-    pub fn reassign<'a>(
-        &'a self,
+    pub fn reassign(
+        self,
         topic: &'a str,
         partition: PartitionId,
         replicas: &'a [NodeId],
     ) -> BoxFuture<'a, Result<(), BrokerError>> {
         Box::pin(async move {
-            let core = self.authorize(Operation::Alter, Resource::Cluster)?;
+            let services = self
+                .session
+                .authorize(Operation::Alter, Resource::Cluster)?;
             let reassign = Change::Reassign(Reassign {
                 name: topic.to_owned(),
                 partition: partition.get(),
                 replicas: replicas.iter().map(|node| node.get()).collect(),
             });
-            core.controller()?
-                .change_and_wait(reassign, self.author())
+            services
+                .node
+                .controller()?
+                .change_and_wait(reassign, self.session.author())
                 .await
         })
     }
@@ -101,15 +124,21 @@ impl Session {
     /// # Errors
     /// Returns an error if this node does not lead the partition or the other replica cannot lead
     /// it.
-    pub fn transfer_leader<'a>(
-        &'a self,
+    pub fn transfer_leader(
+        self,
         topic: &'a str,
         partition: PartitionId,
         to: NodeId,
     ) -> BoxFuture<'a, Result<(), BrokerError>> {
         Box::pin(async move {
-            let core = self.authorize(Operation::Alter, Resource::Cluster)?;
-            core.transfer_leader(topic, partition, to).await
+            let services = self
+                .session
+                .authorize(Operation::Alter, Resource::Cluster)?;
+            let drain = async |key| services.queues.drain(key).await;
+            services
+                .node
+                .transfer_leader(topic, partition, to, drain)
+                .await
         })
     }
 
@@ -117,13 +146,17 @@ impl Session {
     ///
     /// # Errors
     /// Returns an error if the change is rejected or the cluster metadata cannot be changed now.
-    pub fn drain_node(&self, node: NodeId) -> BoxFuture<'_, Result<(), BrokerError>> {
+    pub fn drain_node(self, node: NodeId) -> BoxFuture<'a, Result<(), BrokerError>> {
         Box::pin(async move {
-            let core = self.authorize(Operation::Alter, Resource::Cluster)?;
+            let services = self
+                .session
+                .authorize(Operation::Alter, Resource::Cluster)?;
             let node_id = node.get();
             let drain = Change::DrainNode(DrainNode { node_id });
-            core.controller()?
-                .change_and_wait(drain, self.author())
+            services
+                .node
+                .controller()?
+                .change_and_wait(drain, self.session.author())
                 .await
         })
     }
@@ -132,13 +165,17 @@ impl Session {
     ///
     /// # Errors
     /// Returns an error if the change is rejected or the cluster metadata cannot be changed now.
-    pub fn remove_node(&self, node: NodeId) -> BoxFuture<'_, Result<(), BrokerError>> {
+    pub fn remove_node(self, node: NodeId) -> BoxFuture<'a, Result<(), BrokerError>> {
         Box::pin(async move {
-            let core = self.authorize(Operation::Alter, Resource::Cluster)?;
+            let services = self
+                .session
+                .authorize(Operation::Alter, Resource::Cluster)?;
             let node_id = node.get();
             let remove = Change::RemoveNode(RemoveNode { node_id });
-            core.controller()?
-                .change_and_wait(remove, self.author())
+            services
+                .node
+                .controller()?
+                .change_and_wait(remove, self.session.author())
                 .await
         })
     }
@@ -147,18 +184,22 @@ impl Session {
     ///
     /// # Errors
     /// Returns an error if the caller is not authorized.
-    pub fn quotas(&self) -> Result<Vec<Quota>, BrokerError> {
-        let core = self.authorize(Operation::DescribeConfigs, Resource::Cluster)?;
-        Ok(core.metadata.image().quotas.list())
+    pub fn quotas(self) -> Result<Vec<Quota>, BrokerError> {
+        let services = self
+            .session
+            .authorize(Operation::DescribeConfigs, Resource::Cluster)?;
+        Ok(services.node.metadata.image().quotas.list())
     }
 
     /// Validates a change of a quota without applying it.
     ///
     /// # Errors
     /// Returns an error if the change would be rejected.
-    pub fn check_quota(&self, change: QuotaChange) -> Result<(), BrokerError> {
-        let core = self.authorize(Operation::AlterConfigs, Resource::Cluster)?;
-        let image = core.metadata.image();
+    pub fn check_quota(self, change: QuotaChange) -> Result<(), BrokerError> {
+        let services = self
+            .session
+            .authorize(Operation::AlterConfigs, Resource::Cluster)?;
+        let image = services.node.metadata.image();
         image.quotas.decide(change.into()).map(drop)
     }
 
@@ -166,10 +207,16 @@ impl Session {
     ///
     /// # Errors
     /// Returns an error if the change is rejected or the cluster metadata cannot be changed now.
-    pub fn alter_quota(&self, change: QuotaChange) -> BoxFuture<'_, Result<Quota, BrokerError>> {
+    pub fn alter_quota(self, change: QuotaChange) -> BoxFuture<'a, Result<Quota, BrokerError>> {
         Box::pin(async move {
-            let core = self.authorize(Operation::AlterConfigs, Resource::Cluster)?;
-            core.controller()?.alter_quota(change, self.author()).await
+            let services = self
+                .session
+                .authorize(Operation::AlterConfigs, Resource::Cluster)?;
+            services
+                .node
+                .controller()?
+                .alter_quota(change, self.session.author())
+                .await
         })
     }
 }

@@ -1,29 +1,28 @@
 //! Requests of consumer groups.
 
+mod describe;
+
 use std::collections::BTreeSet;
 
 use futures::future::BoxFuture;
 use quipu_coordinator::{
     Subscriber,
     group::{
-        ClassicDescription, ClassicJoin, ClassicMember, ClassicSync, Commit, CommittedOffset,
-        Committer, ConsumerHeartbeat, ConsumerHeartbeatResponse, GroupDescription, GroupError,
-        GroupId, GroupKind, GroupSummary, Joined, MemberId, MemberView, Reply, Synced, VoidTicket,
+        ClassicJoin, ClassicMember, ClassicSync, Commit, CommittedOffset, Committer,
+        ConsumerHeartbeat, ConsumerHeartbeatResponse, GroupError, GroupId, Joined, MemberId,
+        MemberView, Reply, Synced, VoidTicket,
     },
 };
+use quipu_metadata::{BrokerError, GroupRequestError, MetadataImage, NodeAddress, Reason};
 use quipu_model::{
     NodeId, Offset, PartitionKey, TopicId, TopicName,
     acl::{Operation, ResourceType},
 };
+use quipu_node::TransactionalProducer;
 
 use super::{
     session::{Resource, Session},
     streams::MemberSession,
-};
-use crate::{
-    error::{BrokerError, GroupRequestError, NodeAddress, Reason},
-    metadata::MetadataImage,
-    transactions::TransactionalProducer,
 };
 
 /// The offsets of a group.
@@ -36,7 +35,18 @@ pub struct FetchedOffsets {
     pub unstable: BTreeSet<PartitionKey>,
 }
 
+/// The requests of a session about consumer groups and their offsets.
+#[derive(Clone, Copy, Debug)]
+pub struct GroupCalls<'a> {
+    session: &'a Session,
+}
+
 impl Session {
+    /// Returns the requests about consumer groups and their offsets.
+    pub fn groups(&self) -> GroupCalls<'_> {
+        GroupCalls { session: self }
+    }
+
     /// Returns the client as the coordinator stores it, or `None` if ACLs do not apply to it.
     pub(super) fn subscriber(&self) -> Result<Option<Subscriber>, BrokerError> {
         let caller = self.caller();
@@ -47,32 +57,62 @@ impl Session {
         }))
     }
 
+    /// Removes the topics that the client may not describe. Returns whether there were any.
+    fn hide_topics(&self, member: &mut MemberView) -> bool {
+        let (topics, owned) = (&mut member.spec.topics, &mut member.assignment.owned);
+        let before = topics.len() + owned.len();
+        topics.retain(|name| self.may_describe(Resource::Topic(name)));
+        owned.retain(|key| self.may_describe(Resource::TopicId(key.topic)));
+        topics.len() + owned.len() < before
+    }
+
+    /// Returns the key of a partition, given the name of its topic.
+    ///
+    /// # Errors
+    /// Returns an error if the partition does not exist.
+    pub fn partition_key(&self, topic: &str, partition: u32) -> Result<PartitionKey, BrokerError> {
+        let services = self.authorize(Operation::Describe, Resource::Topic(topic))?;
+        services.node.partition_key(topic, partition)
+    }
+
+    /// Returns the name of a topic, or `None` if the topic was deleted.
+    pub fn topic_name(&self, topic: TopicId) -> Option<TopicName> {
+        let name = self.unrestricted().node.topic_name(topic);
+        name.filter(|name| self.may_describe(Resource::Topic(name.as_str())))
+    }
+}
+
+impl<'a> GroupCalls<'a> {
     /// Returns the node that coordinates a group.
     ///
     /// # Errors
     /// Returns an error if the group has no coordinator at present.
-    pub fn find_coordinator<'a>(
-        &'a self,
+    pub fn find_coordinator(
+        self,
         group: &'a GroupId,
     ) -> BoxFuture<'a, Result<NodeId, BrokerError>> {
         Box::pin(async move {
-            let core = self.authorize(Operation::Describe, Resource::Group(group))?;
-            Ok(core.find_coordinator(group).await?.id)
+            let services = self
+                .session
+                .authorize(Operation::Describe, Resource::Group(group))?;
+            Ok(services.groups.find_coordinator(group).await?.id)
         })
     }
 
-    /// Returns the address of a group's coordinator. Unlike [`Session::find_coordinator`], it waits
-    /// before it reports a lost quorum, because links may break for a moment.
+    /// Returns the address of a group's coordinator. Unlike [`GroupCalls::find_coordinator`], it
+    /// waits before it reports a lost quorum, because links may break for a moment.
     ///
     /// # Errors
     /// Returns an error if the group has no coordinator at present.
-    pub fn wait_for_coordinator<'a>(
-        &'a self,
+    pub fn wait_for_coordinator(
+        self,
         group: &'a GroupId,
     ) -> BoxFuture<'a, Result<NodeAddress, BrokerError>> {
         Box::pin(async move {
-            let core = self.authorize(Operation::Describe, Resource::Group(group))?;
-            core.wait_for_coordinator(group).await
+            let services = self
+                .session
+                .authorize(Operation::Describe, Resource::Group(group))?;
+            services.groups.wait_for_coordinator(group).await
         })
     }
 
@@ -80,23 +120,31 @@ impl Session {
     ///
     /// # Errors
     /// Returns an error if another node is the coordinator, with its address if it is known.
-    pub fn connect_member<'a>(
-        &'a self,
+    pub fn connect_member(
+        self,
         group: &'a GroupId,
         member: &'a MemberId,
     ) -> BoxFuture<'a, Result<MemberSession, BrokerError>> {
         Box::pin(async move {
-            let core = self.authorize(Operation::Read, Resource::Group(group))?;
+            let services = self
+                .session
+                .authorize(Operation::Read, Resource::Group(group))?;
             Ok(MemberSession {
-                member: core.open_session(group, member).await?,
-                grant: self.grant(&[(ResourceType::Group, group.as_str())]),
+                member: services.groups.open_session(group, member).await?,
+                grant: self.session.grant(&[(ResourceType::Group, group.as_str())]),
             })
         })
     }
 
     /// Returns the error for a [`MemberSession`] that has ended. It names the new coordinator.
-    pub fn coordinator_moved_error<'a>(&'a self, group: &'a GroupId) -> BoxFuture<'a, BrokerError> {
-        Box::pin(async move { self.unrestricted().coordinator_moved_error(group).await })
+    pub fn coordinator_moved_error(self, group: &'a GroupId) -> BoxFuture<'a, BrokerError> {
+        Box::pin(async move {
+            self.session
+                .unrestricted()
+                .groups
+                .coordinator_moved_error(group)
+                .await
+        })
     }
 
     /// Adds a member to a classic group, or lets it rejoin. Resolves when all members have joined
@@ -106,16 +154,20 @@ impl Session {
     /// Returns an error if the coordinator rejects the member, or if this node does not coordinate
     /// the group.
     pub fn join_group(
-        &self,
+        self,
         group: GroupId,
         join: ClassicJoin,
-    ) -> BoxFuture<'_, Result<Joined, GroupRequestError>> {
+    ) -> BoxFuture<'a, Result<Joined, GroupRequestError>> {
         Box::pin(async move {
-            let core = self.authorize(Operation::Read, Resource::Group(&group))?;
-            let result =
-                core.request_from_coordinator(group, |groups, group, request_id, now, effects| {
+            let services = self
+                .session
+                .authorize(Operation::Read, Resource::Group(&group))?;
+            let result = services.groups.request_from_coordinator(
+                group,
+                |groups, group, request_id, now, effects| {
                     groups.join_classic(now, group, (request_id, join), effects);
-                });
+                },
+            );
             match result.await? {
                 Reply::Joined(joined) => Ok(joined),
                 Reply::Refused(error) => Err(error.into()),
@@ -131,16 +183,20 @@ impl Session {
     /// Returns an error if the coordinator rejects the member, or if this node does not coordinate
     /// the group.
     pub fn sync_group(
-        &self,
+        self,
         group: GroupId,
         sync: ClassicSync,
-    ) -> BoxFuture<'_, Result<Synced, GroupRequestError>> {
+    ) -> BoxFuture<'a, Result<Synced, GroupRequestError>> {
         Box::pin(async move {
-            let core = self.authorize(Operation::Read, Resource::Group(&group))?;
-            let result =
-                core.request_from_coordinator(group, |groups, group, request_id, now, effects| {
+            let services = self
+                .session
+                .authorize(Operation::Read, Resource::Group(&group))?;
+            let result = services.groups.request_from_coordinator(
+                group,
+                |groups, group, request_id, now, effects| {
                     groups.sync_classic(now, group, (request_id, sync), effects);
-                });
+                },
+            );
             match result.await? {
                 Reply::Synced(synced) => Ok(synced),
                 Reply::Refused(error) => Err(error.into()),
@@ -155,15 +211,19 @@ impl Session {
     /// Returns an error if the member is unknown in this generation, if the group is rebalancing,
     /// or if this node does not coordinate the group.
     pub fn heartbeat_group(
-        &self,
+        self,
         group: GroupId,
         member: ClassicMember,
-    ) -> BoxFuture<'_, Result<(), GroupRequestError>> {
+    ) -> BoxFuture<'a, Result<(), GroupRequestError>> {
         Box::pin(async move {
-            let core = self.authorize(Operation::Read, Resource::Group(&group))?;
-            let result = core.call_coordinator(group, move |groups, group, now, _| {
-                groups.heartbeat_classic(now, group, &member)
-            });
+            let services = self
+                .session
+                .authorize(Operation::Read, Resource::Group(&group))?;
+            let result = services
+                .groups
+                .call_coordinator(group, move |groups, group, now, _| {
+                    groups.heartbeat_classic(now, group, &member)
+                });
             Ok(result.await??)
         })
     }
@@ -174,17 +234,22 @@ impl Session {
     /// # Errors
     /// Returns an error if the member is unknown, or if this node does not coordinate the group.
     pub fn leave_group(
-        &self,
+        self,
         group: GroupId,
         member: Option<MemberId>,
         instance: Option<Box<str>>,
-    ) -> BoxFuture<'_, Result<(), GroupRequestError>> {
+    ) -> BoxFuture<'a, Result<(), GroupRequestError>> {
         Box::pin(async move {
-            let core = self.authorize(Operation::Read, Resource::Group(&group))?;
-            let leaving = core.call_coordinator(group, move |groups, group, now, effects| {
-                let member = (member.as_ref(), instance.as_deref());
-                groups.leave_classic(now, group, member, effects)
-            });
+            let services = self
+                .session
+                .authorize(Operation::Read, Resource::Group(&group))?;
+            let leaving =
+                services
+                    .groups
+                    .call_coordinator(group, move |groups, group, now, effects| {
+                        let member = (member.as_ref(), instance.as_deref());
+                        groups.leave_classic(now, group, member, effects)
+                    });
             Ok(leaving.await??)
         })
     }
@@ -196,17 +261,23 @@ impl Session {
     /// Returns an error if the request is invalid, if the member is unknown, or if this node does
     /// not coordinate the group.
     pub fn consumer_group_heartbeat(
-        &self,
+        self,
         group: GroupId,
         mut heartbeat: ConsumerHeartbeat,
-    ) -> BoxFuture<'_, Result<ConsumerHeartbeatResponse, GroupRequestError>> {
+    ) -> BoxFuture<'a, Result<ConsumerHeartbeatResponse, GroupRequestError>> {
         Box::pin(async move {
-            let core = self.authorize(Operation::Read, Resource::Group(&group))?;
-            self.authorize_subscription(heartbeat.topics.iter().flatten())?;
-            heartbeat.subscriber = self.subscriber()?;
-            let result = core.call_coordinator(group, move |groups, group, now, effects| {
-                groups.consumer_heartbeat(now, group, &heartbeat, effects)
-            });
+            let services = self
+                .session
+                .authorize(Operation::Read, Resource::Group(&group))?;
+            self.session
+                .authorize_subscription(heartbeat.topics.iter().flatten())?;
+            heartbeat.subscriber = self.session.subscriber()?;
+            let result =
+                services
+                    .groups
+                    .call_coordinator(group, move |groups, group, now, effects| {
+                        groups.consumer_heartbeat(now, group, &heartbeat, effects)
+                    });
             Ok(result.await??)
         })
     }
@@ -217,18 +288,23 @@ impl Session {
     /// # Errors
     /// Returns an error if the member is unknown, or if this node does not coordinate the group.
     pub fn consumer_group_leave(
-        &self,
+        self,
         group: GroupId,
         member: MemberId,
         instance: Option<Box<str>>,
         is_temporary: bool,
-    ) -> BoxFuture<'_, Result<(), GroupRequestError>> {
+    ) -> BoxFuture<'a, Result<(), GroupRequestError>> {
         Box::pin(async move {
-            let core = self.authorize(Operation::Read, Resource::Group(&group))?;
-            let result = core.call_coordinator(group, move |groups, group, now, effects| {
-                let member = (&member, instance.as_deref());
-                groups.consumer_leave(now, group, member, is_temporary, effects)
-            });
+            let services = self
+                .session
+                .authorize(Operation::Read, Resource::Group(&group))?;
+            let result =
+                services
+                    .groups
+                    .call_coordinator(group, move |groups, group, now, effects| {
+                        let member = (&member, instance.as_deref());
+                        groups.consumer_leave(now, group, member, is_temporary, effects)
+                    });
             Ok(result.await??)
         })
     }
@@ -238,13 +314,15 @@ impl Session {
     /// # Errors
     /// Returns an error if this node leads the partition and the offset is past its end.
     pub fn check_not_past_end(
-        &self,
+        self,
         key: PartitionKey,
         offset: Offset,
-    ) -> BoxFuture<'_, Result<(), BrokerError>> {
+    ) -> BoxFuture<'a, Result<(), BrokerError>> {
         Box::pin(async move {
-            let core = self.authorize(Operation::Describe, Resource::TopicId(key.topic))?;
-            core.check_not_past_end(key, offset).await
+            let services = self
+                .session
+                .authorize(Operation::Describe, Resource::TopicId(key.topic))?;
+            services.groups.check_not_past_end(key, offset).await
         })
     }
 
@@ -253,19 +331,25 @@ impl Session {
     /// # Errors
     /// Returns an error if no offset was stored.
     pub fn commit_offsets(
-        &self,
+        self,
         group: GroupId,
         committer: Committer,
         offsets: Vec<(PartitionKey, CommittedOffset)>,
-    ) -> BoxFuture<'_, Result<Vec<(PartitionKey, GroupError)>, GroupRequestError>> {
+    ) -> BoxFuture<'a, Result<Vec<(PartitionKey, GroupError)>, GroupRequestError>> {
         Box::pin(async move {
-            let core = self.authorize(Operation::Read, Resource::Group(&group))?;
+            let services = self
+                .session
+                .authorize(Operation::Read, Resource::Group(&group))?;
             for (key, _) in &offsets {
-                self.authorize(Operation::Read, Resource::TopicId(key.topic))?;
+                self.session
+                    .authorize(Operation::Read, Resource::TopicId(key.topic))?;
             }
-            let committing = core.call_coordinator(group, |groups, group, now, effects| {
-                groups.commit(now, group, Commit { committer, offsets }, effects)
-            });
+            let committing =
+                services
+                    .groups
+                    .call_coordinator(group, |groups, group, now, effects| {
+                        groups.commit(now, group, Commit { committer, offsets }, effects)
+                    });
             Ok(committing.await??)
         })
     }
@@ -276,35 +360,48 @@ impl Session {
     /// # Errors
     /// Returns an error if no offset was stored. `NotCoordinator` always refers to the group
     /// coordinator, never to the transaction coordinator.
-    pub fn commit_offsets_in_transaction<'a>(
-        &'a self,
+    pub fn commit_offsets_in_transaction(
+        self,
         producer: &'a TransactionalProducer,
         group: GroupId,
         committer: Committer,
         offsets: Vec<(PartitionKey, CommittedOffset)>,
     ) -> BoxFuture<'a, Result<Vec<(PartitionKey, GroupError)>, GroupRequestError>> {
         Box::pin(async move {
-            self.authorize(Operation::Write, Resource::TransactionalId(&producer.id))?;
-            let core = self.authorize(Operation::Read, Resource::Group(&group))?;
+            self.session
+                .authorize(Operation::Write, Resource::TransactionalId(&producer.id))?;
+            let services = self
+                .session
+                .authorize(Operation::Read, Resource::Group(&group))?;
             for (key, _) in &offsets {
-                self.authorize(Operation::Read, Resource::TopicId(key.topic))?;
+                self.session
+                    .authorize(Operation::Read, Resource::TopicId(key.topic))?;
             }
             let participant = PartitionKey {
                 topic: MetadataImage::OFFSETS_TOPIC_ID,
-                partition: core.group_partition(&group).await?,
+                partition: services.groups.group_partition(&group).await?,
             };
             let id = producer.identity.id;
-            let issuing = core.call_coordinator(group.clone(), move |groups, _, _, _| {
-                groups.issue_ticket(id)
-            });
+            let issuing = services
+                .groups
+                .call_coordinator(group.clone(), move |groups, _, _, _| {
+                    groups.issue_ticket(id)
+                });
             let ticket = issuing.await?;
-            let registered = core.register_participant(producer, participant).await;
+            let registered = services
+                .transactions
+                .register_participant(producer, participant)
+                .await;
             let number = registered.map_err(registration_error)?;
-            let committing = core.call_coordinator(group, move |groups, group, now, effects| {
-                let commit = Commit { committer, offsets };
-                let registration = groups.redeem(ticket, number);
-                registration.map(|it| groups.commit_pending(now, group, it, commit, effects))
-            });
+            let committing =
+                services
+                    .groups
+                    .call_coordinator(group, move |groups, group, now, effects| {
+                        let commit = Commit { committer, offsets };
+                        let registration = groups.redeem(ticket, number);
+                        registration
+                            .map(|it| groups.commit_pending(now, group, it, commit, effects))
+                    });
             let committed = committing.await?;
             Ok(committed.map_err(|void| void_ticket_error(void, producer))??)
         })
@@ -318,24 +415,29 @@ impl Session {
     /// Returns an error if the member is unknown or has another epoch, or if this node does not
     /// coordinate the group.
     pub fn fetch_offsets(
-        &self,
+        self,
         group: GroupId,
         member: Option<(Box<str>, Option<u64>)>,
         partitions: Option<Vec<PartitionKey>>,
-    ) -> BoxFuture<'_, Result<FetchedOffsets, GroupRequestError>> {
+    ) -> BoxFuture<'a, Result<FetchedOffsets, GroupRequestError>> {
         Box::pin(async move {
-            let core = self.authorize(Operation::Describe, Resource::Group(&group))?;
-            let fetching = core.read_coordinator(group, move |groups, group| {
-                if let Some((member, epoch)) = member {
-                    groups.check_reader(group, &member, epoch)?;
-                }
-                Ok::<_, GroupError>(FetchedOffsets {
-                    committed: groups.fetch(group, partitions.as_deref()),
-                    unstable: groups.unstable(group, partitions.as_deref()),
-                })
-            });
+            let services = self
+                .session
+                .authorize(Operation::Describe, Resource::Group(&group))?;
+            let fetching = services
+                .groups
+                .read_coordinator(group, move |groups, group| {
+                    if let Some((member, epoch)) = member {
+                        groups.check_reader(group, &member, epoch)?;
+                    }
+                    Ok::<_, GroupError>(FetchedOffsets {
+                        committed: groups.fetch(group, partitions.as_deref()),
+                        unstable: groups.unstable(group, partitions.as_deref()),
+                    })
+                });
             let mut offsets = fetching.await??;
-            let is_visible = |key: &PartitionKey| self.may_describe(Resource::TopicId(key.topic));
+            let is_visible =
+                |key: &PartitionKey| self.session.may_describe(Resource::TopicId(key.topic));
             offsets.committed.retain(|(key, _)| is_visible(key));
             offsets.unstable.retain(is_visible);
             Ok(offsets)
@@ -348,18 +450,23 @@ impl Session {
     /// Returns an error if the group does not exist or has members, or if this node does not
     /// coordinate it.
     pub fn delete_offsets(
-        &self,
+        self,
         group: GroupId,
         partitions: Vec<PartitionKey>,
-    ) -> BoxFuture<'_, Result<(), GroupRequestError>> {
+    ) -> BoxFuture<'a, Result<(), GroupRequestError>> {
         Box::pin(async move {
-            let core = self.authorize(Operation::Delete, Resource::Group(&group))?;
+            let services = self
+                .session
+                .authorize(Operation::Delete, Resource::Group(&group))?;
             for key in &partitions {
-                self.authorize(Operation::Read, Resource::TopicId(key.topic))?;
+                self.session
+                    .authorize(Operation::Read, Resource::TopicId(key.topic))?;
             }
-            let deleting = core.call_coordinator(group, move |groups, group, _, effects| {
-                groups.delete_offsets(group, &partitions, effects)
-            });
+            let deleting = services
+                .groups
+                .call_coordinator(group, move |groups, group, _, effects| {
+                    groups.delete_offsets(group, &partitions, effects)
+                });
             Ok(deleting.await??)
         })
     }
@@ -369,130 +476,18 @@ impl Session {
     /// # Errors
     /// Returns an error if the group does not exist or has members, or if this node does not
     /// coordinate it.
-    pub fn delete_group(&self, group: GroupId) -> BoxFuture<'_, Result<(), GroupRequestError>> {
+    pub fn delete_group(self, group: GroupId) -> BoxFuture<'a, Result<(), GroupRequestError>> {
         Box::pin(async move {
-            let core = self.authorize(Operation::Delete, Resource::Group(&group))?;
-            let deleting = core.call_coordinator(group, |groups, group, _, effects| {
-                groups.delete(group, effects)
-            });
+            let services = self
+                .session
+                .authorize(Operation::Delete, Resource::Group(&group))?;
+            let deleting = services
+                .groups
+                .call_coordinator(group, |groups, group, _, effects| {
+                    groups.delete(group, effects)
+                });
             Ok(deleting.await??)
         })
-    }
-
-    /// Checks that every group can have a coordinator, so that a list of groups can be complete.
-    ///
-    /// # Errors
-    /// Returns an error that names the missing nodes if a quorum stays lost.
-    pub fn check_coordinator_quorums(&self) -> BoxFuture<'_, Result<(), BrokerError>> {
-        Box::pin(async move { self.unrestricted().check_coordinator_quorums().await })
-    }
-
-    /// Returns the groups that this node coordinates, and whether it is still loading others.
-    ///
-    /// # Errors
-    /// Returns an error if the node is overloaded.
-    pub fn list_groups(&self) -> BoxFuture<'_, Result<(Vec<GroupSummary>, bool), BrokerError>> {
-        Box::pin(async move {
-            let (mut groups, loading) = self.unrestricted().groups.list().await?;
-            if !self.may_describe(Resource::Cluster) {
-                groups.retain(|summary| self.may_describe(Resource::Group(&summary.group)));
-            }
-            Ok((groups, loading))
-        })
-    }
-
-    /// Describes a group of any kind, without the topics that the client may not describe.
-    ///
-    /// # Errors
-    /// Returns an error if the group does not exist, or if this node does not coordinate it. As in
-    /// Kafka, the request also fails if a member has an assigned topic that the client may not
-    /// describe. This rule does not apply to classic groups.
-    pub fn describe_group(
-        &self,
-        group: GroupId,
-    ) -> BoxFuture<'_, Result<GroupDescription, GroupRequestError>> {
-        Box::pin(async move {
-            let core = self.authorize(Operation::Describe, Resource::Group(&group))?;
-            let describing =
-                core.call_coordinator(group, |groups, group, _, _| groups.describe(group));
-            let mut description = describing.await??;
-            for member in &mut description.members {
-                if description.summary.kind != GroupKind::Classic {
-                    for key in member.assignment.owned.iter().chain(&member.target) {
-                        self.check(Operation::Describe, Resource::TopicId(key.topic))?;
-                    }
-                }
-                self.hide_topics(member);
-            }
-            Ok(description)
-        })
-    }
-
-    /// Removes the topics that the client may not describe. Returns whether there were any.
-    fn hide_topics(&self, member: &mut MemberView) -> bool {
-        let (topics, owned) = (&mut member.spec.topics, &mut member.assignment.owned);
-        let before = topics.len() + owned.len();
-        topics.retain(|name| self.may_describe(Resource::Topic(name)));
-        owned.retain(|key| self.may_describe(Resource::TopicId(key.topic)));
-        topics.len() + owned.len() < before
-    }
-
-    /// Returns the kind and the state of a group. The client needs no rights on its topics.
-    ///
-    /// # Errors
-    /// Returns an error if the group does not exist, or if this node does not coordinate it.
-    pub fn group_summary(
-        &self,
-        group: GroupId,
-    ) -> BoxFuture<'_, Result<GroupSummary, GroupRequestError>> {
-        Box::pin(async move {
-            let core = self.authorize(Operation::Describe, Resource::Group(&group))?;
-            let describing =
-                core.call_coordinator(group, |groups, group, _, _| groups.describe(group));
-            Ok(describing.await??.summary)
-        })
-    }
-
-    /// Describes a classic group. A group that only has committed offsets is described as a group
-    /// without members. The metadata and the assignment of a consumer are empty if they name a
-    /// topic that the client may not describe.
-    ///
-    /// # Errors
-    /// Returns an error if the group does not exist or is of another kind, or if this node does not
-    /// coordinate it.
-    pub fn describe_classic_group(
-        &self,
-        group: GroupId,
-    ) -> BoxFuture<'_, Result<ClassicDescription, GroupRequestError>> {
-        Box::pin(async move {
-            let core = self.authorize(Operation::Describe, Resource::Group(&group))?;
-            let describing = core.call_coordinator(group, |groups, group, _, _| {
-                Ok::<_, GroupError>((groups.describe_classic(group)?, groups.describe(group)?))
-            });
-            let (mut description, parsed) = describing.await??;
-            for (member, mut parsed) in description.members.iter_mut().zip(parsed.members) {
-                if &*description.protocol_type == "consumer" && self.hide_topics(&mut parsed) {
-                    member.metadata.clear();
-                    member.assignment.clear();
-                }
-            }
-            Ok(description)
-        })
-    }
-
-    /// Returns the key of a partition, given the name of its topic.
-    ///
-    /// # Errors
-    /// Returns an error if the partition does not exist.
-    pub fn partition_key(&self, topic: &str, partition: u32) -> Result<PartitionKey, BrokerError> {
-        let core = self.authorize(Operation::Describe, Resource::Topic(topic))?;
-        core.partition_key(topic, partition)
-    }
-
-    /// Returns the name of a topic, or `None` if the topic was deleted.
-    pub fn topic_name(&self, topic: TopicId) -> Option<TopicName> {
-        let name = self.unrestricted().topic_name(topic);
-        name.filter(|name| self.may_describe(Resource::Topic(name.as_str())))
     }
 }
 

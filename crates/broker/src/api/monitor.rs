@@ -16,41 +16,62 @@ const MAX_LAG_AGE: Duration = Duration::from_secs(1);
 /// How long a request waits for a new measurement. Clients wait two seconds for a node.
 const LAG_TIMEOUT: Duration = Duration::from_secs(1);
 
+/// The requests of a session about statistics and events.
+#[derive(Clone, Copy, Debug)]
+pub struct MonitorCalls<'a> {
+    session: &'a Session,
+}
+
 impl Session {
+    /// Returns the requests about statistics and events.
+    pub fn monitor(&self) -> MonitorCalls<'_> {
+        MonitorCalls { session: self }
+    }
+}
+
+impl<'a> MonitorCalls<'a> {
     /// Returns the current figures of the topics and groups that the client may describe. The
     /// result includes `usage` and `clients` only if the caller has `Describe` on the cluster. The
     /// call takes at most about a second.
-    pub fn statistics<'a>(&'a self, selection: Selection<'a>) -> BoxFuture<'a, NodeStatistics> {
+    pub fn statistics(self, selection: Selection<'a>) -> BoxFuture<'a, NodeStatistics> {
         Box::pin(async move {
-            let core = self.unrestricted();
-            let sample = current_sample(core, MAX_LAG_AGE, LAG_TIMEOUT).await;
-            let mut report = core.statistics.report(&sample, selection);
-            if !self.may_describe(Resource::Cluster) {
+            let services = self.session.unrestricted();
+            let sample = current_sample(&services.sampler, MAX_LAG_AGE, LAG_TIMEOUT).await;
+            let mut report = services.sampler.statistics.report(&sample, selection);
+            if !self.session.may_describe(Resource::Cluster) {
                 (report.usage, report.clients) = (None, Vec::new());
             }
-            let is_visible = |topic: &str| self.may_describe(Resource::Topic(topic));
+            let is_visible = |topic: &str| self.session.may_describe(Resource::Topic(topic));
             report.topics.retain(|it| is_visible(it.topic.as_str()));
             report.groups.retain(|it| {
-                is_visible(it.topic.as_str()) && self.may_describe(Resource::Group(&it.group))
+                is_visible(it.topic.as_str())
+                    && self.session.may_describe(Resource::Group(&it.group))
             });
             report
         })
     }
 
     /// Returns the history of this node. Series that the client may not describe have no values.
-    pub fn statistics_history(&self, query: HistoryQuery<'_>) -> HistoryColumns {
-        let history = self.unrestricted().statistics.history.lock();
+    pub fn statistics_history(self, query: HistoryQuery<'_>) -> HistoryColumns {
+        let history = self
+            .session
+            .unrestricted()
+            .sampler
+            .statistics
+            .history
+            .lock();
         history.read(query, |topic, group| {
-            self.may_describe(topic.map_or(Resource::Cluster, |it| Resource::Topic(it.as_str())))
-                && group.is_none_or(|group| self.may_describe(Resource::Group(group)))
+            self.session
+                .may_describe(topic.map_or(Resource::Cluster, |it| Resource::Topic(it.as_str())))
+                && group.is_none_or(|group| self.session.may_describe(Resource::Group(group)))
         })
     }
 
     /// Returns the recent warnings and errors of this node, the newest first. The list is empty if
     /// the client may not describe the cluster.
-    pub fn events(&self) -> Vec<NodeEvent> {
-        match self.may_describe(Resource::Cluster) {
-            true => self.unrestricted().statistics.events.read(),
+    pub fn events(self) -> Vec<NodeEvent> {
+        match self.session.may_describe(Resource::Cluster) {
+            true => self.session.unrestricted().sampler.statistics.events.read(),
             false => Vec::new(),
         }
     }

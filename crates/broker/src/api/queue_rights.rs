@@ -4,14 +4,13 @@
 use std::{collections::HashMap, sync::Arc};
 
 use quipu_coordinator::group::GroupId;
+use quipu_metadata::{BrokerError, DeadLetterTarget, Reason, is_push_setting, queue_topics};
 use quipu_model::acl::Operation;
+use quipu_queues::{NewQueue, QueueName};
 
-use super::session::{Resource, Session};
-use crate::{
-    core::{Core, NewQueue},
-    error::{BrokerError, Reason},
-    metadata::{DeadLetterTarget, is_push_setting, queue_topics},
-    queues::QueueName,
+use super::{
+    Services,
+    session::{Resource, Session},
 };
 
 impl Session {
@@ -21,15 +20,15 @@ impl Session {
         &self,
         operation: Operation,
         queue: &QueueName,
-    ) -> Result<&Arc<Core>, BrokerError> {
+    ) -> Result<&Arc<Services>, BrokerError> {
         self.authorize(operation, Resource::Group(&queue.group))?;
         let on_topic = match operation {
             Operation::Describe => Operation::Describe,
             _ => Operation::Read,
         };
-        let core = self.authorize(on_topic, Resource::Topic(queue.topic.as_str()))?;
-        core.queue_topic(queue)?;
-        Ok(core)
+        let services = self.authorize(on_topic, Resource::Topic(queue.topic.as_str()))?;
+        services.queues.queue_topic(queue)?;
+        Ok(services)
     }
 
     /// Authorizes the settings of a queue and, if it is missing, the creation of its topic.
@@ -37,18 +36,18 @@ impl Session {
         &self,
         queue: &QueueName,
         new: &NewQueue,
-    ) -> Result<&Arc<Core>, BrokerError> {
-        let core = self.authorize(Operation::AlterConfigs, Resource::Group(&queue.group))?;
+    ) -> Result<&Arc<Services>, BrokerError> {
+        let services = self.authorize(Operation::AlterConfigs, Resource::Group(&queue.group))?;
         self.authorize_group_settings(&queue.group, &new.settings, &[])?;
-        if core.topic(queue.topic.as_str()).is_err() {
+        if services.node.topic(queue.topic.as_str()).is_err() {
             self.authorize_new_topic(queue.topic.as_str())?;
         }
-        Ok(core)
+        Ok(services)
     }
 
     /// Returns whether a queue exists and `new` would not change it.
     pub(super) fn is_declared(&self, queue: &QueueName, new: &NewQueue) -> bool {
-        let image = self.unrestricted().metadata.image();
+        let image = self.unrestricted().node.metadata.image();
         let given = image.group_configs.given(&queue.group);
         image
             .topic(&queue.topic)
@@ -73,8 +72,8 @@ impl Session {
                 "the settings quipu.push.* are reserved for push subscriptions: use quipu push",
             ));
         }
-        let core = self.unrestricted();
-        let given = core.metadata.image().group_configs.given(group);
+        let services = self.unrestricted();
+        let given = services.node.metadata.image().group_configs.given(group);
         for topic in queue_topics(&given).chain(queue_topics(set)) {
             self.check(Operation::Read, Resource::TopicId(topic))?;
         }
@@ -82,7 +81,7 @@ impl Session {
             DeadLetterTarget::Default => Ok(()),
             DeadLetterTarget::Topic(name) => {
                 self.check(Operation::Write, Resource::Topic(name.as_str()))?;
-                match core.topic(name.as_str()) {
+                match services.node.topic(name.as_str()) {
                     Ok(_) => Ok(()),
                     Err(_) => self.authorize_new_topic(name.as_str()).map(drop),
                 }

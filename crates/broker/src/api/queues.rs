@@ -11,55 +11,77 @@ use std::{
 use futures::future::{BoxFuture, join_all};
 use quipu_coordinator::{
     group::{GroupId, MemberId},
-    queue::{PendingRecords, QueueError},
+    queue::{PendingRecords, Settlement},
 };
+use quipu_metadata::{BrokerError, Traffic};
 use quipu_model::{
     Offset, PartitionId,
     acl::{Operation, ResourceType},
     batch::Record,
     partition_for_key,
 };
-use quipu_proto::{peer::v1::queue_call, v1};
+use quipu_queues::{
+    BatchSource, Cron, NewQueue, PublishTime, QueueLength, QueueMember, QueueMessage, QueueName,
+    build_batch, record_bytes,
+};
 
 use super::{
     session::{Resource, Session},
     streams::QueueReceiver,
 };
-use crate::{
-    core::{self, BatchSource, NewQueue, build_batch},
-    error::BrokerError,
-    metadata::Traffic,
-    queues::{
-        Cron, PublishTime, QueueLength, QueueMember, QueueMessage, QueueName, Settlement,
-        check_lock_duration, decode_pending, record_bytes,
-    },
-};
 
 /// The position of a sent record, or its error.
 type Sent = Result<(PartitionId, Offset), BrokerError>;
 
+/// The requests of a session about queues and schedules.
+#[derive(Clone, Copy, Debug)]
+pub struct QueueCalls<'a> {
+    session: &'a Session,
+}
+
 impl Session {
+    /// Returns the requests about queues and schedules.
+    pub fn queues(&self) -> QueueCalls<'_> {
+        QueueCalls { session: self }
+    }
+
+    /// Waits until the client's quota allows more records, and charges them.
+    async fn throttle_records(&self, records: &[Record]) {
+        let throttle = self.records().throttle_time(Traffic::Produce);
+        let bytes = records.iter().map(record_bytes).sum();
+        self.records().charge_produce(bytes);
+        self.traffic().produced(records.len() as u64, bytes as u64);
+        if !throttle.is_zero() {
+            tokio::time::sleep(throttle).await;
+        }
+    }
+}
+
+impl<'a> QueueCalls<'a> {
     /// Creates a queue, and its topic if necessary. If the queue exists, only changes its settings.
     ///
     /// # Errors
     /// Returns an error if a setting is invalid, or if the cluster cannot store the queue now.
-    pub fn create_queue<'a>(
-        &'a self,
+    pub fn create_queue(
+        self,
         queue: &'a QueueName,
         new: NewQueue,
     ) -> BoxFuture<'a, Result<(), BrokerError>> {
         Box::pin(async move {
-            self.authorize(Operation::Read, Resource::Topic(queue.topic.as_str()))?;
+            self.session
+                .authorize(Operation::Read, Resource::Topic(queue.topic.as_str()))?;
             let group = Resource::Group(&queue.group);
             // Each worker declares its queue when it starts. That needs no right to change it.
-            if !self.may(Operation::AlterConfigs, group)
-                && self.may(Operation::Read, group)
-                && self.is_declared(queue, &new)
+            if !self.session.may(Operation::AlterConfigs, group)
+                && self.session.may(Operation::Read, group)
+                && self.session.is_declared(queue, &new)
             {
                 return Ok(());
             }
-            self.authorize_new_queue(queue, &new)?
-                .create_queue(queue, new, self.author())
+            self.session
+                .authorize_new_queue(queue, &new)?
+                .queues
+                .create_queue(queue, new, self.session.author())
                 .await
         })
     }
@@ -69,13 +91,18 @@ impl Session {
     /// # Errors
     /// Returns an error if a partition is unavailable.
     pub fn list_queues(
-        &self,
-    ) -> BoxFuture<'_, Result<BTreeMap<QueueName, QueueLength>, BrokerError>> {
+        self,
+    ) -> BoxFuture<'a, Result<BTreeMap<QueueName, QueueLength>, BrokerError>> {
         Box::pin(async move {
             // Hidden topics are not queried, because an error would name them.
-            let is_visible = |topic: &str| self.may_describe(Resource::Topic(topic));
-            let mut queues = self.unrestricted().list_queues(is_visible).await?;
-            queues.retain(|queue, _| self.may_describe(Resource::Group(&queue.group)));
+            let is_visible = |topic: &str| self.session.may_describe(Resource::Topic(topic));
+            let mut queues = self
+                .session
+                .unrestricted()
+                .queues
+                .list_queues(is_visible)
+                .await?;
+            queues.retain(|queue, _| self.session.may_describe(Resource::Group(&queue.group)));
             Ok(queues)
         })
     }
@@ -84,16 +111,19 @@ impl Session {
     /// node. `Write` on the topic is sufficient, because the settings apply to new messages.
     ///
     /// # Errors
-    /// Returns an error if the queue was not created with [`Session::create_queue`].
-    pub fn queue_settings(
-        &self,
-        queue: &QueueName,
-    ) -> Result<HashMap<String, String>, BrokerError> {
-        let core = match self.may(Operation::Write, Resource::Topic(queue.topic.as_str())) {
-            true => self.unrestricted(),
-            false => self.authorize_queue(Operation::Describe, queue)?,
+    /// Returns an error if the queue was not created with [`QueueCalls::create_queue`].
+    pub fn queue_settings(self, queue: &QueueName) -> Result<HashMap<String, String>, BrokerError> {
+        let services = match self
+            .session
+            .may(Operation::Write, Resource::Topic(queue.topic.as_str()))
+        {
+            true => self.session.unrestricted(),
+            false => self.session.authorize_queue(Operation::Describe, queue)?,
         };
-        let (topic, image) = (core.queue_topic(queue)?, core.metadata.image());
+        let (topic, image) = (
+            services.queues.queue_topic(queue)?,
+            services.node.metadata.image(),
+        );
         match image.group_configs.is_queue(topic.id, &queue.group) {
             true => Ok(image.group_configs.given(&queue.group)),
             false => Err(queue.unknown_error()),
@@ -101,20 +131,23 @@ impl Session {
     }
 
     /// Returns whether a group was created as a queue of any existing topic.
-    pub fn has_queues(&self, group: &GroupId) -> bool {
-        self.may_describe(Resource::Group(group)) && self.unrestricted().has_queues(group)
+    pub fn has_queues(self, group: &GroupId) -> bool {
+        self.session.may_describe(Resource::Group(group))
+            && self.session.unrestricted().queues.has_queues(group)
     }
 
     /// Counts the unfinished messages of a queue.
     ///
     /// # Errors
     /// Returns an error if the queue is unknown or unavailable.
-    pub fn queue_length<'a>(
-        &'a self,
+    pub fn queue_length(
+        self,
         queue: &'a QueueName,
     ) -> BoxFuture<'a, Result<QueueLength, BrokerError>> {
         Box::pin(async move {
-            self.authorize_queue(Operation::Describe, queue)?
+            self.session
+                .authorize_queue(Operation::Describe, queue)?
+                .queues
                 .queue_length(queue)
                 .await
         })
@@ -124,16 +157,16 @@ impl Session {
     ///
     /// # Errors
     /// Returns an error if the queue is unknown or unavailable.
-    pub fn purge_queue<'a>(
-        &'a self,
-        queue: &'a QueueName,
-    ) -> BoxFuture<'a, Result<(), BrokerError>> {
+    pub fn purge_queue(self, queue: &'a QueueName) -> BoxFuture<'a, Result<(), BrokerError>> {
         Box::pin(async move {
-            self.authorize_queue(Operation::Read, queue)?
+            self.session
+                .authorize_queue(Operation::Read, queue)?
+                .queues
                 .purge_queue(queue)
                 .await?;
             let (group, topic) = (queue.group.as_str(), &queue.topic);
-            self.caller()
+            self.session
+                .caller()
                 .audit_change(format_args!("purged queue {group:?} of {topic}"));
             Ok(())
         })
@@ -143,26 +176,14 @@ impl Session {
     ///
     /// # Errors
     /// Returns an error if the queue is unknown, is unavailable, or has pending dead letters.
-    pub fn delete_queue<'a>(
-        &'a self,
-        queue: &'a QueueName,
-    ) -> BoxFuture<'a, Result<(), BrokerError>> {
+    pub fn delete_queue(self, queue: &'a QueueName) -> BoxFuture<'a, Result<(), BrokerError>> {
         Box::pin(async move {
-            self.authorize_queue(Operation::Delete, queue)?
-                .delete_queue(queue, self.author())
+            self.session
+                .authorize_queue(Operation::Delete, queue)?
+                .queues
+                .delete_queue(queue, self.session.author())
                 .await
         })
-    }
-
-    /// Waits until the client's quota allows more records, and charges them.
-    async fn throttle_records(&self, records: &[Record]) {
-        let throttle = self.throttle_time(Traffic::Produce);
-        let bytes = records.iter().map(record_bytes).sum();
-        self.charge_produce(bytes);
-        self.traffic().produced(records.len() as u64, bytes as u64);
-        if !throttle.is_zero() {
-            tokio::time::sleep(throttle).await;
-        }
     }
 
     /// Appends records to a topic. Their keys select the partitions, and their offsets are ignored.
@@ -170,15 +191,17 @@ impl Session {
     ///
     /// # Errors
     /// Returns an error if the topic does not exist.
-    pub fn send<'a>(
-        &'a self,
+    pub fn send(
+        self,
         topic: &'a str,
         records: &'a [Record],
     ) -> BoxFuture<'a, Result<Vec<Sent>, BrokerError>> {
         Box::pin(async move {
-            let core = self.authorize(Operation::Write, Resource::Topic(topic))?;
-            let topic = &Arc::clone(&core.topic(topic)?.topic);
-            self.throttle_records(records).await;
+            let services = self
+                .session
+                .authorize(Operation::Write, Resource::Topic(topic))?;
+            let topic = &Arc::clone(&services.node.topic(topic)?.topic);
+            self.session.throttle_records(records).await;
             let partitions = topic.assignments.len() as u32;
             let any = rand::random_range(0..partitions);
             let mut by_partition = BTreeMap::<_, Vec<usize>>::new();
@@ -197,7 +220,9 @@ impl Session {
                 .map(|(partition, indexes)| async move {
                     let batch = build_batch(indexes.iter().map(|index| &records[*index]));
                     let base = async {
-                        core.append_anywhere(&topic.name, partition, batch?, BatchSource::Client)
+                        services
+                            .queues
+                            .append_anywhere(&topic.name, partition, batch?, BatchSource::Client)
                             .await
                     }
                     .await;
@@ -213,19 +238,25 @@ impl Session {
     ///
     /// # Errors
     /// Returns an error if the queue is unknown or the lock is too long.
-    pub fn queue_receiver(&self, member: QueueMember) -> Result<QueueReceiver, BrokerError> {
-        let core = self.authorize_queue(Operation::Read, &member.queue)?;
+    pub fn queue_receiver(self, member: QueueMember) -> Result<QueueReceiver, BrokerError> {
+        let services = self
+            .session
+            .authorize_queue(Operation::Read, &member.queue)?;
         let QueueName { topic, group } = &member.queue;
-        let grant = self.grant(&[
+        let grant = self.session.grant(&[
             (ResourceType::Group, group.as_str()),
             (ResourceType::Topic, topic.as_str()),
         ]);
-        let receiver =
-            core::QueueReceiver::new(Arc::clone(core), member, self.quota_client(), self.memory())?;
+        let receiver = quipu_queues::QueueReceiver::new(
+            Arc::clone(&services.queues),
+            member,
+            self.session.quota_client(),
+            self.session.memory(),
+        )?;
         Ok(QueueReceiver {
             receiver,
             grant,
-            traffic: self.traffic(),
+            traffic: self.session.traffic(),
         })
     }
 
@@ -233,15 +264,17 @@ impl Session {
     ///
     /// # Errors
     /// Returns an error if the queue is unknown.
-    pub fn settle<'a>(
-        &'a self,
+    pub fn settle(
+        self,
         queue: &'a QueueName,
         member: &'a MemberId,
         settlements: Vec<Settlement>,
     ) -> BoxFuture<'a, Result<Vec<Result<(), BrokerError>>, BrokerError>> {
         Box::pin(async move {
             Ok(self
+                .session
                 .authorize_queue(Operation::Read, queue)?
+                .queues
                 .settle(queue, member, settlements)
                 .await)
         })
@@ -251,22 +284,15 @@ impl Session {
     ///
     /// # Errors
     /// Returns an error if the partition is unknown or unavailable.
-    pub fn list_pending<'a>(
-        &'a self,
+    pub fn list_pending(
+        self,
         queue: &'a QueueName,
         partition: PartitionId,
         from: Offset,
     ) -> BoxFuture<'a, Result<Vec<PendingRecords>, BrokerError>> {
         Box::pin(async move {
-            let core = self.authorize_queue(Operation::Describe, queue)?;
-            let reply = core
-                .on_leader(
-                    queue,
-                    partition,
-                    queue_call::Operation::ListPending(from.get()),
-                )
-                .await?;
-            reply.pending.into_iter().map(decode_pending).collect()
+            let services = self.session.authorize_queue(Operation::Describe, queue)?;
+            services.queues.list_pending(queue, partition, from).await
         })
     }
 
@@ -274,32 +300,17 @@ impl Session {
     ///
     /// # Errors
     /// Returns an error if the message is not pending or its partition is unavailable.
-    pub fn claim<'a>(
-        &'a self,
+    pub fn claim(
+        self,
         member: &'a QueueMember,
         partition: PartitionId,
         offset: Offset,
     ) -> BoxFuture<'a, Result<QueueMessage, BrokerError>> {
         Box::pin(async move {
-            let core = self.authorize_queue(Operation::Read, &member.queue)?;
-            check_lock_duration(member.lock_duration)?;
-            let claim = v1::ClaimRequest {
-                member: Some(member.into()),
-                partition: partition.get(),
-                offset: offset.get(),
-            };
-            let mut reply = core
-                .on_leader(
-                    &member.queue,
-                    partition,
-                    queue_call::Operation::Claim(claim),
-                )
-                .await?;
-            Ok(reply
-                .messages
-                .pop()
-                .ok_or(QueueError::NotPending(offset))?
-                .into())
+            let services = self
+                .session
+                .authorize_queue(Operation::Read, &member.queue)?;
+            services.queues.claim(member, partition, offset).await
         })
     }
 
@@ -307,29 +318,35 @@ impl Session {
     ///
     /// # Errors
     /// Returns an error if the topic is unknown, or if the record or its schedule is invalid.
-    pub fn create_schedule<'a>(
-        &'a self,
+    pub fn create_schedule(
+        self,
         topic: &'a str,
         record: Record,
         time: PublishTime,
     ) -> BoxFuture<'a, Result<(), BrokerError>> {
         Box::pin(async move {
-            let core = self.authorize(Operation::Write, Resource::Topic(topic))?;
-            self.throttle_records(std::slice::from_ref(&record)).await;
+            let services = self
+                .session
+                .authorize(Operation::Write, Resource::Topic(topic))?;
+            self.session
+                .throttle_records(std::slice::from_ref(&record))
+                .await;
             let PublishTime::Cron(Cron { name, expression }) = &time else {
-                return core.create_schedule(topic, record, time).await;
+                return services.queues.create_schedule(topic, record, time).await;
             };
             // No quota limits the repetitions.
-            if core
+            if services
+                .fetcher
                 .quotas
-                .max_burst_bytes(&self.quota_client(), Traffic::Produce)
+                .max_burst_bytes(&self.session.quota_client(), Traffic::Produce)
                 < usize::MAX
             {
-                self.check(Operation::Alter, Resource::Topic(topic))?;
+                self.session
+                    .check(Operation::Alter, Resource::Topic(topic))?;
             }
             let description = format!("stored schedule {name:?} of {topic}: {expression:?}");
-            core.create_schedule(topic, record, time).await?;
-            self.caller().audit_change(description);
+            services.queues.create_schedule(topic, record, time).await?;
+            self.session.caller().audit_change(description);
             Ok(())
         })
     }
@@ -338,12 +355,11 @@ impl Session {
     ///
     /// # Errors
     /// Returns an error if the topic is unknown or its schedules are unavailable.
-    pub fn list_schedules<'a>(
-        &'a self,
-        topic: &'a str,
-    ) -> BoxFuture<'a, Result<Vec<Cron>, BrokerError>> {
+    pub fn list_schedules(self, topic: &'a str) -> BoxFuture<'a, Result<Vec<Cron>, BrokerError>> {
         Box::pin(async move {
-            self.authorize(Operation::Describe, Resource::Topic(topic))?
+            self.session
+                .authorize(Operation::Describe, Resource::Topic(topic))?
+                .queues
                 .update_schedules(topic, None)
                 .await
         })
@@ -353,17 +369,23 @@ impl Session {
     ///
     /// # Errors
     /// Returns an error if the topic is unknown or its schedules are unavailable.
-    pub fn delete_schedule<'a>(
-        &'a self,
+    pub fn delete_schedule(
+        self,
         topic: &'a str,
         name: &'a str,
     ) -> BoxFuture<'a, Result<bool, BrokerError>> {
         Box::pin(async move {
-            let core = self.authorize(Operation::Write, Resource::Topic(topic))?;
-            let before = core.update_schedules(topic, Some(name.to_owned())).await?;
+            let services = self
+                .session
+                .authorize(Operation::Write, Resource::Topic(topic))?;
+            let before = services
+                .queues
+                .update_schedules(topic, Some(name.to_owned()))
+                .await?;
             let existed = before.iter().any(|schedule| schedule.name == name);
             if existed {
-                self.caller()
+                self.session
+                    .caller()
                     .audit_change(format_args!("deleted schedule {name:?} of {topic}"));
             }
             Ok(existed)

@@ -4,20 +4,19 @@ use std::time::Duration;
 
 use futures::future::BoxFuture;
 use quipu_coordinator::transaction::TransactionVersion;
+use quipu_metadata::{BrokerError, Traffic};
 use quipu_model::{
     Isolation, LeaderEpoch, Offset, PartitionId, ProducerId, TransactionalId,
     acl::{Operation, ResourceType},
+};
+use quipu_node::{
+    ClientMemory, EpochEnd, Fetch, Fetched, ListedOffset, MemoryPermit, OffsetQuery, Prepared,
+    Produce, QuotaClient,
 };
 
 use super::{
     session::{Resource, Session},
     streams::FetchStream,
-};
-use crate::{
-    core::{EpochEnd, Fetch, Fetched, ListedOffset, OffsetQuery, Prepared, Produce, QuotaClient},
-    error::BrokerError,
-    memory::{ClientMemory, MemoryPermit},
-    metadata::Traffic,
 };
 
 /// A produce request that was charged to the client's quota. It can contain several batches.
@@ -36,10 +35,13 @@ impl ChargedProduce<'_> {
     /// Returns an error if the request is invalid or the node has no memory for it now. The request
     /// has no effect in that case.
     pub fn prepare(&self, request: Produce<'_>) -> Result<Prepared, BrokerError> {
-        let core = self
+        let services = self
             .session
             .authorize(Operation::Write, Resource::Topic(request.topic))?;
-        core.prepare(request).inspect(|it| self.count(it))
+        services
+            .appender
+            .prepare(request, &*services.queues)
+            .inspect(|it| self.count(it))
     }
 
     /// Like [`Self::prepare`], for a batch of a transaction. It is always acknowledged by a quorum.
@@ -54,10 +56,13 @@ impl ChargedProduce<'_> {
     ) -> Result<Prepared, BrokerError> {
         self.session
             .check(Operation::Write, Resource::TransactionalId(id))?;
-        let core = self
+        let services = self
             .session
             .authorize(Operation::Write, Resource::Topic(request.topic))?;
-        let prepared = core.prepare_in(Some((id, version)), request);
+        let prepared =
+            services
+                .appender
+                .prepare_in(Some((id, version)), request, &*services.queues);
         prepared.inspect(|it| self.count(it))
     }
 
@@ -67,47 +72,23 @@ impl ChargedProduce<'_> {
     }
 }
 
+/// The requests of a session about records.
+#[derive(Clone, Copy, Debug)]
+pub struct RecordCalls<'a> {
+    session: &'a Session,
+}
+
 impl Session {
+    /// Returns the requests about records.
+    pub fn records(&self) -> RecordCalls<'_> {
+        RecordCalls { session: self }
+    }
+
     pub(super) fn quota_client(&self) -> QuotaClient {
         QuotaClient {
             user: self.caller().principal().clone(),
             id: self.client_id(),
         }
-    }
-
-    /// Charges the batches of a produce request to the client's quota. Pass each batch to
-    /// [`ChargedProduce::prepare`] afterwards.
-    pub fn charge_produce(&self, bytes: usize) -> ChargedProduce<'_> {
-        let quotas = &self.unrestricted().quotas;
-        ChargedProduce {
-            session: self,
-            throttle: quotas.charge(&self.quota_client(), Traffic::Produce, bytes),
-        }
-    }
-
-    /// Charges a fetch response to the client's quota. Returns the time for which the server must
-    /// read no further request of the client, in whole milliseconds and at most 30 s.
-    ///
-    /// [`Session::fetch`] charges nothing, because a long poll may read records several times
-    /// before it responds.
-    pub fn charge_fetch(&self, bytes: usize) -> Duration {
-        self.traffic().fetched(bytes);
-        let quotas = &self.unrestricted().quotas;
-        quotas.charge(&self.quota_client(), Traffic::Fetch, bytes)
-    }
-
-    /// Returns the remaining throttle time of the client, at most 30 s.
-    pub fn throttle_time(&self, traffic: Traffic) -> Duration {
-        let quotas = &self.unrestricted().quotas;
-        quotas.throttle_time(&self.quota_client(), traffic)
-    }
-
-    /// Returns the maximum size of a fetch response, in bytes. It depends on the client's quota and
-    /// the memory of the node.
-    pub fn max_fetch_bytes(&self) -> usize {
-        let (core, client) = (self.unrestricted(), self.quota_client());
-        let quota = core.quotas.max_burst_bytes(&client, Traffic::Fetch);
-        quota.min(core.fetch_memory.total())
     }
 
     /// Returns the memory budget that all clients with this IP address share.
@@ -116,13 +97,53 @@ impl Session {
             .client_shares
             .of(self.caller().address())
     }
+}
+
+impl<'a> RecordCalls<'a> {
+    /// Charges the batches of a produce request to the client's quota. Pass each batch to
+    /// [`ChargedProduce::prepare`] afterwards.
+    pub fn charge_produce(self, bytes: usize) -> ChargedProduce<'a> {
+        let quotas = &self.session.unrestricted().fetcher.quotas;
+        ChargedProduce {
+            session: self.session,
+            throttle: quotas.charge(&self.session.quota_client(), Traffic::Produce, bytes),
+        }
+    }
+
+    /// Charges a fetch response to the client's quota. Returns the time for which the server must
+    /// read no further request of the client, in whole milliseconds and at most 30 s.
+    ///
+    /// [`RecordCalls::fetch`] charges nothing, because a long poll may read records several times
+    /// before it responds.
+    pub fn charge_fetch(self, bytes: usize) -> Duration {
+        self.session.traffic().fetched(bytes);
+        let quotas = &self.session.unrestricted().fetcher.quotas;
+        quotas.charge(&self.session.quota_client(), Traffic::Fetch, bytes)
+    }
+
+    /// Returns the remaining throttle time of the client, at most 30 s.
+    pub fn throttle_time(self, traffic: Traffic) -> Duration {
+        let quotas = &self.session.unrestricted().fetcher.quotas;
+        quotas.throttle_time(&self.session.quota_client(), traffic)
+    }
+
+    /// Returns the maximum size of a fetch response, in bytes. It depends on the client's quota and
+    /// the memory of the node.
+    pub fn max_fetch_bytes(self) -> usize {
+        let (services, client) = (self.session.unrestricted(), self.session.quota_client());
+        let quota = services
+            .fetcher
+            .quotas
+            .max_burst_bytes(&client, Traffic::Fetch);
+        quota.min(services.fetcher.fetch_memory.total())
+    }
 
     /// Takes memory for a fetch response. The caller keeps the permit until the response is sent.
     ///
     /// # Errors
     /// Returns an error if the memory is not available now.
-    pub fn take_response_memory(&self, bytes: usize) -> Result<MemoryPermit, BrokerError> {
-        self.unrestricted().fetch_memory.take(bytes)
+    pub fn take_response_memory(self, bytes: usize) -> Result<MemoryPermit, BrokerError> {
+        self.session.unrestricted().fetcher.fetch_memory.take(bytes)
     }
 
     /// Returns batches from an offset on. Waits until there are enough bytes or the maximum wait
@@ -131,13 +152,19 @@ impl Session {
     ///
     /// # Errors
     /// Returns an error if this node does not serve the partition or the offset is out of range.
-    pub fn fetch<'a>(&'a self, request: Fetch<'a>) -> BoxFuture<'a, Result<Fetched, BrokerError>> {
+    pub fn fetch(self, request: Fetch<'a>) -> BoxFuture<'a, Result<Fetched, BrokerError>> {
         Box::pin(async move {
-            let core = self.authorize(Operation::Read, Resource::Topic(request.topic))?;
+            let services = self
+                .session
+                .authorize(Operation::Read, Resource::Topic(request.topic))?;
             let (topic, may_wait) = (request.topic, !request.max_wait.is_zero());
-            let fetched = core.fetch(request, &self.reader()).await?;
+            let fetched = services
+                .fetcher
+                .fetch(request, &self.session.reader())
+                .await?;
             if may_wait {
-                self.check(Operation::Read, Resource::Topic(topic))?;
+                self.session
+                    .check(Operation::Read, Resource::Topic(topic))?;
             }
             Ok(fetched)
         })
@@ -151,7 +178,7 @@ impl Session {
     /// Returns an error if this node does not serve the partition. If the offset is out of range,
     /// the first message reports it.
     pub fn fetch_stream(
-        &self,
+        self,
         topic: &str,
         partition: PartitionId,
         offset: Offset,
@@ -159,36 +186,42 @@ impl Session {
         max_bytes: usize,
         end: Option<Offset>,
     ) -> Result<FetchStream, BrokerError> {
-        let core = self.authorize(Operation::Read, Resource::Topic(topic))?;
-        if let Ok(entry) = core.topic(topic)
+        let services = self
+            .session
+            .authorize(Operation::Read, Resource::Topic(topic))?;
+        if let Ok(entry) = services.node.topic(topic)
             && entry.find(partition).is_ok()
         {
-            entry.read_starts.note(partition, &self.reader(), offset);
+            entry
+                .read_starts
+                .note(partition, &self.session.reader(), offset);
         }
         Ok(FetchStream {
-            stream: core.fetch_stream(
-                self.quota_client(),
+            stream: services.fetcher.fetch_stream(
+                self.session.quota_client(),
                 (topic, partition),
                 offset,
                 isolation,
                 max_bytes,
                 end,
             )?,
-            grant: self.grant(&[(ResourceType::Topic, topic)]),
-            traffic: self.traffic(),
+            grant: self.session.grant(&[(ResourceType::Topic, topic)]),
+            traffic: self.session.traffic(),
         })
     }
 
     /// Resolves when [`Fetched::readable_end`] of a partition differs from `seen`, or when this
     /// node no longer serves the partition.
     pub async fn readable_end_changed(
-        &self,
+        self,
         topic: &str,
         partition: PartitionId,
         isolation: Isolation,
         seen: Offset,
     ) {
-        self.unrestricted()
+        self.session
+            .unrestricted()
+            .fetcher
             .readable_end_changed(topic, partition, isolation, seen)
             .await;
     }
@@ -198,16 +231,21 @@ impl Session {
     ///
     /// # Errors
     /// Returns an error if this node does not serve the partition.
-    pub fn list_offset<'a>(
-        &'a self,
+    pub fn list_offset(
+        self,
         topic: &'a str,
         partition: PartitionId,
         query: OffsetQuery,
         isolation: Isolation,
     ) -> BoxFuture<'a, Result<ListedOffset, BrokerError>> {
         Box::pin(async move {
-            let core = self.authorize(Operation::Describe, Resource::Topic(topic))?;
-            core.list_offset(topic, partition, query, isolation).await
+            let services = self
+                .session
+                .authorize(Operation::Describe, Resource::Topic(topic))?;
+            services
+                .node
+                .list_offset(topic, partition, query, isolation)
+                .await
         })
     }
 
@@ -216,15 +254,20 @@ impl Session {
     ///
     /// # Errors
     /// Returns an error if this node does not serve the partition.
-    pub fn end_offset_for_epoch<'a>(
-        &'a self,
+    pub fn end_offset_for_epoch(
+        self,
         topic: &'a str,
         partition: PartitionId,
         epoch: LeaderEpoch,
     ) -> BoxFuture<'a, Result<Option<EpochEnd>, BrokerError>> {
         Box::pin(async move {
-            let core = self.authorize(Operation::Describe, Resource::Topic(topic))?;
-            core.end_offset_for_epoch(topic, partition, epoch).await
+            let services = self
+                .session
+                .authorize(Operation::Describe, Resource::Topic(topic))?;
+            services
+                .node
+                .end_offset_for_epoch(topic, partition, epoch)
+                .await
         })
     }
 
@@ -234,16 +277,21 @@ impl Session {
     /// # Errors
     /// Returns an error if this node does not lead the partition, the offset is beyond its end, or
     /// the topic is internal.
-    pub fn delete_records<'a>(
-        &'a self,
+    pub fn delete_records(
+        self,
         topic: &'a str,
         partition: PartitionId,
         before: Option<Offset>,
     ) -> BoxFuture<'a, Result<Offset, BrokerError>> {
         Box::pin(async move {
-            let core = self.authorize(Operation::Delete, Resource::Topic(topic))?;
-            let start = core.delete_records(topic, partition, before).await?;
-            self.caller().audit_change(format_args!(
+            let services = self
+                .session
+                .authorize(Operation::Delete, Resource::Topic(topic))?;
+            let start = services
+                .node
+                .delete_records(topic, partition, before)
+                .await?;
+            self.session.caller().audit_change(format_args!(
                 "deleted the records before offset {start} in partition {partition} of {topic}"
             ));
             Ok(start)
@@ -255,16 +303,19 @@ impl Session {
     ///
     /// # Errors
     /// Returns an error if the cluster metadata cannot be changed now.
-    pub fn next_producer_id(&self) -> BoxFuture<'_, Result<ProducerId, BrokerError>> {
+    pub fn next_producer_id(self) -> BoxFuture<'a, Result<ProducerId, BrokerError>> {
         Box::pin(async move {
-            let core = match self
+            let services = match self
+                .session
                 .caller()
                 .evaluate(|rights| rights.allows_any(Operation::Write, ResourceType::Topic))?
             {
-                true => self.unrestricted(),
-                false => self.authorize(Operation::IdempotentWrite, Resource::Cluster)?,
+                true => self.session.unrestricted(),
+                false => self
+                    .session
+                    .authorize(Operation::IdempotentWrite, Resource::Cluster)?,
             };
-            core.controller()?.next_producer_id().await
+            services.node.controller()?.next_producer_id().await
         })
     }
 }

@@ -4,20 +4,18 @@ use std::{fmt, sync::Arc};
 
 use parking_lot::Mutex;
 use quipu_coordinator::group::GroupId;
+use quipu_metadata::{Author, BrokerError, MetadataImage, Reason, SCHEDULER_GROUP};
 use quipu_model::{
     TopicId, TopicName, TransactionalId,
     acl::{CLUSTER_NAME, Operation, ResourceType},
 };
+use quipu_node::{Reader, TrafficCounters};
+use quipu_queues::scheduled;
 
+use super::Services;
 use crate::{
     access::{Caller, Grant},
     config::Enforcement,
-    core::Core,
-    error::{BrokerError, Reason},
-    metadata::{Author, MetadataImage, SCHEDULER_GROUP},
-    queues::scheduled,
-    read_starts::Reader,
-    traffic::TrafficCounters,
 };
 
 /// The resource that a request uses.
@@ -46,14 +44,14 @@ impl fmt::Display for Resource<'_> {
 
 /// A client's handle to a node. The requests of all protocols pass through it.
 ///
-/// The methods authorize the request and call the core. Produce requests and fetch streams are
-/// charged to the client's quota. For other reads, the server must call [`Session::charge_fetch`].
-/// Lists omit the resources that the client may not describe.
+/// The methods authorize the request and call the services. Produce requests and fetch streams are
+/// charged to the client's quota. For other reads, the server must call
+/// [`RecordCalls::charge_fetch`]. Lists omit the resources that the client may not describe.
 #[derive(Debug)]
 pub struct Session {
     /// Private to this file, so that other modules must call `authorize` or `unrestricted` to reach
-    /// the core.
-    core: Arc<Core>,
+    /// the services.
+    services: Arc<Services>,
     caller: Arc<Caller>,
     /// Distinguishes the reads of sessions with the same client id.
     id: u64,
@@ -63,9 +61,9 @@ pub struct Session {
 }
 
 impl Session {
-    pub(super) fn new(core: Arc<Core>, caller: Arc<Caller>, client_id: &str) -> Self {
+    pub(super) fn new(services: Arc<Services>, caller: Arc<Caller>, client_id: &str) -> Self {
         Self {
-            core,
+            services,
             caller,
             id: rand::random(),
             client_id: Mutex::new(client_id.into()),
@@ -107,19 +105,23 @@ impl Session {
     /// Returns the counters of the client.
     pub(super) fn traffic(&self) -> Arc<TrafficCounters> {
         let look_up = || {
-            let user = self.core.access.as_ref().map(|_| self.caller.principal());
-            let clients = &self.core.statistics.clients;
+            let user = self
+                .services
+                .access
+                .as_ref()
+                .map(|_| self.caller.principal());
+            let clients = &self.services.sampler.statistics.clients;
             clients.of((self.client_id(), user.cloned()))
         };
         Arc::clone(self.traffic.lock().get_or_insert_with(look_up))
     }
 
-    /// Returns the core if the client may perform the operation. Refusals go to the audit log.
+    /// Returns the services if the client may perform the operation. Refusals go to the audit log.
     pub(super) fn authorize(
         &self,
         operation: Operation,
         resource: Resource<'_>,
-    ) -> Result<&Arc<Core>, BrokerError> {
+    ) -> Result<&Arc<Services>, BrokerError> {
         self.with_name(resource, |named| {
             self.caller
                 .authorize(operation, named, &resource, self.caller.enforcement())?;
@@ -132,7 +134,7 @@ impl Session {
             check_not_reserved(operation, named)
         })
         .unwrap_or_else(|| self.caller.check_authenticated())?;
-        Ok(&self.core)
+        Ok(&self.services)
     }
 
     /// Authorizes an operation in advance. A server calls this before it validates a request, so
@@ -171,22 +173,24 @@ impl Session {
         Some(match resource {
             Resource::Cluster => check((ResourceType::Cluster, CLUSTER_NAME)),
             Resource::Topic(name) => check((ResourceType::Topic, name)),
-            Resource::TopicId(id) => {
-                check((ResourceType::Topic, self.core.topic_name(id)?.as_str()))
-            }
+            Resource::TopicId(id) => check((
+                ResourceType::Topic,
+                self.services.node.topic_name(id)?.as_str(),
+            )),
             Resource::TransactionalId(id) => check((ResourceType::TransactionalId, id.as_str())),
             Resource::Group(group) => check((ResourceType::Group, group.as_str())),
         })
     }
 
     /// Authorizes the creation of a topic. `Create` on the cluster applies to all names.
-    pub(super) fn authorize_new_topic(&self, name: &str) -> Result<&Arc<Core>, BrokerError> {
+    pub(super) fn authorize_new_topic(&self, name: &str) -> Result<&Arc<Services>, BrokerError> {
         let create = Operation::Create;
         if self
             .caller
             .evaluate(|rights| rights.allows(create, ResourceType::Cluster, CLUSTER_NAME))?
         {
-            return check_not_reserved(create, (ResourceType::Topic, name)).map(|()| &self.core);
+            return check_not_reserved(create, (ResourceType::Topic, name))
+                .map(|()| &self.services);
         }
         self.authorize(create, Resource::Topic(name))
     }
@@ -212,13 +216,14 @@ impl Session {
         }
     }
 
-    /// Returns the core for a request that needs no permission, or whose results are filtered.
-    pub(super) fn unrestricted(&self) -> &Arc<Core> {
-        &self.core
+    /// Returns the services for a request that needs no permission, or whose results are filtered.
+    pub(super) fn unrestricted(&self) -> &Arc<Services> {
+        &self.services
     }
 }
 
-/// Refuses operations that no ACL can allow. The core hides the other internal topics completely.
+/// Refuses operations that no ACL can allow. The services hides the other internal topics
+/// completely.
 fn check_not_reserved(
     operation: Operation,
     (resource_type, name): (ResourceType, &str),

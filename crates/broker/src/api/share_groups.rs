@@ -7,33 +7,53 @@ use quipu_coordinator::{
     group::{GroupId, MemberId, ShareHeartbeat, ShareHeartbeatResponse},
     queue::{Acknowledgement, SessionEnd},
 };
+use quipu_metadata::{
+    BrokerError, GroupConfig, GroupRequestError, GroupSetting, Topic, validate_change,
+};
 use quipu_model::{PartitionId, PartitionKey, acl::Operation};
 use quipu_proto::peer::v1::{AlterGroup, change_request::Change};
-
-use super::session::{Resource, Session};
-use crate::{
-    core::{ManagedOffsets, QueueAction, QueueProgress, QueueRequestError, Receive, Received},
-    error::{BrokerError, GroupRequestError},
-    metadata::{GroupConfig, GroupSetting, Topic, validate_change},
+use quipu_queues::{
+    ManagedOffsets, QueueAction, QueueProgress, QueueRequestError, Receive, Received,
 };
 
+use super::session::{Resource, Session};
+
+/// The requests of a session about share groups and the settings of groups.
+#[derive(Clone, Copy, Debug)]
+pub struct ShareGroupCalls<'a> {
+    session: &'a Session,
+}
+
 impl Session {
+    /// Returns the requests about share groups and the settings of groups.
+    pub fn share_groups(&self) -> ShareGroupCalls<'_> {
+        ShareGroupCalls { session: self }
+    }
+}
+
+impl<'a> ShareGroupCalls<'a> {
     /// Processes the heartbeat of a share group member, which may also add the member.
     ///
     /// # Errors
     /// Returns an error if the request is invalid, if the member is unknown, or if this node does
     /// not coordinate the group.
     pub fn share_group_heartbeat(
-        &self,
+        self,
         group: GroupId,
         heartbeat: ShareHeartbeat,
-    ) -> BoxFuture<'_, Result<ShareHeartbeatResponse, GroupRequestError>> {
+    ) -> BoxFuture<'a, Result<ShareHeartbeatResponse, GroupRequestError>> {
         Box::pin(async move {
-            let core = self.authorize(Operation::Read, Resource::Group(&group))?;
-            self.authorize_subscription(heartbeat.topics.iter().flatten())?;
-            let result = core.call_coordinator(group, move |groups, group, now, effects| {
-                groups.share_heartbeat(now, group, &heartbeat, effects)
-            });
+            let services = self
+                .session
+                .authorize(Operation::Read, Resource::Group(&group))?;
+            self.session
+                .authorize_subscription(heartbeat.topics.iter().flatten())?;
+            let result =
+                services
+                    .groups
+                    .call_coordinator(group, move |groups, group, now, effects| {
+                        groups.share_heartbeat(now, group, &heartbeat, effects)
+                    });
             Ok(result.await??)
         })
     }
@@ -44,14 +64,18 @@ impl Session {
     /// Returns an error if the group has members or is of another kind, or if this node does not
     /// coordinate it.
     pub fn create_share_group(
-        &self,
+        self,
         group: GroupId,
-    ) -> BoxFuture<'_, Result<(), GroupRequestError>> {
+    ) -> BoxFuture<'a, Result<(), GroupRequestError>> {
         Box::pin(async move {
-            let core = self.authorize(Operation::Read, Resource::Group(&group))?;
-            let creating = core.call_coordinator(group, |groups, group, now, effects| {
-                groups.create_share_group(now, group, effects)
-            });
+            let services = self
+                .session
+                .authorize(Operation::Read, Resource::Group(&group))?;
+            let creating = services
+                .groups
+                .call_coordinator(group, |groups, group, now, effects| {
+                    groups.create_share_group(now, group, effects)
+                });
             Ok(creating.await??)
         })
     }
@@ -61,15 +85,19 @@ impl Session {
     /// # Errors
     /// Returns an error if the member is unknown, or if this node does not coordinate the group.
     pub fn share_group_leave(
-        &self,
+        self,
         group: GroupId,
         member: MemberId,
-    ) -> BoxFuture<'_, Result<(), GroupRequestError>> {
+    ) -> BoxFuture<'a, Result<(), GroupRequestError>> {
         Box::pin(async move {
-            let core = self.authorize(Operation::Read, Resource::Group(&group))?;
-            let result = core.call_coordinator(group, move |groups, group, now, effects| {
-                groups.share_leave(now, group, &member, effects)
-            });
+            let services = self
+                .session
+                .authorize(Operation::Read, Resource::Group(&group))?;
+            let result = services
+                .groups
+                .call_coordinator(group, move |groups, group, now, effects| {
+                    groups.share_leave(now, group, &member, effects)
+                });
             Ok(result.await??)
         })
     }
@@ -79,26 +107,28 @@ impl Session {
     ///
     /// # Errors
     /// Returns an error if this node does not lead the partition.
-    pub fn receive<'a>(
-        &'a self,
-        request: Receive<'a>,
-    ) -> BoxFuture<'a, Result<Received, BrokerError>> {
+    pub fn receive(self, request: Receive<'a>) -> BoxFuture<'a, Result<Received, BrokerError>> {
         Box::pin(async move {
-            self.authorize(Operation::Read, Resource::Group(request.group))?;
-            let core = self.authorize(Operation::Read, Resource::Topic(request.topic))?;
-            core.receive(request).await
+            self.session
+                .authorize(Operation::Read, Resource::Group(request.group))?;
+            let services = self
+                .session
+                .authorize(Operation::Read, Resource::Topic(request.topic))?;
+            services.queues.receive(request).await
         })
     }
 
-    /// Resolves when [`Session::receive`] may find records that it did not find before, or when
-    /// this node no longer leads the partition.
+    /// Resolves when [`ShareGroupCalls::receive`] may find records that it did not find before, or
+    /// when this node no longer leads the partition.
     pub async fn queue_changed(
-        &self,
+        self,
         topic: &str,
         partition: PartitionId,
         seen: Option<QueueProgress>,
     ) {
-        self.unrestricted()
+        self.session
+            .unrestricted()
+            .queues
             .queue_changed(topic, partition, seen)
             .await;
     }
@@ -108,17 +138,23 @@ impl Session {
     /// # Errors
     /// Returns an error if the member does not hold a record, or if this node does not lead the
     /// partition.
-    pub fn acknowledge<'a>(
-        &'a self,
+    pub fn acknowledge(
+        self,
         group: &'a GroupId,
         member: &'a MemberId,
         partition: (&'a str, PartitionId),
         acknowledgements: Vec<Acknowledgement>,
     ) -> BoxFuture<'a, Result<(), QueueRequestError>> {
         Box::pin(async move {
-            self.authorize(Operation::Read, Resource::Group(group))?;
-            let core = self.authorize(Operation::Read, Resource::Topic(partition.0))?;
-            let acknowledging = core.acknowledge(group, member, partition, acknowledgements);
+            self.session
+                .authorize(Operation::Read, Resource::Group(group))?;
+            let services = self
+                .session
+                .authorize(Operation::Read, Resource::Topic(partition.0))?;
+            let acknowledging =
+                services
+                    .queues
+                    .acknowledge(group, member, partition, acknowledgements);
             acknowledging.await
         })
     }
@@ -128,27 +164,33 @@ impl Session {
     /// This needs no right, because a client that has lost its rights must return its records too.
     /// The server must pass only partitions from which this user has received as this member.
     pub async fn end_queue_session(
-        &self,
+        self,
         group: &GroupId,
         member: &MemberId,
         partitions: impl IntoIterator<Item = PartitionKey>,
         end: SessionEnd,
     ) {
-        let core = self.unrestricted();
-        core.end_queue_session(group, member, partitions, end).await;
+        let services = self.session.unrestricted();
+        services
+            .queues
+            .end_queue_session(group, member, partitions, end)
+            .await;
     }
 
     /// Returns the topics that queue groups have read, sorted by name.
-    pub fn queue_topics(&self) -> Vec<Arc<Topic>> {
-        let mut topics = self.unrestricted().queue_topics();
-        topics.retain(|topic| self.may_describe(Resource::Topic(topic.name.as_str())));
+    pub fn queue_topics(self) -> Vec<Arc<Topic>> {
+        let mut topics = self.session.unrestricted().queues.queue_topics();
+        topics.retain(|topic| {
+            self.session
+                .may_describe(Resource::Topic(topic.name.as_str()))
+        });
         topics
     }
 
     /// Describes or changes a queue group in several partitions, whichever nodes lead them. Returns
     /// one result for each partition, in the same order.
-    pub fn manage_queues<'a>(
-        &'a self,
+    pub fn manage_queues(
+        self,
         group: &'a GroupId,
         actions: &'a [(PartitionKey, QueueAction)],
     ) -> BoxFuture<'a, Vec<ManagedOffsets>> {
@@ -159,12 +201,19 @@ impl Session {
                     QueueAction::Reset(_) => (Operation::Read, Operation::Read),
                     QueueAction::Delete => (Operation::Delete, Operation::Read),
                 };
-                self.authorize(on_group, Resource::Group(group))?;
-                self.authorize(on_topic, Resource::TopicId(key.topic))
+                self.session.authorize(on_group, Resource::Group(group))?;
+                self.session
+                    .authorize(on_topic, Resource::TopicId(key.topic))
                     .map(drop)
             });
             match authorized {
-                Ok(()) => self.unrestricted().manage_queues(group, actions).await,
+                Ok(()) => {
+                    self.session
+                        .unrestricted()
+                        .queues
+                        .manage_queues(group, actions)
+                        .await
+                }
                 Err(error) => vec![Err(error); actions.len()],
             }
         })
@@ -174,37 +223,38 @@ impl Session {
     ///
     /// # Errors
     /// Returns an error if the leader of a partition does not answer.
-    pub fn delete_queue_state<'a>(
-        &'a self,
-        group: &'a GroupId,
-    ) -> BoxFuture<'a, Result<(), BrokerError>> {
+    pub fn delete_queue_state(self, group: &'a GroupId) -> BoxFuture<'a, Result<(), BrokerError>> {
         Box::pin(async move {
-            let core = self.authorize(Operation::Delete, Resource::Group(group))?;
+            let services = self
+                .session
+                .authorize(Operation::Delete, Resource::Group(group))?;
             let mut actions = Vec::new();
-            for topic in core.queue_topics() {
+            for topic in services.queues.queue_topics() {
                 let keys = (0..topic.assignments.len() as u32).map(|number| PartitionKey {
                     topic: topic.id,
                     partition: PartitionId::new(number),
                 });
                 actions.extend(keys.map(|key| (key, QueueAction::Delete)));
             }
-            let results = core.manage_queues(group, &actions).await;
+            let results = services.queues.manage_queues(group, &actions).await;
             results.into_iter().try_for_each(|result| result.map(drop))
         })
     }
 
     /// Returns the effective settings of a group.
-    pub fn group_config(&self, group: &GroupId) -> Arc<GroupConfig> {
-        self.unrestricted().group_config(group)
+    pub fn group_config(self, group: &GroupId) -> Arc<GroupConfig> {
+        self.session.unrestricted().queues.group_config(group)
     }
 
     /// Returns all settings of a group, sorted by name.
     ///
     /// # Errors
     /// Returns an error if the caller is not authorized.
-    pub fn group_settings(&self, group: &GroupId) -> Result<Vec<GroupSetting>, BrokerError> {
-        let core = self.authorize(Operation::DescribeConfigs, Resource::Group(group))?;
-        Ok(core.metadata.image().group_configs.list(group))
+    pub fn group_settings(self, group: &GroupId) -> Result<Vec<GroupSetting>, BrokerError> {
+        let services = self
+            .session
+            .authorize(Operation::DescribeConfigs, Resource::Group(group))?;
+        Ok(services.node.metadata.image().group_configs.list(group))
     }
 
     /// Changes settings of a group, or only validates the change.
@@ -212,32 +262,36 @@ impl Session {
     /// # Errors
     /// Returns an error if the change is rejected or the cluster metadata cannot be changed now.
     pub async fn alter_group(
-        &self,
+        self,
         group: &GroupId,
         set: impl IntoIterator<Item = (String, String)>,
         reset: Vec<String>,
         validate_only: bool,
     ) -> Result<(), BrokerError> {
-        let core = self.authorize(Operation::AlterConfigs, Resource::Group(group))?;
+        let services = self
+            .session
+            .authorize(Operation::AlterConfigs, Resource::Group(group))?;
         let set = set.into_iter().collect();
-        self.authorize_group_settings(group, &set, &reset)?;
+        self.session.authorize_group_settings(group, &set, &reset)?;
         let change = Change::AlterGroup(AlterGroup {
             group: group.to_string(),
             set,
             reset,
         });
         match validate_only {
-            true => validate_change(&core.metadata.image(), change),
+            true => validate_change(&services.node.metadata.image(), change),
             false => {
-                core.controller()?
-                    .change_and_wait(change, self.author())
+                services
+                    .node
+                    .controller()?
+                    .change_and_wait(change, self.session.author())
                     .await
             }
         }
     }
 
     /// Returns how long a record stays locked for the member that acquired it.
-    pub fn lock_duration(&self, group: &GroupId) -> Duration {
+    pub fn lock_duration(self, group: &GroupId) -> Duration {
         self.group_config(group).queue.lock_duration
     }
 }

@@ -4,22 +4,18 @@ use std::{sync::Arc, time::Duration};
 
 use futures::future::BoxFuture;
 use quipu_coordinator::group::{Join, MemberNotification};
+use quipu_metadata::BrokerError;
 use quipu_model::PartitionKey;
+use quipu_node::{Fetched, TrafficCounters};
+use quipu_queues::{Taken, record_bytes};
 
 use super::session::Session;
-use crate::{
-    access::Grant,
-    core::{self, Fetched, Taken},
-    error::BrokerError,
-    groups,
-    queues::record_bytes,
-    traffic::TrafficCounters,
-};
+use crate::access::Grant;
 
 /// The stream of a consumer that follows a partition.
 #[derive(Debug)]
 pub struct FetchStream {
-    pub(super) stream: core::FetchStream,
+    pub(super) stream: quipu_node::FetchStream,
     pub(super) grant: Grant,
     pub(super) traffic: Arc<TrafficCounters>,
 }
@@ -40,7 +36,7 @@ impl FetchStream {
 /// Locks the messages of a queue for one member.
 #[derive(Debug)]
 pub struct QueueReceiver {
-    pub(super) receiver: core::QueueReceiver,
+    pub(super) receiver: quipu_queues::QueueReceiver,
     pub(super) grant: Grant,
     pub(super) traffic: Arc<TrafficCounters>,
 }
@@ -77,7 +73,7 @@ impl QueueReceiver {
 /// group, or if the coordinator rejects the request or has stopped.
 #[derive(Debug)]
 pub struct MemberSession {
-    pub(super) member: groups::MemberSession,
+    pub(super) member: quipu_node::MemberSession,
     pub(super) grant: Grant,
 }
 

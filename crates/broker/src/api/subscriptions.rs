@@ -3,32 +3,46 @@
 use std::collections::BTreeMap;
 
 use futures::future::BoxFuture;
+use quipu_metadata::{BrokerError, Reason};
 use quipu_model::acl::Operation;
+use quipu_queues::{NewSubscription, QueueName};
 
 use super::session::{Resource, Session};
-use crate::{
-    core::NewSubscription,
-    error::{BrokerError, Reason},
-    queues::QueueName,
-};
+
+/// The requests of a session about push subscriptions.
+#[derive(Clone, Copy, Debug)]
+pub struct SubscriptionCalls<'a> {
+    session: &'a Session,
+}
 
 impl Session {
+    /// Returns the requests about push subscriptions.
+    pub fn subscriptions(&self) -> SubscriptionCalls<'_> {
+        SubscriptionCalls { session: self }
+    }
+}
+
+impl<'a> SubscriptionCalls<'a> {
     /// Creates or changes a push subscription, and its queue and topic if necessary.
     ///
     /// # Errors
     /// Returns an error if a parameter is invalid, or if the cluster cannot store it now.
-    pub fn create_subscription<'a>(
-        &'a self,
+    pub fn create_subscription(
+        self,
         queue: &'a QueueName,
         new: NewSubscription,
     ) -> BoxFuture<'a, Result<(), BrokerError>> {
         Box::pin(async move {
             // A subscription can make the brokers send requests to any address that they can reach.
             // The client therefore needs `Alter` on the cluster.
-            self.authorize(Operation::Alter, Resource::Cluster)?;
-            self.authorize(Operation::Read, Resource::Topic(queue.topic.as_str()))?;
-            self.authorize_new_queue(queue, &new.queue)?
-                .create_subscription(queue, new, self.author())
+            self.session
+                .authorize(Operation::Alter, Resource::Cluster)?;
+            self.session
+                .authorize(Operation::Read, Resource::Topic(queue.topic.as_str()))?;
+            self.session
+                .authorize_new_queue(queue, &new.queue)?
+                .queues
+                .create_subscription(queue, new, self.session.author())
                 .await
         })
     }
@@ -38,13 +52,16 @@ impl Session {
     ///
     /// # Errors
     /// Returns an error if the node is starting.
-    pub fn list_subscriptions(&self) -> Result<BTreeMap<QueueName, (String, bool)>, BrokerError> {
-        let core = self.unrestricted();
-        core.check_ready()?;
-        let image = core.metadata.image();
+    pub fn list_subscriptions(self) -> Result<BTreeMap<QueueName, (String, bool)>, BrokerError> {
+        let services = self.session.unrestricted();
+        services.node.check_ready()?;
+        let image = services.node.metadata.image();
         let visible = image.subscriptions().filter(|(topic, group, _)| {
-            self.may_describe(Resource::Topic(topic.name.as_str()))
-                && self.may(Operation::DescribeConfigs, Resource::Group(group))
+            self.session
+                .may_describe(Resource::Topic(topic.name.as_str()))
+                && self
+                    .session
+                    .may(Operation::DescribeConfigs, Resource::Group(group))
         });
         let urls = visible.map(|(topic, group, target)| {
             let (topic, group) = (topic.name.clone(), group.clone());
@@ -60,15 +77,15 @@ impl Session {
     ///
     /// # Errors
     /// Returns an error if the queue has no subscription. Also returns the errors of
-    /// [`Session::delete_queue`].
-    pub fn delete_subscription<'a>(
-        &'a self,
+    /// [`QueueCalls::delete_queue`].
+    pub fn delete_subscription(
+        self,
         queue: &'a QueueName,
     ) -> BoxFuture<'a, Result<(), BrokerError>> {
         Box::pin(async move {
-            let core = self.authorize_queue(Operation::Delete, queue)?;
+            let services = self.session.authorize_queue(Operation::Delete, queue)?;
             let QueueName { topic, group } = queue;
-            let image = core.metadata.image();
+            let image = services.node.metadata.image();
             if !image
                 .subscriptions()
                 .any(|it| it.0.name == *topic && it.1 == group)
@@ -80,7 +97,10 @@ impl Session {
                     ),
                 ));
             }
-            core.delete_queue(queue, self.author()).await
+            services
+                .queues
+                .delete_queue(queue, self.session.author())
+                .await
         })
     }
 }

@@ -3,24 +3,37 @@
 use std::{collections::HashMap, sync::Arc};
 
 use futures::future::BoxFuture;
+use quipu_metadata::{BrokerError, NewTopic, Topic, default_replication_factor, validate_change};
 use quipu_model::{TopicId, TopicName, acl::Operation};
+use quipu_node::PartitionDescription;
 use quipu_proto::peer::v1::{AlterTopic, change_request::Change};
 
 use super::session::{Resource, Session};
-use crate::{
-    core::PartitionDescription,
-    error::BrokerError,
-    metadata::{NewTopic, Topic, default_replication_factor, validate_change},
-};
+
+/// The requests of a session about topics.
+#[derive(Clone, Copy, Debug)]
+pub struct TopicCalls<'a> {
+    session: &'a Session,
+}
 
 impl Session {
+    /// Returns the requests about topics.
+    pub fn topics(&self) -> TopicCalls<'_> {
+        TopicCalls { session: self }
+    }
+}
+
+impl<'a> TopicCalls<'a> {
     /// Returns all topics, sorted by name.
     ///
     /// # Errors
     /// Returns an error if the node has not joined its cluster yet.
-    pub fn topics(&self) -> Result<Vec<Arc<Topic>>, BrokerError> {
-        let mut topics = self.unrestricted().list_topics()?;
-        topics.retain(|topic| self.may_describe(Resource::Topic(topic.name.as_str())));
+    pub fn list(self) -> Result<Vec<Arc<Topic>>, BrokerError> {
+        let mut topics = self.session.unrestricted().node.list_topics()?;
+        topics.retain(|topic| {
+            self.session
+                .may_describe(Resource::Topic(topic.name.as_str()))
+        });
         Ok(topics)
     }
 
@@ -30,14 +43,14 @@ impl Session {
     /// # Errors
     /// Returns an error if the client may not perform the operation. It does not name the topic.
     pub fn topic_by_id(
-        &self,
+        self,
         operation: Operation,
         id: TopicId,
     ) -> Result<Option<Arc<Topic>>, BrokerError> {
-        let image = self.unrestricted().metadata.image();
+        let image = self.session.unrestricted().node.metadata.image();
         let topic = image.topic_by_id(id).filter(|topic| !topic.is_hidden());
         if topic.is_some() {
-            self.check(operation, Resource::TopicId(id))?;
+            self.session.check(operation, Resource::TopicId(id))?;
         }
         Ok(topic.cloned())
     }
@@ -46,17 +59,19 @@ impl Session {
     ///
     /// # Errors
     /// Returns an error if the client may not perform the operation or the topic does not exist.
-    pub fn topic_for(&self, operation: Operation, name: &str) -> Result<Arc<Topic>, BrokerError> {
-        let core = self.authorize(operation, Resource::Topic(name))?;
-        Ok(core.describe_topic(name)?.0)
+    pub fn topic_for(self, operation: Operation, name: &str) -> Result<Arc<Topic>, BrokerError> {
+        let services = self.session.authorize(operation, Resource::Topic(name))?;
+        Ok(services.node.describe_topic(name)?.0)
     }
 
     /// Returns all topics for an operator of the cluster. This needs no rights on the topics.
     ///
     /// # Errors
     /// Returns an error if the client may not describe the cluster.
-    pub fn cluster_topics(&self) -> Result<Vec<Arc<Topic>>, BrokerError> {
-        self.authorize(Operation::Describe, Resource::Cluster)?
+    pub fn cluster_topics(self) -> Result<Vec<Arc<Topic>>, BrokerError> {
+        self.session
+            .authorize(Operation::Describe, Resource::Cluster)?
+            .node
             .list_topics()
     }
 
@@ -64,12 +79,11 @@ impl Session {
     ///
     /// # Errors
     /// Returns an error if the client may not describe the cluster or the topic does not exist.
-    pub fn cluster_partitions(
-        &self,
-        topic: &str,
-    ) -> Result<Vec<PartitionDescription>, BrokerError> {
-        let core = self.authorize(Operation::Describe, Resource::Cluster)?;
-        Ok(core.describe_topic(topic)?.1)
+    pub fn cluster_partitions(self, topic: &str) -> Result<Vec<PartitionDescription>, BrokerError> {
+        let services = self
+            .session
+            .authorize(Operation::Describe, Resource::Cluster)?;
+        Ok(services.node.describe_topic(topic)?.1)
     }
 
     /// Returns a topic and the state of its partitions.
@@ -77,26 +91,28 @@ impl Session {
     /// # Errors
     /// Returns an error if the topic does not exist.
     pub fn describe_topic(
-        &self,
+        self,
         name: &str,
     ) -> Result<(Arc<Topic>, Vec<PartitionDescription>), BrokerError> {
-        let core = self.authorize(Operation::Describe, Resource::Topic(name))?;
-        core.describe_topic(name)
+        let services = self
+            .session
+            .authorize(Operation::Describe, Resource::Topic(name))?;
+        services.node.describe_topic(name)
     }
 
     /// Returns the number of replicas of a new topic that does not specify it.
-    pub fn default_replication_factor(&self) -> usize {
-        default_replication_factor(&self.unrestricted().metadata.image())
+    pub fn default_replication_factor(self) -> usize {
+        default_replication_factor(&self.session.unrestricted().node.metadata.image())
     }
 
     /// Creates a topic and waits until its partitions on this node have started.
     ///
     /// # Errors
     /// Returns an error if the topic is rejected or the cluster metadata cannot be changed now.
-    pub fn create_topic(&self, new: NewTopic) -> BoxFuture<'_, Result<Arc<Topic>, BrokerError>> {
+    pub fn create_topic(self, new: NewTopic) -> BoxFuture<'a, Result<Arc<Topic>, BrokerError>> {
         Box::pin(async move {
-            let core = self.authorize_new_topic(&new.name)?;
-            core.create_topic(new, self.author()).await
+            let services = self.session.authorize_new_topic(&new.name)?;
+            services.node.create_topic(new, self.session.author()).await
         })
     }
 
@@ -104,18 +120,18 @@ impl Session {
     ///
     /// # Errors
     /// Returns an error if the client has `Create` neither on the topic nor on the cluster.
-    pub fn check_create(&self, name: &str) -> Result<(), BrokerError> {
-        self.authorize_new_topic(name).map(drop)
+    pub fn check_create(self, name: &str) -> Result<(), BrokerError> {
+        self.session.authorize_new_topic(name).map(drop)
     }
 
     /// Returns a topic whose name differs from this one only in `.` and `_`. Ignores the topics
     /// that the client may not describe.
-    pub fn colliding_topic(&self, name: &TopicName) -> Option<TopicName> {
-        let image = self.unrestricted().metadata.image();
+    pub fn colliding_topic(self, name: &TopicName) -> Option<TopicName> {
+        let image = self.session.unrestricted().node.metadata.image();
         let names = image.topics().map(|topic| &topic.name);
         names
             .filter(|other| other.collides_with(name))
-            .find(|other| self.may_describe(Resource::Topic(other.as_str())))
+            .find(|other| self.session.may_describe(Resource::Topic(other.as_str())))
             .cloned()
     }
 
@@ -123,9 +139,12 @@ impl Session {
     ///
     /// # Errors
     /// Returns an error if the topic would be rejected.
-    pub fn check_new_topic(&self, new: NewTopic) -> Result<(), BrokerError> {
-        let core = self.authorize_new_topic(&new.name)?;
-        validate_change(&core.metadata.image(), Change::CreateTopic(new.into()))
+    pub fn check_new_topic(self, new: NewTopic) -> Result<(), BrokerError> {
+        let services = self.session.authorize_new_topic(&new.name)?;
+        validate_change(
+            &services.node.metadata.image(),
+            Change::CreateTopic(new.into()),
+        )
     }
 
     /// Validates a change of a topic's settings without applying it.
@@ -133,15 +152,17 @@ impl Session {
     /// # Errors
     /// Returns an error if the change would be rejected.
     pub fn check_settings(
-        &self,
+        self,
         name: &str,
         set: HashMap<String, String>,
         reset: Vec<String>,
     ) -> Result<(), BrokerError> {
-        let core = self.authorize(Operation::AlterConfigs, Resource::Topic(name))?;
+        let services = self
+            .session
+            .authorize(Operation::AlterConfigs, Resource::Topic(name))?;
         let name = name.to_owned();
         let alter = Change::AlterTopic(AlterTopic { name, set, reset });
-        validate_change(&core.metadata.image(), alter)
+        validate_change(&services.node.metadata.image(), alter)
     }
 
     /// Changes the settings of a topic: assigns the values in `set` and resets the settings in
@@ -149,17 +170,19 @@ impl Session {
     ///
     /// # Errors
     /// Returns an error if the change is rejected or the cluster metadata cannot be changed now.
-    pub fn alter_topic<'a>(
-        &'a self,
+    pub fn alter_topic(
+        self,
         name: &'a str,
         set: HashMap<String, String>,
         reset: Vec<String>,
     ) -> BoxFuture<'a, Result<Arc<Topic>, BrokerError>> {
         Box::pin(async move {
-            let core = self.authorize(Operation::AlterConfigs, Resource::Topic(name))?;
-            let controller = core.controller()?;
+            let services = self
+                .session
+                .authorize(Operation::AlterConfigs, Resource::Topic(name))?;
+            let controller = services.node.controller()?;
             controller
-                .alter_topic(name, set, reset, self.author())
+                .alter_topic(name, set, reset, self.session.author())
                 .await
         })
     }
@@ -168,14 +191,19 @@ impl Session {
     ///
     /// # Errors
     /// Returns an error if the change is rejected or the cluster metadata cannot be changed now.
-    pub fn add_partitions<'a>(
-        &'a self,
+    pub fn add_partitions(
+        self,
         name: &'a str,
         partitions: u32,
     ) -> BoxFuture<'a, Result<Arc<Topic>, BrokerError>> {
         Box::pin(async move {
-            let core = self.authorize(Operation::Alter, Resource::Topic(name))?;
-            core.add_partitions(name, partitions, self.author()).await
+            let services = self
+                .session
+                .authorize(Operation::Alter, Resource::Topic(name))?;
+            services
+                .node
+                .add_partitions(name, partitions, self.session.author())
+                .await
         })
     }
 
@@ -183,10 +211,16 @@ impl Session {
     ///
     /// # Errors
     /// Returns an error if the deletion is rejected or the cluster metadata cannot be changed now.
-    pub fn delete_topic<'a>(&'a self, name: &'a str) -> BoxFuture<'a, Result<(), BrokerError>> {
+    pub fn delete_topic(self, name: &'a str) -> BoxFuture<'a, Result<(), BrokerError>> {
         Box::pin(async move {
-            let core = self.authorize(Operation::Delete, Resource::Topic(name))?;
-            core.controller()?.delete_topic(name, self.author()).await
+            let services = self
+                .session
+                .authorize(Operation::Delete, Resource::Topic(name))?;
+            services
+                .node
+                .controller()?
+                .delete_topic(name, self.session.author())
+                .await
         })
     }
 }

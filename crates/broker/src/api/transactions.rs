@@ -7,34 +7,61 @@ use quipu_coordinator::{
     group::GroupId,
     transaction::{Request, TransactionView},
 };
+use quipu_metadata::{BrokerError, NodeAddress, internal_topic_error};
 use quipu_model::{
     Decision, PartitionId, PartitionKey, ProducerId, ProducerIdentity, TopicName, TransactionalId,
     acl::Operation,
 };
+use quipu_node::{Coordinated, TransactionalProducer};
 use quipu_storage::ProducerEntry;
 
 use super::session::{Resource, Session};
-use crate::{
-    core::Coordinated,
-    error::{BrokerError, NodeAddress},
-    metadata::internal_topic_error,
-    transactions::TransactionalProducer,
-};
 
 type NamedPartitions = Vec<(TopicName, PartitionId)>;
 
+/// The requests of a session about transactions.
+#[derive(Clone, Copy, Debug)]
+pub struct TransactionCalls<'a> {
+    session: &'a Session,
+}
+
 impl Session {
+    /// Returns the requests about transactions.
+    pub fn transactions(&self) -> TransactionCalls<'_> {
+        TransactionCalls { session: self }
+    }
+
+    async fn write_transaction(
+        &self,
+        id: &TransactionalId,
+        request: Request,
+    ) -> Result<ProducerIdentity, BrokerError> {
+        let services = self.authorize(Operation::Write, Resource::TransactionalId(id))?;
+        Ok(services
+            .transactions
+            .request_transaction(id, request)
+            .await?
+            .producer)
+    }
+}
+
+impl<'a> TransactionCalls<'a> {
     /// Returns the node that coordinates a transactional id.
     ///
     /// # Errors
     /// Returns an error if the id has no coordinator at present.
-    pub fn find_transaction_coordinator<'a>(
-        &'a self,
+    pub fn find_transaction_coordinator(
+        self,
         id: &'a TransactionalId,
     ) -> BoxFuture<'a, Result<NodeAddress, BrokerError>> {
         Box::pin(async move {
-            let core = self.authorize(Operation::Describe, Resource::TransactionalId(id))?;
-            core.locate_coordinator(Coordinated::Transaction(id)).await
+            let services = self
+                .session
+                .authorize(Operation::Describe, Resource::TransactionalId(id))?;
+            services
+                .node
+                .locate_coordinator(Coordinated::Transaction(id))
+                .await
         })
     }
 
@@ -44,22 +71,23 @@ impl Session {
     ///
     /// # Errors
     /// Returns an error if this node is not the coordinator, or if the coordinator refuses.
-    pub fn init_transactions<'a>(
-        &'a self,
+    pub fn init_transactions(
+        self,
         id: &'a TransactionalId,
         timeout: Duration,
         current: Option<ProducerIdentity>,
     ) -> BoxFuture<'a, Result<ProducerIdentity, BrokerError>> {
         Box::pin(async move {
-            self.write_transaction(
-                id,
-                Request::Init {
-                    timeout,
-                    current,
-                    spare_id: None,
-                },
-            )
-            .await
+            self.session
+                .write_transaction(
+                    id,
+                    Request::Init {
+                        timeout,
+                        current,
+                        spare_id: None,
+                    },
+                )
+                .await
         })
     }
 
@@ -67,13 +95,14 @@ impl Session {
     ///
     /// # Errors
     /// Returns an error if this node is not the coordinator, or if the coordinator refuses.
-    pub fn add_partitions_to_transaction<'a>(
-        &'a self,
+    pub fn add_partitions_to_transaction(
+        self,
         sender: &'a TransactionalProducer,
         partitions: &'a [(&'a str, PartitionId)],
     ) -> BoxFuture<'a, Result<(), BrokerError>> {
         Box::pin(async move {
-            self.check(Operation::Write, Resource::TransactionalId(&sender.id))?;
+            self.session
+                .check(Operation::Write, Resource::TransactionalId(&sender.id))?;
             let keys = partitions
                 .iter()
                 .map(|(topic, partition)| self.participant(topic, *partition));
@@ -81,7 +110,10 @@ impl Session {
                 producer: sender.identity,
                 partitions: keys.collect::<Result<_, _>>()?,
             };
-            self.write_transaction(&sender.id, request).await.map(drop)
+            self.session
+                .write_transaction(&sender.id, request)
+                .await
+                .map(drop)
         })
     }
 
@@ -90,38 +122,47 @@ impl Session {
     /// # Errors
     /// Returns an error if the partition does not exist, or the client may not write to it.
     pub fn participant(
-        &self,
+        self,
         topic: &str,
         partition: PartitionId,
     ) -> Result<PartitionKey, BrokerError> {
-        let core = self.authorize(Operation::Write, Resource::Topic(topic))?;
-        let found = core.topic(topic)?;
+        let services = self
+            .session
+            .authorize(Operation::Write, Resource::Topic(topic))?;
+        let found = services.node.topic(topic)?;
         if found.topic.name.is_internal() {
             return Err(internal_topic_error(&found.topic.name));
         }
-        core.partition_key(topic, partition.get())
+        services.node.partition_key(topic, partition.get())
     }
 
     /// Adds the offsets of a group to the transaction.
     ///
     /// # Errors
     /// Returns an error if this node is not the coordinator, or if the coordinator refuses.
-    pub fn add_group_to_transaction<'a>(
-        &'a self,
+    pub fn add_group_to_transaction(
+        self,
         sender: &'a TransactionalProducer,
         group: &'a GroupId,
     ) -> BoxFuture<'a, Result<(), BrokerError>> {
         Box::pin(async move {
-            self.check(Operation::Write, Resource::TransactionalId(&sender.id))?;
-            let core = self.authorize(Operation::Read, Resource::Group(group))?;
-            let key = core
+            self.session
+                .check(Operation::Write, Resource::TransactionalId(&sender.id))?;
+            let services = self
+                .session
+                .authorize(Operation::Read, Resource::Group(group))?;
+            let key = services
+                .node
                 .coordinator_partition(Coordinated::Group(group))
                 .await?;
             let request = Request::Add {
                 producer: sender.identity,
                 partitions: vec![key],
             };
-            self.write_transaction(&sender.id, request).await.map(drop)
+            self.session
+                .write_transaction(&sender.id, request)
+                .await
+                .map(drop)
         })
     }
 
@@ -129,8 +170,8 @@ impl Session {
     ///
     /// # Errors
     /// Returns an error if this node is not the coordinator, or if the coordinator refuses.
-    pub fn end_transaction<'a>(
-        &'a self,
+    pub fn end_transaction(
+        self,
         sender: &'a TransactionalProducer,
         decision: Decision,
     ) -> BoxFuture<'a, Result<ProducerIdentity, BrokerError>> {
@@ -141,15 +182,19 @@ impl Session {
                 version: sender.version,
                 spare_id: None,
             };
-            self.write_transaction(&sender.id, request).await
+            self.session.write_transaction(&sender.id, request).await
         })
     }
 
     /// Waits up to five seconds until the last decision has reached all partitions.
-    pub fn wait_for_markers<'a>(&'a self, id: &'a TransactionalId) -> BoxFuture<'a, ()> {
+    pub fn wait_for_markers(self, id: &'a TransactionalId) -> BoxFuture<'a, ()> {
         Box::pin(async move {
             // The decision is durable, so the markers follow in any case.
-            drop(self.write_transaction(id, Request::AwaitMarkers).await);
+            drop(
+                self.session
+                    .write_transaction(id, Request::AwaitMarkers)
+                    .await,
+            );
         })
     }
 
@@ -157,46 +202,45 @@ impl Session {
     ///
     /// # Errors
     /// Returns an error if this node is not the coordinator, or if the coordinator refuses.
-    pub fn abort_transaction<'a>(
-        &'a self,
+    pub fn abort_transaction(
+        self,
         id: &'a TransactionalId,
     ) -> BoxFuture<'a, Result<(), BrokerError>> {
         Box::pin(async move {
-            let core = self.authorize(Operation::Write, Resource::TransactionalId(id))?;
-            core.check_transactions_used(id)?;
-            core.request_transaction(id, Request::Abort).await?;
-            self.caller()
+            let services = self
+                .session
+                .authorize(Operation::Write, Resource::TransactionalId(id))?;
+            services.transactions.check_transactions_used(id)?;
+            services
+                .transactions
+                .request_transaction(id, Request::Abort)
+                .await?;
+            self.session
+                .caller()
                 .audit_change(format_args!("aborted the transaction of {:?}", id.as_str()));
             self.wait_for_markers(id).await;
             Ok(())
         })
     }
 
-    async fn write_transaction(
-        &self,
-        id: &TransactionalId,
-        request: Request,
-    ) -> Result<ProducerIdentity, BrokerError> {
-        let core = self.authorize(Operation::Write, Resource::TransactionalId(id))?;
-        Ok(core.request_transaction(id, request).await?.producer)
-    }
-
     /// Returns a transactional id with the partitions of its transaction.
     ///
     /// # Errors
     /// Returns an error if this node is not the coordinator, or if the id is unknown.
-    pub fn describe_transaction<'a>(
-        &'a self,
+    pub fn describe_transaction(
+        self,
         id: &'a TransactionalId,
     ) -> BoxFuture<'a, Result<(TransactionView, NamedPartitions), BrokerError>> {
         Box::pin(async move {
-            let core = self.authorize(Operation::Describe, Resource::TransactionalId(id))?;
-            let (view, keys) = core.describe_transaction(id).await?;
+            let services = self
+                .session
+                .authorize(Operation::Describe, Resource::TransactionalId(id))?;
+            let (view, keys) = services.transactions.describe_transaction(id).await?;
             let named = keys
                 .into_iter()
-                .filter_map(|key| Some((core.topic_name(key.topic)?, key.partition)));
+                .filter_map(|key| Some((services.node.topic_name(key.topic)?, key.partition)));
             let mut visible: Vec<_> = named
-                .filter(|(topic, _)| self.may_describe(Resource::Topic(topic.as_str())))
+                .filter(|(topic, _)| self.session.may_describe(Resource::Topic(topic.as_str())))
                 .collect();
             visible.sort_unstable();
             Ok((view, visible))
@@ -209,12 +253,20 @@ impl Session {
     /// # Errors
     /// Returns an error if a coordinator is unavailable.
     pub fn list_transactions(
-        &self,
+        self,
         open_for: Option<Duration>,
-    ) -> BoxFuture<'_, Result<Vec<TransactionView>, BrokerError>> {
+    ) -> BoxFuture<'a, Result<Vec<TransactionView>, BrokerError>> {
         Box::pin(async move {
-            let mut views = self.unrestricted().list_transactions(open_for).await?;
-            views.retain(|view| self.may_describe(Resource::TransactionalId(&view.id)));
+            let mut views = self
+                .session
+                .unrestricted()
+                .transactions
+                .list_transactions(open_for)
+                .await?;
+            views.retain(|view| {
+                self.session
+                    .may_describe(Resource::TransactionalId(&view.id))
+            });
             Ok(views)
         })
     }
@@ -224,7 +276,7 @@ impl Session {
     /// # Errors
     /// Returns an error if this node has no replica of the partition.
     pub fn describe_producers(
-        &self,
+        self,
         topic: &str,
         partition: PartitionId,
     ) -> Result<Vec<(ProducerId, ProducerEntry)>, BrokerError> {
@@ -234,7 +286,9 @@ impl Session {
             true => Operation::Describe,
             false => Operation::Read,
         };
-        self.authorize(operation, Resource::Topic(topic))?
+        self.session
+            .authorize(operation, Resource::Topic(topic))?
+            .transactions
             .describe_producers(topic, partition)
     }
 
@@ -244,14 +298,17 @@ impl Session {
     /// # Errors
     /// Returns an error if the node is still starting.
     pub fn open_transactions(
-        &self,
+        self,
     ) -> Result<Vec<(TopicName, PartitionId, ProducerId, ProducerEntry)>, BrokerError> {
-        let core = self.unrestricted();
-        core.check_ready()?;
+        let services = self.session.unrestricted();
+        services.node.check_ready()?;
         let mut open = Vec::new();
-        for entry in core.table.snapshot().values() {
+        for entry in services.node.table.snapshot().values() {
             let topic = &entry.topic.name;
-            if !self.may(Operation::Read, Resource::Topic(topic.as_str())) {
+            if !self
+                .session
+                .may(Operation::Read, Resource::Topic(topic.as_str()))
+            {
                 continue;
             }
             for running in entry
@@ -273,17 +330,21 @@ impl Session {
     /// # Errors
     /// Returns an error if this node does not lead the partition, or if the producer has no open
     /// transaction there in this epoch.
-    pub fn abort_hanging_transaction<'a>(
-        &'a self,
+    pub fn abort_hanging_transaction(
+        self,
         topic: &'a str,
         partition: PartitionId,
         producer: ProducerIdentity,
     ) -> BoxFuture<'a, Result<(), BrokerError>> {
         Box::pin(async move {
-            let core = self.authorize(Operation::Alter, Resource::Cluster)?;
-            core.abort_hanging_transaction(topic, partition, producer)
+            let services = self
+                .session
+                .authorize(Operation::Alter, Resource::Cluster)?;
+            services
+                .transactions
+                .abort_hanging_transaction(topic, partition, producer)
                 .await?;
-            self.caller().audit_change(format_args!(
+            self.session.caller().audit_change(format_args!(
                 "aborted the transaction of producer {} in partition {partition} of {topic}",
                 producer.id
             ));

@@ -2,11 +2,11 @@
 
 use std::{collections::HashSet, time::Duration};
 
+use quipu_metadata::majority;
 use quipu_model::NodeId;
 use tokio::sync::watch;
 
 use super::NodeHost;
-use crate::metadata::majority;
 
 /// The interval between log messages while the node waits for the other voters.
 const LOG_INTERVAL: Duration = Duration::from_secs(10);

@@ -2,7 +2,9 @@
 
 use std::sync::Arc;
 
+use quipu_metadata::{BrokerError, ControllerChannel, NodeAddress, QuorumLost, Reason};
 use quipu_model::NodeId;
+use quipu_node::{Dialer, Node, NodeAddresses, PROPAGATION_TIMEOUT};
 use quipu_proto::{
     peer::v1::{
         ChangeRequest, ChangeResponse, WaitAppliedRequest, WaitAppliedResponse,
@@ -11,24 +13,15 @@ use quipu_proto::{
     },
     v1,
 };
-use quipu_transport::Connector;
 use tokio::time::{Instant, timeout, timeout_at};
 use tonic::{Request, Response, Status};
-
-use crate::{
-    core::{Core, PROPAGATION_TIMEOUT},
-    error::{BrokerError, NodeAddress, Reason},
-    metadata::ControllerChannel,
-    quorum::QuorumLost,
-    routing::{NodeAddresses, connect},
-};
 
 /// Sends metadata changes to the gRPC listeners of other nodes. Changes are rare, so each one uses
 /// a new connection.
 #[derive(Debug)]
 pub(crate) struct GrpcControllerChannel {
     pub(crate) node_addresses: Arc<NodeAddresses>,
-    pub(crate) connector: Connector,
+    pub(crate) dialer: Arc<dyn Dialer>,
 }
 
 #[tonic::async_trait]
@@ -55,14 +48,12 @@ impl ControllerChannel for GrpcControllerChannel {
         deadline: Instant,
     ) -> Result<ChangeResponse, BrokerError> {
         // Nothing was sent yet, so the caller may try another node.
-        let channel = connect(&self.connector, address, deadline)
-            .await
-            .map_err(|error| {
-                BrokerError::new(
-                    Reason::NotLeader,
-                    format!("cannot connect to {address}: {error}"),
-                )
-            })?;
+        let channel = self.dialer.dial(address, deadline).await.map_err(|error| {
+            BrokerError::new(
+                Reason::NotLeader,
+                format!("cannot connect to {address}: {error}"),
+            )
+        })?;
         let mut client = ControllerClient::new(channel);
         match timeout_at(deadline, client.change(request)).await {
             Ok(Ok(response)) => Ok(response.into_inner()),
@@ -83,12 +74,12 @@ impl ControllerChannel for GrpcControllerChannel {
 /// The gRPC service `quipu.peer.v1.Controller`.
 #[derive(Clone, Debug)]
 pub(crate) struct ControllerService {
-    pub(crate) core: Arc<Core>,
+    pub(crate) node: Arc<Node>,
 }
 
 impl ControllerService {
     async fn apply_change(&self, request: ChangeRequest) -> Result<ChangeResponse, BrokerError> {
-        let own = self.core.metadata.image().cluster_id;
+        let own = self.node.metadata.image().cluster_id;
         let other = own.is_some_and(|own| request.cluster_id[..] != own.as_bytes()[..]);
         let is_joining = request.cluster_id.is_empty()
             && matches!(request.change, Some(Change::RegisterNode(_)));
@@ -104,7 +95,7 @@ impl ControllerService {
                 "this version does not know the requested kind of change: upgrade this broker first",
             )
         })?;
-        let controller = self.core.controller()?;
+        let controller = self.node.controller()?;
         let author = request.principal.parse().ok();
         let changed = controller
             .change_or_forward(change, request.hops, author.as_ref())
@@ -123,7 +114,7 @@ impl ControllerApi for ControllerService {
         &self,
         request: Request<WaitAppliedRequest>,
     ) -> Result<Response<WaitAppliedResponse>, Status> {
-        let (mut applied, offset) = (self.core.metadata.applied(), request.get_ref().offset);
+        let (mut applied, offset) = (self.node.metadata.applied(), request.get_ref().offset);
         let _ = timeout(
             PROPAGATION_TIMEOUT,
             applied.wait_for(|applied| applied.get() >= offset),

@@ -7,7 +7,9 @@ use std::{
 };
 
 use futures::future::{BoxFuture, ready};
+use quipu_metadata::{METADATA_KEY, Metadata, node_removed_error};
 use quipu_model::{LeaderEpoch, NodeId, PartitionKey};
+use quipu_node::{LeaderTable, PartitionTable};
 use quipu_replication::{Partition, Replicator};
 use quipu_storage::{Revision, Store};
 use quipu_transport::{
@@ -17,12 +19,7 @@ use quipu_transport::{
 use tokio::sync::watch;
 
 use super::revisions::DirectoryCheck;
-use crate::{
-    error::NodeFailure,
-    metadata::{METADATA_KEY, Metadata, node_removed_error},
-    partitions::PartitionTable,
-    routing::LeaderTable,
-};
+use crate::failure::NodeFailure;
 
 /// The state of this node that the peer links need.
 #[derive(Debug)]

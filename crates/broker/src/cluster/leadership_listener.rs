@@ -4,23 +4,18 @@ use std::sync::Arc;
 
 use prometheus_client::metrics::counter::Counter;
 use quipu_model::NodeId;
-use quipu_transport::peer::PeerLinks;
+use quipu_node::{Groups, LeaderTable, ReplicaListener, RunningReplica, Transactions};
+use quipu_queues::Queues;
 use tokio::sync::Notify;
 
-use crate::{
-    groups::Groups,
-    partitions::{ReplicaListener, RunningReplica},
-    queues::Queues,
-    routing::LeaderTable,
-    transactions::Transactions,
-};
+use super::links::Links;
 
 /// Announces to other nodes which partitions this node leads, and wakes the reassignment
 /// controller.
 #[derive(Debug)]
 pub(crate) struct LeadershipListener {
     pub(crate) node: NodeId,
-    pub(crate) links: Arc<PeerLinks>,
+    pub(crate) links: Arc<dyn Links>,
     pub(crate) leaders: Arc<LeaderTable>,
     pub(crate) reassignment: Arc<Notify>,
     /// The number of times that a local replica became leader.

@@ -2,16 +2,12 @@
 
 use std::{collections::BTreeSet, sync::Arc, time::Duration};
 
+use quipu_metadata::{BrokerError, Controller, ControllerChannel, Metadata, MetadataImage, Reason};
 use quipu_model::{NodeId, Offset};
+use quipu_node::NodeAddresses;
 use quipu_proto::peer::v1::{ChangeRequest, RegisterNode, change_request::Change};
 use quipu_replication::{AppendError, Partition};
 use tokio::time::Instant;
-
-use crate::{
-    error::{BrokerError, Reason},
-    metadata::{Controller, ControllerChannel, Metadata, MetadataImage},
-    routing::NodeAddresses,
-};
 
 /// Registers this node with the cluster.
 #[derive(Debug)]
@@ -218,7 +214,7 @@ mod tests {
     };
 
     use super::target_voters;
-    use crate::metadata::MetadataImage;
+    use quipu_metadata::MetadataImage;
 
     fn image(nodes: u64, more: Vec<Record>) -> MetadataImage {
         let mut image = MetadataImage::empty(&[]);

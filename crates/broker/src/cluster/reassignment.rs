@@ -1,34 +1,39 @@
 //! Reassignment and leadership of the partitions that this node leads.
 
-use std::{collections::BTreeSet, collections::HashSet, sync::Arc, time::Duration};
+use std::{
+    collections::{BTreeSet, HashSet},
+    sync::Arc,
+    time::Duration,
+};
 
+use quipu_metadata::{Assignment, BrokerError, queue_data_key};
 use quipu_model::NodeId;
+use quipu_node::{Node, is_nearly_caught_up};
 use quipu_proto::peer::v1::{FinishReassignment, change_request::Change};
-use quipu_replication::{AppendError, FollowerProgress, Members, Partition, StableMembership};
-use quipu_transport::peer::PeerLinks;
+use quipu_queues::Queues;
+use quipu_replication::{
+    AppendError, FollowerProgress, Members, Partition, Replicator, StableMembership,
+};
 use tokio::{
     sync::{Notify, watch},
     time::{Instant, MissedTickBehavior},
 };
 
-use super::MetadataMembers;
-use crate::{
-    core::{Core, is_nearly_caught_up},
-    error::BrokerError,
-    metadata::{Assignment, queue_data_key},
-};
+use super::{MetadataMembers, links::Links};
 
 /// Carries out the reassignments of the partitions that this node leads, and transfers leadership
 /// to preferred replicas or away from a full disk.
 #[derive(Debug)]
 pub(crate) struct ReassignmentController {
-    pub(crate) core: Arc<Core>,
+    pub(crate) node: Arc<Node>,
+    pub(crate) queues: Arc<Queues>,
+    pub(crate) replicator: Replicator,
     pub(crate) members: MetadataMembers,
     /// Notified when this node starts to lead a partition.
     pub(crate) wake: Arc<Notify>,
     /// The nodes that this node is connected to.
     pub(crate) connected_nodes: watch::Receiver<HashSet<NodeId>>,
-    pub(crate) links: Arc<PeerLinks>,
+    pub(crate) links: Arc<dyn Links>,
     /// The other nodes that have no disk space.
     pub(crate) disk_full: watch::Receiver<HashSet<NodeId>>,
 }
@@ -51,13 +56,13 @@ impl ReassignmentController {
 
     /// Runs until the node stops.
     pub(crate) async fn run(self) {
-        let mut applied = self.core.metadata.applied();
+        let mut applied = self.node.metadata.applied();
         let mut ticks = tokio::time::interval(Self::RECONCILE_INTERVAL);
         ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
         let mut preferred = Instant::now() + Self::PREFERRED_LEADER_INTERVAL;
         loop {
             tokio::select! {
-                () = self.core.stop.cancelled() => return,
+                () = self.node.stop.cancelled() => return,
                 changed = applied.changed() => if changed.is_err() { return },
                 () = self.wake.notified() => {}
                 _ = ticks.tick() => {}
@@ -67,7 +72,7 @@ impl ReassignmentController {
                 tracing::info!(%error, "could not update the Raft group of the cluster metadata yet");
             }
             self.advance_reassignments().await;
-            let is_full = self.core.replicator.disk_full_error().is_some();
+            let is_full = self.replicator.disk_full_error().is_some();
             // Repeat the announcement each time, because a node forgets it when its link to this
             // node breaks.
             self.links.announce_disk_full(is_full);
@@ -81,7 +86,7 @@ impl ReassignmentController {
     }
 
     async fn advance_reassignments(&self) {
-        for entry in self.core.table.snapshot().values() {
+        for entry in self.node.table.snapshot().values() {
             if entry.topic.is_cluster_metadata() {
                 continue;
             }
@@ -110,7 +115,7 @@ impl ReassignmentController {
     /// The state partition is much smaller and would finish first, but the data partition's leader
     /// needs the state until the data has moved.
     fn is_data_moving(&self, partition: &Partition) -> bool {
-        let image = self.core.metadata.image();
+        let image = self.node.metadata.image();
         let data = queue_data_key(partition.key()).and_then(|data| image.assignment(data));
         data.is_some_and(Assignment::is_moving)
     }
@@ -135,7 +140,7 @@ impl ReassignmentController {
             if !target.iter().all(ready) {
                 return Ok(false);
             }
-            if !target.contains(&self.core.node) {
+            if !target.contains(&self.node.id) {
                 self.transfer_before_removal(assignment, partition).await?;
                 return Ok(false);
             }
@@ -161,7 +166,7 @@ impl ReassignmentController {
             term: leader.term.get(),
             index: index.get(),
         };
-        let controller = self.core.controller()?;
+        let controller = self.node.controller()?;
         controller
             .change(Change::FinishReassignment(finish))
             .await?;
@@ -179,13 +184,13 @@ impl ReassignmentController {
             return Ok(());
         };
         let mut voters = assignment.replicas.to_vec();
-        voters.push(self.core.node);
+        voters.push(self.node.id);
         let target: BTreeSet<NodeId> = voters.iter().copied().collect();
         let members = partition.members().borrow().clone();
         if members.voters != target || members.changing {
             partition.change_voters(&voters, Self::TIMEOUT).await?;
         }
-        self.core.queues.drain(partition.key()).await;
+        self.queues.drain(partition.key()).await;
         partition.transfer_leader(next, Self::TIMEOUT).await?;
         Ok(())
     }
@@ -200,14 +205,14 @@ impl ReassignmentController {
             .map(|stable_membership| stable_membership.index);
         let progress = partition.progress();
         let mut follower = progress.iter().filter(|follower| follower.node == node);
-        node == self.core.node
+        node == self.node.id
             || follower.any(|follower| is_nearly_caught_up(follower) && follower.matched >= needed)
     }
 
     /// Transfers all partitions that this node leads to replicas with disk space. This node's disk
     /// is full, so it would reject every produce request.
     async fn transfer_all_leaders(&self) {
-        for entry in self.core.table.snapshot().values() {
+        for entry in self.node.table.snapshot().values() {
             if entry.topic.is_queue_state() {
                 // The leadership of a state partition follows the leader of its data partition.
                 continue;
@@ -241,13 +246,13 @@ impl ReassignmentController {
 
     /// Transfers partitions to their preferred leaders.
     async fn elect_preferred_leaders(&self) {
-        for entry in self.core.table.snapshot().values() {
+        for entry in self.node.table.snapshot().values() {
             for (assignment, running) in entry.assigned() {
                 let partition = &running.partition;
                 let Some(preferred) = assignment.replicas.first().copied() else {
                     continue;
                 };
-                let here = preferred == self.core.node;
+                let here = preferred == self.node.id;
                 if here || assignment.is_moving() || !partition.is_leader() {
                     continue;
                 }
@@ -260,7 +265,7 @@ impl ReassignmentController {
                     && self.may_vote(assignment, partition, preferred)
                     && !entry.topic.is_hidden()
                 {
-                    self.core.queues.drain(partition.key()).await;
+                    self.queues.drain(partition.key()).await;
                     let result = partition.transfer_leader(preferred, Self::TIMEOUT).await;
                     if let Err(error) = result {
                         tracing::info!(topic = %entry.topic.name, partition = %partition.key().partition, node = %preferred, %error, "could not transfer leadership to the preferred leader yet");

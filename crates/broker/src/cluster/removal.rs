@@ -3,11 +3,11 @@
 use std::{sync::Arc, time::Duration};
 
 use futures::future::pending;
-use quipu_transport::peer::PeerLinks;
+use quipu_node::{Node, stop_partitions};
 use tokio::sync::watch;
+use tokio_util::sync::CancellationToken;
 
-use super::Registration;
-use crate::{core::Core, partitions::stop_partitions};
+use super::{Registration, links::Links};
 
 /// Waits for the removal of this node. The node usually learns of its removal from a metadata
 /// record. But the other nodes close their links to a removed node at once, so it may miss that
@@ -15,8 +15,10 @@ use crate::{core::Core, partitions::stop_partitions};
 /// reason.
 #[derive(Debug)]
 pub(crate) struct RemovalWatcher {
-    pub(crate) core: Arc<Core>,
-    pub(crate) links: Arc<PeerLinks>,
+    pub(crate) node: Arc<Node>,
+    /// Cancelled to stop the tasks that need the cluster.
+    pub(crate) serving: CancellationToken,
+    pub(crate) links: Arc<dyn Links>,
     pub(crate) registration: Arc<Registration>,
     /// The reason why another node refuses this one.
     pub(crate) refusal: watch::Receiver<Option<String>>,
@@ -30,23 +32,23 @@ impl RemovalWatcher {
     /// its process continues and reports why it is not ready. If the process exited with an error,
     /// a service manager would restart it.
     pub(crate) async fn run(self) {
-        let core = &self.core;
-        let mut removed = core.removed.subscribe();
+        let node = &self.node;
+        let mut removed = node.removed.subscribe();
         tokio::select! {
-            () = core.stop.cancelled() => return,
-            () = core.metadata.wait_for_removal(core.node) => {}
-            // The sender lives as long as the core.
+            () = node.stop.cancelled() => return,
+            () = node.metadata.wait_for_removal(node.id) => {}
+            // The sender lives as long as the node.
             _ = removed.wait_for(|removed| *removed) => {}
             () = self.confirmed_by_cluster() => {}
         }
-        core.removed.send_replace(true);
+        node.removed.send_replace(true);
         tracing::warn!(
-            node = %core.node,
+            node = %node.id,
             "this node was removed from the cluster and takes no part in it any more: it may be shut down, and its data directory deleted"
         );
-        core.serving.cancel();
+        self.serving.cancel();
         self.links.shutdown().await;
-        stop_partitions(&core.table).await;
+        stop_partitions(&node.table).await;
     }
 
     /// Asks the cluster each time another node refuses this one. Returns when the cluster confirms
@@ -54,7 +56,7 @@ impl RemovalWatcher {
     async fn confirmed_by_cluster(&self) {
         let mut refusal = self.refusal.clone();
         while refusal.changed().await.is_ok() {
-            if self.registration.was_removed(&self.core.metadata).await {
+            if self.registration.was_removed(&self.node.metadata).await {
                 return;
             }
             tokio::time::sleep(Self::RETRY_INTERVAL).await;

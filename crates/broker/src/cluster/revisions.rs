@@ -7,12 +7,14 @@
 
 use std::{sync::Arc, time::Duration};
 
+use quipu_metadata::directory_mismatch_error;
 use quipu_model::NodeId;
+use quipu_node::Node;
+use quipu_replication::blocking;
 use quipu_storage::Store;
-use quipu_transport::peer::{NodeIdentity, PeerLinks, Rejection};
-use tokio::task::spawn_blocking;
+use quipu_transport::peer::{NodeIdentity, Rejection};
 
-use crate::{core::Core, metadata::directory_mismatch_error};
+use super::links::Links;
 
 /// The interval at which a running node enters a new revision. A copy of its directory is
 /// recognized once the other nodes remember a revision that is newer than the copy.
@@ -72,20 +74,21 @@ impl DirectoryCheck {
 
     /// Runs the check without blocking the runtime.
     pub(super) async fn spawn(self, peer: NodeIdentity) -> Result<(), Rejection> {
-        let checked = spawn_blocking(move || self.run(&peer)).await;
+        let store = Arc::clone(&self.store);
+        let checked = blocking(&store, move || self.run(&peer)).await;
         checked.unwrap_or_else(|error| Err(error.to_string().into()))
     }
 }
 
 /// Starts a new revision periodically and announces it to the other nodes.
-pub(crate) async fn renew_revisions(core: Arc<Core>, links: Arc<PeerLinks>) {
+pub(crate) async fn renew_revisions(node: Arc<Node>, store: Arc<Store>, links: Arc<dyn Links>) {
     loop {
         tokio::time::sleep(REVISION_INTERVAL).await;
-        if core.node_addresses.others().is_empty() {
+        if node.node_addresses.others().is_empty() {
             continue;
         }
-        let store = Arc::clone(&core.store);
-        match spawn_blocking(move || store.begin_revision()).await {
+        let own = Arc::clone(&store);
+        match blocking(&store, move || own.begin_revision()).await {
             Ok(Ok(())) => links.exchange_hellos(),
             Ok(Err(error)) => {
                 tracing::warn!(%error, "could not start a new revision of the data directory");

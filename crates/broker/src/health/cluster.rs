@@ -7,25 +7,20 @@ use std::{
 };
 
 use futures::future::join_all;
+use quipu_metadata::{BrokerError, MetadataImage, NodeAddress, QuorumLost};
 use quipu_model::{NodeId, PartitionId, PartitionKey, TopicId};
+use quipu_node::{PeerChannel, plan};
 use quipu_proto::peer::v1::{
     CheckNodeRequest, CheckNodeResponse, LedPartitions, health_client::HealthClient,
 };
 use tokio::time::{Instant, timeout_at};
-use tonic::{Code, Status, transport::Channel};
+use tonic::{Code, Status};
 
 use super::{
-    described,
+    HealthChecker, described,
     node::{check_node, members},
     problems::Problems,
     report::{ClusterHealth, HealthProblem, ProblemKind},
-};
-use crate::{
-    core::{Core, plan},
-    error::{BrokerError, NodeAddress},
-    metadata::MetadataImage,
-    quorum::QuorumLost,
-    routing::connect,
 };
 
 /// The time limit for a member's report. The member itself waits up to two seconds for replicas
@@ -40,20 +35,20 @@ type Report = Result<CheckNodeResponse, String>;
 ///
 /// # Errors
 /// Returns an error if this node has not joined the cluster yet or was removed from it.
-pub(crate) async fn check_cluster(core: &Core) -> Result<ClusterHealth, BrokerError> {
-    core.check_ready()?;
+pub(crate) async fn check_cluster(checker: &HealthChecker) -> Result<ClusterHealth, BrokerError> {
+    checker.node.check_ready()?;
     // Load the image before collecting the reports. A later image could contain a new topic that
     // the reports lack.
-    let image = core.metadata.image();
-    let members = members(core);
-    let reports = join_all(members.iter().map(|member| fetch_report(core, member))).await;
+    let image = checker.node.metadata.image();
+    let members = members(checker);
+    let reports = join_all(members.iter().map(|member| fetch_report(checker, member))).await;
     let reports: Vec<_> = members.iter().cloned().zip(reports).collect();
     let moves = plan(Arc::clone(&image), false).await?;
     let topics = image.topics();
     let partitions: usize = topics.map(|topic| topic.assignments.len()).sum();
     Ok(ClusterHealth {
         cluster_id: image.cluster_id,
-        metadata_leader: core.metadata_leader(),
+        metadata_leader: checker.node.metadata_leader(),
         nodes: members.len() as u32,
         partitions: partitions as u32,
         problems: find_problems(&image, reports),
@@ -67,16 +62,16 @@ pub(crate) async fn check_cluster(core: &Core) -> Result<ClusterHealth, BrokerEr
 
 /// Waits until no leader reports that a replica of this node is behind. Partitions without a leader
 /// do not count, because one of them would keep all nodes from becoming ready.
-pub(crate) async fn wait_until_caught_up(core: &Core) {
-    let objects = async |member: &NodeAddress| match fetch_report(core, member).await {
+pub(crate) async fn wait_until_caught_up(checker: &HealthChecker) {
+    let objects = async |member: &NodeAddress| match fetch_report(checker, member).await {
         Ok(report) => (report.problems.into_iter().map(HealthProblem::from))
-            .any(|it| it.kind == ProblemKind::ReplicaBehind && it.node == Some(core.node)),
-        Err(_) => core.node_addresses.is_reachable(member.id),
+            .any(|it| it.kind == ProblemKind::ReplicaBehind && it.node == Some(checker.node.id)),
+        Err(_) => checker.node.node_addresses.is_reachable(member.id),
     };
     loop {
         // The other nodes can register new addresses meanwhile.
-        let mut others = members(core);
-        others.retain(|member| member.id != core.node);
+        let mut others = members(checker);
+        others.retain(|member| member.id != checker.node.id);
         if !join_all(others.iter().map(&objects)).await.contains(&true) {
             return;
         }
@@ -84,12 +79,16 @@ pub(crate) async fn wait_until_caught_up(core: &Core) {
     }
 }
 
-async fn fetch_report(core: &Core, member: &NodeAddress) -> Report {
-    if member.id == core.node {
-        return Ok(report(core).await);
+async fn fetch_report(checker: &HealthChecker, member: &NodeAddress) -> Report {
+    if member.id == checker.node.id {
+        return Ok(report(checker).await);
     }
     let deadline = Instant::now() + REPORT_TIMEOUT;
-    let channel = connect(&core.connector(), &member.address, deadline).await?;
+    let channel = checker
+        .node
+        .peers
+        .connect(&member.address, deadline)
+        .await?;
     let report = timeout_at(deadline, ask(channel, member.id))
         .await
         .map_err(|_| format!("no response within {REPORT_TIMEOUT:?}"))?
@@ -100,7 +99,7 @@ async fn fetch_report(core: &Core, member: &NodeAddress) -> Report {
     Ok(report)
 }
 
-async fn ask(channel: Channel, node: NodeId) -> Result<CheckNodeResponse, Status> {
+async fn ask(channel: PeerChannel, node: NodeId) -> Result<CheckNodeResponse, Status> {
     let mut client = HealthClient::new(channel.clone());
     match client.check_node(CheckNodeRequest {}).await {
         Err(status) if status.code() == Code::Unimplemented => {
@@ -111,8 +110,8 @@ async fn ask(channel: Channel, node: NodeId) -> Result<CheckNodeResponse, Status
 }
 
 /// Returns the report of this node.
-pub(super) async fn report(core: &Core) -> CheckNodeResponse {
-    let health = check_node(core).await;
+pub(super) async fn report(checker: &HealthChecker) -> CheckNodeResponse {
+    let health = check_node(checker).await;
     let mut led: BTreeMap<TopicId, Vec<u32>> = BTreeMap::new();
     for PartitionKey { topic, partition } in health.led {
         led.entry(topic).or_default().push(partition.get());
@@ -122,7 +121,7 @@ pub(super) async fn report(core: &Core) -> CheckNodeResponse {
         partitions,
     });
     CheckNodeResponse {
-        node_id: core.node.get(),
+        node_id: checker.node.id.get(),
         problems: Vec::<HealthProblem>::from(health.problems)
             .into_iter()
             .map(Into::into)

@@ -5,6 +5,7 @@
 
 use futures::{StreamExt, TryStreamExt, stream};
 use quipu_model::{NodeId, PartitionId};
+use quipu_node::PeerChannel;
 use quipu_proto::{
     peer::v1::{CheckNodeResponse, LedPartitions},
     v1::{
@@ -12,7 +13,7 @@ use quipu_proto::{
         DescribeTopicResponse, ListTopicsRequest, PartitionDescription, admin_client::AdminClient,
     },
 };
-use tonic::{Status, transport::Channel};
+use tonic::Status;
 use uuid::Uuid;
 
 use super::{
@@ -24,7 +25,7 @@ const CONCURRENT_CALLS: usize = 16;
 
 /// Asks a node for its descriptions, and returns the report that follows from them.
 pub(super) async fn fetch_report(
-    channel: Channel,
+    channel: PeerChannel,
     node: NodeId,
 ) -> Result<CheckNodeResponse, Status> {
     let mut admin = AdminClient::new(channel).max_decoding_message_size(usize::MAX);

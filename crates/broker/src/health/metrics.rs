@@ -8,9 +8,9 @@ use prometheus_client::{
     registry::{Registry, Unit},
 };
 use quipu_model::NodeId;
+use quipu_node::entries_behind;
 
-use super::{node::check_node, report::ProblemKind};
-use crate::core::{Core, entries_behind};
+use super::{HealthChecker, node::check_node, report::ProblemKind};
 
 #[derive(Clone, Debug, PartialEq, Eq, Hash, EncodeLabelSet)]
 struct FollowerLabels {
@@ -101,12 +101,12 @@ impl HealthMetrics {
     }
 
     /// Checks the node and updates the gauges.
-    pub(crate) async fn update(&self, core: &Core) {
-        self.update_lag(core);
-        core.transactions.update_metrics(&core.table).await;
-        let difference_ms = core.clock.difference_ms();
+    pub(crate) async fn update(&self, checker: &HealthChecker) {
+        self.update_lag(checker);
+        checker.transactions.update_metrics().await;
+        let difference_ms = checker.node.clock.difference_ms();
         self.clock_difference.set(difference_ms as f64 / 1000.0);
-        let problems = check_node(core).await.problems;
+        let problems = check_node(checker).await.problems;
         let set = |gauge: &Gauge, count: usize| gauge.set(i64::try_from(count).unwrap_or(i64::MAX));
         set(&self.problems, problems.len());
         for (gauge, kind) in [
@@ -127,10 +127,10 @@ impl HealthMetrics {
         }
     }
 
-    fn update_lag(&self, core: &Core) {
+    fn update_lag(&self, checker: &HealthChecker) {
         let mut quiesced = 0;
         let mut lags: BTreeMap<NodeId, u64> = BTreeMap::new();
-        let topics = core.table.snapshot();
+        let topics = checker.node.table.snapshot();
         for running in topics.values().flat_map(|topic| topic.running()) {
             quiesced += i64::from(running.partition.is_quiesced());
             for follower in running.partition.progress() {

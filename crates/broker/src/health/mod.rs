@@ -6,6 +6,7 @@
 //! single member can detect ([`check_cluster`]): members that do not respond, and partitions
 //! without a leader.
 
+mod checker;
 mod cluster;
 mod described;
 mod metrics;
@@ -14,6 +15,7 @@ mod problems;
 mod report;
 mod service;
 
+pub(crate) use checker::HealthChecker;
 pub(crate) use cluster::{check_cluster, wait_until_caught_up};
 pub use described::described_problems;
 pub(crate) use metrics::HealthMetrics;

@@ -2,16 +2,12 @@
 
 use std::{collections::BTreeSet, time::Duration};
 
+use quipu_metadata::{Assignment, METADATA_KEY, NodeAddress};
 use quipu_model::{LeaderEpoch, NodeId, PartitionId, PartitionKey, RaftIndex};
 use quipu_replication::Partition;
 use tokio::time::Instant;
 
-use super::{problems::Problems, report::ProblemKind};
-use crate::{
-    core::Core,
-    error::NodeAddress,
-    metadata::{Assignment, METADATA_KEY},
-};
+use super::{HealthChecker, problems::Problems, report::ProblemKind};
 
 /// The maximum time for a replica to receive the records that its leader had when the check began.
 /// A slower replica is reported as behind.
@@ -46,36 +42,36 @@ impl NodeProblem {
 }
 
 /// Returns the reason why the node does not serve clients or cannot replace another node yet.
-pub(crate) fn not_ready_reason(core: &Core) -> Option<String> {
-    let mut problems = own_problems(core).into_iter();
+pub(crate) fn not_ready_reason(checker: &HealthChecker) -> Option<String> {
+    let mut problems = own_problems(checker).into_iter();
     let problem = problems.find(NodeProblem::stops_service);
     problem.map(|problem| problem.message).or_else(|| {
         let reason = "the replicas of this node are catching up with their leaders";
-        (!*core.caught_up.borrow()).then(|| reason.to_owned())
+        (!*checker.caught_up.borrow()).then(|| reason.to_owned())
     })
 }
 
 /// Returns the most severe problem of the node itself.
-pub(crate) fn most_severe_problem(core: &Core) -> Option<String> {
-    let first = own_problems(core).into_iter().next();
+pub(crate) fn most_severe_problem(checker: &HealthChecker) -> Option<String> {
+    let first = own_problems(checker).into_iter().next();
     first.map(|problem| problem.message)
 }
 
 /// Returns the problems of the node itself, the most severe first.
-fn own_problems(core: &Core) -> Vec<NodeProblem> {
+fn own_problems(checker: &HealthChecker) -> Vec<NodeProblem> {
     let mut problems = Vec::new();
     let mut add = |kind, message: String| problems.push(NodeProblem { kind, message });
-    if let Some(failure) = core.store.failure() {
+    if let Some(failure) = checker.store.failure() {
         add(ProblemKind::NodeDiskFailed, failure.to_string());
     }
-    if let Some(reason) = out_of_service(core) {
+    if let Some(reason) = out_of_service(checker) {
         // A rejected node may be the missing voter, or the leader that this node still remembers.
-        let reason = core.node_addresses.with_rejections(&reason);
+        let reason = checker.node.node_addresses.with_rejections(&reason);
         add(ProblemKind::NodeNotReady, reason);
     }
     for (memory, requests) in [
-        (&core.produce_memory, "produce"),
-        (&core.fetch_memory, "fetch"),
+        (&checker.produce_memory, "produce"),
+        (&checker.fetch_memory, "fetch"),
     ] {
         if memory.is_starved() {
             add(
@@ -86,29 +82,33 @@ fn own_problems(core: &Core) -> Vec<NodeProblem> {
             );
         }
     }
-    if let Some(reason) = core.replicator.disk_full_error() {
+    if let Some(reason) = checker.replicator.disk_full_error() {
         add(ProblemKind::NodeDiskFull, reason);
     }
-    if let Some(problem) = core.clock.problem() {
+    if let Some(problem) = checker.node.clock.problem() {
         add(ProblemKind::NodeClockDiffers, problem.to_string());
     }
-    for warning in core.transport_security.iter().flat_map(|it| it.warnings()) {
+    for warning in checker
+        .transport_security
+        .iter()
+        .flat_map(|it| it.warnings())
+    {
         add(ProblemKind::NodeCertificate, warning);
     }
     problems
 }
 
 /// Returns the reason why the node is not an active member of its cluster, or `None` if it is.
-fn out_of_service(core: &Core) -> Option<String> {
-    let topics = core.table.snapshot();
+fn out_of_service(checker: &HealthChecker) -> Option<String> {
+    let topics = checker.node.table.snapshot();
     let starting: usize = topics.values().map(|topic| topic.not_attempted()).sum();
-    if core.stop.is_cancelled() {
+    if checker.node.stop.is_cancelled() {
         Some("shutting down".to_owned())
-    } else if *core.removed.borrow() {
+    } else if *checker.node.removed.borrow() {
         Some("the node was removed from the cluster: it may be shut down".to_owned())
-    } else if core.metadata_leader().is_none() {
+    } else if checker.node.metadata_leader().is_none() {
         Some("the metadata partition has no known leader".to_owned())
-    } else if !*core.ready.borrow() {
+    } else if !*checker.node.ready.borrow() {
         Some("the node is not registered with its cluster yet".to_owned())
     } else if starting > 0 {
         Some(format!("{starting} partitions are starting"))
@@ -119,46 +119,46 @@ fn out_of_service(core: &Core) -> Option<String> {
 
 /// Returns all members of the cluster: the registered nodes, and voters of the metadata partition
 /// that never registered.
-pub(super) fn members(core: &Core) -> Vec<NodeAddress> {
-    let image = core.metadata.image();
+pub(super) fn members(checker: &HealthChecker) -> Vec<NodeAddress> {
+    let image = checker.node.metadata.image();
     let mut members: BTreeSet<NodeId> = image.nodes.keys().copied().collect();
-    if let Some(metadata) = core.table.replica(METADATA_KEY) {
+    if let Some(metadata) = checker.node.table.replica(METADATA_KEY) {
         let voters = metadata.members().borrow().voters.clone();
         members.extend(voters.difference(&image.removed_nodes));
     }
     let members = members.into_iter();
     members
-        .map(|id| core.node_addresses.address_or_empty(id))
+        .map(|id| checker.node.node_addresses.address_or_empty(id))
         .collect()
 }
 
 /// Checks this node, its replicas, and the partitions that it leads. This takes up to
 /// [`CATCH_UP_TIMEOUT`] if a replica is behind, and much less otherwise.
-pub(crate) async fn check_node(core: &Core) -> NodeHealth {
+pub(crate) async fn check_node(checker: &HealthChecker) -> NodeHealth {
     let mut health = NodeHealth::default();
-    for problem in own_problems(core) {
+    for problem in own_problems(checker) {
         let NodeProblem { kind, message } = problem;
-        health.problems.add_node(kind, core.node, message);
+        health.problems.add_node(kind, checker.node.id, message);
     }
-    let members = members(core);
+    let members = members(checker);
     for other in members
         .iter()
-        .filter(|other| !core.node_addresses.is_reachable(other.id))
+        .filter(|other| !checker.node.node_addresses.is_reachable(other.id))
     {
-        let (kind, message) = match core.node_addresses.rejection(other.id) {
+        let (kind, message) = match checker.node.node_addresses.rejection(other.id) {
             Some(reason) => (ProblemKind::NodeRejected, reason),
             None => {
-                let message = format!("node {} does not reach {other}", core.node);
+                let message = format!("node {} does not reach {other}", checker.node.id);
                 (ProblemKind::NodeUnreachable, message)
             }
         };
         health.problems.add_node(kind, other.id, message);
     }
     let members: Vec<_> = members.iter().map(|member| member.id).collect();
-    let followers = check_replicas(core, &members, &mut health);
+    let followers = check_replicas(checker, &members, &mut health);
     let (reached, cut_off): (Vec<_>, Vec<_>) = followers
         .into_iter()
-        .partition(|follower| core.node_addresses.is_reachable(follower.node));
+        .partition(|follower| checker.node.node_addresses.is_reachable(follower.node));
     let behind = wait_for_followers(reached).await;
     for follower in cut_off.into_iter().chain(behind) {
         let Follower {
@@ -193,17 +193,24 @@ impl Follower {
 }
 
 /// Checks all replicas on this node. Returns the followers of the partitions that it leads.
-fn check_replicas(core: &Core, members: &[NodeId], health: &mut NodeHealth) -> Vec<Follower> {
+fn check_replicas(
+    checker: &HealthChecker,
+    members: &[NodeId],
+    health: &mut NodeHealth,
+) -> Vec<Follower> {
     let mut followers = Vec::new();
-    for entry in core.table.snapshot().values() {
+    for entry in checker.node.table.snapshot().values() {
         let topic = entry.topic.name.as_str();
         let problems = &mut health.problems;
         let mut add = |kind, partition: PartitionId, message| {
-            let node = (kind != ProblemKind::PartitionMoving).then_some(core.node);
+            let node = (kind != ProblemKind::PartitionMoving).then_some(checker.node.id);
             problems.add_partition(kind, node, (topic, partition), message);
         };
         for (partition, error) in entry.failed() {
-            let message = format!("the replica on node {} did not start: {error}", core.node);
+            let message = format!(
+                "the replica on node {} did not start: {error}",
+                checker.node.id
+            );
             add(ProblemKind::ReplicaFailed, partition, message);
         }
         for (assignment, running) in entry.assigned() {
@@ -215,13 +222,14 @@ fn check_replicas(core: &Core, members: &[NodeId], health: &mut NodeHealth) -> V
                 let (leader, epoch) = replica.leader();
                 // A restarted replica may not have received a message from its leader yet.
                 let is_announced = |(node, announced): (NodeId, LeaderEpoch)| {
-                    announced >= epoch && core.node_addresses.is_reachable(node)
+                    announced >= epoch && checker.node.node_addresses.is_reachable(node)
                 };
-                if leader.is_none() && !core.leaders.leader(key).is_some_and(is_announced) {
-                    let message = format!("the replica on node {} knows no leader", core.node);
+                if leader.is_none() && !checker.node.leaders.leader(key).is_some_and(is_announced) {
+                    let message =
+                        format!("the replica on node {} knows no leader", checker.node.id);
                     add(ProblemKind::NoLeader, key.partition, message);
                 }
-            } else if let Err(message) = check_quorum(core, replica) {
+            } else if let Err(message) = check_quorum(checker, replica) {
                 add(ProblemKind::NoLeader, key.partition, message);
             } else {
                 health.led.push(key);
@@ -237,7 +245,7 @@ fn check_replicas(core: &Core, members: &[NodeId], health: &mut NodeHealth) -> V
                 let last = replica.progress().first().and_then(|other| other.last);
                 let others = wanted
                     .iter()
-                    .filter(|node| **node != core.node && !assignment.joining.contains(node));
+                    .filter(|node| **node != checker.node.id && !assignment.joining.contains(node));
                 followers.extend(others.map(|node| Follower {
                     topic: topic.to_owned(),
                     key,
@@ -255,16 +263,16 @@ fn check_replicas(core: &Core, members: &[NodeId], health: &mut NodeHealth) -> V
 ///
 /// # Errors
 /// Returns the problem if no quorum is known to follow the leader.
-fn check_quorum(core: &Core, leader: &Partition) -> Result<(), String> {
+fn check_quorum(checker: &HealthChecker, leader: &Partition) -> Result<(), String> {
     let voters: Vec<_> = leader.members().borrow().voters.iter().copied().collect();
-    if let Some(lost) = core.node_addresses.lost_quorum(&voters) {
+    if let Some(lost) = checker.node.node_addresses.lost_quorum(&voters) {
         return Err(lost.to_string());
     }
     match leader.has_quorum() && leader.leadership().borrow().ready {
         true => Ok(()),
         false => Err(format!(
             "no quorum follows the leader on node {}",
-            core.node
+            checker.node.id
         )),
     }
 }

@@ -7,13 +7,12 @@ use quipu_proto::peer::v1::{
 };
 use tonic::{Request, Response, Status};
 
-use super::cluster::report;
-use crate::core::Core;
+use super::{HealthChecker, cluster::report};
 
 /// Reports this node's health to other members.
 #[derive(Clone, Debug)]
 pub(crate) struct HealthService {
-    pub(crate) core: Arc<Core>,
+    pub(crate) checker: Arc<HealthChecker>,
 }
 
 #[tonic::async_trait]
@@ -22,6 +21,6 @@ impl HealthApi for HealthService {
         &self,
         _: Request<CheckNodeRequest>,
     ) -> Result<Response<CheckNodeResponse>, Status> {
-        Ok(Response::new(report(&self.core).await))
+        Ok(Response::new(report(&self.checker).await))
     }
 }

@@ -5,13 +5,11 @@ use std::sync::{Arc, OnceLock};
 use axum::{extract::connect_info::Connected, serve::IncomingStream};
 use http::{HeaderMap, HeaderValue, header};
 use quipu_auth::Origin;
+use quipu_metadata::BrokerError;
 use quipu_transport::PendingConnection;
 
 use super::connections::{Activity, LimitedListener};
-use crate::{
-    api::{Authenticator, BrokerApi, Session},
-    error::BrokerError,
-};
+use crate::api::{Authenticator, BrokerApi, Session};
 
 /// The client of a connection.
 #[derive(Clone, Debug)]

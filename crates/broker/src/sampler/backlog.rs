@@ -3,17 +3,14 @@
 use std::{collections::HashMap, time::Duration};
 
 use quipu_model::{Isolation, Offset, PartitionId, TimestampMs, TopicId, batch::BatchHeader};
+use quipu_node::{HiddenBatches, LogEnds, ReadStart, batch_places, read_stored, retention_ratio};
 use quipu_proto::peer::v1::{
     Backlog, GroupPosition, MeasureBacklogsRequest, MeasureBacklogsResponse,
 };
 use quipu_replication::Partition;
 use tokio::time::{Instant, timeout_at};
 
-use crate::{
-    core::{Core, retention_ratio},
-    isolation::{HiddenBatches, LogEnds, batch_places, read_stored},
-    read_starts::ReadStart,
-};
+use super::Sampler;
 
 /// The time after which a request reads no more timestamps. The next request continues, because it
 /// contains the timestamps that are known by then.
@@ -22,10 +19,10 @@ const READ_TIMEOUT: Duration = Duration::from_millis(500);
 const READ_BYTES: usize = 4 << 10;
 
 pub(super) async fn measure_here(
-    core: &Core,
+    sampler: &Sampler,
     request: MeasureBacklogsRequest,
 ) -> MeasureBacklogsResponse {
-    let (topics, now) = (core.table.snapshot(), core.now());
+    let (topics, now) = (sampler.node.table.snapshot(), sampler.node.now());
     let deadline = Instant::now() + READ_TIMEOUT;
     let mut backlogs = HashMap::with_capacity(request.positions.len());
     for (index, position) in (0..).zip(&request.positions) {

@@ -10,16 +10,13 @@ use futures::future::join_all;
 use prometheus_client::metrics::histogram::{Histogram, exponential_buckets};
 use quipu_coordinator::queue::Outcomes;
 use quipu_model::{NodeId, Offset, RedrivenOffsets, TimestampMs};
+use quipu_node::{GroupPartitionPosition, Position};
 use quipu_proto::peer::v1::{Backlog, GroupPosition, MeasureBacklogsRequest, Reader};
+use quipu_queues::{QueueLength, QueueName};
 use tokio::time::Instant;
 
-use super::{backlog, peers};
-use crate::{
-    core::Core,
-    groups::{GroupPartitionPosition, Position},
-    queues::{QueueLength, QueueName},
-    statistics::{GroupLag, Lags, PartitionProgress},
-};
+use super::{Sampler, backlog, peers};
+use crate::statistics::{GroupLag, Lags, PartitionProgress};
 
 /// The maximum number of positions in one call. Its messages stay below gRPC's limit of 4 MiB.
 const MAX_POSITIONS: usize = 10_000;
@@ -34,9 +31,12 @@ struct Measured<'a> {
 }
 
 /// Returns the lags, with the outcomes since the previous measurement.
-pub(super) async fn measure(core: &Core, previous: &Lags) -> Lags {
-    let (commits, image) = (core.groups.positions().await, core.metadata.image());
-    let previous_at = previous.started.unwrap_or(core.groups.started);
+pub(super) async fn measure(sampler: &Sampler, previous: &Lags) -> Lags {
+    let (commits, image) = (
+        sampler.groups.positions().await,
+        sampler.node.metadata.image(),
+    );
+    let previous_at = previous.started.unwrap_or(sampler.groups.started);
     let (mut groups, mut all) = (Vec::new(), Vec::new());
     for commits in commits.chunk_by(|a, b| a.key.topic == b.key.topic && a.group == b.group) {
         let Some(topic) = image.topic_by_id(commits[0].key.topic) else {
@@ -62,7 +62,7 @@ pub(super) async fn measure(core: &Core, previous: &Lags) -> Lags {
             }
         }));
     }
-    let backlogs = ask_leaders(core, &all).await;
+    let backlogs = ask_leaders(sampler, &all).await;
     let mut lags = Lags::default();
     for (name, range) in groups {
         let mut lag = GroupLag::default();
@@ -90,12 +90,12 @@ pub(super) async fn measure(core: &Core, previous: &Lags) -> Lags {
 }
 
 /// Returns one backlog for each offset, or `None` if its leader did not respond.
-async fn ask_leaders(core: &Core, all: &[Measured<'_>]) -> Vec<Option<Backlog>> {
+async fn ask_leaders(sampler: &Sampler, all: &[Measured<'_>]) -> Vec<Option<Backlog>> {
     let mut leaders = HashMap::new();
     let mut by_leader = HashMap::<NodeId, Vec<usize>>::new();
     for (index, Measured { commit, .. }) in all.iter().enumerate() {
         let leader = leaders.entry(commit.key);
-        if let Some(leader) = leader.or_insert_with(|| core.leader_of(commit.key)) {
+        if let Some(leader) = leader.or_insert_with(|| sampler.node.leader_of(commit.key)) {
             by_leader.entry(*leader).or_default().push(index);
         }
     }
@@ -105,10 +105,10 @@ async fn ask_leaders(core: &Core, all: &[Measured<'_>]) -> Vec<Option<Backlog>> 
             let positions = indexes.iter().map(|index| all[*index].position()).collect();
             let request = MeasureBacklogsRequest { positions };
             calls.push(async move {
-                if leader == core.node {
-                    return (indexes, backlog::measure_here(core, request).await);
+                if leader == sampler.node.id {
+                    return (indexes, backlog::measure_here(sampler, request).await);
                 }
-                let asking = peers::ask(core, leader, |mut client| async move {
+                let asking = peers::ask(sampler, leader, |mut client| async move {
                     client.measure_backlogs(request).await
                 });
                 (indexes, asking.await)

@@ -5,21 +5,18 @@
 
 use std::{collections::BTreeMap, time::Duration};
 
+use quipu_metadata::MetadataImage;
 use quipu_model::{
     Isolation, Offset, PartitionKey, RedrivenOffsets, TopicName,
     batch::{Record, split_batches},
     headers,
 };
+use quipu_node::{LogEnds, read_stored, visible_batches};
+use quipu_queues::QueueName;
 use quipu_replication::Partition;
 use tokio::time::{Instant, timeout_at};
 
-use super::redrives;
-use crate::{
-    core::Core,
-    isolation::{LogEnds, read_stored, visible_batches},
-    metadata::MetadataImage,
-    queues::QueueName,
-};
+use super::{Sampler, redrives};
 
 /// The time after which a measurement reads no more letters. The next measurement continues.
 const READ_TIMEOUT: Duration = Duration::from_millis(100);
@@ -42,12 +39,12 @@ struct PartitionCounts {
 
 impl DeadLetterCounts {
     /// Returns the number of dead letters of each queue in each partition.
-    pub(super) async fn update(&mut self, core: &Core) -> Vec<(QueueName, u64)> {
-        let image = core.metadata.image();
-        let led = led_partitions(core, &image);
+    pub(super) async fn update(&mut self, sampler: &Sampler) -> Vec<(QueueName, u64)> {
+        let image = sampler.node.metadata.image();
+        let led = led_partitions(sampler, &image);
         let mut topics: Vec<_> = led.iter().map(|(topic, _)| topic.clone()).collect();
         topics.dedup();
-        let redrives = redrives::read(core, topics).await;
+        let redrives = redrives::read(sampler, topics).await;
         let (mut known, mut all) = (std::mem::take(&mut self.0), Vec::new());
         let deadline = Instant::now() + READ_TIMEOUT;
         for (topic, partition) in led {
@@ -74,12 +71,12 @@ impl DeadLetterCounts {
 }
 
 /// Returns the partitions of dead-letter topics that this node leads and that contain records.
-fn led_partitions(core: &Core, image: &MetadataImage) -> Vec<(TopicName, Partition)> {
+fn led_partitions(sampler: &Sampler, image: &MetadataImage) -> Vec<(TopicName, Partition)> {
     let configured = image
         .group_configs
         .dead_letter_topics(|id| Some(&image.topic_by_id(id)?.name));
     let mut led = Vec::new();
-    for entry in core.table.snapshot().values() {
+    for entry in sampler.node.table.snapshot().values() {
         let name = &entry.topic.name;
         // The metadata does not list the topics of share groups, so it lacks their default names.
         if configured.contains(name) || name.as_str().ends_with(".dead") {

@@ -17,54 +17,65 @@ use std::{
 
 use futures::future::BoxFuture;
 use quipu_model::TimestampMs;
+use quipu_node::{Groups, Metrics, Node, TopicPartitions, Transferred};
+use quipu_queues::{Queues, scheduled};
+use quipu_storage::Store;
 use tokio::time::{Instant, sleep_until, timeout};
 
 use self::dead_letters::DeadLetterCounts;
-pub(crate) use self::service::LagService;
-use crate::{
-    core::Core,
-    partitions::TopicPartitions,
-    queues::scheduled,
-    statistics::{
-        GroupLag, Lags, MachineUsage, NodeStatistics, PartitionSample, SAMPLE_INTERVAL_MS, Sample,
-        Selection, TopicSample,
-    },
-    traffic::Transferred,
+use crate::statistics::{
+    GroupLag, Lags, MachineUsage, NodeStatistics, PartitionSample, SAMPLE_INTERVAL_MS, Sample,
+    Selection, Statistics, TopicSample,
 };
+
+pub(crate) use self::service::LagService;
 
 /// How long a scrape waits for a measurement. Prometheus waits ten seconds by default.
 const SCRAPE_TIMEOUT: Duration = Duration::from_secs(5);
 
+/// Takes the samples of a node's figures.
+#[derive(Debug)]
+pub(crate) struct Sampler {
+    pub(crate) node: Arc<Node>,
+    pub(crate) store: Arc<Store>,
+    pub(crate) groups: Arc<Groups>,
+    pub(crate) queues: Arc<Queues>,
+    pub(crate) metrics: Arc<Metrics>,
+    pub(crate) statistics: Statistics,
+}
+
 /// Measures and samples until the node stops.
-pub(crate) fn run(core: Arc<Core>) -> BoxFuture<'static, Option<()>> {
+pub(crate) fn run(sampler: Arc<Sampler>) -> BoxFuture<'static, Option<()>> {
     // Without the box, each crate that starts a broker would compile the sampler.
     Box::pin(
-        core.stop
+        sampler
+            .node
+            .stop
             .clone()
-            .run_until_cancelled_owned(sample_periodically(core)),
+            .run_until_cancelled_owned(sample_periodically(sampler)),
     )
 }
 
-async fn sample_periodically(core: Arc<Core>) {
-    let statistics = &core.statistics;
+async fn sample_periodically(sampler: Arc<Sampler>) {
+    let statistics = &sampler.statistics;
     let mut dead_letters = DeadLetterCounts::default();
-    let mut earlier = Arc::new(take_sample(&core));
+    let mut earlier = Arc::new(take_sample(&sampler));
     loop {
         statistics.push(Arc::clone(&earlier));
-        let (time, due) = next_sample(core.now());
+        let (time, due) = next_sample(sampler.node.now());
         loop {
             tokio::select! {
                 () = sleep_until(due) => {}
                 () = statistics.lags_wanted.notified() => {}
             }
-            let lags = measure(&core, &mut dead_letters).await;
+            let lags = measure(&sampler, &mut dead_letters).await;
             statistics.lags.send_replace(Arc::new(lags));
             if Instant::now() >= due {
                 break;
             }
         }
         statistics.clients.remove_idle(&earlier.clients);
-        let sample = take_sample(&core);
+        let sample = take_sample(&sampler);
         let report = NodeStatistics::new(&sample, &earlier, Selection::default());
         statistics.history.lock().record(time, &report);
         earlier = Arc::new(sample);
@@ -79,15 +90,22 @@ fn next_sample(now: TimestampMs) -> (TimestampMs, Instant) {
     (time, Instant::now() + time.since(now))
 }
 
-async fn measure(core: &Arc<Core>, dead_letters: &mut DeadLetterCounts) -> Lags {
+async fn measure(sampler: &Arc<Sampler>, dead_letters: &mut DeadLetterCounts) -> Lags {
     let started = Some(Instant::now());
-    let previous = Arc::clone(&core.statistics.lags.borrow());
+    let previous = Arc::clone(&sampler.statistics.lags.borrow());
     let (mut lags, queues, dead_letters) = tokio::join!(
-        consumers::measure(core, &previous),
-        core.measure_queues(),
-        dead_letters.update(core),
+        consumers::measure(sampler, &previous),
+        sampler.queues.measure_queues(),
+        dead_letters.update(sampler),
     );
     for (name, lag) in queues {
+        let lag = GroupLag {
+            is_queue: true,
+            length: lag.length,
+            retention_ratio: lag.retention_ratio,
+            outcomes: lag.outcomes,
+            ..GroupLag::default()
+        };
         lags.groups.entry(name).or_default().add(&lag);
     }
     for (name, dead_letters) in dead_letters {
@@ -107,26 +125,30 @@ async fn measure(core: &Arc<Core>, dead_letters: &mut DeadLetterCounts) -> Lags 
 
 /// Returns the current figures, with a measurement of the lag that began at most `max_age` ago. If
 /// a new measurement takes longer than `max_wait`, the sample contains the previous one.
-pub(crate) async fn current_sample(core: &Core, max_age: Duration, max_wait: Duration) -> Sample {
-    let (mut lags, now) = (core.statistics.lags.subscribe(), Instant::now());
+pub(crate) async fn current_sample(
+    sampler: &Sampler,
+    max_age: Duration,
+    max_wait: Duration,
+) -> Sample {
+    let (mut lags, now) = (sampler.statistics.lags.subscribe(), Instant::now());
     let is_fresh = |lags: &Arc<Lags>| lags.started.is_some_and(|at| at + max_age >= now);
     if !is_fresh(&lags.borrow()) {
-        core.statistics.lags_wanted.notify_one();
+        sampler.statistics.lags_wanted.notify_one();
         let measured = async { drop(lags.wait_for(is_fresh).await) };
-        let _ = timeout(max_wait, core.stop.run_until_cancelled(measured)).await;
+        let _ = timeout(max_wait, sampler.node.stop.run_until_cancelled(measured)).await;
     }
-    take_sample(core)
+    take_sample(sampler)
 }
 
 /// Returns the figures for a scrape of the metrics, with a new measurement of the lag.
-pub(crate) async fn scrape(core: &Core) -> Sample {
-    let queue_bytes = core.queues.limits.used_bytes.load(Ordering::Relaxed);
-    core.metrics.queue_memory.set(queue_bytes as i64);
-    current_sample(core, Duration::ZERO, SCRAPE_TIMEOUT).await
+pub(crate) async fn scrape(sampler: &Sampler) -> Sample {
+    let queue_bytes = sampler.queues.limits.used_bytes.load(Ordering::Relaxed);
+    sampler.metrics.queue_memory.set(queue_bytes as i64);
+    current_sample(sampler, Duration::ZERO, SCRAPE_TIMEOUT).await
 }
 
-fn take_sample(core: &Core) -> Sample {
-    let (statistics, topics) = (&core.statistics, core.table.snapshot());
+fn take_sample(sampler: &Sampler) -> Sample {
+    let (statistics, topics) = (&sampler.statistics, sampler.node.table.snapshot());
     let topics = topics.values().filter_map(|entry| {
         let name = &entry.topic.name;
         if name.is_internal() || scheduled::target_of(name).is_some() {
@@ -136,12 +158,12 @@ fn take_sample(core: &Core) -> Sample {
     });
     Sample {
         at: Instant::now(),
-        now: core.now(),
+        now: sampler.node.now(),
         started_at: statistics.started_at,
         machine: MachineUsage::read(&statistics.data_dir),
-        transferred: core.metrics.transferred(),
-        produce_latencies: core.metrics.produce_latencies(),
-        sync_latencies: core.store.sync_latencies(),
+        transferred: sampler.metrics.transferred(),
+        produce_latencies: sampler.metrics.produce_latencies(),
+        sync_latencies: sampler.store.sync_latencies(),
         topics: topics.collect(),
         clients: statistics.clients.read(),
         lags: Arc::clone(&statistics.lags.borrow()),

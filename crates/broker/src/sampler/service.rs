@@ -8,13 +8,12 @@ use quipu_proto::peer::v1::{
 };
 use tonic::{Request, Response, Status};
 
-use super::{backlog, redrives};
-use crate::core::Core;
+use super::{Sampler, backlog, redrives};
 
 /// Supplies other nodes with the figures for their measurements.
 #[derive(Clone, Debug)]
 pub(crate) struct LagService {
-    pub(crate) core: Arc<Core>,
+    pub(crate) sampler: Arc<Sampler>,
 }
 
 #[tonic::async_trait]
@@ -23,7 +22,7 @@ impl Lag for LagService {
         &self,
         request: Request<MeasureBacklogsRequest>,
     ) -> Result<Response<MeasureBacklogsResponse>, Status> {
-        let measuring = backlog::measure_here(&self.core, request.into_inner());
+        let measuring = backlog::measure_here(&self.sampler, request.into_inner());
         Ok(Response::new(measuring.await))
     }
 
@@ -31,7 +30,7 @@ impl Lag for LagService {
         &self,
         request: Request<ReadRedrivesRequest>,
     ) -> Result<Response<ReadRedrivesResponse>, Status> {
-        let reading = redrives::read_here(&self.core, request.into_inner());
+        let reading = redrives::read_here(&self.sampler, request.into_inner());
         Ok(Response::new(reading.await))
     }
 }

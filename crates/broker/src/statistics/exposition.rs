@@ -11,6 +11,7 @@ use prometheus_client::{
     registry::Registry,
 };
 use quipu_model::TimestampMs;
+use quipu_node::OTHER;
 use rustix::process::{Resource, getrlimit};
 
 use super::{
@@ -20,7 +21,6 @@ use super::{
     report::VERSION,
     sample::{Sample, TopicSample},
 };
-use crate::traffic::OTHER;
 
 /// The maximum number of topics with series of their own. It also applies to pairs of a topic and a
 /// group. All others are merged.
@@ -314,11 +314,9 @@ mod tests {
     use tokio::time::Instant;
 
     use super::*;
-    use crate::{
-        queues::QueueName,
-        statistics::{Lags, MachineUsage},
-        traffic::Transferred,
-    };
+    use crate::statistics::{Lags, MachineUsage};
+    use quipu_node::Transferred;
+    use quipu_queues::QueueName;
 
     #[test]
     fn topics_and_groups_beyond_the_limit_are_merged() {

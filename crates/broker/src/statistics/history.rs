@@ -6,10 +6,10 @@ use std::collections::BTreeMap;
 
 use quipu_coordinator::group::GroupId;
 use quipu_model::{TimestampMs, TopicName};
+use quipu_queues::QueueName;
 
 use self::track::{DAY_SLOTS, DAY_VALUES, HOUR_VALUES, Rings, SLOTS_PER_DAY_VALUE, Track};
 use super::report::{NodeStatistics, Selection, Throughput};
-use crate::queues::QueueName;
 
 /// The time between two samples.
 pub(crate) const SAMPLE_INTERVAL_MS: u64 = 10_000;

@@ -5,9 +5,8 @@ use std::collections::BTreeMap;
 use prometheus_client::metrics::histogram::Histogram;
 use quipu_coordinator::{group::GroupId, queue::Outcomes};
 use quipu_model::{Offset, PartitionId, TimestampMs};
+use quipu_queues::{QueueLength, QueueName};
 use tokio::time::Instant;
-
-use crate::queues::{QueueLength, QueueName};
 
 /// The groups of a node at one moment.
 #[derive(Debug, Default)]

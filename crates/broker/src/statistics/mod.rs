@@ -16,7 +16,10 @@ use std::{path::PathBuf, sync::Arc, time::Duration};
 
 use parking_lot::Mutex;
 use quipu_model::TimestampMs;
+use quipu_node::ClientTraffic;
 use tokio::sync::{Notify, watch};
+
+use crate::events::EventLog;
 
 pub(crate) use self::{
     exposition::encode_metrics,
@@ -32,7 +35,6 @@ pub use self::{
         PartitionStatistics, Selection, Throughput, TopicStatistics,
     },
 };
-use crate::{events::EventLog, traffic::ClientTraffic};
 
 /// The minimum age of the sample from which rates are computed.
 const MIN_RATE_WINDOW: Duration = Duration::from_secs(5);

@@ -4,12 +4,13 @@ use std::sync::Arc;
 
 use quipu_coordinator::group::GroupId;
 use quipu_model::{Offset, PartitionId, TimestampMs, TopicName, acl::Principal};
+use quipu_node::Transferred;
+use quipu_queues::QueueName;
 
 use super::{
     lags::{GroupLag, age_seconds},
     sample::{Sample, TopicSample},
 };
-use crate::{queues::QueueName, traffic::Transferred};
 
 /// The version of the broker.
 pub(super) const VERSION: &str = env!("CARGO_PKG_VERSION");

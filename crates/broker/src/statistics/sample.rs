@@ -6,11 +6,11 @@ use std::{
 };
 
 use quipu_model::{Offset, PartitionId, TimestampMs, TopicName};
+use quipu_node::{ClientName, Transferred};
 use quipu_storage::LatencyCounts;
 use tokio::time::Instant;
 
 use super::{lags::Lags, machine::MachineUsage};
-use crate::traffic::{ClientName, Transferred};
 
 #[derive(Debug)]
 pub(crate) struct Sample {

@@ -169,7 +169,7 @@ fn ignored_table() -> String {
 }
 
 fn group_table() -> String {
-    let meanings = meanings("crates/broker/src/metadata/group_configs/config.rs");
+    let meanings = meanings("crates/metadata/src/group_configs/config.rs");
     let queue_defaults = BTreeMap::from(GroupConfig::QUEUE_DEFAULTS);
     let rows = GroupConfig::DEFAULTS.map(|(name, default)| {
         vec![

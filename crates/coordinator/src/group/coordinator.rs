@@ -24,7 +24,7 @@ use super::{
     tickets::Tickets,
     view::{GroupDescription, GroupSummary},
 };
-use crate::{Now, StateMachine, topics::TopicsView};
+use crate::{Now, StateMachine, counts::resized, topics::TopicsView};
 
 /// The limits of a coordinator.
 #[derive(Clone, Debug)]
@@ -563,7 +563,7 @@ impl GroupCoordinator {
         if self.groups.get(group).is_some_and(Group::is_empty)
             && let Some(deleted) = self.groups.remove(group)
         {
-            self.bytes = self.bytes.saturating_sub(Group::OVERHEAD_BYTES);
+            self.bytes = resized(self.bytes, 0, Group::OVERHEAD_BYTES);
             if let Some(due) = deleted.due {
                 self.due.remove(&(due, group.clone()));
             }

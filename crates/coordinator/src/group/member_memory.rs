@@ -6,6 +6,7 @@ use std::sync::{
 };
 
 use super::names::GroupError;
+use crate::counts::resized;
 
 /// Limits the memory of the members of all groups on this node: their metadata, subscriptions and
 /// assignments.
@@ -62,7 +63,7 @@ impl MemberBytes {
 
     /// Records that the members of a group held `before` bytes and now hold `after`.
     pub(super) fn resize(&mut self, before: usize, after: usize) {
-        let bytes = (self.bytes + after).saturating_sub(before);
+        let bytes = resized(self.bytes, after, before);
         // Update the total in one atomic operation, so that other coordinators never see an
         // inflated value. A decrease is applied as a wrapping addition.
         let change = bytes.wrapping_sub(self.bytes);

@@ -2,14 +2,14 @@
 
 use std::time::Duration;
 
-use quipu_model::Offset;
+use quipu_model::{Offset, PartitionId};
 
 use super::{
     coordinator::{Effects, QueueCoordinator},
     error::QueueError,
     group::Group,
     range::OffsetRange,
-    settlement::Settlement,
+    settlement::Settling,
 };
 use crate::{
     Now,
@@ -49,15 +49,6 @@ pub enum SessionEnd {
     Lost,
 }
 
-/// The outcome of one delivery of a record.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Settle {
-    pub offset: Offset,
-    /// The number of the delivery, from 1.
-    pub delivery: u16,
-    pub action: SettleAction,
-}
-
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum SettleAction {
     /// The record is processed. This also succeeds if the record is already finished, or if its
@@ -74,6 +65,22 @@ pub enum SettleAction {
     Requeue,
     /// The lock restarts, with this duration or that of the group.
     Extend(Option<Duration>),
+}
+
+/// Identifies one delivery of a message.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Receipt {
+    pub partition: PartitionId,
+    pub offset: Offset,
+    /// The number of the delivery, from 1.
+    pub delivery: u16,
+}
+
+/// The outcome of a delivery. A delay is at most 366 days, and a lock lasts at most 12 hours.
+#[derive(Clone, Debug)]
+pub struct Settlement {
+    pub receipt: Receipt,
+    pub action: SettleAction,
 }
 
 impl QueueCoordinator {
@@ -145,14 +152,14 @@ impl QueueCoordinator {
         now: Now,
         group: &GroupId,
         member: &MemberId,
-        requests: &[Settle],
+        requests: &[Settlement],
         effects: &mut Effects,
     ) -> Result<Vec<Result<(), QueueError>>, QueueError> {
         let mut results = vec![Ok(()); requests.len()];
         let mut sorted: Vec<_> = requests.iter().zip(&mut results).collect();
-        sorted.sort_by_key(|(request, _)| request.offset);
+        sorted.sort_by_key(|(request, _)| request.receipt.offset);
         // A second request for a record must see the effect of the first.
-        for distinct in sorted.chunk_by_mut(|a, b| a.0.offset < b.0.offset) {
+        for distinct in sorted.chunk_by_mut(|a, b| a.0.receipt.offset < b.0.receipt.offset) {
             self.settle_with(now, group, effects, |settlement| {
                 for (request, result) in distinct {
                     **result = settle_one(settlement, member, request);
@@ -165,15 +172,16 @@ impl QueueCoordinator {
 }
 
 fn settle_one(
-    settlement: &mut Settlement<'_>,
+    settlement: &mut Settling<'_>,
     member: &MemberId,
-    request: &Settle,
+    request: &Settlement,
 ) -> Result<(), QueueError> {
-    let (group, offset) = (settlement.group, request.offset);
+    let (group, offset) = (settlement.group, request.receipt.offset);
     let range = OffsetRange::from(offset);
     let accepts = request.action == SettleAction::Accept;
     match group.counts(offset) {
-        Some(counts) if counts.deliveries == request.delivery && request.delivery > 0 => {}
+        Some(counts)
+            if counts.deliveries == request.receipt.delivery && request.receipt.delivery > 0 => {}
         None if accepts
             && offset < group.next
             && !group.is_scheduled(offset)

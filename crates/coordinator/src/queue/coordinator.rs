@@ -17,7 +17,7 @@ use super::{
     range::OffsetRange,
     records::QueueRecord,
     settings::{Overflow, QueueLimits, QueueSettings},
-    settlement::Settlement,
+    settlement::Settling,
     snapshot::{Snapshots, Step},
 };
 use crate::{Now, StateMachine, group::GroupId, topics::TopicsView};
@@ -308,9 +308,9 @@ impl QueueCoordinator {
         now: Now,
         id: &GroupId,
         effects: &mut Effects,
-        settle: impl FnOnce(&mut Settlement<'_>) -> Result<T, QueueError>,
+        settle: impl FnOnce(&mut Settling<'_>) -> Result<T, QueueError>,
     ) -> Result<T, QueueError> {
-        let mut settlement = Settlement::new(self.find(id)?, self.settings.of(id), now.wall);
+        let mut settlement = Settling::new(self.find(id)?, self.settings.of(id), now.wall);
         let result = settle(&mut settlement)?;
         for (range, cause) in settlement.skipped.drain(..) {
             let group = id.clone();
@@ -343,6 +343,11 @@ impl QueueCoordinator {
         let time = Tenths::ceil(self.elapsed(now));
         for change in &changes {
             self.apply(id, change, time);
+        }
+        if cfg!(debug_assertions)
+            && let Ok(group) = self.find(id)
+        {
+            group.assert_counts();
         }
         if self.makes_available(id, &changes) {
             self.report_available(id, effects);

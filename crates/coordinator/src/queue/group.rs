@@ -246,6 +246,15 @@ impl Group {
         taken
     }
 
+    /// Checks that each tracked record is below `next`, and in one state only.
+    pub(super) fn assert_counts(&self) {
+        let (tracked, start, next) = (self.tracked_records(), self.start(), self.next);
+        assert!(
+            tracked <= next.since(start),
+            "a group tracks {tracked} records between {start} and {next}"
+        );
+    }
+
     fn put_waiting(&mut self, run: OffsetRange, counts: Counts) {
         self.waiting.insert(run, counts);
         self.order.set_waiting(run, true);

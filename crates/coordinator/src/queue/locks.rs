@@ -275,7 +275,11 @@ impl Holders {
         let Some((member, held)) = self.holders.get_mut(index.0 as usize) else {
             return;
         };
-        *held = held.saturating_sub(records);
+        assert!(
+            records <= *held,
+            "{records} of {held} locks of a member end"
+        );
+        *held -= records;
         if *held == 0
             && let Some(member) = member.take()
         {

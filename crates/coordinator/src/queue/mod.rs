@@ -50,7 +50,9 @@ mod tests;
 mod view;
 
 pub use self::{
-    acknowledge::{AcknowledgeKind, Acknowledgement, SessionEnd, Settle, SettleAction},
+    acknowledge::{
+        AcknowledgeKind, Acknowledgement, Receipt, SessionEnd, SettleAction, Settlement,
+    },
     acquire::{Acquire, AcquireMode, Acquired, ReadRange, Retries},
     change::Forwarding,
     coordinator::{Effects, QueueCoordinator, QueueNotification},

@@ -61,6 +61,10 @@ impl<T: Clone + PartialEq> Runs<T> {
     /// Adds offsets that are in no run. Returns whether they form a new run. Otherwise, they extend
     /// the one before them.
     pub(super) fn insert(&mut self, range: OffsetRange, value: T) -> bool {
+        debug_assert!(
+            self.overlapping(range).next().is_none(),
+            "{range:?} has a value"
+        );
         let length = u32::try_from(range.len()).unwrap_or(u32::MAX);
         self.records += u64::from(length);
         if let Some((first, run)) = self.runs.range_mut(..range.first).next_back()
@@ -105,7 +109,13 @@ impl<T: Clone + PartialEq> Runs<T> {
             .extract_if(range.first..range.end, |_, _| true)
             .map(|(first, run)| (run.range(first), run.value))
             .collect();
-        self.records -= removed.iter().map(|(range, _)| range.len()).sum::<u64>();
+        let records = removed.iter().map(|(range, _)| range.len()).sum::<u64>();
+        assert!(
+            records <= self.records,
+            "{records} of {} records are removed",
+            self.records
+        );
+        self.records -= records;
         removed
     }
 

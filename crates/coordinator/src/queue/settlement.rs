@@ -14,7 +14,7 @@ use super::{
 
 /// The changes of one event. Ranges must be added in ascending order.
 #[derive(Debug)]
-pub(super) struct Settlement<'a> {
+pub(super) struct Settling<'a> {
     pub(super) group: &'a Group,
     settings: &'a GroupSettings,
     now: TimestampMs,
@@ -27,7 +27,7 @@ pub(super) struct Settlement<'a> {
     pub(super) skipped: Vec<(OffsetRange, Arc<str>)>,
 }
 
-impl<'a> Settlement<'a> {
+impl<'a> Settling<'a> {
     pub(super) fn new(group: &'a Group, settings: &'a GroupSettings, now: TimestampMs) -> Self {
         Self {
             group,

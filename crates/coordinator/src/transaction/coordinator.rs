@@ -17,7 +17,7 @@ use super::{
         TransactionView,
     },
 };
-use crate::{Now, RequestId, StateMachine, TopicsView};
+use crate::{Now, RequestId, StateMachine, TopicsView, counts::resized};
 
 /// The effects of an event.
 pub type Effects = crate::Effects<TransactionRecord, Reply, MarkerOrder>;
@@ -124,7 +124,8 @@ impl TransactionCoordinator {
         };
         entry.phase = Phase::Idle(Some(marker.decision));
         entry.since = now.wall;
-        self.participants -= mem::take(&mut entry.participants).len();
+        let participants = mem::take(&mut entry.participants).len();
+        self.participants = resized(self.participants, 0, participants);
         self.set_timer(id, Some(now.elapsed + IDLE_RECORD_DELAY));
         for (request_id, request) in self.take_waiting(id) {
             self.request(id, request, request_id, now, effects);
@@ -322,10 +323,8 @@ impl TransactionCoordinator {
 
     fn take_waiting(&mut self, id: &TransactionalId) -> Vec<(RequestId, Request)> {
         let waiting = self.waiting.remove(id).unwrap_or_default();
-        self.waiting_weight -= waiting
-            .iter()
-            .map(|(_, request)| weight(request))
-            .sum::<usize>();
+        let weights = waiting.iter().map(|(_, request)| weight(request));
+        self.waiting_weight = resized(self.waiting_weight, 0, weights.sum());
         waiting
     }
 

@@ -1,9 +1,13 @@
 //! Users, ACLs and the history, through the client.
 
 use quipu_client::{Client, ErrorReason, Offset, UserChange};
-use quipu_model::acl::{Acl, Operation::Read, PatternType, Permission, Principal, ResourceType};
+use quipu_model::acl::{
+    Acl,
+    Operation::{Describe, Read},
+    PatternType, Permission, Principal, ResourceType,
+};
 
-use super::fixture::{SecureNode, TOPIC, acls, config, topic};
+use super::fixture::{HOUR_MS, SecureNode, TOPIC, acls, cluster, config, topic};
 use crate::support::Node;
 
 fn new_user() -> UserChange {
@@ -132,13 +136,30 @@ async fn insecure_node_has_a_history_but_no_users() {
 }
 
 #[tokio::test]
-async fn acl_for_a_subject_that_is_another_user_is_refused() {
+async fn acl_for_a_subject_applies_to_its_certificate() {
     let secure = SecureNode::start().await;
+    let tls = Some(secure.certs.user("intern", HOUR_MS));
+    let intern = Client::connect(config(&secure.node, tls, None))
+        .await
+        .unwrap();
+    assert!(intern.access().list_acls().await.is_err());
+    secure.allow("CN=intern", &[cluster(Describe)]).await;
+    assert_eq!(intern.access().list_acls().await.unwrap().len(), 1);
+    secure.stop().await;
+}
+
+#[tokio::test]
+async fn acl_for_a_subject_that_a_rule_renames_is_refused() {
+    let secure = SecureNode::start_with(|security| {
+        security.tls.rules.principal_rules = "RULE:CN=([^,]*).*/$1/".parse().unwrap();
+    })
+    .await;
     let access = secure.admin.access();
     let right = [(Read, ResourceType::Topic, TOPIC)];
-    let refused = access.create_acls(&acls("CN=intern", &right)).await;
+    let refused = access
+        .create_acls(&acls("CN=intern,O=Example", &right))
+        .await;
     let error = refused.unwrap_err().to_string();
     assert!(error.contains("write User:intern"), "{error}");
-    let whole_subject = acls("CN=intern,O=Example", &right);
-    access.create_acls(&whole_subject).await.unwrap();
+    secure.stop().await;
 }

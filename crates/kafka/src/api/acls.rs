@@ -120,7 +120,7 @@ fn describe(
     client: &Client,
     request: DescribeAclsRequest,
 ) -> Result<Vec<DescribeAclsResource>, ApiError> {
-    let acls = client.session.acls().map_err(api_error)?;
+    let acls = client.session.access().acls().map_err(api_error)?;
     let filter = Filter::new(DeleteAclsFilter {
         resource_type_filter: request.resource_type_filter,
         resource_name_filter: request.resource_name_filter,
@@ -156,6 +156,7 @@ pub(crate) async fn create_acls(
 ) -> CreateAclsResponse {
     let session = &client.session;
     let allowed = session
+        .access()
         .check_security_admin(Operation::Alter)
         .map_err(api_error);
     let creations = request.creations.iter();
@@ -165,7 +166,11 @@ pub(crate) async fn create_acls(
     let valid: Vec<Acl> = parsed.iter().flatten().cloned().collect();
     let created = match valid.is_empty() {
         true => Ok(()),
-        false => session.create_acls(&valid).await.map_err(api_error),
+        false => session
+            .access()
+            .create_acls(&valid)
+            .await
+            .map_err(api_error),
     };
     let results = parsed.into_iter().map(|acl| {
         let (error_code, error_message) = error_fields(&acl.and_then(|_| created.clone()));
@@ -231,6 +236,7 @@ async fn delete(
 ) -> Result<Vec<DeleteAclsFilterResult>, ApiError> {
     let session = &client.session;
     session
+        .access()
         .check_security_admin(Operation::Alter)
         .map_err(api_error)?;
     if filters.len() > MAX_FILTERS {
@@ -239,7 +245,9 @@ async fn delete(
         )));
     }
     let filters: Vec<_> = filters.into_iter().map(Filter::new).collect();
-    let deleting = session.delete_acls(|acl| filters.iter().flatten().any(|it| it.matches(acl)));
+    let deleting = session
+        .access()
+        .delete_acls(|acl| filters.iter().flatten().any(|it| it.matches(acl)));
     let deleted = deleting.await.map_err(api_error)?;
     let mut results: Vec<_> = filters.iter().map(filter_result).collect();
     for acl in &deleted {

@@ -48,7 +48,7 @@ pub(crate) async fn describe_cluster(
             ..DescribeClusterResponse::default()
         };
     }
-    let cluster = client.session.cluster();
+    let cluster = client.session.cluster().describe();
     let up = endpoints(&cluster);
     let controller_id = controller(&cluster, &up, client.session.node());
     let brokers = up.into_iter().map(|endpoint| DescribeClusterBroker {
@@ -77,7 +77,7 @@ pub(crate) async fn describe_topic_partitions(
 ) -> DescribeTopicPartitionsResponse {
     let mut names: Vec<Text> = match request.topics.is_empty() {
         true => {
-            let all = client.session.topics().unwrap_or_default();
+            let all = client.session.topics().list().unwrap_or_default();
             all.iter().map(|topic| topic.name.as_str().into()).collect()
         }
         false => request.topics.into_iter().map(|topic| topic.name).collect(),
@@ -125,7 +125,7 @@ fn describe_topic(
     first: usize,
     max_partitions: usize,
 ) -> (DescribeTopicPartitionsResponseTopic, bool) {
-    let (error, topic, partitions) = match client.session.describe_topic(&name) {
+    let (error, topic, partitions) = match client.session.topics().describe_topic(&name) {
         Ok((topic, partitions)) => (ErrorCode::None, Some(topic), partitions),
         Err(error) => (ErrorCode::from(&error), None, Vec::new()),
     };
@@ -165,7 +165,7 @@ pub(crate) async fn describe_log_dirs(
     request: DescribeLogDirsRequest,
     _version: i16,
 ) -> DescribeLogDirsResponse {
-    let all = match client.session.cluster_topics() {
+    let all = match client.session.topics().cluster_topics() {
         Ok(all) => all,
         Err(error) => {
             return DescribeLogDirsResponse {
@@ -184,7 +184,7 @@ pub(crate) async fn describe_log_dirs(
                 None => continue,
             },
         };
-        let Ok(partitions) = client.session.cluster_partitions(name) else {
+        let Ok(partitions) = client.session.topics().cluster_partitions(name) else {
             continue;
         };
         let here = partitions.iter().filter(|partition| {

@@ -99,6 +99,7 @@ fn settings(client: &Arc<Client>, resource_type: i8, name: &str) -> Result<Vec<S
             let group = authorized_group(client, operation, name)?;
             client
                 .session
+                .share_groups()
                 .group_settings(&group)
                 .map(group_settings)
                 .map_err(api_error)
@@ -111,7 +112,11 @@ fn settings(client: &Arc<Client>, resource_type: i8, name: &str) -> Result<Vec<S
 }
 
 fn topic(client: &Client, operation: Operation, name: &str) -> Result<Arc<Topic>, ApiError> {
-    client.session.topic_for(operation, name).map_err(api_error)
+    client
+        .session
+        .topics()
+        .topic_for(operation, name)
+        .map_err(api_error)
 }
 
 /// Refuses an operation that a resource does not support. A missing right takes precedence.
@@ -165,7 +170,7 @@ fn broker_settings(client: &Arc<Client>, name: &str) -> Result<Vec<Setting>, Api
         long("connections.max.reauth.ms", &max_session.as_millis()),
         int(
             "default.replication.factor",
-            &client.session.default_replication_factor(),
+            &client.session.topics().default_replication_factor(),
         ),
         int("max.connections", &config.max_connections),
         int(
@@ -187,7 +192,7 @@ fn advertised_listener(client: &Client) -> String {
         true => "SASL_SSL",
         false => "PLAINTEXT",
     };
-    endpoints(&client.session.cluster())
+    endpoints(&client.session.cluster().describe())
         .into_iter()
         .filter(|endpoint| endpoint.id == here)
         .map(|endpoint| format!("{protocol}://{}:{}", &*endpoint.host, endpoint.port))
@@ -267,13 +272,13 @@ async fn change(
 ) -> Result<(), ApiError> {
     let name = topic.name.as_str();
     if validate_only {
-        let checked = client.session.check_settings(name, set, reset);
+        let checked = client.session.topics().check_settings(name, set, reset);
         return checked.map_err(api_error);
     }
     if set.is_empty() && reset.is_empty() {
         return Ok(());
     }
-    let altered = client.session.alter_topic(name, set, reset).await;
+    let altered = client.session.topics().alter_topic(name, set, reset).await;
     altered.map(drop).map_err(api_error)
 }
 
@@ -342,6 +347,7 @@ async fn alter_group(
     let (set, reset) = parse_changes(&[], changes)?;
     let altered = client
         .session
+        .share_groups()
         .alter_group(&group, set, reset, validate_only);
     altered.await.map_err(api_error)
 }

@@ -107,6 +107,7 @@ async fn heartbeat(
         let instance = copy_text(&request.instance_id);
         let departing = client
             .session
+            .groups()
             .consumer_group_leave(group, member, instance, comes_back);
         departing.await.map_err(api_error)?;
         return Ok(response);
@@ -114,6 +115,7 @@ async fn heartbeat(
     let heartbeat = parse_heartbeat(client, member, request)?;
     let reply = client
         .session
+        .groups()
         .consumer_group_heartbeat(group, heartbeat)
         .await;
     let reply = reply.map_err(api_error)?;
@@ -275,7 +277,7 @@ pub(super) async fn describe(
     kind: GroupKind,
 ) -> Result<GroupDescription, ApiError> {
     let group = group(name).map_err(|error| (error, "the group does not exist".to_owned()))?;
-    let described = client.session.describe_group(group).await;
+    let described = client.session.groups().describe_group(group).await;
     match described.map_err(api_error)? {
         described if described.summary.kind == kind => Ok(described),
         described => {

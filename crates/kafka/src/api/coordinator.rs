@@ -74,14 +74,19 @@ pub(crate) async fn find_coordinator(
 
 async fn find_group_coordinator(client: &Arc<Client>, group: &str) -> Result<Endpoint, ApiError> {
     let group = authorized_group(client, Operation::Describe, group)?;
-    let node = client.session.find_coordinator(&group).await;
+    let node = client.session.groups().find_coordinator(&group).await;
     let node = node.map_err(|error| (ErrorCode::CoordinatorNotAvailable, error.to_string()))?;
     endpoint(client, node)
 }
 
 async fn find_transaction_coordinator(client: &Client, id: &str) -> Result<Endpoint, ApiError> {
     let id = TransactionalId::new(id).map_err(|error| api_error(BrokerError::from(error)))?;
-    match client.session.find_transaction_coordinator(&id).await {
+    match client
+        .session
+        .transactions()
+        .find_transaction_coordinator(&id)
+        .await
+    {
         Ok(node) => endpoint(client, node.id),
         Err(error) if error.reason == Reason::TransactionalIdForbidden => Err(api_error(error)),
         Err(error) => {
@@ -94,7 +99,7 @@ async fn find_transaction_coordinator(client: &Client, id: &str) -> Result<Endpo
 }
 
 fn endpoint(client: &Client, node: NodeId) -> Result<Endpoint, ApiError> {
-    let mut up = endpoints(&client.session.cluster()).into_iter();
+    let mut up = endpoints(&client.session.cluster().describe()).into_iter();
     let found = up.find(|endpoint| endpoint.id == super::broker_id(node));
     found.ok_or_else(|| {
         let message = format!("node {node}, the coordinator, is not available");

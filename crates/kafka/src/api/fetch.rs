@@ -67,7 +67,7 @@ pub(crate) async fn fetch(
     let max_bytes = usize::try_from(request.max_bytes)
         .unwrap_or(0)
         .min(MAX_RESPONSE_BYTES)
-        .min(client.session.max_fetch_bytes());
+        .min(client.session.records().max_fetch_bytes());
     let min_bytes = usize::try_from(request.min_bytes)
         .unwrap_or(0)
         .min(max_bytes);
@@ -98,7 +98,7 @@ pub(crate) async fn fetch(
     let fetched = read_until(client, &resolved, min_bytes, max_bytes, deadline).await;
     let bytes = fetched.iter().map(PartitionResult::len).sum();
     let response = FetchResponse {
-        throttle_time_ms: client.throttle(client.session.charge_fetch(bytes)),
+        throttle_time_ms: client.throttle(client.session.records().charge_fetch(bytes)),
         session_id,
         node_endpoints: node_endpoints(client, &fetched),
         responses: responses(
@@ -180,6 +180,7 @@ async fn read_until(
                     Some(
                         client
                             .session
+                            .records()
                             .readable_end_changed(topic, partition, isolation, seen),
                     )
                 }
@@ -234,7 +235,7 @@ async fn read_one(
         return PartitionResult::Failed(ErrorCode::OffsetOutOfRange, None);
     };
     let max_bytes = usize::try_from(resolved.requested.max_bytes).unwrap_or(0);
-    let fetching = client.session.fetch(Fetch {
+    let fetching = client.session.records().fetch(Fetch {
         topic: &resolved.topic,
         partition,
         offset: Offset::new(offset),
@@ -368,7 +369,7 @@ fn node_endpoints(client: &Arc<Client>, fetched: &[PartitionResult]) -> Vec<Node
     if fetched.iter().all(|fetched| fetched.leader().is_none()) {
         return Vec::new();
     }
-    let endpoints = endpoints(&client.session.cluster()).into_iter();
+    let endpoints = endpoints(&client.session.cluster().describe()).into_iter();
     endpoints
         .map(|endpoint| NodeEndpoint {
             node_id: endpoint.id,

@@ -74,7 +74,7 @@ pub(crate) async fn describe_groups(
 
 async fn describe(client: &Client, name: &str) -> Result<ClassicDescription, ApiError> {
     let group = group(name).map_err(|error| (error, "the group does not exist".to_owned()))?;
-    let described = client.session.describe_classic_group(group).await;
+    let described = client.session.groups().describe_classic_group(group).await;
     described.map_err(|failure| match &failure {
         // This request describes only classic groups.
         GroupRequestError::Refused(GroupError::KindMismatch(_)) => {
@@ -107,7 +107,7 @@ pub(crate) async fn list_groups(
     request: ListGroupsRequest,
     _version: i16,
 ) -> ListGroupsResponse {
-    let (groups, error) = match client.session.list_groups().await {
+    let (groups, error) = match client.session.groups().list_groups().await {
         Ok((groups, false)) => (groups, ErrorCode::None),
         Ok((groups, true)) => (groups, ErrorCode::CoordinatorLoadInProgress),
         Err(error) => (Vec::new(), ErrorCode::from_coordinator_error(&error)),
@@ -164,6 +164,6 @@ pub(crate) async fn delete_groups(
 async fn delete(client: &Client, name: &str) -> Result<(), ErrorCode> {
     let group = authorized_group(client, Operation::Delete, name).map_err(|(error, _)| error)?;
     delete_share_state(client, &group).await?;
-    let deleted = client.session.delete_group(group).await;
+    let deleted = client.session.groups().delete_group(group).await;
     deleted.map_err(|failure| ErrorCode::from(&failure))
 }

@@ -164,10 +164,16 @@ async fn commit(
     let committed = match &producer {
         Some(producer) => {
             session
+                .groups()
                 .commit_offsets_in_transaction(producer, group, committer, offsets)
                 .await
         }
-        None => session.commit_offsets(group, committer, offsets).await,
+        None => {
+            session
+                .groups()
+                .commit_offsets(group, committer, offsets)
+                .await
+        }
     };
     match committed {
         Ok(errors) => {
@@ -327,7 +333,11 @@ async fn fetch(
     let keys = topics.as_ref().map(|topics| keys(client, topics));
     let fetched = match group(group_id) {
         Ok(group) => {
-            let fetched = client.session.fetch_offsets(group, member, keys).await;
+            let fetched = client
+                .session
+                .groups()
+                .fetch_offsets(group, member, keys)
+                .await;
             fetched.map_err(|failure| ErrorCode::from_offset_error(&failure))
         }
         Err(error) => Err(error),
@@ -430,7 +440,7 @@ pub(crate) async fn offset_delete(
     }
     let deleted = match group(&request.group_id) {
         Ok(group) => {
-            let deleted = client.session.delete_offsets(group, known).await;
+            let deleted = client.session.groups().delete_offsets(group, known).await;
             deleted.map_err(|failure| ErrorCode::from(&failure))
         }
         Err(error) => Err(error),

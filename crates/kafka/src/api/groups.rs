@@ -141,7 +141,7 @@ pub(crate) async fn join_group(
     };
     // Releases the frame before waiting for the other members.
     drop(request);
-    match client.session.join_group(group, join).await {
+    match client.session.groups().join_group(group, join).await {
         Ok(joined) => joined_response(joined),
         Err(GroupRequestError::Refused(GroupError::MemberIdRequired(id))) => {
             error_response(ErrorCode::MemberIdRequired, id.as_str().into())
@@ -227,7 +227,7 @@ pub(crate) async fn sync_group(
     };
     // Releases the frame before waiting for the group leader.
     drop(request);
-    match client.session.sync_group(group, sync).await {
+    match client.session.groups().sync_group(group, sync).await {
         Ok(synced) => SyncGroupResponse {
             protocol_type: Some((&*synced.protocol_type).into()),
             protocol_name: Some((&*synced.protocol).into()),
@@ -247,7 +247,7 @@ pub(crate) async fn heartbeat(
         let group = readable_group(client, &request.group_id)?;
         let (id, instance) = (&request.member_id, &request.group_instance_id);
         let member = member(id, instance, request.generation_id)?;
-        let beat = client.session.heartbeat_group(group, member).await;
+        let beat = client.session.groups().heartbeat_group(group, member).await;
         beat.map_err(|failure| ErrorCode::from(&failure))
     };
     HeartbeatResponse {
@@ -306,7 +306,12 @@ async fn leave(
 ) -> Result<(), ErrorCode> {
     let id = member_id(&member.member_id)?;
     let instance = copy_text(&member.group_instance_id);
-    match client.session.leave_group(group, id, instance).await {
+    match client
+        .session
+        .groups()
+        .leave_group(group, id, instance)
+        .await
+    {
         Ok(()) => Ok(()),
         Err(GroupRequestError::Refused(
             GroupError::UnknownGroup(_) | GroupError::KindMismatch(_),

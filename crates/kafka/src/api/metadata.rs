@@ -81,7 +81,7 @@ pub(crate) async fn metadata(
     version: i16,
 ) -> MetadataResponse {
     let session = &client.session;
-    let cluster = session.cluster();
+    let cluster = session.cluster().describe();
     let up = endpoints(&cluster);
     let auto_create =
         client.config.auto_create_topics && (version < 4 || request.allow_auto_topic_creation);
@@ -94,7 +94,7 @@ pub(crate) async fn metadata(
             }
         }
         _ => {
-            let all = session.topics().unwrap_or_default();
+            let all = session.topics().list().unwrap_or_default();
             let names = all.iter().map(|topic| Text::from(topic.name.as_str()));
             topics.extend(names.map(|name| describe(client, name)));
         }
@@ -164,7 +164,7 @@ async fn named_topic(
         placement: Vec::new(),
         settings: HashMap::new(),
     };
-    match client.session.create_topic(new).await {
+    match client.session.topics().create_topic(new).await {
         Ok(_) => describe(client, name),
         // Another request has created the topic in the meantime.
         Err(error) if error.reason == Reason::TopicAlreadyExists => describe(client, name),
@@ -189,7 +189,7 @@ fn topic_response(name: Option<Text>, error: ErrorCode) -> MetadataResponseTopic
 }
 
 fn describe(client: &Arc<Client>, name: Text) -> MetadataResponseTopic {
-    match client.session.describe_topic(&name) {
+    match client.session.topics().describe_topic(&name) {
         Ok((topic, partitions)) => MetadataResponseTopic {
             topic_id: *topic.id.as_bytes(),
             is_internal: topic.name.is_internal(),

@@ -118,10 +118,10 @@ pub(crate) fn isolation(level: i8) -> Isolation {
 /// Returns an error if the client may not create the topic, or if the name is invalid or collides
 /// with an existing topic.
 pub(crate) fn check_new_name(session: &Session, name: &str) -> Result<(), ApiError> {
-    session.check_create(name).map_err(api_error)?;
+    session.topics().check_create(name).map_err(api_error)?;
     let invalid_topic = |message| (ErrorCode::InvalidTopic, message);
     let name = TopicName::new(name).map_err(|error| invalid_topic(error.to_string()))?;
-    match session.colliding_topic(&name) {
+    match session.topics().colliding_topic(&name) {
         None => Ok(()),
         Some(other) => Err(invalid_topic(format!(
             "topic {name} conflicts with the existing topic {other}: Kafka's metrics do not distinguish '.' and '_'"
@@ -138,7 +138,9 @@ pub(crate) fn topic_name_by_id(
     operation: Operation,
     id: &Uuid,
 ) -> Result<Text, ErrorCode> {
-    let topic = session.topic_by_id(operation, TopicId::from_bytes(*id));
+    let topic = session
+        .topics()
+        .topic_by_id(operation, TopicId::from_bytes(*id));
     let topic = topic.map_err(|error| ErrorCode::from(&error))?;
     let topic = topic.ok_or(ErrorCode::UnknownTopicId)?;
     Ok(Text::from(topic.name.as_str()))

@@ -102,6 +102,7 @@ async fn find(
     let partition = partition(index)?;
     let found = client
         .session
+        .records()
         .list_offset(topic, partition, query, isolation)
         .await;
     let found = found.map_err(|error| ErrorCode::from(&error))?;
@@ -152,6 +153,7 @@ async fn end_offset_for_epoch(
     let epoch = LeaderEpoch::new(requested.leader_epoch);
     let found = client
         .session
+        .records()
         .end_offset_for_epoch(topic, partition, epoch)
         .await;
     let found = found.map_err(|error| ErrorCode::from(&error))?;

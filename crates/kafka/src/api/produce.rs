@@ -60,7 +60,10 @@ pub(crate) async fn produce(
         .filter(|id| !id.is_empty());
     let id = id.map(|id| writable_id(client, id)).transpose();
     let timeout = u64::try_from(request.timeout_ms).ok();
-    let charged = client.session.charge_produce(batch_bytes(&request));
+    let charged = client
+        .session
+        .records()
+        .charge_produce(batch_bytes(&request));
     let options = ProduceOptions {
         charged,
         acks,
@@ -111,7 +114,7 @@ fn batch_bytes(request: &ProduceRequest) -> usize {
 }
 
 fn node_endpoints(client: &Arc<Client>) -> Vec<NodeEndpoint> {
-    let endpoints = endpoints(&client.session.cluster()).into_iter();
+    let endpoints = endpoints(&client.session.cluster().describe()).into_iter();
     endpoints
         .map(|endpoint| NodeEndpoint {
             node_id: endpoint.id,

@@ -61,7 +61,10 @@ fn producers(client: &Client, topic: &str, index: i32) -> Result<Vec<ProducerSta
     if index < 0 {
         check_topic(&client.session, Operation::Read, topic)?;
     }
-    let found = client.session.describe_producers(topic, partition(index)?);
+    let found = client
+        .session
+        .transactions()
+        .describe_producers(topic, partition(index)?);
     let found = found.map_err(|error| ErrorCode::from(&error))?;
     Ok(found.iter().map(producer_state).collect())
 }
@@ -120,9 +123,11 @@ async fn abort(
         return Err(ErrorCode::InvalidRequest);
     }
     let producer = identity(marker.producer_id, marker.producer_epoch);
-    let aborting = client
-        .session
-        .abort_hanging_transaction(topic, partition(index)?, producer);
+    let aborting =
+        client
+            .session
+            .transactions()
+            .abort_hanging_transaction(topic, partition(index)?, producer);
     aborting.await.map_err(|error| match error.reason {
         // The admin client then reports that no transaction has this producer id and epoch.
         Reason::NotInTransaction => ErrorCode::InvalidProducerEpoch,

@@ -50,7 +50,7 @@ pub(crate) async fn describe_client_quotas(
     request: DescribeClientQuotasRequest,
     _version: i16,
 ) -> DescribeClientQuotasResponse {
-    let quotas = client.session.quotas().map_err(api_error);
+    let quotas = client.session.cluster().quotas().map_err(api_error);
     match quotas.and_then(|quotas| check_filter(&request).map(|()| quotas)) {
         Ok(quotas) => {
             let quotas = quotas.into_iter();
@@ -180,8 +180,8 @@ async fn alter(client: &Client, entry: &EntryData, validate_only: bool) -> Resul
         .map_err(api_error)?;
     let change = change(entry)?;
     let altered = match validate_only {
-        true => client.session.check_quota(change),
-        false => client.session.alter_quota(change).await.map(drop),
+        true => client.session.cluster().check_quota(change),
+        false => client.session.cluster().alter_quota(change).await.map(drop),
     };
     altered.map_err(api_error)
 }

@@ -39,7 +39,7 @@ const PREFERRED: i8 = 0;
 
 /// Returns all topics that are not internal, with their partition numbers.
 fn all_partitions(client: &Arc<Client>) -> Vec<(Text, Vec<i32>)> {
-    let topics = client.session.cluster_topics().unwrap_or_default();
+    let topics = client.session.topics().cluster_topics().unwrap_or_default();
     topics
         .iter()
         .filter(|topic| !topic.name.is_internal())
@@ -62,6 +62,7 @@ fn describe(
     let number = partition(index).map_err(|_| unknown())?;
     let partitions = client
         .session
+        .topics()
         .cluster_partitions(topic)
         .map_err(api_error)?;
     let mut partitions = partitions.into_iter();
@@ -141,9 +142,11 @@ async fn elect(client: &Arc<Client>, topic: &str, index: i32) -> Result<(), ApiE
         };
         return Err((ErrorCode::PreferredLeaderNotAvailable, line));
     }
-    let transferring = client
-        .session
-        .transfer_leader(topic, partition.partition, preferred);
+    let transferring =
+        client
+            .session
+            .cluster()
+            .transfer_leader(topic, partition.partition, preferred);
     transferring
         .await
         .map_err(|error| (ErrorCode::PreferredLeaderNotAvailable, error.message))
@@ -205,6 +208,7 @@ async fn reassign(
     };
     let moving = client
         .session
+        .cluster()
         .reassign(topic, partition.partition, &replicas);
     moving.await.map_err(|error| match ErrorCode::from(&error) {
         ErrorCode::InvalidRequest => (ErrorCode::InvalidReplicaAssignment, error.message),
@@ -247,7 +251,7 @@ pub(crate) async fn list_partition_reassignments(
     };
     let mut topics = Vec::new();
     for (name, indexes) in requested {
-        let Ok(partitions) = client.session.cluster_partitions(&name) else {
+        let Ok(partitions) = client.session.topics().cluster_partitions(&name) else {
             continue;
         };
         let moving = partitions.iter().filter(|partition| {

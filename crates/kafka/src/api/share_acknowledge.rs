@@ -188,7 +188,13 @@ fn parse_type(kind: i8) -> Result<AcknowledgeKind, ApiError> {
 /// Returns an error if the acknowledgements renew a lock, and the group does not allow that.
 fn check_renewal(client: &Client, group: &GroupId, given: &[Acknowledgement]) -> Acknowledged {
     let renews = given.iter().any(|it| it.kind == AcknowledgeKind::Renew);
-    if !renews || client.session.group_config(group).allows_renewal {
+    if !renews
+        || client
+            .session
+            .share_groups()
+            .group_config(group)
+            .allows_renewal
+    {
         return Ok(());
     }
     Err(PartitionError {
@@ -211,7 +217,10 @@ pub(super) async fn acknowledge_all(
             let topic = topic_name_by_id(&client.session, Operation::Read, key.topic.as_bytes())?;
             check_renewal(client, group, &given)?;
             let partition = (&*topic, key.partition);
-            let acknowledging = client.session.acknowledge(group, member, partition, given);
+            let acknowledging = client
+                .session
+                .share_groups()
+                .acknowledge(group, member, partition, given);
             Ok(acknowledging.await?)
         };
         (key, acknowledged.await)
@@ -263,6 +272,7 @@ impl Client {
     ) {
         let ending = self
             .session
+            .share_groups()
             .end_queue_session(group, member, partitions, end);
         ending.await;
     }
@@ -322,7 +332,9 @@ async fn acknowledge(
         false => Vec::new(),
     };
     Ok(ShareAcknowledgeResponse {
-        acquisition_lock_timeout_ms: milliseconds(client.session.lock_duration(&key.0)),
+        acquisition_lock_timeout_ms: milliseconds(
+            client.session.share_groups().lock_duration(&key.0),
+        ),
         responses: responses(acknowledged),
         node_endpoints,
         ..ShareAcknowledgeResponse::default()
@@ -362,7 +374,7 @@ fn error_data(error: PartitionError) -> PartitionData {
 }
 
 fn node_endpoints(client: &Client) -> Vec<NodeEndpoint> {
-    let endpoints = endpoints(&client.session.cluster()).into_iter();
+    let endpoints = endpoints(&client.session.cluster().describe()).into_iter();
     endpoints
         .map(|endpoint| NodeEndpoint {
             node_id: endpoint.id,

@@ -78,7 +78,7 @@ async fn fetch(
 ) -> Result<Outcome<ShareFetchResponse>, ApiError> {
     let wait = Duration::from_millis(u64::try_from(request.max_wait_ms).unwrap_or(0));
     let deadline = Instant::now() + wait.min(MAX_WAIT);
-    let max_bytes = client.session.max_fetch_bytes();
+    let max_bytes = client.session.records().max_fetch_bytes();
     let limits = limits(&request, max_bytes);
     let key = session_key(client, &request.group_id, &request.member_id)?;
     if request.is_renew_ack && (limits.records > 0 || limits.bytes > 0) {
@@ -95,8 +95,10 @@ async fn fetch(
     let bytes = sizes.map(|received| received.batches.len()).sum();
     let responses = responses(acknowledged, fetched);
     let response = ShareFetchResponse {
-        throttle_time_ms: client.throttle(client.session.charge_fetch(bytes)),
-        acquisition_lock_timeout_ms: milliseconds(client.session.lock_duration(&key.0)),
+        throttle_time_ms: client.throttle(client.session.records().charge_fetch(bytes)),
+        acquisition_lock_timeout_ms: milliseconds(
+            client.session.share_groups().lock_duration(&key.0),
+        ),
         node_endpoints: node_endpoints(client, &responses),
         responses,
         ..ShareFetchResponse::default()
@@ -206,7 +208,12 @@ async fn receive_until(
             .filter_map(|((key, name), (_, result))| {
                 let (topic, received) = (name.as_ref().ok()?, result.as_ref().ok()?);
                 let seen = received.progress;
-                Some(client.session.queue_changed(topic, key.partition, seen))
+                Some(
+                    client
+                        .session
+                        .share_groups()
+                        .queue_changed(topic, key.partition, seen),
+                )
             })
             .collect();
         tokio::select! {
@@ -239,7 +246,7 @@ async fn receive(
         }
         let received = match name {
             Ok(topic) => {
-                let receiving = client.session.receive(Receive {
+                let receiving = client.session.share_groups().receive(Receive {
                     group,
                     member,
                     topic,
@@ -336,7 +343,7 @@ fn node_endpoints(client: &Client, responses: &[ShareFetchableTopicResponse]) ->
     if partitions.all(|partition| partition.current_leader.leader_id < 0) {
         return Vec::new();
     }
-    let endpoints = endpoints(&client.session.cluster()).into_iter();
+    let endpoints = endpoints(&client.session.cluster().describe()).into_iter();
     endpoints
         .map(|endpoint| NodeEndpoint {
             node_id: endpoint.id,

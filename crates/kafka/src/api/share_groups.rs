@@ -68,11 +68,14 @@ async fn heartbeat(
         ..ShareGroupHeartbeatResponse::default()
     };
     if request.member_epoch == LEAVE_GROUP_MEMBER_EPOCH {
-        let departing = client.session.share_group_leave(group, member);
+        let departing = client
+            .session
+            .share_groups()
+            .share_group_leave(group, member);
         departing.await.map_err(api_error)?;
         return Ok(response);
     }
-    let config = client.session.group_config(&group);
+    let config = client.session.share_groups().group_config(&group);
     let epoch_number = u64::try_from(request.member_epoch);
     let heartbeat = ShareHeartbeat {
         member,
@@ -85,7 +88,11 @@ async fn heartbeat(
             .map(|names| names.iter().map(|name| (&**name).into()).collect()),
         session_timeout: config.session_timeout,
     };
-    let reply = client.session.share_group_heartbeat(group, heartbeat).await;
+    let reply = client
+        .session
+        .share_groups()
+        .share_group_heartbeat(group, heartbeat)
+        .await;
     let reply = reply.map_err(api_error)?;
     let assignment = reply.assignment.map(|partitions| Assignment {
         topic_partitions: by_topic(&partitions)
@@ -179,7 +186,7 @@ fn assignment(client: &Client, partitions: &[PartitionKey]) -> described::Assign
 /// Returns an error if the group does not exist or is of another kind.
 pub(super) async fn share_group(client: &Client, name: &str) -> Result<GroupSummary, ApiError> {
     let group = group(name).map_err(|error| (error, "the group does not exist".to_owned()))?;
-    let summary = client.session.group_summary(group).await;
+    let summary = client.session.groups().group_summary(group).await;
     match summary.map_err(api_error)? {
         summary if summary.kind == GroupKind::Share => Ok(summary),
         other => Err(api_error(GroupError::KindMismatch(other.group).into())),

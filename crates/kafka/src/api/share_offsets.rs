@@ -100,7 +100,7 @@ async fn describe_offsets(
                 .collect()
         }
         None => {
-            let topics = client.session.queue_topics().into_iter();
+            let topics = client.session.share_groups().queue_topics().into_iter();
             topics
                 .map(|topic| (Text::from(topic.name.as_str()), None))
                 .collect()
@@ -108,7 +108,11 @@ async fn describe_offsets(
     };
     let mut topics = Vec::with_capacity(requested.len());
     for (topic_name, partitions) in requested {
-        let topic = match client.session.topic_for(Operation::Describe, &topic_name) {
+        let topic = match client
+            .session
+            .topics()
+            .topic_for(Operation::Describe, &topic_name)
+        {
             Ok(topic) => topic,
             Err(error) => {
                 topics.push(error_topic(
@@ -124,7 +128,11 @@ async fn describe_offsets(
         let existing = indexes.iter().filter(|index| (0..count).contains(*index));
         let actions = existing.map(|index| (key(&topic, *index as u32), QueueAction::Describe));
         let actions: Vec<_> = actions.collect();
-        let results = client.session.manage_queues(&group, &actions).await;
+        let results = client
+            .session
+            .share_groups()
+            .manage_queues(&group, &actions)
+            .await;
         let results = actions.into_iter().map(|(key, _)| key).zip(results);
         let mut results: BTreeMap<_, _> = results.collect();
         let described = indexes.into_iter().filter_map(|index| {
@@ -228,7 +236,10 @@ async fn alter_offsets(
     let group = group(&request.group_id);
     let group = group.map_err(|error| (error, "the group id is invalid".to_owned()))?;
     // As in Kafka, the request creates the group if it does not exist.
-    let creating = client.session.create_share_group(group.clone());
+    let creating = client
+        .session
+        .share_groups()
+        .create_share_group(group.clone());
     creating.await.map_err(group_error)?;
     let mut responses = Vec::with_capacity(request.topics.len());
     for topic in request.topics {
@@ -245,7 +256,11 @@ async fn alter_offsets(
             let altered = match key {
                 Ok(key) => {
                     let actions = [(key, QueueAction::Reset(offset))];
-                    let mut results = client.session.manage_queues(&group, &actions).await;
+                    let mut results = client
+                        .session
+                        .share_groups()
+                        .manage_queues(&group, &actions)
+                        .await;
                     results.pop().unwrap_or(Ok(None))
                 }
                 Err(error) => Err(error),
@@ -257,7 +272,11 @@ async fn alter_offsets(
                 error_message: error.map(|error| error.message.into()),
             });
         }
-        let known = client.session.describe_topic(&topic.topic_name).ok();
+        let known = client
+            .session
+            .topics()
+            .describe_topic(&topic.topic_name)
+            .ok();
         responses.push(AlterShareGroupOffsetsResponseTopic {
             topic_id: known.map_or([0; 16], |(topic, _)| *topic.id.as_bytes()),
             topic_name: topic.topic_name,
@@ -288,7 +307,10 @@ pub(crate) async fn delete_share_group_offsets(
     };
     let mut responses = Vec::with_capacity(request.topics.len());
     for topic in request.topics {
-        let known = client.session.topic_for(Operation::Read, &topic.topic_name);
+        let known = client
+            .session
+            .topics()
+            .topic_for(Operation::Read, &topic.topic_name);
         let (topic_id, deleted) = match known {
             Ok(known) => {
                 let deleted = delete_in_topic(client, &group, &known).await;
@@ -316,7 +338,11 @@ async fn delete_in_topic(client: &Client, group: &GroupId, topic: &Topic) -> Res
     let actions: Vec<_> = numbers
         .map(|number| (key(topic, number), QueueAction::Delete))
         .collect();
-    let results = client.session.manage_queues(group, &actions).await;
+    let results = client
+        .session
+        .share_groups()
+        .manage_queues(group, &actions)
+        .await;
     let deleted: Result<Vec<_>, _> = results.into_iter().collect();
     deleted
         .map(drop)
@@ -331,7 +357,11 @@ async fn delete_in_topic(client: &Client, group: &GroupId, topic: &Topic) -> Res
 pub(super) async fn delete_share_state(client: &Client, group: &GroupId) -> Result<(), ErrorCode> {
     match check_empty(client, group.as_str()).await {
         Ok(()) => {
-            let deleted = client.session.delete_queue_state(group).await;
+            let deleted = client
+                .session
+                .share_groups()
+                .delete_queue_state(group)
+                .await;
             deleted.map_err(|error| error_code(&error))
         }
         // A group of another kind has no such state.

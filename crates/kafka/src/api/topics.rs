@@ -153,7 +153,7 @@ impl TopicSize {
             let line = "use at least one partition, or -1 for the default".to_owned();
             (ErrorCode::InvalidPartitions, line)
         })?;
-        let cluster = client.session.cluster();
+        let cluster = client.session.cluster().describe();
         let nodes = cluster.nodes.iter().filter(|node| !node.draining).count();
         let replicas = given(topic.replication_factor.into())
             .ok()
@@ -200,6 +200,7 @@ async fn create(
     if validate_only {
         client
             .session
+            .topics()
             .check_new_topic(new)
             .map_err(creation_error)?;
         return Ok(CreatableTopicResult {
@@ -212,6 +213,7 @@ async fn create(
     }
     let made = client
         .session
+        .topics()
         .create_topic(new)
         .await
         .map_err(creation_error)?;
@@ -303,14 +305,14 @@ async fn delete(client: &Arc<Client>, topic: DeleteTopicState) -> DeletableTopic
 
 async fn delete_by_name(client: &Client, name: &str) -> Result<(), BrokerError> {
     let session = &client.session;
-    let deleted = session.delete_topic(name).await;
+    let deleted = session.topics().delete_topic(name).await;
     // As in Kafka, a client that may only describe the topic learns that it does not exist.
     if deleted
         .as_ref()
         .is_err_and(|error| error.reason == Reason::TopicForbidden)
         && session.may(Operation::Describe, Resource::Topic(name))
     {
-        session.describe_topic(name)?;
+        session.topics().describe_topic(name)?;
     }
     deleted
 }
@@ -345,6 +347,7 @@ async fn add_partitions(
 ) -> Result<(), ApiError> {
     let known = client
         .session
+        .topics()
         .topic_for(Operation::Alter, &topic.name)
         .map_err(api_error)?;
     let count = u32::try_from(topic.count).unwrap_or(0);
@@ -364,7 +367,11 @@ async fn add_partitions(
     if validate_only {
         return Ok(());
     }
-    let added = client.session.add_partitions(&topic.name, count).await;
+    let added = client
+        .session
+        .topics()
+        .add_partitions(&topic.name, count)
+        .await;
     added.map(|_| ()).map_err(|error| match error.reason {
         Reason::InvalidRequest => (ErrorCode::InvalidPartitions, error.message),
         _ => api_error(error),
@@ -422,6 +429,9 @@ async fn delete_before(
             Some(Offset::new(offset))
         }
     };
-    let deleting = client.session.delete_records(topic, partition, before);
+    let deleting = client
+        .session
+        .records()
+        .delete_records(topic, partition, before);
     deleting.await.map_err(|error| ErrorCode::from(&error))
 }

@@ -83,7 +83,11 @@ pub(crate) async fn describe_transactions(
 
 async fn describe(client: &Client, id: &str) -> Result<DescribedTransaction, BrokerError> {
     let id = TransactionalId::new(id)?;
-    let (view, participants) = client.session.describe_transaction(&id).await?;
+    let (view, participants) = client
+        .session
+        .transactions()
+        .describe_transaction(&id)
+        .await?;
     let mut topics = BTreeMap::<_, Vec<_>>::new();
     for (topic, partition) in &participants {
         topics
@@ -162,7 +166,11 @@ async fn list(
     let open_for = u64::try_from(request.duration_filter)
         .ok()
         .map(Duration::from_millis);
-    let views = client.session.list_transactions(open_for).await;
+    let views = client
+        .session
+        .transactions()
+        .list_transactions(open_for)
+        .await;
     let views = views.map_err(|error| ErrorCode::from_transaction_error(&error))?;
     let views = views.into_iter().filter(|view| {
         states.contains(&state_name(view))

@@ -129,7 +129,7 @@ pub(crate) async fn init_producer_id(
 }
 
 async fn init_idempotent(client: &Client) -> Result<ProducerIdentity, ErrorCode> {
-    match client.session.next_producer_id().await {
+    match client.session.records().next_producer_id().await {
         Ok(id) => Ok(identity(id.get(), 0)),
         Err(error) if error.reason == Reason::ClusterForbidden => Err((&error).into()),
         Err(error) => {
@@ -154,6 +154,7 @@ async fn init_transactional(
     let timeout = timeout.map_err(|_| ErrorCode::InvalidTransactionTimeout)?;
     let result = client
         .session
+        .transactions()
         .init_transactions(&id, timeout, current)
         .await;
     result.map_err(|error| refusal(client, &error))
@@ -185,6 +186,7 @@ pub(crate) async fn add_partitions_to_txn(
         (Ok(producer), Ok(partitions)) => {
             let adding = client
                 .session
+                .transactions()
                 .add_partitions_to_transaction(&producer, &partitions);
             adding.await.map_err(|error| refusal(client, &error))
         }
@@ -210,7 +212,10 @@ pub(crate) async fn add_partitions_to_txn(
 
 fn writable_partition(client: &Client, topic: &str, index: i32) -> Result<PartitionId, ErrorCode> {
     check_topic(&client.session, Operation::Write, topic)?;
-    let key = client.session.participant(topic, partition(index)?);
+    let key = client
+        .session
+        .transactions()
+        .participant(topic, partition(index)?);
     key.map(|key| key.partition)
         .map_err(|error| ErrorCode::from_transaction_error(&error))
 }
@@ -229,7 +234,10 @@ pub(crate) async fn add_offsets_to_txn(
             TransactionVersion::V1,
         )?;
         let group = readable_group(client, &request.group_id)?;
-        let adding = client.session.add_group_to_transaction(&producer, &group);
+        let adding = client
+            .session
+            .transactions()
+            .add_group_to_transaction(&producer, &group);
         adding.await.map_err(|error| refusal(client, &error))
     };
     AddOffsetsToTxnResponse {
@@ -252,7 +260,10 @@ pub(crate) async fn end_txn(
         let identity = identity(request.producer_id, request.producer_epoch);
         let version = transaction_version(version, END_V2_MIN_VERSION);
         let producer = producer(client, &request.transactional_id, identity, version)?;
-        let ending = client.session.end_transaction(&producer, decision);
+        let ending = client
+            .session
+            .transactions()
+            .end_transaction(&producer, decision);
         ending.await.map_err(|error| refusal(client, &error))
     };
     let next = ending.await;

@@ -36,7 +36,7 @@ pub(crate) async fn describe_user_scram_credentials(
     _version: i16,
 ) -> DescribeUserScramCredentialsResponse {
     let requested = request.users.unwrap_or_default();
-    let users = client.session.users().map_err(api_error);
+    let users = client.session.access().users().map_err(api_error);
     let (error_code, error_message) = error_fields(&users);
     let refused = |user: &RequestedUser| DescribedUser {
         user: user.name.clone(),
@@ -142,9 +142,10 @@ pub(crate) async fn alter_user_scram_credentials(
 async fn alter(client: &Client, name: &str, changes: Changes) -> Result<(), ApiError> {
     let session = &client.session;
     session
+        .access()
         .check_security_admin(Operation::Alter)
         .map_err(api_error)?;
-    let altered = session.alter_user(parse(name, changes)?).await;
+    let altered = session.access().alter_user(parse(name, changes)?).await;
     altered.map_err(|error| match error.reason {
         Reason::InvalidRequest => unacceptable(error.message),
         _ => api_error(error),

@@ -52,7 +52,7 @@ pub fn decode_acl(message: &v1::Acl) -> Result<Acl, InvalidAcl> {
     acl.validate().map(|()| acl)
 }
 
-pub(crate) fn encode_credential(credential: &ScramCredential) -> stored::ScramCredential {
+pub fn encode_credential(credential: &ScramCredential) -> stored::ScramCredential {
     let [stored_key, server_key] = credential.keys().clone().map(Bytes::from);
     stored::ScramCredential {
         hash: credential.hash().code().into(),

@@ -8,7 +8,7 @@ use quipu_proto::internal::v1::{
 };
 
 use super::{Move, plan_moves};
-use crate::metadata::MetadataImage;
+use crate::MetadataImage;
 
 fn apply_record(image: &mut MetadataImage, record: Record) {
     let record = Some(record);

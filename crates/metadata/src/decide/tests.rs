@@ -9,7 +9,7 @@ use quipu_proto::{
 };
 
 use super::{create_topic, decide};
-use crate::{error::Reason, metadata::MetadataImage};
+use crate::{MetadataImage, error::Reason};
 
 fn register(node_id: u64, directory: u8) -> Change {
     Change::RegisterNode(RegisterNode {
@@ -394,7 +394,7 @@ fn new_kinds_of_records_wait_for_all_nodes_and_then_exclude_older_ones() {
 
 #[test]
 fn push_subscription_waits_until_all_nodes_are_upgraded() {
-    use crate::metadata::{FEATURE_LEVEL, PushTarget, queue_setting};
+    use crate::{FEATURE_LEVEL, PushTarget, queue_setting};
 
     let topic = TopicId::from_bytes([1; 16]);
     let secret = format!("whsec_{}", "A".repeat(32)).into();

@@ -5,7 +5,7 @@ use quipu_proto::v1;
 use quipu_transport::error_status;
 use tonic::{Code, Status};
 
-use crate::error::{BrokerError, NodeAddress, Outcome, Reason};
+use super::{BrokerError, NodeAddress, Outcome, Reason};
 
 impl From<Reason> for v1::ErrorReason {
     fn from(reason: Reason) -> Self {
@@ -240,7 +240,7 @@ mod tests {
     use tonic::{Code, Status};
     use tonic_types::{StatusExt, pb};
 
-    use crate::error::{BrokerError, NodeAddress, Reason};
+    use super::{BrokerError, NodeAddress, Reason};
 
     #[test]
     fn status_carries_error_details() {

@@ -12,7 +12,7 @@ use super::filter::{Filter, Pattern};
 use crate::error::{BrokerError, Reason};
 
 /// The built-in group that publishes scheduled records.
-pub(crate) const SCHEDULER_GROUP: &str = "__scheduler";
+pub const SCHEDULER_GROUP: &str = "__scheduler";
 /// The prefix of settings that have no effect. Applications and protocols store data in them.
 pub const LABEL_PREFIX: &str = "quipu.label.";
 /// The label that the SQS endpoint gives to each queue that it creates. It is the only label with
@@ -33,7 +33,7 @@ const COPY_RECORD: &str = "errors.deadletterqueue.copy.record.enable";
 const DEAD_LETTER_TOPIC: &str = "errors.deadletterqueue.topic.name";
 /// `quipu.share.backoff.ms`: the delays after failures, such as `1000,5000,60000`, each up to 366
 /// days. The last one repeats. Each gets up to 20 % of jitter.
-pub(crate) const BACKOFF: &str = "quipu.share.backoff.ms";
+pub const BACKOFF: &str = "quipu.share.backoff.ms";
 /// `quipu.share.dedup.window.ms`: the time within which the group skips a repeated message id, up
 /// to 7 days.
 const DEDUP_WINDOW: &str = "quipu.share.dedup.window.ms";
@@ -86,7 +86,8 @@ const SESSION_TIMEOUT: &str = "share.session.timeout.ms";
 const DEFAULT_DEAD_LETTER_TEMPLATE: &str = "{topic}.{group}.dead";
 
 /// The topics to which new settings direct the dead letters of a group.
-pub(crate) enum DeadLetterTarget {
+#[derive(Debug)]
+pub enum DeadLetterTarget {
     /// The settings name no topic, or the one that belongs to each queue.
     Default,
     Topic(TopicName),
@@ -95,7 +96,7 @@ pub(crate) enum DeadLetterTarget {
 }
 
 impl DeadLetterTarget {
-    pub(crate) fn of(set: &HashMap<String, String>, group: &GroupId) -> Result<Self, BrokerError> {
+    pub fn of(set: &HashMap<String, String>, group: &GroupId) -> Result<Self, BrokerError> {
         Ok(match set.get(DEAD_LETTER_TOPIC).map(String::as_str) {
             None | Some(DEFAULT_DEAD_LETTER_TEMPLATE) => Self::Default,
             Some(template) if template.contains("{topic}") => Self::Template,
@@ -106,7 +107,7 @@ impl DeadLetterTarget {
 
 /// The records that a group delivers one after another.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum DeliveryOrder {
+pub enum DeliveryOrder {
     None,
     Key,
     Partition,
@@ -130,17 +131,17 @@ pub struct GroupConfig {
     /// Whether Kafka clients may renew their locks.
     pub allows_renewal: bool,
     pub queue: GroupSettings,
-    pub(crate) isolation: Isolation,
-    pub(crate) order: DeliveryOrder,
-    pub(crate) filter: Filter,
+    pub isolation: Isolation,
+    pub order: DeliveryOrder,
+    pub filter: Filter,
     /// Whether headers control delivery times, expiry and priorities.
-    pub(crate) reads_headers: bool,
+    pub reads_headers: bool,
     /// Whether retention by age keeps the group's unfinished records.
-    pub(crate) retains_unfinished: bool,
+    pub retains_unfinished: bool,
     /// Whether a dead letter contains the key, the value and the headers of its record.
-    pub(crate) copies_dead_letters: bool,
+    pub copies_dead_letters: bool,
     /// Whether dead letters follow the rules of SQS.
-    pub(crate) is_sqs_queue: bool,
+    pub is_sqs_queue: bool,
     /// The name of the dead-letter topic with placeholders. Empty if there is none.
     dead_letter_template: String,
 }

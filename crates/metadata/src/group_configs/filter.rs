@@ -38,14 +38,14 @@ impl PartialEq for Pattern {
 
 /// The conditions that a record must meet to be delivered.
 #[derive(Clone, Debug, Default, PartialEq)]
-pub(crate) struct Filter {
+pub struct Filter {
     pub(super) key: Option<Pattern>,
     /// The name of a header and the pattern of its value.
     pub(super) header: Option<(String, Pattern)>,
 }
 
 impl Filter {
-    pub(crate) fn matches(&self, record: &Record) -> bool {
+    pub fn matches(&self, record: &Record) -> bool {
         let has_header = |(name, pattern): &(String, Pattern)| {
             record
                 .headers

@@ -20,11 +20,11 @@ const GONE_PREFIX: &str = "quipu.push.gone.";
 
 /// The endpoint to which the brokers deliver the messages of a queue.
 #[derive(Clone, Debug)]
-pub(crate) struct PushTarget {
-    pub(crate) url: HttpUrl,
-    pub(crate) secret: SigningSecret,
+pub struct PushTarget {
+    pub url: HttpUrl,
+    pub secret: SigningSecret,
     /// Whether the endpoint has asked to receive nothing more.
-    pub(crate) is_disabled: bool,
+    pub is_disabled: bool,
 }
 
 impl PushTarget {
@@ -32,7 +32,7 @@ impl PushTarget {
     ///
     /// # Errors
     /// Returns an error if the URL or the secret is invalid.
-    pub(crate) fn settings(
+    pub fn settings(
         topic: TopicId,
         url: &str,
         secret: Option<&SecretString>,
@@ -48,11 +48,11 @@ impl PushTarget {
     }
 
     /// Returns the settings that disable this target.
-    pub(crate) fn disabled(&self, topic: TopicId) -> HashMap<String, String> {
+    pub fn disabled(&self, topic: TopicId) -> HashMap<String, String> {
         HashMap::from([(Self::disabling_setting(topic), self.url.to_string())])
     }
 
-    pub(crate) fn disabling_setting(topic: TopicId) -> String {
+    pub fn disabling_setting(topic: TopicId) -> String {
         format!("{GONE_PREFIX}{topic}")
     }
 
@@ -66,7 +66,7 @@ impl PushTarget {
     }
 }
 
-pub(crate) fn is_push_setting(name: &str) -> bool {
+pub fn is_push_setting(name: &str) -> bool {
     name.starts_with(PUSH_PREFIX)
 }
 

@@ -12,12 +12,12 @@ use std::{
 
 use parking_lot::{Mutex, RwLock};
 use quipu_coordinator::{EffectsOf, Now, RequestId, StateMachine};
+use quipu_metadata::{BrokerError, Outcome, Reason};
 use quipu_model::LeaderEpoch;
 use quipu_replication::Partition;
 use tokio::sync::{mpsc, oneshot};
 
 use super::writer::Completion;
-use crate::error::{BrokerError, Outcome, Reason};
 
 /// A function that applies an event to a coordinator's state. It returns a `Completion`, which the
 /// runtime calls later to answer the caller.
@@ -50,7 +50,7 @@ impl<S: StateMachine> Clone for Active<S> {
 
 /// The part of the node that acts on the notifications of a state machine. It reports results back
 /// as events.
-pub(crate) trait NotificationHandler<N>: Send + Sync {
+pub trait NotificationHandler<N>: Send + Sync {
     /// Receives a notification after the records on which it depends are committed.
     fn notify(&self, notification: N);
 
@@ -61,7 +61,7 @@ pub(crate) trait NotificationHandler<N>: Send + Sync {
 type ReplySender<R> = oneshot::Sender<Result<R, BrokerError>>;
 
 /// The handle with which the rest of the node uses the coordinator of a partition.
-pub(crate) struct CoordinatorHandle<S: StateMachine> {
+pub struct CoordinatorHandle<S: StateMachine> {
     state: RwLock<State<S>>,
     next_request_id: AtomicU64,
     /// The callers that wait for a delayed reply.
@@ -93,7 +93,7 @@ impl<S: StateMachine> CoordinatorHandle<S> {
     /// The time limit for a quorum to confirm the leadership of this node before a read.
     const CONFIRMATION_TIMEOUT: Duration = Duration::from_secs(1);
 
-    pub(crate) fn new(notifications: Arc<dyn NotificationHandler<S::Notification>>) -> Self {
+    pub fn new(notifications: Arc<dyn NotificationHandler<S::Notification>>) -> Self {
         Self {
             state: RwLock::new(State::Inactive),
             next_request_id: AtomicU64::new(0),
@@ -116,7 +116,7 @@ impl<S: StateMachine> CoordinatorHandle<S> {
     ///
     /// # Errors
     /// Returns an error if this node is not the coordinator.
-    pub(crate) fn while_active<T>(&self, action: impl FnOnce() -> T) -> Result<T, BrokerError> {
+    pub fn while_active<T>(&self, action: impl FnOnce() -> T) -> Result<T, BrokerError> {
         match &*self.state.read() {
             State::Active(_) => Ok(action()),
             State::Loading => Err(loading_error()),
@@ -130,7 +130,7 @@ impl<S: StateMachine> CoordinatorHandle<S> {
     /// # Errors
     /// Returns an error if this node is not the coordinator, is overloaded, or could not store the
     /// records.
-    pub(crate) fn call<T: Send + 'static>(
+    pub fn call<T: Send + 'static>(
         &self,
         event: impl FnOnce(&mut S, Now, &mut EffectsOf<S>) -> T + Send + 'static,
     ) -> impl Future<Output = Result<T, BrokerError>> {
@@ -157,7 +157,7 @@ impl<S: StateMachine> CoordinatorHandle<S> {
     ///
     /// # Errors
     /// Returns an error if this node is not the coordinator or is overloaded.
-    pub(crate) async fn call_unstored<T: Send + 'static>(
+    pub async fn call_unstored<T: Send + 'static>(
         &self,
         event: impl FnOnce(&mut S, Now, &mut EffectsOf<S>) -> T + Send + 'static,
     ) -> Result<T, BrokerError> {
@@ -199,7 +199,7 @@ impl<S: StateMachine> CoordinatorHandle<S> {
     /// # Errors
     /// Returns an error in the same cases as [`CoordinatorHandle::call`], and if no quorum confirms
     /// the leadership of this node.
-    pub(crate) async fn read<T: Send + 'static>(
+    pub async fn read<T: Send + 'static>(
         &self,
         read: impl FnOnce(&S) -> T + Send + 'static,
     ) -> Result<T, BrokerError> {
@@ -211,7 +211,7 @@ impl<S: StateMachine> CoordinatorHandle<S> {
     ///
     /// # Errors
     /// Returns the error of the operation, or an error if no quorum confirms the leadership.
-    pub(crate) async fn confirmed<T>(
+    pub async fn confirmed<T>(
         &self,
         operation: impl Future<Output = Result<T, BrokerError>>,
     ) -> Result<T, BrokerError> {
@@ -235,7 +235,7 @@ impl<S: StateMachine> CoordinatorHandle<S> {
     /// # Errors
     /// Returns an error in the same cases as [`CoordinatorHandle::call`], and if the coordinator
     /// stops before it replies.
-    pub(crate) async fn request(
+    pub async fn request(
         &self,
         event: impl FnOnce(&mut S, RequestId, Now, &mut EffectsOf<S>) + Send + 'static,
     ) -> Result<S::Reply, BrokerError> {

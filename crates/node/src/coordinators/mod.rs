@@ -10,7 +10,8 @@ mod standalone;
 mod writer;
 
 pub use self::standalone::StandaloneRuntime;
-pub(crate) use self::{
-    handle::{CoordinatorHandle, NotificationHandler, not_coordinator_error},
+pub use self::{
+    handle::{CoordinatorHandle, NotificationHandler},
     runtime::Runtime,
 };
+pub(crate) use handle::not_coordinator_error;

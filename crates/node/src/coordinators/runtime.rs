@@ -6,6 +6,7 @@ use std::{sync::Arc, time::Duration};
 use quipu_coordinator::{
     DecodeError, Effects, EffectsOf, Now, StateMachine, StoredRecord, TopicsView,
 };
+use quipu_metadata::{BrokerError, Outcome, Reason};
 use quipu_model::{
     LeaderEpoch, NodeId,
     batch::{BatchBuilder, Compression, split_batches},
@@ -22,7 +23,6 @@ use super::{
     handle::{Active, CoordinatorHandle, Operation, State, not_coordinator_error},
     writer::Writer,
 };
-use crate::error::{BrokerError, Outcome, Reason};
 
 /// The reason why a coordinator could not load its state or stopped.
 #[derive(Debug, thiserror::Error)]
@@ -43,20 +43,26 @@ enum StopReason {
 }
 
 /// Loads and runs the coordinator of a partition.
-pub(crate) struct Runtime<S: StateMachine> {
-    pub(crate) node: NodeId,
+pub struct Runtime<S: StateMachine> {
+    pub node: NodeId,
     /// The name of the internal topic, for log messages.
-    pub(crate) topic: &'static str,
-    pub(crate) partition: Partition,
+    pub topic: &'static str,
+    pub partition: Partition,
     /// Cancelled when the replica stops.
-    pub(crate) stopped: CancellationToken,
-    pub(crate) clock: Arc<dyn Clock>,
+    pub stopped: CancellationToken,
+    pub clock: Arc<dyn Clock>,
     /// Creates a state machine without state.
-    pub(crate) create: Box<dyn Fn() -> S + Send + Sync>,
-    pub(crate) handle: Arc<CoordinatorHandle<S>>,
-    pub(crate) topics: watch::Receiver<Arc<TopicsView>>,
+    pub create: Box<dyn Fn() -> S + Send + Sync>,
+    pub handle: Arc<CoordinatorHandle<S>>,
+    pub topics: watch::Receiver<Arc<TopicsView>>,
     /// The moment from which [`Now::elapsed`] counts.
-    pub(crate) started: Instant,
+    pub started: Instant,
+}
+
+impl<S: StateMachine> std::fmt::Debug for Runtime<S> {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_struct("Runtime").finish_non_exhaustive()
+    }
 }
 
 impl<S: StateMachine> Runtime<S> {
@@ -69,7 +75,7 @@ impl<S: StateMachine> Runtime<S> {
     const BARRIER_TIMEOUT: Duration = Duration::from_secs(10);
 
     /// Starts a task that runs until the replica stops.
-    pub(crate) fn spawn(self) {
+    pub fn spawn(self) {
         let owner = self.partition.tasks().clone();
         owner.spawn(self.topic, Box::pin(self.run()));
     }

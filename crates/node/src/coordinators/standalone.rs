@@ -5,6 +5,7 @@ use std::{mem, sync::Arc};
 use futures::future::BoxFuture;
 use parking_lot::Mutex;
 use quipu_coordinator::{EffectsOf, Now, RequestId, StateMachine, TopicsView};
+use quipu_metadata::BrokerError;
 use quipu_model::NodeId;
 use quipu_replication::Partition;
 use quipu_storage::io::Clock;
@@ -15,7 +16,6 @@ use super::{
     handle::{CoordinatorHandle, NotificationHandler},
     runtime::Runtime,
 };
-use crate::error::BrokerError;
 
 /// Drives a state machine while a replica leads. Stops when it is dropped.
 #[derive(Debug)]

@@ -4,13 +4,12 @@ use std::{fmt, mem, time::Duration};
 
 use futures::{FutureExt, future::BoxFuture};
 use quipu_coordinator::StoredRecord;
+use quipu_metadata::BrokerError;
 use quipu_model::{
     LeaderEpoch, TimestampMs,
     batch::{BatchBuilder, Compression},
 };
 use quipu_replication::{AppendError, Partition};
-
-use crate::error::BrokerError;
 
 /// Called when all earlier records are stored, or with an error when a write has failed.
 pub(super) type Completion = Box<dyn FnOnce(Result<(), BrokerError>) + Send>;

@@ -4,6 +4,7 @@
 //! leader of that partition coordinates the group. [`GroupCoordinator`] is the state machine. A
 //! [`Runtime`] drives it beside each replica. [`Groups`] finds the coordinator of each partition.
 
+mod requests;
 mod session;
 mod standalone;
 
@@ -11,44 +12,44 @@ use std::{collections::HashMap, fmt, sync::Arc, time::Duration};
 
 use futures::future::join_all;
 use parking_lot::RwLock;
-use quipu_auth::Policy;
+use quipu_auth::{Policy, PrincipalRules};
 use quipu_coordinator::{
     Subscriber, TopicAcls, TopicView, TopicsView,
     group::{CommittedPosition, GroupCoordinator, GroupId, GroupSummary, Limits, MemberId},
 };
+use quipu_metadata::{BrokerError, Metadata, MetadataImage, Reason};
 use quipu_model::{
     NodeId, Offset, PartitionId, PartitionKey, TimestampMs,
     acl::{Operation, ResourceType},
 };
-use quipu_storage::io::Clock;
 use tokio::{
     sync::watch,
     time::{Instant, timeout},
 };
 
-pub(crate) use self::session::MemberSession;
 use self::session::Sessions;
-pub use self::standalone::StandaloneCoordinator;
 use crate::{
     coordinators::{CoordinatorHandle, Runtime, not_coordinator_error},
-    error::{BrokerError, Reason},
-    metadata::{Metadata, MetadataImage},
+    node::Node,
     partitions::RunningReplica,
 };
+
+pub use self::session::MemberSession;
+pub use self::standalone::StandaloneCoordinator;
 
 /// How long a measurement waits for the offsets of a coordinator.
 const COMMITS_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// The position of a group in one partition.
 #[derive(Debug)]
-pub(crate) struct GroupPartitionPosition {
-    pub(crate) group: GroupId,
-    pub(crate) key: PartitionKey,
-    pub(crate) position: Position,
+pub struct GroupPartitionPosition {
+    pub group: GroupId,
+    pub key: PartitionKey,
+    pub position: Position,
 }
 
 #[derive(Debug)]
-pub(crate) enum Position {
+pub enum Position {
     /// The committed offset, and the time of its commit.
     Committed(Offset, TimestampMs),
     /// There is no commit. A member with this client id owns the partition.
@@ -56,13 +57,12 @@ pub(crate) enum Position {
 }
 
 /// The groups that this node coordinates.
-pub(crate) struct Groups {
-    node: NodeId,
-    clock: Arc<dyn Clock>,
+pub struct Groups {
+    node: Arc<Node>,
     limits: Limits,
     partitions: RwLock<HashMap<PartitionId, GroupPartition>>,
     topics: watch::Sender<Arc<TopicsView>>,
-    pub(crate) started: Instant,
+    pub started: Instant,
 }
 
 /// The coordinator of the groups in one partition, and the sessions of their members.
@@ -89,10 +89,9 @@ impl fmt::Debug for Groups {
 }
 
 impl Groups {
-    pub(crate) fn new(node: NodeId, clock: Arc<dyn Clock>, limits: Limits) -> Self {
+    pub fn new(node: Arc<Node>, limits: Limits) -> Self {
         Self {
             node,
-            clock,
             limits,
             partitions: RwLock::default(),
             topics: watch::Sender::default(),
@@ -102,7 +101,7 @@ impl Groups {
 
     /// Called when a replica starts. If it belongs to the internal topic, this node coordinates its
     /// groups while the replica leads.
-    pub(crate) fn on_replica_started(&self, running: &RunningReplica) {
+    pub fn on_replica_started(&self, running: &RunningReplica) {
         let key = running.partition.key();
         if key.topic != MetadataImage::OFFSETS_TOPIC_ID {
             return;
@@ -113,11 +112,11 @@ impl Groups {
             .insert(key.partition, partition.clone());
         let limits = self.limits.clone();
         let runtime = Runtime {
-            node: self.node,
+            node: self.node.id,
             topic: MetadataImage::OFFSETS_TOPIC,
             partition: running.partition.clone(),
             stopped: running.stopped.clone(),
-            clock: Arc::clone(&self.clock),
+            clock: Arc::clone(&self.node.clock) as _,
             create: Box::new(move || GroupCoordinator::new(limits.clone())),
             handle: partition.coordinator,
             topics: self.topics.subscribe(),
@@ -126,23 +125,24 @@ impl Groups {
         runtime.spawn();
     }
 
-    /// Informs the coordinators of changed topics and ACLs, until the node stops.
-    pub(crate) async fn follow_topics(
+    /// Informs the coordinators of changed topics and ACLs, until the node stops. `rules` is `None`
+    /// if the node does not enforce ACLs.
+    pub async fn follow_topics(
         self: Arc<Self>,
         metadata: Arc<Metadata>,
-        enforces_acls: bool,
+        rules: Option<PrincipalRules>,
     ) {
-        let mut acls = Arc::new(PolicyAcls(metadata.policy()));
+        let mut acls = rules.map(|rules| Arc::new(PolicyAcls(metadata.policy(), rules)));
         let mut applied = metadata.applied();
         loop {
             applied.mark_unchanged();
             let image = metadata.image();
-            if !Arc::ptr_eq(&acls.0, &image.policy) {
-                acls = Arc::new(PolicyAcls(Arc::clone(&image.policy)));
-            }
             let mut view = topics_view(&image);
-            if enforces_acls {
-                view = view.with_acls(Arc::clone(&acls) as _);
+            if let Some(acls) = &mut acls {
+                if !Arc::ptr_eq(&acls.0, &image.policy) {
+                    *acls = Arc::new(PolicyAcls(Arc::clone(&image.policy), acls.1.clone()));
+                }
+                view = view.with_acls(Arc::clone(acls) as _);
             }
             self.topics.send_if_modified(|known| {
                 let changed = **known != view;
@@ -165,7 +165,7 @@ impl Groups {
     ///
     /// # Errors
     /// Returns an error if a coordinator is overloaded.
-    pub(crate) async fn list(&self) -> Result<(Vec<GroupSummary>, bool), BrokerError> {
+    pub async fn list(&self) -> Result<(Vec<GroupSummary>, bool), BrokerError> {
         let partitions: Vec<_> = self.partitions.read().values().cloned().collect();
         let (mut groups, mut loading) = (Vec::new(), false);
         for GroupPartition { coordinator, .. } in partitions {
@@ -182,7 +182,7 @@ impl Groups {
 
     /// Returns the positions of all coordinators that respond. Those of a group are consecutive and
     /// sorted by partition.
-    pub(crate) async fn positions(&self) -> Vec<GroupPartitionPosition> {
+    pub async fn positions(&self) -> Vec<GroupPartitionPosition> {
         let partitions: Vec<_> = self.partitions.read().values().cloned().collect();
         let reads = partitions.iter().map(|partition| {
             let reading = partition.coordinator.call(|groups, _, _| {
@@ -218,7 +218,7 @@ impl Groups {
     ///
     /// # Errors
     /// Returns an error if this node is not the coordinator.
-    pub(crate) fn open_session(
+    fn open_session_in(
         &self,
         partition: PartitionId,
         group: &GroupId,
@@ -230,7 +230,7 @@ impl Groups {
         MemberSession::open(partition.coordinator, partition.sessions, group, member)
     }
 
-    pub(crate) fn coordinator(
+    pub fn coordinator(
         &self,
         partition: PartitionId,
     ) -> Option<Arc<CoordinatorHandle<GroupCoordinator>>> {
@@ -240,13 +240,13 @@ impl Groups {
 
 /// One version of the ACLs, for the coordinators.
 #[derive(Debug)]
-struct PolicyAcls(Arc<Policy>);
+struct PolicyAcls(Arc<Policy>, PrincipalRules);
 
 impl TopicAcls for PolicyAcls {
     fn visible_to(&self, subscriber: &Subscriber) -> Box<dyn Fn(&str) -> bool> {
         let rights = self
             .0
-            .rights(&subscriber.principal, Some(subscriber.address));
+            .rights(&subscriber.principal, Some(subscriber.address), &self.1);
         Box::new(move |topic| rights.allows(Operation::Describe, ResourceType::Topic, topic))
     }
 }

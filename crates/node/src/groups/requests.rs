@@ -4,24 +4,20 @@ use quipu_coordinator::{
     Now, RequestId,
     group::{Effects, GroupCoordinator, GroupId, MemberId, Reply},
 };
+use quipu_metadata::{BrokerError, Controller, MetadataImage, NodeAddress, Reason};
 use quipu_model::{PartitionId, PartitionKey};
 use tokio::time::Instant;
 
-use super::{Core, coordinators::Coordinated, fetch::confirmed_high_watermark};
+use super::{Groups, MemberSession};
 use crate::{
-    coordinators::not_coordinator_error,
-    error::{BrokerError, NodeAddress, Reason},
-    groups::MemberSession,
-    metadata::{Controller, MetadataImage},
+    coordinators::not_coordinator_error, fetch::confirmed_high_watermark, node::Coordinated,
 };
 
-impl Core {
+impl Groups {
     /// Returns the partition of a group. Creates the internal topic if it does not exist.
-    pub(crate) async fn group_partition(
-        &self,
-        group: &GroupId,
-    ) -> Result<PartitionId, BrokerError> {
+    pub async fn group_partition(&self, group: &GroupId) -> Result<PartitionId, BrokerError> {
         Ok(self
+            .node
             .coordinator_partition(Coordinated::Group(group))
             .await?
             .partition)
@@ -31,22 +27,18 @@ impl Core {
     ///
     /// # Errors
     /// Returns an error if the group has no coordinator at present.
-    pub(crate) async fn find_coordinator(
-        &self,
-        group: &GroupId,
-    ) -> Result<NodeAddress, BrokerError> {
-        self.locate_coordinator(Coordinated::Group(group)).await
+    pub async fn find_coordinator(&self, group: &GroupId) -> Result<NodeAddress, BrokerError> {
+        self.node
+            .locate_coordinator(Coordinated::Group(group))
+            .await
     }
 
-    /// Like [`Core::find_coordinator`], but waits before it reports a lost quorum, because links
+    /// Like [`Groups::find_coordinator`], but waits before it reports a lost quorum, because links
     /// may break for a moment.
     ///
     /// # Errors
     /// Returns an error if the group has no coordinator at present.
-    pub(crate) async fn wait_for_coordinator(
-        &self,
-        group: &GroupId,
-    ) -> Result<NodeAddress, BrokerError> {
+    pub async fn wait_for_coordinator(&self, group: &GroupId) -> Result<NodeAddress, BrokerError> {
         let deadline = Instant::now() + Controller::QUORUM_LOSS_TIMEOUT;
         loop {
             match self.find_coordinator(group).await {
@@ -63,14 +55,21 @@ impl Core {
     ///
     /// # Errors
     /// Returns an error that names the missing nodes.
-    pub(crate) async fn check_coordinator_quorums(&self) -> Result<(), BrokerError> {
+    pub async fn check_coordinator_quorums(&self) -> Result<(), BrokerError> {
         let deadline = Instant::now() + Controller::QUORUM_LOSS_TIMEOUT;
-        let deadline = deadline.max(self.groups.started + Controller::STARTUP_GRACE_PERIOD);
+        let deadline = deadline.max(self.started + Controller::STARTUP_GRACE_PERIOD);
         let topic = MetadataImage::OFFSETS_TOPIC_ID;
         let find_lost = || {
-            let count = self.metadata.image().topic_by_id(topic)?.assignments.len();
+            let count = self
+                .node
+                .metadata
+                .image()
+                .topic_by_id(topic)?
+                .assignments
+                .len();
             let mut partitions = (0..).take(count).map(PartitionId::new);
-            partitions.find_map(|partition| self.lost_quorum(PartitionKey { topic, partition }))
+            partitions
+                .find_map(|partition| self.node.lost_quorum(PartitionKey { topic, partition }))
         };
         while let Some(lost) = find_lost() {
             if Instant::now() >= deadline {
@@ -87,19 +86,19 @@ impl Core {
     /// # Errors
     /// Returns an error if another node is the coordinator, with its address if it is known, or if
     /// the result could not be stored.
-    pub(crate) async fn call_coordinator<T: Send + 'static>(
+    pub async fn call_coordinator<T: Send + 'static>(
         &self,
         group: GroupId,
         event: impl FnOnce(&mut GroupCoordinator, &GroupId, Now, &mut Effects) -> T + Send + 'static,
     ) -> Result<T, BrokerError> {
-        if self.stop.is_cancelled() {
+        if self.node.stop.is_cancelled() {
             return Err(BrokerError::shutting_down());
         }
         let partition = self.group_partition(&group).await?;
         let event = move |coordinator: &mut GroupCoordinator, now, effects: &mut Effects| {
             event(coordinator, &group, now, effects)
         };
-        let called = match self.groups.coordinator(partition) {
+        let called = match self.coordinator(partition) {
             Some(coordinator) => coordinator.call(event).await,
             None => Err(not_coordinator_error()),
         };
@@ -111,16 +110,16 @@ impl Core {
     ///
     /// # Errors
     /// Returns an error if another node is or may be the coordinator.
-    pub(crate) async fn read_coordinator<T: Send + 'static>(
+    pub async fn read_coordinator<T: Send + 'static>(
         &self,
         group: GroupId,
         read: impl FnOnce(&GroupCoordinator, &GroupId) -> T + Send + 'static,
     ) -> Result<T, BrokerError> {
-        if self.stop.is_cancelled() {
+        if self.node.stop.is_cancelled() {
             return Err(BrokerError::shutting_down());
         }
         let partition = self.group_partition(&group).await?;
-        let seen = match self.groups.coordinator(partition) {
+        let seen = match self.coordinator(partition) {
             Some(coordinator) => {
                 coordinator
                     .read(move |coordinator| read(coordinator, &group))
@@ -135,15 +134,15 @@ impl Core {
     /// the reply, which may follow later.
     ///
     /// # Errors
-    /// Returns the same errors as [`Core::call_coordinator`].
-    pub(crate) async fn request_from_coordinator(
+    /// Returns the same errors as [`Groups::call_coordinator`].
+    pub async fn request_from_coordinator(
         &self,
         group: GroupId,
         event: impl FnOnce(&mut GroupCoordinator, &GroupId, RequestId, Now, &mut Effects)
         + Send
         + 'static,
     ) -> Result<Reply, BrokerError> {
-        if self.stop.is_cancelled() {
+        if self.node.stop.is_cancelled() {
             return Err(BrokerError::shutting_down());
         }
         let partition = self.group_partition(&group).await?;
@@ -151,12 +150,12 @@ impl Core {
             move |coordinator: &mut GroupCoordinator, request_id, now, effects: &mut Effects| {
                 event(coordinator, &group, request_id, now, effects);
             };
-        let asked = match self.groups.coordinator(partition) {
+        let asked = match self.coordinator(partition) {
             Some(coordinator) => tokio::select! {
                 asked = coordinator.request(event) => asked,
                 // The node stops only after all requests are answered, so pending ones must end
                 // now.
-                () = self.stop.cancelled() => Err(BrokerError::shutting_down()),
+                () = self.node.stop.cancelled() => Err(BrokerError::shutting_down()),
             },
             None => Err(not_coordinator_error()),
         };
@@ -167,18 +166,18 @@ impl Core {
     ///
     /// # Errors
     /// Returns an error if another node is the coordinator, with its address if it is known.
-    pub(crate) async fn open_session(
+    pub async fn open_session(
         &self,
         group: &GroupId,
         member: &MemberId,
     ) -> Result<MemberSession, BrokerError> {
         let partition = self.group_partition(group).await?;
-        let opened = self.groups.open_session(partition, group, member);
+        let opened = self.open_session_in(partition, group, member);
         opened.map_err(|error| self.with_coordinator_address(error, partition))
     }
 
     /// Returns the error for a session whose coordinator moved to another node.
-    pub(crate) async fn coordinator_moved_error(&self, group: &GroupId) -> BrokerError {
+    pub async fn coordinator_moved_error(&self, group: &GroupId) -> BrokerError {
         match self.group_partition(group).await {
             Ok(partition) => self.with_coordinator_address(not_coordinator_error(), partition),
             Err(error) => error,
@@ -188,7 +187,8 @@ impl Core {
     /// Adds the address of the coordinator to a `NotCoordinator` error.
     fn with_coordinator_address(&self, error: BrokerError, partition: PartitionId) -> BrokerError {
         let topic = MetadataImage::OFFSETS_TOPIC_ID;
-        self.with_coordinator(error, PartitionKey { topic, partition })
+        self.node
+            .with_coordinator(error, PartitionKey { topic, partition })
     }
 
     /// Checks that an offset is not past the end of a partition.
@@ -196,12 +196,12 @@ impl Core {
     /// # Errors
     /// Returns an error if this node is the confirmed leader of the partition and the offset is
     /// past its end.
-    pub(crate) async fn check_not_past_end(
+    pub async fn check_not_past_end(
         &self,
         key: PartitionKey,
         offset: quipu_model::Offset,
     ) -> Result<(), BrokerError> {
-        let Some(partition) = self.table.replica(key) else {
+        let Some(partition) = self.node.table.replica(key) else {
             return Ok(());
         };
         if offset <= *partition.high_watermark().borrow() {

@@ -14,13 +14,11 @@ use quipu_coordinator::{
     Now,
     group::{Effects, GroupCoordinator, GroupError, GroupId, Join, MemberId, MemberNotification},
 };
+use quipu_metadata::BrokerError;
 use quipu_model::PartitionKey;
 use tokio::sync::watch;
 
-use crate::{
-    coordinators::{CoordinatorHandle, NotificationHandler},
-    error::BrokerError,
-};
+use crate::coordinators::{CoordinatorHandle, NotificationHandler};
 
 /// The id of a session, and its latest notification.
 type OpenSession = (u64, watch::Sender<Option<MemberNotification>>);
@@ -46,7 +44,7 @@ impl NotificationHandler<(GroupId, MemberId, MemberNotification)> for Sessions {
 
 /// A member's connection to its coordinator. It ends when the same member opens another one, or
 /// when the coordinator stops.
-pub(crate) struct MemberSession {
+pub struct MemberSession {
     coordinator: Arc<CoordinatorHandle<GroupCoordinator>>,
     sessions: Arc<Sessions>,
     member: (GroupId, MemberId),
@@ -82,7 +80,7 @@ impl MemberSession {
 
     /// Waits for the next notification. Skips older ones, because each contains the complete state.
     /// Returns `None` if the session has ended.
-    pub(crate) async fn notification(&mut self) -> Option<MemberNotification> {
+    pub async fn notification(&mut self) -> Option<MemberNotification> {
         loop {
             self.notifications.changed().await.ok()?;
             let notification = self.notifications.borrow_and_update().clone();
@@ -96,7 +94,7 @@ impl MemberSession {
     ///
     /// # Errors
     /// Returns an error if the coordinator rejects the request or has stopped.
-    pub(crate) async fn join(&self, join: Join) -> Result<(), BrokerError> {
+    pub async fn join(&self, join: Join) -> Result<(), BrokerError> {
         if join.member != self.member.1 {
             return Err(GroupError::Invalid("a session has only one member".to_owned()).into());
         }
@@ -109,7 +107,7 @@ impl MemberSession {
     ///
     /// # Errors
     /// Returns an error if the coordinator rejects the request or has stopped.
-    pub(crate) async fn heartbeat(&self) -> Result<(), BrokerError> {
+    pub async fn heartbeat(&self) -> Result<(), BrokerError> {
         let result =
             self.call(|groups, group, member, now, _| groups.heartbeat(now, group, member));
         Ok(result.await??)
@@ -119,7 +117,7 @@ impl MemberSession {
     ///
     /// # Errors
     /// Returns an error if the coordinator rejects the request or has stopped.
-    pub(crate) async fn release(
+    pub async fn release(
         &self,
         epoch: u64,
         partitions: Vec<PartitionKey>,
@@ -134,7 +132,7 @@ impl MemberSession {
     ///
     /// # Errors
     /// Returns an error if the coordinator rejects the request or has stopped.
-    pub(crate) async fn leave(self) -> Result<(), BrokerError> {
+    pub async fn leave(self) -> Result<(), BrokerError> {
         let result = self
             .call(|groups, group, member, now, effects| groups.leave(now, group, member, effects));
         Ok(result.await??)

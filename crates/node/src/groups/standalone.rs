@@ -9,6 +9,7 @@ use quipu_coordinator::{
         GroupCoordinator, GroupError, GroupId, Limits, MemberId,
     },
 };
+use quipu_metadata::{GroupRequestError, MetadataImage};
 use quipu_model::{NodeId, PartitionKey, TopicId};
 use quipu_replication::Partition;
 use quipu_storage::io::Clock;
@@ -16,11 +17,7 @@ use tokio::{sync::watch, time::Instant};
 use tokio_util::sync::{CancellationToken, DropGuard};
 
 use super::GroupPartition;
-use crate::{
-    coordinators::{CoordinatorHandle, Runtime},
-    error::GroupRequestError,
-    metadata::MetadataImage,
-};
+use crate::coordinators::{CoordinatorHandle, Runtime};
 
 /// Coordinates the groups of a replica of the internal topic while that replica leads. Stops when
 /// it is dropped.

@@ -2,10 +2,10 @@
 
 use std::net::IpAddr;
 
+use quipu_metadata::BrokerError;
 use quipu_transport::{AddressShare, AddressShares};
 
 use super::{MAX_SMALL_REQUEST_BYTES, MemoryBudget, MemoryPermit};
-use crate::error::BrokerError;
 
 /// The memory budgets of a node that its clients use.
 #[derive(Clone, Debug)]
@@ -20,7 +20,7 @@ struct Budgets {
 
 /// The shares of each address in the memory budgets of a node.
 #[derive(Debug)]
-pub(crate) struct ClientShares {
+pub struct ClientShares {
     budgets: Budgets,
     requests: AddressShares,
     /// Limits the declared lengths of large requests. This share is separate from `requests`,
@@ -30,7 +30,7 @@ pub(crate) struct ClientShares {
 }
 
 impl ClientShares {
-    pub(crate) fn new(requests: &MemoryBudget, responses: &MemoryBudget) -> Self {
+    pub fn new(requests: &MemoryBudget, responses: &MemoryBudget) -> Self {
         let max_large = requests.total().saturating_sub(MAX_SMALL_REQUEST_BYTES);
         Self {
             requests: requests.address_shares(),
@@ -45,7 +45,7 @@ impl ClientShares {
     }
 
     /// Returns the memory for the requests and responses of a client.
-    pub(crate) fn of(&self, client: IpAddr) -> ClientMemory {
+    pub fn of(&self, client: IpAddr) -> ClientMemory {
         ClientMemory {
             budgets: self.budgets.clone(),
             requests: self.requests.of(client),

@@ -4,19 +4,18 @@ use std::fmt;
 
 use futures::future::BoxFuture;
 use quipu_coordinator::group::GroupId;
+use quipu_metadata::{
+    BrokerError, Controller, MetadataImage, NodeAddress, Reason, TRANSACTIONS_LEVEL,
+};
 use quipu_model::{PartitionId, PartitionKey, TransactionalId};
 use quipu_proto::peer::v1::{CreateOffsetsTopic, CreateTransactionsTopic, change_request::Change};
 
-use super::Core;
-use crate::{
-    coordinators::not_coordinator_error,
-    error::{BrokerError, NodeAddress, Reason},
-    metadata::{Controller, MetadataImage},
-};
+use super::Node;
+use crate::coordinators::not_coordinator_error;
 
 /// A name that has a coordinator.
 #[derive(Clone, Copy, Debug)]
-pub(crate) enum Coordinated<'a> {
+pub enum Coordinated<'a> {
     Group(&'a GroupId),
     Transaction(&'a TransactionalId),
 }
@@ -40,9 +39,26 @@ fn partition_of(name: &str, partitions: usize) -> PartitionId {
     PartitionId::new((hash % partitions.max(1) as u64) as u32)
 }
 
-impl Core {
+impl Node {
+    /// Checks that all nodes run a version with transactions.
+    pub fn check_transactions_supported(&self) -> Result<(), BrokerError> {
+        let image = self.metadata.image();
+        let older = image
+            .nodes
+            .iter()
+            .filter(|(_, node)| node.feature_level < TRANSACTIONS_LEVEL);
+        let Some(node) = older.map(|(id, _)| id).min() else {
+            return Ok(());
+        };
+        // A starting node may not have applied the newest registrations.
+        self.check_ready()?;
+        let message =
+            format!("node {node} runs a version without transactions: upgrade all nodes first");
+        Err(BrokerError::new(Reason::UpgradeRequired, message))
+    }
+
     /// Returns the partition with the state of a name, or `None` if its topic does not exist yet.
-    pub(crate) fn coordinator_key(&self, of: Coordinated<'_>) -> Option<PartitionKey> {
+    pub fn coordinator_key(&self, of: Coordinated<'_>) -> Option<PartitionKey> {
         let (name, topic) = match of {
             Coordinated::Group(group) => (group.as_str(), MetadataImage::OFFSETS_TOPIC_ID),
             Coordinated::Transaction(id) => (id.as_str(), MetadataImage::TRANSACTIONS_TOPIC_ID),
@@ -55,7 +71,7 @@ impl Core {
     }
 
     /// Returns the partition with the state of a name. Creates its topic if it does not exist.
-    pub(crate) fn coordinator_partition<'a>(
+    pub fn coordinator_partition<'a>(
         &'a self,
         of: Coordinated<'a>,
     ) -> BoxFuture<'a, Result<PartitionKey, BrokerError>> {
@@ -79,7 +95,7 @@ impl Core {
     ///
     /// # Errors
     /// Returns an error if the name has no coordinator at present.
-    pub(crate) fn locate_coordinator<'a>(
+    pub fn locate_coordinator<'a>(
         &'a self,
         of: Coordinated<'a>,
     ) -> BoxFuture<'a, Result<NodeAddress, BrokerError>> {
@@ -88,8 +104,7 @@ impl Core {
             self.coordinator_of(key).ok_or_else(|| {
                 if let Some(lost) = self.lost_quorum(key) {
                     // The other nodes may be starting too.
-                    let is_starting =
-                        self.groups.started.elapsed() < Controller::STARTUP_GRACE_PERIOD;
+                    let is_starting = self.started.elapsed() < Controller::STARTUP_GRACE_PERIOD;
                     let reason = match is_starting {
                         true => Reason::CoordinatorLoading,
                         false => Reason::QuorumLost,
@@ -104,10 +119,10 @@ impl Core {
     }
 
     /// Returns the leader of a partition of an internal topic, if it is known and reachable.
-    pub(super) fn coordinator_of(&self, key: PartitionKey) -> Option<NodeAddress> {
+    pub(crate) fn coordinator_of(&self, key: PartitionKey) -> Option<NodeAddress> {
         let replica = self.table.replica(key);
         let (leader, _) = self.leaders.newest(key, replica.as_ref())?;
-        let here = leader == self.node;
+        let here = leader == self.id;
         let serves = match here {
             // A leader without a quorum does not direct clients to itself.
             true => replica.is_some_and(|replica| replica.has_quorum()),
@@ -117,7 +132,7 @@ impl Core {
     }
 
     /// Adds the address of the coordinator to a `NotCoordinator` error.
-    pub(super) fn with_coordinator(
+    pub(crate) fn with_coordinator(
         &self,
         mut error: BrokerError,
         key: PartitionKey,
@@ -125,7 +140,7 @@ impl Core {
         if error.reason == Reason::NotCoordinator {
             error.leader = self
                 .coordinator_of(key)
-                .filter(|leader| leader.id != self.node);
+                .filter(|leader| leader.id != self.id);
         }
         self.with_lost_quorum(error, key)
     }

@@ -2,30 +2,30 @@
 
 use std::collections::HashSet;
 
+use quipu_metadata::{Assignment, METADATA_KEY};
 use quipu_model::{NodeId, RaftIndex};
 use quipu_replication::{FollowerProgress, Partition};
 
-use super::Core;
-use crate::metadata::{Assignment, METADATA_KEY};
+use super::Node;
 
 /// A replica that lacks at least this many entries is not promoted to voter or leader.
 const MAX_CATCH_UP_LAG: u64 = 1000;
 
 /// Returns the number of entries that a follower lacks. A follower that has not answered yet counts
 /// as lacking all entries.
-pub(crate) fn entries_behind(follower: &FollowerProgress) -> u64 {
+pub fn entries_behind(follower: &FollowerProgress) -> u64 {
     let next = |index: Option<RaftIndex>| index.map_or(0, |index| index.get() + 1);
     next(follower.last).saturating_sub(next(follower.matched))
 }
 
 /// Whether a follower has nearly all entries of its leader.
-pub(crate) fn is_nearly_caught_up(follower: &FollowerProgress) -> bool {
+pub fn is_nearly_caught_up(follower: &FollowerProgress) -> bool {
     entries_behind(follower) < MAX_CATCH_UP_LAG
 }
 
-impl Core {
+impl Node {
     /// Returns the replicas of a partition led by this node that are unreachable or far behind.
-    pub(crate) fn lagging(&self, assignment: &Assignment, leader: &Partition) -> Vec<NodeId> {
+    pub fn lagging(&self, assignment: &Assignment, leader: &Partition) -> Vec<NodeId> {
         let followers = leader.progress().into_iter();
         let caught_up: HashSet<_> = followers
             .filter(|follower| {
@@ -38,7 +38,7 @@ impl Core {
         } else {
             assignment.replicas.to_vec()
         };
-        lagging.retain(|replica| *replica != self.node && !caught_up.contains(replica));
+        lagging.retain(|replica| *replica != self.id && !caught_up.contains(replica));
         lagging
     }
 }

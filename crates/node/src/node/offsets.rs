@@ -1,13 +1,10 @@
 //! Looks up offsets by position, time or leader epoch.
 
+use quipu_metadata::{BrokerError, Reason, internal_topic_error};
 use quipu_model::{Isolation, LeaderEpoch, Offset, PartitionId, TimestampMs};
 
-use super::Core;
-use crate::{
-    error::{BrokerError, Reason},
-    isolation::LogEnds,
-    metadata::internal_topic_error,
-};
+use super::Node;
+use crate::isolation::LogEnds;
 
 /// The offset to look up.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -39,14 +36,14 @@ pub struct ListedOffset {
     pub timestamp: Option<TimestampMs>,
 }
 
-impl Core {
+impl Node {
     /// Permanently deletes the records before an offset on all replicas. `None` deletes all
     /// committed records. Returns the new log start offset, which may be greater than `before`.
     ///
     /// # Errors
     /// Returns an error if this node does not lead the partition, or if the offset is past the high
     /// watermark.
-    pub(crate) async fn delete_records(
+    pub async fn delete_records(
         &self,
         topic: &str,
         partition: PartitionId,
@@ -85,7 +82,7 @@ impl Core {
     ///
     /// # Errors
     /// Returns an error if this node does not serve the partition.
-    pub(crate) async fn list_offset(
+    pub async fn list_offset(
         &self,
         topic: &str,
         partition: PartitionId,
@@ -128,7 +125,7 @@ impl Core {
     ///
     /// # Errors
     /// Returns an error if this node does not serve the partition.
-    pub(crate) async fn end_offset_for_epoch(
+    pub async fn end_offset_for_epoch(
         &self,
         topic: &str,
         partition: PartitionId,

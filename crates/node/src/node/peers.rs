@@ -2,31 +2,32 @@
 
 use std::time::Duration;
 
+use quipu_metadata::{BrokerError, Reason};
 use quipu_model::{NodeId, PartitionKey};
 use quipu_replication::AppendError;
 use tokio::time::{Instant, sleep};
-use tonic::{Response, Status, transport::Channel};
+use tonic::{Response, Status};
 
-use super::Core;
-use crate::error::{BrokerError, Reason};
+use super::Node;
+use crate::routing::PeerChannel;
 
 /// The time limit of a call.
 const TIMEOUT: Duration = Duration::from_secs(10);
 /// The interval at which a forwarded operation checks whether its leader was replaced.
 const LEADER_POLL_INTERVAL: Duration = Duration::from_millis(100);
 
-impl Core {
-    pub(crate) fn leader_of(&self, key: PartitionKey) -> Option<NodeId> {
+impl Node {
+    pub fn leader_of(&self, key: PartitionKey) -> Option<NodeId> {
         let leader = self.leaders.newest(key, self.table.replica(key).as_ref());
         leader.map(|(leader, _)| leader)
     }
 
     /// Calls the leader of a partition once. Fails early if the leader is replaced or unreachable.
-    pub(super) async fn call_leader<T, F: Future<Output = Result<Response<T>, Status>>>(
+    pub async fn call_leader<T, F: Future<Output = Result<Response<T>, Status>>>(
         &self,
         key: PartitionKey,
         leader: Option<NodeId>,
-        call: impl FnOnce(Channel) -> F,
+        call: impl FnOnce(PeerChannel) -> F,
     ) -> Result<T, BrokerError> {
         let reachable = |node: &NodeId| self.node_addresses.is_reachable(*node);
         let node = leader
@@ -42,9 +43,9 @@ impl Core {
             // After a planned transfer, the answer of the previous leader may be on its way.
             sleep(LEADER_POLL_INTERVAL).await;
         };
-        let connector = self.connector();
+
         tokio::select! {
-            reply = self.peers.call(&connector, &node, call, deadline) => reply,
+            reply = self.peers.call(&node, call, deadline) => reply,
             () = replaced => {
                 let message = format!("{node} did not answer for {key}: retry shortly");
                 Err(BrokerError::indefinite(Reason::TimedOut, message))

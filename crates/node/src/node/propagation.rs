@@ -1,38 +1,23 @@
 //! Changes of users and ACLs, which all nodes must enforce when the request returns.
 
-use std::{sync::Arc, time::Duration};
+use std::time::Duration;
 
 use futures::future::join_all;
+use quipu_metadata::{Author, BrokerError};
 use quipu_proto::peer::v1::{
     WaitAppliedRequest, change_request::Change, controller_client::ControllerClient,
 };
 use tokio::time::{Instant, timeout_at};
 
-use super::Core;
-use crate::{
-    access::Access,
-    error::{BrokerError, Reason},
-    metadata::Author,
-    routing::connect,
-};
+use super::Node;
 
 /// How long a change waits for other nodes. A slower node applies it when it catches up.
-pub(crate) const PROPAGATION_TIMEOUT: Duration = Duration::from_secs(5);
+pub const PROPAGATION_TIMEOUT: Duration = Duration::from_secs(5);
 
-impl Core {
-    /// Returns the security state.
-    ///
-    /// # Errors
-    /// Returns an error if the node is insecure.
-    pub(crate) fn access(&self) -> Result<&Arc<Access>, BrokerError> {
-        self.access.as_ref().ok_or_else(|| {
-            BrokerError::new(Reason::SecurityDisabled, "this broker has no users or ACLs, because security is off: start it with --certs-dir")
-        })
-    }
-
+impl Node {
     /// Makes a change and waits until the reachable nodes have applied it. Clients do not retry
     /// after a refusal, so they must not meet a node that does not know their new rights.
-    pub(crate) async fn change_on_all_nodes(
+    pub async fn change_on_all_nodes(
         &self,
         change: Change,
         author: Author<'_>,
@@ -44,7 +29,7 @@ impl Core {
         others.retain(|node, _| self.node_addresses.is_reachable(*node));
         let waiting = others.into_values().map(|address| async move {
             let mut client =
-                ControllerClient::new(connect(&self.connector(), &address, deadline).await.ok()?);
+                ControllerClient::new(self.peers.connect(&address, deadline).await.ok()?);
             client
                 .wait_applied(WaitAppliedRequest { offset })
                 .await

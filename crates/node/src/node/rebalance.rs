@@ -2,13 +2,10 @@
 
 use std::sync::Arc;
 
+use quipu_metadata::{BrokerError, MetadataImage, Move, Reason, plan_moves};
 use quipu_model::{NodeId, PartitionId, TopicName};
 
-use super::Core;
-use crate::{
-    error::{BrokerError, Reason},
-    metadata::{MetadataImage, Move, plan_moves},
-};
+use super::Node;
 
 /// The changes that spread replicas and leaders evenly over the nodes.
 #[derive(Clone, Debug)]
@@ -29,16 +26,13 @@ pub struct PlannedMove {
     pub to: Vec<NodeId>,
 }
 
-impl Core {
+impl Node {
     /// Plans the fewest changes that spread replicas and leaders evenly over the nodes. With
     /// `leaders_only`, no replica moves.
     ///
     /// # Errors
     /// Returns an error if a node is unreachable, because replicas could not be moved to it.
-    pub(crate) async fn plan_rebalance(
-        &self,
-        leaders_only: bool,
-    ) -> Result<RebalancePlan, BrokerError> {
+    pub async fn plan_rebalance(&self, leaders_only: bool) -> Result<RebalancePlan, BrokerError> {
         self.check_ready()?;
         let image = self.metadata.image();
         if let Some(node) = image
@@ -75,10 +69,7 @@ impl Core {
 ///
 /// # Errors
 /// Returns an error if the node is shutting down.
-pub(crate) async fn plan(
-    image: Arc<MetadataImage>,
-    leaders_only: bool,
-) -> Result<Vec<Move>, BrokerError> {
+pub async fn plan(image: Arc<MetadataImage>, leaders_only: bool) -> Result<Vec<Move>, BrokerError> {
     let planning = tokio::task::spawn_blocking(move || plan_moves(&image, leaders_only));
     planning.await.map_err(|_| BrokerError::shutting_down())
 }

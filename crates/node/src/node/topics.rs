@@ -2,16 +2,16 @@
 
 use std::{collections::HashMap, sync::Arc, time::Duration};
 
+use quipu_metadata::{
+    Assignment, Author, BrokerError, METADATA_KEY, NewTopic, NodeAddress, Reason, RegisteredNode,
+    Topic,
+};
 use quipu_model::{LeaderEpoch, NodeId, Offset, PartitionId, PartitionKey, TopicId, TopicName};
 use quipu_replication::AppendError;
 use tokio::time::Instant;
 
-use super::Core;
-use crate::{
-    error::{BrokerError, NodeAddress, Reason},
-    metadata::{Assignment, Author, METADATA_KEY, NewTopic, RegisteredNode, Topic},
-    partitions::TopicPartitions,
-};
+use super::Node;
+use crate::partitions::TopicPartitions;
 
 /// The time limit for a leadership transfer.
 const TRANSFER_TIMEOUT: Duration = Duration::from_secs(10);
@@ -78,12 +78,12 @@ pub struct NodeLoad {
     pub leaders: u32,
 }
 
-impl Core {
+impl Node {
     /// Returns all topics, sorted by name, except those that clients cannot use.
     ///
     /// # Errors
     /// Returns an error if the node has not joined a cluster or was removed from it.
-    pub(crate) fn list_topics(&self) -> Result<Vec<Arc<Topic>>, BrokerError> {
+    pub fn list_topics(&self) -> Result<Vec<Arc<Topic>>, BrokerError> {
         self.check_member()?;
         if self.metadata.image().cluster_id.is_none() {
             return Err(self.starting_error());
@@ -102,11 +102,7 @@ impl Core {
     ///
     /// # Errors
     /// Returns an error if the partition does not exist.
-    pub(crate) fn partition_key(
-        &self,
-        topic: &str,
-        partition: u32,
-    ) -> Result<PartitionKey, BrokerError> {
+    pub fn partition_key(&self, topic: &str, partition: u32) -> Result<PartitionKey, BrokerError> {
         let image = self.metadata.image();
         let known = image.topic(&TopicName::new(topic)?);
         let known = known.ok_or_else(|| BrokerError::unknown_topic(topic))?;
@@ -124,7 +120,7 @@ impl Core {
     }
 
     /// Returns the name of a topic, or `None` if the topic was deleted.
-    pub(crate) fn topic_name(&self, topic: TopicId) -> Option<TopicName> {
+    pub fn topic_name(&self, topic: TopicId) -> Option<TopicName> {
         let image = self.metadata.image();
         image.topic_by_id(topic).map(|topic| topic.name.clone())
     }
@@ -134,7 +130,7 @@ impl Core {
     /// # Errors
     /// Returns an error if the request is rejected, or if the cluster metadata cannot be changed
     /// now.
-    pub(crate) async fn create_topic(
+    pub async fn create_topic(
         &self,
         new: NewTopic,
         author: Author<'_>,
@@ -150,7 +146,7 @@ impl Core {
     /// # Errors
     /// Returns an error if the request is rejected, or if the cluster metadata cannot be changed
     /// now.
-    pub(crate) async fn add_partitions(
+    pub async fn add_partitions(
         &self,
         name: &str,
         partitions: u32,
@@ -196,7 +192,7 @@ impl Core {
     ///
     /// # Errors
     /// Returns an error if the topic does not exist.
-    pub(crate) fn describe_topic(
+    pub fn describe_topic(
         &self,
         name: &str,
     ) -> Result<(Arc<Topic>, Vec<PartitionDescription>), BrokerError> {
@@ -296,7 +292,7 @@ impl Core {
         let is_newer = epoch > description.leader_epoch;
         if is_newer || (epoch == description.leader_epoch && leader.is_some()) {
             // A leader without a quorum does not direct clients to itself.
-            let followed = |leader: &NodeId| *leader != self.node || replica.has_quorum();
+            let followed = |leader: &NodeId| *leader != self.id || replica.has_quorum();
             let leader = leader.filter(reached).filter(followed);
             description.leader = leader.and_then(|id| self.node_addresses.address_of(id));
             description.leader_epoch = epoch;
@@ -311,7 +307,7 @@ impl Core {
     }
 
     /// Returns the cluster id, the controller and the nodes.
-    pub(crate) fn describe_cluster(&self) -> ClusterDescription {
+    pub fn describe_cluster(&self) -> ClusterDescription {
         let image = self.metadata.image();
         let mut nodes: Vec<_> = image
             .nodes
@@ -346,7 +342,7 @@ impl Core {
     }
 
     /// Counts the partitions of each node.
-    pub(crate) fn node_loads(&self) -> HashMap<NodeId, NodeLoad> {
+    pub fn node_loads(&self) -> HashMap<NodeId, NodeLoad> {
         let image = self.metadata.image();
         let mut loads = HashMap::<NodeId, NodeLoad>::new();
         for topic in image.topics().filter(|topic| !topic.is_cluster_metadata()) {
@@ -370,14 +366,15 @@ impl Core {
     ///
     /// # Errors
     /// Returns an error if this node is not the leader, or if the other replica cannot take over.
-    pub(crate) async fn transfer_leader(
+    pub async fn transfer_leader(
         &self,
         topic: &str,
         partition: PartitionId,
         to: NodeId,
+        prepare: impl AsyncFnOnce(PartitionKey),
     ) -> Result<(), BrokerError> {
         let found = self.find(topic, partition)?;
-        self.queues.drain(found.running.partition.key()).await;
+        prepare(found.running.partition.key()).await;
         let transferring = found
             .running
             .partition
@@ -392,7 +389,7 @@ impl Core {
     }
 
     /// Returns the leader of the metadata partition, if it is known.
-    pub(crate) fn metadata_leader(&self) -> Option<NodeId> {
+    pub fn metadata_leader(&self) -> Option<NodeId> {
         self.table.replica(METADATA_KEY)?.leader().0
     }
 }

@@ -3,41 +3,38 @@
 use std::{collections::HashSet, fmt, sync::Arc, time::Duration};
 
 use futures::{StreamExt, stream};
+use quipu_metadata::{BrokerError, METADATA_KEY, Metadata, Reason, Topic};
 use quipu_model::{NodeId, Offset, PartitionKey, TopicId};
-use quipu_replication::{Partition, Replicator, StartMode};
+use quipu_replication::{Partition, Replicator, StartMode, blocking};
 use quipu_storage::Store;
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 
 use super::{PartitionTable, RemovedReplica, RunningReplica, TopicPartitions};
-use crate::{
-    error::{BrokerError, Reason},
-    metadata::{METADATA_KEY, Metadata, Topic},
-};
 
 /// Starts and stops the replicas of this node when the image changes.
 #[derive(Debug)]
-pub(crate) struct Reconciler {
-    pub(crate) node: NodeId,
-    pub(crate) store: Arc<Store>,
-    pub(crate) replicator: Replicator,
-    pub(crate) table: Arc<PartitionTable>,
-    pub(crate) metadata: Arc<Metadata>,
+pub struct Reconciler {
+    pub node: NodeId,
+    pub store: Arc<Store>,
+    pub replicator: Replicator,
+    pub table: Arc<PartitionTable>,
+    pub metadata: Arc<Metadata>,
     /// Cancelled when the node stops.
-    pub(crate) stop: CancellationToken,
+    pub stop: CancellationToken,
     /// The metadata offset up to which the replicas match the image.
-    pub(crate) reconciled: watch::Sender<Offset>,
+    pub reconciled: watch::Sender<Offset>,
     /// Whether the image contains everything that was committed before this node started. An older
     /// image may be wrong in two ways. It may assign a partition to other nodes although a later
     /// record assigns it to this node again, so no files are removed. And it may assign a partition
     /// to this node although a later record removes it, so no replica starts without files.
-    pub(crate) caught_up: watch::Sender<bool>,
+    pub caught_up: watch::Sender<bool>,
     /// Notified of each replica that starts.
-    pub(crate) replica_listener: Arc<dyn ReplicaListener>,
+    pub replica_listener: Arc<dyn ReplicaListener>,
 }
 
 /// Receives notifications about running replicas.
-pub(crate) trait ReplicaListener: fmt::Debug + Send + Sync + 'static {
+pub trait ReplicaListener: fmt::Debug + Send + Sync + 'static {
     /// Called when a replica has started. It runs until `running.stopped` is cancelled.
     fn started(&self, running: &RunningReplica);
 }
@@ -51,7 +48,7 @@ impl Reconciler {
     const MAX_START_BACKOFF: Duration = Duration::from_secs(30);
 
     /// Adds the running metadata partition to the table.
-    pub(crate) fn insert_metadata_partition(&self, partition: Partition) {
+    pub fn insert_metadata_partition(&self, partition: Partition) {
         self.table.replace(self.topics().into_iter());
         for entry in self.table.snapshot().values() {
             if entry.topic.id == METADATA_KEY.topic {
@@ -61,7 +58,7 @@ impl Reconciler {
     }
 
     /// Starts and stops replicas to match the newest image.
-    pub(crate) async fn reconcile(&self) {
+    pub async fn reconcile(&self) {
         let upto = *self.metadata.applied().borrow();
         let replaced = self.table.replace(self.topics().into_iter());
         for entry in replaced.altered {
@@ -82,7 +79,7 @@ impl Reconciler {
 
     /// Reconciles after each change of the image, until the node stops. Retries replicas that did
     /// not start, with increasing delays, because a full disk may have space later.
-    pub(crate) async fn follow(self: Arc<Self>) {
+    pub async fn follow(self: Arc<Self>) {
         let mut applied = self.metadata.applied();
         let mut caught_up = self.caught_up.subscribe();
         let mut backoff = Self::MIN_START_BACKOFF;
@@ -114,7 +111,7 @@ impl Reconciler {
     }
 
     /// Removes files of deleted topics that remained after a crash.
-    pub(crate) async fn remove_deleted(&self, deleted: &HashSet<TopicId>) {
+    pub async fn remove_deleted(&self, deleted: &HashSet<TopicId>) {
         for key in self.store.partitions() {
             if deleted.contains(&key.topic) {
                 self.remove_files(key).await;
@@ -136,7 +133,7 @@ impl Reconciler {
 
     /// Called when the image is up to date. Removes the files of partitions that were reassigned to
     /// other nodes while this node was down.
-    pub(crate) async fn caught_up(&self) {
+    pub async fn caught_up(&self) {
         self.caught_up.send_replace(true);
         for key in self.store.partitions() {
             if self.metadata.image().is_assigned_elsewhere(key, self.node) {
@@ -185,7 +182,7 @@ impl Reconciler {
             .map(|(entry, key)| (*key, entry.topic.config.clone()))
             .collect();
         let store = Arc::clone(&self.store);
-        let made = tokio::task::spawn_blocking(move || store.create_partitions(&wanted)).await;
+        let made = blocking(&self.store, move || store.create_partitions(&wanted)).await;
         if let Ok(Err(error)) = made {
             tracing::warn!(%error, "could not create the directories of new partitions");
         }
@@ -258,7 +255,7 @@ impl Reconciler {
 
     async fn remove_files(&self, key: PartitionKey) {
         let store = Arc::clone(&self.store);
-        let removed = tokio::task::spawn_blocking(move || store.remove_partition(key)).await;
+        let removed = blocking(&self.store, move || store.remove_partition(key)).await;
         match removed {
             Ok(Ok(())) => {
                 tracing::info!(topic_id = %key.topic, partition = %key.partition, "partition removed")

@@ -1,15 +1,17 @@
 use std::{sync::Arc, time::Duration};
 
 use prometheus_client::registry::Registry;
+use quipu_metadata::{Metadata, MetadataImage};
 use quipu_model::{NodeId, acl::Principal};
-use quipu_proto::internal::v1::{ClientQuotaChanged, MetadataRecord, metadata_record::Record};
-use quipu_proto::v1;
+use quipu_proto::{
+    internal::v1::{ClientQuotaChanged, MetadataRecord, metadata_record::Record},
+    v1,
+};
 use tokio::time::{Instant, advance, sleep};
 
 use super::{
     CLIENT_EXPIRY, MAX_ANONYMOUS_CLIENT_IDS, MAX_CLIENT_IDS_PER_USER, QuotaClient, Quotas, Traffic,
 };
-use crate::metadata::{Metadata, MetadataImage};
 
 const RATE: u64 = 1_000_000;
 

@@ -2,44 +2,61 @@
 
 use std::{collections::HashMap, sync::Arc};
 
+use futures::future::BoxFuture;
 use parking_lot::Mutex;
-use quipu_transport::Connector;
+use quipu_metadata::{BrokerError, NodeAddress, Reason};
 use tokio::time::Instant;
-use tonic::{Response, Status, transport::Channel};
+use tonic::{Response, Status};
 
-use super::connect::connect;
-use crate::error::{BrokerError, NodeAddress, Reason};
+use super::connect::{Dialer, PeerChannel};
 
 /// The maximum number of calls on one connection. A node accepts 256, and further calls would wait
 /// behind long polls.
 const MAX_CALLS: usize = 200;
 
-type Connections = tokio::sync::Mutex<Vec<Arc<Channel>>>;
+type Connections = tokio::sync::Mutex<Vec<Arc<PeerChannel>>>;
 
 /// The connections by address. Each call holds a reference to its connection.
-#[derive(Debug, Default)]
-pub(crate) struct PeerConnections(Mutex<HashMap<String, Arc<Connections>>>);
+#[derive(Debug)]
+pub struct PeerConnections {
+    pub dialer: Arc<dyn Dialer>,
+    open: Mutex<HashMap<String, Arc<Connections>>>,
+}
 
 impl PeerConnections {
+    pub fn new(dialer: Arc<dyn Dialer>) -> Self {
+        let open = Mutex::default();
+        Self { dialer, open }
+    }
+
+    /// Opens a separate connection, for a rare request.
+    pub fn connect<'a>(
+        &'a self,
+        address: &'a str,
+        deadline: Instant,
+    ) -> BoxFuture<'a, Result<PeerChannel, String>> {
+        self.dialer.dial(address, deadline)
+    }
+
     /// Sends an operation to another node.
     ///
     /// # Errors
     /// Returns a retryable error if the node is unreachable.
-    pub(crate) async fn call<T, F: Future<Output = Result<Response<T>, Status>>>(
+    pub async fn call<T, F: Future<Output = Result<Response<T>, Status>>>(
         &self,
-        connector: &Connector,
+
         node: &NodeAddress,
-        call: impl FnOnce(Channel) -> F,
+        call: impl FnOnce(PeerChannel) -> F,
         deadline: Instant,
     ) -> Result<T, BrokerError> {
         let unreachable =
             |cause: &str| format!("the leader, {node}, does not answer ({cause}): retry shortly");
-        let connections = Arc::clone(self.0.lock().entry(node.address.clone()).or_default());
+        let connections = Arc::clone(self.open.lock().entry(node.address.clone()).or_default());
         let mut open = connections.lock().await;
         let channel = match open.iter().find(|it| Arc::strong_count(it) <= MAX_CALLS) {
             Some(channel) => Arc::clone(channel),
             None => {
-                let connected = connect(connector, &node.address, deadline).await;
+                let connected = self.connect(&node.address, deadline).await;
                 let channel =
                     Arc::new(connected.map_err(|cause| {
                         BrokerError::new(Reason::NotLeader, unreachable(&cause))

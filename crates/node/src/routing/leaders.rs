@@ -9,19 +9,19 @@ use quipu_replication::Partition;
 /// The newest announced leader of each partition. An entry is a hint: the leader may have been
 /// deposed since.
 #[derive(Debug, Default)]
-pub(crate) struct LeaderTable {
+pub struct LeaderTable {
     leaders: RwLock<HashMap<PartitionKey, (NodeId, LeaderEpoch)>>,
 }
 
 impl LeaderTable {
     /// Returns the announced leader with the highest epoch.
-    pub(crate) fn leader(&self, key: PartitionKey) -> Option<(NodeId, LeaderEpoch)> {
+    pub fn leader(&self, key: PartitionKey) -> Option<(NodeId, LeaderEpoch)> {
         self.leaders.read().get(&key).copied()
     }
 
     /// Returns the leader with the highest epoch that the nodes have announced or the local replica
     /// knows.
-    pub(crate) fn newest(
+    pub fn newest(
         &self,
         key: PartitionKey,
         replica: Option<&Partition>,
@@ -37,7 +37,7 @@ impl LeaderTable {
     }
 
     /// Records the partitions that `node` announced to lead.
-    pub(crate) fn update(&self, node: NodeId, led: &[(PartitionKey, LeaderEpoch)]) {
+    pub fn update(&self, node: NodeId, led: &[(PartitionKey, LeaderEpoch)]) {
         let mut leaders = self.leaders.write();
         for (key, epoch) in led {
             let known = leaders.get(key);
@@ -48,7 +48,7 @@ impl LeaderTable {
     }
 
     /// Removes partitions that no longer exist.
-    pub(crate) fn retain(&self, exists: impl Fn(PartitionKey) -> bool) {
+    pub fn retain(&self, exists: impl Fn(PartitionKey) -> bool) {
         self.leaders.write().retain(|key, _| exists(*key));
     }
 }

@@ -5,7 +5,7 @@ mod connections;
 mod leaders;
 mod node_addresses;
 
-pub(crate) use connect::connect;
-pub(crate) use connections::PeerConnections;
-pub(crate) use leaders::LeaderTable;
-pub(crate) use node_addresses::NodeAddresses;
+pub use connect::{Dialer, PeerChannel};
+pub use connections::PeerConnections;
+pub use leaders::LeaderTable;
+pub use node_addresses::NodeAddresses;

@@ -6,14 +6,13 @@ use std::{
 };
 
 use parking_lot::Mutex;
+use quipu_metadata::{Metadata, NodeAddress, QuorumLost};
 use quipu_model::NodeId;
 use tokio::sync::watch;
 
-use crate::{error::NodeAddress, metadata::Metadata, quorum::QuorumLost};
-
 /// The addresses of all nodes. A node's registered address replaces the one from the configuration.
 #[derive(Debug)]
-pub(crate) struct NodeAddresses {
+pub struct NodeAddresses {
     node: NodeId,
     configured: HashMap<NodeId, String>,
     /// The nodes whose links use the configured address instead of the registered one.
@@ -27,7 +26,7 @@ impl NodeAddresses {
     /// Creates the table for node `node`. `configured` contains the addresses of the metadata
     /// voters, `connected_nodes` the nodes that this node is connected to, and `rejected_nodes`
     /// those that it rejects because of their data directory.
-    pub(crate) fn new(
+    pub fn new(
         node: NodeId,
         configured: &[NodeAddress],
         metadata: Arc<Metadata>,
@@ -48,12 +47,12 @@ impl NodeAddresses {
     }
 
     /// Returns whether this node is connected to `node`. A node always reaches itself.
-    pub(crate) fn is_reachable(&self, node: NodeId) -> bool {
+    pub fn is_reachable(&self, node: NodeId) -> bool {
         node == self.node || self.connected_nodes.borrow().contains(&node)
     }
 
     /// Returns the unreachable voters if this node cannot reach a quorum of `voters`.
-    pub(crate) fn lost_quorum(&self, voters: &[NodeId]) -> Option<QuorumLost> {
+    pub fn lost_quorum(&self, voters: &[NodeId]) -> Option<QuorumLost> {
         let lost = QuorumLost::check(voters, |node| {
             (!self.is_reachable(node)).then(|| self.address_or_empty(node))
         })?;
@@ -62,13 +61,13 @@ impl NodeAddresses {
     }
 
     /// Returns the reason why this node rejects another one because of its data directory.
-    pub(crate) fn rejection(&self, node: NodeId) -> Option<String> {
+    pub fn rejection(&self, node: NodeId) -> Option<String> {
         self.rejected_nodes.borrow().get(&node).cloned()
     }
 
     /// Extends a message about missing nodes with this node's reasons for rejecting cluster
     /// members.
-    pub(crate) fn with_rejections(&self, message: &str) -> String {
+    pub fn with_rejections(&self, message: &str) -> String {
         let image = self.metadata.image();
         let rejected_nodes = self.rejected_nodes.borrow();
         let members = rejected_nodes
@@ -80,7 +79,7 @@ impl NodeAddresses {
     }
 
     /// Returns the address of a node, if it is known.
-    pub(crate) fn address_of(&self, id: NodeId) -> Option<NodeAddress> {
+    pub fn address_of(&self, id: NodeId) -> Option<NodeAddress> {
         let image = self.metadata.image();
         let address = match image.nodes.get(&id) {
             Some(registered) => &registered.address,
@@ -91,13 +90,13 @@ impl NodeAddresses {
     }
 
     /// Returns a node with its address, which is empty if it is unknown.
-    pub(crate) fn address_or_empty(&self, id: NodeId) -> NodeAddress {
+    pub fn address_or_empty(&self, id: NodeId) -> NodeAddress {
         let address = String::new();
         self.address_of(id).unwrap_or(NodeAddress { id, address })
     }
 
     /// Returns the addresses of all nodes except this one.
-    pub(crate) fn others(&self) -> HashMap<NodeId, String> {
+    pub fn others(&self) -> HashMap<NodeId, String> {
         let image = self.metadata.image();
         let mut others = self.configured.clone();
         others.retain(|node, _| !image.removed_nodes.contains(node));
@@ -108,7 +107,7 @@ impl NodeAddresses {
     }
 
     /// Returns the addresses for the links to all other nodes.
-    pub(crate) fn for_links(&self) -> HashMap<NodeId, String> {
+    pub fn for_links(&self) -> HashMap<NodeId, String> {
         let mut others = self.others();
         for node in &*self.uses_configured.lock() {
             if let Some((address, configured)) = others.get_mut(node).zip(self.configured.get(node))
@@ -122,7 +121,7 @@ impl NodeAddresses {
     /// Changes the addresses of the links that are down. A starting node alternates between the
     /// registered and the configured address: if all nodes have moved, none can register its new
     /// address until they have found each other. A registered node relies on the metadata.
-    pub(crate) fn try_other_addresses(&self, is_registered: bool) {
+    pub fn try_other_addresses(&self, is_registered: bool) {
         let mut uses_configured = self.uses_configured.lock();
         for node in self.configured.keys().filter(|it| !self.is_reachable(**it)) {
             if !uses_configured.remove(node) && !is_registered {

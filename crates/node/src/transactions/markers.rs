@@ -3,6 +3,7 @@
 use std::{sync::Arc, time::Duration};
 
 use futures::future::join_all;
+use quipu_metadata::{BrokerError, MetadataImage};
 use quipu_model::{Decision, PartitionKey, batch::Marker};
 use quipu_proto::peer::v1::{
     ReserveProducerIds, WriteMarkerRequest, change_request::Change,
@@ -14,11 +15,8 @@ use tokio::{
     time::sleep,
 };
 
-use super::{MARKER_TIMEOUT, service::encode_participant};
-use crate::{
-    coordinators::not_coordinator_error, core::Core, error::BrokerError, metadata::MetadataImage,
-    transactions::Delivery,
-};
+use super::{Delivery, Transactions, requests::MARKER_TIMEOUT, service::encode_participant};
+use crate::coordinators::not_coordinator_error;
 
 /// The maximum number of a node's markers in flight. It limits the connections to other nodes.
 const MAX_IN_FLIGHT: usize = 2048;
@@ -27,20 +25,20 @@ const MAX_BACKOFF: Duration = Duration::from_millis(250);
 /// The number of failed attempts after which the node logs a warning.
 const ATTEMPTS_BEFORE_WARNING: u32 = 40;
 
-impl Core {
+impl Transactions {
     /// Runs until the node stops.
-    pub(crate) async fn deliver_markers(self: Arc<Self>) {
+    pub async fn deliver_markers(self: Arc<Self>) {
         let in_flight = Arc::new(Semaphore::new(MAX_IN_FLIGHT));
-        let mut deliveries = self.transactions.deliveries.lock().await;
+        let mut deliveries = self.deliveries.lock().await;
         while let Some(delivery) = deliveries.recv().await {
-            let (core, in_flight) = (Arc::clone(&self), Arc::clone(&in_flight));
+            let (transactions, in_flight) = (Arc::clone(&self), Arc::clone(&in_flight));
             let delivering = async move {
                 tokio::select! {
-                    () = core.deliver(&delivery, &in_flight) => {}
+                    () = transactions.deliver(&delivery, &in_flight) => {}
                     () = delivery.stopped.cancelled() => {}
                 }
             };
-            let tasks = self.replicator.tasks();
+            let tasks = &self.node.tasks;
             tasks.spawn("delivery of markers", Box::pin(delivering));
         }
     }
@@ -53,14 +51,14 @@ impl Core {
                 let _permit = in_flight.acquire().await;
                 // Boxed so that waiting participants need little memory.
                 let sent = Box::pin(self.send_marker(key, marker, caught_up)).await;
-                sent.map_err(|error| self.with_partition_name(key, error))
+                sent.map_err(|error| self.node.with_partition_name(key, error))
             })
         });
         join_all(writes).await;
-        self.transactions.metrics.count(marker.decision);
+        self.metrics.count(marker.decision);
         let report = || async {
             let (handle, id) = (
-                self.transactions.coordinator(delivery.partition)?,
+                self.coordinator(delivery.partition)?,
                 delivery.order.id.clone(),
             );
             handle
@@ -79,15 +77,15 @@ impl Core {
         marker: Marker,
         caught_up: &OnceCell<()>,
     ) -> Result<(), BrokerError> {
-        let is_missing = || self.metadata.image().topic_by_id(key.topic).is_none();
+        let is_missing = || self.node.metadata.image().topic_by_id(key.topic).is_none();
         if is_missing() {
             // The topic may be newer than this node's metadata. Once the node has applied a change
             // of its own, it has all earlier ones. Skipping a producer id is a harmless change.
             let barrier = Change::ReserveProducerIds(ReserveProducerIds {
-                node_id: self.node.get(),
+                node_id: self.node.id.get(),
                 count: 1,
             });
-            let controller = self.controller()?;
+            let controller = self.node.controller()?;
             caught_up
                 .get_or_try_init(|| controller.change_and_wait(barrier, None))
                 .await?;
@@ -95,8 +93,8 @@ impl Core {
                 return Ok(());
             }
         }
-        let leader = self.leader_of(key);
-        if leader == Some(self.node) {
+        let leader = self.node.leader_of(key);
+        if leader == Some(self.node.id) {
             return self.write_marker(key, marker).await;
         }
         let request = WriteMarkerRequest {
@@ -105,7 +103,7 @@ impl Core {
             commit: marker.decision == Decision::Commit,
         };
         let send = |channel| async { TransactionsClient::new(channel).write_marker(request).await };
-        let response = Box::pin(self.call_leader(key, leader, send)).await?;
+        let response = Box::pin(self.node.call_leader(key, leader, send)).await?;
         response.error.map_or(Ok(()), |error| Err(error.into()))
     }
 
@@ -125,11 +123,12 @@ impl Core {
                 .await;
         }
         let replica = self
+            .node
             .table
             .replica(key)
             .ok_or(AppendError::NotLeader { key, leader: None })?;
         Ok(replica
-            .write_marker(marker, self.now(), MARKER_TIMEOUT)
+            .write_marker(marker, self.node.now(), MARKER_TIMEOUT)
             .await?)
     }
 }

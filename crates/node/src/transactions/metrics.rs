@@ -10,7 +10,7 @@ use quipu_model::{Decision, TimestampMs};
 use crate::partitions::PartitionTable;
 
 #[derive(Debug, Default)]
-pub(crate) struct TransactionMetrics {
+pub struct TransactionMetrics {
     open: Gauge,
     ending: Gauge,
     oldest_age: Gauge,
@@ -65,7 +65,7 @@ impl TransactionMetrics {
         metrics
     }
 
-    pub(crate) fn count(&self, decision: Decision) {
+    pub fn count(&self, decision: Decision) {
         match decision {
             Decision::Commit => self.committed.inc(),
             Decision::Abort => self.aborted.inc(),

@@ -3,7 +3,10 @@
 //! The hash of a transactional id selects a partition of the internal topic `__transaction_state`.
 //! A [`Runtime`] drives a [`TransactionCoordinator`] beside each replica of that topic.
 
+mod markers;
 mod metrics;
+mod requests;
+mod service;
 
 use std::{collections::HashMap, fmt, mem, sync::Arc, time::Duration};
 
@@ -13,8 +16,8 @@ use prometheus_client::registry::Registry;
 use quipu_coordinator::transaction::{
     MarkerOrder, TransactionCoordinator, TransactionVersion, TransactionView,
 };
-use quipu_model::{NodeId, PartitionId, ProducerIdentity, TransactionalId};
-use quipu_storage::io::Clock;
+use quipu_metadata::{BrokerError, MetadataImage, Reason};
+use quipu_model::{PartitionId, ProducerIdentity, TransactionalId};
 use tokio::{
     sync::{mpsc, watch},
     time::Instant,
@@ -24,10 +27,12 @@ use tokio_util::sync::CancellationToken;
 use self::metrics::TransactionMetrics;
 use crate::{
     coordinators::{CoordinatorHandle, NotificationHandler, Runtime, not_coordinator_error},
-    error::{BrokerError, Reason},
-    metadata::MetadataImage,
-    partitions::{PartitionTable, RunningReplica},
+    groups::Groups,
+    node::Node,
+    partitions::RunningReplica,
 };
+
+pub use self::service::TransactionsService;
 
 type Handle = Arc<CoordinatorHandle<TransactionCoordinator>>;
 
@@ -41,12 +46,12 @@ pub struct TransactionalProducer {
 
 /// The markers of a decided transaction.
 #[derive(Debug)]
-pub(crate) struct Delivery {
-    pub(crate) order: MarkerOrder,
+pub struct Delivery {
+    pub order: MarkerOrder,
     /// The partition of the coordinator.
-    pub(crate) partition: PartitionId,
+    pub partition: PartitionId,
     /// Cancelled when the coordinator stops. The next coordinator orders the markers again.
-    pub(crate) stopped: CancellationToken,
+    pub stopped: CancellationToken,
 }
 
 /// Queues the marker orders of one coordinator. Each transactional id has at most one.
@@ -73,13 +78,14 @@ impl NotificationHandler<MarkerOrder> for Orders {
 }
 
 /// The transactional ids that this node coordinates.
-pub(crate) struct Transactions {
-    node: NodeId,
-    clock: Arc<dyn Clock>,
+pub struct Transactions {
+    node: Arc<Node>,
+    /// The offsets of groups take part in transactions too.
+    groups: Arc<Groups>,
     coordinators: RwLock<HashMap<PartitionId, Handle>>,
     sender: mpsc::UnboundedSender<Delivery>,
-    pub(crate) deliveries: tokio::sync::Mutex<mpsc::UnboundedReceiver<Delivery>>,
-    pub(crate) metrics: TransactionMetrics,
+    pub deliveries: tokio::sync::Mutex<mpsc::UnboundedReceiver<Delivery>>,
+    pub metrics: TransactionMetrics,
 }
 
 impl fmt::Debug for Transactions {
@@ -89,11 +95,11 @@ impl fmt::Debug for Transactions {
 }
 
 impl Transactions {
-    pub(crate) fn new(node: NodeId, clock: Arc<dyn Clock>, registry: &mut Registry) -> Self {
+    pub fn new(node: Arc<Node>, groups: Arc<Groups>, registry: &mut Registry) -> Self {
         let (sender, deliveries) = mpsc::unbounded_channel();
         Self {
             node,
-            clock,
+            groups,
             coordinators: RwLock::default(),
             sender,
             deliveries: deliveries.into(),
@@ -102,7 +108,7 @@ impl Transactions {
     }
 
     /// Starts a coordinator if the replica belongs to the internal topic.
-    pub(crate) fn on_replica_started(&self, running: &RunningReplica) {
+    pub fn on_replica_started(&self, running: &RunningReplica) {
         let key = running.partition.key();
         if key.topic != MetadataImage::TRANSACTIONS_TOPIC_ID {
             return;
@@ -117,11 +123,11 @@ impl Transactions {
             .write()
             .insert(key.partition, Arc::clone(&handle));
         let runtime = Runtime {
-            node: self.node,
+            node: self.node.id,
             topic: MetadataImage::TRANSACTIONS_TOPIC,
             partition: running.partition.clone(),
             stopped: running.stopped.clone(),
-            clock: Arc::clone(&self.clock),
+            clock: Arc::clone(&self.node.clock) as _,
             create: Box::new(TransactionCoordinator::default),
             handle,
             topics: watch::Sender::default().subscribe(),
@@ -130,7 +136,7 @@ impl Transactions {
         runtime.spawn();
     }
 
-    pub(crate) fn coordinator(&self, partition: PartitionId) -> Result<Handle, BrokerError> {
+    pub fn coordinator(&self, partition: PartitionId) -> Result<Handle, BrokerError> {
         self.coordinators
             .read()
             .get(&partition)
@@ -143,7 +149,7 @@ impl Transactions {
     ///
     /// # Errors
     /// Returns an error if a coordinator is loading or overloaded.
-    pub(crate) async fn list(
+    pub async fn list(
         &self,
         open_for: Option<Duration>,
     ) -> Result<Vec<TransactionView>, BrokerError> {
@@ -169,11 +175,12 @@ impl Transactions {
     }
 
     /// Updates the gauges. Those of the coordinators keep their values if one does not answer.
-    pub(crate) async fn update_metrics(&self, table: &PartitionTable) {
+    pub async fn update_metrics(&self) {
         const TIMEOUT: Duration = Duration::from_secs(1);
-        self.metrics.set_partitions(table, self.clock.now());
+        self.metrics
+            .set_partitions(&self.node.table, self.node.now());
         if let Ok(Ok(open)) = tokio::time::timeout(TIMEOUT, self.list(Some(Duration::ZERO))).await {
-            self.metrics.set_open(&open, self.clock.now());
+            self.metrics.set_open(&open, self.node.now());
         }
     }
 }

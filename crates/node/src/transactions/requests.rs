@@ -1,13 +1,11 @@
 //! Passes the requests of transactions to their coordinators.
 
-mod markers;
-mod service;
-
 use std::time::Duration;
 
 use quipu_coordinator::transaction::{
     Accepted, Reply, Request, TransactionError, TransactionVersion, TransactionView,
 };
+use quipu_metadata::{BrokerError, Controller, MetadataImage, Outcome, Reason};
 use quipu_model::{
     PartitionId, PartitionKey, ProducerId, ProducerIdentity, TransactionNumber, TransactionalId,
 };
@@ -15,52 +13,30 @@ use quipu_proto::peer::v1::{RegisterParticipantRequest, transactions_client::Tra
 use quipu_storage::ProducerEntry;
 use tokio::time::{Instant, sleep};
 
-pub(crate) use self::service::TransactionsService;
-use self::service::encode_participant;
-use super::{Core, coordinators::Coordinated};
-use crate::{
-    error::{BrokerError, Outcome, Reason},
-    metadata::{Controller, MetadataImage, TRANSACTIONS_LEVEL},
-    transactions::TransactionalProducer,
-};
+use super::{TransactionalProducer, Transactions, service::encode_participant};
+use crate::node::Coordinated;
 
 /// The time limit of one attempt to append a marker.
-const MARKER_TIMEOUT: Duration = Duration::from_secs(5);
+pub(super) const MARKER_TIMEOUT: Duration = Duration::from_secs(5);
 /// The time for which a list waits until all ids have a coordinator.
 const ELECTION_TIMEOUT: Duration = Duration::from_secs(3);
 
-impl Core {
-    /// Checks that all nodes run a version with transactions.
-    pub(crate) fn check_transactions_supported(&self) -> Result<(), BrokerError> {
-        let image = self.metadata.image();
-        let older = image
-            .nodes
-            .iter()
-            .filter(|(_, node)| node.feature_level < TRANSACTIONS_LEVEL);
-        let Some(node) = older.map(|(id, _)| id).min() else {
-            return Ok(());
-        };
-        // A starting node may not have applied the newest registrations.
-        self.check_ready()?;
-        let message =
-            format!("node {node} runs a version without transactions: upgrade all nodes first");
-        Err(BrokerError::new(Reason::UpgradeRequired, message))
-    }
-
+impl Transactions {
     /// Passes a request to the coordinator of an id, which must be this node.
     ///
     /// # Errors
     /// Returns an error if the request is rejected or its outcome is unknown. If another node is
     /// the coordinator, the error names it.
-    pub(crate) async fn request_transaction(
+    pub async fn request_transaction(
         &self,
         id: &TransactionalId,
         mut request: Request,
     ) -> Result<Accepted, BrokerError> {
         let key = self
+            .node
             .coordinator_partition(Coordinated::Transaction(id))
             .await?;
-        let redirect = |error| self.with_coordinator(error, key);
+        let redirect = |error| self.node.with_coordinator(error, key);
         let mut reply = self
             .ask_coordinator(key.partition, id, request.clone())
             .await
@@ -68,7 +44,7 @@ impl Core {
         if reply == Err(TransactionError::NeedsProducerId)
             && let Request::Init { spare_id, .. } | Request::End { spare_id, .. } = &mut request
         {
-            *spare_id = Some(self.controller()?.next_producer_id().await?);
+            *spare_id = Some(self.node.controller()?.next_producer_id().await?);
             reply = self
                 .ask_coordinator(key.partition, id, request)
                 .await
@@ -83,7 +59,7 @@ impl Core {
         id: &TransactionalId,
         request: Request,
     ) -> Result<Reply, BrokerError> {
-        let (handle, id) = (self.transactions.coordinator(partition)?, id.clone());
+        let (handle, id) = (self.coordinator(partition)?, id.clone());
         handle.while_active(|| ())?;
         let asking = handle.request(move |coordinator, request_id, now, effects| {
             coordinator.request(&id, request, request_id, now, effects);
@@ -91,7 +67,7 @@ impl Core {
         let reply = tokio::select! {
             // A reply without a write must not come from a deposed coordinator.
             reply = handle.confirmed(asking) => reply,
-            () = self.stop.cancelled() => Err(BrokerError::shutting_down()),
+            () = self.node.stop.cancelled() => Err(BrokerError::shutting_down()),
         };
         reply.map_err(|error| BrokerError {
             outcome: Outcome::Indefinite,
@@ -104,7 +80,7 @@ impl Core {
     ///
     /// # Errors
     /// Returns the coordinator's refusal, or [`Reason::CoordinatorLoading`] if it is unavailable.
-    pub(crate) async fn register_participant(
+    pub async fn register_participant(
         &self,
         producer: &TransactionalProducer,
         partition: PartitionKey,
@@ -127,10 +103,11 @@ impl Core {
         partition: PartitionKey,
     ) -> Result<TransactionNumber, BrokerError> {
         let key = self
+            .node
             .coordinator_partition(Coordinated::Transaction(&producer.id))
             .await?;
-        let leader = self.leader_of(key);
-        if leader == Some(self.node) {
+        let leader = self.node.leader_of(key);
+        if leader == Some(self.node.id) {
             return self.register_locally(producer, partition).await;
         }
         let request = RegisterParticipantRequest {
@@ -139,14 +116,14 @@ impl Core {
             verify_only: producer.version == TransactionVersion::V1,
         };
         let send = |channel| async { TransactionsClient::new(channel).register(request).await };
-        let response = Box::pin(self.call_leader(key, leader, send)).await?;
+        let response = Box::pin(self.node.call_leader(key, leader, send)).await?;
         match response.error {
             Some(error) => Err(error.into()),
             None => Ok(TransactionNumber::new(response.transaction_number)),
         }
     }
 
-    async fn register_locally(
+    pub(super) async fn register_locally(
         &self,
         sender: &TransactionalProducer,
         partition: PartitionKey,
@@ -166,19 +143,18 @@ impl Core {
     }
 
     /// Returns an id that this node coordinates, with the partitions of its transaction.
-    pub(crate) async fn describe_transaction(
+    pub async fn describe_transaction(
         &self,
         id: &TransactionalId,
     ) -> Result<(TransactionView, Vec<PartitionKey>), BrokerError> {
         self.check_transactions_used(id)?;
         let key = self
+            .node
             .coordinator_partition(Coordinated::Transaction(id))
             .await?;
-        let redirect = |error| self.with_coordinator(error, key);
+        let redirect = |error| self.node.with_coordinator(error, key);
         let (handle, wanted) = (
-            self.transactions
-                .coordinator(key.partition)
-                .map_err(redirect)?,
+            self.coordinator(key.partition).map_err(redirect)?,
             id.clone(),
         );
         let found = handle
@@ -190,8 +166,8 @@ impl Core {
 
     /// Fails if no producer has used transactions yet. Other requests must not create the internal
     /// topic, because it prevents a rollback to an older version.
-    pub(crate) fn check_transactions_used(&self, id: &TransactionalId) -> Result<(), BrokerError> {
-        self.check_ready()?;
+    pub fn check_transactions_used(&self, id: &TransactionalId) -> Result<(), BrokerError> {
+        self.node.check_ready()?;
         self.transaction_partitions()
             .next()
             .map(drop)
@@ -201,6 +177,7 @@ impl Core {
     fn transaction_partitions(&self) -> impl Iterator<Item = PartitionKey> {
         let topic = MetadataImage::TRANSACTIONS_TOPIC_ID;
         let count = self
+            .node
             .metadata
             .image()
             .topic_by_id(topic)
@@ -213,11 +190,11 @@ impl Core {
 
     /// Returns the ids that this node coordinates. Fails if some ids have no coordinator, because
     /// the lists of all nodes together would be incomplete.
-    pub(crate) async fn list_transactions(
+    pub async fn list_transactions(
         &self,
         open_for: Option<Duration>,
     ) -> Result<Vec<TransactionView>, BrokerError> {
-        self.check_ready()?;
+        self.node.check_ready()?;
         let deadline = Instant::now() + ELECTION_TIMEOUT;
         while let Some(key) = self
             .transaction_partitions()
@@ -226,45 +203,48 @@ impl Core {
             if Instant::now() >= deadline {
                 let message = "some transactional ids have no coordinator: retry shortly";
                 return Err(self
+                    .node
                     .with_lost_quorum(BrokerError::new(Reason::CoordinatorLoading, message), key));
             }
             sleep(Controller::QUORUM_POLL_INTERVAL).await;
         }
-        self.transactions.list(open_for).await
+        self.list(open_for).await
     }
 
     fn has_coordinator(&self, key: PartitionKey) -> bool {
-        let check_active = || {
-            self.transactions
-                .coordinator(key.partition)?
-                .while_active(|| ())
-        };
-        self.coordinator_of(key)
-            .is_some_and(|node| node.id != self.node || check_active().is_ok())
+        let check_active = || self.coordinator(key.partition)?.while_active(|| ());
+        self.node
+            .coordinator_of(key)
+            .is_some_and(|node| node.id != self.node.id || check_active().is_ok())
     }
 
     /// Returns the producers that the local replica of a partition remembers.
-    pub(crate) fn describe_producers(
+    pub fn describe_producers(
         &self,
         topic: &str,
         partition: PartitionId,
     ) -> Result<Vec<(ProducerId, ProducerEntry)>, BrokerError> {
-        Ok(self.find(topic, partition)?.running.partition.producers())
+        Ok(self
+            .node
+            .find(topic, partition)?
+            .running
+            .partition
+            .producers())
     }
 
     /// Aborts a transaction in one partition that this node leads.
-    pub(crate) async fn abort_hanging_transaction(
+    pub async fn abort_hanging_transaction(
         &self,
         topic: &str,
         partition: PartitionId,
         producer: ProducerIdentity,
     ) -> Result<(), BrokerError> {
-        let replica = self.find(topic, partition)?.running.partition;
+        let replica = self.node.find(topic, partition)?.running.partition;
         let aborted = replica
-            .abort_hanging(producer, self.now(), MARKER_TIMEOUT)
+            .abort_hanging(producer, self.node.now(), MARKER_TIMEOUT)
             .await;
         aborted.map_err(|error| {
-            let mut error = self.append_error(replica.key(), error);
+            let mut error = self.node.append_error(replica.key(), error);
             if error.reason == Reason::NotInTransaction {
                 let ProducerIdentity { id, epoch } = producer;
                 error.message = format!("producer {id} has no open transaction with epoch {epoch} in partition {partition} of {topic}: see `quipu txn list --hanging`");

@@ -3,30 +3,26 @@
 use std::sync::Arc;
 
 use quipu_coordinator::transaction::TransactionVersion;
+use quipu_metadata::{BrokerError, MetadataImage, Reason};
 use quipu_model::{
     Decision, PartitionId, PartitionKey, ProducerEpoch, ProducerId, ProducerIdentity, TopicId,
     TransactionNumber, TransactionalId, batch::Marker,
 };
 use quipu_proto::peer::v1::{
     Participant, RegisterParticipantRequest, RegisterParticipantResponse, WriteMarkerRequest,
-    WriteMarkerResponse, transactions_server::Transactions,
+    WriteMarkerResponse, transactions_server::Transactions as TransactionsApi,
 };
 use tonic::{Request, Response, Status};
 
-use crate::{
-    core::Core,
-    error::{BrokerError, Reason},
-    metadata::MetadataImage,
-    transactions::TransactionalProducer,
-};
+use super::{TransactionalProducer, Transactions};
 
 #[derive(Debug)]
-pub(crate) struct TransactionsService {
-    pub(crate) core: Arc<Core>,
+pub struct TransactionsService {
+    pub transactions: Arc<Transactions>,
 }
 
 #[tonic::async_trait]
-impl Transactions for TransactionsService {
+impl TransactionsApi for TransactionsService {
     async fn register(
         &self,
         request: Request<RegisterParticipantRequest>,
@@ -41,7 +37,10 @@ impl Transactions for TransactionsService {
                 false => TransactionVersion::V2,
             },
         };
-        let registered = self.core.register_locally(&producer, partition).await;
+        let registered = self
+            .transactions
+            .register_locally(&producer, partition)
+            .await;
         Ok(Response::new(RegisterParticipantResponse {
             transaction_number: registered.as_ref().map_or(0, |number| number.get()),
             error: registered.err().map(Into::into),
@@ -57,9 +56,13 @@ impl Transactions for TransactionsService {
         // Such a marker would make its partition unreadable.
         if !producer.id.is_some()
             || producer.epoch.get() < 0
-            || self.core.topic_name(key.topic).is_some_and(|name| {
-                name.is_internal() && name.as_str() != MetadataImage::OFFSETS_TOPIC
-            })
+            || self
+                .transactions
+                .node
+                .topic_name(key.topic)
+                .is_some_and(|name| {
+                    name.is_internal() && name.as_str() != MetadataImage::OFFSETS_TOPIC
+                })
         {
             return Err(Status::invalid_argument(
                 "the marker has an invalid producer or topic",
@@ -74,7 +77,7 @@ impl Transactions for TransactionsService {
             },
         };
         let error = self
-            .core
+            .transactions
             .write_marker(key, marker)
             .await
             .err()

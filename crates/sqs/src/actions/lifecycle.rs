@@ -34,7 +34,7 @@ pub(super) async fn create(caller: &Caller, params: Params<'_>) -> Result<Value>
     match found {
         Some(queue) => check_same(caller, &queue, is_fifo, &requested)?,
         None => {
-            if let Ok((topic, _)) = caller.session.describe_topic(name) {
+            if let Ok((topic, _)) = caller.session.topics().describe_topic(name) {
                 requested.check_foreign_topic(&topic)?;
             }
             let mut changes = Changes::for_new_queue(caller, is_fifo, given)?;
@@ -83,6 +83,7 @@ async fn create_new(caller: &Caller, name: &str, changes: Changes) -> Result<()>
     let mut settings = changes.group;
     // Invalid settings must not leave a topic behind.
     session
+        .share_groups()
         .alter_group(&id.group, settings.clone(), Vec::new(), true)
         .await?;
     let topic = NewTopic {
@@ -92,12 +93,13 @@ async fn create_new(caller: &Caller, name: &str, changes: Changes) -> Result<()>
         placement: Vec::new(),
         settings: changes.topic,
     };
-    let created = match session.create_topic(topic).await {
+    let created = match session.topics().create_topic(topic).await {
         Err(error) if error.reason == Reason::TopicAlreadyExists => None,
         created => Some(created?.id),
     };
     settings.extend(created.map(|topic| (label(OWNED_TOPIC), topic.to_string())));
     session
+        .queues()
         .create_queue(
             &id,
             NewQueue {
@@ -123,6 +125,7 @@ async fn create_new(caller: &Caller, name: &str, changes: Changes) -> Result<()>
 pub(super) async fn purge(caller: &Caller, params: Params<'_>) -> Result<Value> {
     caller
         .session
+        .queues()
         .purge_queue(&caller.queue(params, Rights::RECEIVE)?.id)
         .await?;
     Ok(Value::Null)
@@ -131,13 +134,13 @@ pub(super) async fn purge(caller: &Caller, params: Params<'_>) -> Result<Value> 
 pub(super) async fn delete(caller: &Caller, params: Params<'_>) -> Result<Value> {
     let (session, queue) = (&caller.session, caller.queue(params, Rights::DELETE)?);
     if !queue.owns_topic() {
-        session.delete_queue(&queue.id).await?;
+        session.queues().delete_queue(&queue.id).await?;
         return Ok(Value::Null);
     }
     Rights::DELETE_TOPIC.check(session, &queue.id)?;
     // The topic goes first. If it survived a failure, a new queue would deliver its records again.
-    session.delete_topic(queue.name()).await?;
-    let is_group_shared = session.has_queues(&queue.id.group);
+    session.topics().delete_topic(queue.name()).await?;
+    let is_group_shared = session.queues().has_queues(&queue.id.group);
     // The broker marks a queue with a setting whose name ends in the id of the topic.
     let (prefix, topic) = (label(""), queue.topic.id.to_string());
     let mut obsolete: Vec<_> = queue.settings.keys().cloned().collect();

@@ -40,7 +40,7 @@ fn page(
 ) -> Result<(Vec<String>, Option<String>)> {
     let max = params.number("MaxResults", 1..=MAX_RESULTS)?;
     let first = params.text("NextToken")?.unwrap_or_default();
-    let topics = caller.session.topics()?;
+    let topics = caller.session.topics().list()?;
     let is_visible = |name| {
         QueueName::new(name, "").is_ok_and(|id| {
             [Rights::SEND, Rights::DESCRIBE]

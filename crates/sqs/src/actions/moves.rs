@@ -50,7 +50,12 @@ pub(super) async fn start(caller: &Caller, params: Params<'_>) -> Result<Value> 
         destination: destination.map(|it| it.name().to_owned()),
         max_per_second: params.number("MaxNumberOfMessagesPerSecond", 1..=500)?,
         moved: 0,
-        total: caller.session.queue_length(&source.id).await?.waiting,
+        total: caller
+            .session
+            .queues()
+            .queue_length(&source.id)
+            .await?
+            .waiting,
         failure: None,
         started_at_ms: now.get(),
         reported_at_ms: now.get(),

@@ -57,7 +57,11 @@ pub(super) async fn receive(
             })
             .collect();
         // If a release fails, the lock expires after a second.
-        caller.session.settle(&queue.id, &id, releases).await?;
+        caller
+            .session
+            .queues()
+            .settle(&queue.id, &id, releases)
+            .await?;
     }
     let messages = taken.messages.iter().map(|it| {
         let mut fields = message::to_json(caller, &queue, it, &wanted);
@@ -77,11 +81,11 @@ async fn poll(
     max: u32,
     deadline: Instant,
 ) -> Result<Taken> {
-    let throttle = session.throttle_time(Traffic::Fetch);
+    let throttle = session.records().throttle_time(Traffic::Fetch);
     if !throttle.is_zero() {
         sleep(throttle).await;
     }
-    let mut receiver = session.queue_receiver(member)?;
+    let mut receiver = session.queues().queue_receiver(member)?;
     loop {
         // A client that does not read its responses must not lock and load more messages.
         drop(

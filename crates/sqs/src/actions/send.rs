@@ -48,7 +48,7 @@ async fn send(
             Err(error) => results.push(Err(error)),
         }
     }
-    let positions = caller.session.send(queue.name(), &records).await?;
+    let positions = caller.session.queues().send(queue.name(), &records).await?;
     for (result, position) in results.iter_mut().filter(|it| it.is_ok()).zip(positions) {
         *result = result.clone().and_then(|mut response| {
             let (_, offset) = position?;

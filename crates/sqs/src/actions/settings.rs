@@ -26,7 +26,7 @@ pub(super) async fn get(caller: &Caller, params: Params<'_>) -> Result<Value> {
     let is_wanted = |name: &str| names.contains(&"All") || names.contains(&name);
     let mut attributes = queue.attributes(caller);
     if COUNTS.into_iter().any(is_wanted) {
-        let length = caller.session.queue_length(&queue.id).await?;
+        let length = caller.session.queues().queue_length(&queue.id).await?;
         let counts = [length.waiting, length.locked, length.delayed].map(|it| it.to_string());
         attributes.extend(COUNTS.into_iter().zip(counts));
     }
@@ -66,6 +66,7 @@ pub(super) async fn change(
     // settings directly would skip that check.
     caller
         .session
+        .queues()
         .create_queue(
             &queue.id,
             NewQueue {
@@ -77,6 +78,7 @@ pub(super) async fn change(
     if queue.owns_topic() && !changes.topic.is_empty() {
         caller
             .session
+            .topics()
             .alter_topic(queue.name(), changes.topic, Vec::new())
             .await?;
     }

@@ -70,13 +70,17 @@ async fn delete_later_delivery(caller: &Caller, queue: &Queue, older: Receipt) -
     let deleting = async {
         let session = &caller.session;
         let claimed = session
+            .queues()
             .claim(&member, older.partition, older.offset)
             .await?;
         let accept = vec![Settlement {
             receipt: claimed.receipt,
             action: SettleAction::Accept,
         }];
-        let results = session.settle(&queue.id, &member.id, accept).await?;
+        let results = session
+            .queues()
+            .settle(&queue.id, &member.id, accept)
+            .await?;
         results
             .into_iter()
             .collect::<std::result::Result<(), BrokerError>>()
@@ -136,7 +140,11 @@ async fn settle(
     let calls = by_member
         .into_iter()
         .map(|(member, (indexes, settlements))| async move {
-            let outcomes = caller.session.settle(&queue.id, &member, settlements).await;
+            let outcomes = caller
+                .session
+                .queues()
+                .settle(&queue.id, &member, settlements)
+                .await;
             outcomes.map(|outcomes| indexes.into_iter().zip(outcomes))
         });
     for ((index, receipt), outcome) in try_join_all(calls).await?.into_iter().flatten() {

@@ -120,7 +120,7 @@ async fn documented_rights_are_necessary_and_sufficient() {
                     denied(),
                     "{action} {weaker:?}"
                 );
-                let exists = node.admin.describe_topic(action).is_ok();
+                let exists = node.admin.topics().describe_topic(action).is_ok();
                 assert_eq!(exists, action != "CreateQueue", "{action} {weaker:?}");
             }
             node.allow("ada", action, &rights).await;

@@ -106,7 +106,7 @@ impl Node {
             access_key: Some(key.into()),
             ..UserChange::default()
         };
-        self.admin.alter_user(change).await.unwrap();
+        self.admin.access().alter_user(change).await.unwrap();
     }
 
     /// Replaces the rights of a user on a queue.
@@ -118,6 +118,7 @@ impl Node {
     ) {
         let principal = Principal::user(user).unwrap();
         self.admin
+            .access()
             .delete_acls(|acl| acl.principal == principal && acl.name == queue)
             .await
             .unwrap();
@@ -131,6 +132,7 @@ impl Node {
             permission: Permission::Allow,
         });
         self.admin
+            .access()
             .create_acls(&acls.collect::<Vec<_>>())
             .await
             .unwrap();

@@ -1,3 +1,4 @@
+use quipu_metadata::{METADATA_KEY, MetadataImage, NodeAddress};
 use quipu_model::NodeId;
 use quipu_proto::{
     internal::v1::{
@@ -9,10 +10,6 @@ use quipu_proto::{
 };
 
 use super::Report;
-use crate::{
-    error::NodeAddress,
-    metadata::{METADATA_KEY, MetadataImage},
-};
 
 const ORDERS: [u8; 16] = [7; 16];
 

@@ -18,7 +18,6 @@ use std::{
 
 use quipu_model::{PartitionKey, TopicId};
 
-pub use self::heartbeat::{ConsumerHeartbeat, ConsumerHeartbeatResponse};
 use self::{member::Member, rebalance::Changes};
 use super::{
     assign::Assignor,
@@ -28,7 +27,9 @@ use super::{
     spec::MemberSpec,
     view::MemberView,
 };
-use crate::Now;
+use crate::{Now, counts::resized};
+
+pub use self::heartbeat::{ConsumerHeartbeat, ConsumerHeartbeatResponse};
 
 /// A request to join, or to continue after the connection broke.
 #[derive(Clone, Debug)]
@@ -220,7 +221,7 @@ impl ConsumerGroup {
         member.expires = now.elapsed + spec.session_timeout;
         if member.spec != spec {
             changes.stored.insert(id.clone());
-            self.bytes = (self.bytes + spec.size()).saturating_sub(member.spec.size());
+            self.bytes = resized(self.bytes, spec.size(), member.spec.size());
             member.spec = spec;
         }
         member.subscribed = subscribed;
@@ -465,7 +466,7 @@ impl ConsumerGroup {
 
     fn drop_member(&mut self, id: &MemberId) -> Option<BTreeMap<PartitionKey, u64>> {
         let member = self.members.remove(id)?;
-        self.bytes = self.bytes.saturating_sub(member.spec.size());
+        self.bytes = resized(self.bytes, 0, member.spec.size());
         for partition in member.owned.keys() {
             // During replay, the record of the next owner may come before the record of this
             // member's release.

@@ -1,6 +1,7 @@
 //! Committed offsets: stores, returns, deletes and expires them.
 
 use super::*;
+use crate::counts::resized;
 
 impl GroupCoordinator {
     /// Stores offsets. Returns the partitions whose offsets were rejected.
@@ -211,7 +212,7 @@ impl GroupCoordinator {
         }
         let forgets = value.is_none();
         let (grown, shrunk) = self.group(group).offsets.set(partition, value);
-        self.bytes = (self.bytes + grown).saturating_sub(shrunk);
+        self.bytes = resized(self.bytes, grown, shrunk);
         if forgets {
             self.remove_if_empty(group);
         }

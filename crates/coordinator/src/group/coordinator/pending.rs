@@ -6,7 +6,10 @@
 use quipu_model::{Decision, TransactionNumber, batch::Marker};
 
 use super::*;
-use crate::group::tickets::{Registration, Ticket, VoidTicket};
+use crate::{
+    counts::resized,
+    group::tickets::{Registration, Ticket, VoidTicket},
+};
 
 /// Where a producer has pending offsets.
 #[derive(Debug, Default)]
@@ -216,10 +219,10 @@ impl GroupCoordinator {
         if pending.is_empty() {
             known.pending.remove(&partition);
         }
-        self.bytes = (self.bytes + grown).saturating_sub(shrunk);
+        self.bytes = resized(self.bytes, grown, shrunk);
 
         let offsets = self.pending.entry(producer).or_default();
-        offsets.bytes = (offsets.bytes + grown).saturating_sub(shrunk);
+        offsets.bytes = resized(offsets.bytes, grown, shrunk);
         match is_deletion {
             true => offsets.keys.remove(&(group.clone(), partition)),
             false => offsets.keys.insert((group.clone(), partition)),

@@ -22,7 +22,7 @@ use super::{
     spec::MemberSpec,
     view::MemberView,
 };
-use crate::topics::TopicsView;
+use crate::{counts::resized, topics::TopicsView};
 
 /// A `ShareGroupHeartbeat` request. A field that is `None` has not changed.
 #[derive(Clone, Debug)]
@@ -272,7 +272,7 @@ impl ShareGroup {
         let held = known.map_or(0, |member| member.spec.size());
         let growth = spec.size().saturating_sub(held);
         context.member_memory.check(growth)?;
-        self.bytes = (self.bytes + spec.size()).saturating_sub(held);
+        self.bytes = resized(self.bytes, spec.size(), held);
         context.effects.records.push(GroupRecord::ShareMember {
             group: context.group.clone(),
             member: id.clone(),
@@ -305,7 +305,7 @@ impl ShareGroup {
 
     fn drop_member(&mut self, id: &MemberId) {
         if let Some(member) = self.members.remove(id) {
-            self.bytes = self.bytes.saturating_sub(member.spec.size());
+            self.bytes = resized(self.bytes, 0, member.spec.size());
         }
     }
 

@@ -8,7 +8,7 @@ use rand::{RngExt, SeedableRng, rngs::SmallRng};
 use super::harness::{Harness, group, member, range};
 use crate::queue::{
     AcknowledgeKind, AcquireMode, GroupSettings, QueueNotification, ReadRange, Retries, SessionEnd,
-    Settle, SettleAction,
+    SettleAction, Settlement,
 };
 
 fn with_limit(max_failures: Option<u16>) -> GroupSettings {
@@ -117,9 +117,12 @@ fn deferred_dead_letter_can_be_accepted_until_a_member_asks_for_it() {
     harness.acquire(&a, 3);
     harness.advance(GroupSettings::default().lock_duration * 2);
     harness.restart();
-    let late = [Settle {
-        offset: Offset::new(1),
-        delivery: 1,
+    let late = [Settlement {
+        receipt: crate::queue::Receipt {
+            partition: quipu_model::PartitionId::default(),
+            offset: Offset::new(1),
+            delivery: 1,
+        },
         action: SettleAction::Accept,
     }];
     let settled = harness.event(|it, now, fx| it.settle(now, &group(), &a, &late, fx));

@@ -7,7 +7,7 @@ use quipu_model::{Offset, PartitionId, ProducerEpoch, ProducerId, TimestampMs};
 use super::harness::{Harness, group, member};
 use crate::queue::{
     Acquire, AcquireMode, Attributes, Forwarding, GroupSettings, KeyHash, MessageId, QueueError,
-    ReadRange, ScannedRecord, Settle, SettleAction,
+    ReadRange, ScannedRecord, SettleAction, Settlement,
 };
 
 const SECOND: Duration = Duration::from_secs(1);
@@ -131,9 +131,12 @@ impl Queue {
         delivery: u16,
         action: SettleAction,
     ) -> Result<(), QueueError> {
-        let requests = [Settle {
-            offset: Offset::new(offset),
-            delivery,
+        let requests = [Settlement {
+            receipt: crate::queue::Receipt {
+                partition: quipu_model::PartitionId::default(),
+                offset: Offset::new(offset),
+                delivery,
+            },
             action,
         }];
         self.harness

@@ -1,5 +1,6 @@
 use std::{collections::HashMap, sync::Arc, time::Duration};
 
+use quipu_metadata::MetadataImage;
 use quipu_model::{NodeId, PartitionId, PartitionKey, TimestampMs, TopicConfig, TopicId};
 use quipu_proto::internal::v1::{
     MetadataRecord, PartitionAssignment, ReassignmentBegun, TopicCreated, metadata_record::Record,
@@ -13,7 +14,6 @@ use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 
 use super::{Metadata, PartitionTable, Reconciler, ReplicaListener, RunningReplica};
-use crate::metadata::MetadataImage;
 
 const NODE: NodeId = NodeId::new(1);
 

@@ -1,0 +1,40 @@
+//! The components to which a session passes its requests.
+
+use std::sync::Arc;
+
+use quipu_metadata::{BrokerError, Reason};
+use quipu_node::{Appender, ClientShares, Fetcher, Groups, Node, Transactions};
+use quipu_queues::Queues;
+use quipu_transport::Acceptor;
+
+use crate::{access::Access, health::HealthChecker, sampler::Sampler};
+
+/// Only the API has all components. It hands them out after it has authorized a request.
+#[derive(Debug)]
+pub(crate) struct Services {
+    pub(crate) node: Arc<Node>,
+    pub(crate) appender: Arc<Appender>,
+    pub(crate) fetcher: Arc<Fetcher>,
+    pub(crate) groups: Arc<Groups>,
+    pub(crate) transactions: Arc<Transactions>,
+    pub(crate) queues: Arc<Queues>,
+    pub(crate) health: Arc<HealthChecker>,
+    pub(crate) sampler: Arc<Sampler>,
+    /// Limits the memory that the clients of one address may use.
+    pub(crate) client_shares: ClientShares,
+    /// `None` on an insecure node.
+    pub(crate) access: Option<Arc<Access>>,
+    pub(crate) acceptor: Acceptor,
+}
+
+impl Services {
+    /// Returns the security state.
+    ///
+    /// # Errors
+    /// Returns an error if the node is insecure.
+    pub(crate) fn access(&self) -> Result<&Arc<Access>, BrokerError> {
+        self.access.as_ref().ok_or_else(|| {
+            BrokerError::new(Reason::SecurityDisabled, "this broker has no users or ACLs, because security is off: start it with --certs-dir")
+        })
+    }
+}

@@ -1,0 +1,23 @@
+//! The sources of the checks of a node.
+
+use std::sync::Arc;
+
+use quipu_node::{MemoryBudget, Node, Transactions};
+use quipu_replication::Replicator;
+use quipu_storage::Store;
+use quipu_transport::TransportSecurity;
+use tokio::sync::watch;
+
+#[derive(Debug)]
+pub(crate) struct HealthChecker {
+    pub(crate) node: Arc<Node>,
+    pub(crate) store: Arc<Store>,
+    pub(crate) replicator: Replicator,
+    pub(crate) transactions: Arc<Transactions>,
+    pub(crate) produce_memory: MemoryBudget,
+    pub(crate) fetch_memory: MemoryBudget,
+    /// `None` on an insecure node.
+    pub(crate) transport_security: Option<Arc<TransportSecurity>>,
+    /// Whether the node's replicas have received the records that they missed before its start.
+    pub(crate) caught_up: watch::Sender<bool>,
+}

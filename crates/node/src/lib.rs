@@ -1,0 +1,47 @@
+//! The partitions of a node: their replicas, their leaders elsewhere, produce and fetch, and the
+//! coordinators of groups and transactions.
+//!
+//! [`Node`] finds partitions and leaders. [`Appender`], [`Fetcher`], [`Groups`] and
+//! [`Transactions`] serve one subject each.
+#![forbid(unsafe_code)]
+
+mod coordinators;
+mod fetch;
+mod groups;
+mod isolation;
+mod memory;
+mod metrics;
+mod node;
+mod partitions;
+mod produce;
+mod quotas;
+mod read_starts;
+mod retention_ratio;
+mod routing;
+mod traffic;
+mod transactions;
+
+pub use coordinators::{CoordinatorHandle, NotificationHandler, Runtime, StandaloneRuntime};
+pub use fetch::{Fetch, FetchStream, Fetched, Fetcher};
+pub use groups::{GroupPartitionPosition, Groups, MemberSession, Position, StandaloneCoordinator};
+pub use isolation::{HiddenBatches, LogEnds, batch_places, read_stored, visible_batches};
+pub use memory::{
+    ClientMemory, ClientShares, MAX_SMALL_REQUEST_BYTES, MAX_TINY_REQUEST_BYTES, MemoryBudget,
+    MemoryPermit,
+};
+pub use metrics::Metrics;
+pub use node::{
+    ClusterDescription, Coordinated, EpochEnd, ListedOffset, Node, NodeDescription, NodeLoad,
+    OffsetQuery, PROPAGATION_TIMEOUT, PartitionDescription, PlannedMove, RebalancePlan,
+    RequestPartition, entries_behind, is_nearly_caught_up, plan,
+};
+pub use partitions::{
+    PartitionTable, Reconciler, ReplicaListener, RunningReplica, TopicPartitions, stop_partitions,
+};
+pub use produce::{Admission, Appended, Appender, Payload, Prepared, Produce};
+pub use quotas::{QuotaClient, Quotas};
+pub use read_starts::{ReadStart, Reader};
+pub use retention_ratio::retention_ratio;
+pub use routing::{Dialer, LeaderTable, NodeAddresses, PeerChannel, PeerConnections};
+pub use traffic::{ClientName, ClientTraffic, OTHER, TrafficCounters, Transferred};
+pub use transactions::{TransactionalProducer, Transactions, TransactionsService};

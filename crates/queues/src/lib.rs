@@ -1,0 +1,58 @@
+//! Queue groups.
+//!
+//! The state of the queue groups of a partition is stored in its *state partition*, which has the
+//! same replicas. `QueueCoordinator` is the state machine. A `Runtime` drives it beside each
+//! replica of a state partition. The leader of a partition must also lead its state partition to
+//! serve the groups, so the leader of the state partition transfers its leadership to that node.
+//!
+//! Start at [`Queues`]. Each request becomes an operation (`operations`), which `route` takes to
+//! the leader of its partition.
+#![forbid(unsafe_code)]
+
+mod acquire;
+mod admin;
+mod batches;
+mod dead_letter;
+mod forward;
+mod gaps;
+mod inspect;
+mod leadership;
+mod led;
+mod lengths;
+mod lifecycle;
+mod messages;
+mod new_batch;
+mod observe;
+mod operations;
+mod pages;
+mod partition;
+mod peer;
+mod push;
+mod push_pause;
+mod queues;
+mod receiver;
+mod retry;
+mod route;
+pub mod scheduled;
+mod schedules;
+mod share;
+mod standalone;
+mod subscriptions;
+mod upkeep;
+mod webhook;
+mod wire;
+
+pub use lifecycle::NewQueue;
+pub use messages::{
+    BatchSource, Cron, ManagedOffsets, PublishTime, QueueAction, QueueLength, QueueMember,
+    QueueMessage, QueueName, QueueOffsets, QueueProgress, QueueRequestError, Receive, Received,
+};
+pub use new_batch::build_batch;
+pub use observe::QueueFigures;
+pub use pages::record_bytes;
+pub use peer::QueuesService;
+pub use queues::Queues;
+pub use receiver::{QueueReceiver, Taken};
+pub use standalone::StandaloneQueues;
+pub use subscriptions::NewSubscription;
+pub use wire::{decode_record, decode_settlement, encode_pending, encode_record};

@@ -1,0 +1,8 @@
+//! The service `quipu.peer.v1.Queues` and its client. Only here are operations protobuf.
+
+mod calls;
+mod manage;
+mod service;
+
+pub(crate) use calls::Remote;
+pub use service::QueuesService;

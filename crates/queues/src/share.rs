@@ -1,0 +1,96 @@
+//! The requests of Kafka's share consumers. They reach the leader themselves, and settle ranges.
+
+use std::{sync::Arc, time::Duration};
+
+use futures::future::BoxFuture;
+use quipu_coordinator::{
+    group::{GroupId, MemberId},
+    queue::{Acknowledgement, SessionEnd},
+};
+use quipu_metadata::BrokerError;
+use quipu_model::{PartitionId, PartitionKey};
+use tokio::time::Instant;
+
+use crate::{
+    messages::{QueueRequestError, Receive, Received},
+    operations::{Acknowledge, Operation, Place},
+    queues::Queues,
+    retry::is_state_unavailable,
+};
+
+/// How long an acknowledgement waits until this node leads the state partition.
+const STATE_LEADER_TIMEOUT: Duration = Duration::from_secs(1);
+
+impl Queues {
+    /// Locks records for a member of a queue group and returns them. Returns nothing if no records
+    /// can be delivered now.
+    ///
+    /// # Errors
+    /// Returns an error if this node does not lead the partition.
+    pub async fn receive(self: &Arc<Self>, request: Receive<'_>) -> Result<Received, BrokerError> {
+        let started = Instant::now();
+        let Receive {
+            topic, partition, ..
+        } = request;
+        let receiving = request.perform(self, Place { topic, partition });
+        match receiving.await {
+            Ok(received) if !received.acquired.is_empty() => {
+                self.fetcher
+                    .metrics
+                    .fetched(started.elapsed(), received.batches.len() as u64);
+                Ok(received)
+            }
+            // Another node leads the state partition, or this one is loading it.
+            Err(error) if is_state_unavailable(&error) => Ok(Received::nothing(None)),
+            received => received,
+        }
+    }
+
+    /// Applies acknowledgements of a member: all of them or, after an error, none.
+    ///
+    /// # Errors
+    /// Returns an error if the member does not hold a record, or if this node does not lead the
+    /// partition.
+    pub fn acknowledge<'a>(
+        self: &'a Arc<Self>,
+        group: &'a GroupId,
+        member: &'a MemberId,
+        (topic, partition): (&'a str, PartitionId),
+        acknowledgements: Vec<Acknowledgement>,
+    ) -> BoxFuture<'a, Result<(), QueueRequestError>> {
+        Box::pin(async move {
+            let acknowledge = Acknowledge {
+                group,
+                member,
+                acknowledgements: acknowledgements.into(),
+            };
+            let at = Place { topic, partition };
+            Ok(self
+                .on_this_node(at, &acknowledge, STATE_LEADER_TIMEOUT)
+                .await??)
+        })
+    }
+
+    /// Releases the records that a member holds in the given partitions. In partitions that another
+    /// node leads, the records are released when their locks expire.
+    pub async fn end_queue_session(
+        &self,
+        group: &GroupId,
+        member: &MemberId,
+        partitions: impl IntoIterator<Item = PartitionKey>,
+        end: SessionEnd,
+    ) {
+        for key in partitions {
+            let Some(queue) = self.partition(key) else {
+                continue;
+            };
+            let (group, member) = (group.clone(), member.clone());
+            let ending = queue.call(move |queues, now, effects| {
+                queues.end_session(now, &group, &member, end, effects);
+            });
+            if let Err(error) = ending.await {
+                tracing::debug!(topic_id = %key.topic, partition = %key.partition, %error, "the records of a member stay locked until their locks expire");
+            }
+        }
+    }
+}
