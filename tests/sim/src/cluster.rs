@@ -1,5 +1,7 @@
 //! The simulated nodes. They run the real storage and replication code, crash, and start again.
 
+mod ends;
+
 use std::{
     collections::{BTreeMap, BTreeSet},
     sync::{
@@ -9,10 +11,6 @@ use std::{
     time::Duration,
 };
 
-use futures::{
-    FutureExt,
-    future::{BoxFuture, join_all},
-};
 use parking_lot::Mutex;
 use quipu_broker::{ClusterClock, api::StandaloneCoordinator};
 use quipu_model::{NodeId, PartitionId, PartitionKey, TimestampMs, TopicId};
@@ -21,16 +19,17 @@ use quipu_storage::{
     PartitionDamage, Store, UnrecoveredStore,
     io::{Clock, FaultyDisk},
 };
-use tokio::{sync::Notify, time::Instant};
+use tokio::time::Instant;
 
 use crate::{
+    brokers::node::Broker,
     clock::{EPOCH_MS, NodeClock},
     corruption::Corruption,
     disk::NodeDisk,
     groups,
     invariants::{Invariants, violated},
     mutants::Mutant,
-    network::Network,
+    network::{Link, Network},
     placement::Placement,
     queues::{self, history::History},
     replicas,
@@ -48,8 +47,6 @@ pub(crate) const QUIESCE_AFTER: Duration = Duration::from_secs(2);
 /// Smaller than the number of partitions, so that some replicas wait for their turn after a
 /// restart.
 const MAX_CONCURRENT_ELECTIONS: usize = 2;
-/// The maximum time for which a stopping node waits for its leadership transfers.
-const TRANSFER_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// The size of the cluster and the configuration of its partitions.
 #[derive(Clone, Copy, Debug)]
@@ -67,6 +64,8 @@ pub(crate) struct ClusterConfig {
     pub(crate) transactions: bool,
     /// Whether records are deleted by age while clocks are wrong.
     pub(crate) clocks: bool,
+    /// Whether the nodes run whole brokers, which create their partitions themselves.
+    pub(crate) brokers: bool,
 }
 
 /// The topic of the simulated producers.
@@ -96,6 +95,7 @@ pub(crate) struct Cluster {
     /// Whether retention goes by the age of records instead of their number.
     pub(crate) deletes_by_age: bool,
     producer_clock: Arc<NodeClock>,
+    runs_brokers: bool,
     /// Whether all producers are paused.
     pub(crate) quiet: Arc<AtomicBool>,
     states: Arc<Mutex<BTreeMap<NodeId, Node>>>,
@@ -127,7 +127,7 @@ impl Node {
 enum NodeStatus {
     Down,
     Starting,
-    Running(RunningNode),
+    Running(Box<RunningNode>),
 }
 
 /// A running node.
@@ -139,6 +139,7 @@ pub(crate) struct RunningNode {
     pub(crate) replicator: Replicator,
     /// The running replicas.
     pub(crate) replicas: Replicas,
+    pub(crate) broker: Option<Arc<Broker>>,
     /// The group coordinator, if the node has a replica of its partition.
     pub(crate) groups: Arc<Mutex<Option<Arc<StandaloneCoordinator>>>>,
     /// The queue coordinator, if the node has a replica of its partition.
@@ -208,6 +209,7 @@ impl Cluster {
             compacts: config.compacts,
             deletes_by_age: config.clocks,
             producer_clock: Arc::new(NodeClock::new(start)),
+            runs_brokers: config.brokers,
             quiet: Arc::default(),
             keys,
             nodes,
@@ -225,7 +227,7 @@ impl Cluster {
 
     pub(crate) fn up(&self, node: NodeId) -> Option<RunningNode> {
         match &self.states.lock().get(&node)?.status {
-            NodeStatus::Running(up) => Some(up.clone()),
+            NodeStatus::Running(up) => Some((**up).clone()),
             NodeStatus::Down | NodeStatus::Starting => None,
         }
     }
@@ -233,6 +235,10 @@ impl Cluster {
     /// Returns the current disk of a node.
     pub(crate) fn faulty_disk(&self, node: NodeId) -> Option<FaultyDisk> {
         Some(self.states.lock().get(&node)?.faulty_disk.clone())
+    }
+
+    pub(crate) fn broker(&self, node: NodeId) -> Option<Arc<Broker>> {
+        self.up(node)?.broker
     }
 
     pub(crate) fn all_up(&self) -> bool {
@@ -333,7 +339,8 @@ impl Cluster {
             cluster: self.clone(),
         };
         let replicator = Replicator::new(node, Arc::clone(&store), Arc::new(transport));
-        let up = RunningNode {
+        let mut up = RunningNode {
+            broker: None,
             disk,
             store,
             disk_latency,
@@ -346,6 +353,24 @@ impl Cluster {
             queues: Arc::default(),
             transactions: Arc::default(),
         };
+        if let Some(clock) = self.cluster_clock(node).filter(|_| self.runs_brokers) {
+            let own = Link {
+                network: self.network.clone(),
+                from: node,
+                boot,
+                to: node,
+            };
+            match Broker::start(
+                self,
+                own,
+                Arc::clone(&up.store),
+                clock,
+                up.replicator.clone(),
+            ) {
+                Ok(broker) => up.broker = Some(broker),
+                Err(error) => return self.report_failed_start(node, &error),
+            }
+        }
         for key in &self.keys {
             // On a full disk, creating a new replica fails. `replicas::reconcile` retries it.
             let is_new = up.store.partition(*key).is_none();
@@ -355,7 +380,7 @@ impl Cluster {
             }
         }
         if let Some(state) = self.states.lock().get_mut(&node) {
-            state.status = NodeStatus::Running(up.clone());
+            state.status = NodeStatus::Running(Box::new(up.clone()));
         }
         if self.mutant == Some(Mutant::LosesSyncs) {
             up.disk.ignore_syncs();
@@ -374,7 +399,7 @@ impl Cluster {
         }
         state.status = NodeStatus::Starting;
         state.boot += 1;
-        if self.deletes_by_age && self.mutant != Some(Mutant::TrustsOwnClock) {
+        if self.runs_brokers || self.deletes_by_age && self.mutant != Some(Mutant::TrustsOwnClock) {
             let own = Arc::clone(&state.clock);
             state.cluster_clock = Some(Arc::new(ClusterClock::new(own)));
         }
@@ -433,54 +458,6 @@ impl Cluster {
         Ok(())
     }
 
-    /// Waits until a node's disk loses power or fails. Then crashes the node and restarts it.
-    fn watch(self, node: NodeId, up: RunningNode) -> BoxFuture<'static, ()> {
-        async move { self.watch_until_crash(node, up).await }.boxed()
-    }
-
-    async fn watch_until_crash(&self, node: NodeId, up: RunningNode) {
-        let failed = Arc::new(Notify::new());
-        let notify = Arc::clone(&failed);
-        up.store.on_failure(Box::new(move |_| notify.notify_one()));
-        let disk = up.disk.clone();
-        drop(up);
-        let kind = tokio::select! {
-            biased;
-            () = disk.power_lost() => CrashKind::PowerLoss,
-            () = failed.notified() => CrashKind::Kill,
-        };
-        let ours = self.up(node).is_some_and(|up| up.disk.is_same_boot(&disk));
-        if ours {
-            let down = Duration::from_millis(100 + self.random_u64() % 5000);
-            self.crash_and_restart(node, kind, down).await;
-        }
-    }
-
-    /// Crashes a node and restarts it after `down`.
-    pub(crate) async fn crash_and_restart(&self, node: NodeId, kind: CrashKind, down: Duration) {
-        self.crash(node, kind);
-        tokio::time::sleep(down).await;
-        self.start(node).await;
-    }
-
-    /// Crashes a node.
-    pub(crate) fn crash(&self, node: NodeId, kind: CrashKind) {
-        let Some(up) = self.take(node) else { return };
-        note!(self.trace, "node {node} ends: {kind:?}");
-        let left = match kind {
-            CrashKind::PowerLoss => up.disk.lose_power(),
-            CrashKind::Kill => up.disk.kill(),
-        };
-        self.leave(node, left);
-        // Remaining tasks of the node can neither write to its disk nor send messages.
-        tokio::spawn(async move {
-            for partition in up.replicas() {
-                partition.shutdown().await;
-            }
-            drop(up.store);
-        });
-    }
-
     /// Returns the index of a node's last entry of a partition, or `None` if the node is down.
     pub(crate) fn last_index(&self, node: NodeId, key: PartitionKey) -> Option<u64> {
         let log = self.up(node)?.store.partition(key);
@@ -494,53 +471,6 @@ impl Cluster {
         nodes
             .filter_map(|node| Some((*node, self.network.partition(*node, key)?)))
             .find(|(_, partition)| partition.is_leader())
-    }
-
-    /// Shuts a node down cleanly. Returns whether it was running and closed its store without an
-    /// error.
-    pub(crate) async fn stop(&self, node: NodeId) -> bool {
-        let Some(up) = self.take(node) else {
-            return false;
-        };
-        note!(self.trace, "node {node} stops");
-        let replicas = up.replicas();
-        let leading = replicas.iter().filter(|replica| replica.is_leader());
-        join_all(leading.map(|replica| replica.step_down(TRANSFER_TIMEOUT))).await;
-        for partition in replicas {
-            partition.shutdown().await;
-        }
-        let closed = up.store.close();
-        if let Err(failure) = &closed {
-            note!(self.trace, "node {node} stops with an error: {failure}");
-        }
-        self.leave(node, up.disk.kill());
-        closed.is_ok()
-    }
-
-    /// Removes a running node from the cluster state. Only the caller that gets the node may end
-    /// it.
-    fn take(&self, node: NodeId) -> Option<RunningNode> {
-        let mut states = self.states.lock();
-        let state = states.get_mut(&node)?;
-        match std::mem::replace(&mut state.status, NodeStatus::Starting) {
-            NodeStatus::Running(up) => {
-                up.groups.lock().take();
-                up.queues.lock().take();
-                *up.transactions.lock() = transactions::Coordinators::default();
-                Some(up)
-            }
-            other => {
-                state.status = other;
-                None
-            }
-        }
-    }
-
-    fn leave(&self, node: NodeId, left: FaultyDisk) {
-        self.network.leave(node);
-        if let Some(state) = self.states.lock().get_mut(&node) {
-            (state.faulty_disk, state.status) = (left, NodeStatus::Down);
-        }
     }
 
     /// Returns the running nodes.

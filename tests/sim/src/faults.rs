@@ -113,6 +113,9 @@ pub(crate) async fn run(cluster: Cluster, mut rng: Rng, corruption: bool, speedu
 
 /// Returns a random node, in most cases one with a replica.
 fn random_node(cluster: &Cluster, rng: &mut Rng) -> NodeId {
+    if cluster.keys.is_empty() {
+        return *rng.pick(&cluster.nodes);
+    }
     let key = *rng.pick(&cluster.keys);
     let replicas = cluster.placement.replicas(key);
     if rng.per_mille(850) && !replicas.is_empty() {

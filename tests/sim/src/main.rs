@@ -6,6 +6,7 @@
 //! seed always gives the same run. Each seed runs in a separate process, because the randomness of
 //! a process can be seeded only once.
 
+mod brokers;
 mod clock;
 mod cluster;
 mod compaction;
@@ -93,6 +94,9 @@ struct Options {
     /// `--mutants`, run the mutants of transactions instead of the others.
     #[arg(long, conflicts_with_all = ["queues", "clocks", "rollbacks"])]
     transactions: bool,
+    /// Run whole brokers: metadata, reassignments, queues and transactions
+    #[arg(long, conflicts_with_all = ["queues", "transactions", "clocks", "rollbacks", "corrupts"])]
+    brokers: bool,
     /// Run every mutant until an invariant detects it, for at most `--seeds` seeds each.
     #[arg(long)]
     mutants: bool,
@@ -125,11 +129,12 @@ impl Options {
             Some(mutant) => mutant.needs_groups(),
             None => !queues && !transactions && seed % 3 != 1,
         };
+        let brokers = self.brokers || self.mutant.is_some_and(Mutant::needs_brokers);
         Plan {
             seed,
             nodes: replicas + spare_nodes,
             replicas: replicas as usize,
-            partitions: self.partitions,
+            partitions: if brokers { 0 } else { self.partitions },
             producers: self.producers,
             fault_duration: Duration::from_secs_f64(self.minutes_each * 60.0),
             mutant: self.mutant,
@@ -137,7 +142,8 @@ impl Options {
             clocks: self.clocks || self.mutant == Some(Mutant::TrustsOwnClock),
             rollbacks: self.rollbacks,
             compacts,
-            groups,
+            groups: groups && !brokers,
+            brokers,
             queues,
             transactions,
             print: self.print,

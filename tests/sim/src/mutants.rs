@@ -127,9 +127,36 @@ pub(crate) enum Mutant {
     CompactsMarkers,
     /// The offsets of a transaction take effect before it ends.
     ShowsPendingOffsets,
+    /// A marker for another node counts as written without being sent.
+    DropsMarkers,
+    /// A marker for another node has the opposite decision.
+    InvertsMarkers,
+    /// A settlement for another node is confirmed without being sent.
+    DropsSettlements,
+    /// Dead letters for another node count as stored without being sent.
+    DropsForwardedBatches,
+    /// Dead letters for another node are sent twice, with different producer ids.
+    RepeatsForwardedBatches,
+    /// The end of a reassignment does not reach the controller on another node.
+    DropsFinishedMoves,
+    /// The controller gives several nodes the same producer ids.
+    RepeatsProducerIds,
 }
 
 impl Mutant {
+    pub(crate) fn needs_brokers(self) -> bool {
+        matches!(
+            self,
+            Self::DropsMarkers
+                | Self::InvertsMarkers
+                | Self::DropsSettlements
+                | Self::DropsForwardedBatches
+                | Self::RepeatsForwardedBatches
+                | Self::DropsFinishedMoves
+                | Self::RepeatsProducerIds
+        )
+    }
+
     /// Returns whether the mutant has an effect only if disks are corrupted.
     pub(crate) fn needs_corruption(self) -> bool {
         matches!(self, Self::HidesCorruption | Self::SkipsRepair)
@@ -288,6 +315,13 @@ impl Mutant {
             Self::LosesAbortedRanges => &["aborted-read"],
             Self::CompactsMarkers => &["same"],
             Self::ShowsPendingOffsets => &["once"],
+            Self::DropsMarkers => &["released", "atomic"],
+            Self::InvertsMarkers => &["atomic"],
+            Self::DropsSettlements => &["settled", "dead"],
+            Self::DropsForwardedBatches => &["dead", "kept"],
+            Self::RepeatsForwardedBatches => &["dead"],
+            Self::DropsFinishedMoves => &["assignment"],
+            Self::RepeatsProducerIds => &["metadata", "atomic", "dead", "kept"],
         }
     }
 }

@@ -9,6 +9,7 @@ use std::{
 use parking_lot::Mutex;
 use quipu_model::{NodeId, PartitionKey};
 use quipu_replication::{Partition, TransportError};
+use quipu_transport::peer::Host;
 
 use crate::rng::Rng;
 
@@ -46,6 +47,8 @@ struct State {
 #[derive(Clone, Debug)]
 struct ReachableNode {
     boot: u64,
+    /// A whole broker, which finds its partitions itself.
+    host: Option<Arc<dyn Host>>,
     /// The running replicas. Each has a unique number.
     partitions: BTreeMap<PartitionKey, (u64, Partition)>,
 }
@@ -70,10 +73,14 @@ impl Network {
     /// Connects a node after its `boot`-th start.
     pub(crate) fn join(&self, node: NodeId, boot: u64) {
         let partitions = BTreeMap::new();
-        self.state
-            .lock()
-            .up
-            .insert(node, ReachableNode { boot, partitions });
+        self.state.lock().up.insert(
+            node,
+            ReachableNode {
+                boot,
+                host: None,
+                partitions,
+            },
+        );
     }
 
     pub(crate) fn serve(&self, node: NodeId, partition: Partition) {
@@ -98,7 +105,21 @@ impl Network {
 
     /// Returns a node's replica if it is running.
     pub(crate) fn partition(&self, node: NodeId, key: PartitionKey) -> Option<Partition> {
-        Some(self.served(node, key)?.1)
+        match self.host(node) {
+            Some(host) => host.partition(key),
+            None => Some(self.served(node, key)?.1),
+        }
+    }
+
+    /// Makes all partitions of a broker reachable.
+    pub(crate) fn serve_all(&self, node: NodeId, host: Arc<dyn Host>) {
+        if let Some(up) = self.state.lock().up.get_mut(&node) {
+            up.host = Some(host);
+        }
+    }
+
+    pub(crate) fn host(&self, node: NodeId) -> Option<Arc<dyn Host>> {
+        self.state.lock().up.get(&node)?.host.clone()
     }
 
     /// Returns a node's replica with its unique number.
@@ -235,6 +256,10 @@ pub(crate) struct Link {
 }
 
 impl Link {
+    pub(crate) fn is_sender_up(&self) -> bool {
+        self.network.boot(self.from) == Some(self.boot)
+    }
+
     pub(crate) async fn transmit_request(&self) {
         self.network.transmit(self.from, self.to).await;
     }
@@ -245,7 +270,7 @@ impl Link {
 
     /// Returns the replica on the target node.
     pub(crate) fn reach(&self, key: PartitionKey) -> Result<Partition, TransportError> {
-        if self.network.boot(self.from) != Some(self.boot) {
+        if !self.is_sender_up() {
             return Err(self.lost("the sender has stopped"));
         }
         let partition = self.network.partition(self.to, key);

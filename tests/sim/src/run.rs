@@ -22,11 +22,12 @@ use tokio::{
 };
 
 use crate::{
+    brokers,
     cluster::{Cluster, ClusterConfig},
     compaction, corruption, entropy, faults,
     groups::GroupMembers,
     invariants::{
-        Violation,
+        Check, Violation,
         progress::{self, CONVERGENCE_TIMEOUT, PRODUCE_TIMEOUT},
         violated,
     },
@@ -69,6 +70,7 @@ pub(crate) struct Plan {
     pub(crate) queues: bool,
     /// Whether transactions run instead of all other clients.
     pub(crate) transactions: bool,
+    pub(crate) brokers: bool,
     /// Whether the trace is printed to standard error.
     pub(crate) print: bool,
 }
@@ -153,6 +155,7 @@ async fn simulate(plan: Plan, trace_sender: &mpsc::Sender<Trace>) -> Outcome {
         queues: plan.queues,
         transactions: plan.transactions,
         clocks: plan.clocks,
+        brokers: plan.brokers,
     };
     let cluster = Cluster::new(plan.seed, config, trace.clone(), plan.mutant);
     let simulation = Simulation {
@@ -224,10 +227,22 @@ impl Simulation {
         let cluster = &self.cluster;
         join_all(cluster.nodes.iter().map(|node| cluster.start(*node))).await;
         match self.plan.transactions {
+            _ if self.plan.brokers => cluster.invariants.note(self.run_brokers().await),
             true => self.run_transactions().await,
             false => self.run_producers().await,
         }
         corruption::check_disks(cluster);
+    }
+
+    async fn run_brokers(&self) -> Check {
+        let (cluster, seed) = (&self.cluster, self.plan.seed);
+        let mut load = brokers::Load::new(cluster, seed);
+        load.start().await?;
+        let faults = tokio::spawn(faults::run(cluster.clone(), Rng::stream(seed, 3), false, 1));
+        sleep(self.plan.fault_duration).await;
+        faults.abort();
+        self.heal().await;
+        load.finish().await
     }
 
     async fn run_transactions(&self) {

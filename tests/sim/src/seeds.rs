@@ -113,6 +113,7 @@ fn arguments(options: &Options, seed: u64, mutant: Option<Mutant>) -> Vec<String
     arguments.extend(options.rollbacks.then(|| "--rollbacks".to_owned()));
     arguments.extend(options.queues.then(|| "--queues".to_owned()));
     arguments.extend(options.transactions.then(|| "--transactions".to_owned()));
+    arguments.extend(options.brokers.then(|| "--brokers".to_owned()));
     let name = mutant.and_then(|mutant| mutant.to_possible_value());
     arguments.extend(name.map(|name| format!("--mutant={}", name.get_name())));
     arguments
@@ -202,10 +203,9 @@ fn show(options: &Options, seed: u64, report: Report) -> Report {
     } else {
         println!("{text}seed {seed} violated {verdict}. To repeat it with the whole trace:");
         let arguments = arguments(options, seed, options.mutant);
-        println!(
-            "  cargo run -p quipu-sim --release -- {} --print",
-            arguments.join(" ")
-        );
+        // Another build may lack the assertion that failed.
+        let program = std::env::args().next().unwrap_or_default();
+        println!("  {program} {} --print", arguments.join(" "));
     }
     report
 }
@@ -215,6 +215,7 @@ pub(crate) fn mutants(options: &Options) -> anyhow::Result<bool> {
     let mut all_caught = true;
     for mutant in Mutant::value_variants() {
         if mutant.needs_corruption() && !options.corrupts
+            || mutant.needs_brokers() != options.brokers
             || mutant.needs_queues() != options.queues
             || mutant.needs_transactions() != options.transactions
         {

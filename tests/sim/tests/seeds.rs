@@ -1,5 +1,5 @@
-//! Runs a few short seeds and checks that the simulator is deterministic. For long runs, use `cargo
-//! run -p quipu-sim --release -- --seeds N`.
+//! Runs a few short seeds and checks that the simulator is deterministic. `tests/sim/run` has the
+//! long runs.
 #![allow(clippy::unwrap_used, reason = "tests")]
 
 use std::{process::Command, thread};
@@ -28,7 +28,16 @@ fn returning_replica_catches_up() {
 
 #[test]
 fn same_seed_gives_same_trace() {
-    let run = |seed| simulate(&["--one", seed, "--minutes-each=0.2"]).1;
+    assert_repeatable(&["--minutes-each=0.2"]);
+}
+
+#[test]
+fn same_seed_gives_same_trace_of_whole_brokers() {
+    assert_repeatable(&["--minutes-each=0.2", "--brokers"]);
+}
+
+fn assert_repeatable(options: &[&str]) {
+    let run = |seed| simulate(&[&["--one", seed], options].concat()).1;
     let [first, again, other] = thread::scope(|scope| {
         ["--first-seed=7", "--first-seed=7", "--first-seed=8"]
             .map(|seed| scope.spawn(move || run(seed)))

@@ -67,6 +67,8 @@ struct State {
     removed: removed::Removed,
     group_ownership: group_ownership::GroupOwnership,
     violation: Option<Violation>,
+    /// The acknowledged records that a load has checked itself.
+    checked_records: u64,
 }
 
 /// The observed state of a partition.
@@ -285,7 +287,12 @@ impl Invariants {
                     .values()
                     .map(|log| log.acknowledged.len() as u64),
             )
+            .chain([state.checked_records])
             .sum()
+    }
+
+    pub(crate) fn count_acknowledged(&self, records: usize) {
+        self.state.lock().checked_records += records as u64;
     }
 }
 

@@ -6,7 +6,7 @@ use quipu_coordinator::{
     group::MemberId,
     queue::{
         Acquire, AcquireMode, Attributes, KeyHash, MessageId, QueueError, ReadRange, Retries,
-        ScannedRecord, Settle, SettleAction,
+        ScannedRecord, SettleAction, Settlement,
     },
 };
 use quipu_model::Offset;
@@ -73,7 +73,7 @@ impl Member {
             let extended = requests
                 .iter()
                 .filter(|it| matches!(it.action, SettleAction::Extend(_)));
-            held.extend(extended.map(|it| (it.offset, it.delivery)));
+            held.extend(extended.map(|it| (it.receipt.offset, it.receipt.delivery)));
             // A repeated request often reaches the next leader.
             while !self.settle(requests.clone()).await && self.client.rng.per_mille(800) {
                 sleep(POLL_INTERVAL).await;
@@ -81,7 +81,7 @@ impl Member {
         }
     }
 
-    fn decide(&mut self, (offset, delivery): Receipt) -> Option<Settle> {
+    fn decide(&mut self, (offset, delivery): Receipt) -> Option<Settlement> {
         let rng = &mut self.client.rng;
         let is_poison = offset.get().is_multiple_of(POISON_INTERVAL);
         let action = match rng.within(0..if is_poison { 10 } else { 100 }) {
@@ -97,9 +97,12 @@ impl Member {
             18..25 => SettleAction::Extend(Some(LOCK_DURATION)),
             _ => SettleAction::Accept,
         };
-        Some(Settle {
-            offset,
-            delivery,
+        Some(Settlement {
+            receipt: quipu_coordinator::queue::Receipt {
+                partition: quipu_model::PartitionId::default(),
+                offset,
+                delivery,
+            },
             action,
         })
     }
@@ -124,7 +127,7 @@ impl Member {
     }
 
     /// Returns whether the coordinator has responded.
-    pub(super) async fn settle(&mut self, requests: Vec<Settle>) -> bool {
+    pub(super) async fn settle(&mut self, requests: Vec<Settlement>) -> bool {
         let member = self.id.clone();
         let settling = self.client.call(self.queue, move |event| {
             let results =
@@ -140,8 +143,8 @@ impl Member {
             }
             for (request, _) in requests.into_iter().zip(results).filter(|it| it.1.is_ok()) {
                 event.record(
-                    request.offset,
-                    request.delivery,
+                    request.receipt.offset,
+                    request.receipt.delivery,
                     EventKind::Settled(request.action),
                 );
             }

@@ -11,7 +11,7 @@ mod member;
 
 use std::time::Duration;
 
-use quipu_coordinator::queue::{Settle, SettleAction};
+use quipu_coordinator::queue::{SettleAction, Settlement};
 use quipu_model::{Offset, PartitionId, PartitionKey, TopicId};
 use tokio::{
     task::JoinSet,
@@ -104,9 +104,12 @@ impl QueueLoad {
         }
         self.drain(Queue::Ordered, 0, "kept").await?;
         self.drain(Queue::Plain, 1, "independent").await?;
-        let accept = Settle {
-            offset: Offset::ZERO,
-            delivery: 1,
+        let accept = Settlement {
+            receipt: quipu_coordinator::queue::Receipt {
+                partition: quipu_model::PartitionId::default(),
+                offset: Offset::ZERO,
+                delivery: 1,
+            },
             action: SettleAction::Accept,
         };
         self.holder.settle(vec![accept]).await;

@@ -1,0 +1,97 @@
+//! Simulates whole brokers: the real metadata, controller, reassignment, coordinators, routing of
+//! queue operations, forwarding of dead letters and delivery of markers.
+//!
+//! Only the sockets are replaced. The calls between nodes are the real gRPC messages, which reach
+//! the real services over the simulated network. Clients use `api::Session`, as a front does.
+//!
+//! | Invariant | Promise |
+//! |---|---|
+//! | `kept` | An acknowledged message is accepted or becomes a dead letter |
+//! | `definite` | A message whose error was definite is not stored |
+//! | `settled` | A message is not delivered after its settlement was confirmed |
+//! | `dead` | A rejected message becomes a dead letter, and none does so twice |
+//! | `atomic` | Readers receive all records of a committed transaction once, and none of another |
+//! | `released` | No transaction stays open |
+//! | `metadata` | All nodes know the same topics, and no producer id is issued twice |
+//! | `assignment` | Each reassignment ends, with the voters that were requested |
+
+mod calls;
+mod client;
+mod links;
+mod mutants;
+pub(crate) mod node;
+mod operator;
+mod queues;
+mod transactions;
+
+use std::time::Duration;
+
+use futures::future::join_all;
+use tokio::task::JoinSet;
+
+use self::{client::Client, operator::Operator, queues::Jobs, transactions::Ledger};
+use crate::{cluster::Cluster, invariants::Check, rng::Rng};
+
+/// The time in which a cluster without faults must finish a step.
+const PROGRESS_TIMEOUT: Duration = Duration::from_secs(120);
+const POLL_INTERVAL: Duration = Duration::from_millis(200);
+
+/// The clients of a cluster.
+pub(crate) struct Load {
+    client: Client,
+    operator: Operator,
+    jobs: Jobs,
+    ledger: Ledger,
+    /// The tasks that add work.
+    sources: JoinSet<()>,
+    consumers: JoinSet<()>,
+}
+
+impl Load {
+    pub(crate) fn new(cluster: &Cluster, seed: u64) -> Self {
+        Self {
+            client: Client {
+                cluster: cluster.clone(),
+                rng: Rng::stream(seed, 90_000),
+            },
+            operator: Operator::default(),
+            jobs: Jobs::default(),
+            ledger: Ledger::default(),
+            sources: JoinSet::new(),
+            consumers: JoinSet::new(),
+        }
+    }
+
+    /// Creates the topics, and starts the clients.
+    pub(crate) async fn start(&mut self) -> Check {
+        let client = &mut self.client;
+        operator::wait_for_nodes(client).await?;
+        queues::create(client).await?;
+        transactions::create(client).await?;
+        self.sources.spawn(self.operator.clone().run(client.fork()));
+        for number in 0..2 {
+            self.sources.spawn(self.jobs.clone().send(client.fork()));
+            self.sources
+                .spawn(self.ledger.clone().produce(client.fork(), number));
+        }
+        for _ in 0..3 {
+            self.consumers.spawn(self.jobs.clone().work(client.fork()));
+        }
+        Ok(())
+    }
+
+    /// Lets a cluster without faults finish its work, and checks the results.
+    pub(crate) async fn finish(mut self) -> Check {
+        let cluster = self.client.cluster.clone();
+        for node in &cluster.nodes {
+            cluster.set_clock_skew(*node, 0);
+        }
+        self.sources.shutdown().await;
+        // The requests of the stopped clients can still be under way.
+        tokio::time::sleep(client::REQUEST_TIMEOUT).await;
+        join_all(cluster.nodes.iter().map(|node| cluster.start(*node))).await;
+        self.operator.check(&mut self.client).await?;
+        self.ledger.check(&mut self.client).await?;
+        self.jobs.check(&mut self.client).await
+    }
+}

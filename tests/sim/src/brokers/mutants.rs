@@ -1,0 +1,89 @@
+//! Breaks the calls between brokers in the ways in which their code could be wrong.
+
+use bytes::{BufMut, Bytes};
+use prost::Message;
+use quipu_model::{ProducerEpoch, RecordBatch};
+use quipu_proto::peer::v1::{
+    ChangeRequest, ChangeResponse, QueueCall, QueueReply, WriteMarkerRequest, WriteMarkerResponse,
+    change_request::Change, queue_call::Operation,
+};
+use tonic::Status;
+
+use super::calls::Server;
+use crate::mutants::Mutant;
+
+const FRAME_BYTES: usize = 5;
+
+/// Passes a call to its server, unless the mutant changes or drops it.
+pub(super) async fn serve(
+    mutant: Option<Mutant>,
+    server: Server,
+    request: Bytes,
+) -> Result<Bytes, Status> {
+    match (mutant, server.method()) {
+        (Some(Mutant::DropsMarkers), "Transactions/WriteMarker") => {
+            Ok(encode(&WriteMarkerResponse::default()))
+        }
+        (Some(Mutant::InvertsMarkers), "Transactions/WriteMarker") => {
+            let mut marker: WriteMarkerRequest = decode(&request)?;
+            marker.commit = !marker.commit;
+            server.serve(encode(&marker)).await
+        }
+        (Some(mutant), "Queues/Call") => queue_call(mutant, &server, request).await,
+        (Some(mutant), "Controller/Change") => change(mutant, &server, request).await,
+        _ => server.serve(request).await,
+    }
+}
+
+async fn queue_call(mutant: Mutant, server: &Server, request: Bytes) -> Result<Bytes, Status> {
+    let mut call: QueueCall = decode(&request)?;
+    match (mutant, &mut call.operation) {
+        (Mutant::DropsSettlements, Some(Operation::Settle(_))) => {
+            Ok(encode(&QueueReply::default()))
+        }
+        (Mutant::DropsForwardedBatches, Some(Operation::Append(append))) if append.is_forwarded => {
+            Ok(encode(&QueueReply::default()))
+        }
+        (Mutant::RepeatsForwardedBatches, Some(Operation::Append(append)))
+            if append.is_forwarded =>
+        {
+            server.serve(request).await?;
+            let batch = RecordBatch::from_bytes(append.batch.clone());
+            let batch = batch.map_err(|error| Status::internal(error.to_string()))?;
+            let header = *batch.header();
+            let other = quipu_model::ProducerId::new(
+                header.producer_id.get() + 1_000_000 + i64::from(header.producer_epoch.get()),
+            );
+            append.batch = batch
+                .with_producer(other, ProducerEpoch::new(0), header.base_sequence)
+                .into_bytes();
+            server.serve(encode(&call)).await
+        }
+        _ => server.serve(request).await,
+    }
+}
+
+async fn change(mutant: Mutant, server: &Server, request: Bytes) -> Result<Bytes, Status> {
+    match (mutant, decode::<ChangeRequest>(&request)?.change) {
+        (Mutant::DropsFinishedMoves, Some(Change::FinishReassignment(_))) => {
+            Ok(encode(&ChangeResponse::default()))
+        }
+        (Mutant::RepeatsProducerIds, Some(Change::ReserveProducerIds(_))) => {
+            let mut response: ChangeResponse = decode(&server.serve(request).await?)?;
+            response.first_producer_id = 1;
+            Ok(encode(&response))
+        }
+        _ => server.serve(request).await,
+    }
+}
+
+fn decode<M: Message + Default>(frame: &Bytes) -> Result<M, Status> {
+    M::decode(&frame[FRAME_BYTES..]).map_err(|error| Status::internal(error.to_string()))
+}
+
+fn encode(message: &impl Message) -> Bytes {
+    let mut frame = vec![0];
+    frame.put_u32(message.encoded_len() as u32);
+    frame.extend(message.encode_to_vec());
+    frame.into()
+}

@@ -1,0 +1,117 @@
+//! Assembles the broker of a simulated node.
+
+use std::{
+    net::{Ipv4Addr, SocketAddr},
+    sync::Arc,
+    time::Duration,
+};
+
+use prometheus_client::registry::Registry;
+use quipu_broker::{
+    BrokerConfig, ClusterClock, Membership, NodeAddress, NodeFailure, StartError,
+    assembly::{Environment, Parts},
+};
+use quipu_model::NodeId;
+use quipu_replication::Replicator;
+use quipu_storage::Store;
+use tokio::task::JoinHandle;
+use tonic::service::Routes;
+
+use super::{calls::SimDialer, links::SimLinks};
+use crate::{cluster::Cluster, network::Link, trace::note};
+
+const INITIAL_VOTERS: u64 = 3;
+
+/// One boot of a broker.
+#[derive(Debug)]
+pub(crate) struct Broker {
+    pub(crate) parts: Parts,
+    pub(super) routes: Routes,
+    startup: JoinHandle<()>,
+    start_error: tokio::sync::watch::Receiver<Option<String>>,
+}
+
+pub(super) fn address_of(node: NodeId) -> String {
+    format!("{node}:9093")
+}
+
+pub(super) fn node_at(address: &str) -> Option<NodeId> {
+    Some(NodeId::new(address.split_once(':')?.0.parse().ok()?))
+}
+
+fn config(node: NodeId) -> BrokerConfig {
+    let unused = SocketAddr::from((Ipv4Addr::LOCALHOST, 0));
+    let voters = (1..=INITIAL_VOTERS).map(NodeId::new);
+    let voters = voters.map(|id| NodeAddress {
+        id,
+        address: address_of(id),
+    });
+    let mut config = BrokerConfig::new(node, "simulated".into(), unused, unused);
+    config.retention_interval = Duration::from_secs(10);
+    config.membership = if node.get() <= INITIAL_VOTERS {
+        Membership::Voters(voters.collect())
+    } else {
+        Membership::Join(voters.map(|voter| voter.address).collect())
+    };
+    config
+}
+
+impl Broker {
+    /// `own` is a link from this boot of the node to itself.
+    pub(crate) fn start(
+        cluster: &Cluster,
+        own: Link,
+        store: Arc<Store>,
+        clock: Arc<ClusterClock>,
+        replicator: Replicator,
+    ) -> Result<Arc<Self>, StartError> {
+        let (node, links) = (own.from, Arc::<SimLinks>::default());
+        let dialer = SimDialer {
+            cluster: cluster.clone(),
+            own: own.clone(),
+        };
+        let environment = Environment {
+            advertised: address_of(node),
+            store,
+            clock,
+            replicator,
+            links: Arc::clone(&links) as _,
+            dialer: Arc::new(dialer),
+            security: None,
+        };
+        let (parts, startup) = Parts::new(&config(node), &environment, &mut Registry::default())?;
+        cluster.network.serve_all(node, parts.host());
+        parts.connect();
+        tokio::spawn(links.maintain(cluster.clone(), own, parts.host()));
+        let (failed, start_error) = tokio::sync::watch::channel(None);
+        let trace = cluster.trace.clone();
+        let startup = tokio::spawn(async move {
+            match startup.run().await {
+                Ok(()) => note!(trace, "node {node} is ready"),
+                Err(error) => drop(failed.send_replace(Some(error.to_string()))),
+            }
+        });
+        Ok(Arc::new(Self {
+            routes: parts.peer_routes(),
+            parts,
+            startup,
+            start_error,
+        }))
+    }
+
+    /// Resolves when the process of a broker would exit.
+    pub(crate) async fn failed(&self) -> NodeFailure {
+        let mut error = self.start_error.clone();
+        let start_failed = async { error.wait_for(Option::is_some).await.ok()?.clone() };
+        tokio::select! {
+            biased;
+            failure = self.parts.failed() => failure,
+            Some(error) = start_failed => NodeFailure::Start(error),
+        }
+    }
+
+    pub(crate) async fn stop(&self) {
+        self.startup.abort();
+        self.parts.stop().await;
+    }
+}

@@ -1,0 +1,197 @@
+//! Creates and deletes topics, moves partitions, and reserves producer ids.
+
+use std::{
+    collections::{BTreeMap, BTreeSet, HashMap},
+    sync::Arc,
+};
+
+use parking_lot::Mutex;
+use quipu_broker::{
+    Outcome,
+    api::{NewTopic, Session},
+};
+use quipu_model::{NodeId, PartitionId, PartitionKey, ProducerId};
+
+use super::client::{Client, Result, error};
+use crate::{
+    invariants::{Check, violated},
+    trace::note,
+};
+
+/// The topics whose partitions are moved. The state of the queue follows its topic.
+const MOVED_TOPICS: [&str; 4] = ["jobs", "jobs.jobs.dead", "ledger", "__transaction_state"];
+
+pub(super) fn new_topic(name: &str, partitions: u32) -> NewTopic {
+    NewTopic {
+        name: name.to_owned(),
+        partitions: Some(partitions),
+        replication_factor: Some(3),
+        placement: Vec::new(),
+        settings: small_segments(),
+    }
+}
+
+pub(super) fn small_segments() -> HashMap<String, String> {
+    [("segment.bytes".to_owned(), "16384".to_owned())].into()
+}
+
+pub(super) async fn wait_for_nodes(client: &mut Client) -> Check {
+    let is_formed = async |client: &mut Client| {
+        let nodes = &client.cluster.nodes;
+        let is_ready = |node: &NodeId| {
+            client
+                .cluster
+                .broker(*node)
+                .is_some_and(|it| it.parts.api().is_ready())
+        };
+        let missing = nodes.iter().find(|node| !is_ready(node));
+        missing.map_or(Ok(()), |node| {
+            Err(error(
+                Outcome::Definite,
+                format!("node {node} is not ready"),
+            ))
+        })
+    };
+    client.until("progress", is_formed).await
+}
+
+#[derive(Clone, Debug, Default)]
+pub(super) struct Operator(Arc<Mutex<Confirmed>>);
+
+#[derive(Debug, Default)]
+struct Confirmed {
+    /// Whether each topic exists. A topic whose last change has an unknown outcome is missing.
+    topics: BTreeMap<String, bool>,
+    producer_ids: BTreeSet<ProducerId>,
+}
+
+impl Operator {
+    pub(super) async fn run(self, mut client: Client) {
+        for number in 0.. {
+            client.pause(500..4000).await;
+            let done = match client.rng.within(0..4) {
+                0 => {
+                    self.create_and_delete(&mut client, format!("extra-{number}"))
+                        .await
+                }
+                1 => self.reserve_id(&mut client).await,
+                _ => move_partition(&mut client).await,
+            };
+            note!(client.cluster.trace, "operator: {done:?}");
+        }
+    }
+
+    async fn create_and_delete(&self, client: &mut Client, name: String) -> Result<()> {
+        let (node, topic) = (client.any_node(), new_topic(&name, 1));
+        client
+            .on(node, async |it: Session| {
+                it.topics().create_topic(topic).await
+            })
+            .await?;
+        let stays = client.rng.per_mille(200);
+        if !stays {
+            let (node, name) = (client.any_node(), name.clone());
+            client
+                .on(node, async move |it: Session| {
+                    it.topics().delete_topic(&name).await
+                })
+                .await?;
+        }
+        self.0.lock().topics.insert(name, stays);
+        Ok(())
+    }
+
+    async fn reserve_id(&self, client: &mut Client) -> Result<()> {
+        let node = client.any_node();
+        let id = client
+            .on(node, async |it: Session| {
+                it.records().next_producer_id().await
+            })
+            .await?;
+        if !self.0.lock().producer_ids.insert(id) {
+            let detail = format!("producer id {id} was issued twice");
+            client.cluster.invariants.note(violated("metadata", detail));
+        }
+        Ok(())
+    }
+
+    pub(super) async fn check(&self, client: &mut Client) -> Check {
+        wait_for_nodes(client).await?;
+        client
+            .until("assignment", async |client: &mut Client| {
+                check_assignments(client)
+            })
+            .await?;
+        let topics = self.0.lock().topics.clone();
+        let knows_topics = async |client: &mut Client| {
+            for node in &client.cluster.nodes {
+                let known = client.session(*node)?.topics().list()?;
+                let is_known = |name: &str| known.iter().any(|topic| topic.name.as_str() == name);
+                if let Some(wrong) = topics
+                    .iter()
+                    .find(|(name, exists)| is_known(name) != **exists)
+                {
+                    return Err(error(
+                        Outcome::Definite,
+                        format!("node {node} contradicts {wrong:?}"),
+                    ));
+                }
+            }
+            Ok(())
+        };
+        client.until("metadata", knows_topics).await
+    }
+}
+
+async fn move_partition(client: &mut Client) -> Result<()> {
+    let topic = *client.rng.pick(&MOVED_TOPICS);
+    let (node, mut others) = (client.any_node(), client.cluster.nodes.clone());
+    let count = client
+        .session(node)?
+        .topics()
+        .describe_topic(topic)?
+        .1
+        .len();
+    let partition = PartitionId::new(client.rng.within(0..count as u64) as u32);
+    let mut choose = |_| others.remove(client.rng.within(0..others.len() as u64) as usize);
+    let replicas: Vec<_> = (0..3).map(&mut choose).collect();
+    note!(
+        client.cluster.trace,
+        "MOVE {topic} p{partition} to {replicas:?}"
+    );
+    let reassign =
+        async move |it: Session| it.cluster().reassign(topic, partition, &replicas).await;
+    client.on(node, reassign).await
+}
+
+/// Checks that each node has the replicas that it is assigned, and no others.
+fn check_assignments(client: &Client) -> Result<()> {
+    let cluster = &client.cluster;
+    for node in &cluster.nodes {
+        let topics = client.session(*node)?.topics().list()?;
+        for topic in topics
+            .iter()
+            .filter(|it| MOVED_TOPICS.contains(&it.name.as_str()))
+        {
+            for (partition, assignment) in (0..).map(PartitionId::new).zip(&*topic.assignments) {
+                let replica = cluster.network.partition(
+                    *node,
+                    PartitionKey {
+                        topic: topic.id,
+                        partition,
+                    },
+                );
+                let voters = replica.map(|it| it.members().borrow().voters.clone());
+                let wanted: BTreeSet<_> = assignment.replicas.iter().copied().collect();
+                if assignment.is_moving() || voters != Some(wanted).filter(|it| it.contains(node)) {
+                    let detail = format!(
+                        "{} p{partition} on node {node} has the voters {voters:?}: {assignment:?}",
+                        topic.name
+                    );
+                    return Err(error(Outcome::Definite, detail));
+                }
+            }
+        }
+    }
+    Ok(())
+}
