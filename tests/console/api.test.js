@@ -124,7 +124,7 @@ test("settings take their natural types, and those without an effect are named",
 });
 
 test("a discarded dead letter is no longer listed", async () => {
-  node.sh("quipu queue create junk --partitions 1; quipu queue send junk; quipu queue receive junk --count 2 --settle reject", "a\nb\n");
+  node.sh("quipu queue create junk --partitions 1; quipu queue send junk; quipu queue receive junk --count 2 --action reject", "a\nb\n");
   const count = async () => (await node.api("GET", "/dead-letters/junk/junk")).items.length;
   await eventually(async () => assert.equal(await count(), 2));
   assert.deepEqual(await node.api("POST", "/dead-letters/junk/junk/discard?letter=0:1"), { discarded: 1 });

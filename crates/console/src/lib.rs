@@ -25,6 +25,7 @@ use std::sync::Arc;
 
 use axum::{Router, middleware};
 pub use config::{ConsoleConfig, Mode};
+pub use offsets::time_of_reset;
 
 use self::visit::Console;
 

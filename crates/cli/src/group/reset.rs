@@ -4,16 +4,15 @@ use std::{
     collections::BTreeSet,
     io::{Write, stdout},
     path::{Path, PathBuf},
-    time::Duration,
 };
 
 use anyhow::{Context, Result, bail, ensure};
 use clap::{ArgGroup, Args};
-use quipu_client::{Admin, GroupOffset, Offset, StartOffset, TimestampMs};
+use quipu_client::{Admin, GroupOffset, Offset, StartOffset};
 use quipu_options::files;
 use serde_json::{Value, json};
 
-use crate::{connect::ConnectArgs, dlq, table, values::now};
+use crate::{connect::ConnectArgs, dlq, table};
 
 #[derive(Debug, Args)]
 #[command(group = ArgGroup::new("position").required(true), after_help = "\
@@ -76,7 +75,10 @@ pub(super) async fn run(args: ResetArgs) -> Result<()> {
         );
     }
     if let Some(StartOffset::Timestamp(time)) = args.to {
-        eprintln!("The time is {}.", past_time(time, now())?);
+        eprintln!(
+            "The time is {}.",
+            quipu_console::time_of_reset(time).map_err(anyhow::Error::msg)?
+        );
     }
     let requested = match &args.from_file {
         Some(path) => read(path)?,
@@ -128,17 +130,6 @@ pub(super) async fn run(args: ResetArgs) -> Result<()> {
         &rows,
     )?;
     Ok(())
-}
-
-/// Returns a time as text. One in the future is a mistake that would skip all unread records. A day
-/// allows for the time zone of a plain date.
-fn past_time(time: TimestampMs, now: TimestampMs) -> Result<String> {
-    let text = time.to_rfc3339().unwrap_or_else(|| time.get().to_string());
-    ensure!(
-        time.since(now) <= Duration::from_secs(86_400),
-        "the time {text} is in the future: write it as @2026-11-24T10:00:00Z, or the end as latest. No offset was changed"
-    );
-    Ok(text)
 }
 
 fn find<'a>(offsets: &'a [GroupOffset], topic: &str, partition: u32) -> Option<&'a GroupOffset> {
@@ -259,7 +250,7 @@ fn read_line(text: &str) -> Result<GroupOffset> {
 
 #[cfg(test)]
 mod tests {
-    use super::{TimestampMs, past_time, read_line};
+    use super::read_line;
 
     #[test]
     fn saved_offsets_are_read_and_other_lines_are_refused() {
@@ -269,13 +260,5 @@ mod tests {
         for bad in ["", "{}", r#"{"topic":"t","partition":-1,"offset":7}"#] {
             assert!(read_line(bad).is_err(), "{bad}");
         }
-    }
-
-    #[test]
-    fn date_without_separators_is_not_taken_for_the_end() {
-        let now = TimestampMs::new(1_798_000_000_000);
-        let error = past_time(TimestampMs::new(20_261_222_100_000), now).unwrap_err();
-        assert!(error.to_string().contains("2612-"), "{error}");
-        assert!(past_time(now, now).unwrap().starts_with("2026-12-"));
     }
 }

@@ -103,23 +103,21 @@ async fn starting_cursor(visit: &Visit, topic: &str, partitions: &[u32]) -> Resu
     let mut others = partitions.to_vec();
     others.retain(|partition| cursor.get(*partition).is_none());
     let from = visit.params.parse("from")?.unwrap_or(StartOffset::Earliest);
-    let others = Cursor::resolve(&visit.admin(), topic, &others, from).await?;
-    for (partition, offset) in others
-        .0
-        .iter()
-        .filter(|_| matches!(from, StartOffset::Offset(_)))
-    {
-        let end = visit
-            .admin()
-            .list_offset(topic, *partition, OffsetSpec::Latest)
-            .await?
-            .offset;
-        if *offset > end {
-            return Err(Error::invalid(format_args!(
-                "from={offset} is past the end of partition {partition}, which is {end}: use a smaller offset, or @ before a time"
-            )));
+    if let StartOffset::Offset(offset) = from {
+        for partition in &others {
+            let admin = visit.admin();
+            let end = admin
+                .list_offset(topic, *partition, OffsetSpec::Latest)
+                .await?
+                .offset;
+            if offset > end {
+                return Err(Error::invalid(format_args!(
+                    "from={offset} is past the end of partition {partition}, which is {end}: use a smaller offset, or @ before a time"
+                )));
+            }
         }
     }
+    let others = Cursor::resolve(&visit.admin(), topic, &others, from).await?;
     cursor.0.extend(others.0);
     Ok(cursor)
 }
