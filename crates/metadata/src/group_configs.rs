@@ -144,6 +144,18 @@ impl GroupConfigs {
         own.map_or_else(Arc::default, |own| Arc::clone(&own.config))
     }
 
+    /// Returns whether another version has the same queues of a topic, and the same settings of
+    /// some groups.
+    pub fn is_same_for(&self, other: &Self, topic: TopicId, groups: &[GroupId]) -> bool {
+        let version =
+            |all: &Self, group| all.by_group.get(group).map(|own| Arc::as_ptr(&own.config));
+        std::ptr::eq(self, other)
+            || self.by_topic.get(&topic) == other.by_topic.get(&topic)
+                && groups
+                    .iter()
+                    .all(|it| version(self, it) == version(other, it))
+    }
+
     /// Returns whether a group has settings of its own.
     pub fn contains(&self, group: &GroupId) -> bool {
         self.by_group.contains_key(group)
@@ -286,7 +298,10 @@ mod tests {
     use quipu_coordinator::group::GroupId;
     use quipu_proto::{internal::v1::metadata_record::Record, peer::v1::AlterGroup};
 
-    use super::{GroupConfig, GroupConfigs, OffsetReset, PushTarget, TopicId, queue_setting};
+    use super::{
+        GroupConfig, GroupConfigChanged, GroupConfigs, OffsetReset, PushTarget, SCHEDULER_GROUP,
+        TopicId, queue_setting,
+    };
     use crate::error::BrokerError;
 
     fn group() -> GroupId {
@@ -410,5 +425,20 @@ mod tests {
                 "{name}={value}"
             );
         }
+    }
+
+    #[test]
+    fn change_concerns_only_its_group_and_its_topics() {
+        let [jobs, mails] = [1, 2].map(|byte| TopicId::from_bytes([byte; 16]));
+        let before = GroupConfigs::default();
+        let mut after = before.clone();
+        after.apply(GroupConfigChanged {
+            group: "workers".into(),
+            config: [(queue_setting(jobs), "true".to_owned())].into(),
+        });
+        let group = |name| [GroupId::new(name).unwrap()];
+        assert!(after.is_same_for(&before, mails, &group(SCHEDULER_GROUP)));
+        assert!(!after.is_same_for(&before, mails, &group("workers")));
+        assert!(!after.is_same_for(&before, jobs, &[]));
     }
 }

@@ -32,8 +32,9 @@ pub use decide::{default_replication_factor, internal_topic_error, validate_chan
 pub use error::{BrokerError, GroupRequestError, NodeAddress, Outcome, Reason};
 pub use features::{FEATURE_LEVEL, TRANSACTIONS_LEVEL};
 pub use group_configs::{
-    BACKOFF, DeadLetterTarget, DeliveryOrder, GroupConfig, GroupSetting, LABEL_PREFIX, OffsetReset,
-    PushTarget, SCHEDULER_GROUP, is_push_setting, queue_setting, queue_topics,
+    BACKOFF, DeadLetterTarget, DeliveryOrder, GroupConfig, GroupConfigs, GroupSetting,
+    LABEL_PREFIX, OffsetReset, PushTarget, SCHEDULER_GROUP, is_push_setting, queue_setting,
+    queue_topics,
 };
 pub use history::{HistoryEntry, HistoryPage};
 pub use image::{METADATA_KEY, MetadataImage, RegisteredNode, Topic};

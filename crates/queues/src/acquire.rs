@@ -5,8 +5,8 @@ use std::{cmp::Reverse, time::Duration};
 use quipu_coordinator::{
     group::{GroupId, MemberId},
     queue::{
-        Acquire, AcquireMode, Acquired, OffsetRange, QueueError, ReadRange, Receipt, Retries,
-        ScanPlan, push_range,
+        Acquire, AcquireMode, Acquired, OffsetRange, QueueError, QueueNotification, ReadRange,
+        Receipt, Retries, ScanPlan, push_range,
     },
 };
 use quipu_metadata::{BrokerError, DeliveryOrder, OffsetReset, Reason};
@@ -320,10 +320,14 @@ impl LedQueue<'_> {
             }
         };
         let group = group.clone();
-        Ok(self
-            .queue
-            .call(move |queues, now, effects| queues.create(now, &group, start, effects))
-            .await??)
+        let creating = self.queue.call(move |queues, now, effects| {
+            // The task that forwards records follows the settings of each group that it knows.
+            if queues.groups().all(|(id, _)| *id != group) {
+                effects.notifications.push(QueueNotification::ForwardingDue);
+            }
+            queues.create(now, &group, start, effects)
+        });
+        Ok(creating.await??)
     }
 
     /// Locks a pending record for a member.

@@ -8,7 +8,7 @@ use quipu_coordinator::{
     group::GroupId,
     queue::{Forwarding, Outbox, Outgoing, push_range},
 };
-use quipu_metadata::{BrokerError, Reason, Topic};
+use quipu_metadata::{BrokerError, GroupConfigs, Reason, Topic};
 use quipu_model::{
     PartitionId, PartitionKey, ProducerEpoch, Sequence, TimestampMs, batch::Record, headers,
     partition_for_key,
@@ -86,12 +86,9 @@ struct Copied {
 impl LedQueue<'_> {
     /// Forwards one batch of each group. If no group has one, waits until that may have changed.
     async fn forward_or_wait(&self) -> Result<(), BrokerError> {
-        let (mut appended, mut metadata) = (
-            self.data.high_watermark(),
-            self.queues.node.metadata.applied(),
-        );
+        let mut appended = self.data.high_watermark();
         appended.mark_unchanged();
-        metadata.mark_unchanged();
+        let configs = Arc::clone(&self.queues.node.metadata.image().group_configs);
         let (mut is_busy, mut failure) = (false, Ok(()));
         let target = scheduled::target_of(&self.topic.name);
         if let Some(target) = target {
@@ -105,8 +102,9 @@ impl LedQueue<'_> {
             }
             is_busy = !self.find_due(&scheduled::queue_of(target)?.group).await?;
         }
-        for group in self.groups().await? {
-            match self.forward_batch(group).await {
+        let groups = self.groups().await?;
+        for group in &groups {
+            match self.forward_batch(group.clone()).await {
                 Ok(forwarded) => is_busy |= forwarded,
                 Err(error) => failure = Err(error),
             }
@@ -117,10 +115,29 @@ impl LedQueue<'_> {
                 () = self.queue.forwarding_due() => {}
                 Ok(()) = appended.changed(), if target.is_some() => {}
                 // The next event also passes changed settings to the coordinator.
-                Ok(()) = metadata.changed() => {}
+                () = self.settings_changed(configs, &groups) => {}
             }
         }
         Ok(())
+    }
+
+    /// Resolves at a change of the metadata that concerns this partition. Otherwise, each change
+    /// would cost several events in the coordinator of every queue.
+    async fn settings_changed(&self, mut before: Arc<GroupConfigs>, groups: &[GroupId]) {
+        let (node, topic) = (&self.queues.node, self.topic.id);
+        let target = scheduled::target_of(&self.topic.name);
+        let mut applied = node.metadata.applied();
+        loop {
+            let now = Arc::clone(&node.metadata.image().group_configs);
+            if !now.is_same_for(&before, topic, groups)
+                || target.is_some_and(|target| node.topic_name(target).is_none())
+            {
+                return;
+            }
+            before = now;
+            // The sender lives as long as the node.
+            let _ = applied.changed().await;
+        }
     }
 
     /// Scans the records of a schedule topic. Returns whether none remain.
