@@ -66,3 +66,15 @@ async fn endpoint_limits_responses_and_follows_no_redirect() {
         assert_eq!(post(&endpoint).await.ok(), status);
     }
 }
+
+#[tokio::test]
+async fn endpoint_trusts_a_ca_that_is_added_after_its_first_connection() {
+    let (node, other) = (Node::new(&Ca::new()), Node::new(&Ca::new()));
+    let endpoint = serve(&node, vec![vec![OK.to_owned()]]);
+    let path = &node.setup.settings.tls.ca;
+    let trusted = std::fs::read(path).unwrap();
+    std::fs::copy(&other.setup.settings.tls.ca, path).unwrap();
+    assert!(post(&endpoint).await.is_err());
+    std::fs::write(path, trusted).unwrap();
+    assert_eq!(post(&endpoint).await.unwrap(), 200);
+}
