@@ -83,8 +83,8 @@ fn a_table_that_is_ambiguous_or_broken_is_refused_with_its_line() {
         let found = parse(saved, &CsvArgs::default());
         assert!(found.last().unwrap().starts_with(error), "{found:?}");
     }
-    let found = parse("Name,sum\nada,1\n", &keyed());
-    assert!(found[0].ends_with(r#"one of ["Name", "sum"]"#), "{found:?}");
+    let found = parse("Nom,sum\nada,1\n", &keyed());
+    assert!(found[0].ends_with(r#"one of ["Nom", "sum"]"#), "{found:?}");
 }
 
 #[test]
