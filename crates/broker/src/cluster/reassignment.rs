@@ -86,6 +86,11 @@ impl ReassignmentController {
     }
 
     async fn advance_reassignments(&self) {
+        // After a start, the image can contain a target that a later record has replaced. A move to
+        // that target would make voters of nodes that then delete their replicas.
+        if !*self.node.ready.borrow() {
+            return;
+        }
         for entry in self.node.table.snapshot().values() {
             if entry.topic.is_cluster_metadata() {
                 continue;
