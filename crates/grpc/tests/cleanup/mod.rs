@@ -154,6 +154,14 @@ async fn consumers_read_across_compaction_gaps() {
         assert!(Instant::now() < deadline, "the partition was not compacted");
         sleep(Duration::from_millis(50)).await;
     }
+    // Another pass would change the log between the reads. The restart ends one that has begun.
+    let keep = [("cleanup.policy", "delete"), ("retention.ms", "-1")];
+    let alter = v1::AlterTopicConfigRequest {
+        name: "t".to_owned(),
+        set: keep.map(|(name, value)| (name.into(), value.into())).into(),
+        reset: Vec::new(),
+    };
+    node.admin().await.alter_topic_config(alter).await.unwrap();
     let node = node.restart().await;
     let read = read_all(&node, "t", 0).await;
     let newest = |key: &str| {
