@@ -256,6 +256,18 @@ impl Controller {
         Ok(ProducerId::new(id))
     }
 
+    /// Waits until all changes that were made before this call are effective on this node.
+    pub async fn catch_up(&self) -> Result<(), BrokerError> {
+        // A write proves that its controller was not deposed. Every release knows this one, and
+        // it costs only an unused id.
+        let reserve = ReserveProducerIds {
+            node_id: self.node.get(),
+            count: 1,
+        };
+        self.change_and_wait(Change::ReserveProducerIds(reserve), None)
+            .await
+    }
+
     /// Reads the changes that this node has applied, from an offset on.
     pub async fn history(&self, from: Offset) -> Result<HistoryPage, BrokerError> {
         let end = *self.metadata.applied().borrow();

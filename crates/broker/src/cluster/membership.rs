@@ -151,6 +151,10 @@ impl MetadataMembers {
         if leadership.leader != Some(self.node) || !leadership.ready {
             return Ok(());
         }
+        // An older image can lack the removal of a node that would become a voter.
+        if *self.metadata.applied().borrow() < *self.partition.high_watermark().borrow() {
+            return Ok(());
+        }
         let image = self.metadata.image();
         let members = self.partition.members().borrow().clone();
         for node in image.nodes.keys() {

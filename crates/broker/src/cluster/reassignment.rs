@@ -1,13 +1,13 @@
 //! Reassignment and leadership of the partitions that this node leads.
 
 use std::{
-    collections::{BTreeSet, HashSet},
+    collections::{BTreeSet, HashMap, HashSet},
     sync::Arc,
     time::Duration,
 };
 
 use quipu_metadata::{Assignment, BrokerError, queue_data_key};
-use quipu_model::NodeId;
+use quipu_model::{LeaderEpoch, NodeId, PartitionKey};
 use quipu_node::{Node, is_nearly_caught_up};
 use quipu_proto::peer::v1::{FinishReassignment, change_request::Change};
 use quipu_queues::Queues;
@@ -38,6 +38,9 @@ pub(crate) struct ReassignmentController {
     pub(crate) disk_full: watch::Receiver<HashSet<NodeId>>,
 }
 
+/// The moving partitions that this node leads, with the epoch of each.
+type LedMoves = HashMap<PartitionKey, LeaderEpoch>;
+
 /// The reason why a step of a reassignment failed.
 #[derive(Debug, thiserror::Error)]
 enum ReassignmentError {
@@ -60,6 +63,7 @@ impl ReassignmentController {
         let mut ticks = tokio::time::interval(Self::RECONCILE_INTERVAL);
         ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
         let mut preferred = Instant::now() + Self::PREFERRED_LEADER_INTERVAL;
+        let mut confirmed = LedMoves::new();
         loop {
             tokio::select! {
                 () = self.node.stop.cancelled() => return,
@@ -71,7 +75,10 @@ impl ReassignmentController {
             if let Err(error) = self.members.reconcile().await {
                 tracing::info!(%error, "could not update the Raft group of the cluster metadata yet");
             }
-            self.advance_reassignments().await;
+            match self.confirm_moves(&mut confirmed).await {
+                Ok(()) => self.advance_reassignments(&confirmed).await,
+                Err(error) => tracing::info!(%error, "reassignments wait for the cluster metadata"),
+            }
             let is_full = self.replicator.disk_full_error().is_some();
             // Repeat the announcement each time, because a node forgets it when its link to this
             // node breaks.
@@ -85,20 +92,37 @@ impl ReassignmentController {
         }
     }
 
-    async fn advance_reassignments(&self) {
-        // After a start, the image can contain a target that a later record has replaced. A move to
-        // that target would make voters of nodes that then delete their replicas.
-        if !*self.node.ready.borrow() {
-            return;
+    /// Brings the metadata up to date if this node has started to lead a moving partition.
+    ///
+    /// An earlier leader may have finished the move with another target, which this node does not
+    /// know yet. A move to the old target would make voters of nodes that then delete their
+    /// replicas. Within an epoch, only this node finishes moves, so one confirmation is enough.
+    async fn confirm_moves(&self, confirmed: &mut LedMoves) -> Result<(), BrokerError> {
+        let table = self.node.table.snapshot();
+        let led: LedMoves = table
+            .values()
+            .filter(|entry| !entry.topic.is_cluster_metadata())
+            .flat_map(|entry| entry.assigned())
+            .filter(|(assignment, running)| assignment.is_moving() && running.partition.is_leader())
+            .map(|(_, running)| (running.partition.key(), running.partition.leader().1))
+            .collect();
+        if led
+            .iter()
+            .any(|(key, epoch)| confirmed.get(key) != Some(epoch))
+        {
+            self.node.controller()?.catch_up().await?;
         }
+        *confirmed = led;
+        Ok(())
+    }
+
+    async fn advance_reassignments(&self, confirmed: &LedMoves) {
         for entry in self.node.table.snapshot().values() {
-            if entry.topic.is_cluster_metadata() {
-                continue;
-            }
             for (assignment, running) in entry.assigned() {
                 let partition = &running.partition;
                 if !assignment.is_moving()
                     || !partition.is_leader()
+                    || confirmed.get(&partition.key()) != Some(&partition.leader().1)
                     || self.is_data_moving(partition)
                 {
                     continue;
@@ -132,6 +156,7 @@ impl ReassignmentController {
         assignment: &Assignment,
         partition: &Partition,
     ) -> Result<bool, ReassignmentError> {
+        let (_, epoch) = partition.leader();
         let target: BTreeSet<NodeId> = assignment.replicas.iter().copied().collect();
         let members = partition.members().borrow().clone();
         if members.voters != target || members.changing {
@@ -142,7 +167,8 @@ impl ReassignmentController {
                 partition.add_learner(*node, Self::TIMEOUT).await?;
             }
             let ready = |node: &NodeId| self.may_vote(assignment, partition, *node);
-            if !target.iter().all(ready) {
+            // Another node may have led while the learners were added.
+            if !target.iter().all(ready) || partition.leader().1 != epoch {
                 return Ok(false);
             }
             if !target.contains(&self.node.id) {
