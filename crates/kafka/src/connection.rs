@@ -23,6 +23,7 @@ use crate::{
     config::KafkaConfig,
     dispatch::{Request, RequestError},
     frame::{Frame, FrameError, FrameReader},
+    gather::Gather,
     reply::{Reply, write_all},
 };
 
@@ -74,6 +75,7 @@ pub(crate) struct Connection<S> {
     config: Arc<KafkaConfig>,
     client: Arc<Client>,
     in_flight: FuturesOrdered<Either<future::Ready<CompletedRequest>, RequestFuture>>,
+    gather: Gather<(Request, MemoryPermit)>,
     /// A request that was read, but must not start before all others are answered.
     deferred: Option<(Request, MemoryPermit)>,
     /// Whether the current request must be answered before another one starts.
@@ -92,6 +94,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
             config: Arc::clone(&client.config),
             client,
             in_flight: FuturesOrdered::new(),
+            gather: Gather::new(),
             deferred: None,
             exclusive: false,
             reading: true,
@@ -107,6 +110,15 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
         let stopping = self.client.session.stopping();
         tokio::pin!(stopping);
         loop {
+            let muted_until = self.client.muted_until();
+            let due = if self.closing || self.deferred.is_some() || muted_until.is_some() {
+                self.gather.take_all()
+            } else {
+                self.gather.take_due(self.in_flight.len())
+            };
+            for (request, memory) in due {
+                self.start_request(request, memory);
+            }
             if self.in_flight.is_empty() {
                 self.exclusive = false;
                 match self.deferred.take() {
@@ -116,11 +128,12 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
                 }
             }
             let muted_until = self.client.muted_until();
+            let wake_at = muted_until.or(self.gather.deadline());
             let can_read = !self.closing
                 && !self.exclusive
                 && muted_until.is_none()
                 && self.deferred.is_none()
-                && self.in_flight.len() < self.config.max_pipelined;
+                && self.in_flight.len() + self.gather.len() < self.config.max_pipelined;
             if can_read && !self.reading {
                 self.frames.resume();
             }
@@ -134,13 +147,14 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
                     Err(FrameError::Idle(_)) if !self.in_flight.is_empty() => self.frames.touch(),
                     Err(error) => return Err(error.into()),
                 },
-                () = sleep_until(muted_until.unwrap_or_else(Instant::now)), if muted_until.is_some() => {}
+                () = async { sleep_until(wake_at.unwrap_or_else(Instant::now)).await }, if wake_at.is_some() => {}
                 () = &mut stopping, if !self.closing => self.closing = true,
             }
         }
     }
 
     async fn accept_frame(&mut self, frame: Frame) -> Result<(), ConnectionError> {
+        let bytes = frame.bytes.len();
         let request = Request::decode(frame.bytes, self.client.peer)?;
         let mut memory = frame.memory;
         if let Some(extra) = request.extra_memory() {
@@ -151,8 +165,9 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
             let held = held.map_err(|_| ConnectionError::NoMemory)?;
             memory.merge(held.map_err(FrameError::from)?);
         }
-        if request.is_pipelined() || self.in_flight.is_empty() {
-            self.start_request(request, memory);
+        if request.is_pipelined() {
+            let in_flight = self.in_flight.len();
+            self.gather.add((request, memory), bytes, in_flight);
         } else {
             self.deferred = Some((request, memory));
         }

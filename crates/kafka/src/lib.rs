@@ -14,6 +14,7 @@ mod dispatch;
 mod error;
 mod fetch_sessions;
 mod frame;
+mod gather;
 mod log_limit;
 mod reply;
 mod sasl;
