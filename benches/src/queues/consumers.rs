@@ -16,6 +16,15 @@ const STREAMS_PER_CONNECTION: usize = 64;
 /// Separate consumers stop after this time, even if the queue is not empty.
 const MAX_DURATION: Duration = Duration::from_secs(8);
 
+/// How a consumer accepts a message.
+#[derive(Clone, Copy)]
+pub(super) enum Settling {
+    /// With a Settle call, after which it grants credit.
+    ByCall,
+    /// In its stream, together with the credit.
+    InStream,
+}
+
 /// The result of [`drain_separately`].
 pub(super) struct Drained {
     /// Messages per second.
@@ -25,11 +34,12 @@ pub(super) struct Drained {
 }
 
 /// Accepts up to `count` messages with consumers that have a stream each. A consumer requests one
-/// message, accepts it, and requests the next one after the confirmation.
+/// message, accepts it, and then receives the next one.
 pub(super) async fn drain_separately(
     queue: &Queue,
     consumers: usize,
     count: u64,
+    settling: Settling,
 ) -> Result<Drained> {
     let mut members = Vec::new();
     while members.len() < consumers {
@@ -40,10 +50,24 @@ pub(super) async fn drain_separately(
     }
     let (accepted, active, start) = (Cell::new(0), Cell::new(0), Instant::now());
     let consume = async |(mut member, mut deliveries): (Member, Deliveries)| {
-        let mut is_first = true;
+        let (mut is_first, mut receipts) = (true, Vec::new());
+        member.grant(1)?;
         while accepted.get() < count && start.elapsed() < MAX_DURATION {
-            member.grant(1)?;
-            member.accept(&deliveries.next().await?).await?;
+            if receipts.is_empty() {
+                receipts = deliveries.next().await?;
+            }
+            receipts = match settling {
+                Settling::InStream => {
+                    member
+                        .accept_and_continue(&receipts, &mut deliveries)
+                        .await?
+                }
+                Settling::ByCall => {
+                    member.accept(&receipts).await?;
+                    member.grant(1)?;
+                    Vec::new()
+                }
+            };
             accepted.update(|accepted| accepted + 1);
             active.update(|active| active + usize::from(is_first));
             is_first = false;

@@ -13,7 +13,8 @@ use quipu_model::{
 };
 use quipu_proto::v1::{
     CreateQueueRequest, QueueLength, QueueMember, QueueName, Receipt, ReceiveRequest,
-    ReceiveResponse, SettleAction, SettleRequest, Settlement, queue_client::QueueClient,
+    ReceiveResponse, SettleAction, SettleRequest, SettleResponse, Settlement,
+    queue_client::QueueClient,
 };
 use tokio::{sync::mpsc, time::timeout};
 use tokio_stream::wrappers::UnboundedReceiverStream;
@@ -180,7 +181,11 @@ impl Member {
             lock_ms: Some(LOCK_MS),
             ..QueueMember::default()
         });
-        requests.send(ReceiveRequest { member, credit: 0 })?;
+        requests.send(ReceiveRequest {
+            member,
+            credit: 0,
+            ..Default::default()
+        })?;
         let responses = client
             .receive(UnboundedReceiverStream::new(receiver))
             .await?;
@@ -203,27 +208,65 @@ impl Member {
         Ok(self.requests.send(ReceiveRequest {
             member: None,
             credit,
+            ..Default::default()
         })?)
     }
 
     /// Accepts up to 10,000 messages in one call, and waits until the broker has stored that.
     pub(super) async fn accept(&mut self, receipts: &[Receipt]) -> Result<()> {
-        let settlements = receipts.iter().map(|&receipt| Settlement {
-            receipt: Some(receipt),
-            action: SettleAction::Accept.into(),
-            ..Settlement::default()
-        });
         let request = SettleRequest {
             queue: Some(name()),
             member_id: self.id.clone(),
-            settlements: settlements.collect(),
+            settlements: acceptances(receipts),
         };
-        let response = self.client.settle(request).await?.into_inner();
-        match response.errors.values().next() {
-            Some(error) => bail!("a message was not accepted: {}", error.message),
-            None => Ok(()),
-        }
+        check(&self.client.settle(request).await?.into_inner())
     }
+
+    /// Accepts messages and asks for the next one in the stream. Waits until the broker has stored
+    /// the acceptance, and returns the receipts that have come with its answer.
+    pub(super) async fn accept_and_continue(
+        &self,
+        receipts: &[Receipt],
+        deliveries: &mut Deliveries,
+    ) -> Result<Vec<Receipt>> {
+        self.requests.send(ReceiveRequest {
+            member: None,
+            credit: 1,
+            settlements: acceptances(receipts),
+        })?;
+        let response = deliveries.response().await?;
+        check(
+            response
+                .settled
+                .as_ref()
+                .context("the acceptance has no answer")?,
+        )?;
+        Ok(receipts_of(&response))
+    }
+}
+
+fn acceptances(receipts: &[Receipt]) -> Vec<Settlement> {
+    let accept = |&receipt| Settlement {
+        receipt: Some(receipt),
+        action: SettleAction::Accept.into(),
+        ..Settlement::default()
+    };
+    receipts.iter().map(accept).collect()
+}
+
+fn check(response: &SettleResponse) -> Result<()> {
+    match response.errors.values().next() {
+        Some(error) => bail!("a message was not accepted: {}", error.message),
+        None => Ok(()),
+    }
+}
+
+fn receipts_of(response: &ReceiveResponse) -> Vec<Receipt> {
+    response
+        .messages
+        .iter()
+        .filter_map(|it| it.receipt)
+        .collect()
 }
 
 /// The messages that a member receives.
@@ -232,12 +275,12 @@ pub(super) struct Deliveries(Streaming<ReceiveResponse>);
 impl Deliveries {
     /// Returns the receipts of the next response.
     pub(super) async fn next(&mut self) -> Result<Vec<Receipt>> {
+        Ok(receipts_of(&self.response().await?))
+    }
+
+    async fn response(&mut self) -> Result<ReceiveResponse> {
         let response = timeout(STALL_TIMEOUT, self.0.message()).await;
         let response = response.context("the queue has stopped delivering")??;
-        let messages = response.context("the stream ended early")?.messages;
-        Ok(messages
-            .iter()
-            .filter_map(|message| message.receipt)
-            .collect())
+        response.context("the stream ended early")
     }
 }

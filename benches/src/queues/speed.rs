@@ -8,7 +8,7 @@ use tokio::time::Instant;
 
 use super::{
     Settings,
-    consumers::{Pool, drain_separately},
+    consumers::{Pool, Settling, drain_separately},
     queue::{Message, Queue, scatter},
 };
 use crate::report::{Report, count};
@@ -18,7 +18,15 @@ pub(super) async fn one_by_one(settings: &Settings, report: &mut Report) -> Resu
     let messages = settings.amount(200_000);
     let mut queue = Queue::start(settings, &[]).await?;
     queue.send_plain(messages).await?;
-    let separate = drain_separately(&queue, 256, messages).await?.rate;
+    let separate = drain_separately(&queue, 256, messages, Settling::ByCall)
+        .await?
+        .rate;
+
+    queue = Queue::start(settings, &[]).await?;
+    queue.send_plain(messages).await?;
+    let in_stream = drain_separately(&queue, 256, messages, Settling::InStream)
+        .await?
+        .rate;
 
     queue = Queue::start(settings, &[]).await?;
     queue.send_plain(messages).await?;
@@ -30,6 +38,10 @@ pub(super) async fn one_by_one(settings: &Settings, report: &mut Report) -> Resu
     let shared = pool.drain(&queue, messages).await?;
     for (how, rate) in [
         ("a stream each, one Settle call per message", separate),
+        (
+            "a stream each, each message settled in the stream",
+            in_stream,
+        ),
         (
             "one stream with prefetch 256, coalesced Settle calls",
             shared,
@@ -50,7 +62,7 @@ pub(super) async fn members(settings: &Settings, report: &mut Report) -> Result<
     let messages = settings.amount(100_000);
     let mut queue = Queue::start(settings, &[]).await?;
     queue.send_plain(messages).await?;
-    let drained = drain_separately(&queue, 1000, messages).await?;
+    let drained = drain_separately(&queue, 1000, messages, Settling::ByCall).await?;
     report.row(
         "1,000 members, a stream each, one Settle call per message",
         format!(

@@ -22,6 +22,7 @@ mod queue_service;
 mod receive_stream;
 mod server;
 mod session;
+mod settlements;
 mod throttle;
 mod transactions_service;
 

@@ -5,7 +5,7 @@ use quipu_broker::{
     BrokerError,
     api::{
         Cron, MemberId, NewQueue, NewSubscription, PublishTime, QueueName, Resource, decode_record,
-        decode_settlement, encode_pending,
+        encode_pending,
     },
 };
 use quipu_model::{Offset, PartitionId, TimestampMs, acl::Operation};
@@ -16,9 +16,8 @@ use crate::{
     convert::invalid_request_error,
     receive_stream,
     session::{accept, filtered},
+    settlements::settle,
 };
-
-const MAX_SETTLEMENTS: usize = 10_000;
 
 type Reply<T> = Result<Response<T>, Status>;
 
@@ -111,29 +110,10 @@ impl Queue for QueueService {
 
     async fn settle(&self, request: Request<v1::SettleRequest>) -> Reply<v1::SettleResponse> {
         let (session, request) = accept(request)?;
-        if request.settlements.len() > MAX_SETTLEMENTS {
-            return Err(invalid_request_error(format!(
-                "the request has more than {MAX_SETTLEMENTS} settlements: split it"
-            ))
-            .into());
-        }
         let queue = request.queue.unwrap_or_default().try_into()?;
         let member = MemberId::new(&request.member_id).map_err(BrokerError::from)?;
-        let settlements = request
-            .settlements
-            .into_iter()
-            .map(decode_settlement)
-            .collect::<Result<_, _>>()?;
-        let results = session
-            .queues()
-            .settle(&queue, &member, settlements)
-            .await?;
-        let errors = (0..)
-            .zip(results)
-            .filter_map(|(index, result)| Some((index, result.err()?.into())));
-        Ok(Response::new(v1::SettleResponse {
-            errors: errors.collect(),
-        }))
+        let settled = settle(&session, &queue, &member, request.settlements).await?;
+        Ok(Response::new(settled))
     }
 
     async fn list_pending(

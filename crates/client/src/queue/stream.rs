@@ -88,6 +88,7 @@ impl MessageStream {
                 let _ = requests.send(ReceiveRequest {
                     member: None,
                     credit,
+                    ..Default::default()
                 });
             }
             let response = tokio::select! {
@@ -179,6 +180,7 @@ impl MessageStream {
         let _ = requests.send(ReceiveRequest {
             member: Some(self.member.clone()),
             credit: 0,
+            ..Default::default()
         });
         let request = cluster.with_client_id(UnboundedReceiverStream::new(outgoing));
         let failed = |status| Error::from_status(address, &status);

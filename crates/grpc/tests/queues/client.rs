@@ -118,6 +118,7 @@ impl Queue {
         let requests = stream::iter([v1::ReceiveRequest {
             member: self.member("a"),
             credit,
+            ..Default::default()
         }])
         .chain(stream::pending());
         let mut responses = self.client().receive(requests).await.unwrap().into_inner();

@@ -318,6 +318,7 @@ async fn a_deleted_queue_stays_deleted_while_its_group_reads_another_topic() {
     let requests = futures::stream::iter([v1::ReceiveRequest {
         member: jobs.member("a"),
         credit: 1,
+        ..Default::default()
     }]);
     let refused = jobs
         .client()
@@ -329,4 +330,51 @@ async fn a_deleted_queue_stays_deleted_while_its_group_reads_another_topic() {
         .await
         .unwrap_err();
     assert_eq!(error_of(&refused).reason(), ErrorReason::UnknownGroup);
+}
+
+#[tokio::test]
+async fn settlements_in_the_stream_are_answered_with_the_next_message() {
+    let node = Node::start().await;
+    let jobs = Queue::create(&node, "jobs", &[]).await;
+    jobs.send(vec![record("a", &[]), record("b", &[])])
+        .await
+        .unwrap();
+    let (requests, sent) = futures::channel::mpsc::unbounded();
+    let first = v1::ReceiveRequest {
+        member: jobs.member("a"),
+        credit: 1,
+        ..Default::default()
+    };
+    requests.unbounded_send(first).unwrap();
+    let mut responses = jobs.client().receive(sent).await.unwrap().into_inner();
+    let mut next = async || responses.message().await.unwrap().unwrap();
+    let settle = |message: &v1::QueueMessage, action: v1::SettleAction| {
+        let settlement = v1::Settlement {
+            receipt: message.receipt,
+            action: action.into(),
+            ..Default::default()
+        };
+        let request = v1::ReceiveRequest {
+            member: None,
+            credit: 1,
+            settlements: vec![settlement],
+        };
+        requests.unbounded_send(request).unwrap();
+    };
+    assert!(next().await.accepts_settlements);
+    let a = next().await.messages.remove(0);
+
+    settle(&a, v1::SettleAction::Accept);
+    let both = next().await;
+    assert_eq!(both.settled, Some(v1::SettleResponse::default()));
+    assert_eq!(keys(&both.messages), ["b"]);
+
+    // The queue is empty, and the first message is no longer locked.
+    settle(&a, v1::SettleAction::Extend);
+    let alone = next().await;
+    assert_eq!(
+        alone.settled.unwrap().errors[&0].reason(),
+        ErrorReason::NotLocked
+    );
+    assert_eq!(alone.messages, []);
 }

@@ -182,6 +182,7 @@ fn queue_methods() -> Vec<Method> {
             v1::ReceiveRequest {
                 member: Some(member()),
                 credit: 100,
+                ..Default::default()
             },
         ),
         method(

@@ -6454,7 +6454,7 @@ pub struct QueueLength {
 pub struct PurgeQueueResponse {}
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct DeleteQueueResponse {}
-#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Clone, PartialEq, ::prost::Message)]
 pub struct ReceiveRequest {
     /// Required in the first request, and ignored in later ones.
     #[prost(message, optional, tag = "1")]
@@ -6462,6 +6462,11 @@ pub struct ReceiveRequest {
     /// The number of additional messages that the broker may send.
     #[prost(uint32, tag = "2")]
     pub credit: u32,
+    /// The outcomes of deliveries, as in SettleRequest. The broker stores them in one write with the
+    /// locks of the next messages, and then answers in ReceiveResponse.settled. Use this only if the
+    /// first response has accepts_settlements. If the stream ends first, the outcome is unknown.
+    #[prost(message, repeated, tag = "3")]
+    pub settlements: ::prost::alloc::vec::Vec<Settlement>,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct QueueMember {
@@ -6483,6 +6488,12 @@ pub struct ReceiveResponse {
     /// Messages of one partition. The first response is empty and confirms that the queue exists.
     #[prost(message, repeated, tag = "1")]
     pub messages: ::prost::alloc::vec::Vec<QueueMessage>,
+    /// Set once for each request with settlements, in the order of these requests.
+    #[prost(message, optional, tag = "2")]
+    pub settled: ::core::option::Option<SettleResponse>,
+    /// Set in the first response. A broker that does not set it ignores ReceiveRequest.settlements.
+    #[prost(bool, tag = "3")]
+    pub accepts_settlements: bool,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct QueueMessage {

@@ -87,6 +87,7 @@ async fn next_delivery(nodes: &Nodes) -> Result<Instant> {
         let request = ReceiveRequest {
             member: Some(new_member(queue_name(ORDER))),
             credit: 1,
+            ..Default::default()
         };
         let requests = stream::iter([request]).chain(stream::pending());
         let mut responses = nodes.client().receive(requests).await?.into_inner();

@@ -61,6 +61,7 @@ async fn consume(
         let _ = requests.unbounded_send(ReceiveRequest {
             member: Some(member.clone()),
             credit: credit as u32,
+            ..Default::default()
         });
         times
     };

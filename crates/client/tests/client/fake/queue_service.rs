@@ -38,7 +38,12 @@ impl Broker {
             let messages = self.current_queue()?.take(credit, lock);
             credit -= messages.len();
             if !messages.is_empty() {
-                let _ = responses.send(Ok(ReceiveResponse { messages })).await;
+                let _ = responses
+                    .send(Ok(ReceiveResponse {
+                        messages,
+                        ..Default::default()
+                    }))
+                    .await;
             }
             let timer = self.queue().next_timer();
             tokio::select! {
