@@ -28,6 +28,9 @@ pub type AppendResponseStream = BoxStream<'static, Result<AppendResponse, Transp
 pub trait Transport: fmt::Debug + Send + Sync + 'static {
     /// Sends requests as they arrive, and returns the responses in the same order. If a follower
     /// accepts requests but does not respond for `timeout`, the stream ends with an error.
+    ///
+    /// Dropping the responses must drop `requests`. All request streams for a follower share a
+    /// position and a lock, so an old stream would take the requests of the next one, or block it.
     fn append(
         &self,
         target: NodeId,

@@ -1,6 +1,6 @@
 //! Append calls: a stream of append requests to a follower, and its responses in the same order.
 
-use std::{collections::VecDeque, sync::Arc, time::Duration};
+use std::{collections::VecDeque, pin::Pin, sync::Arc, time::Duration};
 
 use futures::{
     FutureExt, StreamExt, TryFutureExt, TryStreamExt,
@@ -10,7 +10,7 @@ use futures::{
 use quipu_model::{NodeId, PartitionKey};
 use quipu_proto::peer::v1::{End, Request, answer, request::Kind};
 use quipu_replication::{AppendRequest, AppendResponse, AppendResponseStream, TransportError};
-use tokio::time::{Instant, sleep_until};
+use tokio::time::{Instant, Sleep, sleep_until};
 
 use super::{
     convert::{from_append_answer, to_append, to_group},
@@ -83,6 +83,7 @@ async fn begin(
             FlushPolicy::Immediate
         },
         timeout,
+        timer: None,
         finished: false,
     };
     Ok(stream::unfold(call, |mut call| async {
@@ -108,6 +109,9 @@ struct AppendCall {
     pending_request: Option<Request>,
     flush_policy: FlushPolicy,
     timeout: Duration,
+    /// Fires no later than the deadline of the next answer. It outlives that answer, so that a busy
+    /// call does not set a timer for each request.
+    timer: Option<Pin<Box<Sleep>>>,
     finished: bool,
 }
 
@@ -137,6 +141,7 @@ impl AppendCall {
                 Event::DeadlineReached => {
                     // The deadline may have moved, because a response arrived or the socket made
                     // progress.
+                    self.timer = None;
                     let deadline = self.call.deadline(self.timeout);
                     if deadline.is_some_and(|deadline| deadline <= Instant::now()) {
                         let (node, timeout) = (self.node, self.timeout);
@@ -151,7 +156,10 @@ impl AppendCall {
     }
 
     async fn event(&mut self) -> Event {
-        let deadline = self.call.deadline(self.timeout);
+        if self.timer.is_none() {
+            let deadline = self.call.deadline(self.timeout);
+            self.timer = deadline.map(|deadline| Box::pin(sleep_until(deadline)));
+        }
         let requests = self
             .requests
             .as_mut()
@@ -161,7 +169,7 @@ impl AppendCall {
             answer = self.call.answer() => Event::Answer(answer),
             permit = reserve_for(&self.link, self.pending_request.as_ref()) => Event::QueuePermit(permit),
             request = next_request(requests) => Event::Request(request),
-            () = wait_until(deadline) => Event::DeadlineReached,
+            () = wait_for(self.timer.as_mut()) => Event::DeadlineReached,
         }
     }
 
@@ -217,9 +225,9 @@ async fn next_request(
     }
 }
 
-async fn wait_until(deadline: Option<Instant>) {
-    match deadline {
-        Some(deadline) => sleep_until(deadline).await,
+async fn wait_for(timer: Option<&mut Pin<Box<Sleep>>>) {
+    match timer {
+        Some(timer) => timer.await,
         None => pending().await,
     }
 }

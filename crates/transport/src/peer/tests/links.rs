@@ -396,6 +396,22 @@ async fn unresponsive_follower_times_out_with_few_requests() {
 }
 
 #[tokio::test]
+async fn requests_are_dropped_with_their_responses() {
+    let links = scripted(|_| Ok(None)).await;
+    let held = Arc::new(());
+    let in_requests = Arc::clone(&held);
+    let requests = stream::iter([request(1, 10)]).chain(stream::pending());
+    let requests = requests.inspect(move |_| drop(Arc::clone(&in_requests)));
+    let answers = links.append(NODE_2, key(), requests.boxed(), Duration::from_secs(60));
+    let mut answers = answers.await.unwrap();
+    assert!(answers.next().now_or_never().is_none());
+    assert_eq!(Arc::strong_count(&held), 2);
+    drop(answers);
+    assert_eq!(Arc::strong_count(&held), 1);
+    links.shutdown().await;
+}
+
+#[tokio::test]
 async fn broken_link_fails_its_calls() {
     let links = scripted(|_| Err(Status::unavailable("gone"))).await;
     let one = stream::iter([request(1, 10)]).chain(stream::pending());
