@@ -18,6 +18,8 @@ use super::{
 /// The number of bytes that are read beyond the requested ones. The scan from an index entry to the
 /// first batch then needs no second read.
 const READ_AHEAD_BYTES: usize = 64 << 10;
+/// The part at the end of an unsealed segment that is assumed to be in the page cache.
+const CACHED_TAIL_BYTES: u64 = 4 << 20;
 
 impl PartitionLog {
     /// Returns complete batches, starting with the one that contains `from`. All of them are below
@@ -97,16 +99,21 @@ impl PartitionLog {
         })
     }
 
-    /// Returns whether all records from `from` on are in unsealed segments. They were written
-    /// recently, so a read normally finds them in the page cache.
+    /// Returns whether `from` is near the end of the log, where a read normally finds its records
+    /// in the page cache. A segment that is still written can be a gigabyte of cold data.
     pub fn is_cached(&self, from: Offset) -> bool {
         let inner = self.inner.lock();
-        // Segments are sealed in order.
         let segment = inner
             .core
             .segment_at(from)
             .or_else(|| inner.core.segments().next());
-        segment.is_none_or(|segment| !segment.is_sealed() || segment.next_offset() <= from)
+        segment.is_none_or(|segment| {
+            let (base, next) = (segment.base.get(), segment.next_offset().get());
+            // An estimate, because a search could have to read the index from the disk.
+            let unread_share = next.saturating_sub(from.get()) as f64 / (next - base).max(1) as f64;
+            let unread_bytes = (segment.len() as f64 * unread_share) as u64;
+            next <= from.get() || (!segment.is_sealed() && unread_bytes <= CACHED_TAIL_BYTES)
+        })
     }
 
     /// Returns the first record below `up_to` whose timestamp is `timestamp` or later.
