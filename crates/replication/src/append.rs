@@ -14,7 +14,7 @@ use futures::{
 use openraft::errors::ClientWriteError;
 use quipu_model::{LeaderEpoch, NodeId, Offset, RecordBatch, Term, TransactionNumber};
 use quipu_storage::{Reservation, ReserveError};
-use tokio::{sync::oneshot, time::Instant};
+use tokio::{sync::oneshot, task::unconstrained, time::Instant};
 use tokio_util::task::AbortOnDropHandle;
 
 use crate::{
@@ -155,7 +155,9 @@ impl Partition {
         &self,
         mut proposing: BoxFuture<'static, Result<T, AppendError>>,
     ) -> Result<T, AppendError> {
-        if let Poll::Ready(outcome) = poll!(&mut proposing) {
+        // A request with many batches would use up its task's budget, and each further batch would
+        // need a task.
+        if let Poll::Ready(outcome) = poll!(unconstrained(&mut proposing)) {
             return outcome;
         }
         let proposed = AbortOnDropHandle::new(tokio::spawn(proposing)).await;

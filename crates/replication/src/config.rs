@@ -82,7 +82,9 @@ mod tests {
     #[test]
     fn heartbeats_keep_leadership_confirmed() {
         let config = super::config(true).unwrap();
-        let gap = config.heartbeat_interval * 77 / 64 + config.heartbeat_min_interval.unwrap();
+        let gap = config.heartbeat_interval
+            + crate::runtime::TICK.as_millis() as u64
+            + config.heartbeat_min_interval.unwrap();
         assert!(gap < super::LEASE.as_millis() as u64 / 2, "{gap} ms");
     }
 }

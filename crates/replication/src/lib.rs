@@ -40,6 +40,7 @@ mod repair;
 mod replica;
 mod replicator;
 mod retention;
+mod runtime;
 mod sequencer;
 mod state_machine;
 mod supervisor;
