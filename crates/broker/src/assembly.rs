@@ -20,7 +20,7 @@ use quipu_proto::peer::v1::{
 };
 use quipu_queues::{Queues, QueuesService};
 use quipu_replication::Replicator;
-use quipu_storage::Store;
+use quipu_storage::Stores;
 use quipu_transport::{
     Acceptor, ClusterClock, MAX_ADMIN_MESSAGE_BYTES, MAX_MESSAGE_BYTES, TransportSecurity,
     peer::{Host, Throttle},
@@ -50,7 +50,7 @@ pub use crate::{cluster::Links, startup::Startup};
 pub struct Environment {
     /// The `host:port` of the gRPC listener.
     pub advertised: String,
-    pub store: Arc<Store>,
+    pub stores: Stores,
     pub clock: Arc<ClusterClock>,
     pub replicator: Replicator,
     pub links: Arc<dyn Links>,
@@ -90,20 +90,20 @@ impl Parts {
         registry: &mut Registry,
     ) -> Result<(Self, Startup), StartError> {
         let Environment {
-            store,
+            stores,
             replicator,
             links,
             ..
         } = environment;
         let bootstrap = BootstrapConfig::new(config, environment.advertised.clone())?;
-        store.register_metrics(registry);
+        stores.first().register_metrics(registry);
         replicator.register_metrics(registry);
         let host = Arc::new(host(config, environment, &bootstrap));
         let failure = host.failure.clone();
-        store.on_failure(Box::new(move |cause| {
+        stores.on_failure(move |cause| {
             tracing::error!(error = %cause, "the store failed");
             failure.send_replace(Some(cause.into()));
-        }));
+        });
         let node = Arc::new(node(&host, environment, &bootstrap));
         let services = Arc::new(services(config, environment, &node, registry));
         services
@@ -120,7 +120,7 @@ impl Parts {
         let startup = Startup {
             serving: node.stop.child_token(),
             node,
-            store: Arc::clone(store),
+            stores: stores.clone(),
             groups: Arc::clone(&services.groups),
             transactions: Arc::clone(&services.transactions),
             queues: Arc::clone(&services.queues),
@@ -234,7 +234,7 @@ fn host(config: &BrokerConfig, environment: &Environment, bootstrap: &BootstrapC
     NodeHost {
         node: config.node_id,
         initial_voters: bootstrap.initial_voters(),
-        store: Arc::clone(&environment.store),
+        store: Arc::clone(environment.stores.first()),
         data_dir: config.data_dir.clone(),
         clock: Arc::clone(&environment.clock),
         table: Arc::new(PartitionTable::new(config.node_id)),
@@ -318,7 +318,7 @@ fn services(
         acceptor: Acceptor::new(environment.security.clone()),
         health: Arc::new(HealthChecker {
             node: node(),
-            store: Arc::clone(&environment.store),
+            stores: environment.stores.clone(),
             replicator: environment.replicator.clone(),
             transactions: Arc::clone(&transactions),
             produce_memory,
@@ -328,12 +328,12 @@ fn services(
         }),
         sampler: Arc::new(Sampler {
             node: node(),
-            store: Arc::clone(&environment.store),
+            store: Arc::clone(environment.stores.first()),
             groups: Arc::clone(&groups),
             queues: Arc::clone(&queues),
             metrics,
             statistics: Statistics::new(
-                config.data_dir.clone(),
+                config.directories().cloned().collect(),
                 config.events.clone(),
                 node().now(),
             ),

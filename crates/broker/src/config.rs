@@ -41,6 +41,11 @@ pub struct BrokerConfig {
     pub rack: String,
     /// The data directory. It is created if it does not exist.
     pub data_dir: PathBuf,
+    /// Further data directories, usually one for each disk. A node that has used one needs it at
+    /// each start.
+    pub further_data_dirs: Vec<PathBuf>,
+    /// The directory to which the write-ahead logs move. `None` leaves them where they are.
+    pub wal_dir: Option<PathBuf>,
     /// The address of the gRPC listener. With port 0, the system selects a free port, which
     /// [`Broker::addresses`](crate::Broker::addresses) returns.
     pub grpc_listen: SocketAddr,
@@ -91,6 +96,8 @@ impl BrokerConfig {
             membership: Membership::SingleNode,
             rack: String::new(),
             data_dir,
+            further_data_dirs: Vec::new(),
+            wal_dir: None,
             grpc_listen,
             http_listen,
             advertised_grpc: None,
@@ -105,6 +112,12 @@ impl BrokerConfig {
             events: EventLog::default(),
             security: None,
         }
+    }
+
+    /// Returns all directories to which the node writes.
+    pub(crate) fn directories(&self) -> impl Iterator<Item = &PathBuf> {
+        let data_dirs = [&self.data_dir].into_iter().chain(&self.further_data_dirs);
+        data_dirs.chain(&self.wal_dir)
     }
 }
 

@@ -176,7 +176,7 @@ async fn healthz(
     ConnectInfo(client): ConnectInfo<Client>,
     headers: HeaderMap,
 ) -> Response {
-    match shared.services.health.store.failure() {
+    match shared.services.health.stores.failure() {
         None => reply(StatusCode::OK, TEXT_PLAIN, "ok\n".to_owned()),
         Some(failure) => failed_check(&shared.api, &client, &headers, failure.to_string()).await,
     }

@@ -9,6 +9,7 @@ pub mod api;
 pub mod assembly;
 mod cluster;
 mod config;
+mod directories;
 mod events;
 mod failure;
 mod health;

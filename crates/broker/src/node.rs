@@ -1,22 +1,11 @@
 //! Starts, runs and stops a node.
 
-use std::{
-    fs::{self, Permissions},
-    io,
-    net::SocketAddr,
-    os::unix::fs::PermissionsExt,
-    path::Path,
-    sync::Arc,
-    time::Duration,
-};
+use std::{net::SocketAddr, sync::Arc, time::Duration};
 
 use futures::{FutureExt, future::BoxFuture};
 use prometheus_client::registry::Registry;
 use quipu_replication::Replicator;
-use quipu_storage::{
-    OpenError, RecoveryReport, StorageFailure, Store, UnrecoveredStore,
-    io::{Clock, RealDisk, SystemClock},
-};
+use quipu_storage::{RecoveryReport, StorageFailure, io::SystemClock};
 use quipu_transport::{
     ClusterClock, Connector, GrpcLimits, GrpcServer, SecuritySettings, TransportSecurity,
     peer::{self, PeerLinks},
@@ -32,8 +21,8 @@ use tokio_util::sync::CancellationToken;
 use crate::{
     api::BrokerApi,
     assembly::{Environment, Parts},
-    cluster::older_copy_error,
     config::{BrokerConfig, Enforcement},
+    directories::open_stores,
     failure::NodeFailure,
     http, sampler,
     startup::{BootstrapConfig, StartError, Startup},
@@ -100,7 +89,7 @@ impl Broker {
             let security = transport_security(&config, &advertised, &clock, &mut registry)?;
             // A wrong list of voters must not create a data directory.
             BootstrapConfig::new(&config, advertised.clone())?;
-            let (store, recovery) = open_store(&config, Arc::clone(&clock) as _).await?;
+            let (stores, recovery) = open_stores(&config, Arc::clone(&clock) as _).await?;
             let connector = Connector::new(security.clone());
             let link_bytes = peer::max_link_bytes(config.memory_bytes);
             let links = PeerLinks::new(config.node_id, link_bytes, connector.clone());
@@ -108,10 +97,10 @@ impl Broker {
                 advertised,
                 replicator: Replicator::new(
                     config.node_id,
-                    Arc::clone(&store),
+                    stores.clone(),
                     Arc::clone(&links) as _,
                 ),
-                store,
+                stores,
                 clock,
                 links: Arc::clone(&links) as _,
                 dialer: Arc::new(connector),
@@ -281,8 +270,8 @@ impl Broker {
                 }
             }
             self.parts.stop().await;
-            let store = Arc::clone(&self.parts.host.store);
-            let closed = tokio::task::spawn_blocking(move || store.close()).await;
+            let stores = self.parts.services.health.stores.clone();
+            let closed = tokio::task::spawn_blocking(move || stores.close()).await;
             self.http_stop.cancel();
             self.http.abort();
             let _ = self.http.await;
@@ -317,51 +306,6 @@ fn advertised(config: &BrokerConfig, listening: SocketAddr) -> String {
             listening.to_string()
         }
     })
-}
-
-/// A new data directory is private, because it will contain records and credentials.
-fn open_disk(path: &Path) -> io::Result<RealDisk> {
-    let is_new = !path.exists();
-    let disk = RealDisk::new(path)?;
-    if is_new {
-        fs::set_permissions(path, Permissions::from_mode(0o700))?;
-    }
-    Ok(disk)
-}
-
-async fn open_store(
-    config: &BrokerConfig,
-    clock: Arc<dyn Clock>,
-) -> Result<(Arc<Store>, RecoveryReport), StartError> {
-    let (node, path) = (config.node_id, config.data_dir.clone());
-    let store = config.store.clone();
-    tokio::task::spawn_blocking(move || {
-        let disk = match open_disk(&path) {
-            Ok(disk) => Arc::new(disk),
-            Err(error) => return Err(StartError::DataDirectory { path, error }),
-        };
-        let (store, report) = UnrecoveredStore::open(disk, clock, store)?.recover()?;
-        store.begin_revision().map_err(|error| match error {
-            OpenError::OlderCopy => StartError::Refused(format!(
-                "data directory {}: {}",
-                path.display(),
-                older_copy_error(node)
-            )),
-            error => error.into(),
-        })?;
-        if report.torn_bytes > 0 || report.records_replayed > 0 {
-            tracing::info!(
-                partitions = report.partitions,
-                replayed_records = report.records_replayed,
-                replayed_bytes = report.bytes_replayed,
-                torn_bytes = report.torn_bytes,
-                recovery_ms = report.took_ms,
-                "the data directory was recovered"
-            );
-        }
-        Ok((Arc::new(store), report))
-    })
-    .await?
 }
 
 /// Spawns a server that must run until the node stops.

@@ -13,7 +13,7 @@ use quipu_node::{Groups, Node, Reconciler, Transactions};
 use quipu_proto::peer::v1::{AlterUser, RegisterNode};
 use quipu_queues::Queues;
 use quipu_replication::{Partition, Replicator, StartMode};
-use quipu_storage::{OpenError, PartitionDamage, Store};
+use quipu_storage::{OpenError, PartitionDamage, Stores};
 use quipu_transport::tls::TlsError;
 use tokio::sync::{Notify, watch};
 use tokio_util::{sync::CancellationToken, task::TaskTracker};
@@ -42,6 +42,8 @@ pub enum StartError {
     },
     #[error("data directory {path}: {error}")]
     DataDirectory { path: PathBuf, error: io::Error },
+    #[error("data directory {path}: {error}")]
+    OpenOneOfSeveral { path: PathBuf, error: OpenError },
     #[error(transparent)]
     Open(#[from] OpenError),
     #[error(transparent)]
@@ -130,7 +132,7 @@ impl BootstrapConfig {
 #[derive(Debug)]
 pub struct Startup {
     pub(crate) node: Arc<Node>,
-    pub(crate) store: Arc<Store>,
+    pub(crate) stores: Stores,
     pub(crate) groups: Arc<Groups>,
     pub(crate) transactions: Arc<Transactions>,
     pub(crate) queues: Arc<Queues>,
@@ -262,7 +264,8 @@ impl Startup {
             [] => StartMode::Join(None),
             initial_voters => StartMode::Bootstrap(initial_voters),
         };
-        let starting = self.replicator.start(METADATA_KEY, mode, config);
+        let replicator = self.replicator.clone().announce_commits();
+        let starting = replicator.start(METADATA_KEY, mode, config);
         let partition = starting.await.map_err(BrokerError::from)?;
         if !self.bootstrap.is_single_node() {
             partition.wait_repaired().await;
@@ -291,7 +294,7 @@ impl Startup {
         };
         Arc::new(Reconciler {
             node: node.id,
-            store: Arc::clone(&self.store),
+            stores: self.stores.clone(),
             replicator: self.replicator.clone(),
             table: Arc::clone(&node.table),
             metadata: Arc::clone(&node.metadata),
@@ -338,7 +341,7 @@ impl Startup {
         let links = || Arc::clone(&self.links);
         self.spawn(
             "revisions",
-            renew_revisions(shared(), Arc::clone(&self.store), links()).boxed(),
+            renew_revisions(shared(), self.stores.clone(), links()).boxed(),
         );
         self.spawn("nodes", follow_cluster_nodes(links(), shared()).boxed());
         self.spawn("addresses", try_other_addresses(links(), shared()).boxed());
@@ -392,7 +395,7 @@ impl Startup {
             node: RegisterNode {
                 node_id: self.bootstrap.node.get(),
                 address: self.bootstrap.advertised.clone(),
-                directory_id: self.store.directory_id().to_vec().into(),
+                directory_id: self.stores.first().directory_id().to_vec().into(),
                 rack: self.bootstrap.rack.clone(),
                 kafka_address: self.bootstrap.advertised_kafka.clone(),
                 feature_level: FEATURE_LEVEL,

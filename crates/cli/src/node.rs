@@ -74,7 +74,7 @@ pub(crate) struct ServerArgs {
 /// Runs a development node until it is stopped by a signal or a failure.
 pub(crate) async fn dev(args: DevArgs) -> Result<()> {
     let defaults = NodeSettings {
-        data_dir: Some("./quipu-data".into()),
+        data_dir: Some(vec!["./quipu-data".into()]),
         kafka_listen: Some(SocketAddr::from(([127, 0, 0, 1], KAFKA_PORT))),
         grpc_listen: Some(SocketAddr::from(([127, 0, 0, 1], GRPC_PORT))),
         http_listen: Some(SocketAddr::from(([127, 0, 0, 1], HTTP_PORT))),
@@ -183,6 +183,8 @@ fn broker_config(node_id: NodeId, settings: &NodeSettings) -> Result<BrokerConfi
             .http_listen
             .with_context(|| missing("--http-listen"))?,
     );
+    config.further_data_dirs = settings.further_data_dirs()?;
+    config.wal_dir = settings.wal_dir()?;
     config.security = settings.security_config()?;
     warn_if_open(&config, settings);
     config.membership = membership;

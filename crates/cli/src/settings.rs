@@ -10,7 +10,7 @@ mod security;
 use std::{
     net::{IpAddr, SocketAddr},
     num::NonZeroU64,
-    path::PathBuf,
+    path::{Path, PathBuf},
 };
 
 use anyhow::{Context, Result, ensure};
@@ -33,9 +33,14 @@ use crate::units::parse_bytes;
 #[derive(Clone, Debug, Default, PartialEq, Eq, Args, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub(crate) struct NodeSettings {
-    /// The data directory. It is created if it does not exist
+    /// The data directory. It is created if it does not exist. Repeat the option for each further
+    /// disk, and keep the first directory first
     #[arg(long, env = "QUIPU_DATA_DIR", value_name = "DIR")]
-    pub(crate) data_dir: Option<PathBuf>,
+    pub(crate) data_dir: Option<Vec<PathBuf>>,
+    /// A directory on a faster disk for the write-ahead log. The disk must be as durable as the
+    /// data directory [default: where the log is, at first in the data directory]
+    #[arg(long, env = "QUIPU_WAL_DIR", value_name = "DIR")]
+    pub(crate) wal_dir: Option<PathBuf>,
     /// The listen address for gRPC clients and other nodes [default: 0.0.0.0:9093, for dev
     /// 127.0.0.1:9093]
     #[arg(long, env = "QUIPU_GRPC_LISTEN", value_name = "ADDRESS:PORT")]
@@ -117,6 +122,7 @@ impl NodeSettings {
         };
         Self {
             data_dir: self.data_dir.or(other.data_dir),
+            wal_dir: self.wal_dir.or(other.wal_dir),
             grpc_listen: self.grpc_listen.or(other.grpc_listen),
             http_listen: self.http_listen.or(other.http_listen),
             advertised_grpc: self.advertised_grpc.or(other.advertised_grpc),
@@ -225,15 +231,31 @@ impl NodeSettings {
         address.transpose().context("--advertised-grpc")
     }
 
-    /// A `~` is not expanded, because a node that has its data in `./~` would start without it.
+    /// Returns the first data directory.
     pub(crate) fn data_dir(&self) -> Result<PathBuf> {
-        let dir = self.data_dir.clone().context("--data-dir is missing")?;
-        ensure!(
-            !dir.starts_with("~") || dir.exists(),
-            "the data directory {} begins with ~, which only a shell expands: write the full path",
-            dir.display()
-        );
-        Ok(dir)
+        let first = self.data_dir.iter().flatten().next();
+        directory(
+            "the data directory",
+            first.context("--data-dir is missing")?,
+        )
+    }
+
+    pub(crate) fn further_data_dirs(&self) -> Result<Vec<PathBuf>> {
+        let all = self.data_dir.as_deref().unwrap_or_default();
+        let further = all.iter().enumerate().skip(1).map(|(index, dir)| {
+            ensure!(
+                !all[..index].contains(dir),
+                "the data directory {} is given twice: give each directory once",
+                dir.display()
+            );
+            directory("the data directory", dir)
+        });
+        further.collect()
+    }
+
+    pub(crate) fn wal_dir(&self) -> Result<Option<PathBuf>> {
+        let dir = self.wal_dir.as_deref();
+        dir.map(|dir| directory("--wal-dir", dir)).transpose()
     }
 
     pub(crate) fn memory_bytes(&self) -> Result<Option<usize>> {
@@ -311,6 +333,22 @@ fn advertised(text: &str) -> Result<String> {
     Ok(address)
 }
 
+/// A `~` is not expanded, because a node that has its data in `./~` would start without it.
+fn directory(what: &str, dir: &Path) -> Result<PathBuf> {
+    ensure!(
+        !dir.starts_with("~") || dir.exists(),
+        "{what} {} begins with ~, which only a shell expands: write the full path",
+        dir.display()
+    );
+    // Kafka's `log.dirs` has this form. A node must not put all of its data on one of the disks.
+    ensure!(
+        !dir.to_string_lossy().contains(",/") || dir.exists(),
+        "{what} {} looks like a list: repeat --data-dir for each directory, or write data_dir = [\"/a\", \"/b\"] in the configuration file",
+        dir.display()
+    );
+    Ok(dir.to_owned())
+}
+
 #[cfg(test)]
 mod tests {
     use quipu_broker::Membership;
@@ -331,7 +369,7 @@ mod tests {
         };
         let settings = flags.or(file.node);
         assert_eq!(settings.grpc_listen.map(|a| a.port()), Some(1));
-        assert_eq!(settings.data_dir, Some("/data".into()));
+        assert_eq!(settings.data_dir, Some(vec!["/data".into()]));
         assert_eq!(settings.memory_bytes().unwrap(), Some(1 << 30));
         let without_unit = FileSettings::parse("memory = 512").unwrap().node;
         assert!(without_unit.memory_bytes().is_err());

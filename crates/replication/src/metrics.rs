@@ -4,7 +4,7 @@ use std::{sync::Arc, time::Duration};
 
 use parking_lot::Mutex;
 use prometheus_client::{metrics::counter::Counter, registry::Registry};
-use quipu_storage::{ReserveError, Store};
+use quipu_storage::{ReserveError, Stores};
 use tokio::time::Instant;
 
 /// The minimum time for which a disk-full error is reported.
@@ -29,10 +29,10 @@ impl Metrics {
     }
 
     /// See [`crate::Replicator::disk_full_error`].
-    pub(crate) fn disk_full_error(&self, store: &Store) -> Option<String> {
+    pub(crate) fn disk_full_error(&self, stores: &Stores) -> Option<String> {
         let mut last = self.disk_full_error.lock();
         let is_over = |(at, _): &mut (Instant, String)| {
-            at.elapsed() >= DISK_FULL_REPORT_PERIOD && store.has_free_space()
+            at.elapsed() >= DISK_FULL_REPORT_PERIOD && stores.has_free_space()
         };
         drop(last.take_if(is_over));
         last.as_ref().map(|(_, error)| error.clone())

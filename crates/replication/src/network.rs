@@ -17,7 +17,7 @@ use openraft::{
 };
 use parking_lot::Mutex;
 use quipu_model::{NodeId, Term};
-use quipu_storage::PartitionLog;
+use quipu_storage::{PartitionLog, Payload};
 
 use crate::{
     config::APPEND_TIMEOUT,
@@ -43,6 +43,8 @@ pub(crate) struct Network {
     pub(crate) transport: Arc<dyn Transport>,
     /// The last term in which this replica has asked another one to take over its leadership.
     pub(crate) transferred_term: Arc<Mutex<Term>>,
+    /// See [`crate::Replicator::announce_commits`].
+    pub(crate) announces_commits: bool,
 }
 
 impl Network {
@@ -156,6 +158,7 @@ impl RaftNetworkV2<TypeConfig> for Peer {
         let transport = &self.network.transport;
         let (target, key) = (self.target, self.network.log.key());
         let timeout = option.hard_ttl().max(APPEND_TIMEOUT);
+        let announces_commits = self.network.announces_commits;
         let conflicts = (!self.heartbeats).then(|| Arc::clone(&self.conflicts));
         Box::pin(async move {
             let Some(first) = input.next().await else {
@@ -170,6 +173,16 @@ impl RaftNetworkV2<TypeConfig> for Peer {
                     false => AppendRequest::from_raft(request).map_err(|error| error.to_string()),
                 };
                 ready(request.map_err(|reason| cut.set(reason)).ok())
+            });
+            let mut follows_batch = false;
+            let requests = requests.filter(move |request| {
+                let Some(last) = request.entries.last() else {
+                    // The next append or heartbeat carries the commit index. A message of its own
+                    // would double the messages of a batch.
+                    return ready(announces_commits || !follows_batch);
+                };
+                follows_batch = !matches!(last.payload, Payload::Control(_));
+                ready(true)
             });
             let requests = requests.boxed();
             let answers = transport

@@ -9,7 +9,7 @@ use futures::future::BoxFuture;
 use openraft::EmptyNode;
 use prometheus_client::registry::Registry;
 use quipu_model::{NodeId, PartitionKey, TopicConfig};
-use quipu_storage::{OpenError, PartitionLog, Store};
+use quipu_storage::{OpenError, PartitionLog, Store, Stores};
 use tokio::sync::{Mutex, oneshot};
 
 use crate::{
@@ -54,23 +54,24 @@ const BOOTSTRAP_INTERVAL: Duration = Duration::from_millis(150);
 #[derive(Clone, Debug)]
 pub struct Replicator {
     node: NodeId,
-    store: Arc<Store>,
+    stores: Stores,
     transport: Arc<dyn Transport>,
     metrics: Metrics,
     node_replicas: Arc<NodeReplicas>,
     elections: Arc<Elections>,
     options: ReplicaOptions,
+    announces_commits: bool,
 }
 
 impl Replicator {
-    /// Creates a replicator for the replicas of node `node`, whose logs are in `store`.
-    pub fn new(node: NodeId, store: Arc<Store>, transport: Arc<dyn Transport>) -> Self {
+    /// Creates a replicator for the replicas of node `node`, whose logs are in `stores`.
+    pub fn new(node: NodeId, stores: impl Into<Stores>, transport: Arc<dyn Transport>) -> Self {
         let node_replicas = Arc::default();
         let elections =
             Elections::new(Arc::clone(&node_replicas), DEFAULT_MAX_CONCURRENT_ELECTIONS);
         Self {
             node,
-            store,
+            stores: stores.into(),
             transport,
             metrics: Metrics::default(),
             node_replicas,
@@ -79,6 +80,7 @@ impl Replicator {
                 idle_timeout: DEFAULT_IDLE_TIMEOUT,
                 catch_up_threshold_bytes: DEFAULT_CATCH_UP_THRESHOLD_BYTES,
             },
+            announces_commits: false,
         }
     }
 
@@ -102,6 +104,14 @@ impl Replicator {
     /// the entries of the active segment and the one before it. The default is 64 MiB.
     pub fn catch_up_threshold_bytes(mut self, bytes: u64) -> Self {
         self.options.catch_up_threshold_bytes = bytes;
+        self
+    }
+
+    /// Makes leaders report each commit to their followers at once, for a group whose followers act
+    /// on its records. By default, a follower learns of the commit of a batch with the next append
+    /// or heartbeat, within half a second.
+    pub fn announce_commits(mut self) -> Self {
+        self.announces_commits = true;
         self
     }
 
@@ -152,7 +162,7 @@ impl Replicator {
     /// may be from a client or from the leader of a replica on this node. Returns `None` if there
     /// was no such error within the last minute and the disk has free space again.
     pub fn disk_full_error(&self) -> Option<String> {
-        self.metrics.disk_full_error(&self.store)
+        self.metrics.disk_full_error(&self.stores)
     }
 
     /// Returns the number of repaired replicas.
@@ -187,15 +197,11 @@ impl Replicator {
         start_mode: StartMode<'_>,
         config: TopicConfig,
     ) -> Result<Partition, AppendError> {
-        let store = Arc::clone(&self.store);
-        let opening = blocking(&self.store, move || match store.partition(key) {
-            Some(log) => {
-                log.set_config(config);
-                Ok(log)
-            }
-            None => store.create_partition(key, config),
+        let stores = self.stores.clone();
+        let opening = blocking(self.stores.first(), move || {
+            stores.create_partition(key, config)
         });
-        let log = opening
+        let (store, log) = opening
             .await
             .map_err(|error| AppendError::Fatal(error.to_string()))?
             .map_err(|error: OpenError| self.open_error(&error))?;
@@ -218,6 +224,7 @@ impl Replicator {
         let factory = ReplicaFactory {
             network: Network {
                 transferred_term: Arc::default(),
+                announces_commits: self.announces_commits,
                 log: Arc::clone(&log),
                 transport: Arc::clone(&self.transport),
             },
@@ -228,12 +235,12 @@ impl Replicator {
             bootstrap_delay: BOOTSTRAP_INTERVAL * rank,
         };
         let (replica, raft_handle, must_campaign) = match self
-            .start_unless_damaged(&factory, &log)
+            .start_unless_damaged(&factory, &store, &log)
             .await?
         {
             Some((replica, started)) => (replica, Some(started.raft_handle), started.must_campaign),
             None => {
-                let replica = Replica::load_damaged(self.node, Arc::clone(&self.store), log);
+                let replica = Replica::load_damaged(self.node, store, log);
                 (replica, None, false)
             }
         };
@@ -286,13 +293,14 @@ impl Replicator {
     async fn start_unless_damaged(
         &self,
         factory: &ReplicaFactory,
+        store: &Arc<Store>,
         log: &Arc<PartitionLog>,
     ) -> Result<Option<(Arc<Replica>, StartedRaft)>, AppendError> {
         if log.damage().is_some() {
             return Ok(None);
         }
         let starting = async {
-            let replica = Replica::load(self.node, Arc::clone(&self.store), Arc::clone(log));
+            let replica = Replica::load(self.node, Arc::clone(store), Arc::clone(log));
             let replica = replica.map_err(|error| error.to_string())?;
             let started = factory.start(&replica).await?;
             Ok((replica, started))
@@ -305,7 +313,7 @@ impl Replicator {
     }
 
     fn open_error(&self, error: &OpenError) -> AppendError {
-        match self.store.failure() {
+        match self.stores.failure() {
             Some(failure) => failure.into(),
             None => AppendError::Fatal(error.to_string()),
         }

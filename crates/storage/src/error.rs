@@ -57,6 +57,9 @@ pub enum OpenError {
         "the data directory is an older copy of itself: it lacks votes and records that its node has acknowledged since"
     )]
     OlderCopy,
+    /// The directories are not the set that the node has used before.
+    #[error("{0}")]
+    WrongDirectories(String),
     /// An operation on the disk failed.
     #[error("{operation} {path}: {error}")]
     Io {

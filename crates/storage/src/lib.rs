@@ -29,5 +29,5 @@ pub use log::{
     ProducerEntry, ReadBatches, ReadError, RepairError, Reservation, RetentionPolicy,
     SegmentRepair, TermEnd, TimestampedOffset, check_copied_batches,
 };
-pub use store::{RecoveryReport, Revision, Revisions, Store, UnrecoveredStore};
+pub use store::{RecoveryReport, Revision, Revisions, Store, Stores, UnrecoveredStore};
 pub use wal::Completion;

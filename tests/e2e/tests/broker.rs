@@ -259,3 +259,50 @@ async fn a_topic_is_usable_when_its_creation_is_refused_as_a_duplicate() -> Resu
     tokio::try_join!(create_and_use(), create_and_use(), create_and_use())?;
     Ok(())
 }
+
+#[test]
+fn node_spreads_partitions_over_its_directories_and_needs_all_of_them() -> Result<()> {
+    let dir = scratch()?;
+    let [first, second, wal] = ["first", "second", "wal"].map(|name| dir.path().join(name));
+    let option = |name: &str, path: &Path| format!("--{name}={}", path.display());
+    let launch = || Launch::dev(&first).argument(&option("data-dir", &second));
+    let topics = ["a", "b", "c", "d"];
+
+    let broker = launch().start()?;
+    for topic in topics {
+        broker.client_ok(&["topic", "create", topic, "--partitions", "1"], b"")?;
+        produce(&broker, topic, 0..100)?;
+    }
+    broker.kill()?;
+    assert!(fs::read_dir(second.join("topics"))?.count() >= 2);
+    let backup = dir.path().join("backup");
+    ensure!(
+        Command::new("cp")
+            .arg("-R")
+            .args([&second, &backup])
+            .status()?
+            .success()
+    );
+
+    let broker = launch().argument(&option("wal-dir", &wal)).start()?;
+    for topic in topics {
+        produce(&broker, topic, 100..200)?;
+    }
+    broker.kill()?;
+    assert_eq!(fs::read_dir(&wal)?.count(), 2);
+
+    let refusal = |launch: Launch| -> Result<String> {
+        let mut broker = launch.log(&dir.path().join("refusal.log")).spawn()?;
+        ensure!(!broker.wait()?.success());
+        broker.log()
+    };
+    let missing = refusal(Launch::dev(&first))?;
+    assert!(missing.contains("needs its further directory"), "{missing}");
+    let older = refusal(Launch::dev(&first).argument(&option("data-dir", &backup)))?;
+    assert!(older.contains("is an older copy than the first"), "{older}");
+
+    let broker = launch().start()?;
+    topics
+        .iter()
+        .try_for_each(|topic| check_records(&broker, topic, 0..200))
+}

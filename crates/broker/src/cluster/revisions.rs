@@ -11,7 +11,7 @@ use quipu_metadata::directory_mismatch_error;
 use quipu_model::NodeId;
 use quipu_node::Node;
 use quipu_replication::blocking;
-use quipu_storage::Store;
+use quipu_storage::{Store, Stores};
 use quipu_transport::peer::{NodeIdentity, Rejection};
 
 use super::links::Links;
@@ -81,14 +81,14 @@ impl DirectoryCheck {
 }
 
 /// Starts a new revision periodically and announces it to the other nodes.
-pub(crate) async fn renew_revisions(node: Arc<Node>, store: Arc<Store>, links: Arc<dyn Links>) {
+pub(crate) async fn renew_revisions(node: Arc<Node>, stores: Stores, links: Arc<dyn Links>) {
     loop {
         tokio::time::sleep(REVISION_INTERVAL).await;
         if node.node_addresses.others().is_empty() {
             continue;
         }
-        let own = Arc::clone(&store);
-        match blocking(&store, move || own.begin_revision()).await {
+        let own = stores.clone();
+        match blocking(stores.first(), move || own.begin_revision()).await {
             Ok(Ok(())) => links.exchange_hellos(),
             Ok(Err(error)) => {
                 tracing::warn!(%error, "could not start a new revision of the data directory");

@@ -4,14 +4,14 @@ use std::sync::Arc;
 
 use quipu_node::{MemoryBudget, Node, Transactions};
 use quipu_replication::Replicator;
-use quipu_storage::Store;
+use quipu_storage::Stores;
 use quipu_transport::TransportSecurity;
 use tokio::sync::watch;
 
 #[derive(Debug)]
 pub(crate) struct HealthChecker {
     pub(crate) node: Arc<Node>,
-    pub(crate) store: Arc<Store>,
+    pub(crate) stores: Stores,
     pub(crate) replicator: Replicator,
     pub(crate) transactions: Arc<Transactions>,
     pub(crate) produce_memory: MemoryBudget,

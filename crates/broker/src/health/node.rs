@@ -61,7 +61,7 @@ pub(crate) fn most_severe_problem(checker: &HealthChecker) -> Option<String> {
 fn own_problems(checker: &HealthChecker) -> Vec<NodeProblem> {
     let mut problems = Vec::new();
     let mut add = |kind, message: String| problems.push(NodeProblem { kind, message });
-    if let Some(failure) = checker.store.failure() {
+    if let Some(failure) = checker.stores.failure() {
         add(ProblemKind::NodeDiskFailed, failure.to_string());
     }
     if let Some(reason) = out_of_service(checker) {

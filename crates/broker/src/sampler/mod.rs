@@ -160,7 +160,7 @@ fn take_sample(sampler: &Sampler) -> Sample {
         at: Instant::now(),
         now: sampler.node.now(),
         started_at: statistics.started_at,
-        machine: MachineUsage::read(&statistics.data_dir),
+        machine: MachineUsage::read(&statistics.directories),
         transferred: sampler.metrics.transferred(),
         produce_latencies: sampler.metrics.produce_latencies(),
         sync_latencies: sampler.store.sync_latencies(),

@@ -308,7 +308,7 @@ fn encode_value(encoder: MetricEncoder, kind: MetricType, value: f64) -> fmt::Re
 
 #[cfg(test)]
 mod tests {
-    use std::{collections::HashMap, path::Path, sync::Arc};
+    use std::{collections::HashMap, sync::Arc};
 
     use quipu_storage::LatencyHistogram;
     use tokio::time::Instant;
@@ -340,7 +340,7 @@ mod tests {
             at: Instant::now(),
             now: TimestampMs::new(1),
             started_at: TimestampMs::new(1),
-            machine: MachineUsage::read(Path::new(".")),
+            machine: MachineUsage::read(&[".".into()]),
             transferred: Transferred::default(),
             produce_latencies: latencies.counts(),
             sync_latencies: latencies.counts(),

@@ -1,6 +1,6 @@
 //! Reads the processor time, the memory and the disk space from the operating system.
 
-use std::{fs, path::Path};
+use std::{fs, path::PathBuf};
 
 use rustix::fs::statvfs;
 
@@ -19,7 +19,8 @@ pub(crate) struct MachineUsage {
 }
 
 impl MachineUsage {
-    pub(crate) fn read(data_dir: &Path) -> Self {
+    /// Reports the fullest of the disks of `directories`.
+    pub(crate) fn read(directories: &[PathBuf]) -> Self {
         let [stat, status] = ["/proc/self/stat", "/proc/self/status"]
             .map(|it| fs::read_to_string(it).unwrap_or_default());
         let number = |name: &str| {
@@ -38,10 +39,15 @@ impl MachineUsage {
             .skip(11)
             .take(2)
             .filter_map(|it| it.parse::<u64>().ok());
-        let (disk_free_bytes, disk_bytes) = statvfs(data_dir).map_or((0, 0), |disk| {
-            let bytes = |blocks: u64| blocks.saturating_mul(disk.f_frsize);
-            (bytes(disk.f_bavail), bytes(disk.f_blocks))
-        });
+        let disks = directories
+            .iter()
+            .filter_map(|dir| statvfs(dir).ok())
+            .map(|disk| {
+                let bytes = |blocks: u64| blocks.saturating_mul(disk.f_frsize);
+                (bytes(disk.f_bavail), bytes(disk.f_blocks))
+            });
+        let fullest = disks.min_by_key(|(free, all)| free / (all / 1000).max(1));
+        let (disk_free_bytes, disk_bytes) = fullest.unwrap_or_default();
         Self {
             processor_seconds: ticks.sum::<u64>() as f64 / TICKS_PER_SECOND,
             resident_bytes: number("VmRSS:") << 10,

@@ -43,7 +43,7 @@ const MIN_RATE_WINDOW: Duration = Duration::from_secs(5);
 #[derive(Debug)]
 pub(crate) struct Statistics {
     pub(crate) started_at: TimestampMs,
-    pub(crate) data_dir: PathBuf,
+    pub(crate) directories: Vec<PathBuf>,
     pub(crate) events: EventLog,
     pub(crate) clients: ClientTraffic,
     pub(crate) history: Mutex<History>,
@@ -56,10 +56,10 @@ pub(crate) struct Statistics {
 }
 
 impl Statistics {
-    pub(crate) fn new(data_dir: PathBuf, events: EventLog, now: TimestampMs) -> Self {
+    pub(crate) fn new(directories: Vec<PathBuf>, events: EventLog, now: TimestampMs) -> Self {
         Self {
             started_at: now,
-            data_dir,
+            directories,
             events,
             clients: ClientTraffic::default(),
             history: Mutex::new(History::new(now)),

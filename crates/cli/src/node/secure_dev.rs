@@ -6,7 +6,7 @@ use std::{
     time::Duration,
 };
 
-use anyhow::{Context, Result, ensure};
+use anyhow::{Result, ensure};
 use quipu_auth::{
     ExposeSecret, SecretString,
     authority::{CertificateAuthority, parse_certificates},
@@ -35,10 +35,7 @@ pub(super) struct SecureDev {
 impl SecureDev {
     /// Creates or renews the files in `DATA_DIR/certs`, and adds them to the settings.
     pub(super) fn prepare(settings: &mut NodeSettings) -> Result<Self> {
-        let data_dir = settings
-            .data_dir
-            .as_ref()
-            .context("--data-dir is missing")?;
+        let data_dir = settings.data_dir()?;
         let dir = absolute(data_dir.join("certs"))?;
         // The startup message recommends this value of `QUIPU_CERTS_DIR` for client commands.
         let admin_suffix = Path::new("certs/users").join(ADMIN);

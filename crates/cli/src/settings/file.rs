@@ -49,12 +49,13 @@ impl FileSettings {
     }
 }
 
-/// Converts a number of bytes or a list of addresses to the text that its option takes.
+/// Converts a number of bytes, a list of addresses or one directory to the form of its option.
 fn as_option(key: &str, value: Value) -> Value {
     match (key, &value) {
         ("memory" | "catch_up_rate" | "compaction_rate", Value::Integer(bytes)) => {
             bytes.to_string().into()
         }
+        ("data_dir", Value::String(_)) => Value::Array(vec![value]),
         ("voters" | "join", Value::Array(items)) => {
             let texts: Option<Vec<_>> = items.iter().map(Value::as_str).collect();
             texts.map_or_else(|| value.clone(), |texts| texts.join(",").into())

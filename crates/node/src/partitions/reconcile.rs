@@ -6,7 +6,7 @@ use futures::{StreamExt, stream};
 use quipu_metadata::{BrokerError, METADATA_KEY, Metadata, Reason, Topic};
 use quipu_model::{NodeId, Offset, PartitionKey, TopicId};
 use quipu_replication::{Partition, Replicator, StartMode, blocking};
-use quipu_storage::Store;
+use quipu_storage::Stores;
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 
@@ -16,7 +16,7 @@ use super::{PartitionTable, RemovedReplica, RunningReplica, TopicPartitions};
 #[derive(Debug)]
 pub struct Reconciler {
     pub node: NodeId,
-    pub store: Arc<Store>,
+    pub stores: Stores,
     pub replicator: Replicator,
     pub table: Arc<PartitionTable>,
     pub metadata: Arc<Metadata>,
@@ -112,7 +112,7 @@ impl Reconciler {
 
     /// Removes files of deleted topics that remained after a crash.
     pub async fn remove_deleted(&self, deleted: &HashSet<TopicId>) {
-        for key in self.store.partitions() {
+        for key in self.stores.partitions() {
             if deleted.contains(&key.topic) {
                 self.remove_files(key).await;
             }
@@ -126,7 +126,7 @@ impl Reconciler {
             return Vec::new();
         }
         let image = self.metadata.image();
-        let mut orphans = self.store.partitions();
+        let mut orphans = self.stores.partitions();
         orphans.retain(|key| image.topic_by_id(key.topic).is_none());
         orphans
     }
@@ -135,7 +135,7 @@ impl Reconciler {
     /// other nodes while this node was down.
     pub async fn caught_up(&self) {
         self.caught_up.send_replace(true);
-        for key in self.store.partitions() {
+        for key in self.stores.partitions() {
             if self.metadata.image().is_assigned_elsewhere(key, self.node) {
                 self.remove_files(key).await;
             }
@@ -152,7 +152,7 @@ impl Reconciler {
     async fn start_missing(&self) {
         let snapshot = self.table.snapshot();
         let may_begin = *self.caught_up.borrow();
-        let may_start = |key: &PartitionKey| may_begin || self.store.partition(*key).is_some();
+        let may_start = |key: &PartitionKey| may_begin || self.stores.partition(*key).is_some();
         let mut missing: Vec<_> = snapshot
             .values()
             .flat_map(|entry| entry.unstarted().map(move |key| (entry, key)))
@@ -181,8 +181,11 @@ impl Reconciler {
             .iter()
             .map(|(entry, key)| (*key, entry.topic.config.clone()))
             .collect();
-        let store = Arc::clone(&self.store);
-        let made = blocking(&self.store, move || store.create_partitions(&wanted)).await;
+        let stores = self.stores.clone();
+        let made = blocking(self.stores.first(), move || {
+            stores.create_partitions(&wanted)
+        })
+        .await;
         if let Ok(Err(error)) = made {
             tracing::warn!(%error, "could not create the directories of new partitions");
         }
@@ -254,8 +257,8 @@ impl Reconciler {
     }
 
     async fn remove_files(&self, key: PartitionKey) {
-        let store = Arc::clone(&self.store);
-        let removed = blocking(&self.store, move || store.remove_partition(key)).await;
+        let stores = self.stores.clone();
+        let removed = blocking(self.stores.first(), move || stores.remove_partition(key)).await;
         match removed {
             Ok(Ok(())) => {
                 tracing::info!(topic_id = %key.topic, partition = %key.partition, "partition removed")

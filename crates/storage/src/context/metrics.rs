@@ -8,7 +8,7 @@ use prometheus_client::{
 };
 
 /// The metrics of the store, except those of the write-ahead log.
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 pub(crate) struct StoreMetrics {
     pub(crate) checkpoints: Counter,
     pub(crate) checkpoint_seconds: Histogram,
@@ -42,7 +42,7 @@ impl StoreMetrics {
 }
 
 /// The metrics of compaction.
-#[derive(Debug, Default)]
+#[derive(Clone, Debug, Default)]
 pub(crate) struct CompactionMetrics {
     pub(crate) read_bytes: Counter,
     pub(crate) written_bytes: Counter,

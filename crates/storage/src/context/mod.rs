@@ -30,6 +30,9 @@ pub(crate) use self::{
     workers::{CompactorHandle, Task},
 };
 
+/// The sync of a segment writes whole blocks and metadata, so a smaller append saves nothing.
+const MIN_SAVED_BYTES: u64 = 8 << 10;
+
 #[derive(Debug)]
 pub(crate) struct Context {
     pub(crate) disk: Arc<dyn Disk>,
@@ -69,7 +72,10 @@ impl Context {
 
     /// See [`StoreConfig::min_referenced_bytes`].
     pub(crate) fn min_referenced_bytes(&self) -> u64 {
-        self.config.min_referenced_bytes
+        match self.wal.is_bandwidth_scarce() {
+            true => self.config.min_referenced_bytes.min(MIN_SAVED_BYTES),
+            false => self.config.min_referenced_bytes,
+        }
     }
 
     pub(crate) fn request_checkpoint(&self) {

@@ -169,7 +169,9 @@ impl VerifyReport {
             } => self.problem(path, position, detail),
             OpenError::NewerFormat { path, .. } => self.problem(path, 0, whole),
             OpenError::Io { path, error, .. } => self.problem(path, 0, error.to_string()),
-            OpenError::InUse => self.problem(LOCK_FILE.into(), 0, whole),
+            OpenError::InUse | OpenError::WrongDirectories(_) => {
+                self.problem(LOCK_FILE.into(), 0, whole)
+            }
             OpenError::OlderCopy => self.problem(REVISIONS_FILE.into(), 0, whole),
         }
         None

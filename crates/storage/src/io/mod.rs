@@ -2,6 +2,7 @@
 //! on a faulty in-memory disk under a virtual clock, in one thread.
 
 mod clock;
+mod concurrent;
 mod faulty;
 mod kernel;
 #[cfg(target_os = "linux")]
@@ -12,6 +13,7 @@ mod reserved_fds;
 mod small_files;
 mod supervised;
 mod threads;
+mod wal_link;
 mod workers;
 
 pub use clock::ManualClock;
@@ -21,6 +23,7 @@ pub(crate) use small_files::{read_file, replace_file, write_file};
 pub(crate) use supervised::Supervised;
 pub use supervised::panic_message;
 pub use threads::Threads;
+pub use wal_link::place_wal;
 pub use workers::{Schedule, Worker, WorkerHandle, Workers};
 
 use std::{fmt, io, path::Path, sync::Arc};
@@ -78,6 +81,14 @@ pub trait Disk: fmt::Debug + Send + Sync {
     fn rename(&self, from: &Path, to: &Path) -> io::Result<()>;
     /// Makes the creations, removals and renames in a directory durable.
     fn sync_dir(&self, dir: &Path) -> io::Result<()>;
+    /// Syncs several files, in any order.
+    ///
+    /// # Errors
+    /// Returns the index of a file whose sync has failed, and the error.
+    fn sync_files(&self, files: &[&dyn DiskFile]) -> Result<(), (usize, io::Error)> {
+        let mut files = files.iter().enumerate();
+        files.try_for_each(|(index, file)| file.sync().map_err(|error| (index, error)))
+    }
     /// Makes everything written so far durable: the contents and names of all files. This is
     /// cheaper than syncing many files one by one.
     ///

@@ -34,6 +34,7 @@ use super::{
 
 /// The maximum number of slices in one `pwritev` call on Linux and macOS.
 const MAX_SLICES: usize = 1024;
+const MIN_WAL_DISK_BYTES: u64 = 64 << 20;
 static ZEROS: [u8; 64 << 10] = [0; 64 << 10];
 
 /// A directory in the file system of the machine.
@@ -158,6 +159,10 @@ impl Disk for RealDisk {
         dir.opened.sync_all().map_err(sync_error)
     }
 
+    fn sync_files(&self, files: &[&dyn DiskFile]) -> Result<(), (usize, io::Error)> {
+        super::concurrent::sync(files)
+    }
+
     fn sync_all(&self) -> io::Result<()> {
         match self.kernel.sync_file_system(&self.root_dir) {
             Err(error) if !is_unsupported(&error) => Err(sync_error(error)),
@@ -183,8 +188,12 @@ impl Disk for RealDisk {
     }
 
     fn free_bytes(&self) -> io::Result<u64> {
-        let stat = statvfs(&self.root)?;
-        Ok(stat.f_bavail.saturating_mul(stat.f_frsize))
+        let free = |path: &Path| statvfs(path).map(|it| it.f_bavail.saturating_mul(it.f_frsize));
+        // The write-ahead log can be on another disk. That disk is full only if it has no room for
+        // another file of the log.
+        let for_wal = free(&self.root.join("wal")).ok();
+        let for_wal = for_wal.filter(|bytes| *bytes < MIN_WAL_DISK_BYTES);
+        Ok(free(&self.root)?.min(for_wal.unwrap_or(u64::MAX)))
     }
 }
 

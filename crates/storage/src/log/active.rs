@@ -187,7 +187,6 @@ impl ActiveSegment {
         let range = ReferencedRange {
             file: Arc::clone(&segment.file),
             path: segment.path.clone(),
-            position,
             bytes: batch.len(),
             needs_dir_sync: !std::mem::replace(&mut self.is_referenced, true),
         };

@@ -135,9 +135,9 @@ fn sync_segments<'a>(
         .keys()
         .filter_map(|path| path.parent().map(Path::to_owned))
         .collect();
-    for (path, file) in files {
-        file.sync().map_err(|error| ("sync", path, error))?;
-    }
+    let (paths, files): (Vec<_>, Vec<_>) = files.iter().map(|(path, file)| (path, &**file)).unzip();
+    let synced = context.disk.sync_files(&files);
+    synced.map_err(|(index, error)| ("sync", paths[index].clone(), error))?;
     for dir in dirs {
         context
             .disk

@@ -3,6 +3,7 @@
 mod ballast;
 mod checkpoint;
 mod compactor;
+mod directories;
 mod format;
 mod housekeeper;
 mod lifecycle;
@@ -10,6 +11,7 @@ mod open;
 mod peers;
 mod revisions;
 mod scrub;
+mod stores;
 
 use std::{collections::HashMap, sync::Arc};
 
@@ -32,6 +34,7 @@ pub(crate) use self::{
 pub use self::{
     open::{RecoveryReport, UnrecoveredStore},
     revisions::{Revision, Revisions},
+    stores::Stores,
 };
 
 /// An open data directory.

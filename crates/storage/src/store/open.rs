@@ -23,7 +23,7 @@ use crate::{
     io::{Clock, Disk, OpenMode, Threads, Workers},
     layout::partition_dir,
     log::RecoveringLog,
-    wal::{Lsn, RecordKind, UnrecoveredWal, WalConfig},
+    wal::{Lsn, RecordKind, UnrecoveredWal, WalConfig, WalMetrics},
 };
 
 pub(crate) const LOCK_FILE: &str = "LOCK";
@@ -55,6 +55,7 @@ pub struct UnrecoveredStore {
     clock: Arc<dyn Clock>,
     config: StoreConfig,
     workers: Arc<dyn Workers>,
+    metrics: (WalMetrics, StoreMetrics),
     directory_id: [u8; 16],
     lock: Box<dyn std::fmt::Debug + Send + Sync>,
 }
@@ -86,6 +87,7 @@ impl UnrecoveredStore {
             clock,
             config,
             workers: Arc::new(Threads),
+            metrics: (WalMetrics::default(), StoreMetrics::new()),
             directory_id,
             lock,
         })
@@ -96,6 +98,19 @@ impl UnrecoveredStore {
     pub fn with_workers(mut self, workers: Arc<dyn Workers>) -> Self {
         self.workers = workers;
         self
+    }
+
+    /// Counts the work of this store in the metrics of another store of the node.
+    #[must_use]
+    pub fn with_metrics_of(mut self, other: &Store) -> Self {
+        let Context { wal, metrics, .. } = &*other.context;
+        self.metrics = (wal.metrics().clone(), metrics.clone());
+        self
+    }
+
+    /// Returns the random id that the directory received when it was created.
+    pub fn directory_id(&self) -> [u8; 16] {
+        self.directory_id
     }
 
     /// Loads the last checkpoint, replays the write-ahead log, and checks all unsealed segments.
@@ -114,12 +129,13 @@ impl UnrecoveredStore {
             file_bytes: self.config.wal_file_bytes,
             max_bytes: self.config.wal_max_bytes,
         };
-        let wal = UnrecoveredWal::open(
+        let mut wal = UnrecoveredWal::open(
             Arc::clone(&self.disk),
             Arc::clone(&self.clock),
             wal_config,
             OpenMode::Write,
         )?;
+        wal.metrics = self.metrics.0.clone();
         wal.verify(after, &mut |record| {
             if let Some(log) = recovering.get_mut(&record.key) {
                 log.preview(&record);
@@ -145,7 +161,7 @@ impl UnrecoveredStore {
             wal,
             workers: self.workers,
             config: self.config,
-            metrics: StoreMetrics::new(),
+            metrics: self.metrics.1,
             tasks: OnceLock::new(),
             compactor: OnceLock::new(),
             checkpoint_requested: AtomicBool::new(false),

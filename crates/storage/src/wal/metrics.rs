@@ -3,6 +3,7 @@
 use prometheus_client::{
     metrics::{
         counter::Counter,
+        gauge::Gauge,
         histogram::{Histogram, exponential_buckets},
     },
     registry::{Registry, Unit},
@@ -10,13 +11,15 @@ use prometheus_client::{
 
 use crate::latency::LatencyHistogram;
 
-#[derive(Debug)]
-pub(super) struct WalMetrics {
+/// Clones share their values.
+#[derive(Clone, Debug)]
+pub(crate) struct WalMetrics {
     pub(super) group_records: Histogram,
     pub(super) group_bytes: Histogram,
     pub(super) flush_seconds: LatencyHistogram,
     pub(super) bytes: Counter,
     pub(super) referenced_bytes: Counter,
+    pub(super) bandwidth_limited: Gauge,
 }
 
 impl Default for WalMetrics {
@@ -27,6 +30,7 @@ impl Default for WalMetrics {
             flush_seconds: LatencyHistogram::new(0.0001, 15),
             bytes: Counter::default(),
             referenced_bytes: Counter::default(),
+            bandwidth_limited: Gauge::default(),
         }
     }
 }
@@ -56,6 +60,11 @@ impl WalMetrics {
             "Bytes written to the write-ahead log, including its headers",
             Unit::Bytes,
             self.bytes.clone(),
+        );
+        registry.register(
+            "bandwidth_limited",
+            "Data directories whose disk has too little bandwidth to write batches twice. Small appends are then synced in their segments, which raises their latency. If it stays above 0, provision more bandwidth",
+            self.bandwidth_limited.clone(),
         );
         registry.register_with_unit(
             "referenced",

@@ -4,6 +4,7 @@
 //! completion. Another worker keeps the next file ready, so that switching files takes no time. To
 //! open the log, call [`UnrecoveredWal::open`] and then [`UnrecoveredWal::replay`].
 
+mod bandwidth;
 mod dump;
 mod format;
 mod metrics;
@@ -15,18 +16,19 @@ mod shared;
 mod writer;
 
 pub(crate) use dump::{FileItem, dump_file};
+pub(crate) use metrics::WalMetrics;
 pub(crate) use reader::{ReplayedRecord, UnrecoveredWal};
 pub(crate) use shared::stopped_failure;
 
 use std::{
     fmt,
     path::{Path, PathBuf},
-    sync::Arc,
+    sync::{Arc, atomic::Ordering},
 };
 
 use bytes::Bytes;
 use prometheus_client::registry::Registry;
-use quipu_model::{LogId, Offset, PartitionKey, Position};
+use quipu_model::{LogId, Offset, PartitionKey};
 use shared::Shared;
 
 use crate::{
@@ -133,7 +135,6 @@ pub(crate) struct WalRecord {
 pub(crate) struct ReferencedRange {
     pub(crate) file: Arc<dyn DiskFile>,
     pub(crate) path: PathBuf,
-    pub(crate) position: Position,
     pub(crate) bytes: u64,
     /// Whether the name of the file has to be made durable, too.
     pub(crate) needs_dir_sync: bool,
@@ -221,6 +222,11 @@ impl Wal {
         state.live_bytes() >= bytes || state.is_running_out(self.shared.config.file_bytes)
     }
 
+    /// Returns whether the disk's bandwidth limits the log, so that batches should be written once.
+    pub(crate) fn is_bandwidth_scarce(&self) -> bool {
+        self.shared.is_bandwidth_scarce.load(Ordering::Relaxed)
+    }
+
     /// Returns the failure that stopped the log, if there was one.
     pub(crate) fn failure(&self) -> Option<StorageFailure> {
         self.shared.state.lock().failure.clone()
@@ -236,6 +242,10 @@ impl Wal {
     /// Registers the metrics of the log.
     pub(crate) fn register(&self, registry: &mut Registry) {
         self.shared.metrics.register(registry);
+    }
+
+    pub(crate) fn metrics(&self) -> &WalMetrics {
+        &self.shared.metrics
     }
 
     pub(crate) fn flush_latencies(&self) -> crate::LatencyCounts {

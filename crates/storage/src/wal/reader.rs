@@ -68,6 +68,7 @@ pub(crate) struct UnrecoveredWal {
     disk: Arc<dyn Disk>,
     clock: Arc<dyn Clock>,
     config: WalConfig,
+    pub(crate) metrics: WalMetrics,
     /// The files, ordered by their sequence numbers.
     files: Vec<(WalFile, FileHeader)>,
 }
@@ -122,6 +123,7 @@ impl UnrecoveredWal {
         }
         Ok(Self {
             disk,
+            metrics: WalMetrics::default(),
             clock,
             config,
             files,
@@ -335,7 +337,8 @@ impl UnrecoveredWal {
             disk: self.disk,
             clock: self.clock,
             config: self.config,
-            metrics: WalMetrics::default(),
+            metrics: self.metrics,
+            is_bandwidth_scarce: false.into(),
             state: Mutex::new(state),
             writer: OnceLock::new(),
             preallocator: OnceLock::new(),

@@ -4,7 +4,7 @@ use std::{
     collections::VecDeque,
     io,
     path::{Path, PathBuf},
-    sync::{Arc, OnceLock},
+    sync::{Arc, OnceLock, atomic::AtomicBool},
 };
 
 use parking_lot::Mutex;
@@ -89,6 +89,13 @@ pub(super) struct State {
     /// The size of records that have reserved space. The reservation may still exist shortly after
     /// its record was submitted.
     pub(super) reserved_bytes: u64,
+    /// The size of all reservations that were released so far.
+    pub(super) released_bytes: u64,
+    /// The size of the last submission.
+    pub(super) last_submitted_bytes: u64,
+    /// Set while the writer waits for reserved records: the value of `released_bytes` at which they
+    /// have arrived.
+    pub(super) awaited_bytes: Option<u64>,
     /// An upper bound for the largest frame with a reservation. It is reset when the last
     /// reservation is released.
     pub(super) largest_frame: u64,
@@ -139,6 +146,16 @@ impl State {
         }
     }
 
+    /// Returns whether records with a reservation are about to be submitted, and arranges that the
+    /// writer is woken when they have arrived. A request for several partitions reserves space for
+    /// all of them first. Without this wait, its first batch would be synced alone.
+    pub(super) fn await_reserved(&mut self) -> bool {
+        // The last submission may still hold its own reservation.
+        let are_more_coming = self.reserved_bytes > self.last_submitted_bytes && !self.closing;
+        self.awaited_bytes = are_more_coming.then_some(self.released_bytes + self.reserved_bytes);
+        are_more_coming
+    }
+
     pub(super) fn live_bytes(&self) -> u64 {
         self.backlog.bytes + self.queued_bytes
     }
@@ -182,6 +199,7 @@ pub(super) struct Shared {
     pub(super) clock: Arc<dyn Clock>,
     pub(super) config: WalConfig,
     pub(super) metrics: WalMetrics,
+    pub(super) is_bandwidth_scarce: AtomicBool,
     pub(super) state: Mutex<State>,
     pub(super) writer: OnceLock<Arc<dyn WorkerHandle>>,
     /// The worker that keeps a file ready.
@@ -249,12 +267,16 @@ impl Shared {
                 done: Some(done),
             }),
         }
-        state.queued_bytes += items.iter().map(QueuedRecord::frame_len).sum::<u64>();
+        state.last_submitted_bytes = items.iter().map(QueuedRecord::frame_len).sum();
+        state.queued_bytes += state.last_submitted_bytes;
         state.queue.append(&mut items);
         let failed = state.failure.clone();
         let last = state.last_submitted;
+        let is_awaited = state.awaited_bytes.is_some();
         drop(state);
-        self.wake_writer();
+        if !is_awaited {
+            self.wake_writer();
+        }
         failed.map_or(Ok(last), Err)
     }
 
@@ -293,6 +315,13 @@ impl Shared {
         state.reserved_bytes -= frame_len(bytes);
         if state.reserved_bytes == 0 {
             state.largest_frame = 0;
+        }
+        state.released_bytes += frame_len(bytes);
+        let released = state.released_bytes;
+        let have_arrived = state.awaited_bytes.take_if(|awaited| *awaited <= released);
+        drop(state);
+        if have_arrived.is_some() {
+            self.wake_writer();
         }
     }
 
@@ -349,4 +378,23 @@ pub(crate) fn stopped_failure() -> StorageFailure {
 /// for a mark.
 pub(super) fn room(len: u64, position: u64) -> u64 {
     len.saturating_sub(position.max(FILE_HEADER_LEN as u64) + FRAME_HEADER_LEN as u64)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::State;
+
+    #[test]
+    fn group_waits_only_for_the_reservations_of_other_records() {
+        let mut state = State {
+            released_bytes: 1000,
+            reserved_bytes: 100,
+            last_submitted_bytes: 100,
+            ..State::default()
+        };
+        assert!(!state.await_reserved());
+        state.reserved_bytes = 300;
+        assert!(state.await_reserved());
+        assert_eq!(state.awaited_bytes, Some(1300));
+    }
 }

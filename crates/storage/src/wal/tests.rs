@@ -559,3 +559,11 @@ proptest! {
         prop_assert_eq!(found, expected);
     }
 }
+
+#[test]
+fn reservation_that_is_never_used_does_not_hold_back_a_record() {
+    let (wal, ..) = open(&FaultyDisk::new(1), SMALL, Lsn::default()).unwrap();
+    let _unused = wal.reserve(1000).unwrap();
+    append(&wal, 0..1);
+    assert!(wal.flushed() >= Lsn::new(1));
+}

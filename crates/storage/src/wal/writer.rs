@@ -1,12 +1,19 @@
 //! The worker that writes the log. It writes all waiting records with one call and one sync.
 
-use std::{io, ops::Range, path::Path, sync::Arc, time::Duration};
+use std::{
+    io,
+    ops::Range,
+    path::Path,
+    sync::{Arc, atomic::Ordering},
+    time::Duration,
+};
 
 use bytes::Bytes;
 use quipu_model::{LogId, Offset, PartitionKey, Position};
 
 use super::{
     DIRECTORY, Lsn, RecordKind, WalFile, WalRecord,
+    bandwidth::Bandwidth,
     format::{ALIGNMENT, FRAME_HEADER_LEN, encode_file_header, encode_frame_header, payload_len},
     referenced,
     shared::{LiveFile, QueuedRecord, Shared, State, room, stopped_failure},
@@ -57,6 +64,11 @@ pub(super) struct Writer {
     active: Option<ActiveFile>,
     /// Whether a mark was written after the last group.
     marked: bool,
+    /// The duration of a fast sync. A group waits for half of it: see [`State::await_reserved`].
+    sync_time: Duration,
+    /// Whether the next group has waited for reserved records.
+    has_waited: bool,
+    bandwidth: Bandwidth,
     scratch: Vec<u8>,
 }
 
@@ -68,12 +80,16 @@ impl Writer {
             shared,
             active,
             marked,
+            sync_time: Duration::ZERO,
+            has_waited: false,
+            bandwidth: Bandwidth::new(),
             scratch: Vec::new(),
         }
     }
 
-    fn next_step(&self, timed_out: bool) -> Step {
+    fn next_step(&mut self, timed_out: bool) -> Step {
         let mut state = self.shared.state.lock();
+        state.awaited_bytes = None;
         if state.abandoned {
             return Step::Stop;
         }
@@ -89,7 +105,11 @@ impl Writer {
             };
         }
         if !state.queue.is_empty() {
-            return self.take_group(&mut state);
+            self.has_waited = !self.has_waited && state.await_reserved();
+            return match self.has_waited {
+                true => Step::Schedule(Schedule::After(self.sync_time / 2)),
+                false => self.take_group(&mut state),
+            };
         }
         // If the file has no space for a mark, none is written. The next file's header has the same
         // effect.
@@ -156,7 +176,11 @@ impl Writer {
         let ranges = || items.iter().filter_map(QueuedRecord::referenced);
         let written = referenced::sync(&self.shared, ranges()).and_then(|()| {
             let bytes = self.write(&records)?;
+            let began = self.shared.clock.monotonic();
             self.sync(last)?;
+            let took = self.shared.clock.monotonic().saturating_sub(began);
+            // One slow sync must not make the following groups wait.
+            self.sync_time = took.min(self.sync_time + took / 64);
             Ok(bytes)
         });
         if let Ok(bytes) = written {
@@ -168,6 +192,16 @@ impl Writer {
             metrics.bytes.inc_by(bytes);
             let referenced_bytes = ranges().map(|range| range.bytes).sum();
             metrics.referenced_bytes.inc_by(referenced_bytes);
+            self.bandwidth
+                .record(started, took, bytes + referenced_bytes);
+            let is_scarce = self.bandwidth.is_scarce();
+            let was_scarce = self
+                .shared
+                .is_bandwidth_scarce
+                .swap(is_scarce, Ordering::Relaxed);
+            metrics
+                .bandwidth_limited
+                .inc_by(i64::from(is_scarce) - i64::from(was_scarce));
             self.marked = false;
         }
         complete(items, &written.map(|_| ()));

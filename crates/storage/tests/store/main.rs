@@ -5,6 +5,7 @@
 mod checkpoints;
 mod compaction;
 mod damage;
+mod directories;
 mod failing_disk;
 mod full_disk;
 mod golden;

@@ -72,7 +72,7 @@ impl Broker {
         };
         let environment = Environment {
             advertised: address_of(node),
-            store,
+            stores: store.into(),
             clock,
             replicator,
             links: Arc::clone(&links) as _,

@@ -57,7 +57,7 @@ fn reconciler_on(disk: FaultyDisk, image: MetadataImage) -> Reconciler {
     Reconciler {
         node: NODE,
         replicator: Replicator::new(NODE, Arc::clone(&store), Arc::new(NoPeers)),
-        store,
+        stores: store.into(),
         table: Arc::new(PartitionTable::new(NODE)),
         metadata: Arc::new(Metadata::from_image(image)),
         stop: CancellationToken::new(),
@@ -72,7 +72,7 @@ async fn new_replicas_wait_for_metadata_catch_up() {
     let reconciler = reconciler(image());
     let here = key(1);
     let made = reconciler
-        .store
+        .stores
         .create_partition(here, TopicConfig::default());
     drop(made.unwrap());
     let runs = |partition| reconciler.table.replica(key(partition)).is_some();
@@ -87,7 +87,7 @@ async fn new_replicas_wait_for_metadata_catch_up() {
 async fn orphans_are_detected_after_metadata_catch_up() {
     let reconciler = reconciler(MetadataImage::empty(&[NODE]));
     let made = reconciler
-        .store
+        .stores
         .create_partition(key(0), TopicConfig::default());
     drop(made.unwrap());
     assert_eq!(reconciler.orphans(), []);

@@ -43,6 +43,8 @@ struct TestNetwork {
     partitions: Mutex<HashMap<(NodeId, PartitionKey), Partition>>,
     cut: Mutex<HashSet<NodeId>>,
     sent: AtomicU64,
+    /// The number of requests in append streams that only report a commit.
+    commit_notices: AtomicU64,
     /// The number of bytes that were copied.
     copied: AtomicU64,
     /// The number of copy responses that may still arrive, if it is limited.
@@ -93,16 +95,33 @@ impl Transport for TestTransport {
             whole(&self.network, self.from),
             whole(&self.network, self.from),
         );
+        let network = Arc::clone(&self.network);
+        let requests = requests.enumerate().map(move |(number, request)| {
+            let is_notice = number > 0 && request.entries.is_empty();
+            network
+                .commit_notices
+                .fetch_add(is_notice.into(), Ordering::Relaxed);
+            request
+        });
         async move {
-            let requests = requests.take_while(move |_| ready(there())).boxed();
-            let answers = reached?.receive_appends(requests).map(move |answer| {
-                let answer = answer.map_err(|error| unreachable(target, &error.to_string()));
-                if back() {
-                    answer
-                } else {
-                    Err(unreachable(target, "cut off"))
-                }
-            });
+            // The responses own the requests. See `Transport::append`.
+            let (sender, received) = futures::channel::mpsc::channel(1);
+            let sending = requests
+                .take_while(move |_| ready(there()))
+                .map(Ok)
+                .forward(sender);
+            let sending = sending.then(|_| std::future::pending::<()>());
+            let answers = reached?
+                .receive_appends(received.boxed())
+                .take_until(sending)
+                .map(move |answer| {
+                    let answer = answer.map_err(|error| unreachable(target, &error.to_string()));
+                    if back() {
+                        answer
+                    } else {
+                        Err(unreachable(target, "cut off"))
+                    }
+                });
             Ok(answers.boxed())
         }
         .boxed()

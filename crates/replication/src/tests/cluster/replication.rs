@@ -1,4 +1,4 @@
-use std::time::Duration;
+use std::{sync::atomic::Ordering, time::Duration};
 
 use quipu_model::{Offset, TimestampMs};
 use quipu_storage::RetentionPolicy;
@@ -90,5 +90,19 @@ async fn follower_with_full_disk_catches_up_later() {
         .await
         .unwrap();
     cluster.assert_replicas_equal(&[1, 2, 3], 0, 1500).await;
+    cluster.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn followers_learn_of_committed_batches_without_further_messages() {
+    let cluster = Cluster::start().await;
+    cluster.fill(0, 2).await;
+    cluster.assert_replicas_equal(&[1, 2, 3], 0, 2).await;
+    let notices = || cluster.network.commit_notices.load(Ordering::Relaxed);
+    let before = notices();
+    cluster.fill(2, 200).await;
+    cluster.assert_replicas_equal(&[1, 2, 3], 0, 200).await;
+    // An election on a busy machine announces its blank entry. Each batch would cause two notices.
+    assert!(notices() - before < 20, "{} notices", notices() - before);
     cluster.stop().await;
 }
