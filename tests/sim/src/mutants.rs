@@ -141,6 +141,8 @@ pub(crate) enum Mutant {
     DropsFinishedMoves,
     /// The controller gives several nodes the same producer ids.
     RepeatsProducerIds,
+    /// A new leader continues a reassignment without bringing its metadata up to date.
+    MovesByOldMetadata,
 }
 
 impl Mutant {
@@ -154,6 +156,7 @@ impl Mutant {
                 | Self::RepeatsForwardedBatches
                 | Self::DropsFinishedMoves
                 | Self::RepeatsProducerIds
+                | Self::MovesByOldMetadata
         )
     }
 
@@ -320,7 +323,7 @@ impl Mutant {
             Self::DropsSettlements => &["settled", "dead"],
             Self::DropsForwardedBatches => &["dead", "kept"],
             Self::RepeatsForwardedBatches => &["dead"],
-            Self::DropsFinishedMoves => &["assignment"],
+            Self::DropsFinishedMoves | Self::MovesByOldMetadata => &["assignment"],
             Self::RepeatsProducerIds => &["metadata", "atomic", "dead", "kept"],
         }
     }

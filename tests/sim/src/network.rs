@@ -7,6 +7,7 @@ use std::{
 };
 
 use parking_lot::Mutex;
+use quipu_metadata::METADATA_KEY;
 use quipu_model::{NodeId, PartitionKey};
 use quipu_replication::{Partition, TransportError};
 use quipu_transport::peer::Host;
@@ -34,6 +35,8 @@ struct State {
     blocked: BTreeSet<(NodeId, NodeId)>,
     /// The nodes whose messages are held back until they are resumed.
     stalled: BTreeSet<NodeId>,
+    /// The nodes that receive nothing from the group of the cluster metadata.
+    lagging: BTreeSet<NodeId>,
     /// The number of lost messages per thousand.
     lost: u64,
     /// The maximum additional delay of each message.
@@ -60,6 +63,7 @@ impl Network {
             up: BTreeMap::new(),
             blocked: BTreeSet::new(),
             stalled: BTreeSet::new(),
+            lagging: BTreeSet::new(),
             lost: 0,
             delay_ms: 0,
             served: 0,
@@ -147,6 +151,11 @@ impl Network {
 
     pub(crate) fn resume(&self, node: NodeId) {
         self.state.lock().stalled.remove(&node);
+    }
+
+    /// Keeps the cluster metadata away from these nodes, and from no others.
+    pub(crate) fn withhold_metadata(&self, nodes: &[NodeId]) {
+        self.state.lock().lagging = nodes.iter().copied().collect();
     }
 
     pub(crate) fn lose(&self, per_mille: u64) {
@@ -272,6 +281,9 @@ impl Link {
     pub(crate) fn reach(&self, key: PartitionKey) -> Result<Partition, TransportError> {
         if !self.is_sender_up() {
             return Err(self.lost("the sender has stopped"));
+        }
+        if key == METADATA_KEY && self.network.state.lock().lagging.contains(&self.to) {
+            return Err(self.lost("the metadata is withheld"));
         }
         let partition = self.network.partition(self.to, key);
         partition.ok_or_else(|| self.lost("the node is down"))

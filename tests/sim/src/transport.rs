@@ -5,10 +5,15 @@ use std::{
         Arc,
         atomic::{AtomicU64, Ordering},
     },
+    task::Poll,
     time::Duration,
 };
 
-use futures::{FutureExt, StreamExt, stream, stream::BoxStream};
+use futures::{
+    FutureExt, Stream, StreamExt,
+    stream::{self, AbortHandle, BoxStream},
+};
+use parking_lot::Mutex;
 use quipu_model::{NodeId, PartitionKey};
 use quipu_replication::{
     AppendError, AppendRequest, AppendResponse, AppendResponseStream, Partition, Request, Response,
@@ -172,6 +177,7 @@ impl Transport for SimTransport {
         let link = self.link(target);
         let open = Arc::new(AtomicU64::new(0));
         let (transport, request_link, taken) = (self.clone(), link.clone(), Arc::clone(&open));
+        let (requests, owner) = lend(requests);
         let data = requests
             .map(move |request| {
                 taken.fetch_add(1, Ordering::Relaxed);
@@ -220,6 +226,9 @@ impl Transport for SimTransport {
                     }
                 })
                 .buffered(MAX_IN_FLIGHT)
+                .inspect(move |_| {
+                    let _lives_with_the_answers = &owner;
+                })
                 .boxed();
             Ok(end_when_silent(answers, open, within, link))
         }
@@ -263,6 +272,34 @@ pub(crate) fn receive(
 ) -> AppendOutcomes {
     let requests = data.filter(|request| std::future::ready(request.check_order().is_ok()));
     partition.receive_appends(requests.boxed())
+}
+
+/// Ends the requests of a call when it is dropped.
+struct RequestsOwner {
+    requests: Arc<Mutex<Option<BoxStream<'static, AppendRequest>>>>,
+    borrower: AbortHandle,
+}
+
+impl Drop for RequestsOwner {
+    fn drop(&mut self) {
+        *self.requests.lock() = None;
+        self.borrower.abort();
+    }
+}
+
+/// Lets a task of the follower read the leader's requests. That task can outlive the call, but the
+/// requests must not: see [`Transport::append`].
+fn lend(
+    requests: BoxStream<'static, AppendRequest>,
+) -> (impl Stream<Item = AppendRequest>, RequestsOwner) {
+    let requests = Arc::new(Mutex::new(Some(requests)));
+    let shared = Arc::clone(&requests);
+    let (lent, borrower) =
+        stream::abortable(stream::poll_fn(move |cx| match &mut *shared.lock() {
+            Some(requests) => requests.poll_next_unpin(cx),
+            None => Poll::Ready(None),
+        }));
+    (lent, RequestsOwner { requests, borrower })
 }
 
 /// Ends the stream with an error if a request has no response in time.

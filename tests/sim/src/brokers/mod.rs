@@ -87,6 +87,7 @@ impl Load {
             cluster.set_clock_skew(*node, 0);
         }
         self.sources.shutdown().await;
+        cluster.network.withhold_metadata(&[]);
         // The requests of the stopped clients can still be under way.
         tokio::time::sleep(client::REQUEST_TIMEOUT).await;
         join_all(cluster.nodes.iter().map(|node| cluster.start(*node))).await;

@@ -68,6 +68,9 @@ async fn change(mutant: Mutant, server: &Server, request: Bytes) -> Result<Bytes
         (Mutant::DropsFinishedMoves, Some(Change::FinishReassignment(_))) => {
             Ok(encode(&ChangeResponse::default()))
         }
+        (Mutant::MovesByOldMetadata, Some(Change::ReserveProducerIds(ids))) if ids.count == 1 => {
+            Ok(encode(&ChangeResponse::default()))
+        }
         (Mutant::RepeatsProducerIds, Some(Change::ReserveProducerIds(_))) => {
             let mut response: ChangeResponse = decode(&server.serve(request).await?)?;
             response.first_producer_id = 1;

@@ -69,12 +69,13 @@ impl Operator {
     pub(super) async fn run(self, mut client: Client) {
         for number in 0.. {
             client.pause(500..4000).await;
-            let done = match client.rng.within(0..4) {
-                0 => {
+            let done = match client.rng.within(0..9) {
+                0 | 1 => {
                     self.create_and_delete(&mut client, format!("extra-{number}"))
                         .await
                 }
-                1 => self.reserve_id(&mut client).await,
+                2 | 3 => self.reserve_id(&mut client).await,
+                4 => change_target_unseen(&mut client).await,
                 _ => move_partition(&mut client).await,
             };
             note!(client.cluster.trace, "operator: {done:?}");
@@ -144,17 +145,55 @@ impl Operator {
 }
 
 async fn move_partition(client: &mut Client) -> Result<()> {
-    let topic = *client.rng.pick(&MOVED_TOPICS);
-    let (node, mut others) = (client.any_node(), client.cluster.nodes.clone());
-    let count = client
-        .session(node)?
-        .topics()
-        .describe_topic(topic)?
-        .1
-        .len();
-    let partition = PartitionId::new(client.rng.within(0..count as u64) as u32);
-    let mut choose = |_| others.remove(client.rng.within(0..others.len() as u64) as usize);
-    let replicas: Vec<_> = (0..3).map(&mut choose).collect();
+    let (topic, partition) = any_partition(client)?;
+    let nodes = shuffled_nodes(client);
+    reassign(client, topic, partition, &nodes[..3]).await
+}
+
+/// Gives a moving partition a second target, while two nodes of the first one receive no metadata.
+/// One of them is the preferred leader of the second target.
+async fn change_target_unseen(client: &mut Client) -> Result<()> {
+    let (topic, partition) = any_partition(client)?;
+    let [leading, leaving, staying, arriving, ..] = shuffled_nodes(client)[..] else {
+        return Ok(());
+    };
+    reassign(client, topic, partition, &[leading, leaving, staying]).await?;
+    client.pause(5..50).await;
+    note!(
+        client.cluster.trace,
+        "NO METADATA for {leading} and {leaving}"
+    );
+    client
+        .cluster
+        .network
+        .withhold_metadata(&[leading, leaving]);
+    let changed = reassign(client, topic, partition, &[leading, staying, arriving]).await;
+    client.pause(5000..25_000).await;
+    client.cluster.network.withhold_metadata(&[]);
+    changed
+}
+
+fn any_partition(client: &mut Client) -> Result<(&'static str, PartitionId)> {
+    let (topic, node) = (*client.rng.pick(&MOVED_TOPICS), client.any_node());
+    let (_, partitions) = client.session(node)?.topics().describe_topic(topic)?;
+    let partition = client.rng.within(0..partitions.len() as u64) as u32;
+    Ok((topic, PartitionId::new(partition)))
+}
+
+fn shuffled_nodes(client: &mut Client) -> Vec<NodeId> {
+    let mut others = client.cluster.nodes.clone();
+    let count = others.len();
+    let choose = |_| others.remove(client.rng.within(0..others.len() as u64) as usize);
+    (0..count).map(choose).collect()
+}
+
+async fn reassign(
+    client: &mut Client,
+    topic: &'static str,
+    partition: PartitionId,
+    replicas: &[NodeId],
+) -> Result<()> {
+    let (node, replicas) = (client.any_node(), replicas.to_vec());
     note!(
         client.cluster.trace,
         "MOVE {topic} p{partition} to {replicas:?}"
