@@ -25,8 +25,6 @@ const STEP_TIME_WITH_MATCHES: Duration = Duration::from_millis(200);
 const MAX_WAITING_MATCHES: usize = 2000;
 /// Partitions can only be read forwards, so the search reads ranges of about this size.
 const RANGE_BYTES: u64 = 8 << 20;
-/// The threads that serve producers also move these messages, so each one must be brief.
-const FETCH_BYTES: u32 = 256 << 10;
 const FIRST_RANGE_OFFSETS: u64 = 16;
 const NICE_INCREMENT: i32 = 10;
 
@@ -154,7 +152,6 @@ impl Search {
         Self {
             consumer: visit.client().consumer(ConsumerConfig {
                 offset_reset: OffsetReset::Earliest,
-                fetch_max_bytes: FETCH_BYTES,
                 ..ConsumerConfig::default()
             }),
             topic: topic.to_owned(),
