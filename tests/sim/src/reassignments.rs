@@ -71,6 +71,7 @@ fn random_assignment(cluster: &Cluster, key: PartitionKey, rng: &mut Rng) -> Opt
 
 /// Carries out the moves of a partition on its current leader.
 pub(crate) async fn drive_reassignments(cluster: Cluster, key: PartitionKey, mut rng: Rng) {
+    let mut confirmed = None;
     loop {
         tokio::time::sleep(rng.millis(200..1500)).await;
         let Some((node, leader)) = cluster.leader(key) else {
@@ -80,6 +81,14 @@ pub(crate) async fn drive_reassignments(cluster: Cluster, key: PartitionKey, mut
             continue;
         };
         if !wanted.moving {
+            continue;
+        }
+        // As a broker does, a new leader brings its metadata up to date first.
+        if confirmed != Some(leader.leader()) {
+            if cluster.network.reaches_majority(node, &cluster.nodes) {
+                cluster.placement.refresh(node);
+                confirmed = Some(leader.leader());
+            }
             continue;
         }
         let part = key.partition;
