@@ -44,17 +44,28 @@ impl Opener {
         let (store, count) = (&mut self.config.store, paths.len() as u64 + 1);
         store.cached_bytes /= count;
         store.compaction_bytes_per_second = store.compaction_bytes_per_second.div_ceil(count);
+        check_paths(&self.config)?;
+        let (used, new): (Vec<_>, Vec<_>) = paths.into_iter().partition(|it| is_data_dir(it));
         let first = self.open(path.clone(), None)?;
-        let further = paths.into_iter().map(|it| self.open(it, Some(&first.1)));
-        let further = further.collect::<Result<_, _>>()?;
-        Stores::open(first, further).map_err(|error| match error {
-            OpenError::OlderCopy => StartError::Refused(format!(
+        let used = self.open_further(used, &first.1)?;
+        let opened = Stores::open(first, used, |first| self.open_further(new, first));
+        opened.map_err(|error| match error {
+            StartError::Open(OpenError::OlderCopy) => StartError::Refused(format!(
                 "data directory {}: {}",
                 path.display(),
                 older_copy_error(self.config.node_id)
             )),
-            error => error.into(),
+            error => error,
         })
+    }
+
+    fn open_further(
+        &mut self,
+        paths: Vec<PathBuf>,
+        first: &Store,
+    ) -> Result<Vec<(PathBuf, Store)>, StartError> {
+        let further = paths.into_iter().map(|it| self.open(it, Some(first)));
+        further.collect()
     }
 
     fn open(
@@ -106,6 +117,78 @@ impl Opener {
         sum.took_ms += report.took_ms;
         sum.damaged.extend(report.damaged);
     }
+}
+
+fn is_data_dir(path: &Path) -> bool {
+    path.join("FORMAT").exists()
+}
+
+/// Returns an absolute path without links, also if its last parts do not exist yet.
+fn resolve(path: &Path) -> PathBuf {
+    let path = std::path::absolute(path).unwrap_or_default();
+    let resolved = path.ancestors().find_map(|existing| {
+        Some(
+            existing
+                .canonicalize()
+                .ok()?
+                .join(path.strip_prefix(existing).ok()?),
+        )
+    });
+    resolved.unwrap_or(path)
+}
+
+/// Refuses mistaken paths before anything is written, because a directory cannot leave its node.
+fn check_paths(config: &BrokerConfig) -> Result<(), StartError> {
+    let refuse = |message: String| Err(StartError::Refused(message));
+    if let Some(file) = config.directories().find(|it| it.is_file()) {
+        return refuse(format!("{} is a file: give a directory", file.display()));
+    }
+    let all: Vec<_> = config
+        .directories()
+        .take(1 + config.further_data_dirs.len())
+        .collect();
+    for (index, dir) in all.iter().enumerate() {
+        let (name, resolved) = (dir.display(), resolve(dir));
+        let overlaps = |other: &&&PathBuf| {
+            resolved.starts_with(resolve(other)) || resolve(other).starts_with(&resolved)
+        };
+        if let Some(other) = all[..index].iter().find(overlaps) {
+            let other = other.display();
+            return refuse(format!(
+                "the data directories {other} and {name} overlap: give separate directories, each once"
+            ));
+        }
+        // A path through the link `wal` resolves to another disk.
+        let is_inside = |wal_dir: &&PathBuf| {
+            let mut above = wal_dir.ancestors().skip(1).filter(|it| it.exists());
+            (resolve(wal_dir).starts_with(&resolved) || above.any(|it| resolve(it) == resolved))
+                && resolve(wal_dir) != resolved
+        };
+        if let Some(wal_dir) = config.wal_dir.as_ref().filter(is_inside) {
+            return refuse(format!(
+                "--wal-dir {} is inside the data directory {name}: give a directory on another disk, or omit the option",
+                wal_dir.display()
+            ));
+        }
+        if index > 0 && is_data_dir(dir) && !is_data_dir(all[0]) {
+            return refuse(format!(
+                "the first data directory {} is empty, but {name} has data: mount its disk, or give the node's original directory first",
+                all[0].display()
+            ));
+        }
+        // An interrupted creation leaves `LOCK`.
+        let mut entries = fs::read_dir(dir).into_iter().flatten().flatten();
+        if index > 0
+            && !dir.join("LOCK").exists()
+            && !is_data_dir(dir)
+            && entries.any(|it| it.file_name() != "lost+found")
+        {
+            return refuse(format!(
+                "the new data directory {name} is not empty: give an empty directory"
+            ));
+        }
+    }
+    Ok(())
 }
 
 /// A new data directory is private, because it will contain records and credentials.

@@ -6,7 +6,7 @@ use std::{
     future::pending,
     io::{self, Write, stdout},
     net::SocketAddr,
-    path::{Path, PathBuf},
+    path::PathBuf,
 };
 
 use anyhow::{Context, Result, anyhow, ensure};
@@ -90,7 +90,10 @@ pub(crate) async fn dev(args: DevArgs) -> Result<()> {
         .then(|| SecureDev::prepare(&mut settings))
         .transpose()?;
     let mut config = broker_config(NodeId::new(1), &settings)?;
-    let data_dir = config.data_dir.clone();
+    let data_dirs = [&config.data_dir]
+        .into_iter()
+        .chain(&config.further_data_dirs);
+    let data_dirs: Vec<_> = data_dirs.map(|it| it.display().to_string()).collect();
     let kafka = bind_kafka_listener(&settings, &mut config).await?;
     let sqs = match bind_sqs_listener(&settings, &config).await {
         // Several development nodes can run on one machine.
@@ -100,7 +103,7 @@ pub(crate) async fn dev(args: DevArgs) -> Result<()> {
     let (kafka_address, sqs_address) = (kafka.address(), sqs.as_ref().map(SqsListener::address));
     serve(config, kafka, sqs, &settings.console, async |broker| {
         let grpc = broker.addresses().grpc;
-        let mut text = describe_node(broker, kafka_address, sqs_address, scheme, &data_dir);
+        let mut text = describe_node(broker, kafka_address, sqs_address, scheme, &data_dirs);
         if let Some(secure) = &secure {
             text += &format!("\n{}", secure.kafka_settings(grpc).await);
         }
@@ -280,7 +283,7 @@ fn describe_node(
     kafka: SocketAddr,
     sqs: Option<SocketAddr>,
     scheme: &str,
-    data_dir: &Path,
+    data_dirs: &[String],
 ) -> String {
     let addresses = broker.addresses();
     let sqs = match sqs {
@@ -290,7 +293,7 @@ fn describe_node(
     format!(
         "quipu {} is ready; data in {}\n  console  {scheme}://{http}\n  Kafka    {kafka}\n  gRPC     {}\n  SQS      {sqs}\n  metrics  {scheme}://{http}/metrics\n",
         env!("CARGO_PKG_VERSION"),
-        data_dir.display(),
+        data_dirs.join(", "),
         addresses.grpc,
         http = addresses.http,
     )

@@ -340,9 +340,15 @@ fn directory(what: &str, dir: &Path) -> Result<PathBuf> {
         "{what} {} begins with ~, which only a shell expands: write the full path",
         dir.display()
     );
-    // Kafka's `log.dirs` has this form. A node must not put all of its data on one of the disks.
+    ensure!(!dir.as_os_str().is_empty(), "{what} is empty: give a path");
+    // Kafka's `log.dirs` is a list. A node must not start empty in a directory of such a name.
+    let text = dir.to_string_lossy();
+    let first = text
+        .split_once([',', ':', ';'])
+        .map(|(first, _)| Path::new(first.trim()));
+    let is_list = text.contains(",/") || first.is_some_and(|it| it.join("FORMAT").exists());
     ensure!(
-        !dir.to_string_lossy().contains(",/") || dir.exists(),
+        !is_list || dir.exists(),
         "{what} {} looks like a list: repeat --data-dir for each directory, or write data_dir = [\"/a\", \"/b\"] in the configuration file",
         dir.display()
     );

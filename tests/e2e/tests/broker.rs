@@ -275,7 +275,14 @@ fn node_spreads_partitions_over_its_directories_and_needs_all_of_them() -> Resul
     }
     broker.kill()?;
     assert!(fs::read_dir(second.join("topics"))?.count() >= 2);
-    let backup = dir.path().join("backup");
+    let [backup, first_backup] = ["backup", "first-backup"].map(|name| dir.path().join(name));
+    ensure!(
+        Command::new("cp")
+            .arg("-R")
+            .args([&first, &first_backup])
+            .status()?
+            .success()
+    );
     ensure!(
         Command::new("cp")
             .arg("-R")
@@ -299,7 +306,28 @@ fn node_spreads_partitions_over_its_directories_and_needs_all_of_them() -> Resul
     let missing = refusal(Launch::dev(&first))?;
     assert!(missing.contains("needs its further directory"), "{missing}");
     let older = refusal(Launch::dev(&first).argument(&option("data-dir", &backup)))?;
-    assert!(older.contains("is an older copy than the first"), "{older}");
+    assert!(older.contains("backup is an older copy than"), "{older}");
+    let older = refusal(Launch::dev(&first_backup).argument(&option("data-dir", &second)))?;
+    assert!(
+        older.contains("first-backup is an older copy than"),
+        "{older}"
+    );
+    for (name, path, message) in [
+        ("data-dir", first.join("inside"), "overlap"),
+        ("data-dir", second.join("."), "give each directory once"),
+        ("data-dir", wal.clone(), "is not empty"),
+        (
+            "wal-dir",
+            second.join("wal"),
+            "is inside the data directory",
+        ),
+    ] {
+        let refused = refusal(launch().argument(&option(name, &path)))?;
+        assert!(refused.contains(message), "{refused}");
+    }
+    let mistyped = dir.path().join("secnod");
+    refusal(Launch::dev(&first).argument(&option("data-dir", &mistyped)))?;
+    assert!(!mistyped.exists());
 
     let broker = launch().start()?;
     topics

@@ -65,12 +65,12 @@ const NODE_METRICS: [Definition<NodeValue>; 10] = [
     ),
     (
         "quipu_disk_free_bytes",
-        "Free space of the file system with the data directory",
+        "Free space of the fullest file system with a directory of the node",
         |it| it.machine.disk_free_bytes as f64,
     ),
     (
         "quipu_disk_size_bytes",
-        "Size of the file system with the data directory",
+        "Size of the fullest file system with a directory of the node",
         |it| it.machine.disk_bytes as f64,
     ),
     (

@@ -9,7 +9,7 @@ use std::{
 use anyhow::{Context, Result, ensure};
 use quipu_storage::{
     inspect::verify,
-    io::{Disk, RealDisk},
+    io::{Disk, RealDisk, check_wal_link},
 };
 
 pub(super) fn run(dir: &Path) -> Result<()> {
@@ -18,6 +18,7 @@ pub(super) fn run(dir: &Path) -> Result<()> {
         "{} is not a data directory: it has no topics directory",
         dir.display()
     );
+    check_wal_link(dir).with_context(|| format!("data directory {}", dir.display()))?;
     let disk: Arc<dyn Disk> =
         Arc::new(RealDisk::new(dir).with_context(|| dir.display().to_string())?);
     let report = verify(&disk)?;

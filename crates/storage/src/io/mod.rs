@@ -23,7 +23,7 @@ pub(crate) use small_files::{read_file, replace_file, write_file};
 pub(crate) use supervised::Supervised;
 pub use supervised::panic_message;
 pub use threads::Threads;
-pub use wal_link::place_wal;
+pub use wal_link::{check_wal_link, place_wal};
 pub use workers::{Schedule, Worker, WorkerHandle, Workers};
 
 use std::{fmt, io, path::Path, sync::Arc};

@@ -2,7 +2,7 @@
 //!
 //! A node that started without one of its directories, or with an empty or older one, would lack
 //! votes and records that it has acknowledged. The first directory therefore lists the others, and
-//! each of them names the first one. The file is text: `directories 1`, then `first <id>` or a line
+//! each of them names the first one. The file is text: `directories 1`, then `first <id> <revision>` or a line
 //! `further <id> <revision> <path>` for each other directory, and a checksum as in `FORMAT`.
 
 use std::{
@@ -25,8 +25,8 @@ const HEADER: &str = "directories 1\n";
 
 #[derive(Debug, Default)]
 pub(super) struct Directories {
-    /// The id of the node's first directory. `None` in that directory.
-    pub(super) first: Option<Uuid>,
+    /// The id and the revision of the node's first directory. `None` in that directory.
+    pub(super) first: Option<(Uuid, Revision)>,
     pub(super) further: Vec<FurtherDirectory>,
 }
 
@@ -62,7 +62,10 @@ impl Directories {
         let mut directories = Self::default();
         for line in body.lines() {
             match *line.splitn(5, ' ').collect::<Vec<_>>() {
-                ["first", id] => directories.first = Some(id.parse().ok()?),
+                ["first", id, number, revision] => {
+                    let revision = format!("{number} {revision}").parse().ok()?;
+                    directories.first = Some((id.parse().ok()?, revision));
+                }
                 ["further", id, number, revision, path] => {
                     directories.further.push(FurtherDirectory {
                         id: id.parse().ok()?,
@@ -79,10 +82,11 @@ impl Directories {
     pub(super) fn write(&self, store: &Store, root: &Path) -> Result<(), OpenError> {
         let mut lines = HEADER.to_owned();
         // Writing to a string cannot fail.
-        if let Some(first) = self.first {
-            let _ = writeln!(lines, "first {first}");
+        if let Some((id, revision)) = self.first {
+            let _ = writeln!(lines, "first {id} {revision}");
         }
         for FurtherDirectory { id, revision, path } in &self.further {
+            let path = std::path::absolute(path).unwrap_or_default();
             let path = path.to_string_lossy().replace(char::is_control, "?");
             let _ = writeln!(lines, "further {id} {revision} {path}");
         }

@@ -7,7 +7,7 @@ use quipu_model::{PartitionKey, TopicConfig};
 use uuid::Uuid;
 
 use super::{
-    Store,
+    Revision, Store,
     directories::{Directories, FurtherDirectory},
 };
 use crate::{
@@ -44,6 +44,23 @@ impl Member {
         Directories::read(&self.store, &self.root)
     }
 
+    fn begin_revision(&self) -> Result<Revision, OpenError> {
+        self.store.begin_revision()?;
+        let newest = self.store.revisions().map(|revisions| revisions.newest());
+        newest.ok_or_else(|| self.refusal("is full: free some space"))
+    }
+
+    /// Checks that this directory has been in a revision that `other` remembers.
+    fn check_includes(&self, revision: Revision, other: &Self) -> Result<(), OpenError> {
+        match super::read_revisions(&*self.store.context.disk)? {
+            Some(revisions) if revisions.includes(revision) => Ok(()),
+            _ => Err(self.refusal(&format!(
+                "is an older copy than {}: restore all directories of the node from the same time, or replace the node",
+                other.root.display()
+            ))),
+        }
+    }
+
     fn refusal(&self, problem: &str) -> OpenError {
         OpenError::WrongDirectories(format!("data directory {} {problem}", self.root.display()))
     }
@@ -63,105 +80,71 @@ impl Stores {
         Self(Arc::new(Inner { members, lifecycle }))
     }
 
-    /// Combines the stores of a node, with their paths, and begins a revision. An empty directory
-    /// becomes part of the node. Blocks.
+    /// Combines the stores of a node, with their paths, and begins a revision. `create` returns the
+    /// stores of new directories. It is called only if the others are complete. Blocks.
     ///
     /// # Errors
     /// Returns an error if a directory of the node is missing or an older copy, if a directory
     /// belongs to another node, or if a disk fails.
-    pub fn open(
+    pub fn open<E: From<OpenError>>(
         first: (PathBuf, Store),
         further: Vec<(PathBuf, Store)>,
-    ) -> Result<Self, OpenError> {
-        let members = [first].into_iter().chain(further);
-        let members = members.map(|(root, store)| Member {
+        create: impl FnOnce(&Store) -> Result<Vec<(PathBuf, Store)>, E>,
+    ) -> Result<Self, E> {
+        let member = |(root, store)| Member {
             root,
             store: Arc::new(store),
-        });
-        let stores = Self::of(members.collect());
-        let new = stores.check()?;
-        for member in &new {
-            let directories = Directories {
-                first: Some(stores.0.members[0].id()),
-                further: Vec::new(),
-            };
-            directories.write(&member.store, &member.root)?;
-        }
-        stores.advance_revisions(!new.is_empty())?;
+        };
+        let mut members: Vec<_> = [first].into_iter().chain(further).map(member).collect();
+        let known = check(&members)?;
+        members.extend(create(&members[0].store)?.into_iter().map(member));
+        let stores = Self::of(members);
+        stores.advance_revisions(stores.0.members.len() > known + 1)?;
         Ok(stores)
     }
 
-    /// Returns the directories that are new to the node.
-    fn check(&self) -> Result<Vec<&Member>, OpenError> {
-        let (first, further) = (&self.0.members[0], &self.0.members[1..]);
-        let known = first.directories()?;
-        if known.first.is_some() {
-            return Err(first.refusal(
-                "is not the first one of its node: give all of the node's directories, with the original one first",
-            ));
-        }
-        for FurtherDirectory { id, revision, path } in &known.further {
-            let Some(member) = further.iter().find(|member| member.id() == *id) else {
-                return Err(first.refusal(&format!(
-                    "needs its further directory, which was {}: mount that disk and add it with --data-dir; if the disk is lost, replace the node",
-                    path.display()
-                )));
-            };
-            let revisions = super::read_revisions(&*member.store.context.disk)?;
-            if !revisions.is_some_and(|revisions| revisions.includes(*revision)) {
-                return Err(member.refusal(
-                    "is an older copy than the first directory: restore all directories of the node from the same time, or replace the node",
-                ));
-            }
-        }
-        let mut new = Vec::new();
-        for (index, member) in further.iter().enumerate() {
-            if self.0.members[..=index]
-                .iter()
-                .any(|it| it.id() == member.id())
-            {
-                return Err(member.refusal("is a copy of another one in the list: remove the copy"));
-            }
-            if known.further.iter().any(|known| known.id == member.id()) {
-                continue;
-            }
-            let owner = member.directories()?.first;
-            if owner.is_some_and(|id| id != first.id()) || !member.store.partitions().is_empty() {
-                return Err(member.refusal(&format!(
-                    "has data that does not belong to {}: give the node's original directory first, and add only empty ones",
-                    first.root.display()
-                )));
-            }
-            new.push(member);
-        }
-        Ok(new)
-    }
-
-    /// See [`Store::begin_revision`]. The first directory remembers the revisions of the others.
+    /// See [`Store::begin_revision`]. The first directory and the others remember each other's
+    /// revisions.
     pub fn begin_revision(&self) -> Result<(), OpenError> {
         self.advance_revisions(false)
     }
 
     fn advance_revisions(&self, has_new_members: bool) -> Result<(), OpenError> {
-        let mut directories = Directories::default();
-        for member in &self.0.members[1..] {
-            member.store.begin_revision()?;
-            let revisions = member.store.revisions();
-            let revisions = revisions.ok_or_else(|| member.refusal("is full: free some space"))?;
-            directories.further.push(FurtherDirectory {
+        let (first, further) = (&self.0.members[0], &self.0.members[1..]);
+        if further.is_empty() {
+            return first.store.begin_revision();
+        }
+        let write = |member: &Member, directories: Directories| {
+            match directories.write(&member.store, &member.root) {
+                // A node with a full disk must start. The file is only less recent then.
+                Err(OpenError::Io { error, .. }) if is_disk_full(&error) && !has_new_members => {
+                    Ok(())
+                }
+                written => written,
+            }
+        };
+        let (of_first, mut listed) = (Some((first.id(), first.begin_revision()?)), Vec::new());
+        for member in further {
+            listed.push(FurtherDirectory {
                 id: member.id(),
-                revision: revisions.newest(),
+                revision: member.begin_revision()?,
                 path: member.root.clone(),
             });
+            write(
+                member,
+                Directories {
+                    first: of_first,
+                    further: Vec::new(),
+                },
+            )?;
         }
-        if !directories.further.is_empty() {
-            match directories.write(self.first(), &self.0.members[0].root) {
-                // A node with a full disk must start. The list is only less recent then.
-                Err(OpenError::Io { error, .. }) if is_disk_full(&error) && !has_new_members => {}
-                written => written?,
-            }
-        }
-        self.first().begin_revision()
+        write(
+            first,
+            Directories {
+                first: None,
+                further: listed,
+            },
+        )
     }
 
     /// Returns the store that identifies the node, and remembers its peers.
@@ -264,6 +247,50 @@ impl Stores {
         let closed: Vec<_> = self.all().map(|store| store.close()).collect();
         closed.into_iter().collect()
     }
+}
+
+/// Checks that the members are the directories that the node has used, or empty ones. Returns the
+/// number of further directories that the first one lists.
+fn check(members: &[Member]) -> Result<usize, OpenError> {
+    let (first, further) = (&members[0], &members[1..]);
+    let known = first.directories()?;
+    if known.first.is_some() {
+        return Err(first.refusal(
+            "is not the first one of its node: give all of the node's directories, with the original one first",
+        ));
+    }
+    let is_given = |id| further.iter().any(|member| member.id() == id);
+    let missing = known.further.iter().filter(|it| !is_given(it.id));
+    let missing: Vec<_> = missing.map(|it| it.path.display().to_string()).collect();
+    if !missing.is_empty() {
+        return Err(first.refusal(&format!(
+            "needs its further directory, which was {}: mount that disk and add it with --data-dir; if the disk is lost, replace the node",
+            missing.join(", and ")
+        )));
+    }
+    for (index, member) in further.iter().enumerate() {
+        if let Some(same) = members[..=index].iter().find(|it| it.id() == member.id()) {
+            return Err(member.refusal(&format!(
+                "and {} are copies of one directory: give only the newer one",
+                same.root.display()
+            )));
+        }
+        let listed = known.further.iter().find(|known| known.id == member.id());
+        match member.directories()?.first {
+            Some((id, revision)) if id == first.id() => first.check_includes(revision, member)?,
+            None if member.store.partitions().is_empty() => {}
+            _ => {
+                return Err(member.refusal(&format!(
+                    "has data that does not belong to {}: give the node's original directory first, and add only empty ones",
+                    first.root.display()
+                )));
+            }
+        }
+        if let Some(listed) = listed {
+            member.check_includes(listed.revision, first)?;
+        }
+    }
+    Ok(known.further.len())
 }
 
 struct Room {

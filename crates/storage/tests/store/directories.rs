@@ -9,7 +9,7 @@ fn open(disks: &[&FaultyDisk]) -> Result<Stores, OpenError> {
     let opened = disks.iter().zip(1..);
     let mut opened =
         opened.map(|(disk, number)| (format!("/{number}").into(), try_open(disk).unwrap().0));
-    Stores::open(opened.next().unwrap(), opened.collect())
+    Stores::open(opened.next().unwrap(), opened.collect(), |_| Ok(Vec::new()))
 }
 
 fn refusal(disks: &[&FaultyDisk]) -> String {
