@@ -2,8 +2,9 @@
 //!
 //! A node that started without one of its directories, or with an empty or older one, would lack
 //! votes and records that it has acknowledged. The first directory therefore lists the others, and
-//! each of them names the first one. The file is text: `directories 1`, then `first <id> <revision>` or a line
-//! `further <id> <revision> <path>` for each other directory, and a checksum as in `FORMAT`.
+//! each of them names the first one. The file is text: `directories 1`, then `first <id>
+//! <revision>` or a line `further <id> <revision> <path>` for each other directory, and a checksum
+//! as in `FORMAT`.
 
 use std::{
     fmt::Write as _,
