@@ -315,7 +315,8 @@ impl Mutant {
             Self::IgnoresMarkerNumber => &["atomic", "aborted-read", "lost-write", "stable"],
             Self::AbortsCommitted => &["lost-write", "atomic"],
             Self::TrustsUncommittedMarkers | Self::ExpiresOpenProducers => &["stable"],
-            Self::LosesAbortedRanges => &["aborted-read"],
+            // A record that was read counts as committed, also that of a fenced producer.
+            Self::LosesAbortedRanges => &["aborted-read", "fenced"],
             Self::CompactsMarkers => &["same"],
             Self::ShowsPendingOffsets => &["once"],
             Self::DropsMarkers => &["released", "atomic"],
