@@ -135,7 +135,7 @@ impl QueueCoordinator {
                 match end {
                     SessionEnd::Closed => settlement.requeue(range),
                     SessionEnd::Lost => {
-                        settlement.retry(range, None, "the connection of the consumer broke")
+                        settlement.take_away(range, "the connection of the consumer broke")
                     }
                 }
             }

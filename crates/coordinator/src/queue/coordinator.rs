@@ -278,7 +278,7 @@ impl QueueCoordinator {
         let time = Tenths::floor(self.elapsed(now));
         self.settle_with(now, id, effects, |settlement| {
             for range in settlement.group.locks.expired(time, Self::MAX_EXPIRED_RUNS) {
-                settlement.retry(range, None, "the lock expired");
+                settlement.take_away(range, "the lock expired");
             }
             for range in settlement
                 .group
@@ -310,7 +310,7 @@ impl QueueCoordinator {
         effects: &mut Effects,
         settle: impl FnOnce(&mut Settling<'_>) -> Result<T, QueueError>,
     ) -> Result<T, QueueError> {
-        let mut settlement = Settling::new(self.find(id)?, self.settings.of(id), now.wall);
+        let mut settlement = Settling::new(self.find(id)?, self.settings.of(id), now);
         let result = settle(&mut settlement)?;
         for (range, cause) in settlement.skipped.drain(..) {
             let group = id.clone();

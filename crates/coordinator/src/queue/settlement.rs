@@ -2,7 +2,7 @@
 
 use std::{sync::Arc, time::Duration};
 
-use quipu_model::{Offset, TimestampMs};
+use quipu_model::Offset;
 
 use super::{
     change::Change,
@@ -11,13 +11,14 @@ use super::{
     range::{OffsetRange, push_range},
     settings::GroupSettings,
 };
+use crate::Now;
 
 /// The changes of one event. Ranges must be added in ascending order.
 #[derive(Debug)]
 pub(super) struct Settling<'a> {
     pub(super) group: &'a Group,
     settings: &'a GroupSettings,
-    now: TimestampMs,
+    now: Now,
     changes: Vec<Change>,
     finished: Vec<OffsetRange>,
     returned: Vec<OffsetRange>,
@@ -28,7 +29,7 @@ pub(super) struct Settling<'a> {
 }
 
 impl<'a> Settling<'a> {
-    pub(super) fn new(group: &'a Group, settings: &'a GroupSettings, now: TimestampMs) -> Self {
+    pub(super) fn new(group: &'a Group, settings: &'a GroupSettings, now: Now) -> Self {
         Self {
             group,
             settings,
@@ -80,6 +81,10 @@ impl<'a> Settling<'a> {
 
     /// Counts a failure of locked records, and makes them available again after a delay. Records
     /// that reach the maximum number of failures become dead letters instead.
+    ///
+    /// The end of a delay is stored as a time of day, so a wrong clock could postpone it by years.
+    /// Without a confirmed time, the records stay locked for the delay, and fail when that lock
+    /// expires. Locks use the monotonic clock.
     pub(super) fn retry(&mut self, range: OffsetRange, delay: Option<Duration>, cause: &str) {
         for (run, lock) in self.group.locks.overlapping(range) {
             let failures = lock.counts.failed().failures;
@@ -92,20 +97,31 @@ impl<'a> Settling<'a> {
                 self.reject(run, cause);
                 continue;
             }
+            let delay = delay.unwrap_or_else(|| self.backoff(run.first, failures));
+            if !delay.is_zero() && !self.now.confirmed {
+                self.renew(run, Some(delay));
+                continue;
+            }
             self.outcomes.failed += run.len();
             if failures == 1 {
                 push_range(&mut self.first_failures, run);
             }
-            match delay.unwrap_or_else(|| self.backoff(run.first, failures)) {
+            match delay {
                 Duration::ZERO => push_range(&mut self.returned, run),
                 delay => self.changes.push(Change::Delay {
                     failed: true,
                     // The current time is rounded down, and the delay must not end early.
-                    until: self.now.plus(delay).plus(Duration::from_millis(1)),
+                    until: self.now.wall.plus(delay).plus(Duration::from_millis(1)),
                     ranges: vec![run],
                 }),
             }
         }
+    }
+
+    /// Like [`Self::retry`], for locks that cannot be extended.
+    pub(super) fn take_away(&mut self, range: OffsetRange, cause: &str) {
+        let delay = (!self.now.confirmed).then_some(Duration::ZERO);
+        self.retry(range, delay, cause);
     }
 
     fn backoff(&self, offset: Offset, failures: u16) -> Duration {
@@ -172,7 +188,7 @@ impl<'a> Settling<'a> {
                 ranges: self.requeued,
             },
             Change::FirstFailure {
-                at: self.now,
+                at: self.now.wall,
                 ranges: self.first_failures,
             },
         ];

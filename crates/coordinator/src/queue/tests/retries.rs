@@ -1,14 +1,15 @@
 //! Records that have failed before.
 
-use std::collections::BTreeSet;
+use std::{collections::BTreeSet, time::Duration};
 
 use quipu_model::Offset;
 use rand::{RngExt, SeedableRng, rngs::SmallRng};
 
 use super::harness::{Harness, group, member, range};
+use crate::Now;
 use crate::queue::{
-    AcknowledgeKind, AcquireMode, GroupSettings, QueueNotification, ReadRange, Retries, SessionEnd,
-    SettleAction, Settlement,
+    AcknowledgeKind, Acknowledgement, AcquireMode, GroupSettings, QueueNotification, ReadRange,
+    Retries, SessionEnd, SettleAction, Settlement,
 };
 
 fn with_limit(max_failures: Option<u16>) -> GroupSettings {
@@ -130,4 +131,46 @@ fn deferred_dead_letter_can_be_accepted_until_a_member_asks_for_it() {
     assert_eq!((harness.view().waiting, harness.view().dead), (2, 0));
     assert_eq!(harness.acquire(&a, 1), [(3, 4, 1)]);
     assert_eq!((harness.view().waiting, harness.view().dead), (0, 2));
+}
+
+#[test]
+fn unconfirmed_clock_does_not_postpone_a_retry() {
+    const BACKOFF: Duration = Duration::from_secs(5);
+    for loses_connection in [false, true] {
+        let mut harness = Harness::with_group(GroupSettings {
+            backoff: [BACKOFF].into(),
+            ..GroupSettings::default()
+        });
+        harness.acquire(&member("a"), 1);
+        harness.event(|queues, now, effects| {
+            let wrong = Now {
+                wall: now.wall.plus(Duration::from_secs(300 * 86_400)),
+                confirmed: false,
+                ..now
+            };
+            if loses_connection {
+                return queues.end_session(
+                    wrong,
+                    &group(),
+                    &member("a"),
+                    SessionEnd::Lost,
+                    effects,
+                );
+            }
+            let released = [Acknowledgement {
+                range: range(0, 1),
+                kind: AcknowledgeKind::Release,
+            }];
+            let result = queues.acknowledge(wrong, &group(), &member("a"), &released, effects);
+            result.unwrap();
+        });
+        let is_first = |harness: &mut Harness| harness.deliverable(&member("b"), 1) == [(0, 1)];
+        assert_eq!(is_first(&mut harness), loses_connection);
+        harness.restart();
+        // The lock lasts for a backoff, and its expiry with a confirmed clock starts another one.
+        for _ in 0..12 {
+            harness.advance(BACKOFF);
+        }
+        assert_eq!(harness.acquire(&member("b"), 1), [(0, 1, 2)]);
+    }
 }
