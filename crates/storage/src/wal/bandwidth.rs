@@ -24,6 +24,8 @@ const MAX_CYCLES: u32 = 256;
 pub(super) struct Bandwidth {
     mode: Mode,
     needed_cycles: u32,
+    /// The limit that references have exceeded the last time. It spares the next burst the cycles.
+    known_limit: Option<f64>,
     period: Period,
     /// The duration of the fastest flush, which is that of a sync without bytes.
     fastest: Duration,
@@ -64,6 +66,7 @@ impl Bandwidth {
         Self {
             mode: UNSATURATED,
             needed_cycles: MIN_CYCLES,
+            known_limit: None,
             period: Period::default(),
             fastest: Duration::MAX,
         }
@@ -88,6 +91,9 @@ impl Bandwidth {
         let rate = period.bytes as f64 / length.as_secs_f64();
         self.mode = match self.mode {
             Mode::WriteTwice { .. } if transfer < length.mul_f64(MIN_TRANSFER_SHARE) => UNSATURATED,
+            Mode::WriteTwice { .. } if let Some(limit) = self.known_limit => {
+                Mode::Settling { limit }
+            }
             Mode::WriteTwice { .. } if period.bytes < CYCLE_BYTES => return,
             Mode::WriteTwice { saturated_cycles } => match saturated_cycles + 1 {
                 cycles if cycles >= self.needed_cycles => Mode::Settling { limit: rate },
@@ -96,9 +102,11 @@ impl Bandwidth {
             Mode::Settling { limit } => Mode::Trial { limit },
             Mode::Trial { limit } | Mode::WriteOnce { limit } if rate >= limit * MIN_GAIN => {
                 self.needed_cycles = MIN_CYCLES;
+                self.known_limit = Some(limit);
                 Mode::WriteOnce { limit }
             }
             Mode::Trial { .. } => {
+                self.known_limit = None;
                 self.needed_cycles = MAX_CYCLES.min(self.needed_cycles * 2);
                 UNSATURATED
             }
@@ -155,6 +163,8 @@ mod tests {
         assert!(run.flush(60, [TWICE, ONCE, 0.0]) > 0.999);
         run.flush(5, [TWICE, ONCE, 3.0 * TWICE]);
         assert_eq!(run.flush(60, [TWICE, ONCE, 3.0 * TWICE]), 0.0);
+        // The next burst switches after one period, and the rest of an earlier one.
+        assert!(run.flush(20, [TWICE, ONCE, 0.0]) > 0.8);
     }
 
     #[test]
