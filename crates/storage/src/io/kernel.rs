@@ -13,6 +13,10 @@ pub(super) trait Kernel: fmt::Debug + Send + Sync {
     fn allocate(&self, file: &File, len: u64) -> io::Result<()>;
     /// Reads a range of a map into memory without copying it. A bad sector causes an error.
     fn populate(&self, map: &Map, start: usize, len: usize) -> io::Result<()>;
+    /// Returns whether a range of a map is in the page cache. Returns `true` if that is unknown.
+    fn is_cached(&self, map: &Map, range: Range<usize>) -> bool;
+    /// A hint to start reading a range, and nothing beyond it.
+    fn start_reading(&self, file: &File, range: Range<usize>);
     /// A hint to start writing a range back.
     fn start_writeback(&self, file: &File, position: u64, len: u64);
     /// A hint to drop a range from the page cache.
@@ -39,6 +43,12 @@ impl Kernel for Portable {
     fn populate(&self, _map: &Map, _start: usize, _len: usize) -> io::Result<()> {
         Err(io::ErrorKind::Unsupported.into())
     }
+
+    fn is_cached(&self, _map: &Map, _range: Range<usize>) -> bool {
+        true
+    }
+
+    fn start_reading(&self, _file: &File, _range: Range<usize>) {}
 
     fn start_writeback(&self, _file: &File, _position: u64, _len: u64) {}
 

@@ -47,6 +47,15 @@ impl Kernel for Linux {
         }
     }
 
+    fn is_cached(&self, map: &Map, range: Range<usize>) -> bool {
+        map.is_cached(range)
+    }
+
+    fn start_reading(&self, file: &File, range: Range<usize>) {
+        let len = NonZeroU64::new(range.len() as u64);
+        let _hint = fadvise(file, range.start as u64, len, Advice::WillNeed);
+    }
+
     fn start_writeback(&self, file: &File, position: u64, len: u64) {
         start_writeback(file, position, len);
     }

@@ -1,7 +1,7 @@
 //! Kernel functions without a safe wrapper: read-only memory maps, and the start of a writeback.
 #![allow(
     unsafe_code,
-    reason = "mapping a file and sync_file_range have no safe interface; nothing else in the workspace is unsafe"
+    reason = "mapping a file, mincore and sync_file_range have no safe interface; nothing else in the workspace is unsafe"
 )]
 
 use std::{
@@ -47,6 +47,19 @@ impl Map {
     /// The mapped bytes.
     pub(super) fn bytes(&self) -> &Bytes {
         &self.bytes
+    }
+
+    /// Returns whether all pages of a range are in the page cache.
+    #[cfg(target_os = "linux")]
+    pub(super) fn is_cached(&self, range: std::ops::Range<usize>) -> bool {
+        let page_bytes = rustix::param::page_size();
+        let bytes = &self.map[range.start / page_bytes * page_bytes..range.end];
+        let mut pages = vec![0_u8; bytes.len().div_ceil(page_bytes)];
+        let start = bytes.as_ptr().cast_mut().cast();
+        // SAFETY: the range is mapped and starts at a page. The call does not access it, and writes
+        // one byte for each page to `pages`.
+        let result = unsafe { libc::mincore(start, bytes.len(), pages.as_mut_ptr()) };
+        result != 0 || pages.iter().all(|page| page & 1 == 1)
     }
 
     /// Advises the kernel on the use of a range.

@@ -8,6 +8,7 @@ mod kernel;
 #[cfg(target_os = "linux")]
 mod linux;
 mod mmap;
+mod read_turns;
 mod real;
 mod reserved_fds;
 mod small_files;

@@ -8,6 +8,7 @@ use std::{
     fmt,
     fs::{self, File, OpenOptions, TryLockError},
     io::{self, IoSlice},
+    ops::Range,
     os::unix::fs::FileExt,
     path::{Path, PathBuf},
     sync::{
@@ -29,6 +30,7 @@ use super::{
     Clock, Disk, DiskFile, OpenMode, is_unsupported,
     kernel::{Kernel, Portable},
     mmap::{Map, MapSlot},
+    read_turns::ReadTurns,
     reserved_fds::{Refill, ReservedFds},
 };
 
@@ -48,6 +50,8 @@ pub struct RealDisk {
     /// writes only to descriptors that were open when they failed.
     root_dir: File,
     files: Arc<ReservedFds>,
+    turns: Arc<ReadTurns>,
+    clock: SystemClock,
     kernel: &'static dyn Kernel,
 }
 
@@ -67,6 +71,8 @@ impl RealDisk {
             root: root.to_path_buf(),
             files: ReservedFds::new(root_dir.try_clone()?),
             root_dir,
+            turns: Arc::default(),
+            clock: SystemClock::default(),
             kernel: super::NATIVE_KERNEL,
         })
     }
@@ -113,13 +119,13 @@ fn create_dirs_durably(dir: &Path) -> io::Result<()> {
 impl Disk for RealDisk {
     fn open(&self, path: &Path, mode: OpenMode) -> io::Result<Arc<dyn DiskFile>> {
         let file = self.files.open(|| open(&self.root.join(path), mode))?;
-        RealFile::open(file, self.kernel, None)
+        RealFile::open(file, self, None)
     }
 
     fn open_briefly(&self, path: &Path, mode: OpenMode) -> io::Result<Arc<dyn DiskFile>> {
         let path = self.root.join(path);
         let file = self.files.open_briefly(|| open(&path, mode))?;
-        RealFile::open(file.opened, self.kernel, Some(file.refill))
+        RealFile::open(file.opened, self, Some(file.refill))
     }
 
     fn list(&self, dir: &Path) -> io::Result<Vec<String>> {
@@ -215,6 +221,8 @@ fn sync_error(error: io::Error) -> io::Error {
 struct RealFile {
     file: File,
     kernel: &'static dyn Kernel,
+    turns: Arc<ReadTurns>,
+    clock: SystemClock,
     /// A length that the file has certainly reached. It never decreases.
     len: AtomicU64,
     map: Mutex<MapSlot>,
@@ -232,15 +240,13 @@ impl fmt::Debug for RealFile {
 }
 
 impl RealFile {
-    fn open(
-        file: File,
-        kernel: &'static dyn Kernel,
-        refill: Option<Refill>,
-    ) -> io::Result<Arc<dyn DiskFile>> {
+    fn open(file: File, disk: &RealDisk, refill: Option<Refill>) -> io::Result<Arc<dyn DiskFile>> {
         let len = AtomicU64::new(file.metadata()?.len());
         Ok(Arc::new(Self {
             file,
-            kernel,
+            kernel: disk.kernel,
+            turns: Arc::clone(&disk.turns),
+            clock: disk.clock,
             len,
             map: Mutex::default(),
             has_failed: Mutex::default(),
@@ -268,6 +274,16 @@ impl RealFile {
                 slot.current = Some(map.clone());
                 Ok(map)
             }
+        }
+    }
+
+    fn load(&self, map: &Map, range: Range<usize>) -> io::Result<()> {
+        match self.kernel.populate(map, range.start, range.len()) {
+            // Reading the range has the same effect but copies the bytes.
+            Err(error) if is_unsupported(&error) => {
+                self.read_into_cache(range.start as u64, range.end as u64)
+            }
+            result => result,
         }
     }
 
@@ -351,11 +367,16 @@ impl DiskFile for RealFile {
         if len == 0 {
             return Ok(());
         }
-        match self.kernel.populate(&self.map_to(end)?, start, len) {
-            // Reading the range has the same effect but copies the bytes.
-            Err(error) if is_unsupported(&error) => self.read_into_cache(position.get(), end),
-            result => result,
+        let (map, range) = (self.map_to(end)?, start..start + len);
+        if self.turns.are_needed(self.clock.monotonic()) {
+            let is_cached = |piece| self.kernel.is_cached(&map, piece);
+            self.turns.read(range.clone(), is_cached, |piece| {
+                // A page fault would read far ahead.
+                self.kernel.start_reading(&self.file, piece.clone());
+                self.load(&map, piece)
+            })?;
         }
+        self.load(&map, range)
     }
 
     fn sync(&self) -> io::Result<()> {
@@ -363,6 +384,7 @@ impl DiskFile for RealFile {
         if *has_failed {
             return Err(io::Error::other("an earlier sync of the file has failed"));
         }
+        self.turns.note_sync(self.clock.monotonic());
         let synced = self.file.sync_data();
         *has_failed = synced.is_err();
         synced.map_err(sync_error)
