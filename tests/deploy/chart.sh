@@ -2,6 +2,7 @@
 # schemas of Kubernetes.
 
 source tests/deploy/chart_certificates.sh
+source tests/deploy/chart_options.sh
 
 chart=deploy/helm/quipu
 KUBERNETES=1.30
@@ -23,6 +24,7 @@ try_chart() {
   check "it needs credentials" refuses_with credentialsSecret template x --set serviceMonitor.enabled=true
   check_rendered
   check_schemas
+  check_options
   check_certificates
 }
 

@@ -1,9 +1,10 @@
-"""Does with the Secrets in rendered manifests what Kubernetes would do.
+"""Reads rendered manifests, and does with their Secrets what Kubernetes would do.
 
 volumes.py serve MANIFESTS PORT         serves them to Helm's `lookup`
 volumes.py mount MANIFESTS KIND DIR     writes the volume of a StatefulSet or a Pod to DIR, and
                                         prints the constant variables of its container
 volumes.py read MANIFESTS NAME KEY      prints one value
+volumes.py get MANIFESTS KIND/NAME KEY...   prints a field. In a list, a key is a name or an index
 """
 
 import base64
@@ -25,6 +26,16 @@ def value(manifests, name, key):
 
 def read(manifests, name, key):
     print(value(manifests, name, key), end="")
+
+
+def get(manifests, resource, *keys):
+    field = find(manifests, *resource.split("/"))
+    for key in keys:
+        if isinstance(field, list):
+            field = field[int(key)] if key.isdigit() else next(it for it in field if it.get("name") == key)
+        else:
+            field = field[key]
+    print(field if isinstance(field, str) else json.dumps(field))
 
 
 def mount(manifests, kind, directory):
@@ -66,5 +77,5 @@ def serve(manifests, port):
 
 
 if __name__ == "__main__":
-    command = {"serve": serve, "mount": mount, "read": read}[sys.argv[1]]
+    command = {"serve": serve, "mount": mount, "read": read, "get": get}[sys.argv[1]]
     command(list(filter(None, yaml.safe_load_all(pathlib.Path(sys.argv[2]).read_text()))), *sys.argv[3:])

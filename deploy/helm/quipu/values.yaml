@@ -4,10 +4,11 @@ image:
   # If empty, the chart's appVersion is used.
   tag: ""
   pullPolicy: IfNotPresent
+# The Secrets for the registry, such as [{name: registry}]. All pods of the chart use them.
 imagePullSecrets: []
 
 # The number of brokers. If it is greater than `voters`, the other brokers join. Before you reduce
-# it, remove the brokers with the highest ids with `quipu cluster decommission`.
+# it, remove the brokers of the last pods with `quipu cluster decommission`.
 replicas: 3
 
 # The number of brokers that form the cluster and vote on its metadata: 1, 3 or 5. It can't be
@@ -21,6 +22,52 @@ firstNodeId: 1
 # `voters` is then ignored. Node ids can't be reused. To replace removed nodes, install a second
 # release with `join` and a firstNodeId that is greater than all previous ids.
 join: ""
+
+# If true, a pod whose volumes are empty although the cluster knows its id joins under a new id (the
+# old id + 1000) and takes over the replicas of the old id. If false, the cluster refuses the pod.
+rejoin: true
+
+# Access from outside Kubernetes, through one Service for each pod: NAME-1-external, …
+external:
+  kafka:
+    enabled: false
+    # SSL (client certificate), SASL_SSL (password or token), SASL_PLAINTEXT or PLAINTEXT. If empty,
+    # the listener behaves like the internal port. `security.insecure` needs PLAINTEXT.
+    protocol: ""
+    # The port of the Services. Load balancers are advertised with this port.
+    port: 9092
+    # With the type NodePort, the node port of the first pod. The other pods use the next ports.
+    firstNodePort: 0
+  # The same for gRPC, which does not have SASL_PLAINTEXT.
+  grpc:
+    enabled: false
+    protocol: ""
+    port: 9093
+    firstNodePort: 0
+  # LoadBalancer or NodePort.
+  type: LoadBalancer
+  # The host that each pod advertises, such as broker-{id}.example.com. {id} is the pod's number.
+  hostPattern: ""
+  # Instead of hostPattern, one DNS name or IP address for each pod, in the order of the pods.
+  hosts: []
+  # A Secret (tls.crt and tls.key) with a server certificate for all of these hosts. If empty, the
+  # chart adds the hosts to the brokers' certificate.
+  tlsSecret: ""
+  # The annotations of the Services. In their values, {id} and {host} are replaced for each pod.
+  annotations: {}
+  # The fields of the Services with the same names.
+  externalTrafficPolicy: ""
+  loadBalancerClass: ""
+  loadBalancerSourceRanges: []
+
+# The SQS endpoint, on port 9324 of the Service NAME.
+sqs:
+  enabled: false
+
+# The fields of all Services with the same names: [IPv6] for IPv6 only, and PreferDualStack or
+# RequireDualStack for both families. With IPv6 or a dual-stack policy, the brokers listen on [::].
+ipFamilies: []
+ipFamilyPolicy: ""
 
 # TLS, authentication and ACLs. All brokers share one certificate with the common name `quipu-node`.
 # Every certificate of the CA with this name has all rights, so use a separate CA for each cluster.
@@ -51,6 +98,9 @@ rack: ""
 logFormat: json
 # Additional environment variables for all brokers, in the format of a pod's `env`.
 extraEnv: []
+# Additional volumes for all brokers, in the formats of `volumes` and `volumeMounts` of a pod.
+extraVolumes: []
+extraVolumeMounts: []
 
 resources:
   requests:
@@ -63,6 +113,17 @@ persistence:
   # If empty, the default storage class of the cluster is used.
   storageClassName: ""
   size: 20Gi
+  # Further data volumes for each broker, such as [{name: data-b, size: 20Gi}]. An entry can have
+  # a storageClassName. A volume can't be removed later. To add one to an installed release, or to
+  # enable `wal` there, see docs/install.md.
+  extraData: []
+  # A separate volume for the write-ahead log. It must be as durable as the data volumes.
+  wal:
+    enabled: false
+    # If empty, the class of the first data volume is used.
+    storageClassName: ""
+    # The log needs 1.2 GiB for each data volume.
+    size: 8Gi
 
 # required: two brokers never run on the same machine. preferred: they do only if there is no other
 # machine.

@@ -67,3 +67,24 @@ quipu-node
       - configMap:
           name: {{ include "quipu.name" . }}-trust
 {{- end -}}
+
+{{/*
+The persistent volumes of a pod, as a JSON list. `flag` is the option that takes `directory`. That is
+a subdirectory, because some file systems create their own files in the root of the volume.
+*/}}
+{{- define "quipu.claims" -}}
+{{- $persistence := .Values.persistence -}}
+{{- $claims := list (dict "name" "data" "mountPath" "/var/lib/quipu" "flag" "--data-dir" "size" $persistence.size) -}}
+{{- range $persistence.extraData -}}
+{{- $claims = append $claims (merge (dict "mountPath" (printf "/mnt/quipu/%s" .name) "flag" "--data-dir") .) -}}
+{{- end -}}
+{{- if ($persistence.wal).enabled -}}
+{{- $size := required "set persistence.wal.size" $persistence.wal.size -}}
+{{- $claims = append $claims (merge (dict "name" "wal" "mountPath" "/mnt/quipu/wal" "flag" "--wal-dir" "size" $size) $persistence.wal) -}}
+{{- end -}}
+{{- range $claims -}}
+{{- $_ := set . "directory" (printf "%s/data" .mountPath) -}}
+{{- $_ := set . "storageClassName" (default $persistence.storageClassName .storageClassName) -}}
+{{- end -}}
+{{- toJson $claims -}}
+{{- end -}}

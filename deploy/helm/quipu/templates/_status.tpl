@@ -16,6 +16,9 @@ metadata:
 spec:
   restartPolicy: Never
   automountServiceAccountToken: false
+  {{- with .Values.imagePullSecrets }}
+  imagePullSecrets: {{- toYaml . | nindent 4 }}
+  {{- end }}
   securityContext:
     runAsNonRoot: true
     runAsUser: 65532
@@ -26,6 +29,7 @@ spec:
   containers:
     - name: status
       image: {{ include "quipu.image" . }}
+      imagePullPolicy: {{ .Values.image.pullPolicy }}
       args: [cluster, status, --broker, "{{ include "quipu.name" . }}:9093"{{ if eq $hook "pre-upgrade" }}, --wait, 2m{{ end }}]
       securityContext:
         allowPrivilegeEscalation: false

@@ -5,6 +5,19 @@
 {{- $hosts := list (printf "*.%s" (include "quipu.domain" .)) "localhost" $name $service }}
 {{- $hosts = concat $hosts (list (printf "%s.svc" $service) (printf "%s.svc.%s" $service .Values.clusterDomain)) }}
 {{- $addresses := list "127.0.0.1" "::1" }}
+{{- range include "quipu.externalListeners" . | fromJson }}
+{{- if not .ownCertificate }}
+{{- include "quipu.validateHosts" $ }}
+{{- range include "quipu.ordinals" $ | splitList " " }}
+{{- $host := include "quipu.externalHost" (list $ .) }}
+{{- if regexMatch "^[0-9.]+$|:" $host }}
+{{- $addresses = append $addresses $host | uniq }}
+{{- else }}
+{{- $hosts = append $hosts $host | uniq }}
+{{- end }}
+{{- end }}
+{{- end }}
+{{- end }}
 apiVersion: v1
 kind: ConfigMap
 metadata:

@@ -7,6 +7,7 @@ metadata:
   labels: {{- include "quipu.labels" . | nindent 4 }}
 spec:
   clusterIP: None
+  {{- include "quipu.ipFamilies" . }}
   publishNotReadyAddresses: true
   selector: {{- include "quipu.selector" . | nindent 4 }}
   ports:
@@ -28,6 +29,7 @@ metadata:
   name: {{ include "quipu.name" . }}
   labels: {{- include "quipu.labels" . | nindent 4 }}
 spec:
+  {{- include "quipu.ipFamilies" . }}
   selector: {{- include "quipu.selector" . | nindent 4 }}
   ports:
     - name: kafka
@@ -39,3 +41,8 @@ spec:
       {{- if .Values.security.insecure }}
       appProtocol: kubernetes.io/h2c
       {{- end }}
+    {{- if (.Values.sqs).enabled }}
+    - name: sqs
+      port: 9324
+      targetPort: sqs
+    {{- end }}

@@ -1,6 +1,7 @@
-{{- if and (not .Values.join) (lt (int .Values.replicas) (int .Values.voters)) }}
-{{- fail (printf "replicas (%d) must be at least voters (%d): the first start waits for all of those" (int .Values.replicas) (int .Values.voters)) }}
-{{- end }}
+{{- include "quipu.validate" . }}
+{{- $external := include "quipu.externalListeners" . | fromJson }}
+{{- $claims := include "quipu.claims" . | fromJsonArray }}
+{{- $any := include "quipu.anyAddress" . }}
 apiVersion: apps/v1
 kind: StatefulSet
 metadata:
@@ -9,7 +10,7 @@ metadata:
 spec:
   serviceName: {{ include "quipu.name" . }}-nodes
   replicas: {{ .Values.replicas }}
-  # The number of a pod is its node id, and node ids start at 1.
+  # The number of a pod is its first node id, and node ids start at 1.
   ordinals:
     start: {{ .Values.firstNodeId }}
   # The first start needs all voters at the same time. Updates still restart one pod after the
@@ -29,6 +30,10 @@ spec:
         prometheus.io/port: "9094"
         prometheus.io/path: /metrics
         prometheus.io/scheme: {{ include "quipu.scheme" . | lower }}
+        {{- if $external }}
+        # A broker reads its listeners only at the start, so a change must restart it.
+        checksum/listeners: {{ list (include "quipu.listenerSettings" (list . (toString (int .Values.firstNodeId)))) .Values.external.hosts | toJson | sha256sum | quote }}
+        {{- end }}
         {{- with .Values.podAnnotations }}
         {{- toYaml . | nindent 8 }}
         {{- end }}
@@ -81,7 +86,14 @@ spec:
         - name: quipu
           image: {{ include "quipu.image" . }}
           imagePullPolicy: {{ .Values.image.pullPolicy }}
-          args: [server]
+          args:
+            - server
+            {{- if gt (len $claims) 1 }}
+            # QUIPU_DATA_DIR takes only one directory.
+            {{- range $claims }}
+            - {{ .flag }}={{ .directory }}
+            {{- end }}
+            {{- end }}
           env:
             - name: QUIPU_NODE_ID
               valueFrom:
@@ -91,10 +103,33 @@ spec:
               valueFrom:
                 fieldRef:
                   fieldPath: metadata.name
+            {{- if $external }}
+            - name: QUIPU_CONFIG
+              value: /etc/quipu/listeners/$(POD_NAME).toml
+            {{- else }}
             - name: QUIPU_ADVERTISED_GRPC
               value: $(POD_NAME).{{ include "quipu.domain" . }}:9093
             - name: QUIPU_KAFKA_ADVERTISE
               value: $(POD_NAME).{{ include "quipu.domain" . }}:9092
+            {{- if eq $any "[::]" }}
+            - name: QUIPU_GRPC_LISTEN
+              value: "[::]:9093"
+            - name: QUIPU_KAFKA_LISTEN
+              value: "[::]:9092"
+            {{- end }}
+            {{- end }}
+            {{- if eq $any "[::]" }}
+            - name: QUIPU_HTTP_LISTEN
+              value: "[::]:9094"
+            {{- end }}
+            {{- if (.Values.sqs).enabled }}
+            - name: QUIPU_SQS_LISTEN
+              value: "{{ $any }}:9324"
+            {{- end }}
+            {{- if ne (toString .Values.rejoin) "false" }}
+            - name: QUIPU_REJOIN
+              value: "true"
+            {{- end }}
             {{- if .Values.join }}
             - name: QUIPU_JOIN
               value: {{ .Values.join | quote }}
@@ -139,6 +174,14 @@ spec:
               containerPort: 9093
             - name: http
               containerPort: 9094
+            {{- if (.Values.sqs).enabled }}
+            - name: sqs
+              containerPort: 9324
+            {{- end }}
+            {{- range $api, $listener := $external }}
+            - name: {{ $api }}-external
+              containerPort: {{ int $listener.containerPort }}
+            {{- end }}
           # After a crash, recovery reads all unsealed data. This may take up to five minutes.
           startupProbe:
             httpGet:
@@ -181,23 +224,60 @@ spec:
             capabilities:
               drop: [ALL]
           volumeMounts:
-            - name: data
-              mountPath: /var/lib/quipu
-      {{- if not .Values.security.insecure }}
+            {{- range $claims }}
+            - name: {{ quote .name }}
+              mountPath: {{ .mountPath }}
+            {{- end }}
+            {{- if not .Values.security.insecure }}
             - name: certs
               mountPath: /etc/quipu/certs
               readOnly: true
-      volumes: {{- include "quipu.certsVolume" . | nindent 8 }}
+            {{- end }}
+            {{- if $external }}
+            - name: listeners
+              mountPath: /etc/quipu/listeners
+              readOnly: true
+            {{- end }}
+            {{- if (.Values.external).tlsSecret }}
+            - name: external-certs
+              mountPath: /etc/quipu/external-certs
+              readOnly: true
+            {{- end }}
+            {{- with .Values.extraVolumeMounts }}
+            {{- toYaml . | nindent 12 }}
+            {{- end }}
+      {{- if or (not .Values.security.insecure) $external .Values.extraVolumes }}
+      volumes:
+        {{- if not .Values.security.insecure }}
+        {{- include "quipu.certsVolume" . | nindent 8 }}
+        {{- end }}
+        {{- if $external }}
+        - name: listeners
+          configMap:
+            name: {{ include "quipu.name" . }}-listeners
+        {{- end }}
+        {{- with (.Values.external).tlsSecret }}
+        - name: external-certs
+          secret:
+            secretName: {{ quote . }}
+            # 0440: the broker refuses a key that others can read.
+            defaultMode: 288
+        {{- end }}
+        {{- with .Values.extraVolumes }}
+        {{- toYaml . | nindent 8 }}
+        {{- end }}
       {{- end }}
   volumeClaimTemplates:
+    {{- range $claims }}
     - metadata:
-        name: data
-        labels: {{- include "quipu.selector" . | nindent 10 }}
+        name: {{ quote .name }}
+        labels: {{- include "quipu.selector" $ | nindent 10 }}
       spec:
         accessModes: [ReadWriteOnce]
-        {{- with .Values.persistence.storageClassName }}
+        {{- with .storageClassName }}
         storageClassName: {{ . }}
         {{- end }}
         resources:
           requests:
-            storage: {{ .Values.persistence.size }}
+            storage: {{ .size }}
+    {{- end }}
