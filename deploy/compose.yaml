@@ -4,9 +4,11 @@
 #   docker compose -f deploy/compose.yaml up -d
 #   docker compose -f deploy/compose.yaml exec broker-1 /quipu cluster status
 #
-# The brokers advertise names that only resolve in this network. Run clients with `exec` as above,
-# or in the same network:
+# Containers in the network `quipu` use the INSIDE listeners, such as broker-1:9092 for Kafka and
+# broker-1:9093 for gRPC:
 #   docker compose -f deploy/compose.yaml run --rm admin topic list
+# Clients on the host use the OUTSIDE listeners, such as 127.0.0.1:19092 and 127.0.0.1:19093. Other
+# machines cannot reach these ports.
 x-container: &container
   image: quipu
   read_only: true
@@ -35,6 +37,9 @@ x-broker: &broker
 
 x-environment: &environment
   QUIPU_VOTERS: 1@broker-1:9093,2@broker-2:9093,3@broker-3:9093
+  QUIPU_KAFKA_LISTEN: INSIDE://0.0.0.0:9092,OUTSIDE://0.0.0.0:19092
+  # The first listener also carries the traffic between the brokers.
+  QUIPU_GRPC_LISTEN: INSIDE://0.0.0.0:9093,OUTSIDE://0.0.0.0:19093
   QUIPU_MEMORY: 256MiB
   # The broker, its health check and commands in its container use this certificate.
   QUIPU_CERTS_DIR: /etc/quipu/certs
@@ -54,24 +59,27 @@ services:
     environment:
       <<: *environment
       QUIPU_NODE_ID: 1
-      QUIPU_ADVERTISED_GRPC: broker-1:9093
-      QUIPU_KAFKA_ADVERTISE: broker-1:9092
+      QUIPU_ADVERTISED_GRPC: INSIDE://broker-1:9093,OUTSIDE://127.0.0.1:19093
+      QUIPU_KAFKA_ADVERTISE: INSIDE://broker-1:9092,OUTSIDE://127.0.0.1:19092
+    ports: ["127.0.0.1:19092:19092", "127.0.0.1:19093:19093"]
     volumes: ["data-1:/var/lib/quipu", "node-certs:/etc/quipu/certs:ro"]
   broker-2:
     <<: *broker
     environment:
       <<: *environment
       QUIPU_NODE_ID: 2
-      QUIPU_ADVERTISED_GRPC: broker-2:9093
-      QUIPU_KAFKA_ADVERTISE: broker-2:9092
+      QUIPU_ADVERTISED_GRPC: INSIDE://broker-2:9093,OUTSIDE://127.0.0.1:19193
+      QUIPU_KAFKA_ADVERTISE: INSIDE://broker-2:9092,OUTSIDE://127.0.0.1:19192
+    ports: ["127.0.0.1:19192:19092", "127.0.0.1:19193:19093"]
     volumes: ["data-2:/var/lib/quipu", "node-certs:/etc/quipu/certs:ro"]
   broker-3:
     <<: *broker
     environment:
       <<: *environment
       QUIPU_NODE_ID: 3
-      QUIPU_ADVERTISED_GRPC: broker-3:9093
-      QUIPU_KAFKA_ADVERTISE: broker-3:9092
+      QUIPU_ADVERTISED_GRPC: INSIDE://broker-3:9093,OUTSIDE://127.0.0.1:19293
+      QUIPU_KAFKA_ADVERTISE: INSIDE://broker-3:9092,OUTSIDE://127.0.0.1:19292
+    ports: ["127.0.0.1:19292:19092", "127.0.0.1:19293:19093"]
     volumes: ["data-3:/var/lib/quipu", "node-certs:/etc/quipu/certs:ro"]
 
 volumes:

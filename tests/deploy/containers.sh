@@ -1,5 +1,5 @@
-# Tests the image and the compose file with real containers. The clients run in the containers as
-# well.
+# Tests the image and the compose file with real containers. The clients run in the containers, or
+# in the network namespace of dockerd, which is the host for the published ports.
 
 docker_pid=
 compose_up=
@@ -26,6 +26,8 @@ try_containers() {
   check "1,000 records are produced" produce 1 1 1000
   check "the brokers do not have the key of the CA" refuses docker cp "$(container 1):/certs/ca.key" -
   check "the administrator's container reaches them" quietly compose run --rm -T admin user list
+  check "the administrator's certificate is copied to the host" quietly docker cp "$(compose ps -a -q admin):/certs/users/admin" "$scratch/host-admin"
+  check "a client on the host reads from all brokers" output_is 1000 count_on_host
   lose_a_broker
   check "a broker whose process dies is started again" dies_and_returns 2
   check "each is restarted in turn" rolling_restart
@@ -80,6 +82,11 @@ container() { compose ps -q "broker-$1"; }
 inspect() { docker inspect --format "$2" "$(container "$1")"; }
 healthy() { [ "$(inspect "$1" '{{.State.Health.Status}}')" = healthy ]; }
 quipu_in() { docker exec -i "$(container "$1")" /quipu "${@:2}" </dev/null; }
+
+count_on_host() {
+  nsenter --target "$docker_pid" --net "$QUIPU" consume orders --format raw --broker 127.0.0.1:19093 \
+    --certs-dir "$scratch/host-admin" | wc -l
+}
 
 produce() { seq "$2" "$3" | quietly docker exec -i "$(container "$1")" /quipu produce orders; }
 
