@@ -7,7 +7,9 @@ mod access;
 mod authenticator;
 mod cluster;
 mod groups;
+mod listener;
 mod monitor;
+mod operations;
 mod queue_rights;
 mod queues;
 mod records;
@@ -25,13 +27,17 @@ use quipu_model::{NodeId, TimestampMs};
 use quipu_transport::Acceptor;
 use uuid::Uuid;
 
+use crate::config::ListenerConfig;
+
 pub(crate) use self::services::Services;
 pub use self::{
     access::{AccessCalls, AccessDecision, UserChange, UserDescription},
     authenticator::{Authenticator, SaslState, SaslStep},
     cluster::ClusterCalls,
     groups::{FetchedOffsets, GroupCalls},
+    listener::Listener,
     monitor::MonitorCalls,
+    operations::{Activity, LostReplicas, MoveProgress, OperationCalls, Quorum, QuorumMember},
     queues::QueueCalls,
     records::{ChargedProduce, RecordCalls},
     session::{Resource, Session},
@@ -69,9 +75,9 @@ pub use quipu_coordinator::transaction::{
     MAX_TRANSACTION_TIMEOUT, TransactionState, TransactionVersion, TransactionView,
 };
 pub use quipu_metadata::{
-    Assignment, GroupConfig, GroupRequestError, GroupSetting, HistoryEntry, HistoryPage,
-    LABEL_PREFIX, MIN_INSYNC_REPLICAS, NewTopic, OffsetReset, Quota, QuotaChange, QuotaUser, Topic,
-    Traffic, check_setting_name, decode_acl, encode_acl, majority,
+    Assignment, ClusterConfig, ClusterSetting, GroupConfig, GroupRequestError, GroupSetting,
+    HistoryEntry, HistoryPage, LABEL_PREFIX, MIN_INSYNC_REPLICAS, NewTopic, OffsetReset, Quota,
+    QuotaChange, QuotaUser, Topic, Traffic, check_setting_name, decode_acl, encode_acl, majority,
 };
 pub use quipu_node::{
     Appended, ClientMemory, ClusterDescription, EpochEnd, Fetch, Fetched, ListedOffset,
@@ -79,6 +85,7 @@ pub use quipu_node::{
     OffsetQuery, PartitionDescription, Payload, PlannedMove, Prepared, Produce, RebalancePlan,
     StandaloneCoordinator, StandaloneRuntime, TransactionalProducer,
 };
+pub use quipu_proto::v1::AlterClusterConfigRequest;
 pub use quipu_queues::{
     Cron, ManagedOffsets, NewQueue, NewSubscription, PublishTime, QueueAction, QueueLength,
     QueueMember, QueueMessage, QueueName, QueueOffsets, QueueProgress, QueueRequestError, Receive,
@@ -93,21 +100,44 @@ pub use quipu_storage::ProducerEntry;
 #[derive(Clone, Debug)]
 pub struct BrokerApi {
     services: Arc<Services>,
+    listener: Listener,
+    acceptor: Acceptor,
 }
 
 impl BrokerApi {
     pub(crate) fn new(services: Arc<Services>) -> Self {
-        Self { services }
+        Self {
+            acceptor: services.acceptor.clone(),
+            listener: Listener::default(),
+            services,
+        }
+    }
+
+    /// Returns the handle for the server of a named listener.
+    #[must_use]
+    pub fn for_listener(&self, config: &ListenerConfig, is_first: bool) -> Self {
+        let services = Arc::clone(&self.services);
+        Self {
+            acceptor: services
+                .acceptor
+                .for_listener(&config.name, config.protocol),
+            listener: Listener::new(config, is_first, Arc::clone(&services.node.metadata)),
+            services,
+        }
+    }
+
+    pub fn listener(&self) -> &Listener {
+        &self.listener
     }
 
     /// Returns the acceptor, which applies TLS and the limits before authentication.
     pub fn acceptor(&self) -> Acceptor {
-        self.services.acceptor.clone()
+        self.acceptor.clone()
     }
 
     /// Returns the authenticator for a new connection.
     pub fn authenticator(&self, origin: Origin) -> Authenticator {
-        Authenticator::new(Arc::clone(&self.services), origin)
+        Authenticator::new(Arc::clone(&self.services), origin, self.listener.protocol())
     }
 
     /// Returns whether the node authenticates and authorizes its clients.
@@ -117,7 +147,12 @@ impl BrokerApi {
 
     /// Opens the session of a client. An empty client id selects the default quota.
     pub fn session(&self, caller: Arc<Caller>, client_id: &str) -> Session {
-        Session::new(Arc::clone(&self.services), caller, client_id)
+        Session::new(
+            Arc::clone(&self.services),
+            self.listener.clone(),
+            caller,
+            client_id,
+        )
     }
 
     /// Returns the time after which a client must repeat its SASL authentication, if there is one.
@@ -145,9 +180,9 @@ impl BrokerApi {
         self.services.node.now()
     }
 
-    /// Whether the node has joined its cluster and loaded the metadata.
+    /// Whether the node has loaded the metadata and answers clients.
     pub fn is_ready(&self) -> bool {
-        *self.services.node.ready.borrow()
+        self.services.node.is_serving()
     }
 
     /// Resolves when the node stops. The caller must not accept more requests then.

@@ -39,11 +39,12 @@ use crate::{
     sampler::{LagService, Sampler},
     startup::{BootstrapConfig, StartError},
     statistics::Statistics,
+    upkeep::Observer,
 };
 
 pub use quipu_node::{Dialer, PeerChannel};
 
-pub use crate::{cluster::Links, startup::Startup};
+pub use crate::{cluster::Links, directory_notes::DirectoryNotes, startup::Startup};
 
 /// What a node needs from its process.
 #[derive(Debug)]
@@ -51,6 +52,7 @@ pub struct Environment {
     /// The `host:port` of the gRPC listener.
     pub advertised: String,
     pub stores: Stores,
+    pub notes: DirectoryNotes,
     pub clock: Arc<ClusterClock>,
     pub replicator: Replicator,
     pub links: Arc<dyn Links>,
@@ -126,6 +128,7 @@ impl Parts {
             queues: Arc::clone(&services.queues),
             health: Arc::clone(&services.health),
             access: services.access.clone(),
+            observer: Arc::clone(&services.observer),
             failure: host.failure.clone(),
             host,
             links: Arc::clone(links),
@@ -160,6 +163,7 @@ impl Parts {
             transactions,
             health,
             sampler,
+            observer,
             ..
         } = &*self.services;
         PeerServices {
@@ -176,6 +180,7 @@ impl Parts {
             }),
             health: HealthServer::new(HealthService {
                 checker: Arc::clone(health),
+                observer: Arc::clone(observer),
             }),
             lag: LagServer::new(LagService {
                 sampler: Arc::clone(sampler),
@@ -236,6 +241,7 @@ fn host(config: &BrokerConfig, environment: &Environment, bootstrap: &BootstrapC
         initial_voters: bootstrap.initial_voters(),
         store: Arc::clone(environment.stores.first()),
         data_dir: config.data_dir.clone(),
+        notes: environment.notes.clone(),
         clock: Arc::clone(&environment.clock),
         table: Arc::new(PartitionTable::new(config.node_id)),
         metadata: Arc::new(Metadata::new(&bootstrap.initial_voters())),
@@ -259,7 +265,7 @@ fn node(host: &NodeHost, environment: &Environment, bootstrap: &BootstrapConfig)
         leaders: Arc::clone(&host.leaders),
         node_addresses: Arc::new(NodeAddresses::new(
             host.node,
-            &bootstrap.voters,
+            &[&host.notes.survivors[..], &bootstrap.voters].concat(),
             Arc::clone(&host.metadata),
             host.connected_nodes.subscribe(),
             host.rejected_nodes.subscribe(),
@@ -338,6 +344,12 @@ fn services(
                 node().now(),
             ),
         }),
+        observer: Arc::new(Observer::new(
+            node(),
+            environment.stores.clone(),
+            config.data_dirs().cloned().collect(),
+        )),
+        default_partitions: config.default_partitions,
         appender,
         fetcher,
         groups,

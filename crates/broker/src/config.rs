@@ -6,7 +6,7 @@ use quipu_auth::{SecretString, TokenRules};
 use quipu_metadata::NodeAddress;
 use quipu_model::{NodeId, acl::Principal};
 use quipu_storage::StoreConfig;
-use quipu_transport::tls::TlsConfig;
+use quipu_transport::{ListenerProtocol, tls::TlsConfig};
 
 use crate::events::EventLog;
 
@@ -57,6 +57,14 @@ pub struct BrokerConfig {
     /// The `host:port` at which Kafka clients reach this node. `None` if it does not serve Kafka
     /// clients.
     pub advertised_kafka: Option<String>,
+    /// The named listeners for Kafka clients. The first one has the address `advertised_kafka`.
+    pub kafka_listeners: Vec<ListenerConfig>,
+    /// The gRPC listeners beside `grpc_listen`. They serve only clients.
+    pub further_grpc_listeners: Vec<ListenerConfig>,
+    /// Whether a node with an empty data directory takes a new id if the cluster knows its own.
+    pub rejoin: bool,
+    /// The number of partitions of a new topic if neither the client nor the cluster sets it.
+    pub default_partitions: u32,
     /// The maximum number of bytes that clients may use: one half for fetch responses, three
     /// eighths for produce requests, and one eighth for the metadata and assignments of group
     /// members. In addition, incomplete gRPC messages, and the messages to and from each other
@@ -102,6 +110,10 @@ impl BrokerConfig {
             http_listen,
             advertised_grpc: None,
             advertised_kafka: None,
+            kafka_listeners: Vec::new(),
+            further_grpc_listeners: Vec::new(),
+            rejoin: false,
+            default_partitions: 1,
             memory_bytes: 512 << 20,
             max_connections: 4096,
             catch_up_rate: DEFAULT_CATCH_UP_RATE,
@@ -114,10 +126,44 @@ impl BrokerConfig {
         }
     }
 
+    pub(crate) fn data_dirs(&self) -> impl Iterator<Item = &PathBuf> {
+        [&self.data_dir].into_iter().chain(&self.further_data_dirs)
+    }
+
     /// Returns all directories to which the node writes.
     pub(crate) fn directories(&self) -> impl Iterator<Item = &PathBuf> {
-        let data_dirs = [&self.data_dir].into_iter().chain(&self.further_data_dirs);
-        data_dirs.chain(&self.wal_dir)
+        self.data_dirs().chain(&self.wal_dir)
+    }
+}
+
+/// A named listener. Its clients receive the addresses of the other nodes' listeners with its name.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct ListenerConfig {
+    /// The name in capitals.
+    pub name: String,
+    pub address: SocketAddr,
+    /// The `host:port` at which clients reach the listener. `None` means its own address.
+    pub advertised: Option<String>,
+    /// `None` accepts all kinds of credentials, like a listener without a name.
+    pub protocol: Option<ListenerProtocol>,
+    /// The directory with `tls.crt` and `tls.key`. `None` presents the certificate of the node.
+    pub certs_dir: Option<PathBuf>,
+}
+
+impl ListenerConfig {
+    pub fn advertised(&self) -> String {
+        self.advertised
+            .clone()
+            .unwrap_or_else(|| reachable_address(self.address))
+    }
+}
+
+/// Returns the address at which clients reach a listener. For a listener on all addresses, the host
+/// is `localhost`.
+pub(crate) fn reachable_address(listening: SocketAddr) -> String {
+    match listening.ip().is_unspecified() {
+        true => format!("localhost:{}", listening.port()),
+        false => listening.to_string(),
     }
 }
 

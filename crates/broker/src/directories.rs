@@ -119,7 +119,7 @@ impl Opener {
     }
 }
 
-fn is_data_dir(path: &Path) -> bool {
+pub(crate) fn is_data_dir(path: &Path) -> bool {
     path.join("FORMAT").exists()
 }
 

@@ -10,25 +10,32 @@ pub mod assembly;
 mod cluster;
 mod config;
 mod directories;
+mod directory_notes;
 mod events;
 mod failure;
 mod health;
 mod http;
 mod node;
+mod recovery;
+mod rejoin;
 mod retention;
 mod sampler;
 mod startup;
 mod statistics;
+mod upkeep;
 
-pub use config::{BrokerConfig, Enforcement, KeySource, Membership, OidcConfig, SecurityConfig};
+pub use config::{
+    BrokerConfig, Enforcement, KeySource, ListenerConfig, Membership, OidcConfig, SecurityConfig,
+};
 pub use events::{EventLog, NodeEvent};
 pub use failure::NodeFailure;
 pub use health::described_problems;
 pub use node::{Addresses, Broker};
 pub use quipu_metadata::{BrokerError, NodeAddress, Outcome, Reason, contains_credentials};
 pub use quipu_transport::{
-    ClusterClock,
+    ClusterClock, ListenerProtocol,
     tls::{TlsConfig, TlsMode},
 };
+pub use recovery::{Recovery, RecoveryError};
 pub use retention::policy as retention_policy;
 pub use startup::StartError;

@@ -1,13 +1,14 @@
 //! Starts, runs and stops a node.
 
-use std::{net::SocketAddr, sync::Arc, time::Duration};
+use std::{collections::BTreeMap, net::SocketAddr, sync::Arc, time::Duration};
 
 use futures::{FutureExt, future::BoxFuture};
 use prometheus_client::registry::Registry;
 use quipu_replication::Replicator;
 use quipu_storage::{RecoveryReport, StorageFailure, io::SystemClock};
 use quipu_transport::{
-    ClusterClock, Connector, GrpcLimits, GrpcServer, SecuritySettings, TransportSecurity,
+    ClusterClock, Connector, GrpcLimits, GrpcServer, ListenerCertificate, ListenerProtocol,
+    SecuritySettings, TransportSecurity,
     peer::{self, PeerLinks},
     tls::TlsError,
 };
@@ -21,10 +22,12 @@ use tokio_util::sync::CancellationToken;
 use crate::{
     api::BrokerApi,
     assembly::{Environment, Parts},
-    config::{BrokerConfig, Enforcement},
+    config::{BrokerConfig, Enforcement, Membership, reachable_address},
     directories::open_stores,
     failure::NodeFailure,
-    http, sampler,
+    http,
+    rejoin::resolve_identity,
+    sampler,
     startup::{BootstrapConfig, StartError, Startup},
 };
 
@@ -35,7 +38,7 @@ pub struct Addresses {
     pub http: SocketAddr,
 }
 
-type ServeGrpc<'a> = dyn FnOnce(BrokerApi, GrpcServer) -> BoxFuture<'static, ()> + Send + 'a;
+type ServeGrpc<'a> = dyn FnMut(BrokerApi, GrpcServer) -> BoxFuture<'static, ()> + Send + 'a;
 
 /// A running node.
 #[derive(Debug)]
@@ -63,27 +66,36 @@ impl Broker {
     /// has joined.
     ///
     /// Clients and other nodes share the gRPC port. `serve_grpc` adds the services for clients to
-    /// the server of that port and runs it.
+    /// the server of that port and runs it. It is called again for each further gRPC listener.
     ///
     /// # Errors
     /// Returns an error if an address is in use, the settings contradict each other, a certificate
     /// is unusable, the data directory cannot be opened, or the cluster metadata cannot be read.
     pub async fn start(
         config: BrokerConfig,
-        serve_grpc: impl FnOnce(BrokerApi, GrpcServer) -> BoxFuture<'static, ()> + Send,
+        serve_grpc: impl FnMut(BrokerApi, GrpcServer) -> BoxFuture<'static, ()> + Send,
     ) -> Result<Self, StartError> {
         Self::start_with(config, Box::new(serve_grpc)).await
     }
 
     fn start_with<'a>(
-        config: BrokerConfig,
-        serve_grpc: Box<ServeGrpc<'a>>,
+        mut config: BrokerConfig,
+        mut serve_grpc: Box<ServeGrpc<'a>>,
     ) -> BoxFuture<'a, Result<Self, StartError>> {
         Box::pin(async move {
             let (grpc_listener, grpc) = listen("gRPC", config.grpc_listen)?;
             let (http_listener, http) = listen("HTTP", config.http_listen)?;
             let addresses = Addresses { grpc, http };
-            let advertised = advertised(&config, addresses.grpc);
+            let mut further = Vec::new();
+            for named in &mut config.further_grpc_listeners {
+                let (listener, address) = listen("gRPC", named.address)?;
+                named.address = address;
+                further.push(listener);
+            }
+            let advertised = config
+                .advertised_grpc
+                .clone()
+                .unwrap_or_else(|| reachable_address(grpc));
             let clock = Arc::new(ClusterClock::new(Arc::new(SystemClock::default())));
             let mut registry = Registry::with_prefix("quipu");
             let security = transport_security(&config, &advertised, &clock, &mut registry)?;
@@ -91,6 +103,7 @@ impl Broker {
             BootstrapConfig::new(&config, advertised.clone())?;
             let (stores, recovery) = open_stores(&config, Arc::clone(&clock) as _).await?;
             let connector = Connector::new(security.clone());
+            let notes = resolve_identity(&mut config, &stores, &connector).await?;
             let link_bytes = peer::max_link_bytes(config.memory_bytes);
             let links = PeerLinks::new(config.node_id, link_bytes, connector.clone());
             let environment = Environment {
@@ -101,6 +114,7 @@ impl Broker {
                     Arc::clone(&links) as _,
                 ),
                 stores,
+                notes,
                 clock,
                 links: Arc::clone(&links) as _,
                 dialer: Arc::new(connector),
@@ -111,9 +125,15 @@ impl Broker {
             parts.connect();
 
             let grpc = serve_grpc(parts.api(), grpc_server(&parts, grpc_listener, &config));
+            let mut client_servers = vec![spawn_server(&parts, "gRPC server", grpc)];
+            for (listener, named) in further.into_iter().zip(&config.further_grpc_listeners) {
+                let api = parts.api().for_listener(named, false);
+                let server = client_grpc_server(&parts, &api, listener, &config);
+                client_servers.push(spawn_server(&parts, "gRPC server", serve_grpc(api, server)));
+            }
             let (console, http_stop) = (http::Console::default(), CancellationToken::new());
             let broker = Self {
-                client_servers: vec![spawn_server(&parts, "gRPC server", grpc)],
+                client_servers,
                 http: spawn_http(
                     &parts,
                     http_listener,
@@ -296,18 +316,6 @@ fn listen(
     Ok((listener, actual))
 }
 
-/// Returns the address at which clients reach the gRPC listener. If the node listens on all
-/// addresses and no address is configured, this is `localhost`.
-fn advertised(config: &BrokerConfig, listening: SocketAddr) -> String {
-    config.advertised_grpc.clone().unwrap_or_else(|| {
-        if listening.ip().is_unspecified() {
-            format!("localhost:{}", listening.port())
-        } else {
-            listening.to_string()
-        }
-    })
-}
-
 /// Spawns a server that must run until the node stops.
 fn spawn_server(
     parts: &Parts,
@@ -349,25 +357,70 @@ fn transport_security(
     let Some(security) = &config.security else {
         return Ok(None);
     };
-    let addresses = [advertised_grpc]
-        .into_iter()
-        .chain(config.advertised_kafka.as_deref());
-    let hosts = addresses.map(|address| address.rsplit_once(':').map_or(address, |(host, _)| host));
+    let host = |address: &str| {
+        address
+            .rsplit_once(':')
+            .map_or(address, |it| it.0)
+            .to_owned()
+    };
+    let unnamed_kafka = config
+        .advertised_kafka
+        .iter()
+        .filter(|_| config.kafka_listeners.is_empty());
+    let mut hosts = vec![host(advertised_grpc)];
+    hosts.extend(unnamed_kafka.map(|address| host(address)));
+    let mut listeners = BTreeMap::<_, ListenerCertificate>::new();
+    for named in config
+        .kafka_listeners
+        .iter()
+        .chain(&config.further_grpc_listeners)
+    {
+        if let Some(dir) = &named.certs_dir {
+            let certificate = listeners.entry(named.name.clone()).or_default();
+            certificate.dir.clone_from(dir);
+            certificate.hosts.push(host(&named.advertised()));
+        } else if named.protocol.is_none_or(ListenerProtocol::requires_tls) {
+            hosts.push(host(&named.advertised()));
+        }
+    }
     let settings = SecuritySettings {
         tls: security.tls.clone(),
-        hosts: hosts.map(str::to_owned).collect(),
+        hosts,
+        is_alone: config.membership == Membership::SingleNode,
+        listeners,
         enforces_acls: security.enforcement == Enforcement::Enforce,
         max_connections: config.max_connections,
     };
     TransportSecurity::load(settings, Arc::clone(clock) as _, registry).map(Some)
 }
 
-/// Creates the gRPC server with the services for other nodes.
-fn grpc_server(parts: &Parts, listener: TcpListener, config: &BrokerConfig) -> GrpcServer {
-    let limits = GrpcLimits {
+fn grpc_limits(config: &BrokerConfig) -> GrpcLimits {
+    GrpcLimits {
         max_connections: config.max_connections,
         max_arriving_bytes: config.memory_bytes / 8,
-    };
+    }
+}
+
+fn client_grpc_server(
+    parts: &Parts,
+    api: &BrokerApi,
+    listener: TcpListener,
+    config: &BrokerConfig,
+) -> GrpcServer {
+    let open_connections = parts.services.fetcher.metrics.connections.clone();
+    let stop = parts.services.node.stop.clone();
+    GrpcServer::for_clients(
+        listener,
+        api.acceptor(),
+        grpc_limits(config),
+        open_connections,
+        stop,
+    )
+}
+
+/// Creates the gRPC server with the services for other nodes.
+fn grpc_server(parts: &Parts, listener: TcpListener, config: &BrokerConfig) -> GrpcServer {
+    let limits = grpc_limits(config);
     let (services, peers) = (&parts.services, parts.peer_services());
     let stop = &services.node.stop;
     let max_link_bytes = peer::max_link_bytes(config.memory_bytes);

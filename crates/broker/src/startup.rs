@@ -1,6 +1,13 @@
 //! The startup of a node, from the open data directory to a registered member of its cluster.
 
-use std::{collections::HashSet, io, net::SocketAddr, path::PathBuf, sync::Arc, time::Duration};
+use std::{
+    collections::{HashMap, HashSet},
+    io,
+    net::SocketAddr,
+    path::PathBuf,
+    sync::Arc,
+    time::Duration,
+};
 
 use futures::{FutureExt, future::BoxFuture};
 use prometheus_client::metrics::counter::Counter;
@@ -22,13 +29,15 @@ use crate::{
     access::Access,
     cluster::{
         BootstrapOutcome, GrpcControllerChannel, LeadershipListener, Links, MetadataMembers,
-        NodeHost, ReassignmentController, Registration, RemovalWatcher, renew_revisions, set_peers,
-        wait_for_bootstrap,
+        NodeHost, ReassignmentController, Registration, RemovalWatcher, Verifications,
+        renew_revisions, set_peers, wait_for_bootstrap,
     },
-    config::{BrokerConfig, Membership},
+    config::{BrokerConfig, ListenerConfig, Membership},
+    directory_notes::NoteError,
     failure::NodeFailure,
     health::{HealthChecker, wait_until_caught_up},
     retention,
+    upkeep::{Observer, Upkeep},
 };
 
 /// The reason why a node did not start.
@@ -46,6 +55,8 @@ pub enum StartError {
     OpenOneOfSeveral { path: PathBuf, error: OpenError },
     #[error(transparent)]
     Open(#[from] OpenError),
+    #[error(transparent)]
+    Note(#[from] NoteError),
     #[error(transparent)]
     Tls(#[from] TlsError),
     #[error("the cluster metadata is damaged: {0}")]
@@ -72,6 +83,8 @@ pub(crate) struct BootstrapConfig {
     node: NodeId,
     advertised: String,
     advertised_kafka: String,
+    grpc_listeners: HashMap<String, String>,
+    kafka_listeners: HashMap<String, String>,
     rack: String,
     /// The initial voters of the metadata partition. Empty if this node joins an existing cluster.
     pub(crate) voters: Vec<NodeAddress>,
@@ -107,8 +120,16 @@ impl BootstrapConfig {
             }
             Membership::Join(seeds) => (Vec::new(), seeds.clone()),
         };
+        let by_name = |listeners: &[ListenerConfig]| {
+            listeners
+                .iter()
+                .map(|it| (it.name.clone(), it.advertised()))
+                .collect()
+        };
         Ok(Self {
             node,
+            grpc_listeners: by_name(&config.further_grpc_listeners),
+            kafka_listeners: by_name(&config.kafka_listeners),
             advertised,
             advertised_kafka: config.advertised_kafka.clone().unwrap_or_default(),
             rack: config.rack.clone(),
@@ -138,6 +159,7 @@ pub struct Startup {
     pub(crate) queues: Arc<Queues>,
     pub(crate) health: Arc<HealthChecker>,
     pub(crate) access: Option<Arc<Access>>,
+    pub(crate) observer: Arc<Observer>,
     /// Cancelled when the node stops or is removed from the cluster.
     pub(crate) serving: CancellationToken,
     pub(crate) host: Arc<NodeHost>,
@@ -267,6 +289,9 @@ impl Startup {
         let replicator = self.replicator.clone().announce_commits();
         let starting = replicator.start(METADATA_KEY, mode, config);
         let partition = starting.await.map_err(BrokerError::from)?;
+        if let Some(forced) = &self.host.notes.forced_voters {
+            partition.force_voters(forced);
+        }
         if !self.bootstrap.is_single_node() {
             partition.wait_repaired().await;
         }
@@ -350,7 +375,9 @@ impl Startup {
                 node: node.id,
                 partition,
                 metadata: Arc::clone(&node.metadata),
+                node_addresses: Arc::clone(&node.node_addresses),
             },
+            verifications: Verifications::new(),
             node: shared(),
             queues: queues(),
             replicator: self.replicator.clone(),
@@ -360,6 +387,11 @@ impl Startup {
             disk_full: self.host.disk_full.subscribe(),
         };
         self.spawn("reassignment", reassignment.run().boxed());
+        let upkeep = Upkeep {
+            observer: Arc::clone(&self.observer),
+            host: Arc::clone(&self.host),
+        };
+        self.spawn("healing and balance", upkeep.run().boxed());
     }
 
     /// The watcher outlives the other tasks, because it is the one that stops them.
@@ -400,6 +432,9 @@ impl Startup {
                 kafka_address: self.bootstrap.advertised_kafka.clone(),
                 feature_level: FEATURE_LEVEL,
                 first_user,
+                grpc_listeners: self.bootstrap.grpc_listeners.clone(),
+                kafka_listeners: self.bootstrap.kafka_listeners.clone(),
+                replaces: self.host.notes.replaces.map_or(0, NodeId::get),
             },
             seeds: self.bootstrap.seeds.clone(),
             node_addresses: Arc::clone(&self.node.node_addresses),
@@ -416,6 +451,9 @@ impl Startup {
         let mut applied = self.node.metadata.applied();
         // This cannot fail, because the sender lives as long as the image.
         let _ = applied.wait_for(|applied| *applied >= registered).await;
+        if let Some(forced) = &self.host.notes.forced_voters {
+            Registration::declare_lost(&forced.lost, controller, &self.node.metadata).await;
+        }
         Ok(())
     }
 }
@@ -446,7 +484,9 @@ async fn follow_cluster_nodes(links: Arc<dyn Links>, node: Arc<Node>) {
     while applied.changed().await.is_ok() {
         set_peers(&node, &*links);
         let image = node.metadata.image();
-        node.leaders.retain(|key| image.assignment(key).is_some());
+        node.leaders.retain(|key, leader| {
+            image.assignment(key).is_some() && !image.removed_nodes.contains(&leader)
+        });
     }
 }
 

@@ -29,3 +29,25 @@ impl ConfirmArgs {
         Ok(())
     }
 }
+
+/// The confirmation of a plan that the command has printed. A script must give it too.
+#[derive(Debug, Args)]
+pub(crate) struct ApproveArgs {
+    /// Do not ask for confirmation if records can be lost. Without a terminal, this is required
+    /// then
+    #[arg(long, short)]
+    yes: bool,
+    /// Print what would happen, and change nothing
+    #[arg(long, conflicts_with = "yes")]
+    pub(crate) dry_run: bool,
+}
+
+impl ApproveArgs {
+    pub(crate) fn ask(&self, question: &str) -> Result<()> {
+        ensure!(
+            self.yes || stdin().is_terminal(),
+            "nothing was changed: add --yes to confirm this"
+        );
+        ConfirmArgs { yes: self.yes }.ask(question)
+    }
+}

@@ -11,7 +11,7 @@ use std::{
 
 use anyhow::{Context, Result, anyhow, ensure};
 use clap::Args;
-use quipu_broker::{Broker, BrokerConfig, Enforcement, TlsMode};
+use quipu_broker::{Broker, BrokerConfig, Enforcement, ListenerConfig, TlsMode};
 use quipu_kafka::KafkaListener;
 use quipu_model::NodeId;
 use quipu_sqs::SqsListener;
@@ -21,7 +21,7 @@ use tokio::signal::unix::{SignalKind, signal};
 use self::secure_dev::SecureDev;
 use crate::{
     open_files::limit_connections,
-    settings::{ConsoleMode, ConsoleSettings, FileSettings, NodeSettings},
+    settings::{ConsoleMode, ConsoleSettings, FileSettings, Listeners, NodeSettings},
     signals::Signals,
 };
 
@@ -75,8 +75,8 @@ pub(crate) struct ServerArgs {
 pub(crate) async fn dev(args: DevArgs) -> Result<()> {
     let defaults = NodeSettings {
         data_dir: Some(vec!["./quipu-data".into()]),
-        kafka_listen: Some(SocketAddr::from(([127, 0, 0, 1], KAFKA_PORT))),
-        grpc_listen: Some(SocketAddr::from(([127, 0, 0, 1], GRPC_PORT))),
+        kafka_listen: Some(SocketAddr::from(([127, 0, 0, 1], KAFKA_PORT)).into()),
+        grpc_listen: Some(SocketAddr::from(([127, 0, 0, 1], GRPC_PORT)).into()),
         http_listen: Some(SocketAddr::from(([127, 0, 0, 1], HTTP_PORT))),
         sqs_listen: Some(SocketAddr::from(([127, 0, 0, 1], SQS_PORT))),
         console: ConsoleSettings::with_mode(ConsoleMode::Full),
@@ -89,18 +89,19 @@ pub(crate) async fn dev(args: DevArgs) -> Result<()> {
         .secure
         .then(|| SecureDev::prepare(&mut settings))
         .transpose()?;
-    let mut config = broker_config(NodeId::new(1), &settings)?;
+    let listeners = settings.client_listeners()?;
+    let mut config = broker_config(NodeId::new(1), &settings, &listeners)?;
     let data_dirs = [&config.data_dir]
         .into_iter()
         .chain(&config.further_data_dirs);
     let data_dirs: Vec<_> = data_dirs.map(|it| it.display().to_string()).collect();
-    let kafka = bind_kafka_listener(&settings, &mut config).await?;
+    let kafka = bind_kafka_listeners(&settings, listeners.kafka, &mut config).await?;
     let sqs = match bind_sqs_listener(&settings, &config).await {
         // Several development nodes can run on one machine.
         Err(error) if is_sqs_optional && error.is::<io::Error>() => None,
         bound => bound?,
     };
-    let (kafka_address, sqs_address) = (kafka.address(), sqs.as_ref().map(SqsListener::address));
+    let (kafka_address, sqs_address) = (kafka[0].address(), sqs.as_ref().map(SqsListener::address));
     serve(config, kafka, sqs, &settings.console, async |broker| {
         let grpc = broker.addresses().grpc;
         let mut text = describe_node(broker, kafka_address, sqs_address, scheme, &data_dirs);
@@ -124,35 +125,39 @@ pub(crate) async fn server(args: ServerArgs) -> Result<()> {
     let node_id = node_id.context("the node id is missing: use --node-id N")?;
     ensure!(node_id > 0, "--node-id is 0: ids start at 1");
     let defaults = NodeSettings {
-        kafka_listen: Some(SocketAddr::from(([0, 0, 0, 0], KAFKA_PORT))),
-        grpc_listen: Some(SocketAddr::from(([0, 0, 0, 0], GRPC_PORT))),
+        kafka_listen: Some(SocketAddr::from(([0, 0, 0, 0], KAFKA_PORT)).into()),
+        grpc_listen: Some(SocketAddr::from(([0, 0, 0, 0], GRPC_PORT)).into()),
         http_listen: Some(SocketAddr::from(([0, 0, 0, 0], HTTP_PORT))),
         ..NodeSettings::default()
     };
     let settings = args.settings.or(file.node).or(defaults);
-    let mut config = broker_config(NodeId::new(node_id), &settings)?;
-    let kafka = bind_kafka_listener(&settings, &mut config).await?;
+    let listeners = settings.client_listeners()?;
+    let mut config = broker_config(NodeId::new(node_id), &settings, &listeners)?;
+    let kafka = bind_kafka_listeners(&settings, listeners.kafka, &mut config).await?;
     let sqs = bind_sqs_listener(&settings, &config).await?;
     serve(config, kafka, sqs, &settings.console, async |_| ()).await
 }
 
-/// Binds the Kafka listener. This happens before the node starts, because the node registers the
-/// address with the cluster.
-async fn bind_kafka_listener(
+/// Binds the Kafka listeners. This happens before the node starts, because the node registers the
+/// addresses with the cluster.
+async fn bind_kafka_listeners(
     settings: &NodeSettings,
+    mut wanted: Vec<ListenerConfig>,
     config: &mut BrokerConfig,
-) -> Result<KafkaListener> {
-    let address = settings
-        .kafka_listen
-        .context("the Kafka address is missing: use --kafka-listen")?;
-    let bound = KafkaListener::bind(address, settings.kafka(config.max_connections)).await;
-    let listener = bound.with_context(|| {
-        format!("cannot listen for Kafka clients on {address}: choose another address with --kafka-listen")
-    })?;
-    let advertised = settings.advertised_kafka()?;
-    config.advertised_kafka =
-        Some(advertised.unwrap_or_else(|| listener.default_advertised_address()));
-    Ok(listener)
+) -> Result<Vec<KafkaListener>> {
+    let mut listeners = Vec::new();
+    for ListenerConfig { address, .. } in &mut wanted {
+        let bound = KafkaListener::bind(*address, settings.kafka(config.max_connections)).await;
+        let listener = bound.with_context(|| {
+            format!("cannot listen for Kafka clients on {address}: choose another address with --kafka-listen")
+        })?;
+        *address = listener.address();
+        listeners.push(listener);
+    }
+    config.advertised_kafka = wanted.first().map(ListenerConfig::advertised);
+    wanted.retain(|it| !it.name.is_empty());
+    config.kafka_listeners = wanted;
+    Ok(listeners)
 }
 
 async fn bind_sqs_listener(
@@ -170,7 +175,11 @@ async fn bind_sqs_listener(
     })
 }
 
-fn broker_config(node_id: NodeId, settings: &NodeSettings) -> Result<BrokerConfig> {
+fn broker_config(
+    node_id: NodeId,
+    settings: &NodeSettings,
+    listeners: &Listeners,
+) -> Result<BrokerConfig> {
     let memory = settings.memory_bytes()?;
     let catch_up_rate = settings.catch_up_bytes()?;
     let compaction_rate = settings.compaction_bytes()?;
@@ -179,9 +188,7 @@ fn broker_config(node_id: NodeId, settings: &NodeSettings) -> Result<BrokerConfi
     let mut config = BrokerConfig::new(
         node_id,
         settings.data_dir()?,
-        settings
-            .grpc_listen
-            .with_context(|| missing("--grpc-listen"))?,
+        listeners.grpc[0].address,
         settings
             .http_listen
             .with_context(|| missing("--http-listen"))?,
@@ -193,10 +200,20 @@ fn broker_config(node_id: NodeId, settings: &NodeSettings) -> Result<BrokerConfi
     config.membership = membership;
     config.events = crate::logging::EVENTS.clone();
     config.rack = settings.rack.clone().unwrap_or_default();
-    config.advertised_grpc = settings.advertised_grpc()?;
+    config
+        .advertised_grpc
+        .clone_from(&listeners.grpc[0].advertised);
+    config.further_grpc_listeners = listeners.grpc[1..].to_vec();
+    config.rejoin = settings.rejoin == Some(true);
+    config.default_partitions = settings.default_partitions.unwrap_or(1);
+    ensure!(
+        (1..=10_000).contains(&config.default_partitions),
+        "--default-partitions is {}: use 1 to 10000",
+        config.default_partitions
+    );
     let connections = settings.max_connections.unwrap_or(config.max_connections);
-    let listeners = 2 + u64::from(settings.sqs_listen.is_some());
-    config.max_connections = limit_connections(connections, listeners);
+    let ports = listeners.kafka.len() + listeners.grpc.len() + settings.sqs_listen.iter().len();
+    config.max_connections = limit_connections(connections, ports as u64);
     if let Some(memory) = memory {
         config.memory_bytes = memory;
     }
@@ -232,7 +249,7 @@ fn warn_if_open(config: &BrokerConfig, settings: &NodeSettings) {
 
 async fn serve(
     config: BrokerConfig,
-    kafka: KafkaListener,
+    kafka: Vec<KafkaListener>,
     sqs: Option<SqsListener>,
     console: &ConsoleSettings,
     ready: impl AsyncFnOnce(&Broker),
@@ -247,6 +264,7 @@ async fn serve(
     }
     let registry = console.registry()?;
     let ca = config.security.as_ref().map(|it| it.tls.ca.clone());
+    let named = config.kafka_listeners.clone();
     let mut broker = tokio::select! {
         broker = Broker::start(config, quipu_grpc::serve) => broker?,
         _ = signals.next() => return Ok(()),
@@ -254,7 +272,12 @@ async fn serve(
     if let Some(console) = console.config(broker.advertised_grpc(), ca, registry) {
         broker.attach_console(quipu_console::router(console));
     }
-    broker.attach(|api| kafka.serve(api));
+    for (index, listener) in kafka.into_iter().enumerate() {
+        broker.attach(|api| match named.get(index) {
+            Some(named) => listener.serve(api.for_listener(named, index == 0)),
+            None => listener.serve(api),
+        });
+    }
     if let Some(sqs) = sqs {
         broker.attach(|api| sqs.serve(api));
     }

@@ -3,18 +3,19 @@
 
 mod console;
 mod file;
+mod listeners;
 #[cfg(test)]
 mod reference;
 mod security;
 
 use std::{
-    net::{IpAddr, SocketAddr},
+    net::SocketAddr,
     num::NonZeroU64,
     path::{Path, PathBuf},
 };
 
 use anyhow::{Context, Result, ensure};
-use clap::Args;
+use clap::{Args, builder::BoolishValueParser};
 use quipu_broker::{Membership, NodeAddress, SecurityConfig};
 use quipu_kafka::KafkaConfig;
 use quipu_model::NodeId;
@@ -25,6 +26,7 @@ use self::security::SecuritySettings;
 pub(crate) use self::{
     console::{ConsoleMode, ConsoleSettings},
     file::FileSettings,
+    listeners::{ListenAddresses, Listeners},
 };
 use crate::units::parse_bytes;
 
@@ -41,24 +43,38 @@ pub(crate) struct NodeSettings {
     /// data directory [default: where the log is, at first in the data directory]
     #[arg(long, env = "QUIPU_WAL_DIR", value_name = "DIR")]
     pub(crate) wal_dir: Option<PathBuf>,
-    /// The listen address for gRPC clients and other nodes [default: 0.0.0.0:9093, for dev
-    /// 127.0.0.1:9093]
+    /// The listen address for gRPC clients and other nodes, or a list of NAME://ADDRESS:PORT, of
+    /// which the first serves the other nodes [default: 0.0.0.0:9093, for dev 127.0.0.1:9093]
     #[arg(long, env = "QUIPU_GRPC_LISTEN", value_name = "ADDRESS:PORT")]
-    pub(crate) grpc_listen: Option<SocketAddr>,
+    pub(crate) grpc_listen: Option<ListenAddresses>,
     /// The listen address for the console, metrics and health checks [default: 0.0.0.0:9094, for
     /// dev 127.0.0.1:9094]
     #[arg(long, env = "QUIPU_HTTP_LISTEN", value_name = "ADDRESS:PORT")]
     pub(crate) http_listen: Option<SocketAddr>,
-    /// The address at which gRPC clients and other nodes reach this node [default: the listen
-    /// address]
+    /// The address at which gRPC clients and other nodes reach this node, or a list of
+    /// NAME://HOST:PORT [default: the listen address]
     #[arg(long, env = "QUIPU_ADVERTISED_GRPC", value_name = "HOST:PORT")]
     pub(crate) advertised_grpc: Option<String>,
-    /// The listen address for Kafka clients [default: 0.0.0.0:9092, for dev 127.0.0.1:9092]
+    /// The listen address for Kafka clients, or a list of NAME://ADDRESS:PORT
+    /// [default: 0.0.0.0:9092, for dev 127.0.0.1:9092]
     #[arg(long, env = "QUIPU_KAFKA_LISTEN", value_name = "ADDRESS:PORT")]
-    pub(crate) kafka_listen: Option<SocketAddr>,
-    /// The address at which Kafka clients reach this node [default: the listen address]
+    pub(crate) kafka_listen: Option<ListenAddresses>,
+    /// The address at which Kafka clients reach this node, or a list of NAME://HOST:PORT
+    /// [default: the listen address]
     #[arg(long, env = "QUIPU_KAFKA_ADVERTISE", value_name = "HOST:PORT")]
     pub(crate) kafka_advertise: Option<String>,
+    /// The protocols of named listeners: PLAINTEXT, SASL_PLAINTEXT, SSL or SASL_SSL [default: all
+    /// kinds of credentials that the node accepts]
+    #[arg(long, env = "QUIPU_LISTENER_SECURITY", value_name = "NAME:PROTOCOL,…")]
+    pub(crate) listener_security: Option<String>,
+    /// The directories with tls.crt and tls.key of named listeners [default: the certificate of
+    /// the node]
+    #[arg(long, env = "QUIPU_LISTENER_CERTS", value_name = "NAME:DIR,…")]
+    pub(crate) listener_certs: Option<String>,
+    /// The number of partitions of a new topic, unless the client or the cluster's num.partitions
+    /// sets it [default: 1]
+    #[arg(long, env = "QUIPU_DEFAULT_PARTITIONS", value_name = "N")]
+    pub(crate) default_partitions: Option<u32>,
     /// Whether to create a topic when a Kafka client first uses it [default: true]
     #[arg(
         long,
@@ -85,6 +101,11 @@ pub(crate) struct NodeSettings {
     /// nodes can have the same settings
     #[arg(long, env = "QUIPU_JOIN", value_name = "HOST:PORT,…")]
     pub(crate) join: Option<String>,
+    /// If the data directory is empty and the cluster knows the node id, join under a new id and
+    /// replace the old node
+    #[arg(long, env = "QUIPU_REJOIN", value_name = "true|false", num_args = 0..=1)]
+    #[arg(default_missing_value = "true", value_parser = BoolishValueParser::new(), hide_possible_values = true)]
+    pub(crate) rejoin: Option<bool>,
     /// The rack or availability zone of this node. The replicas of a partition are spread over
     /// racks
     #[arg(long, env = "QUIPU_RACK", value_name = "NAME")]
@@ -128,6 +149,10 @@ impl NodeSettings {
             advertised_grpc: self.advertised_grpc.or(other.advertised_grpc),
             kafka_listen: self.kafka_listen.or(other.kafka_listen),
             kafka_advertise: self.kafka_advertise.or(other.kafka_advertise),
+            listener_security: self.listener_security.or(other.listener_security),
+            listener_certs: self.listener_certs.or(other.listener_certs),
+            default_partitions: self.default_partitions.or(other.default_partitions),
+            rejoin: self.rejoin.or(other.rejoin),
             kafka_auto_create_topics: self
                 .kafka_auto_create_topics
                 .or(other.kafka_auto_create_topics),
@@ -147,15 +172,24 @@ impl NodeSettings {
 
     /// Returns the option and the address of each listener.
     pub(crate) fn listeners(&self) -> impl Iterator<Item = (&'static str, SocketAddr)> {
-        let listeners = [
-            ("--kafka-listen", self.kafka_listen),
-            ("--grpc-listen", self.grpc_listen),
+        let lists = [
+            ("--kafka-listen", &self.kafka_listen),
+            ("--grpc-listen", &self.grpc_listen),
+        ];
+        let listed = lists.into_iter().flat_map(|(name, list)| {
+            list.iter()
+                .flat_map(ListenAddresses::addresses)
+                .map(move |it| (name, it))
+        });
+        let single = [
             ("--http-listen", self.http_listen),
             ("--sqs-listen", self.sqs_listen),
         ];
-        listeners
-            .into_iter()
-            .filter_map(|(name, address)| Some((name, address?)))
+        listed.chain(
+            single
+                .into_iter()
+                .filter_map(|(name, address)| Some((name, address?))),
+        )
     }
 
     /// Returns `None` for an insecure node, which needs `--insecure` to listen on the network.
@@ -219,16 +253,6 @@ impl NodeSettings {
                 .context("--sqs-access-key")?,
             ..SqsConfig::default()
         })
-    }
-
-    pub(crate) fn advertised_kafka(&self) -> Result<Option<String>> {
-        let address = self.kafka_advertise.as_deref().map(advertised);
-        address.transpose().context("--kafka-advertise")
-    }
-
-    pub(crate) fn advertised_grpc(&self) -> Result<Option<String>> {
-        let address = self.advertised_grpc.as_deref().map(advertised);
-        address.transpose().context("--advertised-grpc")
     }
 
     /// Returns the first data directory.
@@ -321,18 +345,6 @@ fn address(text: &str) -> Result<String> {
     Ok(text.to_owned())
 }
 
-/// An address that the node gives to clients, which connect to it.
-fn advertised(text: &str) -> Result<String> {
-    let address = address(text)?;
-    let host = address.rsplit_once(':').map_or("", |(host, _)| host);
-    let ip = host.trim_matches(['[', ']']).parse::<IpAddr>();
-    ensure!(
-        !ip.is_ok_and(|ip| ip.is_unspecified()),
-        "clients cannot connect to {address}: give a name or an address of this machine"
-    );
-    Ok(address)
-}
-
 /// A `~` is not expanded, because a node that has its data in `./~` would start without it.
 fn directory(what: &str, dir: &Path) -> Result<PathBuf> {
     ensure!(
@@ -374,7 +386,13 @@ mod tests {
             ..NodeSettings::default()
         };
         let settings = flags.or(file.node);
-        assert_eq!(settings.grpc_listen.map(|a| a.port()), Some(1));
+        assert_eq!(
+            settings
+                .grpc_listen
+                .as_ref()
+                .map(|a| a.addresses().next().unwrap().port()),
+            Some(1)
+        );
         assert_eq!(settings.data_dir, Some(vec!["/data".into()]));
         assert_eq!(settings.memory_bytes().unwrap(), Some(1 << 30));
         let without_unit = FileSettings::parse("memory = 512").unwrap().node;
@@ -476,7 +494,7 @@ mod tests {
     #[test]
     fn advertised_address_must_be_usable_by_clients() {
         for good in ["localhost:9092", "10.0.0.1:9092", "[::1]:9092"] {
-            assert_eq!(super::advertised(good).unwrap(), good);
+            assert_eq!(super::listeners::advertised(good).unwrap(), good);
         }
         for bad in [
             "localhost",
@@ -485,7 +503,7 @@ mod tests {
             "0.0.0.0:9092",
             "[::]:9092",
         ] {
-            assert!(super::advertised(bad).is_err(), "{bad}");
+            assert!(super::listeners::advertised(bad).is_err(), "{bad}");
         }
     }
 

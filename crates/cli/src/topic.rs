@@ -35,7 +35,7 @@ Examples:
     Create {
         /// The topic's name: 1 to 249 characters of a-z, A-Z, 0-9, '.', '_' and '-'
         name: String,
-        /// The number of partitions [default: 1]
+        /// The number of partitions [default: the cluster's num.partitions]
         #[arg(long, value_name = "N")]
         partitions: Option<u32>,
         /// The number of replicas of each partition [default: 3, or 1 if the cluster has fewer than

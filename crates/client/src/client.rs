@@ -198,6 +198,19 @@ impl Client {
         Monitor::new(self.cluster())
     }
 
+    /// Makes the consumers of this client and its clones read from a replica in `rack`, if there is
+    /// one. An empty name makes them read from the leaders. Open streams stay where they are.
+    pub fn set_rack(&self, rack: &str) {
+        rack.clone_into(&mut self.cluster.rack.lock());
+    }
+
+    /// Returns the client for the settings, the healing and the recovery of the cluster.
+    pub fn operations(&self) -> crate::Operations {
+        crate::Operations {
+            cluster: Arc::clone(&self.cluster),
+        }
+    }
+
     /// Returns a client for topics, offsets, groups, quotas and the cluster itself.
     pub fn admin(&self) -> Admin {
         Admin::new(Arc::clone(&self.cluster))

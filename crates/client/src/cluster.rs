@@ -62,6 +62,8 @@ pub(crate) struct Cluster {
     discovered: Mutex<Vec<String>>,
     /// The index of the broker to try first: usually the last one that responded.
     preferred_broker: AtomicUsize,
+    /// See [`Client::set_rack`](crate::Client::set_rack).
+    pub(crate) rack: Mutex<String>,
 }
 
 impl fmt::Debug for Cluster {
@@ -102,6 +104,7 @@ impl Cluster {
             topics: Mutex::default(),
             discovered: Mutex::default(),
             preferred_broker: AtomicUsize::new(0),
+            rack: Mutex::default(),
         })
     }
 

@@ -142,6 +142,7 @@ mod error;
 pub mod groups;
 mod leaders;
 pub mod monitor;
+pub mod operations;
 #[cfg(feature = "otel")]
 mod otel;
 pub mod producer;
@@ -187,6 +188,7 @@ pub use groups::{
     GroupPositions, MemberDescription, RebalanceListener, TopicPartition, TopicPartitions,
 };
 pub use monitor::Monitor;
+pub use operations::Operations;
 pub use producer::{
     Acks, DeliveryFuture, Payload, Producer, ProducerConfig, Record, RecordMetadata,
     SequencedProducer, murmur2, partition_for_key,

@@ -82,7 +82,7 @@ impl Admin for AdminService {
                 topic: Some(convert::topic(&session, &topic)),
                 partitions: partitions
                     .into_iter()
-                    .map(convert::partition_description)
+                    .map(|it| convert::partition_description(session.listener(), it))
                     .collect(),
             },
         )
@@ -158,7 +158,7 @@ impl Admin for AdminService {
         let (session, request) = accept(request)?;
         let topic = session
             .topics()
-            .add_partitions(&request.name, request.partitions)
+            .add_partitions(&request.name, request.partitions, &[])
             .await?;
         Ok(Response::new(AddPartitionsResponse {
             topic: Some(convert::topic(&session, &topic)),

@@ -5,9 +5,9 @@ use std::{collections::HashMap, time::Duration};
 use quipu_broker::{
     BrokerError, Reason,
     api::{
-        Appended, ClusterHealth, Fetched, ListedOffset, NodeDescription, NodeLoad, OffsetQuery,
-        PartitionDescription, PlannedMove, Quota, Resource, Session, Topic, TransactionVersion,
-        TransactionalProducer,
+        Appended, ClusterHealth, Fetched, ListedOffset, Listener, NodeDescription, NodeLoad,
+        OffsetQuery, PartitionDescription, PlannedMove, Quota, Resource, Session, Topic,
+        TransactionVersion, TransactionalProducer,
     },
 };
 use quipu_model::{
@@ -155,10 +155,16 @@ pub(crate) fn topic(session: &Session, topic: &Topic) -> v1::Topic {
     }
 }
 
-pub(crate) fn partition_description(description: PartitionDescription) -> v1::PartitionDescription {
+pub(crate) fn partition_description(
+    listener: &Listener,
+    description: PartitionDescription,
+) -> v1::PartitionDescription {
     v1::PartitionDescription {
         partition: description.partition.get(),
-        leader: description.leader.map(v1::Node::from),
+        leader: description
+            .leader
+            .and_then(|it| listener.grpc_address(it))
+            .map(v1::Node::from),
         leader_epoch: description.leader_epoch.get(),
         replicas: description.replicas.iter().map(|id| id.get()).collect(),
         log_start_offset: description.log_start.get(),

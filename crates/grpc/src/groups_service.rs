@@ -16,13 +16,13 @@ use quipu_proto::v1::{
     DeleteOffsetsRequest, DeleteOffsetsResponse, DescribeGroupRequest, DescribeGroupResponse,
     Error, FetchOffsetsRequest, FetchOffsetsResponse, FindCoordinatorRequest,
     FindCoordinatorResponse, GroupListing, GroupMember, ListGroupsRequest, ListGroupsResponse,
-    MemberDescription, Node, PartitionOffset, RefusedOffset, SessionRequest, SessionResponse,
+    MemberDescription, PartitionOffset, RefusedOffset, SessionRequest, SessionResponse,
     TopicOffsets, TopicPartitions, groups_server,
 };
 use tonic::{Request, Response, Status, Streaming};
 
 use crate::{
-    convert, member_stream,
+    addresses, convert, member_stream,
     session::{accept, filtered},
 };
 
@@ -44,7 +44,7 @@ impl groups_server::Groups for GroupsService {
         let group = group_id(&request.group)?;
         let coordinator = session.groups().wait_for_coordinator(&group).await?;
         Ok(Response::new(FindCoordinatorResponse {
-            coordinator: Some(Node::from(coordinator)),
+            coordinator: Some(addresses::coordinator(session.listener(), coordinator)?),
         }))
     }
 
@@ -128,7 +128,7 @@ impl groups_server::Groups for GroupsService {
                 group: Some(group_listing(described.summary)),
                 epoch: described.epoch,
                 assignor: described.assignor,
-                coordinator: Some(coordinator.into()),
+                coordinator: Some(addresses::coordinator(session.listener(), coordinator)?),
             },
         )
     }

@@ -5,6 +5,7 @@
 #![forbid(unsafe_code)]
 
 mod access_service;
+mod addresses;
 mod admin_service;
 mod cluster_id_check;
 mod convert;
@@ -15,6 +16,7 @@ mod handover;
 mod log_service;
 mod member_stream;
 mod monitor_service;
+mod operations_service;
 mod produce;
 mod produce_body;
 mod produce_stream;

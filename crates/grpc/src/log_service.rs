@@ -5,7 +5,7 @@ use std::time::Duration;
 use futures::{StreamExt, stream};
 use quipu_broker::{
     BrokerError,
-    api::{Fetch, FetchStream, Fetched, Resource, Session},
+    api::{Fetch, FetchStream, Fetched, Listener, Resource, Session},
 };
 use quipu_model::{Offset, PartitionId, acl::Operation};
 use quipu_proto::v1::{
@@ -62,15 +62,22 @@ impl Log for LogService {
         request: Request<FetchStreamRequest>,
     ) -> Result<Response<Self::FetchStreamStream>, Status> {
         let (session, request) = accept(request)?;
-        let stream = session.records().fetch_stream(
-            &request.topic,
-            PartitionId::new(request.partition),
-            Offset::new(request.offset),
-            convert::isolation(request.isolation)?,
-            convert::max_bytes(request.max_bytes),
-            request.end_offset.map(Offset::new),
-        )?;
-        Ok(fetch_body::respond(messages(stream).boxed()))
+        let fetch = Fetch {
+            topic: &request.topic,
+            partition: PartitionId::new(request.partition),
+            offset: Offset::new(request.offset),
+            isolation: convert::isolation(request.isolation)?,
+            max_bytes: convert::max_bytes(request.max_bytes),
+            min_bytes: 0,
+            max_wait: Duration::ZERO,
+            rack: &request.rack,
+        };
+        let stream = session
+            .records()
+            .fetch_stream(&fetch, request.end_offset.map(Offset::new))?;
+        Ok(fetch_body::respond(
+            messages(stream, session.listener().clone()).boxed(),
+        ))
     }
 
     async fn fetch(
@@ -150,21 +157,31 @@ async fn read(session: &Session, request: &FetchRequest) -> Result<Fetched, Brok
         max_bytes: convert::max_bytes(request.max_bytes).min(session.records().max_fetch_bytes()),
         min_bytes: request.min_bytes as usize,
         max_wait: Duration::from_millis(request.max_wait_ms.into()),
+        rack: &request.rack,
     };
-    Ok(session.records().fetch(fetch).await?.into_visible())
+    Ok(session
+        .records()
+        .fetch(fetch)
+        .await?
+        .or_redirect()?
+        .into_visible())
 }
 
 /// Returns the messages of a fetch stream. Each is read only when the connection has capacity for
 /// it. If the stream ends early, the last message contains the error.
-fn messages(stream: FetchStream) -> impl futures::Stream<Item = FetchResponse> + Send + 'static {
-    stream::unfold(Some(stream), |stream| async {
-        let mut stream = stream?;
+fn messages(
+    stream: FetchStream,
+    listener: Listener,
+) -> impl futures::Stream<Item = FetchResponse> + Send + 'static {
+    stream::unfold(Some((stream, listener)), |state| async {
+        let (mut stream, listener) = state?;
         match stream.next().await {
-            Ok(Some((fetched, throttle))) => {
-                Some((convert::fetch_response(fetched, throttle), Some(stream)))
-            }
+            Ok(Some((fetched, throttle))) => Some((
+                convert::fetch_response(fetched, throttle),
+                Some((stream, listener)),
+            )),
             Ok(None) => None,
-            Err(error) => Some((error_response(error), None)),
+            Err(error) => Some((error_response(listener.redirect(error)), None)),
         }
     })
 }

@@ -38,7 +38,7 @@ pub(crate) fn serve(
             responses,
         };
         if let Err(error) = member.run().await {
-            let error = Response::Error(v1::Error::from(error));
+            let error = Response::Error(v1::Error::from(member.session.listener().redirect(error)));
             // The member may be gone already.
             let _ = member.respond(error).await;
         }

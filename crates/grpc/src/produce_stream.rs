@@ -18,7 +18,7 @@ use quipu_proto::v1::{ProduceRequest, ProduceResponse};
 use tokio::time::{Sleep, sleep};
 use tonic::Status;
 
-use crate::{convert, produce, produce_body::ProduceBody};
+use crate::{addresses, convert, produce, produce_body::ProduceBody};
 
 /// The maximum number of requests in flight per stream.
 const MAX_IN_FLIGHT_REQUESTS: usize = 1024;
@@ -125,7 +125,10 @@ impl Stream for ProduceStream {
             self.poll_requests(cx);
             let was_full = self.in_flight.is_full();
             self.in_flight.poll(cx);
-            if let Some(response) = self.in_flight.ready.pop_front() {
+            if let Some(mut response) = self.in_flight.ready.pop_front() {
+                if let Some(error) = &mut response.error {
+                    addresses::in_error(self.session.listener(), error);
+                }
                 return Poll::Ready(Some(Ok(response)));
             }
             // The completed appends freed capacity, but their responses may have to wait for

@@ -8,6 +8,7 @@ use quipu_proto::v1::{
     groups_server::{self, GroupsServer},
     log_server::{self, LogServer},
     monitor_server::{self, MonitorServer},
+    operations_server::{self, OperationsServer},
     queue_server::{self, QueueServer},
     transactions_server::{self, TransactionsServer},
 };
@@ -17,8 +18,8 @@ use tonic_health::{ServingStatus, server::HealthReporter};
 use crate::{
     access_service::AccessService, admin_service::AdminService, cluster_id_check::ClusterIdCheck,
     groups_service::GroupsService, log_service::LogService, monitor_service::MonitorService,
-    queue_service::QueueService, session::Authenticated, throttle::ThrottledService,
-    transactions_service::TransactionsService,
+    operations_service::OperationsService, queue_service::QueueService, session::Authenticated,
+    throttle::ThrottledService, transactions_service::TransactionsService,
 };
 
 /// Health checks need no authentication. Their requests contain only the name of a service.
@@ -46,6 +47,8 @@ pub fn serve(api: BrokerApi, server: GrpcServer) -> BoxFuture<'static, ()> {
             .max_decoding_message_size(MAX_ADMIN_MESSAGE_BYTES);
         let monitor =
             MonitorServer::new(MonitorService).max_decoding_message_size(MAX_ADMIN_MESSAGE_BYTES);
+        let operations = OperationsServer::new(OperationsService)
+            .max_decoding_message_size(MAX_ADMIN_MESSAGE_BYTES);
         let (reporter, health) = tonic_health::server::health_reporter();
         let server = server
             .add_client_service(checked(&api, log))
@@ -55,6 +58,7 @@ pub fn serve(api: BrokerApi, server: GrpcServer) -> BoxFuture<'static, ()> {
             .add_client_service(checked(&api, access))
             .add_client_service(checked(&api, transactions))
             .add_client_service(checked(&api, monitor))
+            .add_client_service(checked(&api, operations))
             .add_client_service(health.max_decoding_message_size(MAX_HEALTH_MESSAGE_BYTES));
         let server = match (reflection().build_v1(), reflection().build_v1alpha()) {
             (Ok(v1), Ok(v1alpha)) => server
@@ -94,6 +98,7 @@ async fn report_health(reporter: &HealthReporter, status: ServingStatus) {
         access_server::SERVICE_NAME,
         transactions_server::SERVICE_NAME,
         monitor_server::SERVICE_NAME,
+        operations_server::SERVICE_NAME,
     ] {
         reporter.set_service_status(service, status).await;
     }

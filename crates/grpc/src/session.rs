@@ -16,7 +16,7 @@ use quipu_transport::{ConnectionPermit, GrpcService, unauthenticated};
 use tonic::{Code, Status, body::Body, server::NamedService};
 use tower::{Service, ServiceExt};
 
-use crate::convert::invalid_request_error;
+use crate::{addresses, convert::invalid_request_error};
 
 /// The metadata key of the client id.
 const CLIENT_ID_HEADER: &str = "quipu-client-id";
@@ -48,7 +48,8 @@ impl<S: GrpcService> Service<Request<Body>> for Authenticated<S> {
             match open(&api, &mut head).await {
                 Ok(session) => {
                     head.extensions.insert(Arc::new(session));
-                    service.oneshot(Request::from_parts(head, body)).await
+                    let response = service.oneshot(Request::from_parts(head, body)).await?;
+                    Ok(addresses::in_status(api.listener().clone(), response))
                 }
                 Err(status) => Ok(refusal(status)),
             }

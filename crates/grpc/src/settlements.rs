@@ -24,9 +24,9 @@ pub(crate) async fn settle(
     let settlements = settlements.into_iter().map(decode_settlement);
     let settlements = settlements.collect::<Result<_, _>>()?;
     let results = session.queues().settle(queue, member, settlements).await?;
-    let errors = (0..)
-        .zip(results)
-        .filter_map(|(index, result)| Some((index, result.err()?.into())));
+    let errors = (0..).zip(results).filter_map(|(index, result)| {
+        Some((index, session.listener().redirect(result.err()?).into()))
+    });
     Ok(SettleResponse {
         errors: errors.collect(),
     })

@@ -187,6 +187,8 @@ requests! {
     DescribeCluster describe_cluster_request::DescribeClusterRequest describe_cluster_response::DescribeClusterResponse api::cluster::describe_cluster,
     DescribeTopicPartitions describe_topic_partitions_request::DescribeTopicPartitionsRequest describe_topic_partitions_response::DescribeTopicPartitionsResponse api::cluster::describe_topic_partitions,
     DescribeLogDirs describe_log_dirs_request::DescribeLogDirsRequest describe_log_dirs_response::DescribeLogDirsResponse api::cluster::describe_log_dirs,
+    DescribeQuorum describe_quorum_request::DescribeQuorumRequest describe_quorum_response::DescribeQuorumResponse api::quorum::describe_quorum,
+    ListConfigResources list_config_resources_request::ListConfigResourcesRequest list_config_resources_response::ListConfigResourcesResponse api::configs::list_config_resources,
     OffsetForLeaderEpoch offset_for_leader_epoch_request::OffsetForLeaderEpochRequest offset_for_leader_epoch_response::OffsetForLeaderEpochResponse api::offsets::offset_for_leader_epoch,
     ElectLeaders elect_leaders_request::ElectLeadersRequest elect_leaders_response::ElectLeadersResponse api::reassignments::elect_leaders,
     AlterPartitionReassignments alter_partition_reassignments_request::AlterPartitionReassignmentsRequest alter_partition_reassignments_response::AlterPartitionReassignmentsResponse api::reassignments::alter_partition_reassignments,

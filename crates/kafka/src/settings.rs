@@ -25,6 +25,8 @@ pub(crate) enum ConfigType {
 #[repr(i8)]
 pub(crate) enum ConfigSource {
     Topic = 1,
+    /// Kafka's dynamic default for all brokers.
+    Cluster = 3,
     StaticBroker = 4,
     Default = 5,
     Group = 8,
@@ -43,7 +45,7 @@ pub(crate) struct Setting {
 fn config_type(name: &str) -> ConfigType {
     match name {
         "cleanup.policy" => ConfigType::List,
-        "message.timestamp.type" => ConfigType::String,
+        "message.timestamp.type" | "compression.type" => ConfigType::String,
         "min.cleanable.dirty.ratio" => ConfigType::Double,
         "segment.bytes" | "max.message.bytes" | "index.interval.bytes" => ConfigType::Int,
         _ => ConfigType::Long,
@@ -55,7 +57,7 @@ fn ignored_config_type(values: SettingValues) -> ConfigType {
         SettingValues::Boolean => ConfigType::Boolean,
         SettingValues::Int(_) => ConfigType::Int,
         SettingValues::Long(_) => ConfigType::Long,
-        SettingValues::OneOf(_) | SettingValues::Text => ConfigType::String,
+        SettingValues::Text => ConfigType::String,
         SettingValues::List => ConfigType::List,
     }
 }

@@ -1,8 +1,10 @@
 //! The assignment of a partition to nodes, and its reassignment.
 
+use std::{collections::BTreeSet, sync::Arc};
+
 use quipu_model::{NodeId, RaftIndex, Term, Vote};
 use quipu_proto::internal::v1::{PartitionAssignment, ReassignmentDone};
-use quipu_replication::StableMembership;
+use quipu_replication::{ForcedVoters, StableMembership};
 
 /// The assignment of a partition to nodes.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -21,6 +23,10 @@ pub struct Assignment {
     /// The stable membership after the last reassignment. A node that returns without its log
     /// starts from it.
     pub stable_membership: Option<StableMembership>,
+    /// The number of replicas that the partition should have. It has fewer after a loss of nodes.
+    pub replication_factor: usize,
+    /// Set if the partition has ever lost its majority for good.
+    pub forced_voters: Option<Arc<ForcedVoters>>,
 }
 
 impl Assignment {
@@ -28,6 +34,8 @@ impl Assignment {
     pub fn new(replicas: Box<[NodeId]>) -> Self {
         Self {
             initial_voters: replicas.clone(),
+            replication_factor: replicas.len(),
+            forced_voters: None,
             replicas,
             leaving: Box::default(),
             joining: Box::default(),
@@ -45,8 +53,61 @@ impl Assignment {
         !self.leaving.is_empty() || !self.joining.is_empty()
     }
 
-    /// Starts a reassignment.
-    pub(crate) fn begin_reassignment(&mut self, replicas: Box<[NodeId]>) {
+    /// Returns the nodes that must have a replica at present.
+    pub fn holders(&self) -> impl Iterator<Item = NodeId> {
+        self.replicas.iter().chain(&self.leaving).copied()
+    }
+
+    /// Returns whether the voters may lack a majority without the nodes in `lost`. During a move,
+    /// the voters are the old replicas, the new ones, or both.
+    pub(crate) fn lacks_majority(&self, lost: &BTreeSet<NodeId>) -> bool {
+        let forced = self.forced_voters.as_deref();
+        let is_gone = |it: &NodeId| forced.is_some_and(|forced| forced.lost.contains(it));
+        let is_new_loss = |it: &NodeId| lost.contains(it) && !is_gone(it);
+        // After a recovery, each decision needs all survivors until the move has ended.
+        if self.holders().any(|it| is_gone(&it)) {
+            return self.holders().any(|it| is_new_loss(&it));
+        }
+        let old: Vec<_> = self
+            .holders()
+            .filter(|it| !self.joining.contains(it))
+            .collect();
+        [&*old, &*self.replicas]
+            .iter()
+            .any(|voters| 2 * voters.iter().filter(|it| lost.contains(it)).count() >= voters.len())
+    }
+
+    /// Lets the survivors replace the voters. Without survivors, starts again on `new_replica`.
+    pub(crate) fn recover(
+        &mut self,
+        survivors: BTreeSet<NodeId>,
+        new_replica: Option<NodeId>,
+        removed: &BTreeSet<NodeId>,
+    ) {
+        if survivors.is_empty() {
+            *self = Self {
+                replication_factor: self.replication_factor,
+                ..Self::new(new_replica.into_iter().collect())
+            };
+            return;
+        }
+        let lost = removed.clone();
+        self.forced_voters = Some(Arc::new(ForcedVoters { lost, survivors }));
+        // A replica without a log must not form the group anew.
+        self.initial_voters = Box::default();
+    }
+
+    /// Starts a reassignment. The replication factor stays if the partition only loses replicas on
+    /// `removed` nodes, or regains some.
+    pub(crate) fn begin_reassignment(
+        &mut self,
+        replicas: Box<[NodeId]>,
+        removed: &BTreeSet<NodeId>,
+    ) {
+        let left = self.replicas.iter().filter(|it| !removed.contains(it));
+        if replicas.len() < left.count() || replicas.len() > self.replication_factor {
+            self.replication_factor = replicas.len();
+        }
         let holders = self.replicas.iter().chain(&*self.leaving);
         let (mut leaving, mut held) = (Vec::new(), Vec::new());
         for node in holders.copied() {

@@ -4,17 +4,17 @@
 //! the image, appends the records, and waits until the image contains them. Other nodes forward
 //! changes to it.
 
+mod history;
+
 use std::{collections::HashMap, ops::Range, sync::Arc, time::Duration};
 
 use futures::future::BoxFuture;
-use quipu_model::{
-    LeaderEpoch, NodeId, Offset, ProducerId, TopicName, acl::Principal, batch::split_batches,
-};
+use quipu_model::{LeaderEpoch, NodeId, Offset, ProducerId, TopicName, acl::Principal};
 use quipu_proto::{
     internal::v1::metadata_record::Record,
     peer::v1::{
-        AddPartitions, AlterTopic, ChangeRequest, ChangeResponse, CreateTopic, DeleteTopic,
-        PartitionPlacement, ReserveProducerIds, change_request::Change,
+        AddPartitions, AlterTopic, ChangeRequest, ChangeResponse, DeleteTopic, ReserveProducerIds,
+        change_request::Change,
     },
 };
 use quipu_replication::{Leadership, Partition};
@@ -28,44 +28,12 @@ use crate::{
     Metadata, MetadataImage, Topic,
     decide::{decide_avoiding, find_mutable_topic},
     error::{BrokerError, NodeAddress, Outcome, Reason},
-    history::{self, HistoryEntry, HistoryPage},
+    history::describe,
+    new_topic::{NewTopic, placement},
     quorum::QuorumLost,
     quotas::{Quota, QuotaChange},
     records::{self, Author},
 };
-
-/// The parameters of a new topic.
-#[derive(Clone, Debug)]
-pub struct NewTopic {
-    pub name: String,
-    /// `None` means one partition.
-    pub partitions: Option<u32>,
-    /// `None` means three if there are enough nodes, otherwise one.
-    pub replication_factor: Option<u32>,
-    /// The replicas of each partition. If it is set, the two numbers above are ignored. If it is
-    /// empty, the controller selects the nodes.
-    pub placement: Vec<Box<[NodeId]>>,
-    pub settings: HashMap<String, String>,
-}
-
-impl From<NewTopic> for CreateTopic {
-    fn from(new: NewTopic) -> Self {
-        Self {
-            name: new.name,
-            partitions: new.partitions.unwrap_or_default(),
-            replication_factor: new.replication_factor.unwrap_or_default(),
-            config: new.settings,
-            placement: new.placement.iter().map(|nodes| placement(nodes)).collect(),
-        }
-    }
-}
-
-fn placement(replicas: &[NodeId]) -> PartitionPlacement {
-    let replicas = replicas.iter().map(|node| node.get());
-    PartitionPlacement {
-        replicas: replicas.collect(),
-    }
-}
 
 /// The result of a successful change.
 #[derive(Clone, Copy, Debug)]
@@ -130,7 +98,6 @@ impl Controller {
     const PENDING_CHANGE_TIMEOUT: Duration = Duration::from_secs(1);
     /// A larger change could not be forwarded.
     const MAX_CHANGE_BYTES: usize = 1_000_000;
-    const HISTORY_PAGE_BYTES: usize = 256 << 10;
     const PRODUCER_ID_BLOCK_SIZE: u32 = 1000;
 
     pub fn new(
@@ -192,16 +159,19 @@ impl Controller {
         Ok(topic)
     }
 
-    /// Increases the number of partitions of a topic to `partitions`.
+    /// Increases the number of partitions of a topic to `partitions`. `replicas` is empty, or has
+    /// the nodes of each new partition.
     pub async fn add_partitions(
         &self,
         name: &str,
         partitions: u32,
+        replicas: &[Box<[NodeId]>],
         author: Author<'_>,
     ) -> Result<Arc<Topic>, BrokerError> {
         let add = AddPartitions {
             name: name.to_owned(),
             partitions,
+            placement: replicas.iter().map(|nodes| placement(nodes)).collect(),
         };
         self.change_and_wait(Change::AddPartitions(add), author)
             .await?;
@@ -266,37 +236,6 @@ impl Controller {
         };
         self.change_and_wait(Change::ReserveProducerIds(reserve), None)
             .await
-    }
-
-    /// Reads the changes that this node has applied, from an offset on.
-    pub async fn history(&self, from: Offset) -> Result<HistoryPage, BrokerError> {
-        let end = *self.metadata.applied().borrow();
-        if from >= end {
-            return Ok(HistoryPage::default());
-        }
-        let read = self.partition.read(from, Self::HISTORY_PAGE_BYTES).await?;
-        let (image, mut entries) = (self.metadata.image(), Vec::new());
-        for batch in split_batches(read.bytes) {
-            let stored = records::from_batch(&batch?)
-                .map_err(|error| BrokerError::new(Reason::Internal, error.to_string()))?;
-            for it in stored.iter().filter(|it| (from..end).contains(&it.offset)) {
-                let lines = it
-                    .message
-                    .record
-                    .iter()
-                    .flat_map(|record| history::describe(record, &image));
-                entries.extend(lines.map(|description| HistoryEntry {
-                    offset: it.offset,
-                    timestamp: it.timestamp,
-                    principal: it.principal.clone(),
-                    description,
-                }));
-            }
-        }
-        Ok(HistoryPage {
-            entries,
-            next: Some(read.next_offset).filter(|next| *next < end),
-        })
     }
 
     /// Returns whether the leader of the metadata partition is known.
@@ -456,32 +395,58 @@ impl Controller {
             _ => None,
         };
         let _guard = self.change_lock.lock().await;
-        // An earlier change whose caller timed out may still be committed. The new change must be
-        // checked against it.
-        let end = self.partition.end_offset();
-        let applying = wait_for(self.metadata.applied(), end);
-        match tokio::time::timeout(Self::PENDING_CHANGE_TIMEOUT, applying).await {
-            Ok(applied) => applied?,
-            Err(_) => return Err(no_leader_error()),
-        }
-        let image = self.metadata.image();
+        let image = self.complete_image().await?;
         let records = match planned {
             Some((planned_for, records)) if Arc::ptr_eq(&planned_for, &image) => records,
             _ => decide_avoiding(&image, change, &self.controller_channel.unreachable_nodes())?,
         };
+        self.append(epoch, &image, records, author).await
+    }
+
+    /// Writes a plan if this node leads and `planned_for` is still the newest image. Returns
+    /// whether it did.
+    pub async fn commit_plan(
+        &self,
+        planned_for: &Arc<MetadataImage>,
+        records: Vec<Record>,
+    ) -> Result<bool, BrokerError> {
+        let leadership = *self.partition.leadership().borrow();
+        let _guard = self.change_lock.lock().await;
+        if !leadership.ready || !Arc::ptr_eq(planned_for, &self.complete_image().await?) {
+            return Ok(false);
+        }
+        self.append(leadership.epoch, planned_for, records, None)
+            .await?;
+        Ok(true)
+    }
+
+    /// Returns the image with all records of the log. An earlier change whose caller timed out may
+    /// still be committed, and a new change must be checked against it.
+    async fn complete_image(&self) -> Result<Arc<MetadataImage>, BrokerError> {
+        let applying = wait_for(self.metadata.applied(), self.partition.end_offset());
+        let applied = tokio::time::timeout(Self::PENDING_CHANGE_TIMEOUT, applying).await;
+        applied.map_err(|_| no_leader_error())??;
+        Ok(self.metadata.image())
+    }
+
+    /// The caller holds `change_lock`.
+    async fn append(
+        &self,
+        epoch: LeaderEpoch,
+        image: &MetadataImage,
+        records: Vec<Record>,
+        author: Author<'_>,
+    ) -> Result<Changed, BrokerError> {
         let first_producer_id = image.next_producer_id;
         if records.is_empty() {
             return Ok(Changed {
-                offset: end,
+                offset: *self.metadata.applied().borrow(),
                 first_producer_id,
             });
         }
         // The line comes first, because the write may take effect although the request is dropped.
         if let Some(principal) = author.map(Principal::as_str) {
-            for description in records
-                .iter()
-                .flat_map(|record| history::describe(record, &image))
-            {
+            for description in records.iter().flat_map(|record| describe(record, image)) {
                 tracing::info!(target: "quipu::audit", event = "changed", principal, "{description}");
             }
         }

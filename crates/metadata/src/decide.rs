@@ -1,13 +1,15 @@
 //! Validates changes of the metadata against the image and converts them to records.
 
+mod cluster_settings;
+mod nodes;
+
 use std::{collections::HashMap, sync::Arc};
 
 use quipu_model::{NodeId, TopicId, TopicName};
 use quipu_proto::{
     internal::v1::{
-        MetadataRecord, NodeDraining, NodeRemoved, PartitionAssignment, PartitionsAdded,
-        ProducerIdsReserved, ReassignmentBegun, ReassignmentDone, TopicConfigChanged, TopicCreated,
-        TopicDeleted, metadata_record::Record,
+        PartitionAssignment, PartitionsAdded, ProducerIdsReserved, ReassignmentBegun,
+        ReassignmentDone, TopicConfigChanged, TopicCreated, TopicDeleted, metadata_record::Record,
     },
     peer::v1::{
         AddPartitions, AlterTopic, CreateTopic, FinishReassignment, PartitionPlacement, Reassign,
@@ -16,10 +18,13 @@ use quipu_proto::{
 };
 use uuid::Uuid;
 
+use self::cluster_settings::alter_cluster_config;
+pub use self::cluster_settings::shortened_topics;
+use self::nodes::{declare_lost, drain_node, remove_node, set_maintenance};
 use crate::{
     MetadataImage, Topic, access,
     assignment::node_ids,
-    balance::plan_moves,
+    cluster_config::{MAX_PARTITIONS, MAX_REPLICATION_FACTOR},
     error::{BrokerError, Reason},
     placement::Placement,
     queue_state::{create_queue_state, with_state_topics},
@@ -27,10 +32,6 @@ use crate::{
     settings::{StoredSettings, check_min_insync_replicas},
 };
 
-/// The maximum number of partitions of a topic.
-const MAX_PARTITIONS: u32 = 10_000;
-/// The maximum number of replicas of a partition.
-const MAX_REPLICATION_FACTOR: usize = 9;
 /// The default replication factor of a topic, if there are enough nodes.
 const DEFAULT_REPLICATION_FACTOR: usize = 3;
 /// The number of partitions of a coordinator's topic. It must never change, because the hash of a
@@ -57,6 +58,7 @@ fn decide_change(image: &MetadataImage, change: Change, down: &[NodeId]) -> Deci
         Change::AlterTopic(alter) => alter_topic(image, alter),
         Change::DeleteTopic(delete) => {
             let topic_id = id_of(&*find_mutable_topic(image, &delete.name)?);
+            image.cluster_config.check_deletion(&delete.name)?;
             Ok(vec![Record::TopicDeleted(TopicDeleted {
                 topic_id,
                 name: delete.name,
@@ -88,6 +90,9 @@ fn decide_change(image: &MetadataImage, change: Change, down: &[NodeId]) -> Deci
         Change::AlterUser(alter) => access::alter_user(&image.policy, alter),
         Change::DeleteUser(delete) => access::delete_user(&image.policy, &delete.name),
         Change::AlterAcls(change) => access::alter_acls(&image.policy, &change),
+        Change::AlterClusterConfig(alter) => alter_cluster_config(image, alter),
+        Change::SetMaintenance(request) => set_maintenance(image, request),
+        Change::DeclareLost(lost) => declare_lost(image, &node_ids(&lost.nodes)),
         Change::AlterGroup(alter) => Ok(image.group_configs.decide(alter)?.into_iter().collect()),
     }
 }
@@ -173,7 +178,10 @@ fn assign_replicas(
 ) -> Result<Vec<PartitionAssignment>, BrokerError> {
     let partitions = check_partitions(new.partitions.max(1))?;
     let mut placement = Placement::new(image, down);
-    let wanted = new.replication_factor as usize;
+    let wanted = match new.replication_factor {
+        0 => image.cluster_config.replication_factor.unwrap_or(0),
+        given => given,
+    } as usize;
     if wanted == 0 || wanted > placement.node_count() {
         // Wait for all initial voters, because the replication factor does not increase later.
         check_formed(image, name.as_str(), Reason::NotLeader)?;
@@ -187,7 +195,11 @@ fn assign_replicas(
 
 /// Returns the default replication factor of a new topic.
 pub fn default_replication_factor(image: &MetadataImage) -> usize {
-    default_factor(&Placement::new(image, &[]))
+    let configured = image.cluster_config.replication_factor;
+    configured.map_or_else(
+        || default_factor(&Placement::new(image, &[])),
+        |it| it as usize,
+    )
 }
 
 fn default_factor(placement: &Placement<'_>) -> usize {
@@ -342,9 +354,24 @@ fn add_partitions(image: &MetadataImage, add: &AddPartitions, down: &[NodeId]) -
             ),
         ));
     }
-    let mut placement = Placement::new(image, down);
-    let factor = check_factor(topic.replication_factor(), placement.node_count())?;
-    let partitions = place(&mut placement, wanted - before as u32, factor);
+    let factor = topic.replication_factor();
+    let partitions = if add.placement.is_empty() {
+        let mut placement = Placement::new(image, down);
+        let factor = check_factor(factor, placement.node_count())?;
+        place(&mut placement, wanted - before as u32, factor)
+    } else if add.placement.len() == more
+        && add.placement.iter().all(|it| it.replicas.len() == factor)
+    {
+        check_placement(image, &add.placement)?
+    } else {
+        return Err(refused(
+            Reason::InvalidRequest,
+            format!(
+                "topic {} gets {more} new partition(s): list {factor} node(s) for each",
+                topic.name
+            ),
+        ));
+    };
     Ok(vec![Record::PartitionsAdded(PartitionsAdded {
         topic_id: id_of(&topic),
         partitions,
@@ -413,103 +440,6 @@ fn finish_reassignment(finish: FinishReassignment) -> Record {
         leader: finish.leader,
         term: finish.term,
         index: finish.index,
-    })
-}
-
-/// Marks a node as draining and moves its replicas to other nodes.
-fn drain_node(image: &MetadataImage, node: NodeId, down: &[NodeId]) -> Decided {
-    known_node(image, node)?;
-    let mut drained = image.clone();
-    let draining = Record::NodeDraining(NodeDraining {
-        node_id: node.get(),
-    });
-    if let Some(known) = drained.nodes.get_mut(&node) {
-        known.draining = true;
-    }
-    let mut placement = Placement::new(&drained, down);
-    let mut records = vec![draining];
-    for topic in image.topics().filter(|topic| !topic.is_hidden()) {
-        for (partition, assignment) in (0..).zip(topic.assignments.iter()) {
-            if !assignment.replicas.contains(&node) {
-                continue;
-            }
-            let factor = assignment.replicas.len();
-            let staying = assignment.replicas.iter().copied();
-            let staying = staying.filter(|replica| *replica != node).collect();
-            let replicas = placement.complete(staying, factor);
-            if replicas.len() < factor {
-                return Err(refused(
-                    Reason::InvalidRequest,
-                    format!(
-                        "node {node} cannot be decommissioned: partition {partition} of {} has {factor} replicas and only {} other node(s) accept partitions; add a node first, or reassign the partition to fewer replicas",
-                        topic.name,
-                        placement.node_count()
-                    ),
-                ));
-            }
-            records.push(Record::ReassignmentBegun(ReassignmentBegun {
-                topic_id: id_of(topic),
-                partition,
-                replicas: numbers(&replicas),
-            }));
-        }
-    }
-    with_balanced_leaders(image, records)
-}
-
-/// Adds the changes that balance the preferred leaders after these records. Draining a node puts
-/// the remaining replicas of each partition first. Without this step, their nodes would lead more
-/// partitions after every drain.
-fn with_balanced_leaders(image: &MetadataImage, mut records: Vec<Record>) -> Decided {
-    let mut after = image.clone();
-    for record in &records {
-        let record = Some(record.clone());
-        let applied = after.apply(MetadataRecord { record });
-        applied.map_err(|error| refused(Reason::Internal, error.to_string()))?;
-    }
-    records.extend(plan_moves(&after, true).into_iter().map(|planned| {
-        Record::ReassignmentBegun(ReassignmentBegun {
-            topic_id: planned.key.topic.as_bytes().to_vec().into(),
-            partition: planned.key.partition.get(),
-            replicas: numbers(&planned.to),
-        })
-    }));
-    Ok(records)
-}
-
-fn remove_node(image: &MetadataImage, node: NodeId) -> Decided {
-    let known = known_node(image, node)?;
-    let assignments = image
-        .topics()
-        .filter(|topic| !topic.is_cluster_metadata())
-        .flat_map(|topic| topic.assignments.iter());
-    let held = assignments
-        .filter(|assignment| assignment.holds(node))
-        .count();
-    if held > 0 || !known.draining {
-        return Err(refused(
-            Reason::InvalidRequest,
-            format!(
-                "node {node} still has {held} partition(s): move them with `quipu cluster decommission {node}`"
-            ),
-        ));
-    }
-    Ok(vec![Record::NodeRemoved(NodeRemoved {
-        node_id: node.get(),
-    })])
-}
-
-fn known_node(
-    image: &MetadataImage,
-    node: NodeId,
-) -> Result<&super::image::RegisteredNode, BrokerError> {
-    image.nodes.get(&node).ok_or_else(|| {
-        refused(
-            Reason::InvalidRequest,
-            format!(
-                "node {node} is not registered: `quipu cluster nodes` lists the registered nodes"
-            ),
-        )
     })
 }
 

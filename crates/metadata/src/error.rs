@@ -143,6 +143,8 @@ pub struct BrokerError {
     pub outcome: Outcome,
     /// The node to send the request to instead, if it is known.
     pub leader: Option<NodeAddress>,
+    /// The index of the record that made a batch invalid.
+    pub record: Option<u32>,
 }
 
 impl BrokerError {
@@ -153,6 +155,7 @@ impl BrokerError {
             message: message.into(),
             outcome: Outcome::Definite,
             leader: None,
+            record: None,
         }
     }
 
@@ -209,10 +212,14 @@ impl BrokerError {
 
 impl From<BatchError> for BrokerError {
     fn from(error: BatchError) -> Self {
-        Self::new(
-            Reason::InvalidBatch,
-            format!("the record batch is invalid: {error}"),
-        )
+        let message = format!("the record batch is invalid: {error}");
+        Self {
+            record: match error {
+                BatchError::BadRecord { index, .. } => Some(index),
+                _ => None,
+            },
+            ..Self::new(Reason::InvalidBatch, message)
+        }
     }
 }
 

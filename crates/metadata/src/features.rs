@@ -9,7 +9,9 @@ use quipu_proto::internal::v1::metadata_record::Record;
 use crate::group_configs::is_push_setting;
 
 /// The level of this version. Increase it for each new kind of record.
-pub const FEATURE_LEVEL: u32 = 3;
+pub const FEATURE_LEVEL: u32 = 4;
+/// The level of cluster settings, maintenance, healing, balance and forced recovery.
+pub const OPERATIONS_LEVEL: u32 = 4;
 /// The level from which a replica tracks transactions.
 pub const TRANSACTIONS_LEVEL: u32 = 2;
 /// No transaction can begin before this topic exists, so its record has their level.
@@ -39,5 +41,8 @@ pub(crate) fn level_of(record: &Record) -> u32 {
         | Record::ClientQuotaChanged(_)
         | Record::GroupConfigChanged(_) => 0,
         Record::UserChanged(_) | Record::AclsChanged(_) | Record::UserQuotaChanged(_) => 1,
+        Record::ClusterConfigChanged(_)
+        | Record::NodeStateChanged(_)
+        | Record::PartitionRecovered(_) => OPERATIONS_LEVEL,
     }
 }

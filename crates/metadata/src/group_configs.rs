@@ -161,6 +161,11 @@ impl GroupConfigs {
         self.by_group.contains_key(group)
     }
 
+    /// Returns the groups that have settings, sorted by name.
+    pub fn groups(&self) -> impl Iterator<Item = &GroupId> {
+        self.by_group.keys()
+    }
+
     /// Returns the settings of a group as clients gave them.
     pub fn given(&self, group: &GroupId) -> HashMap<String, String> {
         self.by_group

@@ -82,6 +82,24 @@ pub(crate) fn describe(record: &Record, image: &MetadataImage) -> Vec<String> {
         Record::GroupConfigChanged(it) => {
             format!("gave group {:?} {}", it.group, settings(&it.config))
         }
+        Record::ClusterConfigChanged(it) => format!("gave the cluster {}", settings(&it.config)),
+        Record::NodeStateChanged(it) => match (it.maintenance, it.filling) {
+            (Some(true), _) => format!("started the maintenance of node {}", it.node_id),
+            (Some(false), _) => format!("ended the maintenance of node {}", it.node_id),
+            (None, Some(true)) => format!("started to replace the replicas of node {}", it.node_id),
+            (None, _) => format!("gave node {} its share of the replicas", it.node_id),
+        },
+        Record::PartitionRecovered(it) if it.survivors.is_empty() => format!(
+            "started partition {} of {} empty, because all its replicas were lost",
+            it.partition,
+            topic(&it.topic_id)
+        ),
+        Record::PartitionRecovered(it) => format!(
+            "recovered partition {} of {} from the replicas on nodes {:?}",
+            it.partition,
+            topic(&it.topic_id),
+            it.survivors
+        ),
         Record::UserChanged(it) => user(it),
         Record::ClientQuotaChanged(it) => quota(&v1::Quota {
             client_id: it.client_id.clone(),

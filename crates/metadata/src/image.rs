@@ -12,15 +12,16 @@ use quipu_model::{
     TopicName,
 };
 use quipu_proto::internal::v1::{
-    ClusterFormed, MetadataRecord, NodeRegistered, PartitionsAdded, ProducerIdsReserved,
-    ReassignmentBegun, ReassignmentDone, TopicConfigChanged, TopicCreated, TopicDeleted,
-    metadata_record::Record,
+    ClusterConfigChanged, ClusterFormed, MetadataRecord, NodeRegistered, NodeStateChanged,
+    PartitionRecovered, PartitionsAdded, ProducerIdsReserved, ReassignmentBegun, ReassignmentDone,
+    TopicConfigChanged, TopicCreated, TopicDeleted, metadata_record::Record,
 };
 use uuid::Uuid;
 
 use crate::{
     access,
     assignment::{self, Assignment},
+    cluster_config::ClusterConfig,
     error::BrokerError,
     features,
     group_configs::{GroupConfigs, PushTarget},
@@ -85,6 +86,14 @@ pub struct RegisteredNode {
     /// Whether the node is being drained.
     pub draining: bool,
     pub feature_level: u32,
+    /// The `host:port` of each named listener.
+    pub grpc_listeners: HashMap<String, String>,
+    pub kafka_listeners: HashMap<String, String>,
+    /// The node whose data directory this one replaces.
+    pub replaces: Option<NodeId>,
+    pub maintenance: bool,
+    /// Whether the node is to receive its share of the replicas, because it is new or was silent.
+    pub filling: bool,
 }
 
 /// The state after all records up to some offset. Clones share the topics.
@@ -94,6 +103,9 @@ pub struct MetadataImage {
     pub nodes: HashMap<NodeId, RegisteredNode>,
     /// The ids of the nodes that were removed from the cluster.
     pub removed_nodes: BTreeSet<NodeId>,
+    /// Whether a node was removed by a forced recovery.
+    pub has_lost_nodes: bool,
+    pub cluster_config: Arc<ClusterConfig>,
     /// The first producer id that is not reserved yet.
     pub next_producer_id: i64,
     pub quotas: Arc<ClientQuotas>,
@@ -186,6 +198,8 @@ impl MetadataImage {
             cluster_id: None,
             nodes: HashMap::new(),
             removed_nodes: BTreeSet::new(),
+            has_lost_nodes: false,
+            cluster_config: Arc::default(),
             next_producer_id: 0,
             quotas: Arc::default(),
             group_configs: Arc::default(),
@@ -213,6 +227,31 @@ impl MetadataImage {
     pub fn subscriptions(&self) -> impl Iterator<Item = (&Arc<Topic>, &GroupId, &Arc<PushTarget>)> {
         let all = self.group_configs.subscriptions().iter();
         all.filter_map(|((topic, group), target)| Some((self.topic_by_id(*topic)?, group, target)))
+    }
+
+    /// Returns all partitions except that of the metadata, in the order of their keys.
+    pub fn partitions(&self) -> impl Iterator<Item = (&Arc<Topic>, PartitionKey, &Assignment)> {
+        let mut topics: Vec<_> = self
+            .topics()
+            .filter(|it| !it.is_cluster_metadata())
+            .collect();
+        topics.sort_unstable_by_key(|topic| topic.id);
+        topics.into_iter().flat_map(|topic| {
+            (0..)
+                .zip(&*topic.assignments)
+                .map(move |(number, assignment)| {
+                    let key = PartitionKey {
+                        topic: topic.id,
+                        partition: PartitionId::new(number),
+                    };
+                    (topic, key, assignment)
+                })
+        })
+    }
+
+    /// Returns whether all registered nodes know the records of a feature level.
+    pub fn supports(&self, level: u32) -> bool {
+        self.nodes.values().all(|node| node.feature_level >= level)
     }
 
     /// Returns the assignment of a partition.
@@ -247,6 +286,9 @@ impl MetadataImage {
             Record::ReassignmentDone(done) => self.end_reassignment(&done),
             Record::NodeDraining(node) => self.drain_node(NodeId::new(node.node_id)),
             Record::NodeRemoved(node) => self.remove_node(NodeId::new(node.node_id)),
+            Record::ClusterConfigChanged(changed) => self.change_cluster_config(changed),
+            Record::NodeStateChanged(changed) => self.change_node_state(changed),
+            Record::PartitionRecovered(recovered) => self.recover_partition(&recovered),
             Record::UserQuotaChanged(quota) => {
                 Arc::make_mut(&mut self.quotas).set(quota);
                 Ok(())
@@ -282,13 +324,22 @@ impl MetadataImage {
             return Err(ImageError::NodeWasRemoved { node: id });
         }
         let directory_id = id_bytes(&node.directory_id, "NodeRegistered", "directory_id")?;
+        let known = self.nodes.get(&id);
+        // Nodes that joined with an earlier release keep the replicas that they have.
+        let joins_late =
+            || node.feature_level >= features::OPERATIONS_LEVEL && self.by_id.len() > 1;
         let registered = RegisteredNode {
             address: node.address.clone(),
             kafka_address: node.kafka_address.clone(),
             directory_id,
             rack: node.rack.clone(),
             feature_level: node.feature_level,
-            draining: self.nodes.get(&id).is_some_and(|known| known.draining),
+            draining: known.is_some_and(|known| known.draining),
+            grpc_listeners: node.grpc_listeners.clone(),
+            kafka_listeners: node.kafka_listeners.clone(),
+            replaces: (node.replaces > 0).then(|| NodeId::new(node.replaces)),
+            maintenance: known.is_some_and(|known| known.maintenance),
+            filling: known.map_or_else(joins_late, |known| known.filling),
         };
         self.nodes.insert(id, registered);
         Ok(())
@@ -302,9 +353,52 @@ impl MetadataImage {
 
     fn remove_node(&mut self, node: NodeId) -> Result<(), ImageError> {
         let known = self.nodes.remove(&node);
-        known.ok_or(ImageError::NoSuchNode { node })?;
-        self.removed_nodes.insert(node);
+        // A voter can be lost before its registration has reached the survivors.
+        if !self.removed_nodes.insert(node) {
+            return Err(ImageError::NoSuchNode { node });
+        }
+        self.has_lost_nodes |= known.is_none_or(|known| !known.draining);
         Ok(())
+    }
+
+    fn change_node_state(&mut self, changed: NodeStateChanged) -> Result<(), ImageError> {
+        let node = NodeId::new(changed.node_id);
+        let known = self
+            .nodes
+            .get_mut(&node)
+            .ok_or(ImageError::NoSuchNode { node })?;
+        known.maintenance = changed.maintenance.unwrap_or(known.maintenance);
+        known.filling = changed.filling.unwrap_or(known.filling);
+        Ok(())
+    }
+
+    fn change_cluster_config(&mut self, changed: ClusterConfigChanged) -> Result<(), ImageError> {
+        let config = ClusterConfig::new(changed.config)?;
+        let mut altered = Vec::new();
+        for topic in self.topics().filter(|topic| !topic.is_hidden()) {
+            let effective = config.topic_config(&topic.name, &topic.settings)?;
+            if effective != topic.config {
+                altered.push(Topic {
+                    config: effective,
+                    ..Topic::clone(topic)
+                });
+            }
+        }
+        self.cluster_config = Arc::new(config);
+        altered.into_iter().for_each(|topic| self.put(topic));
+        Ok(())
+    }
+
+    fn recover_partition(&mut self, recovered: &PartitionRecovered) -> Result<(), ImageError> {
+        let id = topic_id(&recovered.topic_id, "PartitionRecovered")?;
+        let survivors = assignment::node_ids(&recovered.survivors)
+            .into_iter()
+            .collect();
+        let new_replica = (recovered.new_replica > 0).then(|| NodeId::new(recovered.new_replica));
+        self.change_assignment(id, recovered.partition, |assignment, removed| {
+            assignment.recover(survivors, new_replica, removed);
+            true
+        })
     }
 
     fn add_partitions(&mut self, added: &PartitionsAdded) -> Result<(), ImageError> {
@@ -322,8 +416,8 @@ impl MetadataImage {
     fn begin_reassignment(&mut self, begun: &ReassignmentBegun) -> Result<(), ImageError> {
         let id = topic_id(&begun.topic_id, "ReassignmentBegun")?;
         let replicas = assignment::node_ids(&begun.replicas);
-        self.change_assignment(id, begun.partition, |assignment| {
-            assignment.begin_reassignment(replicas);
+        self.change_assignment(id, begun.partition, |assignment, removed| {
+            assignment.begin_reassignment(replicas, removed);
             true
         })
     }
@@ -331,7 +425,7 @@ impl MetadataImage {
     fn end_reassignment(&mut self, done: &ReassignmentDone) -> Result<(), ImageError> {
         let id = topic_id(&done.topic_id, "ReassignmentDone")?;
         let replicas = assignment::node_ids(&done.replicas);
-        self.change_assignment(id, done.partition, |assignment| {
+        self.change_assignment(id, done.partition, |assignment, _| {
             assignment.end_reassignment(&replicas, assignment::stable_membership(done))
         })
     }
@@ -340,7 +434,7 @@ impl MetadataImage {
         &mut self,
         id: TopicId,
         partition: u32,
-        change: impl FnOnce(&mut Assignment) -> bool,
+        change: impl FnOnce(&mut Assignment, &BTreeSet<NodeId>) -> bool,
     ) -> Result<(), ImageError> {
         let old = self.by_id.get(&id).ok_or(ImageError::NoSuchTopic { id })?;
         let mut assignments = old.assignments.to_vec();
@@ -352,7 +446,7 @@ impl MetadataImage {
                     id,
                     partition: partition_id,
                 })?;
-        if !change(assignment) {
+        if !change(assignment, &self.removed_nodes) {
             return Err(ImageError::StaleReassignment {
                 id,
                 partition: partition_id,
@@ -372,12 +466,13 @@ impl MetadataImage {
         if self.by_name.contains_key(&name) || self.by_id.contains_key(&id) {
             return Err(ImageError::DuplicateTopic { name });
         }
+        let settings = original_settings(created.config, created.as_given)?;
         let topic = Topic {
+            config: self.cluster_config.topic_config(&name, &settings)?,
+            settings,
             name,
             id,
             assignments: created.partitions.iter().map(Assignment::from).collect(),
-            config: parse_config(&created.config)?,
-            settings: original_settings(created.config, created.as_given),
         };
         self.put(topic);
         Ok(())
@@ -386,9 +481,10 @@ impl MetadataImage {
     fn change_config(&mut self, change: TopicConfigChanged) -> Result<(), ImageError> {
         let id = topic_id(&change.topic_id, "TopicConfigChanged")?;
         let old = self.by_id.get(&id).ok_or(ImageError::NoSuchTopic { id })?;
+        let settings = original_settings(change.config, change.as_given)?;
         let topic = Topic {
-            config: parse_config(&change.config)?,
-            settings: original_settings(change.config, change.as_given),
+            config: self.cluster_config.topic_config(&old.name, &settings)?,
+            settings,
             ..Topic::clone(old)
         };
         self.put(topic);
@@ -437,16 +533,13 @@ pub const METADATA_KEY: PartitionKey = PartitionKey {
     partition: quipu_model::PartitionId::new(0),
 };
 
+/// Fails if this version does not know a setting that has an effect.
 fn original_settings(
     config: HashMap<String, String>,
     as_given: HashMap<String, String>,
-) -> Arc<HashMap<String, String>> {
-    Arc::new(StoredSettings { config, as_given }.into_given())
-}
-
-/// Returns the effective configuration for the stored settings of a topic.
-fn parse_config(settings: &HashMap<String, String>) -> Result<TopicConfig, ConfigError> {
-    TopicConfig::from_settings(settings.iter().map(|(k, v)| (k.as_str(), v.as_str())))
+) -> Result<Arc<HashMap<String, String>>, ConfigError> {
+    TopicConfig::from_settings(config.iter().map(|(k, v)| (k.as_str(), v.as_str())))?;
+    Ok(Arc::new(StoredSettings { config, as_given }.into_given()))
 }
 
 fn topic_id(bytes: &[u8], record: &'static str) -> Result<TopicId, ImageError> {

@@ -8,6 +8,7 @@
 mod access;
 mod assignment;
 mod balance;
+mod cluster_config;
 mod controller;
 mod decide;
 mod error;
@@ -15,22 +16,28 @@ mod features;
 mod group_configs;
 mod history;
 mod image;
+mod new_topic;
 mod placement;
 mod queue_state;
 mod quorum;
 mod quotas;
 mod records;
+mod recovery;
 mod registration;
 mod replayer;
 mod settings;
+mod upkeep;
 
 pub use access::{decode_acl, derive_credentials, encode_acl, encode_credential};
 pub use assignment::Assignment;
 pub use balance::{Move, plan_moves};
-pub use controller::{Controller, ControllerChannel, NewTopic};
-pub use decide::{default_replication_factor, internal_topic_error, validate_change};
+pub use cluster_config::{ClusterConfig, ClusterSetting};
+pub use controller::{Controller, ControllerChannel};
+pub use decide::{
+    default_replication_factor, internal_topic_error, shortened_topics, validate_change,
+};
 pub use error::{BrokerError, GroupRequestError, NodeAddress, Outcome, Reason};
-pub use features::{FEATURE_LEVEL, TRANSACTIONS_LEVEL};
+pub use features::{FEATURE_LEVEL, OPERATIONS_LEVEL, TRANSACTIONS_LEVEL};
 pub use group_configs::{
     BACKOFF, DeadLetterTarget, DeliveryOrder, GroupConfig, GroupConfigs, GroupSetting,
     LABEL_PREFIX, OffsetReset, PushTarget, SCHEDULER_GROUP, is_push_setting, queue_setting,
@@ -38,10 +45,13 @@ pub use group_configs::{
 };
 pub use history::{HistoryEntry, HistoryPage};
 pub use image::{METADATA_KEY, MetadataImage, RegisteredNode, Topic};
+pub use new_topic::NewTopic;
 pub use queue_state::{queue_data_key, queue_state_key};
 pub use quorum::QuorumLost;
 pub use quotas::{MAX_CLIENT_ID_BYTES, Quota, QuotaChange, QuotaUser, Rate, SharedBy, Traffic};
 pub use records::{Author, contains_credentials};
-pub use registration::{directory_mismatch_error, node_removed_error};
-pub use replayer::{Metadata, ReplayError, Replayer};
+pub use recovery::{LostPartition, lost_partitions};
+pub use registration::{directory_mismatch_error, node_removed_error, unused_node_id};
+pub use replayer::{Metadata, ReplayError, Replayer, read_image};
 pub use settings::{MIN_INSYNC_REPLICAS, check_setting_name, majority};
+pub use upkeep::{NodeReport, Observations, ReplicaReport, UpkeepPlan, plan_upkeep};

@@ -24,7 +24,7 @@ struct Load<'a> {
 
 impl<'a> Placement<'a> {
     /// Creates the loads from the assignments of an image. Nodes that are being drained are left
-    /// out. Those in `down` get replicas only if there are too few others.
+    /// out. Those in `down` or in maintenance get replicas only if there are too few others.
     pub(crate) fn new(image: &'a MetadataImage, down: &[NodeId]) -> Self {
         let mut held: HashMap<NodeId, (usize, usize)> = HashMap::new();
         let topics = image.topics().filter(|topic| !topic.is_hidden());
@@ -44,7 +44,7 @@ impl<'a> Placement<'a> {
                 Load {
                     node: *node,
                     rack: &known.rack,
-                    is_down: down.contains(node),
+                    is_down: down.contains(node) || known.maintenance,
                     replicas,
                     leads,
                 }
@@ -115,6 +115,9 @@ mod tests {
         let mut image = MetadataImage::empty(&[NodeId::new(1)]);
         for (node_id, rack) in (1..).zip(racks) {
             let node = Record::Node(NodeRegistered {
+                grpc_listeners: [].into(),
+                kafka_listeners: [].into(),
+                replaces: 0,
                 feature_level: 1,
                 node_id,
                 address: "localhost:9093".to_owned(),

@@ -229,6 +229,7 @@ mod tests {
         let name = "orders".to_owned();
         let (add, reassign) = (
             AddPartitions {
+                placement: Vec::new(),
                 name: name.clone(),
                 partitions: 5,
             },

@@ -63,7 +63,7 @@ impl fmt::Display for QuorumLost {
             let rejected = list(&self.rejected);
             write!(f, "; the data directory of {rejected} is rejected")?;
         }
-        Ok(())
+        f.write_str("; if their data is lost, use `quipu cluster recover`")
     }
 }
 

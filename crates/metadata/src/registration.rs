@@ -51,7 +51,9 @@ pub(crate) fn register_node(
             if known.address == node.address
                 && known.rack == node.rack
                 && known.feature_level == node.feature_level
-                && known.kafka_address == node.kafka_address => {}
+                && known.kafka_address == node.kafka_address
+                && known.grpc_listeners == node.grpc_listeners
+                && known.kafka_listeners == node.kafka_listeners => {}
         _ => records.push(Record::Node(NodeRegistered {
             node_id: node.node_id,
             address: node.address.clone(),
@@ -59,9 +61,26 @@ pub(crate) fn register_node(
             rack: node.rack.clone(),
             feature_level: node.feature_level,
             kafka_address: node.kafka_address.clone(),
+            grpc_listeners: node.grpc_listeners.clone(),
+            kafka_listeners: node.kafka_listeners.clone(),
+            replaces: node.replaces,
         })),
     }
     Ok(records)
+}
+
+/// Returns the id under which a node with an empty data directory can join, and the registered node
+/// that it replaces. Each new directory adds 1,000 to the id, so the id shows the configured one.
+pub fn unused_node_id(image: &MetadataImage, configured: NodeId) -> (NodeId, Option<NodeId>) {
+    let (mut id, mut replaces) = (configured, None);
+    loop {
+        if image.nodes.contains_key(&id) {
+            replaces = Some(id);
+        } else if !image.removed_nodes.contains(&id) {
+            return (id, replaces);
+        }
+        id = NodeId::new(id.get().wrapping_add(1000));
+    }
 }
 
 /// Forms a new cluster. Its first producer id is random. A producer may outlive its cluster if the
@@ -90,7 +109,7 @@ pub fn node_removed_error(node: NodeId) -> BrokerError {
     BrokerError::new(
         Reason::NodeRemoved,
         format!(
-            "node {node} was removed from the cluster: shut it down; to join again, start with an empty data directory and a --node-id that was never used"
+            "node {node} was removed from the cluster: shut it down; to join again, start with an empty data directory and --rejoin or a --node-id that was never used"
         ),
     )
 }
@@ -100,7 +119,7 @@ pub fn directory_mismatch_error(node: NodeId) -> BrokerError {
     BrokerError::new(
         Reason::InvalidRequest,
         format!(
-            "node {node} is known with another data directory: restore that directory, or start this one with a --node-id that was never used, --join the cluster, and `quipu cluster decommission {node}`"
+            "node {node} is known with another data directory: restore that directory, add --rejoin if it is lost, or start this one with a --node-id that was never used, --join the cluster, and `quipu cluster decommission {node}`"
         ),
     )
 }

@@ -8,9 +8,9 @@ use std::{
 use arc_swap::ArcSwap;
 use quipu_auth::Policy;
 use quipu_model::{NodeId, Offset, TopicId, batch::split_batches};
-use quipu_proto::internal::v1::metadata_record::Record;
+use quipu_proto::internal::v1::{MetadataRecord, metadata_record::Record};
 use quipu_replication::Partition;
-use quipu_storage::{ReadBatches, ReadError};
+use quipu_storage::{PartitionLog, ReadBatches, ReadError};
 use tokio::sync::watch;
 
 use crate::{
@@ -88,6 +88,40 @@ pub enum ReplayError {
     Record { offset: Offset, error: ImageError },
 }
 
+/// Returns the image after all records of a metadata log that does not run, also those that are not
+/// known to be committed. Blocks.
+///
+/// # Errors
+/// Returns an error if a record cannot be read or applied.
+pub fn read_image(log: &PartitionLog) -> Result<MetadataImage, ReplayError> {
+    let (mut image, state) = (MetadataImage::empty(&[]), log.state());
+    let mut next = state.start_offset;
+    while next < state.end_offset {
+        let read = log.read(next, Replayer::READ_BYTES, state.end_offset)?;
+        for batch in split_batches(read.bytes) {
+            for record in records::from_batch(&batch.map_err(DecodeError::from)?)? {
+                apply(&mut image, record.offset, record.message)?;
+            }
+        }
+        next = read.next_offset;
+    }
+    Ok(image)
+}
+
+fn apply(
+    image: &mut MetadataImage,
+    offset: Offset,
+    record: MetadataRecord,
+) -> Result<(), ReplayError> {
+    match image.apply(record) {
+        Err(error) if error.is_skippable() => {
+            tracing::warn!(%offset, %error, "skipped an invalid metadata record");
+            Ok(())
+        }
+        result => result.map_err(|error| ReplayError::Record { offset, error }),
+    }
+}
+
 /// Replays the metadata partition into the image.
 #[derive(Debug)]
 pub struct Replayer {
@@ -146,11 +180,7 @@ impl Replayer {
         }
     }
 
-    fn apply_record(
-        &mut self,
-        offset: Offset,
-        record: quipu_proto::internal::v1::MetadataRecord,
-    ) -> Result<(), ReplayError> {
+    fn apply_record(&mut self, offset: Offset, record: MetadataRecord) -> Result<(), ReplayError> {
         if offset < self.next {
             return Ok(());
         }
@@ -159,13 +189,7 @@ impl Replayer {
         {
             self.deleted.insert(TopicId::from_bytes(id));
         }
-        match self.image.apply(record) {
-            Err(error) if error.is_skippable() => {
-                tracing::warn!(%offset, %error, "skipped an invalid metadata record");
-                Ok(())
-            }
-            result => result.map_err(|error| ReplayError::Record { offset, error }),
-        }
+        apply(&mut self.image, offset, record)
     }
 
     /// Returns the topics whose deletion was replayed since the last call. Their files may remain

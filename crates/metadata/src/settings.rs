@@ -36,6 +36,8 @@ impl StoredSettings {
             }
         }
         let mut effective = effective.settings();
+        // A release without the setting would stop at a record that has it in `config`.
+        effective.remove("compression.type");
         let mut config = HashMap::new();
         for (name, given) in given {
             match effective.remove(&*name) {

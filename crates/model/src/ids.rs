@@ -59,11 +59,18 @@ impl TopicName {
 
     /// The beginning of the names of the topics that store the state of queue groups.
     pub const QUEUE_STATE_PREFIX: &str = "__queue_state-";
+    /// The prefix of the topics that store schedules.
+    pub const SCHEDULE_PREFIX: &'static str = "__scheduled-";
 
     /// Returns whether the topic belongs to the cluster. Clients cannot write to, create or delete
     /// such topics.
     pub fn is_internal(&self) -> bool {
         Self::INTERNAL.contains(&&*self.0) || self.0.starts_with(Self::QUEUE_STATE_PREFIX)
+    }
+
+    /// Returns whether the topic stores the schedules of another topic.
+    pub fn is_schedule_topic(&self) -> bool {
+        self.0.starts_with(Self::SCHEDULE_PREFIX)
     }
 
     /// Returns whether the names differ only in `.` and `_`. Tools that replace `.` in the names of

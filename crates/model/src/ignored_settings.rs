@@ -27,8 +27,6 @@ pub enum SettingValues {
     Int(i32),
     /// An integer from the given minimum to `i64::MAX`.
     Long(i64),
-    /// One of these words.
-    OneOf(&'static [&'static str]),
     /// A list of words, separated by commas.
     List,
     /// Any text.
@@ -57,12 +55,9 @@ const fn removed_setting(name: &'static str, values: SettingValues) -> IgnoredSe
     }
 }
 
-const CODECS: &[&str] = &["producer", "uncompressed", "gzip", "snappy", "lz4", "zstd"];
-
 const SETTINGS: &[IgnoredSetting] = &[
     setting("compression.gzip.level", "-1", SettingValues::Int(-1)),
     setting("compression.lz4.level", "9", SettingValues::Int(1)),
-    setting("compression.type", "producer", SettingValues::OneOf(CODECS)),
     setting("compression.zstd.level", "3", SettingValues::Int(-131_072)),
     setting(
         "errors.deadletterqueue.group.enable",
@@ -140,9 +135,6 @@ impl IgnoredSetting {
             SettingValues::Long(min) if !value.parse().is_ok_and(|value: i64| value >= min) => {
                 format!("use a whole number from {min} to {}", i64::MAX)
             }
-            SettingValues::OneOf(words) if !words.contains(&value) => {
-                format!("use one of {}", words.join(", "))
-            }
             _ => return Ok(()),
         };
         Err(ConfigError::bad_value(self.name, value, expected))
@@ -163,7 +155,6 @@ mod tests {
     #[test]
     fn values_are_checked_as_in_kafka() {
         for (name, good, bad) in [
-            ("compression.type", "lz4", "lz5"),
             ("remote.storage.enable", "TRUE", "yes"),
             ("flush.messages", "9223372036854775807", "0"),
             ("segment.index.bytes", "4", "2147483648"),

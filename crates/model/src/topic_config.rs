@@ -2,7 +2,10 @@
 
 use std::collections::BTreeMap;
 
-use crate::topic_values::{CleanupPolicy, Ratio, TimestampType};
+use crate::{
+    batch::Compression,
+    topic_values::{CleanupPolicy, Ratio, TimestampType},
+};
 
 /// The settings of a topic. They have Kafka's names, except those that Kafka does not have.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -48,6 +51,9 @@ pub struct TopicConfig {
     /// `message.timestamp.after.max.ms`: the leader rejects timestamps that are further in the
     /// future.
     pub timestamp_after_max_ms: u64,
+    /// `compression.type`: the codec to which the leader converts batches. With producer, batches
+    /// keep their codec.
+    pub compression: Option<Compression>,
 }
 
 /// The maximum of settings with 64 bits. As a time in milliseconds, it means no limit.
@@ -74,6 +80,7 @@ impl Default for TopicConfig {
             timestamp_type: TimestampType::CreateTime,
             timestamp_before_max_ms: Self::FOREVER_MS,
             timestamp_after_max_ms: Self::FOREVER_MS,
+            compression: None,
         }
     }
 }
@@ -122,7 +129,7 @@ impl TopicConfig {
     pub const FOREVER_MS: u64 = I64_MAX;
 
     /// The names of all settings.
-    pub const NAMES: [&'static str; 15] = [
+    pub const NAMES: [&'static str; 16] = [
         "retention.ms",
         "retention.bytes",
         "retention.records",
@@ -138,6 +145,7 @@ impl TopicConfig {
         "message.timestamp.type",
         "message.timestamp.before.max.ms",
         "message.timestamp.after.max.ms",
+        "compression.type",
     ];
 
     /// The upper limit of `max.message.bytes`, in bytes. A broker must be able to receive a batch
@@ -180,6 +188,7 @@ impl TopicConfig {
                 let bytes = parse_in_range("index.interval.bytes", value, 0, I32_MAX)? as u32;
                 self.index_interval_bytes = bytes.clamp(1, 1 << 30);
             }
+            "compression.type" => self.compression = parse_compression(value)?,
             _ => return self.set_cleanup(name, value),
         }
         Ok(())
@@ -245,7 +254,13 @@ impl TopicConfig {
     pub fn settings(&self) -> BTreeMap<&'static str, String> {
         let optional =
             |value: Option<u64>| value.map_or_else(|| "-1".to_owned(), |v| v.to_string());
+        let compression = match self.compression {
+            None => "producer",
+            Some(Compression::None) => "uncompressed",
+            Some(codec) => codec.name(),
+        };
         BTreeMap::from([
+            ("compression.type", compression.to_owned()),
             ("retention.ms", optional(self.retention_ms)),
             ("retention.bytes", optional(self.retention_bytes)),
             ("retention.records", optional(self.retention_records)),
@@ -280,6 +295,19 @@ impl TopicConfig {
                 self.timestamp_after_max_ms.to_string(),
             ),
         ])
+    }
+}
+
+fn parse_compression(value: &str) -> Result<Option<Compression>, ConfigError> {
+    match (value, value.parse()) {
+        ("producer", _) => Ok(None),
+        ("uncompressed", _) => Ok(Some(Compression::None)),
+        (_, Ok(codec)) if codec != Compression::None => Ok(Some(codec)),
+        _ => Err(ConfigError::bad_value(
+            "compression.type",
+            value,
+            "use one of producer, uncompressed, gzip, snappy, lz4, zstd",
+        )),
     }
 }
 

@@ -1,21 +1,23 @@
 //! Fetching committed record batches.
 
+mod stream;
+
 use std::{sync::Arc, time::Duration};
 
 use bytes::Bytes;
-use quipu_metadata::{BrokerError, Reason, Traffic};
+use quipu_metadata::{BrokerError, NodeAddress, Reason};
 use quipu_model::{Isolation, LeaderEpoch, Offset, PartitionId};
-use quipu_replication::{Leadership, Partition};
+use quipu_replication::Partition;
 use quipu_storage::{AbortedTransaction, ReadBatches, ReadError};
-use tokio::{sync::watch, time::Instant};
-use tokio_util::task::AbortOnDropHandle;
+use tokio::time::Instant;
 
+pub use self::stream::FetchStream;
 use crate::{
     isolation::{LogEnds, batch_places, read_stored, visible_batches},
-    memory::{MemoryBudget, MemoryPermit},
+    memory::MemoryBudget,
     metrics::Metrics,
-    node::{Node, RequestPartition},
-    quotas::{QuotaClient, Quotas},
+    node::{Node, ReadRole},
+    quotas::Quotas,
     read_starts::Reader,
 };
 
@@ -33,6 +35,8 @@ pub struct Fetch<'a> {
     pub min_bytes: usize,
     /// The maximum time to wait for `min_bytes`.
     pub max_wait: Duration,
+    /// The rack of the client. Empty if the client reads from the leader.
+    pub rack: &'a str,
 }
 
 impl Fetch<'_> {
@@ -56,6 +60,8 @@ pub struct Fetched {
     pub log_start: Offset,
     /// The newest leader epoch that this node knows.
     pub leader_epoch: LeaderEpoch,
+    /// The replica in the client's rack that it should read from. There are no batches then.
+    pub nearer_replica: Option<NodeAddress>,
     has_transactions: bool,
 }
 
@@ -74,6 +80,7 @@ impl Fetched {
             last_stable_offset: ends.last_stable_offset,
             log_start: partition.start_offset(),
             leader_epoch: partition.leader().1,
+            nearer_replica: None,
             has_transactions: read.has_transactions,
         }
     }
@@ -86,6 +93,15 @@ impl Fetched {
             last_stable_offset: self.last_stable_offset,
         };
         ends.readable(isolation)
+    }
+
+    /// Turns the reference to a nearer replica into an error, for protocols without a field for it.
+    ///
+    /// # Errors
+    /// Returns [`Reason::NotLeader`] with that replica as the leader.
+    pub fn or_redirect(mut self) -> Result<Self, BrokerError> {
+        let nearer = self.nearer_replica.take();
+        nearer.map_or(Ok(self), |replica| Err(nearer_replica_error(replica)))
     }
 
     /// Removes markers and aborted batches, for clients that do not filter. The result can end
@@ -128,8 +144,16 @@ impl Fetcher {
         let started = Instant::now();
         let found = self.node.find(request.topic, request.partition)?;
         let partition = &found.running.partition;
-        if let Some(error) = self.node.redirect_error(partition) {
-            return Err(error);
+        let role = self.node.read_role(partition, request.rack)?;
+        if let Some(replica) = self
+            .node
+            .nearest_replica(partition, request.rack, request.offset)
+        {
+            let read = no_batches(request.offset);
+            return Ok(Fetched {
+                nearer_replica: Some(replica),
+                ..Fetched::new(partition, LogEnds::of(partition), read, Vec::new())
+            });
         }
         found
             .topic
@@ -148,6 +172,7 @@ impl Fetcher {
                 max_bytes,
                 request.isolation,
                 ends,
+                role,
             )
             .await;
             let (read, aborted) =
@@ -156,7 +181,7 @@ impl Fetcher {
             // Fail an empty fetch if the quorum is lost. Otherwise, a consumer at the end of the
             // log would keep polling a deposed leader.
             if batches.is_empty()
-                && let Some(error) = self.node.no_quorum_error(partition)
+                && let Some(error) = self.node.waiting_error(partition, request.rack)
             {
                 return Err(error);
             }
@@ -164,6 +189,7 @@ impl Fetcher {
                 self.metrics
                     .fetched(started.elapsed(), batches.len() as u64);
                 found.topic.traffic.fetched(batches.len());
+                partition.count_served(batches.len() as u64);
                 return Ok(Fetched::new(partition, ends, read, aborted));
             }
             tokio::select! {
@@ -186,6 +212,7 @@ impl Fetcher {
         partition: PartitionId,
         isolation: Isolation,
         seen: Offset,
+        rack: &str,
     ) {
         let Ok(found) = self.node.find(topic, partition) else {
             return;
@@ -196,7 +223,7 @@ impl Fetcher {
         // evaluates the condition, and the condition takes the same lock again. If a sender waited
         // for the lock in between, both would deadlock.
         let elsewhere = async {
-            while self.node.redirect_error(&found.running.partition).is_none()
+            while self.node.read_role(&found.running.partition, rack).is_ok()
                 && leadership.changed().await.is_ok()
             {}
         };
@@ -218,231 +245,14 @@ impl Fetcher {
         }
     }
 
-    /// Streams a partition from an offset on, up to `end` if it is given. Between messages, the
-    /// stream waits while the client exceeds its quota.
-    ///
-    /// # Errors
-    /// Returns an error if this node does not serve the partition. If the offset is out of range,
-    /// the first message reports it.
-    pub fn fetch_stream(
-        self: &Arc<Self>,
-        client: QuotaClient,
-        (topic, partition): (&str, PartitionId),
-        offset: Offset,
-        isolation: Isolation,
-        max_bytes: usize,
-        end: Option<Offset>,
-    ) -> Result<FetchStream, BrokerError> {
-        let found = self.node.find(topic, partition)?;
-        if let Some(error) = self.node.redirect_error(&found.running.partition) {
-            return Err(error);
-        }
-        Ok(FetchStream {
-            fetcher: Arc::clone(self),
-            client,
-            high_watermark: found.running.partition.high_watermark(),
-            leadership: found.running.partition.leadership(),
-            found,
-            next: offset,
-            isolation,
-            max_bytes: self.fetch_bytes(max_bytes),
-            end,
-            memory: None,
-            ahead: None,
-        })
-    }
-
     /// Returns the maximum size of a response if the consumer requested `wanted` bytes.
     fn fetch_bytes(&self, wanted: usize) -> usize {
         wanted.min(Fetch::MAX_BYTES).min(self.fetch_memory.total())
     }
 }
 
-/// The interval at which a leader with waiting consumers checks that it still has a quorum.
-const QUORUM_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 /// The time limit for a leader to confirm its leadership with a quorum.
 const LEADERSHIP_CONFIRMATION_TIMEOUT: Duration = Duration::from_secs(1);
-
-/// The stream of a consumer that follows a partition. It holds the memory of the last returned
-/// message. While the consumer catches up, and if the memory budget allows it, it also holds the
-/// memory of the next message.
-#[derive(Debug)]
-pub struct FetchStream {
-    fetcher: Arc<Fetcher>,
-    /// The client whose quota is charged.
-    client: QuotaClient,
-    found: RequestPartition,
-    high_watermark: watch::Receiver<Offset>,
-    leadership: watch::Receiver<Leadership>,
-    next: Offset,
-    isolation: Isolation,
-    max_bytes: usize,
-    end: Option<Offset>,
-    /// The memory of the last message. It is released when the next message is requested, because
-    /// the last one has then been written to the socket.
-    memory: Option<MemoryPermit>,
-    ahead: Option<ReadAhead>,
-}
-
-/// The next message of a consumer that catches up. It is read on another thread while the last
-/// message is sent. Without this, waiting for the read between two messages left a quarter of the
-/// processors idle.
-#[derive(Debug)]
-struct ReadAhead {
-    read: AbortOnDropHandle<Result<ReadBatches, BrokerError>>,
-    /// Held until the message is returned and its size is known.
-    _memory: MemoryPermit,
-}
-
-impl FetchStream {
-    /// Returns the next batches as soon as there are some, with the client's throttle time. Returns
-    /// `None` after the last requested offset.
-    ///
-    /// # Errors
-    /// Returns an error if the partition is no longer served or no longer contains the offset. The
-    /// stream then ends.
-    pub async fn next(&mut self) -> Result<Option<(Fetched, Duration)>, BrokerError> {
-        self.memory = None;
-        if self.end.is_some_and(|end| self.next >= end) {
-            return Ok(None);
-        }
-        self.wait_for_quota().await;
-        let ends = self.wait_for_batches().await?;
-        let started = Instant::now();
-        let (read, memory) = self.read(ends).await?;
-        self.next = read.next_offset;
-        self.memory = Some(memory);
-        self.read_ahead(ends);
-        let read = match self.end {
-            Some(end) if read.next_offset > end => truncate_batches(read, end),
-            _ => read,
-        };
-        let bytes = read.bytes.len();
-        self.fetcher
-            .metrics
-            .fetched(started.elapsed(), bytes as u64);
-        self.found.topic.traffic.fetched(bytes);
-        let throttle = self
-            .fetcher
-            .quotas
-            .charge(&self.client, Traffic::Fetch, bytes);
-        let fetched = Fetched::new(&self.found.running.partition, ends, read, Vec::new());
-        Ok(Some((fetched, throttle)))
-    }
-
-    /// Returns the batches at the next offset, and the permit for their memory.
-    async fn read(&mut self, ends: LogEnds) -> Result<(ReadBatches, MemoryPermit), BrokerError> {
-        let partition = &self.found.running.partition;
-        let read = match self.ahead.take() {
-            Some(ahead) => ahead.read.await.map_err(|_| self.stopped_error())?,
-            None => {
-                let max_bytes = self.max_read_bytes();
-                read_visible(partition, self.next, max_bytes, self.isolation, ends).await
-            }
-        };
-        let read = read.map_err(|error| {
-            self.fetcher
-                .node
-                .with_partition_name(partition.key(), error)
-        })?;
-        let memory = self.fetcher.fetch_memory.take(read.bytes.len())?;
-        Ok((read, memory))
-    }
-
-    /// Waits until the client no longer exceeds its quota, or until the partition is no longer
-    /// served.
-    async fn wait_for_quota(&self) {
-        tokio::select! {
-            () = self.fetcher.quotas.wait_for_quota(&self.client, Traffic::Fetch) => {}
-            () = self.found.running.stopped.cancelled() => {}
-        }
-    }
-
-    /// Returns the maximum size of a message in bytes.
-    fn max_read_bytes(&self) -> usize {
-        let quotas = &self.fetcher.quotas;
-        self.max_bytes
-            .min(quotas.max_burst_bytes(&self.client, Traffic::Fetch))
-    }
-
-    /// Starts to read the next message if it exists, if the read may have to wait for the disk, and
-    /// if memory is available.
-    fn read_ahead(&mut self, ends: LogEnds) {
-        let readable = ends.readable(self.isolation);
-        let end = self.end.unwrap_or(readable).min(readable);
-        let partition = &self.found.running.partition;
-        if self.next >= end || partition.is_cached(self.next) {
-            return;
-        }
-        let (from, max_bytes) = (self.next, self.max_read_bytes());
-        let Some(memory) = self.fetcher.fetch_memory.take_spare(max_bytes) else {
-            return;
-        };
-        let (partition, isolation) = (partition.clone(), self.isolation);
-        let read = async move { read_visible(&partition, from, max_bytes, isolation, ends).await };
-        self.ahead = Some(ReadAhead {
-            read: AbortOnDropHandle::new(tokio::spawn(read)),
-            _memory: memory,
-        });
-    }
-
-    /// Waits until the stream's next offset is readable. Returns at once if the offset is out of
-    /// range, because the read then reports the error.
-    async fn wait_for_batches(&mut self) -> Result<LogEnds, BrokerError> {
-        loop {
-            let end = *self.high_watermark.borrow_and_update();
-            if self.found.running.stopped.is_cancelled() {
-                return Err(self.stopped_error());
-            }
-            let partition = &self.found.running.partition;
-            let ends = LogEnds::at(partition, end);
-            if ends.readable(self.isolation) > self.next || is_past_end(partition, self.next, end) {
-                return Ok(ends);
-            }
-            tokio::select! {
-                changed = self.high_watermark.changed() => if changed.is_err() {
-                    return Err(self.stopped_error());
-                },
-                () = self.found.running.stopped.cancelled() => {}
-                // The other replicas may have elected a new leader while this node is disconnected
-                // from them.
-                () = tokio::time::sleep(QUORUM_CHECK_INTERVAL) => {
-                    if let Some(error) = self.fetcher.node.no_quorum_error(&self.found.running.partition) {
-                        return Err(error);
-                    }
-                }
-                // If another replica leads now, a consumer at the end of the log must continue
-                // there to receive new records.
-                changed = self.leadership.changed() => {
-                    if changed.is_err() {
-                        return Err(self.stopped_error());
-                    }
-                    if let Some(error) = self.fetcher.node.redirect_error(&self.found.running.partition) {
-                        return Err(error);
-                    }
-                }
-            }
-        }
-    }
-
-    fn stopped_error(&self) -> BrokerError {
-        self.fetcher
-            .node
-            .stopped_error(self.found.topic.topic.name.as_str())
-    }
-}
-
-/// Like [`read_below`], but removes markers and aborted batches.
-async fn read_visible(
-    partition: &Partition,
-    from: Offset,
-    max_bytes: usize,
-    isolation: Isolation,
-    ends: LogEnds,
-) -> Result<ReadBatches, BrokerError> {
-    let (read, aborted) = read_below(partition, from, max_bytes, isolation, ends).await?;
-    Ok(visible_batches(read, aborted))
-}
 
 /// Reads batches from `from` on. Returns no batches if the reader must wait for that offset.
 async fn read_below(
@@ -451,7 +261,11 @@ async fn read_below(
     max_bytes: usize,
     isolation: Isolation,
     ends: LogEnds,
+    role: ReadRole,
 ) -> Result<(ReadBatches, Vec<AbortedTransaction>), BrokerError> {
+    if role == ReadRole::Follower && from > ends.high_watermark {
+        return Ok((no_batches(from), Vec::new()));
+    }
     if is_past_end(partition, from, ends.high_watermark) {
         return Err(unreadable_offset_error(partition, from).await);
     }
@@ -460,7 +274,30 @@ async fn read_below(
             // The damage was just discovered. Another replica takes over the leadership soon.
             Err(BrokerError::new(Reason::NotLeader, damage.to_string()))
         }
+        // The log of the leader can start earlier.
+        Err(error @ ReadError::OutOfRange { .. }) if role == ReadRole::Follower => Err(
+            BrokerError::new(Reason::NotLeader, format!("{error}: ask the leader")),
+        ),
         read => Ok(read?),
+    }
+}
+
+fn no_batches(next_offset: Offset) -> ReadBatches {
+    ReadBatches {
+        bytes: Bytes::new(),
+        next_offset,
+        has_transactions: false,
+    }
+}
+
+fn nearer_replica_error(replica: NodeAddress) -> BrokerError {
+    let message = format!(
+        "node {} has a replica in the rack of the client: read there",
+        replica.id
+    );
+    BrokerError {
+        leader: Some(replica),
+        ..BrokerError::new(Reason::NotLeader, message)
     }
 }
 

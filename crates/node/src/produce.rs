@@ -125,15 +125,7 @@ impl Appender {
             Payload::Forwarded(_) => TopicConfig::MAX_MESSAGE_BYTES_LIMIT,
             _ => topic.config.max_message_bytes,
         };
-        if size > max_bytes as usize {
-            return Err(BrokerError::new(
-                Reason::BatchTooLarge,
-                format!(
-                    "the batch has {size} bytes, but {} accepts at most {max_bytes}: send smaller batches, or raise max.message.bytes",
-                    topic.name
-                ),
-            ));
-        }
+        check_size(size, max_bytes, &topic.name)?;
         admission.admit(&topic.name, &found.running.partition)?;
         let memory = match &request.payload {
             Payload::Reserved(_) => None,
@@ -141,6 +133,11 @@ impl Appender {
         };
         let timeout = request.timeout.unwrap_or(Produce::DEFAULT_TIMEOUT);
         let batch = request.payload.check(&topic.config, self.node.now())?;
+        let batch = match topic.config.compression {
+            None => batch,
+            Some(codec) => batch.with_compression(codec)?,
+        };
+        check_size(batch.bytes().len(), max_bytes, &topic.name)?;
         Ok(Prepared {
             appender: Arc::clone(self),
             producer: transactional_producer(&batch, transaction)?,
@@ -152,6 +149,18 @@ impl Appender {
             _memory: memory,
         })
     }
+}
+
+fn check_size(size: usize, max_bytes: u32, topic: &TopicName) -> Result<(), BrokerError> {
+    if size > max_bytes as usize {
+        return Err(BrokerError::new(
+            Reason::BatchTooLarge,
+            format!(
+                "the batch has {size} bytes, but {topic} accepts at most {max_bytes}: send smaller batches, or raise max.message.bytes"
+            ),
+        ));
+    }
+    Ok(())
 }
 
 fn transactional_producer(
@@ -220,16 +229,20 @@ fn check_timestamps(
     }
     let earliest = now.get().saturating_sub_unsigned(before);
     let latest = now.get().saturating_add_unsigned(after);
-    for record in batch.records()? {
+    for (index, record) in (0..).zip(batch.records()?) {
         let record = record?;
         let timestamp = record.timestamp.get();
         if record.timestamp != TimestampMs::NONE && !(earliest..=latest).contains(&timestamp) {
-            return Err(BrokerError::new(
+            let error = BrokerError::new(
                 Reason::InvalidTimestamp,
                 format!(
                     "a record has timestamp {timestamp}, but the topic accepts {earliest} to {latest} now: correct the producer's clock, or change the topic's message.timestamp.before.max.ms or message.timestamp.after.max.ms"
                 ),
-            ));
+            );
+            return Err(BrokerError {
+                record: Some(index),
+                ..error
+            });
         }
     }
     Ok(())
@@ -292,6 +305,7 @@ impl Prepared {
         match result.unwrap_or_else(|error| Err(self.appender.node.append_error(key, error))) {
             Ok(appended) => {
                 metrics.appended(self.acks, self.started.elapsed(), bytes, records);
+                partition.count_served(bytes);
                 if !appended.duplicate {
                     self.found.topic.traffic.produced(records, bytes);
                 }

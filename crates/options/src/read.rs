@@ -41,6 +41,9 @@ pub struct ReadArgs {
     /// The client id, which determines the quota
     #[arg(long, value_name = "ID", default_value = "quipu-consume")]
     client_id: String,
+    /// Read from the replicas in this rack or availability zone
+    #[arg(long, env = "QUIPU_CLIENT_RACK", value_name = "NAME")]
+    client_rack: Option<String>,
     #[command(flatten)]
     pub connect: ConnectArgs,
 }
@@ -55,7 +58,11 @@ enum IsolationArg {
 
 impl ReadArgs {
     pub fn connect(&self) -> BoxFuture<'_, Result<Client>> {
-        Box::pin(async move { self.connect.connect_as(&self.client_id).await })
+        Box::pin(async move {
+            let client = self.connect.connect_as(&self.client_id).await?;
+            client.set_rack(self.client_rack.as_deref().unwrap_or_default());
+            Ok(client)
+        })
     }
 
     pub fn consumer_config(&self) -> ConsumerConfig {

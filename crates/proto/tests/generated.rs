@@ -30,6 +30,7 @@ fn code_of_the_api_is_current() {
         "quipu/v1/groups.proto",
         "quipu/v1/health.proto",
         "quipu/v1/monitor.proto",
+        "quipu/v1/operations.proto",
         "quipu/v1/queues.proto",
         "quipu/v1/transactions.proto",
         "quipu/internal/v1/metadata.proto",

@@ -13,7 +13,7 @@ use quipu_model::{PartitionId, TimestampMs, TopicId, TopicName, batch::Record, h
 
 use crate::messages::{Cron, QueueName};
 
-pub const TOPIC_PREFIX: &str = "__scheduled-";
+pub const TOPIC_PREFIX: &str = quipu_model::TopicName::SCHEDULE_PREFIX;
 pub(crate) const ONCE_PARTITION: PartitionId = PartitionId::new(0);
 pub(crate) const CRON_PARTITION: PartitionId = PartitionId::new(1);
 

@@ -10,7 +10,10 @@
 //! During the copy, the replica votes and responds as before. If the copy is interrupted, it
 //! resumes when the leader sends the snapshot again.
 
-use std::{sync::Arc, time::Duration};
+use std::{
+    sync::{Arc, atomic::Ordering::Relaxed},
+    time::Duration,
+};
 
 use quipu_model::NodeId;
 use quipu_storage::{LogTransfer, LogTransferError, Manifest, ReserveError};
@@ -78,7 +81,9 @@ impl Partition {
                 })
                 .await?;
             self.inner().metrics.catch_up_received_bytes.inc_by(len);
+            self.inner().copied_bytes.fetch_add(len, Relaxed);
         }
+        self.inner().copied_bytes.store(0, Relaxed);
         if !copying.as_ref().is_some_and(LogTransfer::is_valid) {
             return Err(failed(
                 "the log was repaired during the copy: checking again which data is missing",

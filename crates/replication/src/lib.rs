@@ -18,6 +18,7 @@ mod elections;
 mod error;
 mod factory;
 mod failover;
+mod forced_voters;
 mod gaps;
 mod lifecycle;
 mod log_store;
@@ -49,13 +50,15 @@ mod transactions;
 mod transfer;
 mod transport;
 mod type_config;
+mod usage;
 
 #[cfg(test)]
 mod tests;
 
 pub use blocking::blocking;
 pub use error::{Acks, AppendError, Appended};
-pub use members::{FollowerProgress, Leadership, Members, StableMembership};
+pub use forced_voters::stored_voters;
+pub use members::{FollowerProgress, ForcedVoters, Leadership, Members, StableMembership};
 pub use messages::{
     AppendRequest, AppendResponse, BadMessage, CopyRequest, CopyResponse, QuiesceRequest,
     QuiesceResponse, Request, Response, SnapshotRequest, SnapshotResponse, TransferRequest,

@@ -242,7 +242,7 @@ impl LogReader {
             .entry_infos(RaftIndex::new(first), RaftIndex::new(end))
             .map_err(io::Error::other)?
             .into_iter()
-            .map(|info| Ok(from_entry_info(info)?))
+            .map(|info| Ok(self.replica.force_entry(from_entry_info(info)?)))
             .collect()
     }
 }
@@ -285,7 +285,7 @@ impl RaftLogReader<TypeConfig> for LogReader {
         }
         entries
             .into_iter()
-            .map(|entry| Ok(from_log_entry(entry)?))
+            .map(|entry| Ok(self.replica.force_entry(from_log_entry(entry)?)))
             .collect()
     }
 

@@ -62,3 +62,12 @@ pub struct FollowerProgress {
     /// The last entry in the leader's log.
     pub last: Option<RaftIndex>,
 }
+
+/// The replicas that continue a group without its lost voters. All survivors must use the same
+/// value.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct ForcedVoters {
+    pub lost: BTreeSet<NodeId>,
+    /// From 1 to [`Self::MAX_SURVIVORS`] nodes, none of which is lost.
+    pub survivors: BTreeSet<NodeId>,
+}

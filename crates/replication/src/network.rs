@@ -3,7 +3,10 @@
 use std::{
     future::{Future, ready},
     iter,
-    sync::{Arc, OnceLock},
+    sync::{
+        Arc, OnceLock,
+        atomic::{AtomicBool, Ordering},
+    },
     time::Duration,
 };
 
@@ -44,7 +47,7 @@ pub(crate) struct Network {
     /// The last term in which this replica has asked another one to take over its leadership.
     pub(crate) transferred_term: Arc<Mutex<Term>>,
     /// See [`crate::Replicator::announce_commits`].
-    pub(crate) announces_commits: bool,
+    pub(crate) announces_commits: Arc<AtomicBool>,
 }
 
 impl Network {
@@ -158,7 +161,7 @@ impl RaftNetworkV2<TypeConfig> for Peer {
         let transport = &self.network.transport;
         let (target, key) = (self.target, self.network.log.key());
         let timeout = option.hard_ttl().max(APPEND_TIMEOUT);
-        let announces_commits = self.network.announces_commits;
+        let announces_commits = Arc::clone(&self.network.announces_commits);
         let conflicts = (!self.heartbeats).then(|| Arc::clone(&self.conflicts));
         Box::pin(async move {
             let Some(first) = input.next().await else {
@@ -179,7 +182,7 @@ impl RaftNetworkV2<TypeConfig> for Peer {
                 let Some(last) = request.entries.last() else {
                     // The next append or heartbeat carries the commit index. A message of its own
                     // would double the messages of a batch.
-                    return ready(announces_commits || !follows_batch);
+                    return ready(announces_commits.load(Ordering::Relaxed) || !follows_batch);
                 };
                 follows_batch = !matches!(last.payload, Payload::Control(_));
                 ready(true)

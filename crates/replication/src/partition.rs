@@ -2,7 +2,10 @@
 
 use std::{
     io,
-    sync::{Arc, atomic::AtomicU64},
+    sync::{
+        Arc,
+        atomic::{AtomicU64, Ordering},
+    },
     time::Duration,
 };
 
@@ -60,6 +63,10 @@ pub(crate) struct Inner {
     pub(crate) append_lock: Mutex<()>,
     /// The number of failed confirmations of the leadership. Shortened ones do not count.
     pub(crate) failed_confirmations: AtomicU64,
+    /// See [`Partition::count_served`].
+    pub(crate) served_bytes: AtomicU64,
+    /// The bytes of the current catch-up that have arrived.
+    pub(crate) copied_bytes: AtomicU64,
     pub(crate) producer_locks: ProducerLocks,
     pub(crate) lifecycle: Arc<Lifecycle>,
     pub(crate) quiescence: Arc<Quiescence>,
@@ -323,6 +330,13 @@ impl Partition {
                 false => Err(self.not_leader(None)),
             }
         })
+    }
+
+    /// Makes this replica report each commit to its followers at once whenever it leads. See
+    /// [`crate::Replicator::announce_commits`].
+    pub fn announce_commits(&self) {
+        let announces = &self.inner.network.announces_commits;
+        announces.store(true, Ordering::Relaxed);
     }
 
     /// Returns whether the group is quiesced, as far as this replica knows.

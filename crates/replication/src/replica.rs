@@ -8,6 +8,7 @@ use quipu_storage::{ControlKind, EntryKind, LogTransfer, PartitionLog, ReadError
 use tokio::{sync::watch, time::Instant};
 
 use crate::{
+    members::ForcedVoters,
     pending_append::{PendingAppend, ProposalFailure},
     sequencer::Sequencer,
     type_config::{
@@ -64,6 +65,8 @@ pub(crate) struct Replica {
     pub(crate) requested_purge: watch::Sender<Option<(LogId, Offset)>>,
     /// The term of the last applied entry.
     pub(crate) applied_term: watch::Sender<Term>,
+    /// Set if the group has lost its majority for good.
+    pub(crate) forced_voters: watch::Sender<Option<Arc<ForcedVoters>>>,
     high_watermark: watch::Sender<Offset>,
 }
 
@@ -146,6 +149,7 @@ impl Replica {
             trimmed: watch::Sender::new(Offset::ZERO),
             requested_purge: watch::Sender::default(),
             applied_term: watch::Sender::new(Term::new(applied_term)),
+            forced_voters: watch::Sender::default(),
             high_watermark: watch::Sender::new(high_watermark),
         }
     }

@@ -224,7 +224,7 @@ impl Replicator {
         let factory = ReplicaFactory {
             network: Network {
                 transferred_term: Arc::default(),
-                announces_commits: self.announces_commits,
+                announces_commits: Arc::new(self.announces_commits.into()),
                 log: Arc::clone(&log),
                 transport: Arc::clone(&self.transport),
             },
@@ -279,6 +279,8 @@ impl Replicator {
             metrics: self.metrics.clone(),
             append_lock: Mutex::new(()),
             failed_confirmations: AtomicU64::new(0),
+            served_bytes: AtomicU64::new(0),
+            copied_bytes: AtomicU64::new(0),
             producer_locks: ProducerLocks::default(),
             lifecycle,
             quiescence,

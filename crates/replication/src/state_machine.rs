@@ -153,8 +153,8 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
     type SnapshotBuilder = SnapshotBuilder;
 
     async fn applied_state(&mut self) -> Result<(Option<RaftLogId>, StoredMembership), io::Error> {
-        let applied = self.replica.applied.lock();
-        Ok((applied.last, applied.membership.clone()))
+        let applied = self.replica.applied.lock().clone();
+        Ok((applied.last, self.replica.force_stored(applied.membership)))
     }
 
     async fn apply<S>(&mut self, mut entries: S) -> Result<(), io::Error>

@@ -82,6 +82,7 @@ async fn event_loop(
     sealed.mark_changed();
     let mut requested_purge = inner.replica.requested_purge.subscribe();
     let mut applied_term = inner.replica.applied_term.subscribe();
+    let mut forced_voters = inner.replica.forced_voters.subscribe();
     let mut quiesced = inner.quiescence.watch();
     let mut trimming: BackgroundTask = Fuse::terminated();
     let mut quiescing: BackgroundTask = Fuse::terminated();
@@ -93,6 +94,14 @@ async fn event_loop(
     let idle_timer = tokio::time::sleep(idle_check_interval);
     tokio::pin!(idle_timer);
     loop {
+        let forced = forced_voters.borrow_and_update().clone();
+        if forced.is_some_and(|forced| forced.replaces(&raft_handle.members().voters)) {
+            (quiescing, trimming) = (Fuse::terminated(), Fuse::terminated());
+            match restart_with_survivors(inner, factory, &raft_handle).await {
+                Some(again) => raft_handle = again,
+                None => break,
+            }
+        }
         if raft_handle.leading().is_ok() {
             inner.quiescence.on_leader_found();
         }
@@ -117,6 +126,7 @@ async fn event_loop(
             },
             // This task keeps the senders alive, so the result is never an error.
             _ = applied_term.changed() => {}
+            _ = forced_voters.changed() => {}
             _ = quiesced.changed() => {
                 idle = None;
                 idle_timer.as_mut().reset(Instant::now() + idle_check_interval);
@@ -185,7 +195,6 @@ async fn restart(
     factory: &ReplicaFactory,
     before: Option<&RaftHandle>,
 ) -> Option<RaftHandle> {
-    let key = inner.replica.log.key();
     let mut backoff = MIN_BACKOFF;
     let mut reason = match before.map(|before| before.raft.metrics()) {
         Some(metrics) => match metrics.borrow_watched().running_state.clone() {
@@ -209,19 +218,39 @@ async fn restart(
             inner.metrics.restarts.inc();
         }
         match factory.start(&inner.replica).await {
-            Ok(StartedRaft { raft_handle, .. }) => {
-                inner.quiescence.reset();
-                if inner.lifecycle.resume(raft_handle.clone()) {
-                    return Some(raft_handle);
-                }
-                if let Err(error) = raft_handle.raft.shutdown().await {
-                    tracing::warn!(topic_id = %key.topic, partition = %key.partition, %error, "the replica did not stop cleanly");
-                }
-                return None;
-            }
+            Ok(StartedRaft { raft_handle, .. }) => return resume(inner, raft_handle).await,
             Err(error) => reason = error,
         }
     }
+}
+
+/// Restarts the Raft instance, which reads its members only when it starts.
+async fn restart_with_survivors(
+    inner: &Arc<Inner>,
+    factory: &ReplicaFactory,
+    before: &RaftHandle,
+) -> Option<RaftHandle> {
+    let key = inner.replica.log.key();
+    tracing::warn!(topic_id = %key.topic, partition = %key.partition, "the replica continues without its lost voters");
+    // An instance that has ended by itself needs the restart too.
+    drop(before.raft.shutdown().await);
+    let Ok(StartedRaft { raft_handle, .. }) = factory.start(&inner.replica).await else {
+        return restart(inner, factory, Some(before)).await;
+    };
+    resume(inner, raft_handle).await
+}
+
+/// Continues with a new Raft instance. Stops it if the replica was shut down meanwhile.
+async fn resume(inner: &Inner, raft_handle: RaftHandle) -> Option<RaftHandle> {
+    inner.quiescence.reset();
+    if inner.lifecycle.resume(raft_handle.clone()) {
+        return Some(raft_handle);
+    }
+    if let Err(error) = raft_handle.raft.shutdown().await {
+        let key = inner.replica.log.key();
+        tracing::warn!(topic_id = %key.topic, partition = %key.partition, %error, "the replica did not stop cleanly");
+    }
+    None
 }
 
 /// Records a failure. Returns `None` if the replica must not be restarted.

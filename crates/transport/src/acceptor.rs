@@ -13,10 +13,11 @@ use tokio::{
 use crate::{
     cutoff::{Cutoff, Direction},
     pending::PendingConnection,
+    protocol::ListenerProtocol,
     security::TransportSecurity,
     socket::Socket,
     stream::Stream,
-    tls::{Alpn, Role, TlsMode},
+    tls::{Alpn, Certificates, Role, TlsMode},
 };
 
 const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
@@ -29,16 +30,41 @@ const TLS_REQUIRED: &str = "the client uses plaintext, but this node requires TL
 const HTTP_HINT: &[u8] = b"HTTP/1.1 400 Bad Request\r\nContent-Type: text/plain\r\n\
     Connection: close\r\n\r\nthis port requires TLS: use https://\n";
 
-/// Sets up the incoming connections of all ports of a node. Cloning it is cheap.
+/// Sets up the incoming connections of a port. Cloning it is cheap.
 #[derive(Clone, Debug)]
 pub struct Acceptor {
     pub(crate) security: Option<Arc<TransportSecurity>>,
+    mode: TlsMode,
+    /// `None` if the port presents the certificate of the node.
+    certificates: Option<Arc<Certificates>>,
 }
 
 impl Acceptor {
     /// Creates an acceptor. Without `security`, it passes all connections through.
     pub fn new(security: Option<Arc<TransportSecurity>>) -> Self {
-        Self { security }
+        Self {
+            mode: security.as_ref().map_or(TlsMode::Optional, |it| it.mode),
+            security,
+            certificates: None,
+        }
+    }
+
+    /// Returns the acceptor of a named listener. Without a protocol, it treats plaintext like the
+    /// other ports.
+    #[must_use]
+    pub fn for_listener(&self, name: &str, protocol: Option<ListenerProtocol>) -> Self {
+        let Some(security) = &self.security else {
+            return self.clone();
+        };
+        Self {
+            security: self.security.clone(),
+            mode: match protocol.map(ListenerProtocol::requires_tls) {
+                None => security.mode,
+                Some(true) => TlsMode::Required,
+                Some(false) => TlsMode::Optional,
+            },
+            certificates: security.of_listeners.get(name).cloned(),
+        }
     }
 
     /// Applies the limit of unauthenticated connections. Call it in the accept loop. It waits only
@@ -80,8 +106,7 @@ impl Acceptor {
 
     /// Whether the node must refuse a connection because it is not encrypted.
     pub(crate) fn lacks_tls(&self, origin: &Origin) -> bool {
-        let mode = self.security.as_ref().map(|security| security.mode);
-        !origin.is_encrypted && mode == Some(TlsMode::Required)
+        !origin.is_encrypted && self.mode == TlsMode::Required
     }
 
     /// Like [`Acceptor::handshake`], but the caller must check [`Acceptor::lacks_tls`].
@@ -101,6 +126,11 @@ impl Acceptor {
         };
         let incoming = Incoming {
             security,
+            mode: self.mode,
+            certificates: self
+                .certificates
+                .as_deref()
+                .unwrap_or(&security.certificates),
             address,
             pending,
             cutoff: pending.cutoff().unwrap_or_default(),
@@ -123,6 +153,8 @@ impl Acceptor {
 /// A new connection to a secure node.
 struct Incoming<'a> {
     security: &'a TransportSecurity,
+    mode: TlsMode,
+    certificates: &'a Certificates,
     address: IpAddr,
     pending: &'a PendingConnection,
     cutoff: Arc<Cutoff>,
@@ -141,7 +173,7 @@ impl Incoming<'_> {
             return Box::pin(self.encrypt(tcp, alpn)).await;
         }
         let mut stream = Stream::plaintext(tcp, self.pending.clone());
-        match self.security.mode {
+        match self.mode {
             TlsMode::Optional => stream = stream.counted_in(&self.security.plaintext_connections),
             TlsMode::Required => self.record_failure(TLS_REQUIRED),
         }
@@ -149,7 +181,7 @@ impl Incoming<'_> {
     }
 
     async fn encrypt(&self, tcp: TcpStream, alpn: Alpn) -> io::Result<(Stream, Origin)> {
-        let handshake = self.security.certificates.handshake();
+        let handshake = self.certificates.handshake();
         let socket = Socket::new(tcp, self.pending.clone());
         let tls = match handshake
             .acceptor(alpn)

@@ -81,6 +81,18 @@ impl GrpcServer {
         open_connections: Gauge,
         stop: CancellationToken,
     ) -> Self {
+        Self::for_clients(listener, acceptor, limits, open_connections, stop)
+            .route(Audience::Links, links)
+    }
+
+    /// Like [`GrpcServer::new`], for a port that serves no other nodes.
+    pub fn for_clients(
+        listener: TcpListener,
+        acceptor: Acceptor,
+        limits: GrpcLimits,
+        open_connections: Gauge,
+        stop: CancellationToken,
+    ) -> Self {
         Self {
             listener,
             acceptor,
@@ -90,7 +102,6 @@ impl GrpcServer {
             routes: Routes::default(),
             stop,
         }
-        .route(Audience::Links, links)
     }
 
     /// Adds a service for other nodes. It stays reachable if clients use all connections. On a

@@ -1,6 +1,6 @@
 //! The state that all connections of a secure node share.
 
-use std::{sync::Arc, time::Duration};
+use std::{collections::BTreeMap, path::PathBuf, sync::Arc, time::Duration};
 
 use futures::future::BoxFuture;
 use prometheus_client::{
@@ -17,7 +17,7 @@ use tokio::{
 use crate::{
     audit::AuditLog,
     pending::PendingLimit,
-    tls::{Certificates, TlsConfig, TlsError, TlsMode},
+    tls::{Certificates, Holder, Purpose, TlsConfig, TlsError, TlsMode},
 };
 
 /// The node compares the contents of the files. Kubernetes replaces symbolic links, which a watch
@@ -34,6 +34,10 @@ pub struct SecuritySettings {
     pub tls: TlsConfig,
     /// The advertised hosts, which the node's certificate must cover.
     pub hosts: Vec<String>,
+    /// Whether the node calls no other node. Its certificate may then be for servers only.
+    pub is_alone: bool,
+    /// The listeners that have their own certificate, by name.
+    pub listeners: BTreeMap<String, ListenerCertificate>,
     /// Whether the node refuses what the ACLs do not allow. If it does not and TLS is optional,
     /// other nodes need no certificate, so that an insecure cluster can migrate node by node.
     pub enforces_acls: bool,
@@ -42,10 +46,36 @@ pub struct SecuritySettings {
     pub max_connections: usize,
 }
 
+/// The certificate that a listener presents instead of the node's. Any CA may have issued it.
+#[derive(Clone, Debug, Default)]
+pub struct ListenerCertificate {
+    /// The directory with `tls.crt` and `tls.key`.
+    pub dir: PathBuf,
+    /// The advertised hosts, which the certificate must cover.
+    pub hosts: Vec<String>,
+}
+
+impl ListenerCertificate {
+    fn load(self, of_node: &TlsConfig, clock: Arc<dyn Clock>) -> Result<Certificates, TlsError> {
+        let config = TlsConfig {
+            cert: self.dir.join("tls.crt"),
+            key: self.dir.join("tls.key"),
+            ..of_node.clone()
+        };
+        let purpose = Purpose {
+            hosts: self.hosts,
+            holder: Holder::Listener,
+        };
+        // The metrics describe the certificate of the node.
+        Certificates::load(config, purpose, clock, &mut Registry::default())
+    }
+}
+
 /// The certificates of a node and its limits before authentication.
 #[derive(Debug)]
 pub struct TransportSecurity {
     pub(crate) certificates: Certificates,
+    pub(crate) of_listeners: BTreeMap<String, Arc<Certificates>>,
     pub(crate) mode: TlsMode,
     pub(crate) authenticates_nodes: bool,
     pub(crate) pending: Arc<PendingLimit>,
@@ -81,8 +111,22 @@ impl TransportSecurity {
             "Incoming connections that failed the TLS handshake or lacked the required TLS",
             handshake_failures.clone(),
         );
+        let mut of_listeners = BTreeMap::new();
+        for (name, certificate) in settings.listeners {
+            let loaded = certificate.load(&settings.tls, Arc::clone(&clock))?;
+            of_listeners.insert(name, Arc::new(loaded));
+        }
+        let purpose = Purpose {
+            hosts: settings.hosts,
+            holder: if settings.is_alone {
+                Holder::OnlyNode
+            } else {
+                Holder::Node
+            },
+        };
         Ok(Arc::new(Self {
-            certificates: Certificates::load(settings.tls, settings.hosts, clock, registry)?,
+            certificates: Certificates::load(settings.tls, purpose, clock, registry)?,
+            of_listeners,
             mode,
             authenticates_nodes: mode == TlsMode::Required || settings.enforces_acls,
             pending: PendingLimit::new(max_pending, registry),
@@ -115,9 +159,14 @@ impl TransportSecurity {
         })
     }
 
+    fn all_certificates(&self) -> impl Iterator<Item = &Certificates> {
+        let of_listeners = self.of_listeners.values().map(|it| &**it);
+        [&self.certificates].into_iter().chain(of_listeners)
+    }
+
     async fn run_blocking(self: &Arc<Self>, work: fn(&Certificates)) {
         let this = Arc::clone(self);
-        if let Err(error) = spawn_blocking(move || work(&this.certificates)).await {
+        if let Err(error) = spawn_blocking(move || this.all_certificates().for_each(work)).await {
             tracing::warn!(%error, "a check of the certificates did not finish");
         }
     }
@@ -129,6 +178,8 @@ impl TransportSecurity {
 
     /// Describes a failed reload and a certificate that expires soon.
     pub fn warnings(&self) -> Vec<String> {
-        self.certificates.warnings()
+        self.all_certificates()
+            .flat_map(Certificates::warnings)
+            .collect()
     }
 }

@@ -79,6 +79,15 @@ pub fn error_status(code: Code, error: &v1::Error) -> Status {
     Status::with_details(code, message, details.encode_to_vec().into())
 }
 
+/// Returns the error in the details of a status that [`error_status`] has created.
+pub fn status_error(status: &Status) -> Option<v1::Error> {
+    let details = pb::Status::decode(status.details()).ok()?.details;
+    let error = details
+        .iter()
+        .find(|it| it.type_url.ends_with("/quipu.v1.Error"))?;
+    v1::Error::decode(&error.value[..]).ok()
+}
+
 fn any(name: &str, message: &impl Message) -> Any {
     Any {
         type_url: format!("type.googleapis.com/{name}"),

@@ -104,6 +104,14 @@ impl Launch {
         let http = free_address()?.to_string();
         let kafka = free_address()?.to_string();
         let log = File::create(&self.log)?;
+        let listeners = [
+            ["--grpc-listen", &grpc],
+            ["--http-listen", &http],
+            ["--kafka-listen", &kafka],
+        ];
+        let listeners = listeners
+            .into_iter()
+            .filter(|[flag, _]| !self.arguments.iter().any(|it| it == flag));
         let child = Command::new("sh")
             .arg("-c")
             .arg(format!("{}\nexec \"$0\" \"$@\"", self.prelude))
@@ -111,8 +119,7 @@ impl Launch {
             .arg(self.command)
             .arg("--data-dir")
             .arg(&self.data)
-            .args(["--grpc-listen", &grpc, "--http-listen", &http])
-            .args(["--kafka-listen", &kafka])
+            .args(listeners.flatten())
             .args(&self.arguments)
             .stdin(Stdio::null())
             .stdout(log.try_clone()?)

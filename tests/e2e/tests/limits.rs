@@ -68,6 +68,7 @@ async fn stalled_readers_use_bounded_memory() -> Result<()> {
     let mut readers = Vec::new();
     for _ in 0..READERS {
         let request = FetchStreamRequest {
+            rack: String::new(),
             isolation: quipu_proto::v1::Isolation::ReadCommitted.into(),
             topic: "t".to_owned(),
             partition: 0,

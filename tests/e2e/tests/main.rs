@@ -25,6 +25,7 @@ mod manifests;
 mod module_cycles;
 mod monitoring;
 mod old_client;
+mod operations;
 mod patient;
 mod patterns;
 mod push;

@@ -10,6 +10,7 @@ use quipu_auth::{
 };
 use quipu_metadata::{BrokerError, Reason};
 use quipu_model::acl::Principal;
+use quipu_transport::ListenerProtocol;
 
 use super::Services;
 use crate::{
@@ -25,6 +26,7 @@ use crate::{
 pub struct Authenticator {
     services: Arc<Services>,
     origin: Origin,
+    protocol: Option<ListenerProtocol>,
     /// The `Authorization` header of the last request, and its caller.
     last: Mutex<Option<(Option<HeaderDigest>, Arc<Caller>)>>,
 }
@@ -44,20 +46,34 @@ pub enum SaslStep {
 }
 
 impl Authenticator {
-    pub(super) fn new(services: Arc<Services>, origin: Origin) -> Self {
+    pub(super) fn new(
+        services: Arc<Services>,
+        origin: Origin,
+        protocol: Option<ListenerProtocol>,
+    ) -> Self {
         Self {
             services,
             origin,
+            protocol,
             last: Mutex::default(),
         }
     }
 
     /// Authenticates a client that sends no credentials: by its certificate, or as `User:ANONYMOUS`
-    /// if the node enforces no ACLs.
+    /// if the node enforces no ACLs or the listener is `PLAINTEXT`.
     pub fn without_credentials(&self) -> Result<Arc<Caller>, BrokerError> {
         let Some(access) = &self.services.access else {
             return Ok(Caller::insecure(self.origin.address));
         };
+        let has_certificate = self.origin.certificate.is_some();
+        match self.protocol {
+            Some(ListenerProtocol::SaslSsl | ListenerProtocol::SaslPlaintext) => {
+                let message = "this listener requires a password or a token: add one, or use another listener";
+                return Err(BrokerError::new(Reason::Unauthenticated, message));
+            }
+            Some(ListenerProtocol::Ssl) if !has_certificate => return Err(certificate_required()),
+            _ => {}
+        }
         let (principal, proof) = match (&self.origin.certificate, access.config.enforcement) {
             (Some(holder), _) => {
                 // Administrators must be able to ask why a node is not ready.
@@ -72,6 +88,10 @@ impl Authenticator {
                 )
             }
             (None, Enforcement::Log) => (Principal::anonymous(), Proof::None),
+            (None, _) if self.protocol == Some(ListenerProtocol::Plaintext) => {
+                self.services.node.check_ready()?;
+                (Principal::anonymous(), Proof::None)
+            }
             (None, Enforcement::Enforce) => {
                 return Err(BrokerError::new(
                     Reason::Unauthenticated,
@@ -145,7 +165,8 @@ impl Authenticator {
     /// Returns the SASL mechanisms for this connection. An insecure node has none. Mechanisms that
     /// transmit a secret need TLS.
     pub fn mechanisms(&self) -> Vec<Mechanism> {
-        let Some(access) = &self.services.access else {
+        let access = self.services.access.as_ref();
+        let Some(access) = access.filter(|_| self.protocol != Some(ListenerProtocol::Ssl)) else {
             return Vec::new();
         };
         let mut mechanisms = Vec::from(ScramHash::VALUES.map(Mechanism::Scram));
@@ -222,7 +243,15 @@ impl Authenticator {
 
     /// A node that is not ready may have outdated users and ACLs.
     fn access(&self) -> Result<&Arc<Access>, BrokerError> {
+        if self.protocol == Some(ListenerProtocol::Ssl) {
+            return Err(certificate_required());
+        }
         self.services.node.check_ready()?;
         self.services.access()
     }
+}
+
+fn certificate_required() -> BrokerError {
+    let message = "this listener accepts only client certificates: use one without a password or a token, or use another listener";
+    BrokerError::new(Reason::Unauthenticated, message)
 }

@@ -40,9 +40,15 @@ impl Session {
 }
 
 impl<'a> ClusterCalls<'a> {
-    /// Returns the id, the controller and the nodes of the cluster.
+    /// Returns the id, the controller and the nodes of the cluster, with the addresses for the
+    /// client's listener.
     pub fn describe(self) -> ClusterDescription {
-        self.session.unrestricted().node.describe_cluster()
+        let mut cluster = self.session.unrestricted().node.describe_cluster();
+        cluster
+            .nodes
+            .iter_mut()
+            .for_each(|node| self.session.listener().describe(node));
+        cluster
     }
 
     /// Counts the replicas and leaders of each node.

@@ -171,21 +171,24 @@ impl<'a> RecordCalls<'a> {
     }
 
     /// Streams a partition from an offset on, up to `end` if it is given. A message has at most
-    /// `max_bytes`, or one batch. The stream charges each message to the client's quota. It skips
-    /// markers and, with [`Isolation::ReadCommitted`], aborted batches, so a message can be empty.
+    /// the request's `max_bytes`, or one batch. The stream charges each message to the client's
+    /// quota. It skips markers and, with [`Isolation::ReadCommitted`], aborted batches, so a
+    /// message can be empty.
     ///
     /// # Errors
     /// Returns an error if this node does not serve the partition. If the offset is out of range,
     /// the first message reports it.
     pub fn fetch_stream(
         self,
-        topic: &str,
-        partition: PartitionId,
-        offset: Offset,
-        isolation: Isolation,
-        max_bytes: usize,
+        request: &Fetch<'_>,
         end: Option<Offset>,
     ) -> Result<FetchStream, BrokerError> {
+        let Fetch {
+            topic,
+            partition,
+            offset,
+            ..
+        } = *request;
         let services = self
             .session
             .authorize(Operation::Read, Resource::Topic(topic))?;
@@ -197,14 +200,9 @@ impl<'a> RecordCalls<'a> {
                 .note(partition, &self.session.reader(), offset);
         }
         Ok(FetchStream {
-            stream: services.fetcher.fetch_stream(
-                self.session.quota_client(),
-                (topic, partition),
-                offset,
-                isolation,
-                max_bytes,
-                end,
-            )?,
+            stream: services
+                .fetcher
+                .fetch_stream(self.session.quota_client(), request, end)?,
             grant: self.session.grant(&[(ResourceType::Topic, topic)]),
             traffic: self.session.traffic(),
         })
@@ -218,11 +216,12 @@ impl<'a> RecordCalls<'a> {
         partition: PartitionId,
         isolation: Isolation,
         seen: Offset,
+        rack: &str,
     ) {
         self.session
             .unrestricted()
             .fetcher
-            .readable_end_changed(topic, partition, isolation, seen)
+            .readable_end_changed(topic, partition, isolation, seen, rack)
             .await;
     }
 

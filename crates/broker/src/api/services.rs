@@ -7,7 +7,7 @@ use quipu_node::{Appender, ClientShares, Fetcher, Groups, Node, Transactions};
 use quipu_queues::Queues;
 use quipu_transport::Acceptor;
 
-use crate::{access::Access, health::HealthChecker, sampler::Sampler};
+use crate::{access::Access, health::HealthChecker, sampler::Sampler, upkeep::Observer};
 
 /// Only the API has all components. It hands them out after it has authorized a request.
 #[derive(Debug)]
@@ -20,6 +20,9 @@ pub(crate) struct Services {
     pub(crate) queues: Arc<Queues>,
     pub(crate) health: Arc<HealthChecker>,
     pub(crate) sampler: Arc<Sampler>,
+    pub(crate) observer: Arc<Observer>,
+    /// See [`BrokerConfig::default_partitions`](crate::BrokerConfig::default_partitions).
+    pub(crate) default_partitions: u32,
     /// Limits the memory that the clients of one address may use.
     pub(crate) client_shares: ClientShares,
     /// `None` on an insecure node.

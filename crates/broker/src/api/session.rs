@@ -12,7 +12,7 @@ use quipu_model::{
 use quipu_node::{Reader, TrafficCounters};
 use quipu_queues::scheduled;
 
-use super::Services;
+use super::{Listener, Services};
 use crate::{
     access::{Caller, Grant},
     config::Enforcement,
@@ -52,6 +52,7 @@ pub struct Session {
     /// Private to this file, so that other modules must call `authorize` or `unrestricted` to reach
     /// the services.
     services: Arc<Services>,
+    listener: Listener,
     caller: Arc<Caller>,
     /// Distinguishes the reads of sessions with the same client id.
     id: u64,
@@ -61,14 +62,25 @@ pub struct Session {
 }
 
 impl Session {
-    pub(super) fn new(services: Arc<Services>, caller: Arc<Caller>, client_id: &str) -> Self {
+    pub(super) fn new(
+        services: Arc<Services>,
+        listener: Listener,
+        caller: Arc<Caller>,
+        client_id: &str,
+    ) -> Self {
         Self {
             services,
+            listener,
             caller,
             id: rand::random(),
             client_id: Mutex::new(client_id.into()),
             traffic: Mutex::default(),
         }
+    }
+
+    /// Returns the listener through which the client has connected.
+    pub fn listener(&self) -> &Listener {
+        &self.listener
     }
 
     /// Returns the authenticated client.

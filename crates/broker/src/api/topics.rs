@@ -4,9 +4,11 @@ use std::{collections::HashMap, sync::Arc};
 
 use futures::future::BoxFuture;
 use quipu_metadata::{BrokerError, NewTopic, Topic, default_replication_factor, validate_change};
-use quipu_model::{TopicId, TopicName, acl::Operation};
+use quipu_model::{NodeId, TopicId, TopicName, acl::Operation};
 use quipu_node::PartitionDescription;
-use quipu_proto::peer::v1::{AlterTopic, change_request::Change};
+use quipu_proto::peer::v1::{
+    AddPartitions, AlterTopic, PartitionPlacement, change_request::Change,
+};
 
 use super::session::{Resource, Session};
 
@@ -105,6 +107,20 @@ impl<'a> TopicCalls<'a> {
         default_replication_factor(&self.session.unrestricted().node.metadata.image())
     }
 
+    /// Returns the number of partitions of a new topic that does not specify it.
+    pub fn default_partitions(self) -> u32 {
+        let of_cluster = self.session.operations().config().partitions;
+        of_cluster.unwrap_or(self.session.unrestricted().default_partitions)
+    }
+
+    fn with_defaults(self, mut new: NewTopic) -> NewTopic {
+        if new.placement.is_empty() {
+            new.partitions
+                .get_or_insert_with(|| self.default_partitions());
+        }
+        new
+    }
+
     /// Creates a topic and waits until its partitions on this node have started.
     ///
     /// # Errors
@@ -112,7 +128,10 @@ impl<'a> TopicCalls<'a> {
     pub fn create_topic(self, new: NewTopic) -> BoxFuture<'a, Result<Arc<Topic>, BrokerError>> {
         Box::pin(async move {
             let services = self.session.authorize_new_topic(&new.name)?;
-            services.node.create_topic(new, self.session.author()).await
+            services
+                .node
+                .create_topic(self.with_defaults(new), self.session.author())
+                .await
         })
     }
 
@@ -143,7 +162,7 @@ impl<'a> TopicCalls<'a> {
         let services = self.session.authorize_new_topic(&new.name)?;
         validate_change(
             &services.node.metadata.image(),
-            Change::CreateTopic(new.into()),
+            Change::CreateTopic(self.with_defaults(new).into()),
         )
     }
 
@@ -187,7 +206,32 @@ impl<'a> TopicCalls<'a> {
         })
     }
 
-    /// Increases the number of partitions of a topic to `partitions`.
+    /// Validates [`TopicCalls::add_partitions`] without applying it.
+    ///
+    /// # Errors
+    /// Returns an error if the change would be rejected.
+    pub fn check_partitions(
+        self,
+        name: &str,
+        partitions: u32,
+        replicas: &[Box<[NodeId]>],
+    ) -> Result<(), BrokerError> {
+        let services = self
+            .session
+            .authorize(Operation::Alter, Resource::Topic(name))?;
+        let placement = replicas.iter().map(|nodes| PartitionPlacement {
+            replicas: nodes.iter().map(|node| node.get()).collect(),
+        });
+        let add = AddPartitions {
+            name: name.to_owned(),
+            partitions,
+            placement: placement.collect(),
+        };
+        validate_change(&services.node.metadata.image(), Change::AddPartitions(add))
+    }
+
+    /// Increases the number of partitions of a topic to `partitions`. `replicas` is empty, or has
+    /// the nodes of each new partition.
     ///
     /// # Errors
     /// Returns an error if the change is rejected or the cluster metadata cannot be changed now.
@@ -195,6 +239,7 @@ impl<'a> TopicCalls<'a> {
         self,
         name: &'a str,
         partitions: u32,
+        replicas: &'a [Box<[NodeId]>],
     ) -> BoxFuture<'a, Result<Arc<Topic>, BrokerError>> {
         Box::pin(async move {
             let services = self
@@ -202,7 +247,7 @@ impl<'a> TopicCalls<'a> {
                 .authorize(Operation::Alter, Resource::Topic(name))?;
             services
                 .node
-                .add_partitions(name, partitions, self.session.author())
+                .add_partitions(name, partitions, replicas, self.session.author())
                 .await
         })
     }

@@ -2,13 +2,15 @@
 
 use std::sync::Arc;
 
-use quipu_metadata::{BrokerError, ControllerChannel, NodeAddress, QuorumLost, Reason};
+use quipu_metadata::{
+    BrokerError, ControllerChannel, NodeAddress, QuorumLost, Reason, unused_node_id,
+};
 use quipu_model::NodeId;
 use quipu_node::{Dialer, Node, NodeAddresses, PROPAGATION_TIMEOUT};
 use quipu_proto::{
     peer::v1::{
-        ChangeRequest, ChangeResponse, WaitAppliedRequest, WaitAppliedResponse,
-        change_request::Change, controller_client::ControllerClient,
+        ChangeRequest, ChangeResponse, FindNodeIdRequest, FindNodeIdResponse, WaitAppliedRequest,
+        WaitAppliedResponse, change_request::Change, controller_client::ControllerClient,
         controller_server::Controller as ControllerApi,
     },
     v1,
@@ -110,6 +112,19 @@ impl ControllerService {
 
 #[tonic::async_trait]
 impl ControllerApi for ControllerService {
+    async fn find_node_id(
+        &self,
+        request: Request<FindNodeIdRequest>,
+    ) -> Result<Response<FindNodeIdResponse>, Status> {
+        self.node.check_ready()?;
+        let configured = NodeId::new(request.get_ref().node_id);
+        let (id, replaces) = unused_node_id(&self.node.metadata.image(), configured);
+        Ok(Response::new(FindNodeIdResponse {
+            node_id: id.get(),
+            replaces: replaces.map_or(0, NodeId::get),
+        }))
+    }
+
     async fn wait_applied(
         &self,
         request: Request<WaitAppliedRequest>,

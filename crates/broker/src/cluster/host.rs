@@ -19,7 +19,7 @@ use quipu_transport::{
 use tokio::sync::watch;
 
 use super::revisions::DirectoryCheck;
-use crate::failure::NodeFailure;
+use crate::{directory_notes::DirectoryNotes, failure::NodeFailure};
 
 /// The state of this node that the peer links need.
 #[derive(Debug)]
@@ -29,6 +29,7 @@ pub(crate) struct NodeHost {
     pub(crate) initial_voters: Box<[NodeId]>,
     pub(crate) store: Arc<Store>,
     pub(crate) data_dir: PathBuf,
+    pub(crate) notes: DirectoryNotes,
     pub(crate) clock: Arc<ClusterClock>,
     pub(crate) table: Arc<PartitionTable>,
     pub(crate) metadata: Arc<Metadata>,
@@ -118,7 +119,8 @@ impl Host for NodeHost {
 
     fn verify_peer(&self, peer: NodeIdentity) -> BoxFuture<'static, Result<(), Rejection>> {
         let (node, image) = (peer.node, self.metadata.image());
-        if image.removed_nodes.contains(&node) {
+        let forced = self.notes.forced_voters.as_ref();
+        if image.removed_nodes.contains(&node) || forced.is_some_and(|it| it.lost.contains(&node)) {
             return Box::pin(ready(Err(node_removed_error(node).message.into())));
         }
         if let Err(reason) = self.check_forming(&peer) {

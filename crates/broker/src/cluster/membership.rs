@@ -2,10 +2,12 @@
 
 use std::{collections::BTreeSet, sync::Arc, time::Duration};
 
-use quipu_metadata::{BrokerError, Controller, ControllerChannel, Metadata, MetadataImage, Reason};
+use quipu_metadata::{
+    BrokerError, Controller, ControllerChannel, Metadata, MetadataImage, Reason, RegisteredNode,
+};
 use quipu_model::{NodeId, Offset};
 use quipu_node::NodeAddresses;
-use quipu_proto::peer::v1::{ChangeRequest, RegisterNode, change_request::Change};
+use quipu_proto::peer::v1::{ChangeRequest, DeclareLost, RegisterNode, change_request::Change};
 use quipu_replication::{AppendError, Partition};
 use tokio::time::Instant;
 
@@ -59,16 +61,16 @@ impl Registration {
         }
     }
 
-    /// Repeats the registration until the metadata has this node's feature level. A controller of
-    /// an older version does not store the level.
+    /// Repeats the registration until the metadata has this node's feature level and listeners. A
+    /// controller of an older version does not store them.
     pub(crate) async fn publish_feature_level(&self, controller: &Controller, metadata: &Metadata) {
         let id = NodeId::new(self.node.node_id);
-        while metadata
-            .image()
-            .nodes
-            .get(&id)
-            .is_some_and(|known| known.feature_level < self.node.feature_level)
-        {
+        let is_incomplete = |known: &RegisteredNode| {
+            known.feature_level < self.node.feature_level
+                || known.grpc_listeners != self.node.grpc_listeners
+                || known.kafka_listeners != self.node.kafka_listeners
+        };
+        while metadata.image().nodes.get(&id).is_some_and(is_incomplete) {
             tokio::time::sleep(Self::MAX_BACKOFF).await;
             let _ = controller
                 .change(Change::RegisterNode(self.node.clone()))
@@ -76,10 +78,39 @@ impl Registration {
         }
     }
 
-    /// Returns whether the cluster reports that this node was removed.
+    /// Removes the nodes that a forced recovery has named, unless the metadata shows them as
+    /// removed. Retries until it succeeds, because the other survivors may still have to register.
+    pub(crate) async fn declare_lost(
+        lost: &BTreeSet<NodeId>,
+        controller: &Controller,
+        metadata: &Metadata,
+    ) {
+        while !lost.is_subset(&metadata.image().removed_nodes) {
+            let nodes = lost.iter().map(|node| node.get()).collect();
+            let declaring =
+                controller.change_and_wait(Change::DeclareLost(DeclareLost { nodes }), None);
+            if let Err(error) = declaring.await {
+                tracing::info!(%error, "could not remove the lost nodes yet: retrying");
+                tokio::time::sleep(Self::MAX_BACKOFF).await;
+            }
+        }
+    }
+
+    /// Returns whether any node reports that this one was removed. Nodes that return after a forced
+    /// recovery still accept each other.
     pub(crate) async fn was_removed(&self, metadata: &Metadata) -> bool {
-        let result = self.register_with_seeds(metadata, no_leader_error()).await;
-        result.is_err_and(|error| error.reason == Reason::NodeRemoved)
+        for seed in self.all_seeds() {
+            let result = self.register_at(&seed, metadata).await;
+            if result.is_err_and(|error| error.reason == Reason::NodeRemoved) {
+                return true;
+            }
+        }
+        false
+    }
+
+    fn all_seeds(&self) -> BTreeSet<String> {
+        let known = self.node_addresses.others().into_values();
+        known.chain(self.seeds.iter().cloned()).collect()
     }
 
     /// Asks the known nodes and the seeds to register this node.
@@ -91,35 +122,33 @@ impl Registration {
         metadata: &Metadata,
         mut last: BrokerError,
     ) -> Result<Offset, BrokerError> {
-        let cluster_id = metadata.image().cluster_id;
-        let mut seeds: BTreeSet<_> = self.node_addresses.others().into_values().collect();
-        seeds.extend(self.seeds.iter().cloned());
-        for seed in seeds {
-            let request = ChangeRequest {
-                cluster_id: cluster_id
-                    .map_or_else(Vec::new, |id| id.as_bytes().to_vec())
-                    .into(),
-                hops: 1,
-                principal: String::new(),
-                change: Some(Change::RegisterNode(self.node.clone())),
-            };
-            let deadline = Instant::now() + Self::TIMEOUT;
-            match self
-                .controller_channel
-                .send_change(&seed, request, deadline)
-                .await
-            {
-                Ok(response) => match response.error {
-                    None => return Ok(Offset::new(response.offset)),
-                    Some(error) => last = error.into(),
-                },
-                Err(error) => last = error,
-            }
-            if !last.reason.is_retryable() {
-                break;
+        for seed in self.all_seeds() {
+            match self.register_at(&seed, metadata).await {
+                Err(error) if error.reason.is_retryable() => last = error,
+                result => return result,
             }
         }
         Err(last)
+    }
+
+    async fn register_at(&self, address: &str, metadata: &Metadata) -> Result<Offset, BrokerError> {
+        let cluster_id = metadata.image().cluster_id;
+        let request = ChangeRequest {
+            cluster_id: cluster_id
+                .map_or_else(Vec::new, |id| id.as_bytes().to_vec())
+                .into(),
+            hops: 1,
+            principal: String::new(),
+            change: Some(Change::RegisterNode(self.node.clone())),
+        };
+        let deadline = Instant::now() + Self::TIMEOUT;
+        let response = self
+            .controller_channel
+            .send_change(address, request, deadline)
+            .await?;
+        response
+            .error
+            .map_or(Ok(Offset::new(response.offset)), |error| Err(error.into()))
     }
 }
 
@@ -136,6 +165,7 @@ pub(crate) struct MetadataMembers {
     pub(crate) node: NodeId,
     pub(crate) partition: Partition,
     pub(crate) metadata: Arc<Metadata>,
+    pub(crate) node_addresses: Arc<NodeAddresses>,
 }
 
 impl MetadataMembers {
@@ -168,26 +198,43 @@ impl MetadataMembers {
             }
         }
         let voters: Vec<_> = members.voters.iter().copied().collect();
-        let target = target_voters(&image, &voters);
-        if target != voters {
+        let mut target = target_voters(&image, &voters, |it| self.node_addresses.is_reachable(it));
+        // After a forced recovery, each decision needs all survivors until the voters change.
+        let is_forced = members.changing && image.has_lost_nodes;
+        if is_forced {
+            target.sort_by_key(|node| *node != self.node);
+            target.truncate(VOTERS_AFTER_LOSS);
+        }
+        if target != voters || is_forced {
             self.partition.change_voters(&target, Self::TIMEOUT).await?;
         }
         Ok(())
     }
 }
 
-/// Returns the voters after the removed and draining ones are replaced. The number of voters does
-/// not decrease as long as other nodes are available.
-fn target_voters(image: &MetadataImage, voters: &[NodeId]) -> Vec<NodeId> {
+/// The number of voters to which a cluster returns after it has lost nodes.
+const VOTERS_AFTER_LOSS: usize = 3;
+
+/// Returns the voters after the removed and draining ones are replaced, and the silent ones whose
+/// replicas are rebuilt. The number of voters does not decrease as long as other nodes are
+/// available.
+fn target_voters(
+    image: &MetadataImage,
+    voters: &[NodeId],
+    is_reachable: impl Fn(NodeId) -> bool,
+) -> Vec<NodeId> {
     let is_leaving = |node: &NodeId| {
-        let draining = image.nodes.get(node).is_some_and(|known| known.draining);
-        draining || image.removed_nodes.contains(node)
+        let is_gone =
+            |known: &RegisteredNode| known.filling && !known.maintenance && !is_reachable(*node);
+        let known = image.nodes.get(node);
+        known.is_some_and(|known| known.draining || is_gone(known))
+            || image.removed_nodes.contains(node)
     };
     let mut others: Vec<_> = image
         .nodes
         .keys()
         .copied()
-        .filter(|node| !voters.contains(node) && !is_leaving(node))
+        .filter(|node| !voters.contains(node) && !is_leaving(node) && is_reachable(*node))
         .collect();
     others.sort_unstable();
     let mut others = others.into_iter();
@@ -206,6 +253,11 @@ fn target_voters(image: &MetadataImage, voters: &[NodeId]) -> Vec<NodeId> {
             }
         })
         .collect();
+    let missing = VOTERS_AFTER_LOSS.saturating_sub(target.len());
+    // Two voters tolerate fewer failures than one.
+    if image.has_lost_nodes && others.len() >= missing {
+        target.extend(others.take(missing));
+    }
     target.sort_unstable();
     target
 }
@@ -229,7 +281,7 @@ mod tests {
                 address: "localhost:9093".to_owned(),
                 directory_id: vec![1; 16].into(),
                 rack: String::new(),
-                kafka_address: String::new(),
+                ..NodeRegistered::default()
             })
         });
         for record in registered.chain(more) {
@@ -241,7 +293,7 @@ mod tests {
 
     fn target(image: &MetadataImage) -> Vec<u64> {
         let voters = [1, 2, 3].map(NodeId::new);
-        let target = target_voters(image, &voters);
+        let target = target_voters(image, &voters, |_| true);
         target.into_iter().map(NodeId::get).collect()
     }
 

@@ -9,6 +9,7 @@ mod membership;
 mod reassignment;
 mod removal;
 mod revisions;
+mod verification;
 
 pub(crate) use bootstrap::{BootstrapOutcome, wait_for_bootstrap};
 pub(crate) use controller_channel::{ControllerService, GrpcControllerChannel};
@@ -20,3 +21,4 @@ pub(crate) use membership::{MetadataMembers, Registration};
 pub(crate) use reassignment::ReassignmentController;
 pub(crate) use removal::RemovalWatcher;
 pub(crate) use revisions::{older_copy_error, renew_revisions};
+pub(crate) use verification::Verifications;

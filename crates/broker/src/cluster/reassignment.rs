@@ -19,16 +19,17 @@ use tokio::{
     time::{Instant, MissedTickBehavior},
 };
 
-use super::{MetadataMembers, links::Links};
+use super::{MetadataMembers, Verifications, links::Links};
 
 /// Carries out the reassignments of the partitions that this node leads, and transfers leadership
-/// to preferred replicas or away from a full disk.
+/// to preferred replicas or away from a full disk or a node in maintenance.
 #[derive(Debug)]
 pub(crate) struct ReassignmentController {
     pub(crate) node: Arc<Node>,
     pub(crate) queues: Arc<Queues>,
     pub(crate) replicator: Replicator,
     pub(crate) members: MetadataMembers,
+    pub(crate) verifications: Verifications,
     /// Notified when this node starts to lead a partition.
     pub(crate) wake: Arc<Notify>,
     /// The nodes that this node is connected to.
@@ -40,6 +41,13 @@ pub(crate) struct ReassignmentController {
 
 /// The moving partitions that this node leads, with the epoch of each.
 type LedMoves = HashMap<PartitionKey, LeaderEpoch>;
+
+/// The reason why this node should lead no partition.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Unfit {
+    DiskFull,
+    Maintenance,
+}
 
 /// The reason why a step of a reassignment failed.
 #[derive(Debug, thiserror::Error)]
@@ -84,7 +92,9 @@ impl ReassignmentController {
             // node breaks.
             self.links.announce_disk_full(is_full);
             if is_full {
-                self.transfer_all_leaders().await;
+                self.transfer_all_leaders(Unfit::DiskFull).await;
+            } else if self.is_in_maintenance(self.node.id) {
+                self.transfer_all_leaders(Unfit::Maintenance).await;
             } else if Instant::now() >= preferred {
                 preferred = Instant::now() + Self::PREFERRED_LEADER_INTERVAL;
                 self.elect_preferred_leaders().await;
@@ -112,6 +122,7 @@ impl ReassignmentController {
         {
             self.node.controller()?.catch_up().await?;
         }
+        self.verifications.retain(&led);
         *confirmed = led;
         Ok(())
     }
@@ -173,6 +184,9 @@ impl ReassignmentController {
             }
             if !target.contains(&self.node.id) {
                 self.transfer_before_removal(assignment, partition).await?;
+                return Ok(false);
+            }
+            if target.len() == 1 && !self.verifications.has_passed(partition, &self.wake) {
                 return Ok(false);
             }
             partition
@@ -240,9 +254,16 @@ impl ReassignmentController {
             || follower.any(|follower| is_nearly_caught_up(follower) && follower.matched >= needed)
     }
 
-    /// Transfers all partitions that this node leads to replicas with disk space. This node's disk
-    /// is full, so it would reject every produce request.
-    async fn transfer_all_leaders(&self) {
+    fn is_in_maintenance(&self, node: NodeId) -> bool {
+        let image = self.node.metadata.image();
+        image
+            .nodes
+            .get(&node)
+            .is_some_and(|known| known.maintenance)
+    }
+
+    /// Transfers all partitions that this node leads to replicas with disk space.
+    async fn transfer_all_leaders(&self, reason: Unfit) {
         for entry in self.node.table.snapshot().values() {
             if entry.topic.is_queue_state() {
                 // The leadership of a state partition follows the leader of its data partition.
@@ -259,15 +280,19 @@ impl ReassignmentController {
                     .borrow()
                     .difference(&self.disk_full.borrow())
                     .copied()
+                    .filter(|node| reason == Unfit::DiskFull || !self.is_in_maintenance(*node))
                     .collect();
                 for node in leader_candidates(&members, partition.progress(), &available) {
+                    if reason == Unfit::Maintenance {
+                        self.queues.drain(partition.key()).await;
+                    }
                     match partition.transfer_leader(node, Self::TIMEOUT).await {
                         Ok(()) => {
-                            tracing::info!(topic = %entry.topic.name, partition = %partition.key().partition, %node, "transferred leadership to another replica because this node's disk is full");
+                            tracing::info!(topic = %entry.topic.name, partition = %partition.key().partition, %node, ?reason, "transferred leadership to another replica");
                             break;
                         }
                         Err(error) => {
-                            tracing::info!(topic = %entry.topic.name, partition = %partition.key().partition, %node, %error, "could not transfer leadership to another replica, and this node's disk is full");
+                            tracing::info!(topic = %entry.topic.name, partition = %partition.key().partition, %node, ?reason, %error, "could not transfer leadership to another replica");
                         }
                     }
                 }
@@ -293,6 +318,7 @@ impl ReassignmentController {
                 if voter
                     && up
                     && !disk_full
+                    && !self.is_in_maintenance(preferred)
                     && self.may_vote(assignment, partition, preferred)
                     && !entry.topic.is_hidden()
                 {

@@ -106,6 +106,8 @@ fn out_of_service(checker: &HealthChecker) -> Option<String> {
         Some("shutting down".to_owned())
     } else if *checker.node.removed.borrow() {
         Some("the node was removed from the cluster: it may be shut down".to_owned())
+    } else if let Some(lost) = checker.node.obstacle() {
+        Some(format!("the node cannot join its cluster: {lost}"))
     } else if checker.node.metadata_leader().is_none() {
         Some("the metadata partition has no known leader".to_owned())
     } else if !*checker.node.ready.borrow() {

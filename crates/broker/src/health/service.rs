@@ -3,16 +3,19 @@
 use std::sync::Arc;
 
 use quipu_proto::peer::v1::{
-    CheckNodeRequest, CheckNodeResponse, health_server::Health as HealthApi,
+    CheckNodeRequest, CheckNodeResponse, NodeUsage, ReportUsageRequest,
+    health_server::Health as HealthApi,
 };
 use tonic::{Request, Response, Status};
 
 use super::{HealthChecker, cluster::report};
+use crate::upkeep::Observer;
 
 /// Reports this node's health to other members.
 #[derive(Clone, Debug)]
 pub(crate) struct HealthService {
     pub(crate) checker: Arc<HealthChecker>,
+    pub(crate) observer: Arc<Observer>,
 }
 
 #[tonic::async_trait]
@@ -22,5 +25,12 @@ impl HealthApi for HealthService {
         _: Request<CheckNodeRequest>,
     ) -> Result<Response<CheckNodeResponse>, Status> {
         Ok(Response::new(report(&self.checker).await))
+    }
+
+    async fn report_usage(
+        &self,
+        _: Request<ReportUsageRequest>,
+    ) -> Result<Response<NodeUsage>, Status> {
+        Ok(Response::new(self.observer.own_usage()))
     }
 }

@@ -1,8 +1,11 @@
 //! `quipu cluster`.
 
+mod config;
 mod history;
+mod maintenance;
 mod older_nodes;
 mod rebalance;
+mod recover;
 mod status;
 
 use std::{
@@ -56,6 +59,13 @@ Examples:
         #[arg(long)]
         json: bool,
     },
+    /// Show or change the settings of the cluster, such as the defaults of topics
+    Config(config::ConfigArgs),
+    /// Move the leaders away from a node, and keep its replicas while it is down
+    Maintenance(maintenance::MaintenanceArgs),
+    /// Continue without nodes whose data is lost, although they had the majority. Acknowledged
+    /// records can be lost
+    Recover(recover::RecoverArgs),
     /// List all changes of topics, users, ACLs and nodes, with their times and principals
     History(history::HistoryArgs),
     /// Move the replicas of a partition to other nodes
@@ -117,8 +127,11 @@ pub(crate) async fn run(args: ClusterArgs) -> Result<()> {
             json,
         } => status::run(&connect, wait, json).await,
         ClusterCommand::Nodes { connect, json } => {
-            let cluster = admin(&connect).await?.describe_cluster().await?;
-            print_nodes(&cluster, json)
+            let client = connect.connect().await?;
+            let cluster = client.admin().describe_cluster().await?;
+            // The nodes are worth printing for a client without the right to see this.
+            let activity = client.operations().activity().await.unwrap_or_default();
+            print_nodes(&cluster, &activity.maintenance, json)
         }
         ClusterCommand::Reassign {
             topic,
@@ -137,6 +150,9 @@ pub(crate) async fn run(args: ClusterArgs) -> Result<()> {
             }
             wait_for_move(&admin, &topic, partition).await
         }
+        ClusterCommand::Config(args) => config::run(args).await,
+        ClusterCommand::Maintenance(args) => maintenance::run(args).await,
+        ClusterCommand::Recover(args) => recover::run(args).await,
         ClusterCommand::History(args) => history::run(args).await,
         ClusterCommand::Rebalance(args) => rebalance::run(args).await,
         ClusterCommand::TransferLeader {
@@ -163,7 +179,7 @@ async fn admin(connect: &ConnectArgs) -> Result<Admin> {
     Ok(connect.connect().await?.admin())
 }
 
-fn print_nodes(cluster: &ClusterDescription, json: bool) -> Result<()> {
+fn print_nodes(cluster: &ClusterDescription, maintenance: &[u64], json: bool) -> Result<()> {
     let mut out = stdout().lock();
     let address = |node: &NodeState| {
         let named = cluster.nodes.iter().find(|named| named.id == node.id);
@@ -177,6 +193,7 @@ fn print_nodes(cluster: &ClusterDescription, json: bool) -> Result<()> {
                 "rack": node.rack,
                 "reached": node.reached,
                 "draining": node.draining,
+                "maintenance": maintenance.contains(&node.id),
                 "metadata_voter": node.metadata_voter,
                 "replicas": node.replicas,
                 "leaders": node.leaders,
@@ -200,7 +217,10 @@ fn print_nodes(cluster: &ClusterDescription, json: bool) -> Result<()> {
             role.to_owned(),
             node.replicas.to_string(),
             node.leaders.to_string(),
-            state.to_owned(),
+            match maintenance.contains(&node.id) {
+                true => format!("{state}, in maintenance"),
+                false => state.to_owned(),
+            },
         ]
     };
     let rows: Vec<_> = cluster.states.iter().map(row).collect();

@@ -7,12 +7,12 @@ use std::{
 };
 
 use anyhow::{Result, ensure};
-use quipu_client::{ClusterHealth, ErrorKind, HealthProblem, ProblemKind};
+use quipu_client::{ClusterHealth, ErrorKind, HealthProblem, ProblemKind, operations::Activity};
 use serde_json::{Value, json};
 use tokio::time::Instant;
 
 use super::{admin, older_nodes};
-use crate::{connect::ConnectArgs, progress};
+use crate::{connect::ConnectArgs, progress, units::format_bytes};
 
 /// The interval between health checks while waiting.
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
@@ -38,11 +38,16 @@ pub(super) async fn run(connect: &ConnectArgs, wait: Option<Duration>, json: boo
         tokio::time::sleep(CHECK_INTERVAL).await;
     };
     progress::show("")?;
+    // The health is worth printing without this, and older brokers do not have it.
+    let activity = async { anyhow::Ok(connect.connect().await?.operations().activity().await?) };
+    let activity = activity.await.unwrap_or_default();
     let mut out = stdout().lock();
     if json {
-        writeln!(out, "{}", to_json(&health))?;
+        let mut object = to_json(&health);
+        object["activity"] = activity_to_json(&activity);
+        writeln!(out, "{object}")?;
     } else {
-        print(&mut out, &health)?;
+        print(&mut out, &health, &activity)?;
     }
     let problems = count_faults(&health);
     ensure!(
@@ -95,6 +100,46 @@ fn to_json(health: &ClusterHealth) -> Value {
     object
 }
 
+fn activity_to_json(activity: &Activity) -> Value {
+    let moves = activity.moves.iter().map(|it| {
+        json!({
+            "topic": it.topic,
+            "partition": it.partition,
+            "leaving": it.leaving,
+            "joining": it.joining,
+            "copied_bytes": it.copied_bytes,
+            "total_bytes": it.total_bytes,
+        })
+    });
+    json!({"moves": moves.collect::<Value>(), "notes": activity.notes, "maintenance": activity.maintenance})
+}
+
+fn print_activity(out: &mut impl Write, activity: &Activity) -> Result<()> {
+    for node in &activity.maintenance {
+        writeln!(out, "node {node} is in maintenance")?;
+    }
+    for note in &activity.notes {
+        writeln!(out, "{note}")?;
+    }
+    if !activity.moves.is_empty() {
+        let sizes = activity
+            .moves
+            .iter()
+            .map(|it| (it.copied_bytes as f64, it.total_bytes as f64));
+        let (copied, total) = sizes.fold((0.0, 0.0), |sum, it| (sum.0 + it.0, sum.1 + it.1));
+        let (count, copied, total) = (
+            activity.moves.len(),
+            format_bytes(copied),
+            format_bytes(total),
+        );
+        writeln!(
+            out,
+            "{count} partition(s) are moving: {copied} of {total} copied"
+        )?;
+    }
+    Ok(())
+}
+
 /// Adds the fields that `metadata_leader` and `problems` replace. Scripts still read them.
 fn add_deprecated_fields(object: &mut Value, health: &ClusterHealth) {
     let mut unreachable = BTreeSet::new();
@@ -116,7 +161,7 @@ fn add_deprecated_fields(object: &mut Value, health: &ClusterHealth) {
     object["troubles"] = json!(of_partitions);
 }
 
-fn print(out: &mut impl Write, health: &ClusterHealth) -> Result<()> {
+fn print(out: &mut impl Write, health: &ClusterHealth, activity: &Activity) -> Result<()> {
     let leader = match health.metadata_leader {
         0 => "no node".to_owned(),
         node => format!("node {node}"),
@@ -129,6 +174,7 @@ fn print(out: &mut impl Write, health: &ClusterHealth) -> Result<()> {
     for problem in health.problems.iter().take(MAX_PROBLEMS) {
         writeln!(out, "{}", line(problem))?;
     }
+    print_activity(out, activity)?;
     let (replicas, leaders) = (health.uneven_replicas, health.uneven_leaders);
     if replicas + leaders > 0 {
         writeln!(
@@ -183,7 +229,7 @@ mod tests {
             ..ClusterHealth::default()
         };
         let mut out = Vec::new();
-        super::print(&mut out, &health).unwrap();
+        super::print(&mut out, &health, &super::Activity::default()).unwrap();
         String::from_utf8(out).unwrap()
     }
 

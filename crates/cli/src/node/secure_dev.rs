@@ -139,6 +139,8 @@ fn hosts(settings: &NodeSettings) -> Vec<String> {
         .iter()
         .chain(&settings.kafka_advertise);
     let advertised = advertised
+        .flat_map(|list| list.split(','))
+        .filter_map(|entry| entry.trim().rsplit("://").next())
         .filter_map(|address| address.rsplit_once(':'))
         .map(|(host, _)| host.trim_matches(['[', ']']).to_owned());
     let mut hosts = vec!["localhost".to_owned()];

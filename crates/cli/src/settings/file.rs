@@ -56,7 +56,11 @@ fn as_option(key: &str, value: Value) -> Value {
             bytes.to_string().into()
         }
         ("data_dir", Value::String(_)) => Value::Array(vec![value]),
-        ("voters" | "join", Value::Array(items)) => {
+        (
+            "voters" | "join" | "kafka_listen" | "kafka_advertise" | "grpc_listen"
+            | "advertised_grpc" | "listener_security" | "listener_certs",
+            Value::Array(items),
+        ) => {
             let texts: Option<Vec<_>> = items.iter().map(Value::as_str).collect();
             texts.map_or_else(|| value.clone(), |texts| texts.join(",").into())
         }

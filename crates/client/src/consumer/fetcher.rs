@@ -32,6 +32,10 @@ const STREAMS_PER_CONNECTION: usize = 100;
 /// streams of the connection share.
 const MAX_STALL: Duration = Duration::from_secs(1);
 
+/// After this many attempts without progress, the fetcher reads from the leader. The client may be
+/// unable to reach the replica in its rack.
+const MAX_ATTEMPTS_IN_RACK: u32 = 5;
+
 /// The connections of one consumer. They are not shared with other users of the client, because
 /// unread data fills their flow-control windows. Each stream holds a reference to its connection,
 /// so the reference count shows the number of streams.
@@ -162,6 +166,10 @@ impl Fetcher {
             max_bytes: self.config.fetch_max_bytes,
             end_offset: self.end.map(Offset::get),
             isolation: isolation_to_proto(self.config.isolation).into(),
+            rack: match attempt < MAX_ATTEMPTS_IN_RACK {
+                true => self.cluster.rack.lock().clone(),
+                false => String::new(),
+            },
         };
         let channel = self.channel(&address)?;
         let mut client = log_client(BrokerChannel::clone(&channel));

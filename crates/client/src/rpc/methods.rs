@@ -76,6 +76,13 @@ services! {
         READ_HISTORY = "ReadHistory"(ReadHistoryRequest) -> ReadHistoryResponse;
         READ_EVENTS = "ReadEvents"(ReadEventsRequest) -> ReadEventsResponse;
     }
+    operations = "Operations" {
+        DESCRIBE_CLUSTER_CONFIG = "DescribeClusterConfig"(DescribeClusterConfigRequest) -> DescribeClusterConfigResponse;
+        ALTER_CLUSTER_CONFIG = "AlterClusterConfig"(AlterClusterConfigRequest) -> AlterClusterConfigResponse;
+        SET_MAINTENANCE = "SetMaintenance"(SetMaintenanceRequest) -> SetMaintenanceResponse;
+        DESCRIBE_ACTIVITY = "DescribeActivity"(DescribeActivityRequest) -> DescribeActivityResponse;
+        RECOVER_PARTITIONS = "RecoverPartitions"(RecoverPartitionsRequest) -> RecoverPartitionsResponse;
+    }
     queue = "Queue" {
         CREATE_QUEUE = "CreateQueue"(CreateQueueRequest) -> CreateQueueResponse;
         LIST_QUEUES = "ListQueues"(ListQueuesRequest) -> ListQueuesResponse;

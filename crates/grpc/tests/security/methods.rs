@@ -116,6 +116,19 @@ fn admin_methods() -> Vec<Method> {
         method("Admin/RemoveNode", &[cluster(Alter)], ()),
         method("Admin/AlterQuota", &[cluster(AlterConfigs)], ()),
         method("Admin/ListQuotas", &[cluster(DescribeConfigs)], ()),
+        method(
+            "Operations/DescribeClusterConfig",
+            &[cluster(DescribeConfigs)],
+            (),
+        ),
+        method(
+            "Operations/AlterClusterConfig",
+            &[cluster(AlterConfigs)],
+            (),
+        ),
+        method("Operations/SetMaintenance", &[cluster(Alter)], ()),
+        method("Operations/DescribeActivity", &[cluster(Describe)], ()),
+        method("Operations/RecoverPartitions", &[cluster(Alter)], ()),
     ]
 }
 

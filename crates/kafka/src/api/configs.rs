@@ -1,13 +1,15 @@
-//! DescribeConfigs, AlterConfigs and IncrementalAlterConfigs.
+//! DescribeConfigs, AlterConfigs, IncrementalAlterConfigs and ListConfigResources.
 
 use std::{collections::HashMap, sync::Arc};
 
-use quipu_broker::api::{MAX_TRANSACTION_TIMEOUT, Topic};
-use quipu_model::{TopicConfig, acl::Operation};
+use quipu_broker::api::Topic;
+use quipu_model::acl::Operation;
 
 use super::{
-    api_error, broker_id, check_cluster, error_fields, groups::authorized_group,
-    metadata::endpoints,
+    api_error,
+    broker_configs::{alter_broker, broker_settings},
+    check_cluster, error_fields,
+    groups::authorized_group,
 };
 use crate::{
     client::Client,
@@ -27,13 +29,73 @@ use crate::{
             incremental_alter_configs_response::{
                 AlterConfigsResourceResponse as IncrementalResult, IncrementalAlterConfigsResponse,
             },
+            list_config_resources_request::ListConfigResourcesRequest,
+            list_config_resources_response::{ConfigResource, ListConfigResourcesResponse},
         },
     },
 };
 
 const TOPIC: i8 = 2;
 const BROKER: i8 = 4;
+const BROKER_LOGGER: i8 = 8;
+const CLIENT_METRICS: i8 = 16;
 const GROUP: i8 = 32;
+
+/// Lists the resources that have settings. Version 0 lists only subscriptions for client metrics.
+pub(crate) async fn list_config_resources(
+    client: &Arc<Client>,
+    request: ListConfigResourcesRequest,
+    version: i16,
+) -> ListConfigResourcesResponse {
+    let mut types = match version {
+        0 => vec![CLIENT_METRICS],
+        _ if request.resource_types.is_empty() => vec![TOPIC, BROKER, GROUP],
+        _ => request.resource_types,
+    };
+    types.sort_unstable();
+    types.dedup();
+    let list = || {
+        check_cluster(&client.session, Operation::DescribeConfigs)?;
+        let mut resources = Vec::new();
+        for resource_type in types {
+            let names = resource_names(client, resource_type)?.into_iter();
+            resources.extend(names.map(|name| ConfigResource {
+                resource_name: name.into(),
+                resource_type,
+            }));
+        }
+        Ok::<_, ApiError>(resources)
+    };
+    let listed = list();
+    ListConfigResourcesResponse {
+        error_code: error_fields(&listed).0,
+        config_resources: listed.unwrap_or_default(),
+        ..ListConfigResourcesResponse::default()
+    }
+}
+
+fn resource_names(client: &Client, resource_type: i8) -> Result<Vec<String>, ApiError> {
+    let session = &client.session;
+    Ok(match resource_type {
+        TOPIC => session
+            .topics()
+            .list()
+            .map_err(api_error)?
+            .iter()
+            .map(|it| it.name.to_string())
+            .collect(),
+        BROKER => session
+            .cluster()
+            .describe()
+            .nodes
+            .iter()
+            .map(|it| it.address.id.to_string())
+            .collect(),
+        GROUP => session.operations().configured_groups(),
+        BROKER_LOGGER | CLIENT_METRICS => Vec::new(),
+        _ => return Err((ErrorCode::UnsupportedVersion, String::new())),
+    })
+}
 
 pub(crate) async fn describe_configs(
     client: &Arc<Client>,
@@ -94,7 +156,17 @@ fn result(setting: Setting, synonyms: bool) -> DescribeConfigsResourceResult {
 fn settings(client: &Arc<Client>, resource_type: i8, name: &str) -> Result<Vec<Setting>, ApiError> {
     let operation = Operation::DescribeConfigs;
     match resource_type {
-        TOPIC => topic(client, operation, name).map(|topic| topic_settings(&topic)),
+        TOPIC => {
+            let mut settings = topic_settings(&*topic(client, operation, name)?);
+            let cluster = client.session.operations().config();
+            for setting in &mut settings {
+                if setting.source == ConfigSource::Default && cluster.sets_default_of(setting.name)
+                {
+                    setting.source = ConfigSource::Cluster;
+                }
+            }
+            Ok(settings)
+        }
         GROUP => {
             let group = authorized_group(client, operation, name)?;
             client
@@ -133,75 +205,8 @@ fn refuse<T>(
     Err(unsupported_resource())
 }
 
-/// Returns the settings of this node under Kafka's names. They are set when the node starts and are
-/// read-only.
-fn broker_settings(client: &Arc<Client>, name: &str) -> Result<Vec<Setting>, ApiError> {
-    if !name.is_empty() && name != client.session.node().get().to_string() {
-        let line = format!(
-            "this is broker {}: send the request to the broker that it names",
-            client.session.node()
-        );
-        return Err((ErrorCode::InvalidRequest, line));
-    }
-    let setting = |name, value: &dyn ToString, kind| Setting {
-        name,
-        value: value.to_string(),
-        kind,
-        source: ConfigSource::StaticBroker,
-        read_only: true,
-    };
-    let config = &client.config;
-    let max_session = client.api.max_session().unwrap_or_default();
-    let int = |name, value: &dyn ToString| setting(name, value, ConfigType::Int);
-    let long = |name, value: &dyn ToString| setting(name, value, ConfigType::Long);
-    Ok(vec![
-        setting(
-            "advertised.listeners",
-            &advertised_listener(client),
-            ConfigType::String,
-        ),
-        setting(
-            "auto.create.topics.enable",
-            &config.auto_create_topics,
-            ConfigType::Boolean,
-        ),
-        int("broker.id", &client.session.node()),
-        long("connections.max.idle.ms", &config.idle_timeout.as_millis()),
-        long("connections.max.reauth.ms", &max_session.as_millis()),
-        int(
-            "default.replication.factor",
-            &client.session.topics().default_replication_factor(),
-        ),
-        int("max.connections", &config.max_connections),
-        int(
-            "message.max.bytes",
-            &TopicConfig::default().max_message_bytes,
-        ),
-        int("num.partitions", &1),
-        int("socket.request.max.bytes", &config.max_request_bytes),
-        int(
-            "transaction.max.timeout.ms",
-            &MAX_TRANSACTION_TIMEOUT.as_millis(),
-        ),
-    ])
-}
-
-fn advertised_listener(client: &Client) -> String {
-    let here = broker_id(client.session.node());
-    let protocol = match client.api.is_secure() {
-        true => "SASL_SSL",
-        false => "PLAINTEXT",
-    };
-    endpoints(&client.session.cluster().describe())
-        .into_iter()
-        .filter(|endpoint| endpoint.id == here)
-        .map(|endpoint| format!("{protocol}://{}:{}", &*endpoint.host, endpoint.port))
-        .collect()
-}
-
 fn unsupported_resource() -> ApiError {
-    let line =
-        "only topics, groups and brokers have settings, and those of brokers cannot be changed";
+    let line = "only topics, groups and brokers have settings, and those of groups change only incrementally";
     (ErrorCode::InvalidRequest, line.to_owned())
 }
 
@@ -222,6 +227,16 @@ pub(crate) async fn alter_configs(
                     client,
                     &resource.resource_name,
                     given,
+                    request.validate_only,
+                )
+                .await
+            }
+            BROKER => {
+                alter_broker(
+                    client,
+                    &resource.resource_name,
+                    given,
+                    None,
                     request.validate_only,
                 )
                 .await
@@ -298,7 +313,10 @@ pub(crate) async fn incremental_alter_configs(
                 let name = &resource.resource_name;
                 alter_group(client, name, resource.configs, request.validate_only).await
             }
-            BROKER => alter_broker(client, &resource.configs),
+            BROKER => {
+                let name = &resource.resource_name;
+                alter_cluster(client, name, resource.configs, request.validate_only).await
+            }
             other => refuse(
                 client,
                 Operation::AlterConfigs,
@@ -352,6 +370,17 @@ async fn alter_group(
     altered.await.map_err(api_error)
 }
 
+async fn alter_cluster(
+    client: &Client,
+    broker: &str,
+    changes: Vec<AlterableConfig>,
+    validate_only: bool,
+) -> Result<(), ApiError> {
+    check_cluster(&client.session, Operation::AlterConfigs)?;
+    let (set, reset) = parse_changes(&[], changes)?;
+    alter_broker(client, broker, set, Some(reset), validate_only).await
+}
+
 /// Returns the settings to change with their new values, and the settings to reset.
 fn parse_changes(
     settings: &[Setting],
@@ -377,20 +406,6 @@ fn parse_changes(
         }
     }
     Ok((set, reset))
-}
-
-/// Settings of brokers cannot be changed. Deleting a setting succeeds without an effect, because
-/// Kafka's tools delete their throttles after a reassignment.
-fn alter_broker(client: &Client, changes: &[AlterableConfig]) -> Result<(), ApiError> {
-    check_cluster(&client.session, Operation::AlterConfigs)?;
-    let unsets = changes
-        .iter()
-        .all(|change| change.config_operation == DELETE);
-    if unsets {
-        Ok(())
-    } else {
-        Err(unsupported_resource())
-    }
 }
 
 /// Adds entries to a list or removes them.

@@ -46,6 +46,8 @@ struct ResolvedPartition {
     /// The partition number, or an error if the partition cannot exist.
     partition: Result<PartitionId, ErrorCode>,
     isolation: Isolation,
+    /// The rack of the client, or an empty text.
+    rack: Text,
 }
 
 /// The result for one partition.
@@ -93,6 +95,7 @@ pub(crate) async fn fetch(
         client,
         plan.partitions,
         isolation(request.isolation_level),
+        &request.rack_id,
         version,
     );
     let fetched = read_until(client, &resolved, min_bytes, max_bytes, deadline).await;
@@ -118,6 +121,7 @@ fn resolve_topics(
     client: &Arc<Client>,
     partitions: Vec<RequestedPartition>,
     isolation: Isolation,
+    rack: &Text,
     version: i16,
 ) -> Vec<ResolvedPartition> {
     let mut found: Option<(Uuid, Result<Text, ErrorCode>)> = None;
@@ -146,12 +150,14 @@ fn resolve_topics(
                 topic: name.unwrap_or_default(),
                 requested,
                 isolation,
+                rack: rack.clone(),
             }
         })
         .collect()
 }
 
-/// Reads until there are enough records, a partition has an error, or the deadline has passed.
+/// Reads until there are enough records, a partition needs another broker, or the deadline has
+/// passed.
 async fn read_until(
     client: &Arc<Client>,
     resolved: &[ResolvedPartition],
@@ -164,10 +170,8 @@ async fn read_until(
     loop {
         let mut fetched = read(client, resolved, max_bytes).await;
         let bytes: usize = fetched.iter().map(PartitionResult::len).sum();
-        let has_error = fetched
-            .iter()
-            .any(|fetched| matches!(fetched, PartitionResult::Failed(..)));
-        if bytes >= min_bytes || has_error || Instant::now() >= deadline {
+        let is_final = fetched.iter().any(PartitionResult::is_final);
+        if bytes >= min_bytes || is_final || Instant::now() >= deadline {
             return fetched;
         }
         let mut moves: FuturesUnordered<_> = resolved
@@ -177,12 +181,13 @@ async fn read_until(
                 (Ok(partition), PartitionResult::Batches(fetched)) => {
                     let (topic, isolation) = (&resolved.topic, resolved.isolation);
                     let seen = fetched.readable_end(isolation);
-                    Some(
-                        client
-                            .session
-                            .records()
-                            .readable_end_changed(topic, partition, isolation, seen),
-                    )
+                    Some(client.session.records().readable_end_changed(
+                        topic,
+                        partition,
+                        isolation,
+                        seen,
+                        &resolved.rack,
+                    ))
                 }
                 _ => None,
             })
@@ -243,6 +248,7 @@ async fn read_one(
         min_bytes: 0,
         max_wait: Duration::ZERO,
         isolation: resolved.isolation,
+        rack: &resolved.rack,
     });
     match fetching.await {
         Ok(fetched) => {
@@ -274,6 +280,17 @@ impl PartitionResult {
         }
     }
 
+    /// Returns whether waiting for records is useless.
+    fn is_final(&self) -> bool {
+        !matches!(
+            self,
+            Self::Batches(Fetched {
+                nearer_replica: None,
+                ..
+            })
+        )
+    }
+
     fn len(&self) -> usize {
         match self {
             Self::Batches(fetched) => fetched.batches.len(),
@@ -298,6 +315,7 @@ impl PartitionResult {
                 log_start_offset: fetched.log_start.get() as i64,
                 aborted_transactions: (isolation == Isolation::ReadCommitted)
                     .then(|| aborted_transactions(&fetched)),
+                preferred_read_replica: fetched.nearer_replica.map_or(-1, |it| broker_id(it.id)),
                 records: Some(fetched.batches),
                 ..PartitionData::default()
             },
@@ -336,8 +354,9 @@ fn responses(
         let requested = resolved.requested;
         let has_records = fetched.len() > 0;
         let data = fetched.into_data(requested.index, resolved.isolation);
-        // Errors are reported in every response.
+        // Errors and nearer replicas are reported in every response.
         let changed = data.error_code != 0
+            || data.preferred_read_replica >= 0
             || sessions.update_partition(
                 &requested,
                 (

@@ -83,8 +83,9 @@ pub(crate) async fn metadata(
     let session = &client.session;
     let cluster = session.cluster().describe();
     let up = endpoints(&cluster);
-    let auto_create =
-        client.config.auto_create_topics && (version < 4 || request.allow_auto_topic_creation);
+    let of_cluster = client.session.operations().config().auto_create_topics;
+    let auto_create = of_cluster.unwrap_or(client.config.auto_create_topics)
+        && (version < 4 || request.allow_auto_topic_creation);
     let mut topics = Vec::new();
     match request.topics {
         // In version 0, an empty list means all topics. In later versions, it means no topics.

@@ -1,6 +1,7 @@
 //! The handlers of the requests.
 
 pub(crate) mod acls;
+mod broker_configs;
 pub(crate) mod cluster;
 pub(crate) mod configs;
 pub(crate) mod consumer_groups;
@@ -14,6 +15,7 @@ pub(crate) mod offsets;
 pub(crate) mod operations;
 pub(crate) mod produce;
 pub(crate) mod producers;
+pub(crate) mod quorum;
 pub(crate) mod quotas;
 pub(crate) mod reassignments;
 pub(crate) mod sasl;

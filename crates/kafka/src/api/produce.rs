@@ -25,8 +25,8 @@ use crate::{
         messages::{
             produce_request::{PartitionProduceData, ProduceRequest, TopicProduceData},
             produce_response::{
-                LeaderIdAndEpoch, NodeEndpoint, PartitionProduceResponse, ProduceResponse,
-                TopicProduceResponse,
+                BatchIndexAndErrorMessage, LeaderIdAndEpoch, NodeEndpoint,
+                PartitionProduceResponse, ProduceResponse, TopicProduceResponse,
             },
         },
     },
@@ -272,6 +272,18 @@ fn response(
             let leader = error.as_ref().and_then(|error| error.leader.as_ref());
             // An error of the coordinator can name the coordinator's node.
             let leader = leader.filter(|_| code != ErrorCode::NotEnoughReplicas);
+            let error_message = error.as_ref().map(|error| {
+                Text::from(&error.message[..error.message.floor_char_boundary(MAX_MESSAGE_BYTES)])
+            });
+            let record = error
+                .as_ref()
+                .and_then(|error| i32::try_from(error.record?).ok());
+            let record_errors = record
+                .into_iter()
+                .map(|batch_index| BatchIndexAndErrorMessage {
+                    batch_index,
+                    batch_index_error_message: error_message.clone(),
+                });
             PartitionProduceResponse {
                 error_code: code.code(),
                 current_leader: leader.map_or_else(LeaderIdAndEpoch::default, |leader| {
@@ -280,11 +292,8 @@ fn response(
                         ..LeaderIdAndEpoch::default()
                     }
                 }),
-                error_message: error.map(|error| {
-                    Text::from(
-                        &error.message[..error.message.floor_char_boundary(MAX_MESSAGE_BYTES)],
-                    )
-                }),
+                record_errors: record_errors.collect(),
+                error_message,
                 ..done
             }
         }

@@ -204,7 +204,10 @@ async fn create(
             .check_new_topic(new)
             .map_err(creation_error)?;
         return Ok(CreatableTopicResult {
-            num_partitions: size.partitions.unwrap_or(1) as i32,
+            num_partitions: size
+                .partitions
+                .unwrap_or(client.session.topics().default_partitions())
+                as i32,
             replication_factor: size.replicas.unwrap_or(1) as i16,
             name: topic.name,
             error_message: None,
@@ -281,7 +284,14 @@ async fn delete(client: &Arc<Client>, topic: DeleteTopicState) -> DeletableTopic
     let (name, result) = match name {
         Ok(name) => {
             let deleted = delete_by_name(client, &name).await;
-            (Some(name), deleted.map_err(api_error))
+            let is_disabled = !client.session.operations().config().may_delete_topics;
+            let deleted = deleted.map_err(|error| match error.reason {
+                Reason::InvalidRequest if is_disabled => {
+                    (ErrorCode::TopicDeletionDisabled, error.message)
+                }
+                _ => api_error(error),
+            });
+            (Some(name), deleted)
         }
         Err(error) => {
             let message = match error {
@@ -359,20 +369,21 @@ async fn add_partitions(
         );
         return Err((ErrorCode::InvalidPartitions, line));
     }
-    if topic.assignments.is_some() {
-        let line =
-            "the cluster assigns the replicas of new partitions: reassign them later".to_owned();
-        return Err((ErrorCode::InvalidReplicaAssignment, line));
-    }
-    if validate_only {
-        return Ok(());
-    }
-    let added = client
-        .session
-        .topics()
-        .add_partitions(&topic.name, count)
-        .await;
-    added.map(|_| ()).map_err(|error| match error.reason {
+    let assignments = topic.assignments.iter().flatten();
+    let replicas = assignments.map(|it| Ok(node_ids(&it.broker_ids)?.into()));
+    let replicas: Vec<Box<[NodeId]>> = replicas.collect::<Result<_, ApiError>>()?;
+    let topics = client.session.topics();
+    let added = match validate_only {
+        true => topics.check_partitions(&topic.name, count, &replicas),
+        false => topics
+            .add_partitions(&topic.name, count, &replicas)
+            .await
+            .map(drop),
+    };
+    added.map_err(|error| match error.reason {
+        Reason::InvalidRequest if !replicas.is_empty() => {
+            (ErrorCode::InvalidReplicaAssignment, error.message)
+        }
         Reason::InvalidRequest => (ErrorCode::InvalidPartitions, error.message),
         _ => api_error(error),
     })

@@ -21,6 +21,9 @@ fn image(racks: &[&str], topics: &[Vec<Vec<u64>>]) -> MetadataImage {
     let mut image = MetadataImage::empty(&[NodeId::new(1)]);
     for (node_id, rack) in (1..).zip(racks) {
         let node = NodeRegistered {
+            grpc_listeners: [].into(),
+            kafka_listeners: [].into(),
+            replaces: 0,
             feature_level: 1,
             node_id,
             address: "localhost:9093".to_owned(),

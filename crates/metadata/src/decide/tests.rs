@@ -13,6 +13,9 @@ use crate::{MetadataImage, error::Reason};
 
 fn register(node_id: u64, directory: u8) -> Change {
     Change::RegisterNode(RegisterNode {
+        grpc_listeners: [].into(),
+        kafka_listeners: [].into(),
+        replaces: 0,
         feature_level: 1,
         first_user: None,
         node_id,
@@ -198,6 +201,7 @@ fn invalid_topics_are_rejected() {
         }),
         Change::DeleteTopic(DeleteTopic { name: name() }),
         Change::AddPartitions(AddPartitions {
+            placement: Vec::new(),
             name: name(),
             partitions: 2,
         }),
@@ -248,6 +252,7 @@ fn partition_count_only_grows() {
     let mut image = cluster(3);
     let add = |partitions| {
         Change::AddPartitions(AddPartitions {
+            placement: Vec::new(),
             name: "orders".to_owned(),
             partitions,
         })
@@ -318,6 +323,7 @@ fn node_is_drained_before_removal() {
 fn leaders_stay_balanced_when_nodes_are_replaced() {
     let mut image = cluster(3);
     let add = AddPartitions {
+        placement: Vec::new(),
         name: "orders".to_owned(),
         partitions: 6,
     };

@@ -135,6 +135,7 @@ impl From<v1::Error> for BrokerError {
             reason,
             message: error.message,
             outcome,
+            record: None,
             leader: error.leader.map(|node| NodeAddress {
                 id: NodeId::new(node.id),
                 address: node.address,

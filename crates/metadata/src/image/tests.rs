@@ -176,6 +176,9 @@ fn removed_node_cannot_register_again() {
     let mut image = image();
     let registered = |node_id| {
         record(Record::Node(NodeRegistered {
+            grpc_listeners: [].into(),
+            kafka_listeners: [].into(),
+            replaces: 0,
             feature_level: 1,
             node_id,
             address: "localhost:9093".to_owned(),

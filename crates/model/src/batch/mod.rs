@@ -185,6 +185,28 @@ impl RecordBatch {
         Self::with_computed_crc(header, self.bytes.to_vec())
     }
 
+    /// Converts the records to another codec. A batch that has this codec is not copied.
+    ///
+    /// # Errors
+    /// Returns the errors of [`Self::records`], and an error if the compression fails.
+    pub fn with_compression(self, codec: Compression) -> Result<Self, BatchError> {
+        let current = self.header.compression();
+        if current == codec {
+            return Ok(self);
+        }
+        let limit = MAX_UNCOMPRESSED_BYTES;
+        let records = current.decompress(&self.bytes.slice(BatchHeader::LEN..), limit)?;
+        let mut bytes = vec![0; BatchHeader::LEN];
+        codec.compress(&records, &mut bytes)?;
+        let header = BatchHeader {
+            batch_length: BatchHeader::length_field(bytes.len())
+                .ok_or(BatchError::TooLarge { limit })?,
+            attributes: self.header.attributes & !Compression::BITS | codec.bits(),
+            ..self.header
+        };
+        Ok(Self::with_computed_crc(header, bytes))
+    }
+
     /// Creates a batch from a header and the records in `bytes`. Writes the header to the start of
     /// `bytes` and computes the CRC.
     fn with_computed_crc(mut header: BatchHeader, mut bytes: Vec<u8>) -> Self {

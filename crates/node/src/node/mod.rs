@@ -3,11 +3,13 @@
 
 mod coordinators;
 mod lag;
+mod nearest;
 mod offsets;
 mod peers;
 mod propagation;
 mod rebalance;
 mod redirects;
+mod stranded;
 mod topics;
 
 use std::{
@@ -28,6 +30,7 @@ use crate::{
     routing::{LeaderTable, NodeAddresses, PeerConnections},
 };
 
+pub(crate) use self::nearest::ReadRole;
 pub use self::{
     coordinators::Coordinated,
     lag::{entries_behind, is_nearly_caught_up},
@@ -136,7 +139,7 @@ impl Node {
     /// Returns an error if the node is still starting or was removed from the cluster.
     pub fn check_ready(&self) -> Result<(), BrokerError> {
         self.check_member()?;
-        match *self.ready.borrow() {
+        match self.is_serving() {
             true => Ok(()),
             false => Err(self.starting_error()),
         }
@@ -144,10 +147,13 @@ impl Node {
 
     /// Returns the error of a node that has not joined its cluster yet.
     pub(crate) fn starting_error(&self) -> BrokerError {
-        let message = "this broker is starting and does not know the cluster's topics yet: retry shortly, or at another node";
+        let message = match self.obstacle() {
+            Some(lost) => format!("this broker cannot read the cluster metadata: {lost}"),
+            None => "this broker is starting and does not know the cluster's topics yet: retry shortly, or at another node".to_owned(),
+        };
         BrokerError::new(
             Reason::NotLeader,
-            self.node_addresses.with_rejections(message),
+            self.node_addresses.with_rejections(&message),
         )
     }
 

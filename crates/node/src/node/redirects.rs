@@ -127,12 +127,15 @@ impl Node {
     /// Returns an error if the client should ask another node for the latest offset or retry later.
     /// Only a leader that is ready knows all committed records. If the quorum is lost, any replica
     /// that has followed the last leader returns its own high watermark. A replica that has just
-    /// restarted returns an error, because its high watermark is stale.
+    /// restarted returns an error, because its high watermark is stale, until the node is stranded.
     pub(crate) fn latest_offset_error(&self, partition: &Partition) -> Option<BrokerError> {
         let key = partition.key();
         let leadership = *partition.leadership().borrow();
         let is_current = leadership.ready && leadership.leader == Some(self.id);
-        let is_last_resort = || leadership.leader.is_some() && self.lost_quorum(key).is_some();
+        let is_last_resort = || {
+            (leadership.leader.is_some() || self.stranded().is_some())
+                && self.lost_quorum(key).is_some()
+        };
         (!is_current && !is_last_resort()).then(|| {
             let leader = leadership.leader.filter(|leader| *leader != self.id);
             self.append_error(key, AppendError::NotLeader { key, leader })

@@ -150,11 +150,12 @@ impl Node {
         &self,
         name: &str,
         partitions: u32,
+        replicas: &[Box<[NodeId]>],
         author: Author<'_>,
     ) -> Result<Arc<Topic>, BrokerError> {
         let topic = self
             .controller()?
-            .add_partitions(name, partitions, author)
+            .add_partitions(name, partitions, replicas, author)
             .await?;
         self.wait_for_leaders(&topic).await;
         Ok(topic)

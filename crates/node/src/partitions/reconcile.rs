@@ -3,7 +3,7 @@
 use std::{collections::HashSet, fmt, sync::Arc, time::Duration};
 
 use futures::{StreamExt, stream};
-use quipu_metadata::{BrokerError, METADATA_KEY, Metadata, Reason, Topic};
+use quipu_metadata::{Assignment, BrokerError, METADATA_KEY, Metadata, Reason, Topic};
 use quipu_model::{NodeId, Offset, PartitionKey, TopicId};
 use quipu_replication::{Partition, Replicator, StartMode, blocking};
 use quipu_storage::Stores;
@@ -66,7 +66,7 @@ impl Reconciler {
                 running.partition.set_config(entry.topic.config.clone());
             }
             for (assignment, running) in entry.assigned() {
-                running.partition.set_replica_hints(&assignment.replicas);
+                follow_assignment(&running.partition, assignment);
             }
         }
         // The leader of a quiesced group waits for its followers before it stops.
@@ -211,7 +211,7 @@ impl Reconciler {
             };
             let partition = replicator.start(key, mode, config).await?;
             if let Some(assignment) = &assignment {
-                partition.set_replica_hints(&assignment.replicas);
+                follow_assignment(&partition, assignment);
             }
             if let Some(damage) = partition.damage() {
                 tracing::error!(topic_id = %key.topic, partition = %key.partition, error = %damage, "a damaged partition is not served");
@@ -270,6 +270,13 @@ impl Reconciler {
                 tracing::error!(topic_id = %key.topic, partition = %key.partition, %error, "could not remove a partition")
             }
         }
+    }
+}
+
+fn follow_assignment(partition: &Partition, assignment: &Assignment) {
+    partition.set_replica_hints(&assignment.replicas);
+    if let Some(forced) = &assignment.forced_voters {
+        partition.force_voters(forced);
     }
 }
 

@@ -47,9 +47,11 @@ impl LeaderTable {
         }
     }
 
-    /// Removes partitions that no longer exist.
-    pub fn retain(&self, exists: impl Fn(PartitionKey) -> bool) {
-        self.leaders.write().retain(|key, _| exists(*key));
+    /// Removes the entries whose partition or leader no longer exists.
+    pub fn retain(&self, exists: impl Fn(PartitionKey, NodeId) -> bool) {
+        self.leaders
+            .write()
+            .retain(|key, (leader, _)| exists(*key, *leader));
     }
 }
 
@@ -74,7 +76,7 @@ mod tests {
             table.leader(key),
             Some((NodeId::new(2), LeaderEpoch::new(5)))
         );
-        table.retain(|_| false);
+        table.retain(|_, _| false);
         assert_eq!(table.leader(key), None);
     }
 }

@@ -3,7 +3,7 @@
 pub struct MetadataRecord {
     #[prost(
         oneof = "metadata_record::Record",
-        tags = "1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15, 16"
+        tags = "1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15, 16, 17, 18, 19"
     )]
     pub record: ::core::option::Option<metadata_record::Record>,
 }
@@ -44,9 +44,15 @@ pub mod metadata_record {
         /// The complete new quota of a user.
         #[prost(message, tag = "16")]
         UserQuotaChanged(super::super::super::v1::Quota),
+        #[prost(message, tag = "17")]
+        ClusterConfigChanged(super::ClusterConfigChanged),
+        #[prost(message, tag = "18")]
+        NodeStateChanged(super::NodeStateChanged),
+        #[prost(message, tag = "19")]
+        PartitionRecovered(super::PartitionRecovered),
     }
 }
-#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Clone, PartialEq, ::prost::Message)]
 pub struct NodeRegistered {
     #[prost(uint64, tag = "1")]
     pub node_id: u64,
@@ -66,6 +72,20 @@ pub struct NodeRegistered {
     /// The controller writes only records that the lowest feature level of all nodes includes.
     #[prost(uint32, tag = "6")]
     pub feature_level: u32,
+    /// The host:port of each named listener, by its name in capitals.
+    #[prost(map = "string, string", tag = "7")]
+    pub grpc_listeners: ::std::collections::HashMap<
+        ::prost::alloc::string::String,
+        ::prost::alloc::string::String,
+    >,
+    #[prost(map = "string, string", tag = "8")]
+    pub kafka_listeners: ::std::collections::HashMap<
+        ::prost::alloc::string::String,
+        ::prost::alloc::string::String,
+    >,
+    /// The node whose data directory this one replaces. 0 means none.
+    #[prost(uint64, tag = "9")]
+    pub replaces: u64,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct TopicCreated {
@@ -246,4 +266,38 @@ pub struct AclsChanged {
     pub created: ::prost::alloc::vec::Vec<super::super::v1::Acl>,
     #[prost(message, repeated, tag = "2")]
     pub deleted: ::prost::alloc::vec::Vec<super::super::v1::Acl>,
+}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct ClusterConfigChanged {
+    /// The complete new settings. Empty if all settings have their default values.
+    #[prost(map = "string, string", tag = "1")]
+    pub config: ::std::collections::HashMap<
+        ::prost::alloc::string::String,
+        ::prost::alloc::string::String,
+    >,
+}
+/// An unset field keeps its value.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct NodeStateChanged {
+    #[prost(uint64, tag = "1")]
+    pub node_id: u64,
+    #[prost(bool, optional, tag = "2")]
+    pub maintenance: ::core::option::Option<bool>,
+    /// Whether the node is to receive its share of the replicas.
+    #[prost(bool, optional, tag = "3")]
+    pub filling: ::core::option::Option<bool>,
+}
+/// The majority of a partition's replicas was on nodes that are removed.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct PartitionRecovered {
+    #[prost(bytes = "bytes", tag = "1")]
+    pub topic_id: ::prost::bytes::Bytes,
+    #[prost(uint32, tag = "2")]
+    pub partition: u32,
+    /// The replicas that replace the voters. If there are none, the partition starts empty.
+    #[prost(uint64, repeated, tag = "3")]
+    pub survivors: ::prost::alloc::vec::Vec<u64>,
+    /// The node on which a partition without survivors starts. 0 leaves it without a replica.
+    #[prost(uint64, tag = "4")]
+    pub new_replica: u64,
 }

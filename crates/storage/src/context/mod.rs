@@ -9,7 +9,7 @@ use std::{
     path::{Path, PathBuf},
     sync::{
         Arc, OnceLock,
-        atomic::{AtomicBool, Ordering},
+        atomic::{AtomicBool, AtomicU64, Ordering},
         mpsc,
     },
 };
@@ -40,6 +40,8 @@ pub(crate) struct Context {
     pub(crate) wal: Wal,
     pub(crate) workers: Arc<dyn Workers>,
     pub(crate) config: StoreConfig,
+    /// Starts as [`StoreConfig::compaction_bytes_per_second`].
+    pub(crate) compaction_rate: AtomicU64,
     pub(crate) metrics: StoreMetrics,
     /// The task queue and the worker of the housekeeper. Empty until the recovery is complete.
     pub(crate) tasks: OnceLock<(mpsc::Sender<Task>, Arc<dyn WorkerHandle>)>,

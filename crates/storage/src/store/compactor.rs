@@ -63,7 +63,7 @@ impl Worker for Compactor {
         if self.is_stopped.load(Ordering::Acquire) {
             return Schedule::Never;
         }
-        let max_bytes_per_second = self.context.config.compaction_bytes_per_second;
+        let max_bytes_per_second = self.context.compaction_rate.load(Ordering::Relaxed);
         if max_bytes_per_second == 0 {
             return Schedule::WhenWoken;
         }

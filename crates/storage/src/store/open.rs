@@ -160,6 +160,7 @@ impl UnrecoveredStore {
             clock: self.clock,
             wal,
             workers: self.workers,
+            compaction_rate: self.config.compaction_bytes_per_second.into(),
             config: self.config,
             metrics: self.metrics.1,
             tasks: OnceLock::new(),

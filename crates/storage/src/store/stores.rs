@@ -1,6 +1,10 @@
 //! The data directories of a node. Each is a store with its own write-ahead log and threads.
 
-use std::{collections::HashMap, path::PathBuf, sync::Arc};
+use std::{
+    collections::HashMap,
+    path::PathBuf,
+    sync::{Arc, atomic::Ordering},
+};
 
 use parking_lot::Mutex;
 use quipu_model::{PartitionKey, TopicConfig};
@@ -240,6 +244,22 @@ impl Stores {
                 f(failure);
             }));
         }
+    }
+
+    /// Divides a rate of compaction among the stores. `None` restores the configured rates.
+    pub fn set_compaction_rate(&self, bytes_per_second: Option<u64>) {
+        let share = bytes_per_second.map(|rate| rate.div_ceil(self.0.members.len() as u64));
+        for Store { context, .. } in self.all().map(Arc::as_ref) {
+            let rate = share.unwrap_or(context.config.compaction_bytes_per_second);
+            if context.compaction_rate.swap(rate, Ordering::Relaxed) != rate {
+                context.wake_compactor();
+            }
+        }
+    }
+
+    /// Starts a checkpoint of each store in the background.
+    pub fn request_checkpoint(&self) {
+        self.all().for_each(|it| it.context.request_checkpoint());
     }
 
     /// Closes all stores, also if one fails. See [`Store::close`].

@@ -1,7 +1,11 @@
 //! Limits the rate at which this node sends older records to other replicas, so that a catch-up
 //! leaves bandwidth for producers.
 
-use std::{num::NonZeroU64, time::Duration};
+use std::{
+    num::NonZeroU64,
+    sync::atomic::{AtomicU64, Ordering::Relaxed},
+    time::Duration,
+};
 
 use tokio::{
     sync::{Mutex, MutexGuard},
@@ -12,6 +16,8 @@ use tokio::{
 #[derive(Debug)]
 pub struct Throttle {
     bytes_per_second: NonZeroU64,
+    /// The rate that replaces `bytes_per_second`, or 0.
+    replacement: AtomicU64,
     /// The earliest time at which the rate limit allows the next caller to send.
     ready_at: Mutex<Instant>,
 }
@@ -27,8 +33,15 @@ impl Throttle {
     pub fn new(bytes_per_second: NonZeroU64) -> Self {
         Self {
             bytes_per_second,
+            replacement: AtomicU64::new(0),
             ready_at: Mutex::new(Instant::now()),
         }
+    }
+
+    /// Changes the rate from the next turn on. `None` restores the initial rate.
+    pub fn set_rate(&self, bytes_per_second: Option<NonZeroU64>) {
+        self.replacement
+            .store(bytes_per_second.map_or(0, NonZeroU64::get), Relaxed);
     }
 
     /// Waits for the next turn. The bytes of a turn delay only the turns after it, so a large
@@ -37,7 +50,8 @@ impl Throttle {
         let ready_at = self.ready_at.lock().await;
         sleep_until(*ready_at).await;
         ThrottlePermit {
-            bytes_per_second: self.bytes_per_second,
+            bytes_per_second: NonZeroU64::new(self.replacement.load(Relaxed))
+                .unwrap_or(self.bytes_per_second),
             ready_at,
         }
     }

@@ -137,6 +137,8 @@ impl Setup {
     fn new(ca: &Ca) -> Self {
         let dir = TempDir::new().unwrap();
         let settings = SecuritySettings {
+            is_alone: false,
+            listeners: [].into(),
             tls: TlsConfig::from_dir(dir.path()),
             hosts: vec![HOST.to_owned()],
             enforces_acls: true,

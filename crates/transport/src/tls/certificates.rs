@@ -21,7 +21,7 @@ use tokio_rustls::{TlsAcceptor, TlsConnector};
 use super::{
     config::{Alpn, TlsConfig},
     files::{Files, TlsError},
-    generation::{Generation, unix_time},
+    generation::{Generation, Purpose, unix_time},
     trust::Role,
 };
 use crate::{audit::AuditLog, cutoff::Cutoff};
@@ -30,7 +30,7 @@ use crate::{audit::AuditLog, cutoff::Cutoff};
 #[derive(Debug)]
 pub(crate) struct Certificates {
     config: TlsConfig,
-    hosts: Vec<String>,
+    purpose: Purpose,
     clock: Arc<dyn Clock>,
     current: ArcSwap<Generation>,
     reload_error: Mutex<Option<TlsError>>,
@@ -41,14 +41,14 @@ pub(crate) struct Certificates {
 }
 
 impl Certificates {
-    /// Reads and checks the files. The certificate must cover `hosts`. This function blocks.
+    /// Reads and checks the files. This function blocks.
     pub(crate) fn load(
         config: TlsConfig,
-        hosts: Vec<String>,
+        purpose: Purpose,
         clock: Arc<dyn Clock>,
         registry: &mut Registry,
     ) -> Result<Self, TlsError> {
-        let first = Generation::new(&config, Files::read(&config, None)?, &hosts, &clock)?;
+        let first = Generation::new(&config, Files::read(&config, None)?, &purpose, &clock)?;
         let (expiry, reload_failures) = (Gauge::default(), Counter::default());
         expiry.set(first.first_to_expire.not_after.get() / 1000);
         registry.register(
@@ -63,7 +63,7 @@ impl Certificates {
         );
         Ok(Self {
             config,
-            hosts,
+            purpose,
             clock,
             current: ArcSwap::from_pointee(first),
             reload_error: Mutex::default(),
@@ -89,7 +89,7 @@ impl Certificates {
         let current = self.current.load_full();
         let files = Files::read(&self.config, Some(&current.files))?;
         if files != current.files {
-            let next = Generation::new(&self.config, files, &self.hosts, &self.clock)?;
+            let next = Generation::new(&self.config, files, &self.purpose, &self.clock)?;
             let expiry = next.first_to_expire.not_after;
             self.current.store(Arc::new(next));
             self.expiry.set(expiry.get() / 1000);

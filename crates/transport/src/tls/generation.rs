@@ -7,10 +7,10 @@ use quipu_model::{TimestampMs, pem};
 use quipu_storage::io::Clock;
 use rustls::{
     CertificateError, ClientConfig, Error, ServerConfig,
-    client::Resumption,
+    client::{Resumption, verify_server_name},
     crypto::{CryptoProvider, aws_lc_rs},
-    pki_types::UnixTime,
-    server::NoServerSessionStorage,
+    pki_types::{ServerName, UnixTime},
+    server::{NoServerSessionStorage, ParsedCertificate},
     time_provider::TimeProvider,
 };
 
@@ -21,6 +21,22 @@ use super::{
 };
 
 const MAX_EXPIRY_WARNING: Duration = Duration::from_secs(30 * 24 * 60 * 60);
+
+/// The use of a certificate.
+#[derive(Debug)]
+pub(crate) struct Purpose {
+    pub(crate) hosts: Vec<String>,
+    pub(crate) holder: Holder,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Holder {
+    Node,
+    /// A node that calls no other node.
+    OnlyNode,
+    /// A listener for clients. They can trust other CAs than the node does.
+    Listener,
+}
 
 #[derive(Debug)]
 pub(super) struct Generation {
@@ -34,11 +50,11 @@ pub(super) struct Generation {
 }
 
 impl Generation {
-    /// Checks that clients and other nodes would accept the certificate for each of `hosts`.
+    /// Checks that clients and other nodes would accept the certificate.
     pub(super) fn new(
         config: &TlsConfig,
         files: Files,
-        hosts: &[String],
+        purpose: &Purpose,
         clock: &Arc<dyn Clock>,
     ) -> Result<Self, TlsError> {
         let mut provider = aws_lc_rs::default_provider();
@@ -48,7 +64,7 @@ impl Generation {
             .sort_by_key(|suite| *suite != aws_lc_rs::cipher_suite::TLS13_AES_128_GCM_SHA256);
         let provider = Arc::new(provider);
         let trust = Arc::new(Trust::new(config, &files, &provider)?);
-        let first_to_expire = check_own(config, &files, &trust, hosts, clock.now())
+        let first_to_expire = check_own(config, &files, &trust, purpose, clock.now())
             .map_err(|problem| TlsError::new(&config.cert, problem))?;
         let (server, client) =
             configurations(&files, &trust, provider, clock).map_err(|error| match error {
@@ -133,7 +149,7 @@ fn check_own(
     config: &TlsConfig,
     files: &Files,
     trust: &Trust,
-    hosts: &[String],
+    purpose: &Purpose,
     now: TimestampMs,
 ) -> Result<Certificate, String> {
     let chain: Result<Vec<_>, _> = files
@@ -143,11 +159,31 @@ fn check_own(
         .collect();
     let chain = chain.map_err(|_| "the certificate is malformed")?;
     let own = &chain[0];
+    let names = purpose.hosts.iter().map(|host| {
+        server_name(host)
+            .map_err(|_| format!("no certificate can cover the advertised host {host:?}"))
+    });
+    let names = names.collect::<Result<Vec<_>, _>>()?;
+    if purpose.holder == Holder::Listener {
+        let checked = check_for_listener(files, own, &names, now);
+        return checked
+            .map(|()| own.clone())
+            .map_err(|error| explain(&error, own, config));
+    }
     let verify = |role| {
         let verified = trust.verify(&files.chain[0], &files.chain[1..], &role, unix_time(now));
         verified.map_err(|error| explain(&error, own, config))
     };
-    let authority = verify(Role::Client)?;
+    let authority = match (verify(Role::Client), purpose.holder, names.first()) {
+        (Err(_), Holder::OnlyNode, Some(name)) => {
+            let authority = verify(Role::Server(name.clone()))?;
+            tracing::warn!(
+                "the certificate is for servers only, so no other node can join this one"
+            );
+            authority
+        }
+        (verified, ..) => verified?,
+    };
     if !config
         .rules
         .identify(own)
@@ -158,9 +194,7 @@ fn check_own(
             own.subject
         ));
     }
-    for host in hosts {
-        let name = server_name(host)
-            .map_err(|_| format!("no certificate can cover the advertised host {host:?}"))?;
+    for name in names {
         verify(Role::Server(name))?;
     }
     let first = chain
@@ -168,6 +202,29 @@ fn check_own(
         .chain([authority])
         .min_by_key(|certificate| certificate.not_after);
     Ok(first.unwrap_or(own).clone())
+}
+
+fn check_for_listener(
+    files: &Files,
+    own: &Certificate,
+    names: &[ServerName<'_>],
+    now: TimestampMs,
+) -> Result<(), Error> {
+    let (time, not_before, not_after) = (
+        unix_time(now),
+        unix_time(own.not_before),
+        unix_time(own.not_after),
+    );
+    if time > not_after {
+        return Err(CertificateError::ExpiredContext { time, not_after }.into());
+    }
+    if time < not_before {
+        return Err(CertificateError::NotValidYetContext { time, not_before }.into());
+    }
+    let parsed = ParsedCertificate::try_from(&files.chain[0])?;
+    names
+        .iter()
+        .try_for_each(|name| verify_server_name(&parsed, name))
 }
 
 fn explain(error: &Error, own: &Certificate, config: &TlsConfig) -> String {

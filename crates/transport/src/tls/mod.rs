@@ -15,5 +15,6 @@ pub use config::{Alpn, TlsConfig, TlsMode};
 pub use download::{DownloadError, download};
 pub use endpoint::{HttpEndpoint, Posted, RequestError};
 pub use files::TlsError;
+pub(crate) use generation::{Holder, Purpose};
 pub(crate) use trust::{Role, server_name};
 pub use url::{HttpUrl, InvalidUrl};

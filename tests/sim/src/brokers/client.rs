@@ -137,6 +137,7 @@ impl Client {
         let (mut records, mut offset) = (Vec::new(), Offset::ZERO);
         loop {
             let fetch = Fetch {
+                rack: "",
                 topic,
                 partition,
                 offset,

@@ -9,7 +9,7 @@ use std::{
 use prometheus_client::registry::Registry;
 use quipu_broker::{
     BrokerConfig, ClusterClock, Membership, NodeAddress, NodeFailure, StartError,
-    assembly::{Environment, Parts},
+    assembly::{DirectoryNotes, Environment, Parts},
 };
 use quipu_model::NodeId;
 use quipu_replication::Replicator;
@@ -71,6 +71,7 @@ impl Broker {
             own: own.clone(),
         };
         let environment = Environment {
+            notes: DirectoryNotes::default(),
             advertised: address_of(node),
             stores: store.into(),
             clock,

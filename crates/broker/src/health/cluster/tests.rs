@@ -19,6 +19,9 @@ fn image() -> MetadataImage {
     let mut image = MetadataImage::empty(&[1, 2, 3].map(NodeId::new));
     let nodes = (1..=3).map(|node_id| {
         Record::Node(NodeRegistered {
+            grpc_listeners: [].into(),
+            kafka_listeners: [].into(),
+            replaces: 0,
             feature_level: 1,
             node_id,
             address: format!("host-{node_id}:9093"),

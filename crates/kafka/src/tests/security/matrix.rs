@@ -119,6 +119,8 @@ fn cluster_cases() -> Vec<Case> {
     vec![
         case(describe_cluster, &[]),
         case(describe_log_dirs, &[(Describe, Cluster, 1)]).since(3),
+        case(describe_quorum, &[(Describe, Cluster, 1)]),
+        case(list_config_resources, &[(DescribeConfigs, Cluster, 1)]),
         case(elect_leaders, &[(Alter, Cluster, 1)]),
         case(alter_partition_reassignments, &[(Alter, Cluster, 1)]),
         case(list_partition_reassignments, &[(Describe, Cluster, 1)]),

@@ -27,6 +27,7 @@ use crate::{
             describe_configs_request::DescribeConfigsRequest,
             describe_groups_request::DescribeGroupsRequest,
             describe_log_dirs_request::DescribeLogDirsRequest,
+            describe_quorum_request::DescribeQuorumRequest,
             describe_share_group_offsets_request::DescribeShareGroupOffsetsRequest,
             describe_topic_partitions_request::DescribeTopicPartitionsRequest,
             describe_user_scram_credentials_request::DescribeUserScramCredentialsRequest,
@@ -34,8 +35,9 @@ use crate::{
             find_coordinator_request::FindCoordinatorRequest, heartbeat_request::HeartbeatRequest,
             incremental_alter_configs_request::IncrementalAlterConfigsRequest,
             init_producer_id_request::InitProducerIdRequest, join_group_request::JoinGroupRequest,
-            leave_group_request::LeaveGroupRequest, list_groups_request::ListGroupsRequest,
-            list_offsets_request::ListOffsetsRequest,
+            leave_group_request::LeaveGroupRequest,
+            list_config_resources_request::ListConfigResourcesRequest,
+            list_groups_request::ListGroupsRequest, list_offsets_request::ListOffsetsRequest,
             list_partition_reassignments_request::ListPartitionReassignmentsRequest,
             metadata_request::MetadataRequest, offset_commit_request::OffsetCommitRequest,
             offset_delete_request::OffsetDeleteRequest, offset_fetch_request::OffsetFetchRequest,
@@ -352,6 +354,18 @@ pub(super) fn describe_log_dirs(_: &Target) -> DescribeLogDirsRequest {
     build(|r: &mut DescribeLogDirsRequest| {
         r.topics = None;
     })
+}
+
+pub(super) fn describe_quorum(_: &Target) -> DescribeQuorumRequest {
+    build(|r: &mut DescribeQuorumRequest| {
+        let topic = add(&mut r.topics);
+        topic.topic_name = "__cluster_metadata".into();
+        add(&mut topic.partitions);
+    })
+}
+
+pub(super) fn list_config_resources(_: &Target) -> ListConfigResourcesRequest {
+    ListConfigResourcesRequest::default()
 }
 
 pub(super) fn elect_leaders(t: &Target) -> ElectLeadersRequest {

@@ -86,7 +86,7 @@ fn failed_sync_is_remembered() {
     let (_reader, writer) = io::pipe().unwrap();
     let file = RealFile::open(
         std::os::fd::OwnedFd::from(writer).into(),
-        crate::io::NATIVE_KERNEL,
+        &RealDisk::new(&std::env::temp_dir()).unwrap(),
         None,
     )
     .unwrap();

@@ -1,0 +1,134 @@
+//! The files with which a recovery or a rejoin changes the membership of a data directory.
+
+use std::{
+    collections::BTreeSet,
+    fs,
+    io::{self, Write},
+    path::{Path, PathBuf},
+    sync::Arc,
+};
+
+use quipu_metadata::NodeAddress;
+use quipu_model::NodeId;
+use quipu_replication::ForcedVoters;
+
+/// Two lines: `lost` with node ids, and `survivors` with entries `ID@HOST:PORT`.
+const LOST_NODES: &str = "lost-nodes";
+/// Two lines: `id` with the id of the node, and `replaces` with at most one id.
+const NODE_ID: &str = "node-id";
+
+/// What has happened to the membership of a data directory.
+#[derive(Clone, Debug, Default)]
+pub struct DirectoryNotes {
+    /// The voters of the metadata after a forced recovery.
+    pub(crate) forced_voters: Option<Arc<ForcedVoters>>,
+    /// The addresses of those voters. After a crash, the node applies the records that have them
+    /// only once it has a leader.
+    pub(crate) survivors: Vec<NodeAddress>,
+    /// The id under which the node has rejoined its cluster.
+    pub(crate) node_id: Option<NodeId>,
+    pub(crate) replaces: Option<NodeId>,
+}
+
+/// A file that cannot be read or written.
+#[derive(Debug, thiserror::Error)]
+#[error("{path}: {error}")]
+pub struct NoteError {
+    path: PathBuf,
+    error: io::Error,
+}
+
+impl DirectoryNotes {
+    pub(crate) fn read(dir: &Path) -> Result<Self, NoteError> {
+        let [lost, mut survivors] = read(dir, LOST_NODES, ["lost", "survivors"])?;
+        let [id, replaces] = read(dir, NODE_ID, ["id", "replaces"])?;
+        let ids = |nodes: &[NodeAddress]| nodes.iter().map(|it| it.id).collect();
+        let forced = ForcedVoters {
+            lost: ids(&lost),
+            survivors: ids(&survivors),
+        };
+        survivors.retain(|it| !it.address.is_empty());
+        Ok(Self {
+            forced_voters: (!forced.survivors.is_empty()).then(|| Arc::new(forced)),
+            survivors,
+            node_id: id.first().map(|it| it.id),
+            replaces: replaces.first().map(|it| it.id),
+        })
+    }
+
+    pub(crate) fn write_recovery(
+        dir: &Path,
+        lost: &BTreeSet<NodeId>,
+        survivors: &[NodeAddress],
+    ) -> Result<(), NoteError> {
+        let lost: Vec<_> = lost.iter().map(NodeId::to_string).collect();
+        let survivors: Vec<_> = survivors
+            .iter()
+            .map(|it| format!("{}@{}", it.id, it.address))
+            .collect();
+        write(
+            dir,
+            LOST_NODES,
+            &format!(
+                "lost {}\nsurvivors {}\n",
+                lost.join(" "),
+                survivors.join(" ")
+            ),
+        )
+    }
+
+    pub(crate) fn write_node_id(
+        dir: &Path,
+        id: NodeId,
+        replaces: Option<NodeId>,
+    ) -> Result<(), NoteError> {
+        let replaces = replaces.map(|it| it.to_string()).unwrap_or_default();
+        write(dir, NODE_ID, &format!("id {id}\nreplaces {replaces}\n"))
+    }
+}
+
+/// Returns the nodes of two lines. A missing file has none.
+fn read(dir: &Path, name: &str, labels: [&str; 2]) -> Result<[Vec<NodeAddress>; 2], NoteError> {
+    let path = dir.join(name);
+    let text = match fs::read_to_string(&path) {
+        Ok(text) => text,
+        Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(Default::default()),
+        Err(error) => return Err(NoteError { path, error }),
+    };
+    let node = |word: &str| {
+        let (id, address) = word.split_once('@').unwrap_or((word, ""));
+        Some(NodeAddress {
+            id: NodeId::new(id.parse().ok()?),
+            address: address.to_owned(),
+        })
+    };
+    let parse = |label: &str| -> Option<Vec<_>> {
+        let nodes = text.lines().find_map(|line| line.strip_prefix(label))?;
+        nodes.split_whitespace().map(node).collect()
+    };
+    match labels.map(parse) {
+        [Some(first), Some(second)] if !first.is_empty() => Ok([first, second]),
+        _ => {
+            let error = io::Error::other(format!(
+                "the file is damaged: it needs the lines {labels:?} with node ids"
+            ));
+            Err(NoteError { path, error })
+        }
+    }
+}
+
+#[expect(
+    clippy::disallowed_methods,
+    reason = "the files are used only before a node starts"
+)]
+fn write(dir: &Path, name: &str, text: &str) -> Result<(), NoteError> {
+    let (path, temporary) = (dir.join(name), dir.join(format!("{name}.tmp")));
+    let store = || {
+        let mut file = fs::File::create(&temporary)?;
+        file.write_all(text.as_bytes())?;
+        file.sync_all()?;
+        fs::rename(&temporary, &path)?;
+        fs::File::open(dir)?.sync_all()
+    };
+    store().map_err(|error| NoteError { path, error })
+}

@@ -1,0 +1,65 @@
+//! Gives a node whose data directory was lost a new id. Under its old id, it would contradict the
+//! votes and acknowledgements that the cluster has received from it.
+
+use std::time::Duration;
+
+use futures::future::join_all;
+use quipu_metadata::METADATA_KEY;
+use quipu_model::NodeId;
+use quipu_node::Dialer;
+use quipu_proto::peer::v1::{
+    FindNodeIdRequest, FindNodeIdResponse, controller_client::ControllerClient,
+};
+use quipu_storage::Stores;
+use tokio::time::{Instant, timeout_at};
+
+use crate::{BrokerConfig, Membership, StartError, directory_notes::DirectoryNotes};
+
+/// The nodes of a new cluster do not answer each other yet, so each waits this long once.
+const TIMEOUT: Duration = Duration::from_secs(2);
+
+/// Reads the notes of the data directory, and changes the id and the membership in `config` if the
+/// node rejoins or has rejoined.
+///
+/// If no node answers, the id stays. A cluster that knows it refuses the node, and the next start
+/// asks again.
+pub(crate) async fn resolve_identity(
+    config: &mut BrokerConfig,
+    stores: &Stores,
+    dialer: &dyn Dialer,
+) -> Result<DirectoryNotes, StartError> {
+    let (configured, dir) = (config.node_id, &config.data_dir);
+    let seeds = match &config.membership {
+        Membership::SingleNode => Vec::new(),
+        Membership::Join(seeds) => seeds.clone(),
+        Membership::Voters(voters) => {
+            let others = voters.iter().filter(|voter| voter.id != configured);
+            others.map(|voter| voter.address.clone()).collect()
+        }
+    };
+    let metadata = stores.partition(METADATA_KEY);
+    let has_joined = metadata.is_some_and(|log| log.state().last.is_some() || log.vote().is_some());
+    if config.rejoin && !has_joined && DirectoryNotes::read(dir)?.node_id.is_none() {
+        let answers = join_all(seeds.iter().map(|seed| ask(dialer, seed, configured))).await;
+        let newest = answers.into_iter().flatten().max_by_key(|it| it.node_id);
+        if let Some(found) = newest.filter(|it| it.node_id != configured.get()) {
+            let replaces = (found.replaces > 0).then(|| NodeId::new(found.replaces));
+            DirectoryNotes::write_node_id(dir, NodeId::new(found.node_id), replaces)?;
+            tracing::warn!(%configured, node = found.node_id, "the data directory is empty, so the node rejoins under a new id");
+        }
+    }
+    let notes = DirectoryNotes::read(dir)?;
+    if let Some(id) = notes.node_id {
+        (config.node_id, config.membership) = (id, Membership::Join(seeds));
+    }
+    Ok(notes)
+}
+
+async fn ask(dialer: &dyn Dialer, address: &str, configured: NodeId) -> Option<FindNodeIdResponse> {
+    let deadline = Instant::now() + TIMEOUT;
+    let mut client = ControllerClient::new(dialer.dial(address, deadline).await.ok()?);
+    let asking = client.find_node_id(FindNodeIdRequest {
+        node_id: configured.get(),
+    });
+    Some(timeout_at(deadline, asking).await.ok()?.ok()?.into_inner())
+}

@@ -1,0 +1,96 @@
+//! Collects what the plans for healing and balance need to know about all nodes.
+
+use std::{collections::BTreeMap, path::PathBuf, sync::Arc, time::Duration};
+
+use futures::future::join_all;
+use parking_lot::Mutex;
+use quipu_metadata::{MetadataImage, Observations, UpkeepPlan, plan_upkeep};
+use quipu_model::NodeId;
+use quipu_node::Node;
+use quipu_proto::peer::v1::{NodeUsage, ReportUsageRequest, health_client::HealthClient};
+use quipu_replication::blocking;
+use quipu_storage::Stores;
+use quipu_transport::MAX_MESSAGE_BYTES;
+use tokio::time::{Instant, timeout_at};
+
+use super::usage;
+
+const REPORT_TIMEOUT: Duration = Duration::from_secs(3);
+
+#[derive(Debug)]
+pub(crate) struct Observer {
+    pub(super) node: Arc<Node>,
+    pub(super) stores: Stores,
+    data_dirs: Vec<PathBuf>,
+    /// The time since which each unreachable node has been silent.
+    silent_since: Mutex<BTreeMap<NodeId, Instant>>,
+}
+
+impl Observer {
+    pub(crate) fn new(node: Arc<Node>, stores: Stores, data_dirs: Vec<PathBuf>) -> Self {
+        Self {
+            node,
+            stores,
+            data_dirs,
+            silent_since: Mutex::default(),
+        }
+    }
+
+    /// Returns the report of this node.
+    pub(crate) fn own_usage(&self) -> NodeUsage {
+        usage::measure(&self.node, &self.data_dirs)
+    }
+
+    /// Returns the unreachable nodes, each with the time since the first call that found it so.
+    pub(super) fn silent_nodes(&self) -> BTreeMap<NodeId, Duration> {
+        let (image, mut known) = (self.node.metadata.image(), self.silent_since.lock());
+        let silent = image
+            .nodes
+            .keys()
+            .filter(|it| !self.node.node_addresses.is_reachable(**it));
+        let since = |node: &NodeId| (*node, known.get(node).copied().unwrap_or_else(Instant::now));
+        *known = silent.map(since).collect();
+        known
+            .iter()
+            .map(|(node, since)| (*node, since.elapsed()))
+            .collect()
+    }
+
+    /// Asks all reachable nodes for their reports.
+    pub(crate) async fn observe(&self) -> Observations {
+        let silent = self.silent_nodes();
+        let mut nodes: Vec<_> = self.node.metadata.image().nodes.keys().copied().collect();
+        nodes.retain(|node| !silent.contains_key(node));
+        nodes.sort_unstable();
+        let reports = join_all(nodes.iter().map(|node| self.ask(*node))).await;
+        let reports = nodes.into_iter().zip(reports).filter_map(|(node, usage)| {
+            Some((
+                node,
+                usage::decode(usage.filter(|it| it.node_id == node.get())?),
+            ))
+        });
+        Observations {
+            reports: reports.collect(),
+            silent,
+            loads: None,
+        }
+    }
+
+    async fn ask(&self, node: NodeId) -> Option<NodeUsage> {
+        if node == self.node.id {
+            return Some(self.own_usage());
+        }
+        let address = self.node.node_addresses.address_of(node)?.address;
+        let deadline = Instant::now() + REPORT_TIMEOUT;
+        let channel = self.node.peers.connect(&address, deadline).await.ok()?;
+        let mut client = HealthClient::new(channel).max_decoding_message_size(MAX_MESSAGE_BYTES);
+        let response = timeout_at(deadline, client.report_usage(ReportUsageRequest {})).await;
+        Some(response.ok()?.ok()?.into_inner())
+    }
+
+    /// Plans on another thread, because a large cluster takes seconds.
+    pub(crate) async fn plan(&self, image: Arc<MetadataImage>, seen: Observations) -> UpkeepPlan {
+        let planning = blocking(self.stores.first(), move || plan_upkeep(&image, &seen));
+        planning.await.unwrap_or_default()
+    }
+}

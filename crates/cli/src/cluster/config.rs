@@ -1,0 +1,94 @@
+//! `quipu cluster config`.
+
+use std::io::{Write, stdout};
+
+use anyhow::{Result, bail};
+use clap::Args;
+use quipu_client::operations::{ClusterConfigChange, ClusterSetting};
+use serde_json::{Value, json};
+
+use crate::{confirm::ApproveArgs, connect::ConnectArgs, table, values::parse_setting};
+
+#[derive(Debug, Args)]
+#[command(after_help = "\
+Examples:
+  quipu cluster config
+  quipu cluster config --set num.partitions=6 --set delete.topic.enable=false
+  quipu cluster config --set log.retention.ms=86400000 --dry-run
+  quipu cluster config --reset num.partitions")]
+pub(super) struct ConfigArgs {
+    /// Change a setting. Repeat the option for several
+    #[arg(long, value_name = "NAME=VALUE", value_parser = parse_setting)]
+    set: Vec<(String, String)>,
+    /// Return a setting to its default
+    #[arg(long, value_name = "NAME")]
+    reset: Vec<String>,
+    #[command(flatten)]
+    approve: ApproveArgs,
+    #[command(flatten)]
+    connect: ConnectArgs,
+    /// Print JSON
+    #[arg(long)]
+    json: bool,
+}
+
+pub(super) async fn run(args: ConfigArgs) -> Result<()> {
+    let operations = args.connect.connect().await?.operations();
+    let mut change = ClusterConfigChange {
+        set: args.set.into_iter().collect(),
+        reset: args.reset,
+        confirm_deletion: false,
+        validate_only: true,
+    };
+    if let Some(name) = change.reset.iter().find(|it| change.set.contains_key(*it)) {
+        bail!("{name} is both set and reset: give it once");
+    }
+    let is_change = !change.set.is_empty() || !change.reset.is_empty();
+    if is_change {
+        let shortened = operations.alter_config(&change).await?;
+        if !shortened.is_empty() {
+            eprintln!(
+                "the change shortens the retention of these topics, and deletes their older records:"
+            );
+            shortened.iter().for_each(|topic| eprintln!("  {topic}"));
+        }
+        if args.approve.dry_run {
+            eprintln!("the change is valid, and nothing was changed");
+            return Ok(());
+        }
+        if !shortened.is_empty() {
+            args.approve.ask("Change the settings?")?;
+        }
+        (change.confirm_deletion, change.validate_only) = (!shortened.is_empty(), false);
+        operations.alter_config(&change).await?;
+    }
+    let mut settings = operations.config().await?;
+    settings.retain(|it| {
+        !is_change || change.set.contains_key(&it.name) || change.reset.contains(&it.name)
+    });
+    print(&settings, args.json)
+}
+
+fn print(settings: &[ClusterSetting], json: bool) -> Result<()> {
+    let mut out = stdout().lock();
+    if json {
+        let all = settings.iter().map(|it| {
+            json!({"name": it.name, "value": (!it.value.is_empty()).then_some(&it.value), "set": it.is_set})
+        });
+        return Ok(writeln!(out, "{}", all.collect::<Value>())?);
+    }
+    let row = |it: &ClusterSetting| {
+        let (value, source) = match (it.value.as_str(), it.is_set) {
+            ("", _) => ("-", "automatic"),
+            (value, true) => (value, "cluster"),
+            (value, false) => (value, "default"),
+        };
+        [&it.name, value, source].map(str::to_owned)
+    };
+    let rows: Vec<_> = settings.iter().map(row).collect();
+    Ok(table::write(
+        &mut out,
+        ["SETTING", "VALUE", "SOURCE"],
+        &rows,
+    )?)
+}

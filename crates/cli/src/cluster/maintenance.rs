@@ -1,0 +1,71 @@
+//! `quipu cluster maintenance`.
+
+use std::{
+    io::{Write, stdout},
+    time::Duration,
+};
+
+use anyhow::{Context, Result, ensure};
+use clap::Args;
+use quipu_client::Admin;
+use tokio::time::{Instant, sleep};
+
+use super::POLL_INTERVAL;
+use crate::{connect::ConnectArgs, progress};
+
+/// The time without progress after which the command gives up.
+const PATIENCE: Duration = Duration::from_secs(15);
+
+#[derive(Debug, Args)]
+#[command(after_help = "\
+Examples:
+  quipu cluster maintenance 2
+  quipu cluster maintenance 2 --end")]
+pub(super) struct MaintenanceArgs {
+    /// The id of the node
+    node: u64,
+    /// End the maintenance. The node then takes its leaderships back
+    #[arg(long)]
+    end: bool,
+    #[command(flatten)]
+    connect: ConnectArgs,
+}
+
+pub(super) async fn run(args: MaintenanceArgs) -> Result<()> {
+    let (client, node) = (args.connect.connect().await?, args.node);
+    client.operations().set_maintenance(node, !args.end).await?;
+    if args.end {
+        return Ok(writeln!(stdout(), "node {node} is not in maintenance")?);
+    }
+    let left = wait_for_transfers(&client.admin(), node).await?;
+    ensure!(
+        left == 0,
+        "node {node} is in maintenance, but still leads {left} partition(s) whose other replicas are missing, behind or in maintenance: they are unavailable while it is down"
+    );
+    writeln!(
+        stdout(),
+        "node {node} is in maintenance and leads no partition: end this with `quipu cluster maintenance {node} --end`"
+    )?;
+    Ok(())
+}
+
+/// Returns the number of partitions that the node still leads.
+async fn wait_for_transfers(admin: &Admin, node: u64) -> Result<u32> {
+    let (mut fewest, mut deadline) = (u32::MAX, Instant::now());
+    loop {
+        let cluster = admin.describe_cluster().await?;
+        let state = cluster.states.iter().find(|state| state.id == node);
+        let leaders = state
+            .with_context(|| format!("node {node} was removed"))?
+            .leaders;
+        if leaders < fewest {
+            (fewest, deadline) = (leaders, Instant::now() + PATIENCE);
+        }
+        if leaders == 0 || Instant::now() >= deadline {
+            progress::show("")?;
+            return Ok(leaders);
+        }
+        progress::show(&format!("{leaders} leader(s) left to move"))?;
+        sleep(POLL_INTERVAL).await;
+    }
+}

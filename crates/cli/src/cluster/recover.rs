@@ -1,0 +1,122 @@
+//! `quipu cluster recover`.
+
+use std::{
+    io::{Write, stdout},
+    path::PathBuf,
+};
+
+use anyhow::Result;
+use clap::Args;
+use quipu_broker::Recovery;
+use quipu_client::operations::LostPartition;
+use quipu_model::NodeId;
+
+use crate::{confirm::ApproveArgs, connect::ConnectArgs, table};
+
+#[derive(Debug, Args)]
+#[command(after_help = "\
+Examples:
+  quipu cluster recover --lost 2,3 --data-dir /var/lib/quipu --dry-run
+  quipu cluster recover --lost 2,3 --data-dir /var/lib/quipu
+  quipu cluster recover --lost 4,5")]
+pub(super) struct RecoverArgs {
+    /// The ids of all nodes whose data is lost. They can never join the cluster again
+    #[arg(long, value_name = "N,…", value_delimiter = ',', required = true)]
+    lost: Vec<u64>,
+    /// The data directory of a stopped survivor, if the cluster metadata has lost its quorum.
+    /// Repeat the option as for `quipu server`. Without it, the running cluster recovers
+    #[arg(long, value_name = "DIR")]
+    data_dir: Vec<PathBuf>,
+    #[command(flatten)]
+    approve: ApproveArgs,
+    #[command(flatten)]
+    connect: ConnectArgs,
+}
+
+pub(super) async fn run(args: RecoverArgs) -> Result<()> {
+    if !args.data_dir.is_empty() {
+        return recover_directory(args).await;
+    }
+    let operations = args.connect.connect().await?.operations();
+    print_plan(&operations.plan_recovery(&args.lost).await?, None)?;
+    if args.approve.dry_run {
+        return Ok(());
+    }
+    args.approve.ask(&question(&args.lost))?;
+    operations.recover(&args.lost).await?;
+    writeln!(
+        stdout(),
+        "the nodes {:?} are removed: `quipu cluster status` shows the progress of the recovery",
+        args.lost
+    )?;
+    Ok(())
+}
+
+async fn recover_directory(args: RecoverArgs) -> Result<()> {
+    let lost = args.lost.iter().copied().map(NodeId::new).collect();
+    let recovery = Recovery::plan(args.data_dir, lost).await?;
+    let partitions = recovery.partitions.iter().map(|it| LostPartition {
+        topic: it.topic.to_string(),
+        partition: it.partition.get(),
+        survivors: it.survivors.iter().map(|node| node.get()).collect(),
+        end_offset: it.end_offset.get(),
+    });
+    let node = recovery.node.get();
+    print_plan(&partitions.collect::<Vec<_>>(), Some(node))?;
+    let survivors: Vec<_> = recovery.survivors.iter().map(|it| it.id.get()).collect();
+    writeln!(
+        stdout(),
+        "The last changes of topics, users and ACLs can be lost too. The cluster continues with the nodes {survivors:?}."
+    )?;
+    if args.approve.dry_run {
+        return Ok(());
+    }
+    args.approve.ask(&question(&args.lost))?;
+    recovery.apply()?;
+    let next = match survivors.len() {
+        1 => "start it as usual",
+        _ => "run the same command on the other survivors, and then start all of them as usual",
+    };
+    Ok(writeln!(
+        stdout(),
+        "node {node} is ready for the recovery: {next}"
+    )?)
+}
+
+fn question(lost: &[u64]) -> String {
+    format!("Remove the nodes {lost:?} for good, and give up the records that only they had?")
+}
+
+/// With `only_known`, the ends are those of the replicas on that node.
+fn print_plan(partitions: &[LostPartition], only_known: Option<u64>) -> Result<()> {
+    let row = |it: &LostPartition| {
+        let survivors: Vec<_> = it.survivors.iter().map(u64::to_string).collect();
+        let (survivors, loss) = match only_known {
+            _ if survivors.is_empty() => ("none".to_owned(), "all: it starts empty".to_owned()),
+            Some(node) if !it.survivors.contains(&node) => {
+                (survivors.join(","), "see the plan of a survivor".to_owned())
+            }
+            _ => (
+                survivors.join(","),
+                format!("from offset {}, if any", it.end_offset),
+            ),
+        };
+        [it.topic.clone(), it.partition.to_string(), survivors, loss]
+    };
+    let mut partitions: Vec<_> = partitions.iter().collect();
+    partitions.sort_by_key(|it| it.topic.starts_with("__"));
+    let (mut out, rows) = (
+        stdout().lock(),
+        partitions.into_iter().map(row).collect::<Vec<_>>(),
+    );
+    writeln!(
+        out,
+        "{} partition(s) have lost their quorum, and can lose acknowledged records:",
+        rows.len()
+    )?;
+    Ok(table::write(
+        &mut out,
+        ["TOPIC", "PARTITION", "SURVIVORS", "LOST RECORDS"],
+        &rows,
+    )?)
+}

@@ -1,0 +1,90 @@
+//! The settings of a cluster, its own activity, and its recovery.
+
+use std::sync::Arc;
+
+pub use quipu_proto::v1::{
+    AlterClusterConfigRequest as ClusterConfigChange, ClusterSetting,
+    DescribeActivityResponse as Activity, LostPartition, MoveProgress,
+};
+use quipu_proto::v1::{
+    DescribeActivityRequest, DescribeClusterConfigRequest, RecoverPartitionsRequest,
+    SetMaintenanceRequest,
+};
+
+use crate::{cluster::Cluster, error::Result, rpc::operations};
+
+/// Operates a cluster. [`Client::operations`](crate::Client::operations) creates it.
+#[derive(Clone, Debug)]
+pub struct Operations {
+    pub(crate) cluster: Arc<Cluster>,
+}
+
+impl Operations {
+    /// Returns all settings of the cluster, sorted by name.
+    ///
+    /// # Errors
+    /// Returns an error if no broker responds, or if the client is not authorized.
+    pub async fn config(&self) -> Result<Vec<ClusterSetting>> {
+        let call = operations::DESCRIBE_CLUSTER_CONFIG.with(&DescribeClusterConfigRequest {});
+        Ok(self.cluster.call_idempotent(&call).await?.settings)
+    }
+
+    /// Changes settings of the cluster. Returns the topics whose retention the change shortens.
+    ///
+    /// # Errors
+    /// Returns an error if a setting is invalid, or if the change shortens the retention of topics
+    /// without [`ClusterConfigChange::confirm_deletion`].
+    pub async fn alter_config(&self, change: &ClusterConfigChange) -> Result<Vec<String>> {
+        let call = operations::ALTER_CLUSTER_CONFIG.with(change);
+        Ok(self.cluster.call_idempotent(&call).await?.shortened_topics)
+    }
+
+    /// Starts or ends the maintenance of a node. In maintenance, the node gives its leaderships
+    /// away, and the cluster does not rebuild its replicas while it is down.
+    ///
+    /// # Errors
+    /// Returns an error if the node does not exist.
+    pub async fn set_maintenance(&self, node: u64, maintenance: bool) -> Result<()> {
+        let call = operations::SET_MAINTENANCE.with(&SetMaintenanceRequest {
+            node_id: node,
+            maintenance,
+        });
+        self.cluster.call_idempotent(&call).await.map(drop)
+    }
+
+    /// Returns the moves of partitions, and what else the cluster does or waits for.
+    ///
+    /// # Errors
+    /// Returns an error if no broker responds, or if the client is not authorized.
+    pub async fn activity(&self) -> Result<Activity> {
+        let call = operations::DESCRIBE_ACTIVITY.with(&DescribeActivityRequest {});
+        self.cluster.call_idempotent(&call).await
+    }
+
+    /// Returns the partitions that [`Operations::recover`] would restore, and changes nothing.
+    ///
+    /// # Errors
+    /// Returns the errors of [`Operations::recover`].
+    pub async fn plan_recovery(&self, lost_nodes: &[u64]) -> Result<Vec<LostPartition>> {
+        let request = RecoverPartitionsRequest {
+            lost_nodes: lost_nodes.to_vec(),
+            dry_run: true,
+        };
+        let call = operations::RECOVER_PARTITIONS.with(&request);
+        Ok(self.cluster.call_idempotent(&call).await?.partitions)
+    }
+
+    /// Removes nodes whose data is lost, and restores the partitions that had their majority on
+    /// them. Acknowledged records can be lost, and the nodes can never return.
+    ///
+    /// # Errors
+    /// Returns an error if one of the nodes runs, or if no partition has lost its majority.
+    pub async fn recover(&self, lost_nodes: &[u64]) -> Result<Vec<LostPartition>> {
+        let request = RecoverPartitionsRequest {
+            lost_nodes: lost_nodes.to_vec(),
+            dry_run: false,
+        };
+        let call = operations::RECOVER_PARTITIONS.with(&request);
+        Ok(self.cluster.call_non_idempotent(&call).await?.partitions)
+    }
+}

@@ -1,0 +1,101 @@
+//! The gRPC service `quipu.v1.Operations`.
+
+use quipu_model::NodeId;
+use quipu_proto::v1::{
+    AlterClusterConfigRequest, AlterClusterConfigResponse, ClusterSetting, DescribeActivityRequest,
+    DescribeActivityResponse, DescribeClusterConfigRequest, DescribeClusterConfigResponse,
+    LostPartition, MoveProgress, RecoverPartitionsRequest, RecoverPartitionsResponse,
+    SetMaintenanceRequest, SetMaintenanceResponse, operations_server::Operations,
+};
+use tonic::{Request, Response, Status};
+
+use crate::session::accept;
+
+#[derive(Clone, Debug)]
+pub(crate) struct OperationsService;
+
+fn numbers(nodes: &[NodeId]) -> Vec<u64> {
+    nodes.iter().map(|node| node.get()).collect()
+}
+
+#[tonic::async_trait]
+impl Operations for OperationsService {
+    async fn describe_cluster_config(
+        &self,
+        request: Request<DescribeClusterConfigRequest>,
+    ) -> Result<Response<DescribeClusterConfigResponse>, Status> {
+        let (session, _) = accept(request)?;
+        let settings = session.operations().settings()?.into_iter();
+        let settings = settings.map(|it| ClusterSetting {
+            name: it.name.to_owned(),
+            value: it.value,
+            is_set: it.is_set,
+        });
+        Ok(Response::new(DescribeClusterConfigResponse {
+            settings: settings.collect(),
+        }))
+    }
+
+    async fn alter_cluster_config(
+        &self,
+        request: Request<AlterClusterConfigRequest>,
+    ) -> Result<Response<AlterClusterConfigResponse>, Status> {
+        let (session, request) = accept(request)?;
+        let shortened = session.operations().alter_config(request).await?;
+        Ok(Response::new(AlterClusterConfigResponse {
+            shortened_topics: shortened.iter().map(ToString::to_string).collect(),
+        }))
+    }
+
+    async fn set_maintenance(
+        &self,
+        request: Request<SetMaintenanceRequest>,
+    ) -> Result<Response<SetMaintenanceResponse>, Status> {
+        let (session, request) = accept(request)?;
+        let node = NodeId::new(request.node_id);
+        session
+            .operations()
+            .set_maintenance(node, request.maintenance)
+            .await?;
+        Ok(Response::new(SetMaintenanceResponse {}))
+    }
+
+    async fn describe_activity(
+        &self,
+        request: Request<DescribeActivityRequest>,
+    ) -> Result<Response<DescribeActivityResponse>, Status> {
+        let (session, _) = accept(request)?;
+        let activity = session.operations().activity().await?;
+        let moves = activity.moves.iter().map(|it| MoveProgress {
+            topic: it.topic.to_string(),
+            partition: it.partition.get(),
+            leaving: numbers(&it.leaving),
+            joining: numbers(&it.joining),
+            copied_bytes: it.copied_bytes,
+            total_bytes: it.total_bytes,
+        });
+        Ok(Response::new(DescribeActivityResponse {
+            moves: moves.collect(),
+            notes: activity.notes,
+            maintenance: numbers(&activity.maintenance),
+        }))
+    }
+
+    async fn recover_partitions(
+        &self,
+        request: Request<RecoverPartitionsRequest>,
+    ) -> Result<Response<RecoverPartitionsResponse>, Status> {
+        let (session, request) = accept(request)?;
+        let lost = request.lost_nodes.into_iter().map(NodeId::new).collect();
+        let partitions = session.operations().recover(lost, request.dry_run).await?;
+        let partitions = partitions.iter().map(|it| LostPartition {
+            topic: it.topic.to_string(),
+            partition: it.partition.get(),
+            survivors: numbers(&it.survivors),
+            end_offset: it.end_offset.get(),
+        });
+        Ok(Response::new(RecoverPartitionsResponse {
+            partitions: partitions.collect(),
+        }))
+    }
+}

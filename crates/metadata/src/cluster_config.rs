@@ -1,0 +1,264 @@
+//! The settings of the cluster. They change without a restart.
+
+use std::{
+    collections::{BTreeMap, HashMap},
+    num::NonZeroU64,
+    ops::RangeInclusive,
+    time::Duration,
+};
+
+use quipu_model::{ConfigError, TopicConfig, TopicName};
+use quipu_proto::v1::AlterClusterConfigRequest;
+
+use crate::error::{BrokerError, Reason};
+
+/// The maximum number of partitions of a topic.
+pub(crate) const MAX_PARTITIONS: u32 = 10_000;
+/// The maximum number of replicas of a partition.
+pub(crate) const MAX_REPLICATION_FACTOR: usize = 9;
+
+/// Kafka's names for the defaults of topics, with the settings of topics. `log.cleanup.policy` is
+/// missing, because it would compact existing topics whose records have no keys.
+const TOPIC_DEFAULTS: [(&str, &str); 15] = [
+    ("compression.type", "compression.type"),
+    ("log.cleaner.delete.retention.ms", "delete.retention.ms"),
+    ("log.cleaner.max.compaction.lag.ms", "max.compaction.lag.ms"),
+    (
+        "log.cleaner.min.cleanable.ratio",
+        "min.cleanable.dirty.ratio",
+    ),
+    ("log.cleaner.min.compaction.lag.ms", "min.compaction.lag.ms"),
+    ("log.index.interval.bytes", "index.interval.bytes"),
+    (
+        "log.message.timestamp.after.max.ms",
+        "message.timestamp.after.max.ms",
+    ),
+    (
+        "log.message.timestamp.before.max.ms",
+        "message.timestamp.before.max.ms",
+    ),
+    ("log.message.timestamp.type", "message.timestamp.type"),
+    ("log.retention.bytes", "retention.bytes"),
+    ("log.retention.ms", "retention.ms"),
+    ("log.retention.records", "retention.records"),
+    ("log.roll.ms", "segment.ms"),
+    ("log.segment.bytes", "segment.bytes"),
+    ("message.max.bytes", "max.message.bytes"),
+];
+/// The other settings with their defaults. An empty one depends on the node or on the cluster.
+const DEFAULTS: [(&str, &str); 10] = [
+    ("auto.create.topics.enable", ""),
+    ("default.replication.factor", ""),
+    ("delete.topic.enable", "true"),
+    ("num.partitions", ""),
+    ("quipu.balance.enable", "true"),
+    ("quipu.balance.interval.ms", "60000"),
+    ("quipu.catch.up.rate.bytes", ""),
+    ("quipu.compaction.rate.bytes", ""),
+    ("quipu.disk.limit.percent", "80"),
+    ("quipu.healing.delay.ms", "900000"),
+];
+const MAX_DELAY_MS: u64 = 365 * 24 * 3600 * 1000;
+
+/// A setting of the cluster, for descriptions.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct ClusterSetting {
+    pub name: &'static str,
+    /// Empty if it is not set and has no fixed default.
+    pub value: String,
+    pub is_set: bool,
+}
+
+/// The settings of the cluster. `None` leaves a setting to the node's options.
+#[derive(Clone, Debug)]
+pub struct ClusterConfig {
+    pub(crate) given: HashMap<String, String>,
+    topic_defaults: TopicConfig,
+    pub partitions: Option<u32>,
+    pub(crate) replication_factor: Option<u32>,
+    pub auto_create_topics: Option<bool>,
+    pub may_delete_topics: bool,
+    pub catch_up_rate: Option<NonZeroU64>,
+    pub compaction_rate: Option<u64>,
+    /// The silence after which the replicas of a node are rebuilt. `None` turns healing off.
+    pub(crate) healing_delay: Option<Duration>,
+    pub(crate) balances: bool,
+    pub balance_interval: Duration,
+    /// The use of a disk above which it receives no replicas and gives some away.
+    pub(crate) disk_limit_percent: u64,
+}
+
+impl Default for ClusterConfig {
+    fn default() -> Self {
+        Self::new(HashMap::new()).unwrap_or_else(|error| panic!("{error}"))
+    }
+}
+
+impl ClusterConfig {
+    pub(crate) fn new(given: HashMap<String, String>) -> Result<Self, BrokerError> {
+        given.keys().try_for_each(|name| check_name(name))?;
+        let mut topic_defaults = TopicConfig::default();
+        for (name, of_topic) in TOPIC_DEFAULTS {
+            let value = given.get(name);
+            let set = value.map_or(Ok(()), |value| topic_defaults.set(of_topic, value));
+            set.map_err(|error| match error {
+                ConfigError::BadValue {
+                    value, expected, ..
+                } => ConfigError::bad_value(name, &value, expected),
+                error => error,
+            })?;
+        }
+        let values = Values(&given);
+        let any = || 0..=i64::MAX as u64;
+        let is_healing = values.text("quipu.healing.delay.ms") != Some("-1");
+        let healing_delay = is_healing.then(|| values.delay("quipu.healing.delay.ms"));
+        let factor = values.number(
+            "default.replication.factor",
+            1..=MAX_REPLICATION_FACTOR as u64,
+        )?;
+        let partitions = values.number("num.partitions", 1..=MAX_PARTITIONS.into())?;
+        let catch_up_rate = values.number("quipu.catch.up.rate.bytes", 1024..=*any().end())?;
+        Ok(Self {
+            topic_defaults,
+            partitions: partitions.map(|it| it as u32),
+            replication_factor: factor.map(|it| it as u32),
+            auto_create_topics: values.switch("auto.create.topics.enable")?,
+            may_delete_topics: values.switch("delete.topic.enable")? == Some(true),
+            catch_up_rate: catch_up_rate.and_then(NonZeroU64::new),
+            compaction_rate: values.number("quipu.compaction.rate.bytes", any())?,
+            healing_delay: healing_delay.transpose()?,
+            balances: values.switch("quipu.balance.enable")? == Some(true),
+            balance_interval: values.delay("quipu.balance.interval.ms")?,
+            disk_limit_percent: values
+                .number("quipu.disk.limit.percent", 10..=100)?
+                .unwrap_or(100),
+            given,
+        })
+    }
+
+    /// Returns whether the cluster has a setting with this name.
+    pub fn knows(name: &str) -> bool {
+        TOPIC_DEFAULTS
+            .iter()
+            .chain(&DEFAULTS)
+            .any(|it| it.0 == name)
+    }
+
+    /// Returns whether the cluster sets the default of a topic's setting.
+    pub fn sets_default_of(&self, setting: &str) -> bool {
+        TOPIC_DEFAULTS
+            .iter()
+            .any(|it| it.1 == setting && self.given.contains_key(it.0))
+    }
+
+    /// Returns all settings, sorted by name.
+    pub fn list(&self) -> Vec<ClusterSetting> {
+        let (of_topics, values) = (self.topic_defaults.settings(), Values(&self.given));
+        let mut all = BTreeMap::from(TOPIC_DEFAULTS.map(|it| (it.0, &*of_topics[it.1])));
+        all.extend(DEFAULTS.map(|it| (it.0, values.text(it.0).unwrap_or_default())));
+        let settings = all.into_iter().map(|(name, value)| ClusterSetting {
+            name,
+            value: value.to_owned(),
+            is_set: self.given.contains_key(name),
+        });
+        settings.collect()
+    }
+
+    /// Returns the effective configuration of a topic with these settings of its own. The cluster
+    /// does not change the defaults of the topics in which it keeps its own state.
+    pub(crate) fn topic_config(
+        &self,
+        name: &TopicName,
+        settings: &HashMap<String, String>,
+    ) -> Result<TopicConfig, ConfigError> {
+        let mut config = match name.is_internal() || name.is_schedule_topic() {
+            true => TopicConfig::default(),
+            false => self.topic_defaults.clone(),
+        };
+        for name in TopicConfig::NAMES {
+            if let Some(value) = settings.get(name) {
+                config.set(name, value.trim())?;
+            }
+        }
+        Ok(config)
+    }
+
+    pub(crate) fn check_deletion(&self, topic: &str) -> Result<(), BrokerError> {
+        self.may_delete_topics.then_some(()).ok_or_else(|| {
+            BrokerError::new(
+                Reason::InvalidRequest,
+                format!("topic {topic} was not deleted, because the cluster forbids it: run `quipu cluster config --reset delete.topic.enable` first"),
+            )
+        })
+    }
+
+    pub(crate) fn altered(&self, alter: &AlterClusterConfigRequest) -> Result<Self, BrokerError> {
+        let mut given = self.given.clone();
+        for name in &alter.reset {
+            check_name(name)?;
+            given.remove(name);
+        }
+        given.extend(
+            alter
+                .set
+                .iter()
+                .map(|(name, value)| (name.clone(), value.trim().to_owned())),
+        );
+        Self::new(given)
+    }
+}
+
+/// Parses the settings that are not defaults of topics.
+struct Values<'a>(&'a HashMap<String, String>);
+
+impl<'a> Values<'a> {
+    fn text(&self, name: &str) -> Option<&'a str> {
+        let default = DEFAULTS.iter().find(|it| it.0 == name && !it.1.is_empty());
+        self.0
+            .get(name)
+            .map(String::as_str)
+            .or(default.map(|it| it.1))
+    }
+
+    fn number(
+        &self,
+        name: &'static str,
+        range: RangeInclusive<u64>,
+    ) -> Result<Option<u64>, ConfigError> {
+        let parse = |text: &str| {
+            let (min, max) = (range.start(), range.end());
+            let expected = || format!("use a whole number from {min} to {max}");
+            let number = text.parse().ok().filter(|number| range.contains(number));
+            number.ok_or_else(|| ConfigError::bad_value(name, text, expected()))
+        };
+        self.text(name).map(parse).transpose()
+    }
+
+    fn delay(&self, name: &'static str) -> Result<Duration, ConfigError> {
+        let milliseconds = self.number(name, 1000..=MAX_DELAY_MS)?;
+        Ok(Duration::from_millis(milliseconds.unwrap_or(MAX_DELAY_MS)))
+    }
+
+    fn switch(&self, name: &'static str) -> Result<Option<bool>, ConfigError> {
+        let parse = |text: &str| {
+            let parsed = text.to_ascii_lowercase().parse();
+            parsed.map_err(|_| ConfigError::bad_value(name, text, "use true or false"))
+        };
+        self.text(name).map(parse).transpose()
+    }
+}
+
+fn check_name(name: &str) -> Result<(), BrokerError> {
+    if ClusterConfig::knows(name) {
+        return Ok(());
+    }
+    let advice = match TOPIC_DEFAULTS.iter().find(|it| it.1 == name) {
+        Some((default, _)) => format!("the default of topics is {default}"),
+        None if name.starts_with("log.retention.") => "use log.retention.ms".to_owned(),
+        None if name.ends_with("cleanup.policy") => "set cleanup.policy for each topic".to_owned(),
+        None => "`quipu cluster config` lists the settings".to_owned(),
+    };
+    let name: String = name.chars().take(64).collect();
+    let message = format!("unknown cluster setting {name:?}: {advice}");
+    Err(BrokerError::new(Reason::InvalidConfig, message))
+}

@@ -1,0 +1,86 @@
+//! Decides a change of the settings of the cluster.
+
+use quipu_model::{TopicConfig, TopicName};
+use quipu_proto::{
+    internal::v1::{ClusterConfigChanged, metadata_record::Record},
+    v1::AlterClusterConfigRequest,
+};
+
+use crate::{
+    MetadataImage,
+    error::{BrokerError, Reason},
+};
+
+const MAX_LISTED_TOPICS: usize = 20;
+
+/// Returns the topics whose retention a change would shorten, sorted by name.
+///
+/// # Errors
+/// Returns an error if a setting is unknown or invalid.
+pub fn shortened_topics(
+    image: &MetadataImage,
+    alter: &AlterClusterConfigRequest,
+) -> Result<Vec<TopicName>, BrokerError> {
+    let altered = image.cluster_config.altered(alter)?;
+    let limits = |config: &TopicConfig| {
+        [
+            config.retention_ms,
+            config.retention_bytes,
+            config.retention_records,
+        ]
+        .map(|limit| limit.filter(|_| config.cleanup.delete).unwrap_or(u64::MAX))
+    };
+    let mut names = Vec::new();
+    for topic in image.topics().filter(|topic| !topic.is_hidden()) {
+        let after = limits(&altered.topic_config(&topic.name, &topic.settings)?);
+        if after
+            .iter()
+            .zip(limits(&topic.config))
+            .any(|(after, before)| *after < before)
+        {
+            names.push(topic.name.clone());
+        }
+    }
+    names.sort();
+    Ok(names)
+}
+
+pub(super) fn alter_cluster_config(
+    image: &MetadataImage,
+    alter: AlterClusterConfigRequest,
+) -> Result<Vec<Record>, BrokerError> {
+    let altered = image.cluster_config.altered(&alter)?;
+    let nodes = image.nodes.values().filter(|node| !node.draining).count();
+    let is_changed = |factor: &u32| Some(*factor) != image.cluster_config.replication_factor;
+    if let Some(factor) = altered
+        .replication_factor
+        .filter(|it| is_changed(it) && *it as usize > nodes)
+    {
+        let message = format!(
+            "default.replication.factor is {factor}, but the cluster has {nodes} node(s): use 1 to {nodes}"
+        );
+        return Err(BrokerError::new(Reason::InvalidConfig, message));
+    }
+    let config = altered.given;
+    if config == image.cluster_config.given {
+        return Ok(Vec::new());
+    }
+    let shortened = shortened_topics(image, &alter)?;
+    if !shortened.is_empty() && !alter.confirm_deletion {
+        let listed = shortened
+            .iter()
+            .take(MAX_LISTED_TOPICS)
+            .map(TopicName::as_str);
+        return Err(BrokerError::new(
+            Reason::InvalidConfig,
+            format!(
+                "the change shortens the retention of {} topic(s), which deletes their older records ({}): confirm it with --yes, or in Kafka's tools with quipu.confirm.deletion=true",
+                shortened.len(),
+                listed.collect::<Vec<_>>().join(", ")
+            ),
+        ));
+    }
+    Ok(vec![Record::ClusterConfigChanged(ClusterConfigChanged {
+        config,
+    })])
+}

@@ -1,0 +1,99 @@
+//! Plans what the cluster does by itself. The plan is a pure function of the image and of what the
+//! controller has observed, so a new controller continues the work of the last one.
+//!
+//! Each round does the most urgent kind of work: [`recover`] partitions without a majority,
+//! [`heal`] missing replicas, or [`balance`] leaders and replicas.
+
+mod balance;
+mod heal;
+mod layout;
+mod recover;
+#[cfg(test)]
+mod tests;
+
+use std::{
+    collections::{BTreeMap, HashMap},
+    time::Duration,
+};
+
+use quipu_model::{NodeId, Offset, PartitionKey};
+use quipu_proto::internal::v1::{NodeStateChanged, metadata_record::Record};
+
+use self::layout::Layout;
+use crate::{MetadataImage, features::OPERATIONS_LEVEL, queue_state::with_state_topics};
+
+/// What a node knows about the other nodes.
+#[derive(Clone, Debug, Default)]
+pub struct Observations {
+    /// The nodes that have answered.
+    pub reports: BTreeMap<NodeId, NodeReport>,
+    /// The registered nodes that are unreachable, with the duration of their silence.
+    pub silent: BTreeMap<NodeId, Duration>,
+    /// The bytes per second that clients have produced and fetched in the last interval of the
+    /// balance. `None` between the ends of two intervals.
+    pub loads: Option<HashMap<PartitionKey, u64>>,
+}
+
+/// The disks and replicas of a node.
+#[derive(Clone, Debug, Default)]
+pub struct NodeReport {
+    /// Both are 0 if they are not known.
+    pub used_bytes: u64,
+    pub free_bytes: u64,
+    pub replicas: HashMap<PartitionKey, ReplicaReport>,
+}
+
+#[derive(Clone, Copy, Debug, Default)]
+pub struct ReplicaReport {
+    pub bytes: u64,
+    /// The bytes that clients have produced and fetched since the replica started.
+    pub served_bytes: u64,
+    pub end_offset: Offset,
+    pub can_vote: bool,
+}
+
+impl Observations {
+    pub fn replica(&self, node: NodeId, key: PartitionKey) -> Option<&ReplicaReport> {
+        self.reports.get(&node)?.replicas.get(&key)
+    }
+}
+
+/// The next steps of the cluster.
+#[derive(Clone, Debug, Default)]
+pub struct UpkeepPlan {
+    pub records: Vec<Record>,
+    /// One line for each thing that the cluster does or waits for.
+    pub notes: Vec<String>,
+}
+
+impl UpkeepPlan {
+    fn set_filling(&mut self, node: NodeId, filling: bool) {
+        self.records
+            .push(Record::NodeStateChanged(NodeStateChanged {
+                node_id: node.get(),
+                maintenance: None,
+                filling: Some(filling),
+            }));
+    }
+}
+
+/// Plans the next steps. It starts a limited number of moves for each node, so the caller repeats
+/// it as moves end.
+pub fn plan_upkeep(image: &MetadataImage, seen: &Observations) -> UpkeepPlan {
+    let mut plan = UpkeepPlan::default();
+    if !image.supports(OPERATIONS_LEVEL) {
+        return plan;
+    }
+    recover::plan(image, seen, &mut plan);
+    if !plan.records.is_empty() {
+        return plan;
+    }
+    let mut layout = Layout::new(image, seen);
+    let is_whole = heal::plan(&mut layout, &mut plan);
+    if is_whole && image.cluster_config.balances {
+        balance::plan(&mut layout, &mut plan);
+    }
+    plan.records
+        .extend(with_state_topics(image, layout.into_moves()));
+    plan
+}

@@ -1,0 +1,176 @@
+//! Rebuilds the replicas of silent, replaced and lost nodes on other nodes.
+
+use std::{collections::BTreeSet, time::Duration};
+
+use quipu_model::NodeId;
+use quipu_proto::internal::v1::{NodeDraining, NodeRemoved, metadata_record::Record};
+
+use super::{
+    UpkeepPlan,
+    layout::{Layout, MAX_JOINING},
+};
+
+/// Returns whether all nodes are up and no replica is missing that could be rebuilt.
+pub(super) fn plan(layout: &mut Layout<'_>, plan: &mut UpkeepPlan) -> bool {
+    let mut gone = replaced_nodes(layout, plan);
+    gone.extend(overdue_node(layout, &gone, plan));
+    let (mut waiting, mut without_place) = (0, 0);
+    for partition in 0..layout.partitions.len() {
+        match heal(layout, partition, &gone) {
+            Healing::Unneeded => {}
+            Healing::Due => waiting += 1,
+            Healing::NoPlace => without_place += 1,
+        }
+    }
+    if waiting > 0 {
+        plan.notes.push(format!(
+            "healing: {waiting} partition(s) are about to get new replicas"
+        ));
+    }
+    if without_place > 0 {
+        let limit = layout.image.cluster_config.disk_limit_percent;
+        plan.notes.push(format!(
+            "healing: {without_place} partition(s) lack replicas, and no other node has room for them: add a node, or free a disk that is used to more than {limit} %"
+        ));
+    }
+    waiting == 0
+        && layout
+            .nodes
+            .keys()
+            .all(|it| layout.seen.reports.contains_key(it))
+}
+
+/// Returns the silent nodes that another node replaces. Removes them once they have no replicas.
+fn replaced_nodes(layout: &Layout<'_>, plan: &mut UpkeepPlan) -> BTreeSet<NodeId> {
+    let (image, mut replaced) = (layout.image, BTreeSet::new());
+    for (new, node) in &layout.nodes {
+        let Some(old) = node
+            .known
+            .replaces
+            .filter(|it| layout.seen.silent.contains_key(it))
+        else {
+            continue;
+        };
+        let node_id = old.get();
+        plan.notes.push(format!(
+            "node {new} replaces node {old}, whose data directory is gone"
+        ));
+        if !layout.nodes.get(&old).is_some_and(|it| it.known.draining) {
+            plan.records
+                .push(Record::NodeDraining(NodeDraining { node_id }));
+        } else if !image
+            .partitions()
+            .any(|(_, _, assignment)| assignment.holds(old))
+        {
+            plan.records
+                .push(Record::NodeRemoved(NodeRemoved { node_id }));
+        }
+        replaced.insert(old);
+    }
+    replaced
+}
+
+/// Returns the node that has been silent for too long, unless several nodes are silent. The cause
+/// is then probably the network or a zone, and copies would overload the remaining nodes.
+fn overdue_node(
+    layout: &Layout<'_>,
+    replaced: &BTreeSet<NodeId>,
+    plan: &mut UpkeepPlan,
+) -> Option<NodeId> {
+    let delay = layout.image.cluster_config.healing_delay?;
+    let mut silent = layout.seen.silent.clone();
+    silent.retain(|id, _| {
+        !replaced.contains(id)
+            && layout
+                .nodes
+                .get(id)
+                .is_some_and(|it| !it.partitions.is_empty())
+    });
+    if silent.len() > 1 {
+        let nodes: Vec<_> = silent.keys().map(|node| node.get()).collect();
+        plan.notes.push(format!(
+            "healing is paused, because the nodes {nodes:?} are silent: start them, or decommission those that are gone"
+        ));
+        return None;
+    }
+    let (id, silence) = silent.pop_first()?;
+    let known = layout.nodes[&id].known;
+    if known.maintenance {
+        plan.notes.push(format!(
+            "healing waits for the end of the maintenance of node {id}"
+        ));
+        return None;
+    }
+    if silence < delay {
+        let left = Duration::from_secs((delay - silence).as_secs() + 1);
+        plan.notes.push(format!(
+            "healing: node {id} is silent, and its replicas are rebuilt in {left:?}"
+        ));
+        return None;
+    }
+    if !known.filling {
+        plan.set_filling(id, true);
+    }
+    Some(id)
+}
+
+enum Healing {
+    Unneeded,
+    /// A move is planned, or waits for its turn.
+    Due,
+    NoPlace,
+}
+
+fn heal(layout: &mut Layout<'_>, partition: usize, gone: &BTreeSet<NodeId>) -> Healing {
+    let (removed, assignment) = (
+        &layout.image.removed_nodes,
+        layout.partitions[partition].assignment,
+    );
+    let is_gone = |node: &NodeId| gone.contains(node) || removed.contains(node);
+    let lacks = assignment.replicas.len() < assignment.replication_factor;
+    if !assignment.replicas.iter().any(is_gone) && (!lacks || assignment.is_moving()) {
+        return Healing::Unneeded;
+    }
+    // Without a majority, no move can end. The partition needs its nodes or a forced recovery.
+    if assignment.lacks_majority(&(gone | removed)) {
+        return Healing::Unneeded;
+    }
+    let limit = layout.image.cluster_config.disk_limit_percent;
+    let missing = assignment
+        .replication_factor
+        .saturating_sub(assignment.replicas.len());
+    let leaving = assignment
+        .replicas
+        .iter()
+        .copied()
+        .filter(is_gone)
+        .map(Some);
+    let mut healing = Healing::NoPlace;
+    for from in leaving.chain(std::iter::repeat_n(None, missing)) {
+        // A move to a node that has died since can return to the replica that was about to leave.
+        let can_stay = |node: &NodeId| {
+            layout.nodes.get(node).is_some_and(|it| it.is_available)
+                && !layout.partitions[partition].replicas.contains(node)
+        };
+        let best = layout.best_target(partition, from, limit);
+        let best = best.or_else(|| assignment.leaving.iter().copied().find(can_stay));
+        let to = best.filter(|it| layout.nodes[it].joining < MAX_JOINING);
+        // A lost node leaves even without a successor, because a recovery ends with a move.
+        let is_lost = from.is_some_and(|it| removed.contains(&it));
+        if to.is_some() || (is_lost && layout.partitions[partition].replicas.len() > 1) {
+            layout.transfer(partition, from, to);
+        }
+        if best.is_some() {
+            healing = Healing::Due;
+        }
+    }
+    // A survivor can be a replica that was about to leave.
+    let replicas = &mut layout.partitions[partition].replicas;
+    if replicas.iter().all(|it| removed.contains(it)) {
+        *replicas = assignment
+            .holders()
+            .filter(|it| !removed.contains(it))
+            .collect();
+    }
+    healing
+}

@@ -1,0 +1,204 @@
+//! The replicas of all nodes, as they will be when the current and the planned moves have ended.
+
+use std::collections::{BTreeMap, HashMap};
+
+use quipu_model::{NodeId, PartitionKey};
+use quipu_proto::internal::v1::{ReassignmentBegun, metadata_record::Record};
+
+use super::Observations;
+use crate::{Assignment, MetadataImage, RegisteredNode};
+
+/// The weight of an empty replica. Replicas without records are therefore spread by their number.
+pub(super) const MIN_WEIGHT: u64 = 1 << 20;
+/// The maximum number of replicas that a node copies at the same time.
+pub(super) const MAX_JOINING: usize = 16;
+
+pub(super) struct Layout<'a> {
+    pub(super) image: &'a MetadataImage,
+    pub(super) seen: &'a Observations,
+    pub(super) nodes: BTreeMap<NodeId, NodeUse<'a>>,
+    pub(super) partitions: Vec<Placed<'a>>,
+}
+
+pub(super) struct NodeUse<'a> {
+    pub(super) known: &'a RegisteredNode,
+    /// Whether the node has answered, and is neither drained nor in maintenance.
+    pub(super) is_available: bool,
+    /// The sum of the weights of its replicas.
+    pub(super) weight: u64,
+    pub(super) used_bytes: u64,
+    /// 0 if it is not known.
+    disk_bytes: u64,
+    pub(super) joining: usize,
+    /// The partitions that had a replica here before the plan.
+    pub(super) partitions: Vec<usize>,
+}
+
+pub(super) struct Placed<'a> {
+    pub(super) key: PartitionKey,
+    pub(super) assignment: &'a Assignment,
+    pub(super) replicas: Vec<NodeId>,
+    /// The size of the largest replica.
+    pub(super) bytes: u64,
+}
+
+impl Placed<'_> {
+    pub(super) fn weight(&self) -> u64 {
+        self.bytes + MIN_WEIGHT
+    }
+
+    /// Returns whether the partition neither moves nor is planned to.
+    pub(super) fn is_still(&self) -> bool {
+        !self.assignment.is_moving() && *self.replicas == *self.assignment.replicas
+    }
+}
+
+impl NodeUse<'_> {
+    /// Returns whether the disks would be used to more than `percent` with `bytes` more.
+    pub(super) fn exceeds(&self, percent: u64, bytes: u64) -> bool {
+        let used = u128::from(self.used_bytes) + u128::from(bytes);
+        self.disk_bytes > 0 && used * 100 > u128::from(self.disk_bytes) * u128::from(percent)
+    }
+}
+
+impl<'a> Layout<'a> {
+    pub(super) fn new(image: &'a MetadataImage, seen: &'a Observations) -> Self {
+        let nodes = image.nodes.iter().map(|(id, known)| {
+            let report = seen.reports.get(id);
+            let node = NodeUse {
+                known,
+                is_available: report.is_some() && !known.draining && !known.maintenance,
+                weight: 0,
+                used_bytes: report.map_or(0, |it| it.used_bytes),
+                disk_bytes: report.map_or(0, |it| it.used_bytes.saturating_add(it.free_bytes)),
+                joining: 0,
+                partitions: Vec::new(),
+            };
+            (*id, node)
+        });
+        let mut layout = Self {
+            image,
+            seen,
+            nodes: nodes.collect(),
+            partitions: Vec::new(),
+        };
+        // The state of queues follows its records.
+        for (_, key, assignment) in image.partitions().filter(|it| !it.0.is_queue_state()) {
+            layout.add(key, assignment);
+        }
+        layout
+    }
+
+    fn add(&mut self, key: PartitionKey, assignment: &'a Assignment) {
+        let size = |node| self.seen.replica(node, key).map_or(0, |it| it.bytes);
+        let placed = Placed {
+            key,
+            assignment,
+            replicas: assignment.replicas.to_vec(),
+            bytes: assignment.holders().map(size).max().unwrap_or(0),
+        };
+        for id in assignment.holders() {
+            let Some(node) = self.nodes.get_mut(&id) else {
+                continue;
+            };
+            if assignment.leaving.contains(&id) {
+                node.used_bytes = node.used_bytes.saturating_sub(size(id));
+                continue;
+            }
+            node.weight += placed.weight();
+            node.partitions.push(self.partitions.len());
+            if assignment.joining.contains(&id) {
+                node.joining += 1;
+                node.used_bytes += placed.bytes - size(id);
+            }
+        }
+        self.partitions.push(placed);
+    }
+
+    /// Returns how many replicas of a partition, except that on `without`, share the rack of
+    /// `node`.
+    pub(super) fn crowd(&self, partition: usize, node: NodeId, without: Option<NodeId>) -> usize {
+        let rack = |id: &NodeId| {
+            self.image
+                .nodes
+                .get(id)
+                .map(|it| &it.rack)
+                .filter(|it| !it.is_empty())
+        };
+        let Some(own) = rack(&node) else { return 0 };
+        let others = self.partitions[partition].replicas.iter();
+        others
+            .filter(|it| Some(**it) != without && rack(it) == Some(own))
+            .count()
+    }
+
+    /// Returns whether a node can take a replica and stay within `percent` of its disks.
+    pub(super) fn accepts(&self, partition: usize, node: NodeId, percent: u64) -> bool {
+        let (placed, target) = (&self.partitions[partition], &self.nodes[&node]);
+        target.is_available
+            && !placed.replicas.contains(&node)
+            && !placed.assignment.holds(node)
+            && !target.exceeds(percent, placed.bytes)
+    }
+
+    /// Returns the node for another replica: in the least crowded rack, and there the lightest.
+    pub(super) fn best_target(
+        &self,
+        partition: usize,
+        from: Option<NodeId>,
+        percent: u64,
+    ) -> Option<NodeId> {
+        let able = self
+            .nodes
+            .iter()
+            .filter(|it| self.accepts(partition, *it.0, percent));
+        let best = able.min_by_key(|(id, node)| (self.crowd(partition, **id, from), node.weight));
+        best.map(|(id, _)| *id)
+    }
+
+    /// Replaces, adds or drops a replica.
+    pub(super) fn transfer(&mut self, partition: usize, from: Option<NodeId>, to: Option<NodeId>) {
+        let placed = &mut self.partitions[partition];
+        let place = placed.replicas.iter().position(|it| Some(*it) == from);
+        let end = placed.replicas.len();
+        placed
+            .replicas
+            .splice(place.map_or(end..end, |at| at..at + 1), to);
+        if let Some(node) = from.and_then(|it| self.nodes.get_mut(&it)) {
+            node.weight -= placed.weight();
+            node.used_bytes = node.used_bytes.saturating_sub(placed.bytes);
+        }
+        if let Some(node) = to.and_then(|it| self.nodes.get_mut(&it)) {
+            node.weight += placed.weight();
+            node.used_bytes += placed.bytes;
+            node.joining += 1;
+        }
+    }
+
+    /// Returns the load of the partitions that each available node should lead.
+    pub(super) fn led_loads(&self, load: impl Fn(&Placed<'_>) -> u64) -> HashMap<NodeId, u64> {
+        let available = self.nodes.iter().filter(|(_, node)| node.is_available);
+        let mut loads: HashMap<_, _> = available.map(|(id, _)| (*id, 0)).collect();
+        for placed in &self.partitions {
+            if let Some(sum) = placed.replicas.first().and_then(|it| loads.get_mut(it)) {
+                *sum += load(placed);
+            }
+        }
+        loads
+    }
+
+    pub(super) fn into_moves(self) -> Vec<Record> {
+        let changed = self
+            .partitions
+            .into_iter()
+            .filter(|it| *it.replicas != *it.assignment.replicas);
+        let moves = changed.map(|placed| {
+            Record::ReassignmentBegun(ReassignmentBegun {
+                topic_id: placed.key.topic.as_bytes().to_vec().into(),
+                partition: placed.key.partition.get(),
+                replicas: placed.replicas.iter().map(|node| node.get()).collect(),
+            })
+        });
+        moves.collect()
+    }
+}

@@ -1,0 +1,71 @@
+//! Recovers the partitions that had their majority on lost nodes.
+
+use quipu_model::{NodeId, PartitionKey};
+use quipu_proto::internal::v1::{PartitionRecovered, metadata_record::Record};
+
+use super::{Observations, UpkeepPlan};
+use crate::{Assignment, MetadataImage, queue_data_key};
+
+pub(super) fn plan(image: &MetadataImage, seen: &Observations, plan: &mut UpkeepPlan) {
+    if !image.has_lost_nodes {
+        return;
+    }
+    let (removed, mut waiting) = (&image.removed_nodes, 0);
+    for (_, key, assignment) in image.partitions() {
+        if !assignment.lacks_majority(removed) {
+            continue;
+        }
+        let holders = assignment.holders().filter(|it| !removed.contains(it));
+        // A replica that does not answer or is still starting may be the most complete one.
+        let replicas: Option<Vec<_>> = holders
+            .map(|it| Some((it, seen.replica(it, key)?)))
+            .collect();
+        // A damaged replica cannot vote, but its records must not be discarded.
+        let is_damaged = |it: &(_, &super::ReplicaReport)| !it.1.can_vote && it.1.bytes > 0;
+        let Some(replicas) =
+            replicas.filter(|it| it.iter().any(|it| it.1.can_vote) || !it.iter().any(is_damaged))
+        else {
+            waiting += 1;
+            continue;
+        };
+        let survivors = replicas.iter().filter(|(_, replica)| replica.can_vote);
+        let survivors: Vec<_> = survivors.map(|(node, _)| node.get()).collect();
+        let new_replica =
+            new_replica(image, seen, key, assignment).filter(|_| survivors.is_empty());
+        if survivors.is_empty() && new_replica.is_none() && assignment.replicas.is_empty() {
+            waiting += 1;
+            continue;
+        }
+        plan.records
+            .push(Record::PartitionRecovered(PartitionRecovered {
+                topic_id: key.topic.as_bytes().to_vec().into(),
+                partition: key.partition.get(),
+                survivors,
+                new_replica: new_replica.map_or(0, NodeId::get),
+            }));
+    }
+    if waiting > 0 {
+        plan.notes.push(format!(
+            "the recovery of {waiting} partition(s) waits until all of their remaining replicas run undamaged"
+        ));
+    }
+}
+
+/// Selects a node without files of the partition. The state of queues starts on the same node as
+/// their records.
+fn new_replica(
+    image: &MetadataImage,
+    seen: &Observations,
+    key: PartitionKey,
+    assignment: &Assignment,
+) -> Option<NodeId> {
+    let is_free = |node: &NodeId| seen.replica(*node, key).is_none() && !assignment.holds(*node);
+    let mut nodes: Vec<_> = seen.reports.keys().copied().filter(is_free).collect();
+    nodes.retain(|node| image.nodes.get(node).is_some_and(|it| !it.draining));
+    let data = queue_data_key(key).and_then(|data| image.assignment(data));
+    let with_data = nodes
+        .iter()
+        .find(|it| data.is_some_and(|data| data.holds(**it)));
+    let in_turn = nodes.get(key.partition.get() as usize % nodes.len().max(1));
+    with_data.or(in_turn).copied()
+}

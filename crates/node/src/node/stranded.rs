@@ -1,0 +1,59 @@
+//! A node that restarts while the cluster metadata has no quorum. It cannot register, but it serves
+//! the records that it has.
+
+use std::time::Duration;
+
+use quipu_metadata::{METADATA_KEY, QuorumLost};
+
+use super::Node;
+
+/// The time in which the nodes of a cluster find each other after a start.
+const START_TIME: Duration = Duration::from_secs(15);
+
+impl Node {
+    /// Returns the details if this node reaches no majority of the metadata's voters.
+    pub fn lost_metadata_quorum(&self) -> Option<QuorumLost> {
+        let members = self.table.replica(METADATA_KEY)?.members();
+        let voters: Vec<_> = members.borrow().voters.iter().copied().collect();
+        self.node_addresses.lost_quorum(&voters)
+    }
+
+    /// Returns the lost quorum that keeps this node from joining its cluster.
+    pub fn stranded(&self) -> Option<QuorumLost> {
+        let is_waiting = !*self.ready.borrow() && self.started.elapsed() >= START_TIME;
+        is_waiting.then(|| self.lost_metadata_quorum())?
+    }
+
+    /// Explains why the node cannot join its cluster without an operator.
+    pub fn obstacle(&self) -> Option<String> {
+        if *self.ready.borrow() || self.metadata_leader().is_some() {
+            return self.stranded().map(|lost| lost.to_string());
+        }
+        let survivors = self.table.replica(METADATA_KEY)?.awaited_survivors();
+        let Some(survivors) = survivors.filter(|it| it.len() > 1) else {
+            return self.stranded().map(|lost| lost.to_string());
+        };
+        let ids = |all: bool| -> Vec<_> {
+            let nodes = survivors
+                .iter()
+                .filter(|it| all || !self.node_addresses.is_reachable(**it));
+            nodes.map(|it| it.get()).collect()
+        };
+        Some(format!(
+            "the recovery needs all of the nodes {:?}, and does not reach {:?}: run the same `quipu cluster recover` on each and start it, or repeat the command with all lost nodes",
+            ids(true),
+            ids(false)
+        ))
+    }
+
+    /// Returns whether the node answers clients. A stranded node does so only if it has applied all
+    /// metadata that it has, because the rest can revoke a right.
+    pub fn is_serving(&self) -> bool {
+        let has_applied_all = || {
+            let metadata = self.table.replica(METADATA_KEY);
+            metadata.is_some_and(|it| *self.metadata.applied().borrow() >= it.end_offset())
+        };
+        let is_ready = *self.ready.borrow();
+        is_ready || (self.stranded().is_some() && has_applied_all())
+    }
+}
