@@ -58,6 +58,11 @@ pub(crate) enum Change {
         id: String,
         started_at: i64,
     },
+    DrainNode(u64),
+    Maintenance {
+        node: u64,
+        is_starting: bool,
+    },
 }
 
 impl Change {
@@ -125,6 +130,11 @@ impl Change {
                 id: form.require("id")?,
                 started_at: form.require("started_at")?,
             },
+            "drain-node" => Self::DrainNode(form.require("node")?),
+            action @ ("start-maintenance" | "end-maintenance") => Self::Maintenance {
+                node: form.require("node")?,
+                is_starting: action == "start-maintenance",
+            },
             other => return Err(Error::invalid(format_args!("action {other:?} is unknown"))),
         })
     }
@@ -145,10 +155,11 @@ impl Change {
             Self::CreateTopic(NewTopic {
                 name, partitions, ..
             }) => {
+                let option = partitions.map(|count| format!(" --partitions {count}"));
                 format!(
-                    "quipu topic create {} --partitions {}",
+                    "quipu topic create {}{}",
                     word(name),
-                    partitions.unwrap_or(1)
+                    option.unwrap_or_default()
                 )
             }
             Self::AlterTopic {
@@ -204,6 +215,12 @@ impl Change {
             Self::Redrive(queue, selection) => dlq_command("redrive", queue, selection),
             Self::Discard(queue, selection) => dlq_command("discard", queue, selection),
             Self::AbortTransaction { id, .. } => format!("quipu txn abort {}", word(id)),
+            Self::DrainNode(node) => format!("quipu cluster decommission {node}"),
+            Self::Maintenance {
+                node,
+                is_starting: true,
+            } => format!("quipu cluster maintenance {node}"),
+            Self::Maintenance { node, .. } => format!("quipu cluster maintenance {node} --end"),
         }
     }
 
@@ -277,6 +294,13 @@ impl Change {
                     ));
                 }
                 client.transactions().abort(id).await?;
+            }
+            Self::DrainNode(node) => admin.drain_node(*node).await?,
+            Self::Maintenance { node, is_starting } => {
+                client
+                    .operations()
+                    .set_maintenance(*node, *is_starting)
+                    .await?
             }
         }
         Ok("The change is applied.".to_owned())

@@ -6,6 +6,7 @@ use quipu_client::{Quota, monitor::Series};
 use tokio::join;
 
 use super::{
+    activity::activity,
     chart::{Subject, charts},
     format,
     layout::{self, Page},
@@ -28,9 +29,13 @@ const NODE_SERIES: [Series; 6] = [
 ];
 
 pub(super) async fn nodes(visit: Visit) -> Page {
-    let (statistics, events) = join!(visit.statistics("", ""), events(&visit, None, PAGE_ROWS));
+    let (statistics, activity, events) = join!(
+        visit.statistics("", ""),
+        activity(&visit),
+        events(&visit, None, PAGE_ROWS)
+    );
     let nodes = views::nodes(&visit, &statistics?).await?;
-    let content = html! { (node_table(&nodes)) (events) };
+    let content = html! { (node_table(&nodes)) (activity) (events) };
     layout::page(&visit, "/nodes", "Nodes", layout::live("nodes", content))
 }
 
@@ -51,7 +56,23 @@ pub(super) async fn node(visit: Visit, Path(id): Path<u64>) -> Page {
             "the cluster has no node {id}"
         )));
     }
-    let content = html! { (node_table(&nodes)) (charts) (events) };
+    let action = |action, label| {
+        layout::change_form(
+            &visit,
+            &[("action", action), ("node", &id.to_string())],
+            html! { button { (label) } },
+        )
+    };
+    let content = html! {
+        (node_table(&nodes))
+        div.controls {
+            (action("start-maintenance", "Start maintenance…"))
+            (action("end-maintenance", "End maintenance…"))
+            (action("drain-node", "Drain…"))
+        }
+        (charts)
+        (events)
+    };
     layout::page(
         &visit,
         "/nodes",

@@ -108,6 +108,17 @@ fn describe(change: &Change) -> (String, String) {
             format!("Abort the transaction of {id}"),
             "/transactions".into(),
         ),
+        Change::DrainNode(node) => (
+            format!("Move all replicas away from node {node}"),
+            "/nodes".into(),
+        ),
+        Change::Maintenance { node, is_starting } => {
+            let verb = if *is_starting { "Start" } else { "End" };
+            (
+                format!("{verb} the maintenance of node {node}"),
+                "/nodes".into(),
+            )
+        }
     }
 }
 
@@ -122,6 +133,9 @@ async fn preview(visit: &Visit, change: &Change) -> Result<Markup> {
             Change::Redrive(queue, _) => p {
                 "The messages are appended to " (queue.topic) " again. Other queues of the topic skip them, "
                 "but consumer groups read them."
+            },
+            Change::DrainNode(_) => p {
+                "The node receives no replicas again. The command below also removes it from the cluster once it is empty."
             },
             Change::Discard(..) => p {
                 "The dead letters are no longer counted, listed or sent back. "

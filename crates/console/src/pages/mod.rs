@@ -1,5 +1,6 @@
 //! The pages. Each one is complete HTML that works without scripts. `maud` escapes all text.
 
+mod activity;
 mod chart;
 mod cluster;
 mod confirm;
