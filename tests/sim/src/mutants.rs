@@ -143,6 +143,8 @@ pub(crate) enum Mutant {
     RepeatsProducerIds,
     /// A new leader continues a reassignment without bringing its metadata up to date.
     MovesByOldMetadata,
+    /// The controller receives no reports of the other nodes.
+    HidesUsage,
 }
 
 impl Mutant {
@@ -157,6 +159,7 @@ impl Mutant {
                 | Self::DropsFinishedMoves
                 | Self::RepeatsProducerIds
                 | Self::MovesByOldMetadata
+                | Self::HidesUsage
         )
     }
 
@@ -325,6 +328,7 @@ impl Mutant {
             Self::DropsForwardedBatches => &["dead", "kept"],
             Self::RepeatsForwardedBatches => &["dead"],
             Self::DropsFinishedMoves | Self::MovesByOldMetadata => &["assignment"],
+            Self::HidesUsage => &["healed"],
             Self::RepeatsProducerIds => &["metadata", "atomic", "dead", "kept"],
         }
     }

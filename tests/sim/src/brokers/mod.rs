@@ -14,9 +14,11 @@
 //! | `released` | No transaction stays open |
 //! | `metadata` | All nodes know the same topics, and no producer id is issued twice |
 //! | `assignment` | Each reassignment ends, with the voters that were requested |
+//! | `healed` | The partitions of a node that stays down get three replicas on other nodes |
 
 mod calls;
 mod client;
+mod healing;
 mod links;
 mod mutants;
 pub(crate) mod node;
@@ -68,6 +70,9 @@ impl Load {
         operator::wait_for_nodes(client).await?;
         queues::create(client).await?;
         transactions::create(client).await?;
+        if client.rng.per_mille(500) {
+            client.until("progress", healing::shorten_delays).await?;
+        }
         self.sources.spawn(self.operator.clone().run(client.fork()));
         for number in 0..2 {
             self.sources.spawn(self.jobs.clone().send(client.fork()));
@@ -91,6 +96,8 @@ impl Load {
         // The requests of the stopped clients can still be under way.
         tokio::time::sleep(client::REQUEST_TIMEOUT).await;
         join_all(cluster.nodes.iter().map(|node| cluster.start(*node))).await;
+        self.operator.check(&mut self.client).await?;
+        healing::check(&mut self.client).await?;
         self.operator.check(&mut self.client).await?;
         self.ledger.check(&mut self.client).await?;
         self.jobs.check(&mut self.client).await

@@ -29,6 +29,7 @@ pub(super) async fn serve(
             marker.commit = !marker.commit;
             server.serve(encode(&marker)).await
         }
+        (Some(Mutant::HidesUsage), "Health/ReportUsage") => Err(Status::unavailable("no report")),
         (Some(mutant), "Queues/Call") => queue_call(mutant, &server, request).await,
         (Some(mutant), "Controller/Change") => change(mutant, &server, request).await,
         _ => server.serve(request).await,

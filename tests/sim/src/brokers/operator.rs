@@ -19,7 +19,8 @@ use crate::{
 };
 
 /// The topics whose partitions are moved. The state of the queue follows its topic.
-const MOVED_TOPICS: [&str; 4] = ["jobs", "jobs.jobs.dead", "ledger", "__transaction_state"];
+pub(super) const MOVED_TOPICS: [&str; 4] =
+    ["jobs", "jobs.jobs.dead", "ledger", "__transaction_state"];
 
 pub(super) fn new_topic(name: &str, partitions: u32) -> NewTopic {
     NewTopic {
@@ -120,7 +121,7 @@ impl Operator {
         wait_for_nodes(client).await?;
         client
             .until("assignment", async |client: &mut Client| {
-                check_assignments(client)
+                check_assignments(client, None)
             })
             .await?;
         let topics = self.0.lock().topics.clone();
@@ -204,9 +205,9 @@ async fn reassign(
 }
 
 /// Checks that each node has the replicas that it is assigned, and no others.
-fn check_assignments(client: &Client) -> Result<()> {
+pub(super) fn check_assignments(client: &Client, down: Option<NodeId>) -> Result<()> {
     let cluster = &client.cluster;
-    for node in &cluster.nodes {
+    for node in cluster.nodes.iter().filter(|it| Some(**it) != down) {
         let topics = client.session(*node)?.topics().list()?;
         for topic in topics
             .iter()
