@@ -11,13 +11,12 @@ use std::{collections::BTreeSet, sync::Arc};
 
 use openraft::EntryPayload;
 use quipu_model::NodeId;
-use quipu_storage::{ControlKind, PartitionLog};
 
 use crate::{
-    members::{ForcedVoters, Members},
+    members::{ForcedVoters, Members, stored_voters},
     partition::Partition,
     replica::Replica,
-    type_config::{Membership, RaftEntry, StoredMembership, decode_membership},
+    type_config::{Membership, RaftEntry, StoredMembership},
 };
 
 impl ForcedVoters {
@@ -80,13 +79,4 @@ impl Partition {
             current.replace(Arc::clone(forced)).as_ref() != Some(forced)
         });
     }
-}
-
-/// Returns the voters according to the newest membership in a log.
-pub fn stored_voters(log: &PartitionLog) -> BTreeSet<NodeId> {
-    let last = log.state().last;
-    let newest = last.and_then(|last| log.newest_control(ControlKind::Membership, last.index));
-    let membership = newest.or(log.recovered_applied().1);
-    let membership = membership.and_then(|(_, bytes)| decode_membership(&bytes).ok());
-    Members::from_membership(&membership.unwrap_or_default()).voters
 }

@@ -57,8 +57,9 @@ mod tests;
 
 pub use blocking::blocking;
 pub use error::{Acks, AppendError, Appended};
-pub use forced_voters::stored_voters;
-pub use members::{FollowerProgress, ForcedVoters, Leadership, Members, StableMembership};
+pub use members::{
+    FollowerProgress, ForcedVoters, Leadership, Members, StableMembership, stored_voters,
+};
 pub use messages::{
     AppendRequest, AppendResponse, BadMessage, CopyRequest, CopyResponse, QuiesceRequest,
     QuiesceResponse, Request, Response, SnapshotRequest, SnapshotResponse, TransferRequest,

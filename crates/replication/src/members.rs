@@ -3,6 +3,7 @@
 use std::collections::BTreeSet;
 
 use quipu_model::{LeaderEpoch, NodeId, RaftIndex, Vote};
+use quipu_storage::{ControlKind, PartitionLog};
 
 use crate::type_config::Membership;
 
@@ -70,4 +71,14 @@ pub struct ForcedVoters {
     pub lost: BTreeSet<NodeId>,
     /// From 1 to [`Self::MAX_SURVIVORS`] nodes, none of which is lost.
     pub survivors: BTreeSet<NodeId>,
+}
+
+/// Returns the voters according to the newest membership in a log.
+pub fn stored_voters(log: &PartitionLog) -> BTreeSet<NodeId> {
+    let last = log.state().last;
+    let newest = last.and_then(|last| log.newest_control(ControlKind::Membership, last.index));
+    let membership = newest.or(log.recovered_applied().1);
+    let membership =
+        membership.and_then(|(_, bytes)| crate::type_config::decode_membership(&bytes).ok());
+    Members::from_membership(&membership.unwrap_or_default()).voters
 }

@@ -10,7 +10,11 @@ use std::{
     time::Duration,
 };
 
-use futures::{FutureExt, Stream, StreamExt, stream};
+use futures::{
+    FutureExt, Stream, StreamExt,
+    future::OptionFuture,
+    stream::{self, BoxStream},
+};
 use openraft::{
     AnyError, EmptyNode, OptionalSend, RaftNetworkFactory, RaftNetworkV2,
     alias::{SnapshotOf, VoteOf},
@@ -25,6 +29,7 @@ use quipu_storage::{PartitionLog, Payload};
 use crate::{
     config::APPEND_TIMEOUT,
     conflicts::ConflictTracker,
+    members::stored_voters,
     messages::{
         AppendRequest, Request, Response, SnapshotRequest, SnapshotResponse, TransferRequest,
         TransferResponse, VoteRequest, VoteResponse,
@@ -33,6 +38,9 @@ use crate::{
     transport::{Transport, TransportError},
     type_config::TypeConfig,
 };
+
+/// Smaller requests do not wait for the rate limit, so that they do not queue behind copies.
+const MIN_PACED_BYTES: usize = 32 << 10;
 
 type RaftError = RPCError<TypeConfig>;
 type BoxResult<'a, T> = openraft::base::BoxFuture<'a, Result<T, RaftError>>;
@@ -51,6 +59,37 @@ pub(crate) struct Network {
 }
 
 impl Network {
+    /// Applies the rate limit for catch-up to the entries that a learner lacks at present. Later
+    /// entries are not limited, so that the learner catches up with a busy partition.
+    fn paced(
+        &self,
+        target: NodeId,
+        requests: BoxStream<'static, AppendRequest>,
+        has_entries: bool,
+    ) -> BoxStream<'static, AppendRequest> {
+        if !has_entries || stored_voters(&self.log).contains(&target) {
+            return requests;
+        }
+        let (transport, end) = (
+            Arc::clone(&self.transport),
+            self.log.state().last.map(|it| it.index),
+        );
+        let paced = requests.then(move |request| {
+            let old = request
+                .entries
+                .iter()
+                .filter(|entry| Some(entry.id.index) <= end);
+            let sizes = old.map(|entry| match &entry.payload {
+                Payload::Batch(batch) | Payload::Stamped(batch) => batch.bytes().len(),
+                Payload::Control(_) => 0,
+            });
+            let bytes = sizes.sum();
+            let turn = (bytes >= MIN_PACED_BYTES).then(|| transport.pace_catch_up(bytes));
+            OptionFuture::from(turn).map(|_| request)
+        });
+        paced.boxed()
+    }
+
     /// Sends a request whose response is a `T`. Any other response is an error.
     pub(crate) fn call<T: TryFrom<Response>>(
         &self,
@@ -158,7 +197,7 @@ impl RaftNetworkV2<TypeConfig> for Peer {
         S: Stream<Item = raft::AppendEntriesRequest<TypeConfig>> + OptionalSend + Unpin + 'static,
     {
         let needs_purged_entries = self.needs_purged_entries();
-        let transport = &self.network.transport;
+        let (network, transport) = (&self.network, &self.network.transport);
         let (target, key) = (self.target, self.network.log.key());
         let timeout = option.hard_ttl().max(APPEND_TIMEOUT);
         let announces_commits = Arc::clone(&self.network.announces_commits);
@@ -187,7 +226,7 @@ impl RaftNetworkV2<TypeConfig> for Peer {
                 follows_batch = !matches!(last.payload, Payload::Control(_));
                 ready(true)
             });
-            let requests = requests.boxed();
+            let requests = network.paced(target, requests.boxed(), conflicts.is_some());
             let answers = transport
                 .append(target, key, requests, timeout)
                 .await

@@ -39,6 +39,11 @@ pub trait Transport: fmt::Debug + Send + Sync + 'static {
         timeout: Duration,
     ) -> TransportFuture<'_, AppendResponseStream>;
 
+    /// Waits until the rate limit for catch-up allows this node to send `bytes`.
+    fn pace_catch_up(&self, _bytes: usize) -> BoxFuture<'static, ()> {
+        Box::pin(async {})
+    }
+
     /// Sends a request to [`crate::Partition::receive`] of the target, and returns its response.
     fn call(
         &self,

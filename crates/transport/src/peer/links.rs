@@ -6,7 +6,7 @@ use std::{
     time::Duration,
 };
 
-use futures::{FutureExt, future::ready, stream::BoxStream};
+use futures::{FutureExt, future::BoxFuture, future::ready, stream::BoxStream};
 use parking_lot::Mutex;
 use quipu_model::{LeaderEpoch, NodeId, PartitionKey};
 use quipu_proto::peer::v1::{self, answer, request::Kind};
@@ -209,6 +209,15 @@ impl Transport for PeerLinks {
             Ok(append(peer, key, requests, timeout))
         });
         ready(begun).boxed()
+    }
+
+    fn pace_catch_up(&self, bytes: usize) -> BoxFuture<'static, ()> {
+        let host = self.state.lock().host.clone();
+        Box::pin(async move {
+            if let Some(host) = host {
+                host.catch_up_throttle().acquire().await.consume(bytes);
+            }
+        })
     }
 
     fn call(
