@@ -3,7 +3,8 @@
 use std::sync::atomic::Ordering::Relaxed;
 
 use futures::future::BoxFuture;
-use quipu_storage::ReadError;
+use quipu_model::RaftIndex;
+use quipu_storage::{ControlKind, ReadError};
 
 use crate::partition::Partition;
 
@@ -28,6 +29,17 @@ impl Partition {
     pub fn can_vote(&self) -> bool {
         let log = self.log();
         log.damage().is_none() && log.may_vote() && log.state().last.is_some()
+    }
+
+    /// Returns the index of the newest entry that has changed the members.
+    pub fn membership_index(&self) -> Option<RaftIndex> {
+        let last = self.log().state().last?.index;
+        Some(
+            self.log()
+                .newest_control(ControlKind::Membership, last)?
+                .0
+                .index,
+        )
     }
 
     /// Checks all committed batches against their checksums. A corrupt one starts a repair.

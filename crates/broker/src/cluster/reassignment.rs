@@ -61,6 +61,8 @@ enum ReassignmentError {
 impl ReassignmentController {
     /// The interval at which postponed steps are retried.
     const RECONCILE_INTERVAL: Duration = Duration::from_secs(2);
+    /// The same while this node leads a moving partition.
+    const MOVE_INTERVAL: Duration = Duration::from_millis(250);
     /// The interval at which leadership returns to preferred replicas.
     const PREFERRED_LEADER_INTERVAL: Duration = Duration::from_secs(10);
     const TIMEOUT: Duration = Duration::from_secs(10);
@@ -78,6 +80,7 @@ impl ReassignmentController {
                 changed = applied.changed() => if changed.is_err() { return },
                 () = self.wake.notified() => {}
                 _ = ticks.tick() => {}
+                () = tokio::time::sleep(Self::MOVE_INTERVAL), if !confirmed.is_empty() => {}
             }
             applied.mark_unchanged();
             if let Err(error) = self.members.reconcile().await {
@@ -244,10 +247,15 @@ impl ReassignmentController {
     /// including the one with the last stable membership. A replica that returned without its files
     /// does not vote before it has that entry. If the replica were promoted earlier, an election
     /// could wait for a vote that the replica cannot cast.
+    ///
+    /// A learner also needs the entry that has added it, and thus all records from before the move.
+    /// A few missing entries can be gigabytes.
     fn may_vote(&self, assignment: &Assignment, partition: &Partition, node: NodeId) -> bool {
         let needed = assignment
             .stable_membership
             .map(|stable_membership| stable_membership.index);
+        let is_learner = partition.members().borrow().learners.contains(&node);
+        let needed = needed.max(partition.membership_index().filter(|_| is_learner));
         let progress = partition.progress();
         let mut follower = progress.iter().filter(|follower| follower.node == node);
         node == self.node.id
