@@ -122,6 +122,15 @@ impl Cluster {
         self.node(node)?.wait_ready()
     }
 
+    /// Leaves the placement of replicas to the test.
+    ///
+    /// # Errors
+    /// Returns an error if the cluster refuses the setting.
+    pub fn turn_balance_off(&self) -> Result<()> {
+        let command = ["cluster", "config", "--set", "quipu.balance.enable=false"];
+        self.client_ok(&command, b"").map(drop)
+    }
+
     /// Returns the process of a node.
     ///
     /// # Errors

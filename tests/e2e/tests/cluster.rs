@@ -109,6 +109,7 @@ fn node_joins_and_another_is_decommissioned() -> Result<()> {
     let mut cluster = Cluster::start(dir.path().to_owned())?;
     create(&cluster, "4")?;
     produce(&cluster, 0..1000)?;
+    cluster.turn_balance_off()?;
     cluster.start_node(4)?;
     let reassign = ["cluster", "reassign", "orders", "--partition", "0"];
     let to = ["--replicas", "4,1,2"];
@@ -372,6 +373,7 @@ fn new_replica_copies_segments_and_serves_them() -> Result<()> {
         cluster.take(node)?.terminate()?;
         cluster.start_node(node)?;
     }
+    cluster.turn_balance_off()?;
     cluster.start_node(4)?;
     let reassign = [
         "cluster",

@@ -20,6 +20,7 @@ fn rebalance_moves_replicas_to_new_node() -> Result<()> {
     cluster.client_ok(&["topic", "create", "orders", "--partitions", "8"], b"")?;
     let lines: String = (0..1000).map(|number| format!("{number}\n")).collect();
     cluster.client_ok(&["produce", "orders"], lines.as_bytes())?;
+    cluster.turn_balance_off()?;
     cluster.start_node(4)?;
 
     let status = cluster.client_ok(&["cluster", "status", "--wait", "60"], b"")?;
