@@ -31,6 +31,7 @@ impl HealthApi for HealthService {
         &self,
         _: Request<ReportUsageRequest>,
     ) -> Result<Response<NodeUsage>, Status> {
-        Ok(Response::new(self.observer.own_usage()))
+        let usage = self.observer.own_usage().map(Response::new);
+        usage.ok_or_else(|| Status::unavailable("the node has not joined its cluster yet"))
     }
 }

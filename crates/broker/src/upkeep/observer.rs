@@ -4,7 +4,7 @@ use std::{collections::BTreeMap, path::PathBuf, sync::Arc, time::Duration};
 
 use futures::future::join_all;
 use parking_lot::Mutex;
-use quipu_metadata::{MetadataImage, Observations, UpkeepPlan, plan_upkeep};
+use quipu_metadata::{MetadataImage, NodeReport, Observations, UpkeepPlan, plan_upkeep};
 use quipu_model::NodeId;
 use quipu_node::Node;
 use quipu_proto::peer::v1::{NodeUsage, ReportUsageRequest, health_client::HealthClient};
@@ -36,9 +36,10 @@ impl Observer {
         }
     }
 
-    /// Returns the report of this node.
-    pub(crate) fn own_usage(&self) -> NodeUsage {
-        usage::measure(&self.node, &self.data_dirs)
+    /// Returns the report of this node, unless it may still start replicas that it has lost.
+    pub(crate) fn own_usage(&self) -> Option<NodeUsage> {
+        let is_ready = *self.node.ready.borrow();
+        is_ready.then(|| usage::measure(&self.node, &self.data_dirs))
     }
 
     /// Returns the unreachable nodes, each with the time since the first call that found it so.
@@ -69,6 +70,8 @@ impl Observer {
                 usage::decode(usage.filter(|it| it.node_id == node.get())?),
             ))
         });
+        let image = self.node.metadata.image();
+        let reports = reports.filter(|(node, report)| !is_outdated(&image, *node, report));
         Observations {
             reports: reports.collect(),
             silent,
@@ -78,7 +81,7 @@ impl Observer {
 
     async fn ask(&self, node: NodeId) -> Option<NodeUsage> {
         if node == self.node.id {
-            return Some(self.own_usage());
+            return self.own_usage();
         }
         let address = self.node.node_addresses.address_of(node)?.address;
         let deadline = Instant::now() + REPORT_TIMEOUT;
@@ -93,4 +96,14 @@ impl Observer {
         let planning = blocking(self.stores.first(), move || plan_upkeep(&image, &seen));
         planning.await.unwrap_or_default()
     }
+}
+
+/// Returns whether a node still runs a replica that has moved away. If the partition moved back,
+/// that replica would acknowledge entries, and then be deleted when the node learns of the first
+/// move.
+fn is_outdated(image: &MetadataImage, node: NodeId, report: &NodeReport) -> bool {
+    report
+        .replicas
+        .keys()
+        .any(|key| image.is_assigned_elsewhere(*key, node))
 }
