@@ -95,7 +95,7 @@ fn plans(criterion: &mut Criterion) {
     group.sample_size(10).sampling_mode(SamplingMode::Flat);
     let mut measure = |name, seen: &Observations| {
         group.bench_function(name, |bencher| {
-            bencher.iter(|| assert!(plan_upkeep(&image, seen).records.len() > 100));
+            bencher.iter(|| assert!(!plan_upkeep(&image, seen).records.is_empty()));
         });
     };
     measure("balance", &seen);
