@@ -84,6 +84,7 @@ async fn returning_follower_copies_segments_then_follows() {
 async fn interrupted_copy_resumes_after_crash() {
     let mut cluster = Cluster::start_with_segment_copies().await;
     cluster.fill(0, 2).await;
+    cluster.assert_replicas_equal(&[1, 2, 3], 0, 2).await;
     let [behind, _] = cluster.followers().await;
     cluster.cut_off(behind);
     cluster.fill(2, 1000).await;
