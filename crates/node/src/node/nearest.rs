@@ -75,7 +75,7 @@ impl Node {
         self.node_addresses.address_of(nearest.node)
     }
 
-    /// Returns an error if a reader at the end of the log would wait here in vain.
+    /// Returns an error if a reader at the end of the log would receive no new records here.
     pub(crate) fn waiting_error(&self, partition: &Partition, rack: &str) -> Option<BrokerError> {
         let is_cut_off =
             !rack.is_empty() && !partition.is_leader() && !self.follows_in(partition, rack);
