@@ -47,15 +47,6 @@ impl KafkaListener {
         self.address
     }
 
-    /// Returns the `host:port` for clients if no other address is configured. For a listener on all
-    /// interfaces, the host is `localhost`.
-    pub fn default_advertised_address(&self) -> String {
-        if self.address.ip().is_unspecified() {
-            return format!("localhost:{}", self.address.port());
-        }
-        self.address.to_string()
-    }
-
     /// Serves clients until the node stops. Requests that have started are still answered.
     pub fn serve(self, api: BrokerApi) -> BoxFuture<'static, ()> {
         let shared = Arc::new(Shared {

@@ -78,7 +78,7 @@ impl Node {
         let address = listener.address();
         let mut config =
             BrokerConfig::new(NodeId::new(1), data.path().to_owned(), anywhere, anywhere);
-        config.advertised_kafka = Some(listener.default_advertised_address());
+        config.advertised_kafka = Some(listener.address().to_string());
         change(&mut config);
         let mut broker = Broker::start(config, |_, server| server.serve())
             .await
