@@ -87,7 +87,7 @@ fn balance_leaders(layout: &mut Layout<'_>, measured: &HashMap<PartitionKey, u64
     }
 }
 
-/// Moves the largest replicas away until the disks are used to at most `percent`. Returns whether
+/// Moves the largest replicas away until the disks are at most `percent` full. Returns whether
 /// one moves.
 fn relieve(layout: &mut Layout<'_>, from: NodeId, percent: u64) -> bool {
     if layout.nodes.values().all(|node| node.exceeds(percent, 0)) {

@@ -30,7 +30,7 @@ pub(super) fn plan(layout: &mut Layout<'_>, plan: &mut UpkeepPlan) -> bool {
     if without_place > 0 {
         let limit = layout.image.cluster_config.disk_limit_percent;
         plan.notes.push(format!(
-            "healing: {without_place} partition(s) lack replicas, and no other node has room for them: add a node, or free a disk that is used to more than {limit} %"
+            "healing: {without_place} partition(s) lack replicas, and no other node has room for them: add a node, or free a disk that is more than {limit} % full"
         ));
     }
     waiting == 0

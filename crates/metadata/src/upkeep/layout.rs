@@ -54,7 +54,7 @@ impl Placed<'_> {
 }
 
 impl NodeUse<'_> {
-    /// Returns whether the disks would be used to more than `percent` with `bytes` more.
+    /// Returns whether the disks would be more than `percent` full with `bytes` more.
     pub(super) fn exceeds(&self, percent: u64, bytes: u64) -> bool {
         let used = u128::from(self.used_bytes) + u128::from(bytes);
         self.disk_bytes > 0 && used * 100 > u128::from(self.disk_bytes) * u128::from(percent)
