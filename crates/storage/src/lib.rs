@@ -12,7 +12,6 @@ mod config;
 mod context;
 mod error;
 pub mod inspect;
-pub mod io;
 mod latency;
 mod layout;
 mod log;
@@ -29,5 +28,6 @@ pub use log::{
     ProducerEntry, ReadBatches, ReadError, RepairError, Reservation, RetentionPolicy,
     SegmentRepair, TermEnd, TimestampedOffset, check_copied_batches,
 };
+pub use quipu_io as io;
 pub use store::{RecoveryReport, Revision, Revisions, Store, Stores, UnrecoveredStore};
 pub use wal::Completion;

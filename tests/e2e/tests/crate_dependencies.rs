@@ -8,12 +8,13 @@ use toml::Value;
 
 use crate::manifests::{Member, members, read_toml};
 
-const ALLOWED_DEPENDENCIES: [(&str, &[&str]); 24] = [
+const ALLOWED_DEPENDENCIES: [(&str, &[&str]); 25] = [
     // Replaces a dependency of openraft.
     ("base2histogram", &[]),
     ("quipu-model", &[]),
     ("quipu-proto", &[]),
-    ("quipu-storage", &["quipu-model"]),
+    ("quipu-io", &["quipu-model"]),
+    ("quipu-storage", &["quipu-io", "quipu-model"]),
     ("quipu-replication", &["quipu-storage", "quipu-model"]),
     ("quipu-coordinator", &["quipu-model"]),
     ("quipu-auth", &["quipu-model"]),

@@ -7,7 +7,7 @@ use quipu_model::Position;
 use super::{Disk, DiskFile, OpenMode, is_disk_full};
 
 /// Reads a file into memory.
-pub(crate) fn read_file(disk: &dyn Disk, path: &Path) -> io::Result<Vec<u8>> {
+pub fn read_file(disk: &dyn Disk, path: &Path) -> io::Result<Vec<u8>> {
     let file = disk.open_briefly(path, OpenMode::Read)?;
     let mut bytes = vec![0; file.len()? as usize];
     file.read_into(Position::default(), &mut bytes)?;
@@ -16,13 +16,13 @@ pub(crate) fn read_file(disk: &dyn Disk, path: &Path) -> io::Result<Vec<u8>> {
 
 /// Writes a new file without syncing it. Use it for data that can be rebuilt. If the disk is full,
 /// the incomplete file is removed.
-pub(crate) fn write_file(disk: &dyn Disk, path: &Path, bytes: &[u8]) -> io::Result<()> {
+pub fn write_file(disk: &dyn Disk, path: &Path, bytes: &[u8]) -> io::Result<()> {
     create_file(disk, path, bytes).map(drop)
 }
 
 /// Replaces a file atomically and durably. Every later read, even after a crash, returns either the
 /// old bytes or the new ones.
-pub(crate) fn replace_file(disk: &dyn Disk, path: &Path, bytes: &[u8]) -> io::Result<()> {
+pub fn replace_file(disk: &dyn Disk, path: &Path, bytes: &[u8]) -> io::Result<()> {
     let temporary = path.with_extension("tmp");
     create_file(disk, &temporary, bytes)?.sync()?;
     disk.rename(&temporary, path)?;

@@ -20,8 +20,8 @@ mod workers;
 pub use clock::ManualClock;
 pub use faulty::FaultyDisk;
 pub use real::{RealDisk, SystemClock};
-pub(crate) use small_files::{read_file, replace_file, write_file};
-pub(crate) use supervised::Supervised;
+pub use small_files::{read_file, replace_file, write_file};
+pub use supervised::Supervised;
 pub use supervised::panic_message;
 pub use threads::Threads;
 pub use wal_link::{check_wal_link, place_wal};
@@ -40,7 +40,7 @@ const NATIVE_KERNEL: &dyn kernel::Kernel = &kernel::Portable;
 
 /// For more files than this, one sync of the whole file system is cheaper than a sync of each,
 /// although it also waits for the data of other processes.
-pub(crate) const MAX_FILE_SYNCS: usize = 8;
+pub const MAX_FILE_SYNCS: usize = 8;
 
 /// The mode in which [`Disk::open`] opens a file.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -158,13 +158,13 @@ pub trait DiskFile: fmt::Debug + Send + Sync {
 
 /// Returns whether an error only means that the disk has no space. Such an error loses no write and
 /// ends once there is space again.
-pub(crate) fn is_disk_full(error: &io::Error) -> bool {
+pub fn is_disk_full(error: &io::Error) -> bool {
     use io::ErrorKind::{FileTooLarge, QuotaExceeded, StorageFull};
     matches!(error.kind(), StorageFull | QuotaExceeded | FileTooLarge)
 }
 
 /// Returns whether an error only means that the system lacks a call.
-pub(crate) fn is_unsupported(error: &io::Error) -> bool {
+pub fn is_unsupported(error: &io::Error) -> bool {
     error.kind() == io::ErrorKind::Unsupported
 }
 

@@ -15,7 +15,7 @@ use std::{
 use uuid::Uuid;
 
 use super::{LINK, sync};
-use crate::io::is_disk_full;
+use crate::is_disk_full;
 
 pub(super) const OWNER: &str = "OWNER";
 pub(super) const TOKEN: &str = "TOKEN";

@@ -41,7 +41,7 @@ fn vectored_writes_are_read_back() {
 #[test]
 #[cfg(target_os = "linux")]
 fn reads_release_the_map_and_slices_stay_valid() {
-    use crate::io::mmap::RELEASE_AFTER_BYTES;
+    use crate::mmap::RELEASE_AFTER_BYTES;
 
     on_each_disk(|disk| {
         let count_maps = || {

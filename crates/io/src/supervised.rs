@@ -15,9 +15,10 @@ pub fn panic_message(panic: &(dyn Any + Send)) -> &str {
 }
 
 /// A worker that ends after a panic, and passes its message to `on_panic`.
-pub(crate) struct Supervised {
-    pub(crate) worker: Box<dyn Worker>,
-    pub(crate) on_panic: Box<dyn Fn(&str) + Send>,
+#[expect(missing_debug_implementations, reason = "it holds only closures")]
+pub struct Supervised {
+    pub worker: Box<dyn Worker>,
+    pub on_panic: Box<dyn Fn(&str) + Send>,
 }
 
 impl Worker for Supervised {
