@@ -13,6 +13,7 @@ mod operations;
 mod queue_rights;
 mod queues;
 mod records;
+mod request_meter;
 mod services;
 mod session;
 mod share_groups;
@@ -21,8 +22,10 @@ mod subscriptions;
 mod topics;
 mod transactions;
 
-use std::{sync::Arc, time::Duration};
+use std::{net::IpAddr, sync::Arc, time::Duration};
 
+use futures::future::BoxFuture;
+use quipu_metadata::BrokerError;
 use quipu_model::{NodeId, TimestampMs};
 use quipu_transport::Acceptor;
 use uuid::Uuid;
@@ -40,6 +43,7 @@ pub use self::{
     operations::{Activity, LostReplicas, MoveProgress, OperationCalls, Quorum, QuorumMember},
     queues::QueueCalls,
     records::{ChargedProduce, RecordCalls},
+    request_meter::RequestMeter,
     session::{Resource, Session},
     share_groups::ShareGroupCalls,
     streams::{FetchStream, MemberSession, QueueReceiver},
@@ -85,12 +89,12 @@ pub use quipu_node::{
     OffsetQuery, PartitionDescription, Payload, PlannedMove, Prepared, Produce, RebalancePlan,
     StandaloneCoordinator, StandaloneRuntime, TransactionalProducer,
 };
-pub use quipu_proto::v1::AlterClusterConfigRequest;
+pub use quipu_proto::v1::{AlterClusterConfigRequest, ConnectionQuota, RequestQuota};
 pub use quipu_queues::{
-    Cron, ManagedOffsets, NewQueue, NewSubscription, PublishTime, QueueAction, QueueLength,
-    QueueMember, QueueMessage, QueueName, QueueOffsets, QueueProgress, QueueRequestError, Receive,
-    Received, StandaloneQueues, Taken, decode_record, decode_settlement, encode_pending,
-    encode_record,
+    Cron, ManagedOffsets, NewQueue, NewSubscription, PublishTime, QueueAction, QueueConsumer,
+    QueueLength, QueueMember, QueueMessage, QueueName, QueueOffsets, QueueProgress,
+    QueueRequestError, Receive, Received, StandaloneQueues, Taken, decode_record,
+    decode_settlement, encode_pending, encode_record,
 };
 pub use quipu_replication::Acks;
 pub use quipu_storage::AbortedTransaction;
@@ -133,6 +137,15 @@ impl BrokerApi {
     /// Returns the acceptor, which applies TLS and the limits before authentication.
     pub fn acceptor(&self) -> Acceptor {
         self.acceptor.clone()
+    }
+
+    /// Applies the quota for the new connections of a client's address. It waits for at most a
+    /// second.
+    ///
+    /// # Errors
+    /// Returns an error if the server must not serve the connection.
+    pub fn admit_connection(&self, address: IpAddr) -> BoxFuture<'_, Result<(), BrokerError>> {
+        Box::pin(self.services.fetcher.quotas.connections.admit(address))
     }
 
     /// Returns the authenticator for a new connection.

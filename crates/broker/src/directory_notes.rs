@@ -39,6 +39,19 @@ pub struct NoteError {
 }
 
 impl DirectoryNotes {
+    /// Returns the notes of a survivor after a forced recovery.
+    pub fn after_recovery(lost: BTreeSet<NodeId>, survivors: Vec<NodeAddress>) -> Self {
+        let ids = survivors.iter().map(|it| it.id).collect();
+        Self {
+            forced_voters: Some(Arc::new(ForcedVoters {
+                lost,
+                survivors: ids,
+            })),
+            survivors,
+            ..Self::default()
+        }
+    }
+
     pub(crate) fn read(dir: &Path) -> Result<Self, NoteError> {
         let [lost, mut survivors] = read(dir, LOST_NODES, ["lost", "survivors"])?;
         let [id, replaces] = read(dir, NODE_ID, ["id", "replaces"])?;

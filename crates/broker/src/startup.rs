@@ -190,13 +190,18 @@ impl Startup {
         let node = &self.node;
         self.wait_for_voters().await?;
         let partition = self.start_metadata().await?;
-        let mut replayer = Replayer::new(partition.clone(), Arc::clone(&node.metadata));
+        let mut replayer = Replayer::resume(
+            partition.clone(),
+            Arc::clone(&node.metadata),
+            self.stores.clone(),
+        )
+        .await;
         let unreadable = |error: ReplayError| StartError::MetadataUnreadable(error.to_string());
         replayer.catch_up().await.map_err(unreadable)?;
 
         let wake = Arc::new(Notify::new());
         let reconciler = self.reconciler(&wake);
-        reconciler.remove_deleted(&replayer.take_deleted()).await;
+        reconciler.remove_deleted(replayer.deleted()).await;
         reconciler.insert_metadata_partition(partition.clone());
         reconciler.reconcile().await;
         let controller_channel: Arc<dyn ControllerChannel> = Arc::new(GrpcControllerChannel {

@@ -7,12 +7,13 @@ mod merge;
 use std::{sync::Arc, time::Duration};
 
 use futures::future::join_all;
-use quipu_proto::v1::ReadEventsRequest;
+pub use quipu_proto::v1::QueueConsumer;
 pub use quipu_proto::v1::{
     ClientStatistics, GroupStatistics, HistoryRange, NodeEvent, NodeUsage, PartitionLag,
     PartitionStatistics, ReadHistoryRequest as HistoryQuery,
     ReadStatisticsRequest as StatisticsQuery, Series, Throughput, TopicStatistics,
 };
+use quipu_proto::v1::{ReadEventsRequest, ReadQueueConsumersRequest};
 use tokio::time::Instant;
 
 use crate::{
@@ -107,6 +108,21 @@ impl Monitor {
         let mut events: Vec<_> = responses.flat_map(|response| response.events).collect();
         events.sort_by_key(|event| std::cmp::Reverse(event.time_ms));
         Ok(events)
+    }
+
+    /// Returns the clients that receive the messages of a queue, sorted by client id.
+    ///
+    /// # Errors
+    /// Returns an error if no node responds.
+    pub async fn queue_consumers(&self, topic: &str, group: &str) -> Result<Vec<QueueConsumer>> {
+        let read = rpc::monitor::READ_QUEUE_CONSUMERS.with(&ReadQueueConsumersRequest {
+            topic: topic.to_owned(),
+            group: group.to_owned(),
+        });
+        let responses = self.ask(None, &read).await?.received.into_iter();
+        Ok(merge::consumers(
+            responses.flat_map(|it| it.consumers).collect(),
+        ))
     }
 
     async fn ask<T>(&self, only: Option<u64>, call: &Call<T>) -> Result<Responses<T>> {

@@ -3,12 +3,12 @@
 use std::sync::Arc;
 
 pub use quipu_proto::v1::{
-    AlterClusterConfigRequest as ClusterConfigChange, ClusterSetting,
-    DescribeActivityResponse as Activity, LostPartition, MoveProgress,
+    AlterClusterConfigRequest as ClusterConfigChange, ClusterSetting, ConnectionQuota,
+    DescribeActivityResponse as Activity, LostPartition, MoveProgress, RequestQuota, UsageQuotas,
 };
 use quipu_proto::v1::{
-    DescribeActivityRequest, DescribeClusterConfigRequest, RecoverPartitionsRequest,
-    SetMaintenanceRequest,
+    DescribeActivityRequest, DescribeClusterConfigRequest, ListUsageQuotasRequest,
+    RecoverPartitionsRequest, SetMaintenanceRequest,
 };
 
 use crate::{cluster::Cluster, error::Result, rpc::operations};
@@ -37,6 +37,33 @@ impl Operations {
     pub async fn alter_config(&self, change: &ClusterConfigChange) -> Result<Vec<String>> {
         let call = operations::ALTER_CLUSTER_CONFIG.with(change);
         Ok(self.cluster.call_idempotent(&call).await?.shortened_topics)
+    }
+
+    /// Sets or removes the quota for the processor time of a client's requests.
+    ///
+    /// # Errors
+    /// Returns an error if the user or the client id is invalid.
+    pub async fn alter_request_quota(&self, quota: &RequestQuota) -> Result<()> {
+        let call = operations::ALTER_REQUEST_QUOTA.with(quota);
+        self.cluster.call_idempotent(&call).await.map(drop)
+    }
+
+    /// Sets or removes the quota for the new connections of an address.
+    ///
+    /// # Errors
+    /// Returns an error if the address is invalid.
+    pub async fn alter_connection_quota(&self, quota: &ConnectionQuota) -> Result<()> {
+        let call = operations::ALTER_CONNECTION_QUOTA.with(quota);
+        self.cluster.call_idempotent(&call).await.map(drop)
+    }
+
+    /// Returns the quotas for requests and connections.
+    ///
+    /// # Errors
+    /// Returns an error if no broker responds, or if the client is not authorized.
+    pub async fn usage_quotas(&self) -> Result<UsageQuotas> {
+        let call = operations::LIST_USAGE_QUOTAS.with(&ListUsageQuotasRequest {});
+        self.cluster.call_idempotent(&call).await
     }
 
     /// Starts or ends the maintenance of a node. In maintenance, the node gives its leaderships

@@ -15,7 +15,7 @@ pub mod transaction;
 
 pub use self::{
     state_machine::{DecodeError, Effects, EffectsOf, Now, RequestId, StateMachine, StoredRecord},
-    topics::{Subscriber, TopicAcls, TopicView, TopicsView},
+    topics::{RecoveredEnd, Subscriber, TopicAcls, TopicView, TopicsView},
 };
 
 /// The encoding of stored records. `crates/proto/tests/generated.rs` writes it.

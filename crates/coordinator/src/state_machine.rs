@@ -25,6 +25,11 @@ pub trait StateMachine: Sized + Send + 'static {
     /// removed all except the newest record of each key.
     fn replay(&mut self, record: Self::Record);
 
+    /// Like [`StateMachine::replay`], with the time at which the record was written.
+    fn replay_from(&mut self, _written_at: TimestampMs, record: Self::Record) {
+        self.replay(record);
+    }
+
     /// Starts the state machine after all records were replayed.
     fn on_loaded(&mut self, now: Now, topics: Arc<TopicsView>, effects: &mut EffectsOf<Self>);
 

@@ -7,7 +7,7 @@ use std::{
     sync::Arc,
 };
 
-use quipu_model::{PartitionId, PartitionKey, TopicId, acl::Principal};
+use quipu_model::{Offset, PartitionId, PartitionKey, TimestampMs, TopicId, acl::Principal};
 
 /// A topic that members can subscribe to.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -27,6 +27,14 @@ impl TopicView {
             partition: PartitionId::new(number),
         })
     }
+}
+
+/// The end of a partition at its forced recovery. Later records reuse the offsets of lost ones, so
+/// a position that was past the end at that time would skip them.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct RecoveredEnd {
+    pub offset: Offset,
+    pub at: TimestampMs,
 }
 
 /// The client of a member, as far as ACLs depend on it.
@@ -58,6 +66,7 @@ pub struct TopicsView {
     names: HashMap<TopicId, Box<str>>,
     /// `None` if all members may describe all topics.
     acls: Option<Arc<dyn TopicAcls>>,
+    pub(crate) recovered: HashMap<PartitionKey, RecoveredEnd>,
 }
 
 impl TopicsView {
@@ -69,7 +78,13 @@ impl TopicsView {
             names: names.collect(),
             by_name,
             acls: None,
+            recovered: HashMap::new(),
         }
+    }
+
+    #[must_use]
+    pub fn with_recovered(self, recovered: HashMap<PartitionKey, RecoveredEnd>) -> Self {
+        Self { recovered, ..self }
     }
 
     /// Limits the topics that the patterns of members find.

@@ -266,7 +266,7 @@ impl Admin for AdminService {
             produce_bytes_per_second: request.produce_bytes_per_second,
             fetch_bytes_per_second: request.fetch_bytes_per_second,
         };
-        let quota = convert::quota(session.cluster().alter_quota(change).await?);
+        let quota = session.cluster().alter_quota(change).await?.into();
         Ok(Response::new(AlterQuotaResponse { quota: Some(quota) }))
     }
 
@@ -279,7 +279,7 @@ impl Admin for AdminService {
             .cluster()
             .quotas()?
             .into_iter()
-            .map(convert::quota)
+            .filter_map(|quota| quota.for_bytes())
             .collect();
         Ok(Response::new(ListQuotasResponse { quotas }))
     }

@@ -6,7 +6,7 @@ use quipu_broker::{
     BrokerError, Reason,
     api::{
         Appended, ClusterHealth, Fetched, ListedOffset, Listener, NodeDescription, NodeLoad,
-        OffsetQuery, PartitionDescription, PlannedMove, Quota, Resource, Session, Topic,
+        OffsetQuery, PartitionDescription, PlannedMove, Resource, Session, Topic,
         TransactionVersion, TransactionalProducer,
     },
 };
@@ -215,14 +215,5 @@ pub(crate) fn planned_move(planned: &PlannedMove) -> v1::PlannedMove {
         partition: planned.partition.get(),
         from: planned.from.iter().map(|node| node.get()).collect(),
         to: planned.to.iter().map(|node| node.get()).collect(),
-    }
-}
-
-pub(crate) fn quota(quota: Quota) -> v1::Quota {
-    v1::Quota {
-        user: quota.user.map(Into::into),
-        client_id: quota.client_id,
-        produce_bytes_per_second: quota.produce_bytes_per_second,
-        fetch_bytes_per_second: quota.fetch_bytes_per_second,
     }
 }

@@ -15,6 +15,7 @@ mod groups_service;
 mod handover;
 mod log_service;
 mod member_stream;
+mod metered;
 mod monitor_service;
 mod operations_service;
 mod produce;

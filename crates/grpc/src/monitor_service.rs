@@ -70,6 +70,32 @@ impl Monitor for MonitorService {
         filtered(&session, response)
     }
 
+    async fn read_queue_consumers(
+        &self,
+        request: Request<v1::ReadQueueConsumersRequest>,
+    ) -> Result<Response<v1::ReadQueueConsumersResponse>, Status> {
+        let (session, request) = accept(request)?;
+        let consumers = session
+            .monitor()
+            .queue_consumers(&request.topic, &request.group)
+            .into_iter();
+        let consumers = consumers.map(|(consumer, messages_per_second)| v1::QueueConsumer {
+            client_id: consumer.client_id.to_string(),
+            user: consumer
+                .user
+                .map(|it| it.name().to_owned())
+                .unwrap_or_default(),
+            address: consumer.address.to_string(),
+            messages_per_second,
+        });
+        filtered(
+            &session,
+            v1::ReadQueueConsumersResponse {
+                consumers: consumers.collect(),
+            },
+        )
+    }
+
     async fn read_events(
         &self,
         request: Request<v1::ReadEventsRequest>,

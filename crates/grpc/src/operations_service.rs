@@ -2,10 +2,11 @@
 
 use quipu_model::NodeId;
 use quipu_proto::v1::{
-    AlterClusterConfigRequest, AlterClusterConfigResponse, ClusterSetting, DescribeActivityRequest,
-    DescribeActivityResponse, DescribeClusterConfigRequest, DescribeClusterConfigResponse,
-    LostPartition, MoveProgress, RecoverPartitionsRequest, RecoverPartitionsResponse,
-    SetMaintenanceRequest, SetMaintenanceResponse, operations_server::Operations,
+    AlterClusterConfigRequest, AlterClusterConfigResponse, AlterUsageQuotaResponse, ClusterSetting,
+    ConnectionQuota, DescribeActivityRequest, DescribeActivityResponse,
+    DescribeClusterConfigRequest, DescribeClusterConfigResponse, ListUsageQuotasRequest,
+    LostPartition, MoveProgress, RecoverPartitionsRequest, RecoverPartitionsResponse, RequestQuota,
+    SetMaintenanceRequest, SetMaintenanceResponse, UsageQuotas, operations_server::Operations,
 };
 use tonic::{Request, Response, Status};
 
@@ -96,6 +97,39 @@ impl Operations for OperationsService {
         });
         Ok(Response::new(RecoverPartitionsResponse {
             partitions: partitions.collect(),
+        }))
+    }
+
+    async fn alter_request_quota(
+        &self,
+        request: Request<RequestQuota>,
+    ) -> Result<Response<AlterUsageQuotaResponse>, Status> {
+        let (session, quota) = accept(request)?;
+        session.cluster().alter_request_quota(quota, false).await?;
+        Ok(Response::new(AlterUsageQuotaResponse {}))
+    }
+
+    async fn alter_connection_quota(
+        &self,
+        request: Request<ConnectionQuota>,
+    ) -> Result<Response<AlterUsageQuotaResponse>, Status> {
+        let (session, quota) = accept(request)?;
+        session
+            .cluster()
+            .alter_connection_quota(quota, false)
+            .await?;
+        Ok(Response::new(AlterUsageQuotaResponse {}))
+    }
+
+    async fn list_usage_quotas(
+        &self,
+        request: Request<ListUsageQuotasRequest>,
+    ) -> Result<Response<UsageQuotas>, Status> {
+        let (session, _) = accept(request)?;
+        let quotas = session.cluster().quotas()?.into_iter();
+        Ok(Response::new(UsageQuotas {
+            requests: quotas.filter_map(|it| it.for_requests()).collect(),
+            connections: session.cluster().connection_quotas()?,
         }))
     }
 }

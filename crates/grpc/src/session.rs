@@ -13,10 +13,11 @@ use quipu_broker::{
     api::{BrokerApi, Session},
 };
 use quipu_transport::{ConnectionPermit, GrpcService, unauthenticated};
+use tokio::sync::OnceCell;
 use tonic::{Code, Status, body::Body, server::NamedService};
 use tower::{Service, ServiceExt};
 
-use crate::{addresses, convert::invalid_request_error};
+use crate::{addresses, convert::invalid_request_error, metered};
 
 /// The metadata key of the client id.
 const CLIENT_ID_HEADER: &str = "quipu-client-id";
@@ -47,8 +48,13 @@ impl<S: GrpcService> Service<Request<Body>> for Authenticated<S> {
             let (mut head, body) = request.into_parts();
             match open(&api, &mut head).await {
                 Ok(session) => {
+                    let meter = session.request_meter();
                     head.extensions.insert(Arc::new(session));
-                    let response = service.oneshot(Request::from_parts(head, body)).await?;
+                    let call = service.oneshot(Request::from_parts(head, body));
+                    let response = match meter {
+                        Some(meter) => Box::pin(metered::call(meter, Box::pin(call))).await?,
+                        None => call.await?,
+                    };
                     Ok(addresses::in_status(api.listener().clone(), response))
                 }
                 Err(status) => Ok(refusal(status)),
@@ -63,6 +69,11 @@ async fn open(api: &BrokerApi, head: &mut Parts) -> Result<Session, Status> {
         .extensions
         .get::<Arc<ConnectionPermit>>()
         .ok_or_else(|| BrokerError::new(Reason::Internal, "the call has no connection"))?;
+    // Nodes share the port, so a connection counts for the quota only at its first client call.
+    let admitted = connection.state(OnceCell::<()>::new);
+    admitted
+        .get_or_try_init(|| api.admit_connection(connection.origin().address))
+        .await?;
     let authenticator = connection.state(|| api.authenticator(connection.origin().clone()));
     let header = head.headers.remove(AUTHORIZATION);
     let caller = authenticator

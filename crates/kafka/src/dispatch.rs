@@ -1,6 +1,6 @@
 //! Decoding of requests, and selection of their handlers.
 
-use std::{net::SocketAddr, sync::Arc};
+use std::{net::SocketAddr, pin::pin, sync::Arc};
 
 use bytes::Bytes;
 
@@ -121,7 +121,6 @@ macro_rules! requests {
             }
 
             async fn call_handler(self, client: &Arc<Client>) -> Reply {
-                client.session.set_client_id(&self.client_id.unwrap_or_default());
                 match self.body {
                     $(Body::$name(request) => {
                         type Response = crate::wire::messages::$response_module::$response_type;
@@ -270,7 +269,18 @@ impl Request {
             return Reply::close();
         }
         let outlasts_session = is_sasl || self.outlasts_session();
-        let reply = self.call_handler(client).await;
+        client
+            .session
+            .set_client_id(self.client_id.as_deref().unwrap_or_default());
+        let handling = pin!(self.call_handler(client));
+        let reply = match client.session.request_meter() {
+            None => handling.await,
+            Some(meter) => {
+                let reply = meter.run(handling).await;
+                client.throttle(meter.throttle_time());
+                reply
+            }
+        };
         match outlasts_session || client.is_authenticated() {
             true => reply,
             false => Reply::close(),

@@ -128,6 +128,7 @@ impl Shared {
             mut slot,
         } = accepted;
         let (api, config) = (&self.api, &self.config);
+        api.admit_connection(peer.ip()).await?;
         let handshake = api.acceptor().handshake(stream, Alpn::None, &pending).await;
         let (mut stream, origin) = handshake.map_err(FrameError::Io)?;
         // A client with a certificate may stay idle after ApiVersions, before it is clear whether

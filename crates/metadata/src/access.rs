@@ -172,6 +172,18 @@ pub(crate) fn alter_acls(
     ))
 }
 
+/// Returns the records that create all users and ACLs.
+pub(crate) fn to_records(policy: &Policy) -> impl Iterator<Item = Record> {
+    let users = policy
+        .users()
+        .map(|(principal, user)| Record::UserChanged(encode_user(principal, user)));
+    let acls = AclsChanged {
+        created: policy.acls.list().iter().map(encode_acl).collect(),
+        deleted: Vec::new(),
+    };
+    users.chain([Record::AclsChanged(acls)])
+}
+
 pub(crate) fn apply_user(policy: &mut Policy, changed: UserChanged) -> Result<(), BrokerError> {
     decode_user(changed).map(|(principal, user)| policy.set_user(principal, user))
 }

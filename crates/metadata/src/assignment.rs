@@ -2,8 +2,9 @@
 
 use std::{collections::BTreeSet, sync::Arc};
 
-use quipu_model::{NodeId, RaftIndex, Term, Vote};
-use quipu_proto::internal::v1::{PartitionAssignment, ReassignmentDone};
+use quipu_coordinator::RecoveredEnd;
+use quipu_model::{NodeId, Offset, RaftIndex, Term, TimestampMs, Vote};
+use quipu_proto::internal::v1::{self as stored, PartitionAssignment, ReassignmentDone};
 use quipu_replication::{ForcedVoters, StableMembership};
 
 /// The assignment of a partition to nodes.
@@ -27,6 +28,8 @@ pub struct Assignment {
     pub replication_factor: usize,
     /// Set if the partition has ever lost its majority for good.
     pub forced_voters: Option<Arc<ForcedVoters>>,
+    /// The end of the log at the last such loss.
+    pub recovered_end: Option<RecoveredEnd>,
 }
 
 impl Assignment {
@@ -36,6 +39,7 @@ impl Assignment {
             initial_voters: replicas.clone(),
             replication_factor: replicas.len(),
             forced_voters: None,
+            recovered_end: None,
             replicas,
             leaving: Box::default(),
             joining: Box::default(),
@@ -162,6 +166,13 @@ pub(crate) fn stable_membership(done: &ReassignmentDone) -> Option<StableMembers
         },
         index: RaftIndex::new(done.index),
     })
+}
+
+pub(crate) fn recovered_end(end: stored::RecoveredEnd) -> RecoveredEnd {
+    RecoveredEnd {
+        offset: Offset::new(end.offset),
+        at: TimestampMs::new(end.time_ms),
+    }
 }
 
 /// Converts numbers to node ids.

@@ -238,6 +238,11 @@ impl Controller {
             .await
     }
 
+    /// Returns the metadata offset up to which the replicas of this node match the image.
+    pub fn reconciled(&self) -> watch::Receiver<Offset> {
+        self.reconciled.clone()
+    }
+
     /// Returns whether the leader of the metadata partition is known.
     pub fn knows_leader(&self) -> bool {
         self.partition.leadership().borrow().leader.is_some()

@@ -86,6 +86,12 @@ fn decide_change(image: &MetadataImage, change: Change, down: &[NodeId]) -> Deci
         Change::AlterQuota(alter) | Change::AlterUserQuota(alter) => {
             Ok(image.quotas.decide(alter)?.into_iter().collect())
         }
+        Change::AlterRequestQuota(quota) => {
+            Ok(Vec::from_iter(image.quotas.decide_requests(quota)?))
+        }
+        Change::AlterConnectionQuota(quota) => {
+            Ok(Vec::from_iter(image.connection_quotas.decide(quota)?))
+        }
         Change::CreateQueueState(create) => create_queue_state(image, &create),
         Change::AlterUser(alter) => access::alter_user(&image.policy, alter),
         Change::DeleteUser(delete) => access::delete_user(&image.policy, &delete.name),

@@ -9,7 +9,9 @@ use quipu_proto::internal::v1::metadata_record::Record;
 use crate::group_configs::is_push_setting;
 
 /// The level of this version. Increase it for each new kind of record.
-pub const FEATURE_LEVEL: u32 = 4;
+pub const FEATURE_LEVEL: u32 = 5;
+/// The level of the quotas for requests and connections.
+pub const USAGE_QUOTAS_LEVEL: u32 = 5;
 /// The level of cluster settings, maintenance, healing, balance and forced recovery.
 pub const OPERATIONS_LEVEL: u32 = 4;
 /// The level from which a replica tracks transactions.
@@ -44,5 +46,6 @@ pub(crate) fn level_of(record: &Record) -> u32 {
         Record::ClusterConfigChanged(_)
         | Record::NodeStateChanged(_)
         | Record::PartitionRecovered(_) => OPERATIONS_LEVEL,
+        Record::RequestQuotaChanged(_) | Record::ConnectionQuotaChanged(_) => USAGE_QUOTAS_LEVEL,
     }
 }

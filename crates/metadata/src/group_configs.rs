@@ -226,10 +226,7 @@ impl GroupConfigs {
     pub fn decide(&self, alter: AlterGroup) -> Result<Option<Record>, BrokerError> {
         let group = GroupId::new(&alter.group)?;
         let own = self.by_group.get(&group);
-        let mut before = self.given(&group);
-        for (name, value) in own.iter().flat_map(|own| &*own.push) {
-            before.insert(name.clone(), value.expose_secret().to_owned());
-        }
+        let before = self.with_secrets(&group);
         let mut given = before.clone();
         given.retain(|name, _| !alter.reset.contains(name));
         given.extend(alter.set);
@@ -253,6 +250,26 @@ impl GroupConfigs {
             group: alter.group,
             config: given,
         })))
+    }
+
+    fn with_secrets(&self, group: &GroupId) -> HashMap<String, String> {
+        let mut all = self.given(group);
+        for (name, value) in self.by_group.get(group).iter().flat_map(|own| &*own.push) {
+            all.insert(name.clone(), value.expose_secret().to_owned());
+        }
+        all
+    }
+
+    /// Returns the records that create all settings.
+    pub(crate) fn to_records(&self) -> impl Iterator<Item = Record> {
+        // The settings of the scheduler come with each version.
+        let stored = self.groups().filter(|it| it.as_str() != SCHEDULER_GROUP);
+        stored.map(|group| {
+            Record::GroupConfigChanged(GroupConfigChanged {
+                group: group.as_str().to_owned(),
+                config: self.with_secrets(group),
+            })
+        })
     }
 
     pub(crate) fn apply(&mut self, mut changed: GroupConfigChanged) {

@@ -108,6 +108,16 @@ pub(crate) fn describe(record: &Record, image: &MetadataImage) -> Vec<String> {
             user: None,
         }),
         Record::UserQuotaChanged(it) => quota(it),
+        Record::RequestQuotaChanged(it) => format!(
+            "set the quota of {}: requests {}",
+            quota_owner(&it.user, &it.client_id),
+            rate(it.micros_per_second, "µs/s")
+        ),
+        Record::ConnectionQuotaChanged(it) => format!(
+            "set the quota of {}: connections {}",
+            it.address.as_deref().unwrap_or("the default address"),
+            rate(it.connections_per_second, "per second")
+        ),
     }]
 }
 
@@ -146,26 +156,33 @@ fn user(user: &UserChanged) -> String {
     }
 }
 
-fn quota(quota: &v1::Quota) -> String {
+fn quota_owner(user: &Option<v1::QuotaUser>, client_id: &Option<String>) -> String {
     let named = |kind, name: &Option<String>| match name {
         Some(name) => format!("{kind} {name:?}"),
         None => format!("the default {kind}"),
     };
-    let client_id = named("client id", &quota.client_id);
-    let owner = match &quota.user {
+    let client_id = named("client id", client_id);
+    match user {
         None => client_id,
         Some(user) if user.per_client_id => {
             format!("{} with {client_id}", named("user", &user.name))
         }
         Some(user) => named("user", &user.name),
-    };
-    let [produce, fetch] = [
-        quota.produce_bytes_per_second(),
-        quota.fetch_bytes_per_second(),
-    ]
-    .map(|rate| match rate {
+    }
+}
+
+fn rate(rate: u64, unit: &str) -> String {
+    match rate {
         0 => "not set".to_owned(),
-        rate => format!("{rate} bytes/s"),
-    });
-    format!("set the quota of {owner}: produce {produce}, fetch {fetch}")
+        rate => format!("{rate} {unit}"),
+    }
+}
+
+fn quota(quota: &v1::Quota) -> String {
+    format!(
+        "set the quota of {}: produce {}, fetch {}",
+        quota_owner(&quota.user, &quota.client_id),
+        rate(quota.produce_bytes_per_second(), "bytes/s"),
+        rate(quota.fetch_bytes_per_second(), "bytes/s")
+    )
 }

@@ -1,5 +1,8 @@
 //! The state of the cluster metadata after its records are applied.
 
+mod error;
+mod snapshot;
+
 use std::{
     collections::{BTreeSet, HashMap},
     sync::Arc,
@@ -8,8 +11,7 @@ use std::{
 use quipu_auth::Policy;
 use quipu_coordinator::group::GroupId;
 use quipu_model::{
-    ConfigError, InvalidTopicName, NodeId, PartitionId, PartitionKey, TopicConfig, TopicId,
-    TopicName,
+    ConfigError, NodeId, PartitionId, PartitionKey, TopicConfig, TopicId, TopicName,
 };
 use quipu_proto::internal::v1::{
     ClusterConfigChanged, ClusterFormed, MetadataRecord, NodeRegistered, NodeStateChanged,
@@ -18,11 +20,12 @@ use quipu_proto::internal::v1::{
 };
 use uuid::Uuid;
 
+pub(crate) use self::error::ImageError;
 use crate::{
     access,
     assignment::{self, Assignment},
     cluster_config::ClusterConfig,
-    error::BrokerError,
+    connection_quotas::ConnectionQuotas,
     features,
     group_configs::{GroupConfigs, PushTarget},
     quotas::ClientQuotas,
@@ -109,67 +112,13 @@ pub struct MetadataImage {
     /// The first producer id that is not reserved yet.
     pub next_producer_id: i64,
     pub quotas: Arc<ClientQuotas>,
+    pub connection_quotas: Arc<ConnectionQuotas>,
     pub group_configs: Arc<GroupConfigs>,
     pub policy: Arc<Policy>,
     /// The lowest feature level that knows all applied records.
     pub used_feature_level: u32,
     by_name: HashMap<TopicName, Arc<Topic>>,
     by_id: HashMap<TopicId, Arc<Topic>>,
-}
-
-/// The reason why a record was not applied.
-#[derive(Debug, thiserror::Error)]
-pub enum ImageError {
-    #[error("{field} of a {record} record is not 16 bytes long")]
-    InvalidId {
-        record: &'static str,
-        field: &'static str,
-    },
-    #[error(
-        "the metadata record has a type that this version does not know: run the newer version that wrote it"
-    )]
-    UnknownKind,
-    #[error("topic {name} is created twice")]
-    DuplicateTopic { name: TopicName },
-    #[error("topic {id} is changed or deleted, but does not exist")]
-    NoSuchTopic { id: TopicId },
-    #[error("topic {id} has no partition {partition}")]
-    NoSuchPartition { id: TopicId, partition: PartitionId },
-    #[error("node {node} is not registered")]
-    NoSuchNode { node: NodeId },
-    #[error("node {node} was removed: its id cannot be used again")]
-    NodeWasRemoved { node: NodeId },
-    #[error(
-        "a record completes a reassignment of partition {partition} of topic {id} that is no longer requested"
-    )]
-    StaleReassignment { id: TopicId, partition: PartitionId },
-    #[error(
-        "a record reserves producer ids below {next}, but an earlier one reserved ids below {reserved}"
-    )]
-    ProducerIdsNotIncreasing { next: i64, reserved: i64 },
-    #[error(transparent)]
-    Name(#[from] InvalidTopicName),
-    #[error(transparent)]
-    Config(#[from] ConfigError),
-    #[error(transparent)]
-    Access(#[from] BrokerError),
-}
-
-impl ImageError {
-    /// Returns whether the record can be ignored. All nodes ignore the same records. Such records
-    /// occur because a controller may repeat a change after a write with an unknown outcome.
-    pub(crate) fn is_skippable(&self) -> bool {
-        matches!(
-            self,
-            Self::DuplicateTopic { .. }
-                | Self::NoSuchTopic { .. }
-                | Self::NoSuchPartition { .. }
-                | Self::NoSuchNode { .. }
-                | Self::NodeWasRemoved { .. }
-                | Self::StaleReassignment { .. }
-                | Self::ProducerIdsNotIncreasing { .. }
-        )
-    }
 }
 
 impl MetadataImage {
@@ -202,6 +151,7 @@ impl MetadataImage {
             cluster_config: Arc::default(),
             next_producer_id: 0,
             quotas: Arc::default(),
+            connection_quotas: Arc::default(),
             group_configs: Arc::default(),
             policy: Arc::default(),
             used_feature_level: 0,
@@ -292,6 +242,13 @@ impl MetadataImage {
             Record::UserQuotaChanged(quota) => {
                 Arc::make_mut(&mut self.quotas).set(quota);
                 Ok(())
+            }
+            Record::RequestQuotaChanged(quota) => {
+                Arc::make_mut(&mut self.quotas).set_requests(quota);
+                Ok(())
+            }
+            Record::ConnectionQuotaChanged(quota) => {
+                Ok(Arc::make_mut(&mut self.connection_quotas).apply(&quota)?)
             }
             Record::ClientQuotaChanged(changed) => {
                 Arc::make_mut(&mut self.quotas).apply(changed);
@@ -397,6 +354,7 @@ impl MetadataImage {
         let new_replica = (recovered.new_replica > 0).then(|| NodeId::new(recovered.new_replica));
         self.change_assignment(id, recovered.partition, |assignment, removed| {
             assignment.recover(survivors, new_replica, removed);
+            assignment.recovered_end = recovered.end.map(assignment::recovered_end);
             true
         })
     }

@@ -9,6 +9,7 @@ mod access;
 mod assignment;
 mod balance;
 mod cluster_config;
+mod connection_quotas;
 mod controller;
 mod decide;
 mod error;
@@ -16,6 +17,7 @@ mod features;
 mod group_configs;
 mod history;
 mod image;
+mod image_file;
 mod new_topic;
 mod placement;
 mod queue_state;
@@ -37,7 +39,7 @@ pub use decide::{
     default_replication_factor, internal_topic_error, shortened_topics, validate_change,
 };
 pub use error::{BrokerError, GroupRequestError, NodeAddress, Outcome, Reason};
-pub use features::{FEATURE_LEVEL, OPERATIONS_LEVEL, TRANSACTIONS_LEVEL};
+pub use features::{FEATURE_LEVEL, OPERATIONS_LEVEL, TRANSACTIONS_LEVEL, USAGE_QUOTAS_LEVEL};
 pub use group_configs::{
     BACKOFF, DeadLetterTarget, DeliveryOrder, GroupConfig, GroupConfigs, GroupSetting,
     LABEL_PREFIX, OffsetReset, PushTarget, SCHEDULER_GROUP, is_push_setting, queue_setting,

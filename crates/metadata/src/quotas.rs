@@ -22,6 +22,8 @@ pub enum Traffic {
     Produce,
     /// Bytes that clients fetch.
     Fetch,
+    /// Microseconds of processor time that requests take.
+    RequestTime,
 }
 
 /// The user of a quota.
@@ -62,6 +64,36 @@ pub struct Quota {
     pub client_id: Option<String>,
     pub produce_bytes_per_second: Option<u64>,
     pub fetch_bytes_per_second: Option<u64>,
+    pub request_micros_per_second: Option<u64>,
+}
+
+impl Quota {
+    /// Returns the message with the rates of bytes, if the quota has one.
+    pub fn for_bytes(&self) -> Option<v1::Quota> {
+        self.produce_bytes_per_second
+            .or(self.fetch_bytes_per_second)?;
+        Some(self.clone().into())
+    }
+
+    /// Returns the message with the rate of requests, if the quota has one.
+    pub fn for_requests(&self) -> Option<v1::RequestQuota> {
+        Some(v1::RequestQuota {
+            micros_per_second: self.request_micros_per_second?,
+            client_id: self.client_id.clone(),
+            user: self.user.clone().map(Into::into),
+        })
+    }
+}
+
+impl From<Quota> for v1::Quota {
+    fn from(quota: Quota) -> Self {
+        Self {
+            user: quota.user.map(Into::into),
+            client_id: quota.client_id,
+            produce_bytes_per_second: quota.produce_bytes_per_second,
+            fetch_bytes_per_second: quota.fetch_bytes_per_second,
+        }
+    }
 }
 
 /// A change of a [`Quota`]. `None` keeps a rate, and 0 removes it.
@@ -87,11 +119,12 @@ impl From<QuotaChange> for AlterQuotaRequest {
     }
 }
 
-/// Rates in bytes per second.
+/// Rates per second.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 struct Rates {
     produce: Option<NonZeroU64>,
     fetch: Option<NonZeroU64>,
+    request_time: Option<NonZeroU64>,
 }
 
 impl Rates {
@@ -99,6 +132,7 @@ impl Rates {
         match traffic {
             Traffic::Produce => self.produce,
             Traffic::Fetch => self.fetch,
+            Traffic::RequestTime => self.request_time,
         }
     }
 
@@ -108,6 +142,7 @@ impl Rates {
             client_id: client_id.map(str::to_owned),
             produce_bytes_per_second: self.produce.map(NonZeroU64::get),
             fetch_bytes_per_second: self.fetch.map(NonZeroU64::get),
+            request_micros_per_second: self.request_time.map(NonZeroU64::get),
         }
     }
 }
@@ -123,7 +158,7 @@ pub enum SharedBy {
 /// The rate limit of a client.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Rate {
-    pub bytes_per_second: NonZeroU64,
+    pub per_second: NonZeroU64,
     pub shared_by: SharedBy,
     /// Whether the rate applies separately to any client id that a client chooses.
     pub for_any_client_id: bool,
@@ -166,7 +201,7 @@ impl ByName<Rates> {
     fn rate(&self, client_id: &str, traffic: Traffic, shared_by: SharedBy) -> Option<Rate> {
         [Some(client_id), None].into_iter().find_map(|name| {
             Some(Rate {
-                bytes_per_second: self.get(name)?.for_traffic(traffic)?,
+                per_second: self.get(name)?.for_traffic(traffic)?,
                 shared_by,
                 for_any_client_id: name.is_none(),
             })
@@ -188,7 +223,7 @@ impl UserRates {
             .rate(client_id, traffic, SharedBy::UserAndClientId);
         of_client.or_else(|| {
             Some(Rate {
-                bytes_per_second: self.total.for_traffic(traffic)?,
+                per_second: self.total.for_traffic(traffic)?,
                 shared_by: SharedBy::User,
                 for_any_client_id: false,
             })
@@ -203,6 +238,8 @@ pub struct ClientQuotas {
     by_client: ByName<Rates>,
     /// The number of quotas that name a user or a client id.
     named: usize,
+    /// The number of quotas with a rate of requests.
+    for_requests: usize,
 }
 
 impl ClientQuotas {
@@ -236,6 +273,7 @@ impl ClientQuotas {
         quotas.retain(|it| {
             it.produce_bytes_per_second
                 .or(it.fetch_bytes_per_second)
+                .or(it.request_micros_per_second)
                 .is_some()
         });
         quotas
@@ -273,16 +311,12 @@ impl ClientQuotas {
         let after = Rates {
             produce: changed(alter.produce_bytes_per_second, before.produce),
             fetch: changed(alter.fetch_bytes_per_second, before.fetch),
+            ..before
         };
         if after == before {
             return Ok(None);
         }
-        let is_new = is_named(user.as_ref(), client_id) && before == Rates::default();
-        if is_new && self.named >= MAX_QUOTAS {
-            return Err(refused(format!(
-                "the limit of {MAX_QUOTAS} quotas is reached: remove some, or set a default"
-            )));
-        }
+        self.check_room(user.as_ref(), client_id)?;
         let [produce, fetch] = [after.produce, after.fetch].map(|rate| rate.map(NonZeroU64::get));
         Ok(Some(match user {
             Some(user) => Record::UserQuotaChanged(v1::Quota {
@@ -299,6 +333,41 @@ impl ClientQuotas {
         }))
     }
 
+    /// Like [`Self::decide`], for the rate of requests.
+    pub(crate) fn decide_requests(
+        &self,
+        quota: v1::RequestQuota,
+    ) -> Result<Option<Record>, BrokerError> {
+        let user = quota.user.clone().map(QuotaUser::from);
+        let client_id = quota.client_id.as_deref();
+        check_owner(user.as_ref(), client_id)
+            .map_err(|it| BrokerError::new(Reason::InvalidRequest, it))?;
+        if self.rates(user.as_ref(), client_id).request_time
+            == NonZeroU64::new(quota.micros_per_second)
+        {
+            return Ok(None);
+        }
+        self.check_room(user.as_ref(), client_id)?;
+        Ok(Some(Record::RequestQuotaChanged(quota)))
+    }
+
+    fn check_room(
+        &self,
+        user: Option<&QuotaUser>,
+        client_id: Option<&str>,
+    ) -> Result<(), BrokerError> {
+        let is_new = is_named(user, client_id) && self.rates(user, client_id) == Rates::default();
+        if is_new && self.named >= MAX_QUOTAS {
+            return Err(too_many_quotas());
+        }
+        Ok(())
+    }
+
+    /// Returns whether any client has a quota for requests.
+    pub(crate) fn limits_requests(&self) -> bool {
+        self.for_requests > 0
+    }
+
     pub(crate) fn apply(&mut self, changed: ClientQuotaChanged) {
         self.set(v1::Quota {
             user: None,
@@ -308,13 +377,29 @@ impl ClientQuotas {
         });
     }
 
-    /// Replaces a quota. A quota without rates is removed.
+    /// Replaces the rates of bytes.
     pub(crate) fn set(&mut self, quota: v1::Quota) {
+        let user = quota.user.clone().map(QuotaUser::from);
         let rates = Rates {
             produce: NonZeroU64::new(quota.produce_bytes_per_second()),
             fetch: NonZeroU64::new(quota.fetch_bytes_per_second()),
+            ..self.rates(user.as_ref(), quota.client_id.as_deref())
         };
-        let (user, client_id) = (quota.user.map(QuotaUser::from), quota.client_id.as_deref());
+        self.put(user, quota.client_id.as_deref(), rates);
+    }
+
+    /// Replaces the rate of requests.
+    pub(crate) fn set_requests(&mut self, quota: v1::RequestQuota) {
+        let user = quota.user.map(QuotaUser::from);
+        let mut rates = self.rates(user.as_ref(), quota.client_id.as_deref());
+        self.for_requests -= usize::from(rates.request_time.is_some());
+        rates.request_time = NonZeroU64::new(quota.micros_per_second);
+        self.for_requests += usize::from(rates.request_time.is_some());
+        self.put(user, quota.client_id.as_deref(), rates);
+    }
+
+    /// A quota without rates is removed.
+    fn put(&mut self, user: Option<QuotaUser>, client_id: Option<&str>, rates: Rates) {
         if is_named(user.as_ref(), client_id) {
             self.named += usize::from(rates != Rates::default());
             self.named -= usize::from(self.rates(user.as_ref(), client_id) != Rates::default());
@@ -330,6 +415,12 @@ impl ClientQuotas {
             }
         }
     }
+}
+
+pub(crate) fn too_many_quotas() -> BrokerError {
+    let message =
+        format!("the limit of {MAX_QUOTAS} quotas is reached: remove some, or set a default");
+    BrokerError::new(Reason::InvalidRequest, message)
 }
 
 fn is_named(user: Option<&QuotaUser>, client_id: Option<&str>) -> bool {

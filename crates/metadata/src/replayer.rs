@@ -9,12 +9,13 @@ use arc_swap::ArcSwap;
 use quipu_auth::Policy;
 use quipu_model::{NodeId, Offset, TopicId, batch::split_batches};
 use quipu_proto::internal::v1::{MetadataRecord, metadata_record::Record};
-use quipu_replication::Partition;
-use quipu_storage::{PartitionLog, ReadBatches, ReadError};
+use quipu_replication::{Partition, blocking};
+use quipu_storage::{PartitionLog, ReadBatches, ReadError, Stores};
 use tokio::sync::watch;
 
 use crate::{
     image::{ImageError, MetadataImage},
+    image_file::Replayed,
     quotas::{Rate, Traffic},
     records::{self, DecodeError},
 };
@@ -61,6 +62,11 @@ impl Metadata {
     /// Returns the rate limit of a client, if it has one.
     pub fn rate(&self, user: &str, client_id: &str, traffic: Traffic) -> Option<Rate> {
         self.image.load().quotas.rate(user, client_id, traffic)
+    }
+
+    /// Returns whether any client has a quota for requests.
+    pub fn limits_requests(&self) -> bool {
+        self.image.load().quotas.limits_requests()
     }
 
     /// Returns the offset after the last applied record. The image is at least as new as this
@@ -131,19 +137,35 @@ pub struct Replayer {
     next: Offset,
     high_watermark: watch::Receiver<Offset>,
     deleted: HashSet<TopicId>,
+    stores: Stores,
+    /// The offset of the newest snapshot.
+    saved: Offset,
 }
 
 impl Replayer {
     const READ_BYTES: usize = 1 << 20;
 
-    pub fn new(partition: Partition, metadata: Arc<Metadata>) -> Self {
-        Self {
-            image: MetadataImage::clone(&metadata.image()),
+    /// The number of records between two snapshots.
+    const SNAPSHOT_RECORDS: u64 = 1000;
+
+    /// Continues from the snapshot in the data directory, if there is one.
+    pub async fn resume(partition: Partition, metadata: Arc<Metadata>, stores: Stores) -> Self {
+        let (empty, all) = (MetadataImage::clone(&metadata.image()), stores.clone());
+        let loaded = blocking(stores.first(), move || Replayed::load(&all, empty)).await;
+        let from = loaded.ok().flatten().unwrap_or_else(|| Replayed {
+            image: metadata.image(),
             next: partition.start_offset(),
+            deleted: HashSet::new(),
+        });
+        Self {
+            image: Arc::unwrap_or_clone(from.image),
+            next: from.next,
             high_watermark: partition.high_watermark(),
             partition,
             metadata,
-            deleted: HashSet::new(),
+            deleted: from.deleted,
+            stores,
+            saved: from.next,
         }
     }
 
@@ -192,10 +214,9 @@ impl Replayer {
         apply(&mut self.image, offset, record)
     }
 
-    /// Returns the topics whose deletion was replayed since the last call. Their files may remain
-    /// after a crash.
-    pub fn take_deleted(&mut self) -> HashSet<TopicId> {
-        std::mem::take(&mut self.deleted)
+    /// Returns deleted topics whose files may remain after a crash.
+    pub fn deleted(&self) -> &HashSet<TopicId> {
+        &self.deleted
     }
 
     /// Replays new records until the partition is removed.
@@ -203,10 +224,41 @@ impl Replayer {
     /// # Errors
     /// Returns an error if a record cannot be read or applied.
     pub async fn follow(mut self) -> Result<(), ReplayError> {
-        while self.high_watermark.changed().await.is_ok() {
-            self.catch_up().await?;
-            self.deleted.clear();
+        let (stores, (due, mut latest)) = (self.stores.clone(), watch::channel(None::<Replayed>));
+        // A large snapshot must not delay the next changes.
+        let saving = async {
+            while latest.changed().await.is_ok() {
+                let (replayed, all) = (latest.borrow_and_update().clone(), stores.clone());
+                let _ =
+                    blocking(stores.first(), move || replayed.inspect(|it| it.save(&all))).await;
+            }
+            Ok(())
+        };
+        let replaying = async {
+            loop {
+                if self.next.since(self.saved) >= Self::SNAPSHOT_RECORDS {
+                    due.send_replace(Some(self.next_snapshot()));
+                }
+                if self.high_watermark.changed().await.is_err() {
+                    return Ok(());
+                }
+                self.catch_up().await?;
+            }
+        };
+        tokio::select! {
+            result = replaying => result,
+            result = saving => result,
         }
-        Ok(())
+    }
+
+    fn next_snapshot(&mut self) -> Replayed {
+        let on_disk: HashSet<_> = self.stores.partitions().iter().map(|it| it.topic).collect();
+        self.deleted.retain(|topic| on_disk.contains(topic));
+        self.saved = self.next;
+        Replayed {
+            image: self.metadata.image(),
+            next: self.next,
+            deleted: self.deleted.clone(),
+        }
     }
 }

@@ -16,7 +16,7 @@ use std::{
     time::Duration,
 };
 
-use quipu_model::{NodeId, Offset, PartitionKey};
+use quipu_model::{NodeId, Offset, PartitionKey, TimestampMs};
 use quipu_proto::internal::v1::{NodeStateChanged, metadata_record::Record};
 
 use self::layout::Layout;
@@ -25,6 +25,7 @@ use crate::{MetadataImage, features::OPERATIONS_LEVEL, queue_state::with_state_t
 /// What a node knows about the other nodes.
 #[derive(Clone, Debug, Default)]
 pub struct Observations {
+    pub now: TimestampMs,
     /// The nodes that have answered.
     pub reports: BTreeMap<NodeId, NodeReport>,
     /// The registered nodes that are unreachable, with the duration of their silence.

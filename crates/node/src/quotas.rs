@@ -4,8 +4,11 @@
 //! Every request is served, whatever its size, and the client is delayed afterwards. Therefore no
 //! request is too large for a quota, and no throttled request occupies memory.
 
+mod connections;
+
 use std::{
     collections::HashMap,
+    num::NonZeroU64,
     sync::{Arc, atomic::AtomicU64},
     time::Duration,
 };
@@ -19,6 +22,8 @@ use prometheus_client::{
 use quipu_metadata::{MAX_CLIENT_ID_BYTES, Metadata, Rate, SharedBy, Traffic};
 use quipu_model::acl::Principal;
 use tokio::time::{Instant, sleep};
+
+use self::connections::ConnectionRates;
 
 /// The maximum throttle time. Debt beyond it is dropped, which limits the effect of a single large
 /// request.
@@ -52,8 +57,8 @@ impl TokenBucket {
 
     /// Removes bytes from the bucket. Returns the time until the debt is paid, in whole
     /// milliseconds.
-    fn take(&mut self, rate: Rate, bytes: usize, now: Instant) -> Duration {
-        let rate = rate.bytes_per_second.get() as f64;
+    fn take(&mut self, rate: NonZeroU64, bytes: usize, now: Instant) -> Duration {
+        let rate = rate.get() as f64;
         let since = now.duration_since(self.updated_at).as_secs_f64();
         let filled = (self.bytes + since * rate).min(rate * BURST_WINDOW.as_secs_f64());
         self.bytes = (filled - bytes as f64).max(-rate * MAX_THROTTLE_TIME.as_secs_f64());
@@ -110,7 +115,7 @@ impl ClientBuckets {
     fn take(&mut self, client: &QuotaClient, rate: Rate, bytes: usize, now: Instant) -> Duration {
         let mut key = BucketKey::new(client, rate.shared_by);
         if let Some(bucket) = self.by_key.get_mut(&key) {
-            return bucket.take(rate, bytes, now);
+            return bucket.take(rate.per_second, bytes, now);
         }
         self.remove_idle(now);
         if rate.for_any_client_id && !self.admit(client, rate.shared_by) {
@@ -118,7 +123,7 @@ impl ClientBuckets {
             key = BucketKey::new(client, SharedBy::User);
         }
         let bucket = self.by_key.entry(key).or_insert(TokenBucket::full(now));
-        bucket.take(rate, bytes, now)
+        bucket.take(rate.per_second, bytes, now)
     }
 
     /// Counts a new client id against the limit of its user. Returns whether it gets a bucket.
@@ -168,6 +173,8 @@ pub struct Quotas {
     metadata: Arc<Metadata>,
     produce: Meter,
     fetch: Meter,
+    request_time: Meter,
+    pub connections: ConnectionRates,
 }
 
 impl Quotas {
@@ -183,7 +190,7 @@ impl Quotas {
         );
         registry.register_with_unit(
             "throttled",
-            "Total throttle time of clients that exceeded their quotas, in seconds, by traffic (produce or fetch)",
+            "Total throttle time of clients that exceeded their quotas, in seconds, by traffic (produce, fetch or requests)",
             Unit::Seconds,
             seconds.clone(),
         );
@@ -192,7 +199,19 @@ impl Quotas {
             throttled_bytes: bytes.get_or_create(&TrafficLabels { traffic }).clone(),
             throttled_seconds: seconds.get_or_create(&TrafficLabels { traffic }).clone(),
         };
+        let request_time = Meter {
+            buckets: Mutex::new(ClientBuckets::new(Instant::now())),
+            // Microseconds do not belong into a metric of bytes.
+            throttled_bytes: Counter::default(),
+            throttled_seconds: seconds
+                .get_or_create(&TrafficLabels {
+                    traffic: "requests",
+                })
+                .clone(),
+        };
         Self {
+            request_time,
+            connections: ConnectionRates::new(Arc::clone(&metadata), registry),
             metadata,
             produce: meter("produce"),
             fetch: meter("fetch"),
@@ -203,6 +222,7 @@ impl Quotas {
         match traffic {
             Traffic::Produce => &self.produce,
             Traffic::Fetch => &self.fetch,
+            Traffic::RequestTime => &self.request_time,
         }
     }
 
@@ -240,7 +260,7 @@ impl Quotas {
     pub fn max_burst_bytes(&self, client: &QuotaClient, traffic: Traffic) -> usize {
         let rate = self.metadata.rate(client.user.name(), &client.id, traffic);
         rate.map_or(usize::MAX, |rate| {
-            let rate = rate.bytes_per_second.get() as f64;
+            let rate = rate.per_second.get() as f64;
             (rate * BURST_WINDOW.as_secs_f64()) as usize
         })
     }

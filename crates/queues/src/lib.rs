@@ -12,6 +12,7 @@
 mod acquire;
 mod admin;
 mod batches;
+mod consumers;
 mod dead_letter;
 mod forward;
 mod gaps;
@@ -42,6 +43,7 @@ mod upkeep;
 mod webhook;
 mod wire;
 
+pub use consumers::{Deliveries, QueueConsumer};
 pub use lifecycle::NewQueue;
 pub use messages::{
     BatchSource, Cron, ManagedOffsets, PublishTime, QueueAction, QueueLength, QueueMember,

@@ -17,7 +17,7 @@ const MAX_LOCK_DURATION: Duration = Duration::from_secs(12 * 3600);
 const MAX_RETRY_DELAY: Duration = Duration::from_secs(366 * 86_400);
 
 /// A group that reads a topic as a queue.
-#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct QueueName {
     pub topic: TopicName,
     pub group: GroupId,

@@ -35,7 +35,6 @@ enum KafkaDeliveries {
 #[derive(Debug)]
 pub struct QueuePartition {
     pub coordinator: Arc<CoordinatorHandle<QueueCoordinator>>,
-    metadata: Arc<Metadata>,
     events: Arc<QueueEvents>,
     /// For each group, the lock of the request that reads records for it. Without the lock, several
     /// requests would read the same records, and only one of them could acquire them.
@@ -51,7 +50,7 @@ impl QueuePartition {
     ) -> Self {
         let events = Arc::new(QueueEvents {
             data,
-            metadata: Arc::clone(&metadata),
+            metadata,
             // A random start keeps the counts of different nodes apart.
             available: watch::Sender::new(rand::random::<u64>() >> 1),
             forwarding_due: Notify::new(),
@@ -60,7 +59,6 @@ impl QueuePartition {
         });
         Self {
             coordinator: Arc::new(CoordinatorHandle::new(Arc::clone(&events) as _)),
-            metadata,
             events,
             turns: Mutex::default(),
             kafka: Mutex::new(KafkaDeliveries::Never),
@@ -77,9 +75,9 @@ impl QueuePartition {
         &self,
         event: impl FnOnce(&mut QueueCoordinator, Now, &mut Effects) -> T + Send + 'static,
     ) -> impl Future<Output = Result<T, BrokerError>> {
-        let metadata = Arc::clone(&self.metadata);
+        let events = Arc::clone(&self.events);
         self.coordinator.call(move |queues, now, effects| {
-            queues.settings_changed(metadata.image().group_configs.queues(), effects);
+            events.follow_metadata(queues, now, effects);
             event(queues, now, effects)
         })
     }
@@ -93,9 +91,9 @@ impl QueuePartition {
         &self,
         event: impl FnOnce(&mut QueueCoordinator, Now, &mut Effects) -> T + Send + 'static,
     ) -> Result<T, BrokerError> {
-        let metadata = Arc::clone(&self.metadata);
+        let events = Arc::clone(&self.events);
         let applying = self.coordinator.call_unstored(move |queues, now, effects| {
-            queues.settings_changed(metadata.image().group_configs.queues(), effects);
+            events.follow_metadata(queues, now, effects);
             event(queues, now, effects)
         });
         applying.await
@@ -176,6 +174,18 @@ struct QueueEvents {
     forwarding_due: Notify,
     full_at: Mutex<Option<(Offset, GroupId)>>,
     upkeep: mpsc::UnboundedSender<QueueNotification>,
+}
+
+impl QueueEvents {
+    fn follow_metadata(&self, queues: &mut QueueCoordinator, now: Now, effects: &mut Effects) {
+        let image = self.metadata.image();
+        queues.settings_changed(image.group_configs.queues(), effects);
+        if image.has_lost_nodes
+            && let Some(end) = image.assignment(self.data).and_then(|it| it.recovered_end)
+        {
+            queues.rewind(now, end, effects);
+        }
+    }
 }
 
 impl NotificationHandler<QueueNotification> for QueueEvents {

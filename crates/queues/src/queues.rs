@@ -23,8 +23,8 @@ use tokio::{
 use tokio_util::{sync::CancellationToken, task::TaskTracker};
 
 use crate::{
-    leadership::LeadershipFollower, messages::QueueProgress, pages::PageCache,
-    partition::QueuePartition, upkeep::Upkeep,
+    consumers::QueueConsumers, leadership::LeadershipFollower, messages::QueueProgress,
+    pages::PageCache, partition::QueuePartition, upkeep::Upkeep,
 };
 
 /// A data partition, its queue groups, and the token that is cancelled when their replica stops.
@@ -48,6 +48,7 @@ pub struct Queues {
     started: Instant,
     pub limits: QueueLimits,
     pub pages: PageCache,
+    pub consumers: QueueConsumers,
     pub waits: Mutex<HashMap<PartitionKey, SharedWait>>,
     /// The tasks of push subscriptions.
     pub(crate) push_tasks: TaskTracker,
@@ -86,7 +87,7 @@ impl Queues {
                 ..QueueLimits::default()
             },
             pages: PageCache::new(memory_bytes / 8),
-
+            consumers: QueueConsumers::default(),
             waits: Mutex::default(),
             push_tasks: TaskTracker::new(),
             push_stop: CancellationToken::new(),

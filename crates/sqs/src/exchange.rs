@@ -75,6 +75,10 @@ impl Client {
         if !self.shared.api.is_ready() {
             return Err(Code::ServiceUnavailable.error("the node is starting: retry shortly"));
         }
+        let meter = caller.session.request_meter();
+        if let Some(meter) = &meter {
+            tokio::time::sleep(meter.throttle_time()).await;
+        }
         let (action, params) = protocol.decode(&head, &body)?;
         drop(body);
         // The parameters are already in memory, so the request must not wait for its permit.
@@ -86,7 +90,11 @@ impl Client {
         let work = async move {
             // Work that outlives its connection still counts against the limits.
             let _resources = resources;
-            let (result, mut memory) = actions::perform(&caller, &action, Params(&params)).await?;
+            let performing = std::pin::pin!(actions::perform(&caller, &action, Params(&params)));
+            let (result, mut memory) = match meter {
+                Some(meter) => meter.run(performing).await?,
+                None => performing.await?,
+            };
             let text = protocol.encode(&action, result, id);
             if memory.is_none() && text.len() > MAX_TINY_REQUEST_BYTES {
                 memory = Some(caller.session.records().take_response_memory(text.len())?);

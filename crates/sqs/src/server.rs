@@ -92,6 +92,9 @@ impl Front for Shared {
                 slot,
             } = connection;
             let slot = slot.map_or_else(OnceLock::new, OnceLock::from);
+            if let Err(error) = self.api.admit_connection(peer.ip()).await {
+                return tracing::debug!(%peer, %error, "an SQS connection was refused");
+            }
             if let Err(error) = serve_connection(stream, self, pending, slot).await {
                 tracing::debug!(%peer, %error, "an SQS connection ended");
             }

@@ -3,10 +3,13 @@
 use std::collections::HashMap;
 
 use futures::future::BoxFuture;
-use quipu_metadata::{BrokerError, Quota, QuotaChange};
+use quipu_metadata::{BrokerError, Quota, QuotaChange, USAGE_QUOTAS_LEVEL, validate_change};
 use quipu_model::{NodeId, PartitionId, TimestampMs, acl::Operation};
 use quipu_node::{ClusterDescription, NodeLoad, RebalancePlan};
-use quipu_proto::peer::v1::{DrainNode, Reassign, RemoveNode, change_request::Change};
+use quipu_proto::{
+    peer::v1::{DrainNode, Reassign, RemoveNode, change_request::Change},
+    v1::{ConnectionQuota, RequestQuota},
+};
 
 use super::session::{Resource, Session};
 use crate::health::{ClusterHealth, check_cluster, most_severe_problem};
@@ -195,6 +198,60 @@ impl<'a> ClusterCalls<'a> {
             .session
             .authorize(Operation::DescribeConfigs, Resource::Cluster)?;
         Ok(services.node.metadata.image().quotas.list())
+    }
+
+    /// Returns the quotas for new connections, the default first.
+    ///
+    /// # Errors
+    /// Returns an error if the caller is not authorized.
+    pub fn connection_quotas(self) -> Result<Vec<ConnectionQuota>, BrokerError> {
+        let services = self
+            .session
+            .authorize(Operation::DescribeConfigs, Resource::Cluster)?;
+        Ok(services.node.metadata.image().connection_quotas.list())
+    }
+
+    /// Sets or removes a quota for requests.
+    ///
+    /// # Errors
+    /// Returns an error if the change is rejected or the cluster metadata cannot be changed now.
+    pub fn alter_request_quota(
+        self,
+        quota: RequestQuota,
+        validate_only: bool,
+    ) -> BoxFuture<'a, Result<(), BrokerError>> {
+        Box::pin(self.alter_usage_quota(Change::AlterRequestQuota(quota), validate_only))
+    }
+
+    /// Sets or removes a quota for new connections.
+    ///
+    /// # Errors
+    /// Returns an error if the change is rejected or the cluster metadata cannot be changed now.
+    pub fn alter_connection_quota(
+        self,
+        quota: ConnectionQuota,
+        validate_only: bool,
+    ) -> BoxFuture<'a, Result<(), BrokerError>> {
+        Box::pin(self.alter_usage_quota(Change::AlterConnectionQuota(quota), validate_only))
+    }
+
+    async fn alter_usage_quota(
+        self,
+        change: Change,
+        validate_only: bool,
+    ) -> Result<(), BrokerError> {
+        let node = &self
+            .session
+            .authorize(Operation::AlterConfigs, Resource::Cluster)?
+            .node;
+        let image = node.metadata.image();
+        // An older controller would not know the change, so this node names the cause.
+        if validate_only || !image.supports(USAGE_QUOTAS_LEVEL) {
+            return validate_change(&image, change);
+        }
+        node.controller()?
+            .change_and_wait(change, self.session.author())
+            .await
     }
 
     /// Validates a change of a quota without applying it.

@@ -1,8 +1,9 @@
 //! Requests for the statistics, the history and the events of this node.
 
-use std::time::Duration;
+use std::{sync::Arc, time::Duration};
 
 use futures::future::BoxFuture;
+use quipu_queues::{Deliveries, QueueConsumer, QueueName};
 
 use super::session::{Resource, Session};
 use crate::{
@@ -26,6 +27,17 @@ impl Session {
     /// Returns the requests about statistics and events.
     pub fn monitor(&self) -> MonitorCalls<'_> {
         MonitorCalls { session: self }
+    }
+
+    /// Lists the client as a consumer of a queue, and returns its counter.
+    pub(super) fn deliveries(&self, queue: QueueName) -> Arc<Deliveries> {
+        let (services, caller) = (self.unrestricted(), self.caller());
+        services.queues.consumers.of(QueueConsumer {
+            queue,
+            client_id: self.client_id(),
+            user: services.access.as_ref().map(|_| caller.principal().clone()),
+            address: caller.address(),
+        })
     }
 }
 
@@ -65,6 +77,17 @@ impl<'a> MonitorCalls<'a> {
                 .may_describe(topic.map_or(Resource::Cluster, |it| Resource::Topic(it.as_str())))
                 && group.is_none_or(|group| self.session.may_describe(Resource::Group(group)))
         })
+    }
+
+    /// Returns the clients that receive from a queue through this node, with their messages per
+    /// second. The list is empty if the client may not describe the queue.
+    pub fn queue_consumers(self, topic: &str, group: &str) -> Vec<(QueueConsumer, f64)> {
+        let queue = QueueName::new(topic, group).ok().filter(|it| {
+            self.session.may_describe(Resource::Topic(topic))
+                && self.session.may_describe(Resource::Group(&it.group))
+        });
+        let consumers = &self.session.unrestricted().queues.consumers;
+        queue.map(|it| consumers.list(&it)).unwrap_or_default()
     }
 
     /// Returns the recent warnings and errors of this node, the newest first. The list is empty if

@@ -247,6 +247,7 @@ impl<'a> QueueCalls<'a> {
             (ResourceType::Group, group.as_str()),
             (ResourceType::Topic, topic.as_str()),
         ]);
+        let queue = member.queue.clone();
         let receiver = quipu_queues::QueueReceiver::new(
             Arc::clone(&services.queues),
             member,
@@ -255,6 +256,7 @@ impl<'a> QueueCalls<'a> {
         )?;
         Ok(QueueReceiver {
             receiver,
+            deliveries: self.session.deliveries(queue),
             grant,
             traffic: self.session.traffic(),
         })

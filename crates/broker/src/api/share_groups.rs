@@ -114,7 +114,14 @@ impl<'a> ShareGroupCalls<'a> {
             let services = self
                 .session
                 .authorize(Operation::Read, Resource::Topic(request.topic))?;
-            services.queues.receive(request).await
+            let queue = quipu_queues::QueueName {
+                topic: quipu_model::TopicName::new(request.topic)?,
+                group: request.group.clone(),
+            };
+            let received = services.queues.receive(request).await?;
+            let messages = received.acquired.iter().map(|it| it.range.len());
+            self.session.deliveries(queue).count(messages.sum());
+            Ok(received)
         })
     }
 

@@ -37,6 +37,7 @@ impl FetchStream {
 #[derive(Debug)]
 pub struct QueueReceiver {
     pub(super) receiver: quipu_queues::QueueReceiver,
+    pub(super) deliveries: Arc<quipu_queues::Deliveries>,
     pub(super) grant: Grant,
     pub(super) traffic: Arc<TrafficCounters>,
 }
@@ -64,6 +65,7 @@ impl QueueReceiver {
             }
             let sizes = taken.messages.iter().map(|it| record_bytes(&it.record));
             self.traffic.fetched(sizes.sum());
+            self.deliveries.count(taken.messages.len() as u64);
             Ok(taken)
         })
     }

@@ -129,13 +129,18 @@ impl ControllerApi for ControllerService {
         &self,
         request: Request<WaitAppliedRequest>,
     ) -> Result<Response<WaitAppliedResponse>, Status> {
-        let (mut applied, offset) = (self.node.metadata.applied(), request.get_ref().offset);
-        let _ = timeout(
+        let WaitAppliedRequest { offset, reconciled } = request.into_inner();
+        let mut progress = if reconciled {
+            self.node.controller()?.reconciled()
+        } else {
+            self.node.metadata.applied()
+        };
+        let reached = timeout(
             PROPAGATION_TIMEOUT,
-            applied.wait_for(|applied| applied.get() >= offset),
-        )
-        .await;
-        Ok(Response::new(WaitAppliedResponse {}))
+            progress.wait_for(|it| it.get() >= offset),
+        );
+        let is_behind = !matches!(reached.await, Ok(Ok(_)));
+        Ok(Response::new(WaitAppliedResponse { is_behind }))
     }
 
     async fn change(

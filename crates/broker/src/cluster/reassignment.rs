@@ -131,6 +131,7 @@ impl ReassignmentController {
     }
 
     async fn advance_reassignments(&self, confirmed: &LedMoves) {
+        let mut reconciled = HashMap::new();
         for entry in self.node.table.snapshot().values() {
             for (assignment, running) in entry.assigned() {
                 let partition = &running.partition;
@@ -141,7 +142,10 @@ impl ReassignmentController {
                 {
                     continue;
                 }
-                match self.advance_reassignment(assignment, partition).await {
+                match self
+                    .advance_reassignment(assignment, partition, &mut reconciled)
+                    .await
+                {
                     Ok(true) => {
                         tracing::info!(topic = %entry.topic.name, partition = %partition.key().partition, replicas = ?assignment.replicas, "partition reassigned");
                     }
@@ -164,11 +168,13 @@ impl ReassignmentController {
     }
 
     /// Takes the next steps of a reassignment that are possible now. Returns whether the
-    /// reassignment is finished.
+    /// reassignment is finished. `reconciled` has the answers of the nodes that were asked in this
+    /// pass.
     async fn advance_reassignment(
         &self,
         assignment: &Assignment,
         partition: &Partition,
+        reconciled: &mut HashMap<NodeId, bool>,
     ) -> Result<bool, ReassignmentError> {
         let (_, epoch) = partition.leader();
         let target: BTreeSet<NodeId> = assignment.replicas.iter().copied().collect();
@@ -178,7 +184,14 @@ impl ReassignmentController {
                 .iter()
                 .filter(|node| !members.voters.contains(node) && !members.learners.contains(node));
             for node in missing {
-                partition.add_learner(*node, Self::TIMEOUT).await?;
+                // With older metadata, the node may run a replica from before an earlier move. It
+                // would acknowledge entries, and delete them when it learns of that move.
+                if !reconciled.contains_key(node) {
+                    reconciled.insert(*node, self.node.has_reconciled(*node).await);
+                }
+                if reconciled[node] && partition.leader().1 == epoch {
+                    partition.add_learner(*node, Self::TIMEOUT).await?;
+                }
             }
             let ready = |node: &NodeId| self.may_vote(assignment, partition, *node);
             // Another node may have led while the learners were added.

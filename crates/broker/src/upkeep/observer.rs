@@ -73,6 +73,7 @@ impl Observer {
         let image = self.node.metadata.image();
         let reports = reports.filter(|(node, report)| !is_outdated(&image, *node, report));
         Observations {
+            now: self.node.now(),
             reports: reports.collect(),
             silent,
             loads: None,

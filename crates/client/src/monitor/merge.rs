@@ -1,6 +1,6 @@
 //! Combines the responses of several nodes into the figures of a cluster.
 
-use quipu_proto::v1::{NodeStatistics, ReadHistoryResponse};
+use quipu_proto::v1::{NodeStatistics, QueueConsumer, ReadHistoryResponse};
 
 use super::{History, Series, Statistics, Throughput};
 
@@ -49,6 +49,19 @@ pub(super) fn statistics(nodes: Vec<NodeStatistics>, missing_nodes: Vec<u64>) ->
     for topic in &mut all.topics {
         topic.partitions.sort_by_key(|found| found.partition);
     }
+    all
+}
+
+pub(super) fn consumers(mut all: Vec<QueueConsumer>) -> Vec<QueueConsumer> {
+    let key = |it: &QueueConsumer| [&it.client_id, &it.user, &it.address].map(String::clone);
+    all.sort_by_cached_key(key);
+    all.dedup_by(|part, sum| {
+        let is_same = key(part) == key(sum);
+        if is_same {
+            sum.messages_per_second += part.messages_per_second;
+        }
+        is_same
+    });
     all
 }
 

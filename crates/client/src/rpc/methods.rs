@@ -74,12 +74,16 @@ services! {
     monitor = "Monitor" {
         READ_STATISTICS = "ReadStatistics"(ReadStatisticsRequest) -> NodeStatistics;
         READ_HISTORY = "ReadHistory"(ReadHistoryRequest) -> ReadHistoryResponse;
+        READ_QUEUE_CONSUMERS = "ReadQueueConsumers"(ReadQueueConsumersRequest) -> ReadQueueConsumersResponse;
         READ_EVENTS = "ReadEvents"(ReadEventsRequest) -> ReadEventsResponse;
     }
     operations = "Operations" {
         DESCRIBE_CLUSTER_CONFIG = "DescribeClusterConfig"(DescribeClusterConfigRequest) -> DescribeClusterConfigResponse;
         ALTER_CLUSTER_CONFIG = "AlterClusterConfig"(AlterClusterConfigRequest) -> AlterClusterConfigResponse;
         SET_MAINTENANCE = "SetMaintenance"(SetMaintenanceRequest) -> SetMaintenanceResponse;
+        ALTER_REQUEST_QUOTA = "AlterRequestQuota"(RequestQuota) -> AlterUsageQuotaResponse;
+        ALTER_CONNECTION_QUOTA = "AlterConnectionQuota"(ConnectionQuota) -> AlterUsageQuotaResponse;
+        LIST_USAGE_QUOTAS = "ListUsageQuotas"(ListUsageQuotasRequest) -> UsageQuotas;
         DESCRIBE_ACTIVITY = "DescribeActivity"(DescribeActivityRequest) -> DescribeActivityResponse;
         RECOVER_PARTITIONS = "RecoverPartitions"(RecoverPartitionsRequest) -> RecoverPartitionsResponse;
     }

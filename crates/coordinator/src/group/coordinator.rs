@@ -207,6 +207,7 @@ impl StateMachine for GroupCoordinator {
             .filter_map(Group::newest_timestamp)
             .max();
         self.loaded_at = (newest_timestamp.unwrap_or(now.wall), now.elapsed);
+        self.rewind_lost_offsets(effects);
         for group in self.groups.keys().cloned().collect::<Vec<_>>() {
             // At most one of the calls succeeds, because a group has members of one kind only.
             let _ = self.consumer_event(now, &group, effects, ConsumerGroup::on_loaded);
@@ -244,6 +245,7 @@ impl StateMachine for GroupCoordinator {
 
     fn topics_changed(&mut self, now: Now, topics: Arc<TopicsView>, effects: &mut Effects) {
         let before = std::mem::replace(&mut self.topics, topics);
+        self.rewind_lost_offsets(effects);
         let deleted = before.iter().map(|(_, topic)| topic.id);
         let deleted: HashSet<TopicId> = deleted.filter(|id| !self.topics.exists(*id)).collect();
         for group in self.groups.keys().cloned().collect::<Vec<_>>() {

@@ -20,7 +20,7 @@ use super::{
     settlement::Settling,
     snapshot::{Snapshots, Step},
 };
-use crate::{Now, StateMachine, group::GroupId, topics::TopicsView};
+use crate::{Now, RecoveredEnd, StateMachine, group::GroupId, topics::TopicsView};
 
 /// The effects of an event.
 pub type Effects = crate::Effects<QueueRecord, Infallible, QueueNotification>;
@@ -59,6 +59,8 @@ pub struct QueueCoordinator {
     pub(super) loaded_at: Duration,
     /// The time of the last change or tick. It relates times of day to the monotonic clock.
     last_time: (Duration, TimestampMs),
+    /// The last time at which a group moved on to later records.
+    advanced_at: TimestampMs,
     /// The last limit that was reported.
     full_at: Option<(Offset, GroupId)>,
     pub(super) snapshots: Snapshots,
@@ -74,6 +76,11 @@ impl StateMachine for QueueCoordinator {
         for change in &record.changes {
             self.apply(&record.group, change, Tenths::default());
         }
+    }
+
+    fn replay_from(&mut self, written_at: TimestampMs, record: QueueRecord) {
+        self.last_time.1 = written_at;
+        self.replay(record);
     }
 
     fn on_loaded(&mut self, now: Now, _: Arc<TopicsView>, effects: &mut Effects) {
@@ -133,6 +140,7 @@ impl QueueCoordinator {
             bytes: 0,
             loaded_at: Duration::ZERO,
             last_time: (Duration::ZERO, TimestampMs::NONE),
+            advanced_at: TimestampMs::NONE,
             full_at: None,
             snapshots: Snapshots::default(),
         }
@@ -212,6 +220,19 @@ impl QueueCoordinator {
         }
         self.store(now, group, vec![Change::Start(start)], effects);
         Ok(())
+    }
+
+    /// Lets the groups that have reached lost records begin again at their first unfinished record,
+    /// or at the end. It has no effect once a group has moved on after the recovery.
+    pub fn rewind(&mut self, now: Now, end: RecoveredEnd, effects: &mut Effects) {
+        if self.advanced_at >= end.at {
+            return;
+        }
+        let ahead = self.groups.iter().filter(|(_, it)| it.next > end.offset);
+        let starts = ahead.map(|(id, it)| (id.clone(), it.start().min(end.offset)));
+        for (group, start) in starts.collect::<Vec<_>>() {
+            self.store(now, &group, vec![Change::Start(start)], effects);
+        }
     }
 
     /// Deletes a group.
@@ -424,7 +445,8 @@ impl QueueCoordinator {
     }
 
     fn apply(&mut self, id: &GroupId, change: &Change, time: Tenths) {
-        let before = self.groups.get(id).map_or(0, Group::memory_bytes);
+        let measure = |it: &Group| (it.memory_bytes(), it.next);
+        let (before, next_before) = self.groups.get(id).map(measure).unwrap_or_default();
         match change {
             Change::Delete => drop(self.groups.remove(id)),
             Change::Start(offset) => {
@@ -443,7 +465,10 @@ impl QueueCoordinator {
                 }
             }
         }
-        let after = self.groups.get(id).map_or(0, Group::memory_bytes);
+        let (after, next) = self.groups.get(id).map(measure).unwrap_or_default();
+        if next > next_before {
+            self.advanced_at = self.last_time.1;
+        }
         self.bytes = self.bytes + after - before;
         self.limits
             .used_bytes

@@ -127,6 +127,17 @@ fn admin_methods() -> Vec<Method> {
             (),
         ),
         method("Operations/SetMaintenance", &[cluster(Alter)], ()),
+        method("Operations/AlterRequestQuota", &[cluster(AlterConfigs)], ()),
+        method(
+            "Operations/AlterConnectionQuota",
+            &[cluster(AlterConfigs)],
+            (),
+        ),
+        method(
+            "Operations/ListUsageQuotas",
+            &[cluster(DescribeConfigs)],
+            (),
+        ),
         method("Operations/DescribeActivity", &[cluster(Describe)], ()),
         method("Operations/RecoverPartitions", &[cluster(Alter)], ()),
     ]
@@ -292,6 +303,7 @@ fn monitor_methods() -> Vec<Method> {
     vec![
         method("Monitor/ReadStatistics", &[], ()),
         method("Monitor/ReadHistory", &[], ()),
+        method("Monitor/ReadQueueConsumers", &[], ()),
         method("Monitor/ReadEvents", &[], ()),
     ]
 }

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use quipu_broker::api::{Quota, QuotaChange, QuotaUser, Resource};
+use quipu_broker::api::{ConnectionQuota, Quota, QuotaChange, QuotaUser, RequestQuota, Resource};
 use quipu_model::acl::Operation;
 
 use super::api_error;
@@ -28,13 +28,18 @@ use crate::{
 
 const USER: &str = "user";
 const CLIENT_ID: &str = "client-id";
-/// An entity type that can have quotas in Kafka, but not in Quipu.
 const IP: &str = "ip";
 const MATCH_NAME: i8 = 0;
 const MATCH_DEFAULT: i8 = 1;
 const MATCH_ANY: i8 = 2;
 const PRODUCER_BYTE_RATE: &str = "producer_byte_rate";
 const CONSUMER_BYTE_RATE: &str = "consumer_byte_rate";
+const REQUEST_PERCENTAGE: &str = "request_percentage";
+const CONNECTION_CREATION_RATE: &str = "connection_creation_rate";
+/// The microseconds per second in one percent of a core.
+const MICROS_PER_PERCENT: f64 = 10_000.0;
+/// Above this limit, floating-point numbers do not represent all whole numbers exactly.
+const MAX_EXACT_RATE: f64 = (1u64 << 53) as f64;
 
 fn invalid_request(line: String) -> ApiError {
     (ErrorCode::InvalidRequest, line)
@@ -50,17 +55,12 @@ pub(crate) async fn describe_client_quotas(
     request: DescribeClientQuotasRequest,
     _version: i16,
 ) -> DescribeClientQuotasResponse {
-    let quotas = client.session.cluster().quotas().map_err(api_error);
-    match quotas.and_then(|quotas| check_filter(&request).map(|()| quotas)) {
-        Ok(quotas) => {
-            let quotas = quotas.into_iter();
-            let quotas = quotas.filter(|quota| is_selected(&request, quota));
-            DescribeClientQuotasResponse {
-                error_message: None,
-                entries: Some(quotas.map(described).collect()),
-                ..DescribeClientQuotasResponse::default()
-            }
-        }
+    match matching_quotas(client, &request) {
+        Ok(entries) => DescribeClientQuotasResponse {
+            error_message: None,
+            entries: Some(entries),
+            ..DescribeClientQuotasResponse::default()
+        },
         Err((error, line)) => DescribeClientQuotasResponse {
             error_code: error.code(),
             error_message: Some(line.into()),
@@ -68,6 +68,29 @@ pub(crate) async fn describe_client_quotas(
             ..DescribeClientQuotasResponse::default()
         },
     }
+}
+
+fn matching_quotas(
+    client: &Client,
+    request: &DescribeClientQuotasRequest,
+) -> Result<Vec<Described>, ApiError> {
+    let cluster = client.session.cluster();
+    let quotas = cluster.quotas().map_err(api_error)?.into_iter();
+    let of_addresses = cluster.connection_quotas().map_err(api_error)?.into_iter();
+    check_filter(request)?;
+    let of_addresses = of_addresses.filter(|it| matches(request, &[(IP, it.address.as_deref())]));
+    let of_addresses = of_addresses.map(|quota| Described {
+        entity: vec![DescribedEntity {
+            entity_type: IP.into(),
+            entity_name: quota.address.map(Text::from),
+        }],
+        values: vec![ValueData {
+            key: CONNECTION_CREATION_RATE.into(),
+            value: quota.connections_per_second as f64,
+        }],
+    });
+    let quotas = quotas.filter(|quota| is_selected(request, quota));
+    Ok(quotas.map(described).chain(of_addresses).collect())
 }
 
 /// Returns the types and names of a quota's entity. The name of a default is `None`.
@@ -83,14 +106,18 @@ fn entity(quota: &Quota) -> impl Iterator<Item = (&str, Option<&str>)> {
 /// Returns whether a quota matches all components of a valid filter. A strict filter also excludes
 /// quotas with other entity types.
 fn is_selected(request: &DescribeClientQuotasRequest, quota: &Quota) -> bool {
+    matches(request, &entity(quota).collect::<Vec<_>>())
+}
+
+fn matches(request: &DescribeClientQuotasRequest, entity: &[(&str, Option<&str>)]) -> bool {
     let matches = |component: &ComponentData| {
-        entity(quota).any(|(kind, name)| {
+        entity.iter().any(|&(kind, name)| {
             kind == &*component.entity_type
                 && (component.match_type == MATCH_ANY || component.r#match.as_deref() == name)
         })
     };
     request.components.iter().all(matches)
-        && (!request.strict || entity(quota).count() == request.components.len())
+        && (!request.strict || entity.len() == request.components.len())
 }
 
 /// Checks the filter of a request.
@@ -102,7 +129,7 @@ fn check_filter(request: &DescribeClientQuotasRequest) -> Result<(), ApiError> {
         let kind = &*component.entity_type;
         if ![USER, CLIENT_ID, IP].contains(&kind) {
             let line = format!(
-                "{:?} is not a supported entity type: use {USER} or {CLIENT_ID}",
+                "{:?} is not a supported entity type: use {USER}, {CLIENT_ID} or {IP}",
                 truncate(kind)
             );
             return Err((ErrorCode::UnsupportedVersion, line));
@@ -132,6 +159,10 @@ fn described(quota: Quota) -> Described {
     let values = [
         value(PRODUCER_BYTE_RATE, quota.produce_bytes_per_second),
         value(CONSUMER_BYTE_RATE, quota.fetch_bytes_per_second),
+        value(REQUEST_PERCENTAGE, quota.request_micros_per_second).map(|it| ValueData {
+            value: it.value / MICROS_PER_PERCENT,
+            ..it
+        }),
     ];
     Described {
         entity: entity(&quota)
@@ -178,7 +209,20 @@ async fn alter(client: &Client, entry: &EntryData, validate_only: bool) -> Resul
         .session
         .check(Operation::AlterConfigs, Resource::Cluster)
         .map_err(api_error)?;
+    let cluster = client.session.cluster();
+    if let Some(quota) = connection_quota(entry)? {
+        return cluster
+            .alter_connection_quota(quota, validate_only)
+            .await
+            .map_err(api_error);
+    }
     let change = change(entry)?;
+    if let Some(quota) = request_quota(entry, &change)? {
+        cluster
+            .alter_request_quota(quota, validate_only)
+            .await
+            .map_err(api_error)?;
+    }
     let altered = match validate_only {
         true => client.session.cluster().check_quota(change),
         false => client.session.cluster().alter_quota(change).await.map(drop),
@@ -186,7 +230,47 @@ async fn alter(client: &Client, entry: &EntryData, validate_only: bool) -> Resul
     altered.map_err(api_error)
 }
 
-/// Parses a change of a quota.
+/// Returns `None` if the entity is not an address.
+fn connection_quota(entry: &EntryData) -> Result<Option<ConnectionQuota>, ApiError> {
+    match (&entry.entity[..], &entry.ops[..]) {
+        ([entity], [op]) if &*entity.entity_type == IP && &*op.key == CONNECTION_CREATION_RATE => {
+            Ok(Some(ConnectionQuota {
+                address: entity.entity_name.as_deref().map(str::to_owned),
+                connections_per_second: parse_rate(op)?,
+            }))
+        }
+        ([entity], _) if &*entity.entity_type == IP => Err(invalid_request(format!(
+            "an {IP} has only one quota: use {CONNECTION_CREATION_RATE}"
+        ))),
+        _ => Ok(None),
+    }
+}
+
+/// Returns the change of the rate of requests, if there is one, for the clients of `change`.
+fn request_quota(
+    entry: &EntryData,
+    change: &QuotaChange,
+) -> Result<Option<RequestQuota>, ApiError> {
+    let mut ops = entry.ops.iter().filter(|op| &*op.key == REQUEST_PERCENTAGE);
+    let Some(op) = ops.next() else {
+        return Ok(None);
+    };
+    let micros = (op.value * MICROS_PER_PERCENT).round();
+    if ops.next().is_some() || !op.remove && !(1.0..=MAX_EXACT_RATE).contains(&micros) {
+        let line = format!(
+            "{REQUEST_PERCENTAGE} is {}: give one percentage of a core, at least 0.0001",
+            op.value
+        );
+        return Err(invalid_request(line));
+    }
+    Ok(Some(RequestQuota {
+        client_id: change.client_id.clone(),
+        user: change.user.clone().map(Into::into),
+        micros_per_second: if op.remove { 0 } else { micros as u64 },
+    }))
+}
+
+/// Parses a change of the rates of bytes.
 ///
 /// # Errors
 /// Returns an error if the entity or the rate is invalid.
@@ -196,7 +280,8 @@ fn change(entry: &EntryData) -> Result<QuotaChange, ApiError> {
         found.map(|it| it.entity_name.as_deref().map(str::to_owned))
     });
     if entry.entity.is_empty() || user.iter().chain(&client_id).count() != entry.entity.len() {
-        let line = format!("a quota must name one {USER}, one {CLIENT_ID}, or one of each");
+        let line =
+            format!("a quota must name one {USER}, one {CLIENT_ID}, one of each, or one {IP}");
         return Err(invalid_request(line));
     }
     let mut change = QuotaChange {
@@ -211,9 +296,10 @@ fn change(entry: &EntryData) -> Result<QuotaChange, ApiError> {
         let rate = match &*op.key {
             PRODUCER_BYTE_RATE => &mut change.produce_bytes_per_second,
             CONSUMER_BYTE_RATE => &mut change.fetch_bytes_per_second,
+            REQUEST_PERCENTAGE => continue,
             other => {
                 return Err(invalid_request(format!(
-                    "{:?} is not a supported quota: use {PRODUCER_BYTE_RATE} or {CONSUMER_BYTE_RATE}",
+                    "{:?} is not a supported quota: use {PRODUCER_BYTE_RATE}, {CONSUMER_BYTE_RATE} or {REQUEST_PERCENTAGE}",
                     truncate(other)
                 )));
             }
@@ -228,17 +314,15 @@ fn change(entry: &EntryData) -> Result<QuotaChange, ApiError> {
     Ok(change)
 }
 
-/// Parses a rate in bytes per second. 0 removes the quota.
+/// Parses a rate per second. 0 removes the quota.
 fn parse_rate(op: &OpData) -> Result<u64, ApiError> {
-    /// Above this limit, floating-point numbers do not represent all whole numbers exactly.
-    const MAX_EXACT_RATE: f64 = (1u64 << 53) as f64;
     if op.remove {
         return Ok(0);
     }
     let rate = op.value;
     if !(1.0..=MAX_EXACT_RATE).contains(&rate) || rate.fract() != 0.0 {
         let line = format!(
-            "{} is {rate}: use whole bytes per second, at least 1",
+            "{} is {rate}: use a whole number per second, at least 1",
             &*op.key
         );
         return Err(invalid_request(line));
@@ -330,7 +414,7 @@ mod tests {
             (&[][..], CONSUMER_BYTE_RATE, 5.0),
             (&[IP][..], CONSUMER_BYTE_RATE, 5.0),
             (&[USER, USER][..], CONSUMER_BYTE_RATE, 5.0),
-            (&[CLIENT_ID][..], "request_percentage", 5.0),
+            (&[CLIENT_ID][..], "controller_mutation_rate", 5.0),
             (&[CLIENT_ID][..], PRODUCER_BYTE_RATE, 0.0),
             (&[CLIENT_ID][..], PRODUCER_BYTE_RATE, 1.5),
             (&[CLIENT_ID][..], PRODUCER_BYTE_RATE, -1.0),

@@ -172,7 +172,21 @@ fn quotas_are_set_described_and_removed() {
         let all = [(None, default.clone()), (Some("a".to_owned()), both)];
         assert_eq!(client.quotas().await, all);
 
-        let refused = client.set_rate(Some("a"), "request_percentage", 5.0).await;
+        assert_eq!(
+            client.set_rate(Some("b"), "request_percentage", 12.5).await,
+            0
+        );
+        assert_eq!(
+            client.quotas().await[2].1,
+            [rate("request_percentage", 12.5)]
+        );
+        assert_eq!(
+            client.set_rate(Some("b"), "request_percentage", 0.0).await,
+            0
+        );
+        let refused = client
+            .set_rate(Some("a"), "controller_mutation_rate", 5.0)
+            .await;
         assert_eq!(refused, ErrorCode::InvalidRequest.code());
         for key in ["producer_byte_rate", "consumer_byte_rate"] {
             assert_eq!(client.set_rate(Some("a"), key, 0.0).await, 0);

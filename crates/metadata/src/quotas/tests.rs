@@ -32,7 +32,7 @@ fn apply_change(quotas: &mut ClientQuotas, alter: AlterQuotaRequest) -> bool {
 
 fn rate(quotas: &ClientQuotas, client: &str, traffic: Traffic) -> Option<(u64, bool)> {
     let rate = quotas.rate("ada", client, traffic)?;
-    Some((rate.bytes_per_second.get(), !rate.for_any_client_id))
+    Some((rate.per_second.get(), !rate.for_any_client_id))
 }
 
 #[test]
@@ -115,10 +115,7 @@ fn eight_levels_apply_in_the_order_of_kafka() {
     assert_eq!((quotas.list().len(), quotas.named), (8, 5));
     for (level, (user, id, shared_by)) in (1..).zip(levels) {
         let rate = quotas.rate("ada", "a", Traffic::Produce).unwrap();
-        assert_eq!(
-            (rate.bytes_per_second.get(), rate.shared_by),
-            (level, shared_by)
-        );
+        assert_eq!((rate.per_second.get(), rate.shared_by), (level, shared_by));
         assert!(apply_change(&mut quotas, set(user, id, 0)));
     }
     assert_eq!((quotas.list().len(), quotas.named), (0, 0));

@@ -1,7 +1,7 @@
 //! Recovers the partitions that had their majority on lost nodes.
 
 use quipu_model::{NodeId, PartitionKey};
-use quipu_proto::internal::v1::{PartitionRecovered, metadata_record::Record};
+use quipu_proto::internal::v1::{PartitionRecovered, RecoveredEnd, metadata_record::Record};
 
 use super::{Observations, UpkeepPlan};
 use crate::{Assignment, MetadataImage, queue_data_key};
@@ -29,6 +29,7 @@ pub(super) fn plan(image: &MetadataImage, seen: &Observations, plan: &mut Upkeep
             continue;
         };
         let survivors = replicas.iter().filter(|(_, replica)| replica.can_vote);
+        let end = survivors.clone().map(|(_, it)| it.end_offset).max();
         let survivors: Vec<_> = survivors.map(|(node, _)| node.get()).collect();
         let new_replica =
             new_replica(image, seen, key, assignment).filter(|_| survivors.is_empty());
@@ -42,6 +43,10 @@ pub(super) fn plan(image: &MetadataImage, seen: &Observations, plan: &mut Upkeep
                 partition: key.partition.get(),
                 survivors,
                 new_replica: new_replica.map_or(0, NodeId::get),
+                end: Some(RecoveredEnd {
+                    offset: end.unwrap_or_default().get(),
+                    time_ms: seen.now.get(),
+                }),
             }));
     }
     if waiting > 0 {

@@ -69,7 +69,22 @@ impl World {
             .unwrap();
     }
 
+    /// Each state that a test reaches must also survive a snapshot.
+    fn assert_snapshot_is_complete(&self) {
+        let restored = MetadataImage::empty(&[])
+            .with_snapshot(self.image.to_snapshot())
+            .unwrap();
+        assert_eq!(restored.topics().count(), self.image.topics().count());
+        for topic in self.image.topics() {
+            assert_eq!(restored.topic(&topic.name), Some(topic));
+        }
+        assert_eq!(restored.nodes, self.image.nodes);
+        assert_eq!(restored.removed_nodes, self.image.removed_nodes);
+        assert_eq!(restored.has_lost_nodes, self.image.has_lost_nodes);
+    }
+
     fn plan(&self) -> UpkeepPlan {
+        self.assert_snapshot_is_complete();
         let index = |key: PartitionKey| key.partition.get() as usize;
         let mut seen = Observations {
             silent: self

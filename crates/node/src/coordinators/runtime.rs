@@ -172,7 +172,7 @@ impl<S: StateMachine> Runtime<S> {
                     let stored = S::Record::decode(record.key.as_deref(), record.value.as_deref())
                         .map_err(|error| StopReason::Record(key(), error))?;
                     if let Some(stored) = stored {
-                        state_machine.replay(stored);
+                        state_machine.replay_from(record.timestamp, stored);
                     }
                 }
             }

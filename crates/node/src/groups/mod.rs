@@ -260,6 +260,9 @@ fn topics_view(image: &MetadataImage) -> TopicsView {
         }
     }
     let topics = image.topics().filter(|topic| !topic.name.is_internal());
+    let recovered = image
+        .partitions()
+        .filter_map(|(_, key, it)| Some((key, it.recovered_end?)));
     TopicsView::new(topics.map(|topic| {
         let assignments = topic.assignments.iter();
         let view = TopicView {
@@ -273,4 +276,5 @@ fn topics_view(image: &MetadataImage) -> TopicsView {
         };
         (Box::from(topic.name.as_str()), view)
     }))
+    .with_recovered(recovered.collect())
 }

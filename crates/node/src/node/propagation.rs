@@ -1,9 +1,10 @@
-//! Changes of users and ACLs, which all nodes must enforce when the request returns.
+//! Waits until other nodes have applied the metadata that this node has.
 
 use std::time::Duration;
 
 use futures::future::join_all;
 use quipu_metadata::{Author, BrokerError};
+use quipu_model::NodeId;
 use quipu_proto::peer::v1::{
     WaitAppliedRequest, change_request::Change, controller_client::ControllerClient,
 };
@@ -13,8 +14,31 @@ use super::Node;
 
 /// How long a change waits for other nodes. A slower node applies it when it catches up.
 pub const PROPAGATION_TIMEOUT: Duration = Duration::from_secs(5);
+/// A move asks again, and must not hold up the moves to other nodes.
+const RECONCILE_TIMEOUT: Duration = Duration::from_secs(1);
 
 impl Node {
+    /// Returns whether another node has started and removed its replicas according to this node's
+    /// metadata.
+    pub async fn has_reconciled(&self, node: NodeId) -> bool {
+        let offset = self.metadata.applied().borrow().get();
+        let deadline = Instant::now() + RECONCILE_TIMEOUT;
+        let asking = async {
+            let address = self.node_addresses.address_of(node)?.address;
+            let channel = self.peers.connect(&address, deadline).await.ok()?;
+            let request = WaitAppliedRequest {
+                offset,
+                reconciled: true,
+            };
+            ControllerClient::new(channel)
+                .wait_applied(request)
+                .await
+                .ok()
+        };
+        self.node_addresses.is_reachable(node)
+            && matches!(timeout_at(deadline, asking).await, Ok(Some(it)) if !it.get_ref().is_behind)
+    }
+
     /// Makes a change and waits until the reachable nodes have applied it. Clients do not retry
     /// after a refusal, so they must not meet a node that does not know their new rights.
     pub async fn change_on_all_nodes(
@@ -31,7 +55,10 @@ impl Node {
             let mut client =
                 ControllerClient::new(self.peers.connect(&address, deadline).await.ok()?);
             client
-                .wait_applied(WaitAppliedRequest { offset })
+                .wait_applied(WaitAppliedRequest {
+                    offset,
+                    reconciled: false,
+                })
                 .await
                 .ok()
         });

@@ -219,3 +219,62 @@ async fn invented_client_ids_do_not_affect_other_users() {
         assert_eq!(["a", "b"].map(|id| burst(&quotas, "ada", id)), [0, 0]);
     }
 }
+
+#[tokio::test(start_paused = true)]
+async fn connections_beyond_the_rate_wait_for_a_second_and_are_then_refused() {
+    let mut image = MetadataImage::empty(&[]);
+    for (address, connections_per_second) in [(None, 2), (Some("192.0.2.1".to_owned()), 100)] {
+        let record = Some(Record::ConnectionQuotaChanged(v1::ConnectionQuota {
+            address,
+            connections_per_second,
+        }));
+        image.apply(MetadataRecord { record }).unwrap();
+    }
+    let quotas = Quotas::new(
+        Arc::new(Metadata::from_image(image)),
+        &mut Registry::default(),
+    );
+    let delays = |address: &str| {
+        [(); 6].map(|()| {
+            let delay = quotas.connections.take(address.parse().unwrap());
+            delay.ok().map(|it| it.as_millis())
+        })
+    };
+    let limited = [Some(0), Some(0), Some(500), Some(1000), None, None];
+    assert_eq!(delays("192.0.2.2"), limited);
+    assert_eq!(delays("192.0.2.3"), limited);
+    assert_eq!(delays("::ffff:192.0.2.1"), [Some(0); 6]);
+    // Refused connections leave no debt.
+    advance(Duration::from_secs(2)).await;
+    assert_eq!(delays("192.0.2.2"), limited);
+}
+
+#[tokio::test(start_paused = true)]
+async fn request_time_has_its_own_rate() {
+    let mut image = MetadataImage::empty(&[]);
+    let quota = v1::RequestQuota {
+        micros_per_second: 100_000,
+        ..v1::RequestQuota::default()
+    };
+    let bytes = ClientQuotaChanged {
+        produce_bytes_per_second: RATE,
+        ..ClientQuotaChanged::default()
+    };
+    for record in [
+        Record::RequestQuotaChanged(quota),
+        Record::ClientQuotaChanged(bytes),
+    ] {
+        image
+            .apply(MetadataRecord {
+                record: Some(record),
+            })
+            .unwrap();
+    }
+    let quotas = Quotas::new(
+        Arc::new(Metadata::from_image(image)),
+        &mut Registry::default(),
+    );
+    let wait = quotas.charge(&anonymous("a"), Traffic::RequestTime, 300_000);
+    assert_eq!(wait, Duration::from_secs(2));
+    assert_eq!(produce(&quotas, "a", 300_000), Duration::ZERO);
+}

@@ -3,7 +3,7 @@
 pub struct MetadataRecord {
     #[prost(
         oneof = "metadata_record::Record",
-        tags = "1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15, 16, 17, 18, 19"
+        tags = "1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15, 16, 17, 18, 19, 20, 21"
     )]
     pub record: ::core::option::Option<metadata_record::Record>,
 }
@@ -50,6 +50,11 @@ pub mod metadata_record {
         NodeStateChanged(super::NodeStateChanged),
         #[prost(message, tag = "19")]
         PartitionRecovered(super::PartitionRecovered),
+        /// The complete new quotas.
+        #[prost(message, tag = "20")]
+        RequestQuotaChanged(super::super::super::v1::RequestQuota),
+        #[prost(message, tag = "21")]
+        ConnectionQuotaChanged(super::super::super::v1::ConnectionQuota),
     }
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
@@ -300,4 +305,73 @@ pub struct PartitionRecovered {
     /// The node on which a partition without survivors starts. 0 leaves it without a replica.
     #[prost(uint64, tag = "4")]
     pub new_replica: u64,
+    /// Groups and queues that were past the end at that time continue from the end.
+    #[prost(message, optional, tag = "5")]
+    pub end: ::core::option::Option<RecoveredEnd>,
+}
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct RecoveredEnd {
+    #[prost(uint64, tag = "1")]
+    pub offset: u64,
+    /// In milliseconds since the Unix epoch.
+    #[prost(int64, tag = "2")]
+    pub time_ms: i64,
+}
+/// The state after all records up to an offset.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct ImageSnapshot {
+    /// A version with another level ignores the snapshot, because it may miss a part of the state.
+    #[prost(uint32, tag = "1")]
+    pub feature_level: u32,
+    /// Records that create the state, except what the other fields contain.
+    #[prost(message, repeated, tag = "2")]
+    pub records: ::prost::alloc::vec::Vec<MetadataRecord>,
+    /// The assignments that differ from those of a new partition.
+    #[prost(message, repeated, tag = "3")]
+    pub assignments: ::prost::alloc::vec::Vec<AssignmentSnapshot>,
+    #[prost(uint64, repeated, tag = "4")]
+    pub removed_nodes: ::prost::alloc::vec::Vec<u64>,
+    #[prost(bool, tag = "5")]
+    pub has_lost_nodes: bool,
+    #[prost(uint32, tag = "6")]
+    pub used_feature_level: u32,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct AssignmentSnapshot {
+    #[prost(bytes = "bytes", tag = "1")]
+    pub topic_id: ::prost::bytes::Bytes,
+    #[prost(uint32, tag = "2")]
+    pub partition: u32,
+    #[prost(uint64, repeated, tag = "3")]
+    pub leaving: ::prost::alloc::vec::Vec<u64>,
+    #[prost(uint64, repeated, tag = "4")]
+    pub joining: ::prost::alloc::vec::Vec<u64>,
+    #[prost(uint64, repeated, tag = "5")]
+    pub initial_voters: ::prost::alloc::vec::Vec<u64>,
+    /// Only `leader`, `term` and `index` are set.
+    #[prost(message, optional, tag = "6")]
+    pub stable_membership: ::core::option::Option<ReassignmentDone>,
+    #[prost(uint32, tag = "7")]
+    pub replication_factor: u32,
+    /// The forced voters. Both are empty if there are none.
+    #[prost(uint64, repeated, tag = "8")]
+    pub lost: ::prost::alloc::vec::Vec<u64>,
+    #[prost(uint64, repeated, tag = "9")]
+    pub survivors: ::prost::alloc::vec::Vec<u64>,
+    #[prost(message, optional, tag = "10")]
+    pub recovered_end: ::core::option::Option<RecoveredEnd>,
+}
+/// The file `metadata-image` of a data directory, followed by its CRC-32.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct ImageFile {
+    #[prost(message, optional, tag = "1")]
+    pub image: ::core::option::Option<ImageSnapshot>,
+    /// The offset after the last record of the image, and the CRC-32 of that record's batch.
+    #[prost(uint64, tag = "2")]
+    pub next_offset: u64,
+    #[prost(uint32, tag = "3")]
+    pub last_batch_crc: u32,
+    /// The ids of deleted topics that still had files.
+    #[prost(bytes = "bytes", repeated, tag = "4")]
+    pub deleted_topics: ::prost::alloc::vec::Vec<::prost::bytes::Bytes>,
 }

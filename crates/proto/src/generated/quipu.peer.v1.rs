@@ -18,9 +18,16 @@ pub struct FindNodeIdResponse {
 pub struct WaitAppliedRequest {
     #[prost(uint64, tag = "1")]
     pub offset: u64,
+    /// Whether the node must also have started and removed its replicas accordingly.
+    #[prost(bool, tag = "2")]
+    pub reconciled: bool,
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
-pub struct WaitAppliedResponse {}
+pub struct WaitAppliedResponse {
+    /// Whether the node has not reached the offset in time.
+    #[prost(bool, tag = "1")]
+    pub is_behind: bool,
+}
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct ChangeRequest {
     /// The cluster of the sender, 16 bytes. Empty if the sender has not joined a cluster yet.
@@ -36,7 +43,7 @@ pub struct ChangeRequest {
     pub principal: ::prost::alloc::string::String,
     #[prost(
         oneof = "change_request::Change",
-        tags = "3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15, 16, 18, 19, 20, 21, 22, 23, 24, 25"
+        tags = "3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15, 16, 18, 19, 20, 21, 22, 23, 24, 25, 26, 27"
     )]
     pub change: ::core::option::Option<change_request::Change>,
 }
@@ -89,6 +96,10 @@ pub mod change_request {
         SetMaintenance(super::super::super::v1::SetMaintenanceRequest),
         #[prost(message, tag = "25")]
         DeclareLost(super::DeclareLost),
+        #[prost(message, tag = "26")]
+        AlterRequestQuota(super::super::super::v1::RequestQuota),
+        #[prost(message, tag = "27")]
+        AlterConnectionQuota(super::super::super::v1::ConnectionQuota),
     }
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]

@@ -5835,6 +5835,33 @@ pub struct NodeEvent {
     #[prost(string, tag = "4")]
     pub message: ::prost::alloc::string::String,
 }
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ReadQueueConsumersRequest {
+    #[prost(string, tag = "1")]
+    pub topic: ::prost::alloc::string::String,
+    #[prost(string, tag = "2")]
+    pub group: ::prost::alloc::string::String,
+}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct ReadQueueConsumersResponse {
+    #[prost(message, repeated, tag = "1")]
+    pub consumers: ::prost::alloc::vec::Vec<QueueConsumer>,
+}
+/// The members with the same client id, user and address that wait for messages, or have asked for
+/// some in the last minute.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct QueueConsumer {
+    #[prost(string, tag = "1")]
+    pub client_id: ::prost::alloc::string::String,
+    /// Empty on an insecure node.
+    #[prost(string, tag = "2")]
+    pub user: ::prost::alloc::string::String,
+    #[prost(string, tag = "3")]
+    pub address: ::prost::alloc::string::String,
+    /// The delivered messages, averaged over at least ten seconds.
+    #[prost(double, tag = "4")]
+    pub messages_per_second: f64,
+}
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
 #[repr(i32)]
 pub enum Series {
@@ -6092,6 +6119,31 @@ pub mod monitor_client {
                 .insert(GrpcMethod::new("quipu.v1.Monitor", "ReadEvents"));
             self.inner.unary(req, path, codec).await
         }
+        /// Returns the clients that receive the messages of a queue through this node.
+        pub async fn read_queue_consumers(
+            &mut self,
+            request: impl tonic::IntoRequest<super::ReadQueueConsumersRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::ReadQueueConsumersResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/quipu.v1.Monitor/ReadQueueConsumers",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("quipu.v1.Monitor", "ReadQueueConsumers"));
+            self.inner.unary(req, path, codec).await
+        }
     }
 }
 /// Generated server implementations.
@@ -6126,6 +6178,14 @@ pub mod monitor_server {
             request: tonic::Request<super::ReadEventsRequest>,
         ) -> std::result::Result<
             tonic::Response<super::ReadEventsResponse>,
+            tonic::Status,
+        >;
+        /// Returns the clients that receive the messages of a queue through this node.
+        async fn read_queue_consumers(
+            &self,
+            request: tonic::Request<super::ReadQueueConsumersRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::ReadQueueConsumersResponse>,
             tonic::Status,
         >;
     }
@@ -6346,6 +6406,51 @@ pub mod monitor_server {
                     };
                     Box::pin(fut)
                 }
+                "/quipu.v1.Monitor/ReadQueueConsumers" => {
+                    #[allow(non_camel_case_types)]
+                    struct ReadQueueConsumersSvc<T: Monitor>(pub Arc<T>);
+                    impl<
+                        T: Monitor,
+                    > tonic::server::UnaryService<super::ReadQueueConsumersRequest>
+                    for ReadQueueConsumersSvc<T> {
+                        type Response = super::ReadQueueConsumersResponse;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::ReadQueueConsumersRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as Monitor>::read_queue_consumers(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = ReadQueueConsumersSvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
                 _ => {
                     Box::pin(async move {
                         let mut response = http::Response::new(
@@ -6498,6 +6603,40 @@ pub struct LostPartition {
     /// any.
     #[prost(uint64, tag = "4")]
     pub end_offset: u64,
+}
+/// The processor time that the requests of a client may take on each node.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct RequestQuota {
+    /// The clients, as in Quota.
+    #[prost(string, optional, tag = "1")]
+    pub client_id: ::core::option::Option<::prost::alloc::string::String>,
+    #[prost(message, optional, tag = "2")]
+    pub user: ::core::option::Option<QuotaUser>,
+    /// In microseconds per second, so 1,000,000 is one core. 0 removes the quota.
+    #[prost(uint64, tag = "3")]
+    pub micros_per_second: u64,
+}
+/// The connections that the clients of an address may open to each node.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ConnectionQuota {
+    /// An IP address. Unset for the default, which applies to each address without its own quota.
+    #[prost(string, optional, tag = "1")]
+    pub address: ::core::option::Option<::prost::alloc::string::String>,
+    /// 0 removes the quota.
+    #[prost(uint64, tag = "2")]
+    pub connections_per_second: u64,
+}
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct AlterUsageQuotaResponse {}
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ListUsageQuotasRequest {}
+/// Defaults come before names.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct UsageQuotas {
+    #[prost(message, repeated, tag = "1")]
+    pub requests: ::prost::alloc::vec::Vec<RequestQuota>,
+    #[prost(message, repeated, tag = "2")]
+    pub connections: ::prost::alloc::vec::Vec<ConnectionQuota>,
 }
 /// Generated client implementations.
 pub mod operations_client {
@@ -6721,6 +6860,78 @@ pub mod operations_client {
                 .insert(GrpcMethod::new("quipu.v1.Operations", "RecoverPartitions"));
             self.inner.unary(req, path, codec).await
         }
+        /// Sets or removes the quota for the processor time of a client's requests.
+        pub async fn alter_request_quota(
+            &mut self,
+            request: impl tonic::IntoRequest<super::RequestQuota>,
+        ) -> std::result::Result<
+            tonic::Response<super::AlterUsageQuotaResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/quipu.v1.Operations/AlterRequestQuota",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("quipu.v1.Operations", "AlterRequestQuota"));
+            self.inner.unary(req, path, codec).await
+        }
+        /// Sets or removes the quota for the new connections of an address.
+        pub async fn alter_connection_quota(
+            &mut self,
+            request: impl tonic::IntoRequest<super::ConnectionQuota>,
+        ) -> std::result::Result<
+            tonic::Response<super::AlterUsageQuotaResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/quipu.v1.Operations/AlterConnectionQuota",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("quipu.v1.Operations", "AlterConnectionQuota"));
+            self.inner.unary(req, path, codec).await
+        }
+        /// Returns all quotas for requests and connections. Admin.ListQuotas has those for bytes.
+        pub async fn list_usage_quotas(
+            &mut self,
+            request: impl tonic::IntoRequest<super::ListUsageQuotasRequest>,
+        ) -> std::result::Result<tonic::Response<super::UsageQuotas>, tonic::Status> {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/quipu.v1.Operations/ListUsageQuotas",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("quipu.v1.Operations", "ListUsageQuotas"));
+            self.inner.unary(req, path, codec).await
+        }
     }
 }
 /// Generated server implementations.
@@ -6780,6 +6991,27 @@ pub mod operations_server {
             tonic::Response<super::RecoverPartitionsResponse>,
             tonic::Status,
         >;
+        /// Sets or removes the quota for the processor time of a client's requests.
+        async fn alter_request_quota(
+            &self,
+            request: tonic::Request<super::RequestQuota>,
+        ) -> std::result::Result<
+            tonic::Response<super::AlterUsageQuotaResponse>,
+            tonic::Status,
+        >;
+        /// Sets or removes the quota for the new connections of an address.
+        async fn alter_connection_quota(
+            &self,
+            request: tonic::Request<super::ConnectionQuota>,
+        ) -> std::result::Result<
+            tonic::Response<super::AlterUsageQuotaResponse>,
+            tonic::Status,
+        >;
+        /// Returns all quotas for requests and connections. Admin.ListQuotas has those for bytes.
+        async fn list_usage_quotas(
+            &self,
+            request: tonic::Request<super::ListUsageQuotasRequest>,
+        ) -> std::result::Result<tonic::Response<super::UsageQuotas>, tonic::Status>;
     }
     /// Operates a cluster. Any broker accepts these calls. Changes fail with UPGRADE_REQUIRED while a
     /// node runs a version without them.
@@ -7071,6 +7303,141 @@ pub mod operations_server {
                     let inner = self.inner.clone();
                     let fut = async move {
                         let method = RecoverPartitionsSvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/quipu.v1.Operations/AlterRequestQuota" => {
+                    #[allow(non_camel_case_types)]
+                    struct AlterRequestQuotaSvc<T: Operations>(pub Arc<T>);
+                    impl<T: Operations> tonic::server::UnaryService<super::RequestQuota>
+                    for AlterRequestQuotaSvc<T> {
+                        type Response = super::AlterUsageQuotaResponse;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::RequestQuota>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as Operations>::alter_request_quota(&inner, request)
+                                    .await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = AlterRequestQuotaSvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/quipu.v1.Operations/AlterConnectionQuota" => {
+                    #[allow(non_camel_case_types)]
+                    struct AlterConnectionQuotaSvc<T: Operations>(pub Arc<T>);
+                    impl<
+                        T: Operations,
+                    > tonic::server::UnaryService<super::ConnectionQuota>
+                    for AlterConnectionQuotaSvc<T> {
+                        type Response = super::AlterUsageQuotaResponse;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::ConnectionQuota>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as Operations>::alter_connection_quota(&inner, request)
+                                    .await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = AlterConnectionQuotaSvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/quipu.v1.Operations/ListUsageQuotas" => {
+                    #[allow(non_camel_case_types)]
+                    struct ListUsageQuotasSvc<T: Operations>(pub Arc<T>);
+                    impl<
+                        T: Operations,
+                    > tonic::server::UnaryService<super::ListUsageQuotasRequest>
+                    for ListUsageQuotasSvc<T> {
+                        type Response = super::UsageQuotas;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::ListUsageQuotasRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as Operations>::list_usage_quotas(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = ListUsageQuotasSvc(inner);
                         let codec = tonic_prost::ProstCodec::default();
                         let mut grpc = tonic::server::Grpc::new(codec)
                             .apply_compression_config(

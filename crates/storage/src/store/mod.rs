@@ -1,6 +1,7 @@
 //! A data directory: the partitions of a node and their write-ahead log.
 
 mod ballast;
+mod cache;
 mod checkpoint;
 mod compactor;
 mod directories;

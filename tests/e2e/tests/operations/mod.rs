@@ -3,8 +3,10 @@
 mod config;
 mod healing;
 mod listeners;
+mod quotas;
 mod racks;
 mod recovery;
+mod snapshot;
 
 use std::{
     process::Output,

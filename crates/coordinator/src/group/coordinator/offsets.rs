@@ -2,6 +2,7 @@
 
 use super::*;
 use crate::counts::resized;
+use crate::group::CommittedPosition;
 
 impl GroupCoordinator {
     /// Stores offsets. Returns the partitions whose offsets were rejected.
@@ -237,6 +238,27 @@ impl GroupCoordinator {
         self.delete_offsets_if(effects, |group, partition, value| {
             !group.retains(partition, value.committed_at, oldest)
         });
+    }
+
+    /// Moves the offsets that refer to lost records back to the ends of their partitions.
+    pub(super) fn rewind_lost_offsets(&mut self, effects: &mut Effects) {
+        if self.topics.recovered.is_empty() {
+            return;
+        }
+        let lost = self.offsets().filter_map(|(group, partition, value)| {
+            let end = self.topics.recovered.get(&partition)?;
+            let is_lost = value.committed_at < end.at
+                && matches!(value.position, CommittedPosition::At(offset) if offset > end.offset);
+            let rewound = CommittedOffset {
+                position: CommittedPosition::At(end.offset),
+                leader_epoch: None,
+                ..value.clone()
+            };
+            is_lost.then(|| (group.clone(), partition, rewound))
+        });
+        for (group, partition, value) in lost.collect::<Vec<_>>() {
+            self.store_offset(&group, partition, Some(value), effects);
+        }
     }
 
     pub(super) fn delete_offsets_if(

@@ -1,0 +1,215 @@
+//! Converts the image to a snapshot, whose size does not depend on the history, and back.
+
+use std::{collections::HashMap, sync::Arc};
+
+use quipu_model::{NodeId, PartitionId, PartitionKey};
+use quipu_proto::internal::v1::{
+    AssignmentSnapshot, ClusterConfigChanged, ClusterFormed, ImageSnapshot, MetadataRecord,
+    NodeDraining, NodeRegistered, NodeStateChanged, PartitionAssignment, ProducerIdsReserved,
+    ReassignmentDone, RecoveredEnd, TopicCreated, metadata_record::Record,
+};
+use quipu_replication::ForcedVoters;
+
+use super::{ImageError, MetadataImage, RegisteredNode, Topic, topic_id};
+use crate::{
+    access,
+    assignment::{self, Assignment, node_ids},
+    features::FEATURE_LEVEL,
+};
+
+impl MetadataImage {
+    /// Returns the whole state. It contains secrets.
+    pub fn to_snapshot(&self) -> ImageSnapshot {
+        // The pattern has no `..`, so that a new field cannot be forgotten.
+        let Self {
+            cluster_id,
+            nodes,
+            removed_nodes,
+            has_lost_nodes,
+            cluster_config,
+            next_producer_id,
+            quotas,
+            connection_quotas,
+            group_configs,
+            policy,
+            used_feature_level,
+            by_name: _,
+            by_id,
+        } = self;
+        let formed = cluster_id.map(|id| ClusterFormed {
+            cluster_id: id.as_bytes().to_vec().into(),
+        });
+        let mut records = Vec::from_iter(formed.map(Record::ClusterFormed));
+        records.push(Record::ClusterConfigChanged(ClusterConfigChanged {
+            config: cluster_config.given.clone(),
+        }));
+        let reserved = ProducerIdsReserved {
+            node_id: 0,
+            next_id: *next_producer_id,
+        };
+        records.extend((reserved.next_id > 0).then_some(Record::ProducerIdsReserved(reserved)));
+        records.extend(nodes.iter().flat_map(|(id, node)| node_records(*id, node)));
+        let topics = by_id.values().filter(|it| !it.is_cluster_metadata());
+        records.extend(topics.map(|topic| topic_record(topic)));
+        for quota in quotas.list() {
+            records.extend(quota.for_bytes().map(Record::UserQuotaChanged));
+            records.extend(quota.for_requests().map(Record::RequestQuotaChanged));
+        }
+        records.extend(
+            connection_quotas
+                .list()
+                .into_iter()
+                .map(Record::ConnectionQuotaChanged),
+        );
+        records.extend(group_configs.to_records());
+        records.extend(access::to_records(policy));
+        let changed = self
+            .partitions()
+            .filter(|it| *it.2 != Assignment::new(it.2.replicas.clone()));
+        ImageSnapshot {
+            feature_level: FEATURE_LEVEL,
+            records: records
+                .into_iter()
+                .map(|it| MetadataRecord { record: Some(it) })
+                .collect(),
+            assignments: changed
+                .map(|(_, key, it)| encode_assignment(key, it))
+                .collect(),
+            removed_nodes: numbers(removed_nodes),
+            has_lost_nodes: *has_lost_nodes,
+            used_feature_level: *used_feature_level,
+        }
+    }
+
+    /// Fills an empty image.
+    ///
+    /// # Errors
+    /// Returns an error if the snapshot contradicts itself.
+    pub fn with_snapshot(mut self, snapshot: ImageSnapshot) -> Result<Self, ImageError> {
+        snapshot
+            .records
+            .into_iter()
+            .try_for_each(|record| self.apply(record))?;
+        // Each topic is copied once, however many of its partitions have moved.
+        let mut changed = HashMap::new();
+        for stored in &snapshot.assignments {
+            let id = topic_id(&stored.topic_id, "AssignmentSnapshot")?;
+            let topic = self.by_id.get(&id).ok_or(ImageError::NoSuchTopic { id })?;
+            let (_, all) = changed
+                .entry(id)
+                .or_insert_with(|| (Arc::clone(topic), topic.assignments.to_vec()));
+            let partition = PartitionId::new(stored.partition);
+            let known = all
+                .get_mut(stored.partition as usize)
+                .ok_or(ImageError::NoSuchPartition { id, partition })?;
+            *known = decode_assignment(std::mem::take(&mut known.replicas), stored);
+        }
+        for (topic, assignments) in changed.into_values() {
+            self.put(Topic {
+                assignments: assignments.into(),
+                ..Topic::clone(&topic)
+            });
+        }
+        self.removed_nodes = node_ids(&snapshot.removed_nodes).into_iter().collect();
+        self.has_lost_nodes = snapshot.has_lost_nodes;
+        self.used_feature_level = snapshot.used_feature_level;
+        Ok(self)
+    }
+}
+
+fn numbers<'a>(nodes: impl IntoIterator<Item = &'a NodeId>) -> Vec<u64> {
+    nodes.into_iter().map(|node| node.get()).collect()
+}
+
+fn node_records(id: NodeId, node: &RegisteredNode) -> impl Iterator<Item = Record> {
+    let RegisteredNode {
+        address,
+        kafka_address,
+        directory_id,
+        rack,
+        draining,
+        feature_level,
+        grpc_listeners,
+        kafka_listeners,
+        replaces,
+        maintenance,
+        filling,
+    } = node.clone();
+    let node_id = id.get();
+    let registered = NodeRegistered {
+        node_id,
+        address,
+        directory_id: directory_id.to_vec().into(),
+        rack,
+        kafka_address,
+        feature_level,
+        grpc_listeners,
+        kafka_listeners,
+        replaces: replaces.map_or(0, NodeId::get),
+    };
+    let state = NodeStateChanged {
+        node_id,
+        maintenance: Some(maintenance),
+        filling: Some(filling),
+    };
+    [Record::Node(registered), Record::NodeStateChanged(state)]
+        .into_iter()
+        .chain(draining.then_some(Record::NodeDraining(NodeDraining { node_id })))
+}
+
+fn topic_record(topic: &Topic) -> Record {
+    let partitions = topic.assignments.iter().map(|it| PartitionAssignment {
+        replicas: numbers(&it.replicas),
+    });
+    Record::TopicCreated(TopicCreated {
+        name: topic.name.to_string(),
+        topic_id: topic.id.as_bytes().to_vec().into(),
+        partitions: partitions.collect(),
+        config: HashMap::new(),
+        as_given: HashMap::clone(&topic.settings),
+    })
+}
+
+fn encode_assignment(key: PartitionKey, assignment: &Assignment) -> AssignmentSnapshot {
+    let forced = assignment.forced_voters.iter();
+    AssignmentSnapshot {
+        topic_id: key.topic.as_bytes().to_vec().into(),
+        partition: key.partition.get(),
+        leaving: numbers(&assignment.leaving),
+        joining: numbers(&assignment.joining),
+        initial_voters: numbers(&assignment.initial_voters),
+        stable_membership: assignment.stable_membership.map(|it| ReassignmentDone {
+            leader: it.leader.node.get(),
+            term: it.leader.term.get(),
+            index: it.index.get(),
+            ..ReassignmentDone::default()
+        }),
+        replication_factor: assignment.replication_factor as u32,
+        lost: numbers(forced.clone().flat_map(|it| &it.lost)),
+        survivors: numbers(forced.flat_map(|it| &it.survivors)),
+        recovered_end: assignment.recovered_end.map(|it| RecoveredEnd {
+            offset: it.offset.get(),
+            time_ms: it.at.get(),
+        }),
+    }
+}
+
+fn decode_assignment(replicas: Box<[NodeId]>, stored: &AssignmentSnapshot) -> Assignment {
+    let forced = ForcedVoters {
+        lost: node_ids(&stored.lost).into_iter().collect(),
+        survivors: node_ids(&stored.survivors).into_iter().collect(),
+    };
+    Assignment {
+        replicas,
+        leaving: node_ids(&stored.leaving),
+        joining: node_ids(&stored.joining),
+        initial_voters: node_ids(&stored.initial_voters),
+        stable_membership: stored
+            .stable_membership
+            .as_ref()
+            .and_then(assignment::stable_membership),
+        replication_factor: stored.replication_factor as usize,
+        forced_voters: (!forced.survivors.is_empty()).then(|| Arc::new(forced)),
+        recovered_end: stored.recovered_end.map(assignment::recovered_end),
+    }
+}
