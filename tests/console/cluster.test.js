@@ -24,6 +24,18 @@ test("an open page reports a dead node and keeps working", async (t) => {
   await eventually(hasAllFigures);
 
   const page = await openTab(browser, first);
+  await page.goto("/nodes/2");
+  for (const [button, count] of [["Start maintenance…", 1], ["End maintenance…", 0]]) {
+    await page.getByRole("button", { name: button }).click();
+    await page.getByRole("button", { name: "Apply" }).click();
+    await page.locator(".notice.good").waitFor();
+    await page.goto("/nodes");
+    assert.equal(await page.getByText("Node 2 is in maintenance.").count(), count);
+    await page.goto("/nodes/2");
+  }
+  await page.getByRole("button", { name: "Drain…" }).click();
+  assert.match(await page.locator(".command").innerText(), /quipu cluster decommission 2/);
+
   await page.goto("/");
   await page.getByText("The cluster is healthy").waitFor();
   third.process.kill("SIGKILL");

@@ -70,9 +70,9 @@ for (const [colorScheme, width] of [["light", 1280], ["dark", 360]]) {
     const tab = await openTab(browser, node, { colorScheme, viewport: { width, height: 800 } });
     // An update would replace elements while axe checks them.
     await tab.addInitScript(() => localStorage.setItem("updates", "Paused"));
-    const topic = ["", "/records", "/partitions", "/settings"].map((end) => `/topics/orders${end}`);
+    const topic = ["", "/records", "/records?from=@-30m", "/partitions", "/schedules", "/settings"].map((end) => `/topics/orders${end}`);
     const records = ["", "/0/1", "/0/2"].map((end) => `/topics/odd/records${end}`);
-    const queues = ["/queues", "/queues/jobs/jobs", "/dead-letters", "/dead-letters/jobs/jobs"];
+    const queues = ["/queues", "/subscriptions", "/queues/jobs/jobs", "/dead-letters", "/dead-letters/jobs/jobs"];
     const others = ["/groups", "/groups/audit", "/transactions", "/clients", "/users", "/nodes", "/nodes/1?range=24h"];
     for (const path of ["/", "/topics", ...topic, ...records, ...queues, ...others]) {
       assert.equal((await tab.goto(path)).status(), 200, path);
@@ -117,6 +117,34 @@ test("the keyboard leads to the slowest group and its next record", async () => 
   await tabTo("billing");
   await tabTo("0");
   assert.equal(await text("#value"), "order 0");
+});
+
+test("records are read forwards from a time, in the order of their times", async () => {
+  const from = `@${new Date(hourAgo + 100 * 12_000).toISOString()}`;
+  await page.goto("/topics/orders/records");
+  await page.getByLabel("From offset").fill(from);
+  await Promise.all([page.waitForEvent("load"), click("button", "Search")]);
+  assert.match(await text("tbody tr"), /order 100$/);
+  const values = [];
+  for (let cursor = ""; cursor !== null; ) {
+    const step = await node.api("GET", `/topics/orders/search?from=${from}&cursor=${cursor}`);
+    values.push(...step.records.map((it) => it.value));
+    cursor = step.cursor;
+  }
+  assert.deepEqual(values, range(200, (n) => `order ${n + 100}`));
+});
+
+test("a queue lists its consumers, and subscriptions and schedules have pages", async () => {
+  node.sh("quipu queue create mails; quipu queue send mails", "a\nb\n");
+  node.sh("quipu queue receive mails --count 2 --client-id mailer");
+  await page.goto("/queues/mails/mails");
+  await page.getByRole("row", { name: /mailer\s+127\.0\.0\.1\s+0\.\d/ }).waitFor();
+  node.sh("quipu topic create hooks; quipu push create hooks --url http://127.0.0.1:9/token-in-path");
+  await page.goto("/subscriptions");
+  assert.match(await text("tbody tr"), /hooks\s+http:\/\/127\.0\.0\.1:9\s+active/);
+  node.sh("quipu schedule create mails hello --cron '0 9 29 2 *' --name leap-day");
+  await page.goto("/topics/mails/schedules");
+  assert.match(await text("tbody tr"), /leap-day\s+0 9 29 2 \*/);
 });
 
 test("a dead letter shows its cause and can be sent back", async () => {

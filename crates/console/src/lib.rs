@@ -18,6 +18,7 @@ mod pages;
 mod params;
 pub mod record_json;
 mod records;
+mod subscriptions;
 mod views;
 mod visit;
 

@@ -88,6 +88,10 @@ pub(super) async fn set_offsets(
     reply(json!({ "offsets": plan, "applied": is_applied }))
 }
 
+pub(super) async fn subscriptions(visit: Visit) -> Result<Response> {
+    reply(crate::subscriptions::list(&visit).await?)
+}
+
 pub(super) async fn dead_letters(
     visit: Visit,
     Path((topic, group)): Path<(String, String)>,

@@ -51,6 +51,7 @@ pub(crate) fn routes() -> Router<Arc<Console>> {
         )
         .route("/groups/{group}/offsets", post(groups::set_offsets))
         .route("/queues", get(groups::queues))
+        .route("/subscriptions", get(groups::subscriptions))
         .route("/dead-letters/{topic}/{group}", get(groups::dead_letters))
         .route(
             "/dead-letters/{topic}/{group}/redrive",

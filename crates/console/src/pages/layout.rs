@@ -12,11 +12,12 @@ use crate::{
 
 pub(super) type Page = Result<Html<String>>;
 
-const SECTIONS: [(&str, &str); 9] = [
+const SECTIONS: [(&str, &str); 10] = [
     ("/", "Overview"),
     ("/topics", "Topics"),
     ("/groups", "Groups"),
     ("/queues", "Queues"),
+    ("/subscriptions", "Push"),
     ("/dead-letters", "Dead letters"),
     ("/transactions", "Transactions"),
     ("/clients", "Clients"),

@@ -5,6 +5,7 @@ mod chart;
 mod cluster;
 mod confirm;
 mod dead_letters;
+mod deliveries;
 mod format;
 mod groups;
 mod layout;
@@ -40,6 +41,8 @@ pub(crate) fn routes() -> Router<Arc<Console>> {
             "/topics/{topic}/records/{partition}/{offset}",
             get(record::page),
         )
+        .route("/topics/{topic}/schedules", get(deliveries::schedules))
+        .route("/subscriptions", get(deliveries::subscriptions))
         .route("/groups", get(groups::list))
         .route("/groups/{group}", get(groups::page))
         .route("/queues", get(queues::list))

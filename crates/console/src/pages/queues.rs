@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use axum::extract::Path;
-use maud::html;
+use maud::{Markup, html};
 use tokio::join;
 
 use super::{
@@ -54,8 +54,9 @@ pub(super) async fn page(visit: Visit, Path((topic, group)): Path<(String, Strin
         topic: &topic,
         group: &group,
     };
-    let (queue, charts) = join!(
+    let (queue, consumers, charts) = join!(
         views::queue(&visit, &topic, &group),
+        consumers(&visit, &topic, &group),
         charts(&visit, subject, &groups::SERIES)
     );
     let (queue, settings) = queue?;
@@ -74,9 +75,12 @@ pub(super) async fn page(visit: Visit, Path((topic, group)): Path<(String, Strin
                 ("Waiting", format::count(queue.lag)),
                 ("In flight", format::count(queue.in_flight)),
                 ("Delayed", format::count(queue.delayed)),
+                ("Sent", format::rate(queue.produced_per_second)),
+                ("Finished", format::rate(queue.consumed_per_second)),
                 ("Dead letters", format::count(queue.dead_letters)),
             ]))
             (charts)
+            (consumers)
         }))
         h2 { "Settings" }
         (table::table("Settings", &[text("Setting"), text("Value")], rows))
@@ -85,4 +89,27 @@ pub(super) async fn page(visit: Visit, Path((topic, group)): Path<(String, Strin
         }))
     };
     layout::page(&visit, "/queues", &format!("Queue {group}"), content)
+}
+
+async fn consumers(visit: &Visit, topic: &str, group: &str) -> Markup {
+    let consumers = visit.client().monitor().queue_consumers(topic, group).await;
+    let columns = [
+        text("Client"),
+        text("User"),
+        text("Address"),
+        number("Received"),
+    ];
+    html! {
+        h2 { "Consumers" }
+        @match consumers {
+            Err(error) => p.muted { "The consumers are not available: " (error) },
+            Ok(all) if all.is_empty() => p.muted { "No client has asked for messages in the last minute." },
+            Ok(all) => (table::paged(&visit.params, "Consumers", &columns, all.iter().map(|it| html! {
+                td.key { (it.client_id) }
+                td { (it.user) }
+                td { (it.address) }
+                td.number { (format::rate(it.messages_per_second)) }
+            }).collect())),
+        }
+    }
 }

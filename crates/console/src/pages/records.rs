@@ -60,6 +60,7 @@ fn conditions(params: &Params) -> Markup {
             label.check { input type="checkbox" name="regex" value="true" checked[params.get("regex") == Some("true")]; "Regex" }
             label { "JSON field" input name="field" placeholder="customer.id=7" value=[params.get("field")]; }
             label { "Partition" input name="partition" type="number" min="0" placeholder="all" value=[params.get("partition")]; }
+            label { "From offset or @time" input name="from" placeholder="oldest first" value=[params.get("from")]; }
             label { "Before offset or @time" input name="before" placeholder="@-1h" value=[params.get("before")]; }
             button.primary { "Search" }
         }
@@ -87,14 +88,14 @@ fn results(params: &Params, topic: &str, step: &SearchStep) -> Markup {
     html! {
         div #results data-searched=(step.searched) data-remaining=(step.remaining) data-older=[&older] data-newer=(newer) {
             p.controls {
-                button #tail type="button" hidden[true] disabled[params.get("before").or(params.get("cursor")).is_some()] { "Follow new records" }
+                button #tail type="button" hidden[true] disabled[params.get("before").or(params.get("cursor")).or(params.get("from")).is_some()] { "Follow new records" }
                 button #stop type="button" hidden { "Stop" }
                 span #progress .muted role="status" {
                     "Found " (step.found.len()) " in " (format::count(step.searched)) " offsets."
                 }
             }
             (table("Records", &columns, rows))
-            p.controls { a #older .button href=[&older] hidden[older.is_none()] { "Continue with older records" } }
+            p.controls { a #older .button href=[&older] hidden[older.is_none()] { "Continue with " (if params.get("from").is_some() { "newer" } else { "older" }) " records" } }
         }
     }
 }

@@ -70,6 +70,7 @@ pub(super) fn with_tabs(visit: &Visit, topic: &str, tab: &str, content: Markup) 
         ("", "Summary"),
         ("/records", "Records"),
         ("/partitions", "Partitions"),
+        ("/schedules", "Schedules"),
         ("/settings", "Settings"),
     ];
     let content = html! {

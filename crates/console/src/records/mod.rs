@@ -5,7 +5,9 @@ mod decoding;
 mod filter;
 mod preview;
 mod read;
+mod replay;
 mod search;
+mod step;
 mod write;
 
 pub(crate) use self::{
@@ -13,6 +15,7 @@ pub(crate) use self::{
     decoding::Decoding,
     preview::Preview,
     read::{consume, record_at},
-    search::{Found, SearchStep, search, search_before},
+    search::{search, search_before},
+    step::{Found, SearchStep},
     write::produce,
 };

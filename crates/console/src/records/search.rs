@@ -3,52 +3,28 @@
 //! A search consists of short steps. Each step is one request and returns a cursor for the next
 //! one, so the server keeps no state and does no work for a page that was closed.
 
-use std::{collections::VecDeque, thread, time::Duration};
+use std::collections::VecDeque;
 
 use bytes::Bytes;
-use quipu_client::{
-    Assignment, Consumer, ConsumerConfig, EndOffset, Offset, OffsetReset, StartOffset,
+use quipu_client::{Assignment, EndOffset, Offset, StartOffset};
+use tokio::{time::Instant, try_join};
+
+use super::{
+    cursor::Cursor,
+    decoding::Decoding,
+    filter::Filter,
+    preview::Preview,
+    replay::replay,
+    step::{
+        FIRST_RANGE_OFFSETS, Found, MAX_WAITING_MATCHES, Matcher, SearchStep, is_over,
+        next_range_offsets, run_in_background,
+    },
 };
-use tokio::{runtime::Handle, sync::oneshot, time::Instant, try_join};
-
-use super::{cursor::Cursor, decoding::Decoding, filter::Filter, preview::Preview};
-use crate::{
-    error::{Error, Result},
-    listing::PAGE_ROWS,
-    visit::Visit,
-};
-
-/// A step ends after this time, or after the shorter one if it has a result to show.
-const STEP_TIME: Duration = Duration::from_secs(1);
-const STEP_TIME_WITH_MATCHES: Duration = Duration::from_millis(200);
-/// The matches of all partitions that wait until newer ones are ruled out.
-const MAX_WAITING_MATCHES: usize = 2000;
-/// Partitions can only be read forwards, so the search reads ranges of about this size.
-const RANGE_BYTES: u64 = 8 << 20;
-const FIRST_RANGE_OFFSETS: u64 = 16;
-const NICE_INCREMENT: i32 = 10;
-
-#[derive(Debug)]
-pub(crate) struct Found {
-    pub(crate) partition: u32,
-    pub(crate) preview: Preview,
-}
-
-#[derive(Debug, Default)]
-pub(crate) struct SearchStep {
-    /// The newest first.
-    pub(crate) found: Vec<Found>,
-    /// The offsets before which the next step continues. `None` if the search is complete.
-    pub(crate) cursor: Option<Cursor>,
-    /// The offsets before which this step began.
-    pub(crate) end: Cursor,
-    /// The number of offsets that this step has searched, and of those that remain.
-    pub(crate) searched: u64,
-    pub(crate) remaining: u64,
-}
+use crate::{error::Result, listing::PAGE_ROWS, visit::Visit};
 
 /// Runs one step. The field `cursor` or `before` gives its start, and `after` excludes the offsets
-/// below another cursor. [`Filter::new`] lists the fields of the conditions.
+/// below another cursor. With the field `from`, the step reads forwards from there or from
+/// `cursor`. [`Filter::new`] lists the fields of the conditions.
 pub(crate) async fn search(visit: &Visit, topic: &str) -> Result<SearchStep> {
     let (admin, params) = (visit.admin(), &visit.params);
     let filter = Filter::new(params)?;
@@ -68,15 +44,23 @@ pub(crate) async fn search(visit: &Visit, topic: &str) -> Result<SearchStep> {
         let stable = Cursor::resolve(&admin, topic, &partitions, StartOffset::Latest).await?;
         limit(&mut end, &stable, Offset::min);
     }
+    if let Some(from) = params.parse("from")? {
+        let from = match cursor {
+            Some(cursor) => cursor,
+            None => Cursor::resolve(&admin, topic, &partitions, from).await?,
+        };
+        limit(&mut start, &from, Offset::max);
+        let matcher = Matcher::new(visit, topic, filter);
+        return run_in_background(Box::pin(replay(matcher, start, end, PAGE_ROWS))).await;
+    }
     limit(&mut end, &cursor.unwrap_or_default(), Offset::min);
     limit(
         &mut start,
         &params.parse("after")?.unwrap_or_default(),
         Offset::max,
     );
-    Search::new(visit, topic, filter, &start, end)
-        .run_in_background(PAGE_ROWS)
-        .await
+    let search = Search::new(visit, topic, filter, &start, end);
+    run_in_background(Box::pin(search.run(PAGE_ROWS))).await
 }
 
 /// Returns the offset of the last record before an offset of a partition.
@@ -90,7 +74,7 @@ pub(crate) async fn search_before(
     let start = Cursor::resolve(&visit.admin(), topic, &[partition], StartOffset::Earliest).await?;
     let end = Cursor([(partition, offset)].into());
     let mut search = Search::new(visit, topic, Filter::default(), &start, end);
-    search.decoding = Decoding::default();
+    search.matcher.decoding = Decoding::default();
     let found = search.run(1).await?.found.pop();
     Ok(found.map(|found| found.preview.record.offset))
 }
@@ -131,10 +115,7 @@ impl Lane {
 }
 
 struct Search {
-    consumer: Consumer,
-    topic: String,
-    filter: Filter,
-    decoding: Decoding,
+    matcher: Matcher,
     lanes: Vec<Lane>,
     end: Cursor,
 }
@@ -150,36 +131,10 @@ impl Search {
             matches: VecDeque::new(),
         });
         Self {
-            consumer: visit.client().consumer(ConsumerConfig {
-                offset_reset: OffsetReset::Earliest,
-                ..ConsumerConfig::default()
-            }),
-            topic: topic.to_owned(),
-            filter,
-            decoding: Decoding::new(visit),
+            matcher: Matcher::new(visit, topic, filter),
             lanes: lanes.collect(),
             end,
         }
-    }
-
-    /// Decodes and matches on a thread with low priority, so that producers do not wait for it.
-    async fn run_in_background(self, limit: usize) -> Result<SearchStep> {
-        let (runtime, (mut sender, receiver)) = (Handle::current(), oneshot::channel());
-        let run = async move {
-            tokio::select! {
-                step = self.run(limit) => drop(sender.send(step)),
-                () = sender.closed() => {}
-            }
-        };
-        let spawned = thread::Builder::new().name("search".into()).spawn(move || {
-            // Only on Linux does `nice` affect a single thread.
-            if cfg!(target_os = "linux") {
-                let _ = rustix::process::nice(NICE_INCREMENT);
-            }
-            runtime.block_on(run);
-        });
-        spawned.map_err(Error::unavailable)?;
-        receiver.await.map_err(Error::unavailable)?
     }
 
     /// Merges the partitions by time. It always advances the one that may have the newest match.
@@ -198,12 +153,8 @@ impl Search {
                 found.push(Found { partition, preview });
                 continue;
             }
-            let allowed = match found.is_empty() {
-                true => STEP_TIME,
-                false => STEP_TIME_WITH_MATCHES,
-            };
             // A step that ended before it has read each partition might never return a match.
-            if time < i64::MAX && began.elapsed() > allowed {
+            if time < i64::MAX && is_over(began, &found) {
                 break;
             }
             self.read_range(index, limit).await?;
@@ -229,23 +180,16 @@ impl Search {
         let end = lane.read_from;
         let from = end.saturating_sub(lane.range_offsets).max(lane.start);
         let start = StartOffset::Offset(Offset::new(from));
-        let range = Assignment::new(&self.topic, lane.partition, start);
+        let range = Assignment::new(&self.matcher.topic, lane.partition, start);
         let range = range.until(EndOffset::Offset(Offset::new(end)));
-        self.consumer.assign([range]).await?;
+        self.matcher.consumer.assign([range]).await?;
         let (mut bytes, mut oldest) = (0, lane.read_time.min(i64::MAX - 1));
         lane.read_from = from;
-        while let Some(batch) = self.consumer.next_batch().await {
+        while let Some(batch) = self.matcher.consumer.next_batch().await {
             for mut record in batch?.records {
                 bytes += record.value.as_ref().map_or(0, Bytes::len) as u64 + 64;
                 oldest = oldest.min(record.timestamp.get());
-                self.decoding.apply(&mut record).await;
-                // A search in undecoded records would miss matches.
-                if let Some(failure) = self.decoding.failure()
-                    && self.filter.has_conditions()
-                {
-                    return Err(Error::unavailable(failure));
-                }
-                if !self.filter.matches(&record) {
+                if !self.matcher.matches(&mut record).await? {
                     continue;
                 }
                 lane.matches.push_back(Preview::of(&record));
@@ -260,8 +204,7 @@ impl Search {
         // After dropped matches, a larger range would only read them more often.
         if lane.read_from == from {
             lane.read_time = oldest;
-            let fitting = (end - from).saturating_mul(RANGE_BYTES) / bytes.max(1);
-            lane.range_offsets = fitting.clamp(1, lane.range_offsets.saturating_mul(8));
+            lane.range_offsets = next_range_offsets(end - from, bytes, lane.range_offsets);
         }
         Ok(())
     }

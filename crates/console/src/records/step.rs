@@ -1,0 +1,113 @@
+//! What the searches in both directions share.
+
+use std::{thread, time::Duration};
+
+use futures::future::BoxFuture;
+use quipu_client::{Consumer, ConsumerConfig, OffsetReset, StoredRecord};
+use tokio::{runtime::Handle, sync::oneshot, time::Instant};
+
+use super::{cursor::Cursor, decoding::Decoding, filter::Filter, preview::Preview};
+use crate::{
+    error::{Error, Result},
+    visit::Visit,
+};
+
+/// A step ends after this time, or after the shorter one if it has a result to show.
+const STEP_TIME: Duration = Duration::from_secs(1);
+const STEP_TIME_WITH_MATCHES: Duration = Duration::from_millis(200);
+/// The matches of all partitions that wait until newer ones are ruled out.
+pub(super) const MAX_WAITING_MATCHES: usize = 2000;
+/// Partitions can only be read forwards, so the search reads ranges of about this size.
+const RANGE_BYTES: u64 = 8 << 20;
+pub(super) const FIRST_RANGE_OFFSETS: u64 = 16;
+const NICE_INCREMENT: i32 = 10;
+
+#[derive(Debug)]
+pub(crate) struct Found {
+    pub(crate) partition: u32,
+    pub(crate) preview: Preview,
+}
+
+#[derive(Debug, Default)]
+pub(crate) struct SearchStep {
+    /// In the order of the search.
+    pub(crate) found: Vec<Found>,
+    /// The offsets at which the next step continues. `None` if the search is complete.
+    pub(crate) cursor: Option<Cursor>,
+    /// The offsets before which this step has searched.
+    pub(crate) end: Cursor,
+    /// The number of offsets that this step has searched, and of those that remain.
+    pub(crate) searched: u64,
+    pub(crate) remaining: u64,
+}
+
+/// Reads the records of a topic and checks the conditions.
+pub(super) struct Matcher {
+    pub(super) consumer: Consumer,
+    pub(super) topic: String,
+    filter: Filter,
+    pub(super) decoding: Decoding,
+}
+
+impl Matcher {
+    pub(super) fn new(visit: &Visit, topic: &str, filter: Filter) -> Self {
+        Self {
+            consumer: visit.client().consumer(ConsumerConfig {
+                offset_reset: OffsetReset::Earliest,
+                ..ConsumerConfig::default()
+            }),
+            topic: topic.to_owned(),
+            filter,
+            decoding: Decoding::new(visit),
+        }
+    }
+
+    /// Decodes a record, and returns whether it matches.
+    pub(super) async fn matches(&mut self, record: &mut StoredRecord) -> Result<bool> {
+        self.decoding.apply(record).await;
+        // A search in undecoded records would miss matches.
+        if let Some(failure) = self.decoding.failure()
+            && self.filter.has_conditions()
+        {
+            return Err(Error::unavailable(failure));
+        }
+        Ok(self.filter.matches(record))
+    }
+}
+
+pub(super) fn is_over(began: Instant, found: &[Found]) -> bool {
+    began.elapsed()
+        > if found.is_empty() {
+            STEP_TIME
+        } else {
+            STEP_TIME_WITH_MATCHES
+        }
+}
+
+/// Returns the size of the next range, after a range of `offsets` had `bytes`.
+pub(super) fn next_range_offsets(offsets: u64, bytes: u64, before: u64) -> u64 {
+    let fitting = offsets.saturating_mul(RANGE_BYTES) / bytes.max(1);
+    fitting.clamp(1, before.saturating_mul(8))
+}
+
+/// Decodes and matches on a thread with low priority, so that producers do not wait for it.
+pub(super) async fn run_in_background(
+    step: BoxFuture<'static, Result<SearchStep>>,
+) -> Result<SearchStep> {
+    let (runtime, (mut sender, receiver)) = (Handle::current(), oneshot::channel());
+    let run = async move {
+        tokio::select! {
+            step = step => drop(sender.send(step)),
+            () = sender.closed() => {}
+        }
+    };
+    let spawned = thread::Builder::new().name("search".into()).spawn(move || {
+        // Only on Linux does `nice` affect a single thread.
+        if cfg!(target_os = "linux") {
+            let _ = rustix::process::nice(NICE_INCREMENT);
+        }
+        runtime.block_on(run);
+    });
+    spawned.map_err(Error::unavailable)?;
+    receiver.await.map_err(Error::unavailable)?
+}
