@@ -96,6 +96,8 @@ pub(crate) struct Cluster {
     pub(crate) deletes_by_age: bool,
     producer_clock: Arc<NodeClock>,
     runs_brokers: bool,
+    /// The notes of a forced recovery, for the brokers that start.
+    pub(crate) notes: Arc<Mutex<Option<quipu_broker::assembly::DirectoryNotes>>>,
     /// Whether all producers are paused.
     pub(crate) quiet: Arc<AtomicBool>,
     states: Arc<Mutex<BTreeMap<NodeId, Node>>>,
@@ -210,6 +212,7 @@ impl Cluster {
             deletes_by_age: config.clocks,
             producer_clock: Arc::new(NodeClock::new(start)),
             runs_brokers: config.brokers,
+            notes: Arc::default(),
             quiet: Arc::default(),
             keys,
             nodes,

@@ -145,6 +145,10 @@ pub(crate) enum Mutant {
     MovesByOldMetadata,
     /// The controller receives no reports of the other nodes.
     HidesUsage,
+    /// A forced recovery takes the replicas of other nodes for empty.
+    ForgetsSurvivors,
+    /// A forced recovery assumes that no record is lost.
+    OverstatesEnds,
 }
 
 impl Mutant {
@@ -160,6 +164,8 @@ impl Mutant {
                 | Self::RepeatsProducerIds
                 | Self::MovesByOldMetadata
                 | Self::HidesUsage
+                | Self::ForgetsSurvivors
+                | Self::OverstatesEnds
         )
     }
 
@@ -329,6 +335,8 @@ impl Mutant {
             Self::RepeatsForwardedBatches => &["dead"],
             Self::DropsFinishedMoves | Self::MovesByOldMetadata => &["assignment"],
             Self::HidesUsage => &["healed"],
+            Self::ForgetsSurvivors => &["recovered"],
+            Self::OverstatesEnds => &["rewound"],
             Self::RepeatsProducerIds => &["metadata", "atomic", "dead", "kept"],
         }
     }

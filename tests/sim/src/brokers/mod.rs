@@ -15,6 +15,9 @@
 //! | `metadata` | All nodes know the same topics, and no producer id is issued twice |
 //! | `assignment` | Each reassignment ends, with the voters that were requested |
 //! | `healed` | The partitions of a node that stays down get three replicas on other nodes |
+//! | `recovered` | After a forced recovery, a partition has each record that a survivor had |
+//! | `rewound` | No group or queue skips the records that reuse the offsets of lost ones |
+//! | `fenced` | A lost node that returns serves no client |
 
 mod calls;
 mod client;
@@ -24,6 +27,7 @@ mod mutants;
 pub(crate) mod node;
 mod operator;
 mod queues;
+mod recovery;
 mod transactions;
 
 use std::time::Duration;
@@ -100,6 +104,8 @@ impl Load {
         healing::check(&mut self.client).await?;
         self.operator.check(&mut self.client).await?;
         self.ledger.check(&mut self.client).await?;
-        self.jobs.check(&mut self.client).await
+        self.jobs.check(&mut self.client).await?;
+        self.consumers.shutdown().await;
+        recovery::check(&mut self.client).await
     }
 }

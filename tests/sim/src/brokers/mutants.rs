@@ -4,8 +4,8 @@ use bytes::{BufMut, Bytes};
 use prost::Message;
 use quipu_model::{ProducerEpoch, RecordBatch};
 use quipu_proto::peer::v1::{
-    ChangeRequest, ChangeResponse, QueueCall, QueueReply, WriteMarkerRequest, WriteMarkerResponse,
-    change_request::Change, queue_call::Operation,
+    ChangeRequest, ChangeResponse, NodeUsage, QueueCall, QueueReply, WriteMarkerRequest,
+    WriteMarkerResponse, change_request::Change, queue_call::Operation,
 };
 use tonic::Status;
 
@@ -30,6 +30,20 @@ pub(super) async fn serve(
             server.serve(encode(&marker)).await
         }
         (Some(Mutant::HidesUsage), "Health/ReportUsage") => Err(Status::unavailable("no report")),
+        (
+            Some(mutant @ (Mutant::ForgetsSurvivors | Mutant::OverstatesEnds)),
+            "Health/ReportUsage",
+        ) => {
+            let mut usage: NodeUsage = decode(&server.serve(request).await?)?;
+            for replica in &mut usage.replicas {
+                if mutant == Mutant::OverstatesEnds {
+                    replica.end_offset += 1000;
+                } else {
+                    (replica.can_vote, replica.bytes) = (false, 0);
+                }
+            }
+            Ok(encode(&usage))
+        }
         (Some(mutant), "Queues/Call") => queue_call(mutant, &server, request).await,
         (Some(mutant), "Controller/Change") => change(mutant, &server, request).await,
         _ => server.serve(request).await,

@@ -9,7 +9,7 @@ use std::{
 use prometheus_client::registry::Registry;
 use quipu_broker::{
     BrokerConfig, ClusterClock, Membership, NodeAddress, NodeFailure, StartError,
-    assembly::{DirectoryNotes, Environment, Parts},
+    assembly::{Environment, Parts},
 };
 use quipu_model::NodeId;
 use quipu_replication::Replicator;
@@ -71,7 +71,7 @@ impl Broker {
             own: own.clone(),
         };
         let environment = Environment {
-            notes: DirectoryNotes::default(),
+            notes: cluster.notes.lock().clone().unwrap_or_default(),
             advertised: address_of(node),
             stores: store.into(),
             clock,

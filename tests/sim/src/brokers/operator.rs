@@ -181,7 +181,7 @@ fn any_partition(client: &mut Client) -> Result<(&'static str, PartitionId)> {
     Ok((topic, PartitionId::new(partition)))
 }
 
-fn shuffled_nodes(client: &mut Client) -> Vec<NodeId> {
+pub(super) fn shuffled_nodes(client: &mut Client) -> Vec<NodeId> {
     let mut others = client.cluster.nodes.clone();
     let count = others.len();
     let choose = |_| others.remove(client.rng.within(0..others.len() as u64) as usize);
