@@ -226,6 +226,37 @@ def cluster_id(kafka):
     require("Cluster ID: " in shown, shown)
 
 
+def metadata_quorum(kafka):
+    shown = kafka("MetadataQuorumCommand", subcommand=["describe", "--status"])
+    require(any(line.split() == ["LeaderId:", "1"] for line in shown.splitlines()), shown)
+    shown = kafka("MetadataQuorumCommand", subcommand=["describe", "--replication"])
+    require("Leader" in shown.splitlines()[1], shown)
+
+
+def cluster_configs(kafka):
+    command = ["kafka.admin.ConfigCommand", "--entity-type", "brokers", "--entity-default"]
+    kafka(*command, "--alter", "--add-config", "log.retention.ms=999999999999")
+    shown = kafka(*command, "--describe")
+    require("log.retention.ms=999999999999" in shown, shown)
+    kafka(*command, "--alter", "--add-config", "quipu.confirm.deletion=true", "--delete-config", "log.retention.ms")
+    group = kafka.new_share_group()
+    shown = kafka("kafka.admin.ConfigCommand", "--entity-type", "groups", "--describe")
+    require(group in shown, shown)
+
+
+def quotas(kafka):
+    for kind, owner, quota in [
+        ("clients", name("client"), "request_percentage=12.5"),
+        ("ips", "127.0.0.9", "connection_creation_rate=20"),
+    ]:
+        command = ["kafka.admin.ConfigCommand", "--entity-type", kind, "--entity-name", owner]
+        kafka(*command, "--alter", "--add-config", quota)
+        shown = kafka(*command, "--describe")
+        require(quota in shown, shown)
+        kafka(*command, "--alter", "--delete-config", quota.split("=")[0])
+        require(quota not in kafka(*command, "--describe"), "it is still there")
+
+
 def features(kafka):
     shown = kafka("FeatureCommand", subcommand=["describe"])
     require(any("share.version" in line and "FinalizedVersionLevel: 2" in line for line in shown.splitlines()), shown)
@@ -300,6 +331,9 @@ TOOLS = {
     "kafka-log-dirs": ("describe", log_dirs),
     "kafka-broker-api-versions": ("list", broker_api_versions),
     "kafka-cluster": ("cluster-id", cluster_id),
+    "kafka-metadata-quorum": ("describe the status and the replication", metadata_quorum),
+    "kafka-configs --entity-default": ("alter and describe the cluster; list groups with settings", cluster_configs),
+    "kafka-configs, quotas": ("set, describe and remove quotas for requests and connections", quotas),
     "kafka-features": ("describe: `share.version` is 2", features),
     "kafka-configs --group": ("alter, describe and unset a share group's settings", group_configs),
     "kafka-console-share-consumer": ("release, accept", console_share_consumer),

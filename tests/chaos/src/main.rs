@@ -83,6 +83,9 @@ enum Scenario {
     QueueFailover,
     /// Kill a majority of the nodes, and check that errors name them
     LostQuorum,
+    /// Inject rounds of faults while the cluster heals and balances within seconds. Then take
+    /// nodes away until their partitions have all replicas again
+    Healing,
     /// Start a node on an older copy of its data directory, and check that it is rejected
     Rollback,
     /// Inject single faults while transactions copy a topic, and check that each record is copied
@@ -128,8 +131,8 @@ struct Args {
     #[arg(long, default_value_t = 4, value_parser = clap::value_parser!(u16).range(1..))]
     members: u16,
     /// The number of trials for each failure in leader-kill, of trials in coordinator-kill,
-    /// queue-failover, lost-quorum, rollback and transactions, and of restarts of all nodes in
-    /// rolling-restart and upkeep
+    /// queue-failover, lost-quorum, healing, rollback and transactions, and of restarts of all
+    /// nodes in rolling-restart and upkeep
     #[arg(long, default_value_t = 3)]
     trials: u32,
     /// The node failures of leader-kill and groups; default: all
@@ -171,7 +174,9 @@ fn start() -> Result<bool> {
     }
     end_on_signals()?;
     let faults = match args.scenario {
-        Scenario::Rounds | Scenario::Queues => available_faults(&args, isolated)?,
+        Scenario::Rounds | Scenario::Queues | Scenario::Healing => {
+            available_faults(&args, isolated)?
+        }
         _ => Vec::new(),
     };
     let directory = quipu
@@ -263,7 +268,11 @@ fn run(args: &Args, config: ClusterConfig, faults: &[Fault]) -> Result<bool> {
     let isolated = config.isolated;
     // With an additional node, partitions can move to a node that has no replica.
     let moves = faults.contains(&Fault::Members) || args.scenario == Scenario::Upkeep;
-    let spare = u8::from(moves);
+    let spare = if args.scenario == Scenario::Healing {
+        2
+    } else {
+        u8::from(moves)
+    };
     let mut cluster = Cluster::start(config, args.nodes, spare)?;
     let mut load = Load::start(plan(args, &cluster))?;
     let mut findings = match args.scenario {
@@ -276,6 +285,13 @@ fn run(args: &Args, config: ClusterConfig, faults: &[Fault]) -> Result<bool> {
         Scenario::Upkeep => upkeep::run(&mut cluster, &load, args.trials)?,
         Scenario::LostQuorum => {
             outages::run(&mut cluster, &load, outages::lose_quorum, args.trials)?
+        }
+        Scenario::Healing => {
+            outages::shorten_delays(&load)?;
+            let mut findings = run_rounds(args, &mut cluster, &load, faults)?;
+            let lost = outages::run(&mut cluster, &load, outages::lose_node, args.trials)?;
+            findings.problems.extend(lost.problems);
+            findings
         }
         Scenario::Rollback => outages::run(&mut cluster, &load, outages::roll_back, args.trials)?,
         Scenario::Groups => {
@@ -358,11 +374,11 @@ fn plan(args: &Args, cluster: &Cluster) -> Plan {
         rate: args.rate.unwrap_or(if is_copied { 30 } else { 200 }),
         value_bytes: 40,
         delays: args.scenario == Scenario::Queues,
-        consume: args.scenario == Scenario::Rounds,
+        consume: matches!(args.scenario, Scenario::Rounds | Scenario::Healing),
         addresses: (0..count).map(|first| cluster.addresses(first)).collect(),
         default_timeouts: !matches!(
             args.scenario,
-            Scenario::Rounds | Scenario::Groups | Scenario::Queues
+            Scenario::Rounds | Scenario::Groups | Scenario::Queues | Scenario::Healing
         ),
     }
 }

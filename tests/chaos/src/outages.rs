@@ -7,11 +7,12 @@ use std::{
 };
 
 use anyhow::{Context, Result, ensure};
-use quipu_client::NewTopic;
+use quipu_client::{NewTopic, operations::ClusterConfigChange};
 
 use crate::{
     cluster::Cluster,
-    load::Load,
+    faults::REPLICAS,
+    load::{Load, TOPIC},
     rounds::{Findings, wait_for_acknowledgements},
     shell::{self, path_argument},
 };
@@ -62,6 +63,43 @@ pub(crate) fn lose_quorum(cluster: &mut Cluster, load: &Load, ids: &[u8]) -> Res
             "the error does not name the nodes {killed:?}: {error}"
         );
         Ok(format!("after {:.2?}: {error}", lost.elapsed()))
+    })
+}
+
+/// Makes the cluster heal and balance within the seconds that a fault lasts.
+pub(crate) fn shorten_delays(load: &Load) -> Result<()> {
+    let set = [
+        ("quipu.healing.delay.ms", "2000"),
+        ("quipu.balance.interval.ms", "2000"),
+        ("quipu.disk.limit.percent", "100"),
+    ];
+    let change = ClusterConfigChange {
+        set: set
+            .map(|(name, value)| (name.to_owned(), value.to_owned()))
+            .into(),
+        ..ClusterConfigChange::default()
+    };
+    let operations = load.client().operations();
+    load.call_admin(|_| async move { operations.alter_config(&change).await.map(drop) })
+}
+
+/// Kills a node. All partitions must get their replicas on other nodes without a command.
+pub(crate) fn lose_node(cluster: &mut Cluster, load: &Load, ids: &[u8]) -> Result<String> {
+    let (id, lost) = (u64::from(ids[0]), Instant::now());
+    cluster.node(ids[0]).kill()?;
+    retry(|| {
+        let topic = load.call_admin(|admin| async move { admin.describe_topic(TOPIC).await })?;
+        for it in topic.partitions {
+            let is_still = it.joining.is_empty() && it.leaving.is_empty();
+            ensure!(
+                is_still && it.replicas.len() == REPLICAS && !it.replicas.contains(&id),
+                "not healed without node {id}: {it:?}"
+            );
+        }
+        Ok(format!(
+            "healed without node {id} after {:.2?}",
+            lost.elapsed()
+        ))
     })
 }
 
