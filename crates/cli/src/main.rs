@@ -95,7 +95,7 @@ enum Command {
     Cluster(cluster::ClusterArgs),
     /// Show the load of the nodes, the busiest topics and the slowest groups
     Top(top::TopArgs),
-    /// Limit the bytes per second that clients write and read
+    /// Limit the bytes, the requests and the new connections of clients
     Quota(quota::QuotaArgs),
     /// Create, renew and revoke the certificates of nodes and users
     Cert(cert::CertArgs),

@@ -95,7 +95,7 @@ impl QuotaEntity {
     /// Returns `None` if the owner is not an address.
     fn connection_quota(&self, rate: Rate) -> Option<ConnectionQuota> {
         (self.default_address || self.address.is_some()).then(|| ConnectionQuota {
-            address: self.address.map(|it| it.to_string()),
+            address: self.address.map(|it| it.to_canonical().to_string()),
             connections_per_second: rate.0,
         })
     }
@@ -150,11 +150,15 @@ fn parse_rate(text: &str) -> Result<Rate, String> {
 }
 
 fn parse_percent(text: &str) -> Result<Rate> {
-    let percent = text.trim_end_matches('%').trim().parse::<f64>();
+    let percent = text
+        .strip_suffix('%')
+        .unwrap_or_default()
+        .trim()
+        .parse::<f64>();
     match percent.map(|it| (it * MICROS_PER_PERCENT).round()) {
         _ if text == "none" => Ok(Rate(0)),
         Ok(micros) if (1.0..1e15).contains(&micros) => Ok(Rate(micros as u64)),
-        _ => bail!("use a percentage above 0, such as 25%, or none for no limit"),
+        _ => bail!("use a percentage above 0 with its sign, such as 25%, or none for no limit"),
     }
 }
 
@@ -194,7 +198,7 @@ async fn set(entity: QuotaEntity, rates: Rates, shared: Shared) -> Result<()> {
     let of_address = entity.connection_quota(rates.connections.unwrap_or(Rate(0)));
     if of_address.is_some() != rates.connections.is_some() {
         bail!(
-            "an address has only a quota for connections: use --connections with --address or --default-address"
+            "--connections needs --address or --default-address, and an address has no other quota"
         );
     }
     let client = shared.connect.connect().await?;
@@ -260,25 +264,36 @@ async fn list(shared: Shared) -> Result<()> {
 }
 
 async fn remove(entity: QuotaEntity, client: &Client) -> Result<()> {
+    let before = usage_quotas(client).await?;
     if let Some(quota) = entity.connection_quota(Rate(0)) {
         client.operations().alter_connection_quota(&quota).await?;
-        return Ok(writeln!(
-            stdout(),
-            "removed the quota of address {}",
-            address_name(&quota)
-        )?);
+        let existed = before
+            .connections
+            .iter()
+            .any(|it| it.address == quota.address);
+        return report_removal(&format!("address {}", address_name(&quota)), existed);
     }
     let change = entity.change(Some(Rate(0)), Some(Rate(0)));
     let removal = request_quota(&change, Rate(0));
+    // A client that may not list quotas can still remove them.
+    let listed = client.admin().list_quotas().await.ok();
     let quota = client.admin().alter_quota(change).await?;
     match client.operations().alter_request_quota(&removal).await {
         Err(error) if error.kind() != ErrorKind::Malformed => return Err(error.into()),
         _ => {}
     }
+    let existed = listed.is_none_or(|all| all.iter().any(|it| is_for(&removal, it)))
+        || before.requests.iter().any(|it| is_for(it, &quota));
+    report_removal(&entity_name(&quota), existed)
+}
+
+fn report_removal(owner: &str, existed: bool) -> Result<()> {
+    if existed {
+        return Ok(writeln!(stdout(), "removed the quota of {owner}")?);
+    }
     Ok(writeln!(
         stdout(),
-        "removed the quota of {}",
-        entity_name(&quota)
+        "{owner} has no quota: `quipu quota list` shows the owners, and a user needs --for-user"
     )?)
 }
 

@@ -238,6 +238,15 @@ impl Quotas {
         wait
     }
 
+    /// Counts the processor time of a step of a request. A request has many steps, so the metric
+    /// gets only the throttle time that this one adds.
+    pub fn charge_time(&self, client: &QuotaClient, time: Duration) {
+        let before = self.throttle_time(client, Traffic::RequestTime);
+        let after = self.take(client, Traffic::RequestTime, time.as_micros() as usize);
+        let added = after.saturating_sub(before).as_secs_f64();
+        self.request_time.throttled_seconds.inc_by(added);
+    }
+
     /// Returns the remaining throttle time of a client.
     pub fn throttle_time(&self, client: &QuotaClient, traffic: Traffic) -> Duration {
         self.take(client, traffic, 0)

@@ -40,10 +40,9 @@ impl RequestMeter {
     /// Charges the time that a step takes.
     pub fn measure<T>(&self, step: impl FnOnce() -> T) -> T {
         let (started, result) = (Instant::now(), step());
-        let micros = started.elapsed().as_micros() as usize;
         self.fetcher
             .quotas
-            .charge(&self.client, Traffic::RequestTime, micros);
+            .charge_time(&self.client, started.elapsed());
         result
     }
 

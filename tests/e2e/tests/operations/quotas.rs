@@ -16,6 +16,7 @@ fn quotas_for_requests_and_connections_are_listed_enforced_and_removed() {
             "--connections",
         ),
         ("quota set --address shop --connections 5", "IP address"),
+        ("quota set billing --requests 0.25", "such as 25%"),
         ("quota set billing --requests 0%", "above 0"),
     ] {
         assert_refused(broker.client(&words(command), b""), reason);
@@ -49,6 +50,7 @@ fn quotas_for_requests_and_connections_are_listed_enforced_and_removed() {
     }
     assert!(broker.metric("quipu_connections_over_quota_total").unwrap() > 0.0);
     ok("quota remove --default-address");
-    ok("quota remove billing");
+    assert!(ok("quota remove --for-user billing").contains("has no quota"));
+    assert!(ok("quota remove billing").contains("removed"));
     assert_eq!(ok("quota list --json"), "[]\n");
 }
