@@ -136,9 +136,9 @@ test("records are read forwards from a time, in the order of their times", async
 
 test("a queue lists its consumers, and subscriptions and schedules have pages", async () => {
   node.sh("quipu queue create mails; quipu queue send mails", "a\nb\n");
-  node.sh("quipu queue receive mails --count 2 --client-id mailer");
+  node.sh("quipu queue receive mails --count 2");
   await page.goto("/queues/mails/mails");
-  await page.getByRole("row", { name: /mailer\s+127\.0\.0\.1\s+0\.\d/ }).waitFor();
+  await page.getByRole("row", { name: /empty\s+127\.0\.0\.1\s+0\.\d/ }).waitFor();
   node.sh("quipu topic create hooks; quipu push create hooks --url http://127.0.0.1:9/token-in-path");
   await page.goto("/subscriptions");
   assert.match(await text("tbody tr"), /hooks\s+http:\/\/127\.0\.0\.1:9\s+active/);

@@ -18,6 +18,8 @@ pub(crate) struct SubscriptionRow {
     pub(crate) origin: String,
     pub(crate) disabled: bool,
     pub(crate) lag: u64,
+    /// The messages that wait for their time or for a retry.
+    pub(crate) delayed: u64,
     pub(crate) consumed_per_second: f64,
     pub(crate) dead_letters: u64,
 }
@@ -52,6 +54,7 @@ pub(crate) async fn list(visit: &Visit) -> Result<Listing<SubscriptionRow>> {
             origin: parts.collect::<Vec<_>>().join("/"),
             disabled: disabled.contains(&queue),
             lag: figures.lag,
+            delayed: figures.delayed,
             consumed_per_second: figures.consumed_per_second,
             dead_letters: figures.dead_letters,
             group: queue.group,

@@ -2,7 +2,7 @@
 
 use axum::extract::Path;
 use maud::{Markup, html};
-use quipu_client::{Quota, monitor::Series};
+use quipu_client::{Quota, monitor::Series, operations::UsageQuotas};
 use tokio::join;
 
 use super::{
@@ -145,7 +145,13 @@ pub(super) async fn events(visit: &Visit, node: Option<u64>, limit: usize) -> Ma
 
 pub(super) async fn clients(visit: Visit) -> Page {
     let admin = visit.admin();
-    let (listing, quotas) = join!(views::clients(&visit), admin.list_quotas());
+    let operations = visit.client().operations();
+    let (listing, quotas, usage) = join!(
+        views::clients(&visit),
+        admin.list_quotas(),
+        operations.usage_quotas()
+    );
+    let usage = usage.unwrap_or_default();
     let columns = [
         text("Client id").by("name"),
         text("User"),
@@ -171,8 +177,32 @@ pub(super) async fn clients(visit: Visit) -> Page {
             Ok(quotas) if quotas.is_empty() => (layout::commands("quipu quota set billing --produce 10MiB")),
             Ok(quotas) => (quota_table(&visit, &quotas)),
         }
+        @if usage != UsageQuotas::default() { (usage_quota_table(&visit, &usage)) }
     };
     layout::page(&visit, "/clients", "Clients", content)
+}
+
+fn usage_quota_table(visit: &Visit, quotas: &UsageQuotas) -> Markup {
+    let requests = quotas.requests.iter().map(|it| html! {
+        td {
+            @if let Some(user) = &it.user { "user " (user.name.as_deref().unwrap_or("(default)")) " " }
+            @if it.user.as_ref().is_none_or(|user| user.per_client_id) { "client id " (it.client_id.as_deref().unwrap_or("(default)")) }
+        }
+        td { "requests may use " (it.micros_per_second as f64 / 10_000.0) " % of a core" }
+    });
+    let connections = quotas.connections.iter().map(|it| {
+        html! {
+            td { "address " (it.address.as_deref().unwrap_or("(default)")) }
+            td { (it.connections_per_second) " new connections per second" }
+        }
+    });
+    let rows = requests.chain(connections).collect();
+    table::paged(
+        &visit.params,
+        "Quotas for requests and connections",
+        &[text("Owner"), text("Limit")],
+        rows,
+    )
 }
 
 fn quota_table(visit: &Visit, quotas: &[Quota]) -> Markup {

@@ -24,6 +24,7 @@ pub(super) async fn subscriptions(visit: Visit) -> Page {
         text("Endpoint"),
         text("State"),
         number("Waiting").by("lag"),
+        number("Delayed or retrying"),
         number("Finished"),
         number("Dead letters").by("dead_letters"),
     ];
@@ -34,6 +35,7 @@ pub(super) async fn subscriptions(visit: Visit) -> Page {
             td.value { code { (it.origin) } }
             td { @if it.disabled { span.bad { "disabled by status 410" } } @else { span.good { "active" } } }
             td.number { (format::count(it.lag)) }
+            td.number { (format::count(it.delayed)) }
             td.number { (format::rate(it.consumed_per_second)) }
             td.number { a href=(links::dead_letters(&it.topic, &it.group)) { (format::count(it.dead_letters)) } }
         }

@@ -105,7 +105,7 @@ async fn consumers(visit: &Visit, topic: &str, group: &str) -> Markup {
             Err(error) => p.muted { "The consumers are not available: " (error) },
             Ok(all) if all.is_empty() => p.muted { "No client has asked for messages in the last minute." },
             Ok(all) => (table::paged(&visit.params, "Consumers", &columns, all.iter().map(|it| html! {
-                td.key { (it.client_id) }
+                td.key { @if it.client_id.is_empty() { span.muted { "empty" } } @else { (it.client_id) } }
                 td { (it.user) }
                 td { (it.address) }
                 td.number { (format::rate(it.messages_per_second)) }
