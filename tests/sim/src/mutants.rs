@@ -335,7 +335,8 @@ impl Mutant {
             Self::RepeatsForwardedBatches => &["dead"],
             Self::DropsFinishedMoves | Self::MovesByOldMetadata => &["assignment"],
             Self::HidesUsage => &["healed"],
-            Self::ForgetsSurvivors => &["recovered"],
+            // A partition that starts empty repeats its terms.
+            Self::ForgetsSurvivors => &["recovered", "one-leader"],
             Self::OverstatesEnds => &["rewound"],
             Self::RepeatsProducerIds => &["metadata", "atomic", "dead", "kept"],
         }

@@ -62,6 +62,8 @@ pub(super) async fn check(client: &mut Client) -> Check {
     note!(client.cluster.trace, "nodes {lost:?} are lost for good");
     lost.iter()
         .for_each(|node| client.cluster.crash(*node, CrashKind::PowerLoss));
+    lost.iter()
+        .for_each(|node| client.cluster.invariants.forget_leader(*node));
     client.cluster.start(lagging).await;
     client
         .until("recovered", async |it: &mut Client| {

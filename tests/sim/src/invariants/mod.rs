@@ -136,6 +136,11 @@ impl Invariants {
         self.note(outcome);
     }
 
+    /// After a forced recovery, the survivors can reuse a term that only lost nodes knew.
+    pub(crate) fn forget_leader(&self, lost: NodeId) {
+        self.state.lock().leaders.forget(lost);
+    }
+
     /// Records that a producer has received an acknowledgement.
     pub(crate) fn acknowledged(&self, key: PartitionKey, acknowledgement: Acknowledgement) {
         self.check(key, |partition| {

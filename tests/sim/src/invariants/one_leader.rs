@@ -15,6 +15,10 @@ pub(super) struct Leaders {
 }
 
 impl Leaders {
+    pub(super) fn forget(&mut self, node: NodeId) {
+        self.by_term.retain(|_, leader| *leader != node);
+    }
+
     pub(super) fn observe(&mut self, key: PartitionKey, vote: Vote) -> Check {
         let leader = *self.by_term.entry((key, vote.term)).or_insert(vote.node);
         if leader == vote.node {
