@@ -122,8 +122,7 @@ mod tests {
 
     use super::*;
 
-    const TEST: &str =
-        "reserved_fds::tests::briefly_opened_file_returns_its_reserved_descriptor";
+    const TEST: &str = "reserved_fds::tests::briefly_opened_file_returns_its_reserved_descriptor";
     const IN_CHILD: &str = "QUIPU_TEST_OPEN_FILES";
 
     /// The limit of open files applies to the whole process, so the test runs in its own process.
