@@ -279,6 +279,14 @@ impl Link {
 
     /// Returns the replica on the target node.
     pub(crate) fn reach(&self, key: PartitionKey) -> Result<Partition, TransportError> {
+        // A broker closes the links of a node that is removed from its cluster.
+        let removal = self
+            .network
+            .host(self.to)
+            .map(|it| it.wait_for_removal(self.from));
+        if let Some(reason) = removal.and_then(futures::FutureExt::now_or_never) {
+            return Err(self.lost(&reason));
+        }
         if !self.is_sender_up() {
             return Err(self.lost("the sender has stopped"));
         }

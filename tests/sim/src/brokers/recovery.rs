@@ -85,21 +85,24 @@ pub(super) async fn check(client: &mut Client) -> Check {
     receive(client, current, 10..30, "rewound").await?;
 
     client.cluster.notes.lock().take();
-    join_all(lost.iter().map(|node| client.cluster.start(*node))).await;
-    sleep(Duration::from_secs(10)).await;
-    send(client, current, 30..31).await?;
-    check_records(client, COMPLETE, (0..31).collect()).await?;
-    let has_returned = |node: &&NodeId| {
-        let session = client.session(**node);
-        session.is_ok_and(|it| it.topics().list().is_ok())
-    };
-    match lost.iter().find(has_returned) {
-        Some(node) => violated(
-            "fenced",
-            format!("the lost node {node} serves clients again"),
-        ),
-        None => Ok(()),
+    // Together, the lost nodes could continue the old cluster among themselves.
+    for (node, last) in lost.into_iter().zip(30..) {
+        client.cluster.start(node).await;
+        sleep(Duration::from_secs(10)).await;
+        send(client, current, last..last + 1).await?;
+        check_records(client, COMPLETE, (0..=last).collect()).await?;
+        if client
+            .session(node)
+            .is_ok_and(|it| it.topics().list().is_ok())
+        {
+            return violated(
+                "fenced",
+                format!("the lost node {node} serves clients again"),
+            );
+        }
+        client.cluster.crash(node, CrashKind::Kill);
     }
+    Ok(())
 }
 
 async fn create(client: &mut Client, node: NodeId, replicas: &[NodeId]) -> Result<()> {
