@@ -1,6 +1,7 @@
 # Tests the Helm chart: renders it with several configurations and validates the result with the
 # schemas of Kubernetes.
 
+source tests/deploy/chart_bucket.sh
 source tests/deploy/chart_certificates.sh
 source tests/deploy/chart_options.sh
 
@@ -25,6 +26,7 @@ try_chart() {
   check_rendered
   check_schemas
   check_options
+  check_bucket
   check_certificates
 }
 

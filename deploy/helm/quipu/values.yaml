@@ -89,6 +89,33 @@ security:
   tls: required
   authorize: enforce
 
+# Backups and tiered storage: see docs/operations/bucket.md. The brokers read both Secrets only at
+# their start. A problem with the bucket makes the cluster unhealthy, so an upgrade that repairs it
+# needs --no-hooks.
+bucket:
+  # s3://BUCKET/PREFIX, gs://BUCKET/PREFIX, az://CONTAINER/PREFIX, or a directory in
+  # extraVolumeMounts that all brokers share. It applies only if the cluster has no bucket yet.
+  # Leave it empty in a new release that `quipu cluster restore` is to fill.
+  url: ""
+  # A Secret whose key `bucket.key` has the output of `openssl rand -hex 32`. Restore points have
+  # users and push subscriptions only if it encrypts them. Keep a copy outside of Kubernetes.
+  keySecret: ""
+  # A Secret whose keys become environment variables of the brokers. Those that are not secret can
+  # also be in extraEnv.
+  #   S3      AWS_REGION, AWS_ACCESS_KEY_ID, AWS_SECRET_ACCESS_KEY, and AWS_ENDPOINT_URL for a
+  #           compatible server
+  #   Google  GOOGLE_SERVICE_ACCOUNT_KEY, with the JSON of the key
+  #   Azure   AZURE_STORAGE_ACCOUNT_NAME, AZURE_STORAGE_ACCOUNT_KEY
+  credentialsSecret: ""
+
+# The service account of the brokers, for a workload identity instead of the store's access key.
+serviceAccount:
+  # If not empty, the chart creates the service account NAME with these annotations, such as
+  # eks.amazonaws.com/role-arn, iam.gke.io/gcp-service-account or azure.workload.identity/client-id.
+  annotations: {}
+  # An existing service account that the brokers use instead.
+  name: ""
+
 # The memory limit for requests in flight. For the limit of the container, see
 # docs/operations/sizing.md.
 memory: 512MiB
@@ -150,6 +177,8 @@ clusterDomain: cluster.local
 
 nameOverride: ""
 podAnnotations: {}
+# Azure's workload identity needs {azure.workload.identity/use: "true"}.
+podLabels: {}
 nodeSelector: {}
 tolerations: []
 priorityClassName: ""

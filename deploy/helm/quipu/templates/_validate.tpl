@@ -7,6 +7,12 @@
 {{- fail "two ipFamilies need the ipFamilyPolicy PreferDualStack or RequireDualStack" -}}
 {{- end -}}
 {{- include "quipu.validateVolumes" . -}}
+{{- include "quipu.validateBucket" . -}}
+{{- range $label, $_ := include "quipu.labels" . | fromYaml -}}
+{{- if hasKey (default dict $.Values.podLabels) $label -}}
+{{- fail (printf "%s in podLabels would replace a label of the chart: remove it" $label) -}}
+{{- end -}}
+{{- end -}}
 {{- if include "quipu.externalListeners" . | fromJson -}}
 {{- include "quipu.validateHosts" . -}}
 {{- include "quipu.validatePorts" . -}}
@@ -83,9 +89,29 @@
 {{- end -}}
 {{- end -}}
 
+{{- define "quipu.validateBucket" -}}
+{{- if and (.Values.serviceAccount).name (.Values.serviceAccount).annotations -}}
+{{- fail "set either serviceAccount.name or serviceAccount.annotations: the chart does not change an existing service account" -}}
+{{- end -}}
+{{- $url := default "" (.Values.bucket).url -}}
+{{- if hasPrefix "/" $url -}}
+{{- $isMounted := false -}}
+{{- range .Values.extraVolumeMounts -}}
+{{- $isMounted = or $isMounted (hasPrefix (printf "%s/" (clean .mountPath)) (printf "%s/" (clean $url))) -}}
+{{- end -}}
+{{- if not $isMounted -}}
+{{- fail (printf "the bucket %s needs a volume that all brokers share: add one to extraVolumes and extraVolumeMounts" $url) -}}
+{{- end -}}
+{{- end -}}
+{{- end -}}
+
 {{- define "quipu.validateVolumes" -}}
 {{- $names := list "certs" "listeners" "external-certs" -}}
 {{- $paths := list "/etc/quipu/certs" "/etc/quipu/listeners" "/etc/quipu/external-certs" -}}
+{{- if (.Values.bucket).keySecret -}}
+{{- $names = append $names "bucket-key" -}}
+{{- $paths = append $paths "/etc/quipu/bucket-key" -}}
+{{- end -}}
 {{- $claims := include "quipu.claims" . | fromJsonArray -}}
 {{- range concat $claims (default list .Values.extraVolumes) -}}
 {{- if has .name $names -}}

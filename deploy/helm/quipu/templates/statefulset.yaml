@@ -2,6 +2,7 @@
 {{- $external := include "quipu.externalListeners" . | fromJson }}
 {{- $claims := include "quipu.claims" . | fromJsonArray }}
 {{- $any := include "quipu.anyAddress" . }}
+{{- $bucket := default dict .Values.bucket }}
 apiVersion: apps/v1
 kind: StatefulSet
 metadata:
@@ -25,6 +26,9 @@ spec:
   template:
     metadata:
       labels: {{- include "quipu.labels" . | nindent 8 }}
+        {{- with .Values.podLabels }}
+        {{- toYaml . | nindent 8 }}
+        {{- end }}
       annotations:
         prometheus.io/scrape: "true"
         prometheus.io/port: "9094"
@@ -38,6 +42,9 @@ spec:
         {{- toYaml . | nindent 8 }}
         {{- end }}
     spec:
+      {{- if or (.Values.serviceAccount).name (.Values.serviceAccount).annotations }}
+      serviceAccountName: {{ default (include "quipu.name" .) .Values.serviceAccount.name | quote }}
+      {{- end }}
       automountServiceAccountToken: false
       enableServiceLinks: false
       terminationGracePeriodSeconds: {{ .Values.terminationGracePeriodSeconds }}
@@ -162,11 +169,24 @@ spec:
             - name: QUIPU_AUTHORIZE
               value: {{ .Values.security.authorize }}
             {{- end }}
+            {{- with $bucket.url }}
+            - name: QUIPU_BUCKET
+              value: {{ quote . }}
+            {{- end }}
+            {{- if $bucket.keySecret }}
+            - name: QUIPU_BUCKET_KEY_FILE
+              value: /etc/quipu/bucket-key/bucket.key
+            {{- end }}
             - name: QUIPU_LOG_FORMAT
               value: {{ .Values.logFormat | quote }}
             {{- with .Values.extraEnv }}
             {{- toYaml . | nindent 12 }}
             {{- end }}
+          {{- with $bucket.credentialsSecret }}
+          envFrom:
+            - secretRef:
+                name: {{ quote . }}
+          {{- end }}
           ports:
             - name: kafka
               containerPort: 9092
@@ -243,10 +263,15 @@ spec:
               mountPath: /etc/quipu/external-certs
               readOnly: true
             {{- end }}
+            {{- if $bucket.keySecret }}
+            - name: bucket-key
+              mountPath: /etc/quipu/bucket-key
+              readOnly: true
+            {{- end }}
             {{- with .Values.extraVolumeMounts }}
             {{- toYaml . | nindent 12 }}
             {{- end }}
-      {{- if or (not .Values.security.insecure) $external .Values.extraVolumes }}
+      {{- if or (not .Values.security.insecure) $external $bucket.keySecret .Values.extraVolumes }}
       volumes:
         {{- if not .Values.security.insecure }}
         {{- include "quipu.certsVolume" . | nindent 8 }}
@@ -262,6 +287,14 @@ spec:
             secretName: {{ quote . }}
             # 0440: the broker refuses a key that others can read.
             defaultMode: 288
+        {{- end }}
+        {{- with $bucket.keySecret }}
+        - name: bucket-key
+          secret:
+            secretName: {{ quote . }}
+            defaultMode: 288
+            items:
+              - {key: bucket.key, path: bucket.key}
         {{- end }}
         {{- with .Values.extraVolumes }}
         {{- toYaml . | nindent 8 }}
