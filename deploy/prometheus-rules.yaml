@@ -131,6 +131,36 @@ groups:
         labels: {severity: ticket}
         annotations:
           summary: "{{ $labels.instance }} still serves plaintext: complete the migration to TLS"
+  # Without a bucket, these metrics are 0. The times suit a restore point every five minutes: raise
+  # them together with quipu.restore.interval.ms.
+  - name: quipu-bucket
+    rules:
+      - alert: QuipuRestorePointOld
+        expr: max(quipu_restore_point_age_seconds) > 15 * 60
+        for: 5m
+        labels: {severity: page}
+        annotations:
+          summary: "the newest restore point is {{ $value | humanizeDuration }} old: `quipu remote status` names the cause"
+      - alert: QuipuRestorePointIncomplete
+        expr: max(quipu_restore_point_partitions_behind) > 0
+        for: 15m
+        labels: {severity: ticket}
+        annotations:
+          summary: "restore points lack the new records of {{ $value }} partition(s): they have no leader, or upload too slowly"
+      # The lag rises between two restore points, so the rule compares its low points. A step in the
+      # load raises them only once, which ends before the alert fires.
+      - alert: QuipuUploadLagGrows
+        expr: min_over_time(quipu_bucket_pending_bytes[10m]) - min_over_time(quipu_bucket_pending_bytes[10m] offset 10m) > 64 * 1024 * 1024
+        for: 15m
+        labels: {severity: ticket}
+        annotations:
+          summary: "{{ $labels.instance }} uploads more slowly than its producers write: records lack a backup, and cannot be evicted"
+      - alert: QuipuBucketProblems
+        expr: quipu_bucket_problems > 0
+        for: 5m
+        labels: {severity: ticket}
+        annotations:
+          summary: "{{ $labels.instance }} has problems with the bucket: `quipu remote status` describes them"
   # The thresholds of these alerts depend on the applications. Adjust them for each topic or group.
   - name: quipu-groups
     rules:

@@ -56,6 +56,19 @@ CHARTS = {
         ("Retention used", "percentunit", by_group("max", "quipu_queue_retention_ratio")),
         ("Dead letters", "short", by_group("sum", "quipu_dlq_length")),
     ],
+    "The bucket": [
+        ("Upload lag", "bytes", by_node("quipu_bucket_pending_bytes")),
+        ("Age of the last restore point", "s", {"age": "max(quipu_restore_point_age_seconds)"}),
+        ("Bytes in each tier", "bytes", {
+            "on disk, one replica": "sum(quipu_bucket_local_bytes)",
+            "in the bucket": "sum(quipu_bucket_stored_bytes)",
+            "cached in memory": "sum(quipu_bucket_cache_bytes)",
+        }),
+        ("Problems with the bucket", "short", {
+            "problems": "sum(quipu_bucket_problems)",
+            "partitions behind": "max(quipu_restore_point_partitions_behind)",
+        }),
+    ],
     "Machines": [
         ("Processor cores", "short", by_node(rate("process_cpu_seconds_total" + JOB))),
         ("Resident memory", "bytes", by_node("process_resident_memory_bytes" + JOB)),

@@ -66,3 +66,47 @@ tests:
         exp_alerts:
           - exp_labels: *slow
             exp_annotations: {summary: "slow has dropped messages of t: give it a dead-letter topic, or raise its length limit"}
+  # The node "a" is the controller until minute 17, and "b" afterwards. Neither takes a point.
+  - interval: 1m
+    input_series:
+      - {series: 'quipu_restore_point_age_seconds{instance="a"}', values: 0+60x17 0x12}
+      - {series: 'quipu_restore_point_age_seconds{instance="b"}', values: 0x17 1080+60x7 0+60x4}
+      - {series: 'quipu_restore_point_partitions_behind{instance="a"}', values: 1x4 0x4 2x7 0x12}
+      - {series: 'quipu_restore_point_partitions_behind{instance="b"}', values: 0x17 2x12}
+      - {series: 'quipu_bucket_problems{instance="a"}', values: 1x30}
+      - {series: 'quipu_bucket_problems{instance="b"}', values: 0x5 1x2 0x21}
+    alert_rule_test:
+      - {alertname: QuipuRestorePointOld, eval_time: 20m, exp_alerts: []}
+      - alertname: QuipuRestorePointOld
+        eval_time: 22m
+        exp_alerts:
+          - exp_labels: {severity: page}
+            exp_annotations: {summary: "the newest restore point is 22m 0s old: `quipu remote status` names the cause"}
+      - {alertname: QuipuRestorePointOld, eval_time: 27m, exp_alerts: []}
+      - {alertname: QuipuRestorePointIncomplete, eval_time: 20m, exp_alerts: []}
+      - alertname: QuipuRestorePointIncomplete
+        eval_time: 26m
+        exp_alerts:
+          - exp_labels: {severity: ticket}
+            exp_annotations: {summary: "restore points lack the new records of 2 partition(s): they have no leader, or upload too slowly"}
+      - alertname: QuipuBucketProblems
+        eval_time: 8m
+        exp_alerts:
+          - exp_labels: {severity: ticket, instance: a}
+            exp_annotations: {summary: "a has problems with the bucket: `quipu remote status` describes them"}
+  # Only "slow" falls behind. "busy" catches up at each restore point, "loaded" gets more load at
+  # minute 20, and "recovering" works off an outage.
+  - interval: 1m
+    input_series:
+      - {series: 'quipu_bucket_pending_bytes{instance="slow"}', values: 0+1e7x45}
+      - {series: 'quipu_bucket_pending_bytes{instance="busy"}', values: 0+1e9x4 0+1e9x4 0+1e9x4 0+1e9x4 0+1e9x4 0+1e9x4 0+1e9x4 0+1e9x4 0+1e9x4 0+1e9x4}
+      - {series: 'quipu_bucket_pending_bytes{instance="loaded"}', values: 0x19 5e9x25}
+      - {series: 'quipu_bucket_pending_bytes{instance="recovering"}', values: 9e10-1e9x45}
+    alert_rule_test:
+      - {alertname: QuipuUploadLagGrows, eval_time: 25m, exp_alerts: []}
+      - alertname: QuipuUploadLagGrows
+        eval_time: 35m
+        exp_alerts: &lagging
+          - exp_labels: {severity: ticket, instance: slow}
+            exp_annotations: {summary: "slow uploads more slowly than its producers write: records lack a backup, and cannot be evicted"}
+      - {alertname: QuipuUploadLagGrows, eval_time: 45m, exp_alerts: *lagging}

@@ -10,14 +10,19 @@ try_monitoring() {
     return
   fi
   check "the alert rules are valid" quietly promtool check rules --lint-fatal deploy/prometheus-rules.yaml
-  check "the alerts on groups fire only above their thresholds" quietly promtool test rules tests/deploy/alerts.yaml
-  check "a broker starts" start_broker "$scratch/monitored"
+  check "the alerts on groups and on the bucket fire only above their thresholds" quietly promtool test rules tests/deploy/alerts.yaml
+  QUIPU_BUCKET=$scratch/bucket check "a broker starts" start_broker "$scratch/monitored"
   check "it gets a lagging group and a dead letter" quietly create_backlog
   start_prometheus
   check "each panel has data" within 60 panels_have_data
   check "Prometheus raises the alert for the dead letter" within 60 is_firing QuipuDeadLetters
   check "the dead letter is redriven" quietly "$QUIPU" dlq redrive jobs
   check "and the alert ends" within 60 has_no_dead_letters
+  check "it takes a restore point" within 30 "$QUIPU" remote save
+  check "Prometheus has the bytes in the bucket" within 60 has_result "quipu_bucket_stored_bytes > 0"
+  check "a healthy bucket raises no alert" refuses has_result 'ALERTS{alertname=~"Quipu(Bucket|Restore|Upload).*"}'
+  mv "$scratch/bucket" "$scratch/unmounted"
+  check "a missing bucket starts its alert" within 60 has_result 'ALERTS{alertname="QuipuBucketProblems"}'
   stop_prometheus
   check "the broker exits with status 0" stop_broker
 }
