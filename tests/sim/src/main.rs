@@ -139,7 +139,7 @@ impl Options {
             fault_duration: Duration::from_secs_f64(self.minutes_each * 60.0),
             mutant: self.mutant,
             corrupts,
-            clocks: self.clocks || self.mutant == Some(Mutant::TrustsOwnClock),
+            clocks: self.clocks || self.mutant.is_some_and(Mutant::needs_clocks),
             rollbacks: self.rollbacks,
             compacts,
             groups: groups && !brokers,

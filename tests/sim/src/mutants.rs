@@ -89,6 +89,8 @@ pub(crate) enum Mutant {
     IgnoresBusyKey,
     /// A queue keeps the latest time of day that it has seen, even if the clock is set back.
     IgnoresClockSetBack,
+    /// A queue without a confirmed time waits for only half of the delay of a retry.
+    ShortensUnconfirmedDelays,
     /// A queue finishes scheduled messages when they are due.
     DropsScheduled,
     /// A queue finishes dead letters even if their append has failed.
@@ -174,6 +176,11 @@ impl Mutant {
         matches!(self, Self::HidesCorruption | Self::SkipsRepair)
     }
 
+    /// Returns whether the mutant has an effect only if clocks are far from the true time.
+    pub(crate) fn needs_clocks(self) -> bool {
+        matches!(self, Self::TrustsOwnClock | Self::ShortensUnconfirmedDelays)
+    }
+
     /// Returns whether the mutant has an effect only if partitions are compacted.
     pub(crate) fn needs_compaction(self) -> bool {
         self == Self::DropsKey
@@ -196,6 +203,7 @@ impl Mutant {
                 | Self::ForgetsAccepts
                 | Self::IgnoresBusyKey
                 | Self::IgnoresClockSetBack
+                | Self::ShortensUnconfirmedDelays
                 | Self::DropsScheduled
                 | Self::FinishesUnstoredDeadLetters
                 | Self::RenumbersDeadLetters
@@ -307,7 +315,7 @@ impl Mutant {
             ],
             Self::ForgetsAccepts => &["settled", "dead"],
             Self::IgnoresBusyKey => &["keyed"],
-            Self::IgnoresClockSetBack => &["due"],
+            Self::IgnoresClockSetBack | Self::ShortensUnconfirmedDelays => &["due"],
             Self::DropsScheduled => &["kept"],
             Self::FinishesUnstoredDeadLetters => &["dead", "kept"],
             Self::RenumbersDeadLetters => &["dead"],

@@ -5,7 +5,8 @@
 //! - `settled`: an accepted or rejected message is not delivered again.
 //! - `counted`: deliveries have consecutive numbers, and no failure is forgotten.
 //! - `keyed`: a message is delivered only after the previous message with its key is finished.
-//! - `due`: a message is delivered only after a leader's clock has shown its time.
+//! - `due`: a message is delivered only after a leader's clock has shown its time. If a leader
+//!   without a confirmed time has begun the delay of a retry, the whole delay must really pass.
 //! - `dead`: each dead letter is stored once, with its cause and its number of failures.
 //! - `bounded`: the state stays within its memory, and snapshots shorten its log.
 //! - `independent`: a message that is never settled stops no other. The load checks this.
@@ -43,7 +44,7 @@ pub(crate) fn check(history: &History, letters: &[Letter]) -> Check {
             due: message
                 .deliver_at
                 .filter(|_| queue == Queue::Ordered)
-                .map(|at| (at, message.earlier_times)),
+                .map(|at| Due::Shown(at, message.earlier_times)),
             ..State::default()
         });
         let mut states: Vec<_> = states.collect();
@@ -94,6 +95,16 @@ fn check_keys(history: &History, states: &[State<'_>]) -> Check {
     Ok(())
 }
 
+/// The earliest time of the next delivery of a message.
+#[derive(Clone, Copy, Debug)]
+enum Due {
+    /// A time of day, and the first of [`History::times`] that counts.
+    Shown(TimestampMs, usize),
+    /// The end of a delay that began without a confirmed time. The time of day of its beginning can
+    /// be a year ahead, so no clock needs to show its end.
+    Elapsed(Instant),
+}
+
 /// The known state of a message in one queue. Events are identified by their index.
 #[derive(Debug, Default)]
 struct State<'a> {
@@ -103,8 +114,7 @@ struct State<'a> {
     unconfirmed: u16,
     min_failures: u16,
     locked_until: Option<Instant>,
-    /// The earliest time of the next delivery, and the first of [`History::times`] that counts.
-    due: Option<(TimestampMs, usize)>,
+    due: Option<Due>,
     is_settled: bool,
     /// A later accept also succeeds for a message that has become a dead letter.
     is_accepted_in_time: bool,
@@ -132,12 +142,13 @@ impl<'a> State<'a> {
         let is_counted = (self.delivery + 1..=self.delivery + 1 + self.unconfirmed)
             .contains(&event.delivery)
             && (self.min_failures..event.delivery.min(MAX_FAILURES)).contains(failures);
-        // A message stays due if the clock is set back or the next leader's clock is behind.
-        let is_due = self.due.is_none_or(|(due, first)| {
-            times[first..event.earlier_times]
+        let is_due = self.due.is_none_or(|due| match due {
+            // A message stays due if the clock is set back or the next leader's clock is behind.
+            Due::Shown(due, first) => times[first..event.earlier_times]
                 .iter()
                 .rev()
-                .any(|time| *time >= due)
+                .any(|time| *time >= due),
+            Due::Elapsed(due) => event.at >= due,
         });
         let checks = [
             ("settled", !self.is_settled),
@@ -187,7 +198,10 @@ impl<'a> State<'a> {
             }
             SettleAction::Retry { delay, cause } if event.is_confirmed => {
                 self.min_failures += 1;
-                self.due = delay.map(|delay| (event.wall.plus(delay), event.earlier_times));
+                self.due = delay.map(|delay| match event.is_wall_confirmed {
+                    true => Due::Shown(event.wall.plus(delay), event.earlier_times),
+                    false => Due::Elapsed(event.at + delay),
+                });
                 self.cause = (self.min_failures == MAX_FAILURES).then_some(cause);
             }
             _ => {}

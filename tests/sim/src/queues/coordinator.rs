@@ -134,6 +134,7 @@ impl Context<'_> {
             kind,
             at: Instant::now(),
             wall: self.now.wall,
+            is_wall_confirmed: self.now.confirmed,
             earlier_times: self.history.times.len(),
             is_confirmed: false,
         });

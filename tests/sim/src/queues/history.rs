@@ -60,6 +60,8 @@ pub(crate) struct Event {
     pub(crate) at: Instant,
     /// The coordinator's time of day.
     pub(crate) wall: TimestampMs,
+    /// Whether most nodes' clocks have confirmed that time.
+    pub(crate) is_wall_confirmed: bool,
     /// The length of [`History::times`] at the event.
     pub(crate) earlier_times: usize,
     /// Whether the coordinator has responded. Otherwise, the event may or may not be stored.

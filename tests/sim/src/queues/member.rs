@@ -130,10 +130,14 @@ impl Member {
     pub(super) async fn settle(&mut self, requests: Vec<Settlement>) -> bool {
         let member = self.id.clone();
         let settling = self.client.call(self.queue, move |event| {
+            let mut applied = requests.clone();
+            if event.mutant == Some(Mutant::ShortensUnconfirmedDelays) && !event.now.confirmed {
+                applied.iter_mut().for_each(halve_delay);
+            }
             let results =
                 event
                     .queues
-                    .settle(event.now, event.group, &member, &requests, event.effects)?;
+                    .settle(event.now, event.group, &member, &applied, event.effects)?;
             // Further records would belong to a snapshot.
             if event.mutant == Some(Mutant::ForgetsAccepts)
                 && event.effects.records.len() == 1
@@ -151,6 +155,12 @@ impl Member {
             Ok(())
         });
         settling.await.is_some()
+    }
+}
+
+fn halve_delay(request: &mut Settlement) {
+    if let SettleAction::Retry { delay, .. } = &mut request.action {
+        *delay = delay.map(|delay| delay / 2);
     }
 }
 
