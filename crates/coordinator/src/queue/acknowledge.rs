@@ -120,7 +120,8 @@ impl QueueCoordinator {
         })
     }
 
-    /// Releases all records that a member holds, because its session has ended.
+    /// Releases all records that a member holds, because its session has ended. Records that are
+    /// locked only for the delay of a retry stay locked.
     pub fn end_session(
         &mut self,
         now: Now,
@@ -131,7 +132,7 @@ impl QueueCoordinator {
     ) {
         // A group that does not exist has no records to release.
         let _ = self.settle_with(now, group, effects, |settlement| {
-            for range in settlement.group.locks.held_by(member) {
+            for range in settlement.group.unsettled_by(member) {
                 match end {
                     SessionEnd::Closed => settlement.requeue(range),
                     SessionEnd::Lost => {

@@ -342,8 +342,15 @@ impl QueueCoordinator {
             };
             effects.notifications.push(skipped);
         }
+        let locked_for_delay = std::mem::take(&mut settlement.locked_for_delay);
         let (changes, outcomes) = settlement.finish();
-        self.find_mut(id)?.outcomes = outcomes;
+        let group = self.find_mut(id)?;
+        group.outcomes = outcomes;
+        for range in locked_for_delay {
+            // A member may repeat its request.
+            group.locked_for_delay.remove(range);
+            group.locked_for_delay.insert(range, ());
+        }
         self.store(now, id, changes, effects);
         Ok(result)
     }

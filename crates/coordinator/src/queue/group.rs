@@ -12,7 +12,7 @@ use super::{
     locks::{Counts, Locks, Tenths},
     message_ids::MessageIds,
     order::Order,
-    range::OffsetRange,
+    range::{OffsetRange, push_range},
     runs::Runs,
     schedule::Schedule,
 };
@@ -46,6 +46,8 @@ pub(super) struct Group {
     pub(super) waiting: Runs<Counts>,
     pub(super) locks: Locks,
     pub(super) delays: Delays,
+    /// The records that have failed, and are locked only for their delay. This is not stored.
+    pub(super) locked_for_delay: Runs<()>,
     /// The records that are scheduled for the next minutes, and those for later. They are separate
     /// because a distant time reduces the precision of its neighbors.
     pub(super) soon: Schedule,
@@ -126,6 +128,19 @@ impl Group {
             .map(|(_, lock)| lock.counts)
             .or_else(|| self.waiting.get(offset));
         counts.or_else(|| Some(self.delays.runs().get(offset)?.0))
+    }
+
+    /// Returns the records that a member holds and has not reported as failed, in order.
+    pub(super) fn unsettled_by(&self, member: &MemberId) -> Vec<OffsetRange> {
+        let mut unsettled = Vec::new();
+        for mut held in self.locks.held_by(member) {
+            for (failed, ()) in self.locked_for_delay.overlapping(held) {
+                push_range(&mut unsettled, OffsetRange::new(held.first, failed.first));
+                held = held.starting_at(failed.end);
+            }
+            push_range(&mut unsettled, held);
+        }
+        unsettled
     }
 
     pub(super) fn memory_bytes(&self) -> usize {
@@ -232,6 +247,7 @@ impl Group {
     fn take(&mut self, ranges: &[OffsetRange], failed: bool) -> Vec<(OffsetRange, Counts)> {
         let mut taken = Vec::new();
         for range in ranges {
+            self.locked_for_delay.remove(*range);
             let locked = self.locks.remove(*range).into_iter();
             let locked = locked.map(|(run, lock)| (run, lock.counts));
             for (run, counts) in locked.chain(self.delays.remove(*range)) {

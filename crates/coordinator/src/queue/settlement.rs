@@ -26,6 +26,7 @@ pub(super) struct Settling<'a> {
     first_failures: Vec<OffsetRange>,
     outcomes: Outcomes,
     pub(super) skipped: Vec<(OffsetRange, Arc<str>)>,
+    pub(super) locked_for_delay: Vec<OffsetRange>,
 }
 
 impl<'a> Settling<'a> {
@@ -41,6 +42,7 @@ impl<'a> Settling<'a> {
             first_failures: Vec::new(),
             outcomes: group.outcomes,
             skipped: Vec::new(),
+            locked_for_delay: Vec::new(),
         }
     }
 
@@ -100,6 +102,7 @@ impl<'a> Settling<'a> {
             let delay = delay.unwrap_or_else(|| self.backoff(run.first, failures));
             if !delay.is_zero() && !self.now.confirmed {
                 self.renew(run, Some(delay));
+                push_range(&mut self.locked_for_delay, run);
                 continue;
             }
             self.outcomes.failed += run.len();

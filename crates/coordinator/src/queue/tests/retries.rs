@@ -6,11 +6,11 @@ use quipu_model::Offset;
 use rand::{RngExt, SeedableRng, rngs::SmallRng};
 
 use super::harness::{Harness, group, member, range};
-use crate::Now;
 use crate::queue::{
     AcknowledgeKind, Acknowledgement, AcquireMode, GroupSettings, QueueNotification, ReadRange,
     Retries, SessionEnd, SettleAction, Settlement,
 };
+use crate::{Now, StateMachine};
 
 fn with_limit(max_failures: Option<u16>) -> GroupSettings {
     GroupSettings {
@@ -172,5 +172,73 @@ fn unconfirmed_clock_does_not_postpone_a_retry() {
             harness.advance(BACKOFF);
         }
         assert_eq!(harness.acquire(&member("b"), 1), [(0, 1, 2)]);
+    }
+}
+
+const DELAY: Duration = Duration::from_secs(5);
+
+/// Returns a group in which the member "a" has acquired the records 0 to 2, and has released the
+/// record 1 while the clock was far ahead. With its jitter, the backoff is between 5 and 6 s.
+fn released_with_unconfirmed_clock() -> Harness {
+    let mut harness = Harness::with_group(GroupSettings {
+        backoff: [DELAY].into(),
+        ..GroupSettings::default()
+    });
+    harness.acquire(&member("a"), 3);
+    let released = [Acknowledgement {
+        range: range(1, 2),
+        kind: AcknowledgeKind::Release,
+    }];
+    let result = harness.event(|queues, now, effects| {
+        let wrong = Now {
+            wall: now.wall.plus(Duration::from_secs(300 * 86_400)),
+            confirmed: false,
+            ..now
+        };
+        queues.acknowledge(wrong, &group(), &member("a"), &released, effects)
+    });
+    result.unwrap();
+    harness
+}
+
+/// Lets time pass without a confirmation, and returns whether the record 1 is still locked.
+fn stays_locked_for(harness: &mut Harness, time: Duration) -> bool {
+    harness.elapsed += time;
+    harness.event(|queues, now, effects| {
+        let confirmed = false;
+        queues.tick(Now { confirmed, ..now }, effects);
+        let locks = &queues.find(&group()).unwrap().locks;
+        locks.is_held_by(Offset::new(1), &member("a"))
+    })
+}
+
+#[test]
+fn delay_without_confirmed_time_follows_the_monotonic_clock() {
+    for restarts in [false, true] {
+        let mut harness = released_with_unconfirmed_clock();
+        if restarts {
+            harness.restart();
+        }
+        assert!(stays_locked_for(&mut harness, DELAY));
+        assert!(!stays_locked_for(&mut harness, Duration::from_secs(1)));
+        assert_eq!(harness.acquire(&member("b"), 1), [(1, 2, 2)]);
+    }
+}
+
+#[test]
+fn end_of_session_does_not_shorten_a_delay_without_confirmed_time() {
+    for end in [SessionEnd::Closed, SessionEnd::Lost] {
+        let mut harness = released_with_unconfirmed_clock();
+        harness.end_session(&member("a"), end);
+        assert_eq!(harness.view().locked, 1, "{end:?}");
+        assert!(stays_locked_for(&mut harness, DELAY));
+        assert!(!stays_locked_for(&mut harness, Duration::from_secs(1)));
+
+        // The next delivery ends with its session as usual.
+        harness.retries = Retries::Together;
+        harness.advance(DELAY);
+        assert_eq!(harness.acquire(&member("a"), 3).last().unwrap().1, 3);
+        harness.end_session(&member("a"), end);
+        assert_eq!(harness.view().locked, 0, "{end:?}");
     }
 }
