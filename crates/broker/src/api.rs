@@ -5,6 +5,7 @@
 
 mod access;
 mod authenticator;
+mod bucket;
 mod cluster;
 mod groups;
 mod listener;

@@ -22,7 +22,7 @@ use quipu_queues::{Queues, QueuesService};
 use quipu_replication::Replicator;
 use quipu_storage::Stores;
 use quipu_transport::{
-    Acceptor, ClusterClock, MAX_ADMIN_MESSAGE_BYTES, MAX_MESSAGE_BYTES, TransportSecurity,
+    Acceptor, ClusterClock, MAX_MESSAGE_BYTES, TransportSecurity,
     peer::{Host, Throttle},
 };
 use tokio::{sync::watch, time::Instant};
@@ -36,12 +36,14 @@ use crate::{
     config::BrokerConfig,
     failure::NodeFailure,
     health::{HealthChecker, HealthMetrics, HealthService},
+    remote::Tiering,
     sampler::{LagService, Sampler},
     startup::{BootstrapConfig, StartError},
     statistics::Statistics,
     upkeep::Observer,
 };
 
+pub use quipu_bucket::{BucketOpener, ObjectStores};
 pub use quipu_node::{Dialer, PeerChannel};
 
 pub use crate::{cluster::Links, directory_notes::DirectoryNotes, startup::Startup};
@@ -57,6 +59,7 @@ pub struct Environment {
     pub replicator: Replicator,
     pub links: Arc<dyn Links>,
     pub dialer: Arc<dyn Dialer>,
+    pub buckets: Arc<dyn BucketOpener>,
     /// `None` on an insecure node.
     pub security: Option<Arc<TransportSecurity>>,
 }
@@ -129,6 +132,7 @@ impl Parts {
             health: Arc::clone(&services.health),
             access: services.access.clone(),
             observer: Arc::clone(&services.observer),
+            tiering: Arc::clone(&services.health.tiering),
             failure: host.failure.clone(),
             host,
             links: Arc::clone(links),
@@ -170,7 +174,7 @@ impl Parts {
             controller: ControllerServer::new(ControllerService {
                 node: Arc::clone(node),
             })
-            .max_decoding_message_size(MAX_ADMIN_MESSAGE_BYTES),
+            .max_decoding_message_size(MAX_MESSAGE_BYTES),
             queues: QueuesServer::new(QueuesService {
                 queues: Arc::clone(queues),
             })
@@ -330,6 +334,15 @@ fn services(
             produce_memory,
             fetch_memory,
             transport_security: environment.security.clone(),
+            tiering: Arc::new(Tiering::new(
+                node(),
+                config,
+                (
+                    environment.replicator.clone(),
+                    Arc::clone(&environment.buckets),
+                ),
+                registry,
+            )),
             caught_up: watch::Sender::new(false),
         }),
         sampler: Arc::new(Sampler {

@@ -3,6 +3,7 @@
 use std::{net::SocketAddr, num::NonZeroU64, path::PathBuf, time::Duration};
 
 use quipu_auth::{SecretString, TokenRules};
+use quipu_bucket::SecretsKey;
 use quipu_metadata::NodeAddress;
 use quipu_model::{NodeId, acl::Principal};
 use quipu_storage::StoreConfig;
@@ -68,7 +69,7 @@ pub struct BrokerConfig {
     /// The maximum number of bytes that clients may use: one half for fetch responses, three
     /// eighths for produce requests, and one eighth for the metadata and assignments of group
     /// members. In addition, incomplete gRPC messages, and the messages to and from each other
-    /// broker, may use an eighth of this number each.
+    /// broker, may use an eighth of this number each, and the cache for the bucket a quarter.
     pub memory_bytes: usize,
     /// The maximum number of gRPC client connections. Requests on further connections fail with a
     /// retryable overload error. Connections of other brokers do not count.
@@ -84,6 +85,10 @@ pub struct BrokerConfig {
     pub offsets_retention: Duration,
     /// The configuration of the storage.
     pub store: StoreConfig,
+    /// The bucket that the node gives its cluster if the cluster has none.
+    pub first_bucket: Option<String>,
+    /// Encrypts the credentials in restore points. Without it, restore points have none.
+    pub bucket_key: Option<SecretsKey>,
     /// The recent warnings and errors that clients can request. The node only reads this log. The
     /// program that starts the node must fill it.
     pub events: EventLog,
@@ -121,6 +126,8 @@ impl BrokerConfig {
             retention_interval: Duration::from_secs(30),
             offsets_retention: Duration::from_secs(7 * 24 * 60 * 60),
             store: StoreConfig::default(),
+            first_bucket: None,
+            bucket_key: None,
             events: EventLog::default(),
             security: None,
         }

@@ -18,6 +18,7 @@ mod http;
 mod node;
 mod recovery;
 mod rejoin;
+mod remote;
 mod retention;
 mod sampler;
 mod startup;
@@ -31,6 +32,7 @@ pub use events::{EventLog, NodeEvent};
 pub use failure::NodeFailure;
 pub use health::described_problems;
 pub use node::{Addresses, Broker};
+pub use quipu_bucket::SecretsKey;
 pub use quipu_metadata::{BrokerError, NodeAddress, Outcome, Reason, contains_credentials};
 pub use quipu_transport::{
     ClusterClock, ListenerProtocol,

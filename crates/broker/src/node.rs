@@ -118,6 +118,7 @@ impl Broker {
                 clock,
                 links: Arc::clone(&links) as _,
                 dialer: Arc::new(connector),
+                buckets: Arc::new(quipu_bucket::ObjectStores),
                 security,
             };
             let (parts, startup) = Parts::new(&config, &environment, &mut registry)?;

@@ -51,7 +51,7 @@ async fn enforce(node: &Node, queues: &Queues, topic: &TopicPartitions) {
         if node.stop.is_cancelled() {
             return;
         }
-        if partition.damage().is_some() {
+        if partition.damage().is_some() || partition.is_restoring() {
             continue;
         }
         if config.cleanup.compact

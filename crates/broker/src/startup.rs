@@ -36,6 +36,7 @@ use crate::{
     directory_notes::NoteError,
     failure::NodeFailure,
     health::{HealthChecker, wait_until_caught_up},
+    remote::Tiering,
     retention,
     upkeep::{Observer, Upkeep},
 };
@@ -160,6 +161,7 @@ pub struct Startup {
     pub(crate) health: Arc<HealthChecker>,
     pub(crate) access: Option<Arc<Access>>,
     pub(crate) observer: Arc<Observer>,
+    pub(crate) tiering: Arc<Tiering>,
     /// Cancelled when the node stops or is removed from the cluster.
     pub(crate) serving: CancellationToken,
     pub(crate) host: Arc<NodeHost>,
@@ -397,6 +399,7 @@ impl Startup {
             host: Arc::clone(&self.host),
         };
         self.spawn("healing and balance", upkeep.run().boxed());
+        self.spawn("bucket", Arc::clone(&self.tiering).run().boxed());
     }
 
     /// The watcher outlives the other tasks, because it is the one that stops them.

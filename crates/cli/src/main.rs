@@ -25,6 +25,7 @@ mod progress;
 mod push;
 mod queue;
 mod quota;
+mod remote;
 mod schedule;
 mod settings;
 mod shell;
@@ -93,6 +94,8 @@ enum Command {
     Dlq(dlq::DlqArgs),
     /// Show the state of the cluster, move partitions and remove nodes
     Cluster(cluster::ClusterArgs),
+    /// Show and check the bucket, and take restore points
+    Remote(remote::RemoteArgs),
     /// Show the load of the nodes, the busiest topics and the slowest groups
     Top(top::TopArgs),
     /// Limit the bytes, the requests and the new connections of clients
@@ -153,6 +156,7 @@ impl Command {
             Self::Push(args) => push::run(args).await,
             Self::Dlq(args) => dlq::run(args).await,
             Self::Cluster(args) => cluster::run(args).await,
+            Self::Remote(args) => remote::run(args).await,
             Self::Top(args) => top::run(args).await,
             Self::Quota(args) => quota::run(args).await,
             Self::Cert(args) => cert::run(args),

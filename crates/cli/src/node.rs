@@ -21,6 +21,7 @@ use tokio::signal::unix::{SignalKind, signal};
 use self::secure_dev::SecureDev;
 use crate::{
     open_files::limit_connections,
+    remote::{bucket_url, read_key},
     settings::{ConsoleMode, ConsoleSettings, FileSettings, Listeners, NodeSettings},
     signals::Signals,
 };
@@ -35,6 +36,7 @@ const SQS_PORT: u16 = 9324;
 Examples:
   quipu dev
   quipu dev --secure
+  quipu dev --bucket ./quipu-bucket
   quipu dev --data-dir /tmp/scratch --kafka-listen 127.0.0.1:19092")]
 pub(crate) struct DevArgs {
     /// Turn on TLS, authentication and ACLs. The certificates and the password of the user admin
@@ -89,6 +91,9 @@ pub(crate) async fn dev(args: DevArgs) -> Result<()> {
         .secure
         .then(|| SecureDev::prepare(&mut settings))
         .transpose()?;
+    if let Some(dir) = settings.bucket.as_ref().filter(|it| !it.contains(':')) {
+        std::fs::create_dir_all(dir).with_context(|| format!("cannot create the bucket {dir}"))?;
+    }
     let listeners = settings.client_listeners()?;
     let mut config = broker_config(NodeId::new(1), &settings, &listeners)?;
     let data_dirs = [&config.data_dir]
@@ -205,6 +210,17 @@ fn broker_config(
         .clone_from(&listeners.grpc[0].advertised);
     config.further_grpc_listeners = listeners.grpc[1..].to_vec();
     config.rejoin = settings.rejoin == Some(true);
+    config.first_bucket = settings
+        .bucket
+        .as_deref()
+        .filter(|it| !it.is_empty())
+        .map(bucket_url)
+        .transpose()?;
+    config.bucket_key = settings
+        .bucket_key_file
+        .as_deref()
+        .map(read_key)
+        .transpose()?;
     config.default_partitions = settings.default_partitions.unwrap_or(1);
     ensure!(
         (1..=10_000).contains(&config.default_partitions),

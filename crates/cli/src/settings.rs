@@ -125,6 +125,14 @@ pub(crate) struct NodeSettings {
     /// compaction [default: 32MiB]
     #[arg(long, env = "QUIPU_COMPACTION_RATE", value_name = "BYTES")]
     pub(crate) compaction_rate: Option<String>,
+    /// The bucket for backups and tiered storage, if the cluster has none yet: s3://BUCKET/PREFIX,
+    /// gs://BUCKET/PREFIX, az://CONTAINER/PREFIX or a directory
+    #[arg(long, env = "QUIPU_BUCKET", value_name = "URL")]
+    pub(crate) bucket: Option<String>,
+    /// A file with at least 32 random characters, the same on all nodes. Restore points have users
+    /// and push subscriptions only if this key encrypts them
+    #[arg(long, env = "QUIPU_BUCKET_KEY_FILE", value_name = "FILE")]
+    pub(crate) bucket_key_file: Option<PathBuf>,
     #[command(flatten)]
     #[serde(flatten)]
     pub(crate) console: ConsoleSettings,
@@ -161,6 +169,8 @@ impl NodeSettings {
             memory: self.memory.or(other.memory),
             catch_up_rate: self.catch_up_rate.or(other.catch_up_rate),
             compaction_rate: self.compaction_rate.or(other.compaction_rate),
+            bucket: self.bucket.or(other.bucket),
+            bucket_key_file: self.bucket_key_file.or(other.bucket_key_file),
             rack: self.rack.or(other.rack),
             max_connections: self.max_connections.or(other.max_connections),
             console: self.console.or(other.console),

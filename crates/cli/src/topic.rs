@@ -124,6 +124,8 @@ Examples:
         #[command(flatten)]
         connect: ConnectArgs,
     },
+    /// Bring a topic back from a restore point, also a deleted one
+    Restore(crate::remote::RestoreTopicArgs),
 }
 
 /// The end of the range of records to delete.
@@ -175,6 +177,7 @@ impl Shared {
 
 pub(crate) async fn run(args: TopicArgs) -> Result<()> {
     match args.command {
+        TopicCommand::Restore(args) => crate::remote::restore_topic(args).await,
         TopicCommand::Create {
             name,
             partitions,

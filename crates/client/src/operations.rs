@@ -3,12 +3,16 @@
 use std::sync::Arc;
 
 pub use quipu_proto::v1::{
-    AlterClusterConfigRequest as ClusterConfigChange, ClusterSetting, ConnectionQuota,
-    DescribeActivityResponse as Activity, LostPartition, MoveProgress, RequestQuota, UsageQuotas,
+    AlterClusterConfigRequest as ClusterConfigChange, BucketStatus, ClusterSetting,
+    ConnectionQuota, DescribeActivityResponse as Activity, LostPartition, MoveProgress,
+    RequestQuota, RestoreCluster, RestorePointSummary, RestoreRequest, RestoreResponse,
+    RestoreTopic, TopicTiers, UsageQuotas, VerifyBucketRequest, VerifyBucketResponse,
+    restore_request::Scope as RestoreScope,
 };
 use quipu_proto::v1::{
-    DescribeActivityRequest, DescribeClusterConfigRequest, ListUsageQuotasRequest,
-    RecoverPartitionsRequest, SetMaintenanceRequest,
+    CreateRestorePointRequest, DescribeActivityRequest, DescribeBucketRequest,
+    DescribeClusterConfigRequest, ListUsageQuotasRequest, RecoverPartitionsRequest,
+    SetMaintenanceRequest,
 };
 
 use crate::{cluster::Cluster, error::Result, rpc::operations};
@@ -86,6 +90,48 @@ impl Operations {
     pub async fn activity(&self) -> Result<Activity> {
         let call = operations::DESCRIBE_ACTIVITY.with(&DescribeActivityRequest {});
         self.cluster.call_idempotent(&call).await
+    }
+
+    /// Returns the bucket of the cluster, its restore points, and the bytes in each tier.
+    ///
+    /// # Errors
+    /// Returns an error if no broker responds, or if the client is not authorized.
+    pub async fn bucket(&self) -> Result<BucketStatus> {
+        let call = operations::DESCRIBE_BUCKET.with(&DescribeBucketRequest {});
+        self.cluster.call_idempotent(&call).await
+    }
+
+    /// Uploads all committed records and stores a restore point.
+    ///
+    /// # Errors
+    /// Returns an error if the cluster cannot write to a bucket.
+    pub async fn create_restore_point(&self) -> Result<RestorePointSummary> {
+        let call = operations::CREATE_RESTORE_POINT.with(&CreateRestorePointRequest {});
+        self.cluster.call_idempotent(&call).await
+    }
+
+    /// Checks objects of one partition for a few seconds. The response has the offset for the next
+    /// call.
+    ///
+    /// # Errors
+    /// Returns an error if the partition has no leader, or if the bucket does not answer.
+    pub async fn verify_bucket(
+        &self,
+        request: &VerifyBucketRequest,
+    ) -> Result<VerifyBucketResponse> {
+        self.cluster
+            .call_idempotent(&operations::VERIFY_BUCKET.with(request))
+            .await
+    }
+
+    /// Starts to restore a topic or a whole cluster. [`Operations::bucket`] shows the progress.
+    ///
+    /// # Errors
+    /// Returns an error if there is no such restore point, or if it does not fit the cluster.
+    pub async fn restore(&self, request: &RestoreRequest) -> Result<RestoreResponse> {
+        self.cluster
+            .call_non_idempotent(&operations::RESTORE.with(request))
+            .await
     }
 
     /// Returns the partitions that [`Operations::recover`] would restore, and changes nothing.

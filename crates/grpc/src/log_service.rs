@@ -63,6 +63,7 @@ impl Log for LogService {
     ) -> Result<Response<Self::FetchStreamStream>, Status> {
         let (session, request) = accept(request)?;
         let fetch = Fetch {
+            waits_for_bucket: true,
             topic: &request.topic,
             partition: PartitionId::new(request.partition),
             offset: Offset::new(request.offset),
@@ -150,6 +151,7 @@ impl Log for LogService {
 /// Fetches batches for a client, up to the size that its quota allows.
 async fn read(session: &Session, request: &FetchRequest) -> Result<Fetched, BrokerError> {
     let fetch = Fetch {
+        waits_for_bucket: true,
         topic: &request.topic,
         partition: PartitionId::new(request.partition),
         offset: Offset::new(request.offset),

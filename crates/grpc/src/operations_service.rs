@@ -2,11 +2,13 @@
 
 use quipu_model::NodeId;
 use quipu_proto::v1::{
-    AlterClusterConfigRequest, AlterClusterConfigResponse, AlterUsageQuotaResponse, ClusterSetting,
-    ConnectionQuota, DescribeActivityRequest, DescribeActivityResponse,
-    DescribeClusterConfigRequest, DescribeClusterConfigResponse, ListUsageQuotasRequest,
-    LostPartition, MoveProgress, RecoverPartitionsRequest, RecoverPartitionsResponse, RequestQuota,
-    SetMaintenanceRequest, SetMaintenanceResponse, UsageQuotas, operations_server::Operations,
+    AlterClusterConfigRequest, AlterClusterConfigResponse, AlterUsageQuotaResponse, BucketStatus,
+    ClusterSetting, ConnectionQuota, CreateRestorePointRequest, DescribeActivityRequest,
+    DescribeActivityResponse, DescribeBucketRequest, DescribeClusterConfigRequest,
+    DescribeClusterConfigResponse, ListUsageQuotasRequest, LostPartition, MoveProgress,
+    RecoverPartitionsRequest, RecoverPartitionsResponse, RequestQuota, RestorePointSummary,
+    RestoreRequest, RestoreResponse, SetMaintenanceRequest, SetMaintenanceResponse, UsageQuotas,
+    VerifyBucketRequest, VerifyBucketResponse, operations_server::Operations,
 };
 use tonic::{Request, Response, Status};
 
@@ -119,6 +121,38 @@ impl Operations for OperationsService {
             .alter_connection_quota(quota, false)
             .await?;
         Ok(Response::new(AlterUsageQuotaResponse {}))
+    }
+
+    async fn describe_bucket(
+        &self,
+        request: Request<DescribeBucketRequest>,
+    ) -> Result<Response<BucketStatus>, Status> {
+        let (session, _) = accept(request)?;
+        Ok(Response::new(session.bucket().status().await?))
+    }
+
+    async fn create_restore_point(
+        &self,
+        request: Request<CreateRestorePointRequest>,
+    ) -> Result<Response<RestorePointSummary>, Status> {
+        let (session, _) = accept(request)?;
+        Ok(Response::new(session.bucket().create_point().await?))
+    }
+
+    async fn verify_bucket(
+        &self,
+        request: Request<VerifyBucketRequest>,
+    ) -> Result<Response<VerifyBucketResponse>, Status> {
+        let (session, request) = accept(request)?;
+        Ok(Response::new(session.bucket().verify(request).await?))
+    }
+
+    async fn restore(
+        &self,
+        request: Request<RestoreRequest>,
+    ) -> Result<Response<RestoreResponse>, Status> {
+        let (session, request) = accept(request)?;
+        Ok(Response::new(session.bucket().restore(request).await?))
     }
 
     async fn list_usage_quotas(

@@ -7,11 +7,13 @@ use std::{
     time::Duration,
 };
 
-use quipu_model::{ConfigError, TopicConfig, TopicName};
+use quipu_model::{ConfigError, RemoteConfig, TopicConfig, TopicName};
 use quipu_proto::v1::AlterClusterConfigRequest;
 
 use crate::error::{BrokerError, Reason};
 
+/// No transaction can begin before this topic exists.
+pub(crate) const TRANSACTIONS_TOPIC: &str = "__transaction_state";
 /// The maximum number of partitions of a topic.
 pub(crate) const MAX_PARTITIONS: u32 = 10_000;
 /// The maximum number of replicas of a partition.
@@ -46,7 +48,7 @@ const TOPIC_DEFAULTS: [(&str, &str); 15] = [
     ("message.max.bytes", "max.message.bytes"),
 ];
 /// The other settings with their defaults. An empty one depends on the node or on the cluster.
-const DEFAULTS: [(&str, &str); 10] = [
+const DEFAULTS: [(&str, &str); 15] = [
     ("auto.create.topics.enable", ""),
     ("default.replication.factor", ""),
     ("delete.topic.enable", "true"),
@@ -57,6 +59,11 @@ const DEFAULTS: [(&str, &str); 10] = [
     ("quipu.compaction.rate.bytes", ""),
     ("quipu.disk.limit.percent", "80"),
     ("quipu.healing.delay.ms", "900000"),
+    (BucketConfig::URL, ""),
+    (BucketConfig::READ_ONLY, "false"),
+    (BucketConfig::POINT_INTERVAL, "300000"),
+    (BucketConfig::RESTORE_WINDOW, "86400000"),
+    (BucketConfig::DELIVERY_PAUSED, "false"),
 ];
 const MAX_DELAY_MS: u64 = 365 * 24 * 3600 * 1000;
 
@@ -73,6 +80,7 @@ pub struct ClusterSetting {
 #[derive(Clone, Debug)]
 pub struct ClusterConfig {
     pub(crate) given: HashMap<String, String>,
+    pub bucket: BucketConfig,
     topic_defaults: TopicConfig,
     pub partitions: Option<u32>,
     pub(crate) replication_factor: Option<u32>,
@@ -86,6 +94,56 @@ pub struct ClusterConfig {
     pub balance_interval: Duration,
     /// The use of a disk above which it receives no replicas and gives some away.
     pub(crate) disk_limit_percent: u64,
+}
+
+/// The settings of the bucket and of restores.
+#[derive(Clone, Debug)]
+pub struct BucketConfig {
+    pub url: Option<String>,
+    /// Whether the cluster changes nothing in the bucket.
+    pub is_read_only: bool,
+    pub point_interval: Duration,
+    /// The time for which a restore point stays, with the objects that it needs.
+    pub restore_window: Duration,
+    /// Whether schedules and push subscriptions wait. A restored cluster would repeat their work.
+    pub is_delivery_paused: bool,
+}
+
+impl BucketConfig {
+    pub const URL: &'static str = "quipu.bucket.url";
+    pub const READ_ONLY: &'static str = "quipu.bucket.read.only";
+    const POINT_INTERVAL: &'static str = "quipu.restore.interval.ms";
+    const RESTORE_WINDOW: &'static str = "quipu.restore.window.ms";
+    pub const DELIVERY_PAUSED: &'static str = "quipu.delivery.paused";
+
+    pub(crate) fn knows(name: &str) -> bool {
+        [
+            Self::URL,
+            Self::READ_ONLY,
+            Self::POINT_INTERVAL,
+            Self::RESTORE_WINDOW,
+            Self::DELIVERY_PAUSED,
+        ]
+        .contains(&name)
+    }
+
+    fn new(values: &Values<'_>) -> Result<Self, ConfigError> {
+        Ok(Self {
+            url: values
+                .text(Self::URL)
+                .filter(|it| !it.is_empty())
+                .map(str::to_owned),
+            is_read_only: values.switch(Self::READ_ONLY)? == Some(true),
+            point_interval: values.delay(Self::POINT_INTERVAL)?,
+            restore_window: values.delay(Self::RESTORE_WINDOW)?,
+            is_delivery_paused: values.switch(Self::DELIVERY_PAUSED)? == Some(true),
+        })
+    }
+
+    /// Returns whether the cluster uploads records and takes restore points.
+    pub fn is_written(&self) -> bool {
+        self.url.is_some() && !self.is_read_only
+    }
 }
 
 impl Default for ClusterConfig {
@@ -120,6 +178,7 @@ impl ClusterConfig {
         let catch_up_rate = values.number("quipu.catch.up.rate.bytes", 1024..=*any().end())?;
         Ok(Self {
             topic_defaults,
+            bucket: BucketConfig::new(&values)?,
             partitions: partitions.map(|it| it as u32),
             replication_factor: factor.map(|it| it as u32),
             auto_create_topics: values.switch("auto.create.topics.enable")?,
@@ -134,6 +193,11 @@ impl ClusterConfig {
                 .unwrap_or(100),
             given,
         })
+    }
+
+    /// Returns the settings that were set.
+    pub fn given(&self) -> &HashMap<String, String> {
+        &self.given
     }
 
     /// Returns whether the cluster has a setting with this name.
@@ -179,6 +243,13 @@ impl ClusterConfig {
             if let Some(value) = settings.get(name) {
                 config.set(name, value.trim())?;
             }
+        }
+        // A restored cluster starts without transactions.
+        if self.bucket.is_written() && name.as_str() != TRANSACTIONS_TOPIC {
+            config.remote = RemoteConfig::new(settings, config.cleanup.compact);
+        }
+        if config.remote.is_tiered && !settings.contains_key("segment.bytes") {
+            config.segment_bytes = config.segment_bytes.min(RemoteConfig::SEGMENT_BYTES);
         }
         Ok(config)
     }

@@ -276,7 +276,9 @@ impl Controller {
         author: Author<'a>,
     ) -> BoxFuture<'a, Result<Changed, BrokerError>> {
         Box::pin(async move {
-            if change.encoded_len() > Self::MAX_CHANGE_BYTES {
+            // A restore is one change, so that it takes effect completely or not at all.
+            let is_restore = matches!(change, Change::RestoreTopics(_));
+            if change.encoded_len() > Self::MAX_CHANGE_BYTES && !is_restore {
                 return Err(BrokerError::new(
                     Reason::InvalidRequest,
                     "the change exceeds 1 MB: split it into several requests",

@@ -2,10 +2,11 @@
 
 mod cluster_settings;
 mod nodes;
+mod restore;
 
 use std::{collections::HashMap, sync::Arc};
 
-use quipu_model::{NodeId, TopicId, TopicName};
+use quipu_model::{NodeId, RemoteConfig, TopicId, TopicName};
 use quipu_proto::{
     internal::v1::{
         PartitionAssignment, PartitionsAdded, ProducerIdsReserved, ReassignmentBegun,
@@ -99,6 +100,7 @@ fn decide_change(image: &MetadataImage, change: Change, down: &[NodeId]) -> Deci
         Change::AlterClusterConfig(alter) => alter_cluster_config(image, alter),
         Change::SetMaintenance(request) => set_maintenance(image, request),
         Change::DeclareLost(lost) => declare_lost(image, &node_ids(&lost.nodes)),
+        Change::RestoreTopics(restore) => restore::restore_topics(image, restore, down),
         Change::AlterGroup(alter) => Ok(image.group_configs.decide(alter)?.into_iter().collect()),
     }
 }
@@ -165,6 +167,7 @@ fn create_topic(image: &MetadataImage, new: CreateTopic, id: TopicId, down: &[No
     };
     let replicas = partitions.first().map_or(0, |first| first.replicas.len());
     check_min_insync_replicas(&new.config, replicas)?;
+    check_tiered(image, &name, &new.config)?;
     let settings = StoredSettings::new(new.config)?;
     Ok(vec![Record::TopicCreated(TopicCreated {
         name: new.name,
@@ -173,6 +176,28 @@ fn create_topic(image: &MetadataImage, new: CreateTopic, id: TopicId, down: &[No
         config: settings.config,
         as_given: settings.as_given,
     })])
+}
+
+/// Compaction needs all records on the disk.
+fn check_tiered(
+    image: &MetadataImage,
+    name: &TopicName,
+    settings: &HashMap<String, String>,
+) -> Result<(), BrokerError> {
+    let config = &image.cluster_config;
+    if config.bucket.url.is_some()
+        && RemoteConfig::is_enabled(settings)
+        && config.topic_config(name, settings)?.cleanup.compact
+    {
+        return Err(refused(
+            Reason::InvalidConfig,
+            format!(
+                "topic {name} cannot be both compacted and tiered: remove {}; the bucket has a backup of the topic without it",
+                RemoteConfig::ENABLE
+            ),
+        ));
+    }
+    Ok(())
 }
 
 /// Selects the replicas of a new topic.
@@ -332,6 +357,7 @@ fn alter_topic(image: &MetadataImage, alter: AlterTopic) -> Decided {
     if settings == *topic.settings {
         return Ok(Vec::new());
     }
+    check_tiered(image, &topic.name, &settings)?;
     let settings = StoredSettings::new(settings)?;
     Ok(vec![Record::TopicConfigChanged(TopicConfigChanged {
         topic_id: id_of(&topic),

@@ -312,6 +312,7 @@ impl From<ReadError> for BrokerError {
         let reason = match &error {
             ReadError::OutOfRange { .. } => Reason::OffsetOutOfRange,
             ReadError::Damaged(_) => Reason::PartitionDamaged,
+            ReadError::Bucket { error, .. } if error.is_damage() => Reason::PartitionDamaged,
             _ => Reason::StorageFailed,
         };
         Self::new(reason, error.to_string())

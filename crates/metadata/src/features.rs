@@ -6,18 +6,23 @@
 
 use quipu_proto::internal::v1::metadata_record::Record;
 
-use crate::group_configs::is_push_setting;
+use crate::{
+    cluster_config::{BucketConfig, TRANSACTIONS_TOPIC},
+    group_configs::is_push_setting,
+};
 
 /// The level of this version. Increase it for each new kind of record.
-pub const FEATURE_LEVEL: u32 = 5;
+pub const FEATURE_LEVEL: u32 = 6;
+
+/// The level of the bucket, its entries in the logs of partitions, and restores.
+const BUCKET_LEVEL: u32 = 6;
 /// The level of the quotas for requests and connections.
 pub const USAGE_QUOTAS_LEVEL: u32 = 5;
 /// The level of cluster settings, maintenance, healing, balance and forced recovery.
 pub const OPERATIONS_LEVEL: u32 = 4;
 /// The level from which a replica tracks transactions.
 pub const TRANSACTIONS_LEVEL: u32 = 2;
-/// No transaction can begin before this topic exists, so its record has their level.
-pub(crate) const TRANSACTIONS_TOPIC: &str = "__transaction_state";
+
 /// The level of push subscriptions. An older node would not deliver their messages. It would also
 /// reveal their secrets, and let any client with rights on a group change them.
 const PUSH_LEVEL: u32 = 3;
@@ -29,6 +34,10 @@ pub(crate) fn level_of(record: &Record) -> u32 {
         Record::GroupConfigChanged(it) if it.config.keys().any(|name| is_push_setting(name)) => {
             PUSH_LEVEL
         }
+        Record::ClusterConfigChanged(it) if it.config.keys().any(|it| BucketConfig::knows(it)) => {
+            BUCKET_LEVEL
+        }
+        Record::TopicRestoreChanged(_) => BUCKET_LEVEL,
         Record::Node(_)
         | Record::TopicCreated(_)
         | Record::TopicConfigChanged(_)

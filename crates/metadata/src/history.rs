@@ -52,12 +52,12 @@ pub(crate) fn describe(record: &Record, image: &MetadataImage) -> Vec<String> {
             it.name,
             id(&it.topic_id),
             it.partitions.len(),
-            settings(&it.config)
+            topic_settings(&it.config, &it.as_given)
         ),
         Record::TopicConfigChanged(it) => format!(
             "gave topic {} {}",
             topic(&it.topic_id),
-            settings(&it.config)
+            topic_settings(&it.config, &it.as_given)
         ),
         Record::TopicDeleted(it) if it.name.is_empty() => {
             format!("deleted topic {}", topic(&it.topic_id))
@@ -100,6 +100,14 @@ pub(crate) fn describe(record: &Record, image: &MetadataImage) -> Vec<String> {
             topic(&it.topic_id),
             it.survivors
         ),
+        Record::TopicRestoreChanged(it) => match &it.restore {
+            Some(restore) => format!(
+                "started to restore topic {} from {}",
+                topic(&it.topic_id),
+                restore.point
+            ),
+            None => format!("restored topic {}", topic(&it.topic_id)),
+        },
         Record::UserChanged(it) => user(it),
         Record::ClientQuotaChanged(it) => quota(&v1::Quota {
             client_id: it.client_id.clone(),
@@ -138,6 +146,13 @@ fn settings(settings: &HashMap<String, String>) -> String {
         true => "default settings".to_owned(),
         false => format!("the settings {:?}", BTreeMap::from_iter(shown)),
     }
+}
+
+/// Some settings with an effect are stored only as they were given.
+fn topic_settings(config: &HashMap<String, String>, as_given: &HashMap<String, String>) -> String {
+    let mut all = as_given.clone();
+    all.extend(config.clone());
+    settings(&all)
 }
 
 fn user(user: &UserChanged) -> String {

@@ -1,6 +1,7 @@
 //! The state of the cluster metadata after its records are applied.
 
 mod error;
+mod restore;
 mod snapshot;
 
 use std::{
@@ -16,7 +17,7 @@ use quipu_model::{
 use quipu_proto::internal::v1::{
     ClusterConfigChanged, ClusterFormed, MetadataRecord, NodeRegistered, NodeStateChanged,
     PartitionRecovered, PartitionsAdded, ProducerIdsReserved, ReassignmentBegun, ReassignmentDone,
-    TopicConfigChanged, TopicCreated, TopicDeleted, metadata_record::Record,
+    TopicConfigChanged, TopicCreated, TopicDeleted, TopicRestore, metadata_record::Record,
 };
 use uuid::Uuid;
 
@@ -43,6 +44,8 @@ pub struct Topic {
     pub settings: Arc<HashMap<String, String>>,
     /// The effective configuration, including defaults.
     pub config: TopicConfig,
+    /// Set until all partitions have the records of their restore point.
+    pub restore: Option<Arc<TopicRestore>>,
 }
 
 impl Topic {
@@ -59,6 +62,7 @@ impl Topic {
             assignments: Arc::new([Assignment::new(Box::from(voters))]),
             settings: Arc::default(),
             config,
+            restore: None,
         }
     }
 
@@ -135,7 +139,7 @@ impl MetadataImage {
         TopicId::from_bytes([0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 2]);
 
     /// The name of the topic that stores the state of transactions.
-    pub const TRANSACTIONS_TOPIC: &'static str = super::features::TRANSACTIONS_TOPIC;
+    pub const TRANSACTIONS_TOPIC: &'static str = super::cluster_config::TRANSACTIONS_TOPIC;
     /// The id of `__transaction_state`, which is the same in every cluster.
     pub const TRANSACTIONS_TOPIC_ID: TopicId =
         TopicId::from_bytes([0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 3]);
@@ -239,6 +243,7 @@ impl MetadataImage {
             Record::ClusterConfigChanged(changed) => self.change_cluster_config(changed),
             Record::NodeStateChanged(changed) => self.change_node_state(changed),
             Record::PartitionRecovered(recovered) => self.recover_partition(&recovered),
+            Record::TopicRestoreChanged(changed) => self.change_restore(changed),
             Record::UserQuotaChanged(quota) => {
                 Arc::make_mut(&mut self.quotas).set(quota);
                 Ok(())
@@ -332,7 +337,7 @@ impl MetadataImage {
     fn change_cluster_config(&mut self, changed: ClusterConfigChanged) -> Result<(), ImageError> {
         let config = ClusterConfig::new(changed.config)?;
         let mut altered = Vec::new();
-        for topic in self.topics().filter(|topic| !topic.is_hidden()) {
+        for topic in self.topics().filter(|topic| !topic.is_cluster_metadata()) {
             let effective = config.topic_config(&topic.name, &topic.settings)?;
             if effective != topic.config {
                 altered.push(Topic {
@@ -430,6 +435,7 @@ impl MetadataImage {
             settings,
             name,
             id,
+            restore: None,
             assignments: created.partitions.iter().map(Assignment::from).collect(),
         };
         self.put(topic);

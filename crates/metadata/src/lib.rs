@@ -33,7 +33,7 @@ mod upkeep;
 pub use access::{decode_acl, derive_credentials, encode_acl, encode_credential};
 pub use assignment::Assignment;
 pub use balance::{Move, plan_moves};
-pub use cluster_config::{ClusterConfig, ClusterSetting};
+pub use cluster_config::{BucketConfig, ClusterConfig, ClusterSetting};
 pub use controller::{Controller, ControllerChannel};
 pub use decide::{
     default_replication_factor, internal_topic_error, shortened_topics, validate_change,

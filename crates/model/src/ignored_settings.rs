@@ -1,8 +1,8 @@
-//! Kafka's topic settings that have no effect in Quipu.
+//! Kafka's topic settings that are stored as given. Only those of [`RemoteConfig`] have an effect.
 
 use std::collections::HashMap;
 
-use crate::ConfigError;
+use crate::{ConfigError, RemoteConfig};
 
 /// A topic setting of Kafka that has no effect in Quipu. Its value is validated, stored and
 /// reported. Tools that compare the settings of a topic with the requested ones therefore find no
@@ -118,6 +118,7 @@ impl IgnoredSetting {
         Self::ALL
             .iter()
             .filter(is_changed)
+            .filter(|it| !RemoteConfig::NAMES.contains(&it.name))
             .map(|it| it.name)
             .collect()
     }

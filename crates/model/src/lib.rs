@@ -14,6 +14,7 @@ mod numbers;
 mod partitioner;
 pub mod pem;
 mod redriven_offsets;
+mod remote_config;
 mod rfc3339;
 mod shell;
 pub mod text;
@@ -34,6 +35,7 @@ pub use numbers::{
 };
 pub use partitioner::{murmur2, partition_for_key};
 pub use redriven_offsets::RedrivenOffsets;
+pub use remote_config::RemoteConfig;
 pub use shell::shell_word;
 pub use topic_config::{ConfigError, TopicConfig};
 pub use topic_values::{CleanupPolicy, Ratio, TimestampType};

@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 
 use crate::{
+    RemoteConfig,
     batch::Compression,
     topic_values::{CleanupPolicy, Ratio, TimestampType},
 };
@@ -54,6 +55,8 @@ pub struct TopicConfig {
     /// `compression.type`: the codec to which the leader converts batches. With producer, batches
     /// keep their codec.
     pub compression: Option<Compression>,
+    /// The use of the bucket.
+    pub remote: RemoteConfig,
 }
 
 /// The maximum of settings with 64 bits. As a time in milliseconds, it means no limit.
@@ -81,6 +84,7 @@ impl Default for TopicConfig {
             timestamp_before_max_ms: Self::FOREVER_MS,
             timestamp_after_max_ms: Self::FOREVER_MS,
             compression: None,
+            remote: RemoteConfig::default(),
         }
     }
 }

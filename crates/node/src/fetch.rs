@@ -5,6 +5,7 @@ mod stream;
 use std::{sync::Arc, time::Duration};
 
 use bytes::Bytes;
+use futures::FutureExt;
 use quipu_metadata::{BrokerError, NodeAddress, Reason};
 use quipu_model::{Isolation, LeaderEpoch, Offset, PartitionId};
 use quipu_replication::Partition;
@@ -37,6 +38,9 @@ pub struct Fetch<'a> {
     pub max_wait: Duration,
     /// The rack of the client. Empty if the client reads from the leader.
     pub rack: &'a str,
+    /// If `false`, a fetch of evicted records starts their download, and returns no batches until
+    /// they have arrived. A request for several partitions must not wait for one of them.
+    pub waits_for_bucket: bool,
 }
 
 impl Fetch<'_> {
@@ -62,6 +66,8 @@ pub struct Fetched {
     pub leader_epoch: LeaderEpoch,
     /// The replica in the client's rack that it should read from. There are no batches then.
     pub nearer_replica: Option<NodeAddress>,
+    /// Whether there are no batches because they are on their way from the bucket.
+    pub is_downloading: bool,
     has_transactions: bool,
 }
 
@@ -81,6 +87,7 @@ impl Fetched {
             log_start: partition.start_offset(),
             leader_epoch: partition.leader().1,
             nearer_replica: None,
+            is_downloading: false,
             has_transactions: read.has_transactions,
         }
     }
@@ -173,8 +180,18 @@ impl Fetcher {
                 request.isolation,
                 ends,
                 role,
-            )
-            .await;
+            );
+            let read = match !request.waits_for_bucket && partition.is_evicted(request.offset) {
+                true => read.now_or_never(),
+                false => Some(read.await),
+            };
+            let Some(read) = read else {
+                let read = no_batches(request.offset);
+                return Ok(Fetched {
+                    is_downloading: true,
+                    ..Fetched::new(partition, ends, read, Vec::new())
+                });
+            };
             let (read, aborted) =
                 read.map_err(|error| self.node.with_partition_name(partition.key(), error))?;
             let batches = &read.bytes;
@@ -242,6 +259,14 @@ impl Fetcher {
             () = moved => {}
             () = elsewhere => {}
             () = found.running.stopped.cancelled() => {}
+        }
+    }
+
+    /// Resolves when the download that a fetch has started has ended.
+    pub async fn downloaded(&self, topic: &str, partition: PartitionId, offset: Offset) {
+        if let Ok(found) = self.node.find(topic, partition) {
+            // The next fetch gets the batches, or the error.
+            drop(found.running.partition.read(offset, 0).await);
         }
     }
 

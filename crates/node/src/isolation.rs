@@ -5,6 +5,7 @@ use std::ops::Range;
 use bytes::Bytes;
 use quipu_model::{Isolation, Offset, batch::BatchHeader};
 use quipu_replication::Partition;
+pub use quipu_storage::batch_places;
 use quipu_storage::{AbortedTransaction, ReadBatches, ReadError};
 
 /// The size from which consecutive visible batches form a message of their own. For fewer bytes, a
@@ -123,17 +124,6 @@ pub fn visible_batches(read: ReadBatches, aborted: Vec<AbortedTransaction>) -> R
             .map_or(read.next_offset, |run| run.first_offset),
         ..read
     }
-}
-
-/// Returns the header and the position of each complete batch.
-pub fn batch_places(bytes: &[u8]) -> impl Iterator<Item = (BatchHeader, Range<usize>)> {
-    let mut position = 0;
-    std::iter::from_fn(move || {
-        let header = BatchHeader::parse(bytes.get(position..)?).ok()?;
-        let place = position..position + header.total_len();
-        position = place.end;
-        (position <= bytes.len()).then_some((header, place))
-    })
 }
 
 #[cfg(test)]

@@ -76,6 +76,8 @@ impl Queues {
     }
 }
 
+const PAUSE_POLL_INTERVAL: Duration = Duration::from_secs(1);
+
 /// A record for the target topic. It has the offset of the original.
 struct Copied {
     record: Record,
@@ -99,6 +101,18 @@ impl LedQueue<'_> {
                     .controller()?
                     .delete_topic(self.topic.name.as_str(), None)
                     .await;
+            }
+            if self
+                .queues
+                .node
+                .metadata
+                .image()
+                .cluster_config
+                .bucket
+                .is_delivery_paused
+            {
+                sleep(PAUSE_POLL_INTERVAL).await;
+                return Ok(());
             }
             is_busy = !self.find_due(&scheduled::queue_of(target)?.group).await?;
         }

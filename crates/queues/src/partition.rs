@@ -180,9 +180,7 @@ impl QueueEvents {
     fn follow_metadata(&self, queues: &mut QueueCoordinator, now: Now, effects: &mut Effects) {
         let image = self.metadata.image();
         queues.settings_changed(image.group_configs.queues(), effects);
-        if image.has_lost_nodes
-            && let Some(end) = image.assignment(self.data).and_then(|it| it.recovered_end)
-        {
+        if let Some(end) = image.assignment(self.data).and_then(|it| it.recovered_end) {
             queues.rewind(now, end, effects);
         }
     }

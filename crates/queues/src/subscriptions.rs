@@ -95,7 +95,11 @@ impl Queues {
         mut before: HashMap<(TopicId, GroupId), Running>,
     ) -> HashMap<(TopicId, GroupId), Running> {
         let (image, mut now) = (self.node.metadata.image(), HashMap::new());
-        for (topic, group, target) in image.subscriptions().filter(|it| !it.2.is_disabled) {
+        let is_paused = image.cluster_config.bucket.is_delivery_paused;
+        for (topic, group, target) in image
+            .subscriptions()
+            .filter(|it| !it.2.is_disabled && !is_paused)
+        {
             let key = (topic.id, group.clone());
             let mut running = match before.remove(&key) {
                 Some(kept) if Arc::ptr_eq(&kept.pusher.target, target) => kept,

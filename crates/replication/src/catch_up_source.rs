@@ -39,7 +39,7 @@ impl Partition {
             };
             let CopyRequest { from, up_to, .. } = request;
             if from > end || (up_to > end && !uncommitted) {
-                let start = self.start_offset();
+                let start = self.log().state().start_offset;
                 return Ok(CopyResponse::OutOfRange { start, end });
             }
             let max_bytes = MAX_COPY_BYTES.min(request.max_bytes as usize);
@@ -66,7 +66,7 @@ impl Partition {
                     Ok(CopyResponse::OutOfRange { start, end })
                 }
                 Err(ReadError::Damaged(damage)) => Err(ReserveError::Damaged(damage).into()),
-                Err(error @ ReadError::Io { .. }) => Err(failed(&error)),
+                Err(error) => Err(failed(&error)),
             }
         })
     }

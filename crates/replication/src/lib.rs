@@ -37,6 +37,8 @@ mod raft_handle;
 mod raft_messages;
 mod read_committed;
 mod receive;
+mod remote;
+mod remote_store;
 mod repair;
 mod replica;
 mod replicator;
@@ -66,6 +68,8 @@ pub use messages::{
     TransferResponse, VoteRequest, VoteResponse,
 };
 pub use partition::Partition;
+pub use remote::{RemoteError, RestoreMethod, SweepPlan, Verified};
+pub use remote_store::RemoteStore;
 pub use replicator::{Replicator, StartMode};
 pub use tasks::{TaskFailure, TaskOwner};
 pub use transport::{AppendResponseStream, NoPeers, Transport, TransportError, TransportFuture};

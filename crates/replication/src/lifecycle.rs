@@ -125,6 +125,7 @@ impl Lifecycle {
                 |leader: &NodeId| *leader != self.replica.node && self.awaits_leader();
             return Leadership {
                 leader: now.leader.filter(|leader| !is_outdated(leader)),
+                ready: now.ready && !self.replica.is_restoring(),
                 ..now
             };
         }

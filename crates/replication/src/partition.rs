@@ -33,6 +33,7 @@ use crate::{
     producer_locks::ProducerLocks,
     quiescence::Quiescence,
     raft_handle::{Raft, RaftHandle},
+    remote_store::{RemoteStore, Uploads},
     repair::Repairer,
     replica::Replica,
     tasks::TaskOwner,
@@ -68,6 +69,8 @@ pub(crate) struct Inner {
     /// The bytes of the current catch-up that have arrived.
     pub(crate) copied_bytes: AtomicU64,
     pub(crate) producer_locks: ProducerLocks,
+    pub(crate) remote: Arc<RemoteStore>,
+    pub(crate) uploads: Uploads,
     pub(crate) lifecycle: Arc<Lifecycle>,
     pub(crate) quiescence: Arc<Quiescence>,
     pub(crate) repairer: Repairer,
@@ -110,6 +113,7 @@ impl Partition {
     pub(crate) fn leading(&self) -> Result<(RaftHandle, Term), AppendError> {
         let raft_handle = self.raft_handle()?;
         match raft_handle.leading() {
+            Ok(_) if self.is_restoring() => Err(self.not_leader(None)),
             Ok(term) => Ok((raft_handle, term)),
             Err(leader) => Err(self.not_leader(leader)),
         }
@@ -175,12 +179,38 @@ impl Partition {
     /// memory is first read on a thread that may block.
     pub async fn read(&self, from: Offset, max_bytes: usize) -> Result<ReadBatches, ReadError> {
         let up_to = self.inner.replica.high_watermark();
-        if self.is_cached(from) {
-            return self.log().read(from, max_bytes, up_to);
+        let local = match self.is_cached(from) {
+            true => self.log().read(from, max_bytes, up_to),
+            false => {
+                self.read_uncached(from, max_bytes, up_to, PartitionLog::read)
+                    .await
+            }
+        };
+        match local {
+            Err(ReadError::Evicted { .. }) => {
+                Ok(self.read_evicted(from, max_bytes, up_to).await?.0)
+            }
+            local => local,
+        }
+    }
+
+    /// Loads batches into memory on a thread that may block, and then calls `read`.
+    pub(crate) async fn read_uncached<T: Send + 'static>(
+        &self,
+        from: Offset,
+        max_bytes: usize,
+        up_to: Offset,
+        read: fn(&PartitionLog, Offset, usize, Offset) -> Result<T, ReadError>,
+    ) -> Result<T, ReadError> {
+        if self.is_evicted(from) {
+            return Err(ReadError::Evicted {
+                key: self.key(),
+                offset: from,
+            });
         }
         self.blocking(move |log| {
             log.populate(from, max_bytes, up_to)?;
-            log.read(from, max_bytes, up_to)
+            read(log, from, max_bytes, up_to)
         })
         .await
     }
@@ -211,7 +241,7 @@ impl Partition {
 
     /// Returns the log start offset, the first offset that the partition retains.
     pub fn start_offset(&self) -> Offset {
-        self.log().state().start_offset
+        self.log().log_start()
     }
 
     /// Returns the offset after the last record of this replica, whether it is committed or not.
@@ -231,8 +261,16 @@ impl Partition {
     ) -> BoxFuture<'_, Result<Option<TimestampedOffset>, ReadError>> {
         Box::pin(async move {
             let up_to = self.inner.replica.high_watermark();
-            self.blocking(move |log| log.offset_for_timestamp(timestamp, up_to))
-                .await
+            self.search_tiers(|tiers| async move {
+                match self.find_evicted(&tiers, timestamp).await? {
+                    None => {
+                        self.blocking(move |log| log.offset_for_timestamp(timestamp, up_to))
+                            .await
+                    }
+                    found => Ok(found),
+                }
+            })
+            .await
         })
     }
 
@@ -251,8 +289,13 @@ impl Partition {
             // After the timeout, only committed records are considered.
             let _ = tokio::time::timeout(COMMIT_TIMEOUT, waiting).await;
             let up_to = self.inner.replica.high_watermark();
-            self.blocking(move |log| log.offset_of_max_timestamp(up_to))
-                .await
+            self.search_tiers(|tiers| async move {
+                let local = self
+                    .blocking(move |log| log.offset_of_max_timestamp(up_to))
+                    .await?;
+                Ok(self.newest_evicted(&tiers, local).await?.or(local))
+            })
+            .await
         })
     }
 
@@ -268,7 +311,16 @@ impl Partition {
         Box::pin(async move {
             let up_to = self.inner.replica.high_watermark();
             let term = Term::new(u64::try_from(epoch.get()).unwrap_or(0));
-            self.blocking(move |log| log.end_of_term(term, up_to)).await
+            self.search_tiers(|tiers| async move {
+                match tiers.remote.end_of_epoch(epoch) {
+                    Some((epoch, end)) if end < tiers.local_start => {
+                        let term = Term::new(u64::try_from(epoch.get()).unwrap_or(0));
+                        Ok(Some(TermEnd { term, end }))
+                    }
+                    _ => self.blocking(move |log| log.end_of_term(term, up_to)).await,
+                }
+            })
+            .await
         })
     }
 

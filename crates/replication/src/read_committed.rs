@@ -1,7 +1,7 @@
 //! The state of transactions in a partition, and reads that respect it.
 
 use quipu_model::{Offset, ProducerId};
-use quipu_storage::{AbortedTransaction, ProducerEntry, ReadBatches, ReadError};
+use quipu_storage::{AbortedTransaction, PartitionLog, ProducerEntry, ReadBatches, ReadError};
 
 use crate::partition::Partition;
 
@@ -33,14 +33,17 @@ impl Partition {
         stable: Offset,
     ) -> Result<(ReadBatches, Vec<AbortedTransaction>), ReadError> {
         let up_to = stable.max(from).min(self.inner().replica.high_watermark());
-        if self.is_cached(from) {
-            return self.log().read_committed(from, max_bytes, up_to);
+        let local = match self.is_cached(from) {
+            true => self.log().read_committed(from, max_bytes, up_to),
+            false => {
+                self.read_uncached(from, max_bytes, up_to, PartitionLog::read_committed)
+                    .await
+            }
+        };
+        match local {
+            Err(ReadError::Evicted { .. }) => self.read_evicted(from, max_bytes, up_to).await,
+            local => local,
         }
-        self.blocking(move |log| {
-            log.populate(from, max_bytes, up_to)?;
-            log.read_committed(from, max_bytes, up_to)
-        })
-        .await
     }
 
     /// Returns the producers that the log remembers, ordered by their ids. Uncommitted entries

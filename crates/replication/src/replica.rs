@@ -1,6 +1,9 @@
 //! The state that the components of a replica share.
 
-use std::sync::Arc;
+use std::sync::{
+    Arc,
+    atomic::{AtomicBool, Ordering::Relaxed},
+};
 
 use parking_lot::Mutex;
 use quipu_model::{LogId, NodeId, Offset, RaftIndex, Term};
@@ -67,6 +70,8 @@ pub(crate) struct Replica {
     pub(crate) applied_term: watch::Sender<Term>,
     /// Set if the group has lost its majority for good.
     pub(crate) forced_voters: watch::Sender<Option<Arc<ForcedVoters>>>,
+    /// Whether the partition was created to receive the records of a restore point.
+    pub(crate) awaits_restore: AtomicBool,
     high_watermark: watch::Sender<Offset>,
 }
 
@@ -150,6 +155,7 @@ impl Replica {
             requested_purge: watch::Sender::default(),
             applied_term: watch::Sender::new(Term::new(applied_term)),
             forced_voters: watch::Sender::default(),
+            awaits_restore: AtomicBool::new(false),
             high_watermark: watch::Sender::new(high_watermark),
         }
     }
@@ -194,9 +200,47 @@ impl Replica {
         };
         let index = RaftIndex::new(applied.index);
         if let Some((_, before)) = self.log.newest_control(ControlKind::Trim, index) {
-            self.requested_trim.send_replace(decode_trim(&before)?);
+            self.request_trim(decode_trim(&before)?);
         }
+        self.trim_to_objects();
         Ok(())
+    }
+
+    /// Lets the supervisor remove the records below a committed offset from the disk.
+    pub(crate) fn request_trim(&self, before: Offset) {
+        self.requested_trim.send_if_modified(|wanted| {
+            let further = before > *wanted;
+            *wanted = before.max(*wanted);
+            further
+        });
+    }
+
+    /// Applies the entries up to `last` to the list of objects.
+    pub(crate) fn apply_remote(&self, last: RaftIndex) {
+        self.log.apply_remote(last);
+        self.trim_to_objects();
+        if self.awaits_restore.load(Relaxed) {
+            // The supervisor then reports the leader as ready.
+            self.awaits_restore.store(self.is_restoring(), Relaxed);
+            self.applied_term.send_modify(|_| ());
+        }
+    }
+
+    /// Removes the batches with which a restored log skips offsets.
+    fn trim_to_objects(&self) {
+        let list = self.log.remote();
+        if list.is_restored() {
+            self.request_trim(
+                list.start()
+                    .max(list.adopted_end())
+                    .min(self.high_watermark()),
+            );
+        }
+    }
+
+    /// Returns whether the partition serves nothing, because its restore is not complete.
+    pub(crate) fn is_restoring(&self) -> bool {
+        self.awaits_restore.load(Relaxed) && !self.log.remote().is_restored()
     }
 
     /// Returns the members as of an applied entry, or `None` if they are no longer known.

@@ -1,7 +1,10 @@
 //! Starts the replicas of partitions on a node.
 
 use std::{
-    sync::{Arc, atomic::AtomicU64},
+    sync::{
+        Arc,
+        atomic::{AtomicU64, Ordering},
+    },
     time::Duration,
 };
 
@@ -26,6 +29,7 @@ use crate::{
     partition::{Inner, Partition},
     producer_locks::ProducerLocks,
     quiescence::Quiescence,
+    remote_store::{RemoteStore, Uploads},
     repair::Repairer,
     replica::Replica,
     supervisor::{ReplicaOptions, supervise},
@@ -61,6 +65,8 @@ pub struct Replicator {
     elections: Arc<Elections>,
     options: ReplicaOptions,
     announces_commits: bool,
+    awaits_restore: bool,
+    remote: Arc<RemoteStore>,
 }
 
 impl Replicator {
@@ -81,6 +87,8 @@ impl Replicator {
                 catch_up_threshold_bytes: DEFAULT_CATCH_UP_THRESHOLD_BYTES,
             },
             announces_commits: false,
+            awaits_restore: false,
+            remote: Arc::default(),
         }
     }
 
@@ -113,6 +121,17 @@ impl Replicator {
     pub fn announce_commits(mut self) -> Self {
         self.announces_commits = true;
         self
+    }
+
+    /// Makes new replicas serve nothing until [`Partition::restore`] has filled their partition.
+    pub fn await_restore(mut self) -> Self {
+        self.awaits_restore = true;
+        self
+    }
+
+    /// Returns the bucket and its cache, which all replicas of this node share.
+    pub fn remote(&self) -> &Arc<RemoteStore> {
+        &self.remote
     }
 
     /// Sets the number of groups that may elect a leader at the same time after a restart of this
@@ -244,6 +263,9 @@ impl Replicator {
                 (replica, None, false)
             }
         };
+        replica
+            .awaits_restore
+            .store(self.awaits_restore, Ordering::Relaxed);
         let lifecycle = Arc::new(Lifecycle::new(replica, raft_handle.clone()));
         if raft_handle.is_none() {
             lifecycle.set_initial_voters(initial_voters);
@@ -282,6 +304,8 @@ impl Replicator {
             served_bytes: AtomicU64::new(0),
             copied_bytes: AtomicU64::new(0),
             producer_locks: ProducerLocks::default(),
+            remote: Arc::clone(&self.remote),
+            uploads: Uploads::default(),
             lifecycle,
             quiescence,
             repairer,

@@ -109,7 +109,10 @@ impl Partition {
         if before > self.start_offset() {
             let deadline = Instant::now() + TRIM_TIMEOUT;
             self.confirm_quorum(raft_handle, deadline).await?;
-            self.propose_trim(raft_handle, term, before).await?;
+            let in_order = self.inner().uploads.start_lock.lock().await;
+            self.propose(raft_handle, term, Proposal::Trim(before))
+                .await?;
+            drop(in_order);
             let mut trimmed = self.inner().replica.trimmed.subscribe();
             let trimming = trimmed.wait_for(|done| *done >= before);
             if tokio::time::timeout(TRIM_TIMEOUT, trimming).await.is_err() {
@@ -151,19 +154,17 @@ impl Partition {
         })
     }
 
-    async fn propose_trim(
+    /// Proposes an entry in `term`, and waits until it is applied.
+    pub(crate) async fn propose(
         &self,
         raft_handle: &RaftHandle,
         term: Term,
-        before: Offset,
+        proposal: Proposal,
     ) -> Result<(), AppendError> {
         let (tx, rx) = oneshot::channel();
         let answer =
             CallbackResponder::new(move |result: Option<WriteResult>| drop(tx.send(result)));
-        let proposing = raft_handle
-            .raft
-            .write(Proposal::Trim(before))
-            .responder(answer);
+        let proposing = raft_handle.raft.write(proposal).responder(answer);
         // The responder reports a failure.
         drop(proposing.with_leader(term.get()).await);
         let result = tokio::select! {

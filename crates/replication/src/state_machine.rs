@@ -127,11 +127,11 @@ impl StateMachine {
                 self.replica.advance_high_watermark(next)
             }
             EntryPayload::Normal(Proposal::Trim(before)) => {
-                self.replica.requested_trim.send_if_modified(|wanted| {
-                    let further = before > *wanted;
-                    *wanted = before.max(*wanted);
-                    further
-                });
+                self.replica.apply_remote(from_raft_id(&entry.log_id).index);
+                self.replica.request_trim(before);
+            }
+            EntryPayload::Normal(Proposal::Remote(_)) => {
+                self.replica.apply_remote(from_raft_id(&entry.log_id).index);
             }
             EntryPayload::Normal(Proposal::Batch { .. }) => {
                 return Err(io::Error::other(
@@ -203,6 +203,10 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
         self.set_membership(meta.last_membership.clone());
         self.record_applied(last);
         self.replica.advance_high_watermark(snapshot.next_offset);
+        // A log that contains the entries of the snapshot has skipped applying them.
+        if self.replica.contains_entry(from_raft_id(&last)) {
+            self.replica.apply_remote(from_raft_id(&last).index);
+        }
         Ok(())
     }
 
@@ -222,7 +226,8 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
                 // the state of the producers, so use a newer one.
                 Err(ReadError::OutOfRange { .. }) => {
                     if !self.advance_snapshot(&point)? {
-                        return Ok(Some(to_raft_snapshot(point, None)));
+                        let log = self.replica.log.manifest_of_objects(last, end);
+                        return Ok(Some(to_raft_snapshot(point, log)));
                     }
                 }
                 Err(error) => return Err(io::Error::other(error)),

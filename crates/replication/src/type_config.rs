@@ -7,6 +7,7 @@ use openraft::{
     EmptyNode, EntryPayload, impls::leader_id_std, vote::leader_id_std::CommittedLeaderId,
 };
 use quipu_model::{LogId, NodeId, Offset, RecordBatch, Term, Vote};
+use quipu_remote::Change;
 use quipu_storage::{Control, ControlKind, EntryInfo, EntryKind, LogEntry, Payload, Reservation};
 
 use crate::pending_append::PendingAppend;
@@ -61,6 +62,8 @@ pub(crate) enum Proposal {
     Stored { next: Offset },
     /// Deletes the records below the offset.
     Trim(Offset),
+    /// Changes the list of objects in the bucket. The bytes are a valid [`Change`].
+    Remote(Bytes),
 }
 
 impl fmt::Display for Proposal {
@@ -69,6 +72,7 @@ impl fmt::Display for Proposal {
             Self::Batch { batch, .. } => write!(f, "batch of {} bytes", batch.bytes().len()),
             Self::Stored { next } => write!(f, "batch up to {next}"),
             Self::Trim(before) => write!(f, "trim below {before}"),
+            Self::Remote(_) => f.write_str("change of the objects"),
         }
     }
 }
@@ -168,6 +172,7 @@ pub(crate) fn to_log_entry(entry: RaftEntry) -> Result<EntryToAppend, Unsupporte
             ControlKind::Trim,
             Bytes::copy_from_slice(&before.get().to_be_bytes()),
         ),
+        EntryPayload::Normal(Proposal::Remote(change)) => control(ControlKind::Remote, change),
         EntryPayload::Normal(Proposal::Batch {
             batch,
             pending_append,
@@ -228,6 +233,14 @@ fn from_control(
 ) -> Result<EntryPayload<Proposal, u64, EmptyNode>, UnsupportedFormat> {
     match control.kind {
         ControlKind::Blank => Ok(EntryPayload::Blank),
+        ControlKind::Remote => match Change::decode(&control.bytes) {
+            Ok(_) => Ok(EntryPayload::Normal(Proposal::Remote(
+                control.bytes.clone(),
+            ))),
+            Err(_) => Err(UnsupportedFormat(
+                "a change of objects in an unknown format",
+            )),
+        },
         ControlKind::Membership => Ok(EntryPayload::Membership(decode_membership(&control.bytes)?)),
         ControlKind::Trim => Ok(EntryPayload::Normal(Proposal::Trim(decode_trim(
             &control.bytes,

@@ -49,7 +49,7 @@ impl Partition {
     pub fn verify(&self) -> BoxFuture<'_, Result<(), ReadError>> {
         Box::pin(async move {
             let end = self.inner().replica.high_watermark();
-            let mut next = self.start_offset();
+            let mut next = self.log().state().start_offset;
             while next < end {
                 let from = next;
                 let checked = self.blocking(move |log| log.verify(from, end)).await;

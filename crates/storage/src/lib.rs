@@ -22,12 +22,13 @@ pub use config::StoreConfig;
 pub use error::{OpenError, PartitionDamage, ReserveError, StorageFailure};
 pub use latency::{LatencyCounts, LatencyHistogram};
 pub use log::{
-    AbortedTransaction, AppendError, Applied, Control, ControlKind, DamagedLog, EntryInfo,
-    EntryKind, InvalidCopy, InvalidManifest, LogEntry, LogState, LogTransfer, LogTransferError,
-    MAX_PRODUCER_BATCHES, Manifest, ManifestSegment, PartitionLog, Payload, ProducerBatch,
-    ProducerEntry, ReadBatches, ReadError, RepairError, Reservation, RetentionPolicy,
-    SegmentRepair, TermEnd, TimestampedOffset, check_copied_batches,
+    AbortedTransaction, AppendError, Applied, Control, ControlKind, DamagedLog, DiskPressure,
+    EntryInfo, EntryKind, InvalidCopy, InvalidManifest, LogEntry, LogState, LogTransfer,
+    LogTransferError, MAX_PRODUCER_BATCHES, Manifest, ManifestSegment, PartitionLog, Payload,
+    ProducerBatch, ProducerEntry, ReadBatches, ReadError, RepairError, Reservation,
+    RetentionPolicy, SegmentRepair, TermEnd, Tiers, TimestampedOffset, check_copied_batches,
 };
 pub use quipu_io as io;
+pub use quipu_remote::batch_places;
 pub use store::{RecoveryReport, Revision, Revisions, Store, Stores, UnrecoveredStore};
 pub use wal::Completion;

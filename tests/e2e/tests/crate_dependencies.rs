@@ -8,14 +8,25 @@ use toml::Value;
 
 use crate::manifests::{Member, members, read_toml};
 
-const ALLOWED_DEPENDENCIES: [(&str, &[&str]); 25] = [
+const ALLOWED_DEPENDENCIES: [(&str, &[&str]); 27] = [
     // Replaces a dependency of openraft.
     ("base2histogram", &[]),
     ("quipu-model", &[]),
     ("quipu-proto", &[]),
     ("quipu-io", &["quipu-model"]),
-    ("quipu-storage", &["quipu-io", "quipu-model"]),
-    ("quipu-replication", &["quipu-storage", "quipu-model"]),
+    ("quipu-remote", &["quipu-model"]),
+    (
+        "quipu-bucket",
+        &["quipu-remote", "quipu-proto", "quipu-model"],
+    ),
+    (
+        "quipu-storage",
+        &["quipu-io", "quipu-remote", "quipu-model"],
+    ),
+    (
+        "quipu-replication",
+        &["quipu-storage", "quipu-remote", "quipu-model"],
+    ),
     ("quipu-coordinator", &["quipu-model"]),
     ("quipu-auth", &["quipu-model"]),
     (
@@ -40,6 +51,8 @@ const ALLOWED_DEPENDENCIES: [(&str, &[&str]); 25] = [
     (
         "quipu-export",
         &[
+            "quipu-bucket",
+            "quipu-remote",
             "quipu-columnar",
             "quipu-registry",
             "quipu-options",
@@ -90,6 +103,8 @@ const ALLOWED_DEPENDENCIES: [(&str, &[&str]); 25] = [
     (
         "quipu-broker",
         &[
+            "quipu-bucket",
+            "quipu-remote",
             "quipu-queues",
             "quipu-node",
             "quipu-metadata",
@@ -149,8 +164,9 @@ const TEST_CRATES: [&str; 6] = [
 ];
 
 /// The libraries that a crate must not use, not even through other dependencies.
-const FORBIDDEN_DEPENDENCIES: [(&str, &[&str]); 7] = [
-    ("quipu", &["arrow-array", "parquet", "object_store"]),
+const FORBIDDEN_DEPENDENCIES: [(&str, &[&str]); 8] = [
+    ("quipu", &["arrow-array", "parquet"]),
+    ("quipu-remote", &["tokio", "tonic", "prost", "object_store"]),
     ("quipu-columnar", &["tokio", "tonic", "object_store"]),
     ("quipu-auth", &["tokio", "tonic", "prost", "rustls"]),
     (

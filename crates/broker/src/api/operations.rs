@@ -119,9 +119,10 @@ impl<'a> OperationCalls<'a> {
         mut alter: AlterClusterConfigRequest,
     ) -> BoxFuture<'a, Result<Vec<TopicName>, BrokerError>> {
         Box::pin(async move {
-            let node = &self.authorize(Operation::AlterConfigs)?.node;
+            let Services { node, health, .. } = self.authorize(Operation::AlterConfigs)?;
             let image = node.metadata.image();
             let shortened = shortened_topics(&image, &alter)?;
+            health.tiering.prepare_change(&alter).await?;
             if alter.validate_only {
                 alter.confirm_deletion = true;
                 validate_change(&image, Change::AlterClusterConfig(alter))?;
@@ -178,10 +179,11 @@ impl<'a> OperationCalls<'a> {
             let in_maintenance = image.nodes.iter().filter(|it| it.1.maintenance);
             let maintenance: BTreeSet<_> = in_maintenance.map(|it| *it.0).collect();
             // Without a quorum, no plan is carried out.
-            let notes = match node.lost_metadata_quorum() {
+            let mut notes = match node.lost_metadata_quorum() {
                 Some(lost) => vec![format!("the cluster metadata cannot be changed: {lost}")],
                 None => observer.plan(Arc::clone(&image), seen).await.notes,
             };
+            notes.extend(crate::remote::delivery_note(&image));
             Ok(Activity {
                 moves,
                 notes,

@@ -225,6 +225,15 @@ impl<'a> RecordCalls<'a> {
             .await;
     }
 
+    /// Resolves when the download of a fetch with [`Fetched::is_downloading`] has ended.
+    pub async fn downloaded(self, topic: &str, partition: PartitionId, offset: Offset) {
+        self.session
+            .unrestricted()
+            .fetcher
+            .downloaded(topic, partition, offset)
+            .await;
+    }
+
     /// Looks up an offset. If no record is as new as the requested timestamp, returns the latest
     /// offset.
     ///

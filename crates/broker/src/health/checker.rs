@@ -8,12 +8,15 @@ use quipu_storage::Stores;
 use quipu_transport::TransportSecurity;
 use tokio::sync::watch;
 
+use crate::remote::Tiering;
+
 #[derive(Debug)]
 pub(crate) struct HealthChecker {
     pub(crate) node: Arc<Node>,
     pub(crate) stores: Stores,
     pub(crate) replicator: Replicator,
     pub(crate) transactions: Arc<Transactions>,
+    pub(crate) tiering: Arc<Tiering>,
     pub(crate) produce_memory: MemoryBudget,
     pub(crate) fetch_memory: MemoryBudget,
     /// `None` on an insecure node.

@@ -103,6 +103,7 @@ impl HealthMetrics {
     /// Checks the node and updates the gauges.
     pub(crate) async fn update(&self, checker: &HealthChecker) {
         self.update_lag(checker);
+        checker.tiering.update_metrics();
         checker.transactions.update_metrics().await;
         let difference_ms = checker.node.clock.difference_ms();
         self.clock_difference.set(difference_ms as f64 / 1000.0);

@@ -142,6 +142,12 @@ pub(crate) async fn check_node(checker: &HealthChecker) -> NodeHealth {
         let NodeProblem { kind, message } = problem;
         health.problems.add_node(kind, checker.node.id, message);
     }
+    // These do not stop the node's service, and released clients know no kind for them.
+    for message in checker.tiering.problems() {
+        health
+            .problems
+            .add_node(ProblemKind::Unknown, checker.node.id, message);
+    }
     let members = members(checker);
     for other in members
         .iter()
@@ -220,6 +226,12 @@ fn check_replicas(
             let key = replica.key();
             if let Some(repair_status) = replica.repair_status() {
                 add(ProblemKind::ReplicaCorrupt, key.partition, repair_status);
+            } else if replica.is_restoring() {
+                add(
+                    ProblemKind::NoLeader,
+                    key.partition,
+                    "the partition is being restored".to_owned(),
+                );
             } else if !replica.is_leader() {
                 let (leader, epoch) = replica.leader();
                 // A restarted replica may not have received a message from its leader yet.

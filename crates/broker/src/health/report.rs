@@ -37,7 +37,7 @@ pub struct HealthProblem {
 /// The kind of a problem. `proto/quipu/v1/health.proto` defines each of them.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum ProblemKind {
-    /// A node with another version has reported the problem.
+    /// The problem concerns the bucket, or a node with another version has reported it.
     Unknown,
     NodeUnreachable,
     NodeNotReady,

@@ -3,9 +3,10 @@
 use std::sync::Arc;
 
 use quipu_proto::peer::v1::{
-    CheckNodeRequest, CheckNodeResponse, NodeUsage, ReportUsageRequest,
-    health_server::Health as HealthApi,
+    CheckNodeRequest, CheckNodeResponse, NodeTiers, NodeUsage, ReportTiersRequest,
+    ReportUsageRequest, health_server::Health as HealthApi,
 };
+use quipu_proto::v1::{VerifyBucketRequest, VerifyBucketResponse};
 use tonic::{Request, Response, Status};
 
 use super::{HealthChecker, cluster::report};
@@ -25,6 +26,27 @@ impl HealthApi for HealthService {
         _: Request<CheckNodeRequest>,
     ) -> Result<Response<CheckNodeResponse>, Status> {
         Ok(Response::new(report(&self.checker).await))
+    }
+
+    async fn report_tiers(
+        &self,
+        request: Request<ReportTiersRequest>,
+    ) -> Result<Response<NodeTiers>, Status> {
+        Ok(Response::new(
+            self.checker
+                .tiering
+                .report(request.get_ref().upload())
+                .await,
+        ))
+    }
+
+    async fn verify_objects(
+        &self,
+        request: Request<VerifyBucketRequest>,
+    ) -> Result<Response<VerifyBucketResponse>, Status> {
+        Ok(Response::new(
+            self.checker.tiering.verify_here(request.get_ref()).await?,
+        ))
     }
 
     async fn report_usage(

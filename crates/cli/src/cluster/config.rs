@@ -4,10 +4,16 @@ use std::io::{Write, stdout};
 
 use anyhow::{Result, bail};
 use clap::Args;
-use quipu_client::operations::{ClusterConfigChange, ClusterSetting};
+use quipu_client::{
+    Client,
+    operations::{ClusterConfigChange, ClusterSetting},
+};
+use quipu_model::RemoteConfig;
 use serde_json::{Value, json};
 
 use crate::{confirm::ApproveArgs, connect::ConnectArgs, table, values::parse_setting};
+
+const BUCKET_URL: &str = "quipu.bucket.url";
 
 #[derive(Debug, Args)]
 #[command(after_help = "\
@@ -33,7 +39,8 @@ pub(super) struct ConfigArgs {
 }
 
 pub(super) async fn run(args: ConfigArgs) -> Result<()> {
-    let operations = args.connect.connect().await?.operations();
+    let client = args.connect.connect().await?;
+    let operations = client.operations();
     let mut change = ClusterConfigChange {
         set: args.set.into_iter().collect(),
         reset: args.reset,
@@ -52,6 +59,9 @@ pub(super) async fn run(args: ConfigArgs) -> Result<()> {
             );
             shortened.iter().for_each(|topic| eprintln!("  {topic}"));
         }
+        if change.set.contains_key(BUCKET_URL) {
+            warn_of_tiered_topics(&client).await?;
+        }
         if args.approve.dry_run {
             eprintln!("the change is valid, and nothing was changed");
             return Ok(());
@@ -67,6 +77,24 @@ pub(super) async fn run(args: ConfigArgs) -> Result<()> {
         !is_change || change.set.contains_key(&it.name) || change.reset.contains(&it.name)
     });
     print(&settings, args.json)
+}
+
+/// The setting has no effect without a bucket, so a topic may have it from Kafka's tools.
+async fn warn_of_tiered_topics(client: &Client) -> Result<()> {
+    for topic in client.admin().list_topics(false).await? {
+        if topic
+            .config
+            .get(RemoteConfig::ENABLE)
+            .is_some_and(|it| it.eq_ignore_ascii_case("true"))
+        {
+            eprintln!(
+                "topic {} has {}=true: its older records will be only in the bucket",
+                topic.name,
+                RemoteConfig::ENABLE
+            );
+        }
+    }
+    Ok(())
 }
 
 fn print(settings: &[ClusterSetting], json: bool) -> Result<()> {

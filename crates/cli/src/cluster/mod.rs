@@ -66,6 +66,8 @@ Examples:
     /// Continue without nodes whose data is lost, although they had the majority. Acknowledged
     /// records can be lost
     Recover(recover::RecoverArgs),
+    /// Fill a new cluster from a restore point in a bucket
+    Restore(crate::remote::RestoreClusterArgs),
     /// List all changes of topics, users, ACLs and nodes, with their times and principals
     History(history::HistoryArgs),
     /// Move the replicas of a partition to other nodes
@@ -153,6 +155,7 @@ pub(crate) async fn run(args: ClusterArgs) -> Result<()> {
         ClusterCommand::Config(args) => config::run(args).await,
         ClusterCommand::Maintenance(args) => maintenance::run(args).await,
         ClusterCommand::Recover(args) => recover::run(args).await,
+        ClusterCommand::Restore(args) => crate::remote::restore_cluster(args).await,
         ClusterCommand::History(args) => history::run(args).await,
         ClusterCommand::Rebalance(args) => rebalance::run(args).await,
         ClusterCommand::TransferLeader {

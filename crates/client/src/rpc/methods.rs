@@ -86,6 +86,10 @@ services! {
         LIST_USAGE_QUOTAS = "ListUsageQuotas"(ListUsageQuotasRequest) -> UsageQuotas;
         DESCRIBE_ACTIVITY = "DescribeActivity"(DescribeActivityRequest) -> DescribeActivityResponse;
         RECOVER_PARTITIONS = "RecoverPartitions"(RecoverPartitionsRequest) -> RecoverPartitionsResponse;
+        DESCRIBE_BUCKET = "DescribeBucket"(DescribeBucketRequest) -> BucketStatus;
+        CREATE_RESTORE_POINT = "CreateRestorePoint"(CreateRestorePointRequest) -> RestorePointSummary;
+        VERIFY_BUCKET = "VerifyBucket"(VerifyBucketRequest) -> VerifyBucketResponse;
+        RESTORE = "Restore"(RestoreRequest) -> RestoreResponse;
     }
     queue = "Queue" {
         CREATE_QUEUE = "CreateQueue"(CreateQueueRequest) -> CreateQueueResponse;

@@ -206,6 +206,51 @@ impl StoredRecord for GroupRecord {
     }
 }
 
+impl GroupRecord {
+    /// Returns the record for a restored cluster, whose topics have other ids. Members and open
+    /// transactions are not restored. The leader epochs of the old cluster have no meaning there.
+    pub fn for_restore(
+        self,
+        new_id: impl Fn(TopicId) -> TopicId,
+        now: TimestampMs,
+    ) -> Option<Self> {
+        match self {
+            Self::Offset {
+                group,
+                partition,
+                value,
+            } => Some(Self::Offset {
+                group,
+                partition: PartitionKey {
+                    topic: new_id(partition.topic),
+                    ..partition
+                },
+                value: value.map(|it| CommittedOffset {
+                    leader_epoch: None,
+                    ..it
+                }),
+            }),
+            Self::Group { group, value } => {
+                let emptied = |it: StoredGroup| StoredGroup {
+                    kind: if it.kind == GroupKind::Share {
+                        it.kind
+                    } else {
+                        GroupKind::Empty
+                    },
+                    classic: None,
+                    empty_since: Some(now),
+                    ..it
+                };
+                Some(Self::Group {
+                    group,
+                    value: value.map(emptied),
+                })
+            }
+            _ => None,
+        }
+    }
+}
+
 fn group(name: &str) -> Result<GroupId, DecodeError> {
     GroupId::new(name).map_err(|_| DecodeError::InvalidField("the group id"))
 }

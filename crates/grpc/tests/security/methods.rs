@@ -127,6 +127,14 @@ fn admin_methods() -> Vec<Method> {
             (),
         ),
         method("Operations/SetMaintenance", &[cluster(Alter)], ()),
+        method("Operations/DescribeBucket", &[cluster(Describe)], ()),
+        method("Operations/CreateRestorePoint", &[cluster(Alter)], ()),
+        method("Operations/VerifyBucket", &[cluster(Alter)], ()),
+        method(
+            "Operations/Restore",
+            &[cluster(Alter), cluster(AlterConfigs)],
+            (),
+        ),
         method("Operations/AlterRequestQuota", &[cluster(AlterConfigs)], ()),
         method(
             "Operations/AlterConnectionQuota",

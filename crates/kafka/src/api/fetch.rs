@@ -192,7 +192,22 @@ async fn read_until(
                 _ => None,
             })
             .collect();
+        let mut downloads: FuturesUnordered<_> = resolved
+            .iter()
+            .zip(&fetched)
+            .filter_map(|(resolved, fetched)| match (resolved.partition, fetched) {
+                (Ok(partition), PartitionResult::Batches(fetched)) if fetched.is_downloading => {
+                    Some(client.session.records().downloaded(
+                        &resolved.topic,
+                        partition,
+                        fetched.next_offset,
+                    ))
+                }
+                _ => None,
+            })
+            .collect();
         tokio::select! {
+            Some(()) = downloads.next() => {}
             // If no partition can change, only the deadline ends the wait.
             Some(()) = moves.next() => {}
             () = tokio::time::sleep_until(deadline) => {}
@@ -249,6 +264,7 @@ async fn read_one(
         max_wait: Duration::ZERO,
         isolation: resolved.isolation,
         rack: &resolved.rack,
+        waits_for_bucket: false,
     });
     match fetching.await {
         Ok(fetched) => {

@@ -25,12 +25,12 @@ const LATEST: i64 = -1;
 const EARLIEST: i64 = -2;
 /// The record with the greatest timestamp.
 const MAX_TIMESTAMP: i64 = -3;
-/// The first offset on the broker's local disk. Quipu has no tiered storage, so this is the
-/// earliest offset.
+/// The first offset on the broker's disk.
 const EARLIEST_LOCAL: i64 = -4;
-/// The last offset in tiered storage, and the first one that still has to be copied there. Neither
-/// exists.
-const TIERED_TIMESTAMPS: [i64; 2] = [-5, -6];
+/// The last offset in the bucket.
+const LATEST_TIERED: i64 = -5;
+/// The first offset that still has to be uploaded.
+const EARLIEST_PENDING: i64 = -6;
 
 pub(crate) async fn list_offsets(
     client: &Arc<Client>,
@@ -65,10 +65,13 @@ async fn list(
     let found = match (allowed, query(requested.timestamp)) {
         (Err(error), _) => Err(error),
         (_, Some(query)) => find(client, topic, requested.partition_index, query, isolation).await,
-        _ if TIERED_TIMESTAMPS.contains(&requested.timestamp) => Ok((-1, -1)),
+
         _ => Err(ErrorCode::InvalidRequest),
     };
     let (error, timestamp, offset) = match found {
+        Ok((_, end)) if requested.timestamp == LATEST_TIERED && end > 0 => {
+            (ErrorCode::None, -1, end - 1)
+        }
         Ok((timestamp, offset)) => (ErrorCode::None, timestamp, offset),
         Err(error) => (error, -1, -1),
     };
@@ -84,7 +87,9 @@ async fn list(
 fn query(timestamp: i64) -> Option<OffsetQuery> {
     match timestamp {
         LATEST => Some(OffsetQuery::Latest),
-        EARLIEST | EARLIEST_LOCAL => Some(OffsetQuery::Earliest),
+        EARLIEST => Some(OffsetQuery::Earliest),
+        EARLIEST_LOCAL => Some(OffsetQuery::EarliestLocal),
+        LATEST_TIERED | EARLIEST_PENDING => Some(OffsetQuery::UploadedEnd),
         MAX_TIMESTAMP => Some(OffsetQuery::MaxTimestamp),
         0.. => Some(OffsetQuery::At(TimestampMs::new(timestamp))),
         _ => None,
@@ -109,6 +114,7 @@ async fn find(
     let offset = found.offset.get() as i64;
     Ok(match (query, found.timestamp) {
         (OffsetQuery::At(_) | OffsetQuery::MaxTimestamp, None) => (-1, -1),
+        (OffsetQuery::UploadedEnd, _) if offset == 0 => (-1, -1),
         (_, timestamp) => (timestamp.map_or(-1, TimestampMs::get), offset),
     })
 }

@@ -61,6 +61,13 @@ pub(super) fn alter_cluster_config(
         );
         return Err(BrokerError::new(Reason::InvalidConfig, message));
     }
+    if image.cluster_config.bucket.url.is_some() && altered.bucket.url.is_none() {
+        let message = format!(
+            "the cluster cannot give up its bucket, which may have the only copy of records: set {}=true to stop writing to it",
+            crate::BucketConfig::READ_ONLY
+        );
+        return Err(BrokerError::new(Reason::InvalidConfig, message));
+    }
     let config = altered.given;
     if config == image.cluster_config.given {
         return Ok(Vec::new());

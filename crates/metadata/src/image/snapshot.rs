@@ -6,7 +6,7 @@ use quipu_model::{NodeId, PartitionId, PartitionKey};
 use quipu_proto::internal::v1::{
     AssignmentSnapshot, ClusterConfigChanged, ClusterFormed, ImageSnapshot, MetadataRecord,
     NodeDraining, NodeRegistered, NodeStateChanged, PartitionAssignment, ProducerIdsReserved,
-    ReassignmentDone, RecoveredEnd, TopicCreated, metadata_record::Record,
+    ReassignmentDone, RecoveredEnd, TopicCreated, TopicRestoreChanged, metadata_record::Record,
 };
 use quipu_replication::ForcedVoters;
 
@@ -50,7 +50,13 @@ impl MetadataImage {
         records.extend((reserved.next_id > 0).then_some(Record::ProducerIdsReserved(reserved)));
         records.extend(nodes.iter().flat_map(|(id, node)| node_records(*id, node)));
         let topics = by_id.values().filter(|it| !it.is_cluster_metadata());
-        records.extend(topics.map(|topic| topic_record(topic)));
+        records.extend(topics.clone().map(|topic| topic_record(topic)));
+        records.extend(topics.filter(|it| it.restore.is_some()).map(|topic| {
+            Record::TopicRestoreChanged(TopicRestoreChanged {
+                topic_id: topic.id.as_bytes().to_vec().into(),
+                restore: topic.restore.as_deref().cloned(),
+            })
+        }));
         for quota in quotas.list() {
             records.extend(quota.for_bytes().map(Record::UserQuotaChanged));
             records.extend(quota.for_requests().map(Record::RequestQuotaChanged));

@@ -160,6 +160,38 @@ impl RecordBatch {
         Self::with_computed_crc(header, self.bytes.to_vec())
     }
 
+    /// Copies the batch without its producer and its transaction.
+    pub fn without_producer(&self) -> Self {
+        let header = BatchHeader {
+            attributes: self.header.attributes & !header::TRANSACTIONAL,
+            producer_id: ProducerId::NONE,
+            producer_epoch: ProducerEpoch::new(-1),
+            base_sequence: Sequence::new(-1),
+            ..self.header
+        };
+        Self::with_computed_crc(header, self.bytes.to_vec())
+    }
+
+    /// Creates a batch without records that skips the offsets from `base` up to `next`, or as many
+    /// of them as a batch can.
+    pub fn gap(base: Offset, next: Offset) -> Self {
+        let header = BatchHeader {
+            base_offset: base,
+            batch_length: (BatchHeader::LEN - header::LOG_OVERHEAD_LEN) as u32,
+            leader_epoch: LeaderEpoch::new(-1),
+            crc: 0,
+            attributes: 0,
+            last_offset_delta: next.since(base).clamp(1, 1 << 30) as u32 - 1,
+            base_timestamp: TimestampMs::NONE,
+            max_timestamp: TimestampMs::NONE,
+            producer_id: ProducerId::NONE,
+            producer_epoch: ProducerEpoch::new(-1),
+            base_sequence: Sequence::new(-1),
+            record_count: 0,
+        };
+        Self::with_computed_crc(header, vec![0; BatchHeader::LEN])
+    }
+
     /// Copies the batch, sets the timestamp of all records to `now`, and computes a new CRC.
     pub fn with_append_time(&self, now: TimestampMs) -> Self {
         let header = BatchHeader {

@@ -97,6 +97,13 @@ impl Node {
         if let Some(error) = self.corrupt_replica_error(&running.partition) {
             return Err(error);
         }
+        if running.partition.is_restoring() {
+            let message = format!(
+                "partition {partition} of {} is being restored: retry shortly",
+                topic.topic.name
+            );
+            return Err(BrokerError::new(Reason::NotLeader, message));
+        }
         Ok(RequestPartition { topic, running })
     }
 

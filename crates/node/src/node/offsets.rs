@@ -11,6 +11,10 @@ use crate::isolation::LogEnds;
 pub enum OffsetQuery {
     /// The log start offset.
     Earliest,
+    /// The first offset on the disk of the leader.
+    EarliestLocal,
+    /// The first offset that is not in the bucket, or 0 if nothing is uploaded.
+    UploadedEnd,
     /// The last stable offset, or the high watermark with [`Isolation::ReadUncommitted`].
     Latest,
     /// The offset of the first record with this timestamp or a later one.
@@ -106,6 +110,13 @@ impl Node {
         let record = match query {
             OffsetQuery::Earliest => return Ok(bare(partition.start_offset())),
             OffsetQuery::Latest => return Ok(bare(latest)),
+            OffsetQuery::EarliestLocal => return Ok(bare(partition.tiers().local_start)),
+            OffsetQuery::UploadedEnd => {
+                let list = partition.tiers().remote;
+                return Ok(bare(
+                    list.objects().last().map_or(Offset::ZERO, |it| it.next),
+                ));
+            }
             OffsetQuery::At(timestamp) => partition.offset_for_timestamp(timestamp).await,
             OffsetQuery::MaxTimestamp => partition.offset_of_max_timestamp().await,
         };

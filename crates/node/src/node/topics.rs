@@ -283,7 +283,12 @@ impl Node {
             }
         };
         let replica = &running.partition;
-        if let Some(problem) = replica.repair_status() {
+        let restoring = || {
+            replica
+                .is_restoring()
+                .then(|| "the partition is being restored".to_owned())
+        };
+        if let Some(problem) = replica.repair_status().or_else(restoring) {
             description.problem = Some(problem);
             return description;
         }

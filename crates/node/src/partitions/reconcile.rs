@@ -199,6 +199,10 @@ impl Reconciler {
         let assignment = entry.topic.assignments.get(key.partition.get() as usize);
         let assignment = assignment.cloned();
         let (node, replicator) = (self.node, self.replicator.clone());
+        let replicator = match entry.topic.restores(key.partition) {
+            true => replicator.await_restore(),
+            false => replicator,
+        };
         let config = entry.topic.config.clone();
         // Start each replica in its own task, to use all cores.
         let started = tokio::spawn(async move {

@@ -3,7 +3,7 @@
 pub struct MetadataRecord {
     #[prost(
         oneof = "metadata_record::Record",
-        tags = "1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15, 16, 17, 18, 19, 20, 21"
+        tags = "1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15, 16, 17, 18, 19, 20, 21, 22"
     )]
     pub record: ::core::option::Option<metadata_record::Record>,
 }
@@ -55,6 +55,8 @@ pub mod metadata_record {
         RequestQuotaChanged(super::super::super::v1::RequestQuota),
         #[prost(message, tag = "21")]
         ConnectionQuotaChanged(super::super::super::v1::ConnectionQuota),
+        #[prost(message, tag = "22")]
+        TopicRestoreChanged(super::TopicRestoreChanged),
     }
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
@@ -374,4 +376,79 @@ pub struct ImageFile {
     /// The ids of deleted topics that still had files.
     #[prost(bytes = "bytes", repeated, tag = "4")]
     pub deleted_topics: ::prost::alloc::vec::Vec<::prost::bytes::Bytes>,
+}
+/// Begins or ends the restore of a topic. Its partitions serve nothing until they have their
+/// records.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct TopicRestoreChanged {
+    #[prost(bytes = "bytes", tag = "1")]
+    pub topic_id: ::prost::bytes::Bytes,
+    /// Unset at the end.
+    #[prost(message, optional, tag = "2")]
+    pub restore: ::core::option::Option<TopicRestore>,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct TopicRestore {
+    /// The path of the restore point in the bucket.
+    #[prost(string, tag = "1")]
+    pub point: ::prost::alloc::string::String,
+    /// 16 bytes. The id of each restored topic is its id in the restore point, XOR this mask.
+    #[prost(bytes = "bytes", tag = "2")]
+    pub id_mask: ::prost::bytes::Bytes,
+    /// Whether the partitions need their own copies of the objects.
+    #[prost(bool, tag = "3")]
+    pub copies: bool,
+    /// The end offset of each partition in the restore point.
+    #[prost(uint64, repeated, tag = "4")]
+    pub ends: ::prost::alloc::vec::Vec<u64>,
+    /// The time of the restore, in milliseconds since the Unix epoch.
+    #[prost(int64, tag = "5")]
+    pub time_ms: i64,
+}
+/// The content of a restore point, followed by its CRC-32 in little-endian order.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct RestorePoint {
+    /// A version cannot read a point whose level is above its own.
+    #[prost(uint32, tag = "1")]
+    pub feature_level: u32,
+    #[prost(message, repeated, tag = "2")]
+    pub topics: ::prost::alloc::vec::Vec<TopicPoint>,
+    /// The settings of the cluster and of groups, ACLs and quotas.
+    #[prost(message, optional, tag = "3")]
+    pub settings: ::core::option::Option<Records>,
+    /// Records with credentials: a nonce of 12 bytes, then the result of AES-256-GCM.
+    #[prost(bytes = "bytes", tag = "4")]
+    pub encrypted_secrets: ::prost::bytes::Bytes,
+    /// Whether there were credentials, but no key to encrypt them.
+    #[prost(bool, tag = "5")]
+    pub lacks_secrets: bool,
+    /// The directories of the bucket that this point does not need, each with the time of the first
+    /// such point.
+    #[prost(map = "string, int64", tag = "6")]
+    pub unused_since_ms: ::std::collections::HashMap<
+        ::prost::alloc::string::String,
+        i64,
+    >,
+}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct Records {
+    #[prost(message, repeated, tag = "1")]
+    pub records: ::prost::alloc::vec::Vec<MetadataRecord>,
+}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct TopicPoint {
+    #[prost(string, tag = "1")]
+    pub name: ::prost::alloc::string::String,
+    #[prost(bytes = "bytes", tag = "2")]
+    pub topic_id: ::prost::bytes::Bytes,
+    #[prost(map = "string, string", tag = "3")]
+    pub settings: ::std::collections::HashMap<
+        ::prost::alloc::string::String,
+        ::prost::alloc::string::String,
+    >,
+    #[prost(uint32, tag = "4")]
+    pub replication_factor: u32,
+    /// The list of objects of each partition, in the encoding of the crate `remote`.
+    #[prost(bytes = "bytes", repeated, tag = "5")]
+    pub partitions: ::prost::alloc::vec::Vec<::prost::bytes::Bytes>,
 }

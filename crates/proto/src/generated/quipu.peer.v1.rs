@@ -43,7 +43,7 @@ pub struct ChangeRequest {
     pub principal: ::prost::alloc::string::String,
     #[prost(
         oneof = "change_request::Change",
-        tags = "3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15, 16, 18, 19, 20, 21, 22, 23, 24, 25, 26, 27"
+        tags = "3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15, 16, 18, 19, 20, 21, 22, 23, 24, 25, 26, 27, 28"
     )]
     pub change: ::core::option::Option<change_request::Change>,
 }
@@ -100,6 +100,8 @@ pub mod change_request {
         AlterRequestQuota(super::super::super::v1::RequestQuota),
         #[prost(message, tag = "27")]
         AlterConnectionQuota(super::super::super::v1::ConnectionQuota),
+        #[prost(message, tag = "28")]
+        RestoreTopics(super::RestoreTopics),
     }
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -302,6 +304,33 @@ pub struct AlterUser {
 pub struct DeclareLost {
     #[prost(uint64, repeated, tag = "1")]
     pub nodes: ::prost::alloc::vec::Vec<u64>,
+}
+/// Creates topics that take their records from a restore point, in one atomic change.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct RestoreTopics {
+    /// A topic comes before the topic with the state of its queues.
+    #[prost(message, repeated, tag = "1")]
+    pub topics: ::prost::alloc::vec::Vec<RestoredTopic>,
+    /// Set for the restore of a whole cluster, which must have no topics.
+    #[prost(message, optional, tag = "2")]
+    pub settings: ::core::option::Option<super::super::internal::v1::Records>,
+}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct RestoredTopic {
+    #[prost(string, tag = "1")]
+    pub name: ::prost::alloc::string::String,
+    #[prost(bytes = "bytes", tag = "2")]
+    pub topic_id: ::prost::bytes::Bytes,
+    #[prost(map = "string, string", tag = "3")]
+    pub settings: ::std::collections::HashMap<
+        ::prost::alloc::string::String,
+        ::prost::alloc::string::String,
+    >,
+    /// A cluster with fewer nodes uses all of them.
+    #[prost(uint32, tag = "4")]
+    pub replication_factor: u32,
+    #[prost(message, optional, tag = "5")]
+    pub restore: ::core::option::Option<super::super::internal::v1::TopicRestore>,
 }
 /// Generated client implementations.
 pub mod controller_client {
@@ -807,6 +836,72 @@ pub struct ReplicaUsage {
     #[prost(bool, tag = "6")]
     pub can_vote: bool,
 }
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ReportTiersRequest {
+    #[prost(enumeration = "UploadScope", tag = "1")]
+    pub upload: i32,
+}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct NodeTiers {
+    #[prost(message, repeated, tag = "1")]
+    pub partitions: ::prost::alloc::vec::Vec<PartitionTiers>,
+    #[prost(string, repeated, tag = "2")]
+    pub problems: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct PartitionTiers {
+    /// 16 bytes.
+    #[prost(bytes = "bytes", tag = "1")]
+    pub topic_id: ::prost::bytes::Bytes,
+    #[prost(uint32, tag = "2")]
+    pub partition: u32,
+    /// The newest entry that has changed the list. A deposed leader reports an older one.
+    #[prost(uint64, tag = "3")]
+    pub index: u64,
+    /// Without the name of the topic.
+    #[prost(message, optional, tag = "4")]
+    pub figures: ::core::option::Option<super::super::v1::TopicTiers>,
+    /// The list of objects for a restore point.
+    #[prost(bytes = "bytes", tag = "5")]
+    pub list: ::prost::bytes::Bytes,
+    /// Whether the list lacks records, because the upload failed or took too long.
+    #[prost(bool, tag = "6")]
+    pub is_behind: bool,
+    #[prost(bool, tag = "7")]
+    pub is_restoring: bool,
+}
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
+#[repr(i32)]
+pub enum UploadScope {
+    /// The report has all partitions, without their lists.
+    Nothing = 0,
+    /// The partitions with committed offsets and with the state of queues.
+    State = 1,
+    /// All other partitions.
+    Records = 2,
+}
+impl UploadScope {
+    /// String value of the enum field names used in the ProtoBuf definition.
+    ///
+    /// The values are not transformed in any way and thus are considered stable
+    /// (if the ProtoBuf definition does not change) and safe for programmatic use.
+    pub fn as_str_name(&self) -> &'static str {
+        match self {
+            Self::Nothing => "UPLOAD_SCOPE_NOTHING",
+            Self::State => "UPLOAD_SCOPE_STATE",
+            Self::Records => "UPLOAD_SCOPE_RECORDS",
+        }
+    }
+    /// Creates an enum from field names used in the ProtoBuf definition.
+    pub fn from_str_name(value: &str) -> ::core::option::Option<Self> {
+        match value {
+            "UPLOAD_SCOPE_NOTHING" => Some(Self::Nothing),
+            "UPLOAD_SCOPE_STATE" => Some(Self::State),
+            "UPLOAD_SCOPE_RECORDS" => Some(Self::Records),
+            _ => None,
+        }
+    }
+}
 /// Generated client implementations.
 pub mod health_client {
     #![allow(
@@ -946,6 +1041,55 @@ pub mod health_client {
                 .insert(GrpcMethod::new("quipu.peer.v1.Health", "ReportUsage"));
             self.inner.unary(req, path, codec).await
         }
+        /// Describes the objects of the partitions that this node leads. It can upload records first.
+        pub async fn report_tiers(
+            &mut self,
+            request: impl tonic::IntoRequest<super::ReportTiersRequest>,
+        ) -> std::result::Result<tonic::Response<super::NodeTiers>, tonic::Status> {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/quipu.peer.v1.Health/ReportTiers",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("quipu.peer.v1.Health", "ReportTiers"));
+            self.inner.unary(req, path, codec).await
+        }
+        /// Checks objects of a partition that this node leads.
+        pub async fn verify_objects(
+            &mut self,
+            request: impl tonic::IntoRequest<
+                super::super::super::v1::VerifyBucketRequest,
+            >,
+        ) -> std::result::Result<
+            tonic::Response<super::super::super::v1::VerifyBucketResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/quipu.peer.v1.Health/VerifyObjects",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("quipu.peer.v1.Health", "VerifyObjects"));
+            self.inner.unary(req, path, codec).await
+        }
     }
 }
 /// Generated server implementations.
@@ -975,6 +1119,19 @@ pub mod health_server {
             &self,
             request: tonic::Request<super::ReportUsageRequest>,
         ) -> std::result::Result<tonic::Response<super::NodeUsage>, tonic::Status>;
+        /// Describes the objects of the partitions that this node leads. It can upload records first.
+        async fn report_tiers(
+            &self,
+            request: tonic::Request<super::ReportTiersRequest>,
+        ) -> std::result::Result<tonic::Response<super::NodeTiers>, tonic::Status>;
+        /// Checks objects of a partition that this node leads.
+        async fn verify_objects(
+            &self,
+            request: tonic::Request<super::super::super::v1::VerifyBucketRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::super::super::v1::VerifyBucketResponse>,
+            tonic::Status,
+        >;
     }
     #[derive(Debug)]
     pub struct HealthServer<T> {
@@ -1125,6 +1282,99 @@ pub mod health_server {
                     let inner = self.inner.clone();
                     let fut = async move {
                         let method = ReportUsageSvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/quipu.peer.v1.Health/ReportTiers" => {
+                    #[allow(non_camel_case_types)]
+                    struct ReportTiersSvc<T: Health>(pub Arc<T>);
+                    impl<
+                        T: Health,
+                    > tonic::server::UnaryService<super::ReportTiersRequest>
+                    for ReportTiersSvc<T> {
+                        type Response = super::NodeTiers;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::ReportTiersRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as Health>::report_tiers(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = ReportTiersSvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/quipu.peer.v1.Health/VerifyObjects" => {
+                    #[allow(non_camel_case_types)]
+                    struct VerifyObjectsSvc<T: Health>(pub Arc<T>);
+                    impl<
+                        T: Health,
+                    > tonic::server::UnaryService<
+                        super::super::super::v1::VerifyBucketRequest,
+                    > for VerifyObjectsSvc<T> {
+                        type Response = super::super::super::v1::VerifyBucketResponse;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<
+                                super::super::super::v1::VerifyBucketRequest,
+                            >,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as Health>::verify_objects(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = VerifyObjectsSvc(inner);
                         let codec = tonic_prost::ProstCodec::default();
                         let mut grpc = tonic::server::Grpc::new(codec)
                             .apply_compression_config(
@@ -2075,6 +2325,7 @@ pub enum EntryKind {
     /// The data of the following kinds has the encoding of the log.
     Membership = 3,
     Trim = 4,
+    Remote = 5,
 }
 impl EntryKind {
     /// String value of the enum field names used in the ProtoBuf definition.
@@ -2088,6 +2339,7 @@ impl EntryKind {
             Self::Blank => "ENTRY_KIND_BLANK",
             Self::Membership => "ENTRY_KIND_MEMBERSHIP",
             Self::Trim => "ENTRY_KIND_TRIM",
+            Self::Remote => "ENTRY_KIND_REMOTE",
         }
     }
     /// Creates an enum from field names used in the ProtoBuf definition.
@@ -2098,6 +2350,7 @@ impl EntryKind {
             "ENTRY_KIND_BLANK" => Some(Self::Blank),
             "ENTRY_KIND_MEMBERSHIP" => Some(Self::Membership),
             "ENTRY_KIND_TRIM" => Some(Self::Trim),
+            "ENTRY_KIND_REMOTE" => Some(Self::Remote),
             _ => None,
         }
     }

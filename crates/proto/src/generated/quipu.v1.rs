@@ -6638,6 +6638,148 @@ pub struct UsageQuotas {
     #[prost(message, repeated, tag = "2")]
     pub connections: ::prost::alloc::vec::Vec<ConnectionQuota>,
 }
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct DescribeBucketRequest {}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct BucketStatus {
+    /// Empty if the cluster has no bucket.
+    #[prost(string, tag = "1")]
+    pub url: ::prost::alloc::string::String,
+    /// Whether the cluster changes nothing in the bucket.
+    #[prost(bool, tag = "2")]
+    pub read_only: bool,
+    /// The topics that the client may describe, sorted by name.
+    #[prost(message, repeated, tag = "3")]
+    pub topics: ::prost::alloc::vec::Vec<TopicTiers>,
+    /// The oldest first.
+    #[prost(message, repeated, tag = "4")]
+    pub points: ::prost::alloc::vec::Vec<RestorePointSummary>,
+    /// One line for each problem.
+    #[prost(string, repeated, tag = "5")]
+    pub problems: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// One line for each fact that limits a restore, or that follows from one.
+    #[prost(string, repeated, tag = "6")]
+    pub notes: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// The partitions of all topics whose restore is not complete.
+    #[prost(uint32, tag = "7")]
+    pub restoring_partitions: u32,
+}
+/// The sums over the partitions of a topic that have a leader.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct TopicTiers {
+    #[prost(string, tag = "1")]
+    pub topic: ::prost::alloc::string::String,
+    #[prost(uint32, tag = "2")]
+    pub partitions: u32,
+    /// The bytes on the disks of the leaders.
+    #[prost(uint64, tag = "3")]
+    pub local_bytes: u64,
+    #[prost(uint64, tag = "4")]
+    pub bucket_bytes: u64,
+    #[prost(uint64, tag = "5")]
+    pub objects: u64,
+    /// An estimate of the committed bytes that are not uploaded.
+    #[prost(uint64, tag = "6")]
+    pub pending_bytes: u64,
+    /// The number of offsets that are only in the bucket.
+    #[prost(uint64, tag = "7")]
+    pub evicted_records: u64,
+}
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct RestorePointSummary {
+    /// The point has the records that were committed at this time, unless an open transaction preceded
+    /// them. In milliseconds since the Unix epoch.
+    #[prost(int64, tag = "1")]
+    pub time_ms: i64,
+    /// The partitions for which the point has only older records.
+    #[prost(uint32, tag = "2")]
+    pub partitions_behind: u32,
+}
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct CreateRestorePointRequest {}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct VerifyBucketRequest {
+    #[prost(string, tag = "1")]
+    pub topic: ::prost::alloc::string::String,
+    #[prost(uint32, tag = "2")]
+    pub partition: u32,
+    #[prost(uint64, tag = "3")]
+    pub from_offset: u64,
+    /// Whether to download the objects completely, instead of only their footers.
+    #[prost(bool, tag = "4")]
+    pub all_bytes: bool,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct VerifyBucketResponse {
+    #[prost(uint64, tag = "1")]
+    pub objects: u64,
+    #[prost(uint64, tag = "2")]
+    pub bytes: u64,
+    /// One line for each missing or corrupt object.
+    #[prost(string, repeated, tag = "3")]
+    pub problems: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// The offset for the next call. Unset after the last object.
+    #[prost(uint64, optional, tag = "4")]
+    pub next_offset: ::core::option::Option<u64>,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct RestoreRequest {
+    /// Selects the newest restore point up to this time. Unset selects the newest of all.
+    #[prost(int64, optional, tag = "3")]
+    pub at_ms: ::core::option::Option<i64>,
+    /// If true, the call returns the plan and changes nothing.
+    #[prost(bool, tag = "4")]
+    pub dry_run: bool,
+    #[prost(oneof = "restore_request::Scope", tags = "1, 2")]
+    pub scope: ::core::option::Option<restore_request::Scope>,
+}
+/// Nested message and enum types in `RestoreRequest`.
+pub mod restore_request {
+    #[derive(Clone, PartialEq, Eq, Hash, ::prost::Oneof)]
+    pub enum Scope {
+        #[prost(message, tag = "1")]
+        Cluster(super::RestoreCluster),
+        #[prost(message, tag = "2")]
+        Topic(super::RestoreTopic),
+    }
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct RestoreCluster {
+    /// The bucket of the old cluster. It becomes the bucket of this one.
+    #[prost(string, tag = "1")]
+    pub url: ::prost::alloc::string::String,
+    /// Whether the old cluster is gone for good. Otherwise, this cluster only reads the bucket.
+    #[prost(bool, tag = "2")]
+    pub take_over: bool,
+    /// Whether to leave out users and push subscriptions, because the key is lost.
+    #[prost(bool, tag = "3")]
+    pub without_secrets: bool,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct RestoreTopic {
+    /// The name in the restore point.
+    #[prost(string, tag = "1")]
+    pub name: ::prost::alloc::string::String,
+    /// The name of the new topic. Empty means the same name.
+    #[prost(string, tag = "2")]
+    pub new_name: ::prost::alloc::string::String,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct RestoreResponse {
+    #[prost(message, optional, tag = "1")]
+    pub point: ::core::option::Option<RestorePointSummary>,
+    /// Without the internal topics.
+    #[prost(uint32, tag = "2")]
+    pub topics: u32,
+    /// With those of the internal topics.
+    #[prost(uint32, tag = "3")]
+    pub partitions: u32,
+    #[prost(uint64, tag = "4")]
+    pub bytes: u64,
+    /// One line for each thing that the restore leaves out or that the operator must do.
+    #[prost(string, repeated, tag = "5")]
+    pub notes: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+}
 /// Generated client implementations.
 pub mod operations_client {
     #![allow(
@@ -6932,6 +7074,105 @@ pub mod operations_client {
                 .insert(GrpcMethod::new("quipu.v1.Operations", "ListUsageQuotas"));
             self.inner.unary(req, path, codec).await
         }
+        /// Returns the bucket of the cluster, its restore points, and the bytes of each topic in each
+        /// tier.
+        pub async fn describe_bucket(
+            &mut self,
+            request: impl tonic::IntoRequest<super::DescribeBucketRequest>,
+        ) -> std::result::Result<tonic::Response<super::BucketStatus>, tonic::Status> {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/quipu.v1.Operations/DescribeBucket",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("quipu.v1.Operations", "DescribeBucket"));
+            self.inner.unary(req, path, codec).await
+        }
+        /// Uploads all committed records and stores a restore point.
+        pub async fn create_restore_point(
+            &mut self,
+            request: impl tonic::IntoRequest<super::CreateRestorePointRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::RestorePointSummary>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/quipu.v1.Operations/CreateRestorePoint",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("quipu.v1.Operations", "CreateRestorePoint"));
+            self.inner.unary(req, path, codec).await
+        }
+        /// Checks objects of one partition for a few seconds.
+        pub async fn verify_bucket(
+            &mut self,
+            request: impl tonic::IntoRequest<super::VerifyBucketRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::VerifyBucketResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/quipu.v1.Operations/VerifyBucket",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("quipu.v1.Operations", "VerifyBucket"));
+            self.inner.unary(req, path, codec).await
+        }
+        /// Starts to restore one topic, or to fill a cluster without topics. DescribeBucket shows the
+        /// progress.
+        pub async fn restore(
+            &mut self,
+            request: impl tonic::IntoRequest<super::RestoreRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::RestoreResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/quipu.v1.Operations/Restore",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("quipu.v1.Operations", "Restore"));
+            self.inner.unary(req, path, codec).await
+        }
     }
 }
 /// Generated server implementations.
@@ -7012,6 +7253,34 @@ pub mod operations_server {
             &self,
             request: tonic::Request<super::ListUsageQuotasRequest>,
         ) -> std::result::Result<tonic::Response<super::UsageQuotas>, tonic::Status>;
+        /// Returns the bucket of the cluster, its restore points, and the bytes of each topic in each
+        /// tier.
+        async fn describe_bucket(
+            &self,
+            request: tonic::Request<super::DescribeBucketRequest>,
+        ) -> std::result::Result<tonic::Response<super::BucketStatus>, tonic::Status>;
+        /// Uploads all committed records and stores a restore point.
+        async fn create_restore_point(
+            &self,
+            request: tonic::Request<super::CreateRestorePointRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::RestorePointSummary>,
+            tonic::Status,
+        >;
+        /// Checks objects of one partition for a few seconds.
+        async fn verify_bucket(
+            &self,
+            request: tonic::Request<super::VerifyBucketRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::VerifyBucketResponse>,
+            tonic::Status,
+        >;
+        /// Starts to restore one topic, or to fill a cluster without topics. DescribeBucket shows the
+        /// progress.
+        async fn restore(
+            &self,
+            request: tonic::Request<super::RestoreRequest>,
+        ) -> std::result::Result<tonic::Response<super::RestoreResponse>, tonic::Status>;
     }
     /// Operates a cluster. Any broker accepts these calls. Changes fail with UPGRADE_REQUIRED while a
     /// node runs a version without them.
@@ -7438,6 +7707,187 @@ pub mod operations_server {
                     let inner = self.inner.clone();
                     let fut = async move {
                         let method = ListUsageQuotasSvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/quipu.v1.Operations/DescribeBucket" => {
+                    #[allow(non_camel_case_types)]
+                    struct DescribeBucketSvc<T: Operations>(pub Arc<T>);
+                    impl<
+                        T: Operations,
+                    > tonic::server::UnaryService<super::DescribeBucketRequest>
+                    for DescribeBucketSvc<T> {
+                        type Response = super::BucketStatus;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::DescribeBucketRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as Operations>::describe_bucket(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = DescribeBucketSvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/quipu.v1.Operations/CreateRestorePoint" => {
+                    #[allow(non_camel_case_types)]
+                    struct CreateRestorePointSvc<T: Operations>(pub Arc<T>);
+                    impl<
+                        T: Operations,
+                    > tonic::server::UnaryService<super::CreateRestorePointRequest>
+                    for CreateRestorePointSvc<T> {
+                        type Response = super::RestorePointSummary;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::CreateRestorePointRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as Operations>::create_restore_point(&inner, request)
+                                    .await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = CreateRestorePointSvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/quipu.v1.Operations/VerifyBucket" => {
+                    #[allow(non_camel_case_types)]
+                    struct VerifyBucketSvc<T: Operations>(pub Arc<T>);
+                    impl<
+                        T: Operations,
+                    > tonic::server::UnaryService<super::VerifyBucketRequest>
+                    for VerifyBucketSvc<T> {
+                        type Response = super::VerifyBucketResponse;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::VerifyBucketRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as Operations>::verify_bucket(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = VerifyBucketSvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/quipu.v1.Operations/Restore" => {
+                    #[allow(non_camel_case_types)]
+                    struct RestoreSvc<T: Operations>(pub Arc<T>);
+                    impl<
+                        T: Operations,
+                    > tonic::server::UnaryService<super::RestoreRequest>
+                    for RestoreSvc<T> {
+                        type Response = super::RestoreResponse;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::RestoreRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as Operations>::restore(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = RestoreSvc(inner);
                         let codec = tonic_prost::ProstCodec::default();
                         let mut grpc = tonic::server::Grpc::new(codec)
                             .apply_compression_config(

@@ -184,6 +184,7 @@ impl Inner {
             segments,
             compacted_to: core.compacted_to,
             base_producer_snapshot: core.base_producer_snapshot.clone(),
+            remote: Arc::clone(&core.remote),
         }
     }
 }

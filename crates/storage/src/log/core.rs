@@ -8,6 +8,8 @@ use quipu_model::{
     batch::{BatchHeader, Marker},
 };
 
+use quipu_remote::RemoteLog;
+
 pub(super) use super::closed_segments::ClosedSegment;
 use super::{
     active::{ActiveSegment, FS_BLOCK_BYTES, StampedBatch, grow},
@@ -60,6 +62,8 @@ pub(super) struct LogCore {
     pub(super) min_vote_index: RaftIndex,
     /// Shared with concurrent reads.
     pub(super) raft: Arc<RaftMetadata>,
+    /// The objects in the bucket, as of the applied entries or later committed ones.
+    pub(super) remote: Arc<RemoteLog>,
     pub(super) producers: ProducerTable,
     /// The encoded producer state at the start of the first segment, or empty if there is none. See
     /// [`producer_snapshots`](super::producer_snapshots).
@@ -121,6 +125,7 @@ impl LogCore {
             vote: None,
             min_vote_index: RaftIndex::default(),
             raft: Arc::default(),
+            remote: Arc::default(),
             producers: ProducerTable::default(),
             base_producer_snapshot: Bytes::new(),
             compacted_to: Offset::ZERO,
@@ -485,6 +490,9 @@ impl LogCore {
                 self.push_control(id, Control { kind, bytes });
             }
             self.record_entry(up_to);
+        } else {
+            // A replay can find a purge whose entries the checkpoint does not show as applied.
+            self.apply_remote(up_to.index);
         }
         if self
             .last_purged
@@ -524,6 +532,7 @@ impl LogCore {
         *self.closed = closed.collect();
         self.active = None;
         self.install_count += 1;
+        self.adopt_remote(&manifest.remote);
         self.compacted_to = Offset::ZERO;
         self.start_offset = manifest.start_offset;
         self.end_offset = manifest.end_offset;

@@ -51,6 +51,22 @@ pub enum ReadError {
     /// The partition is damaged and cannot be read until it is repaired.
     #[error(transparent)]
     Damaged(#[from] Arc<PartitionDamage>),
+    /// The offset is only in the bucket.
+    #[error("offset {offset} of {key} has just left the disk: retry")]
+    Evicted {
+        /// The partition.
+        key: PartitionKey,
+        /// The requested offset.
+        offset: Offset,
+    },
+    /// The bucket does not return the records.
+    #[error("cannot read {key} from the bucket: {error}; check `quipu remote status`")]
+    Bucket {
+        /// The partition.
+        key: PartitionKey,
+        /// The cause.
+        error: quipu_remote::BucketError,
+    },
     /// The file cannot be read.
     #[error("cannot read {path}: {error}")]
     Io {

@@ -9,12 +9,15 @@
 //! ```
 //!
 //! All numbers are little-endian. *Origin* is the producer state at the start of the first segment.
-//! Format 1 does not have it.
+//! Format 1 does not have it. A partition that uses the bucket has format 3, which ends with the
+//! list of objects: length u32, bytes.
 
 use std::sync::Arc;
 
 use bytes::{Buf, BufMut, Bytes, TryGetError};
 use quipu_model::{LogId, Offset, RaftIndex, Term, TimestampMs};
+
+use quipu_remote::RemoteLog;
 
 use super::{
     PartitionLog, ReadError,
@@ -22,7 +25,7 @@ use super::{
     state::{get_bytes, get_log_id, put_bytes, put_log_id},
 };
 
-const FORMAT: u8 = 2;
+const FORMAT: u8 = 3;
 
 /// A segment of another replica.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -58,6 +61,9 @@ pub struct Manifest {
     pub producers: Bytes,
     /// The producer state at the start of the first segment, in the same format.
     pub base_producer_snapshot: Bytes,
+    /// The newest list of objects. It can include entries after `last`, because the segments may
+    /// have been evicted after them.
+    pub remote: Arc<RemoteLog>,
 }
 
 /// The error of decoding an invalid manifest.
@@ -68,7 +74,7 @@ pub struct InvalidManifest(&'static str);
 impl Manifest {
     /// Encodes the manifest.
     pub fn encode(&self) -> Bytes {
-        let mut out = vec![FORMAT];
+        let mut out = vec![FORMAT - u8::from(!self.remote.is_used())];
         put_log_id(&mut out, Some(self.last));
         out.put_u64_le(self.start_offset.get());
         out.put_u64_le(self.end_offset.get());
@@ -90,6 +96,9 @@ impl Manifest {
         }
         put_bytes(&mut out, &self.producers);
         put_bytes(&mut out, &self.base_producer_snapshot);
+        if self.remote.is_used() {
+            put_bytes(&mut out, &self.remote.encode());
+        }
         out.into()
     }
 
@@ -126,6 +135,7 @@ impl Manifest {
             segments: Vec::new(),
             producers: Bytes::new(),
             base_producer_snapshot: Bytes::new(),
+            remote: Arc::default(),
         };
         for _ in 0..bytes.try_get_u32_le()? {
             let term = Term::new(bytes.try_get_u64_le()?);
@@ -150,6 +160,12 @@ impl Manifest {
         manifest.producers = get_bytes(bytes)?;
         if format > 1 {
             manifest.base_producer_snapshot = get_bytes(bytes)?;
+        }
+        if format > 2 {
+            let Ok(remote) = RemoteLog::decode(&get_bytes(bytes)?) else {
+                return Ok(None);
+            };
+            manifest.remote = Arc::new(remote);
         }
         Ok(Some(manifest))
     }
@@ -188,7 +204,7 @@ impl PartitionLog {
     /// Returns an error if the log does not contain this entry or offset, or is damaged.
     pub fn manifest(&self, last: LogId, end: Offset) -> Result<Manifest, ReadError> {
         self.check_undamaged()?;
-        let (start, producer_snapshots, segments, mut terms) = {
+        let (start, remote, producer_snapshots, segments, mut terms) = {
             let inner = self.inner.lock();
             let core = &inner.core;
             let reaches = core.last.is_some_and(|here| last.index <= here.index);
@@ -198,7 +214,8 @@ impl PartitionLog {
             let segments: Vec<_> = core.segments().filter(|s| s.base < end).cloned().collect();
             let terms = core.raft.terms().to_vec();
             (
-                core.start_offset,
+                core.copied_start().min(end),
+                Arc::clone(&core.remote),
                 core.producer_snapshots(),
                 segments,
                 terms,
@@ -227,6 +244,23 @@ impl PartitionLog {
             segments,
             producers: known(end)?,
             base_producer_snapshot: known(base)?,
+            remote,
+        })
+    }
+
+    /// Returns a manifest that has only the list of objects, for a log that is trimmed beyond
+    /// `end`. Returns `None` if the partition has no list.
+    pub fn manifest_of_objects(&self, last: LogId, end: Offset) -> Option<Manifest> {
+        let remote = self.remote();
+        remote.is_used().then(|| Manifest {
+            last,
+            start_offset: end,
+            end_offset: end,
+            terms: vec![(last.term, last.index)],
+            segments: Vec::new(),
+            producers: Bytes::new(),
+            base_producer_snapshot: Bytes::new(),
+            remote,
         })
     }
 

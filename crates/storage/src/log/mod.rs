@@ -14,6 +14,7 @@ mod corrupt_ranges;
 mod damage;
 mod epochs;
 mod error;
+mod eviction;
 mod index;
 mod install;
 mod manifest;
@@ -26,6 +27,7 @@ mod raft_metadata;
 mod read;
 mod recover;
 mod reference;
+mod remote;
 mod removal;
 mod repair;
 mod replace_segments;
@@ -45,6 +47,7 @@ mod truncation;
 mod types;
 mod unneeded_files;
 mod unstable;
+mod upload;
 
 use std::{
     collections::VecDeque,
@@ -70,8 +73,10 @@ pub use self::{
     copied_batches::{InvalidCopy, check_copied_batches},
     epochs::TermEnd,
     error::{AppendError, ReadError, RepairError},
+    eviction::DiskPressure,
     manifest::{InvalidManifest, Manifest, ManifestSegment},
     producers::MAX_PRODUCER_BATCHES,
+    remote::Tiers,
     repair::DamagedLog,
     segment_repair::SegmentRepair,
     transfer::{LogTransfer, LogTransferError},

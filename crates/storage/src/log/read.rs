@@ -103,6 +103,9 @@ impl PartitionLog {
     /// in the page cache. A segment that is still written can be a gigabyte of cold data.
     pub fn is_cached(&self, from: Offset) -> bool {
         let inner = self.inner.lock();
+        if inner.core.is_evicted(from) {
+            return false;
+        }
         let segment = inner
             .core
             .segment_at(from)
@@ -315,12 +318,18 @@ impl PartitionLog {
         up_to: Offset,
     ) -> Result<Option<Arc<Segment>>, ReadError> {
         let inner = self.inner.lock();
-        let start = inner.core.start_offset;
+        let start = inner.core.local_start();
+        if (inner.core.log_start()..start).contains(&from) {
+            return Err(ReadError::Evicted {
+                key: self.key,
+                offset: from,
+            });
+        }
         // Trimmed records were committed. After a restart, the high watermark can be below them for
         // a moment.
         let end = inner.core.end_offset.min(up_to.max(start));
         if from < start || from > end {
-            return Err(self.out_of_range(from, start, end));
+            return Err(self.out_of_range(from, inner.core.log_start(), end));
         }
         if from == end {
             return Ok(None);

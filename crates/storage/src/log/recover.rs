@@ -121,6 +121,7 @@ impl RecoveringLog {
         core.vote = state.vote;
         core.min_vote_index = state.min_vote_index;
         core.compacted_to = state.compacted_to;
+        core.remote = state.remote;
         core.base_producer_snapshot = state.base_producer_snapshot;
         let mut raft = RaftMetadata::from_parts(state.terms, state.controls);
         let purged = state
@@ -313,6 +314,7 @@ impl RecoveringLog {
             }
             RecordKind::Trim => {
                 let start = record.base_offset;
+                self.core.apply_remote(id.index);
                 self.unloadable
                     .retain(|(segment, ..)| segment.next_offset > start);
                 self.trim(start, payload.first() == Some(&TRIM_KEPT_ACTIVE))

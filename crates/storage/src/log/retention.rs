@@ -11,7 +11,10 @@ impl PartitionLog {
     pub fn retention_point(&self, policy: RetentionPolicy, now: TimestampMs) -> Option<Offset> {
         let inner = self.inner.lock();
         let mut bytes = inner.core.size_bytes();
-        let mut point = None;
+        let (mut point, is_past_objects) = inner.core.evicted_retention_point(policy, now);
+        if !is_past_objects {
+            return point;
+        }
         let unstable = inner.core.producers.unstable();
         for (at, ClosedSegment { segment, .. }) in inner.core.closed.iter().enumerate() {
             let age_ms = now

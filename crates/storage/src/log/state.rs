@@ -20,12 +20,15 @@
 use std::{
     collections::BTreeMap,
     path::{Path, PathBuf},
+    sync::Arc,
 };
 
 use bytes::{Buf, BufMut, Bytes, TryGetError};
 use quipu_model::{
     LogId, NodeId, Offset, PartitionId, PartitionKey, RaftIndex, Term, TimestampMs, TopicId, Vote,
 };
+
+use quipu_remote::RemoteLog;
 
 use super::{
     segment::segment_path,
@@ -84,6 +87,10 @@ impl SegmentState {
 /// log that contain partition states store this number.
 pub(crate) const STATE_FORMAT: u32 = 5;
 
+/// The list of objects is stored as a control entry with this index. A node without a bucket thus
+/// writes a state that earlier releases can read.
+const REMOTE_LOG_INDEX: RaftIndex = RaftIndex::new(u64::MAX);
+
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct PartitionState {
     pub(crate) key: PartitionKey,
@@ -105,6 +112,7 @@ pub(crate) struct PartitionState {
     pub(crate) compacted_to: Offset,
     /// The encoded producer state at the start of the first segment.
     pub(crate) base_producer_snapshot: Bytes,
+    pub(crate) remote: Arc<RemoteLog>,
 }
 
 impl PartitionState {
@@ -134,8 +142,13 @@ impl PartitionState {
             out.put_u64_le(term.get());
             out.put_u64_le(first.get());
         }
-        out.put_u32_le(self.controls.len() as u32);
-        for (index, control) in &self.controls {
+        let remote = self.remote.is_used().then(|| Control {
+            kind: ControlKind::Remote,
+            bytes: self.remote.encode(),
+        });
+        let remote = remote.iter().map(|control| (&REMOTE_LOG_INDEX, control));
+        out.put_u32_le((self.controls.len() + remote.len()) as u32);
+        for (index, control) in self.controls.iter().chain(remote) {
             out.put_u64_le(index.get());
             out.put_u8(control.kind as u8);
             put_bytes(out, &control.bytes);
@@ -211,6 +224,13 @@ impl PartitionState {
                     bytes: get_bytes(bytes)?,
                 },
             );
+        }
+        if let Some(Control { bytes, .. }) = state.controls.remove(&REMOTE_LOG_INDEX) {
+            let invalid = |_| TryGetError {
+                requested: bytes.len() + 1,
+                available: bytes.len(),
+            };
+            state.remote = Arc::new(RemoteLog::decode(&bytes).map_err(invalid)?);
         }
         for _ in 0..bytes.try_get_u32_le()? {
             state.segments.push(get_segment(bytes, format)?);

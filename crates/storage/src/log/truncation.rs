@@ -159,7 +159,11 @@ impl PartitionLog {
         };
         let record = self.record(
             RecordKind::Trim,
-            LogId::default(),
+            // A replay must know the objects that have allowed an eviction.
+            LogId {
+                index: inner.core.remote.index(),
+                ..LogId::default()
+            },
             inner.core.start_offset,
             [Bytes::from_static(payload), Bytes::new()],
         );

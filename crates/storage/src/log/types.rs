@@ -2,8 +2,9 @@
 
 use bytes::Bytes;
 use quipu_model::{
-    LogId, Offset, ProducerEpoch, ProducerId, RecordBatch, Sequence, TimestampMs, TransactionNumber,
+    LogId, Offset, ProducerEpoch, RecordBatch, Sequence, TimestampMs, TransactionNumber,
 };
+pub use quipu_remote::AbortedTransaction;
 
 /// The kind of a Raft entry that is not a batch. The numbers are stored on disk.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -16,11 +17,13 @@ pub enum ControlKind {
     /// Records below an offset may be deleted (retention). The replication layer defines the
     /// payload.
     Trim = 3,
+    /// A change of the list of objects in the bucket: a [`quipu_remote::Change`].
+    Remote = 4,
 }
 
 impl ControlKind {
     pub(crate) fn from_number(number: u8) -> Option<Self> {
-        [Self::Blank, Self::Membership, Self::Trim]
+        [Self::Blank, Self::Membership, Self::Trim, Self::Remote]
             .into_iter()
             .find(|kind| *kind as u8 == number)
     }
@@ -121,17 +124,6 @@ pub struct ProducerEntry {
     /// The time of the last batch or marker by this node's clock. A restart or a truncation can
     /// move it forward.
     pub last_write: TimestampMs,
-}
-
-/// An aborted transaction that has records in the batches of a read.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct AbortedTransaction {
-    /// The producer.
-    pub producer: ProducerId,
-    /// The base offset of the transaction's first batch in this read.
-    pub first_offset: Offset,
-    /// The offset of the abort marker. It can be beyond the end of the read.
-    pub marker_offset: Offset,
 }
 
 /// Consecutive batches that were read from a log.

@@ -85,6 +85,7 @@ fn to_entry(entry: LogEntry) -> v1::Entry {
                 ControlKind::Blank => EntryKind::Blank,
                 ControlKind::Membership => EntryKind::Membership,
                 ControlKind::Trim => EntryKind::Trim,
+                ControlKind::Remote => EntryKind::Remote,
             };
             (kind, control.bytes)
         }
@@ -122,6 +123,7 @@ fn from_entry(entry: v1::Entry) -> Result<LogEntry, InvalidMessage> {
         EntryKind::Blank => control(ControlKind::Blank),
         EntryKind::Membership => control(ControlKind::Membership),
         EntryKind::Trim => control(ControlKind::Trim),
+        EntryKind::Remote => control(ControlKind::Remote),
         EntryKind::Unspecified => {
             let kind = entry.kind;
             return Err(format!(

@@ -1,5 +1,6 @@
 //! Runs the commands of the operations guide.
 
+mod bucket;
 mod config;
 mod healing;
 mod listeners;
@@ -60,6 +61,15 @@ fn until(cluster: &Cluster, command: &str, holds: impl Fn(&Value) -> bool) {
             json(cluster, "cluster status")
         );
         sleep(Duration::from_millis(200));
+    }
+}
+
+#[track_caller]
+fn eventually(expected: &str, holds: impl Fn() -> bool) {
+    let deadline = Instant::now() + Duration::from_secs(120);
+    while !holds() {
+        assert!(Instant::now() < deadline, "waited in vain for {expected}");
+        sleep(Duration::from_millis(100));
     }
 }
 

@@ -137,6 +137,7 @@ impl Client {
         let (mut records, mut offset) = (Vec::new(), Offset::ZERO);
         loop {
             let fetch = Fetch {
+                waits_for_bucket: true,
                 rack: "",
                 topic,
                 partition,

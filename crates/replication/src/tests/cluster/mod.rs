@@ -1,5 +1,6 @@
 //! Tests of groups with several replicas in one process.
 
+mod bucket;
 mod catch_up;
 mod copy_corruption;
 mod elections;

@@ -44,7 +44,9 @@ impl From<ReadError> for CompactionError {
         match error {
             ReadError::Damaged(damage) => damage.into(),
             ReadError::Io { error, .. } => Self::Unreadable(error),
-            ReadError::OutOfRange { .. } => Self::Changed,
+            ReadError::OutOfRange { .. } | ReadError::Evicted { .. } | ReadError::Bucket { .. } => {
+                Self::Changed
+            }
         }
     }
 }

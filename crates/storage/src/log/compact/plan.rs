@@ -140,7 +140,12 @@ impl LogCore {
         {
             let young = age_ms(self.max_timestamp_ms(segments, now)) < config.min_compaction_lag_ms;
             let is_unstable = self.producers.unstable().any_below(segment.next_offset());
-            if young || is_unstable || segment.is_newly_truncated() || !may(segment, last) {
+            if young
+                || is_unstable
+                || self.awaits_upload(segment)
+                || segment.is_newly_truncated()
+                || !may(segment, last)
+            {
                 break;
             }
             if segment.next_offset() > self.compacted_to {

@@ -1,0 +1,239 @@
+//! Opens the bucket, and checks that this cluster owns it.
+
+use std::{sync::Arc, time::Duration};
+
+use quipu_bucket::{PointName, check_writable, list_points, read_owner, write_owner};
+use quipu_metadata::{BrokerError, BucketConfig, Reason, validate_change};
+use quipu_proto::{peer::v1::change_request::Change, v1::AlterClusterConfigRequest};
+use quipu_remote::{Bucket, BucketError, BucketErrorKind};
+use tokio::time::{Instant, sleep, timeout};
+use uuid::Uuid;
+
+use super::{Tiering, broker_error, refused};
+
+/// A cluster that another one has taken over stops writing within this time.
+const OWNER_INTERVAL: Duration = Duration::from_secs(10);
+const RETRY_INTERVAL: Duration = Duration::from_secs(1);
+
+#[derive(Debug, Default)]
+pub(super) struct Connection {
+    /// The URL with its bucket.
+    opened: Option<(String, Arc<dyn Bucket>)>,
+    /// Whether the bucket named this cluster as its owner when it last answered.
+    is_owner: bool,
+    /// The restore points at the last listing, the oldest first.
+    pub(super) points: Vec<PointName>,
+    listed_at: Option<Instant>,
+    pub(super) problem: Option<String>,
+}
+
+impl Tiering {
+    pub(super) async fn follow_bucket(&self) {
+        tokio::select! {
+            () = self.wait_for_bucket() => {}
+            () = self.set_first_bucket() => {}
+        }
+        let mut applied = self.node.metadata.applied();
+        loop {
+            let config = Arc::clone(&self.node.metadata.image().cluster_config);
+            let problem = self
+                .check_bucket(&config.bucket)
+                .await
+                .err()
+                .map(|it| it.message);
+            let pause = if problem.is_some() {
+                RETRY_INTERVAL
+            } else {
+                OWNER_INTERVAL
+            };
+            self.set_problem(problem);
+            let is_same = || Arc::ptr_eq(&config, &self.node.metadata.image().cluster_config);
+            let changed = async { while is_same() && applied.changed().await.is_ok() {} };
+            let _ = timeout(pause.min(config.bucket.point_interval), changed).await;
+        }
+    }
+
+    fn set_problem(&self, problem: Option<String>) {
+        let mut connection = self.connection.lock();
+        if let Some(error) = problem.as_ref().filter(|_| connection.problem.is_none()) {
+            tracing::warn!(error, "the node cannot use the bucket");
+        }
+        connection.problem = problem;
+    }
+
+    /// Never resolves. The caller stops it when the cluster has a bucket.
+    async fn set_first_bucket(&self) {
+        let Some(url) = &self.first_bucket else {
+            return std::future::pending().await;
+        };
+        let _ = self.node.ready.subscribe().wait_for(|ready| *ready).await;
+        let mut alter = AlterClusterConfigRequest::default();
+        alter.set.insert(BucketConfig::URL.to_owned(), url.clone());
+        loop {
+            let setting = async {
+                self.prepare_change(&alter).await?;
+                self.node
+                    .controller()?
+                    .change(Change::AlterClusterConfig(alter.clone()))
+                    .await
+            };
+            if let Err(error) = setting.await {
+                self.set_problem(Some(format!("--bucket is not in use: {error}")));
+            }
+            sleep(OWNER_INTERVAL).await;
+        }
+    }
+
+    async fn check_bucket(&self, config: &BucketConfig) -> Result<(), BrokerError> {
+        let bucket = self.bucket()?;
+        let owner = read_owner(&*bucket).await.map_err(broker_error)?;
+        let is_owner = owner == Some(self.cluster_id()?);
+        let is_due = {
+            let mut connection = self.connection.lock();
+            connection.is_owner = is_owner;
+            connection
+                .listed_at
+                .is_none_or(|it| it.elapsed() >= config.point_interval / 5)
+        };
+        if !is_owner && (owner.is_none() || !config.is_read_only) {
+            return Err(not_owner(config.url.as_deref().unwrap_or_default(), owner));
+        }
+        if is_due {
+            self.refresh_points(&*bucket).await.map_err(broker_error)?;
+        }
+        Ok(())
+    }
+
+    pub(super) async fn refresh_points(
+        &self,
+        bucket: &dyn Bucket,
+    ) -> Result<Vec<PointName>, BucketError> {
+        let points = list_points(bucket).await?;
+        let mut connection = self.connection.lock();
+        (connection.points, connection.listed_at) = (points.clone(), Some(Instant::now()));
+        Ok(points)
+    }
+
+    pub(super) fn cluster_id(&self) -> Result<Uuid, BrokerError> {
+        let id = self.node.metadata.image().cluster_id;
+        id.ok_or_else(|| {
+            BrokerError::new(
+                Reason::NotLeader,
+                "the cluster is not formed yet: retry shortly",
+            )
+        })
+    }
+
+    /// Returns the bucket of the cluster. The first call hands it to the replicas.
+    pub(super) fn bucket(&self) -> Result<Arc<dyn Bucket>, BrokerError> {
+        let image = self.node.metadata.image();
+        let url = image.cluster_config.bucket.url.as_ref().ok_or_else(|| {
+            refused(format!(
+                "the cluster has no bucket: run `quipu cluster config --set {}=URL`",
+                BucketConfig::URL
+            ))
+        })?;
+        let mut connection = self.connection.lock();
+        if let Some((_, bucket)) = connection.opened.as_ref().filter(|it| it.0 == *url) {
+            return Ok(Arc::clone(bucket));
+        }
+        let (bucket, cluster) = (
+            self.buckets.open(url).map_err(broker_error)?,
+            self.cluster_id()?,
+        );
+        self.replicator.remote().attach(
+            Arc::clone(&bucket),
+            &cluster.to_string(),
+            self.cache_bytes,
+        );
+        *connection = Connection {
+            opened: Some((url.clone(), Arc::clone(&bucket))),
+            ..Connection::default()
+        };
+        Ok(bucket)
+    }
+
+    /// Returns whether this node may write and delete objects.
+    pub(super) fn may_write(&self) -> bool {
+        self.node
+            .metadata
+            .image()
+            .cluster_config
+            .bucket
+            .is_written()
+            && self.connection.lock().is_owner
+    }
+
+    /// Returns the bucket after a new check that the cluster may write to it.
+    pub(super) async fn writable_bucket(&self) -> Result<Arc<dyn Bucket>, BrokerError> {
+        let config = Arc::clone(&self.node.metadata.image().cluster_config);
+        self.check_bucket(&config.bucket).await?;
+        match self.may_write() {
+            true => self.bucket(),
+            false => Err(refused(format!(
+                "the cluster only reads its bucket, because {} is set",
+                BucketConfig::READ_ONLY
+            ))),
+        }
+    }
+
+    /// Checks the bucket that a change of the settings names, and makes the cluster its owner.
+    pub(crate) async fn prepare_change(
+        &self,
+        alter: &AlterClusterConfigRequest,
+    ) -> Result<(), BrokerError> {
+        let image = self.node.metadata.image();
+        let current = image.cluster_config.bucket.url.as_deref();
+        let url = alter.set.get(BucketConfig::URL).map(|it| it.trim());
+        let Some(url) = url.filter(|it| !it.is_empty() && Some(*it) != current) else {
+            return Ok(());
+        };
+        let confirmed = AlterClusterConfigRequest {
+            confirm_deletion: true,
+            ..alter.clone()
+        };
+        validate_change(&image, Change::AlterClusterConfig(confirmed))?;
+        let cluster = self.cluster_id()?;
+        let claiming = async {
+            let bucket = self.buckets.open(url)?;
+            let refuse = |message| Err(BucketError::new(BucketErrorKind::Refused, message));
+            match read_owner(&*bucket).await? {
+                Some(owner) if owner == cluster => return check_writable(&*bucket).await,
+                Some(owner) => {
+                    return refuse(format!(
+                        "{url} belongs to the cluster {owner}: use another prefix, or `quipu cluster restore --from {url}`"
+                    ));
+                }
+                None if current.is_some() => {
+                    return refuse(format!(
+                        "{url} lacks the objects of this cluster: copy all objects of the current bucket there first"
+                    ));
+                }
+                None if !list_points(&*bucket).await?.is_empty() => {
+                    return refuse(format!(
+                        "{url} has the restore points of another cluster: use another prefix"
+                    ));
+                }
+                None => check_writable(&*bucket).await?,
+            }
+            match alter.validate_only {
+                true => Ok(()),
+                false => write_owner(&*bucket, cluster).await,
+            }
+        };
+        claiming
+            .await
+            .map_err(|error| BrokerError::new(Reason::InvalidConfig, error.message))
+    }
+}
+
+fn not_owner(url: &str, owner: Option<Uuid>) -> BrokerError {
+    refused(match owner {
+        Some(owner) => format!(
+            "the bucket {url} belongs to the cluster {owner}, so this cluster uploads nothing: stop one of the two clusters"
+        ),
+        None => format!(
+            "the bucket {url} lacks the object `owner`, so this node uploads nothing: check that all nodes see the same bucket"
+        ),
+    })
+}

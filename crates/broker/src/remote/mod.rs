@@ -1,0 +1,145 @@
+//! The node's work in the bucket of its cluster.
+//!
+//! Each leader uploads its partition, and each replica evicts its own segments (`partitions`). The
+//! controller takes the restore points (`points`). A restore is one change of the metadata
+//! (`restore`), after which each new leader fills its partition (`fill`).
+
+mod connection;
+mod fill;
+mod metrics;
+mod partitions;
+mod points;
+mod report;
+mod restore;
+mod status;
+
+use std::{collections::BTreeMap, path::PathBuf, sync::Arc};
+
+use parking_lot::Mutex;
+use prometheus_client::registry::Registry;
+use quipu_bucket::{BucketOpener, PointName, SecretsKey};
+use quipu_metadata::{BrokerError, Reason};
+use quipu_model::{PartitionKey, TopicId};
+use quipu_node::Node;
+use quipu_proto::{internal::v1::RestorePoint, v1::RestorePointSummary};
+use quipu_remote::{BucketError, BucketErrorKind};
+use quipu_replication::Replicator;
+use tokio::time::Instant;
+
+pub(crate) use self::status::delivery_note;
+use self::{connection::Connection, metrics::TierMetrics};
+use crate::config::BrokerConfig;
+
+#[derive(Debug)]
+pub(crate) struct Tiering {
+    node: Arc<Node>,
+    replicator: Replicator,
+    buckets: Arc<dyn BucketOpener>,
+    first_bucket: Option<String>,
+    key: Option<SecretsKey>,
+    cache_bytes: usize,
+    data_dirs: Vec<PathBuf>,
+    metrics: TierMetrics,
+    connection: Mutex<Connection>,
+    /// The work that keeps failing: since when, and why.
+    failures: Mutex<BTreeMap<Work, (Instant, String)>>,
+    /// The restore point from which partitions are filled. They share one download.
+    source: tokio::sync::Mutex<Option<(PointName, Arc<RestorePoint>)>>,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+enum Work {
+    Point,
+    /// The upload or the restore of a partition.
+    Partition(PartitionKey),
+    Sweep(PartitionKey),
+}
+
+impl Tiering {
+    pub(crate) fn new(
+        node: Arc<Node>,
+        config: &BrokerConfig,
+        (replicator, buckets): (Replicator, Arc<dyn BucketOpener>),
+        registry: &mut Registry,
+    ) -> Self {
+        Self {
+            node,
+            replicator,
+            buckets,
+            first_bucket: config.first_bucket.clone(),
+            key: config.bucket_key.clone(),
+            cache_bytes: config.memory_bytes / 4,
+            data_dirs: config.data_dirs().cloned().collect(),
+            metrics: TierMetrics::new(registry),
+            connection: Mutex::default(),
+            failures: Mutex::default(),
+            source: tokio::sync::Mutex::default(),
+        }
+    }
+
+    /// Runs until the node stops.
+    pub(crate) async fn run(self: Arc<Self>) {
+        tokio::join!(
+            self.follow_bucket(),
+            self.tend_partitions(),
+            self.sweep_partitions(),
+            self.take_points()
+        );
+    }
+
+    /// Resolves when the cluster has a bucket. A node without one runs no timer for it.
+    async fn wait_for_bucket(&self) {
+        let mut applied = self.node.metadata.applied();
+        while self
+            .node
+            .metadata
+            .image()
+            .cluster_config
+            .bucket
+            .url
+            .is_none()
+        {
+            if applied.changed().await.is_err() {
+                std::future::pending::<()>().await;
+            }
+        }
+    }
+
+    /// Remembers a failure until the same work succeeds. Logs only the first of a series.
+    fn note_result(&self, work: Work, result: Result<(), String>) {
+        let mut failures = self.failures.lock();
+        let Err(error) = result else {
+            failures.remove(&work);
+            return;
+        };
+        let since = failures.get(&work).map(|it| it.0);
+        if since.is_none() {
+            tracing::warn!(?work, error, "work in the bucket has failed and is retried");
+        }
+        failures.insert(work, (since.unwrap_or_else(Instant::now), error));
+    }
+}
+
+fn broker_error(error: BucketError) -> BrokerError {
+    // A client would retry until its time limit, and then hide the cause.
+    let reason = match error.kind {
+        BucketErrorKind::Refused => Reason::InvalidConfig,
+        _ => Reason::InvalidRequest,
+    };
+    BrokerError::new(reason, error.message)
+}
+
+fn refused(message: impl Into<String>) -> BrokerError {
+    BrokerError::new(Reason::InvalidRequest, message)
+}
+
+fn topic_id(bytes: &[u8]) -> TopicId {
+    TopicId::from_bytes(bytes.try_into().unwrap_or_default())
+}
+
+fn summary(point: &PointName) -> RestorePointSummary {
+    RestorePointSummary {
+        time_ms: point.time.get(),
+        partitions_behind: point.partitions_behind,
+    }
+}

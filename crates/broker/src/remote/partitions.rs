@@ -1,0 +1,198 @@
+//! Starts the uploads, restores, evictions and sweeps of this node's partitions.
+
+use std::{collections::BTreeSet, path::Path, sync::Arc, time::Duration};
+
+use futures::{StreamExt, stream, stream::FuturesUnordered};
+use quipu_metadata::Topic;
+use quipu_model::{PartitionKey, TimestampMs};
+use quipu_replication::{Partition, RemoteError, SweepPlan};
+use quipu_storage::{DiskPressure, io::Clock as _};
+use rustix::fs::statvfs;
+use tokio::time::{Instant, MissedTickBehavior, interval, sleep};
+
+use super::{Tiering, Work};
+
+const TICK: Duration = Duration::from_millis(250);
+const RETRY_BACKOFF: Duration = Duration::from_secs(1);
+/// The shares of a disk from which replicas evict regardless of `local.retention.*`. The first is
+/// below the default limit from which the cluster moves replicas away.
+const HIGH_PERCENT: u64 = 75;
+const CRITICAL_PERCENT: u64 = 90;
+const MAX_CONCURRENT_RESTORES: usize = 32;
+const MAX_CONCURRENT_SWEEPS: usize = 8;
+/// Exceeds the difference between the confirmed clocks of two nodes.
+const CLOCK_MARGIN: Duration = Duration::from_secs(30);
+
+impl Tiering {
+    /// Returns the replicas on this node whose Raft instance leads.
+    pub(super) fn led(&self) -> Vec<(Arc<Topic>, Partition)> {
+        let mut led = Vec::new();
+        for entry in self
+            .node
+            .table
+            .snapshot()
+            .values()
+            .filter(|it| !it.topic.is_cluster_metadata())
+        {
+            let running = entry.running().filter(|it| it.partition.is_leader());
+            led.extend(running.map(|it| (Arc::clone(&entry.topic), it.partition.clone())));
+        }
+        led.sort_unstable_by_key(|it| it.1.key());
+        led
+    }
+
+    pub(super) async fn tend_partitions(&self) {
+        self.wait_for_bucket().await;
+        let (mut busy, mut jobs) = (BTreeSet::new(), FuturesUnordered::new());
+        let (mut ticks, mut waiting) = (interval(TICK), Vec::new());
+        ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
+        loop {
+            tokio::select! {
+                Some(key) = jobs.next() => drop(busy.remove(&key)),
+                _ = ticks.tick() => {
+                    self.evict();
+                    waiting = self.led();
+
+                    self.keep_due(&mut waiting);
+                    waiting.retain(|it| !busy.contains(&it.1.key()));
+                }
+            }
+            let has_turn = |it: &mut (_, Partition), busy: usize| {
+                !it.1.is_restoring() || busy < MAX_CONCURRENT_RESTORES
+            };
+            while let Some((topic, partition)) = waiting.pop_if(|it| has_turn(it, busy.len())) {
+                busy.insert(partition.key());
+                jobs.push(self.tend(topic, partition));
+            }
+        }
+    }
+
+    /// Keeps the partitions that need work. Those with an upload come last, and start first.
+    fn keep_due(&self, led: &mut Vec<(Arc<Topic>, Partition)>) {
+        let (may_write, mut failures) = (self.may_write(), self.failures.lock());
+        let is_led = |key: &PartitionKey| led.binary_search_by_key(key, |it| it.1.key()).is_ok();
+        failures.retain(|work, _| match work {
+            Work::Partition(key) | Work::Sweep(key) => is_led(key),
+            Work::Point => true,
+        });
+        led.retain(|(topic, partition)| {
+            let work = Work::Partition(partition.key());
+            let is_uploaded = may_write && topic.config.remote.is_uploaded;
+            if !is_uploaded && !partition.is_restoring() {
+                failures.remove(&work);
+                return false;
+            }
+            partition.is_restoring() || partition.is_upload_due() || failures.contains_key(&work)
+        });
+        led.sort_by_key(|it| !it.1.is_restoring());
+    }
+
+    async fn tend(&self, topic: Arc<Topic>, partition: Partition) -> PartitionKey {
+        let result = match partition.is_restoring() {
+            true => self.fill(&topic, &partition).await,
+            false => partition.upload().await.map(drop),
+        };
+        let has_failed = result.is_err();
+        self.note_partition(Work::Partition(partition.key()), result);
+        if has_failed {
+            sleep(RETRY_BACKOFF).await;
+        }
+        partition.key()
+    }
+
+    /// The health checks of the partition report the failures of its Raft group.
+    pub(super) fn note_partition(&self, work: Work, result: Result<(), RemoteError>) {
+        if !matches!(&result, Err(RemoteError::Raft(error)) if !matches!(error, quipu_replication::AppendError::Reserve(_)))
+        {
+            self.note_result(work, result.map_err(|error| error.to_string()));
+        }
+    }
+
+    fn evict(&self) {
+        let percent = self
+            .data_dirs
+            .iter()
+            .filter_map(|it| used_percent(it))
+            .max()
+            .unwrap_or(0);
+        let pressure = match percent {
+            _ if self.replicator.disk_full_error().is_some() => DiskPressure::Critical,
+            CRITICAL_PERCENT.. => DiskPressure::Critical,
+            HIGH_PERCENT.. => DiskPressure::High,
+            _ => DiskPressure::None,
+        };
+        let (topics, now) = (self.node.table.snapshot(), self.node.now());
+        let tiered = topics
+            .values()
+            .filter(|it| it.topic.config.remote.is_tiered);
+        for running in tiered.flat_map(|it| it.running()) {
+            running.partition.evict(pressure, now);
+        }
+    }
+
+    pub(super) async fn sweep_partitions(&self) {
+        self.wait_for_bucket().await;
+        loop {
+            // The interval can change during the wait.
+            let started = Instant::now();
+            while started.elapsed()
+                < self
+                    .node
+                    .metadata
+                    .image()
+                    .cluster_config
+                    .bucket
+                    .point_interval
+            {
+                sleep(RETRY_BACKOFF).await;
+            }
+            let Some(plan) = self.sweep_plan() else {
+                continue;
+            };
+            let sweep = |(topic, partition): (Arc<Topic>, Partition)| async move {
+                let key = partition.key();
+                // Restore points from before a loss of records name objects that the list lacks.
+                let lost = topic
+                    .assignments
+                    .get(key.partition.get() as usize)
+                    .and_then(|it| it.recovered_end);
+                if self.may_write() && lost.is_none_or(|it| it.at < plan.before) {
+                    self.note_partition(Work::Sweep(key), partition.sweep(plan).await);
+                }
+            };
+            stream::iter(self.led())
+                .for_each_concurrent(MAX_CONCURRENT_SWEEPS, sweep)
+                .await;
+        }
+    }
+
+    /// The restore points in the bucket decide which retired objects can go.
+    fn sweep_plan(&self) -> Option<SweepPlan> {
+        let oldest = self
+            .connection
+            .lock()
+            .points
+            .iter()
+            .map(|it| it.needs_since)
+            .min()?;
+        let interval = self
+            .node
+            .metadata
+            .image()
+            .cluster_config
+            .bucket
+            .restore_window;
+        let before = TimestampMs::new(oldest.get() - CLOCK_MARGIN.min(interval).as_millis() as i64);
+        Some(SweepPlan {
+            now: self.node.clock.confirmed()?,
+            before,
+            interval,
+        })
+    }
+}
+
+fn used_percent(dir: &Path) -> Option<u64> {
+    let disk = statvfs(dir).ok()?;
+    let used = disk.f_blocks.saturating_sub(disk.f_bfree);
+    (used * 100).checked_div(used + disk.f_bavail)
+}

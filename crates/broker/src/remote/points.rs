@@ -1,0 +1,454 @@
+//! Takes restore points, and removes the expired ones with the objects that only they needed.
+
+use std::{
+    collections::{BTreeSet, HashMap},
+    time::Duration,
+};
+
+use futures::{StreamExt, TryStreamExt, stream};
+use prost::Message;
+use quipu_bucket::{PointName, list_topic_directories, partition_lists};
+use quipu_metadata::{
+    BrokerError, FEATURE_LEVEL, METADATA_KEY, MetadataImage, contains_credentials,
+};
+use quipu_model::{PartitionId, PartitionKey, TimestampMs};
+use quipu_proto::{
+    internal::v1::{
+        Records, RestorePoint, TopicPoint, TopicRestoreChanged, metadata_record::Record,
+    },
+    peer::v1::UploadScope,
+    v1::RestorePointSummary,
+};
+use quipu_remote::{Bucket, BucketError, Object, RemoteLog, topic_directory};
+use quipu_storage::io::Clock as _;
+use tokio::time::{Instant, sleep};
+use uuid::Uuid;
+
+use super::{Tiering, Work, broker_error, refused, report::Reports, summary, topic_id};
+
+const TICK: Duration = Duration::from_millis(500);
+const RETRY_BACKOFF: Duration = Duration::from_secs(5);
+const ELECTION_PAUSE: Duration = Duration::from_secs(3);
+const REPEAT_WITHIN: Duration = Duration::from_secs(20);
+const MAX_CONCURRENT_DELETES: usize = 16;
+/// The time that a round may spend on deletions. The next round continues them.
+const CLEANUP_TIMEOUT: Duration = Duration::from_secs(120);
+
+impl Tiering {
+    pub(super) fn is_controller(&self) -> bool {
+        let metadata = self.node.table.replica(METADATA_KEY);
+        metadata.is_some_and(|it| it.leadership().borrow().ready)
+    }
+
+    pub(super) async fn take_points(&self) {
+        self.wait_for_bucket().await;
+        loop {
+            sleep(TICK).await;
+            if self.is_controller() {
+                self.finish_restores().await;
+            }
+            let image = self.node.metadata.image();
+            if !self.is_controller() || !self.may_write() || is_restoring_cluster(&image) {
+                self.note_result(Work::Point, Ok(()));
+                continue;
+            }
+            let interval = image.cluster_config.bucket.point_interval;
+            let newest = self
+                .connection
+                .lock()
+                .points
+                .iter()
+                .rfind(|it| Some(it.cluster) == image.cluster_id)
+                .copied();
+            // A clock that was set back must not postpone the next points.
+            if newest.is_some_and(|it| {
+                self.node.now().get().abs_diff(it.time.get()) < interval.as_millis() as u64
+            }) {
+                continue;
+            }
+            let taken = self.take_point_and_clean_up().await;
+            let has_failed = taken.is_err();
+            self.note_result(Work::Point, taken.map_err(|it| it.message));
+            if has_failed {
+                sleep(RETRY_BACKOFF.min(interval)).await;
+            }
+        }
+    }
+
+    /// Ends the restores of the topics whose partitions all have their records.
+    async fn finish_restores(&self) {
+        if self
+            .node
+            .metadata
+            .image()
+            .topics()
+            .all(|it| it.restore.is_none())
+        {
+            *self.source.lock().await = None;
+            return;
+        }
+        let (reports, image) = (
+            self.collect(UploadScope::Nothing).await,
+            self.node.metadata.image(),
+        );
+        let waiting: BTreeSet<_> = reports.restoring(&image).map(|key| key.topic).collect();
+        let mut done: Vec<_> = image
+            .topics()
+            .filter(|it| it.restore.is_some() && !waiting.contains(&it.id))
+            .map(|it| it.id)
+            .collect();
+        done.sort_unstable();
+        let end = |id: quipu_model::TopicId| {
+            Record::TopicRestoreChanged(TopicRestoreChanged {
+                topic_id: id.as_bytes().to_vec().into(),
+                restore: None,
+            })
+        };
+        if let Ok(controller) = self.node.controller() {
+            // The next round tries again.
+            drop(
+                controller
+                    .commit_plan(&image, done.into_iter().map(end).collect())
+                    .await,
+            );
+        }
+    }
+
+    pub(crate) async fn create_point(&self) -> Result<RestorePointSummary, BrokerError> {
+        Ok(summary(&self.take_point().await?.0))
+    }
+
+    async fn take_point_and_clean_up(&self) -> Result<(), BrokerError> {
+        let (name, point) = self.take_point().await?;
+        let image = self.node.metadata.image();
+        // A restore can need the oldest point.
+        let Some(now) = self
+            .node
+            .clock
+            .confirmed()
+            .filter(|_| image.topics().all(|it| it.restore.is_none()))
+        else {
+            return Ok(());
+        };
+        let window = image.cluster_config.bucket.restore_window;
+        let expiry = name
+            .time
+            .min(TimestampMs::new(now.get() - window.as_millis() as i64));
+        let bucket = self.bucket()?;
+        let cleaning =
+            tokio::time::timeout(CLEANUP_TIMEOUT, self.clean_up(&*bucket, &point, expiry));
+        cleaning.await.unwrap_or(Ok(())).map_err(broker_error)
+    }
+
+    /// Collects the state of the coordinators before the records, so that no committed offset is
+    /// ahead of its partition.
+    async fn take_point(&self) -> Result<(PointName, RestorePoint), BrokerError> {
+        let bucket = self.writable_bucket().await?;
+        // A point from the future would stay the newest one.
+        let time = self.node.clock.confirmed().ok_or_else(|| {
+            refused("no majority of the nodes confirms the time: synchronize their clocks")
+        })?;
+        let directories = list_topic_directories(&*bucket)
+            .await
+            .map_err(broker_error)?;
+        // The image then has each topic that has a directory, unless that topic is deleted.
+        self.confirm_image().await?;
+        let image = self.node.metadata.image();
+        if is_restoring_cluster(&image) {
+            return Err(refused(
+                "the cluster is being restored: wait until that is complete",
+            ));
+        }
+        let cluster = self.cluster_id()?;
+        let points = self.refresh_points(&*bucket).await.map_err(broker_error)?;
+        let previous = newest_intact(&*bucket, &points, cluster).await;
+        let (previous_since, previous) = previous
+            .map_err(broker_error)?
+            .unwrap_or((time, RestorePoint::default()));
+        let mut reports = self.upload_all(&image, UploadScope::State).await;
+        reports.partitions.append(
+            &mut self
+                .upload_all(&image, UploadScope::Records)
+                .await
+                .partitions,
+        );
+        let (topics, partitions_behind, repeats) = topic_points(&image, &reports, &previous);
+        let name = PointName {
+            time,
+            partitions_behind,
+            cluster,
+            needs_since: if repeats {
+                previous_since.min(time)
+            } else {
+                time
+            },
+        };
+        let mut point = RestorePoint {
+            topics,
+            ..self.settings_point(&image)
+        };
+        point.unused_since_ms =
+            unused(directories, &name, &point, &image, &previous).map_err(broker_error)?;
+        self.writable_bucket().await?;
+        name.write(&*bucket, &point).await.map_err(broker_error)?;
+        self.connection.lock().points.push(name);
+        Ok((name, point))
+    }
+
+    /// Asks the leaders a second time if that may help, because an election would otherwise cost
+    /// its partition a whole interval.
+    async fn upload_all(&self, image: &MetadataImage, scope: UploadScope) -> Reports {
+        let started = Instant::now();
+        let mut reports = self.collect(scope).await;
+        let wanted = image
+            .partitions()
+            .filter(|it| it.0.name.is_internal() == (scope == UploadScope::State));
+        let is_behind = |key| reports.partitions.get(&key).is_none_or(|it| it.is_behind);
+        if wanted.map(|it| it.1).any(is_behind) && started.elapsed() < REPEAT_WITHIN {
+            sleep(ELECTION_PAUSE).await;
+            for (key, report) in self.collect(scope).await.partitions {
+                if !report.is_behind || !reports.partitions.contains_key(&key) {
+                    reports.partitions.insert(key, report);
+                }
+            }
+        }
+        reports
+    }
+
+    /// Waits until this node's image has all earlier changes. The controller needs no write.
+    async fn confirm_image(&self) -> Result<(), BrokerError> {
+        let Some(metadata) = self
+            .node
+            .table
+            .replica(METADATA_KEY)
+            .filter(|_| self.is_controller())
+        else {
+            return self.node.controller()?.catch_up().await;
+        };
+        metadata
+            .confirm_leadership(metadata.leader().1, RETRY_BACKOFF)
+            .await?;
+        let end = *metadata.high_watermark().borrow();
+        let _ = self
+            .node
+            .metadata
+            .applied()
+            .wait_for(|applied| *applied >= end)
+            .await;
+        Ok(())
+    }
+
+    /// Returns a point without topics. Nodes and producer ids belong to this cluster alone.
+    pub(super) fn settings_point(&self, image: &MetadataImage) -> RestorePoint {
+        let mut records = image.to_snapshot().records;
+        records.retain(|it| {
+            !matches!(
+                it.record,
+                Some(
+                    Record::ClusterFormed(_)
+                        | Record::ProducerIdsReserved(_)
+                        | Record::Node(_)
+                        | Record::NodeStateChanged(_)
+                        | Record::NodeDraining(_)
+                        | Record::TopicCreated(_)
+                        | Record::TopicRestoreChanged(_)
+                )
+            )
+        });
+        let mut secrets = Records::default();
+        for record in &mut records {
+            if contains_credentials(&record.encode_to_vec()) {
+                secrets.records.push(record.clone());
+                match &mut record.record {
+                    Some(Record::GroupConfigChanged(group)) => group
+                        .config
+                        .retain(|name, _| !quipu_metadata::is_push_setting(name)),
+                    other => *other = None,
+                }
+            }
+        }
+        records.retain(|it| it.record.is_some());
+        let has_secrets = !secrets.records.is_empty();
+        let encrypted = self
+            .key
+            .as_ref()
+            .filter(|_| has_secrets)
+            .and_then(|key| key.encrypt(&secrets));
+        RestorePoint {
+            feature_level: FEATURE_LEVEL,
+            settings: Some(Records { records }),
+            lacks_secrets: has_secrets && encrypted.is_none(),
+            encrypted_secrets: encrypted.unwrap_or_default().into(),
+            ..RestorePoint::default()
+        }
+    }
+
+    /// A point goes before the objects that it needs.
+    async fn clean_up(
+        &self,
+        bucket: &dyn Bucket,
+        newest: &RestorePoint,
+        expiry: TimestampMs,
+    ) -> Result<(), BucketError> {
+        let points = self.connection.lock().points.clone();
+        for point in points.iter().filter(|it| it.time < expiry) {
+            bucket.delete(&point.path()).await?;
+            self.connection.lock().points.retain(|it| it != point);
+        }
+        let kept = points.iter().filter(|it| it.time >= expiry);
+        let oldest = kept.map(|it| it.time).min().unwrap_or(expiry);
+        let unused = newest
+            .unused_since_ms
+            .iter()
+            .filter(|it| *it.1 < oldest.get());
+        for topic in unused.map(|it| it.0).collect::<BTreeSet<_>>() {
+            for partition in bucket.list(topic).await?.directories {
+                let directory = format!("{topic}/{partition}");
+                let mut names = bucket.list(&directory).await?.objects;
+                names.retain(|it| Object::epoch_in(it).is_some());
+                let paths = stream::iter(names).map(|name| Ok(format!("{directory}/{name}")));
+                paths
+                    .try_for_each_concurrent(MAX_CONCURRENT_DELETES, |path| async move {
+                        bucket.delete(&path).await
+                    })
+                    .await?;
+            }
+        }
+        Ok(())
+    }
+}
+
+impl Reports {
+    /// Returns the partitions that are not known to have the records of their restore point.
+    pub(super) fn restoring(&self, image: &MetadataImage) -> impl Iterator<Item = PartitionKey> {
+        let restored = image
+            .partitions()
+            .filter(|(topic, key, _)| topic.restores(key.partition));
+        restored
+            .map(|it| it.1)
+            .filter(|key| self.partitions.get(key).is_none_or(|it| it.is_restoring))
+    }
+}
+
+/// Returns the newest point of a cluster that can be read, with the time since which it needs
+/// objects.
+async fn newest_intact(
+    bucket: &dyn Bucket,
+    points: &[PointName],
+    cluster: Uuid,
+) -> Result<Option<(TimestampMs, RestorePoint)>, BucketError> {
+    for name in points.iter().rev().filter(|it| it.cluster == cluster) {
+        match name.read(bucket).await {
+            Err(error) if error.is_damage() => tracing::warn!(%error, "skipped a restore point"),
+            read => return Ok(Some((name.needs_since, read?))),
+        }
+    }
+    Ok(None)
+}
+
+/// A point would be the newest one, and lack topics.
+fn is_restoring_cluster(image: &MetadataImage) -> bool {
+    image
+        .topics()
+        .filter_map(|it| it.restore.as_ref())
+        .any(|it| !it.copies)
+}
+
+/// Returns the topics, the number of partitions that have only older records, and whether a list
+/// comes from the previous point.
+fn topic_points(
+    image: &MetadataImage,
+    reports: &Reports,
+    previous: &RestorePoint,
+) -> (Vec<TopicPoint>, u32, bool) {
+    let before: HashMap<_, _> = previous
+        .topics
+        .iter()
+        .map(|it| (topic_id(&it.topic_id), it))
+        .collect();
+    let mut topics: Vec<_> = image
+        .topics()
+        .filter(|it| {
+            !it.is_cluster_metadata()
+                && it.id != MetadataImage::TRANSACTIONS_TOPIC_ID
+                && it.restore.is_none()
+        })
+        .collect();
+    topics.sort_unstable_by_key(|it| (it.is_queue_state(), &it.name));
+    let (mut behind, mut repeats) = (0, false);
+    let points = topics.into_iter().map(|topic| {
+        let lists = (0..topic.assignments.len()).map(|number| {
+            let key = PartitionKey {
+                topic: topic.id,
+                partition: PartitionId::new(number as u32),
+            };
+            let report = reports.partitions.get(&key);
+            behind += u32::from(report.is_none_or(|it| it.is_behind));
+            // An incomplete upload of a coordinator's log can lack the state that replaces the
+            // deleted records. A new leader can have an older list than the previous point.
+            let older = before
+                .get(&topic.id)
+                .and_then(|it| it.partitions.get(number));
+            let end = |list: &[u8]| {
+                RemoteLog::decode(list)
+                    .map(|it| it.end())
+                    .unwrap_or_default()
+            };
+            let is_newer = |list: &[u8]| {
+                !topic.name.is_internal() && older.is_none_or(|it| end(it) <= end(list))
+            };
+            let usable = report.filter(|it| !it.is_behind || is_newer(&it.list));
+            repeats |= usable.is_none() && older.is_some();
+            usable
+                .map(|it| &it.list)
+                .or(older)
+                .cloned()
+                .unwrap_or_else(|| RemoteLog::default().encode())
+        });
+        TopicPoint {
+            name: topic.name.to_string(),
+            topic_id: topic.id.as_bytes().to_vec().into(),
+            settings: HashMap::clone(&topic.settings),
+            replication_factor: topic
+                .assignments
+                .first()
+                .map_or(1, |it| it.replication_factor as u32),
+            partitions: lists.collect(),
+        }
+    });
+    (points.collect(), behind, repeats)
+}
+
+/// Returns the directories of deleted topics and of earlier clusters, with the time since which no
+/// point has needed them.
+fn unused(
+    directories: Vec<String>,
+    name: &PointName,
+    point: &RestorePoint,
+    image: &MetadataImage,
+    previous: &RestorePoint,
+) -> Result<HashMap<String, i64>, BucketError> {
+    let cluster = name.cluster.to_string();
+    let mut used: BTreeSet<_> = image
+        .topics()
+        .map(|it| topic_directory(&cluster, it.id))
+        .collect();
+    for topic in &point.topics {
+        for list in partition_lists(name, topic)? {
+            used.extend(
+                list.origins()
+                    .filter_map(|it| Some(it.rsplit_once('/')?.0.to_owned())),
+            );
+        }
+    }
+    // A partition that has never reported can have objects in any directory of an earlier cluster.
+    let is_known =
+        |directory: &String| name.partitions_behind == 0 || directory.starts_with(&cluster);
+    let unused = directories
+        .into_iter()
+        .filter(|it| !used.contains(it) && is_known(it));
+    let since = |directory: &String| previous.unused_since_ms.get(directory).copied();
+    Ok(unused
+        .map(|it| (it.clone(), since(&it).unwrap_or(name.time.get())))
+        .collect())
+}

@@ -1,0 +1,234 @@
+//! The reports of the leaders about their objects.
+
+use std::{collections::BTreeMap, time::Duration};
+
+use futures::{StreamExt, future::join_all, stream};
+use quipu_metadata::{BrokerError, Reason, Topic};
+use quipu_model::{NodeId, Offset, PartitionId, PartitionKey};
+use quipu_node::PeerChannel;
+use quipu_proto::{
+    peer::v1::{
+        NodeTiers, PartitionTiers, ReportTiersRequest, UploadScope, health_client::HealthClient,
+    },
+    v1::{TopicTiers, VerifyBucketRequest, VerifyBucketResponse},
+};
+use quipu_remote::partition_directory;
+use quipu_replication::{Partition, RemoteError};
+use tokio::time::{Instant, timeout_at};
+
+use super::{Tiering, Work, broker_error, refused, topic_id};
+
+/// After this time, a restore point takes the records that are uploaded so far.
+const UPLOAD_TIMEOUT: Duration = Duration::from_secs(60);
+const CALL_TIMEOUT: Duration = Duration::from_secs(3);
+const VERIFY_TIMEOUT: Duration = Duration::from_secs(25);
+const MAX_CONCURRENT_UPLOADS: usize = 64;
+/// The lists of about 20 million objects.
+const MAX_REPORT_BYTES: usize = 1 << 30;
+
+/// The reports of all nodes that have answered.
+#[derive(Debug, Default)]
+pub(super) struct Reports {
+    pub(super) partitions: BTreeMap<PartitionKey, PartitionTiers>,
+    pub(super) problems: Vec<String>,
+}
+
+impl Tiering {
+    /// Describes the partitions that this node leads, after it has uploaded those of a scope.
+    pub(crate) async fn report(&self, scope: UploadScope) -> NodeTiers {
+        let mut led = self.led();
+        led.retain(|(topic, _)| match scope {
+            UploadScope::Nothing => true,
+            UploadScope::State => topic.name.is_internal(),
+            UploadScope::Records => !topic.name.is_internal(),
+        });
+        if scope != UploadScope::Nothing && !self.may_write() {
+            // The bucket may have been set a moment ago. A failure shows in the lists.
+            drop(self.writable_bucket().await);
+        }
+        let deadline = Instant::now() + UPLOAD_TIMEOUT;
+        let reports = stream::iter(led).map(|(topic, partition)| async move {
+            match scope {
+                UploadScope::Nothing => describe(&partition),
+                _ => self.upload_for_point(&topic, &partition, deadline).await,
+            }
+        });
+        let partitions = reports
+            .buffer_unordered(MAX_CONCURRENT_UPLOADS)
+            .collect()
+            .await;
+        NodeTiers {
+            partitions,
+            problems: self.problems(),
+        }
+    }
+
+    async fn upload_for_point(
+        &self,
+        topic: &Topic,
+        partition: &Partition,
+        deadline: Instant,
+    ) -> PartitionTiers {
+        let (is_uploaded, mut list) = (topic.config.remote.is_uploaded, None);
+        if is_uploaded
+            && self.may_write()
+            && let Ok(uploaded) = timeout_at(deadline, partition.upload()).await
+        {
+            let result = uploaded.map(|uploaded| list = Some(uploaded));
+            self.note_partition(Work::Partition(partition.key()), result);
+        }
+        let is_behind = is_uploaded && list.is_none();
+        let list = list.unwrap_or_else(|| partition.tiers().remote);
+        let cluster = self.cluster_id().unwrap_or_default().to_string();
+        let list = list
+            .for_restore(&partition_directory(&cluster, partition.key()))
+            .encode();
+        PartitionTiers {
+            list,
+            is_behind,
+            ..describe(partition)
+        }
+    }
+
+    /// Asks all nodes for their reports.
+    pub(super) async fn collect(&self, scope: UploadScope) -> Reports {
+        let mut nodes: Vec<_> = self.node.metadata.image().nodes.keys().copied().collect();
+        nodes.sort_unstable();
+        let answers = join_all(nodes.iter().map(|node| self.ask(*node, scope))).await;
+        let mut reports = Reports::default();
+        for (node, answer) in nodes.into_iter().zip(answers) {
+            let silent = || NodeTiers {
+                problems: vec!["it does not answer".to_owned()],
+                ..NodeTiers::default()
+            };
+            let NodeTiers {
+                partitions,
+                problems,
+            } = answer.unwrap_or_else(silent);
+            reports
+                .problems
+                .extend(problems.iter().map(|it| format!("node {node}: {it}")));
+            for report in partitions {
+                let key = PartitionKey {
+                    topic: topic_id(&report.topic_id),
+                    partition: PartitionId::new(report.partition),
+                };
+                if reports
+                    .partitions
+                    .get(&key)
+                    .is_none_or(|it| (it.index, !it.is_behind) < (report.index, !report.is_behind))
+                {
+                    reports.partitions.insert(key, report);
+                }
+            }
+        }
+        reports
+    }
+
+    async fn ask(&self, node: NodeId, scope: UploadScope) -> Option<NodeTiers> {
+        if node == self.node.id {
+            return Some(self.report(scope).await);
+        }
+        let uploads = if scope == UploadScope::Nothing {
+            Duration::ZERO
+        } else {
+            UPLOAD_TIMEOUT
+        };
+        let mut client = self.connect(node).await?;
+        let asking = client.report_tiers(ReportTiersRequest {
+            upload: scope.into(),
+        });
+        let response = timeout_at(Instant::now() + uploads + CALL_TIMEOUT, asking).await;
+        Some(response.ok()?.ok()?.into_inner())
+    }
+
+    async fn connect(&self, node: NodeId) -> Option<HealthClient<PeerChannel>> {
+        let addresses = &self.node.node_addresses;
+        let address = addresses
+            .address_of(node)
+            .filter(|_| addresses.is_reachable(node))?
+            .address;
+        let channel = self
+            .node
+            .peers
+            .connect(&address, Instant::now() + CALL_TIMEOUT)
+            .await
+            .ok()?;
+        Some(HealthClient::new(channel).max_decoding_message_size(MAX_REPORT_BYTES))
+    }
+
+    pub(crate) async fn verify(
+        &self,
+        request: VerifyBucketRequest,
+    ) -> Result<VerifyBucketResponse, BrokerError> {
+        self.bucket()?;
+        let key = self.node.partition_key(&request.topic, request.partition)?;
+        let no_leader = || {
+            BrokerError::new(
+                Reason::NotLeader,
+                format!("{key} has no reachable leader: retry shortly"),
+            )
+        };
+        let leader = self.node.leader_of(key).ok_or_else(no_leader)?;
+        if leader == self.node.id {
+            return self.verify_here(&request).await;
+        }
+        let mut client = self.connect(leader).await.ok_or_else(no_leader)?;
+        match timeout_at(
+            Instant::now() + VERIFY_TIMEOUT,
+            client.verify_objects(request),
+        )
+        .await
+        {
+            Ok(Ok(response)) => Ok(response.into_inner()),
+            Ok(Err(status)) if status.code() != tonic::Code::Unavailable => {
+                Err(refused(status.message()))
+            }
+            _ => Err(no_leader()),
+        }
+    }
+
+    pub(crate) async fn verify_here(
+        &self,
+        request: &VerifyBucketRequest,
+    ) -> Result<VerifyBucketResponse, BrokerError> {
+        let key = self.node.partition_key(&request.topic, request.partition)?;
+        let partition = self
+            .node
+            .table
+            .replica(key)
+            .ok_or_else(BrokerError::shutting_down)?;
+        let verifying =
+            partition.verify_objects(Offset::new(request.from_offset), request.all_bytes);
+        let verified = verifying.await.map_err(|error| match error {
+            RemoteError::Bucket(error) => broker_error(error),
+            RemoteError::Read(error) => error.into(),
+            RemoteError::Raft(error) => error.into(),
+        })?;
+        Ok(VerifyBucketResponse {
+            objects: verified.objects,
+            bytes: verified.bytes,
+            problems: verified.problems,
+            next_offset: verified.next.map(Offset::get),
+        })
+    }
+}
+
+fn describe(partition: &Partition) -> PartitionTiers {
+    let (key, tiers) = (partition.key(), partition.tiers());
+    PartitionTiers {
+        topic_id: key.topic.as_bytes().to_vec().into(),
+        partition: key.partition.get(),
+        index: tiers.remote.index().get(),
+        figures: Some(TopicTiers {
+            local_bytes: partition.size_bytes(),
+            bucket_bytes: tiers.remote.data_bytes(),
+            objects: tiers.remote.objects().len() as u64,
+            pending_bytes: partition.pending_upload_bytes(),
+            evicted_records: tiers.local_start.since(tiers.log_start),
+            ..TopicTiers::default()
+        }),
+        is_restoring: partition.is_restoring(),
+        ..PartitionTiers::default()
+    }
+}

@@ -1,0 +1,122 @@
+//! Describes the bucket and its problems.
+
+use std::{collections::BTreeMap, time::Duration};
+
+use quipu_metadata::MetadataImage;
+use quipu_model::PartitionKey;
+use quipu_proto::{
+    peer::v1::UploadScope,
+    v1::{BucketStatus, TopicTiers},
+};
+
+use super::{Tiering, Work, summary};
+
+/// A failure that a retry ends within this time is not a problem.
+const GRACE_PERIOD: Duration = Duration::from_secs(5);
+const MAX_PROBLEMS: usize = 10;
+const LIST_TIMEOUT: Duration = Duration::from_secs(3);
+pub(super) const PAUSED_NOTE: &str = "schedules and push subscriptions are paused: start them with `quipu cluster config --reset quipu.delivery.paused`";
+
+pub(crate) fn delivery_note(image: &MetadataImage) -> Option<String> {
+    image
+        .cluster_config
+        .bucket
+        .is_delivery_paused
+        .then(|| PAUSED_NOTE.to_owned())
+}
+
+impl Tiering {
+    /// Returns one line for each problem of this node. A bucket that is down counts once.
+    pub(crate) fn problems(&self) -> Vec<String> {
+        if let Some(problem) = self.connection.lock().problem.clone() {
+            return vec![problem];
+        }
+        let failures = self.failures.lock().clone();
+        let lasting = failures
+            .into_iter()
+            .filter(|it| it.1.0.elapsed() >= GRACE_PERIOD);
+        let mut problems =
+            Vec::from_iter(
+                lasting
+                    .take(MAX_PROBLEMS)
+                    .map(|(work, (_, error))| match work {
+                        Work::Point => format!("the restore point has failed: {error}"),
+                        Work::Partition(key) => {
+                            format!("the upload or restore of {} fails: {error}", self.name(key))
+                        }
+                        Work::Sweep(key) => {
+                            format!("old objects of {} are not deleted: {error}", self.name(key))
+                        }
+                    }),
+            );
+        let topics = self.node.table.snapshot();
+        let replicas = topics
+            .values()
+            .flat_map(|it| it.running())
+            .map(|it| &it.partition);
+        let damaged = replicas.filter_map(|it| Some((it.key(), it.object_damage()?)));
+        problems.extend(
+            damaged
+                .take(MAX_PROBLEMS)
+                .map(|(key, damage)| format!("{}: {damage}", self.name(key))),
+        );
+        problems
+    }
+
+    fn name(&self, key: PartitionKey) -> String {
+        let topic = self.node.topic_name(key.topic);
+        topic.map_or_else(
+            || key.to_string(),
+            |topic| format!("partition {} of {topic}", key.partition),
+        )
+    }
+
+    pub(crate) async fn status(&self) -> BucketStatus {
+        let image = self.node.metadata.image();
+        let Some(url) = image.cluster_config.bucket.url.clone() else {
+            return BucketStatus {
+                problems: self.problems(),
+                ..BucketStatus::default()
+            };
+        };
+        // During an outage, the last listing remains.
+        let listing = tokio::time::timeout(LIST_TIMEOUT, async {
+            self.refresh_points(&*self.bucket().ok()?).await.ok()
+        });
+        let (reports, _) = tokio::join!(self.collect(UploadScope::Nothing), listing);
+        let mut topics = BTreeMap::new();
+        for (topic, key, _) in image.partitions() {
+            let sum: &mut TopicTiers = topics.entry(topic.name.to_string()).or_default();
+            let report = reports
+                .partitions
+                .get(&key)
+                .and_then(|it| it.figures.clone())
+                .unwrap_or_default();
+            sum.partitions += 1;
+            sum.local_bytes += report.local_bytes;
+            sum.bucket_bytes += report.bucket_bytes;
+            sum.objects += report.objects;
+            sum.pending_bytes += report.pending_bytes;
+            sum.evicted_records += report.evicted_records;
+        }
+        let mut notes = Vec::from_iter(delivery_note(&image));
+        if self.key.is_none()
+            && image.cluster_config.bucket.is_written()
+            && self.settings_point(&image).lacks_secrets
+        {
+            notes.push("restore points have no users and no push subscriptions: give all nodes a --bucket-key-file to store them encrypted".to_owned());
+        }
+        BucketStatus {
+            url,
+            read_only: image.cluster_config.bucket.is_read_only,
+            topics: topics
+                .into_iter()
+                .map(|(topic, sum)| TopicTiers { topic, ..sum })
+                .collect(),
+            points: self.connection.lock().points.iter().map(summary).collect(),
+            restoring_partitions: reports.restoring(&image).count() as u32,
+            problems: reports.problems,
+            notes,
+        }
+    }
+}

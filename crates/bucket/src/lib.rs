@@ -1,0 +1,22 @@
+//! Connects to object stores, and keeps restore points in them.
+//!
+//! ```text
+//! PREFIX/owner                                   the id of the only cluster that may write
+//! PREFIX/points/<time>_<partitions behind>_<cluster id>_<needs objects since>
+//! PREFIX/<cluster id>/<topic id>/<partition>/<base>-<next>-<epoch>-<random>
+//! ```
+
+#![forbid(unsafe_code)]
+
+mod errors;
+mod location;
+mod owner;
+mod points;
+mod secrets;
+mod store;
+
+pub use errors::is_refusal;
+pub use location::{BucketOpener, ObjectStores};
+pub use owner::{check_writable, read_owner, write_owner};
+pub use points::{PointName, list_points, list_topic_directories, partition_lists};
+pub use secrets::SecretsKey;

@@ -1,0 +1,110 @@
+//! Opens the store that a URL names.
+
+use std::{fmt, sync::Arc, time::Duration};
+
+use object_store::{
+    BackoffConfig, ClientConfigKey, ObjectStore, RetryConfig,
+    aws::{AmazonS3Builder, AmazonS3ConfigKey, Checksum},
+    azure::{AzureConfigKey, MicrosoftAzureBuilder},
+    gcp::{GoogleCloudStorageBuilder, GoogleConfigKey},
+    local::LocalFileSystem,
+    path::Path,
+};
+use quipu_remote::{Bucket, BucketError, BucketErrorKind};
+
+use crate::store::Store;
+
+/// [`Store`] sets the time limit of each request, which depends on its size.
+const CLIENT_TIMEOUT: &str = "15m";
+
+/// Opens buckets. The simulator has its own.
+pub trait BucketOpener: fmt::Debug + Send + Sync + 'static {
+    /// Sends no request yet.
+    ///
+    /// # Errors
+    /// Returns an error if the URL or the settings in the environment are invalid.
+    fn open(&self, url: &str) -> Result<Arc<dyn Bucket>, BucketError>;
+}
+
+/// Opens directories and the stores of S3, Google Cloud and Azure. The endpoint, the region and the
+/// credentials come from the environment, as for each cloud's own tools.
+#[derive(Clone, Copy, Debug)]
+pub struct ObjectStores;
+
+impl BucketOpener for ObjectStores {
+    fn open(&self, url: &str) -> Result<Arc<dyn Bucket>, BucketError> {
+        let refused = |message: String| BucketError::new(BucketErrorKind::Refused, message);
+        if url.contains("://") && url.contains(['@', '?', '#']) {
+            return Err(refused("the URL of a bucket has no credentials or options: give them to the nodes in environment variables, such as AWS_ACCESS_KEY_ID and AWS_ENDPOINT_URL".to_owned()));
+        }
+        let (store, prefix) = open(url)
+            .map_err(|cause| refused(format!("cannot use the bucket {url:?}: {cause}")))?;
+        let url = url.trim_end_matches('/').to_owned();
+        Ok(Arc::new(Store { store, prefix, url }))
+    }
+}
+
+type Opened = Result<(Box<dyn ObjectStore>, Path), Box<dyn std::error::Error>>;
+
+fn open(url: &str) -> Opened {
+    let (scheme, location) = url.split_once("://").unwrap_or(("file", url));
+    let (name, prefix) = location.split_once('/').unwrap_or((location, ""));
+    let is_name = |it: char| it.is_ascii_alphanumeric() || "._-".contains(it);
+    let has_name = !name.is_empty() && name.chars().all(is_name);
+    // The callers retry for longer, and report the failure meanwhile.
+    let retry = RetryConfig {
+        max_retries: 3,
+        retry_timeout: Duration::from_secs(5),
+        backoff: BackoffConfig::default(),
+    };
+    let store: Box<dyn ObjectStore> = match scheme {
+        "file" if location.starts_with('/') => {
+            if !std::path::Path::new(location).is_dir() {
+                return Err("it is not a directory: create it on each node".into());
+            }
+            let directory = LocalFileSystem::new_with_prefix(location)?;
+            return Ok((Box::new(directory.with_fsync(true).with_automatic_cleanup(true)), Path::default()));
+        }
+        "s3" if has_name => Box::new(s3()?.with_bucket_name(name).with_retry(retry).build()?),
+        "gs" if has_name => {
+            let timeout = GoogleConfigKey::Client(ClientConfigKey::Timeout);
+            let builder = GoogleCloudStorageBuilder::from_env().with_config(timeout, CLIENT_TIMEOUT);
+            Box::new(builder.with_bucket_name(name).with_retry(retry).build()?)
+        }
+        "az" if has_name => {
+            let timeout = AzureConfigKey::Client(ClientConfigKey::Timeout);
+            let builder = MicrosoftAzureBuilder::from_env().with_config(timeout, CLIENT_TIMEOUT);
+            Box::new(builder.with_container_name(name).with_retry(retry).build()?)
+        }
+        _ => return Err("use s3://BUCKET/PREFIX, gs://BUCKET/PREFIX, az://CONTAINER/PREFIX or the absolute path of a directory".into()),
+    };
+    Ok((store, Path::parse(prefix)?))
+}
+
+fn s3() -> Result<AmazonS3Builder, &'static str> {
+    let builder = AmazonS3Builder::from_env();
+    for key in [AmazonS3ConfigKey::Endpoint, AmazonS3ConfigKey::S3Endpoint] {
+        // The library panics on its first request to such an endpoint.
+        let is_valid = |url: String| {
+            url.parse::<http::Uri>()
+                .is_ok_and(|it| it.scheme().is_some())
+        };
+        if !builder.get_config_value(&key).is_none_or(is_valid) {
+            return Err("AWS_ENDPOINT_URL is not a URL: use https://HOST or http://HOST:PORT");
+        }
+    }
+    let timeout = AmazonS3ConfigKey::Client(ClientConfigKey::Timeout);
+    let has_checksum = builder
+        .get_config_value(&AmazonS3ConfigKey::Checksum)
+        .is_some();
+    // A CRC protects the transfer for a fraction of the processor time of a signed payload.
+    let builder = match has_checksum {
+        true => builder,
+        false => builder
+            .with_checksum_algorithm(Checksum::CRC64NVME)
+            .with_unsigned_payload(true),
+    };
+    Ok(builder
+        .with_allow_http(true)
+        .with_config(timeout, CLIENT_TIMEOUT))
+}

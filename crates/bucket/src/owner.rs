@@ -1,0 +1,39 @@
+//! The object that names the one cluster that may write to a prefix.
+
+use bytes::Bytes;
+use quipu_remote::{Bucket, BucketError, BucketErrorKind};
+use uuid::Uuid;
+
+const OWNER: &str = "owner";
+const PROBE: &str = "probe";
+
+/// Returns `None` if the prefix has no owner.
+pub async fn read_owner(bucket: &dyn Bucket) -> Result<Option<Uuid>, BucketError> {
+    match bucket.get(OWNER, None).await {
+        Ok(bytes) => Uuid::try_parse_ascii(bytes.trim_ascii())
+            .map(Some)
+            .map_err(|_| BucketError::corrupt(OWNER, "it is not the id of a cluster")),
+        Err(error) if error.kind == BucketErrorKind::Missing => Ok(None),
+        Err(error) => Err(error),
+    }
+}
+
+pub async fn write_owner(bucket: &dyn Bucket, cluster: Uuid) -> Result<(), BucketError> {
+    bucket.put(OWNER, vec![format!("{cluster}\n").into()]).await
+}
+
+/// Checks that the credentials allow writing, reading and deleting.
+pub async fn check_writable(bucket: &dyn Bucket) -> Result<(), BucketError> {
+    bucket
+        .put(PROBE, vec![Bytes::from_static(b"quipu")])
+        .await?;
+    let read = bucket.get(PROBE, Some(1..3)).await?;
+    bucket.delete(PROBE).await?;
+    match &read[..] {
+        b"ui" => Ok(()),
+        _ => Err(BucketError::corrupt(
+            PROBE,
+            "the store returns another range than requested",
+        )),
+    }
+}

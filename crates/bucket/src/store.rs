@@ -1,0 +1,112 @@
+//! Implements [`Bucket`] with the crate `object_store`.
+
+use std::{ops::Range, time::Duration};
+
+use bytes::Bytes;
+use object_store::{GetOptions, ObjectStore, ObjectStoreExt, PutPayload, path::Path};
+use quipu_remote::{Bucket, BucketError, BucketErrorKind, BucketFuture, Listing};
+
+use crate::errors::classify;
+
+/// A reader gets an error before the usual time limit of its own request.
+const READ_TIMEOUT: Duration = Duration::from_secs(20);
+/// For requests that move a whole object, or list a large directory.
+const LONG_TIMEOUT: Duration = Duration::from_secs(300);
+/// A write gets a second for this many bytes, beyond [`READ_TIMEOUT`].
+const MIN_BYTES_PER_SECOND: usize = 512 << 10;
+
+pub(crate) struct Store {
+    pub(crate) store: Box<dyn ObjectStore>,
+    pub(crate) prefix: Path,
+    pub(crate) url: String,
+}
+
+/// The store would show its credentials.
+impl std::fmt::Debug for Store {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.write_str(&self.url)
+    }
+}
+
+impl Store {
+    fn key(&self, path: &str) -> object_store::Result<Path> {
+        Ok(self
+            .prefix
+            .parts()
+            .chain(Path::parse(path)?.parts())
+            .collect())
+    }
+
+    fn run<'a, T>(
+        &'a self,
+        (verb, path): (&'static str, &'a str),
+        limit: Duration,
+        request: impl Future<Output = object_store::Result<T>> + Send + 'a,
+    ) -> BucketFuture<'a, T> {
+        Box::pin(async move {
+            let result = tokio::time::timeout(limit, request).await.map_err(|_| {
+                let message = format!(
+                    "cannot {verb} {}/{path}: the store did not answer within {limit:?}",
+                    self.url
+                );
+                BucketError::new(BucketErrorKind::Unavailable, message)
+            })?;
+            result.map_err(|error| classify(&self.url, verb, path, &error))
+        })
+    }
+}
+
+impl Bucket for Store {
+    fn put<'a>(&'a self, path: &'a str, parts: Vec<Bytes>) -> BucketFuture<'a, ()> {
+        let payload = PutPayload::from_iter(parts);
+        let seconds = payload.content_length() / MIN_BYTES_PER_SECOND;
+        let limit = READ_TIMEOUT + Duration::from_secs(seconds as u64);
+        self.run(("write", path), limit, async move {
+            self.store.put(&self.key(path)?, payload).await.map(drop)
+        })
+    }
+
+    fn get<'a>(&'a self, path: &'a str, range: Option<Range<u64>>) -> BucketFuture<'a, Bytes> {
+        self.run(("read", path), READ_TIMEOUT, async move {
+            let options = GetOptions::default().with_range(range);
+            self.store
+                .get_opts(&self.key(path)?, options)
+                .await?
+                .bytes()
+                .await
+        })
+    }
+
+    fn copy<'a>(&'a self, from: &'a str, to: &'a str) -> BucketFuture<'a, ()> {
+        self.run(("copy", from), LONG_TIMEOUT, async move {
+            self.store.copy(&self.key(from)?, &self.key(to)?).await
+        })
+    }
+
+    fn list<'a>(&'a self, directory: &'a str) -> BucketFuture<'a, Listing> {
+        self.run(("list", directory), LONG_TIMEOUT, async move {
+            let listed = self
+                .store
+                .list_with_delimiter(Some(&self.key(directory)?))
+                .await?;
+            let name = |path: &Path| path.filename().map(str::to_owned);
+            Ok(Listing {
+                objects: listed
+                    .objects
+                    .iter()
+                    .filter_map(|it| name(&it.location))
+                    .collect(),
+                directories: listed.common_prefixes.iter().filter_map(name).collect(),
+            })
+        })
+    }
+
+    fn delete<'a>(&'a self, path: &'a str) -> BucketFuture<'a, ()> {
+        self.run(("delete", path), READ_TIMEOUT, async move {
+            match self.store.delete(&self.key(path)?).await {
+                Err(object_store::Error::NotFound { .. }) => Ok(()),
+                result => result,
+            }
+        })
+    }
+}

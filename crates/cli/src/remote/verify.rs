@@ -1,0 +1,88 @@
+//! `quipu remote verify`.
+
+use std::io::{Write, stdout};
+
+use anyhow::{Context, Result, ensure};
+use clap::Args;
+use quipu_client::operations::VerifyBucketRequest;
+use quipu_model::units::format_bytes;
+
+use crate::{connect::ConnectArgs, progress, table};
+
+#[derive(Debug, Args)]
+#[command(after_help = "\
+Examples:
+  quipu remote verify
+  quipu remote verify orders --all-bytes")]
+pub(super) struct VerifyArgs {
+    /// Check only this topic
+    topic: Option<String>,
+    /// Download the objects completely and check all records, instead of only the footers
+    #[arg(long)]
+    all_bytes: bool,
+    #[command(flatten)]
+    connect: ConnectArgs,
+}
+
+pub(super) async fn run(args: VerifyArgs) -> Result<()> {
+    let operations = args.connect.connect().await?.operations();
+    let mut status = operations.bucket().await?;
+    ensure!(
+        !status.url.is_empty(),
+        "the cluster has no bucket: run `quipu cluster config --set quipu.bucket.url=URL`"
+    );
+    if let Some(name) = &args.topic {
+        status.topics.retain(|it| it.topic == *name);
+        ensure!(
+            !status.topics.is_empty(),
+            "unknown topic {name:?}: `quipu topic list` lists the topics"
+        );
+    }
+    let total: u64 = status.topics.iter().map(|it| it.objects).sum();
+    let (mut objects, mut bytes, mut problems) = (0, 0, 0);
+    for (topic, partition) in status
+        .topics
+        .iter()
+        .flat_map(|it| (0..it.partitions).map(|number| (&it.topic, number)))
+    {
+        let mut next = Some(0);
+        while let Some(from_offset) = next {
+            progress::show(&format!("{objects} of {total} objects"))?;
+            let request = VerifyBucketRequest {
+                topic: topic.clone(),
+                partition,
+                from_offset,
+                all_bytes: args.all_bytes,
+            };
+            let verified = operations.verify_bucket(&request).await;
+            progress::show("")?;
+            let verified = verified
+                .with_context(|| format!("cannot check partition {partition} of {topic}"))?;
+            for problem in &verified.problems {
+                writeln!(
+                    stdout(),
+                    "partition {partition} of {topic}: {}",
+                    table::escape(problem)
+                )?;
+            }
+            objects += verified.objects;
+            bytes += verified.bytes;
+            problems += verified.problems.len();
+            next = verified.next_offset;
+        }
+    }
+    ensure!(
+        problems == 0,
+        "{problems} of {objects} object(s) are missing or corrupt"
+    );
+    let checked = if args.all_bytes {
+        "are intact"
+    } else {
+        "are in the bucket"
+    };
+    Ok(writeln!(
+        stdout(),
+        "all {objects} object(s) with {} {checked}",
+        format_bytes(bytes as f64)
+    )?)
+}

@@ -1,0 +1,90 @@
+//! Decides the restore of a topic or of a whole cluster.
+
+use std::collections::HashMap;
+
+use quipu_model::{NodeId, PartitionId, PartitionKey, TopicId, TopicName};
+use quipu_proto::{
+    internal::v1::{TopicCreated, TopicRestoreChanged, metadata_record::Record},
+    peer::v1::RestoreTopics,
+};
+
+use super::{Decided, check_formed, check_partitions, place, refused};
+use crate::{
+    BrokerError, MetadataImage, Reason, placement::Placement, queue_data_key,
+    settings::StoredSettings,
+};
+
+pub(super) fn restore_topics(
+    image: &MetadataImage,
+    restore: RestoreTopics,
+    down: &[NodeId],
+) -> Decided {
+    check_formed(image, "a restored topic", Reason::NotLeader)?;
+    let mut records = Vec::new();
+    if let Some(settings) = restore.settings {
+        check_empty(image)?;
+        records.extend(settings.records.into_iter().filter_map(|it| it.record));
+    }
+    let (mut placement, mut placed) = (Placement::new(image, down), HashMap::new());
+    for topic in restore.topics {
+        let name = TopicName::new(&topic.name)?;
+        if image.topic(&name).is_some() {
+            let message =
+                format!("topic {name} already exists: restore it under another name with --as");
+            return Err(refused(Reason::TopicAlreadyExists, message));
+        }
+        let id = TopicId::from_bytes(topic.topic_id[..].try_into().unwrap_or_default());
+        let count = check_partitions(topic.restore.as_ref().map_or(0, |it| it.ends.len() as u32))?;
+        let factor = (topic.replication_factor as usize)
+            .min(placement.node_count())
+            .max(1);
+        // The state of a queue is on the nodes of its partition.
+        let data = queue_data_key(PartitionKey {
+            topic: id,
+            partition: PartitionId::new(0),
+        });
+        let of_data = data.and_then(|it| placed.get(&it.topic)).cloned();
+        let partitions = of_data.unwrap_or_else(|| place(&mut placement, count, factor));
+        placed.insert(id, partitions.clone());
+        let StoredSettings { config, as_given } = StoredSettings::new(topic.settings)?;
+        let topic_id = topic.topic_id;
+        records.push(Record::TopicCreated(TopicCreated {
+            name: topic.name,
+            topic_id: topic_id.clone(),
+            partitions,
+            config,
+            as_given,
+        }));
+        records.push(Record::TopicRestoreChanged(TopicRestoreChanged {
+            topic_id,
+            restore: topic.restore,
+        }));
+    }
+    // The records come from a bucket. One that no node can apply would stop them all.
+    let mut after = image.clone();
+    for record in &records {
+        let applied = after.apply(quipu_proto::internal::v1::MetadataRecord {
+            record: Some(record.clone()),
+        });
+        applied.map_err(|error| {
+            refused(
+                Reason::InvalidRequest,
+                format!("the restore point does not fit this cluster: {error}"),
+            )
+        })?;
+    }
+    Ok(records)
+}
+
+fn check_empty(image: &MetadataImage) -> Result<(), BrokerError> {
+    let topics = image
+        .topics()
+        .filter(|it| !it.is_hidden() && it.id != MetadataImage::TRANSACTIONS_TOPIC_ID);
+    let Some(name) = topics.map(|it| &it.name).min() else {
+        return Ok(());
+    };
+    let message = format!(
+        "only a new cluster can be restored, but this one has the topic {name}: start the nodes with empty data directories, and keep clients away until the restore is complete"
+    );
+    Err(refused(Reason::InvalidRequest, message))
+}

@@ -1,0 +1,42 @@
+//! Applies the beginning and the end of a topic's restore.
+
+use std::sync::Arc;
+
+use quipu_coordinator::RecoveredEnd;
+use quipu_model::{Offset, PartitionId, TimestampMs};
+use quipu_proto::internal::v1::TopicRestoreChanged;
+
+use super::{ImageError, MetadataImage, Topic, topic_id};
+
+impl Topic {
+    /// Returns whether a partition takes its first records from a restore point.
+    pub fn restores(&self, partition: PartitionId) -> bool {
+        self.restore
+            .as_ref()
+            .is_some_and(|it| (partition.get() as usize) < it.ends.len())
+    }
+}
+
+impl MetadataImage {
+    pub(super) fn change_restore(
+        &mut self,
+        changed: TopicRestoreChanged,
+    ) -> Result<(), ImageError> {
+        let id = topic_id(&changed.topic_id, "TopicRestoreChanged")?;
+        let old = self.by_id.get(&id).ok_or(ImageError::NoSuchTopic { id })?;
+        let mut assignments = old.assignments.to_vec();
+        // New records reuse the offsets after the restore point, as after a forced recovery.
+        if let Some(restore) = &changed.restore {
+            for (assignment, end) in assignments.iter_mut().zip(&restore.ends) {
+                let (offset, at) = (Offset::new(*end), TimestampMs::new(restore.time_ms));
+                assignment.recovered_end = Some(RecoveredEnd { offset, at });
+            }
+        }
+        self.put(Topic {
+            assignments: assignments.into(),
+            restore: changed.restore.map(Arc::new),
+            ..Topic::clone(old)
+        });
+        Ok(())
+    }
+}

@@ -1,0 +1,74 @@
+//! The operations that Quipu needs from an object store.
+
+use std::{fmt, ops::Range, pin::Pin};
+
+use bytes::Bytes;
+
+pub type BucketFuture<'a, T> = Pin<Box<dyn Future<Output = Result<T, BucketError>> + Send + 'a>>;
+
+/// An object store. Paths are relative to the prefix of the cluster, with `/` between their parts.
+/// A write that fails can still take effect, even much later.
+pub trait Bucket: fmt::Debug + Send + Sync + 'static {
+    /// Stores the concatenation of `parts` atomically and durably.
+    fn put<'a>(&'a self, path: &'a str, parts: Vec<Bytes>) -> BucketFuture<'a, ()>;
+
+    /// Returns a range of an object, or all of it.
+    fn get<'a>(&'a self, path: &'a str, range: Option<Range<u64>>) -> BucketFuture<'a, Bytes>;
+
+    fn copy<'a>(&'a self, from: &'a str, to: &'a str) -> BucketFuture<'a, ()>;
+
+    /// Returns the names directly below a directory, which need not exist.
+    fn list<'a>(&'a self, directory: &'a str) -> BucketFuture<'a, Listing>;
+
+    /// Deletes an object, if it exists.
+    fn delete<'a>(&'a self, path: &'a str) -> BucketFuture<'a, ()>;
+}
+
+/// The names in a directory, in no particular order.
+#[derive(Clone, Debug, Default)]
+pub struct Listing {
+    pub objects: Vec<String>,
+    pub directories: Vec<String>,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum BucketErrorKind {
+    Missing,
+    Corrupt,
+    /// The store rejects the request until its settings or the credentials change.
+    Refused,
+    /// The same request can succeed later.
+    Unavailable,
+}
+
+#[derive(Clone, Debug, thiserror::Error)]
+#[error("{message}")]
+pub struct BucketError {
+    pub kind: BucketErrorKind,
+    pub message: String,
+}
+
+impl BucketError {
+    pub fn new(kind: BucketErrorKind, message: impl Into<String>) -> Self {
+        let message = message.into();
+        Self { kind, message }
+    }
+
+    pub fn missing(path: &str) -> Self {
+        let message = format!("the object {path} is missing from the bucket");
+        Self::new(BucketErrorKind::Missing, message)
+    }
+
+    pub fn corrupt(path: &str, detail: impl fmt::Display) -> Self {
+        let message = format!("the object {path} in the bucket is corrupt: {detail}");
+        Self::new(BucketErrorKind::Corrupt, message)
+    }
+
+    /// Returns whether the store works, but lacks the bytes that were stored.
+    pub fn is_damage(&self) -> bool {
+        matches!(
+            self.kind,
+            BucketErrorKind::Missing | BucketErrorKind::Corrupt
+        )
+    }
+}

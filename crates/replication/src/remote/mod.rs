@@ -1,0 +1,105 @@
+//! The part of a partition that is in the bucket.
+//!
+//! The leader uploads only records below the last stable offset, so each complete object is
+//! correct, whichever leader wrote it. An entry of the Raft log then names the object. Replicas
+//! evict only what an applied entry names, and the leader deletes only what no entry names.
+
+mod lookup;
+mod read;
+mod restore;
+mod sweep;
+mod upload;
+mod verify;
+
+use std::{sync::Arc, time::Duration};
+
+use quipu_model::{Offset, Term, TimestampMs};
+use quipu_remote::{BucketError, BucketErrorKind, Change, partition_directory};
+use quipu_storage::{DiskPressure, ReadError, Tiers};
+use tokio::time::Instant;
+
+pub use self::{restore::RestoreMethod, sweep::SweepPlan, verify::Verified};
+use crate::{
+    AppendError, Partition, raft_handle::RaftHandle, remote_store::Place, type_config::Proposal,
+};
+
+const QUORUM_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// The reason why an operation on the bucket has failed. All of them can be retried.
+#[derive(Debug, thiserror::Error)]
+pub enum RemoteError {
+    #[error(transparent)]
+    Bucket(#[from] BucketError),
+    #[error(transparent)]
+    Read(#[from] ReadError),
+    #[error(transparent)]
+    Raft(#[from] AppendError),
+}
+
+impl Partition {
+    /// Returns the offsets that are on this disk and in the bucket.
+    pub fn tiers(&self) -> Tiers {
+        self.log().tiers()
+    }
+
+    /// Returns whether a read from this offset needs the bucket.
+    pub fn is_evicted(&self, from: Offset) -> bool {
+        self.log().is_evicted(from)
+    }
+
+    /// Returns whether the partition waits for [`Partition::restore`].
+    pub fn is_restoring(&self) -> bool {
+        self.inner().replica.is_restoring()
+    }
+
+    /// Starts to remove the uploaded segments that this replica need not keep from its disk.
+    pub fn evict(&self, pressure: DiskPressure, now: TimestampMs) {
+        let replica = &self.inner().replica;
+        // A list from a snapshot can be ahead of the applied entries.
+        let point = self.log().eviction_point(pressure, now);
+        if let Some(point) = point.filter(|it| *it <= replica.high_watermark()) {
+            replica.request_trim(point);
+        }
+    }
+
+    fn place(&self) -> Result<Place, BucketError> {
+        let attached = self.inner().remote.attached.read();
+        let Place {
+            bucket,
+            directory: cluster,
+        } = attached.as_ref().ok_or_else(|| {
+            BucketError::new(
+                BucketErrorKind::Unavailable,
+                "this node has not opened the bucket",
+            )
+        })?;
+        let directory = partition_directory(cluster, self.key());
+        Ok(Place {
+            bucket: Arc::clone(bucket),
+            directory,
+        })
+    }
+
+    /// Like [`Partition::leading`], but requires that all entries of earlier terms are applied.
+    /// It also succeeds during a restore.
+    fn leading_with_list(&self) -> Result<(RaftHandle, Term), AppendError> {
+        let raft_handle = self.raft_handle()?;
+        match raft_handle.leading() {
+            Ok(term) if *self.inner().replica.applied_term.borrow() == term => {
+                Ok((raft_handle, term))
+            }
+            leader => Err(self.not_leader(leader.err().flatten())),
+        }
+    }
+
+    async fn change_list(
+        &self,
+        (raft_handle, term): &(RaftHandle, Term),
+        change: &Change,
+    ) -> Result<(), AppendError> {
+        self.confirm_quorum(raft_handle, Instant::now() + QUORUM_TIMEOUT)
+            .await?;
+        self.propose(raft_handle, *term, Proposal::Remote(change.encode()))
+            .await
+    }
+}

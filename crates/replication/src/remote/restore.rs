@@ -1,0 +1,180 @@
+//! Fills a new partition with the records of a restore point, at their original offsets.
+//!
+//! The log skips missing offsets with batches that have no records. Each step is an ordinary entry,
+//! so a new leader continues where its predecessor stopped.
+
+use std::sync::atomic::Ordering::Relaxed;
+
+use futures::future::BoxFuture;
+use quipu_model::{
+    LeaderEpoch, Offset, RecordBatch, Term,
+    batch::{BatchError, split_batches},
+};
+use quipu_remote::{BucketError, Change, Footer, Object, RemoteLog};
+
+use super::{Place, RemoteError};
+use crate::{AppendError, Partition, raft_handle::RaftHandle, type_config::Proposal};
+
+type Rewrite<'a> = &'a (dyn Fn(RecordBatch) -> Result<Option<RecordBatch>, String> + Sync);
+
+/// How a partition gets the records of a restore point.
+#[derive(Clone, Copy)]
+pub enum RestoreMethod<'a> {
+    /// The objects stay where they are.
+    Adopt,
+    /// The objects are copied within the bucket, because their owner will delete them.
+    Copy,
+    /// The committed records are written to the disks. The function can leave records out.
+    Download(Rewrite<'a>),
+}
+
+impl std::fmt::Debug for RestoreMethod<'_> {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.write_str("RestoreMethod")
+    }
+}
+
+/// Appends batches at given offsets.
+struct Filler<'a> {
+    partition: &'a Partition,
+    leading: &'a (RaftHandle, Term),
+    /// The offset after `batches`.
+    end: Offset,
+    batches: Vec<RecordBatch>,
+}
+
+impl Partition {
+    /// Fills a partition that [awaits its restore](crate::Replicator::await_restore), and lets it
+    /// serve. `source` is a list from a restore point.
+    ///
+    /// # Errors
+    /// Returns an error if this replica does not lead, or if the disk or the bucket fails.
+    pub fn restore<'a>(
+        &'a self,
+        source: &'a RemoteLog,
+        method: RestoreMethod<'a>,
+    ) -> BoxFuture<'a, Result<(), RemoteError>> {
+        Box::pin(async move {
+            let _turn = self.inner().uploads.turn.lock().await;
+            let (leading, place) = (self.leading_with_list()?, self.place()?);
+            self.change_list(&leading, &Change::BARRIER).await?;
+            if !self.is_restoring() {
+                return Ok(());
+            }
+            let mut filler = Filler {
+                partition: self,
+                leading: &leading,
+                end: self.end_offset(),
+                batches: Vec::new(),
+            };
+            let list = match method {
+                RestoreMethod::Adopt => source.clone(),
+                RestoreMethod::Copy => {
+                    self.inner().uploads.has_garbage.store(true, Relaxed);
+                    copy_objects(&place, source, leading.1.leader_epoch()).await?
+                }
+                RestoreMethod::Download(rewrite) => {
+                    filler.download(&place, source, rewrite).await?;
+                    RemoteLog::starting_at(source.start())
+                }
+            };
+            filler.skip_to(source.end());
+            filler.flush().await?;
+            Ok(self.change_list(&leading, &Change::Restored(list)).await?)
+        })
+    }
+}
+
+async fn copy_objects(
+    place: &Place,
+    source: &RemoteLog,
+    epoch: LeaderEpoch,
+) -> Result<RemoteLog, BucketError> {
+    let mut copies = Vec::with_capacity(source.objects().len());
+    for object in source.objects() {
+        let copy = Object {
+            epoch,
+            random: rand::random(),
+            ..*object
+        };
+        let to = format!("{}/{}", place.directory, copy.name());
+        place
+            .bucket
+            .copy(&source.path(&place.directory, object), &to)
+            .await?;
+        copies.push(copy);
+    }
+    Ok(source.with_copies(copies))
+}
+
+impl Filler<'_> {
+    /// Leaves out markers and aborted batches, and removes the producers from the others. The
+    /// markers of some transactions are beyond the restore point.
+    async fn download(
+        &mut self,
+        place: &Place,
+        source: &RemoteLog,
+        rewrite: Rewrite<'_>,
+    ) -> Result<(), RemoteError> {
+        for object in source.objects_from(self.end) {
+            let path = source.path(&place.directory, object);
+            let footer = Footer::read(&*place.bucket, &path, object).await?;
+            for block in &footer.blocks[footer.block_of(self.end)..] {
+                for batch in split_batches(block.read(&*place.bucket, &path).await?) {
+                    let batch = batch.map_err(|it: BatchError| BucketError::corrupt(&path, it))?;
+                    let header = *batch.header();
+                    if header.base_offset < self.end
+                        || header.record_count == 0
+                        || block.hides(&header)
+                    {
+                        continue;
+                    }
+                    let kept = rewrite(batch.without_producer());
+                    if let Some(kept) = kept.map_err(|it| BucketError::corrupt(&path, it))? {
+                        self.skip_to(header.base_offset);
+                        self.push(kept.stamped(self.end, header.leader_epoch));
+                    }
+                }
+                self.flush().await?;
+            }
+        }
+        Ok(())
+    }
+
+    fn push(&mut self, batch: RecordBatch) {
+        self.end = batch.header().next_offset();
+        self.batches.push(batch);
+    }
+
+    fn skip_to(&mut self, offset: Offset) {
+        while self.end < offset {
+            self.push(RecordBatch::gap(self.end, offset));
+        }
+    }
+
+    async fn flush(&mut self) -> Result<(), AppendError> {
+        let (partition, (raft_handle, term)) = (self.partition, self.leading);
+        let bytes = self.batches.iter().map(|it| it.bytes().len() as u64).sum();
+        let Some(last) = self.batches.pop() else {
+            return Ok(());
+        };
+        // The download may have taken longer than the lease, and the group may have quiesced.
+        partition
+            .change_list(self.leading, &Change::BARRIER)
+            .await?;
+        let reservation = Some(partition.log().reserve(bytes)?);
+        let proposal = |batch, reservation| Proposal::Batch {
+            batch,
+            pending_append: None,
+            reservation,
+        };
+        for batch in self.batches.drain(..) {
+            let proposing = raft_handle.raft.write(proposal(batch, None));
+            // If one of them is refused, the log refuses the next one, whose offset does not fit.
+            drop(proposing.with_leader(term.get()).await);
+        }
+        partition
+            .propose(raft_handle, *term, proposal(last, reservation))
+            .await
+    }
+}

@@ -1,0 +1,69 @@
+//! The state that a node and its replicas keep for the bucket. `remote` has the operations.
+
+pub(crate) mod cache;
+
+use std::sync::{Arc, atomic::AtomicBool};
+
+use parking_lot::{Mutex, RwLock};
+use quipu_remote::{Bucket, BucketError, Object};
+use tokio::{sync::Semaphore, time::Instant};
+
+use self::cache::Cache;
+
+/// The mebibytes that the concurrent uploads of a node may map.
+const UPLOAD_MIB: usize = 512;
+
+/// The bucket of a node and the cache for its reads.
+#[derive(Debug)]
+pub struct RemoteStore {
+    /// The bucket, with the directory of this cluster.
+    pub(crate) attached: RwLock<Option<Place>>,
+    pub(crate) cache: Cache,
+    pub(crate) upload_mib: Semaphore,
+}
+
+impl Default for RemoteStore {
+    fn default() -> Self {
+        Self {
+            attached: RwLock::default(),
+            cache: Cache::default(),
+            upload_mib: Semaphore::new(UPLOAD_MIB),
+        }
+    }
+}
+
+impl RemoteStore {
+    /// Lets the replicas use a bucket. Their reads keep up to `cache_bytes` in memory.
+    pub fn attach(&self, bucket: Arc<dyn Bucket>, cluster: &str, cache_bytes: usize) {
+        self.cache.set_capacity(cache_bytes);
+        *self.attached.write() = Some(Place {
+            bucket,
+            directory: cluster.to_owned(),
+        });
+    }
+
+    pub fn cached_bytes(&self) -> usize {
+        self.cache.used_bytes()
+    }
+}
+
+/// The state of one replica's work in the bucket.
+#[derive(Debug, Default)]
+pub(crate) struct Uploads {
+    /// Held by an upload, a sweep or a restore. A sweep would delete the objects of the others.
+    pub(crate) turn: tokio::sync::Mutex<()>,
+    /// Orders trims and uploads, because the first upload states the log start offset.
+    pub(crate) start_lock: tokio::sync::Mutex<()>,
+    /// Whether an upload may have left an object that no entry names.
+    pub(crate) has_garbage: AtomicBool,
+    pub(crate) swept_at: Mutex<Option<Instant>>,
+    /// The named objects that were found missing or corrupt, with the errors.
+    pub(crate) damaged: Mutex<Vec<(Object, BucketError)>>,
+}
+
+/// A directory in the bucket.
+#[derive(Clone, Debug)]
+pub(crate) struct Place {
+    pub(crate) bucket: Arc<dyn Bucket>,
+    pub(crate) directory: String,
+}

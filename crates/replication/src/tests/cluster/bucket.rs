@@ -1,0 +1,202 @@
+//! Uploads, eviction and sweeps.
+
+use std::{collections::BTreeMap, ops::Range, sync::Arc, time::Duration};
+
+use bytes::Bytes;
+use futures::future::ready;
+use parking_lot::Mutex;
+use quipu_model::{LeaderEpoch, NodeId, Offset, RemoteConfig, TimestampMs, TopicConfig};
+use quipu_remote::{Bucket, BucketError, BucketFuture, Listing, Object, partition_directory};
+use quipu_storage::{DiskPressure, RetentionPolicy};
+
+use super::{Cluster, bytes_from, node};
+use crate::{
+    Partition, SweepPlan,
+    tests::{NOW, TEST_TIMEOUT, at, key},
+};
+
+#[derive(Debug, Default)]
+struct MemoryBucket(Mutex<BTreeMap<String, Bytes>>);
+
+impl Bucket for MemoryBucket {
+    fn put<'a>(&'a self, path: &'a str, parts: Vec<Bytes>) -> BucketFuture<'a, ()> {
+        self.0.lock().insert(path.to_owned(), parts.concat().into());
+        Box::pin(ready(Ok(())))
+    }
+
+    fn get<'a>(&'a self, path: &'a str, range: Option<Range<u64>>) -> BucketFuture<'a, Bytes> {
+        let (range, bytes) = (range.unwrap(), self.0.lock().get(path).cloned());
+        let bytes = bytes.map(|it| it.slice(range.start as usize..range.end as usize));
+        Box::pin(ready(bytes.ok_or_else(|| BucketError::missing(path))))
+    }
+
+    fn copy<'a>(&'a self, from: &'a str, to: &'a str) -> BucketFuture<'a, ()> {
+        let bytes = self.0.lock()[from].clone();
+        self.put(to, vec![bytes])
+    }
+
+    fn list<'a>(&'a self, directory: &'a str) -> BucketFuture<'a, Listing> {
+        let name = |path: &String| Some(path.strip_prefix(directory)?[1..].to_owned());
+        let objects = self.0.lock().keys().filter_map(name).collect();
+        Box::pin(ready(Ok(Listing {
+            objects,
+            ..Listing::default()
+        })))
+    }
+
+    fn delete<'a>(&'a self, path: &'a str) -> BucketFuture<'a, ()> {
+        self.0.lock().remove(path);
+        Box::pin(ready(Ok(())))
+    }
+}
+
+fn attach(cluster: &Cluster, bucket: &Arc<MemoryBucket>) {
+    for member in cluster.members.values() {
+        member
+            .replicator
+            .remote()
+            .attach(bucket.clone(), "cluster", 1 << 20);
+        let remote = RemoteConfig {
+            is_uploaded: true,
+            is_tiered: true,
+            ..RemoteConfig::default()
+        };
+        member.partition.set_config(TopicConfig {
+            segment_bytes: 4096,
+            remote,
+            ..TopicConfig::default()
+        });
+    }
+}
+
+async fn start() -> (Cluster, Arc<MemoryBucket>) {
+    let (cluster, bucket) = (Cluster::start().await, Arc::default());
+    attach(&cluster, &bucket);
+    (cluster, bucket)
+}
+
+async fn upload(cluster: &Cluster) {
+    while cluster.leader().await.1.upload().await.is_err() {}
+}
+
+/// Evicts all closed segments once the replica knows that they are uploaded.
+async fn evict(partition: &Partition, beyond: u64) {
+    let evicting = async {
+        while partition.tiers().local_start.get() <= beyond {
+            partition.evict(DiskPressure::Critical, NOW);
+            tokio::time::sleep(Duration::from_millis(10)).await;
+        }
+    };
+    tokio::time::timeout(TEST_TIMEOUT, evicting).await.unwrap();
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_follower_that_missed_the_uploads_gets_the_list_with_its_snapshot() {
+    let (mut cluster, bucket) = start().await;
+    let [behind, other] = cluster.followers().await;
+    cluster.cut_off(behind);
+    cluster.fill(0, 400).await;
+    upload(&cluster).await;
+    let (leader, partition) = cluster.leader().await;
+    let before = bytes_from(partition, 0).await;
+    for node in [leader, other] {
+        evict(cluster.partition(node), 300).await;
+    }
+    cluster.heal();
+    cluster.assert_replicas_equal(&[1, 2, 3], 0, 400).await;
+    assert!(cluster.partition(behind).tiers().local_start.get() > 300);
+    for crashing in [1, 2, 3].map(node) {
+        cluster.crash(crashing).await;
+    }
+    attach(&cluster, &bucket);
+    assert_eq!(cluster.append(398).await, at(398));
+    cluster.assert_replicas_equal(&[1, 2, 3], 0, 400).await;
+    assert_eq!(bytes_from(cluster.partition(behind), 0).await, before);
+    cluster.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn lookups_give_the_same_answers_before_and_after_an_eviction() {
+    let (cluster, _) = start().await;
+    cluster.fill(0, 100).await;
+    let next: NodeId = cluster.followers().await[0];
+    let (_, first) = cluster.leader().await;
+    let epoch = first.leader().1;
+    first.transfer_leader(next, TEST_TIMEOUT).await.unwrap();
+    cluster.fill(100, 400).await;
+    upload(&cluster).await;
+    let (_, leader) = cluster.leader().await;
+    let answers = async || {
+        (
+            leader.end_offset_for_epoch(epoch).await.unwrap(),
+            leader.offset_for_timestamp(NOW).await.unwrap(),
+            leader.offset_of_max_timestamp().await.unwrap(),
+            leader.read(Offset::new(51), 200).await.unwrap().bytes,
+            leader.start_offset(),
+        )
+    };
+    let before = answers().await;
+    evict(leader, 300).await;
+    assert_eq!(answers().await, before);
+    cluster.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn retention_counts_each_record_once_and_a_sweep_deletes_only_garbage() {
+    let (cluster, bucket) = start().await;
+    for end in [100, 200, 300, 400] {
+        cluster.fill(end - 100, end).await;
+        upload(&cluster).await;
+    }
+    let (_, leader) = cluster.leader().await;
+    let total = leader.size_bytes();
+    evict(leader, 300).await;
+    let keep = |bytes| RetentionPolicy {
+        max_bytes: Some(bytes),
+        ..RetentionPolicy::default()
+    };
+    assert_eq!(
+        leader
+            .enforce_retention(keep(total), NOW)
+            .await
+            .unwrap()
+            .get(),
+        0
+    );
+    assert_eq!(
+        leader
+            .enforce_retention(keep(total / 2), NOW)
+            .await
+            .unwrap()
+            .get(),
+        200
+    );
+
+    let list = leader.tiers().remote;
+    let path = |object: &Object| list.path(&partition_directory("cluster", key()), object);
+    let failed = Object {
+        random: !list.objects()[0].random,
+        ..list.objects()[0]
+    };
+    let of_next_leader = Object {
+        epoch: LeaderEpoch::new(1000),
+        ..failed
+    };
+    for object in [failed, of_next_leader] {
+        bucket.put(&path(&object), Vec::new()).await.unwrap();
+    }
+    for (before, expected) in [(NOW, 5), (TimestampMs::new(NOW.get() + 1), 3)] {
+        leader
+            .sweep(SweepPlan {
+                now: NOW,
+                before,
+                interval: Duration::ZERO,
+            })
+            .await
+            .unwrap();
+        assert_eq!(bucket.0.lock().len(), expected);
+    }
+    assert!(bucket.0.lock().contains_key(&path(&of_next_leader)));
+    assert_eq!(bytes_from(leader, 200).await.len() as u64, total / 2);
+    cluster.stop().await;
+}

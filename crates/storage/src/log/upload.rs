@@ -1,0 +1,184 @@
+//! Selects and reads the batches of the next object.
+
+use quipu_model::{LeaderEpoch, Offset, TimestampMs};
+use quipu_remote::{BuiltObject, ObjectBuilder};
+
+use super::{
+    PartitionLog, ReadBatches, ReadError, check_copied_batches, core::LogCore,
+    segment::SegmentError,
+};
+
+/// The number of pending bytes that start an upload.
+const UPLOAD_BYTES: u64 = 64 << 20;
+const MAX_OBJECT_BYTES: u32 = 128 << 20;
+/// A smaller object is a *tail*. A later upload replaces the tails at the end of the list with one
+/// object, so that frequent restore points do not lengthen the list.
+const TAIL_BYTES: u64 = 32 << 20;
+const MAX_TAILS: usize = 32;
+const BLOCK_BYTES: usize = 2 << 20;
+
+impl PartitionLog {
+    /// Returns an estimate of the bytes below `stable` that are not uploaded.
+    pub fn pending_upload_bytes(&self, stable: Offset) -> u64 {
+        self.inner.lock().core.pending_bytes(stable)
+    }
+
+    /// Returns whether records should be uploaded before the next restore point.
+    pub fn is_upload_due(&self, stable: Offset) -> bool {
+        let core = &self.inner.lock().core;
+        let uploaded = core.remote.end().max(core.start_offset);
+        let next = core
+            .closed
+            .partition_point(|it| it.segment.next_offset() <= uploaded);
+        let has_closed = core
+            .closed
+            .get(next)
+            .is_some_and(|it| it.segment.next_offset() <= stable);
+        let waits = core.config.remote.is_tiered || core.config.cleanup.compact;
+        core.config.remote.is_uploaded
+            && ((waits && has_closed) || core.pending_bytes(stable) >= UPLOAD_BYTES)
+    }
+
+    /// Returns the first offset of the next upload. It is below the end of the list if the upload
+    /// replaces objects, such as the `damaged` one.
+    pub fn upload_start(&self, stable: Offset, damaged: Option<Offset>) -> Offset {
+        let core = &self.inner.lock().core;
+        let (list, start) = (&core.remote, core.local_start());
+        let has_all = core.log_start() == start;
+        // Compaction may have removed a tombstone whose key an earlier object still has. Only an
+        // upload of the whole log may therefore replace compacted records.
+        let is_compacted = core.config.cleanup.compact;
+        let rewritten = core
+            .segments()
+            .rfind(|it| is_compacted && it.generation() > 0);
+        let unchanged_from = rewritten.map_or(Offset::ZERO, |it| it.next_offset());
+        let is_local = |base: Offset| (base >= start || has_all) && base >= unchanged_from;
+        let is_bloated = is_compacted && has_all && list.data_bytes() > 2 * core.size_bytes();
+        match damaged {
+            _ if is_bloated => return start,
+            Some(base) if has_all && !is_local(base) => return start,
+            Some(base) => return base.max(start),
+            None => {}
+        }
+        let newest_first = list.objects().iter().rev();
+        let tails: Vec<_> = newest_first
+            .take_while(|it| {
+                u64::from(it.data_bytes) < TAIL_BYTES
+                    && is_local(it.base)
+                    && it.base >= list.adopted_end()
+            })
+            .take(MAX_TAILS)
+            .collect();
+        let bytes: u64 = tails.iter().map(|it| u64::from(it.data_bytes)).sum();
+        let merges = tails.len() == MAX_TAILS || bytes + core.pending_bytes(stable) >= TAIL_BYTES;
+        let first = tails.last().filter(|_| merges);
+        first.map_or(list.end(), |it| it.base).max(start)
+    }
+
+    /// Returns a number that changes whenever compaction rewrites a segment.
+    pub fn compaction_mark(&self) -> (u32, u64) {
+        let core = &self.inner.lock().core;
+        let compacted = core.segments().filter(|it| it.generation() > 0);
+        (core.newest_generation, compacted.map(|it| it.len()).sum())
+    }
+
+    /// Builds an object from `from` on, up to a stable offset at most. Returns `None` if there is
+    /// no batch. Blocks.
+    ///
+    /// # Errors
+    /// Returns the same errors as [`Self::read`].
+    pub fn build_object(
+        &self,
+        (from, stable): (Offset, Offset),
+        epoch: LeaderEpoch,
+        random: u32,
+    ) -> Result<Option<BuiltObject>, ReadError> {
+        let mut builder = ObjectBuilder::new(from, BLOCK_BYTES / 2);
+        while builder.next() < stable && builder.data_bytes() < MAX_OBJECT_BYTES {
+            let next = builder.next();
+            self.populate(next, BLOCK_BYTES, stable)?;
+            let is_sealed = self
+                .segment_of(next, stable)?
+                .is_some_and(|it| it.is_sealed());
+            let (read, aborted) = self.read_committed(next, BLOCK_BYTES, stable)?;
+            if read.bytes.is_empty() {
+                break;
+            }
+            if !is_sealed {
+                self.check_unsealed_batches(&read, next, epoch)?;
+            }
+            builder.push(read.bytes, &aborted);
+        }
+        let now = self.context.clock.now();
+        let aged_from = self.inner.lock().core.aged_from(builder.next(), now);
+        Ok(builder.finish(epoch, random, aged_from))
+    }
+
+    /// The checksums of the object must not confirm bytes that the disk has changed.
+    fn check_unsealed_batches(
+        &self,
+        read: &ReadBatches,
+        from: Offset,
+        epoch: LeaderEpoch,
+    ) -> Result<(), ReadError> {
+        let epochs = (LeaderEpoch::new(0), epoch);
+        let detail =
+            match check_copied_batches(&read.bytes, (Offset::ZERO, read.next_offset), epochs) {
+                Ok(headers)
+                    if headers.first().is_some_and(|it| it.base_offset <= from)
+                        && headers
+                            .windows(2)
+                            .all(|it| it[0].next_offset() == it[1].base_offset) =>
+                {
+                    return Ok(());
+                }
+                Ok(_) => format!("the offsets after {from} are not consecutive"),
+                Err(error) => error.to_string(),
+            };
+        // Compaction may have sealed and rewritten the segment meanwhile. The read has then
+        // checked the seal.
+        let segment = self.segment_of(from, read.next_offset)?;
+        let Some(segment) = segment.filter(|it| it.generation() == 0) else {
+            return Ok(());
+        };
+        let near = segment.search_from(|entry| entry.offset <= from);
+        let position = near.map(|it| it.position).unwrap_or_default();
+        Err(self.read_error(&segment, SegmentError::Corrupt { position, detail }))
+    }
+}
+
+impl LogCore {
+    fn pending_bytes(&self, stable: Offset) -> u64 {
+        let uploaded = self.remote.end().max(self.start_offset);
+        let pending = self
+            .segments()
+            .rev()
+            .take_while(|it| it.next_offset() > uploaded);
+        let bytes = pending.map(|segment| {
+            let (first, end) = (
+                segment.base.max(uploaded),
+                segment.next_offset().min(stable),
+            );
+            let records = end.get().saturating_sub(first.get());
+            let share = u128::from(segment.len()) * u128::from(records);
+            share.div_ceil(u128::from(segment.records().max(1))) as u64
+        });
+        if self.config.remote.is_uploaded {
+            bytes.sum()
+        } else {
+            0
+        }
+    }
+
+    /// Returns the time from which the age of the record before `next` counts. The times of a
+    /// segment disappear with it, so its objects must have them.
+    fn aged_from(&self, next: Offset, now: TimestampMs) -> TimestampMs {
+        let last = self
+            .closed
+            .partition_point(|it| it.segment.next_offset() < next);
+        match last < self.closed.len() {
+            true => TimestampMs::new(self.max_timestamp_ms(last, now)),
+            false => now,
+        }
+    }
+}
