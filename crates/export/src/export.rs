@@ -11,7 +11,7 @@ use std::{
 
 use anyhow::{Context, Result, ensure};
 use futures::{StreamExt, stream};
-use quipu_client::{Client, Offset, StartOffset, Topic};
+use quipu_client::{Offset, StartOffset};
 use quipu_model::{TopicName, units::format_bytes};
 use quipu_options::{ExportArgs, select_partitions};
 use tokio::{
@@ -26,6 +26,7 @@ use crate::{
     partition::{Partition, Shared},
     report::Report,
     sample::{Selection, find_schema},
+    source::{Source, Topic},
     store::{Object, Store, Write},
     transient::is_transient,
     values::Values,
@@ -40,7 +41,7 @@ const MAX_DEFAULT_JOBS: usize = 8;
 ///
 /// # Errors
 /// Returns an error if the options do not match the topic or the existing files, or if records were
-/// deleted before they were exported. An outage of the cluster, the store or the registry is an
+/// deleted before they were exported. An outage of the source, the store or the registry is an
 /// error only without `follow`.
 pub async fn export(args: ExportArgs) -> Result<()> {
     let values = Values::new(&args.decode)?;
@@ -51,7 +52,7 @@ pub async fn export(args: ExportArgs) -> Result<()> {
         store: Store::open(out, &TopicName::new(&args.topic)?)?,
         args,
         values,
-        client: None,
+        source: None,
         wanted_starts: BTreeMap::new(),
         manifest: None,
         partitions: Vec::new(),
@@ -71,9 +72,9 @@ pub async fn export(args: ExportArgs) -> Result<()> {
 }
 
 async fn print_schema(args: &ExportArgs, mut values: Values) -> Result<()> {
-    let client = args.connect.connect_as(&args.client_id).await?;
-    let (_, partitions) = describe(&client, args).await?;
-    let schema = find_schema(&selection(&client, args, &partitions), &mut values).await?;
+    let source = Source::open(args).await?;
+    let (_, partitions) = describe(&source, args).await?;
+    let schema = find_schema(&selection(&source, args, &partitions), &mut values).await?;
     let schema = schema.with_context(|| {
         format!(
             "topic {:?} has no values to infer a schema from",
@@ -88,31 +89,37 @@ async fn print_schema(args: &ExportArgs, mut values: Values) -> Result<()> {
 }
 
 /// Returns the topic and the partitions to export.
-async fn describe(client: &Client, args: &ExportArgs) -> Result<(Topic, Vec<u32>)> {
-    let topic = client.admin().describe_topic(&args.topic).await?.topic;
-    let topic = topic.context("the broker did not describe the topic")?;
+async fn describe(source: &Source, args: &ExportArgs) -> Result<(Topic, Vec<u32>)> {
+    let topic = source.describe().await?;
     let partitions = select_partitions(&args.topic, topic.partitions as usize, &args.partition)?;
     Ok((topic, partitions))
 }
 
-fn selection<'a>(client: &'a Client, args: &'a ExportArgs, partitions: &'a [u32]) -> Selection<'a> {
+fn selection<'a>(source: &'a Source, args: &'a ExportArgs, partitions: &'a [u32]) -> Selection<'a> {
     Selection {
-        client,
+        source,
         topic: &args.topic,
         partitions,
         from: args.from.unwrap_or(StartOffset::Earliest),
         to: args.to,
-        timeout: args.connect.timeout,
     }
+}
+
+/// The existing offset that is nearest to `--from`.
+#[derive(Clone, Copy)]
+struct Start {
+    offset: Offset,
+    /// Whether the position can be at a later offset in the cluster, because the source lags.
+    may_be_later: bool,
 }
 
 struct Export {
     args: ExportArgs,
     store: Store,
     values: Values,
-    client: Option<Client>,
-    /// The existing offsets that were nearest to `--from` when this process reached the cluster.
-    wanted_starts: BTreeMap<u32, Offset>,
+    source: Option<Source>,
+    /// The start of each partition when this process reached the source.
+    wanted_starts: BTreeMap<u32, Start>,
     /// The manifest with which `partitions` were prepared.
     manifest: Option<Manifest>,
     partitions: Vec<Partition>,
@@ -121,19 +128,19 @@ struct Export {
 impl Export {
     /// Exports the records that exist now.
     async fn round(&mut self) -> Result<()> {
-        let client = match &self.client {
-            Some(client) => client.clone(),
-            None => self.args.connect.connect_as(&self.args.client_id).await?,
+        let source = match &self.source {
+            Some(source) => source.refreshed().await?,
+            None => Source::open(&self.args).await?,
         };
-        self.client = Some(client.clone());
-        let (topic, numbers) = describe(&client, &self.args).await?;
+        self.source = Some(source.clone());
+        let (topic, numbers) = describe(&source, &self.args).await?;
         match &self.manifest {
             Some(manifest) if numbers.len() == self.partitions.len() => {
-                manifest.check_topic(&self.store, &topic.id)?;
+                manifest.check_topic(&self.store, &topic)?;
             }
-            _ => self.prepare(&client, &topic, &numbers).await?,
+            _ => self.prepare(&source, &topic, &numbers).await?,
         }
-        let (report, result) = self.run_jobs().await;
+        let (report, result) = self.run_jobs(&source).await;
         if report.files > 0 || (result.is_ok() && !self.args.follow) {
             eprintln!(
                 "exported {} records to {} (files: {}, size: {})",
@@ -148,33 +155,38 @@ impl Export {
     }
 
     /// Creates the partitions, unless the schema is unknown.
-    async fn prepare(&mut self, client: &Client, topic: &Topic, numbers: &[u32]) -> Result<()> {
+    async fn prepare(&mut self, source: &Source, topic: &Topic, numbers: &[u32]) -> Result<()> {
         if self.wanted_starts.is_empty() {
             self.store.check_conditional_writes().await?;
             let from = self.args.from.unwrap_or(StartOffset::Earliest);
             let mut starts = BTreeMap::new();
             for &number in numbers {
-                let admin = client.admin();
+                let offset = source.resolve(number, from).await?;
+                let may_be_later = topic.lags
+                    && (matches!(from, StartOffset::FromEnd(_))
+                        || offset == source.resolve(number, StartOffset::Latest).await?);
                 starts.insert(
                     number,
-                    admin.resolve_offset(&topic.name, number, from).await?,
+                    Start {
+                        offset,
+                        may_be_later,
+                    },
                 );
             }
             self.wanted_starts = starts;
         }
-        let manifest = self.agree_on_manifest(client, topic, numbers).await?;
+        let manifest = self.agree_on_manifest(source, topic, numbers).await?;
         let Some(schema) = manifest.schema.clone() else {
             if !self.args.follow {
                 eprintln!(
                     "Topic {:?} has no values yet, so its schema is unknown.",
-                    topic.name
+                    self.args.topic
                 );
             }
             return Ok(());
         };
         let shared = Arc::new(Shared {
             args: self.args.clone(),
-            client: client.clone(),
             store: self.store.clone(),
             values: self.values.clone(),
             schema,
@@ -192,7 +204,7 @@ impl Export {
     /// Returns a stored manifest that matches the options and has a start for each partition.
     async fn agree_on_manifest(
         &mut self,
-        client: &Client,
+        source: &Source,
         topic: &Topic,
         numbers: &[u32],
     ) -> Result<Manifest> {
@@ -200,14 +212,14 @@ impl Export {
             let (stored, object) = self.read_manifest(topic).await?.unzip();
             let new = || Manifest::new(&topic.id, topic.partitions);
             let mut manifest = stored.clone().unwrap_or_else(new);
-            manifest.check_topic(&self.store, &topic.id)?;
+            manifest.check_topic(&self.store, topic)?;
             for &partition in numbers {
                 self.add_start(&mut manifest, partition)?;
             }
             // The sample can change the encoding, but another exporter's manifest has priority.
             let mut values = self.values.clone();
             if manifest.schema.is_none() {
-                let selection = selection(client, &self.args, numbers);
+                let selection = selection(source, &self.args, numbers);
                 manifest.set_schema(find_schema(&selection, &mut values).await?, &values);
             }
             manifest.reconcile(&self.store, &mut values)?;
@@ -250,11 +262,13 @@ impl Export {
             // Of two exporters that start together, the later one can store its position first.
             (Some(_), _) if self.args.from == Some(StartOffset::Latest) => {}
             (Some(start), Some(wanted)) if self.args.from.is_some() => ensure!(
-                wanted >= start,
-                "the export in {store} starts at offset {start} of partition {partition} and cannot be extended back to offset {wanted}: remove --from, or use another --out"
+                wanted.offset >= start || wanted.may_be_later,
+                "the export in {store} starts at offset {start} of partition {partition} and cannot be extended back to offset {}: remove --from, or use another --out",
+                wanted.offset
             ),
             (Some(_), _) => {}
-            (None, Some(nearest)) if !manifest.is_added(partition) => {
+            (None, Some(wanted)) if !manifest.is_added(partition) => {
+                let nearest = wanted.offset;
                 if let Some(StartOffset::Offset(offset)) = self.args.from {
                     ensure!(
                         offset <= nearest,
@@ -274,15 +288,16 @@ impl Export {
     }
 
     /// Exports all partitions. One that fails does not stop the others.
-    async fn run_jobs(&mut self) -> (Report, Result<()>) {
+    async fn run_jobs(&mut self, source: &Source) -> (Report, Result<()>) {
         let processors = available_parallelism().map_or(1, NonZeroUsize::get);
         let jobs = self.args.jobs.map(NonZeroUsize::get);
         let mut finished = stream::iter(take(&mut self.partitions))
             .map(|mut partition| {
+                let source = source.clone();
                 // Encoding takes the processor for long, so it must not share a thread with the
                 // connections.
                 spawn_blocking(move || {
-                    let result = Handle::current().block_on(partition.export());
+                    let result = Handle::current().block_on(partition.export(&source));
                     (partition, result)
                 })
             })

@@ -1,7 +1,8 @@
 //! The exporter, which writes the records of a topic as an Arrow stream or as Parquet files.
 //!
-//! The exporter is a client of the cluster. It stores no state there: the files themselves record
-//! how far an export has come. `docs/export.md` describes its use and its guarantees.
+//! The exporter is a client of the cluster, or reads the cluster's bucket. It stores no state in
+//! either: the files themselves record how far an export has come. `docs/export.md` describes its
+//! use and its guarantees.
 #![forbid(unsafe_code)]
 #![warn(missing_docs)]
 
@@ -11,6 +12,7 @@ mod manifest;
 mod partition;
 mod report;
 mod sample;
+mod source;
 mod store;
 mod stream;
 mod transient;

@@ -8,6 +8,7 @@ use quipu_columnar::Schema;
 use serde::{Deserialize, Serialize};
 
 use crate::{
+    source::Topic,
     store::{Object, Store, Write},
     values::{Encoding, Values},
 };
@@ -68,10 +69,14 @@ impl Manifest {
         store.write(PATH, text.into(), replaced).await
     }
 
-    pub(crate) fn check_topic(&self, store: &Store, topic_id: &str) -> Result<()> {
+    pub(crate) fn check_topic(&self, store: &Store, topic: &Topic) -> Result<()> {
+        let wait = match topic.lags {
+            true => ", or wait for the next restore point if the export has the newer topic",
+            false => "",
+        };
         ensure!(
-            self.topic_id == topic_id,
-            "{store} contains the export of another topic with this name, which was deleted or is in another cluster: use another --out"
+            self.topic_id == topic.id,
+            "{store} contains the export of another topic with this name, which was deleted or is in another cluster: use another --out{wait}"
         );
         Ok(())
     }

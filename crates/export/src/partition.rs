@@ -13,18 +13,16 @@
 use std::{ops::Range, sync::Arc};
 
 use anyhow::{Context, Result, ensure};
-use quipu_client::{
-    Assignment, Client, Consumer, ConsumerBatch, ConsumerConfig, EndOffset, ErrorReason, Offset,
-    StartOffset,
-};
+use quipu_client::{Offset, StartOffset};
 use quipu_columnar::{Schema, TableBuilder};
 use quipu_options::ExportArgs;
 
 use crate::{
     file::{self, FileWriter, Footer},
     report::Report,
+    source::{Part, Purpose, Source},
     store::{Object, Store, Write},
-    transient::{Transient, next_batch},
+    transient::Transient,
     values::Values,
 };
 
@@ -32,7 +30,6 @@ use crate::{
 #[derive(Debug)]
 pub(crate) struct Shared {
     pub(crate) args: ExportArgs,
-    pub(crate) client: Client,
     pub(crate) store: Store,
     pub(crate) values: Values,
     pub(crate) schema: Schema,
@@ -83,15 +80,15 @@ impl Partition {
         }
     }
 
-    /// Extends the chain to `--to`, or to the oldest open transaction if that is earlier.
-    pub(crate) async fn export(&mut self) -> Result<()> {
-        let end = self.end().await?;
+    /// Extends the chain to `--to`, or to the end of the source if that is earlier.
+    pub(crate) async fn export(&mut self, source: &Source) -> Result<()> {
+        let end = self.end(source).await?;
         if self.tail.end >= end {
             return Ok(());
         }
         self.tail = self.find_tail().await?;
         while self.tail.end < end {
-            self.tail = match self.extend(self.tail, end).await? {
+            self.tail = match self.extend(source, self.tail, end).await? {
                 Some(extended) => extended,
                 None => {
                     let found = self.find_tail().await?;
@@ -105,11 +102,10 @@ impl Partition {
         Ok(())
     }
 
-    async fn end(&self) -> Result<Offset> {
-        let (admin, args) = (self.shared.client.admin(), &self.shared.args);
-        let resolve = |position| admin.resolve_offset(&args.topic, self.number, position);
+    async fn end(&self, source: &Source) -> Result<Offset> {
+        let resolve = |position| source.resolve(self.number, position);
         let latest = resolve(StartOffset::Latest).await?;
-        Ok(match args.to {
+        Ok(match self.shared.args.to {
             StartOffset::Latest => latest,
             StartOffset::Offset(offset) => latest.min(offset),
             time => latest.min(resolve(time).await?),
@@ -130,7 +126,7 @@ impl Partition {
     }
 
     /// Takes one step. Returns `None` if another exporter has changed the chain.
-    async fn extend(&mut self, tail: Tail, end: Offset) -> Result<Option<Tail>> {
+    async fn extend(&mut self, source: &Source, tail: Tail, end: Offset) -> Result<Option<Tail>> {
         let Shared {
             args,
             store,
@@ -150,7 +146,8 @@ impl Partition {
         let mut report = Report::default();
         let (bytes, footer) =
             if writer.columns == columns && !(tail.is_open() && args.merge_below == 0) {
-                let copied = self.copy(tail.end..end, &mut table, &mut writer, &mut report);
+                let range = tail.end..end;
+                let copied = self.copy(source, range, &mut table, &mut writer, &mut report);
                 let reached = copied.await?;
                 let may_grow = args.follow && reached == end;
                 let open_below = args.merge_below.min(args.file_size);
@@ -159,7 +156,7 @@ impl Partition {
                 // The open file has another schema, or its readers would miss added rows.
                 writer.finish(tail.end, 0)?
             };
-        self.check_topic().await?;
+        self.check_topic(source).await?;
         // Another exporter may have created this file long ago, and the user may have deleted it.
         if replaced.is_none() && file::last(store, self.number, tail.file).await?.is_some() {
             return Ok(None);
@@ -176,16 +173,9 @@ impl Partition {
     }
 
     /// Consumers find a topic by its name, so they can have read from a new topic with that name.
-    async fn check_topic(&self) -> Result<()> {
-        let Shared {
-            args,
-            client,
-            topic_id,
-            ..
-        } = &*self.shared;
-        let topic = client.admin().describe_topic(&args.topic).await?.topic;
+    async fn check_topic(&self, source: &Source) -> Result<()> {
         ensure!(
-            topic.is_some_and(|topic| topic.id == *topic_id),
+            source.describe().await?.id == self.shared.topic_id,
             "the topic was deleted and created again: use another --out"
         );
         Ok(())
@@ -205,30 +195,30 @@ impl Partition {
     /// Writes the records of a range until the file is full. Returns the offset that it reached.
     async fn copy(
         &self,
+        source: &Source,
         range: Range<Offset>,
         table: &mut TableBuilder,
         writer: &mut FileWriter,
         report: &mut Report,
     ) -> Result<Offset> {
-        let Shared {
-            args,
-            client,
-            values,
-            ..
-        } = &*self.shared;
+        let Shared { args, values, .. } = &*self.shared;
         let mut values = values.clone();
-        let mut consumer = client.consumer(ConsumerConfig::default());
-        let assignment =
-            Assignment::new(&args.topic, self.number, StartOffset::Offset(range.start));
-        let assignment = assignment.until(EndOffset::Offset(range.end));
-        consumer.assign([assignment]).await?;
+        let reader = source.read(self.number, range.clone(), Purpose::Copy);
+        let mut reader = reader.await?;
         let mut flush = |table: &mut TableBuilder| {
             let batch = table.finish();
             report.count(&batch);
             writer.write(&batch).map(|()| writer.size())
         };
-        while let Some(batch) = self.next_batch(&mut consumer).await? {
-            for record in &batch.records {
+        while let Some(part) = reader.next().await? {
+            let records = match part {
+                Part::Records(records) => records,
+                Part::Deleted(offsets) => {
+                    self.skip(offsets)?;
+                    continue;
+                }
+            };
+            for record in &records {
                 let decoder = values.decoder_for(record.value.as_deref()).await?;
                 table.push(decoder, self.number, record);
                 if table.is_full() && flush(table)? >= args.file_size {
@@ -240,37 +230,19 @@ impl Partition {
         Ok(range.end)
     }
 
-    /// Returns the next records. With `--skip-deleted`, it continues after deleted records.
-    async fn next_batch(&self, consumer: &mut Consumer) -> Result<Option<ConsumerBatch>> {
+    /// Fails unless `--skip-deleted` allows the loss of these records.
+    fn skip(&self, deleted: Range<Offset>) -> Result<()> {
         let (args, number) = (&self.shared.args, self.number);
-        loop {
-            let error = match next_batch(consumer, args.connect.timeout).await {
-                Err(error) if is_out_of_range(&error) => error,
-                other => return other,
-            };
-            let from = consumer.position(&args.topic, number);
-            consumer
-                .seek(&args.topic, number, StartOffset::Earliest)
-                .await?;
-            let gap = from.zip(consumer.position(&args.topic, number));
-            let (from, to) = gap.filter(|(from, to)| from < to).ok_or(error)?;
-            let loss = format!(
-                "offsets {from} to {} were deleted before they were exported",
-                to.get() - 1
-            );
-            ensure!(
-                args.skip_deleted,
-                "{loss}: use --skip-deleted to continue without them"
-            );
-            eprintln!(
-                "warning: partition {number} of topic {:?}: {loss}",
-                args.topic
-            );
-        }
+        let (first, last) = (deleted.start, deleted.end.get() - 1);
+        let loss = format!("offsets {first} to {last} were deleted before they were exported");
+        ensure!(
+            args.skip_deleted,
+            "{loss}: use --skip-deleted to continue without them"
+        );
+        eprintln!(
+            "warning: partition {number} of topic {:?}: {loss}",
+            args.topic
+        );
+        Ok(())
     }
-}
-
-fn is_out_of_range(error: &anyhow::Error) -> bool {
-    let cause = error.downcast_ref::<quipu_client::Error>();
-    cause.is_some_and(|cause| cause.is(ErrorReason::OffsetOutOfRange))
 }

@@ -1,34 +1,28 @@
 //! Reads a sample of a topic to find its schema.
 
-use std::{ops::Range, time::Duration};
+use std::ops::Range;
 
 use anyhow::{Result, bail};
-use quipu_client::{
-    Assignment, Client, ConsumerConfig, EndOffset, Offset, OffsetReset, StartOffset,
-};
+use quipu_client::{Offset, StartOffset};
 use quipu_columnar::{DecodeError, Decoder, Inference, Schema};
 
 use crate::{
-    transient::next_batch,
+    source::{Part, Purpose, Source},
     values::{Encoding, Values},
 };
 
 const SAMPLE_RECORDS: u64 = 10_000;
 const SAMPLE_BYTES: usize = 16 << 20;
 const SAMPLE_PARTITIONS: usize = 32;
-/// Small fetches keep the broker from sending much more than the sample.
-const FETCH_BYTES: u32 = 64 << 10;
 
 /// A range of a topic.
 #[derive(Debug)]
 pub(crate) struct Selection<'a> {
-    pub(crate) client: &'a Client,
+    pub(crate) source: &'a Source,
     pub(crate) topic: &'a str,
     pub(crate) partitions: &'a [u32],
     pub(crate) from: StartOffset,
     pub(crate) to: StartOffset,
-    /// The longest wait for a record.
-    pub(crate) timeout: Option<Duration>,
 }
 
 #[derive(Debug, Default)]
@@ -115,10 +109,9 @@ impl Selection<'_> {
         to: StartOffset,
         limit: usize,
     ) -> Result<Vec<Window>> {
-        let admin = self.client.admin();
         let mut ranges = Vec::new();
         for &partition in self.partitions {
-            let resolve = |position| admin.resolve_offset(self.topic, partition, position);
+            let resolve = |position| self.source.resolve(partition, position);
             let (start, to) = (resolve(from).await?, resolve(to).await?);
             let end = to.min(resolve(StartOffset::Latest).await?);
             if start < end {
@@ -134,21 +127,19 @@ impl Selection<'_> {
     /// Reads each window until it ends or has given its share of the sample's bytes.
     async fn read(&self, windows: &[Window], values: &mut Values) -> Result<Sample> {
         let mut sample = Sample::default();
-        let mut consumer = self.client.consumer(ConsumerConfig {
-            fetch_max_bytes: FETCH_BYTES,
-            offset_reset: OffsetReset::Earliest,
-            ..ConsumerConfig::default()
-        });
         for (partition, window) in windows {
-            let start = StartOffset::Offset(window.start);
-            let assignment = Assignment::new(self.topic, *partition, start);
-            let end = EndOffset::Offset(window.end);
-            consumer.assign([assignment.until(end)]).await?;
+            let reader = self
+                .source
+                .read(*partition, window.clone(), Purpose::Sample);
+            let mut reader = reader.await?;
             let mut bytes_left = SAMPLE_BYTES / windows.len();
             while bytes_left > 0
-                && let Some(batch) = next_batch(&mut consumer, self.timeout).await?
+                && let Some(part) = reader.next().await?
             {
-                for value in batch.records.iter().filter_map(|it| it.value.as_deref()) {
+                let Part::Records(records) = part else {
+                    continue;
+                };
+                for value in records.iter().filter_map(|it| it.value.as_deref()) {
                     sample.observe(values.decoder_for(Some(value)).await?, value);
                     bytes_left = bytes_left.saturating_sub(value.len());
                 }

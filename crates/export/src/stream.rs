@@ -17,6 +17,7 @@ use tokio::time::{Instant, sleep, timeout_at};
 use crate::{
     report::Report,
     sample::{Selection, find_schema},
+    source::Source,
     transient::next_batch,
     values::Values,
 };
@@ -48,13 +49,13 @@ pub async fn stream(args: &ReadArgs, decode: &DecodeArgs) -> Result<()> {
     consumer
         .assign(args.assignments(&admin, &partitions).await?)
         .await?;
+    let source = Source::cluster(client.clone(), &args.topic, args.connect.timeout);
     let selection = Selection {
-        client: &client,
+        source: &source,
         topic: &args.topic,
         partitions: &partitions,
         from: args.from,
         to: args.to.unwrap_or(StartOffset::Latest),
-        timeout: args.connect.timeout,
     };
     let schema = loop {
         match find_schema(&selection, &mut values).await? {

@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use anyhow::Result;
 use quipu_client::{Consumer, ConsumerBatch, ErrorKind};
+use quipu_remote::{BucketError, BucketErrorKind};
 use tokio::time::timeout;
 
 /// The same limit as for the other requests of a client.
@@ -17,7 +18,9 @@ pub(crate) struct Transient(pub(crate) String);
 pub(crate) fn is_transient(error: &anyhow::Error) -> bool {
     error.chain().any(|cause| {
         let client = cause.downcast_ref::<quipu_client::Error>();
+        let bucket = cause.downcast_ref::<BucketError>();
         cause.is::<Transient>()
+            || bucket.is_some_and(|error| error.kind == BucketErrorKind::Unavailable)
             || cause.is::<quipu_registry::Unavailable>()
             || client.is_some_and(|error| {
                 error.is_retryable()

@@ -2,7 +2,9 @@
 
 use std::{num::NonZeroUsize, time::Duration};
 
-use clap::Parser;
+use clap::{
+    ArgMatches, Args, Command, FromArgMatches, Parser, error::ErrorKind, parser::ValueSource,
+};
 use quipu_client::StartOffset;
 use quipu_model::units::{parse_bytes, parse_timeout};
 
@@ -16,6 +18,7 @@ Examples:
   quipu export orders --out lake
   quipu export orders --from @2026-11-24T00:00:00Z --to @2026-11-25T00:00:00Z --out one-day
   quipu export orders --out s3://bucket/lake --follow
+  quipu export orders --from-bucket s3://backups/orders --out lake
   quipu export orders --print-schema > orders.schema.json
   quipu export orders --out lake --schema orders.schema.json
   quipu export payments --out lake --registry http://localhost:8081";
@@ -23,12 +26,19 @@ Examples:
 #[derive(Clone, Debug, Parser)]
 #[command(after_help = EXAMPLES)]
 pub struct ExportArgs {
+    // This must be the first field, because each field removes its option from the matches.
+    #[command(flatten)]
+    _one_source: OneSource,
     /// The topic to export
     pub topic: String,
     /// A directory or s3://BUCKET/PREFIX. The files are OUT/TOPIC/partition=P/OFFSET.parquet. If
     /// files exist, the export continues after them
     #[arg(long, value_name = "OUT", required_unless_present = "print_schema")]
     pub out: Option<String>,
+    /// Read the newest restore point in the cluster's bucket instead of the brokers: the URL
+    /// in quipu.bucket.url, or a directory
+    #[arg(long, value_name = "URL", conflicts_with = "client_id")]
+    pub from_bucket: Option<String>,
     /// Export only this partition. Can be repeated
     #[arg(long, value_name = "P")]
     pub partition: Vec<u32>,
@@ -70,6 +80,43 @@ pub struct ExportArgs {
     pub decode: DecodeArgs,
     #[command(flatten)]
     pub connect: ConnectArgs,
+}
+
+/// Refuses `--from-bucket` with an option of [`ConnectArgs`]. A conflict in clap would also refuse
+/// variables such as `QUIPU_BROKER`, which a shell has for other commands.
+#[derive(Clone, Copy, Debug)]
+struct OneSource;
+
+impl FromArgMatches for OneSource {
+    fn from_arg_matches(matches: &ArgMatches) -> Result<Self, clap::Error> {
+        let is_typed = |id: &str| matches.value_source(id) == Some(ValueSource::CommandLine);
+        let connect = ConnectArgs::augment_args(Command::new("connect"));
+        let mut options = connect.get_arguments();
+        match options.find(|it| is_typed(it.get_id().as_str())) {
+            Some(option) if is_typed("from_bucket") => Err(clap::Error::raw(
+                ErrorKind::ArgumentConflict,
+                format!(
+                    "--from-bucket connects to no broker: remove --{}",
+                    option.get_long().unwrap_or_default()
+                ),
+            )),
+            _ => Ok(Self),
+        }
+    }
+
+    fn update_from_arg_matches(&mut self, matches: &ArgMatches) -> Result<(), clap::Error> {
+        Self::from_arg_matches(matches).map(drop)
+    }
+}
+
+impl Args for OneSource {
+    fn augment_args(command: Command) -> Command {
+        command
+    }
+
+    fn augment_args_for_update(command: Command) -> Command {
+        command
+    }
 }
 
 fn parse_end(text: &str) -> Result<StartOffset, String> {

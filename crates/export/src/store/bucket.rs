@@ -10,6 +10,7 @@ use object_store::{
     aws::{AmazonS3, AmazonS3Builder, AmazonS3ConfigKey},
     path::Path,
 };
+use quipu_bucket::is_refusal;
 use reqwest::Url;
 
 use super::{Object, Write};
@@ -19,8 +20,6 @@ use crate::transient::Transient;
 const REQUEST_TIMEOUT: &str = "15m";
 const RETRY_TIMEOUT: Duration = Duration::from_secs(30);
 const PROBE_FILE: &str = "_probe";
-/// S3 sends these errors with the status 400, although the same request can succeed.
-const TRANSIENT_CODES: [&str; 4] = ["RequestTimeout<", "IncompleteBody", "BadDigest", "Throttl"];
 
 #[derive(Clone, Debug)]
 pub(super) struct Bucket {
@@ -128,16 +127,5 @@ fn classify(error: Error) -> anyhow::Error {
         },
         // The text of these errors already includes their causes.
         _ => anyhow::anyhow!("{error}"),
-    }
-}
-
-/// The library keeps the type of a failed request private, so only its text has the status.
-fn is_refusal(text: &str) -> bool {
-    let status = text.split_once("non-2xx status code: ");
-    match status.and_then(|(_, rest)| rest.get(..3)?.parse::<u16>().ok()) {
-        Some(408 | 409 | 429) => false,
-        Some(300..=499 | 501) => !TRANSIENT_CODES.iter().any(|code| text.contains(code)),
-        Some(_) => false,
-        None => text.contains("redirect without LOCATION"),
     }
 }

@@ -25,11 +25,39 @@ pub(crate) struct Fixture {
 
 impl Fixture {
     pub(crate) fn new(partitions: u32) -> Self {
+        Self::without_topic().create_topic(partitions)
+    }
+
+    pub(crate) fn without_topic() -> Self {
         let dir = scratch().unwrap();
         let broker = Launch::dev(&dir.path().join("data")).start().unwrap();
+        Self { broker, dir }
+    }
+
+    /// The broker has the directory `bucket` as its bucket.
+    pub(crate) fn with_bucket(partitions: u32) -> Self {
+        let dir = scratch().unwrap();
+        let launch = Launch::dev(&dir.path().join("data")).argument("--bucket");
+        let launch = launch.argument(dir.path().join("bucket").to_str().unwrap());
+        let broker = launch.start().unwrap();
         let fixture = Self { broker, dir };
-        fixture.ok(&format!("topic create t --partitions {partitions}"));
-        fixture
+        // The broker takes its first point by itself. It must not have the records of a test.
+        let deadline = Instant::now() + PATIENCE;
+        while fixture.files_in("bucket/points").is_empty() {
+            assert!(Instant::now() < deadline, "there is no restore point");
+            thread::sleep(Duration::from_millis(20));
+        }
+        fixture.create_topic(partitions)
+    }
+
+    fn create_topic(self, partitions: u32) -> Self {
+        self.ok(&format!("topic create t --partitions {partitions}"));
+        self
+    }
+
+    pub(crate) fn kill_broker(&mut self) {
+        self.broker.signal("KILL").unwrap();
+        self.broker.wait().unwrap();
     }
 
     /// Writes the records `{"n": N}`.
@@ -86,13 +114,19 @@ impl Fixture {
         fs::write(self.dir.path().join(name), text).unwrap();
     }
 
+    /// Returns the entries of a directory, in order.
+    pub(crate) fn files_in(&self, directory: impl AsRef<Path>) -> Vec<PathBuf> {
+        let entries = fs::read_dir(self.dir.path().join(directory));
+        let entries = entries.into_iter().flatten();
+        let mut files: Vec<_> = entries.map(|entry| entry.unwrap().path()).collect();
+        files.sort();
+        files
+    }
+
     /// Returns the Parquet files of a partition in `out`, in order.
     pub(crate) fn files(&self, partition: u32) -> Vec<PathBuf> {
-        let directory = self.dir.path().join(format!("out/t/partition={partition}"));
-        let entries = fs::read_dir(directory).into_iter().flatten();
-        let mut files: Vec<_> = entries.map(|entry| entry.unwrap().path()).collect();
+        let mut files = self.files_in(format!("out/t/partition={partition}"));
         files.retain(|path| path.extension().is_some_and(|it| it == "parquet"));
-        files.sort();
         // A listing can contain a name twice if the file is being replaced.
         files.dedup();
         files

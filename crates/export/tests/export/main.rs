@@ -8,5 +8,6 @@
 mod decoding;
 mod exactly_once;
 mod fixture;
+mod from_bucket;
 mod older_release;
 mod stream;

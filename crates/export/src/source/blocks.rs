@@ -1,0 +1,198 @@
+//! Reads the records of a partition from the objects that a restore point names.
+
+use std::{ops::Range, sync::Arc};
+
+use anyhow::Result;
+use futures::{
+    FutureExt, StreamExt, TryStreamExt,
+    future::RemoteHandle,
+    stream::{self, BoxStream},
+};
+use quipu_client::{Offset, StartOffset, StoredRecord, TimestampMs};
+use quipu_model::{
+    RecordBatch,
+    batch::{BatchError, BatchIter, split_batches},
+};
+use quipu_remote::{Block, BucketError, Footer};
+
+use super::{Part, Purpose, point::Point};
+
+/// The blocks that a reader downloads at the same time. Each has about 2 MiB.
+const MAX_DOWNLOADS: usize = 4;
+/// The footer of the next object arrives while the blocks of this one are read.
+const MAX_FOOTER_DOWNLOADS: usize = 2;
+
+/// Returns the offset that a broker would return for a position, if it had only the point.
+pub(super) async fn resolve(
+    point: &Arc<Point>,
+    partition: u32,
+    position: StartOffset,
+) -> Result<Offset> {
+    let list = point.list(partition)?;
+    let (start, end) = (list.start(), list.end());
+    Ok(match position {
+        StartOffset::Earliest => start,
+        StartOffset::Latest => end,
+        StartOffset::Offset(offset) => offset.clamp(start, end),
+        StartOffset::FromEnd(count) => Offset::new(end.get().saturating_sub(count)).max(start),
+        StartOffset::Timestamp(time) => {
+            let mut reader = BlockReader::start(point, partition, start..end, Some(time), 1)?;
+            while let Some(records) = reader.next_records().await? {
+                if let Some(found) = records.iter().find(|it| it.timestamp >= time) {
+                    return Ok(found.offset);
+                }
+            }
+            end
+        }
+    })
+}
+
+/// A checked block.
+struct Download {
+    path: Arc<str>,
+    block: Block,
+    /// The batches that were not read yet.
+    batches: BatchIter,
+}
+
+pub(super) struct BlockReader {
+    point: Arc<Point>,
+    /// The offsets of the requested range that are before the start of the partition.
+    deleted: Option<Range<Offset>>,
+    /// The offsets that remain to be read.
+    range: Range<Offset>,
+    /// Set for a search by time. Like a broker's search, it also finds aborted records.
+    since: Option<TimestampMs>,
+    downloads: BoxStream<'static, Result<Download, BucketError>>,
+    current: Option<Download>,
+}
+
+impl BlockReader {
+    pub(super) fn new(
+        point: &Arc<Point>,
+        partition: u32,
+        range: Range<Offset>,
+        purpose: Purpose,
+    ) -> Result<Self> {
+        let downloads = match purpose {
+            Purpose::Sample => 1,
+            Purpose::Copy => MAX_DOWNLOADS,
+        };
+        Self::start(point, partition, range, None, downloads)
+    }
+
+    /// Skips the objects and the blocks whose records are all older than `since`.
+    fn start(
+        point: &Arc<Point>,
+        partition: u32,
+        range: Range<Offset>,
+        since: Option<TimestampMs>,
+        downloads: usize,
+    ) -> Result<Self> {
+        let list = point.list(partition)?;
+        let (from, to) = (range.start.max(list.start()), range.end);
+        let objects = list.objects_from(from).iter();
+        let objects: Vec<_> = objects
+            .take_while(|it| it.base.max(from) < to)
+            .filter(|it| Some(it.max_timestamp) >= since)
+            // The list of a restore point has the directory of each object.
+            .map(|it| (Arc::<str>::from(list.path("", it)), *it))
+            .collect();
+        let bucket = Arc::clone(&point.bucket);
+        let footers = stream::iter(objects).map(move |(path, object)| {
+            let bucket = Arc::clone(&bucket);
+            spawn(async move {
+                let footer = Footer::read(&*bucket, &path, &object).await?;
+                let wanted = footer.block_of(from)..=footer.block_of(Offset::new(to.get() - 1));
+                let mut blocks: Vec<Result<_, BucketError>> = Vec::new();
+                for (number, block) in footer.blocks.into_iter().enumerate() {
+                    if wanted.contains(&number) && Some(block.max_timestamp) >= since {
+                        blocks.push(Ok((Arc::clone(&path), block)));
+                    }
+                }
+                Ok::<_, BucketError>(stream::iter(blocks))
+            })
+        });
+        let blocks = footers.buffered(MAX_FOOTER_DOWNLOADS.min(downloads));
+        let bucket = Arc::clone(&point.bucket);
+        let started = blocks.try_flatten().map_ok(move |(path, block)| {
+            let bucket = Arc::clone(&bucket);
+            spawn(async move {
+                let bytes = block.read(&*bucket, &path).await?;
+                Ok::<_, BucketError>(Download {
+                    path,
+                    block,
+                    batches: split_batches(bytes),
+                })
+            })
+        });
+        Ok(Self {
+            point: Arc::clone(point),
+            deleted: (range.start < from).then_some(range.start..from),
+            range: from..to,
+            since,
+            downloads: started.try_buffered(downloads).boxed(),
+            current: None,
+        })
+    }
+
+    pub(super) async fn next(&mut self) -> Result<Option<Part>> {
+        match self.deleted.take() {
+            Some(offsets) => Ok(Some(Part::Deleted(offsets))),
+            None => Ok(self.next_records().await?.map(Part::Records)),
+        }
+    }
+
+    /// Returns one batch at a time, because a block can be much larger after decompression.
+    async fn next_records(&mut self) -> Result<Option<Vec<StoredRecord>>> {
+        loop {
+            match self.decode_next() {
+                Ok(None) => {}
+                Ok(records) => return Ok(records),
+                Err(error) => return Err(self.point.explain(error).await),
+            }
+            self.current = match self.downloads.next().await {
+                Some(Ok(download)) => Some(download),
+                Some(Err(error)) => return Err(self.point.explain(error).await),
+                None => return Ok(None),
+            };
+        }
+    }
+
+    /// Returns `None` at the end of the current block.
+    fn decode_next(&mut self) -> Result<Option<Vec<StoredRecord>>, BucketError> {
+        let Some(current) = &mut self.current else {
+            return Ok(None);
+        };
+        let corrupt = |error: BatchError| BucketError::corrupt(&current.path, error);
+        for batch in &mut current.batches {
+            let batch = batch.map_err(corrupt)?;
+            let header = batch.header();
+            let is_skipped = match self.since {
+                Some(time) => header.is_control() || header.max_timestamp < time,
+                None => current.block.hides(header),
+            };
+            let is_outside =
+                header.next_offset() <= self.range.start || header.base_offset >= self.range.end;
+            if !is_skipped && !is_outside {
+                let records = records_in(&batch, &self.range).map_err(corrupt)?;
+                self.range.start = header.next_offset();
+                return Ok(Some(records));
+            }
+        }
+        Ok(None)
+    }
+}
+
+fn records_in(batch: &RecordBatch, range: &Range<Offset>) -> Result<Vec<StoredRecord>, BatchError> {
+    let mut records = batch.records()?.collect::<Result<Vec<_>, _>>()?;
+    records.retain(|it| range.contains(&it.offset));
+    Ok(records)
+}
+
+/// Runs a download while the reader's thread encodes rows. Dropping the handle cancels it.
+fn spawn<T: Send + 'static>(download: impl Future<Output = T> + Send + 'static) -> RemoteHandle<T> {
+    let (task, handle) = download.remote_handle();
+    tokio::spawn(task);
+    handle
+}

@@ -1,0 +1,133 @@
+//! The place from which an export reads its topic: a cluster, or the bucket of a cluster.
+
+mod blocks;
+mod cluster;
+mod point;
+
+use std::{ops::Range, sync::Arc, time::Duration};
+
+use anyhow::Result;
+use quipu_client::{Client, Offset, StartOffset, StoredRecord};
+use quipu_options::ExportArgs;
+
+use self::{
+    blocks::BlockReader,
+    cluster::{Cluster, ClusterReader},
+    point::Point,
+};
+
+/// The committed records of one topic. Both kinds give a record the same offset, so an export can
+/// change between them.
+#[derive(Clone, Debug)]
+pub(crate) struct Source(Backend);
+
+#[derive(Clone, Debug)]
+enum Backend {
+    Cluster(Arc<Cluster>),
+    Bucket(Arc<Point>),
+}
+
+#[derive(Clone, Debug)]
+pub(crate) struct Topic {
+    pub(crate) id: String,
+    pub(crate) partitions: u32,
+    /// Whether the cluster can have more records than the source, or a newer topic with this name.
+    pub(crate) lags: bool,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Purpose {
+    /// The caller may stop after a few records, so little is read ahead.
+    Sample,
+    Copy,
+}
+
+/// The next part of a range.
+#[derive(Debug)]
+pub(crate) enum Part {
+    Records(Vec<StoredRecord>),
+    /// These offsets are before the start of the partition. The reader continues after them.
+    Deleted(Range<Offset>),
+}
+
+impl Source {
+    /// Connects to the cluster, or reads the newest restore point of `--from-bucket`.
+    pub(crate) async fn open(args: &ExportArgs) -> Result<Self> {
+        let Some(url) = &args.from_bucket else {
+            let client = args.connect.connect_as(&args.client_id).await?;
+            return Ok(Self::cluster(client, &args.topic, args.connect.timeout));
+        };
+        let point = Point::open(url, &args.topic).await?;
+        Ok(Self(Backend::Bucket(point)))
+    }
+
+    /// `timeout` is the longest wait for a record.
+    pub(crate) fn cluster(client: Client, topic: &str, timeout: Option<Duration>) -> Self {
+        Self(Backend::Cluster(Arc::new(Cluster {
+            client,
+            topic: topic.to_owned(),
+            timeout,
+        })))
+    }
+
+    /// Returns a source with the records that have arrived since this one was opened.
+    pub(crate) async fn refreshed(&self) -> Result<Self> {
+        Ok(match &self.0 {
+            Backend::Cluster(_) => self.clone(),
+            Backend::Bucket(point) => Self(Backend::Bucket(point.refreshed().await?)),
+        })
+    }
+
+    pub(crate) async fn describe(&self) -> Result<Topic> {
+        match &self.0 {
+            Backend::Cluster(cluster) => cluster.describe().await,
+            Backend::Bucket(point) => Ok(point.describe()),
+        }
+    }
+
+    /// Returns the offset of a position. An offset outside the partition becomes the nearest one
+    /// inside it.
+    pub(crate) async fn resolve(&self, partition: u32, position: StartOffset) -> Result<Offset> {
+        match &self.0 {
+            Backend::Cluster(cluster) => cluster.resolve(partition, position).await,
+            Backend::Bucket(point) => blocks::resolve(point, partition, position).await,
+        }
+    }
+
+    /// Starts to read a range that ends at [`StartOffset::Latest`] or earlier.
+    pub(crate) async fn read(
+        &self,
+        partition: u32,
+        range: Range<Offset>,
+        purpose: Purpose,
+    ) -> Result<Reader> {
+        Ok(Reader(match &self.0 {
+            Backend::Cluster(cluster) => {
+                let reader = ClusterReader::new(cluster, partition, range, purpose).await?;
+                ReaderBackend::Cluster(Box::new(reader))
+            }
+            Backend::Bucket(point) => {
+                let reader = BlockReader::new(point, partition, range, purpose)?;
+                ReaderBackend::Bucket(Box::new(reader))
+            }
+        }))
+    }
+}
+
+/// Reads a range of a partition in order.
+pub(crate) struct Reader(ReaderBackend);
+
+enum ReaderBackend {
+    Cluster(Box<ClusterReader>),
+    Bucket(Box<BlockReader>),
+}
+
+impl Reader {
+    /// Returns `None` at the end of the range. Do not call it again after an error.
+    pub(crate) async fn next(&mut self) -> Result<Option<Part>> {
+        match &mut self.0 {
+            ReaderBackend::Cluster(reader) => reader.next().await,
+            ReaderBackend::Bucket(reader) => reader.next().await,
+        }
+    }
+}

@@ -1,0 +1,147 @@
+//! Finds a topic in the newest restore point of a bucket.
+
+use std::{path, sync::Arc};
+
+use anyhow::{Context, Result, ensure};
+use quipu_bucket::{BucketOpener, ObjectStores, PointName, list_points, partition_lists};
+use quipu_model::TopicId;
+use quipu_remote::{Bucket, BucketError, BucketErrorKind, RemoteLog};
+
+use super::Topic;
+use crate::transient::Transient;
+
+const COPY_DISABLE: &str = "remote.log.copy.disable";
+
+/// A topic as one restore point has it. Its objects never change.
+#[derive(Debug)]
+pub(super) struct Point {
+    pub(super) bucket: Arc<dyn Bucket>,
+    url: String,
+    name: PointName,
+    topic: String,
+    topic_id: TopicId,
+    lists: Vec<RemoteLog>,
+}
+
+impl Point {
+    pub(super) async fn open(url: &str, topic: &str) -> Result<Arc<Self>> {
+        let bucket = open_bucket(url)?;
+        let name = newest(&*bucket, url).await?;
+        Self::read(bucket, url, name, topic).await
+    }
+
+    /// Returns the topic in the point that is now the newest one.
+    pub(super) async fn refreshed(self: &Arc<Self>) -> Result<Arc<Self>> {
+        match newest(&*self.bucket, &self.url).await? {
+            name if name == self.name => Ok(Arc::clone(self)),
+            name => Self::read(Arc::clone(&self.bucket), &self.url, name, &self.topic).await,
+        }
+    }
+
+    async fn read(
+        bucket: Arc<dyn Bucket>,
+        url: &str,
+        name: PointName,
+        topic: &str,
+    ) -> Result<Arc<Self>> {
+        let point = match name.read(&*bucket).await {
+            Ok(point) => point,
+            Err(error) => return Err(explain(&*bucket, name, error).await),
+        };
+        let time = time_of(name);
+        let found = point.topics.iter().find(|it| it.name == topic);
+        let found = found.with_context(|| {
+            format!(
+                "the newest restore point in {url}, from {time}, has no topic {topic:?}: check the name, and run `quipu remote save` if the topic is new, or `quipu topic restore` if it was deleted"
+            )
+        })?;
+        let id = <[u8; 16]>::try_from(&found.topic_id[..])
+            .map_err(|_| BucketError::corrupt(&name.path(), "the id of a topic is invalid"))?;
+        let lists = partition_lists(&name, found)?;
+        eprintln!("reading the restore point from {time}");
+        let is_true = |value: &String| value.eq_ignore_ascii_case("true");
+        if found.settings.get(COPY_DISABLE).is_some_and(is_true) {
+            eprintln!(
+                "warning: topic {topic:?} has {COPY_DISABLE}=true, so the bucket lacks its new records"
+            );
+        } else if name.partitions_behind > 0 {
+            eprintln!(
+                "warning: the restore point has only older records for {} of the cluster's partitions: see `quipu remote status`",
+                name.partitions_behind
+            );
+        }
+        Ok(Arc::new(Self {
+            bucket,
+            url: url.to_owned(),
+            name,
+            topic: topic.to_owned(),
+            topic_id: TopicId::from_bytes(id),
+            lists,
+        }))
+    }
+
+    pub(super) fn describe(&self) -> Topic {
+        Topic {
+            id: self.topic_id.to_string(),
+            partitions: self.lists.len() as u32,
+            lags: true,
+        }
+    }
+
+    pub(super) fn list(&self, partition: u32) -> Result<&RemoteLog> {
+        let list = self.lists.get(partition as usize);
+        list.with_context(|| format!("the restore point has no partition {partition}"))
+    }
+
+    /// Adds advice to the error of a download.
+    pub(super) async fn explain(&self, error: BucketError) -> anyhow::Error {
+        explain(&*self.bucket, self.name, error).await
+    }
+}
+
+fn open_bucket(url: &str) -> Result<Arc<dyn Bucket>> {
+    if url.contains("://") {
+        return Ok(ObjectStores.open(url)?);
+    }
+    ensure!(
+        path::Path::new(url).is_dir(),
+        "--from-bucket {url:?} is not a directory: use the cluster's setting quipu.bucket.url, such as s3://BUCKET/PREFIX"
+    );
+    let directory = path::absolute(url).with_context(|| format!("cannot find {url}"))?;
+    Ok(ObjectStores.open(&directory.to_string_lossy())?)
+}
+
+fn time_of(name: PointName) -> String {
+    let time = name.time.to_rfc3339();
+    time.unwrap_or_else(|| name.time.get().to_string())
+}
+
+async fn newest(bucket: &dyn Bucket, url: &str) -> Result<PointName> {
+    list_points(bucket).await?.pop().with_context(|| {
+        format!(
+            "{url} has no restore points: use the cluster's setting quipu.bucket.url with its prefix, or run `quipu remote save`"
+        )
+    })
+}
+
+/// The cluster deletes an expired point, and then the objects that later points do not need. A
+/// missing object is therefore damage only while its point exists.
+async fn explain(bucket: &dyn Bucket, name: PointName, error: BucketError) -> anyhow::Error {
+    if error.kind == BucketErrorKind::Missing {
+        match list_points(bucket).await {
+            Ok(points) if points.is_empty() || points.contains(&name) => {}
+            Ok(_) => {
+                let time = time_of(name);
+                return Transient(format!(
+                    "{error}, because the restore point from {time} has expired: the next export continues with a newer one"
+                ))
+                .into();
+            }
+            Err(outage) => return anyhow::Error::new(outage).context(error.message),
+        }
+    }
+    match error.is_damage() {
+        true => anyhow::anyhow!("{error}: put the object back, or export from the cluster"),
+        false => error.into(),
+    }
+}
