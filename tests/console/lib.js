@@ -1,11 +1,13 @@
 // Starts brokers and browsers for the tests.
 
+import assert from "node:assert/strict";
 import { execFileSync, spawn } from "node:child_process";
 import { once } from "node:events";
 import { mkdtempSync, openSync } from "node:fs";
 import net from "node:net";
 import { dirname } from "node:path";
 import { setTimeout as sleep } from "node:timers/promises";
+import axe from "axe-core";
 import { chromium } from "playwright-core";
 
 const { QUIPU, SCRATCH, CHROMIUM } = process.env;
@@ -106,6 +108,13 @@ export async function openTab(browser, node, options) {
   page.on("pageerror", (error) => page.problems.push(error.message));
   page.on("dialog", (dialog) => page.problems.push(`dialog: ${dialog.message()}`));
   return page;
+}
+
+export async function checkAccessibility(tab, name) {
+  await tab.evaluate(axe.source);
+  const { violations } = await tab.evaluate(() => axe.run());
+  assert.deepEqual(violations.map((it) => `${it.id}: ${it.nodes[0].html}`), [], name);
+  assert.ok(await tab.evaluate(() => document.documentElement.scrollWidth <= innerWidth), `${name} is too wide`);
 }
 
 export function range(length, item) {

@@ -2,8 +2,7 @@
 
 import assert from "node:assert/strict";
 import { after, test } from "node:test";
-import axe from "axe-core";
-import { background, eventually, launchBrowser, Node, openTab, range } from "./lib.js";
+import { background, checkAccessibility, eventually, launchBrowser, Node, openTab, range } from "./lib.js";
 
 const SCRIPT = "<script>alert(1)</script><img src=x onerror=alert(2)>";
 const ODD_GROUP = "a/b ?#%<i>'";
@@ -58,13 +57,6 @@ async function apply(typed) {
   return command;
 }
 
-async function checkAccessibility(tab, name) {
-  await tab.evaluate(axe.source);
-  const { violations } = await tab.evaluate(() => axe.run());
-  assert.deepEqual(violations.map((it) => `${it.id}: ${it.nodes[0].html}`), [], name);
-  assert.ok(await tab.evaluate(() => document.documentElement.scrollWidth <= innerWidth), `${name} is too wide`);
-}
-
 for (const [colorScheme, width] of [["light", 1280], ["dark", 360]]) {
   test(`every page is accessible and free of errors: ${colorScheme}, ${width} px`, async () => {
     const tab = await openTab(browser, node, { colorScheme, viewport: { width, height: 800 } });
@@ -73,7 +65,7 @@ for (const [colorScheme, width] of [["light", 1280], ["dark", 360]]) {
     const topic = ["", "/records", "/records?from=@-30m", "/partitions", "/schedules", "/settings"].map((end) => `/topics/orders${end}`);
     const records = ["", "/0/1", "/0/2"].map((end) => `/topics/odd/records${end}`);
     const queues = ["/queues", "/subscriptions", "/queues/jobs/jobs", "/dead-letters", "/dead-letters/jobs/jobs"];
-    const others = ["/groups", "/groups/audit", "/transactions", "/clients", "/users", "/nodes", "/nodes/1?range=24h"];
+    const others = ["/groups", "/groups/audit", "/transactions", "/clients", "/users", "/nodes", "/nodes/1?range=24h", "/bucket"];
     for (const path of ["/", "/topics", ...topic, ...records, ...queues, ...others]) {
       assert.equal((await tab.goto(path)).status(), 200, path);
       await checkAccessibility(tab, path);

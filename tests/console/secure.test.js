@@ -37,7 +37,11 @@ test("the ACLs of the visitor apply", async () => {
   assert.match(curl(login, "/topics/open/records").body, /visible/);
   const overview = curl(login, "/");
   assert.deepEqual([overview.status, overview.body.includes("payroll")], [200, false]);
+  const bucket = curl(login, "/bucket");
+  assert.equal(bucket.status, 200);
+  assert.match(bucket.body, /The state of the bucket is not available: .*Describe/);
   for (const [options, path] of [
+    ["", "/api/v1/bucket"],
     ["", "/api/v1/topics/payroll/records"],
     ["", "/users"],
     ["-d text", "/api/v1/topics/open/value"],

@@ -6,6 +6,7 @@ use serde_json::{Map, Value, json};
 
 use super::reply;
 use crate::{
+    bucket::BucketView,
     error::{Error, Result},
     views,
     visit::Visit,
@@ -44,6 +45,11 @@ pub(super) async fn nodes(visit: Visit) -> Result<Response> {
         object
     });
     reply(json!({ "items": nodes.collect::<Value>() }))
+}
+
+pub(super) async fn bucket(visit: Visit) -> Result<Response> {
+    let status = visit.client().operations().bucket().await?;
+    reply(BucketView::new(status, &visit.params)?)
 }
 
 pub(super) async fn events(visit: Visit) -> Result<Response> {

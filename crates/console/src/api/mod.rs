@@ -30,6 +30,7 @@ pub(crate) fn routes() -> Router<Arc<Console>> {
     Router::new()
         .route("/cluster", get(cluster::health))
         .route("/nodes", get(cluster::nodes))
+        .route("/bucket", get(cluster::bucket))
         .route("/events", get(cluster::events))
         .route("/history", get(cluster::history))
         .route("/clients", get(cluster::clients))

@@ -12,7 +12,7 @@ use crate::{
 
 pub(super) type Page = Result<Html<String>>;
 
-const SECTIONS: [(&str, &str); 10] = [
+const SECTIONS: [(&str, &str); 11] = [
     ("/", "Overview"),
     ("/topics", "Topics"),
     ("/groups", "Groups"),
@@ -23,6 +23,7 @@ const SECTIONS: [(&str, &str); 10] = [
     ("/clients", "Clients"),
     ("/users", "Users"),
     ("/nodes", "Nodes"),
+    ("/bucket", "Bucket"),
 ];
 
 /// `section` is the address of the current entry of the navigation.

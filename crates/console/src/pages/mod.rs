@@ -1,6 +1,7 @@
 //! The pages. Each one is complete HTML that works without scripts. `maud` escapes all text.
 
 mod activity;
+mod bucket;
 mod chart;
 mod cluster;
 mod confirm;
@@ -54,6 +55,7 @@ pub(crate) fn routes() -> Router<Arc<Console>> {
         .route("/users", get(cluster::users))
         .route("/nodes", get(cluster::nodes))
         .route("/nodes/{node}", get(cluster::node))
+        .route("/bucket", get(bucket::page))
         .route("/change", post(confirm::page))
         .route(
             "/static/app.css",

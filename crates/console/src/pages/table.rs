@@ -90,8 +90,33 @@ pub(super) fn list<T>(
     row: impl Fn(&T) -> Markup,
     empty: Markup,
 ) -> Markup {
+    html! {
+        (filter(params, &listing.sort))
+        (layout::live("list", rows(params, listing, columns, row, empty)))
+    }
+}
+
+/// The filter of a [`list`].
+pub(super) fn filter(params: &Params, sort: &str) -> Markup {
+    html! {
+        form.controls role="search" {
+            label { "Name contains" input type="search" name="q" value=[params.get("q")]; }
+            input type="hidden" name="sort" value=(sort);
+            button { "Filter" }
+        }
+    }
+}
+
+/// The table of a [`list`], for a part of a page that is already live.
+pub(super) fn rows<T>(
+    params: &Params,
+    listing: &Listing<T>,
+    columns: &[Column],
+    row: impl Fn(&T) -> Markup,
+    empty: Markup,
+) -> Markup {
     let rows = html! { @for item in &listing.items { tr { (row(item)) } } };
-    let content = html! {
+    html! {
         (layout::missing_nodes(&listing.missing_nodes))
         @if listing.total > 0 {
             (sortable("List", columns, Some((&listing.sort, params)), rows))
@@ -101,14 +126,6 @@ pub(super) fn list<T>(
         } @else {
             div.empty { (empty) }
         }
-    };
-    html! {
-        form.controls role="search" {
-            label { "Name contains" input type="search" name="q" value=[params.get("q")]; }
-            input type="hidden" name="sort" value=(listing.sort);
-            button { "Filter" }
-        }
-        (layout::live("list", content))
     }
 }
 
