@@ -105,7 +105,7 @@ class Load:
             writer.begin_transaction()
             records = [self.send(writer, "payments", partition) for partition in range(PARTITIONS) for _ in range(60)]
             self.persist(writer.flush)
-            # A commit returns before its markers are stored, but the next transaction waits for them.
+            # A commit returns before its markers are stored. The next transaction waits for them.
             for sent in previous:
                 sent.stable_at = time.time()
             previous, is_aborted = records, self.transactions % 4 == 3
@@ -158,7 +158,7 @@ def start_coordinators(cluster):
 
 
 def destroy_under_load(stage):
-    """Returns the load, the time of the loss, and the values that the queue's worker has printed."""
+    """Returns the load, the time of the loss, and the values that the worker has printed."""
     old = stage.new_cluster("old", 3)
     old.configure(f"quipu.restore.interval.ms={POINT_SECONDS * 1000}")
     old.create("events", PARTITIONS)
