@@ -22,7 +22,7 @@ use quipu_storage::{
 use tokio::time::Instant;
 
 use crate::{
-    brokers::node::Broker,
+    brokers::{bucket::FaultyBucket, node::Broker},
     clock::{EPOCH_MS, NodeClock},
     corruption::Corruption,
     disk::NodeDisk,
@@ -66,6 +66,8 @@ pub(crate) struct ClusterConfig {
     pub(crate) clocks: bool,
     /// Whether the nodes run whole brokers, which create their partitions themselves.
     pub(crate) brokers: bool,
+    /// Whether the brokers use the bucket.
+    pub(crate) bucket: bool,
 }
 
 /// The topic of the simulated producers.
@@ -96,6 +98,8 @@ pub(crate) struct Cluster {
     pub(crate) deletes_by_age: bool,
     producer_clock: Arc<NodeClock>,
     runs_brokers: bool,
+    pub(crate) bucket: FaultyBucket,
+    pub(crate) uses_bucket: bool,
     /// The notes of a forced recovery, for the brokers that start.
     pub(crate) notes: Arc<Mutex<Option<quipu_broker::assembly::DirectoryNotes>>>,
     /// Whether all producers are paused.
@@ -199,6 +203,7 @@ impl Cluster {
             };
             (*node, state)
         });
+        let invariants = Invariants::new(trace.clone(), config.compacts);
         Self {
             states: Arc::new(Mutex::new(states.collect())),
             placement: Placement::new(&nodes, &keys, config.replicas),
@@ -217,7 +222,9 @@ impl Cluster {
             keys,
             nodes,
             network: Network::new(Rng::stream(seed, 1)),
-            invariants: Invariants::new(trace.clone(), config.compacts),
+            bucket: FaultyBucket::new(Rng::stream(seed, 5), invariants.clone()),
+            uses_bucket: config.bucket,
+            invariants,
             trace,
             mutant,
             rng: Arc::new(Mutex::new(Rng::stream(seed, 2))),

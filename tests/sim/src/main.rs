@@ -97,6 +97,10 @@ struct Options {
     /// Run whole brokers: metadata, reassignments, queues and transactions
     #[arg(long, conflicts_with_all = ["queues", "transactions", "clocks", "rollbacks", "corrupts"])]
     brokers: bool,
+    /// Give the brokers a faulty bucket, tiered topics and restores. With `--mutants`, run the
+    /// mutants of the bucket instead of the others.
+    #[arg(long, requires = "brokers")]
+    bucket: bool,
     /// Run every mutant until an invariant detects it, for at most `--seeds` seeds each.
     #[arg(long)]
     mutants: bool,
@@ -144,6 +148,7 @@ impl Options {
             compacts,
             groups: groups && !brokers,
             brokers,
+            bucket: self.bucket || self.mutant.is_some_and(Mutant::needs_bucket),
             queues,
             transactions,
             print: self.print,

@@ -9,9 +9,10 @@ use bytes::{Bytes, BytesMut};
 use clap::ValueEnum;
 use futures::{StreamExt, channel::mpsc, stream::BoxStream};
 use quipu_model::{
-    ProducerEpoch,
+    ProducerEpoch, TimestampMs,
     batch::{RetainResult, split_batches},
 };
+use quipu_remote::Change;
 use quipu_replication::{AppendRequest, AppendResponse, Partition};
 use quipu_storage::{ControlKind, Payload};
 
@@ -151,6 +152,32 @@ pub(crate) enum Mutant {
     ForgetsSurvivors,
     /// A forced recovery assumes that no record is lost.
     OverstatesEnds,
+    /// The bucket confirms some objects without storing them.
+    DropsUploads,
+    /// An upload counts as complete before it ends.
+    ConfirmsWritesEarly,
+    /// A deletion hits the next object in the directory.
+    DeletesOtherObject,
+    /// Objects are never deleted.
+    IgnoresDeletions,
+    /// A download has the bytes of the next object in the directory.
+    ReturnsOtherObject,
+    /// A restore copies the next object in the directory.
+    CopiesOtherObject,
+    /// One node retires objects at other times than the leader.
+    AltersLists,
+    /// Evicted records come without their aborted transactions.
+    LosesEvictedAborts,
+    /// The lookup of a time ignores evicted records.
+    SearchesOnlyDisks,
+    /// A read is out of range if the bucket fails.
+    ReportsOutageAsOutOfRange,
+    /// A batch counts as new if it is repeated after its eviction.
+    ForgetsEvictedProducers,
+    /// Retention counts each byte twice.
+    CountsBothTiers,
+    /// A restore point has the contents of an earlier one.
+    RepeatsPoints,
 }
 
 impl Mutant {
@@ -168,6 +195,25 @@ impl Mutant {
                 | Self::HidesUsage
                 | Self::ForgetsSurvivors
                 | Self::OverstatesEnds
+        ) || self.needs_bucket()
+    }
+
+    pub(crate) fn needs_bucket(self) -> bool {
+        matches!(
+            self,
+            Self::DropsUploads
+                | Self::ConfirmsWritesEarly
+                | Self::DeletesOtherObject
+                | Self::IgnoresDeletions
+                | Self::ReturnsOtherObject
+                | Self::CopiesOtherObject
+                | Self::AltersLists
+                | Self::LosesEvictedAborts
+                | Self::SearchesOnlyDisks
+                | Self::ReportsOutageAsOutOfRange
+                | Self::ForgetsEvictedProducers
+                | Self::CountsBothTiers
+                | Self::RepeatsPoints
         )
     }
 
@@ -347,6 +393,17 @@ impl Mutant {
             Self::ForgetsSurvivors => &["recovered", "one-leader"],
             Self::OverstatesEnds => &["rewound"],
             Self::RepeatsProducerIds => &["metadata", "atomic", "dead", "kept"],
+            Self::DropsUploads | Self::ConfirmsWritesEarly | Self::DeletesOtherObject => &["named"],
+            Self::IgnoresDeletions => &["garbage"],
+            Self::ReturnsOtherObject => &["readable", "restored"],
+            Self::CopiesOtherObject => &["restored"],
+            Self::AltersLists => &["lists"],
+            Self::LosesEvictedAborts => &["atomic"],
+            Self::SearchesOnlyDisks => &["lookup"],
+            Self::ReportsOutageAsOutOfRange => &["in-range"],
+            Self::ForgetsEvictedProducers => &["duplicate"],
+            Self::CountsBothTiers => &["retained", "in-range", "restored", "lookup"],
+            Self::RepeatsPoints => &["point", "named"],
         }
     }
 }
@@ -436,6 +493,21 @@ pub(crate) fn alter_batches(mut data: AppendRequest) -> AppendRequest {
             let epoch = ProducerEpoch::new(header.producer_epoch.get() + 1);
             let other = batch.with_producer(header.producer_id, epoch, header.base_sequence);
             entry.payload = Payload::Stamped(other);
+        }
+    }
+    data
+}
+
+/// Changes the time from which objects count as retired.
+pub(crate) fn alter_lists(mut data: AppendRequest) -> AppendRequest {
+    for entry in &mut data.entries {
+        if let Payload::Control(control) = &mut entry.payload
+            && control.kind == ControlKind::Remote
+            && let Ok(Change::Forget { now, before }) = Change::decode(&control.bytes)
+            && now != TimestampMs::NONE
+        {
+            let now = TimestampMs::new(now.get() + 1);
+            control.bytes = Change::Forget { now, before }.encode();
         }
     }
     data

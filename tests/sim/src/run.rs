@@ -71,6 +71,8 @@ pub(crate) struct Plan {
     /// Whether transactions run instead of all other clients.
     pub(crate) transactions: bool,
     pub(crate) brokers: bool,
+    /// Whether the brokers have a bucket.
+    pub(crate) bucket: bool,
     /// Whether the trace is printed to standard error.
     pub(crate) print: bool,
 }
@@ -156,6 +158,7 @@ async fn simulate(plan: Plan, trace_sender: &mpsc::Sender<Trace>) -> Outcome {
         transactions: plan.transactions,
         clocks: plan.clocks,
         brokers: plan.brokers,
+        bucket: plan.bucket,
     };
     let cluster = Cluster::new(plan.seed, config, trace.clone(), plan.mutant);
     let simulation = Simulation {
@@ -238,11 +241,22 @@ impl Simulation {
         let (cluster, seed) = (&self.cluster, self.plan.seed);
         let mut load = brokers::Load::new(cluster, seed);
         load.start().await?;
-        let faults = tokio::spawn(faults::run(cluster.clone(), Rng::stream(seed, 3), false, 1));
-        sleep(self.plan.fault_duration).await;
+        self.disturb_brokers(3, self.plan.fault_duration).await;
+        load.finish().await?;
+        if !cluster.uses_bucket || seed.is_multiple_of(3) {
+            return load.recover().await;
+        }
+        load.restore().await?;
+        self.disturb_brokers(4, self.plan.fault_duration / 2).await;
+        load.finish_restored().await
+    }
+
+    async fn disturb_brokers(&self, purpose: u64, duration: Duration) {
+        let rng = Rng::stream(self.plan.seed, purpose);
+        let faults = tokio::spawn(faults::run(self.cluster.clone(), rng, false, 1));
+        sleep(duration).await;
         faults.abort();
         self.heal().await;
-        load.finish().await
     }
 
     async fn run_transactions(&self) {

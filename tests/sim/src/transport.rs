@@ -157,6 +157,7 @@ impl SimTransport {
         self.cluster.invariants.observe_leader(key, data.leader);
         let data = match self.cluster.mutant {
             Some(Mutant::AltersBatches) if to == NodeId::new(3) => mutants::alter_batches(data),
+            Some(Mutant::AltersLists) if to == NodeId::new(3) => mutants::alter_lists(data),
             Some(Mutant::SkipsJointConsensus) => mutants::skip_joint_consensus(data),
             _ => data,
         };

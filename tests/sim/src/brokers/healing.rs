@@ -8,7 +8,7 @@ use quipu_model::NodeId;
 
 use super::{
     client::{Client, Result, error},
-    operator::{MOVED_TOPICS, check_assignments},
+    operator::{check_assignments, moved_topics},
 };
 use crate::{cluster::CrashKind, invariants::Check, trace::note};
 
@@ -50,7 +50,7 @@ fn check_healed(client: &mut Client, lost: NodeId) -> Result<()> {
     for topic in client.session(node)?.topics().list()? {
         let mut assignments = topic.assignments.iter();
         let wrong = assignments.find(|it| it.holds(lost) || it.replicas.len() != 3);
-        if let Some(wrong) = wrong.filter(|_| MOVED_TOPICS.contains(&topic.name.as_str())) {
+        if let Some(wrong) = wrong.filter(|_| moved_topics(client).contains(&topic.name.as_str())) {
             return Err(error(
                 Outcome::Definite,
                 format!("{} has {wrong:?}", topic.name),

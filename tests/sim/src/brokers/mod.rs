@@ -18,7 +18,10 @@
 //! | `recovered` | After a forced recovery, a partition has each record that a survivor had |
 //! | `rewound` | No group or queue skips the records that reuse the offsets of lost ones |
 //! | `fenced` | A lost node that returns serves no client |
+//!
+//! [`bucket`] lists the checks that a bucket adds.
 
+pub(crate) mod bucket;
 mod calls;
 mod client;
 mod healing;
@@ -35,7 +38,9 @@ use std::time::Duration;
 use futures::future::join_all;
 use tokio::task::JoinSet;
 
-use self::{client::Client, operator::Operator, queues::Jobs, transactions::Ledger};
+use self::{
+    bucket::BucketLoad, client::Client, operator::Operator, queues::Jobs, transactions::Ledger,
+};
 use crate::{cluster::Cluster, invariants::Check, rng::Rng};
 
 /// The time in which a cluster without faults must finish a step.
@@ -48,6 +53,7 @@ pub(crate) struct Load {
     operator: Operator,
     jobs: Jobs,
     ledger: Ledger,
+    bucket: Option<BucketLoad>,
     /// The tasks that add work.
     sources: JoinSet<()>,
     consumers: JoinSet<()>,
@@ -63,6 +69,7 @@ impl Load {
             operator: Operator::default(),
             jobs: Jobs::default(),
             ledger: Ledger::default(),
+            bucket: cluster.uses_bucket.then(BucketLoad::default),
             sources: JoinSet::new(),
             consumers: JoinSet::new(),
         }
@@ -77,6 +84,9 @@ impl Load {
         if client.rng.per_mille(500) {
             client.until("progress", healing::shorten_delays).await?;
         }
+        if let Some(bucket) = &mut self.bucket {
+            bucket.start(client).await?;
+        }
         self.sources.spawn(self.operator.clone().run(client.fork()));
         for number in 0..2 {
             self.sources.spawn(self.jobs.clone().send(client.fork()));
@@ -89,23 +99,61 @@ impl Load {
         Ok(())
     }
 
-    /// Lets a cluster without faults finish its work, and checks the results.
-    pub(crate) async fn finish(mut self) -> Check {
+    /// Stops the clients that add work, and waits for their requests.
+    async fn stop(&mut self) -> Check {
         let cluster = self.client.cluster.clone();
         for node in &cluster.nodes {
             cluster.set_clock_skew(*node, 0);
         }
         self.sources.shutdown().await;
         cluster.network.withhold_metadata(&[]);
+        if let Some(bucket) = &mut self.bucket {
+            bucket.stop(&self.client).await?;
+        }
         // The requests of the stopped clients can still be under way.
         tokio::time::sleep(client::REQUEST_TIMEOUT).await;
         join_all(cluster.nodes.iter().map(|node| cluster.start(*node))).await;
-        self.operator.check(&mut self.client).await?;
+        self.operator.check(&mut self.client).await
+    }
+
+    /// Lets a cluster without faults finish its work, and checks the results.
+    pub(crate) async fn finish(&mut self) -> Check {
+        self.stop().await?;
         healing::check(&mut self.client).await?;
         self.operator.check(&mut self.client).await?;
         self.ledger.check(&mut self.client).await?;
         self.jobs.check(&mut self.client).await?;
         self.consumers.shutdown().await;
+        self.check_bucket().await
+    }
+
+    async fn check_bucket(&mut self) -> Check {
+        match &mut self.bucket {
+            Some(bucket) => bucket.check(&mut self.client).await,
+            None => Ok(()),
+        }
+    }
+
+    /// Loses two nodes of a finished cluster, and checks its recovery.
+    pub(crate) async fn recover(mut self) -> Check {
         recovery::check(&mut self.client).await
+    }
+
+    /// Loses all nodes of a finished cluster, and starts its restore and new clients.
+    pub(crate) async fn restore(&mut self) -> Check {
+        if let Some(bucket) = &mut self.bucket {
+            bucket.restore_cluster(&mut self.client).await?;
+        }
+        self.operator.forget_producer_ids();
+        self.sources
+            .spawn(self.operator.clone().run(self.client.fork()));
+        Ok(())
+    }
+
+    /// Like [`Self::finish`], for the restored cluster.
+    pub(crate) async fn finish_restored(mut self) -> Check {
+        self.stop().await?;
+        self.ledger.check(&mut self.client).await?;
+        self.check_bucket().await
     }
 }

@@ -17,10 +17,12 @@ use quipu_storage::Store;
 use tokio::task::JoinHandle;
 use tonic::service::Routes;
 
-use super::{calls::SimDialer, links::SimLinks};
+use super::{bucket::Access, calls::SimDialer, links::SimLinks};
 use crate::{cluster::Cluster, network::Link, trace::note};
 
 const INITIAL_VOTERS: u64 = 3;
+/// The cache then holds only a part of the objects.
+const BUCKET_MEMORY_BYTES: usize = 8 << 20;
 
 /// One boot of a broker.
 #[derive(Debug)]
@@ -71,6 +73,10 @@ impl Broker {
             own: own.clone(),
         };
         let environment = Environment {
+            buckets: Arc::new(Access {
+                cluster: cluster.clone(),
+                own: own.clone(),
+            }),
             notes: cluster.notes.lock().clone().unwrap_or_default(),
             advertised: address_of(node),
             stores: store.into(),
@@ -80,7 +86,11 @@ impl Broker {
             dialer: Arc::new(dialer),
             security: None,
         };
-        let (parts, startup) = Parts::new(&config(node), &environment, &mut Registry::default())?;
+        let mut config = config(node);
+        if cluster.uses_bucket {
+            config.memory_bytes = BUCKET_MEMORY_BYTES;
+        }
+        let (parts, startup) = Parts::new(&config, &environment, &mut Registry::default())?;
         cluster.network.serve_all(node, parts.host());
         parts.connect();
         tokio::spawn(links.maintain(cluster.clone(), own, parts.host()));

@@ -18,9 +18,17 @@ use crate::{
     trace::note,
 };
 
-/// The topics whose partitions are moved. The state of the queue follows its topic.
-pub(super) const MOVED_TOPICS: [&str; 4] =
-    ["jobs", "jobs.jobs.dead", "ledger", "__transaction_state"];
+/// Starts the names of the topics that are created and deleted.
+pub(super) const EXTRA_PREFIX: &str = "extra-";
+
+/// Returns the topics whose partitions are moved. The state of the queue follows its topic.
+pub(super) fn moved_topics(client: &Client) -> Vec<&'static str> {
+    let mut topics = vec!["jobs", "jobs.jobs.dead", "ledger", "__transaction_state"];
+    if client.cluster.uses_bucket {
+        topics.extend(super::bucket::TOPICS);
+    }
+    topics
+}
 
 pub(super) fn new_topic(name: &str, partitions: u32) -> NewTopic {
     NewTopic {
@@ -64,15 +72,20 @@ struct Confirmed {
     /// Whether each topic exists. A topic whose last change has an unknown outcome is missing.
     topics: BTreeMap<String, bool>,
     producer_ids: BTreeSet<ProducerId>,
+    steps: u64,
 }
 
 impl Operator {
     pub(super) async fn run(self, mut client: Client) {
-        for number in 0.. {
+        loop {
+            let number = {
+                let steps = &mut self.0.lock().steps;
+                std::mem::replace(steps, *steps + 1)
+            };
             client.pause(500..4000).await;
             let done = match client.rng.within(0..9) {
                 0 | 1 => {
-                    self.create_and_delete(&mut client, format!("extra-{number}"))
+                    self.create_and_delete(&mut client, format!("{EXTRA_PREFIX}{number}"))
                         .await
                 }
                 2 | 3 => self.reserve_id(&mut client).await,
@@ -81,6 +94,11 @@ impl Operator {
             };
             note!(client.cluster.trace, "operator: {done:?}");
         }
+    }
+
+    /// A new cluster issues the same producer ids again.
+    pub(super) fn forget_producer_ids(&self) {
+        self.0.lock().producer_ids.clear();
     }
 
     async fn create_and_delete(&self, client: &mut Client, name: String) -> Result<()> {
@@ -175,7 +193,8 @@ async fn change_target_unseen(client: &mut Client) -> Result<()> {
 }
 
 fn any_partition(client: &mut Client) -> Result<(&'static str, PartitionId)> {
-    let (topic, node) = (*client.rng.pick(&MOVED_TOPICS), client.any_node());
+    let topics = moved_topics(client);
+    let (topic, node) = (*client.rng.pick(&topics), client.any_node());
     let (_, partitions) = client.session(node)?.topics().describe_topic(topic)?;
     let partition = client.rng.within(0..partitions.len() as u64) as u32;
     Ok((topic, PartitionId::new(partition)))
@@ -206,13 +225,10 @@ async fn reassign(
 
 /// Checks that each node has the replicas that it is assigned, and no others.
 pub(super) fn check_assignments(client: &Client, down: Option<NodeId>) -> Result<()> {
-    let cluster = &client.cluster;
+    let (cluster, moved) = (&client.cluster, moved_topics(client));
     for node in cluster.nodes.iter().filter(|it| Some(**it) != down) {
         let topics = client.session(*node)?.topics().list()?;
-        for topic in topics
-            .iter()
-            .filter(|it| MOVED_TOPICS.contains(&it.name.as_str()))
-        {
+        for topic in topics.iter().filter(|it| moved.contains(&it.name.as_str())) {
             for (partition, assignment) in (0..).map(PartitionId::new).zip(&*topic.assignments) {
                 let replica = cluster.network.partition(
                     *node,

@@ -147,7 +147,7 @@ impl Ledger {
     }
 }
 
-async fn coordinator(client: &mut Client, id: TransactionalId) -> Result<NodeId> {
+pub(super) async fn coordinator(client: &mut Client, id: TransactionalId) -> Result<NodeId> {
     let node = client.any_node();
     let find = async move |it: Session| it.transactions().find_transaction_coordinator(&id).await;
     Ok(client.on(node, find).await?.id)

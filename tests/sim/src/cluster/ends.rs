@@ -80,6 +80,12 @@ impl Cluster {
         });
     }
 
+    /// Crashes a node, and gives it an empty disk.
+    pub(crate) fn erase(&self, node: NodeId) {
+        self.crash(node, CrashKind::PowerLoss);
+        self.leave(node, FaultyDisk::new(self.random_u64()));
+    }
+
     /// Shuts a node down cleanly. Returns whether it was running and closed its store without an
     /// error.
     pub(crate) async fn stop(&self, node: NodeId) -> bool {

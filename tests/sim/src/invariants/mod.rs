@@ -279,6 +279,16 @@ impl Invariants {
         partition.map_or(Offset::ZERO, |partition| partition.log.end())
     }
 
+    /// Forgets all partitions, because a new cluster reuses the keys of some.
+    pub(crate) fn forget_cluster(&self) {
+        let mut state = self.state.lock();
+        *state = State {
+            violation: state.violation.take(),
+            checked_records: state.checked_records,
+            ..State::default()
+        };
+    }
+
     /// Returns the number of acknowledged records.
     pub(crate) fn acknowledged_records(&self) -> u64 {
         let state = self.state.lock();

@@ -1,0 +1,251 @@
+//! The objects in the bucket. Each change is compared with what lists and restore points name.
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    ops::{Bound, Range},
+    time::Duration,
+};
+
+use bytes::Bytes;
+use prost::Message;
+use quipu_bucket::{PointName, partition_lists};
+use quipu_model::{Offset, PartitionKey, TimestampMs};
+use quipu_proto::internal::v1::RestorePoint;
+use quipu_remote::Listing;
+use tokio::time::Instant;
+
+use super::{POINT_INTERVAL_MS, RESTORE_WINDOW_MS, store::MAX_LISTING_DELAY_MS};
+use crate::invariants::{Check, Invariants, violated};
+
+const OWNER: &str = "owner";
+const CHECKSUM_BYTES: usize = 4;
+
+#[derive(Debug)]
+pub(super) struct Contents {
+    invariants: Invariants,
+    /// Includes the deleted objects, which a late listing shows.
+    objects: BTreeMap<String, Stored>,
+    /// The paths in the newest list of each partition.
+    named: BTreeMap<PartitionKey, BTreeSet<String>>,
+    /// Includes the deleted points.
+    points: BTreeMap<PointName, Point>,
+}
+
+#[derive(Debug)]
+struct Stored {
+    bytes: Bytes,
+    created: Instant,
+    deleted: Option<Instant>,
+}
+
+#[derive(Debug)]
+pub(super) struct Point {
+    stored_at: TimestampMs,
+    /// False if the point is deleted, or had expired when it arrived.
+    pub(super) is_valid: bool,
+    /// Whether a node may take the point for corrupt, and build on an older one.
+    was_garbled: bool,
+    /// The offsets of each partition, by the name of its topic.
+    pub(super) offsets: BTreeMap<String, Vec<Range<Offset>>>,
+    paths: BTreeSet<String>,
+}
+
+impl Contents {
+    pub(super) fn new(invariants: Invariants) -> Self {
+        Self {
+            invariants,
+            objects: BTreeMap::new(),
+            named: BTreeMap::new(),
+            points: BTreeMap::new(),
+        }
+    }
+
+    pub(super) fn get(&self, path: &str) -> Option<Bytes> {
+        let stored = self.objects.get(path).filter(|it| it.deleted.is_none());
+        stored.map(|it| it.bytes.clone())
+    }
+
+    /// Returns the id of the cluster that may write.
+    pub(super) fn owner(&self) -> Option<String> {
+        Some(String::from_utf8_lossy(self.get(OWNER)?.trim_ascii()).into_owned())
+    }
+
+    /// Returns the next object in the same directory, or else the given one.
+    pub(super) fn neighbor<'a>(&'a self, path: &'a str) -> &'a str {
+        let directory = |it: &'a str| it.rsplit_once('/').map(|it| it.0);
+        self.objects
+            .range::<str, _>((Bound::Excluded(path), Bound::Unbounded))
+            .find(|it| it.1.deleted.is_none())
+            .map(|it| it.0.as_str())
+            .filter(|it| directory(it).is_some() && directory(it) == directory(path))
+            .unwrap_or(path)
+    }
+
+    /// Returns a directory as it was some time ago.
+    pub(super) fn list(&self, directory: &str, delay: Duration) -> Listing {
+        let prefix = match directory {
+            "" => String::new(),
+            _ => format!("{directory}/"),
+        };
+        let is_seen = |at: Instant| at.elapsed() >= delay;
+        let mut listing = Listing::default();
+        for (path, stored) in self.objects.range(prefix.clone()..) {
+            let Some(name) = path.strip_prefix(&prefix) else {
+                break;
+            };
+            if stored.deleted.is_some_and(is_seen) || !is_seen(stored.created) {
+                continue;
+            }
+            match name.split_once('/') {
+                Some((first, _)) => listing.directories.push(first.to_owned()),
+                None => listing.objects.push(name.to_owned()),
+            }
+        }
+        listing.directories.dedup();
+        listing
+    }
+
+    pub(super) fn put(&mut self, path: &str, bytes: Bytes, now: TimestampMs) {
+        if let Some(name) = PointName::parse(path) {
+            let check = self.add_point(name, &bytes, now);
+            self.invariants.note(check);
+        }
+        let stored = Stored {
+            bytes,
+            created: Instant::now(),
+            deleted: None,
+        };
+        self.objects.insert(path.to_owned(), stored);
+    }
+
+    pub(super) fn delete(&mut self, path: &str) {
+        if let Some(point) = PointName::parse(path).and_then(|it| self.points.get_mut(&it)) {
+            (point.is_valid, point.paths) = (false, BTreeSet::new());
+        }
+        if let Some(stored) = self.objects.get_mut(path) {
+            stored.deleted.get_or_insert_with(Instant::now);
+        }
+        let list = self.named.iter().find(|it| it.1.contains(path));
+        let point = self.valid_points().find(|it| it.1.paths.contains(path));
+        let user = list
+            .map(|it| format!("the list of {}", it.0))
+            .or(point.map(|it| it.0.path()));
+        if let Some(user) = user {
+            let detail = format!("{path} is deleted, but {user} names it");
+            self.invariants.note(violated("named", detail));
+        }
+    }
+
+    /// Notes that a download had a flipped bit.
+    pub(super) fn note_garbled(&mut self, path: &str) {
+        if let Some(point) = PointName::parse(path).and_then(|it| self.points.get_mut(&it)) {
+            point.was_garbled = true;
+        }
+    }
+
+    /// Replaces the paths that the list of a partition names.
+    pub(super) fn name(&mut self, key: PartitionKey, paths: BTreeSet<String>) -> Check {
+        self.check_stored(&paths, &format!("the list of {key}"))?;
+        self.named.insert(key, paths);
+        Ok(())
+    }
+
+    /// Forgets the lists of the partitions that may lose their objects.
+    pub(super) fn release(&mut self, is_released: impl Fn(&PartitionKey) -> bool) {
+        self.named.retain(|key, _| !is_released(key));
+    }
+
+    fn check_stored(&self, paths: &BTreeSet<String>, user: &str) -> Check {
+        match paths.iter().find(|it| self.get(it).is_none()) {
+            Some(path) => violated("named", format!("{user} names the missing object {path}")),
+            None => Ok(()),
+        }
+    }
+
+    /// Returns the oldest first.
+    pub(super) fn valid_points(&self) -> impl Iterator<Item = (&PointName, &Point)> {
+        self.points.iter().filter(|it| it.1.is_valid)
+    }
+
+    /// Returns a point, even if it is deleted.
+    pub(super) fn point(&self, time_ms: i64, partitions_behind: u32) -> Option<&Point> {
+        let is_wanted =
+            |it: &PointName| (it.time.get(), it.partitions_behind) == (time_ms, partitions_behind);
+        Some(self.points.iter().rfind(|it| is_wanted(it.0))?.1)
+    }
+
+    fn add_point(&mut self, name: PointName, bytes: &[u8], now: TimestampMs) -> Check {
+        let invalid = || violated("point", format!("{} is invalid", name.path()));
+        let body = &bytes[..bytes.len().saturating_sub(CHECKSUM_BYTES)];
+        let Ok(decoded) = RestorePoint::decode(body) else {
+            return invalid();
+        };
+        let has_expired = now.get() - name.time.get() > RESTORE_WINDOW_MS
+            && self.valid_points().any(|it| it.0.time > name.time);
+        let mut point = Point {
+            stored_at: now,
+            is_valid: !has_expired,
+            was_garbled: false,
+            offsets: BTreeMap::new(),
+            paths: BTreeSet::new(),
+        };
+        for topic in &decoded.topics {
+            let Ok(lists) = partition_lists(&name, topic) else {
+                return invalid();
+            };
+            for list in &lists {
+                let paths = list.objects().iter().map(|it| list.path("", it));
+                point.paths.extend(paths);
+            }
+            let offsets = lists.iter().map(|it| it.start()..it.end());
+            point.offsets.insert(topic.name.clone(), offsets.collect());
+        }
+        if point.is_valid {
+            self.check_stored(&point.paths, &name.path())?;
+            self.check_progress(&name, &point)?;
+        }
+        self.points.insert(name, point);
+        Ok(())
+    }
+
+    /// Compares a point with those that its author could see when it began.
+    fn check_progress(&self, name: &PointName, point: &Point) -> Check {
+        // A wrong clock hides when the author began.
+        if name.time > point.stored_at {
+            return Ok(());
+        }
+        let began = name.time.get() - MAX_LISTING_DELAY_MS as i64;
+        let earlier = self
+            .valid_points()
+            .filter(|it| !it.1.was_garbled)
+            .filter(|it| it.0.cluster == name.cluster && it.1.stored_at.get() < began);
+        let Some((earlier_name, earlier)) = earlier.last().filter(|it| it.0 < name) else {
+            return Ok(());
+        };
+        for (topic, offsets) in &point.offsets {
+            let before = earlier.offsets.get(topic).into_iter().flatten();
+            if let Some((new, old)) = offsets.iter().zip(before).find(|it| it.0.end < it.1.end) {
+                let (name, earlier_name) = (name.path(), earlier_name.path());
+                let detail = format!("{name} has {new:?} of {topic}, {earlier_name} had {old:?}");
+                return violated("point", detail);
+            }
+        }
+        Ok(())
+    }
+
+    /// Returns an expired point, or an object that neither a point nor one of `used` needs.
+    pub(super) fn find_garbage(&self, used: &BTreeSet<String>, now: TimestampMs) -> Option<&str> {
+        let is_needed = |path: &String| match PointName::parse(path) {
+            Some(name) => {
+                (now.get() - name.time.get()).abs() < RESTORE_WINDOW_MS + 3 * POINT_INTERVAL_MS
+            }
+            None => {
+                path == OWNER
+                    || used.contains(path)
+                    || self.valid_points().any(|it| it.1.paths.contains(path))
+            }
+        };
+        let mut stored = self.objects.iter().filter(|it| it.1.deleted.is_none());
+        Some(stored.find(|it| !is_needed(it.0))?.0)
+    }
+}

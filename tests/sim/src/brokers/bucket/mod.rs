@@ -1,0 +1,257 @@
+//! Adds a faulty bucket to the brokers, with tiered topics, restore points and restores.
+//!
+//! | Invariant | Promise |
+//! |---|---|
+//! | `unchanged` | Both tiers return the records that were sent, at their offsets |
+//! | `skipped` | No read leaves out a record |
+//! | `readable` | After the faults, all retained records can be read |
+//! | `atomic` | Readers with `read_committed` agree with the end of each transaction |
+//! | `compacted` | A compacted topic and its copies have the last record of each key |
+//! | `lookup` | Lookups of times and of epochs agree with the records |
+//! | `in-range` | A read of a retained record is never out of range |
+//! | `retained` | Retention deletes nothing early, and deleted records stay deleted |
+//! | `duplicate` | A repeated batch is stored once, also after its eviction |
+//! | `covered` | Each retained offset is on the disk of a replica or in its list |
+//! | `named` | The bucket has each object that a list or a restore point names |
+//! | `lists` | Replicas have equal lists at equal entries, and reach the same entry |
+//! | `garbage` | After the faults, the bucket has only what lists and current points need |
+//! | `point` | A point has the records that were stable before it, or at least those of the last |
+//! | `restored` | A restore ends, with the offsets of its point |
+
+mod contents;
+mod history;
+mod lists;
+mod readers;
+mod restores;
+mod store;
+mod writers;
+
+use std::{
+    fmt,
+    sync::{
+        Arc,
+        atomic::{AtomicBool, Ordering::Relaxed},
+    },
+};
+
+use parking_lot::{Mutex, MutexGuard};
+use quipu_broker::{Outcome, api::AlterClusterConfigRequest};
+use quipu_model::{Offset, PartitionId};
+use tokio::{task::JoinSet, time::timeout};
+
+pub(super) use self::store::Access;
+pub(crate) use self::store::FaultyBucket;
+use self::{history::History, lists::Lists, readers::Scan, restores::Restored};
+use super::{
+    PROGRESS_TIMEOUT,
+    client::{Client, Result, error},
+    operator::new_topic,
+};
+use crate::{
+    invariants::{Check, violated},
+    mutants::Mutant,
+    rng::Rng,
+};
+
+const URL: &str = "s3://simulated";
+const POINT_INTERVAL_MS: i64 = 4000;
+const RESTORE_WINDOW_MS: i64 = 20_000;
+/// The limit of [`Log::RECENT`].
+const RETENTION_BYTES: u64 = 30_000;
+
+pub(super) const TOPICS: [&str; 3] = ["archive", "recent", "table"];
+
+/// A partition whose history is known.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+struct Log {
+    topic: &'static str,
+    partition: PartitionId,
+}
+
+impl Log {
+    /// Tiered, and keeps all records.
+    const ARCHIVE: Self = Self::new(TOPICS[0], 0);
+    /// Tiered, and a client deletes records.
+    const PRUNED: Self = Self::new(TOPICS[0], 1);
+    /// Tiered, with retention by size. It has one producer and no transactions.
+    const RECENT: Self = Self::new(TOPICS[1], 0);
+    /// Compacted.
+    const TABLE: Self = Self::new(TOPICS[2], 0);
+    const ALL: [Self; 4] = [Self::ARCHIVE, Self::PRUNED, Self::RECENT, Self::TABLE];
+
+    const fn new(topic: &'static str, partition: u32) -> Self {
+        let partition = PartitionId::new(partition);
+        Self { topic, partition }
+    }
+}
+
+impl fmt::Display for Log {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{} p{}", self.topic, self.partition)
+    }
+}
+
+fn pending<T>(message: String) -> Result<T> {
+    Err(error(Outcome::Definite, message))
+}
+
+/// The state that the clients share.
+#[derive(Clone, Debug, Default)]
+struct Workload {
+    history: Arc<Mutex<History>>,
+    lists: Lists,
+    restored: Arc<Mutex<Option<Restored>>>,
+    stops_writers: Arc<AtomicBool>,
+}
+
+impl Workload {
+    fn history(&self) -> MutexGuard<'_, History> {
+        self.history.lock()
+    }
+}
+
+/// The clients of the bucket's topics.
+#[derive(Default)]
+pub(super) struct BucketLoad {
+    workload: Workload,
+    /// These tasks end by themselves, so that the outcome of each batch is known.
+    writers: JoinSet<()>,
+    others: JoinSet<()>,
+    watcher: JoinSet<()>,
+}
+
+impl BucketLoad {
+    pub(super) async fn start(&mut self, client: &mut Client) -> Check {
+        client.until("progress", create).await?;
+        self.spawn(client);
+        Ok(())
+    }
+
+    fn spawn(&mut self, client: &mut Client) {
+        let load = || self.workload.clone();
+        load().stops_writers.store(false, Relaxed);
+        self.watcher.spawn(load().lists.watch(client.fork()));
+        for log in Log::ALL {
+            self.writers
+                .spawn(load().produce(client.fork(), log, false));
+        }
+        self.writers
+            .spawn(load().produce(client.fork(), Log::ARCHIVE, true));
+        for number in 0..2 {
+            self.writers.spawn(load().transact(client.fork(), number));
+            self.others.spawn(load().read_anywhere(client.fork()));
+        }
+        self.others.spawn(load().delete_records(client.fork()));
+        self.others.spawn(load().restore_topics(client.fork()));
+        let (cluster, rng) = (client.cluster.clone(), Rng::new(client.rng.next()));
+        self.others
+            .spawn(cluster.bucket.clone().inject_faults(cluster, rng));
+    }
+
+    /// Ends the faults of the bucket, and stops the clients.
+    pub(super) async fn stop(&mut self, client: &Client) -> Check {
+        self.workload.stops_writers.store(true, Relaxed);
+        self.others.shutdown().await;
+        client.cluster.bucket.end_faults();
+        let writers = std::mem::take(&mut self.writers).join_all();
+        match timeout(PROGRESS_TIMEOUT, writers).await {
+            Ok(_) => Ok(()),
+            Err(_) => violated("progress", "a batch is not acknowledged".to_owned()),
+        }
+    }
+
+    /// Checks a cluster without faults. Afterwards, the newest point has the whole history.
+    pub(super) async fn check(&mut self, client: &mut Client) -> Check {
+        let load = &self.workload;
+        for log in Log::ALL {
+            let mut scan = Scan {
+                log,
+                topic: log.topic.to_owned(),
+                copied: None,
+                next: Offset::ZERO,
+            };
+            let read = async |it: &mut Client| load.scan(it, &mut scan).await;
+            client.until("readable", read).await?;
+            load.history().log(log).stable = scan.next;
+        }
+        let compare = async |it: &mut Client| load.check_restored(it).await;
+        client.until("restored", compare).await?;
+        let save = async |it: &mut Client| load.save_point(it).await;
+        client.until("point", save).await?;
+        for topic in TOPICS {
+            let restore = async |it: &mut Client| load.restore_topic(it, topic).await;
+            client.until("restored", restore).await?;
+            client.until("restored", compare).await?;
+        }
+        let agree = async |it: &mut Client| lists::used_paths(it);
+        client.until("lists", agree).await?;
+        let is_clean = async |it: &mut Client| {
+            load.delete_copies(it).await?;
+            let (used, contents) = (lists::used_paths(it)?, it.cluster.bucket.contents());
+            let garbage = contents.find_garbage(&used, it.cluster.true_time());
+            garbage.map_or(Ok(()), |path| pending(format!("{path} remains")))
+        };
+        client.until("garbage", is_clean).await?;
+        // A partition can lose entries from now on, with their nodes.
+        self.watcher.shutdown().await;
+        client.cluster.bucket.contents().release(|_| true);
+        self.workload.lists = Lists::default();
+        Ok(())
+    }
+
+    /// Replaces the cluster with a restored one, and starts the clients again.
+    pub(super) async fn restore_cluster(&mut self, client: &mut Client) -> Check {
+        self.workload.restore_cluster(client).await?;
+        self.spawn(client);
+        Ok(())
+    }
+}
+
+async fn create(client: &mut Client) -> Result<()> {
+    let owned = |(name, value): (&str, &str)| (name.to_owned(), value.to_owned());
+    let node = client.any_node();
+    let session = client.session(node)?;
+    let (interval, window) = (POINT_INTERVAL_MS.to_string(), RESTORE_WINDOW_MS.to_string());
+    let set = [
+        ("quipu.bucket.url", URL),
+        ("quipu.restore.interval.ms", &interval),
+        ("quipu.restore.window.ms", &window),
+    ];
+    let alter = AlterClusterConfigRequest {
+        set: set.map(owned).into(),
+        ..AlterClusterConfigRequest::default()
+    };
+    session.operations().alter_config(alter).await?;
+    let retention = match client.cluster.mutant {
+        Some(Mutant::CountsBothTiers) => RETENTION_BYTES / 2,
+        _ => RETENTION_BYTES,
+    };
+    let (retention, tiered) = (retention.to_string(), ("remote.storage.enable", "true"));
+    let settings = [
+        [
+            tiered,
+            ("local.retention.bytes", "4096"),
+            ("retention.ms", "-1"),
+        ],
+        [
+            tiered,
+            ("local.retention.ms", "3000"),
+            ("retention.bytes", &retention),
+        ],
+        [
+            ("cleanup.policy", "compact"),
+            ("delete.retention.ms", "5000"),
+            ("min.cleanable.dirty.ratio", "0.1"),
+        ],
+    ];
+    for (name, settings) in TOPICS.into_iter().zip(settings) {
+        let partitions = Log::ALL.iter().filter(|it| it.topic == name).count();
+        let mut topic = new_topic(name, partitions as u32);
+        let settings = settings.into_iter().chain([("segment.bytes", "4096")]);
+        topic.settings = settings.map(owned).collect();
+        if session.topics().describe_topic(name).is_err() {
+            session.topics().create_topic(topic).await?;
+        }
+    }
+    Ok(())
+}
