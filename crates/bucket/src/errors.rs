@@ -47,8 +47,8 @@ pub(crate) fn classify(url: &str, verb: &str, path: &str, error: &Error) -> Buck
     };
     let advice = match kind {
         BucketErrorKind::Refused if has_no_bucket => "create the bucket",
-        BucketErrorKind::Refused => "check the bucket, its region and the credentials of the node",
-        _ => "check that the node reaches the store and has credentials",
+        BucketErrorKind::Refused => "check the bucket, its region and the credentials",
+        _ => "check the connection to the store and the credentials",
     };
     let message = format!(
         "cannot {verb} {url}/{path}: {}: {advice}",

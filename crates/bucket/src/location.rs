@@ -40,7 +40,14 @@ impl BucketOpener for ObjectStores {
         let (store, prefix) = open(url)
             .map_err(|cause| refused(format!("cannot use the bucket {url:?}: {cause}")))?;
         let url = url.trim_end_matches('/').to_owned();
-        Ok(Arc::new(Store { store, prefix, url }))
+        let path = url.strip_prefix("file://").unwrap_or(&url);
+        let directory = path.starts_with('/').then(|| path.into());
+        Ok(Arc::new(Store {
+            store,
+            prefix,
+            url,
+            directory,
+        }))
     }
 }
 
@@ -60,7 +67,7 @@ fn open(url: &str) -> Opened {
     let store: Box<dyn ObjectStore> = match scheme {
         "file" if location.starts_with('/') => {
             if !std::path::Path::new(location).is_dir() {
-                return Err("it is not a directory: create it on each node".into());
+                return Err("it is not a directory: check the path, which must exist on each node".into());
             }
             let directory = LocalFileSystem::new_with_prefix(location)?;
             return Ok((Box::new(directory.with_fsync(true).with_automatic_cleanup(true)), Path::default()));

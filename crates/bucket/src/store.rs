@@ -1,6 +1,6 @@
 //! Implements [`Bucket`] with the crate `object_store`.
 
-use std::{ops::Range, time::Duration};
+use std::{ops::Range, path::PathBuf, time::Duration};
 
 use bytes::Bytes;
 use object_store::{GetOptions, ObjectStore, ObjectStoreExt, PutPayload, path::Path};
@@ -19,6 +19,8 @@ pub(crate) struct Store {
     pub(crate) store: Box<dyn ObjectStore>,
     pub(crate) prefix: Path,
     pub(crate) url: String,
+    /// The root of a store in the file system.
+    pub(crate) directory: Option<PathBuf>,
 }
 
 /// The store would show its credentials.
@@ -44,6 +46,16 @@ impl Store {
         request: impl Future<Output = object_store::Result<T>> + Send + 'a,
     ) -> BucketFuture<'a, T> {
         Box::pin(async move {
+            // The library would report missing objects, and create the directory again.
+            if let Some(directory) = &self.directory
+                && !tokio::fs::try_exists(directory).await.unwrap_or(false)
+            {
+                let message = format!(
+                    "the directory {} is gone: mount it, or put it back",
+                    self.url
+                );
+                return Err(BucketError::new(BucketErrorKind::Unavailable, message));
+            }
             let result = tokio::time::timeout(limit, request).await.map_err(|_| {
                 let message = format!(
                     "cannot {verb} {}/{path}: the store did not answer within {limit:?}",

@@ -193,6 +193,13 @@ impl Tiering {
             ..alter.clone()
         };
         validate_change(&image, Change::AlterClusterConfig(confirmed))?;
+        if current.is_some() && !image.cluster_config.bucket.is_read_only {
+            let message = format!(
+                "a copy of the bucket would lack the newest objects: set {}=true, copy the objects, and then change the URL",
+                BucketConfig::READ_ONLY
+            );
+            return Err(BrokerError::new(Reason::InvalidConfig, message));
+        }
         let cluster = self.cluster_id()?;
         let claiming = async {
             let bucket = self.buckets.open(url)?;
@@ -230,7 +237,7 @@ impl Tiering {
 fn not_owner(url: &str, owner: Option<Uuid>) -> BrokerError {
     refused(match owner {
         Some(owner) => format!(
-            "the bucket {url} belongs to the cluster {owner}, so this cluster uploads nothing: stop one of the two clusters"
+            "the bucket {url} belongs to the cluster {owner}, so this cluster uploads nothing: only a new cluster can take a bucket over, with `quipu cluster restore --take-over`"
         ),
         None => format!(
             "the bucket {url} lacks the object `owner`, so this node uploads nothing: check that all nodes see the same bucket"

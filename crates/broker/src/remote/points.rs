@@ -366,16 +366,17 @@ fn topic_points(
         .iter()
         .map(|it| (topic_id(&it.topic_id), it))
         .collect();
+    let restoring: Vec<_> = reports.restoring(image).map(|it| it.topic).collect();
     let mut topics: Vec<_> = image
         .topics()
         .filter(|it| {
             !it.is_cluster_metadata()
                 && it.id != MetadataImage::TRANSACTIONS_TOPIC_ID
-                && it.restore.is_none()
+                && !restoring.contains(&it.id)
         })
         .collect();
     topics.sort_unstable_by_key(|it| (it.is_queue_state(), &it.name));
-    let (mut behind, mut repeats) = (0, false);
+    let (mut behind, mut repeats) = (restoring.len() as u32, false);
     let points = topics.into_iter().map(|topic| {
         let lists = (0..topic.assignments.len()).map(|number| {
             let key = PartitionKey {

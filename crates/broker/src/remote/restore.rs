@@ -7,7 +7,7 @@ use quipu_metadata::{
     Author, BrokerError, BucketConfig, FEATURE_LEVEL, MetadataImage, is_push_setting,
     validate_change,
 };
-use quipu_model::{TimestampMs, TopicId, TopicName, acl::Principal};
+use quipu_model::{RemoteConfig, TimestampMs, TopicId, TopicName, acl::Principal};
 use quipu_proto::{
     internal::v1::{
         ClusterConfigChanged, MetadataRecord, Records, RestorePoint, TopicPoint, TopicRestore,
@@ -227,7 +227,7 @@ impl Tiering {
             .notes
             .extend(has_deliveries.then(|| PAUSED_NOTE.to_owned()));
         if !scope.take_over {
-            plan.response.notes.push("this is a drill: the cluster changes nothing in the bucket and has no backup; use --take-over if the old cluster is gone".to_owned());
+            plan.response.notes.push("this is a drill: the cluster changes nothing in the bucket and has no backup, and it cannot take over later; if the old cluster is gone, restore with --take-over instead".to_owned());
         }
         Ok(plan)
     }
@@ -241,7 +241,7 @@ impl Tiering {
         let has_secrets = !point.encrypted_secrets.is_empty();
         if point.lacks_secrets || (has_secrets && scope.without_secrets) {
             notes.push(
-                "users and push subscriptions are not restored: create them again".to_owned(),
+                "users and push subscriptions are not restored: create them again, or select a point that was taken with a key".to_owned(),
             );
         }
         if !has_secrets || scope.without_secrets {
@@ -296,6 +296,12 @@ impl Plan {
         self.response.topics += u32::from(
             !TopicName::new(&name).is_ok_and(|it| it.is_internal() || it.is_schedule_topic()),
         );
+        if !RemoteConfig::new(&topic.settings, false).is_uploaded {
+            self.response.notes.push(format!(
+                "topic {} has remote.log.copy.disable=true, so the point lacks its newer records",
+                topic.name
+            ));
+        }
         self.response.partitions += lists.len() as u32;
         self.response.bytes += lists.iter().map(|it| it.data_bytes()).sum::<u64>();
         self.change.topics.push(RestoredTopic {

@@ -14,8 +14,9 @@ use super::{Tiering, Work, summary};
 /// A failure that a retry ends within this time is not a problem.
 const GRACE_PERIOD: Duration = Duration::from_secs(5);
 const MAX_PROBLEMS: usize = 10;
+
 const LIST_TIMEOUT: Duration = Duration::from_secs(3);
-pub(super) const PAUSED_NOTE: &str = "schedules and push subscriptions are paused: start them with `quipu cluster config --reset quipu.delivery.paused`";
+pub(super) const PAUSED_NOTE: &str = "schedules and push subscriptions are paused: unless this is a drill, start them with `quipu cluster config --reset quipu.delivery.paused`";
 
 pub(crate) fn delivery_note(image: &MetadataImage) -> Option<String> {
     image
@@ -80,6 +81,7 @@ impl Tiering {
             };
         };
         // During an outage, the last listing remains.
+
         let listing = tokio::time::timeout(LIST_TIMEOUT, async {
             self.refresh_points(&*self.bucket().ok()?).await.ok()
         });
@@ -114,7 +116,9 @@ impl Tiering {
                 .map(|(topic, sum)| TopicTiers { topic, ..sum })
                 .collect(),
             points: self.connection.lock().points.iter().map(summary).collect(),
-            restoring_partitions: reports.restoring(&image).count() as u32,
+            // The restore ends when the metadata says so.
+            restoring_partitions: (reports.restoring(&image).count() as u32)
+                .max(image.topics().any(|it| it.restore.is_some()).into()),
             problems: reports.problems,
             notes,
         }

@@ -59,6 +59,9 @@ async fn save(connect: &ConnectArgs) -> Result<()> {
     progress::show("")?;
     let point = point?;
     writeln!(stdout(), "took the restore point of {}", time_of(&point))?;
+    for note in operations.bucket().await.unwrap_or_default().notes {
+        eprintln!("note: {note}");
+    }
     let behind = point.partitions_behind;
     ensure!(
         behind == 0,
@@ -76,6 +79,10 @@ fn time_of(point: &RestorePointSummary) -> String {
 /// Makes the path of a directory absolute, because a node has another working directory.
 pub(crate) fn bucket_url(given: &str) -> Result<String> {
     if given.contains(':') {
+        ensure!(
+            given.contains("://"),
+            "the bucket {given:?} is not a URL: use s3://BUCKET/PREFIX, gs://BUCKET/PREFIX, az://CONTAINER/PREFIX or a directory"
+        );
         return Ok(given.to_owned());
     }
     let path = std::path::absolute(given)

@@ -109,20 +109,25 @@ async fn restore(scope: RestoreScope, args: &Shared) -> Result<()> {
         format_bytes(plan.bytes as f64)
     )?;
     plan.notes.iter().for_each(|note| eprintln!("note: {note}"));
+    if takes_over {
+        eprintln!(
+            "note: the old cluster loses the bucket, and later records in it are deleted after the restore window"
+        );
+    }
     if args.approve.dry_run {
         eprintln!("nothing was changed");
         return Ok(());
     }
     if takes_over {
-        eprintln!(
-            "the old cluster loses the bucket, and later records in it are deleted after the restore window"
-        );
         args.approve.ask("Take over the bucket?")?;
     }
     (request.at_ms, request.dry_run) = (Some(point.time_ms), false);
     operations.restore(&request).await?;
     wait(&operations, plan.partitions).await?;
-    Ok(writeln!(stdout(), "the restore is complete")?)
+    Ok(writeln!(
+        stdout(),
+        "the restore is complete: check its objects with `quipu remote verify`"
+    )?)
 }
 
 /// The cluster continues if the command is interrupted.

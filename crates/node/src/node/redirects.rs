@@ -36,7 +36,10 @@ impl Node {
         let name = format!("partition {} of {}", key.partition, topic.name);
         let message = error.message.replace(&format!("partition {key}"), &name);
         BrokerError {
-            message: message.replace(&key.to_string(), &name),
+            // The path of an object contains the key too, after a slash.
+            message: format!(" {message}")
+                .replace(&format!(" {key}"), &format!(" {name}"))
+                .split_off(1),
             ..error
         }
     }

@@ -171,9 +171,10 @@ fn a_missing_object_is_reported_and_never_skipped() {
         String::from_utf8_lossy(&health.stdout).contains("is missing from the bucket"),
         "{health:?}"
     );
+    let path = saved[0].1.strip_prefix(&bucket).unwrap().display();
     assert_refused(
         broker.client(&words("consume orders"), b""),
-        "is missing from the bucket",
+        &format!("{path} is missing from the bucket"),
     );
 
     let mut flipped = saved[0].0.clone();
@@ -229,6 +230,14 @@ fn a_bucket_that_cannot_be_used_is_refused_with_the_cause() {
     );
     let reset = owner.client(&words("cluster config --reset quipu.bucket.url"), b"");
     assert_refused(reset, "cannot give up its bucket");
+    let moved = format!(
+        "cluster config --set quipu.bucket.url={}",
+        missing.display()
+    );
+    assert_refused(
+        owner.client(&words(&moved), b""),
+        "would lack the newest objects",
+    );
     let both =
         "topic create both --config cleanup.policy=compact --config remote.storage.enable=true";
     assert_refused(owner.client(&words(both), b""), "both compacted and tiered");
@@ -256,6 +265,8 @@ fn a_deleted_topic_comes_back_with_its_offsets_and_its_own_objects() {
     run(&broker, "topic delete orders");
     run(&broker, "remote save");
     run(&broker, "topic restore orders");
+    run(&broker, "remote save");
+    assert!(run(&broker, "topic restore orders --as copy --dry-run").contains("1 topic(s)"));
     originals.iter().for_each(|it| fs::remove_file(it).unwrap());
     assert_eq!(run(&broker, "consume orders --format json"), before);
     produce(&broker, "orders", &lines(2000..2001));
