@@ -185,8 +185,12 @@ fn a_missing_object_is_reported_and_never_skipped() {
         "missing or corrupt",
     );
     fs::write(&saved[0].1, &saved[0].0).unwrap();
-    run(&broker, "remote verify --all-bytes");
+    // Readers share the error of a download for half a second.
+    eventually("a read", || {
+        broker.client_ok(&words("consume orders"), b"").is_ok()
+    });
     assert_eq!(run(&broker, "consume orders"), lines(0..2000));
+    run(&broker, "remote verify --all-bytes");
     run(&broker, "cluster status");
 }
 
