@@ -68,7 +68,10 @@ fn until(cluster: &Cluster, command: &str, holds: impl Fn(&Value) -> bool) {
 fn eventually(expected: &str, holds: impl Fn() -> bool) {
     let deadline = Instant::now() + Duration::from_secs(120);
     while !holds() {
-        assert!(Instant::now() < deadline, "waited in vain for {expected}");
+        assert!(
+            Instant::now() < deadline,
+            "timed out waiting for {expected}"
+        );
         sleep(Duration::from_millis(100));
     }
 }

@@ -182,7 +182,7 @@ impl History {
         };
         match number.filter(|it| self.records.get(*it).is_some_and(is_equal)) {
             Some(number) => self.place(number, record.offset).map(|()| number),
-            None => violated("unchanged", format!("nobody sent {record:?} to {log}")),
+            None => violated("unchanged", format!("no client sent {record:?} to {log}")),
         }
     }
 
