@@ -81,7 +81,7 @@ impl Contents {
             .unwrap_or(path)
     }
 
-    /// Returns a directory as it was some time ago.
+    /// Lists a directory, without the changes of the last `delay`.
     pub(super) fn list(&self, directory: &str, delay: Duration) -> Listing {
         let prefix = match directory {
             "" => String::new(),
