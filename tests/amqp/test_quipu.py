@@ -1,0 +1,115 @@
+"""Features that RabbitMQ lacks without plugins."""
+
+import json
+import os
+import subprocess
+import time
+
+import pytest
+
+from client import TIMEOUT, bodies, unique
+
+pytestmark = pytest.mark.quipu
+
+
+def quipu(*arguments, lines=""):
+    return subprocess.check_output([os.environ["QUIPU"], *arguments], input=lines, text=True, timeout=TIMEOUT)
+
+
+def test_a_delayed_exchange_holds_back_messages(each):
+    exchange, queue = each.exchange("x-delayed-message", arguments={"x-delayed-type": "topic"}), each.queue()
+    each.channel.queue_bind(queue, exchange, "a.*")
+    inbox, started = each.consume(queue), time.monotonic()
+    for body, key, headers in [("late", "a.b", {"x-delay": 1000}), ("unrouted", "b", None), ("at once", "a.b", None)]:
+        each.publish(key, body, exchange=exchange, headers=headers)
+    assert bodies(each.receive(inbox, 2)) == ["at once", "late"]
+    assert time.monotonic() - started >= 0.999
+
+
+def test_a_delayed_exchange_needs_a_type(client):
+    with client.refused(406):
+        client.exchange("x-delayed-message")
+
+
+def test_other_exchanges_ignore_the_delay(each):
+    queue = each.queue()
+    each.publish(queue, "at once", headers={"x-delay": 600_000})
+    assert each.drain(queue) == ["at once"]
+
+
+def test_the_topic_of_a_queue_has_its_messages(client):
+    exchange, queue = client.exchange("fanout"), client.queue()
+    client.channel.queue_bind(queue, exchange)
+    client.channel.confirm_delivery()
+    client.publish("eu.created", "acknowledged", "waiting", exchange=exchange, content_type="text/plain", headers={"tenant": "north", "n": 7})
+    client.get(queue)
+    records = [json.loads(line) for line in quipu("consume", queue, "--format=json").splitlines()]
+    assert [(record["key"], record["value"]) for record in records] == [("eu.created", "acknowledged"), ("eu.created", "waiting")]
+    headers = {header["key"]: header["value"] for header in records[0]["headers"]}
+    assert headers.items() >= {"content-type": "text/plain", "tenant": "north", "n": "7"}.items()
+
+
+def test_a_record_of_a_producer_is_a_message(client):
+    queue = client.queue()
+    quipu("produce", queue, "--format=json", lines=json.dumps({"key": "customer", "value": "record"}) + "\n")
+    method, properties, body = client.get(queue)
+    assert (method.exchange, method.routing_key, body) == ("", queue, b"record")
+    assert properties.headers == {"x-quipu-key": "customer"}
+
+
+def test_a_queue_of_the_command_line_is_an_amqp_queue(client):
+    queue = unique("queue")
+    quipu("queue", "create", queue)
+    quipu("queue", "send", queue, lines="from the shell\n")
+    assert client.get(queue).body == b"from the shell"
+    client.channel.confirm_delivery()
+    client.publish(queue, "from pika")
+    assert "from pika" in quipu("queue", "receive", queue, "--count=1")
+
+
+def test_queues_can_share_a_topic(client):
+    topic = unique("topic")
+    quipu("topic", "create", topic, "--partitions=2")
+    queues = [client.queue(quipu_topic=topic) for _ in range(2)]
+    quipu("produce", topic, lines="a\nb\nc\n")
+    for queue in queues:
+        assert sorted(bodies(client.receive(client.consume(queue, auto_ack=True), 3))) == ["a", "b", "c"]
+    client.channel.queue_delete(queues[0])
+    assert len(quipu("consume", topic).splitlines()) == 3
+
+
+def test_a_stream_queue_logs_an_exchange(client):
+    exchange, stream = client.exchange("fanout"), client.queue(queue_type="stream")
+    client.channel.queue_bind(stream, exchange)
+    client.channel.confirm_delivery()
+    client.publish("key", "a", "b", exchange=exchange)
+    assert quipu("consume", stream, "--format=raw") == "a\nb\n"
+
+
+def test_imported_vhosts_are_separate(client, connect, tmp_path):
+    vhost, queue = unique("vhost"), client.queue()
+    definitions = {
+        "vhosts": [{"name": vhost}],
+        "exchanges": [{"vhost": vhost, "name": "orders", "type": "topic", "durable": True, "auto_delete": False, "internal": False, "arguments": {}}],
+        "queues": [{"vhost": vhost, "name": name, "durable": True, "auto_delete": False, "arguments": {}} for name in (queue, "failed")],
+        "bindings": [{"vhost": vhost, "source": "orders", "destination": queue, "destination_type": "queue", "routing_key": "eu.#", "arguments": {}}],
+        "policies": [
+            {
+                "vhost": vhost,
+                "name": "dead-letters",
+                "pattern": "^queue-",
+                "apply-to": "queues",
+                "priority": 0,
+                "definition": {"dead-letter-exchange": "", "dead-letter-routing-key": "failed"},
+            }
+        ],
+    }
+    file = tmp_path / "definitions.json"
+    file.write_text(json.dumps(definitions))
+    quipu("amqp", "import", file)
+    quipu("amqp", "import", file)
+    other = connect(virtual_host=vhost)
+    other.publish("eu.created", "order", exchange="orders")
+    other.channel.basic_reject(other.get(queue, auto_ack=False).method.delivery_tag, requeue=False)
+    assert other.get("failed").body == b"order"
+    assert client.drain(queue) == [] and not client.has_exchange("orders")
