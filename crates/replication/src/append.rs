@@ -204,6 +204,9 @@ impl Partition {
                 }
             }
         }
+        if self.awaits_eviction() {
+            Box::pin(self.wait_for_eviction(deadline)).await;
+        }
         let reservation = self
             .reserve(batch.bytes().len() as u64, deadline)
             .await

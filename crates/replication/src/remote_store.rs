@@ -56,6 +56,8 @@ pub(crate) struct Uploads {
     pub(crate) start_lock: tokio::sync::Mutex<()>,
     /// Whether an upload may have left an object that no entry names.
     pub(crate) has_garbage: AtomicBool,
+    /// Whether the disk is nearly full, and uploads can free it.
+    pub(crate) is_paced: AtomicBool,
     pub(crate) swept_at: Mutex<Option<Instant>>,
     /// The named objects that were found missing or corrupt, with the errors.
     pub(crate) damaged: Mutex<Vec<(Object, BucketError)>>,

@@ -18,6 +18,8 @@ const RETRY_BACKOFF: Duration = Duration::from_secs(1);
 /// below the default limit from which the cluster moves replicas away.
 const HIGH_PERCENT: u64 = 75;
 const CRITICAL_PERCENT: u64 = 90;
+/// A tenth of a small disk does not hold the segment and the write-ahead log of one more tick.
+const CRITICAL_FREE_BYTES: u64 = 256 << 20;
 const MAX_CONCURRENT_RESTORES: usize = 32;
 const MAX_CONCURRENT_SWEEPS: usize = 8;
 /// Exceeds the difference between the confirmed clocks of two nodes.
@@ -109,23 +111,21 @@ impl Tiering {
     }
 
     fn evict(&self) {
-        let percent = self
-            .data_dirs
-            .iter()
-            .filter_map(|it| used_percent(it))
-            .max()
-            .unwrap_or(0);
-        let pressure = match percent {
-            _ if self.replicator.disk_full_error().is_some() => DiskPressure::Critical,
-            CRITICAL_PERCENT.. => DiskPressure::Critical,
-            HIGH_PERCENT.. => DiskPressure::High,
-            _ => DiskPressure::None,
+        let pressure = match self.replicator.disk_full_error() {
+            Some(_) => Some(DiskPressure::Critical),
+            None => self.data_dirs.iter().filter_map(|it| pressure_on(it)).max(),
         };
+        let pressure = pressure.unwrap_or(DiskPressure::None);
+        let paces = pressure == DiskPressure::Critical && self.may_write();
         let (topics, now) = (self.node.table.snapshot(), self.node.now());
         let tiered = topics
             .values()
             .filter(|it| it.topic.config.remote.is_tiered);
         for running in tiered.flat_map(|it| it.running()) {
+            let work = Work::Partition(running.partition.key());
+            // Producers do not wait for a bucket that fails.
+            let is_paced = paces && !self.failures.lock().contains_key(&work);
+            running.partition.set_paced(is_paced);
             running.partition.evict(pressure, now);
         }
     }
@@ -191,8 +191,16 @@ impl Tiering {
     }
 }
 
-fn used_percent(dir: &Path) -> Option<u64> {
+fn pressure_on(dir: &Path) -> Option<DiskPressure> {
     let disk = statvfs(dir).ok()?;
     let used = disk.f_blocks.saturating_sub(disk.f_bfree);
-    (used * 100).checked_div(used + disk.f_bavail)
+    let percent = (used * 100).checked_div(used + disk.f_bavail)?;
+    Some(match percent {
+        CRITICAL_PERCENT.. => DiskPressure::Critical,
+        50.. if disk.f_bavail.saturating_mul(disk.f_frsize) < CRITICAL_FREE_BYTES => {
+            DiskPressure::Critical
+        }
+        HIGH_PERCENT.. => DiskPressure::High,
+        _ => DiskPressure::None,
+    })
 }

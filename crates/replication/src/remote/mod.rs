@@ -5,6 +5,7 @@
 //! evict only what an applied entry names, and the leader deletes only what no entry names.
 
 mod lookup;
+mod pacing;
 mod read;
 mod restore;
 mod sweep;

@@ -5,7 +5,7 @@ use quipu_model::{Offset, TimestampMs};
 use super::{PartitionLog, RetentionPolicy, core::LogCore, segment::Segment};
 
 /// How urgently a disk needs space.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum DiskPressure {
     /// Only `local.retention.*` evicts.
     None,
@@ -16,6 +16,13 @@ pub enum DiskPressure {
 }
 
 impl PartitionLog {
+    /// Returns whether a segment can leave the disk once it is uploaded.
+    pub fn has_evictable_segment(&self, stable: Offset) -> bool {
+        let core = &self.inner.lock().core;
+        let oldest = core.closed.first();
+        core.config.remote.is_tiered && oldest.is_some_and(|it| it.segment.next_offset() <= stable)
+    }
+
     /// Returns the offset up to which this replica may evict segments, if there are any.
     pub fn eviction_point(&self, pressure: DiskPressure, now: TimestampMs) -> Option<Offset> {
         let core = &self.inner.lock().core;

@@ -319,7 +319,7 @@ impl PartitionLog {
     ) -> Result<Option<Arc<Segment>>, ReadError> {
         let inner = self.inner.lock();
         let start = inner.core.local_start();
-        if (inner.core.log_start()..start).contains(&from) {
+        if inner.core.is_evicted(from) {
             return Err(ReadError::Evicted {
                 key: self.key,
                 offset: from,

@@ -200,3 +200,20 @@ async fn retention_counts_each_record_once_and_a_sweep_deletes_only_garbage() {
     assert_eq!(bytes_from(leader, 200).await.len() as u64, total / 2);
     cluster.stop().await;
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_paced_partition_takes_the_next_batch_after_an_eviction() {
+    let (cluster, _bucket) = start().await;
+    cluster.fill(0, 400).await;
+    let (_, partition) = cluster.leader().await;
+    partition.set_paced(true);
+    assert!(partition.awaits_eviction());
+    let (batch, acks) = (crate::tests::plain_batch(1), crate::Acks::All);
+    let mut append = Box::pin(partition.append(batch, acks, TEST_TIMEOUT));
+    assert!(futures::poll!(&mut append).is_pending());
+    upload(&cluster).await;
+    assert!(futures::poll!(&mut append).is_pending());
+    assert_eq!(partition.end_offset(), Offset::new(400));
+    evict(partition, 300).await;
+    assert_eq!(append.await.unwrap().base_offset, at(400));
+}
