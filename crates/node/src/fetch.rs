@@ -181,9 +181,13 @@ impl Fetcher {
                 ends,
                 role,
             );
-            let read = match !request.waits_for_bucket && partition.is_evicted(request.offset) {
-                true => read.now_or_never(),
-                false => Some(read.await),
+            let mut read = std::pin::pin!(read);
+            // Most reads are ready at once, and need not take the log's lock for the question.
+            let read = match read.as_mut().now_or_never() {
+                None if request.waits_for_bucket || !partition.is_evicted(request.offset) => {
+                    Some(read.await)
+                }
+                ready => ready,
             };
             let Some(read) = read else {
                 let read = no_batches(request.offset);

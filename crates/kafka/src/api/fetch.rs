@@ -3,7 +3,7 @@
 use std::{sync::Arc, time::Duration};
 
 use bytes::Bytes;
-use futures::{StreamExt, stream::FuturesUnordered};
+use futures::{StreamExt, future::Either, stream::FuturesUnordered};
 use quipu_broker::{
     BrokerError,
     api::{Fetch, Fetched},
@@ -180,34 +180,24 @@ async fn read_until(
             .filter_map(|(resolved, fetched)| match (resolved.partition, fetched) {
                 (Ok(partition), PartitionResult::Batches(fetched)) => {
                     let (topic, isolation) = (&resolved.topic, resolved.isolation);
-                    let seen = fetched.readable_end(isolation);
-                    Some(client.session.records().readable_end_changed(
-                        topic,
-                        partition,
-                        isolation,
-                        seen,
-                        &resolved.rack,
-                    ))
-                }
-                _ => None,
-            })
-            .collect();
-        let mut downloads: FuturesUnordered<_> = resolved
-            .iter()
-            .zip(&fetched)
-            .filter_map(|(resolved, fetched)| match (resolved.partition, fetched) {
-                (Ok(partition), PartitionResult::Batches(fetched)) if fetched.is_downloading => {
-                    Some(client.session.records().downloaded(
-                        &resolved.topic,
-                        partition,
-                        fetched.next_offset,
-                    ))
+                    let records = client.session.records();
+                    Some(match fetched.is_downloading {
+                        true => {
+                            Either::Left(records.downloaded(topic, partition, fetched.next_offset))
+                        }
+                        false => Either::Right(records.readable_end_changed(
+                            topic,
+                            partition,
+                            isolation,
+                            fetched.readable_end(isolation),
+                            &resolved.rack,
+                        )),
+                    })
                 }
                 _ => None,
             })
             .collect();
         tokio::select! {
-            Some(()) = downloads.next() => {}
             // If no partition can change, only the deadline ends the wait.
             Some(()) = moves.next() => {}
             () = tokio::time::sleep_until(deadline) => {}
