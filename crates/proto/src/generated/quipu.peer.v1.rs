@@ -43,7 +43,7 @@ pub struct ChangeRequest {
     pub principal: ::prost::alloc::string::String,
     #[prost(
         oneof = "change_request::Change",
-        tags = "3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15, 16, 18, 19, 20, 21, 22, 23, 24, 25, 26, 27, 28"
+        tags = "3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15, 16, 18, 19, 20, 21, 22, 23, 24, 25, 26, 27, 28, 29, 30"
     )]
     pub change: ::core::option::Option<change_request::Change>,
 }
@@ -102,6 +102,10 @@ pub mod change_request {
         AlterConnectionQuota(super::super::super::v1::ConnectionQuota),
         #[prost(message, tag = "28")]
         RestoreTopics(super::RestoreTopics),
+        #[prost(message, tag = "29")]
+        CreateAmqpTopic(super::CreateAmqpTopic),
+        #[prost(message, tag = "30")]
+        DeleteTopicById(super::DeleteTopicById),
     }
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -161,6 +165,16 @@ pub struct DeleteTopic {
     #[prost(string, tag = "1")]
     pub name: ::prost::alloc::string::String,
 }
+/// Deletes a topic unless it is gone. It cannot affect a later topic with the same name.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct DeleteTopicById {
+    /// 16 bytes.
+    #[prost(bytes = "bytes", tag = "1")]
+    pub topic_id: ::prost::bytes::Bytes,
+}
+/// Creates the topic with the AMQP topology, unless it exists.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct CreateAmqpTopic {}
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct RegisterNode {
     #[prost(uint64, tag = "1")]
@@ -780,6 +794,619 @@ pub mod controller_server {
     /// Generated gRPC service name
     pub const SERVICE_NAME: &str = "quipu.peer.v1.Controller";
     impl<T> tonic::server::NamedService for ControllerServer<T> {
+        const NAME: &'static str = SERVICE_NAME;
+    }
+}
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct TopologyVersion {
+    /// Changes whenever a coordinator loads its state.
+    #[prost(fixed64, tag = "1")]
+    pub coordinator: u64,
+    #[prost(uint64, tag = "2")]
+    pub changes: u64,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct TopologyRequest {
+    /// The version that the sender has.
+    #[prost(message, optional, tag = "1")]
+    pub known: ::core::option::Option<TopologyVersion>,
+    /// Whether to wait a few seconds for a newer version. No quorum confirms such a response.
+    #[prost(bool, tag = "2")]
+    pub waits: bool,
+    #[prost(message, optional, tag = "3")]
+    pub change: ::core::option::Option<TopologyChange>,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct TopologyChange {
+    #[prost(string, tag = "1")]
+    pub key: ::prost::alloc::string::String,
+    /// The change is refused unless the entry has this number. 0 means that it must not exist.
+    #[prost(uint64, optional, tag = "2")]
+    pub expected: ::core::option::Option<u64>,
+    /// Without an entry, the change deletes the key.
+    #[prost(message, optional, tag = "3")]
+    pub entry: ::core::option::Option<super::super::internal::v1::AmqpEntry>,
+}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct TopologyResponse {
+    #[prost(message, optional, tag = "1")]
+    pub error: ::core::option::Option<super::super::v1::Error>,
+    #[prost(bool, tag = "2")]
+    pub is_refused: bool,
+    #[prost(message, optional, tag = "3")]
+    pub version: ::core::option::Option<TopologyVersion>,
+    /// Whether the changes contain the whole topology.
+    #[prost(bool, tag = "4")]
+    pub is_complete: bool,
+    #[prost(message, repeated, tag = "5")]
+    pub changes: ::prost::alloc::vec::Vec<TopologyChange>,
+}
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct RefreshRequest {}
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct RefreshResponse {}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct VolatileRequest {
+    #[prost(message, repeated, tag = "1")]
+    pub calls: ::prost::alloc::vec::Vec<VolatileCall>,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct VolatileCall {
+    #[prost(string, tag = "1")]
+    pub vhost: ::prost::alloc::string::String,
+    #[prost(string, tag = "2")]
+    pub queue: ::prost::alloc::string::String,
+    /// The id of the queue, or 0 for any queue with this name.
+    #[prost(fixed64, tag = "3")]
+    pub id: u64,
+    #[prost(oneof = "volatile_call::Operation", tags = "4, 5, 6, 7, 8, 9, 10, 11, 12")]
+    pub operation: ::core::option::Option<volatile_call::Operation>,
+}
+/// Nested message and enum types in `VolatileCall`.
+pub mod volatile_call {
+    #[derive(Clone, PartialEq, Eq, Hash, ::prost::Oneof)]
+    pub enum Operation {
+        /// If the value is true, the queue counts as used.
+        #[prost(bool, tag = "4")]
+        Describe(bool),
+        #[prost(message, tag = "5")]
+        Publish(super::VolatileMessage),
+        /// Locks at most this many messages.
+        #[prost(uint32, tag = "6")]
+        Take(u32),
+        /// Returns when the queue has a message, or after a few seconds.
+        #[prost(bool, tag = "7")]
+        Wait(bool),
+        #[prost(message, tag = "8")]
+        Settle(super::VolatileSettle),
+        #[prost(bool, tag = "9")]
+        Purge(bool),
+        #[prost(bool, tag = "10")]
+        Delete(bool),
+        /// Adds a consumer, or renews its lease.
+        #[prost(message, tag = "11")]
+        Consume(super::VolatileConsumer),
+        #[prost(fixed64, tag = "12")]
+        Cancel(u64),
+    }
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct VolatileMessage {
+    /// Set by the queue.
+    #[prost(uint64, tag = "1")]
+    pub id: u64,
+    #[prost(uint32, tag = "2")]
+    pub deliveries: u32,
+    #[prost(string, tag = "3")]
+    pub exchange: ::prost::alloc::string::String,
+    #[prost(bytes = "bytes", tag = "4")]
+    pub routing_key: ::prost::bytes::Bytes,
+    /// As in a content header, from the flags on.
+    #[prost(bytes = "bytes", tag = "5")]
+    pub properties: ::prost::bytes::Bytes,
+    #[prost(bytes = "bytes", tag = "6")]
+    pub body: ::prost::bytes::Bytes,
+    #[prost(uint64, tag = "7")]
+    pub delay_ms: u64,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct VolatileSettle {
+    #[prost(uint64, repeated, tag = "1")]
+    pub accepted: ::prost::alloc::vec::Vec<u64>,
+    #[prost(uint64, repeated, tag = "2")]
+    pub requeued: ::prost::alloc::vec::Vec<u64>,
+    #[prost(uint64, repeated, tag = "3")]
+    pub rejected: ::prost::alloc::vec::Vec<u64>,
+    #[prost(uint64, repeated, tag = "4")]
+    pub renewed: ::prost::alloc::vec::Vec<u64>,
+}
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct VolatileConsumer {
+    #[prost(fixed64, tag = "1")]
+    pub id: u64,
+    #[prost(bool, tag = "2")]
+    pub exclusive: bool,
+    /// A renewal does not add a consumer whose lease has ended.
+    #[prost(bool, tag = "3")]
+    pub renews: bool,
+}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct VolatileResponse {
+    #[prost(message, repeated, tag = "1")]
+    pub replies: ::prost::alloc::vec::Vec<VolatileReply>,
+}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct VolatileReply {
+    #[prost(bool, tag = "1")]
+    pub is_missing: bool,
+    /// The queue is full, or the consumer cannot be added.
+    #[prost(bool, tag = "2")]
+    pub is_refused: bool,
+    /// Set for `describe`.
+    #[prost(message, optional, tag = "3")]
+    pub queue: ::core::option::Option<super::super::internal::v1::AmqpQueue>,
+    #[prost(message, repeated, tag = "4")]
+    pub messages: ::prost::alloc::vec::Vec<VolatileMessage>,
+    /// For `purge` and `delete`, the counts are those from before.
+    #[prost(uint64, tag = "5")]
+    pub waiting: u64,
+    #[prost(uint64, tag = "6")]
+    pub locked: u64,
+    #[prost(uint32, tag = "7")]
+    pub consumers: u32,
+    /// The id of the oldest consumer.
+    #[prost(fixed64, tag = "8")]
+    pub first_consumer: u64,
+}
+/// Generated client implementations.
+pub mod exchanges_client {
+    #![allow(
+        unused_variables,
+        dead_code,
+        missing_docs,
+        clippy::wildcard_imports,
+        clippy::let_unit_value,
+    )]
+    use tonic::codegen::*;
+    use tonic::codegen::http::Uri;
+    #[derive(Debug, Clone)]
+    pub struct ExchangesClient<T> {
+        inner: tonic::client::Grpc<T>,
+    }
+    impl ExchangesClient<tonic::transport::Channel> {
+        /// Attempt to create a new client by connecting to a given endpoint.
+        pub async fn connect<D>(dst: D) -> Result<Self, tonic::transport::Error>
+        where
+            D: TryInto<tonic::transport::Endpoint>,
+            D::Error: Into<StdError>,
+        {
+            let conn = tonic::transport::Endpoint::new(dst)?.connect().await?;
+            Ok(Self::new(conn))
+        }
+    }
+    impl<T> ExchangesClient<T>
+    where
+        T: tonic::client::GrpcService<tonic::body::Body>,
+        T::Error: Into<StdError>,
+        T::ResponseBody: Body<Data = Bytes> + std::marker::Send + 'static,
+        <T::ResponseBody as Body>::Error: Into<StdError> + std::marker::Send,
+    {
+        pub fn new(inner: T) -> Self {
+            let inner = tonic::client::Grpc::new(inner);
+            Self { inner }
+        }
+        pub fn with_origin(inner: T, origin: Uri) -> Self {
+            let inner = tonic::client::Grpc::with_origin(inner, origin);
+            Self { inner }
+        }
+        pub fn with_interceptor<F>(
+            inner: T,
+            interceptor: F,
+        ) -> ExchangesClient<InterceptedService<T, F>>
+        where
+            F: tonic::service::Interceptor,
+            T::ResponseBody: Default,
+            T: tonic::codegen::Service<
+                http::Request<tonic::body::Body>,
+                Response = http::Response<
+                    <T as tonic::client::GrpcService<tonic::body::Body>>::ResponseBody,
+                >,
+            >,
+            <T as tonic::codegen::Service<
+                http::Request<tonic::body::Body>,
+            >>::Error: Into<StdError> + std::marker::Send + std::marker::Sync,
+        {
+            ExchangesClient::new(InterceptedService::new(inner, interceptor))
+        }
+        /// Compress requests with the given encoding.
+        ///
+        /// This requires the server to support it otherwise it might respond with an
+        /// error.
+        #[must_use]
+        pub fn send_compressed(mut self, encoding: CompressionEncoding) -> Self {
+            self.inner = self.inner.send_compressed(encoding);
+            self
+        }
+        /// Enable decompressing responses.
+        #[must_use]
+        pub fn accept_compressed(mut self, encoding: CompressionEncoding) -> Self {
+            self.inner = self.inner.accept_compressed(encoding);
+            self
+        }
+        /// Limits the maximum size of a decoded message.
+        ///
+        /// Default: `4MB`
+        #[must_use]
+        pub fn max_decoding_message_size(mut self, limit: usize) -> Self {
+            self.inner = self.inner.max_decoding_message_size(limit);
+            self
+        }
+        /// Limits the maximum size of an encoded message.
+        ///
+        /// Default: `usize::MAX`
+        #[must_use]
+        pub fn max_encoding_message_size(mut self, limit: usize) -> Self {
+            self.inner = self.inner.max_encoding_message_size(limit);
+            self
+        }
+        /// Reads or changes the topology. Only its coordinator serves this call.
+        pub async fn topology(
+            &mut self,
+            request: impl tonic::IntoRequest<super::TopologyRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::TopologyResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/quipu.peer.v1.Exchanges/Topology",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("quipu.peer.v1.Exchanges", "Topology"));
+            self.inner.unary(req, path, codec).await
+        }
+        /// Returns when this node has the current topology.
+        pub async fn refresh(
+            &mut self,
+            request: impl tonic::IntoRequest<super::RefreshRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::RefreshResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/quipu.peer.v1.Exchanges/Refresh",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("quipu.peer.v1.Exchanges", "Refresh"));
+            self.inner.unary(req, path, codec).await
+        }
+        /// Performs operations on volatile queues of this node, in order.
+        pub async fn volatile(
+            &mut self,
+            request: impl tonic::IntoRequest<super::VolatileRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::VolatileResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/quipu.peer.v1.Exchanges/Volatile",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("quipu.peer.v1.Exchanges", "Volatile"));
+            self.inner.unary(req, path, codec).await
+        }
+    }
+}
+/// Generated server implementations.
+pub mod exchanges_server {
+    #![allow(
+        unused_variables,
+        dead_code,
+        missing_docs,
+        clippy::wildcard_imports,
+        clippy::let_unit_value,
+    )]
+    use tonic::codegen::*;
+    /// Generated trait containing gRPC methods that should be implemented for use with ExchangesServer.
+    #[async_trait]
+    pub trait Exchanges: std::marker::Send + std::marker::Sync + 'static {
+        /// Reads or changes the topology. Only its coordinator serves this call.
+        async fn topology(
+            &self,
+            request: tonic::Request<super::TopologyRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::TopologyResponse>,
+            tonic::Status,
+        >;
+        /// Returns when this node has the current topology.
+        async fn refresh(
+            &self,
+            request: tonic::Request<super::RefreshRequest>,
+        ) -> std::result::Result<tonic::Response<super::RefreshResponse>, tonic::Status>;
+        /// Performs operations on volatile queues of this node, in order.
+        async fn volatile(
+            &self,
+            request: tonic::Request<super::VolatileRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::VolatileResponse>,
+            tonic::Status,
+        >;
+    }
+    #[derive(Debug)]
+    pub struct ExchangesServer<T> {
+        inner: Arc<T>,
+        accept_compression_encodings: EnabledCompressionEncodings,
+        send_compression_encodings: EnabledCompressionEncodings,
+        max_decoding_message_size: Option<usize>,
+        max_encoding_message_size: Option<usize>,
+    }
+    impl<T> ExchangesServer<T> {
+        pub fn new(inner: T) -> Self {
+            Self::from_arc(Arc::new(inner))
+        }
+        pub fn from_arc(inner: Arc<T>) -> Self {
+            Self {
+                inner,
+                accept_compression_encodings: Default::default(),
+                send_compression_encodings: Default::default(),
+                max_decoding_message_size: None,
+                max_encoding_message_size: None,
+            }
+        }
+        pub fn with_interceptor<F>(
+            inner: T,
+            interceptor: F,
+        ) -> InterceptedService<Self, F>
+        where
+            F: tonic::service::Interceptor,
+        {
+            InterceptedService::new(Self::new(inner), interceptor)
+        }
+        /// Enable decompressing requests with the given encoding.
+        #[must_use]
+        pub fn accept_compressed(mut self, encoding: CompressionEncoding) -> Self {
+            self.accept_compression_encodings.enable(encoding);
+            self
+        }
+        /// Compress responses with the given encoding, if the client supports it.
+        #[must_use]
+        pub fn send_compressed(mut self, encoding: CompressionEncoding) -> Self {
+            self.send_compression_encodings.enable(encoding);
+            self
+        }
+        /// Limits the maximum size of a decoded message.
+        ///
+        /// Default: `4MB`
+        #[must_use]
+        pub fn max_decoding_message_size(mut self, limit: usize) -> Self {
+            self.max_decoding_message_size = Some(limit);
+            self
+        }
+        /// Limits the maximum size of an encoded message.
+        ///
+        /// Default: `usize::MAX`
+        #[must_use]
+        pub fn max_encoding_message_size(mut self, limit: usize) -> Self {
+            self.max_encoding_message_size = Some(limit);
+            self
+        }
+    }
+    impl<T, B> tonic::codegen::Service<http::Request<B>> for ExchangesServer<T>
+    where
+        T: Exchanges,
+        B: Body + std::marker::Send + 'static,
+        B::Error: Into<StdError> + std::marker::Send + 'static,
+    {
+        type Response = http::Response<tonic::body::Body>;
+        type Error = std::convert::Infallible;
+        type Future = BoxFuture<Self::Response, Self::Error>;
+        fn poll_ready(
+            &mut self,
+            _cx: &mut Context<'_>,
+        ) -> Poll<std::result::Result<(), Self::Error>> {
+            Poll::Ready(Ok(()))
+        }
+        fn call(&mut self, req: http::Request<B>) -> Self::Future {
+            match req.uri().path() {
+                "/quipu.peer.v1.Exchanges/Topology" => {
+                    #[allow(non_camel_case_types)]
+                    struct TopologySvc<T: Exchanges>(pub Arc<T>);
+                    impl<
+                        T: Exchanges,
+                    > tonic::server::UnaryService<super::TopologyRequest>
+                    for TopologySvc<T> {
+                        type Response = super::TopologyResponse;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::TopologyRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as Exchanges>::topology(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = TopologySvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/quipu.peer.v1.Exchanges/Refresh" => {
+                    #[allow(non_camel_case_types)]
+                    struct RefreshSvc<T: Exchanges>(pub Arc<T>);
+                    impl<T: Exchanges> tonic::server::UnaryService<super::RefreshRequest>
+                    for RefreshSvc<T> {
+                        type Response = super::RefreshResponse;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::RefreshRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as Exchanges>::refresh(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = RefreshSvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/quipu.peer.v1.Exchanges/Volatile" => {
+                    #[allow(non_camel_case_types)]
+                    struct VolatileSvc<T: Exchanges>(pub Arc<T>);
+                    impl<
+                        T: Exchanges,
+                    > tonic::server::UnaryService<super::VolatileRequest>
+                    for VolatileSvc<T> {
+                        type Response = super::VolatileResponse;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::VolatileRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as Exchanges>::volatile(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = VolatileSvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                _ => {
+                    Box::pin(async move {
+                        let mut response = http::Response::new(
+                            tonic::body::Body::default(),
+                        );
+                        let headers = response.headers_mut();
+                        headers
+                            .insert(
+                                tonic::Status::GRPC_STATUS,
+                                (tonic::Code::Unimplemented as i32).into(),
+                            );
+                        headers
+                            .insert(
+                                http::header::CONTENT_TYPE,
+                                tonic::metadata::GRPC_CONTENT_TYPE,
+                            );
+                        Ok(response)
+                    })
+                }
+            }
+        }
+    }
+    impl<T> Clone for ExchangesServer<T> {
+        fn clone(&self) -> Self {
+            let inner = self.inner.clone();
+            Self {
+                inner,
+                accept_compression_encodings: self.accept_compression_encodings,
+                send_compression_encodings: self.send_compression_encodings,
+                max_decoding_message_size: self.max_decoding_message_size,
+                max_encoding_message_size: self.max_encoding_message_size,
+            }
+        }
+    }
+    /// Generated gRPC service name
+    pub const SERVICE_NAME: &str = "quipu.peer.v1.Exchanges";
+    impl<T> tonic::server::NamedService for ExchangesServer<T> {
         const NAME: &'static str = SERVICE_NAME;
     }
 }

@@ -4402,6 +4402,534 @@ pub mod access_server {
         const NAME: &'static str = SERVICE_NAME;
     }
 }
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct DescribeAmqpRequest {
+    /// Empty for all vhosts.
+    #[prost(string, tag = "1")]
+    pub vhost: ::prost::alloc::string::String,
+    /// If it is set, the response has no other queue.
+    #[prost(string, tag = "2")]
+    pub queue: ::prost::alloc::string::String,
+}
+/// Each list is sorted by vhost and name. Arguments are JSON objects.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct DescribeAmqpResponse {
+    #[prost(string, repeated, tag = "1")]
+    pub vhosts: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    #[prost(message, repeated, tag = "2")]
+    pub exchanges: ::prost::alloc::vec::Vec<AmqpExchange>,
+    /// Server-named queues appear only if they have a binding.
+    #[prost(message, repeated, tag = "3")]
+    pub queues: ::prost::alloc::vec::Vec<AmqpQueue>,
+    #[prost(message, repeated, tag = "4")]
+    pub bindings: ::prost::alloc::vec::Vec<AmqpBinding>,
+    /// The consumers of replicated queues.
+    #[prost(message, repeated, tag = "5")]
+    pub consumers: ::prost::alloc::vec::Vec<AmqpConsumer>,
+    #[prost(message, repeated, tag = "6")]
+    pub policies: ::prost::alloc::vec::Vec<AmqpPolicy>,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct AmqpExchange {
+    #[prost(string, tag = "1")]
+    pub vhost: ::prost::alloc::string::String,
+    #[prost(string, tag = "2")]
+    pub name: ::prost::alloc::string::String,
+    #[prost(string, tag = "3")]
+    pub r#type: ::prost::alloc::string::String,
+    #[prost(bool, tag = "4")]
+    pub auto_delete: bool,
+    #[prost(bool, tag = "5")]
+    pub internal: bool,
+    #[prost(string, tag = "6")]
+    pub arguments: ::prost::alloc::string::String,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct AmqpQueue {
+    #[prost(string, tag = "1")]
+    pub vhost: ::prost::alloc::string::String,
+    #[prost(string, tag = "2")]
+    pub name: ::prost::alloc::string::String,
+    /// Empty for a volatile queue.
+    #[prost(string, tag = "3")]
+    pub topic: ::prost::alloc::string::String,
+    /// The node that has a volatile queue in its memory.
+    #[prost(uint64, tag = "4")]
+    pub node: u64,
+    #[prost(bool, tag = "5")]
+    pub exclusive: bool,
+    #[prost(bool, tag = "6")]
+    pub auto_delete: bool,
+    /// They include those of the policy.
+    #[prost(string, tag = "7")]
+    pub arguments: ::prost::alloc::string::String,
+    /// The counts are unset if the queue is unavailable.
+    #[prost(uint64, optional, tag = "8")]
+    pub waiting: ::core::option::Option<u64>,
+    #[prost(uint64, optional, tag = "9")]
+    pub locked: ::core::option::Option<u64>,
+    #[prost(uint32, optional, tag = "10")]
+    pub consumers: ::core::option::Option<u32>,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct AmqpBinding {
+    #[prost(string, tag = "1")]
+    pub vhost: ::prost::alloc::string::String,
+    #[prost(string, tag = "2")]
+    pub source: ::prost::alloc::string::String,
+    #[prost(string, tag = "3")]
+    pub destination: ::prost::alloc::string::String,
+    #[prost(bool, tag = "4")]
+    pub is_to_exchange: bool,
+    #[prost(string, tag = "5")]
+    pub routing_key: ::prost::alloc::string::String,
+    #[prost(string, tag = "6")]
+    pub arguments: ::prost::alloc::string::String,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct AmqpConsumer {
+    #[prost(string, tag = "1")]
+    pub vhost: ::prost::alloc::string::String,
+    #[prost(string, tag = "2")]
+    pub queue: ::prost::alloc::string::String,
+    #[prost(string, tag = "3")]
+    pub tag: ::prost::alloc::string::String,
+    #[prost(uint64, tag = "4")]
+    pub node: u64,
+    /// The user and the address.
+    #[prost(string, tag = "5")]
+    pub client: ::prost::alloc::string::String,
+    /// 0 means no limit.
+    #[prost(uint32, tag = "6")]
+    pub prefetch: u32,
+    #[prost(bool, tag = "7")]
+    pub exclusive: bool,
+    /// False while another consumer is the single active one.
+    #[prost(bool, tag = "8")]
+    pub is_active: bool,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct AmqpPolicy {
+    #[prost(string, tag = "1")]
+    pub vhost: ::prost::alloc::string::String,
+    #[prost(string, tag = "2")]
+    pub name: ::prost::alloc::string::String,
+    #[prost(string, tag = "3")]
+    pub pattern: ::prost::alloc::string::String,
+    #[prost(string, tag = "4")]
+    pub applies_to: ::prost::alloc::string::String,
+    #[prost(sint64, tag = "5")]
+    pub priority: i64,
+    #[prost(string, tag = "6")]
+    pub arguments: ::prost::alloc::string::String,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ImportAmqpRequest {
+    /// The JSON text of `rabbitmqctl export_definitions`.
+    #[prost(string, tag = "1")]
+    pub definitions: ::prost::alloc::string::String,
+    /// The vhost of entries that name none. Empty means "/".
+    #[prost(string, tag = "2")]
+    pub vhost: ::prost::alloc::string::String,
+}
+/// The numbers count the entries that exist after the call, whether or not they are new.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ImportAmqpResponse {
+    #[prost(uint32, tag = "1")]
+    pub vhosts: u32,
+    #[prost(uint32, tag = "2")]
+    pub policies: u32,
+    #[prost(uint32, tag = "3")]
+    pub exchanges: u32,
+    #[prost(uint32, tag = "4")]
+    pub queues: u32,
+    #[prost(uint32, tag = "5")]
+    pub bindings: u32,
+    /// One sentence for each part that Quipu has no use for.
+    #[prost(string, repeated, tag = "6")]
+    pub skipped: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// One sentence for each entry that was refused.
+    #[prost(string, repeated, tag = "7")]
+    pub errors: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+}
+/// Generated client implementations.
+pub mod amqp_client {
+    #![allow(
+        unused_variables,
+        dead_code,
+        missing_docs,
+        clippy::wildcard_imports,
+        clippy::let_unit_value,
+    )]
+    use tonic::codegen::*;
+    use tonic::codegen::http::Uri;
+    /// Any broker accepts these calls, also one without an AMQP listener. They fail with
+    /// UPGRADE_REQUIRED while a node runs a version without them.
+    #[derive(Debug, Clone)]
+    pub struct AmqpClient<T> {
+        inner: tonic::client::Grpc<T>,
+    }
+    impl AmqpClient<tonic::transport::Channel> {
+        /// Attempt to create a new client by connecting to a given endpoint.
+        pub async fn connect<D>(dst: D) -> Result<Self, tonic::transport::Error>
+        where
+            D: TryInto<tonic::transport::Endpoint>,
+            D::Error: Into<StdError>,
+        {
+            let conn = tonic::transport::Endpoint::new(dst)?.connect().await?;
+            Ok(Self::new(conn))
+        }
+    }
+    impl<T> AmqpClient<T>
+    where
+        T: tonic::client::GrpcService<tonic::body::Body>,
+        T::Error: Into<StdError>,
+        T::ResponseBody: Body<Data = Bytes> + std::marker::Send + 'static,
+        <T::ResponseBody as Body>::Error: Into<StdError> + std::marker::Send,
+    {
+        pub fn new(inner: T) -> Self {
+            let inner = tonic::client::Grpc::new(inner);
+            Self { inner }
+        }
+        pub fn with_origin(inner: T, origin: Uri) -> Self {
+            let inner = tonic::client::Grpc::with_origin(inner, origin);
+            Self { inner }
+        }
+        pub fn with_interceptor<F>(
+            inner: T,
+            interceptor: F,
+        ) -> AmqpClient<InterceptedService<T, F>>
+        where
+            F: tonic::service::Interceptor,
+            T::ResponseBody: Default,
+            T: tonic::codegen::Service<
+                http::Request<tonic::body::Body>,
+                Response = http::Response<
+                    <T as tonic::client::GrpcService<tonic::body::Body>>::ResponseBody,
+                >,
+            >,
+            <T as tonic::codegen::Service<
+                http::Request<tonic::body::Body>,
+            >>::Error: Into<StdError> + std::marker::Send + std::marker::Sync,
+        {
+            AmqpClient::new(InterceptedService::new(inner, interceptor))
+        }
+        /// Compress requests with the given encoding.
+        ///
+        /// This requires the server to support it otherwise it might respond with an
+        /// error.
+        #[must_use]
+        pub fn send_compressed(mut self, encoding: CompressionEncoding) -> Self {
+            self.inner = self.inner.send_compressed(encoding);
+            self
+        }
+        /// Enable decompressing responses.
+        #[must_use]
+        pub fn accept_compressed(mut self, encoding: CompressionEncoding) -> Self {
+            self.inner = self.inner.accept_compressed(encoding);
+            self
+        }
+        /// Limits the maximum size of a decoded message.
+        ///
+        /// Default: `4MB`
+        #[must_use]
+        pub fn max_decoding_message_size(mut self, limit: usize) -> Self {
+            self.inner = self.inner.max_decoding_message_size(limit);
+            self
+        }
+        /// Limits the maximum size of an encoded message.
+        ///
+        /// Default: `usize::MAX`
+        #[must_use]
+        pub fn max_encoding_message_size(mut self, limit: usize) -> Self {
+            self.inner = self.inner.max_encoding_message_size(limit);
+            self
+        }
+        /// Returns the topology. It omits what the client may not describe.
+        pub async fn describe_amqp(
+            &mut self,
+            request: impl tonic::IntoRequest<super::DescribeAmqpRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::DescribeAmqpResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/quipu.v1.Amqp/DescribeAmqp",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("quipu.v1.Amqp", "DescribeAmqp"));
+            self.inner.unary(req, path, codec).await
+        }
+        /// Creates what a definitions file of RabbitMQ contains. A repetition changes nothing. Fails with
+        /// INVALID_REQUEST if the text is not such a file.
+        pub async fn import_amqp(
+            &mut self,
+            request: impl tonic::IntoRequest<super::ImportAmqpRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::ImportAmqpResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static("/quipu.v1.Amqp/ImportAmqp");
+            let mut req = request.into_request();
+            req.extensions_mut().insert(GrpcMethod::new("quipu.v1.Amqp", "ImportAmqp"));
+            self.inner.unary(req, path, codec).await
+        }
+    }
+}
+/// Generated server implementations.
+pub mod amqp_server {
+    #![allow(
+        unused_variables,
+        dead_code,
+        missing_docs,
+        clippy::wildcard_imports,
+        clippy::let_unit_value,
+    )]
+    use tonic::codegen::*;
+    /// Generated trait containing gRPC methods that should be implemented for use with AmqpServer.
+    #[async_trait]
+    pub trait Amqp: std::marker::Send + std::marker::Sync + 'static {
+        /// Returns the topology. It omits what the client may not describe.
+        async fn describe_amqp(
+            &self,
+            request: tonic::Request<super::DescribeAmqpRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::DescribeAmqpResponse>,
+            tonic::Status,
+        >;
+        /// Creates what a definitions file of RabbitMQ contains. A repetition changes nothing. Fails with
+        /// INVALID_REQUEST if the text is not such a file.
+        async fn import_amqp(
+            &self,
+            request: tonic::Request<super::ImportAmqpRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::ImportAmqpResponse>,
+            tonic::Status,
+        >;
+    }
+    /// Any broker accepts these calls, also one without an AMQP listener. They fail with
+    /// UPGRADE_REQUIRED while a node runs a version without them.
+    #[derive(Debug)]
+    pub struct AmqpServer<T> {
+        inner: Arc<T>,
+        accept_compression_encodings: EnabledCompressionEncodings,
+        send_compression_encodings: EnabledCompressionEncodings,
+        max_decoding_message_size: Option<usize>,
+        max_encoding_message_size: Option<usize>,
+    }
+    impl<T> AmqpServer<T> {
+        pub fn new(inner: T) -> Self {
+            Self::from_arc(Arc::new(inner))
+        }
+        pub fn from_arc(inner: Arc<T>) -> Self {
+            Self {
+                inner,
+                accept_compression_encodings: Default::default(),
+                send_compression_encodings: Default::default(),
+                max_decoding_message_size: None,
+                max_encoding_message_size: None,
+            }
+        }
+        pub fn with_interceptor<F>(
+            inner: T,
+            interceptor: F,
+        ) -> InterceptedService<Self, F>
+        where
+            F: tonic::service::Interceptor,
+        {
+            InterceptedService::new(Self::new(inner), interceptor)
+        }
+        /// Enable decompressing requests with the given encoding.
+        #[must_use]
+        pub fn accept_compressed(mut self, encoding: CompressionEncoding) -> Self {
+            self.accept_compression_encodings.enable(encoding);
+            self
+        }
+        /// Compress responses with the given encoding, if the client supports it.
+        #[must_use]
+        pub fn send_compressed(mut self, encoding: CompressionEncoding) -> Self {
+            self.send_compression_encodings.enable(encoding);
+            self
+        }
+        /// Limits the maximum size of a decoded message.
+        ///
+        /// Default: `4MB`
+        #[must_use]
+        pub fn max_decoding_message_size(mut self, limit: usize) -> Self {
+            self.max_decoding_message_size = Some(limit);
+            self
+        }
+        /// Limits the maximum size of an encoded message.
+        ///
+        /// Default: `usize::MAX`
+        #[must_use]
+        pub fn max_encoding_message_size(mut self, limit: usize) -> Self {
+            self.max_encoding_message_size = Some(limit);
+            self
+        }
+    }
+    impl<T, B> tonic::codegen::Service<http::Request<B>> for AmqpServer<T>
+    where
+        T: Amqp,
+        B: Body + std::marker::Send + 'static,
+        B::Error: Into<StdError> + std::marker::Send + 'static,
+    {
+        type Response = http::Response<tonic::body::Body>;
+        type Error = std::convert::Infallible;
+        type Future = BoxFuture<Self::Response, Self::Error>;
+        fn poll_ready(
+            &mut self,
+            _cx: &mut Context<'_>,
+        ) -> Poll<std::result::Result<(), Self::Error>> {
+            Poll::Ready(Ok(()))
+        }
+        fn call(&mut self, req: http::Request<B>) -> Self::Future {
+            match req.uri().path() {
+                "/quipu.v1.Amqp/DescribeAmqp" => {
+                    #[allow(non_camel_case_types)]
+                    struct DescribeAmqpSvc<T: Amqp>(pub Arc<T>);
+                    impl<T: Amqp> tonic::server::UnaryService<super::DescribeAmqpRequest>
+                    for DescribeAmqpSvc<T> {
+                        type Response = super::DescribeAmqpResponse;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::DescribeAmqpRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as Amqp>::describe_amqp(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = DescribeAmqpSvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/quipu.v1.Amqp/ImportAmqp" => {
+                    #[allow(non_camel_case_types)]
+                    struct ImportAmqpSvc<T: Amqp>(pub Arc<T>);
+                    impl<T: Amqp> tonic::server::UnaryService<super::ImportAmqpRequest>
+                    for ImportAmqpSvc<T> {
+                        type Response = super::ImportAmqpResponse;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::ImportAmqpRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as Amqp>::import_amqp(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = ImportAmqpSvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                _ => {
+                    Box::pin(async move {
+                        let mut response = http::Response::new(
+                            tonic::body::Body::default(),
+                        );
+                        let headers = response.headers_mut();
+                        headers
+                            .insert(
+                                tonic::Status::GRPC_STATUS,
+                                (tonic::Code::Unimplemented as i32).into(),
+                            );
+                        headers
+                            .insert(
+                                http::header::CONTENT_TYPE,
+                                tonic::metadata::GRPC_CONTENT_TYPE,
+                            );
+                        Ok(response)
+                    })
+                }
+            }
+        }
+    }
+    impl<T> Clone for AmqpServer<T> {
+        fn clone(&self) -> Self {
+            let inner = self.inner.clone();
+            Self {
+                inner,
+                accept_compression_encodings: self.accept_compression_encodings,
+                send_compression_encodings: self.send_compression_encodings,
+                max_decoding_message_size: self.max_decoding_message_size,
+                max_encoding_message_size: self.max_encoding_message_size,
+            }
+        }
+    }
+    /// Generated gRPC service name
+    pub const SERVICE_NAME: &str = "quipu.v1.Amqp";
+    impl<T> tonic::server::NamedService for AmqpServer<T> {
+        const NAME: &'static str = SERVICE_NAME;
+    }
+}
 /// Requests the coordinator of a group.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct FindCoordinatorRequest {
