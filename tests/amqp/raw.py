@@ -98,8 +98,8 @@ class Raw:
 
     def expect(self, name):
         found, arguments = self.next_method()
-        if found is None:
-            raise ConnectionError(f"the broker closed the socket instead of sending {name}")
+        if found != name and found in (None, CLOSE):
+            raise ConnectionError(f"the broker closed the connection instead of sending {name}: {arguments}")
         assert found == name, arguments
         return arguments
 

@@ -191,15 +191,15 @@ class Load:
     def __init__(self, ports, queue):
         self.ports, self.queue = ports, queue
         self.confirmed, self.consumed = {number: [] for number in ports}, set()
-        self.disconnections = collections.Counter()
+        self.disconnections = {number: [] for number in ports}
         self.publishers_end, self.consumers_end = threading.Event(), threading.Event()
 
     def reconnecting(self, work, number, end):
         while not end.is_set():
             try:
                 work(number)
-            except (AMQPConnectionError, ConnectionError):
-                self.disconnections[number] += 1
+            except (AMQPConnectionError, ConnectionError) as error:
+                self.disconnections[number].append(error)
                 end.wait(0.2)
 
     def publish(self, number):
@@ -279,7 +279,7 @@ def test_kills_under_load_lose_and_repeat_nothing(broker, on):
 
     confirmed = set(itertools.chain(*load.confirmed.values()))
     print(f"{len(confirmed)} confirmed, {len(stored)} stored and {len(rejected)} dead letters after {KILLS} kills")
-    assert load.disconnections[survivor] == 0
+    assert load.disconnections[survivor] == []
     assert confirmed - set(stored) == set()
     assert set(stored) ^ load.consumed == set()
     numbers = collections.defaultdict(list)

@@ -137,8 +137,9 @@ def test_an_oversized_message_closes_the_channel(client):
 def test_deep_nesting_does_not_harm_the_broker(client, wire, kind):
     """RabbitMQ accepts any depth. A broker may also refuse it, but it must answer."""
     queue = client.queue()
-    wire.open().send(method(raw.SELECT, b"\0"), raw.message(queue, b"deep", raw.HAS_HEADERS + nested(15_000, kind)))
+    wire.open().send(method(raw.SELECT, b"\0"))
     wire.expect(raw.SELECT_OK)
+    wire.send(raw.message(queue, b"deep", raw.HAS_HEADERS + nested(15_000, kind)))
     assert wire.next_method()[0] in (raw.ACK, raw.CHANNEL_CLOSE, raw.CLOSE)
     client.channel.queue_purge(queue)
     client.publish(queue, "later")
