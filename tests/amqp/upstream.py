@@ -84,7 +84,7 @@ def go_suite(port):
         # Each test has its own process, so that a panic or a hang affects no other test.
         for name in select("amqp091-go", tests):
             # These tests pass without doing anything if the product has another name.
-            target = relay if "integrationRabbitMQ(" in tests[name] else port
+            target = relay if re.search(r'integrationRabbitMQ\(|"RabbitMQ"', tests[name]) else port
             env = {**os.environ, "AMQP_URL": f"amqp://guest:guest@127.0.0.1:{target}/"}
             command = [binary, "-test.v", "-test.timeout=5m", f"-test.run=^{name}$"]
             done = subprocess.run(command, cwd=source, env=env, stdout=subprocess.PIPE, stderr=subprocess.STDOUT, text=True)
