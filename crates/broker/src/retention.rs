@@ -67,7 +67,11 @@ async fn enforce(node: &Node, queues: &Queues, topic: &TopicPartitions) {
         let (policy, now) = policy(config, &*node.clock);
         let keep_from = queues.retained_by_queues(partition.key()).await;
         match partition
-            .enforce_retention_keeping(policy, now, keep_from)
+            .enforce_retention_keeping(
+                policy,
+                now,
+                (keep_from, queues.is_owned_by_queue(partition.key())),
+            )
             .await
         {
             Ok(start) if start > before => {

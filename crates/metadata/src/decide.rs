@@ -57,13 +57,13 @@ fn decide_change(image: &MetadataImage, change: Change, down: &[NodeId]) -> Deci
     match change {
         Change::CreateTopic(new) => create_topic(image, new, TopicId::new(Uuid::new_v4()), down),
         Change::AlterTopic(alter) => alter_topic(image, alter),
-        Change::DeleteTopic(delete) => {
-            let topic_id = id_of(&*find_mutable_topic(image, &delete.name)?);
-            image.cluster_config.check_deletion(&delete.name)?;
-            Ok(vec![Record::TopicDeleted(TopicDeleted {
-                topic_id,
-                name: delete.name,
-            })])
+        Change::DeleteTopic(delete) => delete_topic(image, delete.name),
+        Change::DeleteTopicById(delete) => {
+            let id = <[u8; 16]>::try_from(&delete.topic_id[..]).map(TopicId::from_bytes);
+            match id.ok().and_then(|id| image.topic_by_id(id)) {
+                Some(topic) => delete_topic(image, topic.name.to_string()),
+                None => Ok(Vec::new()),
+            }
         }
         Change::RegisterNode(node) => register_node(image, &node),
         Change::ReserveProducerIds(wanted) => Ok(vec![reserve_producer_ids(image, &wanted)]),
@@ -76,12 +76,21 @@ fn decide_change(image: &MetadataImage, change: Change, down: &[NodeId]) -> Deci
             image,
             MetadataImage::OFFSETS_TOPIC,
             MetadataImage::OFFSETS_TOPIC_ID,
+            COORDINATOR_PARTITIONS,
             down,
         ),
         Change::CreateTransactionsTopic(_) => create_coordinator_topic(
             image,
             MetadataImage::TRANSACTIONS_TOPIC,
             MetadataImage::TRANSACTIONS_TOPIC_ID,
+            COORDINATOR_PARTITIONS,
+            down,
+        ),
+        Change::CreateAmqpTopic(_) => create_coordinator_topic(
+            image,
+            MetadataImage::AMQP_TOPIC,
+            MetadataImage::AMQP_TOPIC_ID,
+            1,
             down,
         ),
         Change::AlterQuota(alter) | Change::AlterUserQuota(alter) => {
@@ -103,6 +112,12 @@ fn decide_change(image: &MetadataImage, change: Change, down: &[NodeId]) -> Deci
         Change::RestoreTopics(restore) => restore::restore_topics(image, restore, down),
         Change::AlterGroup(alter) => Ok(image.group_configs.decide(alter)?.into_iter().collect()),
     }
+}
+
+fn delete_topic(image: &MetadataImage, name: String) -> Decided {
+    let topic_id = id_of(&*find_mutable_topic(image, &name)?);
+    image.cluster_config.check_deletion(&name)?;
+    Ok(vec![Record::TopicDeleted(TopicDeleted { topic_id, name })])
 }
 
 /// Validates a change without making it.
@@ -271,6 +286,7 @@ fn create_coordinator_topic(
     image: &MetadataImage,
     name: &str,
     id: TopicId,
+    partitions: u32,
     down: &[NodeId],
 ) -> Decided {
     if image.topic_by_id(id).is_some() {
@@ -282,7 +298,7 @@ fn create_coordinator_topic(
     Ok(vec![Record::TopicCreated(TopicCreated {
         name: name.to_owned(),
         topic_id: id.as_bytes().to_vec().into(),
-        partitions: place(&mut placement, COORDINATOR_PARTITIONS, factor),
+        partitions: place(&mut placement, partitions, factor),
         // Only the newest record of each key is needed.
         config: HashMap::from([
             ("cleanup.policy".to_owned(), "compact".to_owned()),

@@ -7,13 +7,15 @@
 use quipu_proto::internal::v1::metadata_record::Record;
 
 use crate::{
-    cluster_config::{BucketConfig, TRANSACTIONS_TOPIC},
+    cluster_config::{AMQP_TOPIC, BucketConfig, TRANSACTIONS_TOPIC},
     group_configs::is_push_setting,
 };
 
 /// The level of this version. Increase it for each new kind of record.
-pub const FEATURE_LEVEL: u32 = 6;
+pub const FEATURE_LEVEL: u32 = 7;
 
+/// The level of the AMQP topology, and of the rules for AMQP queues.
+pub const AMQP_LEVEL: u32 = 7;
 /// The level of the bucket, its entries in the logs of partitions, and restores.
 const BUCKET_LEVEL: u32 = 6;
 /// The level of the quotas for requests and connections.
@@ -37,6 +39,7 @@ pub(crate) fn level_of(record: &Record) -> u32 {
         Record::ClusterConfigChanged(it) if it.config.keys().any(|it| BucketConfig::knows(it)) => {
             BUCKET_LEVEL
         }
+        Record::TopicCreated(topic) if topic.name == AMQP_TOPIC => AMQP_LEVEL,
         Record::TopicRestoreChanged(_) => BUCKET_LEVEL,
         Record::Node(_)
         | Record::TopicCreated(_)

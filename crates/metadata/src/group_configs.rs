@@ -17,8 +17,10 @@ use quipu_proto::{
     peer::v1::AlterGroup,
 };
 
+pub use self::config::{
+    AMQP_LENGTH_LABEL, AMQP_QUEUE_LABEL, AMQP_TTL_LABEL, GroupConfig, LABEL_PREFIX, OffsetReset,
+};
 pub use self::config::{BACKOFF, DeadLetterTarget, DeliveryOrder, SCHEDULER_GROUP};
-pub use self::config::{GroupConfig, LABEL_PREFIX, OffsetReset};
 use self::config::{TOPIC_PREFIX, invalid};
 pub(crate) use self::push::is_secret_setting;
 pub use self::push::{PushTarget, is_push_setting};

@@ -144,6 +144,12 @@ impl MetadataImage {
     pub const TRANSACTIONS_TOPIC_ID: TopicId =
         TopicId::from_bytes([0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 3]);
 
+    /// The name of the topic that stores exchanges, bindings and the other parts of AMQP.
+    pub const AMQP_TOPIC: &'static str = super::cluster_config::AMQP_TOPIC;
+    /// The id of `__amqp_topology`, which is the same in every cluster.
+    pub const AMQP_TOPIC_ID: TopicId =
+        TopicId::from_bytes([0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 4]);
+
     /// Creates the image before the first record. It contains only the metadata topic.
     pub fn empty(metadata_voters: &[NodeId]) -> Self {
         let topic = Arc::new(Topic::cluster_metadata(metadata_voters));

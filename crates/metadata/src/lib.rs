@@ -39,11 +39,13 @@ pub use decide::{
     default_replication_factor, internal_topic_error, shortened_topics, validate_change,
 };
 pub use error::{BrokerError, GroupRequestError, NodeAddress, Outcome, Reason};
-pub use features::{FEATURE_LEVEL, OPERATIONS_LEVEL, TRANSACTIONS_LEVEL, USAGE_QUOTAS_LEVEL};
+pub use features::{
+    AMQP_LEVEL, FEATURE_LEVEL, OPERATIONS_LEVEL, TRANSACTIONS_LEVEL, USAGE_QUOTAS_LEVEL,
+};
 pub use group_configs::{
-    BACKOFF, DeadLetterTarget, DeliveryOrder, GroupConfig, GroupConfigs, GroupSetting,
-    LABEL_PREFIX, OffsetReset, PushTarget, SCHEDULER_GROUP, is_push_setting, queue_setting,
-    queue_topics,
+    AMQP_LENGTH_LABEL, AMQP_QUEUE_LABEL, AMQP_TTL_LABEL, BACKOFF, DeadLetterTarget, DeliveryOrder,
+    GroupConfig, GroupConfigs, GroupSetting, LABEL_PREFIX, OffsetReset, PushTarget,
+    SCHEDULER_GROUP, is_push_setting, queue_setting, queue_topics,
 };
 pub use history::{HistoryEntry, HistoryPage};
 pub use image::{METADATA_KEY, MetadataImage, RegisteredNode, Topic};

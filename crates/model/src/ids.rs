@@ -48,9 +48,10 @@ impl TopicName {
         &self.0
     }
 
-    /// The topics that belong to the cluster. They have the same names as in Kafka, so that tools
-    /// recognize them.
-    const INTERNAL: [&str; 4] = [
+    /// The topics that belong to the cluster. Those that Kafka has too have its names, so that
+    /// tools recognize them.
+    const INTERNAL: [&str; 5] = [
+        "__amqp_topology",
         "__cluster_metadata",
         "__consumer_offsets",
         "__transaction_state",

@@ -215,7 +215,7 @@ impl LedQueue<'_> {
             let own = demand.clone();
             let planning = self.queue.prepare(move |queues, now, effects| {
                 queues.log_start_moved(now, log_start, effects);
-                queues.drop_overflow(now, &own.group, end, effects)?;
+                queues.drop_overflow(now, &own.group, end, own.max_records.into(), effects)?;
                 match queues.plan_scan(now, &own.group, end, effects)? {
                     Some(plan) if !is_last => Ok(Step::Scan(plan)),
                     _ => queues
@@ -242,13 +242,23 @@ impl LedQueue<'_> {
 
     /// Scans the records that are new or due. Returns whether none remain.
     pub(crate) async fn catch_up(&self, group: &GroupId) -> Result<bool, BrokerError> {
-        let (log_start, end) = (self.data.start_offset(), self.readable_end(group));
+        self.catch_up_to(group, self.readable_end(group)).await
+    }
+
+    /// Like [`Self::catch_up`], but the records from `end` on do not count for the maximum length.
+    pub(crate) async fn catch_up_to(
+        &self,
+        group: &GroupId,
+        end: Offset,
+    ) -> Result<bool, BrokerError> {
+        let log_start = self.data.start_offset();
         for _ in 0..MAX_SCANS {
             let _turn = self.queue.turn(group).lock_owned().await;
             let own = group.clone();
             let planning = self.queue.prepare(move |queues, now, effects| {
                 queues.log_start_moved(now, log_start, effects);
-                queues.drop_overflow(now, &own, end, effects)?;
+                let later = queues.describe(&own)?.next.since(end);
+                queues.drop_overflow(now, &own, end, later, effects)?;
                 queues.plan_scan(now, &own, end, effects)
             });
             match planning.await? {

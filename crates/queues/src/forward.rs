@@ -10,8 +10,8 @@ use quipu_coordinator::{
 };
 use quipu_metadata::{BrokerError, GroupConfigs, Reason, Topic};
 use quipu_model::{
-    PartitionId, PartitionKey, ProducerEpoch, Sequence, TimestampMs, batch::Record, headers,
-    partition_for_key,
+    Offset, PartitionId, PartitionKey, ProducerEpoch, Sequence, TimestampMs, batch::Record,
+    headers, partition_for_key,
 };
 use quipu_storage::io::Clock as _;
 use quipu_transport::ClockProblem;
@@ -31,7 +31,7 @@ use crate::{
 const MIN_RETRY_BACKOFF: Duration = Duration::from_millis(20);
 const MAX_RETRY_BACKOFF: Duration = Duration::from_secs(5);
 /// The maximum size of a batch with more than one record.
-const MAX_BATCH_BYTES: usize = 1 << 20;
+pub(crate) const MAX_BATCH_BYTES: usize = 1 << 20;
 
 impl Queues {
     /// Runs a task that forwards records for each state partition that starts on this node.
@@ -48,7 +48,7 @@ impl Queues {
     }
 
     async fn forward_partition(self: Arc<Self>, key: PartitionKey, queue: Arc<QueuePartition>) {
-        let mut backoff = MIN_RETRY_BACKOFF;
+        let (mut backoff, mut settled) = (MIN_RETRY_BACKOFF, Offset::ZERO);
         while let Some(topic) = self.node.topic_name(key.topic) {
             if !queue.is_active() {
                 // The coordinator sends this notification when it has loaded its state.
@@ -58,7 +58,7 @@ impl Queues {
             let forwarding = async {
                 self.led_queue(topic.as_str(), key.partition)
                     .await?
-                    .forward_or_wait()
+                    .forward_or_wait(&mut settled)
                     .await
             };
             let Err(error) = Box::pin(forwarding).await else {
@@ -76,6 +76,8 @@ impl Queues {
     }
 }
 
+/// The time in which consumers can take new messages before they count for the maximum length.
+const GRACE: Duration = Duration::from_millis(25);
 const PAUSE_POLL_INTERVAL: Duration = Duration::from_secs(1);
 
 /// A record for the target topic. It has the offset of the original.
@@ -87,7 +89,8 @@ struct Copied {
 
 impl LedQueue<'_> {
     /// Forwards one batch of each group. If no group has one, waits until that may have changed.
-    async fn forward_or_wait(&self) -> Result<(), BrokerError> {
+    /// New records count for the limits of AMQP queues once they are below `settled`.
+    async fn forward_or_wait(&self, settled: &mut Offset) -> Result<(), BrokerError> {
         let mut appended = self.data.high_watermark();
         appended.mark_unchanged();
         let configs = Arc::clone(&self.queues.node.metadata.image().group_configs);
@@ -117,17 +120,35 @@ impl LedQueue<'_> {
             is_busy = !self.find_due(&scheduled::queue_of(target)?.group).await?;
         }
         let groups = self.groups().await?;
+        let mut available = self.queue.available();
+        let is_amqp = |it: &&GroupId| configs.config(it).queue.follows_amqp;
+        let (mut has_limits, mut due) = (false, None);
+        for group in groups.iter().filter(is_amqp) {
+            has_limits = true;
+            let next = self
+                .enforce_limits(group, self.readable_end(group).min(*settled))
+                .await?;
+            due = due.into_iter().chain(next).min();
+        }
         for group in &groups {
             match self.forward_batch(group.clone()).await {
                 Ok(forwarded) => is_busy |= forwarded,
                 Err(error) => failure = Err(error),
             }
         }
+        if has_limits && *settled < self.high_watermark() {
+            *settled = self.high_watermark();
+            sleep(if is_busy { Duration::ZERO } else { GRACE }).await;
+            return failure;
+        }
         if !is_busy {
             failure?;
+            let delay = due.map(|due| due.since(self.queues.node.now()));
             tokio::select! {
+                () = sleep(delay.unwrap_or_default()), if delay.is_some() => {}
+                Ok(()) = available.changed(), if has_limits => sleep(GRACE).await,
                 () = self.queue.forwarding_due() => {}
-                Ok(()) = appended.changed(), if target.is_some() => {}
+                Ok(()) = appended.changed(), if target.is_some() || has_limits => {}
                 // The next event also passes changed settings to the coordinator.
                 () = self.settings_changed(configs, &groups) => {}
             }
@@ -181,6 +202,11 @@ impl LedQueue<'_> {
         let Some(Outbox { last, records }) = listing.await? else {
             return Ok(false);
         };
+        let config = self.queues.group_config(&group);
+        if config.queue.follows_amqp && config.queue.has_dead_letters {
+            self.forward_routed(group, Outbox { last, records }).await?;
+            return Ok(true);
+        }
         let Some(target) = self.target(&group).await? else {
             self.queue
                 .call(move |queues, now, effects| queues.drop_dead_letters(now, &group, effects))
@@ -227,7 +253,7 @@ impl LedQueue<'_> {
     }
 
     /// Returns the topic to which a group forwards records. Creates a missing dead-letter topic.
-    async fn target(&self, group: &GroupId) -> Result<Option<Arc<Topic>>, BrokerError> {
+    pub(crate) async fn target(&self, group: &GroupId) -> Result<Option<Arc<Topic>>, BrokerError> {
         let config = self.queues.group_config(group);
         if config.queue.publishes {
             let target = scheduled::target_of(&self.topic.name);
@@ -245,7 +271,13 @@ impl LedQueue<'_> {
                 format!("dead-letter queue {name} does not exist: create it again"),
             ));
         }
-        let settings = HashMap::from([("retention.ms".to_owned(), "-1".to_owned())]);
+        // RabbitMQ drops unroutable dead letters, so programs do not expect them to fill a disk.
+        let retention = if config.queue.follows_amqp {
+            "604800000"
+        } else {
+            "-1"
+        };
+        let settings = HashMap::from([("retention.ms".to_owned(), retention.to_owned())]);
         self.queues
             .ensure_topic(&name, None, settings, None)
             .await
@@ -317,9 +349,22 @@ impl LedQueue<'_> {
             .find_map(partition_of)
             .unwrap_or_else(|| rand::random_range(0..partitions));
         copies.retain(|copy| partition_of(copy).is_none_or(|own| own == partition));
+        let offsets = copies.iter().map(|copy| copy.record.offset).collect();
+        self.store_batch(group, last, offsets, PartitionId::new(partition))
+            .await
+    }
+
+    /// Stores the next batch of a group, with the next epoch of its producer.
+    pub(crate) async fn store_batch(
+        &self,
+        group: GroupId,
+        last: Option<Forwarding>,
+        offsets: Vec<Offset>,
+        partition: PartitionId,
+    ) -> Result<Forwarding, BrokerError> {
         let mut ranges = Vec::new();
-        for copy in copies.iter() {
-            push_range(&mut ranges, copy.record.offset.into());
+        for offset in offsets {
+            push_range(&mut ranges, offset.into());
         }
         let (producer, epoch) = match last
             .as_ref()
@@ -331,7 +376,7 @@ impl LedQueue<'_> {
         let batch = Forwarding {
             producer,
             epoch: ProducerEpoch::new(epoch),
-            partition: PartitionId::new(partition),
+            partition,
             ranges,
         };
         let next = batch.clone();

@@ -50,10 +50,17 @@ pub(crate) fn inspect(
     };
     let time = |name| headers::parse(given, name).map(TimestampMs::new);
     let priority = headers::parse::<u64>(given, headers::PRIORITY).unwrap_or(0);
+    let waits_from = record
+        .timestamp
+        .max(time(headers::DELIVER_AT).unwrap_or(TimestampMs::NONE));
+    let end_of_ttl = config.ttl.map(|ttl| waits_from.plus(ttl));
     let attributes = Attributes {
         key,
         priority: priority.min(headers::MAX_PRIORITY.into()) as u8,
-        expires_at: time(headers::EXPIRES_AT),
+        expires_at: time(headers::EXPIRES_AT)
+            .into_iter()
+            .chain(end_of_ttl)
+            .min(),
     };
     Some(ScannedRecord {
         offset: record.offset,

@@ -14,8 +14,12 @@ use crate::{led::LedQueue, messages::QueueLength};
 impl LedQueue<'_> {
     pub(crate) async fn purge(&self, group: GroupId, deletes: bool) -> Result<(), BrokerError> {
         let data = self.data.clone();
+        let spares_locked = !deletes && self.queues.group_config(&group).queue.follows_amqp;
         let purging = self.queue.call(move |queues, now, effects| {
             let end = *data.high_watermark().borrow();
+            if spares_locked {
+                return queues.purge_waiting(now, &group, end, effects);
+            }
             if deletes && queues.describe(&group)?.dead > 0 {
                 return Err(QueueError::DeadLettersPending(group));
             }

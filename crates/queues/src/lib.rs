@@ -34,6 +34,8 @@ mod queues;
 mod receiver;
 mod retry;
 mod route;
+mod routed;
+mod router;
 pub mod scheduled;
 mod schedules;
 mod share;
@@ -50,11 +52,12 @@ pub use messages::{
     QueueMessage, QueueName, QueueOffsets, QueueProgress, QueueRequestError, Receive, Received,
 };
 pub use new_batch::build_batch;
-pub use observe::QueueFigures;
+pub use observe::{AMQP_TOPIC_LABEL, QueueFigures};
 pub use pages::record_bytes;
 pub use peer::QueuesService;
 pub use queues::Queues;
 pub use receiver::{QueueReceiver, Taken};
+pub use router::{LetterRouter, RoutedLetters};
 pub use standalone::StandaloneQueues;
 pub use subscriptions::NewSubscription;
 pub use wire::{decode_record, decode_settlement, encode_pending, encode_record};

@@ -64,7 +64,7 @@ impl Queues {
     }
 
     /// Returns a topic. Creates it if it does not exist.
-    pub(crate) fn ensure_topic<'a>(
+    pub fn ensure_topic<'a>(
         &'a self,
         name: &'a TopicName,
         partitions: Option<u32>,

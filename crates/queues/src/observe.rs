@@ -19,6 +19,9 @@ use crate::{
 /// How long retention and metrics wait for a coordinator.
 const TIMEOUT: Duration = Duration::from_secs(2);
 
+/// The label of an AMQP queue with the name of the topic that was created for it.
+pub const AMQP_TOPIC_LABEL: &str = "quipu.label.amqp.topic";
+
 /// The figures of a queue in one partition.
 #[derive(Clone, Debug)]
 pub struct QueueFigures {
@@ -67,6 +70,22 @@ impl Queues {
             Ok(Ok(first)) => first,
             _ => Some(Offset::ZERO),
         }
+    }
+
+    /// Returns whether limits on size and number must also spare what the queues need.
+    pub fn is_owned_by_queue(&self, key: PartitionKey) -> bool {
+        let image = self.node.metadata.image();
+        let (topic, mut groups) = (
+            image.topic_by_id(key.topic),
+            image.group_configs.queues_of(key.topic),
+        );
+        groups.any(|it| {
+            image
+                .group_configs
+                .given(it)
+                .get(AMQP_TOPIC_LABEL)
+                .is_some_and(|name| topic.is_some_and(|it| it.name.as_str() == name))
+        })
     }
 
     /// Returns the figures of each queue in each partition that this node leads. The outcomes are

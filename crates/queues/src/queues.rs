@@ -4,7 +4,7 @@ use std::{
     collections::HashMap,
     fmt,
     path::PathBuf,
-    sync::{Arc, Weak},
+    sync::{Arc, OnceLock, Weak},
 };
 
 use futures::future::{BoxFuture, WeakShared};
@@ -24,7 +24,7 @@ use tokio_util::{sync::CancellationToken, task::TaskTracker};
 
 use crate::{
     consumers::QueueConsumers, leadership::LeadershipFollower, messages::QueueProgress,
-    pages::PageCache, partition::QueuePartition, upkeep::Upkeep,
+    pages::PageCache, partition::QueuePartition, router::LetterRouter, upkeep::Upkeep,
 };
 
 /// A data partition, its queue groups, and the token that is cancelled when their replica stops.
@@ -49,6 +49,7 @@ pub struct Queues {
     pub limits: QueueLimits,
     pub pages: PageCache,
     pub consumers: QueueConsumers,
+    pub(crate) router: OnceLock<Weak<dyn LetterRouter>>,
     pub waits: Mutex<HashMap<PartitionKey, SharedWait>>,
     /// The tasks of push subscriptions.
     pub(crate) push_tasks: TaskTracker,
@@ -88,6 +89,7 @@ impl Queues {
             },
             pages: PageCache::new(memory_bytes / 8),
             consumers: QueueConsumers::default(),
+            router: OnceLock::new(),
             waits: Mutex::default(),
             push_tasks: TaskTracker::new(),
             push_stop: CancellationToken::new(),

@@ -33,11 +33,14 @@ impl Partition {
         policy: RetentionPolicy,
         now: TimestampMs,
     ) -> BoxFuture<'_, Result<Offset, AppendError>> {
-        Box::pin(async move { self.enforce_retention_keeping(policy, now, None).await })
+        Box::pin(async move {
+            self.enforce_retention_keeping(policy, now, (None, false))
+                .await
+        })
     }
 
     /// Like [`Partition::enforce_retention`], but deletes no record from `keep_from` on because of
-    /// its age. The limits on size and number still apply.
+    /// its age. The limits on size and number still apply, unless `keeps_all` is set.
     ///
     /// # Errors
     /// Returns the same errors as [`Partition::enforce_retention`].
@@ -45,7 +48,7 @@ impl Partition {
         &self,
         policy: RetentionPolicy,
         now: TimestampMs,
-        keep_from: Option<Offset>,
+        (keep_from, keeps_all): (Option<Offset>, bool),
     ) -> BoxFuture<'_, Result<Offset, AppendError>> {
         Box::pin(async move {
             let (raft_handle, term) = self.leading()?;
@@ -65,7 +68,10 @@ impl Partition {
                     },
                     now,
                 );
-                Ok(by_size.max(keep_from).filter(|point| *point > start))
+                Ok(by_size
+                    .filter(|_| !keeps_all)
+                    .max(keep_from)
+                    .filter(|point| *point > start))
             });
             let point = match asking.await {
                 Ok(Ok(point)) => point,

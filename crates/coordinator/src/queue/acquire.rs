@@ -117,9 +117,11 @@ impl QueueCoordinator {
             u16::MAX => Some(run),
             _ => known.waiting_where(run, |it| it <= admitted).next(),
         };
-        let mut ranges = known
-            .order
-            .select(max_records, known.delivered, first_usable);
+        let mut ranges = known.order.select(
+            max_records,
+            Some(known.delivered).filter(|_| !settings.follows_amqp),
+            first_usable,
+        );
         if request.mode == AcquireMode::KeyBatches {
             let is_usable = |offset: Offset| first_usable(offset.into()).is_some();
             ranges = known.order.with_followers(ranges, max_records, is_usable);

@@ -1,6 +1,8 @@
 //! Finishes records without delivering them.
 
-use quipu_model::Offset;
+use std::time::Duration;
+
+use quipu_model::{Offset, TimestampMs};
 
 use super::{
     change::{Change, Forwarding},
@@ -11,6 +13,11 @@ use super::{
     settings::Overflow,
 };
 use crate::{Now, group::GroupId};
+
+/// The maximum number of records that one event expires.
+const MAX_EXPIRED_RECORDS: usize = 4096;
+/// The time after which a group looks again at a head that its members may have taken.
+const HEAD_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
 impl QueueCoordinator {
     /// Finishes all records before `log_start`, because retention has deleted them.
@@ -58,6 +65,57 @@ impl QueueCoordinator {
         Ok(())
     }
 
+    /// Finishes the waiting records, and all new ones before `end`.
+    ///
+    /// # Errors
+    /// Returns an error if the group does not exist.
+    pub fn purge_waiting(
+        &mut self,
+        now: Now,
+        group: &GroupId,
+        end: Offset,
+        effects: &mut Effects,
+    ) -> Result<(), QueueError> {
+        let (known, mut purged) = (self.find(group)?, Vec::new());
+        let waiting = known
+            .waiting
+            .overlapping(OffsetRange::ALL)
+            .map(|(run, _)| run);
+        for run in waiting.chain([OffsetRange::new(known.next, end)]) {
+            push_range(&mut purged, run);
+        }
+        self.store(now, group, vec![Change::Finish(purged)], effects);
+        Ok(())
+    }
+
+    /// Expires the oldest waiting records, up to the first whose time has not passed. Returns the
+    /// time for the next call, unless that can wait for a change of the group.
+    ///
+    /// # Errors
+    /// Returns an error if the group does not exist.
+    pub fn expire_head(
+        &mut self,
+        now: Now,
+        group: &GroupId,
+        effects: &mut Effects,
+    ) -> Result<Option<TimestampMs>, QueueError> {
+        self.settle_with(now, group, effects, |settlement| {
+            let (known, soon) = (settlement.group, now.wall.plus(HEAD_CHECK_INTERVAL));
+            let runs = known.waiting.overlapping(OffsetRange::ALL);
+            for (count, offset) in runs.flat_map(|(run, _)| run.offsets()).enumerate() {
+                let attributes = known.order.attributes(offset.into()).next();
+                match attributes.and_then(|(_, it)| it.expires_at) {
+                    _ if count == MAX_EXPIRED_RECORDS => return Ok(Some(now.wall)),
+                    Some(at) if at <= now.wall && now.confirmed => settlement.expire(offset),
+                    Some(at) if at > now.wall && at < soon => return Ok(Some(at)),
+                    Some(_) => return Ok(Some(soon)),
+                    None => return Ok(Some(soon).filter(|_| known.locks.records() > 0)),
+                }
+            }
+            Ok(None)
+        })
+    }
+
     /// Finishes the dead letters of a group that no longer has a dead-letter topic.
     ///
     /// # Errors
@@ -86,7 +144,8 @@ impl QueueCoordinator {
         Ok(())
     }
 
-    /// Enforces the maximum length of a group that drops its oldest records.
+    /// Enforces the maximum length of a group that drops its oldest records. An AMQP queue keeps
+    /// `in_demand` further records, because RabbitMQ would have delivered them already.
     ///
     /// # Errors
     /// Returns an error if the group does not exist.
@@ -95,12 +154,15 @@ impl QueueCoordinator {
         now: Now,
         group: &GroupId,
         high_watermark: Offset,
+        in_demand: u64,
         effects: &mut Effects,
     ) -> Result<(), QueueError> {
         let settings = self.settings.of(group);
         let (Some(max), Overflow::DropOldest) = (settings.max_length, settings.overflow) else {
             return Ok(());
         };
+        let follows_amqp = settings.follows_amqp;
+        let max = max + if follows_amqp { in_demand } else { 0 };
         // A scan may find that new records are filtered or duplicates, so they count only if the
         // group cannot scan them.
         let end = if settings.scans && self.find(group)?.waiting.records() < MAX_WAITING_RECORDS {
@@ -116,11 +178,15 @@ impl QueueCoordinator {
                 .waiting
                 .overlapping(OffsetRange::ALL)
                 .map(|(run, _)| run);
-            for run in waiting.chain([new]) {
+            // Only a record that was scanned can become a dead letter.
+            for run in waiting.chain(Some(new).filter(|_| !follows_amqp)) {
                 if excess == 0 {
                     break;
                 }
-                settlement.discard(run.take(excess));
+                match follows_amqp {
+                    true => settlement.push_out(run.take(excess)),
+                    false => settlement.discard(run.take(excess)),
+                }
                 excess = excess.saturating_sub(run.len());
             }
             Ok(())

@@ -65,5 +65,6 @@ pub use self::{
     records::QueueRecord,
     scan::{ScanPlan, ScannedRecord},
     settings::{GroupSettings, Overflow, QueueLimits, QueueSettings},
+    settlement::{EXPIRED, TOO_LONG},
     view::{PendingRecords, PendingState, QueueView},
 };

@@ -158,16 +158,16 @@ impl Order {
     }
 
     /// Returns the next eligible records, in ascending order. `delivered` is the number of records
-    /// that the group has delivered before. `first_usable` returns the first part of a run that may
-    /// be selected.
+    /// that the group has delivered before, or `None` if priorities are strict. `first_usable`
+    /// returns the first part of a run that may be selected.
     pub(super) fn select(
         &self,
         max_records: u64,
-        delivered: u64,
+        delivered: Option<u64>,
         first_usable: impl Fn(OffsetRange) -> Option<OffsetRange>,
     ) -> Vec<OffsetRange> {
         let interval = Self::OLDEST_FIRST_INTERVAL;
-        let oldest = (delivered % interval + max_records) / interval;
+        let oldest = delivered.map_or(0, |before| (before % interval + max_records) / interval);
         let levels = self
             .eligible
             .iter()

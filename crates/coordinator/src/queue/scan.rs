@@ -62,7 +62,7 @@ impl QueueCoordinator {
         let known = self.find(group)?;
         let has_memory = self.has_memory_to_scan();
         // With little memory, a group scans only as much as it needs to keep its members busy.
-        let is_stalled = || known.order.select(1, 0, Some).is_empty();
+        let is_stalled = || known.order.select(1, None, Some).is_empty();
         if known.waiting.records() >= MAX_WAITING_RECORDS || !has_memory && !is_stalled() {
             return Ok(None);
         }

@@ -38,6 +38,9 @@ pub struct GroupSettings {
     /// and waiting ones for [`Overflow::DropOldest`].
     pub max_length: Option<u64>,
     pub overflow: Overflow,
+    /// Whether priorities are strict, records beyond the maximum length become dead letters, and a
+    /// purge spares locked records.
+    pub follows_amqp: bool,
 }
 
 /// The behavior of a group at its maximum length.
@@ -64,6 +67,7 @@ impl Default for GroupSettings {
             dedup_window: Duration::ZERO,
             max_length: None,
             overflow: Overflow::Reject,
+            follows_amqp: false,
         }
     }
 }

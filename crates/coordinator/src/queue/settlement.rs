@@ -13,6 +13,11 @@ use super::{
 };
 use crate::Now;
 
+/// The cause of a dead letter whose time has passed.
+pub const EXPIRED: &str = "the message expired";
+/// The cause of a dead letter that was the oldest of too many records.
+pub const TOO_LONG: &str = "the queue reached its maximum length";
+
 /// The changes of one event. Ranges must be added in ascending order.
 #[derive(Debug)]
 pub(super) struct Settling<'a> {
@@ -149,7 +154,12 @@ impl<'a> Settling<'a> {
 
     /// Makes a waiting record a dead letter.
     pub(super) fn expire(&mut self, offset: Offset) {
-        self.make_dead(offset.into(), false, "the message expired");
+        self.make_dead(offset.into(), false, EXPIRED);
+    }
+
+    /// Makes waiting records dead letters, because the group is too long.
+    pub(super) fn push_out(&mut self, range: OffsetRange) {
+        self.make_dead(range, false, TOO_LONG);
     }
 
     /// Makes waiting records that have used all their attempts dead letters.
@@ -170,12 +180,18 @@ impl<'a> Settling<'a> {
         if !self.settings.has_dead_letters || range.is_empty() {
             return self.discard(range);
         }
-        let cause = shortened(cause);
-        self.changes.push(Change::Dead {
-            failed,
-            cause,
-            ranges: vec![range],
-        });
+        match self.changes.last_mut() {
+            Some(Change::Dead {
+                failed: same,
+                cause: known,
+                ranges,
+            }) if *same == failed && **known == *cause => push_range(ranges, range),
+            _ => self.changes.push(Change::Dead {
+                failed,
+                cause: shortened(cause),
+                ranges: vec![range],
+            }),
+        }
     }
 
     /// Returns the changes, and the outcomes of the group after them.

@@ -15,9 +15,15 @@ use crate::error::{BrokerError, Reason};
 pub const SCHEDULER_GROUP: &str = "__scheduler";
 /// The prefix of settings that have no effect. Applications and protocols store data in them.
 pub const LABEL_PREFIX: &str = "quipu.label.";
-/// The label that the SQS endpoint gives to each queue that it creates. It is the only label with
-/// an effect: nodes of older releases would refuse a setting for this purpose.
+/// The label that the SQS endpoint gives to each queue that it creates. Unlike other labels, it
+/// has an effect: nodes of older releases would refuse a setting for this purpose.
 const SQS_QUEUE_LABEL: &str = "quipu.label.sqs.CreatedTimestamp";
+/// The label of a group that follows the rules of AMQP. Its value identifies the declaration.
+pub const AMQP_QUEUE_LABEL: &str = "quipu.label.amqp.queue";
+/// The label with the milliseconds after which the messages of an AMQP queue expire.
+pub const AMQP_TTL_LABEL: &str = "quipu.label.amqp.ttl.ms";
+/// The label with the number of waiting messages beyond which an AMQP queue gives up the oldest.
+pub const AMQP_LENGTH_LABEL: &str = "quipu.label.amqp.max.length";
 /// The prefix of the settings that name the topics of a group's queues. The topic id follows it.
 pub(super) const TOPIC_PREFIX: &str = "quipu.queue.";
 /// The prefix of the settings that store push subscriptions.
@@ -142,6 +148,8 @@ pub struct GroupConfig {
     pub copies_dead_letters: bool,
     /// Whether dead letters follow the rules of SQS.
     pub is_sqs_queue: bool,
+    /// The time for which a message may wait.
+    pub ttl: Option<Duration>,
     /// The name of the dead-letter topic with placeholders. Empty if there is none.
     dead_letter_template: String,
 }
@@ -161,6 +169,7 @@ impl Default for GroupConfig {
             retains_unfinished: false,
             copies_dead_letters: false,
             is_sqs_queue: false,
+            ttl: None,
             dead_letter_template: String::new(),
         }
     }
@@ -235,8 +244,18 @@ impl GroupConfig {
         config.queue.has_dead_letters = !config.dead_letter_template.is_empty();
         config.is_sqs_queue = given.contains_key(SQS_QUEUE_LABEL);
         config.queue.defers_dead_letters = config.is_sqs_queue;
+        if given.contains_key(AMQP_QUEUE_LABEL) {
+            let number = |label| given.get(label).and_then(|it| it.parse().ok());
+            config.queue.follows_amqp = true;
+            config.ttl = number(AMQP_TTL_LABEL).map(Duration::from_millis);
+            if let Some(max) = number(AMQP_LENGTH_LABEL) {
+                (config.queue.max_length, config.queue.overflow) =
+                    (Some(max), Overflow::DropOldest);
+            }
+        }
         config.queue.publishes = group.as_str() == SCHEDULER_GROUP;
         config.queue.scans = config.reads_headers
+            || config.queue.follows_amqp
             || config.order != DeliveryOrder::None
             || config.filter != Filter::default()
             || !config.queue.dedup_window.is_zero();

@@ -252,21 +252,36 @@ async fn append_timeout_is_indefinite_error() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn no_acknowledgement_after_failed_sync() {
-    let disk = disk();
-    let node = Node::start(disk.clone(), TopicConfig::default()).await;
-    let append = || {
-        node.partition
-            .append(plain_batch(1), Acks::All, TEST_TIMEOUT)
-    };
-    append().await.unwrap();
-    disk.fail_sync_at(1);
-    let error = append().await.unwrap_err();
-    assert!(matches!(error, AppendError::Failed(_)), "{error:?}");
-    assert!(!error.is_definite());
-    let error = append().await.unwrap_err();
-    assert!(matches!(error, AppendError::Failed(_)), "{error:?}");
-    assert_eq!(*node.partition.high_watermark().borrow(), Offset::new(1));
-    node.partition.shutdown().await;
+    for _ in 0..20 {
+        let disk = disk();
+        let node = Node::start(disk.clone(), TopicConfig::default()).await;
+        let append = || {
+            node.partition
+                .append(plain_batch(1), Acks::All, TEST_TIMEOUT)
+        };
+        append().await.unwrap();
+        disk.fail_sync_at(1);
+        let first = append().await;
+        let failing = async {
+            loop {
+                if let Err(error) = append().await {
+                    break error;
+                }
+            }
+        };
+        let later = tokio::time::timeout(TEST_TIMEOUT, failing).await.unwrap();
+        let end = *node.partition.high_watermark().borrow();
+        node.partition.shutdown().await;
+        assert!(matches!(later, AppendError::Failed(_)), "{later:?}");
+        // The preparation of a spare file runs beside the appends, and can take the fault.
+        if !format!("{later:?}").contains("prepare") {
+            let error = first.unwrap_err();
+            assert!(matches!(error, AppendError::Failed(_)), "{error:?}");
+            assert!(!error.is_definite());
+            return assert_eq!(end, Offset::new(1));
+        }
+    }
+    panic!("the fault never reached the sync of an append");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

@@ -2,6 +2,7 @@
 
 mod acknowledge;
 mod acquire;
+mod amqp;
 mod harness;
 mod limits;
 mod locks;

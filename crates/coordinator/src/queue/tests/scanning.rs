@@ -37,7 +37,7 @@ pub(super) struct Queue {
 }
 
 impl Queue {
-    fn new(settings: GroupSettings) -> Self {
+    pub(super) fn new(settings: GroupSettings) -> Self {
         Self {
             harness: Harness::with_group(settings),
             log: Vec::new(),
@@ -63,7 +63,7 @@ impl Queue {
         self.log.last_mut().unwrap()
     }
 
-    fn take(&mut self, max_records: u32) -> Vec<u64> {
+    pub(super) fn take(&mut self, max_records: u32) -> Vec<u64> {
         self.take_in(max_records, AcquireMode::Strict)
             .into_iter()
             .map(|(offset, _)| offset)

@@ -1,0 +1,36 @@
+//! The interface to the exchanges of AMQP, which are built on the queues.
+
+use futures::future::BoxFuture;
+use quipu_coordinator::{group::GroupId, queue::Outgoing};
+use quipu_metadata::BrokerError;
+use quipu_model::{TopicName, batch::Record};
+
+/// Decides where the dead letters of AMQP queues go.
+pub trait LetterRouter: Send + Sync {
+    /// Routes the first letter, and the following ones as long as they have the same targets. If
+    /// `is_resent` is set, all letters go to the targets of the first.
+    fn route<'a>(
+        &'a self,
+        group: &'a GroupId,
+        letters: &'a [(Record, &'a Outgoing)],
+        is_resent: bool,
+    ) -> BoxFuture<'a, Result<RoutedLetters<'a>, BrokerError>>;
+}
+
+/// Dead letters with the same targets.
+pub struct RoutedLetters<'a> {
+    /// The number of letters that were routed.
+    pub count: usize,
+    /// Whether they match no queue. They then go to the dead-letter topic of the group.
+    pub is_unroutable: bool,
+    /// The records for each topic.
+    pub batches: Vec<(TopicName, Vec<Record>)>,
+    /// Delivers the letters to the targets that are not topics.
+    pub others: BoxFuture<'a, ()>,
+}
+
+impl std::fmt::Debug for RoutedLetters<'_> {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.write_str("RoutedLetters")
+    }
+}
