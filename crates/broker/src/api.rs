@@ -4,6 +4,8 @@
 //! [`Session`], and translates the client's requests into calls of the session.
 
 mod access;
+pub mod amqp;
+mod amqp_metrics;
 mod authenticator;
 mod bucket;
 mod cluster;

@@ -9,14 +9,16 @@ use std::{
 use futures::future::BoxFuture;
 use prometheus_client::registry::Registry;
 use quipu_coordinator::group::{Limits, MemberMemory};
+use quipu_exchanges::{Exchanges, ExchangesService};
 use quipu_metadata::Metadata;
 use quipu_node::{
     Appender, ClientShares, Fetcher, Groups, MemoryBudget, Metrics, Node, NodeAddresses,
     PartitionTable, PeerConnections, Quotas, Transactions, TransactionsService, stop_partitions,
 };
 use quipu_proto::peer::v1::{
-    controller_server::ControllerServer, health_server::HealthServer, lag_server::LagServer,
-    queues_server::QueuesServer, transactions_server::TransactionsServer,
+    controller_server::ControllerServer, exchanges_server::ExchangesServer,
+    health_server::HealthServer, lag_server::LagServer, queues_server::QueuesServer,
+    transactions_server::TransactionsServer,
 };
 use quipu_queues::{Queues, QueuesService};
 use quipu_replication::Replicator;
@@ -31,7 +33,7 @@ use tonic::service::Routes;
 
 use crate::{
     access::Access,
-    api::{BrokerApi, Services},
+    api::{BrokerApi, Services, amqp::AmqpMetrics},
     cluster::{ControllerService, NodeHost, set_peers},
     config::BrokerConfig,
     failure::NodeFailure,
@@ -79,6 +81,7 @@ pub struct Parts {
 pub(crate) struct PeerServices {
     pub(crate) controller: ControllerServer<ControllerService>,
     pub(crate) queues: QueuesServer<QueuesService>,
+    pub(crate) exchanges: ExchangesServer<ExchangesService>,
     pub(crate) transactions: TransactionsServer<TransactionsService>,
     pub(crate) health: HealthServer<HealthService>,
     pub(crate) lag: LagServer<LagService>,
@@ -129,6 +132,7 @@ impl Parts {
             groups: Arc::clone(&services.groups),
             transactions: Arc::clone(&services.transactions),
             queues: Arc::clone(&services.queues),
+            exchanges: Arc::clone(&services.exchanges),
             health: Arc::clone(&services.health),
             access: services.access.clone(),
             observer: Arc::clone(&services.observer),
@@ -179,6 +183,10 @@ impl Parts {
                 queues: Arc::clone(queues),
             })
             .max_decoding_message_size(MAX_MESSAGE_BYTES),
+            exchanges: ExchangesServer::new(ExchangesService {
+                exchanges: Arc::clone(&self.services.exchanges),
+            })
+            .max_decoding_message_size(MAX_MESSAGE_BYTES),
             transactions: TransactionsServer::new(TransactionsService {
                 transactions: Arc::clone(transactions),
             }),
@@ -197,6 +205,7 @@ impl Parts {
         let services = self.peer_services();
         Routes::new(services.controller)
             .add_service(services.queues)
+            .add_service(services.exchanges)
             .add_service(services.transactions)
             .add_service(services.health)
             .add_service(services.lag)
@@ -318,8 +327,11 @@ fn services(
         config.memory_bytes,
         cluster_ca,
     ));
+    let exchanges = Exchanges::new(&queues, config.memory_bytes);
     Services {
         node: node(),
+        amqp_metrics: AmqpMetrics::new(&exchanges, registry),
+        exchanges,
         client_shares: ClientShares::new(&produce_memory, &fetch_memory),
         access: config.security.clone().map(|security| {
             let clock = Arc::clone(&environment.clock);

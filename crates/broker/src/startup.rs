@@ -11,6 +11,7 @@ use std::{
 
 use futures::{FutureExt, future::BoxFuture};
 use prometheus_client::metrics::counter::Counter;
+use quipu_exchanges::Exchanges;
 use quipu_metadata::{
     BrokerError, Controller, ControllerChannel, FEATURE_LEVEL, METADATA_KEY, MetadataImage,
     NodeAddress, Reason, ReplayError, Replayer, derive_credentials,
@@ -158,6 +159,7 @@ pub struct Startup {
     pub(crate) groups: Arc<Groups>,
     pub(crate) transactions: Arc<Transactions>,
     pub(crate) queues: Arc<Queues>,
+    pub(crate) exchanges: Arc<Exchanges>,
     pub(crate) health: Arc<HealthChecker>,
     pub(crate) access: Option<Arc<Access>>,
     pub(crate) observer: Arc<Observer>,
@@ -323,6 +325,7 @@ impl Startup {
             groups: Arc::clone(&self.groups),
             transactions: Arc::clone(&self.transactions),
             queues: Arc::clone(&self.queues),
+            exchanges: Arc::clone(&self.exchanges),
         };
         Arc::new(Reconciler {
             node: node.id,
@@ -356,6 +359,7 @@ impl Startup {
             retention::run(shared(), queues(), self.retention_interval).boxed(),
         );
         self.spawn("forwarding of queues", queues().forward_queues().boxed());
+        self.spawn("exchanges", Arc::clone(&self.exchanges).run().boxed());
         self.spawn("push subscriptions", queues().push_subscriptions().boxed());
         self.spawn(
             "delivery of markers",

@@ -2,6 +2,7 @@
 #![forbid(unsafe_code)]
 
 mod acl;
+mod amqp;
 mod bench;
 mod cert;
 mod cluster;
@@ -86,6 +87,8 @@ enum Command {
     Txn(txn::TxnArgs),
     /// Manage work queues, and send and receive their messages
     Queue(queue::QueueArgs),
+    /// Import the definitions of RabbitMQ, and list exchanges, bindings and consumers
+    Amqp(amqp::AmqpArgs),
     /// Publish records later or periodically
     Schedule(schedule::ScheduleArgs),
     /// Deliver records to HTTP endpoints as signed webhooks
@@ -152,6 +155,7 @@ impl Command {
             Self::Group(args) => group::run(args).await,
             Self::Txn(args) => txn::run(args).await,
             Self::Queue(args) => queue::run(args).await,
+            Self::Amqp(args) => amqp::run(args).await,
             Self::Schedule(args) => schedule::run(args).await,
             Self::Push(args) => push::run(args).await,
             Self::Dlq(args) => dlq::run(args).await,

@@ -11,6 +11,7 @@ use std::{
 
 use anyhow::{Context, Result, anyhow, ensure};
 use clap::Args;
+use quipu_amqp::AmqpListener;
 use quipu_broker::{Broker, BrokerConfig, Enforcement, ListenerConfig, TlsMode};
 use quipu_kafka::KafkaListener;
 use quipu_model::NodeId;
@@ -30,6 +31,14 @@ const KAFKA_PORT: u16 = 9092;
 const GRPC_PORT: u16 = 9093;
 const HTTP_PORT: u16 = 9094;
 const SQS_PORT: u16 = 9324;
+const AMQP_PORT: u16 = 5672;
+
+/// The bound listeners of the protocols beside gRPC and HTTP.
+struct Fronts {
+    kafka: Vec<KafkaListener>,
+    sqs: Option<SqsListener>,
+    amqp: Option<AmqpListener>,
+}
 
 #[derive(Debug, Args)]
 #[command(after_help = "\
@@ -81,10 +90,12 @@ pub(crate) async fn dev(args: DevArgs) -> Result<()> {
         grpc_listen: Some(SocketAddr::from(([127, 0, 0, 1], GRPC_PORT)).into()),
         http_listen: Some(SocketAddr::from(([127, 0, 0, 1], HTTP_PORT))),
         sqs_listen: Some(SocketAddr::from(([127, 0, 0, 1], SQS_PORT))),
+        amqp_listen: Some(SocketAddr::from(([127, 0, 0, 1], AMQP_PORT))),
         console: ConsoleSettings::with_mode(ConsoleMode::Full),
         ..NodeSettings::default()
     };
     let is_sqs_optional = args.settings.sqs_listen.is_none();
+    let is_amqp_optional = args.settings.amqp_listen.is_none();
     let scheme = if args.is_secure() { "https" } else { "http" };
     let mut settings = args.settings.or(defaults);
     let secure = args
@@ -106,17 +117,35 @@ pub(crate) async fn dev(args: DevArgs) -> Result<()> {
         Err(error) if is_sqs_optional && error.is::<io::Error>() => None,
         bound => bound?,
     };
-    let (kafka_address, sqs_address) = (kafka[0].address(), sqs.as_ref().map(SqsListener::address));
-    serve(config, kafka, sqs, &settings.console, async |broker| {
-        let grpc = broker.addresses().grpc;
-        let mut text = describe_node(broker, kafka_address, sqs_address, scheme, &data_dirs);
-        if let Some(secure) = &secure {
-            text += &format!("\n{}", secure.kafka_settings(grpc).await);
+    let amqp = bind_amqp_listener(&settings, &config).or_else(|error| {
+        if is_amqp_optional {
+            Ok(None)
+        } else {
+            Err(error)
         }
-        text += &first_commands(grpc, secure.as_ref());
-        // The node continues to run if standard output is closed.
-        let _ = stdout().write_all(text.as_bytes());
-    })
+    })?;
+    let (kafka_address, optional) = (
+        kafka[0].address(),
+        (
+            sqs.as_ref().map(SqsListener::address),
+            amqp.as_ref().map(AmqpListener::address),
+        ),
+    );
+    serve(
+        config,
+        Fronts { kafka, sqs, amqp },
+        &settings.console,
+        async |broker| {
+            let grpc = broker.addresses().grpc;
+            let mut text = describe_node(broker, kafka_address, optional, scheme, &data_dirs);
+            if let Some(secure) = &secure {
+                text += &format!("\n{}", secure.kafka_settings(grpc).await);
+            }
+            text += &first_commands(grpc, secure.as_ref());
+            // The node continues to run if standard output is closed.
+            let _ = stdout().write_all(text.as_bytes());
+        },
+    )
     .await
 }
 
@@ -140,7 +169,14 @@ pub(crate) async fn server(args: ServerArgs) -> Result<()> {
     let mut config = broker_config(NodeId::new(node_id), &settings, &listeners)?;
     let kafka = bind_kafka_listeners(&settings, listeners.kafka, &mut config).await?;
     let sqs = bind_sqs_listener(&settings, &config).await?;
-    serve(config, kafka, sqs, &settings.console, async |_| ()).await
+    let amqp = bind_amqp_listener(&settings, &config)?;
+    serve(
+        config,
+        Fronts { kafka, sqs, amqp },
+        &settings.console,
+        async |_| (),
+    )
+    .await
 }
 
 /// Binds the Kafka listeners. This happens before the node starts, because the node registers the
@@ -178,6 +214,16 @@ async fn bind_sqs_listener(
             "cannot listen for SQS clients on {address}: choose another address with --sqs-listen"
         )
     })
+}
+
+fn bind_amqp_listener(
+    settings: &NodeSettings,
+    config: &BrokerConfig,
+) -> Result<Option<AmqpListener>> {
+    let bind = |address| {
+        AmqpListener::bind(address, config.max_connections).with_context(|| format!("cannot listen for AMQP clients on {address}: choose another address with --amqp-listen"))
+    };
+    settings.amqp_listen.map(bind).transpose()
 }
 
 fn broker_config(
@@ -228,7 +274,10 @@ fn broker_config(
         config.default_partitions
     );
     let connections = settings.max_connections.unwrap_or(config.max_connections);
-    let ports = listeners.kafka.len() + listeners.grpc.len() + settings.sqs_listen.iter().len();
+    let ports = listeners.kafka.len()
+        + listeners.grpc.len()
+        + settings.sqs_listen.iter().len()
+        + settings.amqp_listen.iter().len();
     config.max_connections = limit_connections(connections, ports as u64);
     if let Some(memory) = memory {
         config.memory_bytes = memory;
@@ -265,8 +314,7 @@ fn warn_if_open(config: &BrokerConfig, settings: &NodeSettings) {
 
 async fn serve(
     config: BrokerConfig,
-    kafka: Vec<KafkaListener>,
-    sqs: Option<SqsListener>,
+    Fronts { kafka, sqs, amqp }: Fronts,
     console: &ConsoleSettings,
     ready: impl AsyncFnOnce(&Broker),
 ) -> Result<()> {
@@ -297,6 +345,9 @@ async fn serve(
     if let Some(sqs) = sqs {
         broker.attach(|api| sqs.serve(api));
     }
+    if let Some(amqp) = amqp {
+        broker.attach(|api| amqp.serve(api));
+    }
     let running = async {
         ready(&broker).await;
         while let Some(hangups) = &mut hangups
@@ -320,7 +371,7 @@ async fn serve(
 fn describe_node(
     broker: &Broker,
     kafka: SocketAddr,
-    sqs: Option<SocketAddr>,
+    (sqs, amqp): (Option<SocketAddr>, Option<SocketAddr>),
     scheme: &str,
     data_dirs: &[String],
 ) -> String {
@@ -329,8 +380,14 @@ fn describe_node(
         Some(address) => format!("{scheme}://{address}"),
         None => format!("off, because port {SQS_PORT} is in use: choose another with --sqs-listen"),
     };
+    let amqp = match amqp {
+        Some(address) => format!("{}://{address}", scheme.replace("http", "amqp")),
+        None => {
+            format!("off, because port {AMQP_PORT} is in use: choose another with --amqp-listen")
+        }
+    };
     format!(
-        "quipu {} is ready; data in {}\n  console  {scheme}://{http}\n  Kafka    {kafka}\n  gRPC     {}\n  SQS      {sqs}\n  metrics  {scheme}://{http}/metrics\n",
+        "quipu {} is ready; data in {}\n  console  {scheme}://{http}\n  Kafka    {kafka}\n  gRPC     {}\n  SQS      {sqs}\n  AMQP     {amqp}\n  metrics  {scheme}://{http}/metrics\n",
         env!("CARGO_PKG_VERSION"),
         data_dirs.join(", "),
         addresses.grpc,

@@ -94,6 +94,9 @@ pub(crate) struct NodeSettings {
         value_name = "ID:SECRET"
     )]
     pub(crate) sqs_access_key: Option<String>,
+    /// The listen address for AMQP 0-9-1 clients [default: none, for dev 127.0.0.1:5672]
+    #[arg(long, env = "QUIPU_AMQP_LISTEN", value_name = "ADDRESS:PORT")]
+    pub(crate) amqp_listen: Option<SocketAddr>,
     /// The initial nodes of a new cluster, including this one. Use the same value on each node
     #[arg(long, env = "QUIPU_VOTERS", value_name = "ID@HOST:PORT,…")]
     pub(crate) voters: Option<String>,
@@ -110,8 +113,8 @@ pub(crate) struct NodeSettings {
     /// racks
     #[arg(long, env = "QUIPU_RACK", value_name = "NAME")]
     pub(crate) rack: Option<String>,
-    /// The maximum number of gRPC connections. The same limit applies to Kafka and SQS connections
-    /// [default: 4096]
+    /// The maximum number of gRPC connections. The same limit applies to Kafka, SQS and AMQP
+    /// connections [default: 4096]
     #[arg(long, env = "QUIPU_MAX_CONNECTIONS", value_name = "N")]
     pub(crate) max_connections: Option<usize>,
     /// The maximum memory for client requests in flight and for members of groups [default: 512MiB]
@@ -166,6 +169,7 @@ impl NodeSettings {
                 .or(other.kafka_auto_create_topics),
             sqs_listen: self.sqs_listen.or(other.sqs_listen),
             sqs_access_key: self.sqs_access_key.or(other.sqs_access_key),
+            amqp_listen: self.amqp_listen.or(other.amqp_listen),
             memory: self.memory.or(other.memory),
             catch_up_rate: self.catch_up_rate.or(other.catch_up_rate),
             compaction_rate: self.compaction_rate.or(other.compaction_rate),
@@ -194,6 +198,7 @@ impl NodeSettings {
         let single = [
             ("--http-listen", self.http_listen),
             ("--sqs-listen", self.sqs_listen),
+            ("--amqp-listen", self.amqp_listen),
         ];
         listed.chain(
             single
@@ -477,6 +482,7 @@ mod tests {
             ("grpc_listen='[::]:1'", "--grpc-listen"),
             ("http_listen='192.0.2.1:1'", "--http-listen"),
             ("sqs_listen='0.0.0.0:1'; insecure=false", "--sqs-listen"),
+            ("amqp_listen='0.0.0.0:1'", "--amqp-listen"),
             ("insecure=true; authorize='enforce'", "--authorize needs"),
             ("insecure=true; certs_dir='d'", "both"),
             ("tls_cert='c'; tls_key='k'", "--tls-ca is missing"),

@@ -3,19 +3,24 @@
 use std::sync::Arc;
 
 pub use quipu_proto::v1::{
-    AlterClusterConfigRequest as ClusterConfigChange, BucketStatus, ClusterSetting,
-    ConnectionQuota, DescribeActivityResponse as Activity, LostPartition, MoveProgress,
-    RequestQuota, RestoreCluster, RestorePointSummary, RestoreRequest, RestoreResponse,
-    RestoreTopic, TopicTiers, UsageQuotas, VerifyBucketRequest, VerifyBucketResponse,
-    restore_request::Scope as RestoreScope,
+    AlterClusterConfigRequest as ClusterConfigChange, AmqpBinding, AmqpConsumer, AmqpExchange,
+    AmqpPolicy, AmqpQueue, BucketStatus, ClusterSetting, ConnectionQuota,
+    DescribeActivityResponse as Activity, DescribeAmqpResponse as AmqpTopology,
+    ImportAmqpResponse as AmqpImport, LostPartition, MoveProgress, RequestQuota, RestoreCluster,
+    RestorePointSummary, RestoreRequest, RestoreResponse, RestoreTopic, TopicTiers, UsageQuotas,
+    VerifyBucketRequest, VerifyBucketResponse, restore_request::Scope as RestoreScope,
 };
 use quipu_proto::v1::{
-    CreateRestorePointRequest, DescribeActivityRequest, DescribeBucketRequest,
-    DescribeClusterConfigRequest, ListUsageQuotasRequest, RecoverPartitionsRequest,
-    SetMaintenanceRequest,
+    CreateRestorePointRequest, DescribeActivityRequest, DescribeAmqpRequest, DescribeBucketRequest,
+    DescribeClusterConfigRequest, ImportAmqpRequest, ListUsageQuotasRequest,
+    RecoverPartitionsRequest, SetMaintenanceRequest,
 };
 
-use crate::{cluster::Cluster, error::Result, rpc::operations};
+use crate::{
+    cluster::Cluster,
+    error::Result,
+    rpc::{amqp, operations},
+};
 
 /// Operates a cluster. [`Client::operations`](crate::Client::operations) creates it.
 #[derive(Clone, Debug)]
@@ -131,6 +136,36 @@ impl Operations {
     pub async fn restore(&self, request: &RestoreRequest) -> Result<RestoreResponse> {
         self.cluster
             .call_non_idempotent(&operations::RESTORE.with(request))
+            .await
+    }
+
+    /// Returns the exchanges, queues, bindings and consumers of AMQP that the client may describe.
+    /// An empty `vhost` selects all vhosts, and an empty `queue` all queues.
+    ///
+    /// # Errors
+    /// Returns an error if the vhost does not exist.
+    pub async fn amqp_topology(&self, vhost: &str, queue: &str) -> Result<AmqpTopology> {
+        let request = DescribeAmqpRequest {
+            vhost: vhost.to_owned(),
+            queue: queue.to_owned(),
+        };
+        self.cluster
+            .call_idempotent(&amqp::DESCRIBE_AMQP.with(&request))
+            .await
+    }
+
+    /// Creates what a definitions file of RabbitMQ contains. Entries that name no vhost go to
+    /// `vhost`. The result lists the entries that were refused.
+    ///
+    /// # Errors
+    /// Returns an error if the text is not such a file.
+    pub async fn import_amqp(&self, definitions: &str, vhost: &str) -> Result<AmqpImport> {
+        let request = ImportAmqpRequest {
+            definitions: definitions.to_owned(),
+            vhost: vhost.to_owned(),
+        };
+        self.cluster
+            .call_idempotent(&amqp::IMPORT_AMQP.with(&request))
             .await
     }
 

@@ -39,6 +39,7 @@ pub fn router(config: ConsoleConfig) -> Router {
     let console = Arc::new(Console::new(config));
     pages::routes()
         .nest("/api/v1", api::routes())
+        .merge(api::management_routes())
         .layer(middleware::from_fn_with_state(
             Arc::clone(&console),
             guard::protect,

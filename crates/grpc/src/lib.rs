@@ -7,6 +7,7 @@
 mod access_service;
 mod addresses;
 mod admin_service;
+mod amqp_service;
 mod cluster_id_check;
 mod convert;
 mod decoded;

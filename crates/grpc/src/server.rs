@@ -5,6 +5,7 @@ use quipu_broker::api::BrokerApi;
 use quipu_proto::v1::{
     access_server::{self, AccessServer},
     admin_server::{self, AdminServer},
+    amqp_server::{self, AmqpServer},
     groups_server::{self, GroupsServer},
     log_server::{self, LogServer},
     monitor_server::{self, MonitorServer},
@@ -16,10 +17,11 @@ use quipu_transport::{GrpcServer, GrpcService, MAX_ADMIN_MESSAGE_BYTES, MAX_MESS
 use tonic_health::{ServingStatus, server::HealthReporter};
 
 use crate::{
-    access_service::AccessService, admin_service::AdminService, cluster_id_check::ClusterIdCheck,
-    groups_service::GroupsService, log_service::LogService, monitor_service::MonitorService,
-    operations_service::OperationsService, queue_service::QueueService, session::Authenticated,
-    throttle::ThrottledService, transactions_service::TransactionsService,
+    access_service::AccessService, admin_service::AdminService, amqp_service::AmqpService,
+    cluster_id_check::ClusterIdCheck, groups_service::GroupsService, log_service::LogService,
+    monitor_service::MonitorService, operations_service::OperationsService,
+    queue_service::QueueService, session::Authenticated, throttle::ThrottledService,
+    transactions_service::TransactionsService,
 };
 
 /// Health checks need no authentication. Their requests contain only the name of a service.
@@ -49,6 +51,8 @@ pub fn serve(api: BrokerApi, server: GrpcServer) -> BoxFuture<'static, ()> {
             MonitorServer::new(MonitorService).max_decoding_message_size(MAX_ADMIN_MESSAGE_BYTES);
         let operations = OperationsServer::new(OperationsService)
             .max_decoding_message_size(MAX_ADMIN_MESSAGE_BYTES);
+        // The definitions of a large installation have several megabytes.
+        let amqp = AmqpServer::new(AmqpService).max_decoding_message_size(MAX_MESSAGE_BYTES);
         let (reporter, health) = tonic_health::server::health_reporter();
         let server = server
             .add_client_service(checked(&api, log))
@@ -59,6 +63,7 @@ pub fn serve(api: BrokerApi, server: GrpcServer) -> BoxFuture<'static, ()> {
             .add_client_service(checked(&api, transactions))
             .add_client_service(checked(&api, monitor))
             .add_client_service(checked(&api, operations))
+            .add_client_service(checked(&api, amqp))
             .add_client_service(health.max_decoding_message_size(MAX_HEALTH_MESSAGE_BYTES));
         let server = match (reflection().build_v1(), reflection().build_v1alpha()) {
             (Ok(v1), Ok(v1alpha)) => server
@@ -99,6 +104,7 @@ async fn report_health(reporter: &HealthReporter, status: ServingStatus) {
         transactions_server::SERVICE_NAME,
         monitor_server::SERVICE_NAME,
         operations_server::SERVICE_NAME,
+        amqp_server::SERVICE_NAME,
     ] {
         reporter.set_service_status(service, status).await;
     }

@@ -8,7 +8,7 @@ use toml::Value;
 
 use crate::manifests::{Member, members, read_toml};
 
-const ALLOWED_DEPENDENCIES: [(&str, &[&str]); 27] = [
+const ALLOWED_DEPENDENCIES: [(&str, &[&str]); 29] = [
     // Replaces a dependency of openraft.
     ("base2histogram", &[]),
     ("quipu-model", &[]),
@@ -101,9 +101,22 @@ const ALLOWED_DEPENDENCIES: [(&str, &[&str]); 27] = [
         ],
     ),
     (
+        "quipu-exchanges",
+        &[
+            "quipu-queues",
+            "quipu-node",
+            "quipu-metadata",
+            "quipu-coordinator",
+            "quipu-proto",
+            "quipu-model",
+        ],
+    ),
+    ("quipu-amqp", &["quipu-broker", "quipu-transport"]),
+    (
         "quipu-broker",
         &[
             "quipu-bucket",
+            "quipu-exchanges",
             "quipu-remote",
             "quipu-queues",
             "quipu-node",
@@ -141,6 +154,7 @@ const ALLOWED_DEPENDENCIES: [(&str, &[&str]); 27] = [
             "quipu-grpc",
             "quipu-kafka",
             "quipu-sqs",
+            "quipu-amqp",
             "quipu-auth",
             "quipu-client",
             "quipu-console",

@@ -9,6 +9,7 @@
     reason = "a fuzzer runs for a time on the real clock"
 )]
 
+mod amqp;
 mod batch;
 mod conversations;
 mod credentials;
@@ -40,9 +41,10 @@ static INPUT: AtomicU64 = AtomicU64::new(0);
 const MAX_MEMORY_BYTES: u64 = 1 << 30;
 
 /// The names of the targets, in the order in which they run.
-const NAMES: [&str; 9] = [
+const NAMES: [&str; 10] = [
     "batch",
     "kafka",
+    "amqp",
     "front",
     "transactions",
     "credentials",
@@ -92,6 +94,7 @@ fn target(name: &str) -> Result<Box<dyn Target>> {
     Ok(match name {
         "batch" => Box::new(batch::Batches::new()?),
         "kafka" => Box::new(kafka::Frames),
+        "amqp" => Box::new(amqp::Frames::new()),
         "front" => Box::new(kafka_listener::Listener::new()?),
         "transactions" => Box::new(transactions::Transactions::new()?),
         "credentials" => Box::new(credentials::Parsers::new()?),

@@ -72,6 +72,13 @@ impl Session {
                 "the settings quipu.push.* are reserved for push subscriptions: use quipu push",
             ));
         }
+        // One of them would let a reader of a topic suspend its retention by size.
+        if set.keys().any(|name| name.starts_with("quipu.label.amqp.")) {
+            return Err(BrokerError::new(
+                Reason::InvalidConfig,
+                "the labels quipu.label.amqp.* are reserved for AMQP queues: use another name",
+            ));
+        }
         let services = self.unrestricted();
         let given = services.node.metadata.image().group_configs.given(group);
         for topic in queue_topics(&given).chain(queue_topics(set)) {

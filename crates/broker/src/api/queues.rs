@@ -47,10 +47,15 @@ impl Session {
 
     /// Waits until the client's quota allows more records, and charges them.
     async fn throttle_records(&self, records: &[Record]) {
+        self.throttle(records.len() as u64, records.iter().map(record_bytes).sum())
+            .await;
+    }
+
+    pub(super) async fn throttle(&self, records: u64, bytes: usize) {
         let throttle = self.records().throttle_time(Traffic::Produce);
-        let bytes = records.iter().map(record_bytes).sum();
+
         self.records().charge_produce(bytes);
-        self.traffic().produced(records.len() as u64, bytes as u64);
+        self.traffic().produced(records, bytes as u64);
         if !throttle.is_zero() {
             tokio::time::sleep(throttle).await;
         }

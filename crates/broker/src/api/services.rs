@@ -2,11 +2,13 @@
 
 use std::sync::Arc;
 
+use quipu_exchanges::Exchanges;
 use quipu_metadata::{BrokerError, Reason};
 use quipu_node::{Appender, ClientShares, Fetcher, Groups, Node, Transactions};
 use quipu_queues::Queues;
 use quipu_transport::Acceptor;
 
+use super::amqp_metrics::AmqpMetrics;
 use crate::{access::Access, health::HealthChecker, sampler::Sampler, upkeep::Observer};
 
 /// Only the API has all components. It hands them out after it has authorized a request.
@@ -18,6 +20,8 @@ pub(crate) struct Services {
     pub(crate) groups: Arc<Groups>,
     pub(crate) transactions: Arc<Transactions>,
     pub(crate) queues: Arc<Queues>,
+    pub(crate) exchanges: Arc<Exchanges>,
+    pub(crate) amqp_metrics: AmqpMetrics,
     pub(crate) health: Arc<HealthChecker>,
     pub(crate) sampler: Arc<Sampler>,
     pub(crate) observer: Arc<Observer>,

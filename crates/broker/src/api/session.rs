@@ -26,6 +26,8 @@ pub enum Resource<'a> {
     TopicId(TopicId),
     Group(&'a GroupId),
     TransactionalId(&'a TransactionalId),
+    /// An exchange of AMQP. Its ACLs are those of the topic with this name, which has a colon.
+    Exchange(&'a str),
 }
 
 impl fmt::Display for Resource<'_> {
@@ -36,6 +38,7 @@ impl fmt::Display for Resource<'_> {
             // The client may send a name of any length, and a response may repeat the error.
             Self::Topic(_) => f.write_str("a topic with an invalid name"),
             Self::TopicId(id) => write!(f, "topic {id}"),
+            Self::Exchange(name) => write!(f, "{name:?}"),
             Self::TransactionalId(id) => write!(f, "transactional id {:?}", id.as_str()),
             Self::Group(group) => write!(f, "group {:?}", group.as_str()),
         }
@@ -184,7 +187,7 @@ impl Session {
     ) -> Option<T> {
         Some(match resource {
             Resource::Cluster => check((ResourceType::Cluster, CLUSTER_NAME)),
-            Resource::Topic(name) => check((ResourceType::Topic, name)),
+            Resource::Topic(name) | Resource::Exchange(name) => check((ResourceType::Topic, name)),
             Resource::TopicId(id) => check((
                 ResourceType::Topic,
                 self.services.node.topic_name(id)?.as_str(),
@@ -245,6 +248,7 @@ fn check_not_reserved(
         (ResourceType::Topic, Operation::Read)
             if is_schedule_topic
                 || name == MetadataImage::OFFSETS_TOPIC
+                || name == MetadataImage::AMQP_TOPIC
                 || name == MetadataImage::TRANSACTIONS_TOPIC =>
         {
             return Err(BrokerError::new(

@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use prometheus_client::metrics::counter::Counter;
+use quipu_exchanges::Exchanges;
 use quipu_model::NodeId;
 use quipu_node::{Groups, LeaderTable, ReplicaListener, RunningReplica, Transactions};
 use quipu_queues::Queues;
@@ -22,6 +23,7 @@ pub(crate) struct LeadershipListener {
     pub(crate) leader_changes: Counter,
     pub(crate) groups: Arc<Groups>,
     pub(crate) queues: Arc<Queues>,
+    pub(crate) exchanges: Arc<Exchanges>,
     pub(crate) transactions: Arc<Transactions>,
 }
 
@@ -29,6 +31,7 @@ impl ReplicaListener for LeadershipListener {
     fn started(&self, running: &RunningReplica) {
         self.groups.on_replica_started(running);
         self.queues.on_replica_started(running);
+        self.exchanges.on_replica_started(running);
         self.transactions.on_replica_started(running);
         let node = self.node;
         let (links, leaders) = (Arc::clone(&self.links), Arc::clone(&self.leaders));

@@ -35,7 +35,7 @@ impl IdMask {
     }
 
     pub(super) fn apply(self, id: TopicId) -> TopicId {
-        match id == MetadataImage::OFFSETS_TOPIC_ID {
+        match id == MetadataImage::OFFSETS_TOPIC_ID || id == MetadataImage::AMQP_TOPIC_ID {
             true => id,
             false => TopicId::from_bytes(std::array::from_fn(|at| {
                 id.as_bytes()[at] ^ self.0.as_bytes()[at]

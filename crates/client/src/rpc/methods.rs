@@ -57,6 +57,10 @@ services! {
         ALTER_QUOTA = "AlterQuota"(AlterQuotaRequest) -> AlterQuotaResponse;
         LIST_QUOTAS = "ListQuotas"(ListQuotasRequest) -> ListQuotasResponse;
     }
+    amqp = "Amqp" {
+        DESCRIBE_AMQP = "DescribeAmqp"(DescribeAmqpRequest) -> DescribeAmqpResponse;
+        IMPORT_AMQP = "ImportAmqp"(ImportAmqpRequest) -> ImportAmqpResponse;
+    }
     groups = "Groups" {
         FIND_COORDINATOR = "FindCoordinator"(FindCoordinatorRequest) -> FindCoordinatorResponse;
         COMMIT_OFFSETS = "CommitOffsets"(CommitOffsetsRequest) -> CommitOffsetsResponse;

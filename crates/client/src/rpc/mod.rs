@@ -10,7 +10,9 @@ use std::sync::atomic::{AtomicU32, Ordering};
 
 use bytes::{Buf, BufMut, Bytes};
 use http::uri::PathAndQuery;
-pub(crate) use methods::{access, admin, groups, log, monitor, operations, queue, transactions};
+pub(crate) use methods::{
+    access, admin, amqp, groups, log, monitor, operations, queue, transactions,
+};
 use prost::DecodeError;
 use tonic::{
     Request, Status,

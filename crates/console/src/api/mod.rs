@@ -2,6 +2,7 @@
 
 mod cluster;
 mod groups;
+mod management;
 mod records;
 mod topics;
 
@@ -63,6 +64,13 @@ pub(crate) fn routes() -> Router<Arc<Console>> {
             post(groups::discard),
         )
         .fallback(async || Error::not_found("the API has no such path: see docs/http-api.md"))
+}
+
+/// Returns the routes that have RabbitMQ's paths.
+pub(crate) fn management_routes() -> Router<Arc<Console>> {
+    Router::new()
+        .route("/api/queues/{vhost}", get(management::queues))
+        .route("/api/queues/{vhost}/{name}", get(management::queue))
 }
 
 fn reply(body: impl Serialize) -> Result<Response> {

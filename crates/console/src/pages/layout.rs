@@ -12,11 +12,12 @@ use crate::{
 
 pub(super) type Page = Result<Html<String>>;
 
-const SECTIONS: [(&str, &str); 11] = [
+const SECTIONS: [(&str, &str); 12] = [
     ("/", "Overview"),
     ("/topics", "Topics"),
     ("/groups", "Groups"),
     ("/queues", "Queues"),
+    ("/amqp", "AMQP"),
     ("/subscriptions", "Push"),
     ("/dead-letters", "Dead letters"),
     ("/transactions", "Transactions"),

@@ -7,6 +7,7 @@ mod cluster;
 mod confirm;
 mod dead_letters;
 mod deliveries;
+mod exchanges;
 mod format;
 mod groups;
 mod layout;
@@ -48,6 +49,7 @@ pub(crate) fn routes() -> Router<Arc<Console>> {
         .route("/groups/{group}", get(groups::page))
         .route("/queues", get(queues::list))
         .route("/queues/{topic}/{group}", get(queues::page))
+        .route("/amqp", get(exchanges::page))
         .route("/dead-letters", get(dead_letters::list))
         .route("/dead-letters/{topic}/{group}", get(dead_letters::page))
         .route("/transactions", get(cluster::transactions))

@@ -148,6 +148,8 @@ fn admin_methods() -> Vec<Method> {
         ),
         method("Operations/DescribeActivity", &[cluster(Describe)], ()),
         method("Operations/RecoverPartitions", &[cluster(Alter)], ()),
+        method("Amqp/DescribeAmqp", &[], ()),
+        method("Amqp/ImportAmqp", &[cluster(AlterConfigs)], ()),
     ]
 }
 

@@ -1,0 +1,254 @@
+//! The deliveries of a channel, from their tags until their outcomes are stored.
+
+use std::{
+    collections::BTreeMap,
+    sync::{Arc, atomic::Ordering::Relaxed},
+    time::Duration,
+};
+
+use quipu_broker::api::{
+    Receipt, SettleAction, Settlement,
+    amqp::{LOCK_DURATION, Queue},
+};
+use tokio::{task::JoinSet, time::Instant};
+
+use crate::{
+    error::{Code, Result},
+    link::Link,
+    pump::Holder,
+};
+
+/// Further settlements of a holder wait, and then share a request.
+const MAX_REQUESTS: usize = 4;
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Verdict {
+    Accept,
+    /// The message becomes a dead letter.
+    Reject,
+    /// The delivery has failed.
+    Retry,
+    /// The message returns without a failure.
+    Requeue,
+    /// One of the previous two, depending on the queue.
+    Nack,
+}
+
+#[derive(Debug)]
+struct Open {
+    holder: Arc<Holder>,
+    receipt: Receipt,
+    locked_at: Instant,
+    /// The verdict in the open transaction.
+    pending: Option<Verdict>,
+}
+
+/// The next request of a holder.
+#[derive(Debug)]
+struct Request {
+    holder: Arc<Holder>,
+    settlements: Vec<Settlement>,
+    /// The credit of the messages that return. It waits for them, so that they come first again.
+    credit: u32,
+}
+
+#[derive(Debug)]
+pub(super) struct Deliveries {
+    link: Arc<Link>,
+    last_tag: u64,
+    open: BTreeMap<u64, Open>,
+    unsent: Vec<Request>,
+    requests: JoinSet<()>,
+}
+
+impl Deliveries {
+    pub(super) fn new(link: &Arc<Link>) -> Self {
+        Self {
+            link: Arc::clone(link),
+            last_tag: 0,
+            open: BTreeMap::new(),
+            unsent: Vec::new(),
+            requests: JoinSet::new(),
+        }
+    }
+
+    pub(super) fn has_open(&self) -> bool {
+        !self.open.is_empty()
+    }
+
+    /// Returns the tag of a new delivery.
+    pub(super) fn add(
+        &mut self,
+        holder: &Arc<Holder>,
+        receipt: Receipt,
+        no_ack: bool,
+        now: Instant,
+    ) -> u64 {
+        self.last_tag += 1;
+        match no_ack {
+            true => self.settle(holder, receipt, Verdict::Accept),
+            false => drop(self.open.insert(
+                self.last_tag,
+                Open {
+                    holder: Arc::clone(holder),
+                    receipt,
+                    locked_at: now,
+                    pending: None,
+                },
+            )),
+        }
+        self.last_tag
+    }
+
+    fn request_of(&mut self, holder: &Arc<Holder>) -> &mut Request {
+        let index = self
+            .unsent
+            .iter()
+            .rposition(|it| Arc::ptr_eq(&it.holder, holder))
+            .unwrap_or_else(|| {
+                self.unsent.push(Request {
+                    holder: Arc::clone(holder),
+                    settlements: Vec::new(),
+                    credit: 0,
+                });
+                self.unsent.len() - 1
+            });
+        &mut self.unsent[index]
+    }
+
+    pub(super) fn settle(&mut self, holder: &Arc<Holder>, receipt: Receipt, verdict: Verdict) {
+        let action = match verdict {
+            Verdict::Accept => SettleAction::Accept,
+            Verdict::Reject => SettleAction::Reject {
+                cause: Queue::REJECTED.to_owned(),
+            },
+            Verdict::Requeue => SettleAction::Requeue,
+            Verdict::Nack if !holder.queue.options.counts_requeues() => SettleAction::Requeue,
+            Verdict::Nack | Verdict::Retry => SettleAction::Retry {
+                delay: Some(Duration::ZERO),
+                cause: String::new(),
+            },
+        };
+        let request = self.request_of(holder);
+        request.settlements.push(Settlement { receipt, action });
+        match verdict {
+            Verdict::Accept | Verdict::Reject => holder.give_credit(1),
+            _ => request.credit += 1,
+        }
+    }
+
+    /// Applies `basic.ack`, `basic.nack` or `basic.reject`. With `multiple`, tag 0 means all.
+    pub(super) fn decide(
+        &mut self,
+        tag: u64,
+        multiple: bool,
+        verdict: Verdict,
+        is_transactional: bool,
+    ) -> Result<()> {
+        let is_all = multiple && tag == 0;
+        if !is_all && self.open.get(&tag).is_none_or(|it| it.pending.is_some()) {
+            return Err(Code::PreconditionFailed.error(format!("unknown delivery tag {tag}")));
+        }
+        let tags = (if multiple { 0 } else { tag })..=(if is_all { u64::MAX } else { tag });
+        if is_transactional {
+            self.open
+                .range_mut(tags)
+                .for_each(|(_, it)| it.pending = it.pending.or(Some(verdict)));
+            return Ok(());
+        }
+        while let Some(open) = self
+            .open
+            .range(tags.clone())
+            .next()
+            .map(|it| *it.0)
+            .and_then(|tag| self.open.remove(&tag))
+        {
+            self.settle(&open.holder, open.receipt, verdict);
+        }
+        Ok(())
+    }
+
+    pub(super) async fn commit(&mut self) {
+        for (_, open) in self
+            .open
+            .extract_if(.., |_, it| it.pending.is_some())
+            .collect::<Vec<_>>()
+        {
+            self.settle(
+                &open.holder,
+                open.receipt,
+                open.pending.unwrap_or(Verdict::Requeue),
+            );
+        }
+        self.finish().await;
+    }
+
+    pub(super) fn roll_back(&mut self) {
+        self.open.values_mut().for_each(|it| it.pending = None);
+    }
+
+    pub(super) async fn return_all(&mut self, verdict: Verdict) {
+        for open in std::mem::take(&mut self.open).into_values() {
+            self.settle(&open.holder, open.receipt, verdict);
+        }
+        self.finish().await;
+    }
+
+    /// Restarts the locks that are older than `age`.
+    pub(super) fn renew(&mut self, age: Duration) {
+        let (now, mut open) = (Instant::now(), std::mem::take(&mut self.open));
+        for it in open.values_mut().filter(|it| now - it.locked_at >= age) {
+            it.locked_at = now;
+            let action = SettleAction::Extend(Some(LOCK_DURATION));
+            self.request_of(&it.holder).settlements.push(Settlement {
+                receipt: it.receipt,
+                action,
+            });
+        }
+        self.open = open;
+    }
+
+    /// Starts the requests that may start. The limit is for each holder, so that a queue without a
+    /// leader does not delay the others.
+    pub(super) fn send(&mut self) {
+        for Request {
+            holder,
+            settlements,
+            credit,
+        } in self
+            .unsent
+            .extract_if(.., |it| it.holder.requests.load(Relaxed) < MAX_REQUESTS)
+        {
+            let link = Arc::clone(&self.link);
+            holder.requests.fetch_add(1, Relaxed);
+            self.requests.spawn(async move {
+                link.calls()
+                    .settle(&holder.queue, &holder.member, settlements)
+                    .await;
+                holder.give_credit(credit);
+                holder.requests.fetch_sub(1, Relaxed);
+            });
+        }
+    }
+
+    /// Resolves when a request has ended. This method is cancel safe.
+    pub(super) async fn request_ended(&mut self) {
+        match self.requests.join_next().await {
+            Some(Ok(())) => {}
+            Some(Err(_)) => self.link.fail(
+                Code::InternalError
+                    .error("a settlement has failed: the broker's log has the cause"),
+            ),
+            None => std::future::pending().await,
+        }
+    }
+
+    /// Waits until all outcomes are stored.
+    pub(super) async fn finish(&mut self) {
+        self.send();
+        while !self.requests.is_empty() {
+            self.request_ended().await;
+            self.send();
+        }
+    }
+}

@@ -1,0 +1,181 @@
+//! The task of a consumer: takes messages from its queue while it has credit.
+
+use std::{
+    sync::{Arc, atomic::AtomicUsize},
+    time::Duration,
+};
+
+use quipu_broker::api::{
+    MemberId,
+    amqp::{ConsumerEnd, Deliveries, ExchangeError, Queue, Receiver, Refusal, Registration},
+};
+use tokio::{
+    sync::{OwnedMutexGuard, mpsc, oneshot},
+    time::sleep,
+};
+use tokio_util::sync::CancellationToken;
+
+use crate::{
+    credit::Credit,
+    error::{Code, Error},
+    link::{Link, Turns},
+};
+
+const MAX_MESSAGES: u32 = 1024;
+const RETRY_BACKOFF: Duration = Duration::from_millis(250);
+
+/// The member of a queue that holds the locks of deliveries.
+#[derive(Debug)]
+pub(crate) struct Holder {
+    pub(crate) queue: Arc<Queue>,
+    pub(crate) member: MemberId,
+    /// The credit of the consumer and of its channel. `None` if no limit applies to the deliveries.
+    pub(crate) credits: Option<(Credit, Arc<Credit>)>,
+    /// The number of its requests with settlements that are in flight.
+    pub(crate) requests: AtomicUsize,
+}
+
+impl Holder {
+    pub(crate) fn new(queue: Arc<Queue>, credits: Option<(Credit, Arc<Credit>)>) -> Arc<Self> {
+        Arc::new(Self {
+            queue,
+            member: MemberId::generate("amqp"),
+            credits,
+            requests: AtomicUsize::new(0),
+        })
+    }
+
+    fn take_credit(&self, most: u32) -> u32 {
+        let Some((own, channel)) = &self.credits else {
+            return most;
+        };
+        let wanted = own.take(most);
+        let granted = channel.take(wanted);
+        own.give_back(wanted - granted);
+        granted
+    }
+
+    pub(crate) fn give_credit(&self, count: u32) {
+        if let Some((own, channel)) = &self.credits {
+            own.give_back(count);
+            channel.give_back(count);
+        }
+    }
+}
+
+#[derive(Debug)]
+pub(crate) struct Event {
+    pub(crate) tag: Arc<str>,
+    pub(crate) holder: Arc<Holder>,
+    pub(crate) kind: EventKind,
+}
+
+#[derive(Debug)]
+pub(crate) enum EventKind {
+    /// The pump continues when the sender is dropped.
+    Taken(Deliveries, oneshot::Sender<()>),
+    QueueDeleted,
+    Failed(Error),
+}
+
+pub(crate) struct Pump {
+    pub(crate) link: Arc<Link>,
+    pub(crate) tag: Arc<str>,
+    pub(crate) holder: Arc<Holder>,
+    pub(crate) registration: Arc<Registration>,
+    pub(crate) events: mpsc::UnboundedSender<Event>,
+    pub(crate) stop: CancellationToken,
+}
+
+impl Pump {
+    pub(crate) async fn run(self, receiver: Receiver) {
+        let kind = tokio::select! {
+            result = self.pump(receiver) => match result {
+                None => return,
+                Some(error) if error.refusal == Refusal::NotFound => EventKind::QueueDeleted,
+                Some(error) => EventKind::Failed(error.into()),
+            },
+            end = Box::pin(self.registration.ended()) => match end {
+                ConsumerEnd::QueueDeleted => EventKind::QueueDeleted,
+                ConsumerEnd::Forgotten => EventKind::Failed(Code::ConnectionForced.error("the cluster has not reached this node for some time, and has ended its consumers: connect again")),
+            },
+        };
+        self.report(kind);
+    }
+
+    fn report(&self, kind: EventKind) {
+        // The channel waits for the end of its pumps.
+        drop(self.events.send(Event {
+            tag: Arc::clone(&self.tag),
+            holder: Arc::clone(&self.holder),
+            kind,
+        }));
+    }
+
+    /// Returns `None` when it is stopped. That does not interrupt a request, whose messages would
+    /// stay locked.
+    async fn pump(&self, mut receiver: Receiver) -> Option<ExchangeError> {
+        self.stop
+            .run_until_cancelled(Box::pin(self.registration.activated()))
+            .await?;
+        // A consumer with rivals starts with one message and doubles that while the queue has more,
+        // so that it does not take a short backlog alone.
+        let (mut share, turns) = (None, self.link.shared.turns_of(&self.holder.queue));
+        loop {
+            let has_rivals = self.registration.has_rivals();
+            let most = if has_rivals {
+                share.unwrap_or(1)
+            } else {
+                MAX_MESSAGES
+            };
+            let waiting = self.wait(
+                &mut receiver,
+                Some(&turns).filter(|_| has_rivals && share.is_none()),
+                most,
+            );
+            let (turn, granted) = self.stop.run_until_cancelled(waiting).await?;
+            let result = receiver.take(granted).await;
+            drop(turn);
+            let count = result.as_ref().map_or(0, |it| it.messages.len() as u32);
+            self.holder.give_credit(granted - count);
+            share = (count == granted).then(|| (2 * count).min(MAX_MESSAGES));
+            match result {
+                Ok(_) if count == 0 => {}
+                Ok(taken) => {
+                    let (sent, is_sent) = oneshot::channel();
+                    self.report(EventKind::Taken(taken, sent));
+                    let _ = self.stop.run_until_cancelled(is_sent).await?;
+                }
+                Err(error) if error.refusal == Refusal::Unavailable => {
+                    self.stop.run_until_cancelled(sleep(RETRY_BACKOFF)).await?
+                }
+                Err(error) => return Some(error),
+            }
+        }
+    }
+
+    /// Waits until the client can take messages and the queue may have some. Returns the credit.
+    async fn wait(
+        &self,
+        receiver: &mut Receiver,
+        turns: Option<&Arc<Turns>>,
+        most: u32,
+    ) -> (Option<OwnedMutexGuard<()>>, u32) {
+        loop {
+            if let Some((own, channel)) = &self.holder.credits {
+                own.is_free().await;
+                channel.is_free().await;
+            }
+            self.link.outbox.has_room().await;
+            let turn = match turns {
+                Some(turns) => Some(Arc::clone(turns).lock_owned().await),
+                None => None,
+            };
+            receiver.ready().await;
+            match self.holder.take_credit(most) {
+                0 => {}
+                granted => return (turn, granted),
+            }
+        }
+    }
+}

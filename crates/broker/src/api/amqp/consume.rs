@@ -1,0 +1,165 @@
+//! Receives and settles the messages of replicated and volatile queues alike.
+
+use std::{sync::Arc, time::Duration};
+
+use futures::future::BoxFuture;
+use quipu_coordinator::{group::MemberId, queue::Settlement};
+use quipu_exchanges::{Delivery, ExchangeError, NewConsumer, Queue, Registration};
+use quipu_metadata::Traffic;
+use quipu_node::MemoryPermit;
+use quipu_queues::QueueMember;
+use tokio::time::{Instant, sleep};
+
+use super::{AmqpCalls, Reply};
+use crate::api::{QueueReceiver, Session};
+
+/// The duration of a lock, whatever the settings of its group are.
+pub const LOCK_DURATION: Duration = Duration::from_secs(30);
+const MAX_RESERVED_BYTES: usize = 1 << 20;
+
+/// Locks the messages of a queue for one member.
+#[derive(Debug)]
+pub struct Receiver {
+    session: Arc<Session>,
+    queue: Arc<Queue>,
+    /// `None` for a volatile queue.
+    replicated: Option<Box<QueueReceiver>>,
+}
+
+#[derive(Debug)]
+pub struct Deliveries {
+    pub messages: Vec<Delivery>,
+    /// Keep it until the messages are sent.
+    pub memory: Option<MemoryPermit>,
+}
+
+impl Receiver {
+    /// # Errors
+    /// Returns an error if the client may not read the queue, or if it is gone or a stream.
+    pub fn new(
+        session: &Arc<Session>,
+        queue: &Arc<Queue>,
+        member: &MemberId,
+    ) -> Result<Self, ExchangeError> {
+        session.amqp(&queue.vhost).check_reader(queue)?;
+        queue.check_readable()?;
+        let replicated = queue.volatile_on().is_none().then(|| {
+            let member = QueueMember {
+                queue: queue.resource.clone(),
+                id: member.clone(),
+                lock_duration: Some(LOCK_DURATION),
+                batch_keys: false,
+            };
+            session.queues().queue_receiver(member).map(Box::new)
+        });
+        Ok(Self {
+            session: Arc::clone(session),
+            queue: Arc::clone(queue),
+            replicated: replicated.transpose().map_err(|it| queue.explain(it))?,
+        })
+    }
+
+    /// Resolves when [`Receiver::take`] may find messages or fail. This method is cancel safe.
+    pub fn ready(&mut self) -> BoxFuture<'_, ()> {
+        match &mut self.replicated {
+            Some(receiver) => Box::pin(receiver.ready()),
+            None => Box::pin(async {
+                let throttle = self.session.records().throttle_time(Traffic::Fetch);
+                if !throttle.is_zero() {
+                    sleep(throttle).await;
+                }
+                self.session
+                    .unrestricted()
+                    .exchanges
+                    .volatile_ready(&self.queue)
+                    .await;
+            }),
+        }
+    }
+
+    /// Locks available messages for 30 seconds, and charges them to the client's quota. If the
+    /// future is dropped, messages may stay locked until then.
+    pub fn take(&mut self, max_messages: u32) -> Reply<'_, Deliveries> {
+        Box::pin(async move {
+            let (calls, queue) = (self.session.amqp(&self.queue.vhost), &*self.queue);
+            let taken = match &mut self.replicated {
+                Some(receiver) => {
+                    let taken = receiver
+                        .take(max_messages)
+                        .await
+                        .map_err(|it| queue.explain(it))?;
+                    let messages = taken.messages.into_iter().map(|it| Delivery::of(it, queue));
+                    Deliveries {
+                        messages: messages.collect(),
+                        memory: taken.memory,
+                    }
+                }
+                None => {
+                    calls.check_reader(queue)?;
+                    let messages = calls.exchanges().take_volatile(queue, max_messages).await?;
+                    let bytes: usize = messages.iter().map(|it| it.message.body.len()).sum();
+                    self.session.records().charge_fetch(bytes);
+                    let memory = self
+                        .session
+                        .memory()
+                        .reserve_for_response(bytes.min(MAX_RESERVED_BYTES))
+                        .await?;
+                    Deliveries {
+                        messages,
+                        memory: Some(memory),
+                    }
+                }
+            };
+            calls
+                .metrics()
+                .delivered
+                .inc_by(taken.messages.len() as u64);
+            Ok(taken)
+        })
+    }
+}
+
+impl<'a> AmqpCalls<'a> {
+    /// Adds a consumer to a queue.
+    pub fn register(self, queue: Arc<Queue>, mut new: NewConsumer) -> Reply<'a, Registration> {
+        Box::pin(async move {
+            self.check_reader(&queue)?;
+            let caller = self.session.caller();
+            new.client = format!("{}@{}", caller.principal().name(), caller.address());
+            self.exchanges().register(queue, new).await
+        })
+    }
+
+    /// Stores the outcomes of deliveries. It retries for as long as their locks can last. A message
+    /// whose outcome is not stored is delivered again.
+    pub fn settle(
+        self,
+        queue: &'a Queue,
+        member: &'a MemberId,
+        mut settlements: Vec<Settlement>,
+    ) -> BoxFuture<'a, ()> {
+        Box::pin(async move {
+            if queue.volatile_on().is_some() {
+                return self.exchanges().settle_volatile(queue, settlements).await;
+            }
+            let (deadline, node) = (
+                Instant::now() + LOCK_DURATION,
+                &self.session.unrestricted().node,
+            );
+            while !settlements.is_empty() && Instant::now() < deadline && !node.stop.is_cancelled()
+            {
+                let results = self
+                    .session
+                    .queues()
+                    .settle(&queue.resource, member, settlements.clone())
+                    .await;
+                let mut results = results.unwrap_or_default().into_iter();
+                settlements.retain(|_| {
+                    results
+                        .next()
+                        .is_some_and(|it| it.is_err_and(|it| it.reason.is_retryable()))
+                });
+            }
+        })
+    }
+}

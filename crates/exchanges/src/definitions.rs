@@ -1,0 +1,245 @@
+//! Reads the definitions that RabbitMQ exports.
+
+use bytes::Bytes;
+use quipu_proto::internal::v1::{AmqpBinding, AmqpExchange, AmqpPolicy};
+use serde_json::{Map, Value as Json};
+
+use crate::{
+    error::{ExchangeError, Refusal},
+    json,
+    lifecycle::Declaration,
+    names::predefined,
+    options::{KNOWN_ARGUMENTS, SHARED_TOPIC},
+    routing::ALTERNATE,
+    table::Table,
+};
+
+/// The lists that become entries, in the order in which they depend on each other.
+const SECTIONS: [&str; 5] = ["vhosts", "policies", "exchanges", "queues", "bindings"];
+const UNUSED_SECTIONS: [(&str, &str); 5] = [
+    (
+        "users",
+        "their password hashes cannot be converted: create them with `quipu user create`",
+    ),
+    ("permissions", "create ACLs with `quipu acl`"),
+    ("topic_permissions", "ACLs apply to whole exchanges"),
+    (
+        "parameters",
+        "Quipu has no shovels, federation or operator policies",
+    ),
+    ("global_parameters", "Quipu does not use them"),
+];
+
+#[derive(Clone, Debug)]
+pub enum Definition {
+    Vhost,
+    Policy(AmqpPolicy),
+    Exchange(AmqpExchange),
+    Queue(Declaration),
+    Binding(AmqpBinding),
+}
+
+#[derive(Debug, Default)]
+pub struct Definitions {
+    /// Each with its vhost.
+    pub entries: Vec<(String, Definition)>,
+    /// One sentence for each part that has no effect.
+    pub skipped: Vec<String>,
+}
+
+struct Fields<'a> {
+    object: &'a Map<String, Json>,
+    /// The place in the file.
+    place: String,
+}
+
+fn invalid(message: String) -> ExchangeError {
+    Refusal::Precondition.error(message)
+}
+
+impl Fields<'_> {
+    fn get<T>(
+        &self,
+        name: &str,
+        default: Option<T>,
+        expected: &str,
+        read: impl Fn(&Json) -> Option<T>,
+    ) -> Result<T, ExchangeError> {
+        let value = match self.object.get(name) {
+            None | Some(Json::Null) => default,
+            Some(given) => read(given),
+        };
+        value.ok_or_else(|| invalid(format!("{} needs \"{name}\" as {expected}", self.place)))
+    }
+
+    fn text(&self, name: &str, default: Option<&str>) -> Result<String, ExchangeError> {
+        let read = |it: &Json| {
+            it.as_str()
+                .filter(|it| it.len() <= u8::MAX.into())
+                .map(str::to_owned)
+        };
+        self.get(
+            name,
+            default.map(str::to_owned),
+            "a string of at most 255 bytes",
+            read,
+        )
+    }
+
+    fn name(&self) -> Result<String, ExchangeError> {
+        Some(self.text("name", None)?)
+            .filter(|it| !it.is_empty())
+            .ok_or_else(|| invalid(format!("{} has an empty name", self.place)))
+    }
+
+    fn flag(&self, name: &str, default: bool) -> Result<bool, ExchangeError> {
+        self.get(name, Some(default), "true or false", Json::as_bool)
+    }
+
+    /// Erlang writes an empty object as an empty list.
+    fn object(&self, name: &str) -> Result<Map<String, Json>, ExchangeError> {
+        let read = |it: &Json| {
+            it.as_object()
+                .cloned()
+                .or_else(|| it.as_array()?.is_empty().then(Map::new))
+        };
+        self.get(name, Some(Map::new()), "an object", read)
+    }
+
+    fn table(&self, fields: &Map<String, Json>) -> Result<Table, ExchangeError> {
+        Table::parse(json::to_table(fields).bytes().clone())
+            .map_err(|error| invalid(format!("{}: {error}", self.place)))
+    }
+
+    fn arguments(&self) -> Result<Bytes, ExchangeError> {
+        Ok(self.table(&self.object("arguments")?)?.bytes().clone())
+    }
+}
+
+impl Definitions {
+    /// Reads the whole text before anything is created. `vhost` is that of entries that name none.
+    ///
+    /// # Errors
+    /// Returns an error if the text is not a definitions file.
+    pub fn parse(text: &str, vhost: &str) -> Result<Self, ExchangeError> {
+        let file: Json = serde_json::from_str(text.trim_start_matches('\u{feff}'))
+            .map_err(|error| invalid(format!("the definitions are not JSON: {error}")))?;
+        let file = file
+            .as_object()
+            .filter(|file| SECTIONS.iter().any(|it| file.contains_key(*it)));
+        let file = file.ok_or_else(|| invalid(format!("the definitions have none of the lists {}: export them with `rabbitmqctl export_definitions`", SECTIONS.join(", "))))?;
+        let mut all = Self::default();
+        for section in SECTIONS {
+            let Some(list) = file.get(section).filter(|it| !it.is_null()) else {
+                continue;
+            };
+            let list = list
+                .as_array()
+                .ok_or_else(|| invalid(format!("\"{section}\" is not a list")))?;
+            for (index, item) in list.iter().enumerate() {
+                let place = format!("entry {} of \"{section}\"", index + 1);
+                let object = item
+                    .as_object()
+                    .ok_or_else(|| invalid(format!("{place} is not an object")))?;
+                all.add(section, &Fields { object, place }, vhost)?;
+            }
+        }
+        for (section, reason) in UNUSED_SECTIONS {
+            if let Some(list) = file
+                .get(section)
+                .and_then(Json::as_array)
+                .filter(|it| !it.is_empty())
+            {
+                all.skipped
+                    .push(format!("\"{section}\" ({}): {reason}", list.len()));
+            }
+        }
+        Ok(all)
+    }
+
+    fn add(
+        &mut self,
+        section: &str,
+        fields: &Fields<'_>,
+        vhost: &str,
+    ) -> Result<(), ExchangeError> {
+        let mut vhost = fields.text("vhost", Some(vhost))?;
+        let definition = match section {
+            "vhosts" => {
+                vhost = fields.name()?;
+                Definition::Vhost
+            }
+            "policies" => Definition::Policy(self.policy(fields)?),
+            "exchanges" if predefined(&fields.text("name", None)?).is_some() => return Ok(()),
+            "exchanges" => Definition::Exchange(AmqpExchange {
+                name: fields.name()?,
+                r#type: fields.text("type", None)?,
+                durable: fields.flag("durable", true)?,
+                auto_delete: fields.flag("auto_delete", false)?,
+                internal: fields.flag("internal", false)?,
+                arguments: fields.arguments()?,
+            }),
+            "queues" => Definition::Queue(Declaration {
+                name: fields.name()?,
+                durable: fields.flag("durable", true)?,
+                auto_delete: fields.flag("auto_delete", false)?,
+                arguments: Table::stored(&fields.arguments()?),
+                ..Declaration::default()
+            }),
+            _ => Definition::Binding(AmqpBinding {
+                source: fields.text("source", None)?,
+                destination: fields.text("destination", None)?,
+                is_to_exchange: fields.get(
+                    "destination_type",
+                    Some(false),
+                    "\"queue\" or \"exchange\"",
+                    |it| {
+                        ["queue", "exchange"]
+                            .iter()
+                            .position(|word| it == word)
+                            .map(|at| at == 1)
+                    },
+                )?,
+                routing_key: fields.text("routing_key", Some(""))?,
+                arguments: fields.arguments()?,
+            }),
+        };
+        self.entries.push((vhost, definition));
+        Ok(())
+    }
+
+    fn policy(&mut self, fields: &Fields<'_>) -> Result<AmqpPolicy, ExchangeError> {
+        let (name, mut arguments) = (fields.name()?, Map::new());
+        for (key, value) in fields.object("definition")? {
+            match format!("x-{key}") {
+                _ if key == ALTERNATE => drop(arguments.insert(key, value)),
+                argument if KNOWN_ARGUMENTS.contains(&&*argument) && argument != SHARED_TOPIC => {
+                    drop(arguments.insert(argument, value))
+                }
+                _ => self.skipped.push(format!(
+                    "{key:.64?} in policy {name:?}: it has no effect in Quipu"
+                )),
+            }
+        }
+        const TARGETS: [&str; 6] = [
+            "all",
+            "exchanges",
+            "queues",
+            "classic_queues",
+            "quorum_queues",
+            "streams",
+        ];
+        let target = |it: &Json| TARGETS.into_iter().find(|word| it == word);
+        Ok(AmqpPolicy {
+            name,
+            pattern: fields.get("pattern", None, "a string", |it| {
+                it.as_str().map(str::to_owned)
+            })?,
+            applies_to: fields
+                .get("apply-to", Some("all"), &TARGETS.join(" or "), target)?
+                .to_owned(),
+            priority: fields.get("priority", Some(0), "an integer", Json::as_i64)?,
+            arguments: fields.table(&arguments)?.bytes().clone(),
+        })
+    }
+}

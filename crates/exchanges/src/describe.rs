@@ -1,0 +1,160 @@
+//! Describes the topology for the CLI, the console and the management routes.
+
+use std::{sync::Arc, time::Duration};
+
+use bytes::Bytes;
+use futures::{StreamExt, stream};
+use quipu_proto::v1::{self, DescribeAmqpResponse};
+use tokio::time::timeout;
+
+use crate::{
+    error::ExchangeError, exchanges::Exchanges, json, queue::Queue, table::Table, topology::Vhost,
+};
+
+/// The time after which a queue is listed without its counts.
+const COUNT_TIMEOUT: Duration = Duration::from_secs(2);
+const MAX_CONCURRENT_COUNTS: usize = 64;
+
+/// Later tables take precedence.
+fn to_json(tables: &[&Bytes]) -> String {
+    let fields = tables
+        .iter()
+        .flat_map(|it| json::of_table(&Table::stored(it)));
+    serde_json::Value::Object(fields.collect()).to_string()
+}
+
+impl Exchanges {
+    /// Returns the topology without its queues, and the queues. An empty name selects all vhosts.
+    ///
+    /// # Errors
+    /// Returns an error if the vhost does not exist, or if the topology is unavailable.
+    pub async fn describe(
+        &self,
+        only: &str,
+    ) -> Result<(DescribeAmqpResponse, Vec<Arc<Queue>>), ExchangeError> {
+        self.check_supported()?;
+        self.refresh().await?;
+        if !only.is_empty() {
+            self.open_vhost(only).await?;
+        }
+        let (mut all, mut queues, topology) = (
+            DescribeAmqpResponse::default(),
+            Vec::new(),
+            self.topology.read(),
+        );
+        for (name, vhost) in topology
+            .vhosts()
+            .into_iter()
+            .filter(|it| only.is_empty() || it.0 == only)
+        {
+            add_vhost(&mut all, name, vhost);
+            queues.extend(vhost.queues.values().filter(|it| it.is_live()).cloned());
+        }
+        queues.sort_by(|a, b| (&a.vhost, a.name()).cmp(&(&b.vhost, b.name())));
+        all.exchanges
+            .sort_by(|a, b| (&a.vhost, &a.name).cmp(&(&b.vhost, &b.name)));
+        all.consumers
+            .sort_by(|a, b| (&a.vhost, &a.queue).cmp(&(&b.vhost, &b.queue)));
+        all.bindings.sort_by_cached_key(|it| {
+            [
+                &it.vhost,
+                &it.source,
+                &it.destination,
+                &it.routing_key,
+                &it.arguments,
+            ]
+            .map(String::clone)
+        });
+        Ok((all, queues))
+    }
+
+    /// Describes queues with their counts.
+    pub async fn describe_queues(&self, queues: Vec<Arc<Queue>>) -> Vec<v1::AmqpQueue> {
+        let describing = queues.into_iter().map(|queue| async move {
+            let counts = timeout(COUNT_TIMEOUT, self.counts(&queue, false))
+                .await
+                .ok()
+                .and_then(Result::ok);
+            v1::AmqpQueue {
+                vhost: queue.vhost.clone(),
+                name: queue.name().to_owned(),
+                topic: queue
+                    .volatile_on()
+                    .map_or_else(|| queue.resource.topic.to_string(), |_| String::new()),
+                node: queue.volatile_on().map_or(0, |it| it.get()),
+                exclusive: queue.is_exclusive(),
+                auto_delete: queue.stored.auto_delete,
+                arguments: to_json(&[&queue.stored.policy, &queue.stored.arguments]),
+                waiting: counts.map(|it| it.waiting),
+                locked: counts.map(|it| it.locked),
+                consumers: counts.map(|it| it.consumers),
+            }
+        });
+        stream::iter(describing.collect::<Vec<_>>())
+            .buffered(MAX_CONCURRENT_COUNTS)
+            .collect()
+            .await
+    }
+
+    /// Returns the number of this node's volatile queues, and their approximate memory in bytes.
+    pub fn volatile_usage(&self) -> (usize, usize) {
+        self.volatile.usage()
+    }
+}
+
+fn add_vhost(all: &mut DescribeAmqpResponse, name: &str, vhost: &Vhost) {
+    all.vhosts.push(name.to_owned());
+    all.exchanges
+        .extend(vhost.exchanges.values().map(|it| v1::AmqpExchange {
+            vhost: name.to_owned(),
+            name: it.name.clone(),
+            r#type: it.r#type.clone(),
+            auto_delete: it.auto_delete,
+            internal: it.internal,
+            arguments: to_json(&[&it.arguments]),
+        }));
+    let bindings = vhost
+        .bindings
+        .values()
+        .flat_map(|it| it.by_key.values())
+        .flat_map(|it| it.values());
+    all.bindings.extend(bindings.map(|it| v1::AmqpBinding {
+        vhost: name.to_owned(),
+        source: it.source.clone(),
+        destination: it.destination.clone(),
+        is_to_exchange: it.is_to_exchange,
+        routing_key: it.routing_key.clone(),
+        arguments: to_json(&[&it.arguments]),
+    }));
+    for (queue, consumers) in &vhost.consumers {
+        let is_single = vhost
+            .queues
+            .get(queue)
+            .is_some_and(|it| it.options.has_single_consumer);
+        all.consumers
+            .extend(
+                consumers
+                    .values()
+                    .enumerate()
+                    .map(|(position, it)| v1::AmqpConsumer {
+                        vhost: name.to_owned(),
+                        queue: queue.clone(),
+                        tag: it.tag.clone(),
+                        node: it.owner.map_or(0, |it| it.node),
+                        client: it.client.clone(),
+                        prefetch: it.prefetch,
+                        exclusive: it.exclusive,
+                        is_active: !is_single || position == 0,
+                    }),
+            );
+    }
+    all.policies
+        .extend(vhost.policies.values().map(|(it, _)| v1::AmqpPolicy {
+            vhost: name.to_owned(),
+            name: it.name.clone(),
+            pattern: it.pattern.clone(),
+            applies_to: it.applies_to.clone(),
+            priority: it.priority,
+            arguments: to_json(&[&it.arguments]),
+        }));
+}

@@ -1,0 +1,375 @@
+//! Finds, declares, measures, purges and deletes queues.
+
+use std::sync::Arc;
+
+use bytes::Bytes;
+use quipu_metadata::{Author, BrokerError};
+use quipu_proto::{
+    internal::v1::{AmqpQueue, amqp_entry, amqp_queue::State},
+    peer::v1::volatile_call::Operation,
+};
+
+use tokio::time::sleep;
+
+use crate::{
+    entries::put,
+    error::{ExchangeError, Refusal},
+    exchanges::{Exchanges, new_id},
+    names::{self, DEFAULT_VHOST, queue_resource},
+    options::{KNOWN_ARGUMENTS, Kind},
+    queue::Queue,
+    routes::{MAX_ATTEMPTS, check_flag, check_same, check_unreserved},
+    sync::RETRY_BACKOFF,
+    table::{Table, Value},
+};
+
+/// The connection of an exclusive queue may be closing, if its client has just reconnected.
+const LOCKED_ATTEMPTS: usize = 8;
+/// The parameters of `queue.declare`.
+#[derive(Clone, Debug, Default)]
+pub struct Declaration {
+    /// Empty for a server-named queue.
+    pub name: String,
+    pub durable: bool,
+    pub exclusive: bool,
+    pub auto_delete: bool,
+    pub arguments: Table,
+    /// The id of the declaring connection.
+    pub connection: u64,
+}
+
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Counts {
+    pub waiting: u64,
+    pub locked: u64,
+    pub consumers: u32,
+}
+
+pub(crate) type Authorize<'a> = &'a (dyn Fn(&Queue) -> Result<(), BrokerError> + Sync);
+
+fn check_equivalent(new: &Queue, known: &Queue) -> Result<(), ExchangeError> {
+    let subject = &known.to_string();
+    if new.stored.connection != known.stored.connection {
+        return Err(known.locked());
+    }
+    // A queue of another protocol has no flags, and is as durable as any.
+    if known.owns_topic() || known.volatile_on().is_some() {
+        check_flag(subject, "durable", new.stored.durable, known.stored.durable)?;
+        let kind = |it: &Queue| Some(Value::text(format!("{:?}", it.options.kind).to_lowercase()));
+        check_same(subject, "x-queue-type", kind(new), kind(known))?;
+    }
+    check_flag(
+        subject,
+        "auto_delete",
+        new.stored.auto_delete,
+        known.stored.auto_delete,
+    )?;
+    let argument = |it: &Queue, name| Table::stored(&it.stored.arguments).get(name);
+    KNOWN_ARGUMENTS
+        .iter()
+        .try_for_each(|name| check_same(subject, name, argument(new, name), argument(known, name)))
+}
+
+impl Exchanges {
+    /// Returns a queue that needs no entry: one that another protocol has created.
+    pub(crate) fn foreign_queue(&self, vhost: &str, name: &str) -> Option<Arc<Queue>> {
+        let (resource, image) = (
+            queue_resource(vhost, name).ok()?,
+            self.node.metadata.image(),
+        );
+        let topic = image
+            .topic(&resource.topic)
+            .filter(|_| vhost == DEFAULT_VHOST)?;
+        let configs = &image.group_configs;
+        if !configs.is_queue(topic.id, &resource.group)
+            || configs.config(&resource.group).queue.follows_amqp
+        {
+            return None;
+        }
+        let id = topic
+            .id
+            .as_bytes()
+            .last_chunk()
+            .map_or(1, |it| u64::from_be_bytes(*it));
+        let stored = AmqpQueue {
+            name: name.to_owned(),
+            id,
+            durable: true,
+            ..AmqpQueue::default()
+        };
+        Queue::new(vhost, stored, 0).ok().map(Arc::new)
+    }
+
+    /// Returns the current state of a queue, which may be one that is being created or deleted.
+    pub async fn look_up(
+        &self,
+        vhost: &str,
+        name: &str,
+    ) -> Result<Option<Arc<Queue>>, ExchangeError> {
+        if let Some(node) = names::node_in(name) {
+            return self.find_volatile(vhost, name, node).await;
+        }
+        self.refresh().await?;
+        let known = self.topology.read().queue(vhost, name);
+        Ok(known.or_else(|| self.foreign_queue(vhost, name)))
+    }
+
+    /// # Errors
+    /// Returns an error if the queue does not exist.
+    pub async fn find_queue(&self, vhost: &str, name: &str) -> Result<Arc<Queue>, ExchangeError> {
+        self.ensure_current().await?;
+        let known = self
+            .topology
+            .read()
+            .queue(vhost, name)
+            .filter(|it| it.is_live());
+        let found = match known {
+            Some(known) => Some(known),
+            None => self.look_up(vhost, name).await?.filter(|it| it.is_live()),
+        };
+        found.ok_or_else(|| ExchangeError::missing("queue", vhost, name))
+    }
+
+    fn new_queue(
+        &self,
+        vhost: &str,
+        declaration: &Declaration,
+        name: String,
+    ) -> Result<Queue, ExchangeError> {
+        let Declaration {
+            durable,
+            exclusive,
+            auto_delete,
+            ..
+        } = *declaration;
+        let stored = AmqpQueue {
+            name,
+            id: new_id(),
+            durable,
+            auto_delete,
+            arguments: Bytes::copy_from_slice(declaration.arguments.bytes()),
+            connection: if exclusive { declaration.connection } else { 0 },
+            ..AmqpQueue::default()
+        };
+        let mut queue = self.with_policy(&Queue::new(vhost, stored, 0)?)?;
+        if !(exclusive || auto_delete || declaration.name.is_empty()) {
+            queue.stored.set_state(State::Creating);
+            queue.stored.owns_topic = self
+                .node
+                .metadata
+                .image()
+                .topic(&queue.resource.topic)
+                .is_none();
+        } else if queue.options.kind == Kind::Classic && queue.options.shared_topic.is_none() {
+            queue.stored.owner = Some(self.owner);
+        } else {
+            return Err(Refusal::Precondition.error(format!("invalid property for {queue}: a quorum queue, a stream or a reader of a topic needs a name, and is neither exclusive nor auto-delete")));
+        }
+        Ok(queue)
+    }
+
+    /// Creates the queue in which a channel receives direct replies.
+    ///
+    /// # Errors
+    /// Returns an error if the node has no memory for it.
+    pub fn declare_reply_queue(&self, vhost: &str) -> Result<Arc<Queue>, ExchangeError> {
+        let declaration = Declaration {
+            auto_delete: true,
+            ..Declaration::default()
+        };
+        self.volatile.insert(self.new_queue(
+            vhost,
+            &declaration,
+            names::generate(self.node.id, true),
+        )?)
+    }
+
+    /// Creates a queue unless an equivalent one exists. Only a creation calls `authorize`.
+    ///
+    /// # Errors
+    /// Returns an error if the queue is invalid, differs from the existing one, or is locked.
+    pub async fn declare_queue(
+        &self,
+        vhost: &str,
+        declaration: &Declaration,
+        authorize: Authorize<'_>,
+        author: Author<'_>,
+    ) -> Result<Arc<Queue>, ExchangeError> {
+        let name = &declaration.name;
+        if name.is_empty() {
+            let new = self.new_queue(vhost, declaration, names::generate(self.node.id, false))?;
+            authorize(&new)?;
+            return self.volatile.insert(new);
+        }
+        for attempt in 0..MAX_ATTEMPTS {
+            let (known, new) = (
+                self.look_up(vhost, name).await?,
+                self.new_queue(vhost, declaration, name.clone())?,
+            );
+            let expected = match known {
+                None => 0,
+                Some(known) if known.stored.state() == State::Deleting => {
+                    sleep(RETRY_BACKOFF).await;
+                    continue;
+                }
+                Some(known) if self.is_abandoned(&known).await? => known.number,
+                Some(known)
+                    if attempt < LOCKED_ATTEMPTS
+                        && known.check_owner(declaration.connection).is_err() =>
+                {
+                    sleep(RETRY_BACKOFF).await;
+                    continue;
+                }
+                Some(known) => {
+                    check_equivalent(&new, &known)?;
+                    match self.complete_creation(known, author).await? {
+                        Some(queue) => return Ok(queue),
+                        None => continue,
+                    }
+                }
+            };
+            check_unreserved("queue", name)?;
+            authorize(&new)?;
+            if let Some(topic) = new
+                .options
+                .shared_topic
+                .as_ref()
+                .filter(|_| new.owns_topic())
+            {
+                return Err(Refusal::NotFound
+                    .error(format!("no topic '{topic}' for {new}: create it first")));
+            }
+            if let Some(queue) = self.create(new, expected, author).await? {
+                return Ok(queue);
+            }
+        }
+        Err(ExchangeError::contended(name))
+    }
+
+    /// Returns whether an entry has outlived its process or its topic.
+    pub(crate) async fn is_abandoned(&self, queue: &Queue) -> Result<bool, ExchangeError> {
+        if let Some(node) = queue.volatile_on() {
+            return Ok(!self.node.node_addresses.is_reachable(node)
+                || self
+                    .on_owner(queue, Operation::Describe(false))
+                    .await?
+                    .is_missing);
+        }
+        if queue.is_live() && !self.is_stored(queue) {
+            self.node.controller()?.catch_up().await?;
+            return Ok(!self.is_stored(queue));
+        }
+        Ok(false)
+    }
+
+    /// Returns `None` if another client was faster.
+    async fn create(
+        &self,
+        new: Queue,
+        expected: u64,
+        author: Author<'_>,
+    ) -> Result<Option<Arc<Queue>>, ExchangeError> {
+        // The queue must exist before another node can read its entry.
+        let creating = new
+            .volatile_on()
+            .map(|_| self.volatile.begin(new.clone()))
+            .transpose()?;
+        self.change(put(
+            &new.vhost,
+            amqp_entry::Kind::Queue(new.stored.clone()),
+            Some(expected),
+        ))
+        .await?;
+        let Some(stored) = self
+            .topology
+            .read()
+            .queue(&new.vhost, new.name())
+            .filter(|it| it.id() == new.id())
+        else {
+            return Ok(None);
+        };
+        let Some(creating) = creating else {
+            return self.complete_creation(stored, author).await;
+        };
+        creating.finish();
+        self.propagate().await;
+        Ok(Some(stored))
+    }
+
+    /// Counts the messages, including those that this node is still sending to the queue.
+    ///
+    /// # Errors
+    /// Returns an error if the queue is gone or unavailable.
+    pub async fn counts(&self, queue: &Queue, is_use: bool) -> Result<Counts, ExchangeError> {
+        self.flush(queue).await;
+        if queue.volatile_on().is_some() {
+            return self
+                .count_volatile(queue, Operation::Describe(is_use))
+                .await;
+        }
+        if is_use {
+            self.touch(queue).await?;
+        }
+        let length = match queue.options.kind {
+            Kind::Stream => Ok(quipu_queues::QueueLength::default()),
+            _ => self.queues.queue_length(&queue.resource).await,
+        };
+        let length = length.map_err(|error| queue.explain(error))?;
+        let consumers = self.topology.read().count_consumers(queue) as u32;
+        Ok(Counts {
+            waiting: length.waiting,
+            locked: length.locked,
+            consumers,
+        })
+    }
+
+    /// Removes the waiting messages, and returns their number.
+    ///
+    /// # Errors
+    /// Returns an error if the queue is gone or unavailable.
+    pub async fn purge_queue(&self, queue: &Queue) -> Result<u64, ExchangeError> {
+        queue.check_readable()?;
+        let before = self.counts(queue, false).await?;
+        match queue.volatile_on() {
+            Some(_) => Ok(self
+                .count_volatile(queue, Operation::Purge(true))
+                .await?
+                .waiting),
+            None => Ok(self
+                .queues
+                .purge_queue(&queue.resource)
+                .await
+                .map(|()| before.waiting)?),
+        }
+    }
+
+    /// Deletes a queue with its messages and its bindings, unless it is gone.
+    ///
+    /// # Errors
+    /// Returns an error if the queue is unavailable. The cluster may still complete the deletion.
+    pub async fn delete_queue(
+        &self,
+        queue: &Queue,
+        author: Author<'_>,
+    ) -> Result<(), ExchangeError> {
+        if queue.volatile_on().is_some() {
+            self.on_owner(queue, Operation::Delete(true)).await?;
+            return Ok(self.remove_volatile_entry(queue).await?);
+        }
+        self.ensure_entry(queue).await?;
+        for _ in 0..MAX_ATTEMPTS {
+            let current = self.topology.read().queue(&queue.vhost, queue.name());
+            match current.filter(|it| it.id() == queue.id()) {
+                None => return Ok(()),
+                Some(current) if current.stored.state() == State::Deleting => {
+                    return Ok(self.complete_deletion(&current, author).await?);
+                }
+                Some(current) => {
+                    self.store_entry(&current, |it| it.set_state(State::Deleting))
+                        .await?
+                }
+            };
+        }
+        Err(ExchangeError::contended(queue.name()))
+    }
+}

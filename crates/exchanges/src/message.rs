@@ -1,0 +1,110 @@
+//! A message, as clients publish and receive it.
+
+use std::{borrow::Cow, time::Duration};
+
+use bytes::Bytes;
+use quipu_coordinator::queue::Receipt;
+use quipu_model::headers::{DELIVER_AT, EXPIRES_AT, PRIORITY};
+
+use crate::{
+    error::{ExchangeError, Refusal},
+    properties::{Properties, Property},
+};
+
+/// The maximum time to live and delay: ten years, as in RabbitMQ.
+pub(crate) const MAX_DURATION_MS: u64 = 315_360_000_000;
+/// The headers of Quipu that a publisher may set.
+pub(crate) const DELIVERY_HEADERS: [&str; 3] = [DELIVER_AT, EXPIRES_AT, PRIORITY];
+
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Message {
+    pub exchange: String,
+    pub routing_key: Bytes,
+    pub properties: Properties,
+    pub body: Bytes,
+}
+
+/// A message that is locked for a consumer.
+#[derive(Clone, Debug)]
+pub struct Delivery {
+    pub receipt: Receipt,
+    pub message: Message,
+}
+
+impl Message {
+    /// The maximum size of a body, as in RabbitMQ.
+    pub const MAX_BODY_BYTES: usize = 16 << 20;
+
+    /// Returns the approximate memory of the message on its way to a queue.
+    pub fn size(&self) -> usize {
+        512 + self.exchange.len()
+            + self.routing_key.len()
+            + self.properties.bytes().len()
+            + self.body.len()
+    }
+
+    /// Returns a copy that does not keep the buffer of a connection alive.
+    #[must_use]
+    pub fn detached(&self) -> Self {
+        Self {
+            exchange: self.exchange.clone(),
+            routing_key: Bytes::copy_from_slice(&self.routing_key),
+            properties: self.properties.detached(),
+            body: Bytes::copy_from_slice(&self.body),
+        }
+    }
+
+    pub(crate) fn expiration(&self) -> Option<Duration> {
+        let text = str::from_utf8(self.properties.get(Property::Expiration)?).ok()?;
+        let milliseconds = text.parse().ok().filter(|it| *it <= MAX_DURATION_MS);
+        milliseconds.map(Duration::from_millis)
+    }
+
+    /// # Errors
+    /// Returns an error if a property that the broker reads is invalid.
+    pub fn check(&self) -> Result<(), ExchangeError> {
+        if let Some(given) = self.properties.get(Property::Expiration)
+            && self.expiration().is_none()
+        {
+            let given = String::from_utf8_lossy(given);
+            return Err(Refusal::Precondition.error(format!(
+                "invalid expiration '{given}': use a number of milliseconds"
+            )));
+        }
+        let headers = self.properties.headers();
+        match ["CC", "BCC"]
+            .into_iter()
+            .find(|it| headers.get(it).is_some_and(|it| it.as_array().is_none()))
+        {
+            Some(name) => Err(Refusal::Precondition.error(format!(
+                "invalid message: the header {name} must be an array of routing keys"
+            ))),
+            None => Ok(()),
+        }
+    }
+
+    /// Returns the routing key, and those in the headers `CC` and `BCC`.
+    pub fn routing_keys(&self) -> Vec<Cow<'_, str>> {
+        let mut keys = vec![String::from_utf8_lossy(&self.routing_key)];
+        for (_, list) in self
+            .properties
+            .headers()
+            .iter()
+            .filter(|it| it.0 == "CC" || it.0 == "BCC")
+        {
+            let further = list.as_array().into_iter().flatten();
+            keys.extend(further.filter_map(|it| Some(it.as_text()?.to_owned().into())));
+        }
+        keys
+    }
+
+    /// Removes the header that consumers must not see.
+    pub(crate) fn hide_blind_copies(&mut self) {
+        let headers = self.properties.headers();
+        if headers.get("BCC").is_some() {
+            self.properties = self
+                .properties
+                .with_headers(&headers.without(&["BCC"]).finish());
+        }
+    }
+}

@@ -1,0 +1,246 @@
+//! The arguments of a queue that have an effect.
+
+use std::time::Duration;
+
+use quipu_model::{TopicName, headers::MAX_PRIORITY};
+
+use crate::{
+    error::{ExchangeError, Refusal},
+    json,
+    message::{MAX_DURATION_MS, Message},
+    properties::Property,
+    table::{Table, Value},
+};
+
+/// A message must be stored before it can be delivered, so a shorter time would expire all of them.
+pub(crate) const MIN_TTL: Duration = Duration::from_millis(50);
+/// The delivery limit of a quorum queue without `x-delivery-limit`.
+const DEFAULT_DELIVERY_LIMIT: u64 = 20;
+
+/// Makes a queue a further group on an existing topic. A policy cannot set it.
+pub(crate) const SHARED_TOPIC: &str = "x-quipu-topic";
+/// A redeclaration must repeat these arguments.
+pub(crate) const KNOWN_ARGUMENTS: [&str; 11] = [
+    SHARED_TOPIC,
+    "x-message-ttl",
+    "x-expires",
+    "x-max-length",
+    "x-max-length-bytes",
+    "x-overflow",
+    "x-dead-letter-exchange",
+    "x-dead-letter-routing-key",
+    "x-max-priority",
+    "x-delivery-limit",
+    "x-single-active-consumer",
+];
+
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(crate) enum Kind {
+    #[default]
+    Classic,
+    Quorum,
+    /// A topic without a group.
+    Stream,
+}
+
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(crate) enum Overflow {
+    #[default]
+    DropHead,
+    Reject,
+    RejectToDeadLetters,
+}
+
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Options {
+    pub(crate) kind: Kind,
+    pub(crate) ttl: Option<Duration>,
+    pub(crate) expires: Option<Duration>,
+    pub(crate) max_length: Option<u64>,
+    pub(crate) max_bytes: Option<u64>,
+    pub(crate) overflow: Overflow,
+    pub dead_letter_exchange: Option<String>,
+    pub dead_letter_key: Option<String>,
+    pub(crate) max_priority: u8,
+    /// Negative for no limit.
+    delivery_limit: Option<i64>,
+    pub(crate) has_single_consumer: bool,
+    /// The topic of a queue that only reads, and to which no exchange routes.
+    pub shared_topic: Option<TopicName>,
+}
+
+struct Reader<'a> {
+    arguments: &'a Table,
+    policy: &'a Table,
+    subject: &'a str,
+}
+
+impl Reader<'_> {
+    /// Returns the value of the argument, and then that of the policy.
+    fn values<T>(
+        &self,
+        name: &str,
+        expected: &str,
+        read: impl Fn(&Value) -> Option<T>,
+    ) -> Result<Vec<T>, ExchangeError> {
+        let given = [self.arguments, self.policy]
+            .into_iter()
+            .filter_map(|it| it.get(name));
+        let read = given.map(|value| {
+            read(&value).ok_or_else(|| {
+                Refusal::Precondition.error(format!(
+                    "invalid arg '{name}' for {}: use {expected}, not {:.64}",
+                    self.subject,
+                    json::of_value(&value).to_string()
+                ))
+            })
+        });
+        read.collect()
+    }
+
+    fn first<T>(
+        &self,
+        name: &str,
+        expected: &str,
+        read: impl Fn(&Value) -> Option<T>,
+    ) -> Result<Option<T>, ExchangeError> {
+        Ok(self.values(name, expected, read)?.into_iter().next())
+    }
+
+    /// The lower limit applies.
+    fn limit(&self, name: &str, (min, max): (i64, i64)) -> Result<Option<i64>, ExchangeError> {
+        let expected = format!("an integer from {min} to {max}");
+        let values = self.values(name, &expected, |it| {
+            it.as_integer().filter(|it| (min..=max).contains(it))
+        })?;
+        Ok(values.into_iter().min_by_key(|it| it.cast_unsigned()))
+    }
+
+    fn duration(&self, name: &str, min: i64) -> Result<Option<Duration>, ExchangeError> {
+        let limit = self.limit(name, (min, MAX_DURATION_MS.cast_signed()))?;
+        Ok(limit.map(|it| Duration::from_millis(it.cast_unsigned())))
+    }
+
+    fn name(&self, name: &str) -> Result<Option<String>, ExchangeError> {
+        self.first(name, "a string of at most 255 bytes", |it| {
+            it.as_text()
+                .filter(|it| it.len() <= u8::MAX.into())
+                .map(str::to_owned)
+        })
+    }
+
+    fn word<T: Copy + Default>(
+        &self,
+        name: &str,
+        words: [(&str, T); 3],
+    ) -> Result<T, ExchangeError> {
+        let expected = words.map(|it| it.0).join(" or ");
+        let read = |value: &Value| {
+            words
+                .iter()
+                .find(|it| Some(it.0) == value.as_text())
+                .map(|it| it.1)
+        };
+        Ok(self.first(name, &expected, read)?.unwrap_or_default())
+    }
+}
+
+impl Options {
+    /// Reads the arguments and the policy of a queue. `subject` names it in errors.
+    pub(crate) fn parse(
+        arguments: &Table,
+        policy: &Table,
+        subject: &str,
+    ) -> Result<Self, ExchangeError> {
+        let given = Reader {
+            arguments,
+            policy,
+            subject,
+        };
+        let count = |name| {
+            Ok::<_, ExchangeError>(given.limit(name, (0, i64::MAX))?.map(i64::cast_unsigned))
+        };
+        let own = Reader {
+            policy: &Table::default(),
+            ..given
+        };
+        let options = Self {
+            shared_topic: own.first(SHARED_TOPIC, "the name of a topic", |it| {
+                TopicName::new(it.as_text()?).ok()
+            })?,
+            kind: given.word(
+                "x-queue-type",
+                [
+                    ("classic", Kind::Classic),
+                    ("quorum", Kind::Quorum),
+                    ("stream", Kind::Stream),
+                ],
+            )?,
+            ttl: given
+                .duration("x-message-ttl", 0)?
+                .map(|it| it.max(MIN_TTL)),
+            expires: given.duration("x-expires", 1)?,
+            max_length: count("x-max-length")?,
+            max_bytes: count("x-max-length-bytes")?,
+            overflow: given.word(
+                "x-overflow",
+                [
+                    ("drop-head", Overflow::DropHead),
+                    ("reject-publish", Overflow::Reject),
+                    ("reject-publish-dlx", Overflow::RejectToDeadLetters),
+                ],
+            )?,
+            dead_letter_exchange: given.name("x-dead-letter-exchange")?,
+            dead_letter_key: given.name("x-dead-letter-routing-key")?,
+            max_priority: given.limit("x-max-priority", (0, 255))?.unwrap_or(0) as u8,
+            delivery_limit: given.limit("x-delivery-limit", (-1, i64::MAX))?,
+            has_single_consumer: given
+                .first(
+                    "x-single-active-consumer",
+                    "true or false",
+                    Value::as_boolean,
+                )?
+                .unwrap_or(false),
+        };
+        if options.dead_letter_key.is_some() && options.dead_letter_exchange.is_none() {
+            return Err(Refusal::Precondition.error(format!("invalid arg 'x-dead-letter-routing-key' for {subject}: set 'x-dead-letter-exchange' too")));
+        }
+        Ok(options)
+    }
+
+    /// Returns the number of failed deliveries that a message may survive.
+    pub(crate) fn delivery_limit(&self) -> Option<u64> {
+        match self.delivery_limit {
+            Some(limit) => limit.try_into().ok(),
+            None => (self.kind == Kind::Quorum).then_some(DEFAULT_DELIVERY_LIMIT),
+        }
+    }
+
+    /// Returns whether `basic.nack` counts as a failure. A program that sets a limit relies on it.
+    pub fn counts_requeues(&self) -> bool {
+        self.delivery_limit.is_some_and(|it| it >= 0)
+    }
+
+    /// Returns the limit that refuses further messages.
+    pub(crate) fn refuses_beyond(&self) -> Option<u64> {
+        self.max_length
+            .filter(|_| self.overflow != Overflow::DropHead)
+    }
+
+    /// Returns the priority of a message, if the queue has priorities.
+    pub(crate) fn priority_of(&self, message: &Message) -> Option<u8> {
+        let given = *message.properties.get(Property::Priority)?.first()?;
+        match self.kind {
+            // A message without a priority has the normal one there, which is 0 to 4.
+            Kind::Quorum => Some(given.saturating_sub(4).min(1)),
+            _ => Some(given.min(self.max_priority)),
+        }
+        .filter(|it| *it > 0)
+    }
+
+    /// Like [`Self::priority_of`], in the ten levels of a replicated queue. Only 0 maps to 0.
+    pub(crate) fn level_of(&self, message: &Message) -> Option<u8> {
+        let scaled = u16::from(self.priority_of(message)?) * u16::from(MAX_PRIORITY);
+        Some(scaled.div_ceil(self.max_priority.max(MAX_PRIORITY).into()) as u8)
+    }
+}

@@ -1,0 +1,135 @@
+//! A queue, as its declaration describes it.
+
+use quipu_metadata::BrokerError;
+use quipu_model::NodeId;
+use quipu_proto::internal::v1::{AmqpQueue, amqp_queue::State};
+use quipu_queues::QueueName;
+
+use crate::{
+    error::{ExchangeError, Refusal},
+    names::queue_resource,
+    options::{Kind, Options},
+    table::Table,
+};
+
+#[derive(Clone, Debug)]
+pub struct Queue {
+    pub vhost: String,
+    pub(crate) stored: AmqpQueue,
+    /// The number of its entry, or 0 if the topology has none.
+    pub(crate) number: u64,
+    pub options: Options,
+    /// The topic and the group. For a volatile queue, they only select the ACLs.
+    pub resource: QueueName,
+}
+
+impl Queue {
+    /// The cause with which a consumer must reject a message.
+    pub const REJECTED: &str = "the consumer rejected the record";
+
+    pub(crate) fn new(vhost: &str, stored: AmqpQueue, number: u64) -> Result<Self, ExchangeError> {
+        let (arguments, policy) = (
+            Table::stored(&stored.arguments),
+            Table::stored(&stored.policy),
+        );
+        let options = Options::parse(&arguments, &policy, &subject("queue", vhost, &stored.name))?;
+        let mut resource = queue_resource(vhost, &stored.name)?;
+        resource.topic = options.shared_topic.clone().unwrap_or(resource.topic);
+        Ok(Self {
+            options,
+            resource,
+            vhost: vhost.to_owned(),
+            stored,
+            number,
+        })
+    }
+
+    pub fn name(&self) -> &str {
+        &self.stored.name
+    }
+
+    /// Returns a number that distinguishes the queue from earlier ones with its name.
+    pub fn id(&self) -> u64 {
+        self.stored.id
+    }
+
+    /// Returns the node that has the queue in its memory, or `None` if it is replicated.
+    pub fn volatile_on(&self) -> Option<NodeId> {
+        self.stored.owner.map(|it| NodeId::new(it.node))
+    }
+
+    pub fn is_exclusive(&self) -> bool {
+        self.stored.connection != 0
+    }
+
+    /// Returns whether the deletion of the queue deletes its topic.
+    pub fn owns_topic(&self) -> bool {
+        self.stored.owns_topic
+    }
+
+    pub(crate) fn is_live(&self) -> bool {
+        self.stored.state() == State::Live
+    }
+
+    pub fn missing(&self) -> ExchangeError {
+        ExchangeError::missing("queue", &self.vhost, self.name())
+    }
+
+    /// Converts an error of the topic or the group.
+    pub fn explain(&self, error: BrokerError) -> ExchangeError {
+        match ExchangeError::from(error) {
+            error if error.refusal == Refusal::NotFound => self.missing(),
+            error => error,
+        }
+    }
+
+    /// # Errors
+    /// Returns an error if the queue is exclusive to another connection.
+    pub fn check_owner(&self, connection: u64) -> Result<(), ExchangeError> {
+        match self.is_exclusive() && self.stored.connection != connection {
+            true => Err(self.locked()),
+            false => Ok(()),
+        }
+    }
+
+    pub(crate) fn locked(&self) -> ExchangeError {
+        Refusal::Locked.error(format!("cannot obtain exclusive access to locked {self}: another connection has declared it, or the exclusive property differs"))
+    }
+
+    /// # Errors
+    /// Returns an error if the queue has no group.
+    pub fn check_readable(&self) -> Result<(), ExchangeError> {
+        match self.options.kind {
+            Kind::Stream => Err(Refusal::NotImplemented.error(format!(
+                "{self} is a stream: read the topic {} with a Kafka or gRPC client",
+                self.resource.topic
+            ))),
+            _ => Ok(()),
+        }
+    }
+
+    #[cfg(test)]
+    pub(crate) fn example(name: &str, arguments: &[(&str, crate::table::Value)]) -> Self {
+        let table = arguments.iter().fold(
+            crate::table::TableWriter::default(),
+            |table, (name, value)| table.with(name, value),
+        );
+        let stored = AmqpQueue {
+            name: name.to_owned(),
+            arguments: table.finish().bytes().clone(),
+            ..AmqpQueue::default()
+        };
+        Self::new("/", stored, 0).unwrap()
+    }
+}
+
+impl std::fmt::Display for Queue {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.write_str(&subject("queue", &self.vhost, self.name()))
+    }
+}
+
+/// Names a queue or an exchange as RabbitMQ's errors do.
+pub(crate) fn subject(kind: &str, vhost: &str, name: &str) -> String {
+    format!("{kind} '{name}' in vhost '{vhost}'")
+}

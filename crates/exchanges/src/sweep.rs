@@ -1,0 +1,140 @@
+//! Removes the entries that have outlived their owner, expires unused queues, and completes
+//! interrupted operations.
+
+use std::{collections::HashMap, sync::Arc, time::Duration};
+
+use quipu_model::NodeId;
+use quipu_proto::internal::v1::{AmqpEntry, amqp_entry::Kind, amqp_queue::State};
+use tokio::time::{Instant, sleep};
+
+use crate::{
+    entries::{owner_of, remove},
+    error::ExchangeError,
+    exchanges::{Exchanges, TOPOLOGY_KEY},
+    queue::Queue,
+    replicated::TOUCHES_PER_EXPIRY,
+};
+
+const INTERVAL: Duration = Duration::from_millis(500);
+/// The time after which the queues and the consumers of an unreachable node end.
+const UNREACHABLE_TIMEOUT: Duration = Duration::from_secs(10);
+/// The time that a client's node has to complete the creation or the deletion of a queue.
+const TAKEOVER_DELAY: Duration = Duration::from_secs(30);
+
+/// The entries that need work if they stay as they are, with their numbers and the time since then.
+type Suspects = HashMap<String, (u64, Instant)>;
+
+impl Exchanges {
+    pub(crate) async fn sweep(&self) {
+        self.topology_exists().await;
+        let mut suspects = Suspects::new();
+        loop {
+            sleep(INTERVAL).await;
+            self.volatile.remove_unlisted(&self.topology.read());
+            for (key, entry, was_missing) in self.due_entries(&mut suspects) {
+                if let Err(error) = Box::pin(self.tend(key, entry, was_missing)).await {
+                    tracing::debug!(error = ?error.message, "an entry of the AMQP topology stays until the next sweep");
+                }
+            }
+        }
+    }
+
+    /// Returns the entries that need work, and whether the reason is a missing topic.
+    fn due_entries(&self, suspects: &mut Suspects) -> Vec<(String, AmqpEntry, bool)> {
+        let coordinates = self.node.leader_of(TOPOLOGY_KEY) == Some(self.node.id);
+        let (before, now, topology) = (
+            std::mem::take(suspects),
+            Instant::now(),
+            self.topology.read(),
+        );
+        let mut due = Vec::new();
+        for (key, entry) in &topology.entries {
+            let mut is_missing = false;
+            let patience =
+                match (owner_of(entry), &entry.kind) {
+                    (Some((owner, id)), Some(kind)) if owner.node == self.owner.node => {
+                        let exists = match kind {
+                            Kind::Queue(_) => self.volatile.contains(id),
+                            _ => self.consumers.lock().contains(&id),
+                        };
+                        (!exists).then_some(Duration::ZERO)
+                    }
+                    _ if !coordinates => None,
+                    (Some((owner, _)), _) => (!self
+                        .node
+                        .node_addresses
+                        .is_reachable(NodeId::new(owner.node)))
+                    .then_some(UNREACHABLE_TIMEOUT),
+                    (None, Some(Kind::Queue(it))) => topology
+                        .queue(&entry.vhost, &it.name)
+                        .and_then(|queue| match () {
+                            () if !queue.is_live() => Some(TAKEOVER_DELAY),
+                            () if !self.is_stored(&queue) => {
+                                is_missing = true;
+                                Some(INTERVAL)
+                            }
+                            () if topology.count_consumers(&queue) > 0 => None,
+                            () => queue.options.expires.map(|it| it + it / TOUCHES_PER_EXPIRY),
+                        }),
+                    _ => None,
+                };
+            let Some(patience) = patience else { continue };
+            let since = before
+                .get(key)
+                .filter(|it| it.0 == entry.number)
+                .map_or(now, |it| it.1);
+            suspects.insert(key.clone(), (entry.number, since));
+            if now - since >= patience {
+                due.push((key.clone(), entry.clone(), is_missing));
+            }
+        }
+        due
+    }
+
+    async fn tend(
+        &self,
+        key: String,
+        entry: AmqpEntry,
+        was_missing: bool,
+    ) -> Result<(), ExchangeError> {
+        let removal = remove(key, Some(entry.number));
+        let queue = match entry.kind {
+            Some(Kind::Queue(it)) if it.owner.is_none() => {
+                Arc::new(Queue::new(&entry.vhost, it, entry.number)?)
+            }
+            _ => return Ok(self.change(removal).await.map(drop)?),
+        };
+        self.refresh().await?;
+        if self
+            .topology
+            .read()
+            .queue(&queue.vhost, queue.name())
+            .is_none_or(|it| it.number != queue.number)
+        {
+            return Ok(());
+        }
+        match queue.stored.state() {
+            State::Creating => drop(self.complete_creation(queue, None).await?),
+            State::Deleting => self.complete_deletion(&queue, None).await?,
+            State::Live if was_missing => {
+                if self.is_abandoned(&queue).await? {
+                    self.change(removal).await?;
+                }
+            }
+            State::Live => {
+                // The condition of the change protects a queue that was used a moment ago.
+                let is_unused = queue.options.expires.is_some()
+                    && self.topology.read().count_consumers(&queue) == 0;
+                if is_unused
+                    && self
+                        .store_entry(&queue, |it| it.set_state(State::Deleting))
+                        .await?
+                {
+                    tracing::info!(topic = %queue.resource.topic, "an AMQP queue is deleted, because its x-expires has passed");
+                    self.delete_queue(&queue, None).await?;
+                }
+            }
+        }
+        Ok(())
+    }
+}

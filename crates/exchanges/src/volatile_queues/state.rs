@@ -1,0 +1,392 @@
+//! The state machine of one volatile queue.
+
+use std::{
+    cmp::Reverse,
+    collections::{BTreeMap, HashMap},
+    sync::Arc,
+    time::Duration,
+};
+
+use quipu_proto::peer::v1::{VolatileConsumer, VolatileMessage, VolatileReply, VolatileSettle};
+use tokio::time::Instant;
+
+use crate::{
+    death::Death,
+    message::Message,
+    options::{MIN_TTL, Overflow},
+    properties::Properties,
+    queue::Queue,
+};
+
+/// The time for which a lock or a consumer lasts without a renewal.
+pub(crate) const LEASE: Duration = Duration::from_secs(30);
+pub(super) const MAX_QUEUE_BYTES: usize = 64 << 20;
+const OVERHEAD_BYTES: usize = 2048;
+const MAX_TAKE_BYTES: usize = 1 << 20;
+/// The interval at which a queue looks for leases that have ended.
+const LEASE_CHECK_INTERVAL: Duration = Duration::from_secs(5);
+
+pub(crate) type Letter = (Arc<Queue>, Message, Death);
+
+#[derive(Debug)]
+struct Held {
+    message: Message,
+    priority: u8,
+    deliveries: u32,
+    expires_at: Option<Instant>,
+}
+
+#[derive(Debug)]
+pub(super) struct State {
+    pub(super) queue: Arc<Queue>,
+    waiting: BTreeMap<(Reverse<u8>, u64), Held>,
+    /// The size of the bodies of the waiting messages.
+    waiting_bytes: u64,
+    delayed: BTreeMap<(Instant, u64), Held>,
+    locked: HashMap<u64, (Held, Instant)>,
+    /// The oldest first, with the ends of their leases.
+    consumers: Vec<(VolatileConsumer, Instant)>,
+    has_had_consumer: bool,
+    used_at: Instant,
+    checked_at: Instant,
+    last_id: u64,
+    /// The approximate memory.
+    pub(super) bytes: usize,
+    /// The dead letters that the owner has not taken yet.
+    pub(super) letters: Vec<Letter>,
+}
+
+pub(crate) fn message_of(message: VolatileMessage) -> Message {
+    let VolatileMessage {
+        exchange,
+        routing_key,
+        properties,
+        body,
+        ..
+    } = message;
+    Message {
+        exchange,
+        routing_key,
+        properties: Properties::parse(properties).unwrap_or_default(),
+        body,
+    }
+}
+
+impl State {
+    pub(super) fn new(queue: Arc<Queue>, now: Instant) -> Self {
+        Self {
+            bytes: OVERHEAD_BYTES + queue.stored.arguments.len(),
+            queue,
+            waiting: BTreeMap::new(),
+            waiting_bytes: 0,
+            delayed: BTreeMap::new(),
+            locked: HashMap::new(),
+            consumers: Vec::new(),
+            has_had_consumer: false,
+            used_at: now,
+            checked_at: now,
+            last_id: 0,
+            letters: Vec::new(),
+        }
+    }
+
+    pub(super) fn is_empty(&self) -> bool {
+        self.waiting.is_empty()
+    }
+
+    pub(super) fn describe(&self) -> VolatileReply {
+        VolatileReply {
+            waiting: self.waiting.len() as u64,
+            locked: self.locked.len() as u64,
+            consumers: self.consumers.len() as u32,
+            first_consumer: self.consumers.first().map_or(0, |it| it.0.id),
+            ..VolatileReply::default()
+        }
+    }
+
+    pub(super) fn touch(&mut self, now: Instant) {
+        self.used_at = now;
+    }
+
+    fn exceeds_limits(&self, messages: u64, bytes: u64) -> bool {
+        let options = &self.queue.options;
+        options
+            .max_length
+            .is_some_and(|max| self.waiting.len() as u64 + messages > max)
+            || options
+                .max_bytes
+                .is_some_and(|max| self.waiting_bytes + bytes > max)
+    }
+
+    /// Returns `false` if the queue refuses the message. `room` is the free memory of the node.
+    pub(super) fn publish(&mut self, given: VolatileMessage, room: usize, now: Instant) -> bool {
+        let due = now + Duration::from_millis(given.delay_ms);
+        let (message, queue) = (message_of(given).detached(), Arc::clone(&self.queue));
+        let options = &queue.options;
+        if message.size() > room.min(MAX_QUEUE_BYTES.saturating_sub(self.bytes)) {
+            return false;
+        }
+        if options.overflow != Overflow::DropHead
+            && self.exceeds_limits(1, message.body.len() as u64)
+        {
+            if options.overflow == Overflow::RejectToDeadLetters {
+                self.letters
+                    .push((Arc::clone(&queue), message, Death::TooLong));
+            }
+            return false;
+        }
+        let ttl = message.expiration().into_iter().chain(options.ttl).min();
+        let held = Held {
+            priority: options.priority_of(&message).unwrap_or(0),
+            deliveries: 0,
+            expires_at: ttl.map(|it| due + it.max(MIN_TTL)),
+            message,
+        };
+        self.bytes += held.message.size();
+        self.last_id += 1;
+        match due > now {
+            true => drop(self.delayed.insert((due, self.last_id), held)),
+            false => self.enqueue(self.last_id, held),
+        }
+        // A consumer gets a moment to take the message before it counts.
+        if self.consumers.is_empty() {
+            self.drop_overflow();
+        }
+        true
+    }
+
+    fn enqueue(&mut self, id: u64, held: Held) {
+        self.waiting_bytes += held.message.body.len() as u64;
+        self.waiting.insert((Reverse(held.priority), id), held);
+    }
+
+    fn dequeue(&mut self) -> Option<(u64, Held)> {
+        let ((_, id), held) = self.waiting.pop_first()?;
+        self.waiting_bytes -= held.message.body.len() as u64;
+        Some((id, held))
+    }
+
+    fn finish(&mut self, held: Held, death: Option<Death>) {
+        self.bytes -= held.message.size();
+        if let Some(death) = death.filter(|_| self.queue.options.dead_letter_exchange.is_some()) {
+            self.letters
+                .push((Arc::clone(&self.queue), held.message, death));
+        }
+    }
+
+    fn overflows(&self) -> bool {
+        self.queue.options.overflow == Overflow::DropHead && self.exceeds_limits(0, 0)
+    }
+
+    pub(super) fn drop_overflow(&mut self) {
+        while self.overflows()
+            && let Some((_, held)) = self.dequeue()
+        {
+            self.finish(held, Some(Death::TooLong));
+        }
+    }
+
+    fn head_expires_at(&self) -> Option<Instant> {
+        self.waiting.first_key_value()?.1.expires_at
+    }
+
+    pub(super) fn expire_head(&mut self, now: Instant) {
+        while self.head_expires_at().is_some_and(|at| at <= now)
+            && let Some((_, held)) = self.dequeue()
+        {
+            self.finish(held, Some(Death::Expired));
+        }
+    }
+
+    pub(super) fn take(&mut self, max: u32, now: Instant) -> Vec<VolatileMessage> {
+        let (mut taken, mut bytes) = (Vec::new(), 0);
+        self.touch(now);
+        while taken.len() < max as usize && bytes < MAX_TAKE_BYTES {
+            self.expire_head(now);
+            let Some((id, mut held)) = self.dequeue() else {
+                break;
+            };
+            held.deliveries = held.deliveries.saturating_add(1);
+            bytes += held.message.size();
+            let Message {
+                exchange,
+                routing_key,
+                properties,
+                body,
+            } = held.message.clone();
+            let properties = properties.bytes().clone();
+            taken.push(VolatileMessage {
+                id,
+                deliveries: held.deliveries,
+                exchange,
+                routing_key,
+                properties,
+                body,
+                delay_ms: 0,
+            });
+            self.locked.insert(id, (held, now + LEASE));
+        }
+        taken
+    }
+
+    pub(super) fn settle(&mut self, settle: &VolatileSettle, now: Instant) {
+        for id in &settle.renewed {
+            self.locked.entry(*id).and_modify(|it| it.1 = now + LEASE);
+        }
+        for (ids, death) in [
+            (&settle.accepted, None),
+            (&settle.rejected, Some(Death::Rejected)),
+        ] {
+            for id in ids {
+                if let Some((held, _)) = self.locked.remove(id) {
+                    self.finish(held, death);
+                }
+            }
+        }
+        for id in &settle.requeued {
+            if let Some((held, _)) = self.locked.remove(id) {
+                self.enqueue(*id, held);
+            }
+        }
+    }
+
+    pub(super) fn purge(&mut self) {
+        while let Some((_, held)) = self.dequeue() {
+            self.finish(held, None);
+        }
+    }
+
+    /// Returns `false` if the consumer is refused.
+    pub(super) fn consume(&mut self, new: VolatileConsumer, now: Instant) -> bool {
+        if let Some(known) = self.consumers.iter_mut().find(|it| it.0.id == new.id) {
+            known.1 = now + LEASE;
+            return true;
+        }
+        if new.renews
+            || self
+                .consumers
+                .iter()
+                .any(|it| it.0.exclusive || new.exclusive)
+        {
+            return false;
+        }
+        self.consumers.push((new, now + LEASE));
+        self.has_had_consumer = true;
+        true
+    }
+
+    pub(super) fn cancel(&mut self, id: u64, now: Instant) {
+        self.consumers.retain(|it| it.0.id != id);
+        self.touch(now);
+    }
+
+    fn unused_until(&self) -> Option<Instant> {
+        let expires = self
+            .queue
+            .options
+            .expires
+            .filter(|_| self.consumers.is_empty());
+        expires.map(|it| self.used_at + it)
+    }
+
+    /// Returns whether the queue has deleted itself.
+    pub(super) fn has_ended(&self, now: Instant) -> bool {
+        let is_left =
+            self.queue.stored.auto_delete && self.has_had_consumer && self.consumers.is_empty();
+        is_left || self.unused_until().is_some_and(|at| at <= now)
+    }
+
+    /// Returns the time at which [`Self::tick`] has work.
+    pub(super) fn next_deadline(&self, now: Instant) -> Option<Instant> {
+        let has_leases = !self.locked.is_empty() || !self.consumers.is_empty();
+        let times = [
+            self.head_expires_at(),
+            self.delayed.first_key_value().map(|it| it.0.0),
+            self.unused_until(),
+            has_leases.then(|| self.checked_at + LEASE_CHECK_INTERVAL),
+            self.overflows().then(|| now + MIN_TTL),
+        ];
+        times.into_iter().flatten().min()
+    }
+
+    pub(super) fn tick(&mut self, now: Instant) {
+        while let Some(due) = self.delayed.first_entry().filter(|it| it.key().0 <= now) {
+            let ((_, id), held) = due.remove_entry();
+            self.enqueue(id, held);
+        }
+        if self.checked_at + LEASE_CHECK_INTERVAL <= now {
+            self.checked_at = now;
+            if !self.consumers.is_empty() {
+                self.touch(now);
+            }
+            self.consumers.retain(|it| it.1 > now);
+            for (id, (held, _)) in self
+                .locked
+                .extract_if(|_, it| it.1 <= now)
+                .collect::<Vec<_>>()
+            {
+                self.enqueue(id, held);
+            }
+        }
+        self.expire_head(now);
+        self.drop_overflow();
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::table::Value;
+
+    fn publish(state: &mut State, body: &'static str, now: Instant) -> bool {
+        state.publish(
+            VolatileMessage {
+                body: body.into(),
+                ..VolatileMessage::default()
+            },
+            usize::MAX,
+            now,
+        )
+    }
+
+    fn deaths(state: &mut State) -> Vec<(bytes::Bytes, Death)> {
+        state
+            .letters
+            .drain(..)
+            .map(|it| (it.1.body, it.2))
+            .collect()
+    }
+
+    #[test]
+    fn limits_spare_locked_messages_and_a_lock_ends_with_its_lease() {
+        let arguments = [
+            ("x-max-length", Value::integer(1)),
+            ("x-message-ttl", Value::integer(60_000)),
+            ("x-dead-letter-exchange", Value::text("dead")),
+        ];
+        let now = Instant::now();
+        let mut state = State::new(Arc::new(Queue::example("q", &arguments)), now);
+        let empty = state.bytes;
+        assert!(publish(&mut state, "a", now));
+        assert_eq!(state.take(9, now)[0].deliveries, 1);
+        assert!(publish(&mut state, "b", now) && publish(&mut state, "c", now));
+        assert_eq!(deaths(&mut state), [("b".into(), Death::TooLong)]);
+        state.tick(now + LEASE);
+        assert_eq!(deaths(&mut state), [("a".into(), Death::TooLong)]);
+        assert_eq!(state.next_deadline(now), Some(now + 2 * LEASE));
+        state.tick(now + 2 * LEASE);
+        assert_eq!(deaths(&mut state), [("c".into(), Death::Expired)]);
+        assert_eq!(
+            (state.bytes, state.waiting_bytes, state.next_deadline(now)),
+            (empty, 0, None)
+        );
+    }
+
+    #[test]
+    fn a_queue_refuses_what_exceeds_the_memory_of_its_node() {
+        let now = Instant::now();
+        let mut state = State::new(Arc::new(Queue::example("q", &[])), now);
+        assert!(!state.publish(VolatileMessage::default(), 1, now));
+        assert!(state.is_empty());
+    }
+}
