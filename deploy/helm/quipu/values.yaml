@@ -64,6 +64,10 @@ external:
 sqs:
   enabled: false
 
+# AMQP 0-9-1, on port 5672 of the Service NAME.
+amqp:
+  enabled: false
+
 # The fields of all Services with the same names: [IPv6] for IPv6 only, and PreferDualStack or
 # RequireDualStack for both families. With IPv6 or a dual-stack policy, the brokers listen on [::].
 ipFamilies: []

@@ -46,3 +46,8 @@ spec:
       port: 9324
       targetPort: sqs
     {{- end }}
+    {{- if (.Values.amqp).enabled }}
+    - name: amqp
+      port: 5672
+      targetPort: amqp
+    {{- end }}

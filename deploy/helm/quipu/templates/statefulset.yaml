@@ -133,6 +133,10 @@ spec:
             - name: QUIPU_SQS_LISTEN
               value: "{{ $any }}:9324"
             {{- end }}
+            {{- if (.Values.amqp).enabled }}
+            - name: QUIPU_AMQP_LISTEN
+              value: "{{ $any }}:5672"
+            {{- end }}
             {{- if ne (toString .Values.rejoin) "false" }}
             - name: QUIPU_REJOIN
               value: "true"
@@ -197,6 +201,10 @@ spec:
             {{- if (.Values.sqs).enabled }}
             - name: sqs
               containerPort: 9324
+            {{- end }}
+            {{- if (.Values.amqp).enabled }}
+            - name: amqp
+              containerPort: 5672
             {{- end }}
             {{- range $api, $listener := $external }}
             - name: {{ $api }}-external
