@@ -36,11 +36,11 @@ def flags(port, checks_signatures=True):
 
 
 @contextlib.contextmanager
-def single_node(checks_signatures=True):
+def single_node(*options, checks_signatures=True):
     """Runs a node, and yields the environment of its clients."""
     port = free_port()
     with tempfile.TemporaryDirectory(prefix="quipu-sqs-") as data:
-        node = Node(os.environ["QUIPU"], data, arguments=("dev", *flags(port, checks_signatures)))
+        node = Node(os.environ["QUIPU"], data, arguments=("dev", *flags(port, checks_signatures), *options))
         node.spawn()
         with contextlib.closing(node):
             node.wait()

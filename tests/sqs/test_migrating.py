@@ -20,8 +20,8 @@ LANGUAGES = {"python": ("jobs.py", [sys.executable, "-u"]), "ruby": ("jobs.rb", 
 def snippets(system):
     """Returns the language and the code for the other system, and those for Quipu."""
     section = PAGE.split(f"\n## From {system}\n")[1].split("\n## ")[0]
-    before, after = re.findall(r"```(\w+)\n(.*?)```", section, re.DOTALL)
-    return before, after
+    found = re.findall(r"```(\w+)\n(.*?)```", section, re.DOTALL)
+    return found[0], found[-1]
 
 
 def run(snippet, ports, env, folder):
@@ -43,9 +43,10 @@ def run(snippet, ports, env, folder):
 
 @pytest.mark.parametrize("system", SYSTEMS)
 def test_quipu(system, tmp_path):
-    with single_node(checks_signatures=False) as env:
+    amqp = free_port()
+    with single_node("--amqp-listen", f"127.0.0.1:{amqp}", checks_signatures=False) as env:
         port = env.pop("AWS_ENDPOINT_URL").rsplit(":")[-1]
-        run(snippets(system)[1], {9324: port}, env, tmp_path)
+        run(snippets(system)[1], {9324: port, 5672: amqp}, env, tmp_path)
 
 
 def is_listening(port):
