@@ -67,6 +67,20 @@ def test_a_queue_of_the_command_line_is_an_amqp_queue(client):
     assert "from pika" in quipu("queue", "receive", queue, "--count=1")
 
 
+def test_a_queue_does_not_expire_under_a_consumer_of_another_protocol(client):
+    queue, returned = client.queue(expires=3000), []
+    # The message does not fit into the pipe, so the command holds it.
+    client.publish(queue, "x" * 500_000)
+    command = [os.environ["QUIPU"], "queue", "receive", queue, "--count=1", "--wait=15s"]
+    with subprocess.Popen(command, stdout=subprocess.PIPE) as consumer:
+        assert consumer.stdout.read(1)
+        later = client.queue(expires=6000)
+        client.channel.add_on_return_callback(lambda *_: returned.append(True))
+        client.wait(lambda: client.publish(later, "probe", mandatory=True) or client.quiet() or returned, "no expiry")
+        assert client.has_queue(queue)
+        consumer.stdout.read()
+
+
 def test_queues_can_share_a_topic(client):
     topic = unique("topic")
     quipu("topic", "create", topic, "--partitions=2")

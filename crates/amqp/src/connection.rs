@@ -38,6 +38,7 @@ const WINDOW_BYTES: usize = 4 << 20;
 const METHOD_BYTES: usize = 256;
 /// The limit for the incomplete messages of all channels.
 const MAX_INCOMPLETE_BYTES: usize = 2 * Message::MAX_BODY_BYTES;
+const LOW_ON_DISK: &str = "low on disk";
 const READ_BYTES: usize = 32 << 10;
 
 pub(crate) async fn serve(
@@ -334,6 +335,22 @@ impl Reader {
         taking.await.ok().into()
     }
 
+    /// The window can fill before a queue finds its disk full.
+    async fn take_window_for_message(&self, bytes: usize) -> MemoryPermit {
+        let mut taking = pin!(self.take_window(bytes));
+        let stalling = async {
+            drop(self.stalled.clone().wait_for(|count| *count > 0).await);
+        };
+        tokio::select! {
+            biased;
+            permit = &mut taking => permit,
+            () = stalling => {
+                let _blocked = Blocked::new(&self.link, LOW_ON_DISK);
+                taking.await
+            }
+        }
+    }
+
     async fn on_method(
         &mut self,
         number: u16,
@@ -445,7 +462,7 @@ impl Reader {
         self.incomplete_bytes -= size;
         publish
             .memory
-            .merge(self.take_window(publish.message.size()).await);
+            .merge(self.take_window_for_message(publish.message.size()).await);
         self.pass(number, Command::Publish(publish));
         Ok(Content::None)
     }
@@ -454,7 +471,7 @@ impl Reader {
     async fn reserve(&mut self, bytes: usize) -> Result<MemoryPermit, Error> {
         let (link, stalled) = (&*self.link, &mut self.stalled);
         let reason = if *stalled.borrow() > 0 {
-            "low on disk"
+            LOW_ON_DISK
         } else {
             "low on memory"
         };

@@ -91,7 +91,7 @@ impl From<ExchangeError> for Error {
             Refusal::AccessRefused => Code::AccessRefused,
             Refusal::Locked => Code::ResourceLocked,
             Refusal::Precondition | Refusal::Full => Code::PreconditionFailed,
-            Refusal::NotImplemented => Code::NotImplemented,
+
             Refusal::Unauthenticated => Code::ConnectionForced,
             Refusal::Unavailable => Code::InternalError,
         };

@@ -39,7 +39,7 @@ impl Holder {
     pub(crate) fn new(queue: Arc<Queue>, credits: Option<(Credit, Arc<Credit>)>) -> Arc<Self> {
         Arc::new(Self {
             queue,
-            member: MemberId::generate("amqp"),
+            member: MemberId::generate(Queue::MEMBER_PREFIX),
             credits,
             requests: AtomicUsize::new(0),
         })

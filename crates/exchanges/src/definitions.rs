@@ -167,6 +167,13 @@ impl Definitions {
         let definition = match section {
             "vhosts" => {
                 vhost = fields.name()?;
+                let metadata = fields.object("metadata")?;
+                if [fields.object, &metadata].iter().any(|it| {
+                    it.get("default_queue_type")
+                        .is_some_and(|it| it == "quorum" || it == "stream")
+                }) {
+                    self.skipped.push(format!("default_queue_type of vhost {vhost:?}: a new queue without x-queue-type is replicated, and has no delivery limit"));
+                }
                 Definition::Vhost
             }
             "policies" => Definition::Policy(self.policy(fields)?),
@@ -204,6 +211,24 @@ impl Definitions {
                 arguments: fields.arguments()?,
             }),
         };
+        let has_byte_limit = |arguments: &Table| {
+            arguments.get("x-max-length-bytes").is_some()
+                && arguments
+                    .get("x-queue-type")
+                    .is_none_or(|it| it.as_text() != Some("stream"))
+        };
+        let unused = match &definition {
+            Definition::Policy(it) if has_byte_limit(&Table::stored(&it.arguments)) => {
+                Some(&it.name)
+            }
+            Definition::Queue(it) if has_byte_limit(&it.arguments) && !it.auto_delete => {
+                Some(&it.name)
+            }
+            _ => None,
+        };
+        self.skipped.extend(unused.map(|name| {
+            format!("max-length-bytes of {name:?}: it limits only streams and volatile queues")
+        }));
         self.entries.push((vhost, definition));
         Ok(())
     }

@@ -8,7 +8,8 @@ use quipu_proto::v1::{self, DescribeAmqpResponse};
 use tokio::time::timeout;
 
 use crate::{
-    error::ExchangeError, exchanges::Exchanges, json, queue::Queue, table::Table, topology::Vhost,
+    error::ExchangeError, exchanges::Exchanges, json, names::DEFAULT_VHOST, queue::Queue,
+    table::Table, topology::Vhost,
 };
 
 /// The time after which a queue is listed without its counts.
@@ -49,6 +50,14 @@ impl Exchanges {
         {
             add_vhost(&mut all, name, vhost);
             queues.extend(vhost.queues.values().filter(|it| it.is_live()).cloned());
+        }
+        if only.is_empty() || only == DEFAULT_VHOST {
+            let image = self.node.metadata.image();
+            let unlisted = image
+                .topics()
+                .map(|it| it.name.as_str())
+                .filter(|it| topology.queue(DEFAULT_VHOST, it).is_none());
+            queues.extend(unlisted.filter_map(|name| self.foreign_queue(DEFAULT_VHOST, name)));
         }
         queues.sort_by(|a, b| (&a.vhost, a.name()).cmp(&(&b.vhost, b.name())));
         all.exchanges

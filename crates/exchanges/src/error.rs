@@ -11,7 +11,6 @@ pub enum Refusal {
     Locked,
     /// The request is invalid, or conflicts with the present state.
     Precondition,
-    NotImplemented,
     /// A queue has reached its maximum length.
     Full,
     Unauthenticated,
@@ -76,9 +75,7 @@ impl From<ExchangeError> for BrokerError {
             Refusal::Unauthenticated => Reason::Unauthenticated,
             Refusal::Full => Reason::QueueFull,
             Refusal::Unavailable => Reason::CoordinatorLoading,
-            Refusal::Locked | Refusal::Precondition | Refusal::NotImplemented => {
-                Reason::InvalidRequest
-            }
+            Refusal::Locked | Refusal::Precondition => Reason::InvalidRequest,
         };
         Self::new(reason, error.message)
     }

@@ -212,7 +212,12 @@ impl Exchanges {
         let Some(max) = queue.options.refuses_beyond() else {
             return Ok(());
         };
-        let room = max.saturating_sub(self.queues.queue_length(&queue.resource).await?.waiting);
+        let waiting = match self.queues.queue_length(&queue.resource).await {
+            // The metadata of this node may be behind. The append finds out.
+            Err(error) if matches!(error.reason, Reason::UnknownTopic | Reason::UnknownGroup) => 0,
+            length => length?.waiting,
+        };
+        let room = max.saturating_sub(waiting);
         for refused in batch.split_off(batch.len().min(room as usize)) {
             if queue.options.overflow == Overflow::RejectToDeadLetters {
                 self.publish_dead_letter(queue, &refused.message, Death::TooLong);

@@ -18,6 +18,7 @@ mod lanes;
 mod letters;
 mod lifecycle;
 mod message;
+mod name_pattern;
 mod names;
 mod options;
 mod patterns;

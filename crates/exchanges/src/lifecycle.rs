@@ -56,7 +56,13 @@ fn check_equivalent(new: &Queue, known: &Queue) -> Result<(), ExchangeError> {
     if known.owns_topic() || known.volatile_on().is_some() {
         check_flag(subject, "durable", new.stored.durable, known.stored.durable)?;
         let kind = |it: &Queue| Some(Value::text(format!("{:?}", it.options.kind).to_lowercase()));
-        check_same(subject, "x-queue-type", kind(new), kind(known))?;
+        // RabbitMQ fills in the default type of the vhost, which an imported queue then has.
+        if Table::stored(&new.stored.arguments)
+            .get("x-queue-type")
+            .is_some()
+        {
+            check_same(subject, "x-queue-type", kind(new), kind(known))?;
+        }
     }
     check_flag(
         subject,

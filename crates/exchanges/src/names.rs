@@ -95,7 +95,9 @@ pub fn queue_resource(vhost: &str, name: &str) -> Result<QueueName, BrokerError>
     if fits && !is_reserved && name.chars().all(is_legal) && !name.contains(HASH_MARK) {
         return QueueName::new(&(prefix + name), "");
     }
-    let guard = if is_reserved { "-" } else { "" };
+    // A command would take a name that starts with a dash for an option.
+    let is_guarded = is_reserved || !name.starts_with(|it: char| it.is_ascii_alphanumeric());
+    let guard = if is_guarded { "q" } else { "" };
     let stem = stem(name, MAX_TOPIC_BYTES - prefix.len() - 36, is_legal);
     let hash = XxHash3_128::oneshot(name.as_bytes());
     QueueName::new(&format!("{prefix}{guard}{stem}{HASH_MARK}{hash:032x}"), "")

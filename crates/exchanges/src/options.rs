@@ -20,7 +20,8 @@ const DEFAULT_DELIVERY_LIMIT: u64 = 20;
 /// Makes a queue a further group on an existing topic. A policy cannot set it.
 pub(crate) const SHARED_TOPIC: &str = "x-quipu-topic";
 /// A redeclaration must repeat these arguments.
-pub(crate) const KNOWN_ARGUMENTS: [&str; 11] = [
+pub(crate) const KNOWN_ARGUMENTS: [&str; 12] = [
+    "x-max-age",
     SHARED_TOPIC,
     "x-message-ttl",
     "x-expires",
@@ -58,6 +59,8 @@ pub struct Options {
     pub(crate) expires: Option<Duration>,
     pub(crate) max_length: Option<u64>,
     pub(crate) max_bytes: Option<u64>,
+    /// The retention of a stream.
+    pub(crate) max_age: Option<Duration>,
     pub(crate) overflow: Overflow,
     pub dead_letter_exchange: Option<String>,
     pub dead_letter_key: Option<String>,
@@ -145,6 +148,22 @@ impl Reader<'_> {
     }
 }
 
+fn parse_age(text: &str) -> Option<Duration> {
+    const DAY: u64 = 86_400;
+    let units = [
+        ('Y', 365 * DAY),
+        ('M', 30 * DAY),
+        ('D', DAY),
+        ('h', 3600),
+        ('m', 60),
+        ('s', 1),
+    ];
+    let seconds = units.into_iter().find_map(|(unit, seconds)| {
+        Some(u64::from(text.strip_suffix(unit)?.parse::<u32>().ok()?) * seconds)
+    });
+    seconds.filter(|it| *it > 0).map(Duration::from_secs)
+}
+
 impl Options {
     /// Reads the arguments and the policy of a queue. `subject` names it in errors.
     pub(crate) fn parse(
@@ -164,24 +183,32 @@ impl Options {
             policy: &Table::default(),
             ..given
         };
+        let kind = own.word(
+            "x-queue-type",
+            [
+                ("classic", Kind::Classic),
+                ("quorum", Kind::Quorum),
+                ("stream", Kind::Stream),
+            ],
+        )?;
+        // RabbitMQ applies this key of a policy only to quorum queues.
+        let limited = if kind == Kind::Quorum { &given } else { &own };
         let options = Self {
             shared_topic: own.first(SHARED_TOPIC, "the name of a topic", |it| {
                 TopicName::new(it.as_text()?).ok()
             })?,
-            kind: given.word(
-                "x-queue-type",
-                [
-                    ("classic", Kind::Classic),
-                    ("quorum", Kind::Quorum),
-                    ("stream", Kind::Stream),
-                ],
-            )?,
+            kind,
             ttl: given
                 .duration("x-message-ttl", 0)?
                 .map(|it| it.max(MIN_TTL)),
             expires: given.duration("x-expires", 1)?,
             max_length: count("x-max-length")?,
             max_bytes: count("x-max-length-bytes")?,
+            max_age: given.first(
+                "x-max-age",
+                "a number with the unit Y, M, D, h, m or s",
+                |it| parse_age(it.as_text()?),
+            )?,
             overflow: given.word(
                 "x-overflow",
                 [
@@ -193,7 +220,7 @@ impl Options {
             dead_letter_exchange: given.name("x-dead-letter-exchange")?,
             dead_letter_key: given.name("x-dead-letter-routing-key")?,
             max_priority: given.limit("x-max-priority", (0, 255))?.unwrap_or(0) as u8,
-            delivery_limit: given.limit("x-delivery-limit", (-1, i64::MAX))?,
+            delivery_limit: limited.limit("x-delivery-limit", (-1, i64::MAX))?,
             has_single_consumer: given
                 .first(
                     "x-single-active-consumer",

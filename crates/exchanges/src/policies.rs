@@ -3,12 +3,12 @@
 use bytes::Bytes;
 use quipu_metadata::Author;
 use quipu_proto::internal::v1::{AmqpPolicy, AmqpQueue, AmqpVhost, amqp_entry};
-use regex::Regex;
 
 use crate::{
     entries::{key_of, put},
     error::{ExchangeError, Refusal},
     exchanges::Exchanges,
+    name_pattern::NamePattern,
     options::{Kind, Options},
     queue::{Queue, subject},
     table::Table,
@@ -66,8 +66,8 @@ impl Exchanges {
             &Table::stored(&policy.arguments),
             &subject,
         )?;
-        if Regex::new(&policy.pattern).is_err() {
-            return Err(Refusal::Precondition.error(format!("the pattern of {subject} is invalid: use a regular expression without look-around or back-references")));
+        if NamePattern::new(&policy.pattern).is_none() {
+            return Err(Refusal::Precondition.error(format!("the pattern of {subject} is not a regular expression, or has back-references or look-around other than a leading ^(?!…)")));
         }
         self.refresh().await?;
         let kind = amqp_entry::Kind::Policy(policy);
@@ -91,7 +91,7 @@ impl Exchanges {
         for queue in queues.iter().filter(|it| it.is_live() && it.owns_topic()) {
             let changed = self.with_policy(queue)?;
             if changed.stored.policy != queue.stored.policy {
-                self.store_settings(&changed, author).await?;
+                self.change_settings(queue, &changed, author).await?;
                 if !self.store_entry(&changed, |_| ()).await? {
                     return Err(ExchangeError::contended(queue.name()));
                 }

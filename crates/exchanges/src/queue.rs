@@ -26,6 +26,8 @@ pub struct Queue {
 impl Queue {
     /// The cause with which a consumer must reject a message.
     pub const REJECTED: &str = "the consumer rejected the record";
+    /// The start of the ids of the members of AMQP consumers.
+    pub const MEMBER_PREFIX: &str = "amqp";
 
     pub(crate) fn new(vhost: &str, stored: AmqpQueue, number: u64) -> Result<Self, ExchangeError> {
         let (arguments, policy) = (
@@ -100,7 +102,7 @@ impl Queue {
     /// Returns an error if the queue has no group.
     pub fn check_readable(&self) -> Result<(), ExchangeError> {
         match self.options.kind {
-            Kind::Stream => Err(Refusal::NotImplemented.error(format!(
+            Kind::Stream => Err(Refusal::Precondition.error(format!(
                 "{self} is a stream: read the topic {} with a Kafka or gRPC client",
                 self.resource.topic
             ))),

@@ -77,7 +77,7 @@ fn group_settings(queue: &Queue) -> HashMap<String, String> {
     ])
 }
 
-/// Acknowledged messages stay for a short time only. A stream keeps the cluster's retention.
+/// Acknowledged messages stay for a short time only. A stream has the limits of its arguments.
 fn topic_settings(queue: &Queue) -> HashMap<String, String> {
     let mut all = settings([
         ("cleanup.policy", "delete".to_owned()),
@@ -87,7 +87,19 @@ fn topic_settings(queue: &Queue) -> HashMap<String, String> {
             (Message::MAX_BODY_BYTES + (1 << 20)).to_string(),
         ),
     ]);
-    if queue.options.kind != Kind::Stream {
+    if queue.options.kind == Kind::Stream {
+        let Options {
+            max_age, max_bytes, ..
+        } = queue.options;
+        let limit = |it: Option<u64>| it.map_or("-1".to_owned(), |it| it.to_string());
+        all.extend(settings([
+            (
+                "retention.ms",
+                limit(max_age.map(|it| it.as_millis() as u64)),
+            ),
+            ("retention.bytes", limit(max_bytes)),
+        ]));
+    } else {
         all.extend(settings([
             ("retention.ms", "3600000".to_owned()),
             ("segment.ms", "3600000".to_owned()),
@@ -135,12 +147,8 @@ impl Exchanges {
             .filter(|it| it.id() == queue.id() && it.is_live()))
     }
 
-    /// Creates or changes the topic and the group.
-    pub(crate) async fn store_settings(
-        &self,
-        queue: &Queue,
-        author: Author<'_>,
-    ) -> Result<(), BrokerError> {
+    /// Creates the topic and the group.
+    async fn store_settings(&self, queue: &Queue, author: Author<'_>) -> Result<(), BrokerError> {
         let (resource, topic_settings) = (&queue.resource, topic_settings(queue));
         if queue.options.kind == Kind::Stream {
             self.queues
@@ -161,6 +169,41 @@ impl Exchanges {
         };
         self.node
             .change_on_all_nodes(Change::AlterGroup(unchanged), author)
+            .await
+    }
+
+    /// Changes the settings that differ between two versions of a queue. An operator may have
+    /// changed the others.
+    pub(crate) async fn change_settings(
+        &self,
+        before: &Queue,
+        after: &Queue,
+        author: Author<'_>,
+    ) -> Result<(), BrokerError> {
+        let changed = |of: fn(&Queue) -> HashMap<String, String>| {
+            let (before, mut set) = (of(before), of(after));
+            set.retain(|name, value| before.get(name) != Some(value));
+            set
+        };
+        let (controller, resource) = (self.node.controller()?, &after.resource);
+        if after.options.kind == Kind::Stream {
+            return controller
+                .alter_topic(
+                    resource.topic.as_str(),
+                    changed(topic_settings),
+                    Vec::new(),
+                    author,
+                )
+                .await
+                .map(drop);
+        }
+        let alter = AlterGroup {
+            group: resource.group.to_string(),
+            set: changed(group_settings),
+            reset: Vec::new(),
+        };
+        controller
+            .change_and_wait(Change::AlterGroup(alter), author)
             .await
     }
 

@@ -3,7 +3,8 @@
 
 use std::{collections::HashMap, sync::Arc, time::Duration};
 
-use quipu_model::NodeId;
+use quipu_coordinator::queue::PendingState;
+use quipu_model::{NodeId, Offset, PartitionId};
 use quipu_proto::internal::v1::{AmqpEntry, amqp_entry::Kind, amqp_queue::State};
 use tokio::time::{Instant, sleep};
 
@@ -91,6 +92,21 @@ impl Exchanges {
         due
     }
 
+    /// A consumer of another protocol has no entry, but its locks show it.
+    async fn has_foreign_locks(&self, queue: &Queue) -> Result<bool, ExchangeError> {
+        if self.counts(queue, false).await?.locked == 0 {
+            return Ok(false);
+        }
+        let pending = self
+            .queues
+            .list_pending(&queue.resource, PartitionId::new(0), Offset::ZERO)
+            .await?;
+        Ok(pending.iter().any(|it| {
+            matches!(&it.state, PendingState::Locked(member, _)
+                if !member.as_str().starts_with(Queue::MEMBER_PREFIX))
+        }))
+    }
+
     async fn tend(
         &self,
         key: String,
@@ -125,7 +141,9 @@ impl Exchanges {
                 // The condition of the change protects a queue that was used a moment ago.
                 let is_unused = queue.options.expires.is_some()
                     && self.topology.read().count_consumers(&queue) == 0;
-                if is_unused
+                if is_unused && self.has_foreign_locks(&queue).await? {
+                    self.store_entry(&queue, |_| ()).await?;
+                } else if is_unused
                     && self
                         .store_entry(&queue, |it| it.set_state(State::Deleting))
                         .await?

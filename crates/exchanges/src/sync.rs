@@ -63,7 +63,7 @@ impl Exchanges {
         }
         exists().then_some(()).ok_or_else(|| {
             Refusal::NotFound.error(format!(
-                "vhost {name} not found: create it with `quipu amqp import`"
+                "vhost {name} not found: create it with `quipu amqp add-vhost`"
             ))
         })
     }

@@ -12,11 +12,12 @@ use quipu_proto::{
     },
     peer::v1::{TopologyResponse, TopologyVersion},
 };
-use regex::Regex;
+
 use tokio::sync::watch;
 
 use crate::{
     entries::queue_key,
+    name_pattern::NamePattern,
     names::{DEFAULT_VHOST, PREDEFINED},
     patterns::Patterns,
     queue::Queue,
@@ -42,7 +43,7 @@ pub(crate) struct Vhost {
     pub(crate) bindings: HashMap<String, Bindings>,
     /// By queue, the oldest first.
     pub(crate) consumers: HashMap<String, BTreeMap<u64, AmqpConsumer>>,
-    pub(crate) policies: BTreeMap<String, (AmqpPolicy, Regex)>,
+    pub(crate) policies: BTreeMap<String, (AmqpPolicy, NamePattern)>,
 }
 
 #[derive(Debug, Default)]
@@ -220,11 +221,9 @@ impl Topology {
                     .or_default()
                     .insert(number, it),
             ),
-            Some(Kind::Policy(it)) => vhost.policies.extend(
-                Regex::new(&it.pattern)
-                    .ok()
-                    .map(|regex| (it.name.clone(), (it, regex))),
-            ),
+            Some(Kind::Policy(it)) => vhost
+                .policies
+                .extend(NamePattern::new(&it.pattern).map(|regex| (it.name.clone(), (it, regex)))),
             Some(Kind::Root(_)) | None => {}
         }
     }

@@ -11,11 +11,12 @@ use super::{
 };
 use crate::{params::Params, visit::Visit};
 
-const VIEWS: [(&str, &str); 4] = [
+const VIEWS: [(&str, &str); 5] = [
     ("exchanges", "Exchanges"),
     ("bindings", "Bindings"),
     ("queues", "Queues"),
     ("consumers", "Consumers"),
+    ("policies", "Policies"),
 ];
 
 pub(super) async fn page(visit: Visit) -> Page {
@@ -37,7 +38,7 @@ pub(super) async fn page(visit: Visit) -> Page {
 }
 
 fn cells(texts: &[&str]) -> Markup {
-    html! { @for it in texts { td { (format::printable(it.as_bytes())) } } }
+    html! { @for it in texts { td.key { (format::printable(it.as_bytes())) } } }
 }
 
 fn count(number: Option<u64>) -> Markup {
@@ -68,6 +69,28 @@ fn list(topology: &AmqpTopology, view: &str, params: &Params) -> Markup {
                 text("Arguments"),
             ],
             topology.queues.iter().map(queue).collect(),
+        ),
+        "policies" => (
+            &[
+                text("Vhost"),
+                text("Name"),
+                text("Pattern"),
+                text("Applies to"),
+                text("Arguments"),
+            ],
+            topology
+                .policies
+                .iter()
+                .map(|it| {
+                    cells(&[
+                        &it.vhost,
+                        &it.name,
+                        &it.pattern,
+                        &it.applies_to,
+                        &it.arguments,
+                    ])
+                })
+                .collect(),
         ),
         "consumers" => (
             &[
@@ -123,7 +146,7 @@ fn binding(it: &AmqpBinding) -> Markup {
 fn queue(it: &AmqpQueue) -> Markup {
     html! {
         (cells(&[&it.vhost, &it.name]))
-        td { @if it.topic.is_empty() { "memory of node " (it.node) } @else { a href=(links::topic(&it.topic)) { (it.topic) } } }
+        td.key { @if it.topic.is_empty() { "memory of node " (it.node) } @else { a href=(links::topic(&it.topic)) { (it.topic) } } }
         (count(it.waiting))
         (count(it.locked))
         (count(it.consumers.map(u64::from)))

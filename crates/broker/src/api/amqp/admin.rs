@@ -101,9 +101,11 @@ impl<'a> AmqpCalls<'a> {
     }
 
     async fn create(self, definition: Definition) -> Result<(), ExchangeError> {
-        self.exchanges().create_vhost(self.vhost).await?;
+        if !matches!(definition, Definition::Vhost) {
+            self.open().await?;
+        }
         match definition {
-            Definition::Vhost => Ok(()),
+            Definition::Vhost => self.exchanges().create_vhost(self.vhost).await,
             Definition::Policy(policy) => {
                 self.exchanges()
                     .set_policy(self.vhost, policy, self.session.author())
