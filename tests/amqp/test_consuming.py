@@ -182,6 +182,25 @@ def test_higher_priorities_are_delivered_first(each):
     assert bodies(each.receive(each.consume(queue), len(priorities))) == list(map(str, expected))
 
 
+def test_rivals_with_a_prefetch_of_one_share_a_backlog_by_priority(client):
+    queue, count, inboxes = client.queue(max_priority=9), 600, [[] for _ in range(20)]
+    for number in range(count):
+        client.publish(queue, number, priority=number % 10)
+    client.wait_for_count(queue, count)
+    client.channel.basic_qos(prefetch_count=1)
+    for inbox in inboxes:
+
+        def work(channel, method, _properties, body, inbox=inbox):
+            inbox.append(int(body))
+            channel.basic_ack(method.delivery_tag)
+
+        client.channel.basic_consume(queue, work)
+    client.wait(lambda: sum(map(len, inboxes)) >= count, "messages are missing", seconds=120)
+    assert sorted(number for inbox in inboxes for number in inbox) == list(range(count))
+    for inbox in inboxes:
+        assert inbox == sorted(inbox, key=lambda number: (-(number % 10), number))
+
+
 def test_a_queue_without_priorities_ignores_them(each):
     queue = each.queue()
     for priority in (1, 9, 5):

@@ -18,6 +18,7 @@ use crate::{
     led::LedQueue,
     messages::{QueueMember, QueueMessage, Receive, Received},
     pages::DecodedRecords,
+    turn::Turn,
 };
 
 /// The maximum number of reads for one request. Another read is necessary if compaction has removed
@@ -26,6 +27,8 @@ const MAX_READS: usize = 32;
 /// The maximum number of scans for one request. It bounds the latency of a large backlog.
 const MAX_SCANS: usize = 32;
 const MAX_SCAN_BYTES: usize = 4 << 20;
+/// The maximum number of requests that share a read.
+const MAX_SHARERS: usize = 64;
 /// The maximum size of the messages that a member takes at once, unless there is only one.
 pub(crate) const MAX_TAKE_BYTES: usize = 1 << 20;
 
@@ -91,7 +94,7 @@ impl LedQueue<'_> {
         let config = self.queues.group_config(request.group);
         let (scans, isolation) = (config.queue.scans, config.isolation);
         for _ in 0..MAX_READS {
-            let turn = self.queue.turn(request.group).lock_owned().await;
+            let turn = self.queue.turn(request.group).await;
             let progress = Some(self.progress());
             let Some(wanted) = self.deliverable(&demand).await? else {
                 break;
@@ -148,8 +151,23 @@ impl LedQueue<'_> {
             lock_duration: member.lock_duration,
             creates_group: false,
         };
-        for _ in 0..MAX_READS {
-            let turn = self.queue.turn(group).lock_owned().await;
+        let may_share = max_records == 1 && self.queues.group_config(group).queue.follows_amqp;
+        for round in 0..MAX_READS {
+            let mut turn = self.queue.turn(group).await;
+            if may_share
+                && round == 0
+                && let Some(record) = self.shared_record(&mut turn, &demand).await?
+            {
+                let read = DecodedRecords {
+                    ranges: vec![record.offset.into()],
+                    records: vec![record],
+                };
+                let messages = self.lock_messages(turn, &demand, read).await?;
+                if messages.is_empty() {
+                    continue;
+                }
+                return Ok(Some(messages));
+            }
             let Some(wanted) = self.deliverable(&demand).await? else {
                 break;
             };
@@ -164,19 +182,59 @@ impl LedQueue<'_> {
             if demand.shrink_to(&wanted, last.end) {
                 continue;
             }
-            let locking = self.lock(demand.clone(), read_ranges(&read));
-            drop(turn);
-            let mut messages = messages(self.data.key().partition, read.records, &locking.await?);
+            let mut messages = self.lock_messages(turn, &demand, read).await?;
             if messages.len() > 1 && self.queues.group_config(group).order == DeliveryOrder::None {
-                messages.sort_by_key(|it| {
-                    Reverse(headers::parse(&it.record.headers, headers::PRIORITY).unwrap_or(0_u64))
-                });
+                messages.sort_by_key(|it| urgency(&it.record));
             }
             if !messages.is_empty() {
                 return Ok(Some(messages));
             }
         }
         Ok(None)
+    }
+
+    /// Selects a record for a request that wants one, and one for each request behind it. Consumers
+    /// with a prefetch of 1 would otherwise scan, select and read one after the other. Returns
+    /// `None` if the request must read for itself.
+    async fn shared_record(
+        &self,
+        turn: &mut Turn,
+        demand: &Demand,
+    ) -> Result<Option<Record>, BrokerError> {
+        let spare = turn.take_spare();
+        if spare.is_some() || turn.waiting() == 0 {
+            return Ok(spare);
+        }
+        let shared = Demand {
+            max_records: (turn.waiting() + 1).min(MAX_SHARERS) as u32,
+            ..demand.clone()
+        };
+        let wanted = self.deliverable(&shared).await?.unwrap_or_default();
+        let isolation = self.isolation(&demand.group);
+        let pages = &self.queues.pages;
+        let mut read = pages
+            .read(&self.data, isolation, &wanted, MAX_TAKE_BYTES)
+            .await?;
+        // A shorter read has offsets to skip, or may lack the highest priorities.
+        let count: u64 = wanted.iter().map(|it| it.end.since(it.first)).sum();
+        if read.records.len() as u64 != count {
+            return Ok(None);
+        }
+        read.records.sort_by_key(urgency);
+        Ok(turn.share(read.records))
+    }
+
+    /// Ends a turn, and returns the records of its read that are locked for the member.
+    async fn lock_messages(
+        &self,
+        turn: Turn,
+        demand: &Demand,
+        read: DecodedRecords,
+    ) -> Result<Vec<QueueMessage>, BrokerError> {
+        let locking = self.lock(demand.clone(), read_ranges(&read));
+        drop(turn);
+        let partition = self.data.key().partition;
+        Ok(messages(partition, read.records, &locking.await?))
     }
 
     /// Returns whether a member holds a message on its last attempt.
@@ -253,7 +311,7 @@ impl LedQueue<'_> {
     ) -> Result<bool, BrokerError> {
         let log_start = self.data.start_offset();
         for _ in 0..MAX_SCANS {
-            let _turn = self.queue.turn(group).lock_owned().await;
+            let _turn = self.queue.turn(group).await;
             let own = group.clone();
             let planning = self.queue.prepare(move |queues, now, effects| {
                 queues.log_start_moved(now, log_start, effects);
@@ -366,6 +424,11 @@ impl LedQueue<'_> {
             &claiming.await??,
         ))
     }
+}
+
+/// Sorts the highest priority first.
+fn urgency(record: &Record) -> Reverse<u64> {
+    Reverse(headers::parse(&record.headers, headers::PRIORITY).unwrap_or(0))
 }
 
 /// Removes the neighbors of the wanted records from whole batches.

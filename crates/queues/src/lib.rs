@@ -41,6 +41,7 @@ mod schedules;
 mod share;
 mod standalone;
 mod subscriptions;
+mod turn;
 mod upkeep;
 mod webhook;
 mod wire;

@@ -16,6 +16,8 @@ use tokio::{
     time::Instant,
 };
 
+use crate::turn::{Spare, Turn};
+
 /// How long a leader waits for acknowledgements before a planned leadership transfer.
 const DRAIN_TIMEOUT: Duration = Duration::from_secs(2);
 const DRAIN_POLL_INTERVAL: Duration = Duration::from_millis(10);
@@ -38,7 +40,7 @@ pub struct QueuePartition {
     events: Arc<QueueEvents>,
     /// For each group, the lock of the request that reads records for it. Without the lock, several
     /// requests would read the same records, and only one of them could acquire them.
-    turns: Mutex<HashMap<GroupId, Arc<tokio::sync::Mutex<()>>>>,
+    turns: Mutex<HashMap<GroupId, Arc<tokio::sync::Mutex<Spare>>>>,
     kafka: Mutex<KafkaDeliveries>,
 }
 
@@ -121,14 +123,14 @@ impl QueuePartition {
         (high_watermark >= *offset).then(|| group.clone())
     }
 
-    /// Returns the lock for requests that read records for a group.
-    pub(crate) fn turn(&self, group: &GroupId) -> Arc<tokio::sync::Mutex<()>> {
+    /// Waits for the earlier requests that read records for a group.
+    pub(crate) fn turn(&self, group: &GroupId) -> impl Future<Output = Turn> + use<> {
         let mut turns = self.turns.lock();
         // Keeps only the locks that are in use.
         if !turns.contains_key(group) {
             turns.retain(|_, turn| Arc::strong_count(turn) > 1);
         }
-        Arc::clone(turns.entry(group.clone()).or_default())
+        Turn::wait(Arc::clone(turns.entry(group.clone()).or_default()))
     }
 
     /// Notes a request of a Kafka client. Returns `false` while deliveries are paused.
