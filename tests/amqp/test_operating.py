@@ -1,0 +1,115 @@
+"""The commands, pages and routes that show the topology, and its return from a restore point."""
+
+import contextlib
+import json
+import os
+import re
+import subprocess
+import urllib.error
+import urllib.request
+
+import pytest
+
+import brokers
+from brokers import Node, free_port
+from client import Client
+
+pytestmark = pytest.mark.quipu
+
+
+@contextlib.contextmanager
+def started(directory, *options):
+    directory.mkdir(exist_ok=True)
+    port = free_port()
+    node = Node(os.environ["QUIPU"], directory, arguments=("dev", *brokers.flags(port), *options))
+    node.spawn()
+    with contextlib.closing(node):
+        node.wait()
+        yield node, port
+
+
+def quipu(node, *arguments):
+    command = [os.environ["QUIPU"], *arguments, "--broker", node.grpc]
+    return subprocess.run(command, capture_output=True, text=True, timeout=120)
+
+
+def listed(node, kind):
+    return json.loads(quipu(node, "amqp", kind, "--json").stdout)
+
+
+def read(node, path):
+    with urllib.request.urlopen(f"http://127.0.0.1:{node.http}{path}", timeout=60) as answer:
+        return answer.read().decode()
+
+
+def declare(client):
+    client.channel.exchange_declare("<orders>", "topic", durable=True)
+    client.channel.queue_bind(client.queue("jobs", message_ttl=600_000), "<orders>", "eu.#")
+    client.channel.confirm_delivery()
+    client.publish("eu.created", "a", "b", "c", exchange="<orders>")
+
+
+def test_commands_pages_and_routes_show_the_topology(tmp_path):
+    with started(tmp_path) as (node, port), Client(port) as client:
+        declare(client)
+        client.channel.basic_qos(prefetch_count=1)
+        client.receive(client.consume("jobs", consumer_tag="worker"), 1)
+        (queue,), (binding,), (consumer,) = (listed(node, kind) for kind in ["queues", "bindings", "consumers"])
+        assert (queue["topic"], queue["waiting"], queue["locked"], queue["arguments"]) == ("jobs", 2, 1, {"x-message-ttl": 600_000})
+        assert (binding["source"], binding["routing_key"], binding["destination"]) == ("<orders>", "eu.#", "jobs")
+        assert (consumer["tag"], consumer["prefetch"], consumer["active"]) == ("worker", 1, True)
+        assert "&lt;orders&gt;" in read(node, "/amqp") and "worker" in read(node, "/amqp?view=consumers")
+        one = json.loads(read(node, "/api/queues/%2F/jobs"))
+        assert [one[name] for name in ["messages", "messages_ready", "messages_unacknowledged", "consumers"]] == [3, 2, 1, 1]
+        assert [it["name"] for it in json.loads(read(node, "/api/queues/%2F"))] == ["jobs"]
+        page = json.loads(read(node, "/api/queues/%2F?page=1&use_regex=true&pagination=false&name=%5Ejo.*&page_size=100"))
+        assert (page["page_count"], page["items"][0]["messages"]) == (1, 3)
+        with pytest.raises(urllib.error.HTTPError, match="404"):
+            read(node, "/api/queues/%2F/missing")
+        assert "quipu_amqp_published_messages_total 3" in read(node, "/metrics")
+
+
+@pytest.mark.parametrize("encoding", ["utf-8-sig", "utf-16"])
+def test_an_import_reports_what_it_skips_and_refuses(tmp_path, encoding):
+    queues = [{"name": "good"}, {"name": "bad", "arguments": {"x-message-ttl": "soon"}}, {"name": "typo", "vhost": "shpo"}]
+    file = tmp_path / "definitions.json"
+    file.write_text(json.dumps({"users": [{"name": "ann", "password_hash": "secret"}], "queues": queues}), encoding)
+    with started(tmp_path / "node") as (node, _):
+        done = quipu(node, "amqp", "import", file)
+        assert done.returncode == 1 and "queues: 1" in done.stdout
+        assert 'skipped "users"' in done.stderr and "x-message-ttl" in done.stderr and "secret" not in done.stderr
+        assert [it["name"] for it in listed(node, "queues")] == ["good"]
+        assert "vhost shpo not found" in done.stderr and listed(node, "vhosts") == [{"name": "/"}]
+
+
+def test_a_policy_changes_only_its_own_settings(tmp_path):
+    file, definition = tmp_path / "definitions.json", {"max-length": 1, "max-age": "2D", "delivery-limit": 1}
+    file.write_text(json.dumps({"policies": [{"name": "all", "pattern": r"^(?!amq\.).*", "definition": definition}]}))
+    with started(tmp_path / "node") as (node, port), Client(port) as client:
+        client.queue("jobs")
+        client.queue("log", queue_type="stream")
+        assert "retention.ms=-1" in quipu(node, "topic", "describe", "log").stdout
+        for name in ["jobs", "of-the-shell"]:
+            assert quipu(node, "queue", "create", name, "--max-attempts=7").returncode == 0
+        assert quipu(node, "amqp", "import", file).returncode == 0
+        client.publish("jobs", "a", "b")
+        assert client.drain("jobs") == ["b"]
+        assert re.search(r"share.delivery.count.limit\W+7", quipu(node, "queue", "describe", "jobs").stdout)
+        assert "retention.ms=172800000" in quipu(node, "topic", "describe", "log").stdout
+        assert [it["name"] for it in listed(node, "queues")] == ["jobs", "log", "of-the-shell"]
+
+
+def test_a_restored_cluster_has_the_topology_and_the_open_messages(tmp_path):
+    bucket = tmp_path / "bucket"
+    with started(tmp_path / "old", "--bucket", bucket) as (node, port), Client(port) as client:
+        declare(client)
+        assert client.get("jobs").body == b"a"
+        client.wait_for_count("jobs", 2)
+        assert quipu(node, "remote", "save").returncode == 0
+    with started(tmp_path / "new") as (node, port):
+        done = quipu(node, "cluster", "restore", "--from", bucket)
+        assert done.returncode == 0, done.stderr
+        with Client(port) as client:
+            client.channel.confirm_delivery()
+            client.publish("eu.paid", "d", exchange="<orders>")
+            assert client.drain("jobs") == ["b", "c", "d"]
