@@ -112,7 +112,7 @@ impl Exchanges {
         runtime.spawn();
     }
 
-    /// Follows the topology and ends what has expired, until the future is dropped.
+    /// Follows the topology and removes expired entries, until the future is dropped.
     pub async fn run(self: Arc<Self>) {
         tokio::join!(self.follow(), self.sweep(), self.tend_volatile());
     }

@@ -214,8 +214,8 @@ impl Channel {
         put_method: impl Fn(&mut BytesMut, u16, u64, bool, &Message),
     ) {
         let (link, now) = (&*self.link, Instant::now());
-        // The tags must exist even if the connection takes no more frames, because the messages of
-        // open deliveries return to their queue.
+        // Each message gets a tag even if the connection takes no more frames. Only messages with a
+        // tag return to their queue.
         let is_sealed = link.outbox.is_sealed();
         let tags: Vec<_> = taken
             .messages
