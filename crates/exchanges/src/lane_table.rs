@@ -3,7 +3,8 @@
 use std::{collections::HashMap, sync::Arc, time::Duration};
 
 use parking_lot::Mutex;
-use quipu_model::{NodeId, ProducerId, TopicName};
+use quipu_model::{NodeId, TopicName};
+use quipu_node::ProducerEpochs;
 use tokio::sync::{mpsc, oneshot, watch};
 
 use crate::{message::Message, queue::Queue, ticket::Share};
@@ -34,7 +35,7 @@ pub(crate) enum Destination {
 pub(crate) struct Lanes {
     pub(crate) open: Mutex<HashMap<Destination, mpsc::UnboundedSender<Item>>>,
     /// The lanes share an id, and each start takes its next epoch.
-    pub(crate) last_producer: Mutex<Option<(ProducerId, i16)>>,
+    pub(crate) producers: ProducerEpochs,
     /// The number of lanes that wait for space on a disk.
     pub(crate) stalled: watch::Sender<usize>,
 }

@@ -6,7 +6,8 @@
 use std::{sync::Arc, time::Duration};
 
 use quipu_metadata::{BrokerError, Outcome, Reason};
-use quipu_model::{NodeId, PartitionId, ProducerEpoch, ProducerId, RecordBatch, Sequence};
+use quipu_model::{NodeId, PartitionId, RecordBatch};
+use quipu_node::Sequenced;
 use quipu_proto::peer::v1::{
     VolatileCall, VolatileMessage, VolatileReply, volatile_call::Operation,
 };
@@ -34,13 +35,6 @@ const MAX_BATCH_BYTES: usize = 512 << 10;
 const STORE_TIMEOUT: Duration = Duration::from_secs(30);
 const DISK_FULL_BACKOFF: Duration = Duration::from_millis(250);
 const IDLE_TIMEOUT: Duration = Duration::from_secs(60);
-
-#[derive(Clone, Copy, Debug)]
-struct Producer {
-    id: ProducerId,
-    epoch: ProducerEpoch,
-    next: Sequence,
-}
 
 /// Counts a lane as stalled.
 struct Stall<'a>(&'a watch::Sender<usize>);
@@ -183,7 +177,7 @@ impl Exchanges {
         }
     }
 
-    async fn store(self: &Arc<Self>, mut batch: Vec<Parcel>, producer: &mut Option<Producer>) {
+    async fn store(self: &Arc<Self>, mut batch: Vec<Parcel>, producer: &mut Option<Sequenced>) {
         let queue = Arc::clone(&batch[0].queue);
         let result = match self.refuse_excess(&queue, &mut batch).await {
             Ok(()) if batch.is_empty() => Ok(()),
@@ -231,7 +225,7 @@ impl Exchanges {
         &self,
         queue: &Queue,
         batch: &[Parcel],
-        producer: &mut Option<Producer>,
+        producer: &mut Option<Sequenced>,
     ) -> Result<(), BrokerError> {
         let now = self.node.now();
         let records: Vec<_> = batch
@@ -291,11 +285,11 @@ impl Exchanges {
         &self,
         queue: &Queue,
         batch: RecordBatch,
-        producer: &mut Option<Producer>,
+        producer: &mut Option<Sequenced>,
     ) -> Result<(), BrokerError> {
-        let Producer { id, epoch, next } = match *producer {
+        let Sequenced { id, epoch, next } = match *producer {
             Some(known) => known,
-            None => *producer.insert(self.next_producer().await?),
+            None => *producer.insert(self.lanes.producers.next(&self.node).await?),
         };
         let name = &queue.resource.topic;
         let find = || {
@@ -316,26 +310,5 @@ impl Exchanges {
             .append_anywhere(name, partition, batch, BatchSource::Client)
             .await
             .map(drop)
-    }
-
-    async fn next_producer(&self) -> Result<Producer, BrokerError> {
-        loop {
-            if let Some((id, epoch)) = self
-                .lanes
-                .last_producer
-                .lock()
-                .as_mut()
-                .filter(|it| it.1 < i16::MAX - 1)
-            {
-                *epoch += 1;
-                return Ok(Producer {
-                    id: *id,
-                    epoch: ProducerEpoch::new(*epoch),
-                    next: Sequence::new(0),
-                });
-            }
-            let id = self.node.controller()?.next_producer_id().await?;
-            *self.lanes.last_producer.lock() = Some((id, -1));
-        }
     }
 }

@@ -15,6 +15,7 @@ use crate::error::{BrokerError, Reason};
 /// No transaction can begin before this topic exists.
 pub(crate) const TRANSACTIONS_TOPIC: &str = "__transaction_state";
 pub(crate) const AMQP_TOPIC: &str = "__amqp_topology";
+pub(crate) const KEYS_TOPIC: &str = "__redis_keys";
 /// The maximum number of partitions of a topic.
 pub(crate) const MAX_PARTITIONS: u32 = 10_000;
 /// The maximum number of replicas of a partition.

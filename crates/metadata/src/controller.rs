@@ -13,8 +13,8 @@ use quipu_model::{LeaderEpoch, NodeId, Offset, ProducerId, TopicName, acl::Princ
 use quipu_proto::{
     internal::v1::metadata_record::Record,
     peer::v1::{
-        AddPartitions, AlterTopic, ChangeRequest, ChangeResponse, DeleteTopic, ReserveProducerIds,
-        change_request::Change,
+        AddPartitions, AlterTopic, ChangeRequest, ChangeResponse, ConfirmMetadata, DeleteTopic,
+        ReserveProducerIds, change_request::Change,
     },
 };
 use quipu_replication::{Leadership, Partition};
@@ -28,6 +28,7 @@ use crate::{
     Metadata, MetadataImage, Topic,
     decide::{decide_avoiding, find_mutable_topic},
     error::{BrokerError, NodeAddress, Outcome, Reason},
+    features::REDIS_LEVEL,
     history::describe,
     new_topic::{NewTopic, placement},
     quorum::QuorumLost,
@@ -228,6 +229,10 @@ impl Controller {
 
     /// Waits until all changes that were made before this call are effective on this node.
     pub async fn catch_up(&self) -> Result<(), BrokerError> {
+        if self.metadata.image().supports(REDIS_LEVEL) {
+            let confirm = Change::ConfirmMetadata(ConfirmMetadata {});
+            return self.change_and_wait(confirm, None).await;
+        }
         // A write proves that its controller was not deposed. Every release knows this one, and
         // it costs only an unused id.
         let reserve = ReserveProducerIds {
@@ -397,6 +402,10 @@ impl Controller {
         change: Change,
         author: Author<'_>,
     ) -> Result<Changed, BrokerError> {
+        if let Change::ConfirmMetadata(_) = change {
+            let confirming = self.partition.confirm_leadership(epoch, Self::TIMEOUT);
+            confirming.await.map_err(|_| no_leader_error())?;
+        }
         let planned = match &change {
             Change::DrainNode(_) => self.plan_early(change.clone()).await,
             _ => None,

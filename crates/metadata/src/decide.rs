@@ -28,9 +28,9 @@ use crate::{
     cluster_config::{MAX_PARTITIONS, MAX_REPLICATION_FACTOR},
     error::{BrokerError, Reason},
     placement::Placement,
-    queue_state::{create_queue_state, with_state_topics},
     registration::{check_feature_level, register_node},
     settings::{StoredSettings, check_min_insync_replicas},
+    state_topics::{SELF_TRIMMED, StateKind, create_state, with_state_topics},
 };
 
 /// The default replication factor of a topic, if there are enough nodes.
@@ -86,6 +86,13 @@ fn decide_change(image: &MetadataImage, change: Change, down: &[NodeId]) -> Deci
             COORDINATOR_PARTITIONS,
             down,
         ),
+        Change::CreateKeysTopic(_) => create_coordinator_topic(
+            image,
+            MetadataImage::KEYS_TOPIC,
+            MetadataImage::KEYS_TOPIC_ID,
+            1,
+            down,
+        ),
         Change::CreateAmqpTopic(_) => create_coordinator_topic(
             image,
             MetadataImage::AMQP_TOPIC,
@@ -102,7 +109,13 @@ fn decide_change(image: &MetadataImage, change: Change, down: &[NodeId]) -> Deci
         Change::AlterConnectionQuota(quota) => {
             Ok(Vec::from_iter(image.connection_quotas.decide(quota)?))
         }
-        Change::CreateQueueState(create) => create_queue_state(image, &create),
+        Change::CreateQueueState(create) => {
+            create_state(image, StateKind::Queues, &create.topic_id)
+        }
+        Change::CreateStreamState(create) => {
+            create_state(image, StateKind::Stream, &create.topic_id)
+        }
+        Change::ConfirmMetadata(_) => Ok(Vec::new()),
         Change::AlterUser(alter) => access::alter_user(&image.policy, alter),
         Change::DeleteUser(delete) => access::delete_user(&image.policy, &delete.name),
         Change::AlterAcls(change) => access::alter_acls(&image.policy, &change),
@@ -295,16 +308,17 @@ fn create_coordinator_topic(
     check_formed(image, name, Reason::CoordinatorLoading)?;
     let mut placement = Placement::new(image, down);
     let factor = placement.node_count().clamp(1, DEFAULT_REPLICATION_FACTOR);
+    let config = match id == MetadataImage::KEYS_TOPIC_ID {
+        true => SELF_TRIMMED,
+        // Only the newest record of each key is needed. A new coordinator replays the segments that
+        // are not compacted yet.
+        false => [("cleanup.policy", "compact"), ("segment.bytes", "16777216")],
+    };
     Ok(vec![Record::TopicCreated(TopicCreated {
         name: name.to_owned(),
         topic_id: id.as_bytes().to_vec().into(),
         partitions: place(&mut placement, partitions, factor),
-        // Only the newest record of each key is needed.
-        config: HashMap::from([
-            ("cleanup.policy".to_owned(), "compact".to_owned()),
-            // A new coordinator replays the segments that are not compacted yet.
-            ("segment.bytes".to_owned(), (16 << 20).to_string()),
-        ]),
+        config: HashMap::from(config.map(|(name, value)| (name.to_owned(), value.to_owned()))),
         as_given: HashMap::new(),
     })])
 }

@@ -4,16 +4,19 @@
 //! deletion. Each node therefore registers its level, and the controller writes only records that
 //! all nodes know.
 
+use quipu_model::TopicName;
 use quipu_proto::internal::v1::metadata_record::Record;
 
 use crate::{
-    cluster_config::{AMQP_TOPIC, BucketConfig, TRANSACTIONS_TOPIC},
+    cluster_config::{AMQP_TOPIC, BucketConfig, KEYS_TOPIC, TRANSACTIONS_TOPIC},
     group_configs::is_push_setting,
 };
 
 /// The level of this version. Increase it for each new kind of record.
-pub const FEATURE_LEVEL: u32 = 7;
+pub const FEATURE_LEVEL: u32 = 8;
 
+/// The level of the state of Redis streams, and of the key store.
+pub const REDIS_LEVEL: u32 = 8;
 /// The level of the AMQP topology, and of the rules for AMQP queues.
 pub const AMQP_LEVEL: u32 = 7;
 /// The level of the bucket, its entries in the logs of partitions, and restores.
@@ -40,6 +43,12 @@ pub(crate) fn level_of(record: &Record) -> u32 {
             BUCKET_LEVEL
         }
         Record::TopicCreated(topic) if topic.name == AMQP_TOPIC => AMQP_LEVEL,
+        Record::TopicCreated(topic)
+            if topic.name == KEYS_TOPIC
+                || topic.name.starts_with(TopicName::STREAM_STATE_PREFIX) =>
+        {
+            REDIS_LEVEL
+        }
         Record::TopicRestoreChanged(_) => BUCKET_LEVEL,
         Record::Node(_)
         | Record::TopicCreated(_)

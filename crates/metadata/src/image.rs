@@ -150,6 +150,12 @@ impl MetadataImage {
     pub const AMQP_TOPIC_ID: TopicId =
         TopicId::from_bytes([0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 4]);
 
+    /// The name of the topic that stores the keys of Redis clients.
+    pub const KEYS_TOPIC: &'static str = super::cluster_config::KEYS_TOPIC;
+    /// The id of `__redis_keys`, which is the same in every cluster.
+    pub const KEYS_TOPIC_ID: TopicId =
+        TopicId::from_bytes([0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 5]);
+
     /// Creates the image before the first record. It contains only the metadata topic.
     pub fn empty(metadata_voters: &[NodeId]) -> Self {
         let topic = Arc::new(Topic::cluster_metadata(metadata_voters));

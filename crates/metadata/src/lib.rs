@@ -20,7 +20,6 @@ mod image;
 mod image_file;
 mod new_topic;
 mod placement;
-mod queue_state;
 mod quorum;
 mod quotas;
 mod records;
@@ -28,6 +27,7 @@ mod recovery;
 mod registration;
 mod replayer;
 mod settings;
+mod state_topics;
 mod upkeep;
 
 pub use access::{decode_acl, derive_credentials, encode_acl, encode_credential};
@@ -40,7 +40,8 @@ pub use decide::{
 };
 pub use error::{BrokerError, GroupRequestError, NodeAddress, Outcome, Reason};
 pub use features::{
-    AMQP_LEVEL, FEATURE_LEVEL, OPERATIONS_LEVEL, TRANSACTIONS_LEVEL, USAGE_QUOTAS_LEVEL,
+    AMQP_LEVEL, FEATURE_LEVEL, OPERATIONS_LEVEL, REDIS_LEVEL, TRANSACTIONS_LEVEL,
+    USAGE_QUOTAS_LEVEL,
 };
 pub use group_configs::{
     AMQP_LENGTH_LABEL, AMQP_QUEUE_LABEL, AMQP_TTL_LABEL, BACKOFF, DeadLetterTarget, DeliveryOrder,
@@ -50,7 +51,6 @@ pub use group_configs::{
 pub use history::{HistoryEntry, HistoryPage};
 pub use image::{METADATA_KEY, MetadataImage, RegisteredNode, Topic};
 pub use new_topic::NewTopic;
-pub use queue_state::{queue_data_key, queue_state_key};
 pub use quorum::QuorumLost;
 pub use quotas::{MAX_CLIENT_ID_BYTES, Quota, QuotaChange, QuotaUser, Rate, SharedBy, Traffic};
 pub use records::{Author, contains_credentials};
@@ -58,4 +58,7 @@ pub use recovery::{LostPartition, lost_partitions};
 pub use registration::{directory_mismatch_error, node_removed_error, unused_node_id};
 pub use replayer::{Metadata, ReplayError, Replayer, read_image};
 pub use settings::{MIN_INSYNC_REPLICAS, check_setting_name, majority};
+pub use state_topics::{
+    queue_data_key, queue_state_key, state_data_key, stream_data_key, stream_state_key,
+};
 pub use upkeep::{NodeReport, Observations, ReplicaReport, UpkeepPlan, plan_upkeep};

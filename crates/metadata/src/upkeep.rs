@@ -20,7 +20,7 @@ use quipu_model::{NodeId, Offset, PartitionKey, TimestampMs};
 use quipu_proto::internal::v1::{NodeStateChanged, metadata_record::Record};
 
 use self::layout::Layout;
-use crate::{MetadataImage, features::OPERATIONS_LEVEL, queue_state::with_state_topics};
+use crate::{MetadataImage, features::OPERATIONS_LEVEL, state_topics::with_state_topics};
 
 /// What a node knows about the other nodes.
 #[derive(Clone, Debug, Default)]

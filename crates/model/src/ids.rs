@@ -50,23 +50,33 @@ impl TopicName {
 
     /// The topics that belong to the cluster. Those that Kafka has too have its names, so that
     /// tools recognize them.
-    const INTERNAL: [&str; 5] = [
+    const INTERNAL: [&str; 6] = [
         "__amqp_topology",
         "__cluster_metadata",
         "__consumer_offsets",
+        "__redis_keys",
         "__transaction_state",
         "__share_group_state",
     ];
 
     /// The beginning of the names of the topics that store the state of queue groups.
     pub const QUEUE_STATE_PREFIX: &str = "__queue_state-";
+
+    /// The prefix of the topics that store the state of Redis streams.
+    pub const STREAM_STATE_PREFIX: &str = "__stream_state-";
     /// The prefix of the topics that store schedules.
     pub const SCHEDULE_PREFIX: &'static str = "__scheduled-";
 
     /// Returns whether the topic belongs to the cluster. Clients cannot write to, create or delete
     /// such topics.
     pub fn is_internal(&self) -> bool {
-        Self::INTERNAL.contains(&&*self.0) || self.0.starts_with(Self::QUEUE_STATE_PREFIX)
+        Self::INTERNAL.contains(&&*self.0) || self.is_state_topic()
+    }
+
+    /// Returns whether the topic stores the state of the queue groups or the stream of another one.
+    pub fn is_state_topic(&self) -> bool {
+        self.0.starts_with(Self::QUEUE_STATE_PREFIX)
+            || self.0.starts_with(Self::STREAM_STATE_PREFIX)
     }
 
     /// Returns whether the topic stores the schedules of another topic.

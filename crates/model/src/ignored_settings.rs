@@ -1,4 +1,4 @@
-//! Kafka's topic settings that are stored as given. Only those of [`RemoteConfig`] have an effect.
+//! The topic settings that are stored as given. Most are Kafka's, and have no effect.
 
 use std::collections::HashMap;
 
@@ -55,6 +55,9 @@ const fn removed_setting(name: &'static str, values: SettingValues) -> IgnoredSe
     }
 }
 
+/// The setting that lets Redis clients list, trim and delete a topic.
+pub const REDIS_STREAM: &str = "redis.stream.enable";
+
 const SETTINGS: &[IgnoredSetting] = &[
     setting("compression.gzip.level", "-1", SettingValues::Int(-1)),
     setting("compression.lz4.level", "9", SettingValues::Int(1)),
@@ -82,6 +85,11 @@ const SETTINGS: &[IgnoredSetting] = &[
     removed_setting("message.downconversion.enable", SettingValues::Boolean),
     removed_setting("message.format.version", SettingValues::Text),
     setting("preallocate", "true", SettingValues::Boolean),
+    IgnoredSetting {
+        name: REDIS_STREAM,
+        default: None,
+        values: SettingValues::Boolean,
+    },
     setting("remote.copy.lag.bytes", "0", SettingValues::Long(-1)),
     setting("remote.copy.lag.ms", "0", SettingValues::Long(-1)),
     setting("remote.log.copy.disable", "false", SettingValues::Boolean),
@@ -118,9 +126,14 @@ impl IgnoredSetting {
         Self::ALL
             .iter()
             .filter(is_changed)
-            .filter(|it| !RemoteConfig::NAMES.contains(&it.name))
+            .filter(|it| !it.has_effect())
             .map(|it| it.name)
             .collect()
+    }
+
+    /// Returns whether the setting is stored as given only so that every release can read it.
+    pub fn has_effect(&self) -> bool {
+        RemoteConfig::NAMES.contains(&self.name) || self.name == REDIS_STREAM
     }
 
     /// Validates a value by Kafka's rules.

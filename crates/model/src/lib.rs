@@ -28,7 +28,7 @@ pub use batch::RecordBatch;
 pub use ids::{
     InvalidTopicName, NodeId, PartitionId, PartitionKey, TopicId, TopicName, escape_group,
 };
-pub use ignored_settings::{IgnoredSetting, SettingValues};
+pub use ignored_settings::{IgnoredSetting, REDIS_STREAM, SettingValues};
 pub use numbers::{
     LeaderEpoch, LogId, Offset, Position, ProducerEpoch, ProducerId, RaftIndex, Sequence, Term,
     TimestampMs, TransactionNumber, Vote,

@@ -14,10 +14,12 @@ mod metrics;
 mod node;
 mod partitions;
 mod produce;
+mod producer_epochs;
 mod quotas;
 mod read_starts;
 mod retention_ratio;
 mod routing;
+mod state_follower;
 mod traffic;
 mod transactions;
 
@@ -39,9 +41,11 @@ pub use partitions::{
     PartitionTable, Reconciler, ReplicaListener, RunningReplica, TopicPartitions, stop_partitions,
 };
 pub use produce::{Admission, Appended, Appender, Payload, Prepared, Produce};
+pub use producer_epochs::{ProducerEpochs, Sequenced};
 pub use quotas::{QuotaClient, Quotas};
 pub use read_starts::{ReadStart, Reader};
 pub use retention_ratio::retention_ratio;
 pub use routing::{Dialer, LeaderTable, NodeAddresses, PeerChannel, PeerConnections};
+pub use state_follower::LeadershipFollower;
 pub use traffic::{ClientName, ClientTraffic, OTHER, TrafficCounters, Transferred};
 pub use transactions::{TransactionalProducer, Transactions, TransactionsService};

@@ -274,12 +274,9 @@ impl Prepared {
         let records = self.records();
         let partition = &self.found.running.partition;
         let config = &self.found.topic.topic.config;
-        let (batch, append_time) = match config.timestamp_type {
-            TimestampType::CreateTime => (self.batch, None),
-            TimestampType::LogAppendTime => {
-                let now = self.appender.node.now();
-                (self.batch.with_append_time(now), Some(now))
-            }
+        let batch = match config.timestamp_type {
+            TimestampType::CreateTime => self.batch,
+            TimestampType::LogAppendTime => self.batch.with_append_time(self.appender.node.now()),
         };
         let key = partition.key();
         let result = match self.producer {
@@ -313,7 +310,7 @@ impl Prepared {
                     base_offset: appended.base_offset,
                     duplicate: appended.duplicate,
                     log_start: partition.start_offset(),
-                    append_time: append_time.filter(|_| !appended.duplicate),
+                    append_time: appended.append_time,
                 })
             }
             Err(error) => {

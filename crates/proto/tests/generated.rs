@@ -36,12 +36,14 @@ fn code_of_the_api_is_current() {
         "quipu/v1/transactions.proto",
         "quipu/internal/v1/amqp.proto",
         "quipu/internal/v1/metadata.proto",
+        "quipu/internal/v1/streams.proto",
         "quipu/peer/v1/controller.proto",
         "quipu/peer/v1/exchanges.proto",
         "quipu/peer/v1/health.proto",
         "quipu/peer/v1/lag.proto",
         "quipu/peer/v1/peer.proto",
         "quipu/peer/v1/queues.proto",
+        "quipu/peer/v1/streams.proto",
         "quipu/peer/v1/transactions.proto",
     ]);
     // The descriptors keep their comments, because clients of server reflection display them.
@@ -74,6 +76,7 @@ fn generate(descriptors: FileDescriptorSet) -> TempDir {
     tonic_prost_build::configure()
         .out_dir(directory.path())
         .bytes(".")
+        .type_attribute(".quipu.internal.v1.EntryId", "#[derive(PartialOrd, Ord)]")
         .compile_fds(descriptors)
         .unwrap();
     directory

@@ -17,7 +17,7 @@ mod dead_letter;
 mod forward;
 mod gaps;
 mod inspect;
-mod leadership;
+
 mod led;
 mod lengths;
 mod lifecycle;

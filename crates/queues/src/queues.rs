@@ -15,7 +15,7 @@ use quipu_coordinator::{
 };
 use quipu_metadata::queue_data_key;
 use quipu_model::PartitionKey;
-use quipu_node::{Appender, Fetcher, Node, RunningReplica, Runtime};
+use quipu_node::{Appender, Fetcher, LeadershipFollower, Node, RunningReplica, Runtime};
 use tokio::{
     sync::{Notify, mpsc, watch},
     time::Instant,
@@ -23,8 +23,8 @@ use tokio::{
 use tokio_util::{sync::CancellationToken, task::TaskTracker};
 
 use crate::{
-    consumers::QueueConsumers, leadership::LeadershipFollower, messages::QueueProgress,
-    pages::PageCache, partition::QueuePartition, router::LetterRouter, upkeep::Upkeep,
+    consumers::QueueConsumers, messages::QueueProgress, pages::PageCache,
+    partition::QueuePartition, router::LetterRouter, upkeep::Upkeep,
 };
 
 /// A data partition, its queue groups, and the token that is cancelled when their replica stops.

@@ -12,7 +12,7 @@ use futures::{
     poll,
 };
 use openraft::errors::ClientWriteError;
-use quipu_model::{LeaderEpoch, NodeId, Offset, RecordBatch, Term, TransactionNumber};
+use quipu_model::{LeaderEpoch, NodeId, Offset, RecordBatch, Term, TimestampMs, TransactionNumber};
 use quipu_storage::{Reservation, ReserveError};
 use tokio::{sync::oneshot, task::unconstrained, time::Instant};
 use tokio_util::task::AbortOnDropHandle;
@@ -39,6 +39,7 @@ pub(crate) enum ProposeOutcome {
     Proposed {
         outcome: oneshot::Receiver<ProposalResult>,
         duplicate: bool,
+        append_time: Option<TimestampMs>,
     },
     /// The batch was proposed, and the caller does not wait for the result.
     Unacknowledged,
@@ -121,22 +122,26 @@ impl Partition {
         proposed: ProposeOutcome,
         acks: Acks,
     ) -> Result<Appended, AppendError> {
-        let (base, duplicate) = match proposed {
-            ProposeOutcome::Unacknowledged => (None, false),
-            ProposeOutcome::Proposed { outcome, duplicate } => {
+        let (base, duplicate, append_time) = match proposed {
+            ProposeOutcome::Unacknowledged => (None, false, None),
+            ProposeOutcome::Proposed {
+                outcome,
+                duplicate,
+                append_time,
+            } => {
                 let outcome = tokio::select! {
                     biased;
                     outcome = outcome => outcome.unwrap_or(Err(ProposalFailure::Stopped)),
                     () = self.quorum_lost() => Err(ProposalFailure::Superseded),
                 };
                 let base = outcome.map_err(|failure| self.proposal_error(failure))?;
-                (Some(base), duplicate)
+                (Some(base), duplicate, append_time)
             }
             ProposeOutcome::InLog { base, term } => {
                 if acks == Acks::All {
                     self.wait_committed_in(term, base).await?;
                 }
-                (Some(base), true)
+                (Some(base), true, None)
             }
         };
         if duplicate {
@@ -145,6 +150,7 @@ impl Partition {
         Ok(Appended {
             base_offset: base.filter(|_| acks != Acks::None),
             duplicate,
+            append_time,
         })
     }
 
@@ -200,6 +206,7 @@ impl Partition {
                     return Ok(ProposeOutcome::Proposed {
                         outcome: pending_append.wait(acks != Acks::All),
                         duplicate: true,
+                        append_time: None,
                     });
                 }
             }
@@ -211,6 +218,7 @@ impl Partition {
             .reserve(batch.bytes().len() as u64, deadline)
             .await
             .map_err(|error| self.refuse(batch_sequence, error))?;
+        let (batch, append_time) = self.with_ordered_time(batch);
         let pending_append = PendingAppend::new();
         if let Some(batch_sequence) = batch_sequence {
             self.begin(batch_sequence, &pending_append)?;
@@ -220,6 +228,7 @@ impl Partition {
             acks => ProposeOutcome::Proposed {
                 outcome: pending_append.wait(acks == Acks::Leader),
                 duplicate: false,
+                append_time,
             },
         };
         let responder = self.responder(Arc::clone(&pending_append));
@@ -233,6 +242,29 @@ impl Partition {
         // reports a failure.
         drop(proposing.with_leader(term.get()).await);
         Ok(proposed)
+    }
+
+    /// Keeps the append times of this replica's later batches from falling below `time` or below
+    /// each other.
+    pub fn keep_append_times_from(&self, time: TimestampMs) {
+        self.inner()
+            .append_time
+            .fetch_max(time.get().max(1), Ordering::Relaxed);
+    }
+
+    /// The caller holds the append lock, so the times have the order of the batches.
+    fn with_ordered_time(&self, batch: RecordBatch) -> (RecordBatch, Option<TimestampMs>) {
+        if !batch.header().timestamp_is_log_append() {
+            return (batch, None);
+        }
+        let (time, latest) = (batch.header().max_timestamp, &self.inner().append_time);
+        if latest.load(Ordering::Relaxed) == 0 {
+            return (batch, Some(time));
+        }
+        match TimestampMs::new(latest.fetch_max(time.get(), Ordering::Relaxed)) {
+            later if later > time => (batch.with_append_time(later), Some(later)),
+            _ => (batch, Some(time)),
+        }
     }
 
     /// Returns the Raft handle and the term in which this replica leads, after a quorum has

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use quipu_model::{NodeId, Offset, PartitionKey, ProducerEpoch, ProducerId, Sequence};
+use quipu_model::{NodeId, Offset, PartitionKey, ProducerEpoch, ProducerId, Sequence, TimestampMs};
 use quipu_storage::{ReserveError, StorageFailure};
 
 /// The condition for acknowledging an append.
@@ -23,6 +23,8 @@ pub struct Appended {
     pub base_offset: Option<Offset>,
     /// Whether the batch had already been appended before.
     pub duplicate: bool,
+    /// The timestamp of the records, if the batch has an append time and is not a duplicate.
+    pub append_time: Option<TimestampMs>,
 }
 
 /// The reason why a batch was not acknowledged. Unless [`AppendError::is_definite`] returns `true`,

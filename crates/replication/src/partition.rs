@@ -4,7 +4,7 @@ use std::{
     io,
     sync::{
         Arc,
-        atomic::{AtomicU64, Ordering},
+        atomic::{AtomicI64, AtomicU64, Ordering},
     },
     time::Duration,
 };
@@ -66,6 +66,8 @@ pub(crate) struct Inner {
     pub(crate) failed_confirmations: AtomicU64,
     /// See [`Partition::count_served`].
     pub(crate) served_bytes: AtomicU64,
+    /// The latest append time, or 0 unless [`Partition::keep_append_times_from`] was called.
+    pub(crate) append_time: AtomicI64,
     /// The bytes of the current catch-up that have arrived.
     pub(crate) copied_bytes: AtomicU64,
     pub(crate) producer_locks: ProducerLocks,

@@ -302,6 +302,7 @@ impl Replicator {
             append_lock: Mutex::new(()),
             failed_confirmations: AtomicU64::new(0),
             served_bytes: AtomicU64::new(0),
+            append_time: 0.into(),
             copied_bytes: AtomicU64::new(0),
             producer_locks: ProducerLocks::default(),
             remote: Arc::clone(&self.remote),

@@ -162,7 +162,7 @@ impl<'a> OperationCalls<'a> {
             let (image, seen) = (node.metadata.image(), observer.observe().await);
             let moving = image
                 .partitions()
-                .filter(|it| it.2.is_moving() && !it.0.is_queue_state());
+                .filter(|it| it.2.is_moving() && !it.0.is_state_topic());
             let moves = moving.map(|(topic, key, assignment)| {
                 let size = |node| seen.replica(node, key).map_or(0, |it| it.bytes);
                 let full = assignment.holders().map(size).max().unwrap_or(0);

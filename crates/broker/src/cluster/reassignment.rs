@@ -6,7 +6,7 @@ use std::{
     time::Duration,
 };
 
-use quipu_metadata::{Assignment, BrokerError, queue_data_key};
+use quipu_metadata::{Assignment, BrokerError, state_data_key};
 use quipu_model::{LeaderEpoch, NodeId, PartitionKey};
 use quipu_node::{Node, is_nearly_caught_up};
 use quipu_proto::peer::v1::{FinishReassignment, change_request::Change};
@@ -163,7 +163,7 @@ impl ReassignmentController {
     /// needs the state until the data has moved.
     fn is_data_moving(&self, partition: &Partition) -> bool {
         let image = self.node.metadata.image();
-        let data = queue_data_key(partition.key()).and_then(|data| image.assignment(data));
+        let data = state_data_key(partition.key()).and_then(|data| image.assignment(data));
         data.is_some_and(Assignment::is_moving)
     }
 
@@ -286,7 +286,7 @@ impl ReassignmentController {
     /// Transfers all partitions that this node leads to replicas with disk space.
     async fn transfer_all_leaders(&self, reason: Unfit) {
         for entry in self.node.table.snapshot().values() {
-            if entry.topic.is_queue_state() {
+            if entry.topic.is_state_topic() {
                 // The leadership of a state partition follows the leader of its data partition.
                 continue;
             }

@@ -375,7 +375,7 @@ fn topic_points(
                 && !restoring.contains(&it.id)
         })
         .collect();
-    topics.sort_unstable_by_key(|it| (it.is_queue_state(), &it.name));
+    topics.sort_unstable_by_key(|it| (it.is_state_topic(), &it.name));
     let (mut behind, mut repeats) = (restoring.len() as u32, false);
     let points = topics.into_iter().map(|topic| {
         let lists = (0..topic.assignments.len()).map(|number| {

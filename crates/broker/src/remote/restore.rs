@@ -35,7 +35,12 @@ impl IdMask {
     }
 
     pub(super) fn apply(self, id: TopicId) -> TopicId {
-        match id == MetadataImage::OFFSETS_TOPIC_ID || id == MetadataImage::AMQP_TOPIC_ID {
+        let fixed = [
+            MetadataImage::OFFSETS_TOPIC_ID,
+            MetadataImage::AMQP_TOPIC_ID,
+            MetadataImage::KEYS_TOPIC_ID,
+        ];
+        match fixed.contains(&id) {
             true => id,
             false => TopicId::from_bytes(std::array::from_fn(|at| {
                 id.as_bytes()[at] ^ self.0.as_bytes()[at]

@@ -162,7 +162,7 @@ fn topic_table() -> String {
 
 fn ignored_table() -> String {
     let ignored = IgnoredSetting::ALL.iter();
-    let ignored = ignored.filter(|it| !quipu_model::RemoteConfig::NAMES.contains(&it.name));
+    let ignored = ignored.filter(|it| !it.has_effect());
     let rows = ignored.map(|setting| {
         let default = setting.default.map_or("not reported".to_owned(), code);
         vec![code(setting.name), default]

@@ -10,8 +10,8 @@ use quipu_proto::{
 
 use super::{Decided, check_formed, check_partitions, place, refused};
 use crate::{
-    BrokerError, MetadataImage, Reason, placement::Placement, queue_data_key,
-    settings::StoredSettings,
+    BrokerError, MetadataImage, Reason, placement::Placement, settings::StoredSettings,
+    state_data_key,
 };
 
 pub(super) fn restore_topics(
@@ -39,7 +39,7 @@ pub(super) fn restore_topics(
             .min(placement.node_count())
             .max(1);
         // The state of a queue is on the nodes of its partition.
-        let data = queue_data_key(PartitionKey {
+        let data = state_data_key(PartitionKey {
             topic: id,
             partition: PartitionId::new(0),
         });

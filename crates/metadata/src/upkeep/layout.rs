@@ -83,7 +83,7 @@ impl<'a> Layout<'a> {
             partitions: Vec::new(),
         };
         // The state of queues follows its records.
-        for (_, key, assignment) in image.partitions().filter(|it| !it.0.is_queue_state()) {
+        for (_, key, assignment) in image.partitions().filter(|it| !it.0.is_state_topic()) {
             layout.add(key, assignment);
         }
         layout

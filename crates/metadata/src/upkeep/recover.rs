@@ -4,7 +4,7 @@ use quipu_model::{NodeId, PartitionKey};
 use quipu_proto::internal::v1::{PartitionRecovered, RecoveredEnd, metadata_record::Record};
 
 use super::{Observations, UpkeepPlan};
-use crate::{Assignment, MetadataImage, queue_data_key};
+use crate::{Assignment, MetadataImage, state_data_key};
 
 pub(super) fn plan(image: &MetadataImage, seen: &Observations, plan: &mut UpkeepPlan) {
     if !image.has_lost_nodes {
@@ -67,7 +67,7 @@ fn new_replica(
     let is_free = |node: &NodeId| seen.replica(*node, key).is_none() && !assignment.holds(*node);
     let mut nodes: Vec<_> = seen.reports.keys().copied().filter(is_free).collect();
     nodes.retain(|node| image.nodes.get(node).is_some_and(|it| !it.draining));
-    let data = queue_data_key(key).and_then(|data| image.assignment(data));
+    let data = state_data_key(key).and_then(|data| image.assignment(data));
     let with_data = nodes
         .iter()
         .find(|it| data.is_some_and(|data| data.holds(**it)));

@@ -230,6 +230,32 @@ impl<S: StateMachine> CoordinatorHandle<S> {
         }
     }
 
+    /// Like [`CoordinatorHandle::call`]. If the event writes nothing, a quorum confirms that the
+    /// state was current. A write proves that by itself.
+    ///
+    /// # Errors
+    /// Returns an error in the same cases as [`CoordinatorHandle::read`].
+    pub async fn call_confirmed<T: Send + 'static>(
+        &self,
+        event: impl FnOnce(&mut S, Now, &mut EffectsOf<S>) -> T + Send + 'static,
+    ) -> Result<T, BrokerError> {
+        let Active {
+            partition, epoch, ..
+        } = self.active()?;
+        let calling = self.call(|state_machine, now, effects| {
+            (
+                event(state_machine, now, effects),
+                effects.records.is_empty(),
+            )
+        });
+        let (result, is_read) = calling.await?;
+        if is_read {
+            let confirming = partition.confirm_leadership(epoch, Self::CONFIRMATION_TIMEOUT);
+            confirming.await.map_err(|_| not_coordinator_error())?;
+        }
+        Ok(result)
+    }
+
     /// Applies an event and waits for its reply, which may be delayed.
     ///
     /// # Errors

@@ -624,3 +624,122 @@ pub struct TopicPoint {
     #[prost(bytes = "bytes", repeated, tag = "5")]
     pub partitions: ::prost::alloc::vec::Vec<::prost::bytes::Bytes>,
 }
+#[derive(PartialOrd, Ord)]
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct EntryId {
+    /// The append time, or 0 if the producer has set the timestamp.
+    #[prost(uint64, tag = "1")]
+    pub ms: u64,
+    /// The offset plus 1.
+    #[prost(uint64, tag = "2")]
+    pub sequence: u64,
+}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct StreamRecord {
+    #[prost(oneof = "stream_record::Change", tags = "1, 2, 3, 4, 5")]
+    pub change: ::core::option::Option<stream_record::Change>,
+}
+/// Nested message and enum types in `StreamRecord`.
+pub mod stream_record {
+    #[derive(Clone, PartialEq, ::prost::Oneof)]
+    pub enum Change {
+        #[prost(message, tag = "1")]
+        Head(super::StreamHead),
+        #[prost(message, tag = "2")]
+        Deleted(super::DeletedEntries),
+        #[prost(message, tag = "3")]
+        Group(super::StreamGroupChange),
+        #[prost(bytes, tag = "4")]
+        RemovedGroup(::prost::bytes::Bytes),
+        /// The log has lost the records from this offset on.
+        #[prost(uint64, tag = "5")]
+        RewoundTo(u64),
+    }
+}
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct StreamHead {
+    /// The entries below this offset are trimmed.
+    #[prost(uint64, tag = "1")]
+    pub start: u64,
+    /// The time of the last entry, if a trim has removed it from the log.
+    #[prost(uint64, tag = "2")]
+    pub last_ms: u64,
+    #[prost(message, optional, tag = "3")]
+    pub max_deleted: ::core::option::Option<EntryId>,
+    /// The time of the last forced recovery that the state has followed.
+    #[prost(int64, tag = "4")]
+    pub recovered_at_ms: i64,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct DeletedEntries {
+    /// Pairs of a first offset and the offset after the last one.
+    #[prost(uint64, repeated, tag = "1")]
+    pub bounds: ::prost::alloc::vec::Vec<u64>,
+}
+/// Creates the group if it is missing.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct StreamGroupChange {
+    #[prost(bytes = "bytes", tag = "1")]
+    pub name: ::prost::bytes::Bytes,
+    #[prost(message, optional, tag = "2")]
+    pub position: ::core::option::Option<StreamPosition>,
+    #[prost(bytes = "bytes", optional, tag = "3")]
+    pub removed_consumer: ::core::option::Option<::prost::bytes::Bytes>,
+    #[prost(message, optional, tag = "4")]
+    pub consumer: ::core::option::Option<StreamConsumer>,
+    /// These entries pass to `consumer`.
+    #[prost(message, repeated, tag = "5")]
+    pub pending: ::prost::alloc::vec::Vec<PendingEntry>,
+    #[prost(message, repeated, tag = "6")]
+    pub finished: ::prost::alloc::vec::Vec<EntryId>,
+}
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct StreamPosition {
+    #[prost(message, optional, tag = "1")]
+    pub last_id: ::core::option::Option<EntryId>,
+    /// The offset from which the group delivers.
+    #[prost(uint64, tag = "2")]
+    pub next: u64,
+    /// Whether a client has set `last_id` beyond the end. Entries up to it are skipped.
+    #[prost(bool, tag = "3")]
+    pub is_ahead: bool,
+    #[prost(uint64, optional, tag = "4")]
+    pub entries_read: ::core::option::Option<u64>,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct StreamConsumer {
+    #[prost(bytes = "bytes", tag = "1")]
+    pub name: ::prost::bytes::Bytes,
+    #[prost(int64, tag = "2")]
+    pub seen_ms: i64,
+    /// The request of the last delivery and its offsets. A repeated request gets the same entries.
+    #[prost(fixed64, tag = "3")]
+    pub token: u64,
+    #[prost(uint64, tag = "4")]
+    pub first: u64,
+    #[prost(uint64, tag = "5")]
+    pub end: u64,
+}
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct PendingEntry {
+    #[prost(message, optional, tag = "1")]
+    pub id: ::core::option::Option<EntryId>,
+    #[prost(int64, tag = "2")]
+    pub delivered_ms: i64,
+    #[prost(uint64, tag = "3")]
+    pub deliveries: u64,
+    /// The size of the entry in a reply.
+    #[prost(uint32, tag = "4")]
+    pub bytes: u32,
+}
+/// The value of a record of `__redis_keys`. A record without a value deletes its key.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct StoredKey {
+    #[prost(bytes = "bytes", tag = "1")]
+    pub value: ::prost::bytes::Bytes,
+    #[prost(int64, tag = "2")]
+    pub expires_ms: i64,
+    /// The request that has set the value.
+    #[prost(fixed64, tag = "3")]
+    pub token: u64,
+}

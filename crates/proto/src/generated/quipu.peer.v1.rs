@@ -43,7 +43,7 @@ pub struct ChangeRequest {
     pub principal: ::prost::alloc::string::String,
     #[prost(
         oneof = "change_request::Change",
-        tags = "3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15, 16, 18, 19, 20, 21, 22, 23, 24, 25, 26, 27, 28, 29, 30"
+        tags = "3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15, 16, 18, 19, 20, 21, 22, 23, 24, 25, 26, 27, 28, 29, 30, 31, 32, 33"
     )]
     pub change: ::core::option::Option<change_request::Change>,
 }
@@ -106,6 +106,12 @@ pub mod change_request {
         CreateAmqpTopic(super::CreateAmqpTopic),
         #[prost(message, tag = "30")]
         DeleteTopicById(super::DeleteTopicById),
+        #[prost(message, tag = "31")]
+        CreateStreamState(super::CreateStreamState),
+        #[prost(message, tag = "32")]
+        CreateKeysTopic(super::CreateKeysTopic),
+        #[prost(message, tag = "33")]
+        ConfirmMetadata(super::ConfirmMetadata),
     }
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -175,6 +181,19 @@ pub struct DeleteTopicById {
 /// Creates the topic with the AMQP topology, unless it exists.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct CreateAmqpTopic {}
+/// Creates the topic with the state of a stream, unless it exists.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct CreateStreamState {
+    /// 16 bytes.
+    #[prost(bytes = "bytes", tag = "1")]
+    pub topic_id: ::prost::bytes::Bytes,
+}
+/// Creates the topic with the keys of Redis clients, unless it exists.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct CreateKeysTopic {}
+/// Changes nothing. The response has the end of the metadata, which a quorum has confirmed.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ConfirmMetadata {}
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct RegisterNode {
     #[prost(uint64, tag = "1")]
@@ -3831,6 +3850,671 @@ pub mod queues_server {
     /// Generated gRPC service name
     pub const SERVICE_NAME: &str = "quipu.peer.v1.Queues";
     impl<T> tonic::server::NamedService for QueuesServer<T> {
+        const NAME: &'static str = SERVICE_NAME;
+    }
+}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct StreamCall {
+    /// 16 bytes.
+    #[prost(bytes = "bytes", tag = "1")]
+    pub topic_id: ::prost::bytes::Bytes,
+    /// The same in each attempt of a request.
+    #[prost(fixed64, tag = "2")]
+    pub token: u64,
+    #[prost(oneof = "stream_call::Operation", tags = "3, 4, 5, 6, 7, 8, 9, 10, 11")]
+    pub operation: ::core::option::Option<stream_call::Operation>,
+}
+/// Nested message and enum types in `StreamCall`.
+pub mod stream_call {
+    #[derive(Clone, PartialEq, ::prost::Oneof)]
+    pub enum Operation {
+        /// A record batch. The reply has the id of its first entry.
+        #[prost(bytes, tag = "3")]
+        Append(::prost::bytes::Bytes),
+        /// The reply has the number of entries.
+        #[prost(bool, tag = "4")]
+        Length(bool),
+        #[prost(message, tag = "5")]
+        Range(super::ReadRange),
+        #[prost(message, tag = "6")]
+        Trim(super::TrimStream),
+        #[prost(message, tag = "7")]
+        Delete(super::EntryIds),
+        #[prost(message, tag = "8")]
+        Describe(super::DescribeStream),
+        /// Returns when the stream has records from this offset on, or after a few seconds.
+        #[prost(uint64, tag = "9")]
+        Wait(u64),
+        #[prost(message, tag = "10")]
+        Group(super::StreamGroupCall),
+        #[prost(message, tag = "11")]
+        Keys(super::KeyCall),
+    }
+}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct EntryIds {
+    #[prost(message, repeated, tag = "1")]
+    pub ids: ::prost::alloc::vec::Vec<super::super::internal::v1::EntryId>,
+}
+/// A reply ends with the entry that reaches one of these limits.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct PageSize {
+    #[prost(uint64, tag = "1")]
+    pub count: u64,
+    #[prost(uint64, tag = "2")]
+    pub bytes: u64,
+}
+/// Both bounds are inclusive.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ReadRange {
+    #[prost(message, optional, tag = "1")]
+    pub first: ::core::option::Option<super::super::internal::v1::EntryId>,
+    #[prost(message, optional, tag = "2")]
+    pub last: ::core::option::Option<super::super::internal::v1::EntryId>,
+    #[prost(bool, tag = "3")]
+    pub is_reversed: bool,
+    #[prost(message, optional, tag = "4")]
+    pub page: ::core::option::Option<PageSize>,
+}
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct TrimStream {
+    #[prost(bool, tag = "3")]
+    pub is_approximate: bool,
+    /// The maximum number of entries to remove, or 0.
+    #[prost(uint64, tag = "4")]
+    pub limit: u64,
+    /// The end of the stream after the entry that asks for the trim.
+    #[prost(uint64, optional, tag = "5")]
+    pub end: ::core::option::Option<u64>,
+    #[prost(oneof = "trim_stream::Threshold", tags = "1, 2")]
+    pub threshold: ::core::option::Option<trim_stream::Threshold>,
+}
+/// Nested message and enum types in `TrimStream`.
+pub mod trim_stream {
+    #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Oneof)]
+    pub enum Threshold {
+        #[prost(uint64, tag = "1")]
+        MaxLength(u64),
+        #[prost(message, tag = "2")]
+        MinId(super::super::super::internal::v1::EntryId),
+    }
+}
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct DescribeStream {
+    #[prost(bool, tag = "1")]
+    pub with_groups: bool,
+    /// Lists the consumers of each group too, with this many pending entries.
+    #[prost(uint64, optional, tag = "2")]
+    pub pending: ::core::option::Option<u64>,
+}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct StreamGroupCall {
+    #[prost(bytes = "bytes", tag = "1")]
+    pub group: ::prost::bytes::Bytes,
+    #[prost(bytes = "bytes", tag = "2")]
+    pub consumer: ::prost::bytes::Bytes,
+    #[prost(
+        oneof = "stream_group_call::Action",
+        tags = "3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15"
+    )]
+    pub action: ::core::option::Option<stream_group_call::Action>,
+}
+/// Nested message and enum types in `StreamGroupCall`.
+pub mod stream_group_call {
+    #[derive(Clone, PartialEq, ::prost::Oneof)]
+    pub enum Action {
+        /// The reply counts 0 if the group exists.
+        #[prost(message, tag = "3")]
+        Create(super::StreamPlace),
+        #[prost(message, tag = "4")]
+        Move(super::StreamPlace),
+        #[prost(bool, tag = "5")]
+        Destroy(bool),
+        #[prost(bool, tag = "6")]
+        AddConsumer(bool),
+        #[prost(bool, tag = "7")]
+        RemoveConsumer(bool),
+        #[prost(message, tag = "8")]
+        ReadNew(super::ReadNew),
+        #[prost(message, tag = "9")]
+        ReadPending(super::ReadPending),
+        #[prost(message, tag = "10")]
+        Acknowledge(super::EntryIds),
+        #[prost(message, tag = "11")]
+        ListPending(super::ListPending),
+        #[prost(message, tag = "12")]
+        Claim(super::ClaimEntries),
+        #[prost(message, tag = "13")]
+        ClaimIdle(super::ClaimIdle),
+        #[prost(bool, tag = "14")]
+        Describe(bool),
+        /// If set, returns when the group may have new entries, or after a few seconds.
+        #[prost(bool, tag = "15")]
+        Wait(bool),
+    }
+}
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct StreamPlace {
+    /// The last entry of the stream if unset.
+    #[prost(message, optional, tag = "1")]
+    pub last_id: ::core::option::Option<super::super::internal::v1::EntryId>,
+    #[prost(uint64, optional, tag = "2")]
+    pub entries_read: ::core::option::Option<u64>,
+}
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ReadNew {
+    #[prost(message, optional, tag = "1")]
+    pub page: ::core::option::Option<PageSize>,
+    #[prost(bool, tag = "2")]
+    pub is_finished: bool,
+}
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ReadPending {
+    #[prost(message, optional, tag = "1")]
+    pub first: ::core::option::Option<super::super::internal::v1::EntryId>,
+    #[prost(message, optional, tag = "2")]
+    pub page: ::core::option::Option<PageSize>,
+}
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ListPending {
+    #[prost(message, optional, tag = "1")]
+    pub first: ::core::option::Option<super::super::internal::v1::EntryId>,
+    #[prost(message, optional, tag = "2")]
+    pub last: ::core::option::Option<super::super::internal::v1::EntryId>,
+    #[prost(uint64, tag = "3")]
+    pub count: u64,
+    #[prost(int64, tag = "4")]
+    pub min_idle_ms: i64,
+    #[prost(bool, tag = "5")]
+    pub is_of_consumer: bool,
+}
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ClaimTerms {
+    #[prost(int64, tag = "1")]
+    pub min_idle_ms: i64,
+    /// The reply has entries without fields, and the claim is not a delivery.
+    #[prost(bool, tag = "2")]
+    pub is_ids_only: bool,
+    #[prost(message, optional, tag = "3")]
+    pub page: ::core::option::Option<PageSize>,
+    #[prost(uint64, optional, tag = "6")]
+    pub deliveries: ::core::option::Option<u64>,
+    #[prost(oneof = "claim_terms::Delivered", tags = "4, 5")]
+    pub delivered: ::core::option::Option<claim_terms::Delivered>,
+}
+/// Nested message and enum types in `ClaimTerms`.
+pub mod claim_terms {
+    #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Oneof)]
+    pub enum Delivered {
+        #[prost(int64, tag = "4")]
+        AgoMs(i64),
+        #[prost(int64, tag = "5")]
+        AtMs(i64),
+    }
+}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct ClaimEntries {
+    #[prost(message, optional, tag = "1")]
+    pub terms: ::core::option::Option<ClaimTerms>,
+    #[prost(message, repeated, tag = "2")]
+    pub ids: ::prost::alloc::vec::Vec<super::super::internal::v1::EntryId>,
+    /// Claims entries that are not pending too.
+    #[prost(bool, tag = "3")]
+    pub is_forced: bool,
+    #[prost(message, optional, tag = "4")]
+    pub last_id: ::core::option::Option<super::super::internal::v1::EntryId>,
+}
+/// The reply has the id at which the next request continues, and the ids of removed entries.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ClaimIdle {
+    #[prost(message, optional, tag = "1")]
+    pub terms: ::core::option::Option<ClaimTerms>,
+    #[prost(message, optional, tag = "2")]
+    pub first: ::core::option::Option<super::super::internal::v1::EntryId>,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct KeyCall {
+    #[prost(bytes = "bytes", repeated, tag = "1")]
+    pub keys: ::prost::alloc::vec::Vec<::prost::bytes::Bytes>,
+    #[prost(oneof = "key_call::Action", tags = "2, 3, 4, 5, 6")]
+    pub action: ::core::option::Option<key_call::Action>,
+}
+/// Nested message and enum types in `KeyCall`.
+pub mod key_call {
+    #[derive(Clone, PartialEq, Eq, Hash, ::prost::Oneof)]
+    pub enum Action {
+        /// The reply has one item for each key. It has the values if this is set.
+        #[prost(bool, tag = "2")]
+        Read(bool),
+        /// The reply counts 1 if the value was set, and has the previous item.
+        #[prost(message, tag = "3")]
+        Set(super::SetKey),
+        #[prost(message, tag = "4")]
+        Expire(super::ExpireKey),
+        #[prost(bool, tag = "5")]
+        Remove(bool),
+        #[prost(message, tag = "6")]
+        Scan(super::ScanKeys),
+    }
+}
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct KeyExpiry {
+    #[prost(int64, tag = "1")]
+    pub ms: i64,
+    #[prost(bool, tag = "2")]
+    pub is_absolute: bool,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct SetKey {
+    #[prost(bytes = "bytes", tag = "1")]
+    pub value: ::prost::bytes::Bytes,
+    /// The key keeps its expiry if this is unset.
+    #[prost(message, optional, tag = "2")]
+    pub expiry: ::core::option::Option<KeyExpiry>,
+    #[prost(bool, optional, tag = "3")]
+    pub if_exists: ::core::option::Option<bool>,
+    #[prost(bool, tag = "4")]
+    pub returns_value: bool,
+}
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ExpireKey {
+    #[prost(message, optional, tag = "1")]
+    pub expiry: ::core::option::Option<KeyExpiry>,
+    #[prost(bool, optional, tag = "2")]
+    pub if_later: ::core::option::Option<bool>,
+}
+/// Lists keys in the order of their hashes. The reply counts the next cursor, or 0 at the end.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ScanKeys {
+    #[prost(uint64, tag = "1")]
+    pub cursor: u64,
+    #[prost(uint64, tag = "2")]
+    pub count: u64,
+}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct StreamReply {
+    #[prost(message, optional, tag = "1")]
+    pub error: ::core::option::Option<super::super::v1::Error>,
+    #[prost(uint64, tag = "2")]
+    pub count: u64,
+    #[prost(message, optional, tag = "3")]
+    pub id: ::core::option::Option<super::super::internal::v1::EntryId>,
+    #[prost(message, repeated, tag = "4")]
+    pub entries: ::prost::alloc::vec::Vec<StreamEntry>,
+    #[prost(message, repeated, tag = "5")]
+    pub ids: ::prost::alloc::vec::Vec<super::super::internal::v1::EntryId>,
+    /// The offset at which the stream ended.
+    #[prost(uint64, tag = "6")]
+    pub end: u64,
+    /// Whether the page is full.
+    #[prost(bool, tag = "7")]
+    pub is_full: bool,
+    #[prost(message, optional, tag = "8")]
+    pub stream: ::core::option::Option<StreamSummary>,
+    #[prost(message, repeated, tag = "9")]
+    pub groups: ::prost::alloc::vec::Vec<StreamGroupSummary>,
+    #[prost(message, repeated, tag = "10")]
+    pub pending: ::prost::alloc::vec::Vec<PendingSummary>,
+    #[prost(message, repeated, tag = "11")]
+    pub keys: ::prost::alloc::vec::Vec<KeyItem>,
+    /// The time of the leader.
+    #[prost(int64, tag = "12")]
+    pub now_ms: i64,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct StreamEntry {
+    #[prost(message, optional, tag = "1")]
+    pub id: ::core::option::Option<super::super::internal::v1::EntryId>,
+    /// Names and values in turns. Empty if the entry was removed.
+    #[prost(bytes = "bytes", repeated, tag = "2")]
+    pub fields: ::prost::alloc::vec::Vec<::prost::bytes::Bytes>,
+}
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct StreamSummary {
+    #[prost(message, optional, tag = "1")]
+    pub last_id: ::core::option::Option<super::super::internal::v1::EntryId>,
+    #[prost(message, optional, tag = "2")]
+    pub max_deleted: ::core::option::Option<super::super::internal::v1::EntryId>,
+    #[prost(uint64, tag = "3")]
+    pub groups: u64,
+}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct StreamGroupSummary {
+    #[prost(bytes = "bytes", tag = "1")]
+    pub name: ::prost::bytes::Bytes,
+    #[prost(message, optional, tag = "2")]
+    pub position: ::core::option::Option<super::super::internal::v1::StreamPosition>,
+    #[prost(uint64, tag = "3")]
+    pub lag: u64,
+    #[prost(uint64, tag = "4")]
+    pub consumer_count: u64,
+    #[prost(uint64, tag = "5")]
+    pub pending_count: u64,
+    #[prost(message, optional, tag = "6")]
+    pub first_pending: ::core::option::Option<super::super::internal::v1::EntryId>,
+    #[prost(message, optional, tag = "7")]
+    pub last_pending: ::core::option::Option<super::super::internal::v1::EntryId>,
+    #[prost(message, repeated, tag = "8")]
+    pub consumers: ::prost::alloc::vec::Vec<StreamConsumerSummary>,
+    #[prost(message, repeated, tag = "9")]
+    pub pending: ::prost::alloc::vec::Vec<PendingSummary>,
+}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct StreamConsumerSummary {
+    #[prost(bytes = "bytes", tag = "1")]
+    pub name: ::prost::bytes::Bytes,
+    #[prost(int64, tag = "2")]
+    pub seen_ms: i64,
+    #[prost(uint64, tag = "3")]
+    pub pending_count: u64,
+    #[prost(message, repeated, tag = "4")]
+    pub pending: ::prost::alloc::vec::Vec<PendingSummary>,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct PendingSummary {
+    #[prost(message, optional, tag = "1")]
+    pub entry: ::core::option::Option<super::super::internal::v1::PendingEntry>,
+    #[prost(bytes = "bytes", tag = "2")]
+    pub consumer: ::prost::bytes::Bytes,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct KeyItem {
+    #[prost(bytes = "bytes", tag = "1")]
+    pub key: ::prost::bytes::Bytes,
+    /// Unset if the key does not exist.
+    #[prost(int64, optional, tag = "2")]
+    pub ttl_ms: ::core::option::Option<i64>,
+    #[prost(bytes = "bytes", tag = "3")]
+    pub value: ::prost::bytes::Bytes,
+}
+/// Generated client implementations.
+pub mod streams_client {
+    #![allow(
+        unused_variables,
+        dead_code,
+        missing_docs,
+        clippy::wildcard_imports,
+        clippy::let_unit_value,
+    )]
+    use tonic::codegen::*;
+    use tonic::codegen::http::Uri;
+    #[derive(Debug, Clone)]
+    pub struct StreamsClient<T> {
+        inner: tonic::client::Grpc<T>,
+    }
+    impl StreamsClient<tonic::transport::Channel> {
+        /// Attempt to create a new client by connecting to a given endpoint.
+        pub async fn connect<D>(dst: D) -> Result<Self, tonic::transport::Error>
+        where
+            D: TryInto<tonic::transport::Endpoint>,
+            D::Error: Into<StdError>,
+        {
+            let conn = tonic::transport::Endpoint::new(dst)?.connect().await?;
+            Ok(Self::new(conn))
+        }
+    }
+    impl<T> StreamsClient<T>
+    where
+        T: tonic::client::GrpcService<tonic::body::Body>,
+        T::Error: Into<StdError>,
+        T::ResponseBody: Body<Data = Bytes> + std::marker::Send + 'static,
+        <T::ResponseBody as Body>::Error: Into<StdError> + std::marker::Send,
+    {
+        pub fn new(inner: T) -> Self {
+            let inner = tonic::client::Grpc::new(inner);
+            Self { inner }
+        }
+        pub fn with_origin(inner: T, origin: Uri) -> Self {
+            let inner = tonic::client::Grpc::with_origin(inner, origin);
+            Self { inner }
+        }
+        pub fn with_interceptor<F>(
+            inner: T,
+            interceptor: F,
+        ) -> StreamsClient<InterceptedService<T, F>>
+        where
+            F: tonic::service::Interceptor,
+            T::ResponseBody: Default,
+            T: tonic::codegen::Service<
+                http::Request<tonic::body::Body>,
+                Response = http::Response<
+                    <T as tonic::client::GrpcService<tonic::body::Body>>::ResponseBody,
+                >,
+            >,
+            <T as tonic::codegen::Service<
+                http::Request<tonic::body::Body>,
+            >>::Error: Into<StdError> + std::marker::Send + std::marker::Sync,
+        {
+            StreamsClient::new(InterceptedService::new(inner, interceptor))
+        }
+        /// Compress requests with the given encoding.
+        ///
+        /// This requires the server to support it otherwise it might respond with an
+        /// error.
+        #[must_use]
+        pub fn send_compressed(mut self, encoding: CompressionEncoding) -> Self {
+            self.inner = self.inner.send_compressed(encoding);
+            self
+        }
+        /// Enable decompressing responses.
+        #[must_use]
+        pub fn accept_compressed(mut self, encoding: CompressionEncoding) -> Self {
+            self.inner = self.inner.accept_compressed(encoding);
+            self
+        }
+        /// Limits the maximum size of a decoded message.
+        ///
+        /// Default: `4MB`
+        #[must_use]
+        pub fn max_decoding_message_size(mut self, limit: usize) -> Self {
+            self.inner = self.inner.max_decoding_message_size(limit);
+            self
+        }
+        /// Limits the maximum size of an encoded message.
+        ///
+        /// Default: `usize::MAX`
+        #[must_use]
+        pub fn max_encoding_message_size(mut self, limit: usize) -> Self {
+            self.inner = self.inner.max_encoding_message_size(limit);
+            self
+        }
+        pub async fn perform(
+            &mut self,
+            request: impl tonic::IntoRequest<super::StreamCall>,
+        ) -> std::result::Result<tonic::Response<super::StreamReply>, tonic::Status> {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/quipu.peer.v1.Streams/Perform",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("quipu.peer.v1.Streams", "Perform"));
+            self.inner.unary(req, path, codec).await
+        }
+    }
+}
+/// Generated server implementations.
+pub mod streams_server {
+    #![allow(
+        unused_variables,
+        dead_code,
+        missing_docs,
+        clippy::wildcard_imports,
+        clippy::let_unit_value,
+    )]
+    use tonic::codegen::*;
+    /// Generated trait containing gRPC methods that should be implemented for use with StreamsServer.
+    #[async_trait]
+    pub trait Streams: std::marker::Send + std::marker::Sync + 'static {
+        async fn perform(
+            &self,
+            request: tonic::Request<super::StreamCall>,
+        ) -> std::result::Result<tonic::Response<super::StreamReply>, tonic::Status>;
+    }
+    #[derive(Debug)]
+    pub struct StreamsServer<T> {
+        inner: Arc<T>,
+        accept_compression_encodings: EnabledCompressionEncodings,
+        send_compression_encodings: EnabledCompressionEncodings,
+        max_decoding_message_size: Option<usize>,
+        max_encoding_message_size: Option<usize>,
+    }
+    impl<T> StreamsServer<T> {
+        pub fn new(inner: T) -> Self {
+            Self::from_arc(Arc::new(inner))
+        }
+        pub fn from_arc(inner: Arc<T>) -> Self {
+            Self {
+                inner,
+                accept_compression_encodings: Default::default(),
+                send_compression_encodings: Default::default(),
+                max_decoding_message_size: None,
+                max_encoding_message_size: None,
+            }
+        }
+        pub fn with_interceptor<F>(
+            inner: T,
+            interceptor: F,
+        ) -> InterceptedService<Self, F>
+        where
+            F: tonic::service::Interceptor,
+        {
+            InterceptedService::new(Self::new(inner), interceptor)
+        }
+        /// Enable decompressing requests with the given encoding.
+        #[must_use]
+        pub fn accept_compressed(mut self, encoding: CompressionEncoding) -> Self {
+            self.accept_compression_encodings.enable(encoding);
+            self
+        }
+        /// Compress responses with the given encoding, if the client supports it.
+        #[must_use]
+        pub fn send_compressed(mut self, encoding: CompressionEncoding) -> Self {
+            self.send_compression_encodings.enable(encoding);
+            self
+        }
+        /// Limits the maximum size of a decoded message.
+        ///
+        /// Default: `4MB`
+        #[must_use]
+        pub fn max_decoding_message_size(mut self, limit: usize) -> Self {
+            self.max_decoding_message_size = Some(limit);
+            self
+        }
+        /// Limits the maximum size of an encoded message.
+        ///
+        /// Default: `usize::MAX`
+        #[must_use]
+        pub fn max_encoding_message_size(mut self, limit: usize) -> Self {
+            self.max_encoding_message_size = Some(limit);
+            self
+        }
+    }
+    impl<T, B> tonic::codegen::Service<http::Request<B>> for StreamsServer<T>
+    where
+        T: Streams,
+        B: Body + std::marker::Send + 'static,
+        B::Error: Into<StdError> + std::marker::Send + 'static,
+    {
+        type Response = http::Response<tonic::body::Body>;
+        type Error = std::convert::Infallible;
+        type Future = BoxFuture<Self::Response, Self::Error>;
+        fn poll_ready(
+            &mut self,
+            _cx: &mut Context<'_>,
+        ) -> Poll<std::result::Result<(), Self::Error>> {
+            Poll::Ready(Ok(()))
+        }
+        fn call(&mut self, req: http::Request<B>) -> Self::Future {
+            match req.uri().path() {
+                "/quipu.peer.v1.Streams/Perform" => {
+                    #[allow(non_camel_case_types)]
+                    struct PerformSvc<T: Streams>(pub Arc<T>);
+                    impl<T: Streams> tonic::server::UnaryService<super::StreamCall>
+                    for PerformSvc<T> {
+                        type Response = super::StreamReply;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::StreamCall>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as Streams>::perform(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = PerformSvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                _ => {
+                    Box::pin(async move {
+                        let mut response = http::Response::new(
+                            tonic::body::Body::default(),
+                        );
+                        let headers = response.headers_mut();
+                        headers
+                            .insert(
+                                tonic::Status::GRPC_STATUS,
+                                (tonic::Code::Unimplemented as i32).into(),
+                            );
+                        headers
+                            .insert(
+                                http::header::CONTENT_TYPE,
+                                tonic::metadata::GRPC_CONTENT_TYPE,
+                            );
+                        Ok(response)
+                    })
+                }
+            }
+        }
+    }
+    impl<T> Clone for StreamsServer<T> {
+        fn clone(&self) -> Self {
+            let inner = self.inner.clone();
+            Self {
+                inner,
+                accept_compression_encodings: self.accept_compression_encodings,
+                send_compression_encodings: self.send_compression_encodings,
+                max_decoding_message_size: self.max_decoding_message_size,
+                max_encoding_message_size: self.max_encoding_message_size,
+            }
+        }
+    }
+    /// Generated gRPC service name
+    pub const SERVICE_NAME: &str = "quipu.peer.v1.Streams";
+    impl<T> tonic::server::NamedService for StreamsServer<T> {
         const NAME: &'static str = SERVICE_NAME;
     }
 }

@@ -3,12 +3,15 @@
 use std::{sync::Arc, time::Duration};
 
 use quipu_model::{NodeId, PartitionKey};
-use quipu_node::Node;
+
 use quipu_replication::{Leadership, Partition};
 use tokio::sync::watch;
 
+use crate::node::Node;
+
 /// Transfers the leadership of a state partition to the leader of its data partition.
-pub(crate) struct LeadershipFollower {
+#[derive(Debug)]
+pub struct LeadershipFollower {
     pub node: Arc<Node>,
     pub state: Partition,
     pub data: PartitionKey,
@@ -23,7 +26,7 @@ impl LeadershipFollower {
     const POLL_INTERVAL: Duration = Duration::from_secs(1);
 
     /// Runs until the replica stops.
-    pub(crate) async fn run(self) {
+    pub async fn run(self) {
         let node = self.node.id;
         let mut leadership = self.state.leadership();
         let mut members = self.state.members();
@@ -47,7 +50,7 @@ impl LeadershipFollower {
             };
             let transfer = self.state.transfer_leader(leader, Self::TRANSFER_TIMEOUT);
             if let Err(error) = transfer.await {
-                tracing::debug!(topic_id = %self.data.topic, partition = %self.data.partition, %leader, %error, "the state of queue groups has another leader than their partition");
+                tracing::debug!(topic_id = %self.data.topic, partition = %self.data.partition, %leader, %error, "a state partition has another leader than its data partition");
                 tokio::time::sleep(Self::RETRY_BACKOFF).await;
             }
         }

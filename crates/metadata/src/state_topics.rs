@@ -1,20 +1,16 @@
-//! The topics that store the state of queue groups.
+//! The topics that store the state of queue groups and of Redis streams.
 //!
-//! A topic that a queue group reads has a *state topic*. Both have the same number of partitions,
-//! and a partition of the state topic has the same replicas as the partition whose groups it
-//! stores. When the partitions of a topic change, the controller writes the same change for the
-//! state topic in the same batch. The ids of the two topics differ only in their UUID version, so
-//! either id can be derived from the other.
+//! A topic that a queue group reads has a *state topic*, and a stream has another one. A state
+//! topic has the same partitions on the same replicas as its topic. When the partitions of a topic
+//! change, the controller writes the same change for its state topics in the same batch. The ids
+//! differ only in their UUID version, so each id can be derived from the others.
 
 use std::collections::HashMap;
 
 use quipu_model::{PartitionKey, TopicId, TopicName};
-use quipu_proto::{
-    internal::v1::{
-        PartitionAssignment, PartitionsAdded, ReassignmentBegun, TopicCreated, TopicDeleted,
-        metadata_record::Record,
-    },
-    peer::v1::CreateQueueState,
+use quipu_proto::internal::v1::{
+    PartitionAssignment, PartitionsAdded, ReassignmentBegun, TopicCreated, TopicDeleted,
+    metadata_record::Record,
 };
 
 use crate::{
@@ -28,6 +24,20 @@ const VERSION_BYTE: usize = 6;
 const RANDOM: u8 = 0x40;
 /// The version of a UUID whose contents the application defines.
 const CUSTOM: u8 = 0x80;
+/// The next version, which no standard has assigned.
+const STREAM: u8 = 0x90;
+
+/// The contents of a state topic.
+#[derive(Clone, Copy, Debug)]
+pub(crate) enum StateKind {
+    Queues,
+    Stream,
+}
+
+/// The settings of a topic whose coordinator deletes the records that it no longer needs. Small
+/// segments free the space early.
+pub(crate) const SELF_TRIMMED: [(&str, &str); 2] =
+    [("cleanup.policy", ""), ("segment.bytes", "8388608")];
 
 fn with_version(id: TopicId, version: u8) -> TopicId {
     let mut bytes = *id.as_bytes();
@@ -43,9 +53,31 @@ pub fn queue_state_key(key: PartitionKey) -> PartitionKey {
     }
 }
 
-/// Returns the data partition of a state partition, or `None` if `key` is not a state partition.
+/// Returns the partition whose queue groups have their state in `key`, if there is one.
 pub fn queue_data_key(key: PartitionKey) -> Option<PartitionKey> {
-    let is_state = key.topic.as_bytes()[VERSION_BYTE] & 0xf0 == CUSTOM;
+    data_key(key, CUSTOM)
+}
+
+/// Returns the partition that stores the state of a stream.
+pub fn stream_state_key(key: PartitionKey) -> PartitionKey {
+    PartitionKey {
+        topic: with_version(key.topic, STREAM),
+        ..key
+    }
+}
+
+/// Returns the partition of the stream whose state is in `key`, if there is one.
+pub fn stream_data_key(key: PartitionKey) -> Option<PartitionKey> {
+    data_key(key, STREAM)
+}
+
+/// Returns the data partition of a state partition of any kind.
+pub fn state_data_key(key: PartitionKey) -> Option<PartitionKey> {
+    queue_data_key(key).or_else(|| stream_data_key(key))
+}
+
+fn data_key(key: PartitionKey, version: u8) -> Option<PartitionKey> {
+    let is_state = key.topic.as_bytes()[VERSION_BYTE] & 0xf0 == version;
     is_state.then(|| PartitionKey {
         topic: with_version(key.topic, RANDOM),
         ..key
@@ -53,16 +85,14 @@ pub fn queue_data_key(key: PartitionKey) -> Option<PartitionKey> {
 }
 
 impl Topic {
-    /// Returns whether this topic stores the state of the queue groups of another topic.
-    pub fn is_queue_state(&self) -> bool {
-        self.name
-            .as_str()
-            .starts_with(TopicName::QUEUE_STATE_PREFIX)
+    /// Returns whether this topic stores state that belongs to another topic.
+    pub fn is_state_topic(&self) -> bool {
+        self.name.is_state_topic()
     }
 
     /// Returns whether clients cannot see the topic.
     pub fn is_hidden(&self) -> bool {
-        self.is_cluster_metadata() || self.is_queue_state()
+        self.is_cluster_metadata() || self.is_state_topic()
     }
 }
 
@@ -70,11 +100,12 @@ impl Topic {
 ///
 /// # Errors
 /// Returns an error if there is no such topic, or if it is internal.
-pub(crate) fn create_queue_state(
+pub(crate) fn create_state(
     image: &MetadataImage,
-    create: &CreateQueueState,
+    kind: StateKind,
+    topic_id: &[u8],
 ) -> Result<Vec<Record>, BrokerError> {
-    let id = <[u8; 16]>::try_from(&create.topic_id[..]).map(TopicId::from_bytes);
+    let id = <[u8; 16]>::try_from(topic_id).map(TopicId::from_bytes);
     let topic = id.ok().and_then(|id| image.topic_by_id(id));
     let topic = topic.filter(|topic| !topic.name.is_internal());
     let topic = topic.ok_or_else(|| {
@@ -83,7 +114,11 @@ pub(crate) fn create_queue_state(
             "queue groups can read only existing topics",
         )
     })?;
-    let state = with_version(topic.id, CUSTOM);
+    let (version, prefix) = match kind {
+        StateKind::Queues => (CUSTOM, TopicName::QUEUE_STATE_PREFIX),
+        StateKind::Stream => (STREAM, TopicName::STREAM_STATE_PREFIX),
+    };
+    let state = with_version(topic.id, version);
     if image.topic_by_id(state).is_some() {
         return Ok(Vec::new());
     }
@@ -96,11 +131,9 @@ pub(crate) fn create_queue_state(
             replicas: replicas.map(|node| node.get()).collect(),
         }
     });
-    // The coordinator deletes records that it no longer needs. Small segments free the space early.
-    let config = [("cleanup.policy", ""), ("segment.bytes", "8388608")];
-    let config = config.map(|(name, value)| (name.to_owned(), value.to_owned()));
+    let config = SELF_TRIMMED.map(|(name, value)| (name.to_owned(), value.to_owned()));
     let mut records = vec![Record::TopicCreated(TopicCreated {
-        name: format!("{}{}", TopicName::QUEUE_STATE_PREFIX, topic.id),
+        name: format!("{prefix}{}", topic.id),
         topic_id: topic_id(),
         partitions: partitions.collect(),
         config: HashMap::from(config),
@@ -122,17 +155,17 @@ pub(crate) fn create_queue_state(
 pub(crate) fn with_state_topics(image: &MetadataImage, records: Vec<Record>) -> Vec<Record> {
     let mut all = Vec::with_capacity(records.len());
     for record in records {
-        let repeated = for_state_topic(image, &record);
+        let repeated = [CUSTOM, STREAM].map(|version| for_state_topic(image, &record, version));
         all.push(record);
-        all.extend(repeated);
+        all.extend(repeated.into_iter().flatten());
     }
     all
 }
 
-fn for_state_topic(image: &MetadataImage, record: &Record) -> Option<Record> {
+fn for_state_topic(image: &MetadataImage, record: &Record, version: u8) -> Option<Record> {
     let state = |topic: &[u8]| {
         let id = TopicId::from_bytes(topic.try_into().ok()?);
-        let state = image.topic_by_id(with_version(id, CUSTOM))?;
+        let state = image.topic_by_id(with_version(id, version))?;
         Some(state.id.as_bytes().to_vec().into())
     };
     match record {
@@ -212,7 +245,7 @@ mod tests {
         let orders = topic(image, "orders");
         let name = format!("{}{}", TopicName::QUEUE_STATE_PREFIX, orders.id);
         let state = topic(image, &name);
-        assert!(state.is_queue_state() && state.is_hidden() && !orders.is_hidden());
+        assert!(state.is_state_topic() && state.is_hidden() && !orders.is_hidden());
         let replicas = |topic: &Topic| {
             let assignments = topic.assignments.iter();
             assignments
