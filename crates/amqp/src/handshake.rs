@@ -6,7 +6,7 @@ use bytes::{Bytes, BytesMut};
 use quipu_broker::{
     BrokerError, Reason,
     api::{
-        Authenticator, Caller, Mechanism, Origin, SaslState, SaslStep,
+        Authenticator, Caller, Origin,
         amqp::{Refusal, Table, TableWriter, Value},
     },
 };
@@ -270,25 +270,7 @@ async fn log_in(
     if !["PLAIN", "AMQPLAIN"].contains(&mechanism) {
         return Err(unknown());
     }
-    // As with RabbitMQ's OAuth plugin, a token takes the place of the password.
-    let token = plain
-        .rsplit(|it| *it == 0)
-        .next()
-        .filter(|it| it.starts_with(b"eyJ") && it.split(|it| *it == b'.').count() == 3);
-    if let Some(token) =
-        token.filter(|_| authenticator.mechanisms().contains(&Mechanism::OAuthBearer))
-    {
-        return authenticator
-            .with_header(Some(&[b"Bearer ", token].concat()))
-            .await;
-    }
-    match authenticator
-        .sasl(SaslState::Started(Mechanism::Plain), plain)
-        .await?
-    {
-        SaslStep::Done { caller, .. } => Ok(caller),
-        SaslStep::Continue { .. } => Err(unknown()),
-    }
+    authenticator.with_plain(plain).await
 }
 
 fn refused_login(mechanism: &str, error: BrokerError) -> Error {

@@ -16,6 +16,8 @@ mod operations;
 mod queue_rights;
 mod queues;
 mod records;
+pub mod redis;
+mod redis_metrics;
 mod request_meter;
 mod services;
 mod session;
@@ -179,6 +181,11 @@ impl BrokerApi {
     /// Returns whether all nodes run a version with transactions.
     pub fn supports_transactions(&self) -> bool {
         self.services.node.check_transactions_supported().is_ok()
+    }
+
+    /// Returns the metrics that the server for Redis clients keeps.
+    pub fn redis_metrics(&self) -> &redis::RedisMetrics {
+        &self.services.redis_metrics
     }
 
     /// Returns the id of this node.

@@ -18,11 +18,12 @@ use quipu_node::{
 use quipu_proto::peer::v1::{
     controller_server::ControllerServer, exchanges_server::ExchangesServer,
     health_server::HealthServer, lag_server::LagServer, queues_server::QueuesServer,
-    transactions_server::TransactionsServer,
+    streams_server::StreamsServer, transactions_server::TransactionsServer,
 };
 use quipu_queues::{Queues, QueuesService};
 use quipu_replication::Replicator;
 use quipu_storage::Stores;
+use quipu_streams::{Streams, StreamsService};
 use quipu_transport::{
     Acceptor, ClusterClock, MAX_MESSAGE_BYTES, TransportSecurity,
     peer::{Host, Throttle},
@@ -33,7 +34,7 @@ use tonic::service::Routes;
 
 use crate::{
     access::Access,
-    api::{BrokerApi, Services, amqp::AmqpMetrics},
+    api::{BrokerApi, Services, amqp::AmqpMetrics, redis::RedisMetrics},
     cluster::{ControllerService, NodeHost, set_peers},
     config::BrokerConfig,
     failure::NodeFailure,
@@ -82,6 +83,7 @@ pub(crate) struct PeerServices {
     pub(crate) controller: ControllerServer<ControllerService>,
     pub(crate) queues: QueuesServer<QueuesService>,
     pub(crate) exchanges: ExchangesServer<ExchangesService>,
+    pub(crate) streams: StreamsServer<StreamsService>,
     pub(crate) transactions: TransactionsServer<TransactionsService>,
     pub(crate) health: HealthServer<HealthService>,
     pub(crate) lag: LagServer<LagService>,
@@ -133,6 +135,7 @@ impl Parts {
             transactions: Arc::clone(&services.transactions),
             queues: Arc::clone(&services.queues),
             exchanges: Arc::clone(&services.exchanges),
+            streams: Arc::clone(&services.streams),
             health: Arc::clone(&services.health),
             access: services.access.clone(),
             observer: Arc::clone(&services.observer),
@@ -187,6 +190,10 @@ impl Parts {
                 exchanges: Arc::clone(&self.services.exchanges),
             })
             .max_decoding_message_size(MAX_MESSAGE_BYTES),
+            streams: StreamsServer::new(StreamsService {
+                streams: Arc::clone(&self.services.streams),
+            })
+            .max_decoding_message_size(MAX_MESSAGE_BYTES),
             transactions: TransactionsServer::new(TransactionsService {
                 transactions: Arc::clone(transactions),
             }),
@@ -206,6 +213,7 @@ impl Parts {
         Routes::new(services.controller)
             .add_service(services.queues)
             .add_service(services.exchanges)
+            .add_service(services.streams)
             .add_service(services.transactions)
             .add_service(services.health)
             .add_service(services.lag)
@@ -328,10 +336,17 @@ fn services(
         cluster_ca,
     ));
     let exchanges = Exchanges::new(&queues, config.memory_bytes);
+    let streams = Streams::new(
+        Arc::clone(&appender),
+        Arc::clone(&queues) as _,
+        config.memory_bytes,
+    );
     Services {
         node: node(),
         amqp_metrics: AmqpMetrics::new(&exchanges, registry),
         exchanges,
+        redis_metrics: RedisMetrics::new(&streams, registry),
+        streams,
         client_shares: ClientShares::new(&produce_memory, &fetch_memory),
         access: config.security.clone().map(|security| {
             let clock = Arc::clone(&environment.clock);

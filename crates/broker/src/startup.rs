@@ -22,6 +22,7 @@ use quipu_proto::peer::v1::{AlterUser, RegisterNode};
 use quipu_queues::Queues;
 use quipu_replication::{Partition, Replicator, StartMode};
 use quipu_storage::{OpenError, PartitionDamage, Stores};
+use quipu_streams::Streams;
 use quipu_transport::tls::TlsError;
 use tokio::sync::{Notify, watch};
 use tokio_util::{sync::CancellationToken, task::TaskTracker};
@@ -160,6 +161,7 @@ pub struct Startup {
     pub(crate) transactions: Arc<Transactions>,
     pub(crate) queues: Arc<Queues>,
     pub(crate) exchanges: Arc<Exchanges>,
+    pub(crate) streams: Arc<Streams>,
     pub(crate) health: Arc<HealthChecker>,
     pub(crate) access: Option<Arc<Access>>,
     pub(crate) observer: Arc<Observer>,
@@ -326,6 +328,7 @@ impl Startup {
             transactions: Arc::clone(&self.transactions),
             queues: Arc::clone(&self.queues),
             exchanges: Arc::clone(&self.exchanges),
+            streams: Arc::clone(&self.streams),
         };
         Arc::new(Reconciler {
             node: node.id,

@@ -1,25 +1,26 @@
 //! `quipu dev` and `quipu server`: run a node.
 
+mod optional_fronts;
 mod secure_dev;
 
 use std::{
     future::pending,
-    io::{self, Write, stdout},
+    io::{Write, stdout},
     net::SocketAddr,
     path::PathBuf,
 };
 
 use anyhow::{Context, Result, anyhow, ensure};
 use clap::Args;
-use quipu_amqp::AmqpListener;
+
 use quipu_broker::{Broker, BrokerConfig, Enforcement, ListenerConfig, TlsMode};
 use quipu_kafka::KafkaListener;
 use quipu_model::NodeId;
-use quipu_sqs::SqsListener;
+
 use rustix::{fs::Mode, process::umask};
 use tokio::signal::unix::{SignalKind, signal};
 
-use self::secure_dev::SecureDev;
+use self::{optional_fronts::OptionalFronts, secure_dev::SecureDev};
 use crate::{
     open_files::limit_connections,
     remote::{bucket_url, read_key},
@@ -30,15 +31,6 @@ use crate::{
 const KAFKA_PORT: u16 = 9092;
 const GRPC_PORT: u16 = 9093;
 const HTTP_PORT: u16 = 9094;
-const SQS_PORT: u16 = 9324;
-const AMQP_PORT: u16 = 5672;
-
-/// The bound listeners of the protocols beside gRPC and HTTP.
-struct Fronts {
-    kafka: Vec<KafkaListener>,
-    sqs: Option<SqsListener>,
-    amqp: Option<AmqpListener>,
-}
 
 #[derive(Debug, Args)]
 #[command(after_help = "\
@@ -89,15 +81,14 @@ pub(crate) async fn dev(args: DevArgs) -> Result<()> {
         kafka_listen: Some(SocketAddr::from(([127, 0, 0, 1], KAFKA_PORT)).into()),
         grpc_listen: Some(SocketAddr::from(([127, 0, 0, 1], GRPC_PORT)).into()),
         http_listen: Some(SocketAddr::from(([127, 0, 0, 1], HTTP_PORT))),
-        sqs_listen: Some(SocketAddr::from(([127, 0, 0, 1], SQS_PORT))),
-        amqp_listen: Some(SocketAddr::from(([127, 0, 0, 1], AMQP_PORT))),
+
         console: ConsoleSettings::with_mode(ConsoleMode::Full),
         ..NodeSettings::default()
     };
-    let is_sqs_optional = args.settings.sqs_listen.is_none();
-    let is_amqp_optional = args.settings.amqp_listen.is_none();
+
     let scheme = if args.is_secure() { "https" } else { "http" };
     let mut settings = args.settings.or(defaults);
+    let defaulted = OptionalFronts::add_defaults(&mut settings);
     let secure = args
         .secure
         .then(|| SecureDev::prepare(&mut settings))
@@ -112,32 +103,17 @@ pub(crate) async fn dev(args: DevArgs) -> Result<()> {
         .chain(&config.further_data_dirs);
     let data_dirs: Vec<_> = data_dirs.map(|it| it.display().to_string()).collect();
     let kafka = bind_kafka_listeners(&settings, listeners.kafka, &mut config).await?;
-    let sqs = match bind_sqs_listener(&settings, &config).await {
-        // Several development nodes can run on one machine.
-        Err(error) if is_sqs_optional && error.is::<io::Error>() => None,
-        bound => bound?,
-    };
-    let amqp = bind_amqp_listener(&settings, &config).or_else(|error| {
-        if is_amqp_optional {
-            Ok(None)
-        } else {
-            Err(error)
-        }
-    })?;
-    let (kafka_address, optional) = (
-        kafka[0].address(),
-        (
-            sqs.as_ref().map(SqsListener::address),
-            amqp.as_ref().map(AmqpListener::address),
-        ),
-    );
+    let optional = OptionalFronts::bind(&settings, &config, defaulted).await?;
+    let (kafka_address, optional_lines) =
+        (kafka[0].address(), optional.describe(scheme == "https"));
     serve(
         config,
-        Fronts { kafka, sqs, amqp },
+        (kafka, optional),
         &settings.console,
         async |broker| {
             let grpc = broker.addresses().grpc;
-            let mut text = describe_node(broker, kafka_address, optional, scheme, &data_dirs);
+            let mut text =
+                describe_node(broker, kafka_address, &optional_lines, scheme, &data_dirs);
             if let Some(secure) = &secure {
                 text += &format!("\n{}", secure.kafka_settings(grpc).await);
             }
@@ -168,15 +144,8 @@ pub(crate) async fn server(args: ServerArgs) -> Result<()> {
     let listeners = settings.client_listeners()?;
     let mut config = broker_config(NodeId::new(node_id), &settings, &listeners)?;
     let kafka = bind_kafka_listeners(&settings, listeners.kafka, &mut config).await?;
-    let sqs = bind_sqs_listener(&settings, &config).await?;
-    let amqp = bind_amqp_listener(&settings, &config)?;
-    serve(
-        config,
-        Fronts { kafka, sqs, amqp },
-        &settings.console,
-        async |_| (),
-    )
-    .await
+    let optional = OptionalFronts::bind(&settings, &config, [false; 3]).await?;
+    serve(config, (kafka, optional), &settings.console, async |_| ()).await
 }
 
 /// Binds the Kafka listeners. This happens before the node starts, because the node registers the
@@ -199,31 +168,6 @@ async fn bind_kafka_listeners(
     wanted.retain(|it| !it.name.is_empty());
     config.kafka_listeners = wanted;
     Ok(listeners)
-}
-
-async fn bind_sqs_listener(
-    settings: &NodeSettings,
-    config: &BrokerConfig,
-) -> Result<Option<SqsListener>> {
-    let Some(address) = settings.sqs_listen else {
-        return Ok(None);
-    };
-    let bound = SqsListener::bind(address, settings.sqs(config.max_connections)?).await;
-    bound.map(Some).with_context(|| {
-        format!(
-            "cannot listen for SQS clients on {address}: choose another address with --sqs-listen"
-        )
-    })
-}
-
-fn bind_amqp_listener(
-    settings: &NodeSettings,
-    config: &BrokerConfig,
-) -> Result<Option<AmqpListener>> {
-    let bind = |address| {
-        AmqpListener::bind(address, config.max_connections).with_context(|| format!("cannot listen for AMQP clients on {address}: choose another address with --amqp-listen"))
-    };
-    settings.amqp_listen.map(bind).transpose()
 }
 
 fn broker_config(
@@ -277,7 +221,8 @@ fn broker_config(
     let ports = listeners.kafka.len()
         + listeners.grpc.len()
         + settings.sqs_listen.iter().len()
-        + settings.amqp_listen.iter().len();
+        + settings.amqp_listen.iter().len()
+        + settings.redis_listen.iter().len();
     config.max_connections = limit_connections(connections, ports as u64);
     if let Some(memory) = memory {
         config.memory_bytes = memory;
@@ -314,7 +259,7 @@ fn warn_if_open(config: &BrokerConfig, settings: &NodeSettings) {
 
 async fn serve(
     config: BrokerConfig,
-    Fronts { kafka, sqs, amqp }: Fronts,
+    (kafka, optional): (Vec<KafkaListener>, OptionalFronts),
     console: &ConsoleSettings,
     ready: impl AsyncFnOnce(&Broker),
 ) -> Result<()> {
@@ -342,12 +287,7 @@ async fn serve(
             None => listener.serve(api),
         });
     }
-    if let Some(sqs) = sqs {
-        broker.attach(|api| sqs.serve(api));
-    }
-    if let Some(amqp) = amqp {
-        broker.attach(|api| amqp.serve(api));
-    }
+    optional.attach(&mut broker);
     let running = async {
         ready(&broker).await;
         while let Some(hangups) = &mut hangups
@@ -371,23 +311,14 @@ async fn serve(
 fn describe_node(
     broker: &Broker,
     kafka: SocketAddr,
-    (sqs, amqp): (Option<SocketAddr>, Option<SocketAddr>),
+    optional: &str,
     scheme: &str,
     data_dirs: &[String],
 ) -> String {
     let addresses = broker.addresses();
-    let sqs = match sqs {
-        Some(address) => format!("{scheme}://{address}"),
-        None => format!("off, because port {SQS_PORT} is in use: choose another with --sqs-listen"),
-    };
-    let amqp = match amqp {
-        Some(address) => format!("{}://{address}", scheme.replace("http", "amqp")),
-        None => {
-            format!("off, because port {AMQP_PORT} is in use: choose another with --amqp-listen")
-        }
-    };
+
     format!(
-        "quipu {} is ready; data in {}\n  console  {scheme}://{http}\n  Kafka    {kafka}\n  gRPC     {}\n  SQS      {sqs}\n  AMQP     {amqp}\n  metrics  {scheme}://{http}/metrics\n",
+        "quipu {} is ready; data in {}\n  console  {scheme}://{http}\n  Kafka    {kafka}\n  gRPC     {}\n{optional}  metrics  {scheme}://{http}/metrics\n",
         env!("CARGO_PKG_VERSION"),
         data_dirs.join(", "),
         addresses.grpc,

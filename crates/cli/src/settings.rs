@@ -97,6 +97,9 @@ pub(crate) struct NodeSettings {
     /// The listen address for AMQP 0-9-1 clients [default: none, for dev 127.0.0.1:5672]
     #[arg(long, env = "QUIPU_AMQP_LISTEN", value_name = "ADDRESS:PORT")]
     pub(crate) amqp_listen: Option<SocketAddr>,
+    /// The listen address for clients of Redis Streams [default: none, for dev 127.0.0.1:6379]
+    #[arg(long, env = "QUIPU_REDIS_LISTEN", value_name = "ADDRESS:PORT")]
+    pub(crate) redis_listen: Option<SocketAddr>,
     /// The initial nodes of a new cluster, including this one. Use the same value on each node
     #[arg(long, env = "QUIPU_VOTERS", value_name = "ID@HOST:PORT,…")]
     pub(crate) voters: Option<String>,
@@ -113,8 +116,8 @@ pub(crate) struct NodeSettings {
     /// racks
     #[arg(long, env = "QUIPU_RACK", value_name = "NAME")]
     pub(crate) rack: Option<String>,
-    /// The maximum number of gRPC connections. The same limit applies to Kafka, SQS and AMQP
-    /// connections [default: 4096]
+    /// The maximum number of gRPC connections. The same limit applies to each other protocol
+    /// [default: 4096]
     #[arg(long, env = "QUIPU_MAX_CONNECTIONS", value_name = "N")]
     pub(crate) max_connections: Option<usize>,
     /// The maximum memory for client requests in flight and for members of groups [default: 512MiB]
@@ -170,6 +173,7 @@ impl NodeSettings {
             sqs_listen: self.sqs_listen.or(other.sqs_listen),
             sqs_access_key: self.sqs_access_key.or(other.sqs_access_key),
             amqp_listen: self.amqp_listen.or(other.amqp_listen),
+            redis_listen: self.redis_listen.or(other.redis_listen),
             memory: self.memory.or(other.memory),
             catch_up_rate: self.catch_up_rate.or(other.catch_up_rate),
             compaction_rate: self.compaction_rate.or(other.compaction_rate),
@@ -199,6 +203,7 @@ impl NodeSettings {
             ("--http-listen", self.http_listen),
             ("--sqs-listen", self.sqs_listen),
             ("--amqp-listen", self.amqp_listen),
+            ("--redis-listen", self.redis_listen),
         ];
         listed.chain(
             single
@@ -483,6 +488,7 @@ mod tests {
             ("http_listen='192.0.2.1:1'", "--http-listen"),
             ("sqs_listen='0.0.0.0:1'; insecure=false", "--sqs-listen"),
             ("amqp_listen='0.0.0.0:1'", "--amqp-listen"),
+            ("redis_listen='0.0.0.0:1'", "--redis-listen"),
             ("insecure=true; authorize='enforce'", "--authorize needs"),
             ("insecure=true; certs_dir='d'", "both"),
             ("tls_cert='c'; tls_key='k'", "--tls-ca is missing"),

@@ -68,6 +68,10 @@ sqs:
 amqp:
   enabled: false
 
+# Redis Streams, on port 6379 of the Service NAME.
+redis:
+  enabled: false
+
 # The fields of all Services with the same names: [IPv6] for IPv6 only, and PreferDualStack or
 # RequireDualStack for both families. With IPv6 or a dual-stack policy, the brokers listen on [::].
 ipFamilies: []

@@ -8,7 +8,7 @@ use toml::Value;
 
 use crate::manifests::{Member, members, read_toml};
 
-const ALLOWED_DEPENDENCIES: [(&str, &[&str]); 29] = [
+const ALLOWED_DEPENDENCIES: [(&str, &[&str]); 31] = [
     // Replaces a dependency of openraft.
     ("base2histogram", &[]),
     ("quipu-model", &[]),
@@ -111,12 +111,25 @@ const ALLOWED_DEPENDENCIES: [(&str, &[&str]); 29] = [
             "quipu-model",
         ],
     ),
+    (
+        "quipu-streams",
+        &[
+            "quipu-node",
+            "quipu-metadata",
+            "quipu-replication",
+            "quipu-coordinator",
+            "quipu-proto",
+            "quipu-model",
+        ],
+    ),
     ("quipu-amqp", &["quipu-broker", "quipu-transport"]),
+    ("quipu-resp", &["quipu-broker", "quipu-transport"]),
     (
         "quipu-broker",
         &[
             "quipu-bucket",
             "quipu-exchanges",
+            "quipu-streams",
             "quipu-remote",
             "quipu-queues",
             "quipu-node",
@@ -155,6 +168,7 @@ const ALLOWED_DEPENDENCIES: [(&str, &[&str]); 29] = [
             "quipu-kafka",
             "quipu-sqs",
             "quipu-amqp",
+            "quipu-resp",
             "quipu-auth",
             "quipu-client",
             "quipu-console",

@@ -18,6 +18,7 @@ mod kafka_listener;
 mod mutate;
 mod produce;
 mod recovery;
+mod resp;
 mod samples;
 mod transactions;
 mod unauthenticated;
@@ -41,10 +42,11 @@ static INPUT: AtomicU64 = AtomicU64::new(0);
 const MAX_MEMORY_BYTES: u64 = 1 << 30;
 
 /// The names of the targets, in the order in which they run.
-const NAMES: [&str; 10] = [
+const NAMES: [&str; 11] = [
     "batch",
     "kafka",
     "amqp",
+    "resp",
     "front",
     "transactions",
     "credentials",
@@ -95,6 +97,7 @@ fn target(name: &str) -> Result<Box<dyn Target>> {
         "batch" => Box::new(batch::Batches::new()?),
         "kafka" => Box::new(kafka::Frames),
         "amqp" => Box::new(amqp::Frames::new()),
+        "resp" => Box::new(resp::Requests),
         "front" => Box::new(kafka_listener::Listener::new()?),
         "transactions" => Box::new(transactions::Transactions::new()?),
         "credentials" => Box::new(credentials::Parsers::new()?),

@@ -177,6 +177,32 @@ impl Authenticator {
         mechanisms
     }
 
+    /// Authenticates a client by a user name and a password in the format of SASL PLAIN. A token
+    /// can take the place of the password. An insecure node accepts any credentials.
+    ///
+    /// # Errors
+    /// Returns an error if the credentials are wrong, or the connection is not encrypted.
+    pub async fn with_plain(&self, plain: &[u8]) -> Result<Arc<Caller>, BrokerError> {
+        if self.services.access.is_none() {
+            return self.without_credentials();
+        }
+        let password = plain.rsplit(|it| *it == 0).next().unwrap_or_default();
+        let is_token =
+            password.starts_with(b"eyJ") && password.split(|it| *it == b'.').count() == 3;
+        if is_token && self.mechanisms().contains(&Mechanism::OAuthBearer) {
+            return self
+                .with_header(Some(&[b"Bearer ", password].concat()))
+                .await;
+        }
+        match self
+            .sasl(SaslState::Started(Mechanism::Plain), plain)
+            .await?
+        {
+            SaslStep::Done { caller, .. } => Ok(caller),
+            SaslStep::Continue { .. } => unreachable!("PLAIN has one message"),
+        }
+    }
+
     /// Processes the next message of a SASL exchange.
     pub fn sasl<'a>(
         &'a self,

@@ -6,9 +6,10 @@ use quipu_exchanges::Exchanges;
 use quipu_metadata::{BrokerError, Reason};
 use quipu_node::{Appender, ClientShares, Fetcher, Groups, Node, Transactions};
 use quipu_queues::Queues;
+use quipu_streams::Streams;
 use quipu_transport::Acceptor;
 
-use super::amqp_metrics::AmqpMetrics;
+use super::{amqp_metrics::AmqpMetrics, redis_metrics::RedisMetrics};
 use crate::{access::Access, health::HealthChecker, sampler::Sampler, upkeep::Observer};
 
 /// Only the API has all components. It hands them out after it has authorized a request.
@@ -22,6 +23,8 @@ pub(crate) struct Services {
     pub(crate) queues: Arc<Queues>,
     pub(crate) exchanges: Arc<Exchanges>,
     pub(crate) amqp_metrics: AmqpMetrics,
+    pub(crate) streams: Arc<Streams>,
+    pub(crate) redis_metrics: RedisMetrics,
     pub(crate) health: Arc<HealthChecker>,
     pub(crate) sampler: Arc<Sampler>,
     pub(crate) observer: Arc<Observer>,

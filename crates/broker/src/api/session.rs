@@ -28,6 +28,8 @@ pub enum Resource<'a> {
     TransactionalId(&'a TransactionalId),
     /// An exchange of AMQP. Its ACLs are those of the topic with this name, which has a colon.
     Exchange(&'a str),
+    /// A value of a Redis client. Its ACLs work like those of an exchange.
+    Key(&'a str),
 }
 
 impl fmt::Display for Resource<'_> {
@@ -38,7 +40,7 @@ impl fmt::Display for Resource<'_> {
             // The client may send a name of any length, and a response may repeat the error.
             Self::Topic(_) => f.write_str("a topic with an invalid name"),
             Self::TopicId(id) => write!(f, "topic {id}"),
-            Self::Exchange(name) => write!(f, "{name:?}"),
+            Self::Exchange(name) | Self::Key(name) => write!(f, "{name:?}"),
             Self::TransactionalId(id) => write!(f, "transactional id {:?}", id.as_str()),
             Self::Group(group) => write!(f, "group {:?}", group.as_str()),
         }
@@ -187,7 +189,9 @@ impl Session {
     ) -> Option<T> {
         Some(match resource {
             Resource::Cluster => check((ResourceType::Cluster, CLUSTER_NAME)),
-            Resource::Topic(name) | Resource::Exchange(name) => check((ResourceType::Topic, name)),
+            Resource::Topic(name) | Resource::Exchange(name) | Resource::Key(name) => {
+                check((ResourceType::Topic, name))
+            }
             Resource::TopicId(id) => check((
                 ResourceType::Topic,
                 self.services.node.topic_name(id)?.as_str(),
@@ -249,6 +253,7 @@ fn check_not_reserved(
             if is_schedule_topic
                 || name == MetadataImage::OFFSETS_TOPIC
                 || name == MetadataImage::AMQP_TOPIC
+                || name == MetadataImage::KEYS_TOPIC
                 || name == MetadataImage::TRANSACTIONS_TOPIC =>
         {
             return Err(BrokerError::new(

@@ -7,6 +7,7 @@ use quipu_exchanges::Exchanges;
 use quipu_model::NodeId;
 use quipu_node::{Groups, LeaderTable, ReplicaListener, RunningReplica, Transactions};
 use quipu_queues::Queues;
+use quipu_streams::Streams;
 use tokio::sync::Notify;
 
 use super::links::Links;
@@ -24,6 +25,7 @@ pub(crate) struct LeadershipListener {
     pub(crate) groups: Arc<Groups>,
     pub(crate) queues: Arc<Queues>,
     pub(crate) exchanges: Arc<Exchanges>,
+    pub(crate) streams: Arc<Streams>,
     pub(crate) transactions: Arc<Transactions>,
 }
 
@@ -32,6 +34,7 @@ impl ReplicaListener for LeadershipListener {
         self.groups.on_replica_started(running);
         self.queues.on_replica_started(running);
         self.exchanges.on_replica_started(running);
+        self.streams.on_replica_started(running);
         self.transactions.on_replica_started(running);
         let node = self.node;
         let (links, leaders) = (Arc::clone(&self.links), Arc::clone(&self.leaders));

@@ -51,3 +51,8 @@ spec:
       port: 5672
       targetPort: amqp
     {{- end }}
+    {{- if (.Values.redis).enabled }}
+    - name: redis
+      port: 6379
+      targetPort: redis
+    {{- end }}

@@ -137,6 +137,10 @@ spec:
             - name: QUIPU_AMQP_LISTEN
               value: "{{ $any }}:5672"
             {{- end }}
+            {{- if (.Values.redis).enabled }}
+            - name: QUIPU_REDIS_LISTEN
+              value: "{{ $any }}:6379"
+            {{- end }}
             {{- if ne (toString .Values.rejoin) "false" }}
             - name: QUIPU_REJOIN
               value: "true"
@@ -205,6 +209,10 @@ spec:
             {{- if (.Values.amqp).enabled }}
             - name: amqp
               containerPort: 5672
+            {{- end }}
+            {{- if (.Values.redis).enabled }}
+            - name: redis
+              containerPort: 6379
             {{- end }}
             {{- range $api, $listener := $external }}
             - name: {{ $api }}-external

@@ -1,0 +1,299 @@
+//! The streams and keys of Redis clients. Any node serves these requests.
+//!
+//! Each request fails if the client lacks the right to it, or if its partition has no leader for 15
+//! seconds. `docs/redis.md` lists the rights.
+
+mod keys;
+
+use std::{collections::HashMap, sync::Arc};
+
+use bytes::Bytes;
+use futures::future::BoxFuture;
+use quipu_coordinator::group::GroupId;
+use quipu_metadata::{BrokerError, NewTopic, REDIS_LEVEL, Reason, Topic, Traffic};
+use quipu_model::{REDIS_STREAM, TopicName, acl::Operation as Right};
+use quipu_proto::peer::v1::change_request::Change;
+pub use quipu_proto::{
+    internal::v1::EntryId,
+    peer::v1::{
+        ClaimEntries, ClaimIdle, ClaimTerms, DescribeStream, EntryIds, ExpireKey, KeyExpiry,
+        KeyItem, ListPending, PageSize, PendingSummary, ReadNew, ReadPending, ReadRange, SetKey,
+        StreamEntry, StreamGroupCall, StreamGroupSummary, StreamPlace, StreamReply, TrimStream,
+        claim_terms::Delivered, key_call::Action as KeyAction, stream_call::Operation,
+        stream_group_call::Action, trim_stream::Threshold,
+    },
+};
+pub use quipu_streams::{IdExt, MAX_ID, NewEntries, TRIM_STEP};
+use quipu_streams::{escape, page_bytes, topic_of};
+
+pub use super::redis_metrics::RedisMetrics;
+use super::{Resource, Services, Session};
+
+/// The limit for the name of a group or a consumer.
+const MAX_NAME_BYTES: usize = 255;
+
+#[derive(Clone, Debug)]
+pub enum StreamError {
+    NoStream,
+    NoGroup,
+    /// A command for streams has found a value, or the reverse.
+    WrongType,
+    Failed(BrokerError),
+}
+
+impl From<BrokerError> for StreamError {
+    fn from(error: BrokerError) -> Self {
+        match error.reason {
+            Reason::UnknownTopic => Self::NoStream,
+            Reason::UnknownGroup => Self::NoGroup,
+            _ => Self::Failed(error),
+        }
+    }
+}
+
+type Reply<'a, T> = BoxFuture<'a, Result<T, StreamError>>;
+
+/// A stream to which a client may add entries.
+#[derive(Debug)]
+pub struct Writable(Arc<Topic>);
+
+impl Writable {
+    /// Returns the limit for [`NewEntries::push`].
+    pub fn max_bytes(&self) -> usize {
+        self.0.config.max_message_bytes as usize
+    }
+}
+
+/// The requests of a session about streams and keys.
+#[derive(Clone, Copy, Debug)]
+pub struct RedisCalls<'a> {
+    session: &'a Session,
+}
+
+impl Session {
+    /// Returns the requests about streams and keys.
+    pub fn redis(&self) -> RedisCalls<'_> {
+        RedisCalls { session: self }
+    }
+}
+
+fn invalid(message: String) -> StreamError {
+    StreamError::Failed(BrokerError::new(Reason::InvalidRequest, message))
+}
+
+/// Returns whether Redis clients may list, trim and delete a topic.
+fn is_enabled(topic: &Topic) -> bool {
+    topic
+        .settings
+        .get(REDIS_STREAM)
+        .is_some_and(|it| it.trim().eq_ignore_ascii_case("true"))
+}
+
+fn check_enabled(topic: &Topic) -> Result<(), StreamError> {
+    is_enabled(topic).then_some(()).ok_or_else(|| {
+        invalid(format!(
+            "topic {0} was not created as a stream, so Redis clients cannot remove its records: allow it with `quipu topic alter {0} --config {REDIS_STREAM}=true`",
+            topic.name
+        ))
+    })
+}
+
+/// Returns the name whose ACLs apply to a group. Redis has separate groups for each stream.
+fn group_resource(topic: &TopicName, group: &[u8]) -> Result<GroupId, BrokerError> {
+    let name = format!("{topic}.{}", escape(group));
+    Ok(GroupId::new(&name[..name.len().min(MAX_NAME_BYTES)])?)
+}
+
+impl<'a> RedisCalls<'a> {
+    fn services(self) -> &'a Services {
+        self.session.unrestricted()
+    }
+
+    fn check_supported(self) -> Result<(), BrokerError> {
+        self.services().node.check_ready()?;
+        let message =
+            "a node of the cluster runs a version without Redis Streams: upgrade all nodes first";
+        match self.services().node.metadata.image().supports(REDIS_LEVEL) {
+            true => Ok(()),
+            false => Err(BrokerError::new(Reason::UpgradeRequired, message)),
+        }
+    }
+
+    fn known_topic(self, name: &TopicName) -> Option<Arc<Topic>> {
+        self.services().node.metadata.image().topic(name).cloned()
+    }
+
+    /// Returns the topic of a stream. The caller has authorized the request.
+    async fn find(
+        self,
+        key: &[u8],
+        name: &TopicName,
+        creates: bool,
+    ) -> Result<Arc<Topic>, StreamError> {
+        let topic = match self.known_topic(name) {
+            Some(topic) => topic,
+            None => Box::pin(self.find_elsewhere(key, name, creates)).await?,
+        };
+        match topic.assignments.len() {
+            1 => Ok(topic),
+            count => Err(invalid(format!(
+                "topic {name} has {count} partitions, and a stream has one: use another key, or read the topic with a Kafka client"
+            ))),
+        }
+    }
+
+    async fn find_elsewhere(
+        self,
+        key: &[u8],
+        name: &TopicName,
+        creates: bool,
+    ) -> Result<Arc<Topic>, StreamError> {
+        self.check_supported()?;
+        let node = &self.services().node;
+        node.controller()?.catch_up().await?;
+        if let Some(topic) = self.known_topic(name) {
+            return Ok(topic);
+        }
+        if self.has_value(key).await? {
+            return Err(StreamError::WrongType);
+        }
+        if creates {
+            self.session.authorize_new_topic(name.as_str())?;
+            let settings = [
+                (REDIS_STREAM, "true"),
+                ("message.timestamp.type", "LogAppendTime"),
+                ("retention.ms", "-1"),
+                ("segment.bytes", "67108864"),
+            ];
+            let new = NewTopic {
+                name: name.to_string(),
+                partitions: Some(1),
+                replication_factor: None,
+                placement: Vec::new(),
+                settings: HashMap::from(settings.map(|(name, value)| (name.into(), value.into()))),
+            };
+            match node
+                .change_on_all_nodes(Change::CreateTopic(new.into()), self.session.author())
+                .await
+            {
+                Err(error) if error.reason == Reason::TopicAlreadyExists => {
+                    node.controller()?.catch_up().await?
+                }
+                created => created?,
+            }
+        }
+        self.known_topic(name).ok_or(StreamError::NoStream)
+    }
+
+    /// Finds a stream for [`RedisCalls::add`]. With `trims`, the client must be able to trim it.
+    ///
+    /// # Errors
+    /// Returns an error if the stream is missing and may not be created.
+    pub async fn open(
+        self,
+        key: &[u8],
+        creates: bool,
+        trims: bool,
+    ) -> Result<Writable, StreamError> {
+        let name = topic_of(key)?;
+        self.session
+            .check(Right::Write, Resource::Topic(name.as_str()))?;
+        if trims {
+            self.session
+                .check(Right::Delete, Resource::Topic(name.as_str()))?;
+        }
+        let topic = self.find(key, &name, creates).await?;
+        if trims {
+            check_enabled(&topic)?;
+        }
+        Ok(Writable(topic))
+    }
+
+    /// Stores entries together, and returns the id of the first one. The others follow it.
+    ///
+    /// # Errors
+    /// Returns an error if the entries were not stored, or if that is unknown.
+    pub async fn add(self, stream: &Writable, entries: NewEntries) -> Result<EntryId, StreamError> {
+        self.session
+            .throttle(entries.count(), entries.batch_bytes())
+            .await;
+        let storing = self.services().streams.add(&stream.0, &entries);
+        drop(entries);
+        Ok(storing.await?)
+    }
+
+    /// Performs an operation on a stream. With `creates`, a missing stream is created first.
+    pub fn call(
+        self,
+        key: &'a [u8],
+        operation: Operation,
+        creates: bool,
+    ) -> Reply<'a, StreamReply> {
+        Box::pin(async move {
+            let name = topic_of(key)?;
+            let right = self.authorize(&name, &operation)?;
+            let topic = self.find(key, &name, creates).await?;
+            if right == Right::Delete {
+                check_enabled(&topic)?;
+            }
+            let records = self.session.records();
+            let throttle = records.throttle_time(Traffic::Fetch);
+            if right == Right::Read && !throttle.is_zero() {
+                tokio::time::sleep(throttle).await;
+            }
+            let mut reply = self.services().streams.call(topic.id, operation).await?;
+            if !reply.entries.is_empty() {
+                records.charge_fetch(reply.entries.iter().map(page_bytes).sum::<u64>() as usize);
+            }
+            reply.groups.retain(|it| {
+                group_resource(&name, &it.name)
+                    .is_ok_and(|it| self.session.may_describe(Resource::Group(&it)))
+            });
+            Ok(reply)
+        })
+    }
+
+    /// Returns the right that the operation needs on the topic.
+    fn authorize(self, topic: &TopicName, operation: &Operation) -> Result<Right, StreamError> {
+        let (on_topic, group) = match operation {
+            Operation::Append(_) | Operation::Keys(_) => {
+                unreachable!("entries and keys have their own methods")
+            }
+            Operation::Length(_) | Operation::Describe(_) => (Right::Describe, None),
+            Operation::Range(_) | Operation::Wait(_) => (Right::Read, None),
+            Operation::Trim(_) | Operation::Delete(_) => (Right::Delete, None),
+            Operation::Group(call) => match call.action {
+                Some(Action::Describe(_) | Action::ListPending(_)) => {
+                    (Right::Describe, Some((Right::Describe, call)))
+                }
+                Some(Action::Destroy(_)) => (Right::Read, Some((Right::Delete, call))),
+                _ => (Right::Read, Some((Right::Read, call))),
+            },
+        };
+        self.session
+            .check(on_topic, Resource::Topic(topic.as_str()))?;
+        if let Some((right, call)) = group {
+            if call.group.len().max(call.consumer.len()) > MAX_NAME_BYTES {
+                return Err(invalid(format!(
+                    "the name of a group or a consumer may have {MAX_NAME_BYTES} bytes: use a shorter one"
+                )));
+            }
+            // An insecure node saves the name for each entry.
+            if self.services().access.is_some() {
+                self.session
+                    .check(right, Resource::Group(&group_resource(topic, &call.group)?))?;
+            }
+        }
+        Ok(on_topic)
+    }
+
+    /// Resolves when this node knows a stream.
+    pub fn created(self, key: Bytes) -> BoxFuture<'a, ()> {
+        Box::pin(async move {
+            let (name, mut applied) = (topic_of(&key), self.services().node.metadata.applied());
+            while name.as_ref().is_ok_and(|it| self.known_topic(it).is_none())
+                && applied.changed().await.is_ok()
+            {}
+        })
+    }
+}

@@ -1,0 +1,140 @@
+//! The listeners for SQS, AMQP and Redis clients. A server has them only if they are configured.
+
+use std::{io, net::SocketAddr};
+
+use anyhow::{Context, Result};
+use quipu_amqp::AmqpListener;
+use quipu_broker::{Broker, BrokerConfig};
+use quipu_resp::RedisListener;
+use quipu_sqs::SqsListener;
+
+use crate::settings::NodeSettings;
+
+struct Protocol {
+    name: &'static str,
+    scheme: &'static str,
+    port: u16,
+}
+
+const PROTOCOLS: [Protocol; 3] = [
+    Protocol {
+        name: "SQS",
+        scheme: "http",
+        port: 9324,
+    },
+    Protocol {
+        name: "AMQP",
+        scheme: "amqp",
+        port: 5672,
+    },
+    Protocol {
+        name: "Redis",
+        scheme: "redis",
+        port: 6379,
+    },
+];
+
+pub(super) struct OptionalFronts {
+    sqs: Option<SqsListener>,
+    amqp: Option<AmqpListener>,
+    redis: Option<RedisListener>,
+}
+
+impl Protocol {
+    fn flag(&self) -> String {
+        format!("--{}-listen", self.name.to_lowercase())
+    }
+
+    /// Another program may have a default port, such as the server that Quipu replaces.
+    fn accept<T>(
+        &self,
+        bound: Option<(SocketAddr, io::Result<T>)>,
+        is_default: bool,
+    ) -> Result<Option<T>> {
+        let Some((address, listener)) = bound.filter(|it| it.1.is_ok() || !is_default) else {
+            return Ok(None);
+        };
+        let (name, flag) = (self.name, self.flag());
+        listener.map(Some).with_context(|| {
+            format!(
+                "cannot listen for {name} clients on {address}: choose another address with {flag}"
+            )
+        })
+    }
+}
+
+impl OptionalFronts {
+    /// Gives a development node its default addresses. Returns which ones it lacked.
+    pub(super) fn add_defaults(settings: &mut NodeSettings) -> [bool; 3] {
+        let given = [
+            &mut settings.sqs_listen,
+            &mut settings.amqp_listen,
+            &mut settings.redis_listen,
+        ];
+        let lacked = given.each_ref().map(|it| it.is_none());
+        for (address, protocol) in given.into_iter().zip(PROTOCOLS) {
+            address.get_or_insert(SocketAddr::from(([127, 0, 0, 1], protocol.port)));
+        }
+        lacked
+    }
+
+    pub(super) async fn bind(
+        settings: &NodeSettings,
+        config: &BrokerConfig,
+        is_default: [bool; 3],
+    ) -> Result<Self> {
+        let limit = config.max_connections;
+        let sqs = match settings.sqs_listen {
+            Some(it) => Some((it, SqsListener::bind(it, settings.sqs(limit)?).await)),
+            None => None,
+        };
+        let amqp = settings
+            .amqp_listen
+            .map(|it| (it, AmqpListener::bind(it, limit)));
+        let redis = settings
+            .redis_listen
+            .map(|it| (it, RedisListener::bind(it, limit)));
+        Ok(Self {
+            sqs: PROTOCOLS[0].accept(sqs, is_default[0])?,
+            amqp: PROTOCOLS[1].accept(amqp, is_default[1])?,
+            redis: PROTOCOLS[2].accept(redis, is_default[2])?,
+        })
+    }
+
+    /// Returns one line for each protocol of a development node.
+    pub(super) fn describe(&self, has_tls: bool) -> String {
+        let addresses = [
+            self.sqs.as_ref().map(SqsListener::address),
+            self.amqp.as_ref().map(AmqpListener::address),
+            self.redis.as_ref().map(RedisListener::address),
+        ];
+        let describe = |(it, address): (&Protocol, _)| {
+            let text = match address {
+                Some(address) => format!(
+                    "{}{}://{address}",
+                    it.scheme,
+                    if has_tls { "s" } else { "" }
+                ),
+                None => format!(
+                    "off, because port {} is in use: choose another with {}",
+                    it.port,
+                    it.flag()
+                ),
+            };
+            format!("  {:9}{text}\n", it.name)
+        };
+        PROTOCOLS.iter().zip(addresses).map(describe).collect()
+    }
+
+    pub(super) fn attach(self, broker: &mut Broker) {
+        if let Some(sqs) = self.sqs {
+            broker.attach(|api| sqs.serve(api));
+        }
+        if let Some(amqp) = self.amqp {
+            broker.attach(|api| amqp.serve(api));
+        }
+        if let Some(redis) = self.redis {
+            broker.attach(|api| redis.serve(api));
+        }
+    }
+}

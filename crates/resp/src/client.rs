@@ -1,0 +1,132 @@
+//! What the commands of a listener and of a connection share.
+
+use std::{
+    collections::HashMap,
+    sync::{
+        Arc, Weak,
+        atomic::{AtomicU64, Ordering::Relaxed},
+    },
+};
+
+use futures::FutureExt;
+use parking_lot::Mutex;
+use quipu_broker::api::{
+    Authenticator, BrokerApi, ClientMemory, MemoryPermit, Origin, Session,
+    redis::{PageSize, RedisCalls},
+};
+use quipu_transport::ConnectionSlots;
+use tokio_util::sync::CancellationToken;
+
+use crate::wire::Protocol;
+
+/// The size of a reply that needs no memory from the node's budget.
+pub(crate) const FREE_BYTES: usize = 64 << 10;
+const PAGE_BYTES: u64 = 4 << 20;
+
+/// The blocked consumers of a group wait here in turn, so that an entry wakes one of them.
+pub(crate) type Turns = tokio::sync::Mutex<()>;
+
+#[derive(Debug)]
+pub(crate) struct Shared {
+    pub(crate) api: BrokerApi,
+    pub(crate) slots: ConnectionSlots,
+    last_id: AtomicU64,
+    turns: Mutex<HashMap<u64, Weak<Turns>>>,
+}
+
+impl Shared {
+    pub(crate) fn new(api: BrokerApi, max_connections: usize) -> Self {
+        Self {
+            api,
+            slots: ConnectionSlots::new(max_connections),
+            last_id: AtomicU64::new(0),
+            turns: Mutex::default(),
+        }
+    }
+
+    /// Returns the turns for the hash of a group and its streams.
+    pub(crate) fn turns_of(&self, hash: u64) -> Arc<Turns> {
+        let mut all = self.turns.lock();
+        if all.len() == all.capacity() {
+            all.retain(|_, it| it.strong_count() > 0);
+        }
+        let known = all.entry(hash).or_default();
+        known.upgrade().unwrap_or_else(|| {
+            let new = Arc::default();
+            *known = Arc::downgrade(&new);
+            new
+        })
+    }
+}
+
+/// The state of a connection.
+#[derive(Debug)]
+pub(crate) struct Client {
+    pub(crate) shared: Arc<Shared>,
+    pub(crate) id: u64,
+    pub(crate) protocol: Protocol,
+    pub(crate) name: String,
+    pub(crate) authenticator: Authenticator,
+    pub(crate) user: Option<User>,
+    pub(crate) is_leaving: bool,
+    /// Cancelled when the client has closed its side of the connection, or the node stops.
+    pub(crate) gone: CancellationToken,
+}
+
+/// An authenticated client.
+#[derive(Debug)]
+pub(crate) struct User {
+    pub(crate) session: Session,
+    pub(crate) memory: ClientMemory,
+}
+
+impl Client {
+    pub(crate) fn new(shared: Arc<Shared>, origin: Origin) -> Self {
+        Self {
+            id: shared.last_id.fetch_add(1, Relaxed) + 1,
+            protocol: Protocol::Resp2,
+            name: String::new(),
+            authenticator: shared.api.authenticator(origin),
+            user: None,
+            is_leaving: false,
+            gone: CancellationToken::new(),
+            shared,
+        }
+    }
+}
+
+/// What a command for streams or keys uses.
+#[derive(Clone, Copy)]
+pub(crate) struct Context<'a> {
+    pub(crate) client: &'a Client,
+    pub(crate) user: &'a User,
+    /// The commands of `EXEC` do not wait for entries.
+    pub(crate) may_block: bool,
+}
+
+impl<'a> Context<'a> {
+    pub(crate) fn calls(self) -> RedisCalls<'a> {
+        self.user.session.redis()
+    }
+
+    /// Returns the limits of a reply with up to `count` entries, or any number for 0. The page is
+    /// small if the node has no memory for a large one.
+    pub(crate) fn page(self, count: u64) -> (PageSize, Option<MemoryPermit>) {
+        let count = if count == 0 { u64::MAX } else { count };
+        let wanted = count.saturating_mul(FREE_BYTES as u64).min(PAGE_BYTES);
+        let permit = (count > 1)
+            .then(|| self.user.reserve(wanted as usize))
+            .flatten();
+        let bytes = permit.as_ref().map_or(FREE_BYTES as u64, |_| wanted);
+        (PageSize { count, bytes }, permit)
+    }
+}
+
+impl User {
+    /// Takes memory for replies, if it is available at once.
+    pub(crate) fn reserve(&self, bytes: usize) -> Option<MemoryPermit> {
+        tokio::task::unconstrained(self.memory.reserve_for_response(bytes))
+            .now_or_never()?
+            .ok()
+    }
+}

@@ -1,0 +1,44 @@
+//! The commands, by subject.
+
+pub(crate) mod add;
+mod claim;
+mod entries;
+mod glob;
+mod group;
+mod inspect;
+mod keys;
+pub(crate) mod login;
+mod read;
+pub(crate) mod server;
+mod trim;
+
+use futures::future::BoxFuture;
+
+use crate::{
+    client::Context,
+    error::Reply,
+    table::{Command, Kind},
+};
+
+/// Performs a command for streams or keys, except `XADD`.
+pub(crate) fn perform<'a>(context: Context<'a>, command: &'a Command) -> BoxFuture<'a, Reply> {
+    let request = &command.request;
+    match command.spec.kind {
+        Kind::Read => Box::pin(read::perform(context, command)),
+        Kind::Acknowledge => Box::pin(group::acknowledge(context, request)),
+        Kind::Group => Box::pin(group::manage(context, command)),
+        Kind::Pending => Box::pin(inspect::pending(context, request)),
+        Kind::Inspect => Box::pin(inspect::describe(context, command)),
+        Kind::Claim => Box::pin(claim::named(context, request)),
+        Kind::AutoClaim => Box::pin(claim::idle(context, request)),
+        Kind::Range => Box::pin(entries::range(context, command)),
+        Kind::Length => Box::pin(entries::length(context, request)),
+        Kind::DeleteEntries => Box::pin(entries::delete(context, request)),
+        Kind::Trim => Box::pin(trim::perform(context, request)),
+        Kind::Keys(_) => Box::pin(keys::perform(context, command)),
+        Kind::Scan => Box::pin(keys::scan(context, command)),
+        Kind::Add | Kind::Open | Kind::Server | Kind::Multi | Kind::Exec | Kind::Discard => {
+            unreachable!("the pipeline performs {}", command.spec.name)
+        }
+    }
+}

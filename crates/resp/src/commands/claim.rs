@@ -1,0 +1,110 @@
+//! `XCLAIM` and `XAUTOCLAIM`.
+
+use quipu_broker::api::redis::{
+    Action, ClaimEntries, ClaimIdle, ClaimTerms, Delivered, EntryId, StreamEntry,
+};
+
+use super::group::{in_group, missing_key_or_group};
+use crate::{
+    arguments::{Arguments, parse_first, parse_id},
+    client::Context,
+    error::{Error, OrMissing, Reply, shown},
+    wire::{Request, Value},
+};
+
+const DEFAULT_COUNT: u64 = 100;
+/// Redis refuses a larger count.
+const MAX_COUNT: i64 = i64::MAX / 16;
+
+fn claimed(entries: Vec<StreamEntry>, terms: ClaimTerms) -> Value {
+    match terms.is_ids_only {
+        true => Value::array(entries, |it| it.id.into()),
+        // A trim can remove an entry between the claim and the read.
+        false => Value::array(
+            entries.into_iter().filter(|it| !it.fields.is_empty()),
+            Value::Entry,
+        ),
+    }
+}
+
+pub(super) async fn named(context: Context<'_>, request: &Request) -> Reply {
+    let (mut arguments, mut claim) = (Arguments::from(request, 4), ClaimEntries::default());
+    let min_idle_ms = arguments.integer_or("Invalid min-idle-time argument for XCLAIM")?;
+    claim.ids = request
+        .words(5)
+        .map_while(|it| parse_id(it, 0).ok())
+        .collect();
+    arguments.position += claim.ids.len();
+    let (page, _permit) = context.page(claim.ids.len() as u64);
+    let mut terms = ClaimTerms {
+        min_idle_ms,
+        page: Some(page),
+        ..ClaimTerms::default()
+    };
+    while let Some((keyword, left)) = arguments.option() {
+        let mut number =
+            |name| arguments.integer_or(&format!("Invalid {name} option argument for XCLAIM"));
+        match (keyword.get(), left) {
+            (b"force", _) => claim.is_forced = true,
+            (b"justid", _) => terms.is_ids_only = true,
+            (b"idle", 1..) => terms.delivered = Some(Delivered::AgoMs(number("IDLE")?)),
+            (b"time", 1..) => terms.delivered = Some(Delivered::AtMs(number("TIME")?)),
+            (b"retrycount", 1..) => terms.deliveries = u64::try_from(number("RETRYCOUNT")?).ok(),
+            (b"lastid", 1..) => claim.last_id = Some(arguments.id()?),
+            _ => {
+                let word = shown(request.word(arguments.position - 1));
+                return Err(Error::new(format!("Unrecognized XCLAIM option '{word}'")));
+            }
+        }
+    }
+    claim.terms = Some(terms);
+    let operation = in_group(request, (2, Some(3)), Action::Claim(claim));
+    let reply = context
+        .calls()
+        .call(request.word(1), operation, false)
+        .await;
+    Ok(claimed(
+        reply.or_missing(|| missing_key_or_group(request))?.entries,
+        terms,
+    ))
+}
+
+pub(super) async fn idle(context: Context<'_>, request: &Request) -> Reply {
+    let (mut arguments, mut count) = (Arguments::from(request, 4), DEFAULT_COUNT);
+    let min_idle_ms = arguments.integer_or("Invalid min-idle-time argument for XAUTOCLAIM")?;
+    let first: Option<EntryId> = Some(parse_first(arguments.word())?);
+    let mut terms = ClaimTerms {
+        min_idle_ms,
+        ..ClaimTerms::default()
+    };
+    while let Some((keyword, left)) = arguments.option() {
+        match (keyword.get(), left) {
+            (b"count", 1..) => match arguments.integer() {
+                Ok(given @ 1..=MAX_COUNT) => count = given as u64,
+                _ => return Err(Error::new("COUNT must be > 0")),
+            },
+            (b"justid", _) => terms.is_ids_only = true,
+            _ => return Err(Error::syntax()),
+        }
+    }
+    let (page, _permit) = context.page(count);
+    terms.page = Some(page);
+    let operation = in_group(
+        request,
+        (2, Some(3)),
+        Action::ClaimIdle(ClaimIdle {
+            terms: Some(terms),
+            first,
+        }),
+    );
+    let reply = context
+        .calls()
+        .call(request.word(1), operation, false)
+        .await;
+    let reply = reply.or_missing(|| missing_key_or_group(request))?;
+    Ok(Value::Array(vec![
+        reply.id.into(),
+        claimed(reply.entries, terms),
+        Value::array(reply.ids, Value::Id),
+    ]))
+}

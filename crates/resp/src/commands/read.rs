@@ -1,0 +1,313 @@
+//! `XREAD` and `XREADGROUP`.
+//!
+//! A blocked command waits without taking anything, and then reads again. It can therefore end at
+//! any time without leaving entries pending.
+
+use std::{
+    hash::{DefaultHasher, Hash, Hasher},
+    time::Duration,
+};
+
+use bytes::Bytes;
+use futures::future::{BoxFuture, join_all, select_all};
+use quipu_broker::api::redis::{
+    Action, DescribeStream, EntryId, IdExt, MAX_ID, Operation, ReadNew, ReadPending, ReadRange,
+    StreamError, StreamGroupCall, StreamReply,
+};
+use tokio::time::{Instant, timeout_at};
+
+use crate::{
+    arguments::{Arguments, parse_id},
+    client::Context,
+    error::{Error, OrMissing, Reply, shown},
+    table::Command,
+    wire::Value,
+};
+
+const MAX_STREAMS: usize = 1000;
+/// Longer waits would overflow the clock.
+const FOREVER: Duration = Duration::from_secs(20 * 365 * 86_400);
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Start {
+    /// `$`
+    End,
+    /// `>`
+    New,
+    After(EntryId),
+}
+
+#[derive(Debug, Default)]
+struct Read {
+    /// The group and the consumer.
+    reader: Option<(Bytes, Bytes)>,
+    count: u64,
+    wait: Option<Duration>,
+    is_finished: bool,
+    sources: Vec<(Bytes, Start)>,
+}
+
+fn parse(Command { spec, request }: &Command) -> Result<Read, Error> {
+    let (mut arguments, mut read, has_group) = (
+        Arguments::from(request, 1),
+        Read::default(),
+        spec.name == "xreadgroup",
+    );
+    let streams = loop {
+        let (keyword, left) = arguments.option().ok_or_else(Error::syntax)?;
+        match (keyword.get(), left) {
+            (b"block", 1..) => {
+                let ms = arguments.integer_or("timeout is not an integer or out of range")?;
+                let ms = u64::try_from(ms).map_err(|_| Error::new("timeout is negative"))?;
+                read.wait = Some(if ms == 0 {
+                    FOREVER
+                } else {
+                    Duration::from_millis(ms).min(FOREVER)
+                });
+            }
+            (b"count", 1..) => read.count = arguments.integer()?.max(0) as u64,
+            (b"streams", 1..) if left % 2 == 0 => break left / 2,
+            (b"streams", 1..) => {
+                return Err(Error::new(
+                    "Unbalanced XREAD list of streams: for each stream key an ID or '$' must be specified.",
+                ));
+            }
+            (name @ b"group", 2..) | (name @ b"noack", _) if !has_group => {
+                let name = shown(name).to_string().to_uppercase();
+                return Err(Error::new(format!(
+                    "The {name} option is only supported by XREADGROUP. You called XREAD instead."
+                )));
+            }
+            (b"group", 2..) => {
+                read.reader = Some((
+                    request.share(arguments.word()),
+                    request.share(arguments.word()),
+                ))
+            }
+            (b"noack", _) => read.is_finished = true,
+            _ => return Err(Error::syntax()),
+        }
+    };
+    if has_group && read.reader.is_none() {
+        return Err(Error::new("Missing GROUP option for XREADGROUP"));
+    }
+    if streams > MAX_STREAMS {
+        return Err(Error::new(format!(
+            "the command names {streams} streams: use at most {MAX_STREAMS}"
+        )));
+    }
+    for (key, id) in request
+        .words(arguments.position)
+        .zip(request.words(arguments.position + streams))
+    {
+        read.sources
+            .push((request.share(key), parse_start(id, has_group)?));
+    }
+    Ok(read)
+}
+
+fn parse_start(word: &[u8], has_group: bool) -> Result<Start, Error> {
+    match (word, has_group) {
+        (b"$", false) => Ok(Start::End),
+        (b">", true) => Ok(Start::New),
+        (b"$", true) => Err(Error::new(
+            "The $ ID is meaningless in the context of XREADGROUP: you want to read the history of this consumer by specifying a proper ID, or use the > ID to get new messages. The $ ID would just return an empty result set.",
+        )),
+        (b">", false) => Err(Error::new(
+            "The > ID can be specified only when calling XREADGROUP using the GROUP <group> <consumer> option.",
+        )),
+        (id, _) => parse_id(id, 0).map(Start::After),
+    }
+}
+
+pub(super) async fn perform(context: Context<'_>, command: &Command) -> Reply {
+    let mut read = parse(command)?;
+    let deadline = read
+        .wait
+        .filter(|_| context.may_block)
+        .map(|it| Instant::now() + it);
+    read.prepare(context).await?;
+    loop {
+        let ends = match read.attempt(context).await? {
+            Ok(found) => return Ok(Value::Streams(found)),
+            Err(ends) => ends,
+        };
+        let Some(deadline) = deadline.filter(|it| Instant::now() < *it) else {
+            return Ok(Value::NullArray);
+        };
+        let waiting = timeout_at(deadline, read.wait_for_entries(context, ends));
+        match Box::pin(context.client.gone.run_until_cancelled(waiting)).await {
+            Some(Ok(waited)) => waited?,
+            _ => return Ok(Value::NullArray),
+        }
+    }
+}
+
+impl Read {
+    fn in_group(&self, action: Action) -> Operation {
+        let (group, consumer) = self.reader.clone().unwrap_or_default();
+        Operation::Group(StreamGroupCall {
+            group,
+            consumer,
+            action: Some(action),
+        })
+    }
+
+    fn missing_group(&self, key: &[u8]) -> Error {
+        let (group, _) = self.reader.clone().unwrap_or_default();
+        Error(format!(
+            "NOGROUP No such key '{}' or consumer group '{}' in XREADGROUP with GROUP option",
+            shown(key),
+            shown(&group)
+        ))
+    }
+
+    /// Replaces `$` by an id. Checks all groups before one of them delivers.
+    async fn prepare(&mut self, context: Context<'_>) -> Result<(), Error> {
+        if self.sources.len() == 1 && self.sources[0].1 != Start::End {
+            return Ok(());
+        }
+        let this = &*self;
+        let preparing = self.sources.iter().map(|(key, start)| async move {
+            let call = |operation| context.calls().call(key, operation, false);
+            if this.reader.is_some() {
+                call(this.in_group(Action::Wait(false)))
+                    .await
+                    .or_missing(|| Err(this.missing_group(key)))?;
+            } else if *start == Start::End {
+                let described = call(Operation::Describe(DescribeStream::default())).await;
+                let last = described
+                    .map(|it| it.stream.and_then(|it| it.last_id))
+                    .or_missing(|| Ok(None))?;
+                return Ok((key.clone(), Start::After(last.unwrap_or_default())));
+            }
+            Ok::<_, Error>((key.clone(), *start))
+        });
+        self.sources = Box::pin(join_all(preparing))
+            .await
+            .into_iter()
+            .collect::<Result<_, _>>()?;
+        Ok(())
+    }
+
+    /// Returns the entries by stream, or else the end of each stream that exists.
+    async fn attempt(
+        &self,
+        context: Context<'_>,
+    ) -> Result<Result<Vec<(Bytes, Value)>, Vec<Option<u64>>>, Error> {
+        let replies = match &self.sources[..] {
+            [only] => vec![self.read_stream(context, only).await],
+            all => Box::pin(join_all(all.iter().map(|it| self.read_stream(context, it)))).await,
+        };
+        let (mut found, mut ends, mut failure) = (Vec::new(), Vec::new(), None);
+        for ((key, start), reply) in self.sources.iter().zip(replies) {
+            let is_history = self.reader.is_some() && *start != Start::New;
+            match reply {
+                Ok(Some(reply)) if is_history || !reply.entries.is_empty() => {
+                    found.push((key.clone(), Value::array(reply.entries, Value::Entry)));
+                }
+                Ok(reply) => ends.push(reply.map(|it| it.end)),
+                Err(error) => failure = failure.or(Some(error)),
+            }
+        }
+        // An error must not hide the entries that another stream has made pending.
+        match failure {
+            Some(error) if found.is_empty() || self.reader.is_none() => Err(error),
+            _ => Ok(if found.is_empty() {
+                Err(ends)
+            } else {
+                Ok(found)
+            }),
+        }
+    }
+
+    async fn read_stream(
+        &self,
+        context: Context<'_>,
+        (key, start): &(Bytes, Start),
+    ) -> Result<Option<StreamReply>, Error> {
+        let (page, _permit) = context.page(self.count);
+        let (page, first) = (
+            Some(page),
+            match start {
+                Start::After(id) => id.successor().or(Some(MAX_ID)),
+                _ => None,
+            },
+        );
+        let operation = match start {
+            Start::New => self.in_group(Action::ReadNew(ReadNew {
+                page,
+                is_finished: self.is_finished,
+            })),
+            _ if self.reader.is_some() => {
+                self.in_group(Action::ReadPending(ReadPending { first, page }))
+            }
+            _ => Operation::Range(ReadRange {
+                first,
+                last: Some(MAX_ID),
+                is_reversed: false,
+                page,
+            }),
+        };
+        let reply = context.calls().call(key, operation, false).await;
+        reply.map(Some).or_missing(|| {
+            self.reader
+                .as_ref()
+                .map_or(Ok(None), |_| Err(self.missing_group(key)))
+        })
+    }
+
+    async fn wait_for_entries(
+        &self,
+        context: Context<'_>,
+        ends: Vec<Option<u64>>,
+    ) -> Result<(), Error> {
+        let turns = self.reader.as_ref().map(|(group, _)| {
+            let mut hasher = DefaultHasher::new();
+            group.hash(&mut hasher);
+            self.sources.iter().for_each(|it| it.0.hash(&mut hasher));
+            context.client.shared.turns_of(hasher.finish())
+        });
+        let _turn = match &turns {
+            Some(turns) => Some(turns.lock().await),
+            None => None,
+        };
+        let waits = self
+            .sources
+            .iter()
+            .zip(ends)
+            .map(|((key, _), end)| -> BoxFuture<'_, _> {
+                Box::pin(self.wait_for_stream(context, key, end))
+            });
+        select_all(waits).await.0
+    }
+
+    async fn wait_for_stream(
+        &self,
+        context: Context<'_>,
+        key: &Bytes,
+        end: Option<u64>,
+    ) -> Result<(), Error> {
+        let Some(end) = end else {
+            context.calls().created(key.clone()).await;
+            return Ok(());
+        };
+        loop {
+            let operation = self
+                .reader
+                .as_ref()
+                .map_or(Operation::Wait(end), |_| self.in_group(Action::Wait(true)));
+            return match context.calls().call(key, operation, false).await {
+                // A stream with the same name may have replaced the one that ended at `end`.
+                Ok(reply) if reply.count == 0 && self.reader.is_some() => continue,
+                Err(StreamError::NoStream) if self.reader.is_some() => {
+                    Err(Error("UNBLOCKED the stream key no longer exists".into()))
+                }
+                Err(StreamError::NoGroup) => Err(Error(
+                    "NOGROUP the consumer group this client was blocked on no longer exists".into(),
+                )),
+                waited => waited.map(drop).or_missing(|| Ok(())),
+            };
+        }
+    }
+}

@@ -1,0 +1,183 @@
+//! Serves one connection: decodes its requests, and bounds their memory.
+
+use std::{pin::pin, sync::Arc, time::Duration};
+
+use quipu_broker::api::{MemoryPermit, Origin};
+use quipu_transport::{ConnectionSlot, Stream};
+use tokio::time::{Instant, sleep, timeout, timeout_at};
+
+use crate::{
+    client::{Client, FREE_BYTES, Shared},
+    error::Error,
+    pipeline::Pipeline,
+    socket::Socket,
+    table::Command,
+    wire::{Decoder, Limits, ProtocolError},
+};
+
+const LOGIN_TIMEOUT: Duration = Duration::from_secs(15);
+/// The time for a client to complete a large command or a large transaction.
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(60);
+const MEMORY_TIMEOUT: Duration = Duration::from_secs(10);
+/// The time in which a stopping node still sends the replies of running commands.
+const STOP_TIMEOUT: Duration = Duration::from_secs(1);
+const MEMORY_STEP: usize = 256 << 10;
+const READY_POLL_INTERVAL: Duration = Duration::from_millis(50);
+
+struct Connection {
+    pipeline: Pipeline,
+    decoder: Decoder,
+    slot: Option<ConnectionSlot>,
+    address: std::net::IpAddr,
+    /// The memory of a large command or a large transaction, with its size.
+    reserved: (MemoryPermit, usize),
+    /// The time by which the client must have logged in, or used the reserved memory.
+    deadline: Option<Instant>,
+}
+
+pub(crate) async fn serve(shared: Arc<Shared>, stream: Stream, origin: Origin) {
+    let (api, address) = (shared.api.clone(), origin.address);
+    let client = Client::new(shared, origin);
+    let gone = client.gone.clone();
+    let mut connection = Connection {
+        pipeline: Pipeline::new(Socket::new(stream, gone.clone()), client),
+        decoder: Decoder::default(),
+        slot: None,
+        address,
+        reserved: Default::default(),
+        deadline: Some(Instant::now() + LOGIN_TIMEOUT),
+    };
+    api.redis_metrics().connections.inc();
+    let result = {
+        let mut running = pin!(connection.run());
+        tokio::select! {
+            biased;
+            result = &mut running => result,
+            () = api.stopping() => {
+                gone.cancel();
+                timeout(STOP_TIMEOUT, running).await.unwrap_or(Ok(()))
+            }
+        }
+    };
+    api.redis_metrics().connections.dec();
+    let Connection {
+        mut pipeline,
+        slot: _slot,
+        ..
+    } = connection;
+    if let Err(error) = result {
+        tracing::debug!(%address, error = ?error.0, "a Redis connection was closed");
+        pipeline.reply(Err(error));
+    }
+    pipeline.socket.close().await;
+}
+
+impl Connection {
+    async fn run(&mut self) -> Result<(), Error> {
+        // Many clients do not retry a connection that the broker has refused.
+        while !self.pipeline.client.shared.api.is_ready() {
+            self.check_deadline()?;
+            sleep(READY_POLL_INTERVAL).await;
+        }
+        self.pipeline.client.log_in_without_credentials();
+        let mut commands = Vec::new();
+        loop {
+            self.admit()?;
+            let decoded = self.decode(&mut commands);
+            let has_served = !commands.is_empty();
+            self.pipeline.serve(&mut commands).await;
+            decoded.map_err(|ProtocolError(text)| Error::new(format!("Protocol error: {text}")))?;
+            let Pipeline { socket, client, .. } = &self.pipeline;
+            let is_stopping = client.gone.is_cancelled() && !socket.is_read_closed;
+            if client.is_leaving
+                || socket.is_write_closed
+                || is_stopping
+                || socket.is_read_closed && !has_served
+            {
+                return Ok(());
+            }
+            self.reserve(has_served).await?;
+            match self.deadline {
+                _ if has_served => tokio::task::consume_budget().await,
+                Some(deadline) => {
+                    let _ = Box::pin(timeout_at(deadline, self.pipeline.socket.receive())).await;
+                    self.check_deadline()?;
+                }
+                None => self.pipeline.socket.receive().await,
+            }
+        }
+    }
+
+    fn check_deadline(&self) -> Result<(), Error> {
+        match self.deadline {
+            Some(deadline) if Instant::now() >= deadline => Err(match self.slot {
+                Some(_) => {
+                    Error::new("a large command or transaction is incomplete after 60 seconds")
+                }
+                None => Error::unauthenticated(),
+            }),
+            _ => Ok(()),
+        }
+    }
+
+    /// Counts the connection once its client is known.
+    fn admit(&mut self) -> Result<(), Error> {
+        let Pipeline { socket, client, .. } = &self.pipeline;
+        if self.slot.is_none() && client.user.is_some() {
+            let slot = client.shared.slots.take(self.address);
+            self.slot = Some(slot.ok_or_else(|| Error::new("max number of clients reached"))?);
+            socket.stream.pending().authenticated();
+            self.deadline = None;
+        }
+        Ok(())
+    }
+
+    fn decode(&mut self, commands: &mut Vec<Result<Command, Error>>) -> Result<(), ProtocolError> {
+        let limits = self
+            .slot
+            .as_ref()
+            .map_or(Limits::STRANGER, |_| Limits::CLIENT);
+        while let Some(request) = self
+            .decoder
+            .decode(&mut self.pipeline.socket.input, limits)?
+        {
+            commands.push(Command::new(request));
+            // The next command may have the limits of a known client.
+            if self.slot.is_none() {
+                break;
+            }
+        }
+        Ok(())
+    }
+
+    /// Adapts the reserved memory to the incomplete command and the open transaction.
+    async fn reserve(&mut self, has_served: bool) -> Result<(), Error> {
+        let needed = self.decoder.needed();
+        let wanted = (needed + self.pipeline.queued_bytes()).saturating_sub(FREE_BYTES);
+        self.pipeline.socket.input_limit = needed + FREE_BYTES;
+        let Some(user) = &self.pipeline.client.user else {
+            return Ok(());
+        };
+        if self.reserved.1 > 0 && has_served && self.pipeline.queued_bytes() == 0 {
+            (self.reserved, self.deadline) = Default::default();
+            // The buffer of a large command would stay with an idle connection.
+            self.pipeline.socket.input = self.pipeline.socket.input[..].into();
+        }
+        while self.reserved.1 < wanted {
+            let reserving = async {
+                self.reserved
+                    .0
+                    .merge(user.memory.admit_request(MEMORY_STEP).await);
+                user.memory.reserve_for_request(MEMORY_STEP).await
+            };
+            let permit = Box::pin(timeout(MEMORY_TIMEOUT, reserving)).await.map_err(|_| {
+                Error("OOM the node has no memory for this command or transaction: send smaller ones, or raise --memory".into())
+            })??;
+            self.reserved.0.merge(permit);
+            self.reserved.1 += MEMORY_STEP;
+            self.deadline
+                .get_or_insert_with(|| Instant::now() + REQUEST_TIMEOUT);
+        }
+        Ok(())
+    }
+}

@@ -1,0 +1,77 @@
+//! The errors of commands. Programs compare their texts with those of Redis.
+
+use quipu_broker::{BrokerError, Outcome, Reason, api::redis::StreamError};
+
+use crate::wire::Value;
+
+const MAX_SHOWN_BYTES: usize = 128;
+
+pub(crate) type Reply = Result<Value, Error>;
+
+/// The code of the error, and its text.
+#[derive(Clone, Debug)]
+pub(crate) struct Error(pub(crate) String);
+
+/// Returns a client's word for an error.
+pub(crate) fn shown(word: &[u8]) -> impl std::fmt::Display {
+    String::from_utf8_lossy(&word[..word.len().min(MAX_SHOWN_BYTES)])
+}
+
+impl Error {
+    pub(crate) fn new(text: impl std::fmt::Display) -> Self {
+        Self(format!("ERR {text}"))
+    }
+
+    pub(crate) fn syntax() -> Self {
+        Self::new("syntax error")
+    }
+
+    pub(crate) fn arity(command: &str) -> Self {
+        Self::new(format!("wrong number of arguments for '{command}' command"))
+    }
+
+    pub(crate) fn unauthenticated() -> Self {
+        Self("NOAUTH Authentication required.".into())
+    }
+}
+
+impl From<BrokerError> for Error {
+    fn from(error: BrokerError) -> Self {
+        let code = match error.reason {
+            _ if error.outcome == Outcome::Indefinite => "ERR the command may have taken effect:",
+            Reason::Unauthenticated => "NOAUTH",
+            Reason::TopicForbidden | Reason::GroupForbidden | Reason::ClusterForbidden => "NOPERM",
+            Reason::GroupLimit | Reason::DiskFull | Reason::QueueFull => "OOM",
+            reason if reason.is_retryable() => "TRYAGAIN",
+            _ => "ERR",
+        };
+        Self(format!("{code} {}", error.message))
+    }
+}
+
+impl From<StreamError> for Error {
+    fn from(error: StreamError) -> Self {
+        match error {
+            StreamError::NoStream => Self::new("no such key"),
+            StreamError::NoGroup => Self("NOGROUP No such consumer group".into()),
+            StreamError::WrongType => {
+                Self("WRONGTYPE Operation against a key holding the wrong kind of value".into())
+            }
+            StreamError::Failed(error) => error.into(),
+        }
+    }
+}
+
+/// Gives a missing stream or group the meaning that it has in a command.
+pub(crate) trait OrMissing<T> {
+    fn or_missing(self, missing: impl FnOnce() -> Result<T, Error>) -> Result<T, Error>;
+}
+
+impl<T> OrMissing<T> for Result<T, StreamError> {
+    fn or_missing(self, missing: impl FnOnce() -> Result<T, Error>) -> Result<T, Error> {
+        match self {
+            Err(StreamError::NoStream | StreamError::NoGroup) => missing(),
+            other => Ok(other?),
+        }
+    }
+}

@@ -1,0 +1,191 @@
+//! Reads and writes a connection while its commands run.
+//!
+//! Many clients send a whole pipeline before they read a reply, so writing must not block reading.
+
+use std::{
+    future::poll_fn,
+    io,
+    pin::{Pin, pin},
+    task::{Context, Poll, ready},
+    time::Duration,
+};
+
+use bytes::{Buf, BytesMut};
+use quipu_broker::api::MemoryPermit;
+use quipu_transport::Stream;
+use tokio::{
+    io::{AsyncReadExt, AsyncWrite, AsyncWriteExt},
+    time::{Sleep, sleep, timeout},
+};
+use tokio_util::sync::CancellationToken;
+
+use crate::client::{FREE_BYTES, User};
+
+/// The time for a client to accept some of the replies that wait for it.
+const STALL_TIMEOUT: Duration = Duration::from_secs(60);
+/// The time for a client to read the last reply.
+const LINGER_TIMEOUT: Duration = Duration::from_secs(2);
+/// The replies that may wait before the connection pauses.
+pub(crate) const MAX_OUTPUT_BYTES: usize = 64 << 20;
+const FIRST_READ_BYTES: usize = 4 << 10;
+const MIN_READ_BYTES: usize = 1 << 10;
+
+pub(crate) struct Socket {
+    pub(crate) stream: Stream,
+    pub(crate) input: BytesMut,
+    pub(crate) output: BytesMut,
+    /// The size of the input at which reading pauses.
+    pub(crate) input_limit: usize,
+    /// Doubles whenever a read fills the buffer.
+    read_bytes: usize,
+    pub(crate) is_read_closed: bool,
+    /// Later replies are discarded.
+    pub(crate) is_write_closed: bool,
+    needs_flush: bool,
+    stall: Option<Pin<Box<Sleep>>>,
+    /// The memory of the output, with its size.
+    reserved: (MemoryPermit, usize),
+    gone: CancellationToken,
+}
+
+impl Socket {
+    pub(crate) fn new(stream: Stream, gone: CancellationToken) -> Self {
+        Self {
+            stream,
+            input: BytesMut::new(),
+            output: BytesMut::new(),
+            input_limit: FREE_BYTES,
+            read_bytes: FIRST_READ_BYTES,
+            is_read_closed: false,
+            is_write_closed: false,
+            needs_flush: false,
+            stall: None,
+            reserved: Default::default(),
+            gone,
+        }
+    }
+
+    /// Is ready when bytes have arrived, or when none will.
+    fn poll_input(&mut self, cx: &mut Context<'_>) -> Poll<()> {
+        if self.is_read_closed {
+            return Poll::Ready(());
+        }
+        let room = self.input_limit.saturating_sub(self.input.len());
+        if room == 0 {
+            return Poll::Pending;
+        }
+        if self.input.capacity() - self.input.len() < MIN_READ_BYTES.max(self.read_bytes / 4) {
+            self.input
+                .reserve(self.read_bytes.max(self.input.len()).min(room));
+        }
+        let spare = self.input.capacity() - self.input.len();
+        match ready!(pin!(self.stream.read_buf(&mut self.input)).poll(cx)) {
+            Ok(0) | Err(_) => {
+                self.is_read_closed = true;
+                self.gone.cancel();
+            }
+            Ok(read) if read == spare && read >= self.read_bytes / 2 => {
+                self.read_bytes = FREE_BYTES.min(self.read_bytes * 2);
+            }
+            Ok(_) => {}
+        }
+        Poll::Ready(())
+    }
+
+    fn poll_write(&mut self, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
+        while !self.output.is_empty() {
+            match ready!(Pin::new(&mut self.stream).poll_write(cx, &self.output))? {
+                0 => return Poll::Ready(Err(io::ErrorKind::WriteZero.into())),
+                written => self.output.advance(written),
+            }
+            (self.stall, self.needs_flush) = (None, true);
+        }
+        Pin::new(&mut self.stream).poll_flush(cx)
+    }
+
+    /// Is ready when all replies are written or discarded.
+    fn poll_output(&mut self, cx: &mut Context<'_>) -> Poll<()> {
+        if self.output.is_empty() && !self.needs_flush {
+            return Poll::Ready(());
+        }
+        let is_large = self.output.len() > FREE_BYTES || self.reserved.1 > 0;
+        let is_written = !self.is_write_closed
+            && match self.poll_write(cx) {
+                Poll::Ready(result) => result.is_ok(),
+                Poll::Pending => {
+                    ready!(
+                        self.stall
+                            .get_or_insert_with(|| Box::pin(sleep(STALL_TIMEOUT)))
+                            .as_mut()
+                            .poll(cx)
+                    );
+                    false
+                }
+            };
+        if !is_written {
+            (self.is_write_closed, self.is_read_closed) = (true, true);
+            self.gone.cancel();
+        }
+        if is_large || !is_written {
+            (self.output, self.reserved) = Default::default();
+        }
+        (self.stall, self.needs_flush) = (None, false);
+        Poll::Ready(())
+    }
+
+    /// Writes replies until there is more input, or until there will be none.
+    pub(crate) async fn receive(&mut self) {
+        poll_fn(|cx| {
+            let _ = self.poll_output(cx);
+            self.poll_input(cx)
+        })
+        .await;
+    }
+
+    /// Writes and reads while a command waits.
+    pub(crate) async fn beside<T>(&mut self, mut command: Pin<&mut impl Future<Output = T>>) -> T {
+        poll_fn(|cx| {
+            if let Poll::Ready(result) = command.as_mut().poll(cx) {
+                return Poll::Ready(result);
+            }
+            let _ = self.poll_output(cx);
+            while !self.is_read_closed && self.poll_input(cx).is_ready() {}
+            Poll::Pending
+        })
+        .await
+    }
+
+    /// Takes memory for the replies that wait. Without it, waits until they are written.
+    pub(crate) async fn limit_output(&mut self, user: Option<&User>) {
+        if self.output.len() <= FREE_BYTES + self.reserved.1 {
+            return;
+        }
+        let bytes = self.output.len() - self.reserved.1;
+        match user
+            .filter(|_| self.output.len() <= MAX_OUTPUT_BYTES)
+            .and_then(|it| it.reserve(bytes))
+        {
+            Some(permit) => {
+                self.reserved.0.merge(permit);
+                self.reserved.1 += bytes;
+            }
+            None => poll_fn(|cx| self.poll_output(cx)).await,
+        }
+    }
+
+    pub(crate) async fn close(mut self) {
+        let closing = async {
+            poll_fn(|cx| self.poll_output(cx)).await;
+            let _ = self.stream.shutdown().await;
+        };
+        let _ = timeout(LINGER_TIMEOUT, closing).await;
+        // A socket that closes with unread bytes resets the connection, and hides the last error.
+        let discarding = async {
+            while !self.is_read_closed {
+                self.input.clear();
+                self.receive().await;
+            }
+        };
+        let _ = timeout(LINGER_TIMEOUT, discarding).await;
+    }
+}

@@ -1,0 +1,158 @@
+//! Carries new entries to their streams.
+//!
+//! Each stream has a *lane*: an idempotent producer with one batch in flight. The entries of all
+//! connections share its batches, and a failover does not duplicate them.
+
+use std::{sync::Arc, time::Duration};
+
+use quipu_metadata::{BrokerError, Outcome, Reason, Topic};
+use quipu_model::{
+    TopicId,
+    batch::{BatchBuilder, Compression},
+};
+use quipu_node::Sequenced;
+use quipu_proto::{internal::v1::EntryId, peer::v1::stream_call::Operation};
+use tokio::{sync::oneshot, time::timeout};
+
+use crate::{
+    fields::NewEntries,
+    lane_table::{Lane, OpenBatch},
+    streams::Streams,
+};
+
+/// Readers decode a batch from its start, so requests share only batches up to this size.
+const SHARED_BATCH_BYTES: usize = 256 << 10;
+const FIRST_BATCH_BYTES: usize = 8 << 10;
+const IDLE_TIMEOUT: Duration = Duration::from_secs(60);
+
+impl Streams {
+    /// Enqueues entries at once. The future returns the id of the first one when a majority has
+    /// synced them. The others have the next sequence numbers.
+    pub fn add(
+        self: &Arc<Self>,
+        topic: &Topic,
+        entries: &NewEntries,
+    ) -> impl Future<Output = Result<EntryId, BrokerError>> + use<> {
+        let (sender, stored) = oneshot::channel();
+        let max_bytes = SHARED_BATCH_BYTES.min(topic.config.max_message_bytes as usize);
+        let now = self.node.now();
+        // The lock of the table keeps an idle lane from ending meanwhile.
+        let open = loop {
+            let open = self.lanes.open.read();
+            if open.contains_key(&topic.id) {
+                break open;
+            }
+            drop(open);
+            self.open_lane(topic.id);
+        };
+        let lane = &open[&topic.id];
+        let mut waiting = lane.waiting.lock();
+        let fits = |it: &mut OpenBatch| it.builder.len_bytes() + entries.batch_bytes() <= max_bytes;
+        let mut batch = waiting.pop_back_if(fits).unwrap_or_else(|| {
+            lane.has_batch.notify_one();
+            let bytes = FIRST_BATCH_BYTES.max(entries.batch_bytes());
+            OpenBatch {
+                builder: BatchBuilder::with_capacity(Compression::None, bytes),
+                requests: Vec::new(),
+            }
+        });
+        batch.requests.push((batch.builder.len_records(), sender));
+        entries.append_to(&mut batch.builder, now);
+        waiting.push_back(batch);
+        async {
+            let stopped = || BrokerError {
+                outcome: Outcome::Indefinite,
+                ..BrokerError::shutting_down()
+            };
+            stored.await.unwrap_or_else(|_| Err(stopped()))
+        }
+    }
+
+    fn open_lane(self: &Arc<Self>, topic: TopicId) {
+        self.lanes.open.write().entry(topic).or_insert_with(|| {
+            let (this, lane) = (Arc::clone(self), Arc::new(Lane::default()));
+            let own = Arc::clone(&lane);
+            let running = async move {
+                if this
+                    .node
+                    .stop
+                    .run_until_cancelled(this.run_lane(topic, &own))
+                    .await
+                    .is_none()
+                {
+                    this.lanes.open.write().remove(&topic);
+                }
+            };
+            self.node.tasks.spawn("lane of a stream", Box::pin(running));
+            lane
+        });
+    }
+
+    async fn run_lane(&self, topic: TopicId, lane: &Lane) {
+        let mut producer = None;
+        loop {
+            let Some(OpenBatch { builder, requests }) = lane.waiting.lock().pop_front() else {
+                if timeout(IDLE_TIMEOUT, lane.has_batch.notified())
+                    .await
+                    .is_err()
+                {
+                    let mut open = self.lanes.open.write();
+                    if lane.waiting.lock().is_empty() {
+                        open.remove(&topic);
+                        return;
+                    }
+                }
+                continue;
+            };
+            let first = self.store(topic, builder, &mut producer).await;
+            for (index, request) in requests {
+                let sequence = |id: EntryId| id.sequence + u64::from(index);
+                // The client may have gone away.
+                drop(request.send(first.clone().map(|id| EntryId {
+                    sequence: sequence(id),
+                    ..id
+                })));
+            }
+        }
+    }
+
+    /// After a failure, `producer` is empty. The next epoch then fences a late copy of the batch.
+    async fn store(
+        &self,
+        topic: TopicId,
+        mut builder: BatchBuilder,
+        producer: &mut Option<Sequenced>,
+    ) -> Result<EntryId, BrokerError> {
+        let (count, mut is_new) = (builder.len_records(), producer.is_none());
+        let mut current = match producer.take() {
+            Some(known) => known,
+            None => self.lanes.producers.next(&self.node).await?,
+        };
+        builder.set_producer(current.id, current.epoch, current.next);
+        let mut batch = builder.build()?;
+        loop {
+            let error = match self
+                .call(topic, Operation::Append(batch.bytes().clone()))
+                .await
+            {
+                Ok(reply) => {
+                    *producer = Some(Sequenced {
+                        next: current.next.plus(count),
+                        ..current
+                    });
+                    return Ok(reply.id.unwrap_or_default());
+                }
+                Err(error) => error,
+            };
+            let is_forgotten = matches!(
+                error.reason,
+                Reason::OutOfOrderSequence | Reason::EarlierBatchMissing | Reason::ProducerFenced
+            );
+            if is_new || !is_forgotten || error.outcome == Outcome::Indefinite {
+                return Err(error);
+            }
+            (current, is_new) = (self.lanes.producers.next(&self.node).await?, true);
+            batch = batch.with_producer(current.id, current.epoch, current.next);
+        }
+    }
+}

@@ -1,0 +1,137 @@
+//! A stream that this node leads.
+
+use std::sync::Arc;
+
+use quipu_coordinator::RecoveredEnd;
+use quipu_metadata::{BrokerError, Reason, Topic, stream_state_key};
+use quipu_model::{Offset, PartitionId, TimestampMs, TimestampType, TopicId};
+use quipu_proto::{
+    internal::v1::EntryId,
+    peer::v1::{CreateStreamState, change_request::Change},
+};
+use quipu_replication::AppendError;
+
+use crate::{
+    ledger::{Effects, Ledger},
+    log::Log,
+    streams::{StreamState, Streams, partition_of},
+};
+
+#[derive(Debug)]
+pub(crate) struct Led {
+    pub(crate) topic: Arc<Topic>,
+    pub(crate) log: Log,
+    pub(crate) state: Arc<StreamState>,
+    recovered: Option<RecoveredEnd>,
+}
+
+impl Streams {
+    /// Returns a stream if this node leads it. Creates its state topic if necessary.
+    pub(crate) async fn led(&self, id: TopicId) -> Result<Led, BrokerError> {
+        let (image, key) = (self.node.metadata.image(), partition_of(id));
+        let not_leader = || {
+            self.node
+                .append_error(key, AppendError::NotLeader { key, leader: None })
+        };
+        let topic = image.topic_by_id(id).ok_or_else(not_leader)?;
+        let found = self.node.find(topic.name.as_str(), PartitionId::new(0))?;
+        let partition = found.running.partition;
+        let leadership = *partition.leadership().borrow();
+        if partition.key() != key || !leadership.ready || leadership.leader != Some(self.node.id) {
+            partition.request_election();
+            return Err(not_leader());
+        }
+        let state = self.states.read().get(&id).and_then(|it| it.upgrade());
+        let Some(state) = state else {
+            if image.assignment(stream_state_key(key)).is_none() {
+                let topic_id = id.as_bytes().to_vec().into();
+                let create = Change::CreateStreamState(CreateStreamState { topic_id });
+                Box::pin(self.node.controller()?.change_and_wait(create, None)).await?;
+            }
+            let message = format!(
+                "the state of stream {} is starting: retry shortly",
+                topic.name
+            );
+            return Err(BrokerError::new(Reason::CoordinatorLoading, message));
+        };
+        let led = Led {
+            log: Log {
+                partition,
+                has_times: topic.config.timestamp_type == TimestampType::LogAppendTime,
+            },
+            recovered: image.assignment(key).and_then(|it| it.recovered_end),
+            topic: Arc::clone(topic),
+            state,
+        };
+        if *led.state.ordered_in.lock() != Some(leadership.epoch) {
+            Box::pin(led.order_times()).await?;
+            *led.state.ordered_in.lock() = Some(leadership.epoch);
+        }
+        Ok(led)
+    }
+}
+
+impl Led {
+    /// Enqueues an event at once. The future resolves when the event is stored.
+    pub(crate) fn call<T: Send + 'static>(
+        &self,
+        event: impl FnOnce(&mut Ledger, i64, &mut Effects) -> T + Send + 'static,
+    ) -> impl Future<Output = Result<T, BrokerError>> {
+        let (start, recovered) = (self.log.start(), self.recovered);
+        self.state.ledger.handle.call(move |ledger, now, effects| {
+            ledger.follow_log(start, recovered, effects);
+            event(ledger, now.wall.get(), effects)
+        })
+    }
+
+    /// Reads state that may not be stored yet.
+    pub(crate) async fn peek<T: Send + 'static>(
+        &self,
+        read: impl FnOnce(&Ledger) -> T + Send + 'static,
+    ) -> Result<T, BrokerError> {
+        let (start, recovered) = (self.log.start(), self.recovered);
+        let reading = self
+            .state
+            .ledger
+            .handle
+            .call_unstored(move |ledger, _, effects| {
+                ledger.follow_log(start, recovered, effects);
+                read(ledger)
+            });
+        reading.await
+    }
+
+    /// Returns the id of the last entry below `end`, even if it was removed.
+    pub(crate) async fn last_id(&self, end: u64) -> Result<EntryId, BrokerError> {
+        let logged = self.log.last_id(end, 0).await?;
+        if end == 0 || end > self.log.start() {
+            return Ok(logged);
+        }
+        let ms = self.peek(|it| it.head().last_ms).await?;
+        Ok(EntryId { ms, ..logged })
+    }
+
+    /// Keeps the ids in order if the clock of this node is behind that of the previous leader.
+    async fn order_times(&self) -> Result<(), BrokerError> {
+        self.state.ledger.running.partition.request_election();
+        let end = self.log.partition.high_watermark().borrow().get();
+        let time = TimestampMs::new(self.last_id(end).await?.ms as i64);
+        self.log.partition.keep_append_times_from(time);
+        Ok(())
+    }
+
+    /// Deletes the records of trimmed entries.
+    pub(crate) async fn trim_log(&self) -> Result<(), BrokerError> {
+        let start = self.call(|it, _, _| it.head().start).await?;
+        if start <= self.log.start() {
+            return Ok(());
+        }
+        if start >= self.log.end() {
+            let ms = self.last_id(start).await?.ms;
+            self.call(move |it, _, effects| it.keep_last_time(ms, effects))
+                .await?;
+        }
+        self.log.partition.delete_before(Offset::new(start)).await?;
+        Ok(())
+    }
+}

@@ -1,0 +1,305 @@
+//! The state of a stream beside its log: its groups, and the entries that were removed.
+
+mod claims;
+mod deliveries;
+mod group;
+mod membership;
+mod memory;
+mod summaries;
+#[cfg(test)]
+mod tests;
+
+use std::{collections::BTreeMap, ops::Bound, sync::Arc, time::Duration};
+
+use bytes::Bytes;
+use prost::Message;
+use quipu_coordinator::{
+    DecodeError, EffectsOf, Now, RecoveredEnd, StateMachine, StoredRecord, TopicsView,
+};
+use quipu_metadata::{BrokerError, Reason};
+use quipu_proto::internal::v1::{
+    DeletedEntries, EntryId, StreamGroupChange, StreamHead, StreamRecord, stream_record::Change,
+};
+
+pub(crate) use self::{
+    claims::Claim,
+    deliveries::{Delivery, Reader},
+    memory::LedgerMemory,
+};
+use self::{group::Group, memory::Share};
+use crate::{
+    extent::Extent,
+    id::{IdExt, TRIM_STEP},
+    rewrite::Rewritten,
+};
+
+/// The limit for ranges of deleted entries with other entries between them.
+const MAX_GAPS: usize = 100_000;
+const GAP_BYTES: usize = 32;
+
+pub(crate) type Effects = EffectsOf<Ledger>;
+
+#[derive(Debug)]
+pub(crate) struct Stored(Change);
+
+impl StoredRecord for Stored {
+    fn encode(&self) -> (Vec<u8>, Option<Vec<u8>>) {
+        let mut value = Vec::with_capacity(self.0.encoded_len());
+        self.0.encode(&mut value);
+        (vec![b's'], Some(value))
+    }
+
+    fn decode(key: Option<&[u8]>, value: Option<&[u8]>) -> Result<Option<Self>, DecodeError> {
+        match key.ok_or(DecodeError::MissingKey)? {
+            b"" => Ok(None),
+            b"s" => {
+                let change = StreamRecord::decode(value.unwrap_or_default())?.change;
+                Ok(Some(Self(change.ok_or(DecodeError::UnknownFormat)?)))
+            }
+            _ => Err(DecodeError::UnknownKeyKind),
+        }
+    }
+}
+
+/// What a trim keeps.
+#[derive(Clone, Copy, Debug)]
+pub(crate) enum Kept {
+    Last(u64),
+    From(u64),
+}
+
+#[derive(Debug)]
+pub(crate) struct Ledger {
+    /// Its start can be behind that of the extent.
+    head: StreamHead,
+    /// Readers keep a copy while they read the log.
+    extent: Arc<Extent>,
+    groups: BTreeMap<Bytes, Group>,
+    group_bytes: usize,
+    memory: Share,
+    logged_bytes: usize,
+}
+
+pub(crate) fn full(message: impl Into<String>) -> BrokerError {
+    BrokerError::new(Reason::GroupLimit, message.into())
+}
+
+impl Ledger {
+    pub(crate) fn new(memory: Arc<LedgerMemory>) -> Self {
+        Self {
+            head: StreamHead::default(),
+            extent: Arc::default(),
+            groups: BTreeMap::new(),
+            group_bytes: 0,
+            memory: Share::new(memory),
+            logged_bytes: 0,
+        }
+    }
+
+    pub(crate) fn extent(&self) -> Arc<Extent> {
+        Arc::clone(&self.extent)
+    }
+
+    pub(crate) fn head(&self) -> StreamHead {
+        StreamHead {
+            start: self.extent.start(),
+            ..self.head
+        }
+    }
+
+    fn group(&self, name: &[u8]) -> Result<&Group, BrokerError> {
+        let missing = || BrokerError::new(Reason::UnknownGroup, "the stream has no such group");
+        self.groups.get(name).ok_or_else(missing)
+    }
+
+    fn write(&mut self, change: Change, effects: &mut Effects) {
+        self.apply(&change);
+        effects.records.push(Stored(change));
+    }
+
+    fn apply(&mut self, change: &Change) {
+        self.logged_bytes += change.encoded_len() + 16;
+        match change {
+            Change::Head(head) => {
+                self.head = *head;
+                self.trim_extent(head.start);
+            }
+            Change::Deleted(deleted) => {
+                let extent = Arc::make_mut(&mut self.extent);
+                for [first, end] in deleted.bounds.as_chunks().0 {
+                    extent.delete(*first..*end);
+                }
+            }
+            Change::Group(change) => self.change_group(change),
+            Change::RemovedGroup(name) => {
+                self.group_bytes -= self.groups.remove(name).map_or(0, |it| it.bytes());
+            }
+            Change::RewoundTo(end) => {
+                Arc::make_mut(&mut self.extent).rewind(*end);
+                self.groups.values_mut().for_each(|it| it.rewind(*end));
+                self.group_bytes = self.groups.values().map(Group::bytes).sum();
+            }
+        }
+        self.memory.set(self.sizes().1);
+    }
+
+    fn change_group(&mut self, change: &StreamGroupChange) {
+        let group = match self.groups.get_mut(&change.name) {
+            Some(group) => {
+                self.group_bytes -= group.bytes();
+                group
+            }
+            // A slice would keep the whole request in memory.
+            None => self
+                .groups
+                .entry(Bytes::copy_from_slice(&change.name))
+                .or_default(),
+        };
+        group.apply(change);
+        self.group_bytes += group.bytes();
+    }
+
+    fn trim_extent(&mut self, start: u64) {
+        if start > self.extent.start() {
+            Arc::make_mut(&mut self.extent).trim(start);
+        }
+    }
+
+    /// Follows what has happened to the log. Each event begins with this.
+    pub(crate) fn follow_log(
+        &mut self,
+        start: u64,
+        recovered: Option<RecoveredEnd>,
+        effects: &mut Effects,
+    ) {
+        if let Some(end) = recovered.filter(|it| it.at.get() != self.head.recovered_at_ms) {
+            self.write(Change::RewoundTo(end.offset.get()), effects);
+            let head = StreamHead {
+                recovered_at_ms: end.at.get(),
+                ..self.head()
+            };
+            self.write(Change::Head(head), effects);
+        }
+        self.trim_extent(start);
+    }
+
+    /// Removes old entries below `end`, at most `limit` of them. Returns their number.
+    pub(crate) fn trim(
+        &mut self,
+        (kept, is_approximate): (Kept, bool),
+        (end, limit): (u64, u64),
+        effects: &mut Effects,
+    ) -> u64 {
+        let extent = &self.extent;
+        let mut start = match kept {
+            Kept::Last(count) => extent.after(extent.count(0, end).saturating_sub(count)),
+            Kept::From(offset) => offset,
+        };
+        start = start.min(extent.after(limit)).min(end);
+        if is_approximate && start < end {
+            start -= start % TRIM_STEP;
+        }
+        let removed = extent.count(0, start);
+        if removed > 0 {
+            self.write(Change::Head(StreamHead { start, ..self.head }), effects);
+        }
+        removed
+    }
+
+    /// Removes entries of the log, whose ids are sorted and distinct. Returns their number.
+    pub(crate) fn delete(
+        &mut self,
+        mut ids: Vec<EntryId>,
+        effects: &mut Effects,
+    ) -> Result<u64, BrokerError> {
+        ids.retain(|id| self.extent.contains(id.offset()));
+        let (Some(first), Some(last)) = (ids.first(), ids.last()) else {
+            return Ok(0);
+        };
+        // A deletion at the start or beside a gap must stay possible, because it frees the limit.
+        let has_neighbor = |id: &EntryId| !self.extent.contains(id.offset().saturating_sub(1));
+        let adds_gap = first.offset() > 0 && !has_neighbor(first) || ids.len() > 1;
+        if adds_gap && self.extent.gaps().len() >= MAX_GAPS {
+            return Err(full(format!(
+                "the stream has {MAX_GAPS} gaps of deleted entries: delete its oldest entries one by one, or use XTRIM"
+            )));
+        }
+        let head = StreamHead {
+            max_deleted: self.head.max_deleted.max(Some(*last)),
+            ..self.head()
+        };
+        let bounds = ids
+            .iter()
+            .flat_map(|id| [id.offset(), id.sequence])
+            .collect();
+        self.write(Change::Head(head), effects);
+        self.write(Change::Deleted(DeletedEntries { bounds }), effects);
+        Ok(ids.len() as u64)
+    }
+
+    /// Stores the time of the last entry before it leaves the log.
+    pub(crate) fn keep_last_time(&mut self, last_ms: u64, effects: &mut Effects) {
+        let head = StreamHead {
+            last_ms,
+            ..self.head()
+        };
+        self.write(Change::Head(head), effects);
+    }
+}
+
+impl StateMachine for Ledger {
+    type Record = Stored;
+    type Reply = ();
+    /// The ledger was loaded, or a group was moved or removed.
+    type Notification = ();
+
+    fn replay(&mut self, record: Stored) {
+        self.apply(&record.0);
+    }
+
+    fn on_loaded(&mut self, _: Now, _: Arc<TopicsView>, effects: &mut Effects) {
+        effects.notifications.push(());
+    }
+
+    fn topics_changed(&mut self, _: Now, _: Arc<TopicsView>, _: &mut Effects) {}
+
+    fn next_deadline(&self) -> Option<Duration> {
+        None
+    }
+
+    fn tick(&mut self, _: Now, _: &mut Effects) {}
+}
+
+impl Rewritten for Ledger {
+    fn sizes(&self) -> (usize, usize) {
+        let gap_bytes = self.extent.gaps().len() * GAP_BYTES;
+        (self.logged_bytes, self.group_bytes + gap_bytes)
+    }
+
+    /// Writes one group. The first call also writes the head and the gaps.
+    fn rewrite(&mut self, after: Option<Bytes>, effects: &mut Effects) -> Option<Bytes> {
+        let mut changes = Vec::new();
+        if after.is_none() {
+            self.logged_bytes = 0;
+            let bounds = self
+                .extent
+                .gaps()
+                .flat_map(|it| [it.start, it.end])
+                .collect();
+            changes.extend([
+                Change::Head(self.head()),
+                Change::Deleted(DeletedEntries { bounds }),
+            ]);
+        }
+        let from = after.map_or(Bound::Unbounded, Bound::Excluded);
+        let next = self.groups.range((from, Bound::Unbounded)).next();
+        changes.extend(
+            next.iter()
+                .flat_map(|(name, it)| it.changes(name))
+                .map(Change::Group),
+        );
+        self.logged_bytes += changes.iter().map(Change::encoded_len).sum::<usize>();
+        effects.records.extend(changes.into_iter().map(Stored));
+        next.map(|it| it.0.clone())
+    }
+}

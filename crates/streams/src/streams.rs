@@ -1,0 +1,176 @@
+//! The streams of one node.
+
+use std::{
+    collections::HashMap,
+    sync::{Arc, Weak},
+};
+
+use bytes::Bytes;
+use parking_lot::{Mutex, RwLock};
+use quipu_coordinator::{StateMachine, TopicsView};
+use quipu_metadata::MetadataImage;
+use quipu_model::{LeaderEpoch, PartitionId, PartitionKey, TopicId, TopicName};
+use quipu_node::{
+    Admission, Appender, CoordinatorHandle, Node, NotificationHandler, RunningReplica, Runtime,
+};
+use tokio::sync::watch;
+
+use crate::{
+    cursor::Cursor,
+    keys::KeyStore,
+    lane_table::Lanes,
+    ledger::{Ledger, LedgerMemory},
+};
+
+pub(crate) const KEYS: PartitionKey = partition_of(MetadataImage::KEYS_TOPIC_ID);
+
+pub(crate) const fn partition_of(topic: TopicId) -> PartitionKey {
+    PartitionKey {
+        topic,
+        partition: PartitionId::new(0),
+    }
+}
+
+/// Performs the operations of streams and keys at their leaders.
+pub struct Streams {
+    pub(crate) node: Arc<Node>,
+    pub(crate) appender: Arc<Appender>,
+    pub(crate) admission: Arc<dyn Admission + Send>,
+    /// The streams whose state has a replica on this node. The upkeep of a replica owns its entry.
+    pub(crate) states: RwLock<HashMap<TopicId, Weak<StreamState>>>,
+    pub(crate) keys: RwLock<Weak<Machine<KeyStore>>>,
+    pub(crate) key_figures: Mutex<KeyFigures>,
+    pub(crate) lanes: Lanes,
+    pub(crate) ledger_memory: Arc<LedgerMemory>,
+    pub(crate) max_key_bytes: usize,
+    topics: watch::Sender<Arc<TopicsView>>,
+}
+
+impl std::fmt::Debug for Streams {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_struct("Streams").finish_non_exhaustive()
+    }
+}
+
+/// Changes with each notification of a state machine, and when it stops.
+#[derive(Debug, Default)]
+pub(crate) struct Changes(pub(crate) watch::Sender<()>);
+
+impl NotificationHandler<()> for Changes {
+    fn notify(&self, (): ()) {
+        self.0.send_replace(());
+    }
+
+    fn coordinator_stopped(&self) {
+        self.0.send_replace(());
+    }
+}
+
+/// The state machine of a local replica.
+#[derive(Debug)]
+pub(crate) struct Machine<S: StateMachine> {
+    pub(crate) handle: Arc<CoordinatorHandle<S>>,
+    pub(crate) changes: Arc<Changes>,
+    pub(crate) running: RunningReplica,
+}
+
+#[derive(Debug)]
+pub(crate) struct StreamState {
+    pub(crate) ledger: Machine<Ledger>,
+    /// The epoch of the stream's leader for which the append times are ordered.
+    pub(crate) ordered_in: Mutex<Option<LeaderEpoch>>,
+    /// The consumers of a group read the log in turn. A cursor ends with its last request.
+    pub(crate) cursors: Mutex<HashMap<Bytes, Weak<tokio::sync::Mutex<Cursor>>>>,
+    /// The end of the stream at the last measurement, and the figures of its groups.
+    pub(crate) figures: Mutex<(u64, Vec<GroupFigures>)>,
+}
+
+#[derive(Clone, Debug)]
+pub struct GroupFigures {
+    pub topic: TopicName,
+    pub group: String,
+    pub lag: u64,
+    pub pending: u64,
+}
+
+/// The figures of the key store. They are 0 on the nodes that do not lead it.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct KeyFigures {
+    pub keys: usize,
+    pub bytes: usize,
+    pub max_bytes: usize,
+}
+
+impl Streams {
+    /// The groups of streams get an eighth of `memory_bytes`, and the keys get a quarter.
+    pub fn new(
+        appender: Arc<Appender>,
+        admission: Arc<dyn Admission + Send>,
+        memory_bytes: usize,
+    ) -> Arc<Self> {
+        Arc::new(Self {
+            node: Arc::clone(&appender.node),
+            appender,
+            admission,
+            states: RwLock::default(),
+            keys: RwLock::default(),
+            key_figures: Mutex::default(),
+            lanes: Lanes::default(),
+            ledger_memory: LedgerMemory::new(memory_bytes / 8),
+            max_key_bytes: memory_bytes / 4,
+            topics: watch::Sender::default(),
+        })
+    }
+
+    /// Starts a state machine that runs whenever its replica leads.
+    pub(crate) fn start_machine<S: StateMachine<Notification = ()>>(
+        &self,
+        topic: &'static str,
+        running: &RunningReplica,
+        create: impl Fn() -> S + Send + Sync + 'static,
+    ) -> Machine<S> {
+        let changes = Arc::new(Changes::default());
+        let handle = Arc::new(CoordinatorHandle::new(Arc::clone(&changes) as _));
+        let runtime = Runtime {
+            node: self.node.id,
+            topic,
+            partition: running.partition.clone(),
+            stopped: running.stopped.clone(),
+            clock: Arc::clone(&self.node.clock) as _,
+            create: Box::new(create),
+            handle: Arc::clone(&handle),
+            topics: self.topics.subscribe(),
+            started: self.node.started,
+        };
+        runtime.spawn();
+        let running = running.clone();
+        Machine {
+            handle,
+            changes,
+            running,
+        }
+    }
+
+    /// Returns the figures of the groups whose streams this node leads.
+    pub fn group_figures(&self) -> Vec<GroupFigures> {
+        let mut all = Vec::new();
+        for (id, state) in self.states.read().iter() {
+            if let (Some(state), Some(log)) =
+                (state.upgrade(), self.node.table.replica(partition_of(*id)))
+            {
+                let end = log.last_stable_offset().get();
+                let (measured_end, groups) = state.figures.lock().clone();
+                let added = end.saturating_sub(measured_end);
+                all.extend(groups.into_iter().map(|it| GroupFigures {
+                    lag: it.lag + added,
+                    ..it
+                }));
+            }
+        }
+        all
+    }
+
+    pub fn key_figures(&self) -> KeyFigures {
+        *self.key_figures.lock()
+    }
+}
