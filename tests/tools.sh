@@ -24,6 +24,9 @@ apt_install() {
 # need COMMAND PACKAGE...: installs the Debian packages if the command is missing.
 need() { have "$1" || apt_install "${@:2}"; }
 
+# need_gems: installs Ruby with the gems of deploy/rails.
+need_gems() { ruby -r active_job -r bunny -e '' 2>/dev/null || apt_install ruby-activejob ruby-bunny; }
+
 # conda_environment PACKAGE=VERSION...: installs packages of conda-forge into a directory of the
 # cache, and prints its path.
 conda_environment() {

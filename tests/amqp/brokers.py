@@ -94,7 +94,7 @@ def check_log(node):
 
 
 @contextlib.contextmanager
-def quipu(size=1):
+def quipu(size=1, flags=flags):
     ports = {number: free_port() for number in range(1, size + 1)}
     with contextlib.ExitStack() as stack:
         if size == 1:

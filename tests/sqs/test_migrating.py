@@ -12,9 +12,10 @@ import pytest
 
 from endpoint import free_port, running, single_node, wait_for
 
-PAGE = (pathlib.Path(__file__).resolve().parents[2] / "docs/migrating.md").read_text()
+ROOT = pathlib.Path(__file__).resolve().parents[2]
+PAGE = (ROOT / "docs/migrating.md").read_text()
 SYSTEMS = ["RabbitMQ", "Amazon SQS", "Celery", "Sidekiq", "Redis Streams"]
-LANGUAGES = {"python": ("jobs.py", [sys.executable, "-u"]), "ruby": ("jobs.rb", ["ruby"]), "sh": ("jobs.sh", ["sh", "-e"])}
+LANGUAGES = {"python": ("jobs.py", [sys.executable, "-u"]), "ruby": ("jobs.rb", ["ruby"])}
 
 
 def snippets(system):
@@ -32,7 +33,7 @@ def run(snippet, ports, env, folder):
     if not shutil.which(interpreter[0]):
         pytest.fail(f"{interpreter[0]} is not installed")
     (folder / name).write_text(code)
-    (folder / "quipu").symlink_to(env["QUIPU"])
+    shutil.copy(ROOT / "deploy/rails/quipu_adapter.rb", folder)
     env = {**env, "PATH": f"{folder}:{os.path.dirname(sys.executable)}:{env['PATH']}"}
     worker = re.search(r"# Run: (.*)", code)
     command, log = worker[1].split() if worker else [*interpreter, name], folder / "output"
@@ -43,10 +44,10 @@ def run(snippet, ports, env, folder):
 
 @pytest.mark.parametrize("system", SYSTEMS)
 def test_quipu(system, tmp_path):
-    amqp = free_port()
-    with single_node("--amqp-listen", f"127.0.0.1:{amqp}", checks_signatures=False) as env:
+    amqp, redis = free_port(), free_port()
+    with single_node("--amqp-listen", f"127.0.0.1:{amqp}", "--redis-listen", f"127.0.0.1:{redis}", checks_signatures=False) as env:
         port = env.pop("AWS_ENDPOINT_URL").rsplit(":")[-1]
-        run(snippets(system)[1], {9324: port, 5672: amqp}, env, tmp_path)
+        run(snippets(system)[1], {9324: port, 5672: amqp, 6379: redis}, env, tmp_path)
 
 
 def is_listening(port):

@@ -1,0 +1,204 @@
+"""Three nodes that are killed. $REDIS_CHAOS_KILLS sets the length of the run under load."""
+
+import collections
+import concurrent.futures
+import contextlib
+import os
+import random
+import signal
+import threading
+import time
+
+import pytest
+
+import servers
+from raw import Error, Raw
+from servers import eventually
+
+KILLS = int(os.environ.get("REDIS_CHAOS_KILLS", 4))
+pytestmark = pytest.mark.timeout(240 + 40 * KILLS)
+
+
+@pytest.fixture(scope="module")
+def nodes():
+    with servers.quipu(3) as started:
+        yield started
+
+
+@pytest.fixture
+def server(nodes):
+    nodes.cluster.wait_until_healthy()
+    return nodes
+
+
+@pytest.fixture
+def connect(server):
+    with contextlib.ExitStack() as stack:
+        yield lambda number: stack.enter_context(contextlib.closing(Raw(server.ports[number])))
+
+
+def ids_of(reply):
+    return [entry[0] for entry in reply[0][1]] if isinstance(reply, list) else []
+
+
+def test_each_node_sees_what_another_one_has_done(connect):
+    wires = [connect(number) for number in (1, 2, 3)]
+    for turn in range(6):
+        one, two, three = (wires[(turn + it) % 3] for it in range(3))
+        added = one.call("XADD", "turns", "*", "a", turn)
+        assert added.endswith(b"-1") and two.call("EXISTS", "turns") == 1
+        assert two.call("XGROUP", "CREATE", "turns", "g", 0) == "+OK"
+        assert ids_of(three.call("XREADGROUP", "GROUP", "g", "c", "STREAMS", "turns", ">")) == [added]
+        assert (one.call("XACK", "turns", "g", added), two.call("SETEX", "turn", 60, turn)) == (1, "+OK")
+        assert (three.call("GET", "turn"), three.call("DEL", "turns"), one.call("XLEN", "turns")) == (b"%d" % turn, 1, 0)
+
+
+def test_pending_entries_keep_their_idle_time_in_a_failover(server, connect):
+    first = connect(1)
+    ids = first.pipeline([("XADD", "idle", "*", "n", number) for number in range(3)])
+    leader = server.settled_leader("idle")
+    wire, blocked = connect(leader % 3 + 1), connect(leader % 3 + 1)
+    wire.pipeline([("XGROUP", "CREATE", "idle", "g", 0), ("XREADGROUP", "GROUP", "g", "dead", "STREAMS", "idle", ">")])
+    wire.call("XCLAIM", "idle", "g", "dead", 0, *ids[:2], "IDLE", 3_600_000, "JUSTID")
+    blocked.send(("XREADGROUP", "GROUP", "g", "waiting", "BLOCK", 0, "STREAMS", "idle", ">"))
+    server.cluster.kill(leader)
+    assert [it[0] for it in wire.call("XPENDING", "idle", "g", "IDLE", 3_600_000, "-", "+", 10)] == ids[:2]
+    assert [it[0] for it in wire.call("XCLAIM", "idle", "g", "alive", 3_600_000, *ids)] == ids[:2]
+    added = wire.call("XADD", "idle", "*", "n", 3)
+    assert ids_of(blocked.read()) == [added]
+
+
+def test_deposed_leader_does_not_miss_a_key(server, connect):
+    assert connect(1).call("SETEX", "first", 60, 1) == "+OK"
+    leader = server.settled_leader("__redis_keys")
+    stale, other = connect(leader), connect(leader % 3 + 1)
+    assert stale.call("PING") == "+PONG"
+    server.cluster.nodes[leader].process.send_signal(signal.SIGSTOP)
+    try:
+        eventually(lambda: other.call("SETEX", "newer", 600, "seen") == "+OK", "the keys get no new leader", 60)
+        stale.send(("GET", "newer"))
+    finally:
+        server.cluster.nodes[leader].process.send_signal(signal.SIGCONT)
+    assert stale.read() == b"seen"
+
+
+class Load:
+    """Clients that move to another node when theirs is killed."""
+
+    def __init__(self, ports):
+        self.ports, self.ends = ports, threading.Event()
+        # The value of each acknowledged entry, and the ids by what consumers have done with them.
+        self.added, self.unanswered = {}, 0
+        self.delivered, self.acknowledged, self.held = collections.Counter(), set(), {}
+        self.winners = collections.defaultdict(list)
+
+    def repeat(self, number, step):
+        chance, turn = random.Random(number), 0
+        while not self.ends.is_set():
+            try:
+                with contextlib.closing(Raw(self.ports[chance.randint(1, 3)])) as wire:
+                    while not self.ends.is_set():
+                        turn += 1
+                        step(wire, number, turn)
+            except OSError:
+                self.unanswered += 1
+                time.sleep(0.05)
+
+    def produce(self, wire, number, turn):
+        values = [b"%d %d %d" % (number, turn, it) for it in range(1 + turn % 5)]
+        for value, reply in zip(values, wire.pipeline([("XADD", "chaos", "*", "v", it) for it in values]), strict=True):
+            if not isinstance(reply, Error):
+                assert self.added.setdefault(reply, value) == value, f"two entries have the id {reply}"
+        time.sleep(0.005)
+
+    def consume(self, wire, number, turn):
+        ids = ids_of(wire.call("XREADGROUP", "GROUP", "g", number, "COUNT", 10, "BLOCK", 200, "STREAMS", "chaos", ">"))
+        self.delivered.update(ids)
+        if turn % 10 == 0:
+            self.held |= dict.fromkeys(ids, b"%d" % number)
+        elif ids and isinstance(wire.call("XACK", "chaos", "g", *ids), int):
+            self.acknowledged.update(ids)
+
+    def compete(self, wire, number, turn):
+        if wire.call("SET", f"once:{turn}", number, "NX", "EX", 3600) == "+OK":
+            self.winners[turn].append(b"%d" % number)
+        time.sleep(0.02)
+
+
+def whole_stream(wire):
+    entries, start = [], "-"
+    while page := wire.call("XRANGE", "chaos", start, "+", "COUNT", 10_000):
+        entries += [(it, fields[1]) for it, fields in page]
+        start = b"(" + page[-1][0]
+    return entries
+
+
+def test_kills_lose_no_acknowledged_entry_and_no_pending_one(server, connect):
+    assert connect(1).pipeline([("XGROUP", "CREATE", "chaos", "g", 0, "MKSTREAM"), ("SETEX", "a", 1, 1)]) == ["+OK"] * 2
+    load, cluster = Load(server.ports), server.cluster
+
+    def progress():
+        before = len(load.acknowledged)
+        eventually(lambda: len(load.acknowledged) > before + 500, "the clients make no progress", 90)
+
+    with concurrent.futures.ThreadPoolExecutor(9) as pool:
+        steps = [load.produce] * 3 + [load.consume] * 4 + [load.compete] * 2
+        clients = [pool.submit(load.repeat, number, step) for number, step in enumerate(steps)]
+        try:
+            for kill in range(KILLS):
+                progress()
+                topic = "__redis_keys" if kill % 4 == 1 else "chaos"
+                leader = eventually(lambda topic=topic: cluster.leaders(topic), "there is no leader", 60)[0]
+                for victim in cluster.nodes if kill % 4 == 3 else [leader]:
+                    cluster.kill(victim)
+                for node in cluster.nodes.values() if kill % 4 == 3 else []:
+                    node.spawn()
+                progress()
+                cluster.wait_until_healthy()
+        finally:
+            load.ends.set()
+        for client in clients:
+            client.result()
+
+    wire = connect(1)
+    stored = whole_stream(wire)
+    assert load.added.items() <= set(stored), "an acknowledged entry is lost"
+    order = [tuple(map(int, it.split(b"-"))) for it, _ in stored]
+    assert order == sorted(order)
+    for producer in range(3):
+        own = [tuple(map(int, value.split())) for _, value in stored if value.startswith(b"%d " % producer)]
+        assert own == sorted(set(own)), "an entry is duplicated or out of order"
+    assert max(load.delivered.values()) == 1, "an entry was delivered twice"
+    pending = {it[0]: it[1] for it in wire.call("XPENDING", "chaos", "g", "-", "+", 10**6)}
+    assert load.held.items() <= pending.items(), "a pending entry is lost"
+    assert not load.acknowledged & pending.keys(), "an acknowledged entry is pending"
+    rest = []
+    while ids := ids_of(wire.call("XREADGROUP", "GROUP", "g", "last", "NOACK", "STREAMS", "chaos", ">")):
+        rest += ids
+    assert {*load.delivered, *pending, *rest} == {it for it, _ in stored}, "the group has skipped an entry"
+    assert all([wire.call("GET", f"once:{turn}")] == winners for turn, winners in load.winners.items())
+    print(f"{KILLS} kills: {len(load.added)} added, {len(load.acknowledged)} acknowledged, {len(pending)} pending, {len(load.winners)} keys")
+
+
+def test_failover_is_invisible_to_clients_of_other_nodes(server, connect):
+    assert connect(1).call("XGROUP", "CREATE", "hidden", "g", 0, "MKSTREAM") == "+OK"
+    leader, added, delivered, ends = server.settled_leader("hidden"), [], [], threading.Event()
+
+    def work(wire, number):
+        while not ends.is_set():
+            added.append(wire.call("XADD", "hidden", "*", "a", 1))
+            delivered.extend(ids_of(wire.call("XREADGROUP", "GROUP", "g", number, "COUNT", 1, "STREAMS", "hidden", ">")))
+
+    with concurrent.futures.ThreadPoolExecutor(8) as pool:
+        workers = [pool.submit(work, connect((leader + it % 2) % 3 + 1), it) for it in range(8)]
+        try:
+            eventually(lambda: len(added) > 300, "the clients make no progress", 60)
+            server.cluster.kill(leader)
+            before = len(added)
+            eventually(lambda: len(added) > before + 300, "the clients make no progress", 60)
+        finally:
+            ends.set()
+        for worker in workers:
+            worker.result()
+    stored = [it for it, _ in connect(leader % 3 + 1).call("XRANGE", "hidden", "-", "+")]
+    assert collections.Counter(added) == collections.Counter(delivered) == collections.Counter(stored)

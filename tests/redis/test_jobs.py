@@ -1,0 +1,65 @@
+"""Celery with its results in the key store, and the adapter for Rails."""
+
+import json
+import os
+import signal
+import subprocess
+import sys
+import time
+
+import pytest
+import redis
+from celery import chain, chord, group
+
+import servers
+from servers import ROOT, eventually, free_port, running
+
+sys.path.append(str(ROOT / "deploy/celery"))
+import celery_app
+
+pytestmark = pytest.mark.timeout(240)
+AMQP_PORT = free_port()
+URL = f"amqp://127.0.0.1:{AMQP_PORT}"
+TIMEOUT = 90
+
+
+@pytest.fixture(scope="module")
+def server():
+    with servers.quipu(1, "--amqp-listen", f"127.0.0.1:{AMQP_PORT}") as started:
+        yield started
+
+
+def test_celery_stores_results_and_runs_chords(server, tmp_path):
+    backend = f"quipu_backend:Backend+redis://127.0.0.1:{server.ports[1]}"
+    worker = [sys.executable, "-B", celery_app.__file__, URL, backend, "worker", "--concurrency=2"]
+    with celery_app.create(URL, backend) as app, running(worker, cwd=tmp_path, env={**os.environ, "PYTHONPATH": ROOT / "deploy/celery"}):
+        app.set_current()
+        add, total, flaky = (app.tasks[name].s for name in ("add", "total", "flaky"))
+        assert chain(add(1, 2), add(4))().get(TIMEOUT) == 7
+        assert group(add(it, it) for it in range(4))().get(TIMEOUT) == [0, 2, 4, 6]
+        assert chord([add(1, 1), flaky(2), add(3, 3)])(total()).get(TIMEOUT) == 10
+        failed = add(1, "a").delay()
+        assert isinstance(failed.get(TIMEOUT, propagate=False), TypeError)
+        with redis.Redis("127.0.0.1", server.ports[1]) as client:
+            assert 86_000 < client.ttl(f"celery-task-meta-{failed.id}") <= 86_400
+            failed.forget()
+            assert not client.exists(f"celery-task-meta-{failed.id}")
+
+
+def test_rails_jobs_run_now_later_and_again(server, tmp_path):
+    program, log = ["ruby", "-I", ROOT / "deploy/rails", servers.HERE / "jobs.rb"], tmp_path / "log"
+    env, started = {**os.environ, "RABBITMQ_URL": URL}, time.time()
+    subprocess.run([*program, "enqueue"], env=env, check=True, timeout=TIMEOUT)
+
+    def dead_letters():
+        return json.loads(servers.command(server, "queue", "describe", "default.dead", "--json"))["waiting"]
+
+    with log.open("w") as output, running([*program, "work"], env=env, stdout=output) as worker:
+        eventually(lambda: len(log.read_text().splitlines()) == 9 and dead_letters() == 1, f"see {log}", TIMEOUT)
+        worker.send_signal(signal.SIGTERM)
+        assert worker.wait(TIMEOUT) == 0
+    runs = [line.split() for line in log.read_text().splitlines()]
+    assert sorted(name for name, _ in runs) == ["at"] + ["broken"] * 3 + ["flaky"] * 3 + ["in", "now"]
+    times = {name: float(at) - started for name, at in runs}
+    assert times["in"] >= 3 and times["at"] >= 4 and times["flaky"] >= 2
+    assert json.loads(servers.command(server, "queue", "describe", "default", "--json"))["locked"] == 0

@@ -1,0 +1,232 @@
+"""Streams as topics, restarts, limits and bad input."""
+
+import contextlib
+import json
+import os
+import re
+import socket
+import urllib.request
+
+import pytest
+
+import servers
+from brokers import Node
+from raw import Error, Raw, encode
+from servers import command, eventually, free_port
+
+
+
+def topic_of(key):
+    return key.replace(":", "_._")
+
+
+def values(server, topic):
+    return [line.split("\t")[-1] for line in command(server, "consume", topic).splitlines()]
+
+
+def refusal(reply):
+    assert isinstance(reply, Error), reply
+    return reply.text
+
+
+@pytest.fixture
+def node(tmp_path):
+    """A node with little memory that a test can restart."""
+    port = free_port()
+    started = Node(os.environ["QUIPU"], tmp_path, arguments=("dev", "--memory", "128MiB", *servers.flags(port)))
+    started.port = port
+    started.spawn()
+    started.wait()
+    yield started
+    started.close()
+    servers.brokers.check_log(started)
+
+
+def restart(node):
+    node.kill()
+    node.spawn()
+    node.wait()
+
+
+def metrics(node):
+    text = urllib.request.urlopen(f"http://127.0.0.1:{node.http}/metrics").read().decode()
+    return {name: float(value) for name, value in re.findall(r"^quipu_redis_(\S+) (\S+)$", text, re.MULTILINE)}
+
+
+def partition(server, topic):
+    return json.loads(command(server, "topic", "describe", topic, "--json"))["partition_states"][0]
+
+
+def test_entries_are_json_records(server, wire, key):
+    wire.call("XADD", key, "*", "b", "é", "a", 2)
+    assert values(server, topic_of(key)) == ['{"b":"é","a":"2"}']
+
+
+def test_topic_of_another_client_is_readable_but_not_removable(server, wire, key):
+    topic = key.replace(":", "-")
+    command(server, "topic", "create", topic, "--partitions", "1")
+    command(server, "produce", topic, lines="one\ntwo\n")
+    assert wire.call("XADD", topic, "*", "a", 1) == b"0-3"
+    assert wire.call("XRANGE", topic, "(0-1", "+") == [[b"0-2", [b"value", b"two"]], [b"0-3", [b"a", b"1"]]]
+    assert wire.call("XGROUP", "CREATE", topic, "g", "0-2") == "+OK"
+    assert wire.call("XREADGROUP", "GROUP", "g", "c", "STREAMS", topic, ">")[0][1] == [[b"0-3", [b"a", b"1"]]]
+    for removal in [("DEL", topic), ("XDEL", topic, "0-1"), ("XTRIM", topic, "MAXLEN", 0), ("XADD", topic, "MAXLEN", 1, "*", "a", 1)]:
+        assert "redis.stream.enable=true" in refusal(wire.call(*removal))
+    assert (wire.call("XLEN", topic), wire.call("KEYS", topic)) == (3, [])
+    command(server, "topic", "alter", topic, "--config", "redis.stream.enable=true")
+    assert wire.call("DEL", topic) == 1
+
+
+def test_records_of_other_producers_keep_the_ids_in_order(server, wire, key):
+    wire.call("XADD", key, "*", "a", 1)
+    command(server, "produce", topic_of(key), lines="other\n")
+    wire.call("XADD", key, "*", "a", 2)
+    ids = [tuple(map(int, it.split(b"-"))) for it, _ in wire.call("XRANGE", key, "-", "+")]
+    assert ids == sorted(ids) and [sequence for _, sequence in ids] == [1, 2, 3]
+
+
+def test_topic_with_several_partitions_is_refused(server, wire):
+    command(server, "topic", "create", "wide", "--partitions", "2")
+    assert "has 2 partitions" in refusal(wire.call("XADD", "wide", "*", "a", 1))
+
+
+def test_trims_and_deleted_prefixes_leave_the_log(server, wire, key):
+    ids = wire.pipeline([("XADD", key, "*", "n", number) for number in range(6)])
+    assert wire.pipeline([("XTRIM", key, "MAXLEN", 5), ("XDEL", key, ids[1], ids[3])]) == [1, 2]
+    eventually(lambda: values(server, topic_of(key)) == [f'{{"n":"{it}"}}' for it in range(2, 6)], "the log keeps the records", 30)
+    assert wire.call("XTRIM", key, "MAXLEN", 0) == 3
+    eventually(lambda: partition(server, topic_of(key))["log_start_offset"] == 6, "the log keeps the records", 30)
+    info = wire.call("XINFO", "STREAM", key)
+    assert info[info.index(b"last-generated-id") + 1] == ids[-1]
+    assert wire.call("XADD", key, "*", "a", 1).endswith(b"-7")
+
+
+def test_groups_and_keys_survive_a_kill_after_their_logs_were_shortened(node, connect):
+    wire = connect(node.port)
+    wire.pipeline([("XGROUP", "CREATE", "s", group, 0, "MKSTREAM") for group in "gh"] + [("SETEX", "first", 600, "kept")])
+    wire.pipeline([("XADD", "s", "*", "a", 1)] * 4000)
+    held = [it for it, _ in wire.call("XREADGROUP", "GROUP", "h", "slow", "COUNT", 3, "STREAMS", "s", ">")[0][1]]
+    wire.call("XDEL", "s", held[1])
+    for number in range(15):
+        wire.call("XGROUP", "SETID", "s", "g", 0)
+        ids = [it for it, _ in wire.call("XREADGROUP", "GROUP", "g", "fast", "STREAMS", "s", ">")[0][1]]
+        assert wire.pipeline([("XACK", "s", "g", *ids), ("SETEX", "large", 600, str(number) * 200_000)]) == [3999, "+OK"]
+    eventually(lambda: partition(node, "__redis_keys")["log_start_offset"] > 0, "the log of the keys is not shortened", 30)
+    expected = {'group_lag{topic="s",group="h"}': 3997, 'group_pending{topic="s",group="h"}': 3, "keys": 2, "connections": 1}
+    eventually(lambda: expected.items() <= metrics(node).items(), "the metrics differ", 30)
+    state = [("XINFO", "STREAM", "s", "FULL"), ("MGET", "first", "large")]
+    before = wire.pipeline(state)
+    restart(node)
+    assert connect(node.port).pipeline(state) == before
+
+
+def test_consumer_that_never_acknowledges_gets_an_error(wire, key):
+    wire.call("XGROUP", "CREATE", key, "g", 0, "MKSTREAM")
+    last = wire.pipeline([("XADD", key, "*", "a", "")] * 100_001)[-1]
+    read, ids = ("XREADGROUP", "GROUP", "g", "c", "COUNT", 2**63 - 1, "STREAMS", key, ">"), []
+    while not isinstance(reply := wire.call(*read), Error):
+        ids += [it for it, _ in reply[0][1]]
+    assert len(ids) == 100_000 and reply.text.startswith("OOM the group has 100000 pending entries")
+    assert wire.call("XACK", key, "g", *ids) == 100_000
+    assert wire.call(*read)[0][1][0][0] == last
+
+
+def test_full_key_store_refuses_values_and_evicts_none(node, connect):
+    wire, value = connect(node.port), b"x" * 10**6
+    replies = [wire.call("SETEX", number, 600, value) for number in range(35)]
+    assert replies[:33] == ["+OK"] * 33 and refusal(replies[33]).startswith("OOM the key store is full")
+    assert wire.call("EXISTS", *range(35)) == 33
+    assert "ask for fewer keys" in refusal(wire.call("MGET", *range(35)))
+    assert wire.pipeline([("DEL", 0), ("SETEX", 34, 600, value)]) == [1, "+OK"]
+
+
+def test_range_that_exceeds_the_memory_is_an_error(node, connect):
+    wire = connect(node.port)
+    wire.pipeline([("XADD", "s", "*", "a", b"x" * 10**6)] * 30)
+    assert "in parts with COUNT" in refusal(wire.call("XRANGE", "s", "-", "+"))
+    assert len(wire.call("XRANGE", "s", "-", "+", "COUNT", 5)) == 5
+
+
+def test_client_that_reads_no_reply_does_not_stop_others(node, connect):
+    deaf, wire = connect(node.port), connect(node.port)
+    wire.pipeline([("XADD", "s", "*", "a", b"x" * 10**6)] * 3)
+    deaf.send(*[("XRANGE", "s", "-", "+")] * 2000)
+    for _ in range(50):
+        assert wire.call("XREAD", "STREAMS", "s", 0)[0][1]
+    status = open(f"/proc/{node.process.pid}/status").read()
+    assert int(re.search(r"RssAnon:\s*(\d+)", status)[1]) < 256 << 10
+
+
+@pytest.mark.parametrize(
+    ("words", "text"),
+    [
+        (("XADD", "KEY", "5-1", "a", 1), "use * instead"),
+        (("XADD", "KEY", "5-*", "a", 1), "use * instead"),
+        (("XADD", "", "*", "a", 1), "use 1 to 249"),
+        (("XADD", ":" * 100, "*", "a", 1), "use 1 to 249"),
+        (("XADD", "KEY", "*", "a", b"x" * 2_000_000), "max.message.bytes"),
+        (("XGROUP", "CREATE", "KEY", "g" * 256, 0), "255 bytes"),
+        (("SET", "value", 1), "add EX"),
+        (("SET", "value", 1, "KEEPTTL"), "needs an expiry"),
+        (("SETEX", "k" * 1025, 1, 1), "at most 1024"),
+        (("SETEX", "value", 1, b"x" * (2**20 + 1)), "at most 1048576"),
+        (("SETEX", "KEY", 1, 1), "WRONGTYPE"),
+        (("EXPIRE", "KEY", 1), "a stream cannot expire"),
+        (("SELECT", 1), "only database 0"),
+        (("LPUSH", "list", 1), "Quipu serves streams and keys with an expiry"),
+        (("a\r\n+OK",), "unknown command 'a  +OK'"),
+    ],
+    ids=lambda it: it if isinstance(it, str) else "",
+)
+def test_refused_command_names_the_cause_and_changes_nothing(wire, key, words, text):
+    wire.call("XADD", key, "*", "a", 1)
+    assert text in refusal(wire.call(*(key if word == "KEY" else word for word in words)))
+    assert wire.call("XADD", key, "*", "a", 1).endswith(b"-2")
+
+
+def test_oversized_entry_does_not_fail_its_pipeline(wire, key):
+    replies = wire.pipeline([("XADD", key, "*", "a", b"x" * size) for size in (1, 2_000_000, 1)])
+    assert [isinstance(it, Error) for it in replies] == [False, True, False]
+
+
+def test_oversized_transaction_is_discarded(wire, key):
+    replies = wire.pipeline([("MULTI",), *[("XADD", key, "*", "a", b"x" * 10**6)] * 34, ("EXEC",), ("EXISTS", key)])
+    assert "exceeds 32 MiB" in refusal(replies[-3]) and refusal(replies[-2]).startswith("EXECABORT") and replies[-1] == 0
+
+
+@pytest.mark.parametrize(
+    ("data", "text"),
+    [
+        (b"*2147483647\r\n", "invalid multibulk length"),
+        (b"*1\r\n$-5\r\n", "invalid bulk length"),
+        (b"*1\r\n:1\r\n", "expected '$', got ':'"),
+        (encode("ECHO", b"x" * (17 << 20)), "a command may have 16777216 bytes"),
+        (b"x" * 70_000, "too big inline request"),
+        (b"POST / HTTP/1.1\r\nHost: localhost\r\n\r\nPING\r\n", "not HTTP"),
+    ],
+    ids=lambda it: it if isinstance(it, str) else "",
+)
+def test_malformed_request_ends_its_connection_after_the_earlier_replies(wire, data, text):
+    wire.socket.sendall(encode("PING") + data)
+    assert wire.read() == "+PONG"
+    assert text in refusal(wire.read())
+    assert wire.file.read() == b""
+
+
+def test_connection_beyond_the_limit_gets_an_error():
+    with servers.quipu(1, "--max-connections", "8") as small, contextlib.ExitStack() as stack:
+        replies = [stack.enter_context(contextlib.closing(Raw(small.ports[1]))).call("PING") for _ in range(5)]
+    assert replies == ["+PONG"] * 4 + [Error("ERR max number of clients reached")]
+
+
+def test_development_node_starts_without_the_ports_that_are_in_use(tmp_path):
+    with contextlib.ExitStack() as stack:
+        for port in (9324, 5672, 6379):
+            # If this fails, another program has the port.
+            with contextlib.suppress(OSError):
+                stack.enter_context(socket.create_server(("127.0.0.1", port)))
+        node = Node(os.environ["QUIPU"], tmp_path)
+        node.spawn()
+        stack.callback(node.close)
+        log = eventually(lambda: "Try" in (text := (tmp_path / "log").read_text()) and text, "the node does not start", 60)
+    assert re.findall(r"(\w+) +off, because port (\d+) is in use", log) == [("SQS", "9324"), ("AMQP", "5672"), ("Redis", "6379")]

@@ -1,0 +1,128 @@
+"""A node that encrypts, authenticates and authorizes."""
+
+import contextlib
+import os
+import secrets
+import time
+
+import pytest
+import redis
+from redis.backoff import NoBackoff
+from redis.exceptions import AuthenticationError, NoPermissionError
+from redis.retry import Retry
+
+import servers
+from raw import Raw
+from secure import PASSWORD, USER, SecureCluster, output
+
+PORT = servers.free_port()
+
+
+@pytest.fixture(scope="module")
+def cluster():
+    with contextlib.closing(SecureCluster(os.environ["QUIPU"], servers.flags(PORT))) as started:
+        yield started
+        servers.brokers.check_log(started.nodes[1])
+
+
+@pytest.fixture
+def log_in(cluster):
+    with contextlib.ExitStack() as stack:
+        tls = {"ssl": True, "ssl_ca_certs": cluster.certs / "ca.crt", "retry": Retry(NoBackoff(), 0)}
+        yield lambda **options: stack.enter_context(redis.Redis("127.0.0.1", PORT, **tls, **options))
+
+
+@pytest.fixture
+def owner(log_in):
+    return log_in(username=USER, password=PASSWORD)
+
+
+@pytest.fixture
+def user(cluster, log_in):
+    """Connects as a new user. Rights are flags of `quipu acl allow`."""
+
+    def create(*rights):
+        name = f"user-{secrets.token_hex(4)}"
+        cluster.new_user(name, *rights)
+        client = log_in(username=name, password=PASSWORD, protocol=2)
+        client.name = name
+        return client
+
+    return create
+
+
+def allowed(client, *commands):
+    """Returns the commands that the client may run."""
+    permitted = []
+    for line in commands:
+        with contextlib.suppress(NoPermissionError):
+            client.execute_command(*line.split())
+            permitted.append(line)
+    return permitted
+
+
+@pytest.mark.parametrize("protocol", [2, 3])
+@pytest.mark.parametrize("login", [{}, {"password": PASSWORD}, {"username": USER, "password": "secret-guess"}], ids=["none", "no-user", "wrong"])
+def test_wrong_login_is_refused(log_in, login, protocol):
+    with pytest.raises(AuthenticationError) as refused:
+        log_in(protocol=protocol, **login).xlen("s")
+    assert "secret-guess" not in str(refused.value) and PASSWORD not in str(refused.value)
+
+
+def test_connection_without_tls_is_refused(cluster):
+    with contextlib.closing(Raw(PORT)) as wire, pytest.raises((ConnectionError, AssertionError)):
+        wire.call("AUTH", USER, PASSWORD)
+
+
+def test_certificate_and_token_are_logins(cluster, log_in, key):
+    assert log_in(ssl_certfile=cluster.certs / f"users/{USER}/client.pem").xadd(key, {"a": 1})
+    assert log_in(password=cluster.issuer.token(USER, "valid")).xlen(key) == 1
+
+
+def test_each_command_needs_its_right(owner, user):
+    owner.xgroup_create("shop:orders", "g", 0, mkstream=True)
+    owner.setex("shop:seen", 600, 1)
+    topic, group = "--topic shop_._*", "--group shop_._orders.g"
+    describes = ["XLEN shop:orders"]
+    reads = ["XRANGE shop:orders - +", "XREAD STREAMS shop:orders 0", "XINFO STREAM shop:orders"]
+    consumes = ["XREADGROUP GROUP g c STREAMS shop:orders >", "XACK shop:orders g 1-1", "XPENDING shop:orders g"]
+    writes, creates = ["XADD shop:orders * a 1"], ["XADD shop:new * a 1"]
+    trims = ["XTRIM shop:orders MAXLEN 9", "XDEL shop:orders 1-1"]
+    gets, sets = ["GET shop:seen", "MGET shop:seen"], ["SETEX shop:other 60 1", "DEL shop:other"]
+    others = ["XADD shop:orders MAXLEN 9 * a 1", "XGROUP DESTROY shop:orders g", "SET shop:seen 1 EX 60 GET"]
+    commands = describes + reads + consumes + writes + creates + trims + gets + sets + others
+    for rights, expected in [
+        ([], []),
+        ([f"--read {topic}"], describes + reads),
+        ([f"--read {topic} {group}"], describes + reads + consumes),
+        ([f"--write {topic}"], describes + writes),
+        ([f"--write --create {topic}"], describes + writes + creates),
+        ([f"--delete {topic}"], describes + trims),
+        (["--read --topic key:shop:*"], gets),
+        (["--write --topic key:shop:*"], sets),
+    ]:
+        assert allowed(user(*rights), *commands) == expected, rights
+
+
+def test_lists_omit_what_the_user_may_not_describe(owner, user):
+    owner.xgroup_create("listed", "hidden", 0, mkstream=True)
+    owner.xadd("unlisted", {"a": 1})
+    owner.setex("unlisted:value", 60, 1)
+    client = user("--read --topic listed")
+    assert (client.keys(), client.xinfo_groups("listed")) == ([b"listed"], [])
+
+
+def test_revoked_right_applies_to_an_open_connection(cluster, user):
+    right = ["--write", "--create", "--topic", "revoked"]
+    client = user(" ".join(right))
+    client.xadd("revoked", {"a": 1})
+    output(cluster.quipu("acl", "remove", client.name, *right))
+    assert allowed(client, "XADD revoked * a 1") == []
+
+
+def test_quota_slows_a_producer(cluster, log_in, key):
+    output(cluster.quipu("quota", "set", "slow", "--produce", "100kB"))
+    client, started = log_in(username=USER, password=PASSWORD, client_name="slow"), time.monotonic()
+    for _ in range(5):
+        client.xadd(key, {"a": "x" * 100_000})
+    assert time.monotonic() - started > 1
