@@ -1,4 +1,4 @@
-# The application of test_jobs.py. Usage: jobs.rb enqueue|work
+# The application of test_jobs.py. Usage: jobs.rb enqueue|each-line|retry|work
 require "active_job"
 require "quipu_adapter"
 
@@ -11,14 +11,17 @@ class Report < ActiveJob::Base
 
   def perform(name)
     puts "#{name} #{Time.now.to_f}"
+    raise Exception, "fatal" if name == "fatal"
     raise "failed" if name == "broken" || (name == "flaky" && executions < 3)
   end
 end
 
-if ARGV.first == "work"
-  ActiveJob::Base.queue_adapter.work("default")
+case ARGV.first
+when "work" then ActiveJob::Base.queue_adapter.work("default", threads: 1)
+when "retry" then ActiveJob::Base.queue_adapter.retry_dead("default")
+when "each-line" then $stdin.each_line { |line| warn "enqueued" if Report.perform_later(line) }
 else
-  %w[now flaky broken].each { |name| Report.perform_later(name) }
+  %w[fatal now flaky broken].each { |name| Report.perform_later(name) }
   Report.set(wait: 3).perform_later("in")
   Report.set(wait_until: Time.now + 4).perform_later("at")
   Report.set(wait: 90 * 86_400).perform_later("in three months")

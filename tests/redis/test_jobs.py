@@ -21,6 +21,7 @@ pytestmark = pytest.mark.timeout(240)
 AMQP_PORT = free_port()
 URL = f"amqp://127.0.0.1:{AMQP_PORT}"
 TIMEOUT = 90
+RAILS = ["ruby", "-I", ROOT / "deploy/rails", servers.HERE / "jobs.rb"]
 
 
 @pytest.fixture(scope="module")
@@ -47,19 +48,36 @@ def test_celery_stores_results_and_runs_chords(server, tmp_path):
 
 
 def test_rails_jobs_run_now_later_and_again(server, tmp_path):
-    program, log = ["ruby", "-I", ROOT / "deploy/rails", servers.HERE / "jobs.rb"], tmp_path / "log"
+    log = tmp_path / "log"
     env, started = {**os.environ, "RABBITMQ_URL": URL}, time.time()
-    subprocess.run([*program, "enqueue"], env=env, check=True, timeout=TIMEOUT)
+    subprocess.run([*RAILS, "enqueue"], env=env, check=True, timeout=TIMEOUT)
 
     def dead_letters():
         return json.loads(servers.command(server, "queue", "describe", "default.dead", "--json"))["waiting"]
 
-    with log.open("w") as output, running([*program, "work"], env=env, stdout=output) as worker:
-        eventually(lambda: len(log.read_text().splitlines()) == 9 and dead_letters() == 1, f"see {log}", TIMEOUT)
+    with log.open("w") as output, running([*RAILS, "work"], env=env, stdout=output) as worker:
+        eventually(lambda: len(log.read_text().splitlines()) == 10 and dead_letters() == 2, f"see {log}", TIMEOUT)
+        subprocess.run([*RAILS, "retry"], env=env, check=True, timeout=TIMEOUT)
+        eventually(lambda: len(log.read_text().splitlines()) == 12 and dead_letters() == 2, f"see {log}", TIMEOUT)
         worker.send_signal(signal.SIGTERM)
         assert worker.wait(TIMEOUT) == 0
     runs = [line.split() for line in log.read_text().splitlines()]
-    assert sorted(name for name, _ in runs) == ["at"] + ["broken"] * 3 + ["flaky"] * 3 + ["in", "now"]
+    assert sorted(name for name, _ in runs) == ["at"] + ["broken"] * 4 + ["fatal"] * 2 + ["flaky"] * 3 + ["in", "now"]
     times = {name: float(at) - started for name, at in runs}
     assert times["in"] >= 3 and times["at"] >= 4 and times["flaky"] >= 2
     assert json.loads(servers.command(server, "queue", "describe", "default", "--json"))["locked"] == 0
+
+
+def test_rails_enqueues_after_a_restart_of_the_broker(tmp_path):
+    port = free_port()
+    node = servers.brokers.Node(os.environ["QUIPU"], tmp_path, arguments=("dev", *servers.brokers.flags(port)))
+    env = {**os.environ, "RABBITMQ_URL": f"amqp://127.0.0.1:{port}"}
+    with running([*RAILS, "each-line"], env=env, stdin=subprocess.PIPE, stderr=subprocess.PIPE, text=True) as program:
+        for count in (2, 4):
+            node.spawn()
+            node.wait()
+            for _ in range(2):
+                print("job", file=program.stdin, flush=True)
+                assert program.stderr.readline() == "enqueued\n", program.stderr.read()
+            assert json.loads(servers.command(node, "queue", "describe", "default", "--json"))["waiting"] == count
+            node.kill()

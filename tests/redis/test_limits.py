@@ -230,3 +230,59 @@ def test_development_node_starts_without_the_ports_that_are_in_use(tmp_path):
         stack.callback(node.close)
         log = eventually(lambda: "Try" in (text := (tmp_path / "log").read_text()) and text, "the node does not start", 60)
     assert re.findall(r"(\w+) +off, because port (\d+) is in use", log) == [("SQS", "9324"), ("AMQP", "5672"), ("Redis", "6379")]
+
+
+def test_time_cannot_select_the_entries_of_a_topic_without_times(server, wire):
+    command(server, "topic", "create", "timeless", "--partitions", "1", "--config", "redis.stream.enable=true")
+    wire.call("XADD", "timeless", "*", "a", 1)
+    for words in [("XTRIM", "timeless", "MINID", 5000), ("XADD", "timeless", "MINID", 5000, "*", "a", 1), ("XRANGE", "timeless", 5000, "+")]:
+        assert "LogAppendTime" in refusal(wire.call(*words))
+    assert wire.call("XLEN", "timeless") == 1
+
+
+def test_stream_gets_no_further_partition(server, wire, key):
+    wire.call("XADD", key, "*", "a", 1)
+    with pytest.raises(AssertionError, match="is a Redis stream"):
+        command(server, "topic", "alter", topic_of(key), "--partitions", "2")
+
+
+def test_escapes_do_not_make_an_entry_too_large(wire, key):
+    fields = [b"a", b'"' * 1_000_000]
+    added = wire.call("XADD", key, "*", *fields)
+    assert wire.call("XRANGE", key, "-", "+") == [[added, fields]]
+
+
+def test_transaction_does_not_acknowledge_after_a_refused_entry(wire, key):
+    added = wire.call("XADD", key, "*", "a", 1)
+    wire.pipeline([("XGROUP", "CREATE", key, "g", 0), ("XREADGROUP", "GROUP", "g", "c", "STREAMS", key, ">")])
+    replies = wire.pipeline([("MULTI",), ("XADD", f"{key}:out", "*", "a", b"x" * 2_000_000), ("XACK", key, "g", added), ("EXEC",)])[-1]
+    assert "max.message.bytes" in refusal(replies[0]) and "not run" in refusal(replies[1])
+    assert wire.call("XPENDING", key, "g")[0] == 1
+
+
+def test_read_of_many_streams_has_one_limit(wire, key):
+    wire.call("XADD", key, "*", "a", b"x" * 1_000_000)
+    assert 1 <= len(wire.call("XREAD", "STREAMS", *[key] * 1000, *[0] * 1000)) <= 16
+
+
+def test_full_disk_refuses_writes_and_serves_reads_and_trims(tmp_path, connect):
+    """The node has its own mount namespace, which needs root or user namespaces."""
+    port, script = free_port(), tmp_path / "small-disk"
+    mount = f'mount -t tmpfs -o size=400m tmpfs {tmp_path}/data && exec {os.environ["QUIPU"]} "$@"'
+    script.write_text(f"#!/bin/sh\nexec unshare --mount {'--map-root-user' * (os.geteuid() > 0)} sh -c '{mount}' sh \"$@\"\n")
+    script.chmod(0o755)
+    (tmp_path / "data").mkdir()
+    node = Node(script, tmp_path, arguments=("dev", *servers.flags(port)))
+    node.spawn()
+    with contextlib.closing(node):
+        node.wait()
+        wire, add, stored = connect(port), ("XADD", "s", "*", "a", b"\xff" * 500_000), 0
+        assert wire.pipeline([("XGROUP", "CREATE", "s", "g", 0, "MKSTREAM"), ("SETEX", "kept", 600, 1)]) == ["+OK"] * 2
+        while not isinstance(reply := wire.call(*add), Error):
+            stored += 1
+        assert reply.text.startswith("OOM")
+        for write in [("SETEX", "value", 600, b"x" * 10**6), ("XGROUP", "CREATECONSUMER", "s", "g", "{:0255}")]:
+            attempts = (wire.call(*(it.format(number) if isinstance(it, str) else it for it in write)) for number in range(10**5))
+            assert next(it for it in attempts if isinstance(it, Error)).text.startswith("OOM")
+        assert wire.pipeline([("XLEN", "s"), ("GET", "kept"), ("XTRIM", "s", "MAXLEN", 1), ("XLEN", "s")]) == [stored, b"1", stored - 1, 1]
+        eventually(lambda: not isinstance(wire.call(*add), Error), "the trim frees no space", 60)

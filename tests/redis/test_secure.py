@@ -126,3 +126,9 @@ def test_quota_slows_a_producer(cluster, log_in, key):
     for _ in range(5):
         client.xadd(key, {"a": "x" * 100_000})
     assert time.monotonic() - started > 1
+
+
+def test_missing_stream_needs_no_right_on_values(user):
+    client = user("--all --topic own_._*")
+    assert (client.exists("own:a"), client.type("own:a"), client.delete("own:a")) == (0, b"none", 0)
+    assert allowed(client, "GET own:a", "EXISTS other:a") == []

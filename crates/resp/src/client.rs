@@ -21,7 +21,9 @@ use crate::wire::Protocol;
 
 /// The size of a reply that needs no memory from the node's budget.
 pub(crate) const FREE_BYTES: usize = 64 << 10;
-const PAGE_BYTES: u64 = 4 << 20;
+pub(crate) const PAGE_BYTES: u64 = 4 << 20;
+/// The room in a page for each entry that a client asks for.
+const ENTRY_BYTES: u64 = 512 << 10;
 
 /// The blocked consumers of a group wait here in turn, so that an entry wakes one of them.
 pub(crate) type Turns = tokio::sync::Mutex<()>;
@@ -113,9 +115,10 @@ impl<'a> Context<'a> {
     /// small if the node has no memory for a large one.
     pub(crate) fn page(self, count: u64) -> (PageSize, Option<MemoryPermit>) {
         let count = if count == 0 { u64::MAX } else { count };
-        let wanted = count.saturating_mul(FREE_BYTES as u64).min(PAGE_BYTES);
+        let wanted = count.saturating_mul(ENTRY_BYTES).min(PAGE_BYTES);
+        // Few replies fill their page, and the connection reserves the rest before it reads on.
         let permit = (count > 1)
-            .then(|| self.user.reserve(wanted as usize))
+            .then(|| self.user.reserve(wanted as usize / 4))
             .flatten();
         let bytes = permit.as_ref().map_or(FREE_BYTES as u64, |_| wanted);
         (PageSize { count, bytes }, permit)

@@ -4,6 +4,7 @@ use quipu_broker::{BrokerError, Outcome, Reason, api::redis::StreamError};
 
 use crate::wire::Value;
 
+const INDEFINITE: &str = "ERR the command may have taken effect:";
 const MAX_SHOWN_BYTES: usize = 128;
 
 pub(crate) type Reply = Result<Value, Error>;
@@ -22,6 +23,10 @@ impl Error {
         Self(format!("ERR {text}"))
     }
 
+    pub(crate) fn is_indefinite(&self) -> bool {
+        self.0.starts_with(INDEFINITE)
+    }
+
     pub(crate) fn syntax() -> Self {
         Self::new("syntax error")
     }
@@ -38,7 +43,7 @@ impl Error {
 impl From<BrokerError> for Error {
     fn from(error: BrokerError) -> Self {
         let code = match error.reason {
-            _ if error.outcome == Outcome::Indefinite => "ERR the command may have taken effect:",
+            _ if error.outcome == Outcome::Indefinite => INDEFINITE,
             Reason::Unauthenticated => "NOAUTH",
             Reason::TopicForbidden | Reason::GroupForbidden | Reason::ClusterForbidden => "NOPERM",
             Reason::GroupLimit | Reason::DiskFull | Reason::QueueFull => "OOM",

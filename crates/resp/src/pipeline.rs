@@ -21,6 +21,8 @@ const MAX_TRANSACTION_BYTES: usize = 32 << 20;
 const MAX_SETTLEMENTS: usize = 512;
 const MAX_KEY_COMMANDS: usize = 64;
 
+const ABANDONED: &str = "not run, because an earlier XADD or SET of the transaction has failed";
+
 #[derive(Debug, Default)]
 struct Transaction {
     commands: Vec<Command>,
@@ -57,6 +59,15 @@ fn run_length(commands: &[Command]) -> usize {
         _ => 1,
     };
     length.max(1)
+}
+
+/// Returns whether a write has failed where Redis might have stored it. An `XACK` after it would
+/// lose the message.
+fn is_refused_write((command, reply): (&Command, &Reply)) -> bool {
+    reply
+        .as_ref()
+        .is_err_and(|it| !it.0.starts_with("WRONGTYPE"))
+        && matches!(command.spec.name, "xadd" | "set" | "setex" | "psetex")
 }
 
 impl Pipeline {
@@ -107,7 +118,7 @@ impl Pipeline {
                     self.waiting.push(command)
                 }
                 command => {
-                    self.run_waiting(true).await;
+                    self.run_waiting(false).await;
                     Box::pin(self.control(command)).await;
                     if self.client.is_leaving {
                         return;
@@ -115,7 +126,7 @@ impl Pipeline {
                 }
             }
         }
-        self.run_waiting(true).await;
+        self.run_waiting(false).await;
     }
 
     async fn control(&mut self, command: Result<Command, Error>) {
@@ -147,7 +158,7 @@ impl Pipeline {
                 (Kind::Exec, Some(open)) => {
                     self.reply(Ok(Value::array_start(open.commands.len())));
                     self.waiting = open.commands;
-                    self.run_waiting(false).await;
+                    self.run_waiting(true).await;
                     self.waiting = Vec::new();
                     return;
                 }
@@ -162,13 +173,15 @@ impl Pipeline {
         self.socket.limit_output(self.client.user.as_ref()).await;
     }
 
-    async fn run_waiting(&mut self, may_block: bool) {
+    async fn run_waiting(&mut self, is_transaction: bool) {
         let (mut commands, mut done) = (std::mem::take(&mut self.waiting), 0);
+        let mut is_abandoned = false;
         while done < commands.len() {
             let run = &commands[done..][..run_length(&commands[done..])];
             done += run.len();
             let replies = match &self.client.user {
                 None => run.iter().map(|_| Err(Error::unauthenticated())).collect(),
+                Some(_) if is_abandoned => vec![Err(Error::new(ABANDONED)); run.len()],
                 Some(_) if run[0].spec.kind == Kind::Server => {
                     vec![commands::server::perform(&mut self.client, &run[0])]
                 }
@@ -176,11 +189,12 @@ impl Pipeline {
                     let context = Context {
                         client: &self.client,
                         user,
-                        may_block,
+                        may_block: !is_transaction,
                     };
                     self.socket.beside(pin!(perform_run(context, run))).await
                 }
             };
+            is_abandoned |= is_transaction && run.iter().zip(&replies).any(is_refused_write);
             replies.into_iter().for_each(|it| self.reply(it));
             self.socket.limit_output(self.client.user.as_ref()).await;
         }

@@ -101,6 +101,17 @@ pub(crate) fn find(name: &[u8]) -> Option<&'static Spec> {
     COMMANDS.iter().find(|it| it.name.as_bytes() == name.get())
 }
 
+fn advice(unknown: &[u8]) -> &'static str {
+    match Keyword::of(unknown).get() {
+        b"setnx" => "use SET with NX and EX",
+        b"flushdb" | b"flushall" => "remove the keys with SCAN and DEL",
+        b"subscribe" | b"publish" | b"brpop" | b"lpush" => {
+            "docs/migrating.md has the paths for Celery and Sidekiq"
+        }
+        _ => "COMMAND LIST names its commands",
+    }
+}
+
 /// A request with a known name and the right number of words.
 #[derive(Debug)]
 pub(crate) struct Command {
@@ -111,10 +122,8 @@ pub(crate) struct Command {
 impl Command {
     pub(crate) fn new(request: Request) -> Result<Self, Error> {
         let spec = find(request.word(0)).ok_or_else(|| {
-            Error::new(format!(
-                "unknown command '{}': Quipu serves streams and keys with an expiry, and is not a cache; COMMAND LIST names its commands",
-                shown(request.word(0))
-            ))
+            let name = request.word(0);
+            Error::new(format!("unknown command '{}': Quipu serves streams and keys with an expiry, and is not a cache; {}", shown(name), advice(name)))
         })?;
         check_arity(spec.name, spec.arity, &request).map(|()| Self { spec, request })
     }

@@ -1,7 +1,8 @@
 //! Converts between the fields of an entry and a record.
 //!
 //! The value of the record is a JSON object, so that analytics can use it. If a field is binary or
-//! repeated, the value is an array of RESP. The header `quipu-fields` names the encoding.
+//! repeated, or escapes would make the record too large, the value is an array of RESP. The header
+//! `quipu-fields` names the encoding.
 
 use std::{borrow::Cow, fmt, io::Write};
 
@@ -42,7 +43,11 @@ impl NewEntries {
         let start = self.values.len();
         let size = fields.clone().map(|it| it.len() + 3).sum::<usize>();
         self.values.reserve(size + 1);
-        let encoding = write_json(&mut self.values, fields.clone()).unwrap_or_else(|| {
+        let json = write_json(&mut self.values, fields.clone());
+        // Escapes must not make an entry too large.
+        let is_inflated = size < max_bytes
+            && self.values.len() - start + BatchHeader::LEN + RECORD_BYTES > max_bytes;
+        let encoding = json.filter(|_| !is_inflated).unwrap_or_else(|| {
             self.values.truncate(start);
             write_resp(&mut self.values, fields)
         });

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
-use quipu_metadata::BrokerError;
+use quipu_metadata::{BrokerError, Outcome};
 use quipu_proto::{
     internal::v1::{EntryId, StreamPosition},
     peer::v1::{
@@ -34,10 +34,16 @@ impl Led {
         reader: Reader,
         action: Action,
     ) -> Result<StreamReply, BrokerError> {
+        if !matches!(
+            action,
+            Action::Wait(_) | Action::Describe(_) | Action::ListPending(_)
+        ) {
+            self.check_space()?;
+        }
         match action {
             Action::ReadNew(read) => self.read_new(reader, read).await,
             Action::Acknowledge(it) => {
-                let finishing = self.call(move |ledger, _, effects| {
+                let finishing = self.answer(move |ledger, _, effects| {
                     ledger.acknowledge(&reader.group, it.ids, effects)
                 });
                 finishing.await?.map(counted)
@@ -57,7 +63,7 @@ impl Led {
         };
         let has_fields =
             !matches!(action, Action::ClaimIdle(it) if it.terms.is_some_and(|it| it.is_ids_only));
-        let performing = self.call(move |ledger, now_ms, effects| {
+        let performing = self.answer(move |ledger, now_ms, effects| {
             let (name, mut reply, mut ids) = (&reader.group, StreamReply::default(), Vec::new());
             match action {
                 Action::Create(_) => {
@@ -207,7 +213,7 @@ impl Led {
         }
         claim.ids = wanted.ids;
         let claiming = self
-            .call(move |it, now_ms, effects| it.claim(&reader, (claim, terms), now_ms, effects));
+            .answer(move |it, now_ms, effects| it.claim(&reader, (claim, terms), now_ms, effects));
         let ids = claiming.await??.ids;
         self.entries(ids, !terms.is_ids_only)
             .await
@@ -226,12 +232,19 @@ impl Led {
             };
             return Ok(ids.into_iter().map(bare).collect());
         }
-        let (extent, mut cursor) = (self.peek(|it| it.extent()).await?, Cursor::default());
-        let mut entries = Vec::new();
-        for id in ids {
-            entries.push(cursor.entry((&self.log, &extent), id).await?);
-            tokio::task::consume_budget().await;
-        }
-        Ok(entries)
+        let reading = async {
+            let (extent, mut cursor) = (self.peek(|it| it.extent()).await?, Cursor::default());
+            let mut entries = Vec::new();
+            for id in ids {
+                entries.push(cursor.entry((&self.log, &extent), id).await?);
+                tokio::task::consume_budget().await;
+            }
+            Ok(entries)
+        };
+        // The claim is stored.
+        reading.await.map_err(|error: BrokerError| BrokerError {
+            outcome: Outcome::Indefinite,
+            ..error
+        })
     }
 }

@@ -150,7 +150,15 @@ impl KeyStore {
                 }
             }
             (Some(Action::Set(set)), [key]) => {
-                reply.keys.push(self.describe(key, set.returns_value, now));
+                let is_repeated = self.get(key, now).is_some_and(|it| it.token == token);
+                reply.keys.push(match set.if_exists {
+                    Some(false) if is_repeated => KeyItem::default(),
+                    _ if is_repeated && set.returns_value => {
+                        let message = "a failover has lost the previous value of the key";
+                        return Err(BrokerError::indefinite(Reason::Internal, message));
+                    }
+                    _ => self.describe(key, set.returns_value, now),
+                });
                 reply.count = self.set(key, (set, token), now, effects)?.into();
             }
             (Some(Action::Expire(expire)), [key]) => {
@@ -358,15 +366,15 @@ mod tests {
                 is_absolute: false,
             }),
             if_exists: Some(false),
-            returns_value: false,
+            returns_value: true,
         };
         let call = KeyCall {
             keys: vec![key.to_owned().into()],
             action: Some(Action::Set(set)),
         };
-        store
-            .perform((call, token), at(0, true), effects)
-            .map(|it| it.count)
+        let reply = store.perform((call, token), at(0, true), effects)?;
+        assert_eq!(reply.keys[0].ttl_ms.is_none(), reply.count == 1);
+        Ok(reply.count)
     }
 
     #[test]

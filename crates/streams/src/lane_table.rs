@@ -10,7 +10,12 @@ use quipu_metadata::BrokerError;
 use quipu_model::{TopicId, batch::BatchBuilder};
 use quipu_node::ProducerEpochs;
 use quipu_proto::internal::v1::EntryId;
-use tokio::sync::{Notify, oneshot};
+use tokio::{
+    sync::{Notify, oneshot},
+    time::Instant,
+};
+
+pub(crate) type Request = (u32, oneshot::Sender<Result<EntryId, BrokerError>>);
 
 #[derive(Debug, Default)]
 pub(crate) struct Lanes {
@@ -27,6 +32,7 @@ pub(crate) struct Lane {
 #[derive(Debug)]
 pub(crate) struct OpenBatch {
     pub(crate) builder: BatchBuilder,
+    pub(crate) opened: Instant,
     /// Each request, with the index of its first entry.
-    pub(crate) requests: Vec<(u32, oneshot::Sender<Result<EntryId, BrokerError>>)>,
+    pub(crate) requests: Vec<Request>,
 }

@@ -3,8 +3,9 @@
 //! Each stream has a *lane*: an idempotent producer with one batch in flight. The entries of all
 //! connections share its batches, and a failover does not duplicate them.
 
-use std::{sync::Arc, time::Duration};
+use std::{pin::pin, sync::Arc, time::Duration};
 
+use futures::{future::maybe_done, poll};
 use quipu_metadata::{BrokerError, Outcome, Reason, Topic};
 use quipu_model::{
     TopicId,
@@ -12,11 +13,15 @@ use quipu_model::{
 };
 use quipu_node::Sequenced;
 use quipu_proto::{internal::v1::EntryId, peer::v1::stream_call::Operation};
-use tokio::{sync::oneshot, time::timeout};
+use tokio::{
+    sync::oneshot,
+    time::{Instant, timeout},
+};
 
 use crate::{
     fields::NewEntries,
-    lane_table::{Lane, OpenBatch},
+    lane_table::{Lane, OpenBatch, Request},
+    route::TIMEOUT,
     streams::Streams,
 };
 
@@ -24,6 +29,20 @@ use crate::{
 const SHARED_BATCH_BYTES: usize = 256 << 10;
 const FIRST_BATCH_BYTES: usize = 8 << 10;
 const IDLE_TIMEOUT: Duration = Duration::from_secs(60);
+
+fn answer(ended: Option<(Vec<Request>, Result<EntryId, BrokerError>)>) {
+    let Some((requests, first)) = ended else {
+        return;
+    };
+    for (index, request) in requests {
+        let own = |id: EntryId| EntryId {
+            sequence: id.sequence + u64::from(index),
+            ..id
+        };
+        // The client may have gone away.
+        drop(request.send(first.clone().map(own)));
+    }
+}
 
 impl Streams {
     /// Enqueues entries at once. The future returns the id of the first one when a majority has
@@ -54,6 +73,7 @@ impl Streams {
             OpenBatch {
                 builder: BatchBuilder::with_capacity(Compression::None, bytes),
                 requests: Vec::new(),
+                opened: Instant::now(),
             }
         });
         batch.requests.push((batch.builder.len_records(), sender));
@@ -89,9 +109,15 @@ impl Streams {
     }
 
     async fn run_lane(&self, topic: TopicId, lane: &Lane) {
-        let mut producer = None;
+        let (mut producer, mut ended) = (None, None);
         loop {
-            let Some(OpenBatch { builder, requests }) = lane.waiting.lock().pop_front() else {
+            let Some(OpenBatch {
+                builder,
+                opened,
+                requests,
+            }) = lane.waiting.lock().pop_front()
+            else {
+                answer(ended.take());
                 if timeout(IDLE_TIMEOUT, lane.has_batch.notified())
                     .await
                     .is_err()
@@ -104,15 +130,16 @@ impl Streams {
                 }
                 continue;
             };
-            let first = self.store(topic, builder, &mut producer).await;
-            for (index, request) in requests {
-                let sequence = |id: EntryId| id.sequence + u64::from(index);
-                // The client may have gone away.
-                drop(request.send(first.clone().map(|id| EntryId {
-                    sequence: sequence(id),
-                    ..id
-                })));
-            }
+            let mut storing = pin!(maybe_done(self.store(
+                topic,
+                (builder, opened),
+                &mut producer
+            )));
+            // The batch starts before the connections wake, so its sync runs beside their replies.
+            let _ = poll!(&mut storing);
+            answer(ended.take());
+            storing.as_mut().await;
+            ended = storing.take_output().map(|first| (requests, first));
         }
     }
 
@@ -120,9 +147,14 @@ impl Streams {
     async fn store(
         &self,
         topic: TopicId,
-        mut builder: BatchBuilder,
+        (mut builder, opened): (BatchBuilder, Instant),
         producer: &mut Option<Sequenced>,
     ) -> Result<EntryId, BrokerError> {
+        if opened.elapsed() >= TIMEOUT {
+            let message =
+                "the stream has not stored the earlier entries in 15 seconds: retry later";
+            return Err(BrokerError::new(Reason::Overloaded, message));
+        }
         let (count, mut is_new) = (builder.len_records(), producer.is_none());
         let mut current = match producer.take() {
             Some(known) => known,

@@ -1,10 +1,10 @@
 //! A stream that this node leads.
 
-use std::sync::Arc;
+use std::{sync::Arc, time::Duration};
 
 use quipu_coordinator::RecoveredEnd;
 use quipu_metadata::{BrokerError, Reason, Topic, stream_state_key};
-use quipu_model::{Offset, PartitionId, TimestampMs, TimestampType, TopicId};
+use quipu_model::{LeaderEpoch, Offset, PartitionId, TimestampMs, TimestampType, TopicId};
 use quipu_proto::{
     internal::v1::EntryId,
     peer::v1::{CreateStreamState, change_request::Change},
@@ -17,12 +17,15 @@ use crate::{
     streams::{StreamState, Streams, partition_of},
 };
 
+const CONFIRMATION_TIMEOUT: Duration = Duration::from_secs(1);
+
 #[derive(Debug)]
 pub(crate) struct Led {
     pub(crate) topic: Arc<Topic>,
     pub(crate) log: Log,
     pub(crate) state: Arc<StreamState>,
     recovered: Option<RecoveredEnd>,
+    epoch: LeaderEpoch,
 }
 
 impl Streams {
@@ -61,6 +64,7 @@ impl Streams {
             },
             recovered: image.assignment(key).and_then(|it| it.recovered_end),
             topic: Arc::clone(topic),
+            epoch: leadership.epoch,
             state,
         };
         if *led.state.ordered_in.lock() != Some(leadership.epoch) {
@@ -82,6 +86,36 @@ impl Led {
             ledger.follow_log(start, recovered, effects);
             event(ledger, now.wall.get(), effects)
         })
+    }
+
+    /// Like [`Led::call`], for an event whose result reaches a client even if it writes nothing.
+    pub(crate) async fn answer<T: Send + 'static>(
+        &self,
+        event: impl FnOnce(&mut Ledger, i64, &mut Effects) -> T + Send + 'static,
+    ) -> Result<T, BrokerError> {
+        let (start, recovered) = (self.log.start(), self.recovered);
+        let calling = self
+            .state
+            .ledger
+            .handle
+            .call_confirmed(move |ledger, now, effects| {
+                ledger.follow_log(start, recovered, effects);
+                event(ledger, now.wall.get(), effects)
+            });
+        calling.await
+    }
+
+    /// A deposed leader does not know the newest entries.
+    pub(crate) async fn confirm_log(&self) -> Result<(), BrokerError> {
+        Ok(self
+            .log
+            .partition
+            .confirm_leadership(self.epoch, CONFIRMATION_TIMEOUT)
+            .await?)
+    }
+
+    pub(crate) fn check_space(&self) -> Result<(), BrokerError> {
+        self.state.ledger.handle.check_space()
     }
 
     /// Reads state that may not be stored yet.
@@ -126,7 +160,7 @@ impl Led {
         if start <= self.log.start() {
             return Ok(());
         }
-        if start >= self.log.end() {
+        if start >= self.log.end() && self.check_space().is_ok() {
             let ms = self.last_id(start).await?.ms;
             self.call(move |it, _, effects| it.keep_last_time(ms, effects))
                 .await?;

@@ -9,7 +9,12 @@ mod summaries;
 #[cfg(test)]
 mod tests;
 
-use std::{collections::BTreeMap, ops::Bound, sync::Arc, time::Duration};
+use std::{
+    collections::{BTreeMap, VecDeque},
+    ops::{Bound, Range},
+    sync::Arc,
+    time::Duration,
+};
 
 use bytes::Bytes;
 use prost::Message;
@@ -36,6 +41,7 @@ use crate::{
 /// The limit for ranges of deleted entries with other entries between them.
 const MAX_GAPS: usize = 100_000;
 const GAP_BYTES: usize = 32;
+const RECENT_DELIVERIES: usize = 1024;
 
 pub(crate) type Effects = EffectsOf<Ledger>;
 
@@ -68,6 +74,15 @@ pub(crate) enum Kept {
     From(u64),
 }
 
+/// Removes old entries below `end`, at most `limit` of them.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Trim {
+    pub(crate) kept: Kept,
+    pub(crate) is_approximate: bool,
+    pub(crate) end: u64,
+    pub(crate) limit: u64,
+}
+
 #[derive(Debug)]
 pub(crate) struct Ledger {
     /// Its start can be behind that of the extent.
@@ -76,6 +91,9 @@ pub(crate) struct Ledger {
     extent: Arc<Extent>,
     groups: BTreeMap<Bytes, Group>,
     group_bytes: usize,
+    /// The tokens and the offsets of the last deliveries. The record of a consumer has only its own
+    /// last one, but several connections can use its name.
+    recent: VecDeque<(u64, Range<u64>)>,
     memory: Share,
     logged_bytes: usize,
 }
@@ -91,6 +109,7 @@ impl Ledger {
             extent: Arc::default(),
             groups: BTreeMap::new(),
             group_bytes: 0,
+            recent: VecDeque::new(),
             memory: Share::new(memory),
             logged_bytes: 0,
         }
@@ -135,6 +154,7 @@ impl Ledger {
                 self.group_bytes -= self.groups.remove(name).map_or(0, |it| it.bytes());
             }
             Change::RewoundTo(end) => {
+                self.recent.clear();
                 Arc::make_mut(&mut self.extent).rewind(*end);
                 self.groups.values_mut().for_each(|it| it.rewind(*end));
                 self.group_bytes = self.groups.values().map(Group::bytes).sum();
@@ -144,6 +164,11 @@ impl Ledger {
     }
 
     fn change_group(&mut self, change: &StreamGroupChange) {
+        if let Some(consumer) = change.position.and(change.consumer.as_ref()) {
+            self.recent.truncate(RECENT_DELIVERIES - 1);
+            self.recent
+                .push_front((consumer.token, consumer.first..consumer.end));
+        }
         let group = match self.groups.get_mut(&change.name) {
             Some(group) => {
                 self.group_bytes -= group.bytes();
@@ -183,23 +208,23 @@ impl Ledger {
         self.trim_extent(start);
     }
 
-    /// Removes old entries below `end`, at most `limit` of them. Returns their number.
-    pub(crate) fn trim(
-        &mut self,
-        (kept, is_approximate): (Kept, bool),
-        (end, limit): (u64, u64),
-        effects: &mut Effects,
-    ) -> u64 {
+    /// Returns the start after a trim, and the number of entries before it.
+    pub(crate) fn plan_trim(&self, trim: Trim) -> (u64, u64) {
         let extent = &self.extent;
-        let mut start = match kept {
-            Kept::Last(count) => extent.after(extent.count(0, end).saturating_sub(count)),
+        let mut start = match trim.kept {
+            Kept::Last(count) => extent.after(extent.count(0, trim.end).saturating_sub(count)),
             Kept::From(offset) => offset,
         };
-        start = start.min(extent.after(limit)).min(end);
-        if is_approximate && start < end {
+        start = start.min(extent.after(trim.limit)).min(trim.end);
+        if trim.is_approximate && start < trim.end {
             start -= start % TRIM_STEP;
         }
-        let removed = extent.count(0, start);
+        (start, extent.count(0, start))
+    }
+
+    /// Returns the number of removed entries.
+    pub(crate) fn trim(&mut self, trim: Trim, effects: &mut Effects) -> u64 {
+        let (start, removed) = self.plan_trim(trim);
         if removed > 0 {
             self.write(Change::Head(StreamHead { start, ..self.head }), effects);
         }

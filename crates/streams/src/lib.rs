@@ -27,6 +27,7 @@ pub use self::{
     fields::NewEntries,
     id::{IdExt, MAX_ID, TRIM_STEP},
     keys::{MAX_KEY_BYTES, MAX_VALUE_BYTES, scan_position},
+    log::no_times_error,
     names::{escape, key_of, topic_of},
     page::page_bytes,
     route::StreamsService,

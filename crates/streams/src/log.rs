@@ -23,6 +23,12 @@ pub(crate) fn time_of(header: &BatchHeader) -> u64 {
     }
 }
 
+/// All entries would seem older than any time.
+pub fn no_times_error() -> BrokerError {
+    let message = "the ids of this topic have no time, so a time cannot select entries: use an id of the stream, or set message.timestamp.type=LogAppendTime on the topic";
+    BrokerError::new(Reason::InvalidRequest, message)
+}
+
 impl Log {
     pub(crate) fn start(&self) -> u64 {
         self.partition.start_offset().get()
@@ -90,7 +96,8 @@ impl Log {
         let time = match i64::try_from(ms) {
             Ok(0) => return Ok(0),
             Ok(ms) if self.has_times => TimestampMs::new(ms),
-            _ => return Ok(end),
+            Ok(1) | Err(_) => return Ok(end),
+            Ok(_) => return Err(no_times_error()),
         };
         let found = self.partition.offset_for_timestamp(time).await?;
         Ok(found.map_or(end, |it| it.offset.get().min(end)))

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use quipu_metadata::{BrokerError, Reason};
-use quipu_model::PartitionId;
+use quipu_model::{Offset, PartitionId};
 use quipu_node::{Payload, Produce};
 use quipu_proto::{
     internal::v1::EntryId,
@@ -14,7 +14,14 @@ use quipu_proto::{
 };
 use quipu_replication::Acks;
 
-use crate::{cursor::Cursor, id::id_at, led::Led, ledger::Kept, page::Room, streams::Streams};
+use crate::{
+    cursor::Cursor,
+    id::id_at,
+    led::Led,
+    ledger::{Kept, Trim},
+    page::Room,
+    streams::Streams,
+};
 
 /// Both are below the time limit of a call to another node.
 const APPEND_TIMEOUT: Duration = Duration::from_secs(8);
@@ -62,12 +69,12 @@ impl Streams {
 impl Led {
     pub(crate) async fn length(&self) -> Result<StreamReply, BrokerError> {
         let log = self.log.clone();
-        self.call(move |it, _, _| counted(it.extent().count(0, log.end())))
+        self.answer(move |it, _, _| counted(it.extent().count(0, log.end())))
             .await
     }
 
     pub(crate) async fn range(&self, range: ReadRange) -> Result<StreamReply, BrokerError> {
-        let extent = self.call(|it, _, _| it.extent()).await?;
+        let extent = self.answer(|it, _, _| it.extent()).await?;
         let (log, mut room, mut cursor) = (&self.log, Room::of(range.page), Cursor::default());
         let end = log.end();
         let first = log
@@ -104,13 +111,26 @@ impl Led {
         } else {
             trim.limit
         };
-        let trimming = self.call(move |it, _, effects| {
-            it.trim((kept, trim.is_approximate), (end, limit), effects)
-        });
-        trimming.await.map(counted)
+        let trim = Trim {
+            kept,
+            is_approximate: trim.is_approximate,
+            end,
+            limit,
+        };
+        if self.check_space().is_ok() {
+            return self
+                .answer(move |it, _, effects| it.trim(trim, effects))
+                .await
+                .map(counted);
+        }
+        // The log takes a trim even on a full disk, and the ledger follows its start.
+        let (start, removed) = self.answer(move |it, _, _| it.plan_trim(trim)).await?;
+        self.log.partition.delete_before(Offset::new(start)).await?;
+        Ok(counted(removed))
     }
 
     pub(crate) async fn delete(&self, mut ids: Vec<EntryId>) -> Result<StreamReply, BrokerError> {
+        self.check_space()?;
         ids.sort_unstable();
         ids.dedup();
         let mut logged = Vec::new();
@@ -120,7 +140,7 @@ impl Led {
             }
             tokio::task::consume_budget().await;
         }
-        self.call(|it, _, effects| it.delete(logged, effects))
+        self.answer(|it, _, effects| it.delete(logged, effects))
             .await?
             .map(counted)
     }
@@ -131,7 +151,7 @@ impl Led {
     ) -> Result<StreamReply, BrokerError> {
         let end = self.log.end();
         let last_id = Some(self.last_id(end).await?);
-        let describing = self.call(move |it, now_ms, _| StreamReply {
+        let describing = self.answer(move |it, now_ms, _| StreamReply {
             stream: Some(StreamSummary {
                 last_id,
                 max_deleted: it.head().max_deleted,

@@ -29,6 +29,7 @@ pub(crate) async fn shorten_log<S: Rewritten>(
     if logged < MIN_LOG_BYTES + 2 * live {
         return Ok(());
     }
+    machine.check_space()?;
     let (start, mut after) = (*partition.high_watermark().borrow(), None);
     loop {
         after = machine

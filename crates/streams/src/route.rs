@@ -8,8 +8,8 @@ use prost::Message;
 use quipu_metadata::{BrokerError, Outcome, Reason};
 use quipu_model::{TopicConfig, TopicId};
 use quipu_proto::peer::v1::{
-    KeyCall, StreamCall, StreamReply, stream_call::Operation, streams_client::StreamsClient,
-    streams_server,
+    KeyCall, StreamCall, StreamReply, key_call::Action as KeyAction, stream_call::Operation,
+    streams_client::StreamsClient, streams_server,
 };
 use tokio::time::{Instant, sleep};
 use tonic::{Request, Response, Status};
@@ -21,7 +21,7 @@ use crate::{
 };
 
 /// The time for which an operation waits for a leader.
-const TIMEOUT: Duration = Duration::from_secs(15);
+pub(crate) const TIMEOUT: Duration = Duration::from_secs(15);
 const BACKOFF: (Duration, Duration) = (Duration::from_millis(2), Duration::from_millis(50));
 const MAX_REPLY_BYTES: usize = 2 * TopicConfig::MAX_MESSAGE_BYTES_LIMIT as usize;
 
@@ -116,6 +116,9 @@ impl Streams {
             return self.perform_on_keys(call, token).await;
         }
         let led = self.led(topic).await?;
+        if let Operation::Length(_) | Operation::Range(_) | Operation::Describe(_) = operation {
+            led.confirm_log().await?;
+        }
         let result = match operation {
             Operation::Append(batch) => Box::pin(self.append(&led, batch)).await,
             Operation::Length(_) => led.length().await,
@@ -153,6 +156,9 @@ impl Streams {
             )
         };
         let keys = self.keys.read().upgrade().ok_or_else(starting)?;
+        if !matches!(call.action, Some(KeyAction::Read(_) | KeyAction::Scan(_))) {
+            keys.handle.check_space()?;
+        }
         let performing = keys
             .handle
             .call_confirmed(move |it, now, effects| it.perform((call, token), now, effects));

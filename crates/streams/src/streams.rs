@@ -130,7 +130,8 @@ impl Streams {
         create: impl Fn() -> S + Send + Sync + 'static,
     ) -> Machine<S> {
         let changes = Arc::new(Changes::default());
-        let handle = Arc::new(CoordinatorHandle::new(Arc::clone(&changes) as _));
+        let handle =
+            Arc::new(CoordinatorHandle::new(Arc::clone(&changes) as _).reading_with_full_disk());
         let runtime = Runtime {
             node: self.node.id,
             topic,

@@ -40,6 +40,10 @@ impl Confirms {
         )
     }
 
+    pub(super) fn returned(&self) -> u64 {
+        self.returned
+    }
+
     pub(super) fn is_complete(&self) -> bool {
         self.open.is_empty()
     }

@@ -92,13 +92,16 @@ impl Channel {
     /// Sends the confirms that are due. Without confirms, only an error can show that a message is
     /// not stored.
     pub(super) fn send_confirms(&mut self) -> Result<()> {
+        let mut previous = self.confirms.returned();
         while let Some((number, result)) = self.confirms.next() {
+            // Bunny mishandles the flag after it has reconnected, and RabbitMQ sets it only if needed.
+            let is_multiple = number > std::mem::replace(&mut previous, number) + 1;
             if result.is_err() {
                 self.link.calls().metrics().refused.inc();
             }
             match (&self.mode, result) {
                 (Mode::Confirms, Ok(())) => {
-                    self.reply(true, Reply::ACK, |it| it.tag(number).flag(true))
+                    self.reply(true, Reply::ACK, |it| it.tag(number).flag(is_multiple))
                 }
                 (Mode::Confirms, Err(_)) => {
                     self.reply(true, Reply::NACK, |it| it.tag(number).flag(false))

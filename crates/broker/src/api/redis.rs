@@ -11,7 +11,7 @@ use bytes::Bytes;
 use futures::future::BoxFuture;
 use quipu_coordinator::group::GroupId;
 use quipu_metadata::{BrokerError, NewTopic, REDIS_LEVEL, Reason, Topic, Traffic};
-use quipu_model::{REDIS_STREAM, TopicName, acl::Operation as Right};
+use quipu_model::{REDIS_STREAM, TimestampType, TopicName, acl::Operation as Right};
 use quipu_proto::peer::v1::change_request::Change;
 pub use quipu_proto::{
     internal::v1::EntryId,
@@ -23,8 +23,8 @@ pub use quipu_proto::{
         stream_group_call::Action, trim_stream::Threshold,
     },
 };
-pub use quipu_streams::{IdExt, MAX_ID, NewEntries, TRIM_STEP};
-use quipu_streams::{escape, page_bytes, topic_of};
+pub use quipu_streams::{IdExt, MAX_ID, NewEntries, TRIM_STEP, page_bytes};
+use quipu_streams::{escape, no_times_error, topic_of};
 
 pub use super::redis_metrics::RedisMetrics;
 use super::{Resource, Services, Session};
@@ -62,6 +62,18 @@ impl Writable {
     pub fn max_bytes(&self) -> usize {
         self.0.config.max_message_bytes as usize
     }
+
+    /// Checks that an entry's trim can work, before the entry is stored.
+    ///
+    /// # Errors
+    /// Returns an error if the trim needs times that the topic does not have.
+    pub fn check(&self, trim: &TrimStream) -> Result<(), StreamError> {
+        let has_times = self.0.config.timestamp_type == TimestampType::LogAppendTime;
+        match trim.threshold {
+            Some(Threshold::MinId(id)) if id.ms > 0 && !has_times => Err(no_times_error().into()),
+            _ => Ok(()),
+        }
+    }
 }
 
 /// The requests of a session about streams and keys.
@@ -87,6 +99,22 @@ fn is_enabled(topic: &Topic) -> bool {
         .settings
         .get(REDIS_STREAM)
         .is_some_and(|it| it.trim().eq_ignore_ascii_case("true"))
+}
+
+/// Checks that a topic may get more partitions. That could not be undone.
+pub(super) fn check_may_widen(services: &Services, name: &str) -> Result<(), BrokerError> {
+    let topic = TopicName::new(name)
+        .ok()
+        .and_then(|it| services.node.metadata.image().topic(&it).cloned());
+    match topic.filter(|it| is_enabled(it) && it.assignments.len() == 1) {
+        None => Ok(()),
+        Some(_) => Err(BrokerError::new(
+            Reason::InvalidRequest,
+            format!(
+                "topic {name} is a Redis stream, whose clients cannot use more than one partition: reset {REDIS_STREAM} first if it has no such clients"
+            ),
+        )),
+    }
 }
 
 fn check_enabled(topic: &Topic) -> Result<(), StreamError> {
@@ -219,7 +247,13 @@ impl<'a> RedisCalls<'a> {
             .await;
         let storing = self.services().streams.add(&stream.0, &entries);
         drop(entries);
-        Ok(storing.await?)
+        storing.await.map_err(|error| match error.reason {
+            Reason::BatchTooLarge => invalid(format!(
+                "the entry exceeds the {} bytes that topic {} accepts: send a smaller one, or raise max.message.bytes",
+                stream.max_bytes(), stream.0.name
+            )),
+            _ => error.into(),
+        })
     }
 
     /// Performs an operation on a stream. With `creates`, a missing stream is created first.

@@ -10,7 +10,10 @@ use quipu_proto::peer::v1::{
     AddPartitions, AlterTopic, PartitionPlacement, change_request::Change,
 };
 
-use super::session::{Resource, Session};
+use super::{
+    redis::check_may_widen,
+    session::{Resource, Session},
+};
 
 /// The requests of a session about topics.
 #[derive(Clone, Copy, Debug)]
@@ -219,6 +222,7 @@ impl<'a> TopicCalls<'a> {
         let services = self
             .session
             .authorize(Operation::Alter, Resource::Topic(name))?;
+        check_may_widen(services, name)?;
         let placement = replicas.iter().map(|nodes| PartitionPlacement {
             replicas: nodes.iter().map(|node| node.get()).collect(),
         });
@@ -245,6 +249,7 @@ impl<'a> TopicCalls<'a> {
             let services = self
                 .session
                 .authorize(Operation::Alter, Resource::Topic(name))?;
+            check_may_widen(services, name)?;
             services
                 .node
                 .add_partitions(name, partitions, replicas, self.session.author())

@@ -15,7 +15,10 @@ use quipu_coordinator::{EffectsOf, Now, RequestId, StateMachine};
 use quipu_metadata::{BrokerError, Outcome, Reason};
 use quipu_model::LeaderEpoch;
 use quipu_replication::Partition;
-use tokio::sync::{mpsc, oneshot};
+use tokio::{
+    sync::{mpsc, oneshot},
+    time::Instant,
+};
 
 use super::writer::Completion;
 
@@ -67,6 +70,9 @@ pub struct CoordinatorHandle<S: StateMachine> {
     /// The callers that wait for a delayed reply.
     pending_replies: Mutex<HashMap<RequestId, ReplySender<S::Reply>>>,
     notifications: Arc<dyn NotificationHandler<S::Notification>>,
+    pub(super) reads_with_full_disk: bool,
+    /// The last write that a full disk has refused, with its time.
+    pub(super) refusal: Mutex<Option<(Instant, BrokerError)>>,
 }
 
 /// Removes a pending reply when the caller stops waiting.
@@ -92,6 +98,7 @@ impl<S: StateMachine> CoordinatorHandle<S> {
     pub(super) const MAX_QUEUED_EVENTS: usize = 4096;
     /// The time limit for a quorum to confirm the leadership of this node before a read.
     const CONFIRMATION_TIMEOUT: Duration = Duration::from_secs(1);
+    const REFUSAL_LIFETIME: Duration = Duration::from_secs(2);
 
     pub fn new(notifications: Arc<dyn NotificationHandler<S::Notification>>) -> Self {
         Self {
@@ -99,6 +106,29 @@ impl<S: StateMachine> CoordinatorHandle<S> {
             next_request_id: AtomicU64::new(0),
             pending_replies: Mutex::default(),
             notifications,
+            reads_with_full_disk: false,
+            refusal: Mutex::default(),
+        }
+    }
+
+    /// Lets the coordinator serve again at once after a full disk has refused a write. Its state
+    /// machine must write only for callers, and they must use [`Self::check_space`].
+    #[must_use]
+    pub fn reading_with_full_disk(self) -> Self {
+        Self {
+            reads_with_full_disk: true,
+            ..self
+        }
+    }
+
+    /// Checks that a write is worth an attempt. Each failed one makes the state load again.
+    ///
+    /// # Errors
+    /// Returns the error of a write that a full disk has just refused.
+    pub fn check_space(&self) -> Result<(), BrokerError> {
+        match &*self.refusal.lock() {
+            Some((at, error)) if at.elapsed() < Self::REFUSAL_LIFETIME => Err(error.clone()),
+            _ => Ok(()),
         }
     }
 

@@ -12,7 +12,7 @@ use quipu_model::{
     batch::{BatchBuilder, Compression, split_batches},
 };
 use quipu_replication::{AppendError, Partition};
-use quipu_storage::{ReadError, io::Clock};
+use quipu_storage::{ReadError, ReserveError, io::Clock};
 use tokio::{
     sync::{mpsc, watch},
     time::Instant,
@@ -32,6 +32,9 @@ enum StopReason {
     Deposed,
     #[error(transparent)]
     Write(#[from] AppendError),
+    /// The state machine's write had no effect, and all earlier ones are committed.
+    #[error(transparent)]
+    DiskFull(BrokerError),
     #[error(transparent)]
     Read(#[from] ReadError),
     #[error("the record batches in {0} cannot be read: {1}")]
@@ -90,7 +93,7 @@ impl<S: StateMachine> Runtime<S> {
 
     async fn follow_leadership(&self) {
         let mut leadership = self.partition.leadership();
-        let mut failed = false;
+        let mut needs_barrier = false;
         loop {
             let leads = leadership
                 .wait_for(|now| now.leader == Some(self.node) && now.ready)
@@ -100,11 +103,14 @@ impl<S: StateMachine> Runtime<S> {
             };
             self.handle.set(State::Loading);
             let stopped = tokio::select! {
-                stopped = self.serve_epoch(epoch, failed) => stopped,
+                stopped = self.serve_epoch(epoch, needs_barrier) => stopped,
                 _ = leadership.wait_for(|now| now.epoch != epoch || !now.ready) => StopReason::Deposed,
             };
             self.handle.set(State::Inactive);
-            failed = !matches!(stopped, StopReason::Deposed);
+            let failed = !matches!(stopped, StopReason::Deposed);
+            needs_barrier = failed
+                && !(self.handle.reads_with_full_disk
+                    && matches!(stopped, StopReason::DiskFull(_)));
             if failed {
                 tracing::warn!(topic = self.topic, partition = %self.partition.key().partition, error = %stopped, "the coordinator stopped and loads its state again");
                 self.handle.set(State::Loading);
@@ -118,8 +124,8 @@ impl<S: StateMachine> Runtime<S> {
     }
 
     /// Loads the state and serves it during one epoch.
-    async fn serve_epoch(&self, epoch: LeaderEpoch, failed: bool) -> StopReason {
-        if failed && let Err(stopped) = self.append_barrier(epoch).await {
+    async fn serve_epoch(&self, epoch: LeaderEpoch, needs_barrier: bool) -> StopReason {
+        if needs_barrier && let Err(stopped) = self.append_barrier(epoch).await {
             return stopped;
         }
         let state_machine = match self.load().await {
@@ -132,8 +138,16 @@ impl<S: StateMachine> Runtime<S> {
             Ok(never) => match never {},
             Err(StopReason::Write(error)) => {
                 let reason = write_error(&error);
+                let stopped = match error {
+                    AppendError::Reserve(full @ ReserveError::DiskFull { .. }) => {
+                        let error = BrokerError::from(full);
+                        *self.handle.refusal.lock() = Some((Instant::now(), error.clone()));
+                        StopReason::DiskFull(error)
+                    }
+                    error => StopReason::Write(error),
+                };
                 writer.fail(&reason);
-                return StopReason::Write(error);
+                return stopped;
             }
             Err(stopped) => stopped,
         };

@@ -122,23 +122,26 @@ async fn add_batch(
     context: Context<'_>,
     all: &[Addition<'_>],
 ) -> (usize, Result<EntryId, StreamError>) {
-    let (calls, key, trims) = (
-        context.calls(),
-        all[0].request.word(1),
-        all[0].trim.is_some(),
-    );
-    let stream = match calls.open(key, all[0].creates, trims).await {
+    let (calls, key, creates) = (context.calls(), all[0].request.word(1), all[0].creates);
+    let mut trims = all.iter().any(|it| it.trim.is_some());
+    let mut opened = calls.open(key, creates, trims).await;
+    // The client may lack only the right to trim.
+    if opened.is_err() && trims && all[0].trim.is_none() {
+        (trims, opened) = (false, Box::pin(calls.open(key, creates, false)).await);
+    }
+    let stream = match opened {
         Ok(stream) => stream,
         Err(error) => {
-            let is_alike =
-                |it: &&Addition<'_>| it.creates == all[0].creates && it.trim.is_some() == trims;
+            let is_alike = |it: &&Addition<'_>| it.creates == creates && it.trim.is_some() == trims;
             return (all.iter().take_while(is_alike).count(), Err(error));
         }
     };
+    if let Some(Err(error)) = all[0].trim.map(|it| stream.check(&it)) {
+        return (1, Err(error));
+    }
     let mut entries = NewEntries::default();
     let fits = |it: &&Addition<'_>| {
-        // A later trim needs its own check of the rights.
-        (trims || it.trim.is_none())
+        it.trim.is_none_or(|it| trims && stream.check(&it).is_ok())
             && entries.push(it.request.words(it.first_field), stream.max_bytes())
     };
     let added = &all[..all.iter().take_while(fits).count()];

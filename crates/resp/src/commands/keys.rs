@@ -1,7 +1,9 @@
 //! The commands for values with an expiry, and those for keys of any type.
 
 use bytes::Bytes;
-use quipu_broker::api::redis::{ExpireKey, KeyAction, KeyExpiry, KeyItem, SetKey, StreamError};
+use quipu_broker::api::redis::{
+    ExpireKey, KeyAction, KeyExpiry, KeyItem, SetKey, StreamError, StreamReply,
+};
 
 use super::glob;
 use crate::{
@@ -42,9 +44,16 @@ pub(super) async fn perform(context: Context<'_>, command: &Command) -> Reply {
             _ => Err(StreamError::WrongType.into()),
         };
     }
-    let mut reply = calls
-        .on_values(vec![request.share(request.word(1))], action)
-        .await?;
+    let mut reply = match action {
+        KeyAction::Read(false) if calls.knows_only_stream(request.word(1)) => {
+            StreamReply::default()
+        }
+        action => {
+            calls
+                .on_values(vec![request.share(request.word(1))], action)
+                .await?
+        }
+    };
     let item = reply.keys.pop().unwrap_or_default();
     Ok(match name {
         "type" => Value::Status(item.ttl_ms.map_or("none", |_| "string")),
@@ -73,6 +82,7 @@ async fn perform_on_all(context: Context<'_>, Command { spec, request }: &Comman
                     .map(|()| 1)
                     .or_missing(|| Ok(0))?
             }
+            false if spec.name != "mget" && calls.knows_only_stream(key) => {}
             false => values.push(request.share(key)),
         }
     }

@@ -11,20 +11,21 @@ use std::{
 use bytes::Bytes;
 use futures::future::{BoxFuture, join_all, select_all};
 use quipu_broker::api::redis::{
-    Action, DescribeStream, EntryId, IdExt, MAX_ID, Operation, ReadNew, ReadPending, ReadRange,
-    StreamError, StreamGroupCall, StreamReply,
+    Action, DescribeStream, EntryId, IdExt, MAX_ID, Operation, PageSize, ReadNew, ReadPending,
+    ReadRange, StreamError, StreamGroupCall, StreamReply, page_bytes,
 };
 use tokio::time::{Instant, timeout_at};
 
 use crate::{
     arguments::{Arguments, parse_id},
-    client::Context,
+    client::{Context, PAGE_BYTES},
     error::{Error, OrMissing, Reply, shown},
     table::Command,
     wire::Value,
 };
 
 const MAX_STREAMS: usize = 1000;
+const CONCURRENT_STREAMS: usize = 16;
 /// Longer waits would overflow the clock.
 const FOREVER: Duration = Duration::from_secs(20 * 365 * 86_400);
 
@@ -195,24 +196,39 @@ impl Read {
         &self,
         context: Context<'_>,
     ) -> Result<Result<Vec<(Bytes, Value)>, Vec<Option<u64>>>, Error> {
+        let streams = self.sources.len() as u64;
+        let (mut page, _permit) = context.page(self.count.saturating_mul(streams));
+        page.count = if self.count == 0 {
+            u64::MAX
+        } else {
+            self.count
+        };
+        page.bytes = page.bytes.div_ceil(streams);
         let replies = match &self.sources[..] {
-            [only] => vec![self.read_stream(context, only).await],
-            all => Box::pin(join_all(all.iter().map(|it| self.read_stream(context, it)))).await,
+            [only] => vec![self.read_stream(context, only, page).await],
+            _ => Box::pin(self.read_streams(context, page)).await,
         };
         let (mut found, mut ends, mut failure) = (Vec::new(), Vec::new(), None);
         for ((key, start), reply) in self.sources.iter().zip(replies) {
             let is_history = self.reader.is_some() && *start != Start::New;
             match reply {
-                Ok(Some(reply)) if is_history || !reply.entries.is_empty() => {
+                Ok(Some(reply)) if is_history && !reply.is_full || !reply.entries.is_empty() => {
                     found.push((key.clone(), Value::array(reply.entries, Value::Entry)));
                 }
                 Ok(reply) => ends.push(reply.map(|it| it.end)),
+                Err(error) if error.is_indefinite() => failure = Some(error),
                 Err(error) => failure = failure.or(Some(error)),
             }
         }
-        // An error must not hide the entries that another stream has made pending.
+        // An error hides the entries of other streams only if the client must look for more.
         match failure {
-            Some(error) if found.is_empty() || self.reader.is_none() => Err(error),
+            Some(error)
+                if found.is_empty()
+                    || self.reader.is_none()
+                    || error.is_indefinite() && !self.is_finished =>
+            {
+                Err(error)
+            }
             _ => Ok(if found.is_empty() {
                 Err(ends)
             } else {
@@ -221,12 +237,46 @@ impl Read {
         }
     }
 
+    /// Each stream returns at least one entry, so large entries can fill the reply. The streams that
+    /// are then left out have a full reply without entries. They differ from call to call.
+    async fn read_streams(
+        &self,
+        context: Context<'_>,
+        page: PageSize,
+    ) -> Vec<Result<Option<StreamReply>, Error>> {
+        let left_out = StreamReply {
+            is_full: true,
+            ..StreamReply::default()
+        };
+        let (mut replies, mut bytes) = (vec![Ok(Some(left_out)); self.sources.len()], 0);
+        let mut parts = Vec::from_iter(
+            self.sources
+                .chunks(CONCURRENT_STREAMS)
+                .zip(replies.chunks_mut(CONCURRENT_STREAMS)),
+        );
+        let first = context.client.shared.api.now().get().unsigned_abs() as usize % parts.len();
+        parts.rotate_left(first);
+        for (sources, places) in parts {
+            let read = join_all(sources.iter().map(|it| self.read_stream(context, it, page))).await;
+            let entries = read.iter().flatten().flatten().flat_map(|it| &it.entries);
+            bytes += entries.map(page_bytes).sum::<u64>();
+            places
+                .iter_mut()
+                .zip(read)
+                .for_each(|(place, reply)| *place = reply);
+            if bytes > PAGE_BYTES {
+                break;
+            }
+        }
+        replies
+    }
+
     async fn read_stream(
         &self,
         context: Context<'_>,
         (key, start): &(Bytes, Start),
+        page: PageSize,
     ) -> Result<Option<StreamReply>, Error> {
-        let (page, _permit) = context.page(self.count);
         let (page, first) = (
             Some(page),
             match start {

@@ -100,9 +100,7 @@ impl Ledger {
     ) -> Result<Vec<EntryId>, BrokerError> {
         let (group, mut change) = (self.group(&reader.group)?, self.seen(reader, now_ms)?);
         let consumer = group.consumers.get(&reader.consumer);
-        if consumer.is_none() {
-            self.memory.check_room()?;
-        }
+
         let mut ids = Vec::new();
         for id in consumer
             .into_iter()

@@ -64,6 +64,13 @@ impl Ledger {
         let repeated = last
             .filter(|it| it.token == reader.token)
             .map(|it| it.first..it.end);
+        let recent = || {
+            self.recent
+                .iter()
+                .find(|it| it.0 == reader.token)
+                .map(|it| it.1.clone())
+        };
+        let repeated = repeated.or_else(recent);
         let max_count = match is_finished || repeated.is_some() {
             true => u64::MAX,
             false => self.pending_room(&reader.group)?,

@@ -116,6 +116,8 @@ impl Ledger {
                 ))
             })?;
             change.removed_consumer = Some(oldest.stored.name.clone());
+        } else if known.is_none() {
+            self.memory.check_room()?;
         }
         change.consumer = Some(StreamConsumer {
             name: reader.consumer.clone(),

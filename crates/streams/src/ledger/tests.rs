@@ -99,7 +99,16 @@ fn random_event(ledger: &mut Ledger, random: &mut SmallRng, effects: &mut Effect
             .map(drop),
         18..26 => ledger.acknowledge(group, vec![id, id], effects).map(drop),
         26 => {
-            ledger.trim((Kept::From(next / 4), false), (30, u64::MAX), effects);
+            let kept = Kept::From(next / 4);
+            ledger.trim(
+                Trim {
+                    kept,
+                    is_approximate: false,
+                    end: 30,
+                    limit: u64::MAX,
+                },
+                effects,
+            );
             Ok(())
         }
         27 => {
@@ -147,6 +156,10 @@ fn repeated_request_gets_its_entries_from_a_new_leader() {
     read(&mut ledger, &reader(0, 0, 2), 3, &mut effects).unwrap();
     let loaded = replayed(&effects.records);
     assert_eq!(
+        loaded.plan(&reader(0, 0, 1), false).unwrap().repeated,
+        Some(0..2)
+    );
+    assert_eq!(
         loaded.plan(&reader(0, 0, 2), false).unwrap().repeated,
         Some(2..5)
     );
@@ -161,6 +174,11 @@ fn memory_of_the_node_limits_pending_entries_until_a_ledger_frees_it() {
     read(&mut first, &reader(0, 0, 1), 1000, &mut effects).unwrap();
     let refused = read(&mut second, &reader(0, 0, 1), 1, &mut effects).unwrap_err();
     assert!(refused.message.contains("XACK"), "{refused}");
+    assert!(
+        second
+            .add_consumer(&reader(0, 1, 0), 0, &mut effects)
+            .is_err()
+    );
     drop(first);
     assert_eq!(
         read(&mut second, &reader(0, 0, 1), 1, &mut effects).unwrap(),

@@ -38,6 +38,12 @@ impl<'a> RedisCalls<'a> {
         Ok(self.stream_of(key).is_some_and(may_know))
     }
 
+    /// Returns whether the client may know a key only as a stream. If it is none, it is missing.
+    pub fn knows_only_stream(self, key: &[u8]) -> bool {
+        !self.session.may_describe(Resource::Key(&resource_of(key)))
+            && topic_of(key).is_ok_and(|it| self.session.may_describe(Resource::Topic(it.as_str())))
+    }
+
     /// Deletes a stream with its groups.
     pub fn delete_stream(self, key: &'a [u8]) -> Reply<'a, ()> {
         Box::pin(async move {

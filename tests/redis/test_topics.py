@@ -1,0 +1,82 @@
+"""Streams with Kafka clients, with a bucket, and on replicas that move."""
+
+import json
+
+import confluent_kafka
+
+import servers
+from servers import command, eventually
+
+
+def ids(entries):
+    return [entry[0] for entry in entries]
+
+
+def test_readers_see_only_committed_transactions(connect):
+    with servers.quipu(3) as server:
+        wire, settings = connect(server.ports[1]), {"bootstrap.servers": server.cluster.bootstrap}
+        wire.call("XGROUP", "CREATE", "mixed", "g", 0, "MKSTREAM")
+        first = wire.call("XADD", "mixed", "*", "value", "first")
+        producer = confluent_kafka.Producer({**settings, "transactional.id": "t", "compression.type": "lz4"})
+        producer.init_transactions()
+        for value, count, end in [("aborted", 3000, producer.abort_transaction), ("committed", 2, producer.commit_transaction), ("open", 1, None)]:
+            producer.begin_transaction()
+            for _ in range(count):
+                producer.produce("mixed", value)
+            assert producer.flush(30) == 0
+            if end:
+                end()
+        expected = [b"first", b"committed", b"committed"]
+        entries = eventually(lambda: len(found := wire.call("XRANGE", "mixed", "-", "+")) == 3 and found, "the commit is not visible", 30)
+        assert [fields[1] for _, fields in entries] == expected
+        assert wire.call("XREVRANGE", "mixed", "+", "-", "COUNT", 3) == entries[::-1]
+        assert wire.call("XREAD", "COUNT", 1, "STREAMS", "mixed", first)[0][1] == [entries[1]]
+        read = ("XREADGROUP", "GROUP", "g", "c", "COUNT", 2, "BLOCK", 200, "STREAMS", "mixed", ">")
+        assert [it if it == "*-1" else it[0][1] for it in wire.pipeline([read] * 3)] == [entries[:2], entries[2:], "*-1"]
+        producer.abort_transaction()
+        last = wire.call("XADD", "mixed", "*", "a", 1)
+        assert ids(wire.call(*read[:7], 30_000, *read[8:])[0][1]) == [last]
+
+        consumer = confluent_kafka.Consumer({**settings, "group.id": "kafka"})
+        consumer.assign([confluent_kafka.TopicPartition("mixed", 0, 0)])
+        record = consumer.poll(30)
+        consumer.close()
+        assert (record.value(), b"%d-%d" % (record.timestamp()[1], record.offset() + 1)) == (b'{"value":"first"}', first)
+
+
+def test_restored_cluster_has_the_groups_the_keys_and_the_evicted_entries(connect, tmp_path):
+    state = [("XINFO", "STREAM", "s", "FULL"), ("XRANGE", "s", "-", "+"), ("GET", "done")]
+    with servers.quipu(1, "--bucket", str(tmp_path)) as old:
+        wire = connect(old.ports[1])
+        wire.call("XGROUP", "CREATE", "s", "g", 0, "MKSTREAM")
+        tiered = ["remote.storage.enable=true", "local.retention.bytes=0", "segment.bytes=8192"]
+        command(old, "topic", "alter", "s", *(f"--config={it}" for it in tiered))
+        added = [wire.call("XADD", "s", "*", "n", f"{number:0200}") for number in range(300)]
+
+        def evicted():
+            return sum(it["evicted_records"] for it in json.loads(command(old, "remote", "status", "--json"))["topics"])
+
+        eventually(lambda: evicted() > 200, "the entries are not evicted", 90)
+        assert ids(wire.call("XREADGROUP", "GROUP", "g", "c", "COUNT", 5, "STREAMS", "s", ">")[0][1]) == added[:5]
+        assert wire.pipeline([("XACK", "s", "g", added[0]), ("XDEL", "s", added[5]), ("SETEX", "done", 600, 1)]) == [1, 1, "+OK"]
+        time = added[100].split(b"-")[0]
+        assert ids(wire.call("XRANGE", "s", time, time)) == [it for it in added if it.startswith(time)]
+        before = wire.pipeline(state)
+        command(old, "remote", "save")
+    with servers.quipu(3) as new:
+        command(new, "cluster", "restore", "--from", tmp_path.as_uri(), "--take-over", "--yes")
+        wire = connect(new.ports[2])
+        assert wire.pipeline(state) == before
+        last = wire.call("XADD", "s", "*", "a", 1)
+        assert ids(wire.call("XREADGROUP", "GROUP", "g", "c", "STREAMS", "s", ">")[0][1]) == [*added[6:], last]
+
+
+def test_groups_move_with_their_stream(connect):
+    with servers.quipu(3) as server:
+        wire = connect(server.ports[1])
+        added = wire.pipeline([("XADD", "s", "*", "a", 1)] * 3)
+        assert wire.call("XGROUP", "CREATE", "s", "g", 0) == "+OK"
+        for node, expected in zip((2, 3, 1), added, strict=True):
+            command(server, "cluster", "reassign", "s", "--partition", "0", "--replicas", str(node))
+            assert ids(wire.call("XREADGROUP", "GROUP", "g", "c", "COUNT", 1, "STREAMS", "s", ">")[0][1]) == [expected]
+        assert ids(wire.call("XPENDING", "s", "g", "-", "+", 9)) == added
