@@ -16,9 +16,10 @@ use tokio::sync::Mutex;
 use crate::{
     cursor::Cursor,
     led::Led,
-    ledger::{Claim, Delivery, Reader},
+    ledger::{Claim, Delivery, Plan, Reader},
     operations::counted,
     page::{Room, page_bytes},
+    streams::Turn,
 };
 
 fn with_entries(entries: Vec<StreamEntry>) -> StreamReply {
@@ -130,7 +131,7 @@ impl Led {
         })
     }
 
-    fn cursor_of(&self, group: &[u8]) -> Arc<Mutex<Cursor>> {
+    fn turn_of(&self, group: &[u8]) -> Arc<Mutex<Turn>> {
         let mut cursors = self.state.cursors.lock();
         cursors
             .get(group)
@@ -144,13 +145,23 @@ impl Led {
     }
 
     async fn read_new(&self, reader: Reader, read: ReadNew) -> Result<StreamReply, BrokerError> {
-        let (turn, is_finished) = (self.cursor_of(&reader.group), read.is_finished);
+        let (turn, is_finished) = (self.turn_of(&reader.group), read.is_finished);
+        let mut is_first_try = true;
         loop {
-            let (mut cursor, mut room) = (turn.lock().await, Room::of(read.page));
-            let (planner, reader) = (reader.clone(), reader.clone());
-            let plan = self
-                .peek(move |it| it.plan(&planner, is_finished))
-                .await??;
+            let (mut held, mut room) = (turn.lock().await, Room::of(read.page));
+            let Turn { cursor, next_plan } = &mut *held;
+            let may_assume = std::mem::take(&mut is_first_try);
+            let assumed = next_plan.take().filter(|_| may_assume);
+            let (is_assumed, reader) = (assumed.is_some(), reader.clone());
+            let plan = match assumed {
+                Some(plan) => plan,
+                None => {
+                    let planner = reader.clone();
+                    self.peek(move |it| it.plan(&planner, is_finished))
+                        .await??
+                }
+            };
+
             let (source, from) = ((&self.log, &*plan.extent), plan.position);
             if let Some(offsets) = plan.repeated {
                 cursor.seek(offsets.start);
@@ -165,9 +176,12 @@ impl Led {
             let entries = cursor
                 .page(source, self.log.end(), &mut room, skipped)
                 .await?;
-            if cursor.position() == first {
-                return Ok(with_entries(entries));
+            match cursor.position() == first {
+                true if is_assumed => continue,
+                true => return Ok(with_entries(entries)),
+                false => {}
             }
+
             let sizes = entries
                 .iter()
                 .map(|it| (it.id.unwrap_or_default(), page_bytes(it) as u32));
@@ -176,11 +190,17 @@ impl Led {
                 next: cursor.position(),
                 entries: sizes.collect(),
                 is_finished,
+                is_assumed,
             };
+            *next_plan = Some(Plan {
+                position: delivery.position(),
+                ..plan
+            });
+
             let storing = self
                 .call(move |it, now_ms, effects| it.deliver(&reader, delivery, now_ms, effects));
             // The next consumer reads while this delivery is synced.
-            drop(cursor);
+            drop(held);
             if storing.await?? {
                 return Ok(with_entries(entries));
             }

@@ -3,7 +3,11 @@
 //! Each stream has a *lane*: an idempotent producer with one batch in flight. The entries of all
 //! connections share its batches, and a failover does not duplicate them.
 
-use std::{pin::pin, sync::Arc, time::Duration};
+use std::{
+    pin::pin,
+    sync::{Arc, atomic::Ordering},
+    time::Duration,
+};
 
 use futures::{future::maybe_done, poll};
 use quipu_metadata::{BrokerError, Outcome, Reason, Topic};
@@ -20,6 +24,7 @@ use tokio::{
 
 use crate::{
     fields::NewEntries,
+    gathering::Gathering,
     lane_table::{Lane, OpenBatch, Request},
     route::TIMEOUT,
     streams::Streams,
@@ -77,6 +82,9 @@ impl Streams {
             }
         });
         batch.requests.push((batch.builder.len_records(), sender));
+        if batch.requests.len() == lane.awaited.load(Ordering::Relaxed) {
+            lane.has_batch.notify_one();
+        }
         entries.append_to(&mut batch.builder, now);
         waiting.push_back(batch);
         async {
@@ -110,6 +118,8 @@ impl Streams {
 
     async fn run_lane(&self, topic: TopicId, lane: &Lane) {
         let (mut producer, mut ended) = (None, None);
+        let mut gathering = Gathering::default();
+
         loop {
             let Some(OpenBatch {
                 builder,
@@ -130,6 +140,7 @@ impl Streams {
                 }
                 continue;
             };
+            let (started, answered) = (Instant::now(), requests.len());
             let mut storing = pin!(maybe_done(self.store(
                 topic,
                 (builder, opened),
@@ -140,6 +151,15 @@ impl Streams {
             answer(ended.take());
             storing.as_mut().await;
             ended = storing.take_output().map(|first| (requests, first));
+            if let Some(count) = lane
+                .next_requests()
+                .map(|it| it + answered)
+                .filter(|it| *it > 1)
+                && let Some(limit) = gathering.limit(started.elapsed())
+            {
+                answer(ended.take());
+                gathering.record(lane.gather(count, limit).await);
+            }
         }
     }
 

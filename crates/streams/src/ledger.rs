@@ -28,7 +28,7 @@ use quipu_proto::internal::v1::{
 
 pub(crate) use self::{
     claims::Claim,
-    deliveries::{Delivery, Reader},
+    deliveries::{Delivery, Plan, Reader},
     memory::LedgerMemory,
 };
 use self::{group::Group, memory::Share};

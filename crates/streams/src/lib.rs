@@ -7,6 +7,7 @@
 mod cursor;
 mod extent;
 mod fields;
+mod gathering;
 mod groups;
 mod id;
 mod keys;

@@ -13,9 +13,13 @@ const MARK: &str = "_.";
 /// Returns a name that has only the characters of topics.
 pub fn escape(name: &[u8]) -> String {
     let mut escaped = String::with_capacity(name.len());
-    let is_reserved = name.starts_with(b"__") || matches!(name, b"." | b"..");
+    let is_plain = |byte: &u8| byte.is_ascii_alphanumeric() || b".-".contains(byte);
+    // Internal topics start with two underscores, and the second one could be that of a mark.
+    let is_reserved =
+        matches!(name, [b'_', next, ..] if !is_plain(next)) || matches!(name, b"." | b"..");
+
     for (at, byte) in name.iter().enumerate() {
-        let is_legal = byte.is_ascii_alphanumeric() || b"._-".contains(byte);
+        let is_legal = is_plain(byte) || *byte == b'_';
         let is_special = name[at..].starts_with(MARK.as_bytes()) || at == 0 && is_reserved;
         match byte {
             b':' => escaped.push_str("_._"),

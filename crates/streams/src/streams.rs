@@ -19,7 +19,7 @@ use crate::{
     cursor::Cursor,
     keys::KeyStore,
     lane_table::Lanes,
-    ledger::{Ledger, LedgerMemory},
+    ledger::{Ledger, LedgerMemory, Plan},
 };
 
 pub(crate) const KEYS: PartitionKey = partition_of(MetadataImage::KEYS_TOPIC_ID);
@@ -80,9 +80,17 @@ pub(crate) struct StreamState {
     /// The epoch of the stream's leader for which the append times are ordered.
     pub(crate) ordered_in: Mutex<Option<LeaderEpoch>>,
     /// The consumers of a group read the log in turn. A cursor ends with its last request.
-    pub(crate) cursors: Mutex<HashMap<Bytes, Weak<tokio::sync::Mutex<Cursor>>>>,
+    pub(crate) cursors: Mutex<HashMap<Bytes, Weak<tokio::sync::Mutex<Turn>>>>,
     /// The end of the stream at the last measurement, and the figures of its groups.
     pub(crate) figures: Mutex<(u64, Vec<GroupFigures>)>,
+}
+
+/// The state that a consumer of a group passes to the next one.
+#[derive(Debug, Default)]
+pub(crate) struct Turn {
+    pub(crate) cursor: Cursor,
+    /// The likely plan of the next consumer. The ledger checks it with the delivery.
+    pub(crate) next_plan: Option<Plan>,
 }
 
 #[derive(Clone, Debug)]

@@ -158,6 +158,7 @@ impl<'a> RedisCalls<'a> {
         name: &TopicName,
         creates: bool,
     ) -> Result<Arc<Topic>, StreamError> {
+        self.check_supported()?;
         let topic = match self.known_topic(name) {
             Some(topic) => topic,
             None => Box::pin(self.find_elsewhere(key, name, creates)).await?,
@@ -176,7 +177,6 @@ impl<'a> RedisCalls<'a> {
         name: &TopicName,
         creates: bool,
     ) -> Result<Arc<Topic>, StreamError> {
-        self.check_supported()?;
         let node = &self.services().node;
         node.controller()?.catch_up().await?;
         if let Some(topic) = self.known_topic(name) {

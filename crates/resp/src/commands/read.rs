@@ -237,8 +237,8 @@ impl Read {
         }
     }
 
-    /// Each stream returns at least one entry, so large entries can fill the reply. The streams that
-    /// are then left out have a full reply without entries. They differ from call to call.
+    /// Each stream returns at least one entry, so large entries can fill the reply. The streams
+    /// that are then left out have a full reply without entries. They differ from call to call.
     async fn read_streams(
         &self,
         context: Context<'_>,

@@ -39,6 +39,32 @@ pub(crate) struct Delivery {
     /// The ids with the sizes of the entries.
     pub(crate) entries: Vec<(EntryId, u32)>,
     pub(crate) is_finished: bool,
+    /// Whether the consumer has read without asking for a plan.
+    pub(crate) is_assumed: bool,
+}
+
+impl Delivery {
+    /// Returns the position of the group after the delivery.
+    pub(crate) fn position(&self) -> StreamPosition {
+        let mut position = StreamPosition {
+            next: self.next,
+            ..self.from
+        };
+        if let Some((last, _)) = self.entries.last() {
+            (position.last_id, position.entries_read) = (Some(*last), Some(last.sequence));
+            position.is_ahead = false;
+        }
+        position
+    }
+
+    fn fits(&self, plan: &Plan) -> bool {
+        plan.repeated.is_none()
+            && self.entries.len() as u64 <= plan.max_count
+            && self
+                .entries
+                .iter()
+                .all(|(id, _)| plan.extent.contains(id.offset()))
+    }
 }
 
 impl Ledger {
@@ -83,7 +109,7 @@ impl Ledger {
         })
     }
 
-    /// Returns `false` if the group has moved since the plan.
+    /// Returns `false` if the group has moved since the plan, or if an assumed plan was wrong.
     pub(crate) fn deliver(
         &mut self,
         reader: &Reader,
@@ -91,24 +117,26 @@ impl Ledger {
         now_ms: i64,
         effects: &mut Effects,
     ) -> Result<bool, BrokerError> {
+        if self.group(&reader.group)?.position != delivery.from
+            || delivery.is_assumed && !delivery.fits(&self.plan(reader, delivery.is_finished)?)
+        {
+            return Ok(false);
+        }
+        let position = delivery.position();
         let Delivery {
             from,
             next,
             entries,
             is_finished,
+            ..
         } = delivery;
-        if self.group(&reader.group)?.position != from {
-            return Ok(false);
-        }
+
         assert!(next > from.next, "a delivery must advance its group");
-        let (mut change, mut position) =
-            (change_of(&reader.group), StreamPosition { next, ..from });
-        if let (Some((first, _)), Some((last, _))) = (entries.first(), entries.last()) {
+        let mut change = change_of(&reader.group);
+        if let Some((first, _)) = entries.first() {
             change = self.seen(reader, now_ms)?;
             let consumer = change.consumer.get_or_insert_default();
             (consumer.token, consumer.first, consumer.end) = (reader.token, first.offset(), next);
-            (position.last_id, position.entries_read) = (Some(*last), Some(last.sequence));
-            position.is_ahead = false;
         }
         change.position = Some(position);
         if !is_finished {

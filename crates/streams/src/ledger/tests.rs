@@ -45,6 +45,7 @@ fn read(
         next: offsets.end,
         entries: offsets.clone().map(|it| (id_at(1, it), 100)).collect(),
         is_finished: false,
+        is_assumed: false,
     };
     assert!(ledger.deliver(reader, delivery, reader.token as i64, effects)?);
     Ok(offsets.map(|it| id_at(1, it)).collect())
@@ -164,6 +165,34 @@ fn repeated_request_gets_its_entries_from_a_new_leader() {
         Some(2..5)
     );
     assert_eq!(loaded.plan(&reader(0, 0, 3), false).unwrap().repeated, None);
+}
+
+#[test]
+fn assumed_plan_delivers_no_deleted_entry_and_nothing_new_to_a_repeated_request() {
+    let (mut ledger, mut effects) = with_group(LedgerMemory::new(usize::MAX));
+    let first = reader(0, 1, 7);
+    read(&mut ledger, &first, 2, &mut effects).unwrap();
+    let from = ledger.plan(&first, false).unwrap().position;
+    let assumed = |offset| Delivery {
+        from,
+        next: offset + 1,
+        entries: vec![(id_at(1, offset), 100)],
+        is_finished: false,
+        is_assumed: true,
+    };
+    assert!(!ledger.deliver(&first, assumed(2), 0, &mut effects).unwrap());
+    ledger.delete(vec![id_at(1, 2)], &mut effects).unwrap();
+    let second = reader(0, 2, 8);
+    assert!(
+        !ledger
+            .deliver(&second, assumed(2), 0, &mut effects)
+            .unwrap()
+    );
+    assert!(
+        ledger
+            .deliver(&second, assumed(3), 0, &mut effects)
+            .unwrap()
+    );
 }
 
 #[test]
