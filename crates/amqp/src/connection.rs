@@ -101,7 +101,7 @@ async fn run(link: Arc<Link>, stream: Stream, buffer: BytesMut) -> End {
     };
     let mut is_stopping = false;
     let end = tokio::select! {
-        Err(end) = reader.read() => end,
+        Err(end) = async { link.metered(pin!(reader.read())).await } => end,
         // The client may have sent its last messages before it went away.
         _ = &mut writing => timeout(LINGER_TIMEOUT, reader.read()).await.map_or(End::Lost, |Err(end)| end),
         error = link.failed() => End::Failed(error),
@@ -195,6 +195,7 @@ impl Reader {
                 .await
                 .map_err(|_| End::Lost)?;
             self.fill().await?;
+            self.link.throttle().await;
         }
     }
 
@@ -308,11 +309,11 @@ impl Reader {
         self.link
             .outbox
             .reply(number, Reply::CHANNEL_OPEN_OK, |it| it.blob(""));
-        self.tasks.spawn(Box::pin(Channel::run(
-            Arc::clone(&self.link),
-            number,
-            inbox,
-        )));
+        let link = Arc::clone(&self.link);
+        let mut running = Box::pin(Channel::run(Arc::clone(&link), number, inbox));
+        self.tasks
+            .spawn(async move { link.metered(running.as_mut()).await });
+
         self.channels.insert(
             number,
             Inlet {

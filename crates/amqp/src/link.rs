@@ -2,6 +2,8 @@
 
 use std::{
     collections::HashMap,
+    future::poll_fn,
+    pin::Pin,
     sync::{Arc, OnceLock, Weak, atomic::AtomicBool},
     time::Duration,
 };
@@ -104,6 +106,23 @@ impl Link {
 
     pub(crate) fn calls(&self) -> AmqpCalls<'_> {
         self.session.amqp(&self.terms.vhost)
+    }
+
+    /// Charges the time in which a task runs to the client's quota for requests.
+    pub(crate) async fn metered<T>(&self, mut task: Pin<&mut impl Future<Output = T>>) -> T {
+        poll_fn(|cx| match self.session.request_meter() {
+            Some(meter) => meter.measure(|| task.as_mut().poll(cx)),
+            None => task.as_mut().poll(cx),
+        })
+        .await
+    }
+
+    /// Waits until the client's quota allows more requests.
+    pub(crate) async fn throttle(&self) {
+        let delay = self.session.request_meter().map(|it| it.throttle_time());
+        if let Some(delay) = delay.filter(|it| !it.is_zero()) {
+            tokio::time::sleep(delay).await;
+        }
     }
 
     /// Makes the connection close with an error.

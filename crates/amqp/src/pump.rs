@@ -122,17 +122,8 @@ impl Pump {
         // so that it does not take a short backlog alone.
         let (mut share, turns) = (None, self.link.shared.turns_of(&self.holder.queue));
         loop {
-            let has_rivals = self.registration.has_rivals();
-            let most = if has_rivals {
-                share.unwrap_or(1)
-            } else {
-                MAX_MESSAGES
-            };
-            let waiting = self.wait(
-                &mut receiver,
-                Some(&turns).filter(|_| has_rivals && share.is_none()),
-                most,
-            );
+            let waiting = self.wait(&mut receiver, &turns, share);
+
             let (turn, granted) = self.stop.run_until_cancelled(waiting).await?;
             let result = receiver.take(granted).await;
             drop(turn);
@@ -158,8 +149,8 @@ impl Pump {
     async fn wait(
         &self,
         receiver: &mut Receiver,
-        turns: Option<&Arc<Turns>>,
-        most: u32,
+        turns: &Arc<Turns>,
+        share: Option<u32>,
     ) -> (Option<OwnedMutexGuard<()>>, u32) {
         loop {
             if let Some((own, channel)) = &self.holder.credits {
@@ -167,11 +158,23 @@ impl Pump {
                 channel.is_free().await;
             }
             self.link.outbox.has_room().await;
-            let turn = match turns {
-                Some(turns) => Some(Arc::clone(turns).lock_owned().await),
-                None => None,
+            // A consumer that has found a backlog need not wait for its turn. It still lines up,
+            // because it could lose each race for a single message.
+            let mut ready = receiver.ready();
+            let turn = tokio::select! {
+                biased;
+                () = &mut ready, if share.is_some() => None,
+                turn = Arc::clone(turns).lock_owned() => {
+                    ready.await;
+                    Some(turn)
+                }
             };
-            receiver.ready().await;
+            let most = if self.registration.has_rivals() {
+                share.unwrap_or(1)
+            } else {
+                MAX_MESSAGES
+            };
+
             match self.holder.take_credit(most) {
                 0 => {}
                 granted => return (turn, granted),

@@ -122,7 +122,12 @@ impl Channel {
         if request.queue == REPLY_TO {
             self.reply_consumer = Some(Arc::clone(&tag));
         }
-        let pump = AbortOnDropHandle::new(tokio::spawn(pump.run(receiver)));
+        let (link, mut running) = (Arc::clone(&self.link), Box::pin(pump.run(receiver)));
+        let pump =
+            AbortOnDropHandle::new(tokio::spawn(
+                async move { link.metered(running.as_mut()).await },
+            ));
+
         self.consumers.insert(
             tag,
             Consumer {

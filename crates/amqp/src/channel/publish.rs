@@ -94,7 +94,8 @@ impl Channel {
     pub(super) fn send_confirms(&mut self) -> Result<()> {
         let mut previous = self.confirms.returned();
         while let Some((number, result)) = self.confirms.next() {
-            // Bunny mishandles the flag after it has reconnected, and RabbitMQ sets it only if needed.
+            // Bunny mishandles the flag after it has reconnected, and RabbitMQ sets it only if
+            // needed.
             let is_multiple = number > std::mem::replace(&mut previous, number) + 1;
             if result.is_err() {
                 self.link.calls().metrics().refused.inc();
