@@ -22,9 +22,10 @@ use tokio::{
 
 use super::writer::Completion;
 
-/// A function that applies an event to a coordinator's state. It returns a `Completion`, which the
-/// runtime calls later to answer the caller.
-pub(super) type Operation<S> = Box<dyn FnOnce(&mut S, Now, &mut EffectsOf<S>) -> Completion + Send>;
+/// A function that applies an event to a coordinator's state. If the caller waits for the records,
+/// it returns a `Completion`, which the runtime calls later to answer the caller.
+pub(super) type Operation<S> =
+    Box<dyn FnOnce(&mut S, Now, &mut EffectsOf<S>) -> Option<Completion> + Send>;
 
 /// The state of a coordinator.
 pub(super) enum State<S: StateMachine> {
@@ -168,7 +169,9 @@ impl<S: StateMachine> CoordinatorHandle<S> {
         let enqueued = self.enqueue(Box::new(move |state_machine, now, effects| {
             let answer = event(state_machine, now, effects);
             // The caller may have stopped waiting.
-            Box::new(move |stored| drop(sender.send(stored.map(|()| answer))))
+            Some(Box::new(move |stored| {
+                drop(sender.send(stored.map(|()| answer)))
+            }))
         }));
         async {
             enqueued?;
@@ -183,7 +186,8 @@ impl<S: StateMachine> CoordinatorHandle<S> {
     }
 
     /// Applies an event and returns its result before it is stored. The result must not reach a
-    /// client.
+    /// client. The records wait a moment for the next event, so that both share a sync.
+
     ///
     /// # Errors
     /// Returns an error if this node is not the coordinator or is overloaded.
@@ -194,7 +198,7 @@ impl<S: StateMachine> CoordinatorHandle<S> {
         let (sender, receiver) = oneshot::channel();
         self.enqueue(Box::new(move |state_machine, now, effects| {
             drop(sender.send(event(state_machine, now, effects)));
-            Box::new(drop)
+            None
         }))?;
         receiver.await.map_err(|_| not_coordinator_error())
     }

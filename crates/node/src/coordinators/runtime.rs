@@ -217,15 +217,12 @@ impl<S: StateMachine> Runtime<S> {
         loop {
             writer.flush()?;
             let due = state_machine.next_deadline().map(|due| self.started + due);
-            let tick = async {
-                match due {
-                    Some(due) => tokio::time::sleep_until(due).await,
-                    None => std::future::pending().await,
-                }
-            };
+            let held_until = writer.held_until();
+
             tokio::select! {
                 done = writer.complete_next() => done?,
-                () = tick, if writer.has_capacity() => {
+                                () = reach(held_until) => writer.release(),
+                () = reach(due), if writer.has_capacity() => {
                     self.apply(writer, |now, effects| state_machine.tick(now, effects));
                 }
                 Ok(()) = topics.changed() => {
@@ -247,6 +244,7 @@ impl<S: StateMachine> Runtime<S> {
     fn apply(&self, writer: &mut Writer, event: impl FnOnce(Now, &mut EffectsOf<S>)) {
         let (now, mut effects) = (self.now(), EffectsOf::<S>::default());
         event(now, &mut effects);
+        writer.release();
         writer.append(&effects.records, now.wall);
         self.deliver_when_stored(effects, writer);
     }
@@ -269,10 +267,18 @@ impl<S: StateMachine> Runtime<S> {
             }
             let mut effects = EffectsOf::<S>::default();
             let answer = operation(state_machine, now, &mut effects);
+            if answer.is_some() || !effects.replies.is_empty() {
+                writer.release();
+            } else if !effects.records.is_empty() {
+                writer.hold();
+            }
             writer.append(&effects.records, now.wall);
             // The answer comes first, so that a new member learns that it has joined before it
             // receives its assignment.
-            writer.when_stored(answer);
+            if let Some(answer) = answer {
+                writer.when_stored(answer);
+            }
+
             self.deliver_when_stored(effects, writer);
             if !writer.has_capacity() {
                 return;
@@ -310,6 +316,14 @@ impl<S: StateMachine> Runtime<S> {
             wall: confirmed.unwrap_or_else(|| self.clock.now()),
             confirmed: confirmed.is_some(),
         }
+    }
+}
+
+/// Never resolves without a deadline.
+async fn reach(deadline: Option<Instant>) {
+    match deadline {
+        Some(deadline) => tokio::time::sleep_until(deadline).await,
+        None => std::future::pending().await,
     }
 }
 

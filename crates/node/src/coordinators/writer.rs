@@ -10,6 +10,7 @@ use quipu_model::{
     batch::{BatchBuilder, Compression},
 };
 use quipu_replication::{AppendError, Partition};
+use tokio::time::Instant;
 
 /// Called when all earlier records are stored, or with an error when a write has failed.
 pub(super) type Completion = Box<dyn FnOnce(Result<(), BrokerError>) + Send>;
@@ -24,6 +25,8 @@ pub(super) struct Writer {
     batch_builder: BatchBuilder,
     /// The completions that wait for the open batch.
     batch_completions: Vec<Completion>,
+    /// The time until which the open batch waits for more records, because no caller waits for it.
+    held_until: Option<Instant>,
     /// The write in flight and its completions. There is only one, because a later write could
     /// succeed after an earlier one has failed, which would leave a gap in the state.
     in_flight: Option<(Write, Vec<Completion>)>,
@@ -40,6 +43,7 @@ impl fmt::Debug for Writer {
 impl Writer {
     /// The size at which a batch is full, in bytes.
     const TARGET_BATCH_BYTES: usize = 512 << 10;
+    const MAX_HOLD: Duration = Duration::from_millis(1);
     const WRITE_TIMEOUT: Duration = Duration::from_secs(10);
 
     pub(super) fn new(partition: Partition, epoch: LeaderEpoch) -> Self {
@@ -48,6 +52,7 @@ impl Writer {
             epoch,
             batch_builder: BatchBuilder::new(Compression::None),
             batch_completions: Vec::new(),
+            held_until: None,
             in_flight: None,
         }
     }
@@ -66,6 +71,22 @@ impl Writer {
         }
     }
 
+    /// Lets the records that are added next wait for others, unless they join an open batch.
+    pub(super) fn hold(&mut self) {
+        if self.batch_builder.is_empty() {
+            self.held_until = Some(Instant::now() + Self::MAX_HOLD);
+        }
+    }
+
+    /// Ends the wait of the open batch.
+    pub(super) fn release(&mut self) {
+        self.held_until = None;
+    }
+
+    pub(super) fn held_until(&self) -> Option<Instant> {
+        self.held_until
+    }
+
     /// Calls `completion` when all records that were added so far are stored.
     pub(super) fn when_stored(&mut self, completion: Completion) {
         if !self.batch_builder.is_empty() {
@@ -77,19 +98,22 @@ impl Writer {
         }
     }
 
-    /// Starts to write the open batch, unless it is empty or a write is in flight.
+    /// Starts to write the open batch, unless it is empty or held, or a write is in flight.
     ///
     /// # Errors
     /// Returns an error if the batch cannot be built.
     pub(super) fn flush(&mut self) -> Result<(), BrokerError> {
-        if self.batch_builder.is_empty() || self.in_flight.is_some() {
+        let is_held = self.held_until.is_some() && self.has_capacity();
+        if self.batch_builder.is_empty() || is_held || self.in_flight.is_some() {
             return Ok(());
         }
         let batch_builder = mem::replace(
             &mut self.batch_builder,
             BatchBuilder::new(Compression::None),
         );
+        self.release();
         let batch = batch_builder.build()?;
+
         let (partition, epoch) = (self.partition.clone(), self.epoch);
         let write = async move {
             partition
