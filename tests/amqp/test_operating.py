@@ -4,6 +4,8 @@ import contextlib
 import json
 import os
 import re
+
+import re
 import subprocess
 import urllib.error
 import urllib.request
@@ -113,3 +115,18 @@ def test_a_restored_cluster_has_the_topology_and_the_open_messages(tmp_path):
             client.channel.confirm_delivery()
             client.publish("eu.paid", "d", exchange="<orders>")
             assert client.drain("jobs") == ["b", "c", "d"]
+
+def test_a_request_quota_slows_a_client(tmp_path):
+    def is_throttled():
+        return re.search(r'^quipu_throttled_seconds_total\{traffic="requests"\} [0.]*[1-9]', read(node, "/metrics"), re.MULTILINE)
+
+    def publish():
+        client.publish(queue, *range(20))
+        client.sync()
+        return is_throttled()
+
+    with started(tmp_path) as (node, port), Client(port) as client:
+        queue = client.queue()
+        assert not publish()
+        assert quipu(node, "quota", "set", "--default", "--requests", "0.1%").returncode == 0
+        client.wait(publish, "no request was delayed")

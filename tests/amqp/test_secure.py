@@ -3,8 +3,6 @@
 import contextlib
 import os
 import ssl
-import time
-
 
 import pika
 import pytest
@@ -195,15 +193,3 @@ def test_a_reply_needs_no_right(owner, user, direct):
     server.publish(request.properties.reply_to, "answer")
     server.channel.basic_ack(request.method.delivery_tag)
     assert caller.receive(replies, 1)[0].body == b"answer"
-
-def test_request_quota_slows_a_client(cluster, user):
-    client = user("--all --topic * --group *")
-    output(cluster.quipu("quota", "set", "--for-user", client.name, "--requests", "0.1%"))
-    queue, started = client.queue(), time.monotonic()
-    # The quota allows 1 ms of work each second, and the requests need several times as much.
-    for _ in range(20):
-        client.publish(queue, *range(20))
-        client.sync()
-        if time.monotonic() - started > 1:
-            return
-    pytest.fail("no request was delayed")
