@@ -176,6 +176,9 @@ impl BucketLoad {
         }
         let compare = async |it: &mut Client| load.check_restored(it).await;
         client.until("restored", compare).await?;
+        // A restore that has lost its point counts as behind until its topic is deleted.
+        let delete = async |it: &mut Client| load.delete_copies(it).await;
+        client.until("restored", delete).await?;
         let save = async |it: &mut Client| load.save_point(it).await;
         client.until("point", save).await?;
         for topic in TOPICS {
