@@ -4,8 +4,6 @@ import contextlib
 import json
 import os
 import re
-
-import re
 import subprocess
 import urllib.error
 import urllib.request
@@ -115,6 +113,7 @@ def test_a_restored_cluster_has_the_topology_and_the_open_messages(tmp_path):
             client.channel.confirm_delivery()
             client.publish("eu.paid", "d", exchange="<orders>")
             assert client.drain("jobs") == ["b", "c", "d"]
+
 
 def test_a_request_quota_slows_a_client(tmp_path):
     def is_throttled():

@@ -187,7 +187,6 @@ impl<S: StateMachine> CoordinatorHandle<S> {
 
     /// Applies an event and returns its result before it is stored. The result must not reach a
     /// client. The records wait a moment for the next event, so that both share a sync.
-
     ///
     /// # Errors
     /// Returns an error if this node is not the coordinator or is overloaded.
