@@ -123,7 +123,6 @@ impl Pump {
         let (mut share, turns) = (None, self.link.shared.turns_of(&self.holder.queue));
         loop {
             let waiting = self.wait(&mut receiver, &turns, share);
-
             let (turn, granted) = self.stop.run_until_cancelled(waiting).await?;
             let result = receiver.take(granted).await;
             drop(turn);
@@ -174,7 +173,6 @@ impl Pump {
             } else {
                 MAX_MESSAGES
             };
-
             match self.holder.take_credit(most) {
                 0 => {}
                 granted => return (turn, granted),

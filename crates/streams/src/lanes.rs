@@ -119,7 +119,6 @@ impl Streams {
     async fn run_lane(&self, topic: TopicId, lane: &Lane) {
         let (mut producer, mut ended) = (None, None);
         let mut gathering = Gathering::default();
-
         loop {
             let Some(OpenBatch {
                 builder,

@@ -218,10 +218,9 @@ impl<S: StateMachine> Runtime<S> {
             writer.flush()?;
             let due = state_machine.next_deadline().map(|due| self.started + due);
             let held_until = writer.held_until();
-
             tokio::select! {
                 done = writer.complete_next() => done?,
-                                () = reach(held_until) => writer.release(),
+                () = reach(held_until) => writer.release(),
                 () = reach(due), if writer.has_capacity() => {
                     self.apply(writer, |now, effects| state_machine.tick(now, effects));
                 }
@@ -278,7 +277,6 @@ impl<S: StateMachine> Runtime<S> {
             if let Some(answer) = answer {
                 writer.when_stored(answer);
             }
-
             self.deliver_when_stored(effects, writer);
             if !writer.has_capacity() {
                 return;

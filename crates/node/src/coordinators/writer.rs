@@ -113,7 +113,6 @@ impl Writer {
         );
         self.release();
         let batch = batch_builder.build()?;
-
         let (partition, epoch) = (self.partition.clone(), self.epoch);
         let write = async move {
             partition

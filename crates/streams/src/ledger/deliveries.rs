@@ -130,7 +130,6 @@ impl Ledger {
             is_finished,
             ..
         } = delivery;
-
         assert!(next > from.next, "a delivery must advance its group");
         let mut change = change_of(&reader.group);
         if let Some((first, _)) = entries.first() {
