@@ -76,6 +76,16 @@ def flags(port):
     return ("--amqp-listen", f"127.0.0.1:{port}")
 
 
+def on_small_disk(directory, megabytes):
+    """Returns a program that starts Quipu with a small data directory. It needs root or user namespaces."""
+    (directory / "data").mkdir()
+    mount = f'mount -t tmpfs -o size={megabytes}m tmpfs {directory}/data && exec {os.environ["QUIPU"]} "$@"'
+    program = directory / "small-disk"
+    program.write_text(f"#!/bin/sh\nexec unshare --mount {'--map-root-user' * (os.geteuid() > 0)} sh -c '{mount}' sh \"$@\"\n")
+    program.chmod(0o755)
+    return program
+
+
 @contextlib.contextmanager
 def running(command, **options):
     """Runs a command in the background, and finally kills it with its children."""

@@ -10,10 +10,9 @@ import urllib.request
 import pytest
 
 import servers
-from brokers import Node
+from brokers import Node, on_small_disk
 from raw import Error, Raw, encode
 from servers import command, eventually, free_port
-
 
 
 def topic_of(key):
@@ -266,13 +265,8 @@ def test_read_of_many_streams_has_one_limit(wire, key):
 
 
 def test_full_disk_refuses_writes_and_serves_reads_and_trims(tmp_path, connect):
-    """The node has its own mount namespace, which needs root or user namespaces."""
-    port, script = free_port(), tmp_path / "small-disk"
-    mount = f'mount -t tmpfs -o size=400m tmpfs {tmp_path}/data && exec {os.environ["QUIPU"]} "$@"'
-    script.write_text(f"#!/bin/sh\nexec unshare --mount {'--map-root-user' * (os.geteuid() > 0)} sh -c '{mount}' sh \"$@\"\n")
-    script.chmod(0o755)
-    (tmp_path / "data").mkdir()
-    node = Node(script, tmp_path, arguments=("dev", *servers.flags(port)))
+    port = free_port()
+    node = Node(on_small_disk(tmp_path, 400), tmp_path, arguments=("dev", *servers.flags(port)))
     node.spawn()
     with contextlib.closing(node):
         node.wait()

@@ -32,17 +32,10 @@ pub(super) fn run(context: &Arc<Context>, partitions: &Partitions) -> Result<(),
         return Ok(());
     }
     let started = context.clock.monotonic();
-    let mut outcome = write(context, partitions);
-    if outcome
-        .as_ref()
-        .is_err_and(|(_, _, error)| is_disk_full(error))
-        && ballast::release(&*context.disk)
-    {
-        outcome = write(context, partitions);
-    }
+    let outcome = write(context, partitions);
+    ballast::reserve(&*context.disk);
     match outcome {
         Ok(()) => {
-            ballast::reserve(&*context.disk);
             context.metrics.checkpoints.inc();
             let took = context.clock.monotonic() - started;
             context
@@ -106,7 +99,8 @@ fn write_states(context: &Context, reflected: Lsn, logs: &[Arc<PartitionLog>]) -
         .iter()
         .map(|(_, captured)| captured.state.clone())
         .collect();
-    format::write_raft_state(&*context.disk, reflected, &states)
+    let disk = &*context.disk;
+    ballast::lend(disk, || format::write_raft_state(disk, reflected, &states))
         .map_err(|error| ("write", format::RAFT_STATE_FILE.into(), error))?;
     context.wal.recycle(reflected);
     context.forget_removed(reflected);

@@ -187,6 +187,7 @@ impl UnrecoveredStore {
                 .collect(),
             took_ms: (context.clock.monotonic() - started).as_millis() as u64,
         };
+        super::ballast::reserve(&*context.disk);
         let partitions = Arc::new(RwLock::new(logs));
         housekeeper::start(&context, &partitions)
             .and_then(|()| compactor::start(&context, &partitions))

@@ -91,6 +91,26 @@ fn appends_resume_after_old_records_are_deleted() {
     assert!(store.failure().is_none());
 }
 
+/// Other partitions take each byte that a checkpoint leaves free.
+#[test]
+fn trim_frees_a_disk_without_any_room() {
+    for earlier_checkpoints in [0, 1, 5] {
+        let disk = FaultyDisk::new(1);
+        let store = open_with_large_wal(&disk);
+        let log = store.create_partition(key(0), small_segments()).unwrap();
+        (0..100).for_each(|n| append(&log, 1, &value(n, 900)));
+        for _ in 0..earlier_checkpoints {
+            leave_no_room(&disk);
+            store.checkpoint().unwrap();
+        }
+        leave_no_room(&disk);
+        log.trim(Offset::new(98)).unwrap();
+        store.checkpoint().unwrap();
+        eventually(|| disk.free_bytes().unwrap() > 50_000);
+        assert!(store.failure().is_none());
+    }
+}
+
 /// Limits the capacity of `disk` to the size of its files.
 fn leave_no_room(disk: &FaultyDisk) {
     disk.set_capacity(u64::MAX);
