@@ -88,18 +88,19 @@ def test_each_command_needs_its_right(owner, user):
     consumes = ["XREADGROUP GROUP g c STREAMS shop:orders >", "XACK shop:orders g 1-1", "XPENDING shop:orders g"]
     writes, creates = ["XADD shop:orders * a 1"], ["XADD shop:new * a 1"]
     trims = ["XTRIM shop:orders MAXLEN 9", "XDEL shop:orders 1-1"]
-    gets, sets = ["GET shop:seen", "MGET shop:seen"], ["SETEX shop:other 60 1", "DEL shop:other"]
+    gets, sets = ["GET shop:seen", "MGET shop:seen"], ["SETEX shop:other 60 1", "EXPIRE shop:other 60"]
+    deletes = ["DEL shop:other"]
     others = ["XADD shop:orders MAXLEN 9 * a 1", "XGROUP DESTROY shop:orders g", "SET shop:seen 1 EX 60 GET"]
-    commands = describes + reads + consumes + writes + creates + trims + gets + sets + others
+    commands = describes + reads + consumes + writes + creates + trims + gets + sets + deletes + others
     for rights, expected in [
         ([], []),
         ([f"--read {topic}"], describes + reads),
         ([f"--read {topic} {group}"], describes + reads + consumes),
         ([f"--write {topic}"], describes + writes),
         ([f"--write --create {topic}"], describes + writes + creates),
-        ([f"--delete {topic}"], describes + trims),
+        ([f"--delete {topic}"], describes + trims + deletes),
         (["--read --topic key:shop:*"], gets),
-        (["--write --topic key:shop:*"], sets),
+        (["--write --topic key:shop:*"], sets + deletes),
     ]:
         assert allowed(user(*rights), *commands) == expected, rights
 
@@ -126,6 +127,13 @@ def test_quota_slows_a_producer(cluster, log_in, key):
     for _ in range(5):
         client.xadd(key, {"a": "x" * 100_000})
     assert time.monotonic() - started > 1
+
+
+def test_rights_on_a_stream_do_not_reach_a_value_of_its_name(owner, user):
+    owner.setex("shared:value", 600, 1)
+    client = user("--all --topic shared_._*")
+    assert (client.exists("shared:value"), client.delete("shared:value"), client.unlink("shared:value")) == (0, 0, 0)
+    assert owner.get("shared:value") == b"1"
 
 
 def test_missing_stream_needs_no_right_on_values(user):

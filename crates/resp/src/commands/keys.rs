@@ -82,7 +82,8 @@ async fn perform_on_all(context: Context<'_>, Command { spec, request }: &Comman
                     .map(|()| 1)
                     .or_missing(|| Ok(0))?
             }
-            false if spec.name != "mget" && calls.knows_only_stream(key) => {}
+            false if spec.name == "exists" && calls.knows_only_stream(key) => {}
+            false if matches!(spec.name, "del" | "unlink") && calls.deletes_only_stream(key) => {}
             false => values.push(request.share(key)),
         }
     }

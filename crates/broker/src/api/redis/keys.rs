@@ -40,8 +40,17 @@ impl<'a> RedisCalls<'a> {
 
     /// Returns whether the client may know a key only as a stream. If it is none, it is missing.
     pub fn knows_only_stream(self, key: &[u8]) -> bool {
+        self.may_only_on_stream(Right::Describe, key)
+    }
+
+    /// Returns whether the client may delete a key only as a stream.
+    pub fn deletes_only_stream(self, key: &[u8]) -> bool {
+        self.may_only_on_stream(Right::Delete, key)
+    }
+
+    fn may_only_on_stream(self, right: Right, key: &[u8]) -> bool {
         !self.session.may_describe(Resource::Key(&resource_of(key)))
-            && topic_of(key).is_ok_and(|it| self.session.may_describe(Resource::Topic(it.as_str())))
+            && topic_of(key).is_ok_and(|it| self.session.may(right, Resource::Topic(it.as_str())))
     }
 
     /// Deletes a stream with its groups.
