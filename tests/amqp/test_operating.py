@@ -3,25 +3,27 @@
 import contextlib
 import json
 import os
+import pathlib
 import re
 import subprocess
 import urllib.error
 import urllib.request
+from concurrent.futures import ThreadPoolExecutor
 
 import pytest
 
 import brokers
 from brokers import Node, free_port
-from client import Client
+from client import Client, bodies
 
 pytestmark = pytest.mark.quipu
 
 
 @contextlib.contextmanager
-def started(directory, *options):
+def started(directory, *options, program=None):
     directory.mkdir(exist_ok=True)
     port = free_port()
-    node = Node(os.environ["QUIPU"], directory, arguments=("dev", *brokers.flags(port), *options))
+    node = Node(program or os.environ["QUIPU"], directory, arguments=("dev", *brokers.flags(port), *options))
     node.spawn()
     with contextlib.closing(node):
         node.wait()
@@ -129,3 +131,45 @@ def test_a_request_quota_slows_a_client(tmp_path):
         assert not publish()
         assert quipu(node, "quota", "set", "--default", "--requests", "0.1%").returncode == 0
         client.wait(publish, "no request was delayed")
+
+
+@pytest.mark.parametrize("durable", [True, False])
+def test_a_throttled_consumer_does_not_delay_its_rivals(tmp_path, durable):
+    with started(tmp_path) as (node, port), Client(port) as fast:
+        assert quipu(node, "quota", "set", "slow", "--fetch", "1kB").returncode == 0
+        with Client(port, client_properties={"connection_name": "slow"}) as slow:
+            fast.channel.queue_declare("jobs", durable=durable, auto_delete=not durable)
+            throttled = slow.consume("jobs", auto_ack=True)
+            fast.publish("jobs", "x" * 500_000)
+            slow.receive(throttled, 1)
+            inbox = fast.consume("jobs", auto_ack=True)
+            fast.publish("jobs", "a")
+            assert bodies(fast.receive(inbox, 1)) == ["a"]
+
+
+def test_a_full_disk_blocks_publishers_until_there_is_space(tmp_path):
+    def publish():
+        client.publish("jobs", "x" * 500_000)
+        published.append(True)
+        return events
+
+    def free_space():
+        try:
+            brokers.eventually(lambda: "\nquipu_amqp_blocked_connections 1" in read(node, "/metrics"), "no connection is blocked", 60)
+        finally:
+            other_file.unlink()
+
+    program, events, published = brokers.on_small_disk(tmp_path, 800), [], []
+    with started(tmp_path, program=program) as (node, port), Client(port) as client, ThreadPoolExecutor() as pool:
+        other_file = pathlib.Path(f"/proc/{node.process.pid}/root{tmp_path}/data/other")
+        other_file.write_bytes(bytes(550_000_000))
+        client.queue("jobs")
+        client.connection.add_on_connection_blocked_callback(lambda _, frame: events.append(frame.method.reason))
+        client.connection.add_on_connection_unblocked_callback(lambda *_: events.append("unblocked"))
+        # pika calls no callback while its write waits.
+        freeing = pool.submit(free_space)
+        client.wait(publish, "the publisher was not blocked", 60)
+        freeing.result()
+        client.wait(lambda: events[-1] == "unblocked", "the publisher stays blocked", 60)
+        assert "low on disk" in events
+        client.wait_for_count("jobs", len(published))

@@ -157,6 +157,11 @@ impl Pump {
                 channel.is_free().await;
             }
             self.link.outbox.has_room().await;
+            // A consumer that slept during its turn would delay its rivals.
+            let throttle = receiver.throttle_time();
+            if !throttle.is_zero() {
+                sleep(throttle).await;
+            }
             // A consumer that has found a backlog need not wait for its turn. It still lines up,
             // because it could lose each race for a single message.
             let mut ready = receiver.ready();

@@ -8,7 +8,7 @@ use quipu_exchanges::{Delivery, ExchangeError, NewConsumer, Queue, Registration}
 use quipu_metadata::Traffic;
 use quipu_node::MemoryPermit;
 use quipu_queues::QueueMember;
-use tokio::time::{Instant, sleep};
+use tokio::time::Instant;
 
 use super::{AmqpCalls, Reply};
 use crate::api::{QueueReceiver, Session};
@@ -59,15 +59,16 @@ impl Receiver {
         })
     }
 
+    /// Returns the time until the client's quota allows the next [`Receiver::take`].
+    pub fn throttle_time(&self) -> Duration {
+        self.session.records().throttle_time(Traffic::Fetch)
+    }
+
     /// Resolves when [`Receiver::take`] may find messages or fail. This method is cancel safe.
     pub fn ready(&mut self) -> BoxFuture<'_, ()> {
         match &mut self.replicated {
             Some(receiver) => Box::pin(receiver.ready()),
             None => Box::pin(async {
-                let throttle = self.session.records().throttle_time(Traffic::Fetch);
-                if !throttle.is_zero() {
-                    sleep(throttle).await;
-                }
                 self.session
                     .unrestricted()
                     .exchanges
