@@ -132,15 +132,15 @@ impl Led {
     }
 
     fn turn_of(&self, group: &[u8]) -> Arc<Mutex<Turn>> {
-        let mut cursors = self.state.cursors.lock();
-        cursors
+        let mut turns = self.state.turns.lock();
+        turns
             .get(group)
             .and_then(|it| it.upgrade())
             .unwrap_or_else(|| {
-                let cursor = Arc::default();
-                cursors.retain(|_, it| it.strong_count() > 0);
-                cursors.insert(Bytes::copy_from_slice(group), Arc::downgrade(&cursor));
-                cursor
+                let turn = Arc::default();
+                turns.retain(|_, it| it.strong_count() > 0);
+                turns.insert(Bytes::copy_from_slice(group), Arc::downgrade(&turn));
+                turn
             })
     }
 

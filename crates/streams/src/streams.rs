@@ -79,8 +79,8 @@ pub(crate) struct StreamState {
     pub(crate) ledger: Machine<Ledger>,
     /// The epoch of the stream's leader for which the append times are ordered.
     pub(crate) ordered_in: Mutex<Option<LeaderEpoch>>,
-    /// The consumers of a group read the log in turn. A cursor ends with its last request.
-    pub(crate) cursors: Mutex<HashMap<Bytes, Weak<tokio::sync::Mutex<Turn>>>>,
+    /// The consumers of a group read the log in turn. An entry ends with its last request.
+    pub(crate) turns: Mutex<HashMap<Bytes, Weak<tokio::sync::Mutex<Turn>>>>,
     /// The end of the stream at the last measurement, and the figures of its groups.
     pub(crate) figures: Mutex<(u64, Vec<GroupFigures>)>,
 }

@@ -91,7 +91,7 @@ impl Streams {
                 Ledger::new(Arc::clone(&memory))
             }),
             ordered_in: Mutex::default(),
-            cursors: Mutex::default(),
+            turns: Mutex::default(),
             figures: Mutex::default(),
         });
         let mut states = self.states.write();
