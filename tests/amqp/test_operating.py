@@ -117,6 +117,25 @@ def test_a_restored_cluster_has_the_topology_and_the_open_messages(tmp_path):
             assert client.drain("jobs") == ["b", "c", "d"]
 
 
+def test_an_import_refuses_misspelled_fields_and_names_a_queue_that_is_not_durable(tmp_path):
+    def imported(**definitions):
+        (tmp_path / "definitions.json").write_text(json.dumps(definitions))
+        return quipu(node, "amqp", "import", tmp_path / "definitions.json")
+
+    queue, binding = {"name": "jobs", "type": "classic"}, {"source": "amq.topic", "destination": "jobs"}
+    with started(tmp_path / "node") as (node, _):
+        for right, definitions in [
+            ("bindings", {"queues": [queue], "bindngs": [binding]}),
+            ("routing_key", {"queues": [queue], "bindings": [binding | {"routingKey": "eu.#"}]}),
+            ("arguments", {"queues": [queue | {"argumnets": {}}]}),
+        ]:
+            done = imported(**definitions)
+            assert done.returncode == 1 and f'write "{right}"' in done.stderr
+        assert listed(node, "queues") == []
+        done = imported(rabbit_version="4.2.5", queues=[queue | {"durable": True, "auto_delete": True}])
+        assert done.returncode == 0 and 'durable of queue "jobs"' in done.stderr
+
+
 def test_a_request_quota_slows_a_client(tmp_path):
     def is_throttled():
         return re.search(r'^quipu_throttled_seconds_total\{traffic="requests"\} [0.]*[1-9]', read(node, "/metrics"), re.MULTILINE)

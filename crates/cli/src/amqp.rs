@@ -268,7 +268,11 @@ async fn add_vhost(name: &str, connect: &ConnectArgs) -> Result<()> {
         "{}",
         table::escape(&report.errors.concat())
     );
-    Ok(writeln!(stdout(), "vhost {} exists", table::escape(name))?)
+    Ok(writeln!(
+        stdout(),
+        "vhost {} is ready",
+        table::escape(name)
+    )?)
 }
 
 async fn import(file: &Path, vhost: &str, connect: &ConnectArgs) -> Result<()> {

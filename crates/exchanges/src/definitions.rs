@@ -57,6 +57,27 @@ fn invalid(message: String) -> ExchangeError {
     Refusal::Precondition.error(message)
 }
 
+/// Exports have many fields that Quipu does not need. Only one that resembles a missing field is
+/// therefore an error.
+fn check_spelling(
+    object: &Map<String, Json>,
+    name: &str,
+    place: &str,
+) -> Result<(), ExchangeError> {
+    // The export of one vhost can have its name beside the lists.
+    let resembles = |key: &&String| {
+        key.len() <= 2 * name.len()
+            && *key != "vhost"
+            && strsim::osa_distance(&key.to_lowercase(), name) <= name.len() / 4
+    };
+    match object.keys().find(resembles) {
+        Some(key) if !object.contains_key(name) => Err(invalid(format!(
+            "{place} has the unknown field {key:?}: write {name:?}"
+        ))),
+        _ => Ok(()),
+    }
+}
+
 impl Fields<'_> {
     fn get<T>(
         &self,
@@ -65,6 +86,7 @@ impl Fields<'_> {
         expected: &str,
         read: impl Fn(&Json) -> Option<T>,
     ) -> Result<T, ExchangeError> {
+        check_spelling(self.object, name, &self.place)?;
         let value = match self.object.get(name) {
             None | Some(Json::Null) => default,
             Some(given) => read(given),
@@ -130,6 +152,7 @@ impl Definitions {
         let file = file.ok_or_else(|| invalid(format!("the definitions have none of the lists {}: export them with `rabbitmqctl export_definitions`", SECTIONS.join(", "))))?;
         let mut all = Self::default();
         for section in SECTIONS {
+            check_spelling(file, section, "the file")?;
             let Some(list) = file.get(section).filter(|it| !it.is_null()) else {
                 continue;
             };
@@ -229,6 +252,15 @@ impl Definitions {
         self.skipped.extend(unused.map(|name| {
             format!("max-length-bytes of {name:?}: it limits only streams and volatile queues")
         }));
+        if let Definition::Queue(it) = &definition
+            && it.durable
+            && it.auto_delete
+        {
+            self.skipped.push(format!(
+                "durable of queue {:?}: an auto-delete queue ends with its node, so let its program declare it",
+                it.name
+            ));
+        }
         self.entries.push((vhost, definition));
         Ok(())
     }
@@ -242,7 +274,7 @@ impl Definitions {
                     drop(arguments.insert(argument, value))
                 }
                 _ => self.skipped.push(format!(
-                    "{key:.64?} in policy {name:?}: it has no effect in Quipu"
+                    "{key:.64?} in policy {name:?}: Quipu does not know this key"
                 )),
             }
         }
