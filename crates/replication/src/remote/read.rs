@@ -20,7 +20,7 @@ use crate::{
 };
 
 /// The maximum number of blocks that a sequential reader downloads ahead.
-const MAX_AHEAD_BLOCKS: u32 = 16;
+const MAX_AHEAD_BLOCKS: u32 = 32;
 
 type Downloading = BoxFuture<'static, Result<Item, BucketError>>;
 
