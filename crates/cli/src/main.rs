@@ -132,8 +132,10 @@ impl Command {
         match self {
             Self::Server(_) => "info",
             Self::Dev(_) => "warn",
-            // Only the log shows that a group member is waiting for a missing topic or coordinator.
-            Self::Consume(_) => "off,quipu_client::groups=warn",
+            // Only the log shows that a reader waits for a topic, a coordinator or the bucket.
+            Self::Consume(_) => {
+                "off,quipu_client::groups=warn,quipu_client::consumer::storage=warn"
+            }
             _ => "off",
         }
     }

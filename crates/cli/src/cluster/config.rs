@@ -87,8 +87,13 @@ async fn warn_of_tiered_topics(client: &Client) -> Result<()> {
             .get(RemoteConfig::ENABLE)
             .is_some_and(|it| it.eq_ignore_ascii_case("true"))
         {
+            let policy = topic.config.get("cleanup.policy");
+            let effect = match policy.is_some_and(|it| it.contains("compact")) {
+                true => "a compacted topic cannot be tiered, so remove the setting",
+                false => "its older records will be only in the bucket",
+            };
             eprintln!(
-                "topic {} has {}=true: its older records will be only in the bucket",
+                "topic {} has {}=true: {effect}",
                 topic.name,
                 RemoteConfig::ENABLE
             );

@@ -81,7 +81,7 @@ impl Fetcher {
     pub(super) async fn run(mut self, batches: mpsc::Sender<Result<FetchEvent>>) {
         let mut attempt = 0;
         let mut leader: Option<Box<str>> = None;
-        let mut not_before = None;
+        let (mut not_before, mut warned_at) = (None, None);
         while !self.is_finished() && !batches.is_closed() {
             let began_at = self.position;
             let error = match self
@@ -105,6 +105,11 @@ impl Fetcher {
                 }
                 Some(error) if error.is_retryable() || self.may_appear(&error) => {
                     tracing::debug!(topic = %self.topic, partition = self.partition, %error, "fetch failed: retrying");
+                    if error.is(ErrorReason::StorageFailed)
+                        && warned_at.replace(self.position) != Some(self.position)
+                    {
+                        tracing::warn!(target: "quipu_client::consumer::storage", topic = %self.topic, partition = self.partition, %error, "the broker cannot read the records: retrying");
+                    }
                     leader = error.leader().map(Into::into);
                     Ok(())
                 }

@@ -2,10 +2,12 @@
 
 use std::{
     fs,
+    io::{BufRead, BufReader},
     path::{Path, PathBuf},
+    process::{Command, Stdio},
 };
 
-use quipu_tests::{Broker, Cluster, Launch, scratch};
+use quipu_tests::{Broker, Cluster, Launch, quipu, scratch};
 use serde_json::Value;
 
 use super::{assert_refused, eventually, json, ok, until, with, words};
@@ -150,6 +152,26 @@ fn deleted_records_and_topics_leave_the_bucket_after_the_restore_window() {
     );
     eventually("an empty bucket", || objects(&bucket).is_empty());
     assert!(status(&broker)["points"][0].is_object());
+}
+
+#[test]
+fn a_reader_says_that_the_bucket_is_gone_and_continues_when_it_returns() {
+    let dir = scratch().unwrap();
+    let (broker, bucket) = dev_with_bucket(dir.path(), "");
+    fill_and_evict(&broker);
+    fs::rename(&bucket, dir.path().join("away")).unwrap();
+    let mut reader = Command::new(quipu())
+        .args(["consume", "orders", "--broker", broker.grpc()])
+        .stdout(Stdio::piped())
+        .stderr(Stdio::piped())
+        .spawn()
+        .unwrap();
+    let mut warnings = BufReader::new(reader.stderr.take().unwrap()).lines();
+    let warning = warnings.next().unwrap().unwrap();
+    assert!(warning.contains("is gone"), "{warning}");
+    fs::rename(dir.path().join("away"), &bucket).unwrap();
+    let output = reader.wait_with_output().unwrap();
+    assert_eq!(String::from_utf8(output.stdout).unwrap(), lines(0..2000));
 }
 
 #[test]
