@@ -190,13 +190,19 @@ async fn coordinator_asks_the_leader_without_waking_partitions() -> Result<()> {
     create_orders(&client).await?;
     // These groups have several coordinators, and only one node leads the partition.
     let groups = ["g", "orders", "ä", "a", "b", "c"];
-    let mut coordinators = Vec::new();
     for group in groups {
         commit(&client, group, "orders", 1).await?;
-        let described = client.admin().describe_group(group).await?;
-        coordinators.push(described.coordinator.context("no coordinator")?.id);
     }
-    assert!(coordinators.iter().any(|id| *id != coordinators[0]));
+    // One node can win the first election of each partition.
+    let coordinators = eventually("several coordinators", async || {
+        let mut ids = Vec::new();
+        for group in groups {
+            let described = client.admin().describe_group(group).await.ok()?;
+            ids.push(described.coordinator?.id);
+        }
+        ids.iter().any(|id| *id != ids[0]).then_some(ids)
+    })
+    .await?;
     for group in groups {
         group_with(&client, group, |it| lag(it) == (2, 2)).await?;
     }

@@ -26,7 +26,9 @@ impl Node {
 
     /// Explains why the node cannot join its cluster without an operator.
     pub fn obstacle(&self) -> Option<String> {
-        if *self.ready.borrow() || self.metadata_leader().is_some() {
+        // The known leader can be one from before the recovery.
+        let is_led = self.metadata_leader().is_some() && self.lost_metadata_quorum().is_none();
+        if *self.ready.borrow() || is_led {
             return self.stranded().map(|lost| lost.to_string());
         }
         let survivors = self.table.replica(METADATA_KEY)?.awaited_survivors();
