@@ -5,6 +5,7 @@ use std::{
     time::Duration,
 };
 
+use futures::FutureExt;
 use quipu_broker::api::{
     MemberId,
     amqp::{ConsumerEnd, Deliveries, ExchangeError, Queue, Receiver, Refusal, Registration},
@@ -162,16 +163,16 @@ impl Pump {
             if !throttle.is_zero() {
                 sleep(throttle).await;
             }
-            // A consumer that has found a backlog need not wait for its turn. It still lines up,
-            // because it could lose each race for a single message.
-            let mut ready = receiver.ready();
-            let turn = tokio::select! {
-                biased;
-                () = &mut ready, if share.is_some() => None,
-                turn = Arc::clone(turns).lock_owned() => {
-                    ready.await;
-                    Some(turn)
-                }
+            // A consumer that may have found a backlog tries again at once. All others wait in line,
+            // so that they do not race for a single message.
+            let turn = if share.is_some() {
+                // This adds the partitions that have received messages meanwhile.
+                receiver.ready().now_or_never();
+                None
+            } else {
+                let turn = Arc::clone(turns).lock_owned().await;
+                receiver.ready().await;
+                Some(turn)
             };
             let most = if self.registration.has_rivals() {
                 share.unwrap_or(1)
