@@ -265,6 +265,13 @@ def test_read_of_many_streams_has_one_limit(wire, key):
 
 
 def test_full_disk_refuses_writes_and_serves_reads_and_trims(tmp_path, connect):
+    def call_without_room(*words):
+        """The node frees some space when it seals a segment."""
+        with contextlib.suppress(OSError), open(f"/proc/{node.process.pid}/root{tmp_path}/data/other", "ab", buffering=0) as file:
+            while True:
+                file.write(bytes(4096))
+        return wire.call(*words)
+
     port = free_port()
     node = Node(on_small_disk(tmp_path, 400), tmp_path, arguments=("dev", *servers.flags(port)))
     node.spawn()
@@ -276,7 +283,7 @@ def test_full_disk_refuses_writes_and_serves_reads_and_trims(tmp_path, connect):
             stored += 1
         assert reply.text.startswith("OOM")
         for write in [("SETEX", "value", 600, b"x" * 10**6), ("XGROUP", "CREATECONSUMER", "s", "g", "{:0255}")]:
-            attempts = (wire.call(*(it.format(number) if isinstance(it, str) else it for it in write)) for number in range(10**5))
+            attempts = (call_without_room(*(it.format(number) if isinstance(it, str) else it for it in write)) for number in range(10**5))
             assert next(it for it in attempts if isinstance(it, Error)).text.startswith("OOM")
         assert wire.pipeline([("XLEN", "s"), ("GET", "kept"), ("XTRIM", "s", "MAXLEN", 1), ("XLEN", "s")]) == [stored, b"1", stored - 1, 1]
         eventually(lambda: not isinstance(wire.call(*add), Error), "the trim frees no space", 60)
