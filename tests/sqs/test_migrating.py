@@ -21,7 +21,7 @@ LANGUAGES = {"python": ("jobs.py", [sys.executable, "-u"]), "ruby": ("jobs.rb", 
 def snippets(system):
     """Returns the language and the code for the other system, and those for Quipu."""
     section = PAGE.split(f"\n## From {system}\n")[1].split("\n## ")[0]
-    found = re.findall(r"```(\w+)\n(.*?)```", section, re.DOTALL)
+    found = re.findall(r"```(python|ruby)\n(.*?)```", section, re.DOTALL)
     return found[0], found[-1]
 
 
