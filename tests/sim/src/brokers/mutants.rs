@@ -83,7 +83,7 @@ async fn change(mutant: Mutant, server: &Server, request: Bytes) -> Result<Bytes
         (Mutant::DropsFinishedMoves, Some(Change::FinishReassignment(_))) => {
             Ok(encode(&ChangeResponse::default()))
         }
-        (Mutant::MovesByOldMetadata, Some(Change::ReserveProducerIds(ids))) if ids.count == 1 => {
+        (Mutant::MovesByOldMetadata, Some(Change::ConfirmMetadata(_))) => {
             Ok(encode(&ChangeResponse::default()))
         }
         (Mutant::RepeatsProducerIds, Some(Change::ReserveProducerIds(_))) => {
