@@ -38,6 +38,10 @@ pub(super) async fn check(client: &mut Client) -> Check {
     client.cluster.crash(lost, CrashKind::PowerLoss);
     client
         .until("healed", async |client: &mut Client| {
+            // The end of an earlier fault can start the node.
+            if client.cluster.up(lost).is_some() {
+                client.cluster.crash(lost, CrashKind::PowerLoss);
+            }
             check_healed(client, lost)
         })
         .await?;
