@@ -163,8 +163,8 @@ impl Pump {
             if !throttle.is_zero() {
                 sleep(throttle).await;
             }
-            // A consumer that may have found a backlog tries again at once. All others wait in line,
-            // so that they do not race for a single message.
+            // A consumer that may have found a backlog tries again at once. All others wait in
+            // line, so that they do not race for a single message.
             let turn = if share.is_some() {
                 // This adds the partitions that have received messages meanwhile.
                 receiver.ready().now_or_never();

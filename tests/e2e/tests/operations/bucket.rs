@@ -171,7 +171,8 @@ fn a_reader_says_that_the_bucket_is_gone_and_continues_when_it_returns() {
     assert!(warning.contains("is gone"), "{warning}");
     fs::rename(dir.path().join("away"), &bucket).unwrap();
     let output = reader.wait_with_output().unwrap();
-    assert_eq!(String::from_utf8(output.stdout).unwrap(), lines(0..2000));
+    let printed = String::from_utf8(output.stdout).unwrap();
+    assert_eq!(values(&printed), lines(0..2000));
 }
 
 #[test]
