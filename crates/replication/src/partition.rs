@@ -472,7 +472,7 @@ impl Partition {
             self.inner.lifecycle.notify_watchers();
             self.inner.repairer.stop().await;
             if let RunState::Running(raft_handle) = run_state
-                && let Err(error) = raft_handle.raft.shutdown().await
+                && let Err(error) = raft_handle.shut_down().await
             {
                 tracing::warn!(topic_id = %self.key().topic, partition = %self.key().partition, %error, "the replica did not stop cleanly");
             }

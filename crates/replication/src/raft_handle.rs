@@ -11,6 +11,7 @@ use openraft::{
     raft::linearizable_read::LinearizerOption,
 };
 use quipu_model::{LogId, NodeId, RaftIndex, Term, Vote};
+use tokio::task::JoinError;
 
 use crate::{
     config::LEASE,
@@ -61,6 +62,13 @@ impl RaftHandle {
     pub(crate) fn new(raft: Raft) -> Self {
         let (server, data) = (raft.server_metrics(), raft.data_metrics());
         Self { raft, server, data }
+    }
+
+    /// Stops the instance, even if the caller is cancelled. If the first wait for the end of an
+    /// instance is cancelled, openraft panics in all later requests.
+    pub(crate) async fn shut_down(&self) -> Result<(), JoinError> {
+        let raft = self.raft.clone();
+        tokio::spawn(async move { raft.shutdown().await }).await?
     }
 
     /// Returns the term in which this replica leads.

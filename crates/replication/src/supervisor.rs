@@ -233,7 +233,7 @@ async fn restart_with_survivors(
     let key = inner.replica.log.key();
     tracing::warn!(topic_id = %key.topic, partition = %key.partition, "the replica continues without its lost voters");
     // An instance that has ended by itself needs the restart too.
-    drop(before.raft.shutdown().await);
+    drop(before.shut_down().await);
     let Ok(StartedRaft { raft_handle, .. }) = factory.start(&inner.replica).await else {
         return restart(inner, factory, Some(before)).await;
     };
@@ -246,7 +246,7 @@ async fn resume(inner: &Inner, raft_handle: RaftHandle) -> Option<RaftHandle> {
     if inner.lifecycle.resume(raft_handle.clone()) {
         return Some(raft_handle);
     }
-    if let Err(error) = raft_handle.raft.shutdown().await {
+    if let Err(error) = raft_handle.shut_down().await {
         let key = inner.replica.log.key();
         tracing::warn!(topic_id = %key.topic, partition = %key.partition, %error, "the replica did not stop cleanly");
     }
@@ -284,7 +284,7 @@ async fn stop_damaged(inner: &Inner, raft_handle: &RaftHandle) {
         }
         step_down(raft_handle).await;
     }
-    if let Err(error) = raft_handle.raft.shutdown().await {
+    if let Err(error) = raft_handle.shut_down().await {
         tracing::debug!(topic_id = %key.topic, partition = %key.partition, %error, "the replica had already stopped");
     }
 }

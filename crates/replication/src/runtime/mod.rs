@@ -17,7 +17,10 @@ use std::{
 };
 
 use openraft::{AsyncRuntime, Instant as _, OptionalSend, impls::TokioRuntime};
-use tokio::time::Instant;
+use tokio::{
+    task::coop::{Unconstrained, unconstrained},
+    time::Instant,
+};
 
 /// The interval at which the timer of a replica fires.
 pub(crate) const TICK: Duration = Duration::from_millis(70);
@@ -41,7 +44,9 @@ fn next_tick(wanted: Duration, phase: u32) -> Duration {
 
 impl AsyncRuntime for Runtime {
     type JoinError = <TokioRuntime as AsyncRuntime>::JoinError;
-    type JoinHandle<T: OptionalSend + 'static> = tokio::task::JoinHandle<T>;
+    /// A request to an ended instance joins its task, and must not be cancelled there. It therefore
+    /// does not yield to other tasks.
+    type JoinHandle<T: OptionalSend + 'static> = Unconstrained<tokio::task::JoinHandle<T>>;
     type Sleep = tokio::time::Sleep;
     type Instant = <TokioRuntime as AsyncRuntime>::Instant;
     type TimeoutError = tokio::time::error::Elapsed;
@@ -70,7 +75,7 @@ impl AsyncRuntime for Runtime {
         T: Future + OptionalSend + 'static,
         T::Output: OptionalSend + 'static,
     {
-        TokioRuntime::spawn(future)
+        unconstrained(TokioRuntime::spawn(future))
     }
 
     fn sleep(duration: Duration) -> Self::Sleep {

@@ -15,7 +15,7 @@ use quipu_model::{
 };
 use quipu_storage::{
     RecoveryReport, Store, StoreConfig, UnrecoveredStore,
-    io::{Disk, ManualClock},
+    io::{Disk, FaultyDisk, ManualClock},
 };
 
 use crate::{NoPeers, Partition, Replicator, StartMode};
@@ -110,4 +110,13 @@ fn idempotent_batch(producer: i64, epoch: i16, sequence: i32, records: u32) -> R
 
 fn at(offset: u64) -> Option<Offset> {
     Some(Offset::new(offset))
+}
+
+#[tokio::test]
+async fn a_request_after_a_cancelled_shutdown_gets_an_error() {
+    let node = Node::start(Arc::new(FaultyDisk::new(42)), TopicConfig::default()).await;
+    let raft_handle = node.partition.raft_handle().unwrap();
+    assert!(futures::poll!(Box::pin(raft_handle.shut_down())).is_pending());
+    while raft_handle.raft.with_raft_state(|_| ()).await.is_ok() {}
+    node.stop().await;
 }
