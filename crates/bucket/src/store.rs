@@ -3,8 +3,9 @@
 use std::{ops::Range, path::PathBuf, time::Duration};
 
 use bytes::Bytes;
+use futures::TryStreamExt;
 use object_store::{GetOptions, ObjectStore, ObjectStoreExt, PutPayload, path::Path};
-use quipu_remote::{Bucket, BucketError, BucketErrorKind, BucketFuture, Listing};
+use quipu_remote::{Bucket, BucketError, BucketErrorKind, BucketFuture, Listing, Parts};
 
 use crate::errors::classify;
 
@@ -86,6 +87,29 @@ impl Bucket for Store {
                 .await?
                 .bytes()
                 .await
+        })
+    }
+
+    fn get_parts<'a>(
+        &'a self,
+        path: &'a str,
+        start: u64,
+        sizes: &'a [usize],
+    ) -> BucketFuture<'a, Vec<Bytes>> {
+        self.run(("read", path), READ_TIMEOUT, async move {
+            let mut parts = Parts::new(sizes);
+            let options = GetOptions::default().with_range(Some(parts.range_from(start)));
+            let answer = self.store.get_opts(&self.key(path)?, options).await?;
+            // The stream of a file would switch threads for each 8 KiB.
+            if self.directory.is_some() {
+                parts.extend(&answer.bytes().await?);
+                return Ok(parts.finish());
+            }
+            let mut body = answer.into_stream();
+            while let Some(chunk) = body.try_next().await? {
+                parts.extend(&chunk);
+            }
+            Ok(parts.finish())
         })
     }
 

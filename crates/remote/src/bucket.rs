@@ -4,6 +4,8 @@ use std::{fmt, ops::Range, pin::Pin};
 
 use bytes::Bytes;
 
+use crate::Parts;
+
 pub type BucketFuture<'a, T> = Pin<Box<dyn Future<Output = Result<T, BucketError>> + Send + 'a>>;
 
 /// An object store. Paths are relative to the prefix of the cluster, with `/` between their parts.
@@ -14,6 +16,21 @@ pub trait Bucket: fmt::Debug + Send + Sync + 'static {
 
     /// Returns a range of an object, or all of it.
     fn get<'a>(&'a self, path: &'a str, range: Option<Range<u64>>) -> BucketFuture<'a, Bytes>;
+
+    /// Returns consecutive ranges of an object from one request. Each has its own memory, so a
+    /// cache can free them separately. If the object ends early, the last parts are short.
+    fn get_parts<'a>(
+        &'a self,
+        path: &'a str,
+        start: u64,
+        sizes: &'a [usize],
+    ) -> BucketFuture<'a, Vec<Bytes>> {
+        Box::pin(async move {
+            let mut parts = Parts::new(sizes);
+            parts.extend(&self.get(path, Some(parts.range_from(start))).await?);
+            Ok(parts.finish())
+        })
+    }
 
     fn copy<'a>(&'a self, from: &'a str, to: &'a str) -> BucketFuture<'a, ()>;
 

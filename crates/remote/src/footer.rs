@@ -89,12 +89,17 @@ impl Footer {
 impl Block {
     /// Downloads and checks the batches.
     pub async fn read(&self, bucket: &dyn Bucket, path: &str) -> Result<Bytes, BucketError> {
-        let start = u64::from(self.position);
-        let range = start..start + u64::from(self.bytes);
-        get_checked(bucket, path, range, |bytes| {
-            crc32fast::hash(bytes) == self.crc
-        })
-        .await
+        let range = self.start()..self.start() + u64::from(self.bytes);
+        get_checked(bucket, path, range, |bytes| self.matches(bytes)).await
+    }
+
+    /// Returns the position of the block in its object.
+    pub fn start(&self) -> u64 {
+        self.position.into()
+    }
+
+    pub fn matches(&self, batches: &[u8]) -> bool {
+        crc32fast::hash(batches) == self.crc
     }
 
     /// Gives all batches the epoch 0, which precedes each leader of a restored partition. Kafka's

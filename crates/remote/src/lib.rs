@@ -13,6 +13,7 @@ mod codec;
 mod footer;
 mod list;
 mod object;
+mod parts;
 
 pub use bucket::{Bucket, BucketError, BucketErrorKind, BucketFuture, Listing};
 pub use builder::{BuiltObject, ObjectBuilder};
@@ -21,3 +22,4 @@ pub use codec::InvalidFormat;
 pub use footer::{AbortedTransaction, Block, Footer, batch_places};
 pub use list::{Change, EpochStart, RemoteLog};
 pub use object::{Object, partition_directory, topic_directory};
+pub use parts::Parts;

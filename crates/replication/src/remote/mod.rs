@@ -8,6 +8,7 @@ mod lookup;
 mod pacing;
 mod read;
 mod restore;
+mod run;
 mod sweep;
 mod upload;
 mod verify;

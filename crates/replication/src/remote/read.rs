@@ -1,9 +1,9 @@
 //! Reads evicted records from the bucket.
 
-use std::sync::Arc;
+use std::{cell::RefCell, ops::Range, sync::Arc};
 
 use bytes::Bytes;
-use futures::{FutureExt, future::BoxFuture};
+use futures::{FutureExt, TryFutureExt, future::BoxFuture};
 use quipu_model::Offset;
 use quipu_remote::{
     AbortedTransaction, Block, BucketError, BucketErrorKind, Footer, Object, RemoteLog,
@@ -11,6 +11,7 @@ use quipu_remote::{
 };
 use quipu_storage::{ReadBatches, ReadError};
 
+use super::run::{RUN_BLOCKS, Run};
 use crate::{
     Partition,
     remote_store::{
@@ -19,8 +20,10 @@ use crate::{
     },
 };
 
-/// The maximum number of blocks that a sequential reader downloads ahead.
-const MAX_AHEAD_BLOCKS: u32 = 32;
+/// The number of blocks that a sequential reader downloads ahead, before rounding to whole runs.
+const MAX_AHEAD_BLOCKS: usize = 32;
+/// The number of objects whose footers such a reader downloads before it needs their blocks.
+const AHEAD_FOOTERS: usize = 3;
 
 type Downloading = BoxFuture<'static, Result<Item, BucketError>>;
 
@@ -111,8 +114,16 @@ impl<'a> ObjectReader<'a> {
     /// each block that the reader finishes, so scattered reads download little.
     fn read_ahead(&self, objects: &[Object], mut first: usize, streak: u32) {
         let (cache, tasks) = (&self.partition.inner().remote.cache, self.partition.tasks());
-        let mut left = 2_u32.saturating_pow(streak - 1).min(MAX_AHEAD_BLOCKS);
-        for object in objects.iter().take(MAX_AHEAD_BLOCKS as usize) {
+        let mut left = 2_usize.saturating_pow(streak - 1).min(MAX_AHEAD_BLOCKS);
+        // A wide window moves by whole runs. Otherwise, each request would have one block.
+        let step = if left < RUN_BLOCKS { 1 } else { RUN_BLOCKS };
+        if left == MAX_AHEAD_BLOCKS {
+            // Otherwise, downloads would pause for a round trip at the start of each object.
+            for object in objects.iter().skip(1).take(AHEAD_FOOTERS) {
+                let _may_lack_room = cache.request(&self.wanted_footer(object, true), tasks);
+            }
+        }
+        for object in objects.iter().take(MAX_AHEAD_BLOCKS) {
             let Ok(download) = cache.request(&self.wanted_footer(object, true), tasks) else {
                 return;
             };
@@ -123,21 +134,44 @@ impl<'a> ObjectReader<'a> {
                 first = 0;
                 if left == 0 { return } else { continue }
             };
-            for (number, block) in footer
-                .blocks
-                .iter()
-                .enumerate()
-                .skip(std::mem::take(&mut first))
-            {
-                let wanted = self.wanted_block(object, number, block, true);
-                let is_started = cache.request(&wanted, tasks).is_ok();
-                cache.set_streak(wanted.key, streak);
-                left -= 1;
-                if !is_started || left == 0 {
-                    return;
-                }
+            let (first, count) = (std::mem::take(&mut first), footer.blocks.len());
+            let numbers = first..(first + left).next_multiple_of(step).min(count);
+            left = left.saturating_sub(numbers.len());
+            if !self.download_ahead(object, footer, numbers, streak) || left == 0 {
+                return;
             }
         }
+    }
+
+    /// Starts the downloads of the blocks that the cache lacks. Returns whether all had room.
+    fn download_ahead(
+        &self,
+        object: &Object,
+        footer: &Footer,
+        mut numbers: Range<usize>,
+        streak: u32,
+    ) -> bool {
+        let (cache, tasks) = (&self.partition.inner().remote.cache, self.partition.tasks());
+        let path = self.list.path(&self.place.directory, object);
+        let run = RefCell::new(Run::new(Arc::clone(&self.place.bucket), path));
+        let has_room = numbers.all(|number| {
+            let (block, before) = (&footer.blocks[number], run.borrow().len());
+            let wanted = Wanted {
+                key: self.key(object, Some(number)),
+                bytes: block.bytes as usize,
+                is_ahead: true,
+                start: || self.prepare(object, run.borrow_mut().push(block)),
+            };
+            let has_room = cache.request(&wanted, tasks).is_ok();
+            cache.set_streak(wanted.key, streak);
+            let mut run = run.borrow_mut();
+            if run.len() == before || run.len() == RUN_BLOCKS {
+                run.start(tasks);
+            }
+            has_room
+        });
+        run.into_inner().start(tasks);
+        has_room
     }
 
     pub(super) async fn footer(&self, object: &Object) -> Result<Arc<Footer>, BucketError> {
@@ -154,7 +188,7 @@ impl<'a> ObjectReader<'a> {
         block: &Block,
     ) -> Result<Bytes, BucketError> {
         match self
-            .load(object, self.wanted_block(object, number, block, false))
+            .load(object, self.wanted_block(object, number, block))
             .await?
         {
             Item::Block(bytes) => Ok(bytes),
@@ -210,34 +244,38 @@ impl<'a> ObjectReader<'a> {
         object: &Object,
         number: usize,
         block: &Block,
-        is_ahead: bool,
     ) -> Wanted<impl Fn() -> Downloading> {
         let start = move || {
             let (block, bucket) = (block.clone(), Arc::clone(&self.place.bucket));
             let path = self.list.path(&self.place.directory, object);
-            let is_adopted = object.base < self.list.adopted_end();
-            async move {
-                let bytes = block.read(&*bucket, &path).await?;
-                Ok(Item::Block(if is_adopted {
-                    Block::reset_epochs(bytes)
-                } else {
-                    bytes
-                }))
-            }
-            .boxed()
+            self.prepare(object, async move { block.read(&*bucket, &path).await })
         };
         Wanted {
             key: self.key(object, Some(number)),
             bytes: block.bytes as usize,
-            is_ahead,
+            is_ahead: false,
             start,
         }
+    }
+
+    /// Turns the download of a block into its entry in the cache.
+    fn prepare(
+        &self,
+        object: &Object,
+        download: impl Future<Output = Result<Bytes, BucketError>> + Send + 'static,
+    ) -> Downloading {
+        let is_adopted = object.base < self.list.adopted_end();
+        let item = move |bytes| match is_adopted {
+            true => Item::Block(Block::reset_epochs(bytes)),
+            false => Item::Block(bytes),
+        };
+        download.map_ok(item).boxed()
     }
 }
 
 /// Selects batches of a block by the rules of a read from the disk.
 fn select(block: &Bytes, from: Offset, max_bytes: usize, up_to: Offset) -> ReadBatches {
-    let (mut read, mut range) = (ReadBatches::empty(from), None::<std::ops::Range<usize>>);
+    let (mut read, mut range) = (ReadBatches::empty(from), None::<Range<usize>>);
     for (header, place) in batch_places(block).skip_while(|it| it.0.next_offset() <= from) {
         let start = range.as_ref().map_or(place.start, |it| it.start);
         if header.last_offset() >= up_to || (range.is_some() && place.end - start > max_bytes) {

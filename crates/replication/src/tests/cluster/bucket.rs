@@ -5,7 +5,10 @@ use std::{collections::BTreeMap, ops::Range, sync::Arc, time::Duration};
 use bytes::Bytes;
 use futures::future::ready;
 use parking_lot::Mutex;
-use quipu_model::{LeaderEpoch, NodeId, Offset, RemoteConfig, TimestampMs, TopicConfig};
+use quipu_model::{
+    LeaderEpoch, NodeId, Offset, RemoteConfig, TimestampMs, TopicConfig,
+    batch::{BatchBuilder, Compression},
+};
 use quipu_remote::{Bucket, BucketError, BucketFuture, Listing, Object, partition_directory};
 use quipu_storage::{DiskPressure, RetentionPolicy};
 
@@ -16,28 +19,34 @@ use crate::{
 };
 
 #[derive(Debug, Default)]
-struct MemoryBucket(Mutex<BTreeMap<String, Bytes>>);
+struct MemoryBucket {
+    objects: Mutex<BTreeMap<String, Bytes>>,
+    reads: Mutex<Vec<Range<u64>>>,
+}
 
 impl Bucket for MemoryBucket {
     fn put<'a>(&'a self, path: &'a str, parts: Vec<Bytes>) -> BucketFuture<'a, ()> {
-        self.0.lock().insert(path.to_owned(), parts.concat().into());
+        self.objects
+            .lock()
+            .insert(path.to_owned(), parts.concat().into());
         Box::pin(ready(Ok(())))
     }
 
     fn get<'a>(&'a self, path: &'a str, range: Option<Range<u64>>) -> BucketFuture<'a, Bytes> {
-        let (range, bytes) = (range.unwrap(), self.0.lock().get(path).cloned());
+        let (range, bytes) = (range.unwrap(), self.objects.lock().get(path).cloned());
+        self.reads.lock().push(range.clone());
         let bytes = bytes.map(|it| it.slice(range.start as usize..range.end as usize));
         Box::pin(ready(bytes.ok_or_else(|| BucketError::missing(path))))
     }
 
     fn copy<'a>(&'a self, from: &'a str, to: &'a str) -> BucketFuture<'a, ()> {
-        let bytes = self.0.lock()[from].clone();
+        let bytes = self.objects.lock()[from].clone();
         self.put(to, vec![bytes])
     }
 
     fn list<'a>(&'a self, directory: &'a str) -> BucketFuture<'a, Listing> {
         let name = |path: &String| Some(path.strip_prefix(directory)?[1..].to_owned());
-        let objects = self.0.lock().keys().filter_map(name).collect();
+        let objects = self.objects.lock().keys().filter_map(name).collect();
         Box::pin(ready(Ok(Listing {
             objects,
             ..Listing::default()
@@ -45,7 +54,7 @@ impl Bucket for MemoryBucket {
     }
 
     fn delete<'a>(&'a self, path: &'a str) -> BucketFuture<'a, ()> {
-        self.0.lock().remove(path);
+        self.objects.lock().remove(path);
         Box::pin(ready(Ok(())))
     }
 }
@@ -194,9 +203,9 @@ async fn retention_counts_each_record_once_and_a_sweep_deletes_only_garbage() {
             })
             .await
             .unwrap();
-        assert_eq!(bucket.0.lock().len(), expected);
+        assert_eq!(bucket.objects.lock().len(), expected);
     }
-    assert!(bucket.0.lock().contains_key(&path(&of_next_leader)));
+    assert!(bucket.objects.lock().contains_key(&path(&of_next_leader)));
     assert_eq!(bytes_from(leader, 200).await.len() as u64, total / 2);
     cluster.stop().await;
 }
@@ -216,4 +225,59 @@ async fn a_paced_partition_takes_the_next_batch_after_an_eviction() {
     assert_eq!(partition.end_offset(), Offset::new(400));
     evict(partition, 300).await;
     assert_eq!(append.await.unwrap().base_offset, at(400));
+}
+
+const BLOCKS: u64 = 16;
+
+/// Evicts one object in which each record is a block. Returns the bytes of the log too.
+async fn start_with_blocks() -> (Cluster, Arc<MemoryBucket>, Vec<u8>) {
+    let (cluster, bucket) = start().await;
+    let (_, leader) = cluster.leader().await;
+    for n in 0..=BLOCKS {
+        let mut builder = BatchBuilder::new(Compression::None);
+        builder.append(NOW, None, Some(&vec![n as u8; 1 << 20]), &[]);
+        let append = leader.append(builder.build().unwrap(), crate::Acks::All, TEST_TIMEOUT);
+        append.await.unwrap();
+    }
+    upload(&cluster).await;
+    let log = bytes_from(leader, 0).await;
+    evict(leader, BLOCKS - 1).await;
+    for member in cluster.members.values() {
+        let remote = member.replicator.remote();
+        remote.attach(bucket.clone(), "cluster", 64 << 20);
+    }
+    (cluster, bucket, log)
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_sequential_reader_downloads_each_byte_once_and_several_blocks_at_a_time() {
+    let (cluster, bucket, log) = start_with_blocks().await;
+    assert!(bytes_from(cluster.leader().await.1, 0).await == log);
+    let mut reads = bucket.reads.lock().clone();
+    reads.sort_by_key(|it| it.start);
+    assert!(reads.windows(2).all(|it| it[0].end <= it[1].start));
+    assert!(reads.len() as u64 <= BLOCKS / 2 + 1, "{reads:?}");
+    cluster.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_corrupt_block_does_not_affect_the_others_of_its_request() {
+    let (cluster, bucket, log) = start_with_blocks().await;
+    let (block_bytes, corrupt) = (log.len() / (BLOCKS as usize + 1), 10);
+    for object in bucket.objects.lock().values_mut() {
+        let mut bytes = object.to_vec();
+        bytes[corrupt * block_bytes + 1000] ^= 1;
+        *object = bytes.into();
+    }
+    let (_, leader) = cluster.leader().await;
+    for (n, expected) in log.chunks(block_bytes).enumerate() {
+        match leader.read(Offset::new(n as u64), 1).await {
+            Ok(read) => assert!(n != corrupt && read.bytes == expected, "block {n}"),
+            Err(error) => assert!(
+                n == corrupt && error.to_string().contains("corrupt"),
+                "{error}"
+            ),
+        }
+    }
+    cluster.stop().await;
 }
