@@ -1,5 +1,7 @@
 # Tests the systemd unit and its environment file.
 
+source tests/deploy/unit_calls.sh
+
 try_unit() {
   need systemd-analyze systemd
   # systemd-analyze fails if the binary in the unit does not exist.
@@ -10,6 +12,7 @@ try_unit() {
   check "whose example sets nothing" refuses grep -q '^[^#]' deploy/quipu.env
   check "the unit can write to the example's directory bucket" grep -qx "ReadWritePaths=-$(example_path QUIPU_BUCKET)" deploy/quipu.service
   check "a broker with the example's paths takes a restore point" with_example_bucket
+  check_system_calls
 }
 
 example_path() { sed -n "s|^#$1=/|/|p" deploy/quipu.env; }
