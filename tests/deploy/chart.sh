@@ -4,6 +4,7 @@
 source tests/deploy/chart_bucket.sh
 source tests/deploy/chart_certificates.sh
 source tests/deploy/chart_options.sh
+source tests/deploy/chart_upgrades.sh
 
 chart=deploy/helm/quipu
 KUBERNETES=1.30
@@ -28,6 +29,7 @@ try_chart() {
   check_options
   check_bucket
   check_certificates
+  check_upgrades
 }
 
 # The package kubernetes-validate contains the schemas of Kubernetes. It also brings PyYAML.
@@ -47,8 +49,6 @@ check_rendered() {
     "\"1@three-1.$nodes,2@three-2.$nodes,3@three-3.$nodes\"" "$scratch/three.yaml"
   check "pod names are advertised to Kafka clients" file_contains 'value: $(POD_NAME).three-nodes.logs.svc.cluster.local:9092' "$scratch/three.yaml"
   check "the node id is the pod index" file_contains "metadata.labels['apps.kubernetes.io/pod-index']" "$scratch/three.yaml"
-  check "an upgrade waits for a healthy cluster" file_contains '"three:9093", --wait, 2m]' "$scratch/three.yaml"
-  check "in a hook before it" file_contains "helm.sh/hook: pre-upgrade" "$scratch/three.yaml"
   check "pods are numbered from 1" file_contains "start: 1" "$scratch/three.yaml"
   check "a second release starts at a higher id" file_contains "start: 6" "$scratch/more.yaml"
   check "and has no voters" refuses grep -q QUIPU_VOTERS "$scratch/more.yaml"

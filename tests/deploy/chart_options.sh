@@ -19,7 +19,7 @@ check_options() {
     --set extraVolumeMounts=null,persistence.extraData=null,persistence.wal=null \
     --set bucket=null,serviceAccount=null,podLabels=null
   check "and its pods rejoin" variable_is older QUIPU_REJOIN true
-  check "pull secrets are rendered" render private --set 'imagePullSecrets[0].name=registry'
+  check "pull secrets are rendered" render private --is-upgrade --set 'imagePullSecrets[0].name=registry'
   check "for each pod" output_is "$(grep -c '^ *containers:' "$scratch/private.yaml")" grep -c -- '- name: registry' "$scratch/private.yaml"
   for name in balanced ported dual disks private; do
     check "the manifests of \"$name\" are valid for Kubernetes $KUBERNETES" quietly validate "$name"

@@ -39,8 +39,10 @@ def get(manifests, resource, *keys):
 
 
 def mount(manifests, kind, directory):
-    owner = find(manifests, kind)
+    owner = find(manifests, *kind.split("/"))
     pod = owner["spec"].get("template", owner)["spec"]
+    if "volumes" not in pod:
+        return
     container, volume = pod["containers"][0], pod["volumes"][0]
     secret, config_map = volume["projected"]["sources"]
     files = find(manifests, "ConfigMap", config_map["configMap"]["name"]).get("data", {})
@@ -59,11 +61,13 @@ def mount(manifests, kind, directory):
 
 
 def serve(manifests, port):
-    resource = {"name": "secrets", "kind": "Secret", "namespaced": True}
-    paths = {"/api/v1": {"groupVersion": "v1", "resources": [resource]}}
-    for manifest in manifests:
-        if manifest["kind"] == "Secret":
-            paths[f"/api/v1/namespaces/logs/secrets/{manifest['metadata']['name']}"] = manifest
+    paths = {}
+    for prefix, kinds in {"/api/v1": ["Secret", "ConfigMap", "Service"], "/apis/apps/v1": ["StatefulSet"]}.items():
+        resources = [{"name": f"{it.lower()}s", "kind": it, "namespaced": True} for it in kinds]
+        paths[prefix] = {"groupVersion": prefix.split("/", 2)[2], "resources": resources}
+        for it in manifests:
+            if it["kind"] in kinds:
+                paths[f"{prefix}/namespaces/logs/{it['kind'].lower()}s/{it['metadata']['name']}"] = it
 
     class Handler(http.server.BaseHTTPRequestHandler):
         def do_GET(self):

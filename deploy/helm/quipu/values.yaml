@@ -143,6 +143,9 @@ resources:
     memory: 1Gi
   limits:
     memory: 2Gi
+# The resources of the pods of `helm test` and of the check before an upgrade. If empty, they
+# request 50m and 64Mi, with limits of 500m and 256Mi.
+hookResources: {}
 
 persistence:
   # If empty, the default storage class of the cluster is used.

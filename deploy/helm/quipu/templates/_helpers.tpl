@@ -49,23 +49,38 @@ helm.sh/chart: {{ .Chart.Name }}-{{ .Chart.Version }}
 quipu-node
 {{- end -}}
 
-{{/* The volume for QUIPU_CERTS_DIR. It never contains the key of the CA. */}}
+{{- define "quipu.podChecksum" -}}
+{{ include "quipu.podTemplate" . | fromYaml | toJson | sha256sum }}
+{{- end -}}
+
+{{/* The object that has ca.crt with these values: `bundle`, `secret`, or nothing without TLS. */}}
+{{- define "quipu.trust" -}}
+{{- if not .Values.security.insecure -}}
+{{ ternary "secret" "bundle" (empty .Values.security.caBundle) }}
+{{- end -}}
+{{- end -}}
+
+{{/*
+The volume for QUIPU_CERTS_DIR. It takes the root and a result of quipu.trust, and never contains the
+key of the CA.
+*/}}
 {{- define "quipu.certsVolume" -}}
+{{- $name := include "quipu.name" (index . 0) -}}
 - name: certs
   projected:
     # 0440: the pod reads the files through its fsGroup.
     defaultMode: 288
     sources:
       - secret:
-          name: {{ include "quipu.name" . }}-node
+          name: {{ $name }}-node
           items:
             - {key: tls.crt, path: node.crt}
             - {key: tls.key, path: node.key}
-            {{- if not .Values.security.caBundle }}
+            {{- if eq (index . 1) "secret" }}
             - {key: ca.crt, path: ca.crt}
             {{- end }}
       - configMap:
-          name: {{ include "quipu.name" . }}-trust
+          name: {{ $name }}-trust
 {{- end -}}
 
 {{/*

@@ -1,7 +1,28 @@
-{{/* A hook that fails unless the cluster is healthy. It takes the root, a name and the hook. */}}
+{{/*
+Like quipu.trust, but for the installed release. A hook runs before Helm changes any object, so it
+cannot mount those that only the new values create.
+*/}}
+{{- define "quipu.installedTrust" -}}
+{{- $name := include "quipu.name" . -}}
+{{- $security := .Values.security -}}
+{{- if lookup "v1" "Service" .Release.Namespace $name -}}
+{{- with lookup "v1" "ConfigMap" .Release.Namespace (printf "%s-trust" $name) -}}
+{{ ternary "bundle" "secret" (hasKey (default dict .data) "ca.crt") }}
+{{- end -}}
+{{- else if not (or $security.insecure (and (eq $security.tls "optional") (eq $security.authorize "log"))) -}}
+{{- /* Without access to Kubernetes, only the values show that a cluster is being secured. */ -}}
+secret
+{{- end -}}
+{{- end -}}
+
+{{/*
+A hook that fails unless the cluster is healthy. It takes the root, a name, the hook and a result of
+quipu.trust. The brokers can run an older release than the hook.
+*/}}
 {{- define "quipu.statusPod" -}}
 {{- $name := index . 1 -}}
 {{- $hook := index . 2 -}}
+{{- $trust := index . 3 -}}
 {{- with index . 0 -}}
 apiVersion: v1
 kind: Pod
@@ -16,6 +37,13 @@ metadata:
 spec:
   restartPolicy: Never
   automountServiceAccountToken: false
+  enableServiceLinks: false
+  {{- with .Values.nodeSelector }}
+  nodeSelector: {{- toYaml . | nindent 4 }}
+  {{- end }}
+  {{- with .Values.tolerations }}
+  tolerations: {{- toYaml . | nindent 4 }}
+  {{- end }}
   {{- with .Values.imagePullSecrets }}
   imagePullSecrets: {{- toYaml . | nindent 4 }}
   {{- end }}
@@ -31,12 +59,19 @@ spec:
       image: {{ include "quipu.image" . }}
       imagePullPolicy: {{ .Values.image.pullPolicy }}
       args: [cluster, status, --broker, "{{ include "quipu.name" . }}:9093"{{ if eq $hook "pre-upgrade" }}, --wait, 2m{{ end }}]
+      {{- with .Values.hookResources }}
+      resources: {{- toYaml . | nindent 8 }}
+      {{- else }}
+      resources:
+        requests: {cpu: 50m, memory: 64Mi}
+        limits: {cpu: 500m, memory: 256Mi}
+      {{- end }}
       securityContext:
         allowPrivilegeEscalation: false
         readOnlyRootFilesystem: true
         capabilities:
           drop: [ALL]
-  {{- if not .Values.security.insecure }}
+  {{- if $trust }}
       env:
         - name: QUIPU_CERTS_DIR
           value: /etc/quipu/certs
@@ -44,7 +79,7 @@ spec:
         - name: certs
           mountPath: /etc/quipu/certs
           readOnly: true
-  volumes: {{- include "quipu.certsVolume" . | nindent 4 }}
+  volumes: {{- include "quipu.certsVolume" (list . $trust) | nindent 4 }}
   {{- end }}
 {{- end }}
 {{- end }}

@@ -1,13 +1,12 @@
 {{- include "quipu.validate" . }}
-{{- $external := include "quipu.externalListeners" . | fromJson }}
-{{- $claims := include "quipu.claims" . | fromJsonArray }}
-{{- $any := include "quipu.anyAddress" . }}
-{{- $bucket := default dict .Values.bucket }}
 apiVersion: apps/v1
 kind: StatefulSet
 metadata:
   name: {{ include "quipu.name" . }}
   labels: {{- include "quipu.labels" . | nindent 4 }}
+  annotations:
+    # before-upgrade.yaml compares this value to find out whether an upgrade restarts the pods.
+    checksum/pods: {{ include "quipu.podChecksum" . | quote }}
 spec:
   serviceName: {{ include "quipu.name" . }}-nodes
   replicas: {{ .Values.replicas }}
@@ -23,7 +22,27 @@ spec:
   minReadySeconds: 10
   selector:
     matchLabels: {{- include "quipu.selector" . | nindent 6 }}
-  template:
+  template: {{- include "quipu.podTemplate" . }}
+  volumeClaimTemplates:
+    {{- range include "quipu.claims" . | fromJsonArray }}
+    - metadata:
+        name: {{ quote .name }}
+        labels: {{- include "quipu.selector" $ | nindent 10 }}
+      spec:
+        accessModes: [ReadWriteOnce]
+        {{- with .storageClassName }}
+        storageClassName: {{ . }}
+        {{- end }}
+        resources:
+          requests:
+            storage: {{ .size }}
+    {{- end }}
+
+{{- define "quipu.podTemplate" }}
+{{- $external := include "quipu.externalListeners" . | fromJson }}
+{{- $claims := include "quipu.claims" . | fromJsonArray }}
+{{- $any := include "quipu.anyAddress" . }}
+{{- $bucket := default dict .Values.bucket }}
     metadata:
       labels: {{- include "quipu.labels" . | nindent 8 }}
         {{- with .Values.podLabels }}
@@ -290,7 +309,7 @@ spec:
       {{- if or (not .Values.security.insecure) $external $bucket.keySecret .Values.extraVolumes }}
       volumes:
         {{- if not .Values.security.insecure }}
-        {{- include "quipu.certsVolume" . | nindent 8 }}
+        {{- include "quipu.certsVolume" (list . (include "quipu.trust" .)) | nindent 8 }}
         {{- end }}
         {{- if $external }}
         - name: listeners
@@ -316,17 +335,4 @@ spec:
         {{- toYaml . | nindent 8 }}
         {{- end }}
       {{- end }}
-  volumeClaimTemplates:
-    {{- range $claims }}
-    - metadata:
-        name: {{ quote .name }}
-        labels: {{- include "quipu.selector" $ | nindent 10 }}
-      spec:
-        accessModes: [ReadWriteOnce]
-        {{- with .storageClassName }}
-        storageClassName: {{ . }}
-        {{- end }}
-        resources:
-          requests:
-            storage: {{ .size }}
-    {{- end }}
+{{- end }}

@@ -1,2 +1,2 @@
 # `helm test`: checks the health of the cluster.
-{{ include "quipu.statusPod" (list . "status" "test") }}
+{{ include "quipu.statusPod" (list . "status" "test" (include "quipu.trust" .)) }}
