@@ -48,7 +48,9 @@ pub(crate) fn config(ticks: bool) -> Result<Arc<Config>, ConfigError> {
         // pairs of entries that it had sent to followers but not flushed, and the logs would
         // diverge without detection.
         enable_leader_restore: Some(false),
-        allow_log_reversion: None,
+        // openraft sees that a follower has lost entries only once that follower abstains from
+        // votes. See `conflicts`.
+        allow_log_reversion: Some(true),
         // Retention decides which entries are purged, through the log. See `state_machine`.
         snapshot_policy: SnapshotPolicy::Never,
         max_in_snapshot_log_to_keep: u64::MAX,
@@ -71,7 +73,7 @@ mod tests {
         for ticks in [true, false] {
             let config = super::config(ticks).unwrap();
             assert_eq!(config.enable_leader_restore, Some(false));
-            assert_eq!(config.allow_log_reversion, None);
+
             assert_eq!(config.quorum_loss_probe_interval, None);
             assert_eq!(config.snapshot_policy, SnapshotPolicy::Never);
             assert_eq!(config.max_in_snapshot_log_to_keep, u64::MAX);

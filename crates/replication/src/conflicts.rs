@@ -1,51 +1,77 @@
-//! Detection of log conflicts that repeat without progress.
+//! Recognizes a follower that has lost entries that it had acknowledged, for example because a
+//! snapshot of its volume was restored.
+//!
+//! openraft repairs such a follower when it sees the conflict, and forgets what the follower had.
+//! The conflict is therefore withheld until the follower has stored that it must not vote.
 
-use openraft::raft::{StreamAppendError, StreamAppendResult};
+use quipu_model::RaftIndex;
 
-use crate::type_config::TypeConfig;
+use crate::messages::AppendResponse;
 
-/// Tracks the last log conflict that a follower reported.
-///
-/// After a conflict, the leader searches for the last common entry at lower indexes. If it already
-/// knows that the follower has the preceding entry, and the follower reports the same conflict
-/// again, openraft ignores the response and sends the same request again immediately, forever.
+/// What one client of a leader knows about the log of a follower.
 #[derive(Debug, Default)]
 pub(crate) struct ConflictTracker {
-    last: Option<u64>,
+    acknowledged: Option<RaftIndex>,
+    /// The follower has confirmed that it abstains since its last success.
+    abstains: bool,
 }
 
 impl ConflictTracker {
-    /// Records a follower's response. Returns whether it reports the same conflict as the previous
-    /// one.
-    pub(crate) fn is_repeated(&mut self, answer: &StreamAppendResult<TypeConfig>) -> bool {
-        let at = match answer {
-            Err(StreamAppendError::Conflict(at)) => Some(at.index),
-            Ok(_) | Err(StreamAppendError::HigherVote(_)) => None,
-        };
-        let before = std::mem::replace(&mut self.last, at);
-        at.is_some() && at == before
+    /// Records a response. If the follower must abstain before openraft may see the response,
+    /// returns the last entry that the follower had. A heartbeat refers only to an entry that the
+    /// follower has acknowledged.
+    pub(crate) fn find_loss(
+        &mut self,
+        answer: AppendResponse,
+        is_heartbeat: bool,
+    ) -> Option<RaftIndex> {
+        match answer {
+            AppendResponse::Matched(id) => {
+                self.acknowledged = self.acknowledged.max(id.map(|it| it.index));
+                self.abstains = false;
+                None
+            }
+            AppendResponse::Conflict(_) if self.abstains => {
+                *self = Self::default();
+                None
+            }
+            AppendResponse::Conflict(at) if is_heartbeat => Some(at.index),
+            AppendResponse::Conflict(at) => self.acknowledged.filter(|had| at.index <= *had),
+            AppendResponse::HigherVote(_) => None,
+        }
+    }
+
+    pub(crate) fn record_abstention(&mut self) {
+        self.abstains = true;
     }
 }
 
 #[cfg(test)]
 mod tests {
-    use openraft::raft::StreamAppendError;
-    use quipu_model::LogId;
+    use quipu_model::{LogId, RaftIndex};
 
     use super::ConflictTracker;
-    use crate::type_config::to_raft_id;
+    use crate::AppendResponse::{Conflict, Matched};
 
     #[test]
-    fn conflict_without_progress_is_repeated() {
-        let mut conflicts = ConflictTracker::default();
-        let id = |index| to_raft_id(LogId::new(3, index));
-        let mut conflict =
-            |index| conflicts.is_repeated(&Err(StreamAppendError::Conflict(id(index))));
+    fn lost_entries_are_withheld_until_the_follower_abstains() {
+        let (mut tracker, id) = (ConflictTracker::default(), |index| LogId::new(3, index));
+        for searching in [Conflict(id(9)), Matched(Some(id(4))), Conflict(id(6))] {
+            assert_eq!(tracker.find_loss(searching, false), None);
+        }
+        for lost in [4, 4, 2] {
+            assert_eq!(
+                tracker.find_loss(Conflict(id(lost)), false),
+                Some(RaftIndex::new(4))
+            );
+        }
+        tracker.record_abstention();
+        for searching in [4, 2] {
+            assert_eq!(tracker.find_loss(Conflict(id(searching)), false), None);
+        }
         assert_eq!(
-            [9, 4, 4, 4, 2].map(&mut conflict),
-            [false, false, true, true, false]
+            tracker.find_loss(Conflict(id(1)), true),
+            Some(RaftIndex::new(1))
         );
-        assert!(!conflicts.is_repeated(&Ok(Some(id(1)))));
-        assert!(!conflicts.is_repeated(&Err(StreamAppendError::Conflict(id(2)))));
     }
 }

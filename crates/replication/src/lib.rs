@@ -6,6 +6,7 @@
 //! the state, so nothing is stored twice.
 #![forbid(unsafe_code)]
 
+mod abstention;
 mod append;
 mod batch_sequence;
 mod blocking;

@@ -27,6 +27,8 @@ pub enum Request {
     FetchSnapshot,
     /// Requests batches. Responses can be large and must not delay heartbeats or new records.
     Copy(CopyRequest),
+    /// Tells a replica that has lost acknowledged entries not to vote until it has this one.
+    Abstain(RaftIndex),
 }
 
 /// The response to a [`Request`].
@@ -44,6 +46,8 @@ pub enum Response {
     FetchSnapshot(SnapshotRequest),
     /// The response to [`Request::Copy`].
     Copy(CopyResponse),
+    /// The response to [`Request::Abstain`].
+    Abstain,
 }
 
 /// Lets the sender of a request extract the response that it expects.

@@ -23,7 +23,7 @@ use openraft::{
     raft,
 };
 use parking_lot::Mutex;
-use quipu_model::{NodeId, Term};
+use quipu_model::{NodeId, RaftIndex, Term};
 use quipu_storage::{PartitionLog, Payload};
 
 use crate::{
@@ -140,6 +140,31 @@ pub(crate) struct Peer {
 }
 
 impl Peer {
+    /// Tells a follower that has lost entries not to vote. The call has its own task, because it
+    /// can take longer than a heartbeat may. If it fails, the next conflict repeats it.
+    fn request_abstention(&self, until: RaftIndex) {
+        let (network, node, conflicts) = (
+            self.network.clone(),
+            self.target,
+            Arc::clone(&self.conflicts),
+        );
+        tokio::spawn(async move {
+            let key = network.log.key();
+            match network
+                .call::<Response>(node, Request::Abstain(until), APPEND_TIMEOUT)
+                .await
+            {
+                Ok(_) => {
+                    tracing::warn!(topic_id = %key.topic, partition = %key.partition, %node, "a node lacks an entry that it had acknowledged, for example because its data directory is an old copy: the leader repairs its replica");
+                    conflicts.lock().record_abstention();
+                }
+                Err(error) => {
+                    tracing::error!(topic_id = %key.topic, partition = %key.partition, %node, %error, "a node lacks an entry that it had acknowledged, and its repair did not start: upgrade or replace the node if this continues");
+                }
+            }
+        });
+    }
+
     /// Returns a function that checks whether the receiver of a request needs entries that were
     /// purged, or deleted with their segments.
     ///
@@ -201,11 +226,12 @@ impl RaftNetworkV2<TypeConfig> for Peer {
         let (target, key) = (self.target, self.network.log.key());
         let timeout = option.hard_ttl().max(APPEND_TIMEOUT);
         let announces_commits = Arc::clone(&self.network.announces_commits);
-        let conflicts = (!self.heartbeats).then(|| Arc::clone(&self.conflicts));
+        let peer = &*self;
         Box::pin(async move {
             let Some(first) = input.next().await else {
                 return Ok(stream::empty().boxed() as AppendResults<'s>);
             };
+            let committed = RaftIndex::new(first.leader_commit.map_or(0, |id| id.index));
             // The reason why the requests ended early.
             let cut = Arc::new(OnceLock::new());
             let requests = stream::once(ready(first)).chain(input);
@@ -226,22 +252,22 @@ impl RaftNetworkV2<TypeConfig> for Peer {
                 follows_batch = !matches!(last.payload, Payload::Control(_));
                 ready(true)
             });
-            let requests = network.paced(target, requests.boxed(), conflicts.is_some());
+            let requests = network.paced(target, requests.boxed(), !peer.heartbeats);
             let answers = transport
                 .append(target, key, requests, timeout)
                 .await
                 .map_err(unreachable)?;
             let answers = answers.map(move |answer| {
-                let answer = answer.map_err(unreachable)?.into_raft();
-                let is_repeated =
-                    |conflicts: &Mutex<ConflictTracker>| conflicts.lock().is_repeated(&answer);
-                if conflicts.as_deref().is_some_and(is_repeated) {
-                    tracing::error!(topic_id = %key.topic, partition = %key.partition, node = %target, "a node lacks an entry that it had acknowledged, for example because its data directory was replaced by an old copy: replace the node");
+                let answer = answer.map_err(unreachable)?;
+                let lost = peer.conflicts.lock().find_loss(answer, peer.heartbeats);
+                if let Some(had) = lost {
+                    // The log of a later leader may never reach an entry that is not committed.
+                    peer.request_abstention(had.min(committed));
                     let reason = "it lacks an entry that it had acknowledged".to_owned();
                     let node = target;
                     return Err(unreachable(TransportError { node, reason }).into());
                 }
-                Ok(answer)
+                Ok(answer.into_raft())
             });
             let error = iter::once_with(move || {
                 let (node, reason) = (target, cut.get()?.clone());

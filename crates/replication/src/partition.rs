@@ -4,7 +4,7 @@ use std::{
     io,
     sync::{
         Arc,
-        atomic::{AtomicI64, AtomicU64, Ordering},
+        atomic::{AtomicBool, AtomicI64, AtomicU64, Ordering},
     },
     time::Duration,
 };
@@ -17,7 +17,7 @@ use quipu_storage::{
     Store, TermEnd, TimestampedOffset,
 };
 use tokio::{
-    sync::{Mutex, watch},
+    sync::{Mutex, Notify, watch},
     time::Instant,
 };
 
@@ -70,6 +70,9 @@ pub(crate) struct Inner {
     pub(crate) append_time: AtomicI64,
     /// The bytes of the current catch-up that have arrived.
     pub(crate) copied_bytes: AtomicU64,
+    /// Whether this replica has led or has accepted a leader's request since its start.
+    pub(crate) has_matched_leader: AtomicBool,
+    pub(crate) began_abstention: Notify,
     pub(crate) producer_locks: ProducerLocks,
     pub(crate) remote: Arc<RemoteStore>,
     pub(crate) uploads: Uploads,

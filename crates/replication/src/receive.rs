@@ -1,7 +1,7 @@
 //! Handles messages from the replicas on other nodes. This is the receiving side of
 //! [`crate::Transport`].
 
-use std::time::Duration;
+use std::{sync::atomic::Ordering::Relaxed, time::Duration};
 
 use futures::{
     StreamExt,
@@ -48,6 +48,10 @@ impl Partition {
             Request::FetchSnapshot => {
                 Response::FetchSnapshot(self.receive_snapshot_request().await?)
             }
+            Request::Abstain(until) => {
+                self.abstain(until).await?;
+                Response::Abstain
+            }
             Request::Copy(request) => Response::Copy(self.receive_copy(request).await?),
         })
     }
@@ -75,9 +79,13 @@ impl Partition {
                 }
             }
         });
-        let answers = raft
-            .stream_append(requests)
-            .map(|answer| answer.map(AppendResponse::from_raft).map_err(failed));
+        let partition = self.clone();
+        let answers = raft.stream_append(requests).map(move |answer| {
+            if matches!(answer, Ok(Ok(_))) {
+                partition.inner().has_matched_leader.store(true, Relaxed);
+            }
+            answer.map(AppendResponse::from_raft).map_err(failed)
+        });
         // The error that ended the requests follows the responses to earlier requests.
         let refusal = stream::once(ready(())).filter_map(move |()| {
             let refused = refused.try_recv();

@@ -13,7 +13,7 @@ use openraft::EmptyNode;
 use prometheus_client::registry::Registry;
 use quipu_model::{NodeId, PartitionKey, TopicConfig};
 use quipu_storage::{OpenError, PartitionLog, Store, Stores};
-use tokio::sync::{Mutex, oneshot};
+use tokio::sync::{Mutex, Notify, oneshot};
 
 use crate::{
     blocking::blocking,
@@ -304,6 +304,8 @@ impl Replicator {
             served_bytes: AtomicU64::new(0),
             append_time: 0.into(),
             copied_bytes: AtomicU64::new(0),
+            has_matched_leader: false.into(),
+            began_abstention: Notify::new(),
             producer_locks: ProducerLocks::default(),
             remote: Arc::clone(&self.remote),
             uploads: Uploads::default(),

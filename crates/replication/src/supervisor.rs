@@ -1,6 +1,9 @@
 //! The background task of each replica. See `supervise`.
 
-use std::{sync::Arc, time::Duration};
+use std::{
+    sync::{Arc, atomic::Ordering::Relaxed},
+    time::Duration,
+};
 
 use futures::{
     FutureExt,
@@ -32,6 +35,8 @@ const PURGE_TIMEOUT: Duration = Duration::from_secs(60);
 /// The interval at which a restarted learner wakes its group until it receives a message from the
 /// leader.
 const LEARNER_WAKE_INTERVAL: Duration = Duration::from_secs(1);
+/// The interval at which a replica that may not vote checks whether its timer can start.
+const ABSTENTION_CHECK_INTERVAL: Duration = Duration::from_millis(500);
 /// How long a leader with a damaged log waits for another replica to take over.
 const STEP_DOWN_TIMEOUT: Duration = Duration::from_secs(1);
 
@@ -104,7 +109,9 @@ async fn event_loop(
         }
         if raft_handle.leading().is_ok() {
             inner.quiescence.on_leader_found();
+            inner.has_matched_leader.store(true, Relaxed);
         }
+        let abstains = !inner.replica.log.may_vote();
         inner.quiescence.update_ticks();
         inner.lifecycle.notify_watchers();
         let may_quiesce =
@@ -127,6 +134,8 @@ async fn event_loop(
             // This task keeps the senders alive, so the result is never an error.
             _ = applied_term.changed() => {}
             _ = forced_voters.changed() => {}
+            () = inner.began_abstention.notified() => {}
+            () = tokio::time::sleep(ABSTENTION_CHECK_INTERVAL), if abstains => {}
             _ = quiesced.changed() => {
                 idle = None;
                 idle_timer.as_mut().reset(Instant::now() + idle_check_interval);

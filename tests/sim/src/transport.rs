@@ -250,6 +250,7 @@ impl Transport for SimTransport {
             Request::Transfer(transfer) => format!("{transfer:?}"),
             Request::Quiesce(quiesce) => format!("{quiesce:?}"),
             Request::FetchSnapshot => "requests a snapshot".to_owned(),
+            Request::Abstain(until) => format!("abstain until {until}"),
             Request::Copy(copy) => format!("{copy:?}"),
         };
         let (trace, from, part) = (self.cluster.trace.clone(), self.node, key.partition);

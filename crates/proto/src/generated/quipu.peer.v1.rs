@@ -2635,7 +2635,7 @@ pub struct Request {
     /// `end` later.
     #[prost(bool, tag = "3")]
     pub last: bool,
-    #[prost(oneof = "request::Kind", tags = "4, 5, 6, 7, 8, 9, 10, 11, 12, 13")]
+    #[prost(oneof = "request::Kind", tags = "4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14")]
     pub kind: ::core::option::Option<request::Kind>,
 }
 /// Nested message and enum types in `Request`.
@@ -2665,6 +2665,8 @@ pub mod request {
         Copy(super::Copy),
         #[prost(message, tag = "13")]
         FetchSnapshot(super::FetchSnapshot),
+        #[prost(message, tag = "14")]
+        Abstain(super::Abstain),
     }
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
@@ -2790,6 +2792,13 @@ pub struct Copy {
 /// corrupt.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct FetchSnapshot {}
+/// Tells a replica that it has lost entries that it had acknowledged.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct Abstain {
+    /// The replica must not vote until its log reaches this committed entry.
+    #[prost(uint64, tag = "1")]
+    pub until_index: u64,
+}
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct Answers {
     #[prost(message, optional, tag = "1")]
@@ -2814,7 +2823,7 @@ pub struct Answer {
     #[prost(uint64, tag = "1")]
     pub call: u64,
     /// Every kind except `append` is the last answer of its call.
-    #[prost(oneof = "answer::Kind", tags = "2, 3, 4, 5, 6, 7, 8, 9, 10")]
+    #[prost(oneof = "answer::Kind", tags = "2, 3, 4, 5, 6, 7, 8, 9, 10, 11")]
     pub kind: ::core::option::Option<answer::Kind>,
 }
 /// Nested message and enum types in `Answer`.
@@ -2842,6 +2851,9 @@ pub mod answer {
         Copy(super::CopyAnswer),
         #[prost(message, tag = "10")]
         FetchSnapshot(super::Snapshot),
+        /// The replica has stored that it abstains.
+        #[prost(message, tag = "11")]
+        Abstain(super::Done),
     }
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]

@@ -174,6 +174,26 @@ impl PartitionLog {
         self.write_vote(&mut inner, vote, done)
     }
 
+    /// Sets the entry that the log must reach before its replica votes or campaigns. `done` is
+    /// called once this is durable. A log without a vote stays as it is, and drops `done`.
+    ///
+    /// # Errors
+    /// Returns an error if the partition or the store has failed.
+    pub fn set_min_vote_index(
+        &self,
+        index: RaftIndex,
+        done: Completion,
+    ) -> Result<(), AppendError> {
+        self.check_undamaged()?;
+        let mut inner = self.inner.lock();
+        inner.check_writable()?;
+        let Some(vote) = inner.core.vote else {
+            return Ok(());
+        };
+        inner.core.min_vote_index = index;
+        self.write_vote(&mut inner, vote, done)
+    }
+
     /// Adopts the vote of a leader, unless the log already has the same or a newer vote. Works for
     /// a damaged log, too.
     pub(super) fn adopt_leader_vote(&self, leader: Vote) -> Result<(), AppendError> {

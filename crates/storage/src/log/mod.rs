@@ -182,6 +182,11 @@ impl PartitionLog {
         last >= inner.core.min_vote_index
     }
 
+    /// Returns the entry that the log must reach before its replica votes.
+    pub fn min_vote_index(&self) -> RaftIndex {
+        self.inner.lock().core.min_vote_index
+    }
+
     /// Returns the damage that prevents the partition from being served, if any.
     pub fn damage(&self) -> Option<Arc<PartitionDamage>> {
         self.damage.get()

@@ -166,6 +166,9 @@ pub(super) fn to_request(request: Request) -> Kind {
         Request::Quiesce(request) => Kind::Quiesce(to_quiesce(request)),
         Request::Copy(request) => Kind::Copy(to_copy(request)),
         Request::FetchSnapshot => Kind::FetchSnapshot(v1::FetchSnapshot {}),
+        Request::Abstain(until) => Kind::Abstain(v1::Abstain {
+            until_index: until.get(),
+        }),
     }
 }
 
@@ -178,6 +181,7 @@ pub(super) fn from_request(kind: Option<Kind>) -> Result<Request, InvalidMessage
         Some(Kind::Quiesce(request)) => Request::Quiesce(from_quiesce(request)?),
         Some(Kind::Copy(request)) => Request::Copy(from_copy(request)),
         Some(Kind::FetchSnapshot(_)) => Request::FetchSnapshot,
+        Some(Kind::Abstain(it)) => Request::Abstain(quipu_model::RaftIndex::new(it.until_index)),
         Some(Kind::Append(_) | Kind::End(_) | Kind::Cancel(_)) | None => {
             return Err("this node does not know this kind of request: upgrade it".to_owned());
         }
@@ -190,6 +194,7 @@ pub(super) fn to_answer(response: Response) -> answer::Kind {
         Response::Transfer(answer) => answer::Kind::Transfer(to_transfer_answer(answer)),
         Response::Quiesce(answer) => answer::Kind::Quiesce(to_quiesce_answer(answer)),
         Response::FetchSnapshot(answer) => answer::Kind::FetchSnapshot(to_snapshot(answer)),
+        Response::Abstain => answer::Kind::Abstain(v1::Done {}),
         Response::Copy(answer) => answer::Kind::Copy(to_copy_answer(answer)),
         Response::InstallSnapshot(answer) => answer::Kind::Snapshot(to_vote(answer.vote)),
     }
@@ -206,6 +211,7 @@ pub(super) fn from_answer(kind: answer::Kind) -> Result<Response, String> {
         answer::Kind::Snapshot(vote) => Response::InstallSnapshot(SnapshotResponse {
             vote: from_vote(vote),
         }),
+        answer::Kind::Abstain(_) => Response::Abstain,
         answer::Kind::Failed(reason) => return Err(reason),
         answer::Kind::Append(_) | answer::Kind::Done(_) => {
             return Err("the response does not match the request".to_owned());

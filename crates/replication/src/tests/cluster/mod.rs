@@ -7,6 +7,7 @@ mod elections;
 mod failover;
 mod faults;
 mod members;
+mod old_copy;
 mod quiescence;
 mod rejoin;
 mod repair;

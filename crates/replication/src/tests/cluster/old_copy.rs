@@ -1,0 +1,76 @@
+//! Tests of a follower that returns with less than it has acknowledged.
+
+use std::{sync::Arc, time::Duration};
+
+use quipu_model::{NodeId, Term, Vote};
+
+use super::{super::TEST_TIMEOUT, Cluster};
+use crate::{StartMode, VoteRequest};
+
+/// Lets a follower acknowledge `end` records, and restarts it with only the first 20.
+async fn roll_back(cluster: &mut Cluster, end: u64) -> NodeId {
+    cluster.fill(0, 20).await;
+    cluster.assert_replicas_equal(&[1, 2, 3], 0, 20).await;
+    let [follower, _] = cluster.followers().await;
+    let copy = Arc::new(cluster.members[&follower].disk.fork(1));
+    copy.crash();
+    cluster.fill(20, end).await;
+    cluster.assert_replicas_equal(&[1, 2, 3], 0, end).await;
+    cluster.cut_off(follower);
+    let member = cluster.members.remove(&follower).unwrap();
+    member.partition.shutdown().await;
+    member.store.close().unwrap();
+    cluster.run(follower, copy, StartMode::Join(None)).await;
+    assert!(!cluster.partition(follower).is_verified());
+    follower
+}
+
+async fn wait_until(holds: impl Fn() -> bool) {
+    let waiting = async {
+        while !holds() {
+            tokio::time::sleep(Duration::from_millis(10)).await;
+        }
+    };
+    tokio::time::timeout(TEST_TIMEOUT, waiting).await.unwrap();
+}
+
+#[tokio::test]
+async fn old_copy_is_repaired_without_a_further_write() {
+    let mut cluster = Cluster::start().await;
+    let follower = roll_back(&mut cluster, 40).await;
+    cluster.heal();
+    cluster.assert_replicas_equal(&[1, 2, 3], 0, 40).await;
+    wait_until(|| cluster.partition(follower).is_verified()).await;
+    cluster.stop().await;
+}
+
+#[tokio::test]
+async fn old_copy_does_not_vote_during_its_repair() {
+    let mut cluster = Cluster::start_with_options(TEST_TIMEOUT, 0).await;
+    let follower = roll_back(&mut cluster, 600).await;
+    let (other, leader) = cluster.leader().await;
+    let last = cluster.partition(follower).log().state().last;
+    wait_until(|| leader.log().state().last_purged > last).await;
+    *cluster.network.copies_left.lock() = Some(0);
+    cluster.heal();
+
+    let replica = cluster.partition(follower);
+    wait_until(|| replica.abstains_among().is_some()).await;
+    let candidate = Vote {
+        term: Term::new(1000),
+        node: other,
+        committed: false,
+    };
+    let request = VoteRequest {
+        candidate,
+        last,
+        transfer: true,
+    };
+    assert!(!replica.receive_vote(request).await.unwrap().granted);
+    assert!(!replica.is_verified());
+
+    *cluster.network.copies_left.lock() = None;
+    cluster.assert_replicas_equal(&[1, 2, 3], 0, 600).await;
+    wait_until(|| replica.is_verified()).await;
+    cluster.stop().await;
+}
