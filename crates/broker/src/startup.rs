@@ -30,9 +30,9 @@ use tokio_util::{sync::CancellationToken, task::TaskTracker};
 use crate::{
     access::Access,
     cluster::{
-        BootstrapOutcome, GrpcControllerChannel, LeadershipListener, Links, MetadataMembers,
-        NodeHost, ReassignmentController, Registration, RemovalWatcher, Verifications,
-        renew_revisions, set_peers, wait_for_bootstrap,
+        BootstrapOutcome, Discovery, GrpcControllerChannel, LeadershipListener, Links,
+        MetadataMembers, NodeHost, ReassignmentController, Registration, RemovalWatcher,
+        Verifications, renew_revisions, set_peers, wait_for_bootstrap,
     },
     config::{BrokerConfig, ListenerConfig, Membership},
     directory_notes::NoteError,
@@ -383,7 +383,13 @@ impl Startup {
             renew_revisions(shared(), self.stores.clone(), links()).boxed(),
         );
         self.spawn("nodes", follow_cluster_nodes(links(), shared()).boxed());
-        self.spawn("addresses", try_other_addresses(links(), shared()).boxed());
+        let discovery = Discovery {
+            node: shared(),
+            stores: self.stores.clone(),
+            links: links(),
+            seeds: self.bootstrap.seeds.clone(),
+        };
+        self.spawn("addresses", discovery.run().boxed());
         let reassignment = ReassignmentController {
             members: MetadataMembers {
                 node: node.id,
@@ -502,17 +508,5 @@ async fn follow_cluster_nodes(links: Arc<dyn Links>, node: Arc<Node>) {
         node.leaders.retain(|key, leader| {
             image.assignment(key).is_some() && !image.removed_nodes.contains(&leader)
         });
-    }
-}
-
-/// Lets the links that are down try another address.
-async fn try_other_addresses(links: Arc<dyn Links>, node: Arc<Node>) {
-    // A link needs up to three seconds to connect and to exchange hellos.
-    const INTERVAL: Duration = Duration::from_secs(3);
-    loop {
-        tokio::time::sleep(INTERVAL).await;
-        let is_registered = *node.ready.borrow();
-        node.node_addresses.try_other_addresses(is_registered);
-        set_peers(&node, &*links);
     }
 }

@@ -56,7 +56,7 @@ pub use quotas::{MAX_CLIENT_ID_BYTES, Quota, QuotaChange, QuotaUser, Rate, Share
 pub use records::{Author, contains_credentials};
 pub use recovery::{LostPartition, lost_partitions};
 pub use registration::{directory_mismatch_error, node_removed_error, unused_node_id};
-pub use replayer::{Metadata, ReplayError, Replayer, read_image};
+pub use replayer::{Metadata, ReplayError, Replayer, read_addresses, read_image};
 pub use settings::{MIN_INSYNC_REPLICAS, check_setting_name, majority};
 pub use state_topics::{
     queue_data_key, queue_state_key, state_data_key, stream_data_key, stream_state_key,

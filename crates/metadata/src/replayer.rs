@@ -1,7 +1,7 @@
 //! Replays the metadata partition into the image, up to its high watermark.
 
 use std::{
-    collections::HashSet,
+    collections::{HashMap, HashSet},
     sync::{Arc, Weak},
 };
 
@@ -17,7 +17,7 @@ use crate::{
     image::{ImageError, MetadataImage},
     image_file::Replayed,
     quotas::{Rate, Traffic},
-    records::{self, DecodeError},
+    records::{self, DecodeError, StoredRecord},
 };
 
 /// The newest image, and the offset up to which records were applied. Readers load the image
@@ -100,18 +100,51 @@ pub enum ReplayError {
 /// # Errors
 /// Returns an error if a record cannot be read or applied.
 pub fn read_image(log: &PartitionLog) -> Result<MetadataImage, ReplayError> {
-    let (mut image, state) = (MetadataImage::empty(&[]), log.state());
-    let mut next = state.start_offset;
-    while next < state.end_offset {
+    let mut image = MetadataImage::empty(&[]);
+    read_records(log, Offset::ZERO, |it| {
+        apply(&mut image, it.offset, it.message)
+    })?;
+    Ok(image)
+}
+
+/// Returns the addresses of the nodes that register from an offset on, also in records that are not
+/// known to be committed. Blocks.
+///
+/// # Errors
+/// Returns an error if a record cannot be read.
+pub fn read_addresses(
+    log: &PartitionLog,
+    from: Offset,
+) -> Result<HashMap<NodeId, String>, ReplayError> {
+    let mut addresses = HashMap::new();
+    read_records(log, from, |stored| {
+        match stored.message.record {
+            Some(Record::Node(it)) => addresses.insert(NodeId::new(it.node_id), it.address),
+            Some(Record::NodeRemoved(it)) => addresses.remove(&NodeId::new(it.node_id)),
+            _ => None,
+        };
+        Ok(())
+    })?;
+    Ok(addresses)
+}
+
+fn read_records(
+    log: &PartitionLog,
+    from: Offset,
+    mut visit: impl FnMut(StoredRecord) -> Result<(), ReplayError>,
+) -> Result<(), ReplayError> {
+    let state = log.state();
+    let mut next = state.start_offset.max(from);
+    // A running replica can truncate its log meanwhile.
+    while next < state.end_offset.min(log.state().end_offset) {
         let read = log.read(next, Replayer::READ_BYTES, state.end_offset)?;
         for batch in split_batches(read.bytes) {
-            for record in records::from_batch(&batch.map_err(DecodeError::from)?)? {
-                apply(&mut image, record.offset, record.message)?;
-            }
+            let stored = records::from_batch(&batch.map_err(DecodeError::from)?)?;
+            stored.into_iter().try_for_each(&mut visit)?;
         }
         next = read.next_offset;
     }
-    Ok(image)
+    Ok(())
 }
 
 fn apply(

@@ -9,9 +9,9 @@ use quipu_model::NodeId;
 use quipu_node::{Dialer, Node, NodeAddresses, PROPAGATION_TIMEOUT};
 use quipu_proto::{
     peer::v1::{
-        ChangeRequest, ChangeResponse, FindNodeIdRequest, FindNodeIdResponse, WaitAppliedRequest,
-        WaitAppliedResponse, change_request::Change, controller_client::ControllerClient,
-        controller_server::Controller as ControllerApi,
+        ChangeRequest, ChangeResponse, FindNodeIdRequest, FindNodeIdResponse, ListMembersRequest,
+        ListMembersResponse, WaitAppliedRequest, WaitAppliedResponse, change_request::Change,
+        controller_client::ControllerClient, controller_server::Controller as ControllerApi,
     },
     v1,
 };
@@ -122,6 +122,21 @@ impl ControllerApi for ControllerService {
         Ok(Response::new(FindNodeIdResponse {
             node_id: id.get(),
             replaces: replaces.map_or(0, NodeId::get),
+        }))
+    }
+
+    async fn list_members(
+        &self,
+        _: Request<ListMembersRequest>,
+    ) -> Result<Response<ListMembersResponse>, Status> {
+        let cluster_id = self.node.metadata.image().cluster_id;
+        let others = self.node.node_addresses.for_links().into_iter();
+        Ok(Response::new(ListMembersResponse {
+            node_id: self.node.id.get(),
+            cluster_id: cluster_id
+                .map_or_else(Vec::new, |id| id.as_bytes().to_vec())
+                .into(),
+            others: others.map(|(id, address)| (id.get(), address)).collect(),
         }))
     }
 

@@ -2,6 +2,7 @@
 
 mod bootstrap;
 mod controller_channel;
+mod discovery;
 mod host;
 mod leadership_listener;
 mod links;
@@ -13,6 +14,7 @@ mod verification;
 
 pub(crate) use bootstrap::{BootstrapOutcome, wait_for_bootstrap};
 pub(crate) use controller_channel::{ControllerService, GrpcControllerChannel};
+pub(crate) use discovery::Discovery;
 pub(crate) use host::NodeHost;
 pub(crate) use leadership_listener::LeadershipListener;
 pub use links::Links;

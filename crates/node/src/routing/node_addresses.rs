@@ -15,8 +15,10 @@ use tokio::sync::watch;
 pub struct NodeAddresses {
     node: NodeId,
     configured: HashMap<NodeId, String>,
-    /// The nodes whose links use the configured address instead of the registered one.
-    uses_configured: Mutex<HashSet<NodeId>>,
+    /// The addresses from the unapplied metadata and from other nodes.
+    learned: Mutex<HashMap<NodeId, String>>,
+    /// The links that use another address than the registered one.
+    detours: Mutex<HashMap<NodeId, String>>,
     metadata: Arc<Metadata>,
     connected_nodes: watch::Receiver<HashSet<NodeId>>,
     rejected_nodes: watch::Receiver<BTreeMap<NodeId, String>>,
@@ -39,7 +41,8 @@ impl NodeAddresses {
         Self {
             node,
             configured: configured.collect(),
-            uses_configured: Mutex::default(),
+            learned: Mutex::default(),
+            detours: Mutex::default(),
             metadata,
             connected_nodes,
             rejected_nodes,
@@ -82,10 +85,14 @@ impl NodeAddresses {
     pub fn address_of(&self, id: NodeId) -> Option<NodeAddress> {
         let image = self.metadata.image();
         let address = match image.nodes.get(&id) {
-            Some(registered) => &registered.address,
-            None => self.configured.get(&id)?,
+            Some(registered) => registered.address.clone(),
+            None => self
+                .learned
+                .lock()
+                .get(&id)
+                .or(self.configured.get(&id))?
+                .clone(),
         };
-        let address = address.clone();
         Some(NodeAddress { id, address })
     }
 
@@ -99,6 +106,7 @@ impl NodeAddresses {
     pub fn others(&self) -> HashMap<NodeId, String> {
         let image = self.metadata.image();
         let mut others = self.configured.clone();
+        others.extend(self.learned.lock().clone());
         others.retain(|node, _| !image.removed_nodes.contains(node));
         let registered = image.nodes.iter();
         others.extend(registered.map(|(node, known)| (*node, known.address.clone())));
@@ -109,24 +117,39 @@ impl NodeAddresses {
     /// Returns the addresses for the links to all other nodes.
     pub fn for_links(&self) -> HashMap<NodeId, String> {
         let mut others = self.others();
-        for node in &*self.uses_configured.lock() {
-            if let Some((address, configured)) = others.get_mut(node).zip(self.configured.get(node))
-            {
-                address.clone_from(configured);
+        for (node, detour) in &*self.detours.lock() {
+            if let Some(address) = others.get_mut(node) {
+                address.clone_from(detour);
             }
         }
         others
     }
 
-    /// Changes the addresses of the links that are down. A starting node alternates between the
-    /// registered and the configured address: if all nodes have moved, none can register its new
-    /// address until they have found each other. A registered node relies on the metadata.
-    pub fn try_other_addresses(&self, is_registered: bool) {
-        let mut uses_configured = self.uses_configured.lock();
-        for node in self.configured.keys().filter(|it| !self.is_reachable(**it)) {
-            if !uses_configured.remove(node) && !is_registered {
-                uses_configured.insert(*node);
-            }
+    /// Replaces the addresses that the image may not have yet.
+    pub fn set_learned(&self, addresses: HashMap<NodeId, String>) {
+        *self.learned.lock() = addresses;
+    }
+
+    /// Changes the addresses of the links that are down. A node without a controller tries the
+    /// registered, the learned and the configured address in turns: if all nodes have moved, none
+    /// can register its new address until they have found each other.
+    pub fn try_other_addresses(&self, has_controller: bool) {
+        let mut down = self.others();
+        down.retain(|node, _| !self.is_reachable(*node));
+        let (learned, mut detours) = (self.learned.lock(), self.detours.lock());
+        for (node, usual) in down {
+            let tried = detours.remove(&node);
+            let known = learned
+                .get(&node)
+                .into_iter()
+                .chain(self.configured.get(&node));
+            let next = known
+                .filter(|it| **it != usual && Some(*it) > tried.as_ref())
+                .min();
+            detours.extend(
+                next.filter(|_| !has_controller)
+                    .map(|it| (node, it.clone())),
+            );
         }
     }
 }
