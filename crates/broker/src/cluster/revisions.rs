@@ -33,26 +33,24 @@ pub(super) struct DirectoryCheck {
     pub(super) store: Arc<Store>,
     /// The directory id in the cluster metadata.
     pub(super) registered: Option<[u8; 16]>,
-    pub(super) is_initial_voter: bool,
 }
 
 impl DirectoryCheck {
     /// Checks that a peer uses its known data directory, and not an older copy. Blocks.
     ///
     /// This node durably stores the peer's newest revision before it communicates with the peer. If
-    /// the peer is an initial voter, this node also stores the first directory id that the peer
+    /// the image lacks the peer, this node also stores the first directory id that the peer
     /// presents. From then on, the cluster relies on the peer's votes and acknowledgements. Another
     /// directory or an older copy would lack them.
     fn run(&self, peer: &NodeIdentity) -> Result<(), Rejection> {
         let directory_id = match self.registered {
             Some(registered) => registered,
-            None if self.is_initial_voter => {
+            // Either the node is new, or this node has just started and does not know the
+            // registered nodes yet.
+            None => {
                 let first = self.store.register_peer(peer.node, peer.directory_id);
                 first.map_err(|error| error.to_string())?
             }
-            // Either the node is new, or this node has just started and does not know the
-            // registered nodes yet.
-            None => peer.directory_id,
         };
         if directory_id != peer.directory_id {
             return Err(directory_mismatch_error(peer.node).message.into());
