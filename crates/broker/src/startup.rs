@@ -32,7 +32,8 @@ use crate::{
     cluster::{
         BootstrapOutcome, Discovery, GrpcControllerChannel, LeadershipListener, Links,
         MetadataMembers, NodeHost, ReassignmentController, Registration, RemovalWatcher,
-        Verifications, renew_revisions, set_peers, wait_for_bootstrap,
+        Verifications, follow_cluster_nodes, forget_unknown_partitions, renew_revisions, set_peers,
+        wait_for_bootstrap,
     },
     config::{BrokerConfig, ListenerConfig, Membership},
     directory_notes::NoteError,
@@ -383,6 +384,7 @@ impl Startup {
             renew_revisions(shared(), self.stores.clone(), links()).boxed(),
         );
         self.spawn("nodes", follow_cluster_nodes(links(), shared()).boxed());
+        self.spawn("leaders", forget_unknown_partitions(shared()).boxed());
         let discovery = Discovery {
             node: shared(),
             stores: self.stores.clone(),
@@ -494,19 +496,5 @@ async fn follow_metadata(replayer: Replayer, failure: watch::Sender<Option<NodeF
             key: METADATA_KEY,
             detail: error.to_string(),
         }));
-    }
-}
-
-/// Updates the links when nodes are registered or removed, and forgets the leaders of deleted
-/// partitions.
-async fn follow_cluster_nodes(links: Arc<dyn Links>, node: Arc<Node>) {
-    let mut applied = node.metadata.applied();
-    applied.mark_changed();
-    while applied.changed().await.is_ok() {
-        set_peers(&node, &*links);
-        let image = node.metadata.image();
-        node.leaders.retain(|key, leader| {
-            image.assignment(key).is_some() && !image.removed_nodes.contains(&leader)
-        });
     }
 }

@@ -10,6 +10,7 @@ mod membership;
 mod reassignment;
 mod removal;
 mod revisions;
+mod routes;
 mod verification;
 
 pub(crate) use bootstrap::{BootstrapOutcome, wait_for_bootstrap};
@@ -23,4 +24,5 @@ pub(crate) use membership::{MetadataMembers, Registration};
 pub(crate) use reassignment::ReassignmentController;
 pub(crate) use removal::RemovalWatcher;
 pub(crate) use revisions::{older_copy_error, renew_revisions};
+pub(crate) use routes::{follow_cluster_nodes, forget_unknown_partitions};
 pub(crate) use verification::Verifications;

@@ -47,6 +47,11 @@ impl LeaderTable {
         }
     }
 
+    /// Returns all partitions with a known leader.
+    pub fn partitions(&self) -> Vec<PartitionKey> {
+        self.leaders.read().keys().copied().collect()
+    }
+
     /// Removes the entries whose partition or leader no longer exists.
     pub fn retain(&self, exists: impl Fn(PartitionKey, NodeId) -> bool) {
         self.leaders
