@@ -105,7 +105,8 @@ impl Parts {
             links,
             ..
         } = environment;
-        let bootstrap = BootstrapConfig::new(config, environment.advertised.clone())?;
+        let bootstrap = BootstrapConfig::new(config, environment.advertised.clone())?
+            .with_stored_voters(stores);
         stores.first().register_metrics(registry);
         replicator.register_metrics(registry);
         let host = Arc::new(host(config, environment, &bootstrap));

@@ -24,6 +24,7 @@ mod sampler;
 mod startup;
 mod statistics;
 mod upkeep;
+mod voter_sets;
 
 pub use config::{
     BrokerConfig, Enforcement, KeySource, ListenerConfig, Membership, OidcConfig, SecurityConfig,

@@ -76,18 +76,17 @@ impl Recovery {
             let earlier = DirectoryNotes::read(&data_dir)?.forced_voters;
             let forced = choose_voters(node, &image, &voters, &lost, earlier.as_deref())?;
             check_gone(&image, &lost).await?;
-            let partitions =
-                lost_partitions(&image, &forced.lost)
-                    .into_iter()
-                    .map(|it| LostReplicas {
-                        end_offset: stores
-                            .partition(it.key)
-                            .map(|log| log.state().end_offset)
-                            .unwrap_or_default(),
-                        topic: it.topic,
-                        partition: it.key.partition,
-                        survivors: it.survivors,
-                    });
+            let partitions = lost_partitions(&image, &Default::default(), &forced.lost)
+                .into_iter()
+                .map(|it| LostReplicas {
+                    end_offset: stores
+                        .partition(it.key)
+                        .map(|log| log.state().end_offset)
+                        .unwrap_or_default(),
+                    topic: it.topic,
+                    partition: it.key.partition,
+                    survivors: it.survivors,
+                });
             let survivors = forced.survivors.iter().map(|id| NodeAddress {
                 id: *id,
                 address: image

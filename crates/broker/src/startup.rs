@@ -20,7 +20,7 @@ use quipu_model::{NodeId, TopicConfig, acl::Principal};
 use quipu_node::{Groups, Node, Reconciler, Transactions};
 use quipu_proto::peer::v1::{AlterUser, RegisterNode};
 use quipu_queues::Queues;
-use quipu_replication::{Partition, Replicator, StartMode};
+use quipu_replication::{Partition, Replicator, StartMode, stored_voters};
 use quipu_storage::{OpenError, PartitionDamage, Stores};
 use quipu_streams::Streams;
 use quipu_transport::tls::TlsError;
@@ -94,6 +94,8 @@ pub(crate) struct BootstrapConfig {
     pub(crate) voters: Vec<NodeAddress>,
     /// The addresses of nodes that can provide information about the cluster.
     seeds: Vec<String>,
+    /// Whether the metadata in the data directory has another voter than this node.
+    has_grown: bool,
 }
 
 impl BootstrapConfig {
@@ -139,12 +141,22 @@ impl BootstrapConfig {
             rack: config.rack.clone(),
             voters,
             seeds,
+            has_grown: false,
         })
+    }
+
+    /// Adds what the data directory knows. A cluster that this node formed alone can have grown.
+    pub(crate) fn with_stored_voters(mut self, stores: &Stores) -> Self {
+        let voters = stores
+            .partition(METADATA_KEY)
+            .map(|log| stored_voters(&log));
+        self.has_grown = voters.iter().flatten().any(|it| *it != self.node);
+        self
     }
 
     /// Whether the node starts its cluster without other nodes.
     pub(crate) fn is_single_node(&self) -> bool {
-        self.voters.len() == 1
+        self.voters.len() == 1 && !self.has_grown
     }
 
     /// Returns the initial voters of the metadata partition.
@@ -303,6 +315,7 @@ impl Startup {
         let partition = starting.await.map_err(BrokerError::from)?;
         if let Some(forced) = &self.host.notes.forced_voters {
             partition.force_voters(forced);
+            partition.vote_as_survivor();
         }
         if !self.bootstrap.is_single_node() {
             partition.wait_repaired().await;

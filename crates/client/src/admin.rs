@@ -320,7 +320,7 @@ impl Admin {
     /// replicas.
     pub async fn drain_node(&self, node: u64) -> Result<()> {
         self.cluster
-            .call_non_idempotent(&rpc::admin::DRAIN_NODE.with(&DrainNodeRequest { node_id: node }))
+            .call_idempotent(&rpc::admin::DRAIN_NODE.with(&DrainNodeRequest { node_id: node }))
             .await
             .map(drop)
     }
@@ -331,9 +331,7 @@ impl Admin {
     /// Returns an error if the node does not exist or still has replicas.
     pub async fn remove_node(&self, node: u64) -> Result<()> {
         self.cluster
-            .call_non_idempotent(
-                &rpc::admin::REMOVE_NODE.with(&RemoveNodeRequest { node_id: node }),
-            )
+            .call_idempotent(&rpc::admin::REMOVE_NODE.with(&RemoveNodeRequest { node_id: node }))
             .await
             .map(drop)
     }

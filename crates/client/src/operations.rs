@@ -11,8 +11,8 @@ pub use quipu_proto::v1::{
     VerifyBucketRequest, VerifyBucketResponse, restore_request::Scope as RestoreScope,
 };
 use quipu_proto::v1::{
-    CreateRestorePointRequest, DescribeActivityRequest, DescribeAmqpRequest, DescribeBucketRequest,
-    DescribeClusterConfigRequest, ImportAmqpRequest, ListUsageQuotasRequest,
+    CancelDrainRequest, CreateRestorePointRequest, DescribeActivityRequest, DescribeAmqpRequest,
+    DescribeBucketRequest, DescribeClusterConfigRequest, ImportAmqpRequest, ListUsageQuotasRequest,
     RecoverPartitionsRequest, SetMaintenanceRequest,
 };
 
@@ -85,6 +85,16 @@ impl Operations {
             node_id: node,
             maintenance,
         });
+        self.cluster.call_idempotent(&call).await.map(drop)
+    }
+
+    /// Ends the drain of a node. The node keeps the replicas that it still has, and receives its
+    /// share again.
+    ///
+    /// # Errors
+    /// Returns an error if the node does not exist or was removed.
+    pub async fn cancel_drain(&self, node: u64) -> Result<()> {
+        let call = operations::CANCEL_DRAIN.with(&CancelDrainRequest { node_id: node });
         self.cluster.call_idempotent(&call).await.map(drop)
     }
 
@@ -193,6 +203,6 @@ impl Operations {
             dry_run: false,
         };
         let call = operations::RECOVER_PARTITIONS.with(&request);
-        Ok(self.cluster.call_non_idempotent(&call).await?.partitions)
+        Ok(self.cluster.call_idempotent(&call).await?.partitions)
     }
 }

@@ -3,12 +3,13 @@
 use quipu_model::NodeId;
 use quipu_proto::v1::{
     AlterClusterConfigRequest, AlterClusterConfigResponse, AlterUsageQuotaResponse, BucketStatus,
-    ClusterSetting, ConnectionQuota, CreateRestorePointRequest, DescribeActivityRequest,
-    DescribeActivityResponse, DescribeBucketRequest, DescribeClusterConfigRequest,
-    DescribeClusterConfigResponse, ListUsageQuotasRequest, LostPartition, MoveProgress,
-    RecoverPartitionsRequest, RecoverPartitionsResponse, RequestQuota, RestorePointSummary,
-    RestoreRequest, RestoreResponse, SetMaintenanceRequest, SetMaintenanceResponse, UsageQuotas,
-    VerifyBucketRequest, VerifyBucketResponse, operations_server::Operations,
+    CancelDrainRequest, CancelDrainResponse, ClusterSetting, ConnectionQuota,
+    CreateRestorePointRequest, DescribeActivityRequest, DescribeActivityResponse,
+    DescribeBucketRequest, DescribeClusterConfigRequest, DescribeClusterConfigResponse,
+    ListUsageQuotasRequest, LostPartition, MoveProgress, RecoverPartitionsRequest,
+    RecoverPartitionsResponse, RequestQuota, RestorePointSummary, RestoreRequest, RestoreResponse,
+    SetMaintenanceRequest, SetMaintenanceResponse, UsageQuotas, VerifyBucketRequest,
+    VerifyBucketResponse, operations_server::Operations,
 };
 use tonic::{Request, Response, Status};
 
@@ -61,6 +62,18 @@ impl Operations for OperationsService {
             .set_maintenance(node, request.maintenance)
             .await?;
         Ok(Response::new(SetMaintenanceResponse {}))
+    }
+
+    async fn cancel_drain(
+        &self,
+        request: Request<CancelDrainRequest>,
+    ) -> Result<Response<CancelDrainResponse>, Status> {
+        let (session, request) = accept(request)?;
+        session
+            .cluster()
+            .cancel_drain(NodeId::new(request.node_id))
+            .await?;
+        Ok(Response::new(CancelDrainResponse {}))
     }
 
     async fn describe_activity(

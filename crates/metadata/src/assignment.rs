@@ -62,23 +62,26 @@ impl Assignment {
         self.replicas.iter().chain(&self.leaving).copied()
     }
 
-    /// Returns whether the voters may lack a majority without the nodes in `lost`. During a move,
-    /// the voters are the old replicas, the new ones, or both.
+    /// Returns whether a forced recovery has already given up the replica on a node.
+    fn has_given_up(&self, node: NodeId) -> bool {
+        self.forced_voters
+            .as_ref()
+            .is_some_and(|it| it.lost.contains(&node))
+    }
+
+    /// Returns whether `lost` has a replica that no forced recovery has given up yet.
+    pub(crate) fn has_new_loss(&self, lost: &BTreeSet<NodeId>) -> bool {
+        self.holders()
+            .any(|it| lost.contains(&it) && !self.has_given_up(it))
+    }
+
+    /// Returns whether a partition that does not move lacks a majority without the nodes in `lost`.
     pub(crate) fn lacks_majority(&self, lost: &BTreeSet<NodeId>) -> bool {
-        let forced = self.forced_voters.as_deref();
-        let is_gone = |it: &NodeId| forced.is_some_and(|forced| forced.lost.contains(it));
-        let is_new_loss = |it: &NodeId| lost.contains(it) && !is_gone(it);
-        // After a recovery, each decision needs all survivors until the move has ended.
-        if self.holders().any(|it| is_gone(&it)) {
-            return self.holders().any(|it| is_new_loss(&it));
+        // After a recovery, each decision needs all survivors until a move has ended.
+        if self.holders().any(|it| self.has_given_up(it)) {
+            return self.has_new_loss(lost);
         }
-        let old: Vec<_> = self
-            .holders()
-            .filter(|it| !self.joining.contains(it))
-            .collect();
-        [&*old, &*self.replicas]
-            .iter()
-            .any(|voters| 2 * voters.iter().filter(|it| lost.contains(it)).count() >= voters.len())
+        2 * self.replicas.iter().filter(|it| lost.contains(it)).count() >= self.replicas.len()
     }
 
     /// Lets the survivors replace the voters. Without survivors, starts again on `new_replica`.

@@ -95,7 +95,7 @@ struct Node {
     id: NodeId,
     /// The index of the rack. Each node without a rack has one of its own.
     rack: usize,
-    /// Whether the node may receive more load. Nodes that are being drained may not.
+    /// Whether the node may receive more load.
     accepts_replicas: bool,
 }
 
@@ -134,7 +134,7 @@ impl Balancer {
                 Node {
                     id: **id,
                     rack: first.unwrap_or(own),
-                    accepts_replicas: !known.draining,
+                    accepts_replicas: image.takes_work(**id),
                 }
             })
             .collect();

@@ -410,12 +410,27 @@ impl Controller {
             Change::DrainNode(_) => self.plan_early(change.clone()).await,
             _ => None,
         };
+        let removed = match &change {
+            Change::RemoveNode(it) => Some(NodeId::new(it.node_id)),
+            _ => None,
+        };
         let _guard = self.change_lock.lock().await;
         let image = self.complete_image().await?;
         let records = match planned {
             Some((planned_for, records)) if Arc::ptr_eq(&planned_for, &image) => records,
             _ => decide_avoiding(&image, change, &self.controller_channel.unreachable_nodes())?,
         };
+        // The other nodes refuse a removed node at once, so the quorum must not depend on it.
+        let votes = |node: &NodeId| {
+            image.nodes.contains_key(node)
+                && self.partition.members().borrow().voters.contains(node)
+        };
+        if let Some(node) = removed.filter(votes) {
+            let message = format!(
+                "node {node} still votes on the cluster metadata: start the nodes that are down, and repeat the command"
+            );
+            return Err(BrokerError::new(Reason::NotLeader, message));
+        }
         self.append(epoch, &image, records, author).await
     }
 

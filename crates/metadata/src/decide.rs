@@ -21,7 +21,7 @@ use uuid::Uuid;
 
 use self::cluster_settings::alter_cluster_config;
 pub use self::cluster_settings::shortened_topics;
-use self::nodes::{declare_lost, drain_node, remove_node, set_maintenance};
+use self::nodes::{cancel_drain, declare_lost, drain_node, remove_node, set_maintenance};
 use crate::{
     MetadataImage, Topic, access,
     assignment::node_ids,
@@ -65,12 +65,13 @@ fn decide_change(image: &MetadataImage, change: Change, down: &[NodeId]) -> Deci
                 None => Ok(Vec::new()),
             }
         }
-        Change::RegisterNode(node) => register_node(image, &node),
+        Change::RegisterNode(node) => register_node(image, &node, down),
         Change::ReserveProducerIds(wanted) => Ok(vec![reserve_producer_ids(image, &wanted)]),
         Change::AddPartitions(add) => add_partitions(image, &add, down),
         Change::Reassign(reassign) => begin_reassignment(image, &reassign),
         Change::FinishReassignment(finish) => Ok(vec![finish_reassignment(finish)]),
         Change::DrainNode(drain) => drain_node(image, NodeId::new(drain.node_id), down),
+        Change::CancelDrain(cancel) => cancel_drain(image, NodeId::new(cancel.node_id)),
         Change::RemoveNode(remove) => remove_node(image, NodeId::new(remove.node_id)),
         Change::CreateOffsetsTopic(_) => create_coordinator_topic(
             image,

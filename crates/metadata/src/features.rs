@@ -13,8 +13,10 @@ use crate::{
 };
 
 /// The level of this version. Increase it for each new kind of record.
-pub const FEATURE_LEVEL: u32 = 8;
+pub const FEATURE_LEVEL: u32 = 9;
 
+/// The level of cancelled drains, returning nodes and pinned placements.
+pub const LIFECYCLE_LEVEL: u32 = 9;
 /// The level of the state of Redis streams, and of the key store.
 pub const REDIS_LEVEL: u32 = 8;
 /// The level of the AMQP topology, and of the rules for AMQP queues.
@@ -49,6 +51,7 @@ pub(crate) fn level_of(record: &Record) -> u32 {
         {
             REDIS_LEVEL
         }
+        Record::NodeReinstated(_) => LIFECYCLE_LEVEL,
         Record::TopicRestoreChanged(_) => BUCKET_LEVEL,
         Record::Node(_)
         | Record::TopicCreated(_)

@@ -46,6 +46,7 @@ pub(crate) fn describe(record: &Record, image: &MetadataImage) -> Vec<String> {
         Record::ClusterFormed(_) => "formed the cluster".to_owned(),
         Record::Node(it) => format!("registered node {} at {:?}", it.node_id, it.address),
         Record::NodeDraining(it) => format!("started to drain node {}", it.node_id),
+        Record::NodeReinstated(it) => format!("reinstated node {}", it.node_id),
         Record::NodeRemoved(it) => format!("removed node {}", it.node_id),
         Record::TopicCreated(it) => format!(
             "created topic {} ({}) with {} partition(s) and {}",

@@ -1,6 +1,7 @@
 //! The state of the cluster metadata after its records are applied.
 
 mod error;
+mod nodes;
 mod restore;
 mod snapshot;
 
@@ -15,13 +16,14 @@ use quipu_model::{
     ConfigError, NodeId, PartitionId, PartitionKey, TopicConfig, TopicId, TopicName,
 };
 use quipu_proto::internal::v1::{
-    ClusterConfigChanged, ClusterFormed, MetadataRecord, NodeRegistered, NodeStateChanged,
-    PartitionRecovered, PartitionsAdded, ProducerIdsReserved, ReassignmentBegun, ReassignmentDone,
-    TopicConfigChanged, TopicCreated, TopicDeleted, TopicRestore, metadata_record::Record,
+    ClusterConfigChanged, ClusterFormed, MetadataRecord, PartitionRecovered, PartitionsAdded,
+    ProducerIdsReserved, ReassignmentBegun, ReassignmentDone, TopicConfigChanged, TopicCreated,
+    TopicDeleted, TopicRestore, metadata_record::Record,
 };
 use uuid::Uuid;
 
 pub(crate) use self::error::ImageError;
+pub use self::nodes::RegisteredNode;
 use crate::{
     access,
     assignment::{self, Assignment},
@@ -80,29 +82,6 @@ impl Topic {
     }
 }
 
-/// A registered node.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct RegisteredNode {
-    pub address: String,
-    /// The `host:port` of its Kafka listener. Empty if it has none.
-    pub kafka_address: String,
-    /// The id of its data directory.
-    pub directory_id: [u8; 16],
-    /// The rack of the node. Empty if unknown.
-    pub rack: String,
-    /// Whether the node is being drained.
-    pub draining: bool,
-    pub feature_level: u32,
-    /// The `host:port` of each named listener.
-    pub grpc_listeners: HashMap<String, String>,
-    pub kafka_listeners: HashMap<String, String>,
-    /// The node whose data directory this one replaces.
-    pub replaces: Option<NodeId>,
-    pub maintenance: bool,
-    /// Whether the node is to receive its share of the replicas, because it is new or was silent.
-    pub filling: bool,
-}
-
 /// The state after all records up to some offset. Clones share the topics.
 #[derive(Clone, Debug)]
 pub struct MetadataImage {
@@ -110,8 +89,9 @@ pub struct MetadataImage {
     pub nodes: HashMap<NodeId, RegisteredNode>,
     /// The ids of the nodes that were removed from the cluster.
     pub removed_nodes: BTreeSet<NodeId>,
-    /// Whether a node was removed by a forced recovery.
-    pub has_lost_nodes: bool,
+    /// The removed nodes that were only replaced, with their directory ids. Such a node may return,
+    /// because its disk has all votes that it gave.
+    pub(crate) returnable_nodes: HashMap<NodeId, [u8; 16]>,
     pub cluster_config: Arc<ClusterConfig>,
     /// The first producer id that is not reserved yet.
     pub next_producer_id: i64,
@@ -163,7 +143,7 @@ impl MetadataImage {
             cluster_id: None,
             nodes: HashMap::new(),
             removed_nodes: BTreeSet::new(),
-            has_lost_nodes: false,
+            returnable_nodes: HashMap::new(),
             cluster_config: Arc::default(),
             next_producer_id: 0,
             quotas: Arc::default(),
@@ -251,6 +231,7 @@ impl MetadataImage {
             Record::ReassignmentBegun(begun) => self.begin_reassignment(&begun),
             Record::ReassignmentDone(done) => self.end_reassignment(&done),
             Record::NodeDraining(node) => self.drain_node(NodeId::new(node.node_id)),
+            Record::NodeReinstated(node) => self.reinstate_node(NodeId::new(node.node_id)),
             Record::NodeRemoved(node) => self.remove_node(NodeId::new(node.node_id)),
             Record::ClusterConfigChanged(changed) => self.change_cluster_config(changed),
             Record::NodeStateChanged(changed) => self.change_node_state(changed),
@@ -292,60 +273,6 @@ impl MetadataImage {
         Ok(())
     }
 
-    fn register_node(&mut self, node: &NodeRegistered) -> Result<(), ImageError> {
-        let id = NodeId::new(node.node_id);
-        if self.removed_nodes.contains(&id) {
-            return Err(ImageError::NodeWasRemoved { node: id });
-        }
-        let directory_id = id_bytes(&node.directory_id, "NodeRegistered", "directory_id")?;
-        let known = self.nodes.get(&id);
-        // Nodes that joined with an earlier release keep the replicas that they have.
-        let joins_late =
-            || node.feature_level >= features::OPERATIONS_LEVEL && self.by_id.len() > 1;
-        let registered = RegisteredNode {
-            address: node.address.clone(),
-            kafka_address: node.kafka_address.clone(),
-            directory_id,
-            rack: node.rack.clone(),
-            feature_level: node.feature_level,
-            draining: known.is_some_and(|known| known.draining),
-            grpc_listeners: node.grpc_listeners.clone(),
-            kafka_listeners: node.kafka_listeners.clone(),
-            replaces: (node.replaces > 0).then(|| NodeId::new(node.replaces)),
-            maintenance: known.is_some_and(|known| known.maintenance),
-            filling: known.map_or_else(joins_late, |known| known.filling),
-        };
-        self.nodes.insert(id, registered);
-        Ok(())
-    }
-
-    fn drain_node(&mut self, node: NodeId) -> Result<(), ImageError> {
-        let known = self.nodes.get_mut(&node);
-        known.ok_or(ImageError::NoSuchNode { node })?.draining = true;
-        Ok(())
-    }
-
-    fn remove_node(&mut self, node: NodeId) -> Result<(), ImageError> {
-        let known = self.nodes.remove(&node);
-        // A voter can be lost before its registration has reached the survivors.
-        if !self.removed_nodes.insert(node) {
-            return Err(ImageError::NoSuchNode { node });
-        }
-        self.has_lost_nodes |= known.is_none_or(|known| !known.draining);
-        Ok(())
-    }
-
-    fn change_node_state(&mut self, changed: NodeStateChanged) -> Result<(), ImageError> {
-        let node = NodeId::new(changed.node_id);
-        let known = self
-            .nodes
-            .get_mut(&node)
-            .ok_or(ImageError::NoSuchNode { node })?;
-        known.maintenance = changed.maintenance.unwrap_or(known.maintenance);
-        known.filling = changed.filling.unwrap_or(known.filling);
-        Ok(())
-    }
-
     fn change_cluster_config(&mut self, changed: ClusterConfigChanged) -> Result<(), ImageError> {
         let config = ClusterConfig::new(changed.config)?;
         let mut altered = Vec::new();
@@ -364,6 +291,8 @@ impl MetadataImage {
     }
 
     fn recover_partition(&mut self, recovered: &PartitionRecovered) -> Result<(), ImageError> {
+        // The survivors take all removed nodes for lost.
+        self.returnable_nodes.clear();
         let id = topic_id(&recovered.topic_id, "PartitionRecovered")?;
         let survivors = assignment::node_ids(&recovered.survivors)
             .into_iter()

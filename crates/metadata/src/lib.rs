@@ -19,6 +19,7 @@ mod history;
 mod image;
 mod image_file;
 mod new_topic;
+mod node_state;
 mod placement;
 mod quorum;
 mod quotas;
@@ -29,6 +30,7 @@ mod replayer;
 mod settings;
 mod state_topics;
 mod upkeep;
+mod voters;
 
 pub use access::{decode_acl, derive_credentials, encode_acl, encode_credential};
 pub use assignment::Assignment;
@@ -40,7 +42,7 @@ pub use decide::{
 };
 pub use error::{BrokerError, GroupRequestError, NodeAddress, Outcome, Reason};
 pub use features::{
-    AMQP_LEVEL, FEATURE_LEVEL, OPERATIONS_LEVEL, REDIS_LEVEL, TRANSACTIONS_LEVEL,
+    AMQP_LEVEL, FEATURE_LEVEL, LIFECYCLE_LEVEL, OPERATIONS_LEVEL, REDIS_LEVEL, TRANSACTIONS_LEVEL,
     USAGE_QUOTAS_LEVEL,
 };
 pub use group_configs::{
@@ -51,6 +53,7 @@ pub use group_configs::{
 pub use history::{HistoryEntry, HistoryPage};
 pub use image::{METADATA_KEY, MetadataImage, RegisteredNode, Topic};
 pub use new_topic::NewTopic;
+pub use node_state::NodeState;
 pub use quorum::QuorumLost;
 pub use quotas::{MAX_CLIENT_ID_BYTES, Quota, QuotaChange, QuotaUser, Rate, SharedBy, Traffic};
 pub use records::{Author, contains_credentials};
@@ -62,3 +65,4 @@ pub use state_topics::{
     queue_data_key, queue_state_key, state_data_key, stream_data_key, stream_state_key,
 };
 pub use upkeep::{NodeReport, Observations, ReplicaReport, UpkeepPlan, plan_upkeep};
+pub use voters::target_voters;

@@ -23,7 +23,7 @@ struct Load<'a> {
 }
 
 impl<'a> Placement<'a> {
-    /// Creates the loads from the assignments of an image. Nodes that are being drained are left
+    /// Creates the loads from the assignments of an image. Draining and replaced nodes are left
     /// out. Those in `down` or in maintenance get replicas only if there are too few others.
     pub(crate) fn new(image: &'a MetadataImage, down: &[NodeId]) -> Self {
         let mut held: HashMap<NodeId, (usize, usize)> = HashMap::new();
@@ -38,13 +38,13 @@ impl<'a> Placement<'a> {
         let mut nodes: Vec<_> = image
             .nodes
             .iter()
-            .filter(|(_, known)| !known.draining)
+            .filter(|(node, _)| image.stays(**node))
             .map(|(node, known)| {
                 let (replicas, leads) = held.get(node).copied().unwrap_or_default();
                 Load {
                     node: *node,
                     rack: &known.rack,
-                    is_down: down.contains(node) || known.maintenance,
+                    is_down: down.contains(node) || !image.takes_work(*node),
                     replicas,
                     leads,
                 }

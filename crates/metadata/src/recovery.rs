@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use quipu_model::{NodeId, PartitionKey, TopicName};
 
-use crate::MetadataImage;
+use crate::{MetadataImage, Observations};
 
 /// A partition that has no majority without the lost nodes.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -16,9 +16,15 @@ pub struct LostPartition {
 }
 
 /// Returns the partitions that have no majority without the nodes in `lost`, sorted by name.
-pub fn lost_partitions(image: &MetadataImage, lost: &BTreeSet<NodeId>) -> Vec<LostPartition> {
+pub fn lost_partitions(
+    image: &MetadataImage,
+    seen: &Observations,
+    lost: &BTreeSet<NodeId>,
+) -> Vec<LostPartition> {
     let lost = lost | &image.removed_nodes;
-    let partitions = image.partitions().filter(|it| it.2.lacks_majority(&lost));
+    let partitions = image
+        .partitions()
+        .filter(|it| seen.lacks_majority(it.1, it.2, &lost));
     let mut partitions: Vec<_> = partitions
         .map(|(topic, key, assignment)| LostPartition {
             topic: topic.name.clone(),

@@ -2,7 +2,9 @@
 
 use quipu_model::NodeId;
 use quipu_proto::{
-    internal::v1::{ClusterFormed, NodeRegistered, ProducerIdsReserved, metadata_record::Record},
+    internal::v1::{
+        ClusterFormed, NodeRegistered, NodeReinstated, ProducerIdsReserved, metadata_record::Record,
+    },
     peer::v1::RegisterNode,
 };
 use uuid::Uuid;
@@ -11,23 +13,32 @@ use crate::{
     MetadataImage,
     access::alter_user,
     error::{BrokerError, Reason},
-    features::level_of,
+    features::{LIFECYCLE_LEVEL, level_of},
+    node_state::{NodeEvent, Transition},
 };
 
 /// The upper limit of a cluster's first producer id. It leaves room for later ids below 2^53, so
 /// that programs that store numbers as doubles represent them exactly.
 const FIRST_PRODUCER_ID_LIMIT: u128 = 1 << 52;
 
+/// The difference between the ids that the data directories of one machine get.
+const REJOIN_STEP: u64 = 1000;
+
 /// Registers a node. A node id belongs to one data directory, because another directory lacks the
 /// data that the node has acknowledged.
 pub(crate) fn register_node(
     image: &MetadataImage,
     node: &RegisterNode,
+    down: &[NodeId],
 ) -> Result<Vec<Record>, BrokerError> {
     let id = NodeId::new(node.node_id);
-    if image.removed_nodes.contains(&id) {
-        return Err(node_removed_error(id));
-    }
+    let returns = image.removed_nodes.contains(&id);
+    let replaces = match image.nodes.get(&id) {
+        // A claim counts once. The controller may have dismissed it since.
+        Some(known) => known.replaces,
+        None if returns => Some(stand_in(image, node, down).ok_or_else(|| node_removed_error(id))?),
+        None => claimed_node(image, NodeId::new(node.replaces)),
+    };
     if node.feature_level < image.used_feature_level {
         return Err(BrokerError::new(
             Reason::UpgradeRequired,
@@ -43,6 +54,9 @@ pub(crate) fn register_node(
             records.extend(alter_user(&image.policy, user.clone())?);
         }
     }
+    records.extend(returns.then_some(Record::NodeReinstated(NodeReinstated {
+        node_id: node.node_id,
+    })));
     match image.nodes.get(&id) {
         Some(known) if known.directory_id[..] != node.directory_id[..] => {
             return Err(directory_mismatch_error(id));
@@ -63,24 +77,48 @@ pub(crate) fn register_node(
             kafka_address: node.kafka_address.clone(),
             grpc_listeners: node.grpc_listeners.clone(),
             kafka_listeners: node.kafka_listeners.clone(),
-            replaces: node.replaces,
+            replaces: replaces.map_or(0, NodeId::get),
         })),
     }
     Ok(records)
 }
 
+fn claimed_node(image: &MetadataImage, named: NodeId) -> Option<NodeId> {
+    let applies = image.node_state(named)?.on(NodeEvent::Claim) == Transition::Applies;
+    applies.then(|| image.heir(named))
+}
+
+/// Returns the node that gives its place back to a removed node, whose disk was only missing.
+fn stand_in(image: &MetadataImage, node: &RegisterNode, down: &[NodeId]) -> Option<NodeId> {
+    let directory = image.returnable_nodes.get(&NodeId::new(node.node_id))?;
+    let may_return = directory[..] == node.directory_id[..]
+        && node.feature_level >= LIFECYCLE_LEVEL
+        && image.supports(LIFECYCLE_LEVEL);
+    let stopped = image.nodes.iter().filter(|(id, known)| {
+        id.get() % REJOIN_STEP == node.node_id % REJOIN_STEP
+            && image.successor(**id).is_none()
+            && (down.contains(id) || known.address == node.address)
+    });
+    stopped.map(|it| *it.0).max().filter(|_| may_return)
+}
+
 /// Returns the id under which a node with an empty data directory can join, and the registered node
 /// that it replaces. Each new directory adds 1,000 to the id, so the id shows the configured one.
-pub fn unused_node_id(image: &MetadataImage, configured: NodeId) -> (NodeId, Option<NodeId>) {
-    let (mut id, mut replaces) = (configured, None);
-    loop {
-        if image.nodes.contains_key(&id) {
-            replaces = Some(id);
-        } else if !image.removed_nodes.contains(&id) {
-            return (id, replaces);
-        }
-        id = NodeId::new(id.get().wrapping_add(1000));
+pub fn unused_node_id(
+    image: &MetadataImage,
+    configured: NodeId,
+    is_reachable: impl Fn(NodeId) -> bool,
+) -> (NodeId, Option<NodeId>) {
+    let (mut id, mut registered) = (configured, Vec::new());
+    while image.nodes.contains_key(&id) || image.removed_nodes.contains(&id) {
+        registered.extend(image.nodes.contains_key(&id).then(|| image.heir(id)));
+        id = NodeId::new(id.get().wrapping_add(REJOIN_STEP));
     }
+    // Several of these ids can be in use, and the one that has lost its disk is silent.
+    (
+        id,
+        registered.into_iter().max_by_key(|it| !is_reachable(*it)),
+    )
 }
 
 /// Forms a new cluster. Its first producer id is random. A producer may outlive its cluster if the

@@ -5,6 +5,7 @@
 //! [`heal`] missing replicas, or [`balance`] leaders and replicas.
 
 mod balance;
+mod claims;
 mod heal;
 mod layout;
 mod recover;
@@ -12,7 +13,7 @@ mod recover;
 mod tests;
 
 use std::{
-    collections::{BTreeMap, HashMap},
+    collections::{BTreeMap, BTreeSet, HashMap},
     time::Duration,
 };
 
@@ -20,12 +21,16 @@ use quipu_model::{NodeId, Offset, PartitionKey, TimestampMs};
 use quipu_proto::internal::v1::{NodeStateChanged, metadata_record::Record};
 
 use self::layout::Layout;
-use crate::{MetadataImage, features::OPERATIONS_LEVEL, state_topics::with_state_topics};
+use crate::{
+    Assignment, MetadataImage, features::OPERATIONS_LEVEL, state_topics::with_state_topics,
+};
 
 /// What a node knows about the other nodes.
 #[derive(Clone, Debug, Default)]
 pub struct Observations {
     pub now: TimestampMs,
+    /// The voters of the cluster metadata.
+    pub voters: BTreeSet<NodeId>,
     /// The nodes that have answered.
     pub reports: BTreeMap<NodeId, NodeReport>,
     /// The registered nodes that are unreachable, with the duration of their silence.
@@ -44,18 +49,46 @@ pub struct NodeReport {
     pub replicas: HashMap<PartitionKey, ReplicaReport>,
 }
 
-#[derive(Clone, Copy, Debug, Default)]
+#[derive(Clone, Debug, Default)]
 pub struct ReplicaReport {
     pub bytes: u64,
     /// The bytes that clients have produced and fetched since the replica started.
     pub served_bytes: u64,
     pub end_offset: Offset,
     pub can_vote: bool,
+    /// Whether the replica is a leader that reaches a quorum.
+    pub leads: bool,
+    /// The voters that the replica knows, if it is intact but lacks entries to vote.
+    pub abstains_among: BTreeSet<NodeId>,
+    /// The voters that the replica knows, if its partition moves.
+    pub voter_sets: Vec<BTreeSet<NodeId>>,
 }
 
 impl Observations {
     pub fn replica(&self, node: NodeId, key: PartitionKey) -> Option<&ReplicaReport> {
         self.reports.get(&node)?.replicas.get(&key)
+    }
+
+    /// Returns whether a partition cannot continue without the nodes in `lost`. The assignment does
+    /// not show the voters of a move, which can have changed its target several times.
+    pub(crate) fn lacks_majority(
+        &self,
+        key: PartitionKey,
+        assignment: &Assignment,
+        lost: &BTreeSet<NodeId>,
+    ) -> bool {
+        if !assignment.is_moving() {
+            return assignment.lacks_majority(lost);
+        }
+        let replicas: Vec<_> = assignment
+            .holders()
+            .filter_map(|it| self.replica(it, key))
+            .collect();
+        let voters = replicas.iter().filter(|it| it.can_vote);
+        let mut sets = voters.flat_map(|it| &it.voter_sets).peekable();
+        let may_lack = sets.peek().is_none()
+            || sets.any(|set| 2 * set.intersection(lost).count() >= set.len());
+        assignment.has_new_loss(lost) && may_lack && !replicas.iter().any(|it| it.leads)
     }
 }
 
@@ -90,7 +123,8 @@ pub fn plan_upkeep(image: &MetadataImage, seen: &Observations) -> UpkeepPlan {
         return plan;
     }
     let mut layout = Layout::new(image, seen);
-    let is_whole = heal::plan(&mut layout, &mut plan);
+    let replaced = claims::plan(image, seen, &mut plan);
+    let is_whole = heal::plan(&mut layout, replaced, &mut plan);
     if is_whole && image.cluster_config.balances {
         balance::plan(&mut layout, &mut plan);
     }

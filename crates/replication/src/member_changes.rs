@@ -90,6 +90,22 @@ impl Partition {
         })
     }
 
+    /// Returns the sets of voters of which each decision needs a majority. During a change, the new
+    /// voters are the last set. Empty if the replica does not run or has not joined its group.
+    pub fn voter_sets(&self) -> Vec<BTreeSet<NodeId>> {
+        let Ok(raft_handle) = self.raft_handle() else {
+            return Vec::new();
+        };
+        let server = raft_handle.server.borrow_watched();
+        let sets = server
+            .membership_config
+            .membership()
+            .get_joint_config()
+            .iter();
+        sets.map(|set| set.iter().copied().map(NodeId::new).collect())
+            .collect()
+    }
+
     /// Returns the progress of the other members. Empty if this replica is not the leader.
     pub fn progress(&self) -> Vec<FollowerProgress> {
         let leading = self.leading();

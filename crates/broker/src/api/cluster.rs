@@ -8,7 +8,7 @@ use quipu_model::{NodeId, PartitionId, TimestampMs, acl::Operation};
 use quipu_node::{ClusterDescription, NodeLoad, RebalancePlan};
 use quipu_proto::{
     peer::v1::{DrainNode, Reassign, RemoveNode, change_request::Change},
-    v1::{ConnectionQuota, RequestQuota},
+    v1::{CancelDrainRequest, ConnectionQuota, RequestQuota},
 };
 
 use super::session::{Resource, Session};
@@ -170,6 +170,26 @@ impl<'a> ClusterCalls<'a> {
         })
     }
 
+    /// Ends the drain of a node.
+    ///
+    /// # Errors
+    /// Returns an error if the node was removed or the cluster metadata cannot be changed now.
+    pub fn cancel_drain(self, node: NodeId) -> BoxFuture<'a, Result<(), BrokerError>> {
+        Box::pin(async move {
+            let services = self
+                .session
+                .authorize(Operation::Alter, Resource::Cluster)?;
+            let cancel = Change::CancelDrain(CancelDrainRequest {
+                node_id: node.get(),
+            });
+            services
+                .node
+                .controller()?
+                .change_and_wait(cancel, self.session.author())
+                .await
+        })
+    }
+
     /// Removes a drained node from the cluster.
     ///
     /// # Errors
@@ -181,11 +201,14 @@ impl<'a> ClusterCalls<'a> {
                 .authorize(Operation::Alter, Resource::Cluster)?;
             let node_id = node.get();
             let remove = Change::RemoveNode(RemoveNode { node_id });
-            services
-                .node
-                .controller()?
-                .change_and_wait(remove, self.session.author())
-                .await
+            let (controller, author) = (services.node.controller()?, self.session.author());
+            if node == services.node.id {
+                // A removed node receives no more metadata, so it cannot wait for the record.
+                controller.change_or_forward(remove, 0, author).await?;
+                services.node.removed.send_replace(true);
+                return Ok(());
+            }
+            controller.change_and_wait(remove, author).await
         })
     }
 

@@ -210,7 +210,7 @@ impl<'a> OperationCalls<'a> {
                 return refuse("the cluster metadata has lost its quorum too: stop the remaining nodes, and run the command on each of them with --data-dir".to_owned());
             }
             let (image, seen) = (node.metadata.image(), observer.observe().await);
-            if let Some(id) = lost.iter().find(|it| !image.nodes.contains_key(it)) {
+            if let Some(id) = lost.iter().find(|it| image.node_state(**it).is_none()) {
                 return refuse(format!(
                     "the cluster has no node {id}: `quipu cluster nodes` lists the nodes"
                 ));
@@ -223,8 +223,8 @@ impl<'a> OperationCalls<'a> {
                     "node {id} is running, so its data is not lost: name only nodes that are gone"
                 ));
             }
-            let partitions = lost_partitions(&image, &lost);
-            if partitions.is_empty() {
+            let partitions = lost_partitions(&image, &seen, &lost);
+            if partitions.is_empty() && !lost.is_subset(&image.removed_nodes) {
                 return refuse("all partitions have a quorum without these nodes: use `quipu cluster decommission`, which loses no records".to_owned());
             }
             if !is_dry_run {

@@ -118,7 +118,8 @@ impl ControllerApi for ControllerService {
     ) -> Result<Response<FindNodeIdResponse>, Status> {
         self.node.check_ready()?;
         let configured = NodeId::new(request.get_ref().node_id);
-        let (id, replaces) = unused_node_id(&self.node.metadata.image(), configured);
+        let is_reachable = |node| self.node.node_addresses.is_reachable(node);
+        let (id, replaces) = unused_node_id(&self.node.metadata.image(), configured, is_reachable);
         Ok(Response::new(FindNodeIdResponse {
             node_id: id.get(),
             replaces: replaces.map_or(0, NodeId::get),

@@ -3,10 +3,10 @@
 use std::{collections::BTreeSet, sync::Arc, time::Duration};
 
 use quipu_metadata::{
-    BrokerError, Controller, ControllerChannel, Metadata, MetadataImage, Reason, RegisteredNode,
+    BrokerError, Controller, ControllerChannel, Metadata, Reason, RegisteredNode, target_voters,
 };
 use quipu_model::{NodeId, Offset};
-use quipu_node::NodeAddresses;
+use quipu_node::{NodeAddresses, is_nearly_caught_up};
 use quipu_proto::peer::v1::{ChangeRequest, DeclareLost, RegisterNode, change_request::Change};
 use quipu_replication::{AppendError, Partition};
 use tokio::time::Instant;
@@ -85,7 +85,10 @@ impl Registration {
         controller: &Controller,
         metadata: &Metadata,
     ) {
-        while !lost.is_subset(&metadata.image().removed_nodes) {
+        while !lost
+            .iter()
+            .all(|it| metadata.image().is_removed_for_good(*it))
+        {
             let nodes = lost.iter().map(|node| node.get()).collect();
             let declaring =
                 controller.change_and_wait(Change::DeclareLost(DeclareLost { nodes }), None);
@@ -172,7 +175,7 @@ impl MetadataMembers {
     const TIMEOUT: Duration = Duration::from_secs(10);
 
     /// If this node leads the metadata group, adds every registered node and removes every removed
-    /// node. Replaces voters that are being drained if another node is available.
+    /// node. Changes the voters to those that [`target_voters`] selects.
     ///
     /// # Errors
     /// Returns an error if the group did not accept a change in time. The caller retries it.
@@ -197,113 +200,27 @@ impl MetadataMembers {
                 self.partition.remove_learner(*node, Self::TIMEOUT).await?;
             }
         }
-        let voters: Vec<_> = members.voters.iter().copied().collect();
-        let mut target = target_voters(&image, &voters, |it| self.node_addresses.is_reachable(it));
-        // After a forced recovery, each decision needs all survivors until the voters change.
-        let is_forced = members.changing && image.has_lost_nodes;
-        if is_forced {
-            target.sort_by_key(|node| *node != self.node);
-            target.truncate(VOTERS_AFTER_LOSS);
+        let (sets, progress) = (self.partition.voter_sets(), self.partition.progress());
+        let is_fit = |node: NodeId| {
+            let mut own = progress
+                .iter()
+                .filter(|it| it.node == node && it.matched.is_some());
+            node == self.node
+                || (self.node_addresses.is_reachable(node) && own.any(is_nearly_caught_up))
+        };
+        let target = target_voters(&image, &sets, is_fit);
+        if sets.iter().all(|set| *set == target) {
+            return Ok(());
         }
-        if target != voters || is_forced {
-            self.partition.change_voters(&target, Self::TIMEOUT).await?;
+        // A leader that removed itself would leave the group without one until an election.
+        let staying = target
+            .iter()
+            .find(|it| members.voters.contains(it) && is_fit(**it));
+        if let Some(next) = staying.filter(|_| !target.contains(&self.node)) {
+            return self.partition.transfer_leader(*next, Self::TIMEOUT).await;
         }
-        Ok(())
-    }
-}
-
-/// The number of voters to which a cluster returns after it has lost nodes.
-const VOTERS_AFTER_LOSS: usize = 3;
-
-/// Returns the voters after the removed and draining ones are replaced, and the silent ones whose
-/// replicas are rebuilt. The number of voters does not decrease as long as other nodes are
-/// available.
-fn target_voters(
-    image: &MetadataImage,
-    voters: &[NodeId],
-    is_reachable: impl Fn(NodeId) -> bool,
-) -> Vec<NodeId> {
-    let is_leaving = |node: &NodeId| {
-        let is_gone =
-            |known: &RegisteredNode| known.filling && !known.maintenance && !is_reachable(*node);
-        let known = image.nodes.get(node);
-        known.is_some_and(|known| known.draining || is_gone(known))
-            || image.removed_nodes.contains(node)
-    };
-    let mut others: Vec<_> = image
-        .nodes
-        .keys()
-        .copied()
-        .filter(|node| !voters.contains(node) && !is_leaving(node) && is_reachable(*node))
-        .collect();
-    others.sort_unstable();
-    let mut others = others.into_iter();
-    let mut target: Vec<_> = voters
-        .iter()
-        .filter_map(|node| {
-            if is_leaving(node) {
-                // Without a replacement, a draining voter stays. A removed voter leaves in any
-                // case.
-                others.next().or_else(|| {
-                    let removed = image.removed_nodes.contains(node);
-                    (!removed).then_some(*node)
-                })
-            } else {
-                Some(*node)
-            }
-        })
-        .collect();
-    let missing = VOTERS_AFTER_LOSS.saturating_sub(target.len());
-    // Two voters tolerate fewer failures than one.
-    if image.has_lost_nodes && others.len() >= missing {
-        target.extend(others.take(missing));
-    }
-    target.sort_unstable();
-    target
-}
-
-#[cfg(test)]
-mod tests {
-    use quipu_model::NodeId;
-    use quipu_proto::internal::v1::{
-        MetadataRecord, NodeDraining, NodeRegistered, NodeRemoved, metadata_record::Record,
-    };
-
-    use super::target_voters;
-    use quipu_metadata::MetadataImage;
-
-    fn image(nodes: u64, more: Vec<Record>) -> MetadataImage {
-        let mut image = MetadataImage::empty(&[]);
-        let registered = (1..=nodes).map(|node_id| {
-            Record::Node(NodeRegistered {
-                feature_level: 1,
-                node_id,
-                address: "localhost:9093".to_owned(),
-                directory_id: vec![1; 16].into(),
-                rack: String::new(),
-                ..NodeRegistered::default()
-            })
-        });
-        for record in registered.chain(more) {
-            let record = Some(record);
-            image.apply(MetadataRecord { record }).unwrap();
-        }
-        image
-    }
-
-    fn target(image: &MetadataImage) -> Vec<u64> {
-        let voters = [1, 2, 3].map(NodeId::new);
-        let target = target_voters(image, &voters, |_| true);
-        target.into_iter().map(NodeId::get).collect()
-    }
-
-    #[test]
-    fn leaving_voter_is_replaced_if_possible() {
-        let draining = || Record::NodeDraining(NodeDraining { node_id: 2 });
-        let removed = || Record::NodeRemoved(NodeRemoved { node_id: 2 });
-        assert_eq!(target(&image(5, vec![])), [1, 2, 3]);
-        assert_eq!(target(&image(5, vec![draining()])), [1, 3, 4]);
-        assert_eq!(target(&image(3, vec![draining()])), [1, 2, 3]);
-        assert_eq!(target(&image(3, vec![draining(), removed()])), [1, 3]);
+        self.partition
+            .change_voters(&Vec::from_iter(target), Self::TIMEOUT)
+            .await
     }
 }

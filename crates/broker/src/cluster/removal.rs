@@ -34,9 +34,12 @@ impl RemovalWatcher {
     pub(crate) async fn run(self) {
         let node = &self.node;
         let mut removed = node.removed.subscribe();
+        let mut applied = node.metadata.applied();
+        // A node that has returned replays its own removal.
+        let is_removed = || node.metadata.image().is_removed_for_good(node.id);
         tokio::select! {
             () = node.stop.cancelled() => return,
-            () = node.metadata.wait_for_removal(node.id) => {}
+            _ = applied.wait_for(|_| is_removed()) => {}
             // The sender lives as long as the node.
             _ = removed.wait_for(|removed| *removed) => {}
             () = self.confirmed_by_cluster() => {}

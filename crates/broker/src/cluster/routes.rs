@@ -21,7 +21,7 @@ pub(crate) async fn follow_cluster_nodes(links: Arc<dyn Links>, node: Arc<Node>)
         let image = node.metadata.image();
         node.leaders.retain(|key, leader| {
             let is_deleted = image.assignment(key).is_none() && before.assignment(key).is_some();
-            !is_deleted && !image.removed_nodes.contains(&leader)
+            !is_deleted && !image.is_removed_for_good(leader)
         });
         before = image;
     }

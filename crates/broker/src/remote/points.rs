@@ -8,9 +8,7 @@ use std::{
 use futures::{StreamExt, TryStreamExt, stream};
 use prost::Message;
 use quipu_bucket::{PointName, list_topic_directories, partition_lists};
-use quipu_metadata::{
-    BrokerError, FEATURE_LEVEL, METADATA_KEY, MetadataImage, contains_credentials,
-};
+use quipu_metadata::{BrokerError, METADATA_KEY, MetadataImage, REDIS_LEVEL, contains_credentials};
 use quipu_model::{PartitionId, PartitionKey, TimestampMs};
 use quipu_proto::{
     internal::v1::{
@@ -275,7 +273,8 @@ impl Tiering {
             .filter(|_| has_secrets)
             .and_then(|key| key.encrypt(&secrets));
         RestorePoint {
-            feature_level: FEATURE_LEVEL,
+            // Later levels add nothing to a point, so it stays readable after a rollback.
+            feature_level: REDIS_LEVEL,
             settings: Some(Records { records }),
             lacks_secrets: has_secrets && encrypted.is_none(),
             encrypted_secrets: encrypted.unwrap_or_default().into(),

@@ -67,7 +67,7 @@ impl Upkeep {
         let metadata = self.observer.node.table.replica(METADATA_KEY);
         metadata.is_some_and(|it| it.leadership().borrow().ready)
             && image.supports(OPERATIONS_LEVEL)
-            && (image.nodes.len() > 1 || image.has_lost_nodes)
+            && (image.nodes.len() > 1 || !image.removed_nodes.is_empty())
     }
 
     async fn round(&self, rounds: &mut Rounds, has_silent_nodes: bool) -> Result<(), BrokerError> {

@@ -74,6 +74,7 @@ impl Observer {
         let reports = reports.filter(|(node, report)| !is_outdated(&image, *node, report));
         Observations {
             now: self.node.now(),
+            voters: self.node.metadata_voters(),
             reports: reports.collect(),
             silent,
             loads: None,

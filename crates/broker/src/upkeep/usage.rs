@@ -3,10 +3,12 @@
 use std::{collections::HashMap, path::PathBuf};
 
 use quipu_metadata::{NodeReport, ReplicaReport};
-use quipu_model::{Offset, PartitionId, PartitionKey, TopicId};
+use quipu_model::{NodeId, Offset, PartitionId, PartitionKey, TopicId};
 use quipu_node::Node;
 use quipu_proto::peer::v1::{NodeUsage, ReplicaUsage};
 use rustix::fs::{stat, statvfs};
+
+use crate::voter_sets;
 
 pub(super) fn measure(node: &Node, data_dirs: &[PathBuf]) -> NodeUsage {
     // Several directories can be on one disk.
@@ -22,7 +24,7 @@ pub(super) fn measure(node: &Node, data_dirs: &[PathBuf]) -> NodeUsage {
         usage.free_bytes += disk.f_bavail * disk.f_frsize;
     }
     let topics = node.table.snapshot();
-    for running in topics.values().flat_map(|topic| topic.running()) {
+    for (assignment, running) in topics.values().flat_map(|topic| topic.assigned()) {
         let (partition, key) = (&running.partition, running.partition.key());
         usage.replicas.push(ReplicaUsage {
             topic_id: key.topic.as_bytes().to_vec().into(),
@@ -31,6 +33,17 @@ pub(super) fn measure(node: &Node, data_dirs: &[PathBuf]) -> NodeUsage {
             served_bytes: partition.served_bytes(),
             end_offset: partition.end_offset().get(),
             can_vote: partition.can_vote(),
+            leads: partition.has_quorum() && node.unreached_quorum(partition).is_none(),
+            abstains_among: partition
+                .abstains_among()
+                .into_iter()
+                .flatten()
+                .map(NodeId::get)
+                .collect(),
+            voter_sets: match assignment.is_moving() {
+                true => voter_sets::encode(&partition.voter_sets()),
+                false => Vec::new(),
+            },
         });
     }
     usage
@@ -47,6 +60,9 @@ pub(super) fn decode(usage: NodeUsage) -> NodeReport {
             served_bytes: it.served_bytes,
             end_offset: Offset::new(it.end_offset),
             can_vote: it.can_vote,
+            leads: it.leads,
+            abstains_among: it.abstains_among.into_iter().map(NodeId::new).collect(),
+            voter_sets: voter_sets::decode(&it.voter_sets),
         };
         Some((key, report))
     });

@@ -126,6 +126,7 @@ fn admin_methods() -> Vec<Method> {
             &[cluster(AlterConfigs)],
             (),
         ),
+        method("Operations/CancelDrain", &[cluster(Alter)], ()),
         method("Operations/SetMaintenance", &[cluster(Alter)], ()),
         method("Operations/DescribeBucket", &[cluster(Describe)], ()),
         method("Operations/CreateRestorePoint", &[cluster(Alter)], ()),

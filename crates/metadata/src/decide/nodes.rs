@@ -3,8 +3,8 @@
 use quipu_model::NodeId;
 use quipu_proto::{
     internal::v1::{
-        MetadataRecord, NodeDraining, NodeRemoved, NodeStateChanged, ProducerIdsReserved,
-        ReassignmentBegun, metadata_record::Record,
+        MetadataRecord, NodeDraining, NodeReinstated, NodeRemoved, NodeStateChanged,
+        ProducerIdsReserved, ReassignmentBegun, metadata_record::Record,
     },
     v1::SetMaintenanceRequest,
 };
@@ -15,6 +15,7 @@ use crate::{
     balance::plan_moves,
     error::{BrokerError, Reason},
     features::OPERATIONS_LEVEL,
+    node_state::{NodeEvent, NodeState, Transition},
     placement::Placement,
 };
 
@@ -23,7 +24,9 @@ const SKIPPED_PRODUCER_IDS: i64 = 1 << 32;
 
 /// Marks a node as draining and moves its replicas to other nodes.
 pub(super) fn drain_node(image: &MetadataImage, node: NodeId, down: &[NodeId]) -> Decided {
-    known_node(image, node)?;
+    if !applies(image, node, NodeEvent::Drain)? {
+        return Ok(make_final(image, node));
+    }
     let mut drained = image.clone();
     let draining = Record::NodeDraining(NodeDraining {
         node_id: node.get(),
@@ -82,16 +85,38 @@ fn with_balanced_leaders(image: &MetadataImage, mut records: Vec<Record>) -> Dec
     Ok(records)
 }
 
+/// Ends a drain, and turns back the moves that have not taken their replica from the node yet.
+pub(super) fn cancel_drain(image: &MetadataImage, node: NodeId) -> Decided {
+    if !applies(image, node, NodeEvent::CancelDrain)? || !image.nodes[&node].draining {
+        return Ok(Vec::new());
+    }
+    let mut records = vec![Record::NodeReinstated(NodeReinstated {
+        node_id: node.get(),
+    })];
+    let leaving = image
+        .partitions()
+        .filter(|it| !it.0.is_hidden() && it.2.leaving.contains(&node));
+    for (topic, key, assignment) in leaving {
+        let in_same_rack = |it: &&NodeId| image.rack(**it) == image.rack(node);
+        let Some(substitute) = assignment.joining.iter().max_by_key(in_same_rack) else {
+            continue;
+        };
+        let replicas = assignment
+            .replicas
+            .iter()
+            .map(|it| if it == substitute { node } else { *it });
+        records.push(Record::ReassignmentBegun(ReassignmentBegun {
+            topic_id: id_of(topic),
+            partition: key.partition.get(),
+            replicas: replicas.map(NodeId::get).collect(),
+        }));
+    }
+    Ok(records)
+}
+
 pub(super) fn remove_node(image: &MetadataImage, node: NodeId) -> Decided {
-    let known = known_node(image, node)?;
-    let assignments = image
-        .topics()
-        .filter(|topic| !topic.is_cluster_metadata())
-        .flat_map(|topic| topic.assignments.iter());
-    let held = assignments
-        .filter(|assignment| assignment.holds(node))
-        .count();
-    if held > 0 || !known.draining {
+    let held = image.count_replicas(node);
+    if held > 0 && image.nodes.contains_key(&node) {
         return Err(refused(
             Reason::InvalidRequest,
             format!(
@@ -99,24 +124,43 @@ pub(super) fn remove_node(image: &MetadataImage, node: NodeId) -> Decided {
             ),
         ));
     }
-    Ok(vec![Record::NodeRemoved(NodeRemoved {
-        node_id: node.get(),
-    })])
+    applies(image, node, NodeEvent::Remove)?;
+    Ok(make_final(image, node))
 }
 
-fn known_node(image: &MetadataImage, node: NodeId) -> Result<&RegisteredNode, BrokerError> {
-    image.nodes.get(&node).ok_or_else(|| {
-        refused(
-            Reason::InvalidRequest,
-            format!(
-                "node {node} is not registered: `quipu cluster nodes` lists the registered nodes"
-            ),
-        )
-    })
+/// Returns the records that remove a node for good. The first removal of a replaced node lets it
+/// return.
+fn make_final(image: &MetadataImage, node: NodeId) -> Vec<Record> {
+    let count = match image.node_state(node) {
+        Some(NodeState::Replaced) if !image.nodes[&node].draining => 2,
+        _ => usize::from(!image.is_removed_for_good(node)),
+    };
+    vec![
+        Record::NodeRemoved(NodeRemoved {
+            node_id: node.get()
+        });
+        count
+    ]
+}
+
+/// Returns whether a command changes the state of a node.
+fn applies(image: &MetadataImage, node: NodeId, event: NodeEvent) -> Result<bool, BrokerError> {
+    let message = match image.node_state(node).map(|state| (state, state.on(event))) {
+        Some((state, Transition::Refused(remedy))) => format!("node {node} is {state}: {remedy}"),
+        Some((_, transition)) => return Ok(transition == Transition::Applies),
+        None => format!(
+            "node {node} is not registered: `quipu cluster nodes` lists the registered nodes"
+        ),
+    };
+    Err(refused(Reason::InvalidRequest, message))
 }
 
 pub(super) fn set_maintenance(image: &MetadataImage, request: SetMaintenanceRequest) -> Decided {
-    if known_node(image, NodeId::new(request.node_id))?.maintenance == request.maintenance {
+    let event = match request.maintenance {
+        true => NodeEvent::BeginMaintenance,
+        false => NodeEvent::EndMaintenance,
+    };
+    if !applies(image, NodeId::new(request.node_id), event)? {
         return Ok(Vec::new());
     }
     Ok(vec![Record::NodeStateChanged(NodeStateChanged {
@@ -135,14 +179,16 @@ pub(super) fn declare_lost(image: &MetadataImage, lost: &[NodeId]) -> Decided {
         let message = format!("node {node} runs a version without forced recovery: upgrade it");
         return Err(refused(Reason::UpgradeRequired, message));
     }
-    let new = lost.iter().filter(|it| !image.removed_nodes.contains(it));
-    let removed = new.map(|node| {
-        Record::NodeRemoved(NodeRemoved {
-            node_id: node.get(),
-        })
-    });
-    let mut records: Vec<_> = removed.collect();
-    if !records.is_empty() {
+    let is_new = |node: &NodeId| {
+        image
+            .node_state(*node)
+            .is_none_or(|it| it.on(NodeEvent::DeclareLost) == Transition::Applies)
+    };
+    let mut records: Vec<_> = lost
+        .iter()
+        .flat_map(|node| make_final(image, *node))
+        .collect();
+    if lost.iter().any(is_new) {
         records.push(Record::ProducerIdsReserved(ProducerIdsReserved {
             node_id: 0,
             next_id: image.next_producer_id + SKIPPED_PRODUCER_IDS,

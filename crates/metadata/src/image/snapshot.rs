@@ -5,12 +5,12 @@ use std::{collections::HashMap, sync::Arc};
 use quipu_model::{NodeId, PartitionId, PartitionKey};
 use quipu_proto::internal::v1::{
     AssignmentSnapshot, ClusterConfigChanged, ClusterFormed, ImageSnapshot, MetadataRecord,
-    NodeDraining, NodeRegistered, NodeStateChanged, PartitionAssignment, ProducerIdsReserved,
-    ReassignmentDone, RecoveredEnd, TopicCreated, TopicRestoreChanged, metadata_record::Record,
+    NodeDraining, NodeStateChanged, PartitionAssignment, ProducerIdsReserved, ReassignmentDone,
+    RecoveredEnd, TopicCreated, TopicRestoreChanged, metadata_record::Record,
 };
 use quipu_replication::ForcedVoters;
 
-use super::{ImageError, MetadataImage, RegisteredNode, Topic, topic_id};
+use super::{ImageError, MetadataImage, RegisteredNode, Topic, id_bytes, topic_id};
 use crate::{
     access,
     assignment::{self, Assignment, node_ids},
@@ -25,7 +25,7 @@ impl MetadataImage {
             cluster_id,
             nodes,
             removed_nodes,
-            has_lost_nodes,
+            returnable_nodes,
             cluster_config,
             next_producer_id,
             quotas,
@@ -82,7 +82,11 @@ impl MetadataImage {
                 .map(|(_, key, it)| encode_assignment(key, it))
                 .collect(),
             removed_nodes: numbers(removed_nodes),
-            has_lost_nodes: *has_lost_nodes,
+            has_lost_nodes: false,
+            returnable_nodes: returnable_nodes
+                .iter()
+                .map(|(id, directory)| (id.get(), directory.to_vec().into()))
+                .collect(),
             used_feature_level: *used_feature_level,
         }
     }
@@ -117,7 +121,10 @@ impl MetadataImage {
             });
         }
         self.removed_nodes = node_ids(&snapshot.removed_nodes).into_iter().collect();
-        self.has_lost_nodes = snapshot.has_lost_nodes;
+        for (id, directory) in &snapshot.returnable_nodes {
+            let directory = id_bytes(directory, "ImageSnapshot", "returnable_nodes")?;
+            self.returnable_nodes.insert(NodeId::new(*id), directory);
+        }
         self.used_feature_level = snapshot.used_feature_level;
         Ok(self)
     }
@@ -128,39 +135,18 @@ fn numbers<'a>(nodes: impl IntoIterator<Item = &'a NodeId>) -> Vec<u64> {
 }
 
 fn node_records(id: NodeId, node: &RegisteredNode) -> impl Iterator<Item = Record> {
-    let RegisteredNode {
-        address,
-        kafka_address,
-        directory_id,
-        rack,
-        draining,
-        feature_level,
-        grpc_listeners,
-        kafka_listeners,
-        replaces,
-        maintenance,
-        filling,
-    } = node.clone();
-    let node_id = id.get();
-    let registered = NodeRegistered {
-        node_id,
-        address,
-        directory_id: directory_id.to_vec().into(),
-        rack,
-        kafka_address,
-        feature_level,
-        grpc_listeners,
-        kafka_listeners,
-        replaces: replaces.map_or(0, NodeId::get),
-    };
+    let (node_id, registered) = (id.get(), node.to_record(id, node.replaces));
     let state = NodeStateChanged {
         node_id,
-        maintenance: Some(maintenance),
-        filling: Some(filling),
+        maintenance: Some(node.maintenance),
+        filling: Some(node.filling),
     };
     [Record::Node(registered), Record::NodeStateChanged(state)]
         .into_iter()
-        .chain(draining.then_some(Record::NodeDraining(NodeDraining { node_id })))
+        .chain(
+            node.draining
+                .then_some(Record::NodeDraining(NodeDraining { node_id })),
+        )
 }
 
 fn topic_record(topic: &Topic) -> Record {

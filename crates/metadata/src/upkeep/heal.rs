@@ -3,7 +3,6 @@
 use std::{collections::BTreeSet, time::Duration};
 
 use quipu_model::NodeId;
-use quipu_proto::internal::v1::{NodeDraining, NodeRemoved, metadata_record::Record};
 
 use super::{
     UpkeepPlan,
@@ -11,8 +10,12 @@ use super::{
 };
 
 /// Returns whether all nodes are up and no replica is missing that could be rebuilt.
-pub(super) fn plan(layout: &mut Layout<'_>, plan: &mut UpkeepPlan) -> bool {
-    let mut gone = replaced_nodes(layout, plan);
+pub(super) fn plan(
+    layout: &mut Layout<'_>,
+    replaced: BTreeSet<NodeId>,
+    plan: &mut UpkeepPlan,
+) -> bool {
+    let mut gone = replaced;
     gone.extend(overdue_node(layout, &gone, plan));
     let (mut waiting, mut without_place) = (0, 0);
     for partition in 0..layout.partitions.len() {
@@ -40,36 +43,6 @@ pub(super) fn plan(layout: &mut Layout<'_>, plan: &mut UpkeepPlan) -> bool {
             .all(|it| layout.seen.reports.contains_key(it))
 }
 
-/// Returns the silent nodes that another node replaces. Removes them once they have no replicas.
-fn replaced_nodes(layout: &Layout<'_>, plan: &mut UpkeepPlan) -> BTreeSet<NodeId> {
-    let (image, mut replaced) = (layout.image, BTreeSet::new());
-    for (new, node) in &layout.nodes {
-        let Some(old) = node
-            .known
-            .replaces
-            .filter(|it| layout.seen.silent.contains_key(it))
-        else {
-            continue;
-        };
-        let node_id = old.get();
-        plan.notes.push(format!(
-            "node {new} replaces node {old}, whose data directory is gone"
-        ));
-        if !layout.nodes.get(&old).is_some_and(|it| it.known.draining) {
-            plan.records
-                .push(Record::NodeDraining(NodeDraining { node_id }));
-        } else if !image
-            .partitions()
-            .any(|(_, _, assignment)| assignment.holds(old))
-        {
-            plan.records
-                .push(Record::NodeRemoved(NodeRemoved { node_id }));
-        }
-        replaced.insert(old);
-    }
-    replaced
-}
-
 /// Returns the node that has been silent for too long, unless several nodes are silent. The cause
 /// is then probably the network or a zone, and copies would overload the remaining nodes.
 fn overdue_node(
@@ -81,15 +54,15 @@ fn overdue_node(
     let mut silent = layout.seen.silent.clone();
     silent.retain(|id, _| {
         !replaced.contains(id)
-            && layout
-                .nodes
-                .get(id)
-                .is_some_and(|it| !it.partitions.is_empty())
+            && layout.nodes.get(id).is_some_and(|it| {
+                !it.partitions.is_empty()
+                    || (layout.seen.voters.contains(id) && !it.known.filling && !it.known.draining)
+            })
     });
     if silent.len() > 1 {
         let nodes: Vec<_> = silent.keys().map(|node| node.get()).collect();
         plan.notes.push(format!(
-            "healing is paused, because the nodes {nodes:?} are silent: start them, or decommission those that are gone"
+            "healing is paused, because the nodes {nodes:?} are silent: start them, or decommission those that are gone; partitions without a quorum need `quipu cluster recover`"
         ));
         return None;
     }
@@ -126,13 +99,23 @@ fn heal(layout: &mut Layout<'_>, partition: usize, gone: &BTreeSet<NodeId>) -> H
         &layout.image.removed_nodes,
         layout.partitions[partition].assignment,
     );
-    let is_gone = |node: &NodeId| gone.contains(node) || removed.contains(node);
+    // A recovery can leave a replica on a node whose drain has planned its moves before.
+    let nodes = &layout.image.nodes;
+    let is_gone = |node: &NodeId| {
+        gone.contains(node)
+            || removed.contains(node)
+            || nodes.get(node).is_some_and(|it| it.draining)
+    };
     let lacks = assignment.replicas.len() < assignment.replication_factor;
     if !assignment.replicas.iter().any(is_gone) && (!lacks || assignment.is_moving()) {
         return Healing::Unneeded;
     }
     // Without a majority, no move can end. The partition needs its nodes or a forced recovery.
-    if assignment.lacks_majority(&(gone | removed)) {
+    let key = layout.partitions[partition].key;
+    if layout
+        .seen
+        .lacks_majority(key, assignment, &(gone | removed))
+    {
         return Healing::Unneeded;
     }
     let limit = layout.image.cluster_config.disk_limit_percent;

@@ -22,7 +22,7 @@ pub(super) struct Layout<'a> {
 
 pub(super) struct NodeUse<'a> {
     pub(super) known: &'a RegisteredNode,
-    /// Whether the node has answered, and is neither drained nor in maintenance.
+    /// Whether the node has answered, and its state lets it take work.
     pub(super) is_available: bool,
     /// The sum of the weights of its replicas.
     pub(super) weight: u64,
@@ -67,7 +67,7 @@ impl<'a> Layout<'a> {
             let report = seen.reports.get(id);
             let node = NodeUse {
                 known,
-                is_available: report.is_some() && !known.draining && !known.maintenance,
+                is_available: report.is_some() && image.takes_work(*id),
                 weight: 0,
                 used_bytes: report.map_or(0, |it| it.used_bytes),
                 disk_bytes: report.map_or(0, |it| it.used_bytes.saturating_add(it.free_bytes)),
@@ -118,13 +118,7 @@ impl<'a> Layout<'a> {
     /// Returns how many replicas of a partition, except that on `without`, share the rack of
     /// `node`.
     pub(super) fn crowd(&self, partition: usize, node: NodeId, without: Option<NodeId>) -> usize {
-        let rack = |id: &NodeId| {
-            self.image
-                .nodes
-                .get(id)
-                .map(|it| &it.rack)
-                .filter(|it| !it.is_empty())
-        };
+        let rack = |id: &NodeId| self.image.rack(*id);
         let Some(own) = rack(&node) else { return 0 };
         let others = self.partitions[partition].replicas.iter();
         others
@@ -141,7 +135,8 @@ impl<'a> Layout<'a> {
             && !target.exceeds(percent, placed.bytes)
     }
 
-    /// Returns the node for another replica: in the least crowded rack, and there the lightest.
+    /// Returns the node for another replica: in the least crowded rack, and there the one that
+    /// replaces `from`, or else the lightest.
     pub(super) fn best_target(
         &self,
         partition: usize,
@@ -152,7 +147,14 @@ impl<'a> Layout<'a> {
             .nodes
             .iter()
             .filter(|it| self.accepts(partition, *it.0, percent));
-        let best = able.min_by_key(|(id, node)| (self.crowd(partition, **id, from), node.weight));
+        let heir = from.map(|it| self.image.heir(it));
+        let best = able.min_by_key(|(id, node)| {
+            (
+                self.crowd(partition, **id, from),
+                Some(**id) != heir,
+                node.weight,
+            )
+        });
         best.map(|(id, _)| *id)
     }
 

@@ -3,16 +3,16 @@
 use quipu_model::{NodeId, PartitionKey};
 use quipu_proto::internal::v1::{PartitionRecovered, RecoveredEnd, metadata_record::Record};
 
-use super::{Observations, UpkeepPlan};
+use super::{Observations, ReplicaReport, UpkeepPlan};
 use crate::{Assignment, MetadataImage, state_data_key};
 
 pub(super) fn plan(image: &MetadataImage, seen: &Observations, plan: &mut UpkeepPlan) {
-    if !image.has_lost_nodes {
+    if image.removed_nodes.is_empty() {
         return;
     }
     let (removed, mut waiting) = (&image.removed_nodes, 0);
     for (_, key, assignment) in image.partitions() {
-        if !assignment.lacks_majority(removed) {
+        if !seen.lacks_majority(key, assignment, removed) {
             continue;
         }
         let holders = assignment.holders().filter(|it| !removed.contains(it));
@@ -20,15 +20,19 @@ pub(super) fn plan(image: &MetadataImage, seen: &Observations, plan: &mut Upkeep
         let replicas: Option<Vec<_>> = holders
             .map(|it| Some((it, seen.replica(it, key)?)))
             .collect();
+        // An incomplete replica can continue a group that it knows with a lost voter.
+        let survives =
+            |it: &(_, &ReplicaReport)| it.1.can_vote || !it.1.abstains_among.is_disjoint(removed);
         // A damaged replica cannot vote, but its records must not be discarded.
-        let is_damaged = |it: &(_, &super::ReplicaReport)| !it.1.can_vote && it.1.bytes > 0;
+        let is_damaged =
+            |it: &(_, &ReplicaReport)| it.1.abstains_among.is_empty() && it.1.bytes > 0;
         let Some(replicas) =
-            replicas.filter(|it| it.iter().any(|it| it.1.can_vote) || !it.iter().any(is_damaged))
+            replicas.filter(|it| it.iter().any(survives) || !it.iter().any(is_damaged))
         else {
             waiting += 1;
             continue;
         };
-        let survivors = replicas.iter().filter(|(_, replica)| replica.can_vote);
+        let survivors = replicas.iter().filter(|it| survives(it));
         let end = survivors.clone().map(|(_, it)| it.end_offset).max();
         let survivors: Vec<_> = survivors.map(|(node, _)| node.get()).collect();
         let new_replica =
@@ -66,7 +70,10 @@ fn new_replica(
 ) -> Option<NodeId> {
     let is_free = |node: &NodeId| seen.replica(*node, key).is_none() && !assignment.holds(*node);
     let mut nodes: Vec<_> = seen.reports.keys().copied().filter(is_free).collect();
-    nodes.retain(|node| image.nodes.get(node).is_some_and(|it| !it.draining));
+    nodes.retain(|node| image.nodes.contains_key(node));
+    if nodes.iter().any(|node| image.stays(*node)) {
+        nodes.retain(|node| image.stays(*node));
+    }
     let data = state_data_key(key).and_then(|data| image.assignment(data));
     let with_data = nodes
         .iter()

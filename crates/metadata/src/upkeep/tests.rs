@@ -80,7 +80,7 @@ impl World {
         }
         assert_eq!(restored.nodes, self.image.nodes);
         assert_eq!(restored.removed_nodes, self.image.removed_nodes);
-        assert_eq!(restored.has_lost_nodes, self.image.has_lost_nodes);
+        assert_eq!(restored.returnable_nodes, self.image.returnable_nodes);
     }
 
     fn plan(&self) -> UpkeepPlan {
@@ -107,12 +107,20 @@ impl World {
             .filter(|it| !seen.silent.contains_key(it))
         {
             let held = self.image.partitions().filter(|it| it.2.holds(*node));
-            let replicas = held.map(|(_, key, _)| {
+            let replicas = held.map(|(_, key, assignment)| {
+                let voters = assignment
+                    .holders()
+                    .filter(|it| !assignment.joining.contains(it));
+                let (up, down): (Vec<_>, Vec<_>) = voters.partition(|it| {
+                    self.image.nodes.contains_key(it) && !seen.silent.contains_key(it)
+                });
+
                 (
                     key,
                     ReplicaReport {
                         bytes: self.bytes[index(key)],
                         can_vote: true,
+                        leads: up.len() > down.len() && up[0] == *node,
                         ..ReplicaReport::default()
                     },
                 )

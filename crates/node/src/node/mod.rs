@@ -11,6 +11,7 @@ mod rebalance;
 mod redirects;
 mod stranded;
 mod topics;
+mod voters;
 
 use std::{
     collections::HashSet,

@@ -281,6 +281,9 @@ fn follow_assignment(partition: &Partition, assignment: &Assignment) {
     partition.set_replica_hints(&assignment.replicas);
     if let Some(forced) = &assignment.forced_voters {
         partition.force_voters(forced);
+        if assignment.holders().any(|it| forced.lost.contains(&it)) {
+            partition.vote_as_survivor();
+        }
     }
 }
 

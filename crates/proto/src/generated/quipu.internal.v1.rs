@@ -175,7 +175,7 @@ pub struct AmqpPolicy {
 pub struct MetadataRecord {
     #[prost(
         oneof = "metadata_record::Record",
-        tags = "1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15, 16, 17, 18, 19, 20, 21, 22"
+        tags = "1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15, 16, 17, 18, 19, 20, 21, 22, 23"
     )]
     pub record: ::core::option::Option<metadata_record::Record>,
 }
@@ -229,6 +229,8 @@ pub mod metadata_record {
         ConnectionQuotaChanged(super::super::super::v1::ConnectionQuota),
         #[prost(message, tag = "22")]
         TopicRestoreChanged(super::TopicRestoreChanged),
+        #[prost(message, tag = "23")]
+        NodeReinstated(super::NodeReinstated),
     }
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
@@ -381,7 +383,13 @@ pub struct NodeDraining {
     #[prost(uint64, tag = "1")]
     pub node_id: u64,
 }
-/// The node is removed from the cluster. Its id is never used again.
+/// Ends the drain of a node, or lets a replaced node register again with its original disk.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct NodeReinstated {
+    #[prost(uint64, tag = "1")]
+    pub node_id: u64,
+}
+/// The node is removed from the cluster. No other data directory ever gets its id.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct NodeRemoved {
     #[prost(uint64, tag = "1")]
@@ -505,10 +513,14 @@ pub struct ImageSnapshot {
     pub assignments: ::prost::alloc::vec::Vec<AssignmentSnapshot>,
     #[prost(uint64, repeated, tag = "4")]
     pub removed_nodes: ::prost::alloc::vec::Vec<u64>,
+    /// Only feature levels up to 8 use this field.
     #[prost(bool, tag = "5")]
     pub has_lost_nodes: bool,
     #[prost(uint32, tag = "6")]
     pub used_feature_level: u32,
+    /// The directory ids of the removed nodes that may return.
+    #[prost(map = "uint64, bytes", tag = "7")]
+    pub returnable_nodes: ::std::collections::HashMap<u64, ::prost::bytes::Bytes>,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct AssignmentSnapshot {

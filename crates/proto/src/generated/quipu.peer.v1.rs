@@ -57,7 +57,7 @@ pub struct ChangeRequest {
     pub principal: ::prost::alloc::string::String,
     #[prost(
         oneof = "change_request::Change",
-        tags = "3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15, 16, 18, 19, 20, 21, 22, 23, 24, 25, 26, 27, 28, 29, 30, 31, 32, 33"
+        tags = "3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15, 16, 18, 19, 20, 21, 22, 23, 24, 25, 26, 27, 28, 29, 30, 31, 32, 33, 34"
     )]
     pub change: ::core::option::Option<change_request::Change>,
 }
@@ -126,6 +126,8 @@ pub mod change_request {
         CreateKeysTopic(super::CreateKeysTopic),
         #[prost(message, tag = "33")]
         ConfirmMetadata(super::ConfirmMetadata),
+        #[prost(message, tag = "34")]
+        CancelDrain(super::super::super::v1::CancelDrainRequest),
     }
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -1555,7 +1557,7 @@ pub struct NodeUsage {
     #[prost(message, repeated, tag = "4")]
     pub replicas: ::prost::alloc::vec::Vec<ReplicaUsage>,
 }
-#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Clone, PartialEq, ::prost::Message)]
 pub struct ReplicaUsage {
     /// 16 bytes.
     #[prost(bytes = "bytes", tag = "1")]
@@ -1573,6 +1575,21 @@ pub struct ReplicaUsage {
     /// Whether the replica has a log with which it can vote.
     #[prost(bool, tag = "6")]
     pub can_vote: bool,
+    /// Whether the replica is a leader that reaches a quorum.
+    #[prost(bool, tag = "7")]
+    pub leads: bool,
+    /// The voters that the replica knows, if it is intact but lacks entries to vote.
+    #[prost(uint64, repeated, tag = "8")]
+    pub abstains_among: ::prost::alloc::vec::Vec<u64>,
+    /// The voters that the replica knows, if its partition moves.
+    #[prost(message, repeated, tag = "9")]
+    pub voter_sets: ::prost::alloc::vec::Vec<VoterSet>,
+}
+/// Each decision of a group needs a majority of each of its sets.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct VoterSet {
+    #[prost(uint64, repeated, tag = "1")]
+    pub nodes: ::prost::alloc::vec::Vec<u64>,
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct ReportTiersRequest {
