@@ -194,8 +194,14 @@ impl ReassignmentController {
                 }
             }
             let ready = |node: &NodeId| self.may_vote(assignment, partition, *node);
+            // A change to voters without a quorum could neither end nor be undone.
+            let is_cut_off = self
+                .node
+                .node_addresses
+                .lost_quorum(&assignment.replicas)
+                .is_some();
             // Another node may have led while the learners were added.
-            if !target.iter().all(ready) || partition.leader().1 != epoch {
+            if is_cut_off || !target.iter().all(ready) || partition.leader().1 != epoch {
                 return Ok(false);
             }
             if !target.contains(&self.node.id) {
@@ -241,14 +247,18 @@ impl ReassignmentController {
         assignment: &Assignment,
         partition: &Partition,
     ) -> Result<(), ReassignmentError> {
-        let Some(next) = assignment.replicas.first().copied() else {
+        let members = partition.members().borrow().clone();
+        let reachable = assignment
+            .replicas
+            .iter()
+            .copied()
+            .filter(|it| self.node.node_addresses.is_reachable(*it));
+        let Some(next) = reachable.min_by_key(|it| !members.voters.contains(it)) else {
             return Ok(());
         };
-        let mut voters = assignment.replicas.to_vec();
-        voters.push(self.node.id);
-        let target: BTreeSet<NodeId> = voters.iter().copied().collect();
-        let members = partition.members().borrow().clone();
-        if members.voters != target || members.changing {
+        // This step is the last resort: two of four voters can be in one zone.
+        if !members.voters.contains(&next) {
+            let voters = [&assignment.replicas[..], &[self.node.id]].concat();
             partition.change_voters(&voters, Self::TIMEOUT).await?;
         }
         self.queues.drain(partition.key()).await;
