@@ -40,6 +40,7 @@ fn cluster() -> MetadataImage {
     (1..=old).for_each(|id| apply(&mut image, node(id)));
     for topic in 1..=TOPICS {
         let partitions = (0..PARTITIONS).map(|it| PartitionAssignment {
+            pinned: false,
             replicas: (0..3)
                 .map(|replica| (it + u64::from(topic) * 7 + replica) % old + 1)
                 .collect(),

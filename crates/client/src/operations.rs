@@ -13,7 +13,7 @@ pub use quipu_proto::v1::{
 use quipu_proto::v1::{
     CancelDrainRequest, CreateRestorePointRequest, DescribeActivityRequest, DescribeAmqpRequest,
     DescribeBucketRequest, DescribeClusterConfigRequest, ImportAmqpRequest, ListUsageQuotasRequest,
-    RecoverPartitionsRequest, SetMaintenanceRequest,
+    RecoverPartitionsRequest, ReleasePlacementRequest, SetMaintenanceRequest,
 };
 
 use crate::{
@@ -95,6 +95,18 @@ impl Operations {
     /// Returns an error if the node does not exist or was removed.
     pub async fn cancel_drain(&self, node: u64) -> Result<()> {
         let call = operations::CANCEL_DRAIN.with(&CancelDrainRequest { node_id: node });
+        self.cluster.call_idempotent(&call).await.map(drop)
+    }
+
+    /// Lets the cluster move the replicas and the leader of a partition that was placed by hand.
+    /// `None` selects all partitions of the topic.
+    ///
+    /// # Errors
+    /// Returns an error if the topic or the partition does not exist.
+    pub async fn release_placement(&self, topic: &str, partition: Option<u32>) -> Result<()> {
+        let topic = topic.to_owned();
+        let call =
+            operations::RELEASE_PLACEMENT.with(&ReleasePlacementRequest { topic, partition });
         self.cluster.call_idempotent(&call).await.map(drop)
     }
 

@@ -1,15 +1,16 @@
 //! The gRPC service `quipu.v1.Operations`.
 
-use quipu_model::NodeId;
+use quipu_model::{NodeId, PartitionId};
 use quipu_proto::v1::{
     AlterClusterConfigRequest, AlterClusterConfigResponse, AlterUsageQuotaResponse, BucketStatus,
     CancelDrainRequest, CancelDrainResponse, ClusterSetting, ConnectionQuota,
     CreateRestorePointRequest, DescribeActivityRequest, DescribeActivityResponse,
     DescribeBucketRequest, DescribeClusterConfigRequest, DescribeClusterConfigResponse,
     ListUsageQuotasRequest, LostPartition, MoveProgress, RecoverPartitionsRequest,
-    RecoverPartitionsResponse, RequestQuota, RestorePointSummary, RestoreRequest, RestoreResponse,
-    SetMaintenanceRequest, SetMaintenanceResponse, UsageQuotas, VerifyBucketRequest,
-    VerifyBucketResponse, operations_server::Operations,
+    RecoverPartitionsResponse, ReleasePlacementRequest, ReleasePlacementResponse, RequestQuota,
+    RestorePointSummary, RestoreRequest, RestoreResponse, SetMaintenanceRequest,
+    SetMaintenanceResponse, UsageQuotas, VerifyBucketRequest, VerifyBucketResponse,
+    operations_server::Operations,
 };
 use tonic::{Request, Response, Status};
 
@@ -74,6 +75,19 @@ impl Operations for OperationsService {
             .cancel_drain(NodeId::new(request.node_id))
             .await?;
         Ok(Response::new(CancelDrainResponse {}))
+    }
+
+    async fn release_placement(
+        &self,
+        request: Request<ReleasePlacementRequest>,
+    ) -> Result<Response<ReleasePlacementResponse>, Status> {
+        let (session, request) = accept(request)?;
+        let partition = request.partition.map(PartitionId::new);
+        session
+            .operations()
+            .release_placement(&request.topic, partition)
+            .await?;
+        Ok(Response::new(ReleasePlacementResponse {}))
     }
 
     async fn describe_activity(

@@ -30,6 +30,8 @@ pub struct Assignment {
     pub forced_voters: Option<Arc<ForcedVoters>>,
     /// The end of the log at the last such loss.
     pub recovered_end: Option<RecoveredEnd>,
+    /// Whether an operator has chosen the replicas. They then move only if they must.
+    pub is_pinned: bool,
 }
 
 impl Assignment {
@@ -40,6 +42,7 @@ impl Assignment {
             replication_factor: replicas.len(),
             forced_voters: None,
             recovered_end: None,
+            is_pinned: false,
             replicas,
             leaving: Box::default(),
             joining: Box::default(),
@@ -155,7 +158,10 @@ impl Assignment {
 
 impl From<&PartitionAssignment> for Assignment {
     fn from(assignment: &PartitionAssignment) -> Self {
-        Self::new(node_ids(&assignment.replicas))
+        Self {
+            is_pinned: assignment.pinned,
+            ..Self::new(node_ids(&assignment.replicas))
+        }
     }
 }
 

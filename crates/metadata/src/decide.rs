@@ -1,6 +1,7 @@
 //! Validates changes of the metadata against the image and converts them to records.
 
 mod cluster_settings;
+mod moves;
 mod nodes;
 mod restore;
 
@@ -9,18 +10,19 @@ use std::{collections::HashMap, sync::Arc};
 use quipu_model::{NodeId, RemoteConfig, TopicId, TopicName};
 use quipu_proto::{
     internal::v1::{
-        PartitionAssignment, PartitionsAdded, ProducerIdsReserved, ReassignmentBegun,
-        ReassignmentDone, TopicConfigChanged, TopicCreated, TopicDeleted, metadata_record::Record,
+        PartitionAssignment, PartitionsAdded, ProducerIdsReserved, TopicConfigChanged,
+        TopicCreated, TopicDeleted, metadata_record::Record,
     },
     peer::v1::{
-        AddPartitions, AlterTopic, CreateTopic, FinishReassignment, PartitionPlacement, Reassign,
-        ReserveProducerIds, change_request::Change,
+        AddPartitions, AlterTopic, CreateTopic, PartitionPlacement, ReserveProducerIds,
+        change_request::Change,
     },
 };
 use uuid::Uuid;
 
 use self::cluster_settings::alter_cluster_config;
 pub use self::cluster_settings::shortened_topics;
+use self::moves::{begin_reassignment, finish_reassignment, release_placement};
 use self::nodes::{cancel_drain, declare_lost, drain_node, remove_node, set_maintenance};
 use crate::{
     MetadataImage, Topic, access,
@@ -69,6 +71,7 @@ fn decide_change(image: &MetadataImage, change: Change, down: &[NodeId]) -> Deci
         Change::ReserveProducerIds(wanted) => Ok(vec![reserve_producer_ids(image, &wanted)]),
         Change::AddPartitions(add) => add_partitions(image, &add, down),
         Change::Reassign(reassign) => begin_reassignment(image, &reassign),
+        Change::ReleasePlacement(release) => release_placement(image, &release),
         Change::FinishReassignment(finish) => Ok(vec![finish_reassignment(finish)]),
         Change::DrainNode(drain) => drain_node(image, NodeId::new(drain.node_id), down),
         Change::CancelDrain(cancel) => cancel_drain(image, NodeId::new(cancel.node_id)),
@@ -161,14 +164,6 @@ pub(crate) fn find_mutable_topic(
     }
     let topic = image.topic(&name).cloned();
     topic.ok_or_else(|| BrokerError::unknown_topic(name.as_str()))
-}
-
-/// Returns a topic whose partitions may be reassigned.
-fn find_movable_topic(image: &MetadataImage, name: &str) -> Result<Arc<Topic>, BrokerError> {
-    match image.topic(&TopicName::new(name)?) {
-        Some(topic) if topic.name.is_internal() && !topic.is_hidden() => Ok(Arc::clone(topic)),
-        _ => find_mutable_topic(image, name),
-    }
 }
 
 /// The error for a write to an internal topic.
@@ -288,6 +283,7 @@ fn check_placement(
             ));
         }
         Ok(PartitionAssignment {
+            pinned: true,
             replicas: place.replicas.clone(),
         })
     });
@@ -366,6 +362,7 @@ fn check_factor(factor: usize, nodes: usize) -> Result<usize, BrokerError> {
 
 fn place(placement: &mut Placement<'_>, count: u32, factor: usize) -> Vec<PartitionAssignment> {
     let assignment = |nodes: Vec<NodeId>| PartitionAssignment {
+        pinned: false,
         replicas: numbers(&nodes),
     };
     (0..count)
@@ -441,31 +438,6 @@ fn add_partitions(image: &MetadataImage, add: &AddPartitions, down: &[NodeId]) -
     })])
 }
 
-fn begin_reassignment(image: &MetadataImage, reassign: &Reassign) -> Decided {
-    let topic = find_movable_topic(image, &reassign.name)?;
-    let number = reassign.partition;
-    let assignment = topic.assignments.get(number as usize).ok_or_else(|| {
-        refused(
-            Reason::UnknownPartition,
-            format!(
-                "topic {} has partitions 0 to {}, not {number}",
-                topic.name,
-                topic.assignments.len() - 1
-            ),
-        )
-    })?;
-    let wanted = node_ids(&reassign.replicas);
-    check_replicas(image, &wanted)?;
-    if assignment.replicas == wanted {
-        return Ok(Vec::new());
-    }
-    Ok(vec![Record::ReassignmentBegun(ReassignmentBegun {
-        topic_id: id_of(&topic),
-        partition: number,
-        replicas: reassign.replicas.clone(),
-    })])
-}
-
 fn check_replicas(image: &MetadataImage, wanted: &[NodeId]) -> Result<(), BrokerError> {
     let mut seen = Vec::new();
     for node in wanted {
@@ -493,17 +465,6 @@ fn check_replicas(image: &MetadataImage, wanted: &[NodeId]) -> Result<(), Broker
         ));
     }
     Ok(())
-}
-
-fn finish_reassignment(finish: FinishReassignment) -> Record {
-    Record::ReassignmentDone(ReassignmentDone {
-        topic_id: finish.topic_id,
-        partition: finish.partition,
-        replicas: finish.replicas,
-        leader: finish.leader,
-        term: finish.term,
-        index: finish.index,
-    })
 }
 
 #[cfg(test)]

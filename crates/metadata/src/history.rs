@@ -69,6 +69,11 @@ pub(crate) fn describe(record: &Record, image: &MetadataImage) -> Vec<String> {
             it.partitions.len(),
             topic(&it.topic_id)
         ),
+        Record::ReassignmentBegun(it) if it.pinned == Some(false) => format!(
+            "released the placement of partition {} of {}",
+            it.partition,
+            topic(&it.topic_id)
+        ),
         Record::ReassignmentBegun(it) => format!(
             "started to move partition {} of {} to nodes {:?}",
             it.partition,

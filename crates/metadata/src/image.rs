@@ -322,6 +322,7 @@ impl MetadataImage {
         let replicas = assignment::node_ids(&begun.replicas);
         self.change_assignment(id, begun.partition, |assignment, removed| {
             assignment.begin_reassignment(replicas, removed);
+            assignment.is_pinned = begun.pinned.unwrap_or(assignment.is_pinned);
             true
         })
     }

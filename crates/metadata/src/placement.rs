@@ -79,7 +79,10 @@ impl<'a> Placement<'a> {
                 .iter_mut()
                 .filter(|load| !chosen.contains(&load.node));
             let best = free.min_by_key(|load| {
-                let crowded = !load.rack.is_empty() && racks.contains(&load.rack);
+                let crowded = racks
+                    .iter()
+                    .filter(|it| !it.is_empty() && **it == load.rack)
+                    .count();
                 // Balance the leaders first, because they serve all reads and writes, and then the
                 // number of replicas.
                 let leading = if leads { load.leads } else { 0 };

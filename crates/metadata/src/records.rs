@@ -58,7 +58,7 @@ pub(crate) fn to_batch(
 
 /// Decodes the records of a batch.
 pub(crate) fn from_batch(batch: &RecordBatch) -> Result<Vec<StoredRecord>, DecodeError> {
-    batch
+    let mut records = batch
         .records()?
         .map(|record| {
             let record = record?;
@@ -78,7 +78,14 @@ pub(crate) fn from_batch(batch: &RecordBatch) -> Result<Vec<StoredRecord>, Decod
                 message,
             })
         })
-        .collect()
+        .collect::<Result<Vec<_>, DecodeError>>()?;
+    // Up to feature level 8, only its author shows that a move is an operator's choice.
+    if let Some(first) = records.first_mut().filter(|it| !it.principal.is_empty())
+        && let Some(Record::ReassignmentBegun(begun)) = &mut first.message.record
+    {
+        begun.pinned.get_or_insert(true);
+    }
+    Ok(records)
 }
 
 /// Returns whether the value of a record has a password, an access key or a signing secret. The

@@ -128,6 +128,7 @@ pub(crate) fn create_state(
     let partitions = topic.assignments.iter().map(|assignment| {
         let replicas = assignment.replicas.iter().chain(&assignment.leaving);
         PartitionAssignment {
+            pinned: false,
             replicas: replicas.map(|node| node.get()).collect(),
         }
     });
@@ -142,6 +143,7 @@ pub(crate) fn create_state(
     for (partition, assignment) in (0..).zip(topic.assignments.iter()) {
         if !assignment.leaving.is_empty() {
             records.push(Record::ReassignmentBegun(ReassignmentBegun {
+                pinned: None,
                 topic_id: topic_id(),
                 partition,
                 replicas: assignment.replicas.iter().map(|node| node.get()).collect(),

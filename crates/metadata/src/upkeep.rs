@@ -2,13 +2,14 @@
 //! controller has observed, so a new controller continues the work of the last one.
 //!
 //! Each round does the most urgent kind of work: [`recover`] partitions without a majority,
-//! [`heal`] missing replicas, or [`balance`] leaders and replicas.
+//! [`heal`] missing replicas, or [`spread`] and [`balance`] leaders and replicas.
 
 mod balance;
 mod claims;
 mod heal;
 mod layout;
 mod recover;
+mod spread;
 #[cfg(test)]
 mod tests;
 
@@ -126,6 +127,7 @@ pub fn plan_upkeep(image: &MetadataImage, seen: &Observations) -> UpkeepPlan {
     let replaced = claims::plan(image, seen, &mut plan);
     let is_whole = heal::plan(&mut layout, replaced, &mut plan);
     if is_whole && image.cluster_config.balances {
+        spread::plan(&mut layout, &mut plan);
         balance::plan(&mut layout, &mut plan);
     }
     plan.records

@@ -4,13 +4,13 @@ use std::{collections::BTreeSet, sync::Arc};
 
 use futures::future::BoxFuture;
 use quipu_metadata::{
-    BrokerError, ClusterConfig, ClusterSetting, METADATA_KEY, Reason, lost_partitions,
-    shortened_topics, validate_change,
+    BrokerError, ClusterConfig, ClusterSetting, LIFECYCLE_LEVEL, METADATA_KEY, Reason,
+    lost_partitions, shortened_topics, validate_change,
 };
 use quipu_model::{LeaderEpoch, NodeId, Offset, PartitionId, TopicName, acl::Operation};
 use quipu_proto::{
     peer::v1::{DeclareLost, change_request::Change},
-    v1::{AlterClusterConfigRequest, SetMaintenanceRequest},
+    v1::{AlterClusterConfigRequest, ReleasePlacementRequest, SetMaintenanceRequest},
 };
 
 use super::{Resource, Services, Session};
@@ -149,6 +149,29 @@ impl<'a> OperationCalls<'a> {
                 maintenance,
             };
             self.change(Change::SetMaintenance(request)).await
+        })
+    }
+
+    /// Lets the cluster move a partition that an operator has placed, or all those of a topic.
+    ///
+    /// # Errors
+    /// Returns an error if the partition is unknown or the cluster metadata cannot be changed now.
+    pub fn release_placement(
+        self,
+        topic: &'a str,
+        partition: Option<PartitionId>,
+    ) -> BoxFuture<'a, Result<(), BrokerError>> {
+        Box::pin(async move {
+            let Services { node, .. } = self.authorize(Operation::Alter)?;
+            if !node.metadata.image().supports(LIFECYCLE_LEVEL) {
+                let message = "a node runs a version without pinned placements: upgrade all nodes";
+                return Err(BrokerError::new(Reason::UpgradeRequired, message));
+            }
+            let request = ReleasePlacementRequest {
+                topic: topic.to_owned(),
+                partition: partition.map(PartitionId::get),
+            };
+            self.change(Change::ReleasePlacement(request)).await
         })
     }
 

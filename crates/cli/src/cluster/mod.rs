@@ -70,7 +70,7 @@ Examples:
     Restore(crate::remote::RestoreClusterArgs),
     /// List all changes of topics, users, ACLs and nodes, with their times and principals
     History(history::HistoryArgs),
-    /// Move the replicas of a partition to other nodes
+    /// Move the replicas of a partition to other nodes, and keep them there until they are released
     #[command(after_help = "\
 Examples:
   quipu cluster reassign orders --partition 1 --replicas 1,2,4")]
@@ -86,6 +86,20 @@ Examples:
         /// Do not wait until the replicas have moved
         #[arg(long)]
         no_wait: bool,
+        #[command(flatten)]
+        connect: ConnectArgs,
+    },
+    /// Let the cluster move replicas and leaders that were placed by hand
+    #[command(after_help = "\
+Examples:
+  quipu cluster release orders
+  quipu cluster release orders --partition 1")]
+    Release {
+        /// The topic
+        topic: String,
+        /// The partition. Default: all
+        #[arg(long, value_name = "P")]
+        partition: Option<u32>,
         #[command(flatten)]
         connect: ConnectArgs,
     },
@@ -151,6 +165,19 @@ pub(crate) async fn run(args: ClusterArgs) -> Result<()> {
                 return Ok(());
             }
             wait_for_move(&admin, &topic, partition).await
+        }
+        ClusterCommand::Release {
+            topic,
+            partition,
+            connect,
+        } => {
+            let operations = connect.connect().await?.operations();
+            operations.release_placement(&topic, partition).await?;
+            let part = partition.map_or_else(String::new, |it| format!("partition {it} of "));
+            Ok(writeln!(
+                stdout(),
+                "the cluster places {part}topic {topic} by itself"
+            )?)
         }
         ClusterCommand::Config(args) => config::run(args).await,
         ClusterCommand::Maintenance(args) => maintenance::run(args).await,

@@ -7,9 +7,9 @@ use std::{
 
 use anyhow::Result;
 use clap::Args;
-use quipu_client::{Admin, PlannedMove, RebalancePlan};
+use quipu_client::{Admin, Client, ErrorKind, ErrorReason, PlannedMove, RebalancePlan};
 
-use super::{POLL_INTERVAL, admin};
+use super::POLL_INTERVAL;
 use crate::{connect::ConnectArgs, progress, table};
 
 #[derive(Debug, Args)]
@@ -34,8 +34,8 @@ pub(super) struct RebalanceArgs {
 /// Spreads replicas and leaders evenly over the nodes. If the command is interrupted, the brokers
 /// complete the moves that have started, and the next run plans the remaining ones.
 pub(super) async fn run(args: RebalanceArgs) -> Result<()> {
-    let admin = admin(&args.connect).await?;
-    let plan = admin.plan_rebalance(args.leaders_only).await?;
+    let client = args.connect.connect().await?;
+    let plan = client.admin().plan_rebalance(args.leaders_only).await?;
     let mut out = stdout().lock();
     if plan.moves.is_empty() && plan.in_progress.is_empty() {
         writeln!(out, "replicas and leaders are spread evenly: nothing to do")?;
@@ -46,7 +46,7 @@ pub(super) async fn run(args: RebalanceArgs) -> Result<()> {
         return Ok(());
     }
     let planned = plan.moves.len();
-    execute_plan(&admin, plan, args.concurrency as usize).await?;
+    execute_plan(&client, plan, args.concurrency as usize).await?;
     writeln!(
         out,
         "{planned} partition(s) changed; leaders follow within a minute"
@@ -82,8 +82,8 @@ fn print(out: &mut impl Write, plan: &RebalancePlan) -> Result<()> {
 
 /// Carries out the planned moves. At most `concurrency` partitions move at a time, including those
 /// that were already moving.
-async fn execute_plan(admin: &Admin, plan: RebalancePlan, concurrency: usize) -> Result<()> {
-    let total = plan.moves.len();
+async fn execute_plan(client: &Client, plan: RebalancePlan, concurrency: usize) -> Result<()> {
+    let (admin, total) = (&client.admin(), plan.moves.len());
     let mut waiting = VecDeque::from(plan.moves);
     let mut moving: BTreeSet<_> = plan.in_progress.into_iter().map(topic_partition).collect();
     while !waiting.is_empty() || !moving.is_empty() {
@@ -97,6 +97,7 @@ async fn execute_plan(admin: &Admin, plan: RebalancePlan, concurrency: usize) ->
                 ..
             } = next.clone();
             admin.reassign_partition(&topic, partition, to).await?;
+            release(client, &topic, partition).await?;
             moving.insert(topic_partition(next));
         }
         moving = still_moving(admin, moving).await?;
@@ -107,6 +108,22 @@ async fn execute_plan(admin: &Admin, plan: RebalancePlan, concurrency: usize) ->
         }
     }
     Ok(progress::show("")?)
+}
+
+/// The plan is not an operator's choice, so it pins nothing. Older nodes do not know the call.
+async fn release(client: &Client, topic: &str, partition: u32) -> Result<()> {
+    match client
+        .operations()
+        .release_placement(topic, Some(partition))
+        .await
+    {
+        Err(error)
+            if error.kind() == ErrorKind::Malformed || error.is(ErrorReason::UpgradeRequired) =>
+        {
+            Ok(())
+        }
+        released => Ok(released?),
+    }
 }
 
 fn topic_partition(planned: PlannedMove) -> (String, u32) {

@@ -39,7 +39,10 @@ fn image(racks: &[&str], topics: &[Vec<Vec<u64>>]) -> MetadataImage {
             name: format!("t{number}"),
             topic_id: vec![number; 16].into(),
             partitions: partitions
-                .map(|replicas| PartitionAssignment { replicas })
+                .map(|replicas| PartitionAssignment {
+                    pinned: false,
+                    replicas,
+                })
                 .collect(),
             ..TopicCreated::default()
         };
@@ -59,6 +62,7 @@ fn apply_moves(image: &mut MetadataImage, moves: &[Move]) {
         let partition = planned.key.partition.get();
         let replicas: Vec<_> = planned.to.iter().map(|node| node.get()).collect();
         let begun = ReassignmentBegun {
+            pinned: None,
             topic_id: topic_id.clone(),
             partition,
             replicas: replicas.clone(),

@@ -56,6 +56,7 @@ pub(super) fn drain_node(image: &MetadataImage, node: NodeId, down: &[NodeId]) -
                 ));
             }
             records.push(Record::ReassignmentBegun(ReassignmentBegun {
+                pinned: None,
                 topic_id: id_of(topic),
                 partition,
                 replicas: numbers(&replicas),
@@ -75,8 +76,11 @@ fn with_balanced_leaders(image: &MetadataImage, mut records: Vec<Record>) -> Dec
         let applied = after.apply(MetadataRecord { record });
         applied.map_err(|error| refused(Reason::Internal, error.to_string()))?;
     }
-    records.extend(plan_moves(&after, true).into_iter().map(|planned| {
+    let mut moves = plan_moves(&after, true);
+    moves.retain(|it| after.assignment(it.key).is_some_and(|it| !it.is_pinned));
+    records.extend(moves.into_iter().map(|planned| {
         Record::ReassignmentBegun(ReassignmentBegun {
+            pinned: None,
             topic_id: planned.key.topic.as_bytes().to_vec().into(),
             partition: planned.key.partition.get(),
             replicas: numbers(&planned.to),
@@ -106,6 +110,7 @@ pub(super) fn cancel_drain(image: &MetadataImage, node: NodeId) -> Decided {
             .iter()
             .map(|it| if it == substitute { node } else { *it });
         records.push(Record::ReassignmentBegun(ReassignmentBegun {
+            pinned: None,
             topic_id: id_of(topic),
             partition: key.partition.get(),
             replicas: replicas.map(NodeId::get).collect(),

@@ -151,6 +151,7 @@ fn node_records(id: NodeId, node: &RegisteredNode) -> impl Iterator<Item = Recor
 
 fn topic_record(topic: &Topic) -> Record {
     let partitions = topic.assignments.iter().map(|it| PartitionAssignment {
+        pinned: false,
         replicas: numbers(&it.replicas),
     });
     Record::TopicCreated(TopicCreated {
@@ -167,6 +168,7 @@ fn encode_assignment(key: PartitionKey, assignment: &Assignment) -> AssignmentSn
     AssignmentSnapshot {
         topic_id: key.topic.as_bytes().to_vec().into(),
         partition: key.partition.get(),
+        pinned: assignment.is_pinned,
         leaving: numbers(&assignment.leaving),
         joining: numbers(&assignment.joining),
         initial_voters: numbers(&assignment.initial_voters),
@@ -193,6 +195,7 @@ fn decode_assignment(replicas: Box<[NodeId]>, stored: &AssignmentSnapshot) -> As
     };
     Assignment {
         replicas,
+        is_pinned: stored.pinned,
         leaving: node_ids(&stored.leaving),
         joining: node_ids(&stored.joining),
         initial_voters: node_ids(&stored.initial_voters),

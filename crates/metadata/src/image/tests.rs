@@ -23,7 +23,13 @@ fn created(name: &str, id: u8, settings: &[(&str, &str)]) -> MetadataRecord {
     record(Record::TopicCreated(TopicCreated {
         name: name.to_owned(),
         topic_id: vec![id; 16].into(),
-        partitions: vec![PartitionAssignment { replicas: vec![1] }; 3],
+        partitions: vec![
+            PartitionAssignment {
+                pinned: false,
+                replicas: vec![1]
+            };
+            3
+        ],
         config: owned(settings),
         as_given: owned(&[("compression.type", "lz4")]),
     }))
@@ -125,6 +131,7 @@ fn reassignment_keeps_old_replicas_until_it_ends() {
     image.apply(created("orders", 7, &[])).unwrap();
     let begun = |replicas: &[u64]| {
         record(Record::ReassignmentBegun(ReassignmentBegun {
+            pinned: None,
             topic_id: vec![7; 16].into(),
             partition: 1,
             replicas: replicas.to_vec(),

@@ -22,7 +22,7 @@ const MIN_LOAD: u64 = 64 << 10;
 const MIN_EXCESS_LOAD: u64 = 2 * MIN_LOAD;
 /// A disk is relieved, and receives replicas, only up to this many percent below the limit. The gap
 /// keeps growing partitions from moving at once again.
-const DISK_MARGIN_PERCENT: u64 = 5;
+pub(super) const DISK_MARGIN_PERCENT: u64 = 5;
 
 pub(super) fn plan(layout: &mut Layout<'_>, plan: &mut UpkeepPlan) {
     if let Some(loads) = &layout.seen.loads {
@@ -65,7 +65,7 @@ fn balance_leaders(layout: &mut Layout<'_>, measured: &HashMap<PartitionKey, u64
     for from in busy {
         let mut led = layout.nodes[&from].partitions.clone();
         led.retain(|it| {
-            layout.partitions[*it].is_still() && layout.partitions[*it].replicas[0] == from
+            layout.partitions[*it].is_free() && layout.partitions[*it].replicas[0] == from
         });
         led.sort_by_key(|it| Reverse(load(&layout.partitions[*it])));
         for partition in led {
@@ -95,7 +95,13 @@ fn relieve(layout: &mut Layout<'_>, from: NodeId, percent: u64) -> bool {
     }
     let mut held = layout.nodes[&from].partitions.clone();
     held.retain(|it| layout.partitions[*it].is_still() && layout.partitions[*it].bytes > 0);
-    held.sort_by_key(|it| Reverse(layout.partitions[*it].bytes));
+    // A full disk would stop a pinned replica too, so it moves if the others are not enough.
+    held.sort_by_key(|it| {
+        (
+            !layout.partitions[*it].is_free(),
+            Reverse(layout.partitions[*it].bytes),
+        )
+    });
     let mut has_moved = false;
     for partition in held {
         if !layout.nodes[&from].exceeds(percent, 0) {
@@ -134,7 +140,7 @@ fn fill(layout: &mut Layout<'_>, to: NodeId, available: &[NodeId], percent: u64)
             // The node must get closer to the mean, and stay lighter than the donor was.
             placed.weight() < 2 * wanted
                 && own + placed.weight() < theirs
-                && placed.is_still()
+                && placed.is_free()
                 && layout.accepts(*partition, to, percent)
                 && keeps_racks(layout, *partition, from, to)
         };

@@ -51,6 +51,11 @@ impl Placed<'_> {
     pub(super) fn is_still(&self) -> bool {
         !self.assignment.is_moving() && *self.replicas == *self.assignment.replicas
     }
+
+    /// Returns whether the partition may move for a better placement.
+    pub(super) fn is_free(&self) -> bool {
+        self.is_still() && !self.assignment.is_pinned
+    }
 }
 
 impl NodeUse<'_> {
@@ -196,6 +201,7 @@ impl<'a> Layout<'a> {
             .filter(|it| *it.replicas != *it.assignment.replicas);
         let moves = changed.map(|placed| {
             Record::ReassignmentBegun(ReassignmentBegun {
+                pinned: None,
                 topic_id: placed.key.topic.as_bytes().to_vec().into(),
                 partition: placed.key.partition.get(),
                 replicas: placed.replicas.iter().map(|node| node.get()).collect(),

@@ -28,6 +28,7 @@ impl World {
     fn new(racks: &[&str], bytes: Vec<u64>) -> Self {
         let nodes = racks.len() as u64;
         let partitions = (0..bytes.len() as u64).map(|it| PartitionAssignment {
+            pinned: false,
             replicas: (0..3).map(|replica| (it + replica) % nodes + 1).collect(),
         });
         let topic = TopicCreated {
@@ -240,6 +241,7 @@ fn healing_waits_for_maintenance_room_and_a_single_silent_node() {
 fn move_to_a_dead_node_keeps_the_replica_that_was_leaving() {
     let mut world = World::new(&[""; 4], vec![GIB]);
     let begun = ReassignmentBegun {
+        pinned: None,
         topic_id: vec![7; 16].into(),
         partition: 0,
         replicas: vec![4, 2, 3],

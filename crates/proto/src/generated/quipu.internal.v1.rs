@@ -297,6 +297,9 @@ pub struct PartitionAssignment {
     /// Node ids. The first one is the preferred leader.
     #[prost(uint64, repeated, tag = "1")]
     pub replicas: ::prost::alloc::vec::Vec<u64>,
+    /// Whether an operator has chosen the replicas.
+    #[prost(bool, tag = "2")]
+    pub pinned: bool,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct TopicConfigChanged {
@@ -356,6 +359,9 @@ pub struct ReassignmentBegun {
     pub partition: u32,
     #[prost(uint64, repeated, tag = "3")]
     pub replicas: ::prost::alloc::vec::Vec<u64>,
+    /// Whether an operator has chosen the replicas. If it is unset, the partition stays as it was.
+    #[prost(bool, optional, tag = "4")]
+    pub pinned: ::core::option::Option<bool>,
 }
 /// The voters of the partition are exactly the requested replicas. The record has no effect if the
 /// requested replicas have changed since, or if a later point in the group's history is already
@@ -546,6 +552,8 @@ pub struct AssignmentSnapshot {
     pub survivors: ::prost::alloc::vec::Vec<u64>,
     #[prost(message, optional, tag = "10")]
     pub recovered_end: ::core::option::Option<RecoveredEnd>,
+    #[prost(bool, tag = "11")]
+    pub pinned: bool,
 }
 /// The file `metadata-image` of a data directory, followed by its CRC-32.
 #[derive(Clone, PartialEq, ::prost::Message)]

@@ -57,7 +57,7 @@ pub struct ChangeRequest {
     pub principal: ::prost::alloc::string::String,
     #[prost(
         oneof = "change_request::Change",
-        tags = "3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15, 16, 18, 19, 20, 21, 22, 23, 24, 25, 26, 27, 28, 29, 30, 31, 32, 33, 34"
+        tags = "3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15, 16, 18, 19, 20, 21, 22, 23, 24, 25, 26, 27, 28, 29, 30, 31, 32, 33, 34, 35"
     )]
     pub change: ::core::option::Option<change_request::Change>,
 }
@@ -128,6 +128,8 @@ pub mod change_request {
         ConfirmMetadata(super::ConfirmMetadata),
         #[prost(message, tag = "34")]
         CancelDrain(super::super::super::v1::CancelDrainRequest),
+        #[prost(message, tag = "35")]
+        ReleasePlacement(super::super::super::v1::ReleasePlacementRequest),
     }
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]

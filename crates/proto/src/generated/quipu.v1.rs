@@ -7078,6 +7078,16 @@ pub struct CancelDrainRequest {
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct CancelDrainResponse {}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ReleasePlacementRequest {
+    #[prost(string, tag = "1")]
+    pub topic: ::prost::alloc::string::String,
+    /// Unset for all partitions of the topic.
+    #[prost(uint32, optional, tag = "2")]
+    pub partition: ::core::option::Option<u32>,
+}
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ReleasePlacementResponse {}
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct DescribeActivityRequest {}
 #[derive(Clone, PartialEq, ::prost::Message)]
@@ -7511,6 +7521,31 @@ pub mod operations_client {
                 .insert(GrpcMethod::new("quipu.v1.Operations", "CancelDrain"));
             self.inner.unary(req, path, codec).await
         }
+        /// Lets the cluster move replicas and leaders that an operator has placed.
+        pub async fn release_placement(
+            &mut self,
+            request: impl tonic::IntoRequest<super::ReleasePlacementRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::ReleasePlacementResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/quipu.v1.Operations/ReleasePlacement",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("quipu.v1.Operations", "ReleasePlacement"));
+            self.inner.unary(req, path, codec).await
+        }
         /// Returns what the cluster does or waits for.
         pub async fn describe_activity(
             &mut self,
@@ -7782,6 +7817,14 @@ pub mod operations_server {
             request: tonic::Request<super::CancelDrainRequest>,
         ) -> std::result::Result<
             tonic::Response<super::CancelDrainResponse>,
+            tonic::Status,
+        >;
+        /// Lets the cluster move replicas and leaders that an operator has placed.
+        async fn release_placement(
+            &self,
+            request: tonic::Request<super::ReleasePlacementRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::ReleasePlacementResponse>,
             tonic::Status,
         >;
         /// Returns what the cluster does or waits for.
@@ -8097,6 +8140,51 @@ pub mod operations_server {
                     let inner = self.inner.clone();
                     let fut = async move {
                         let method = CancelDrainSvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/quipu.v1.Operations/ReleasePlacement" => {
+                    #[allow(non_camel_case_types)]
+                    struct ReleasePlacementSvc<T: Operations>(pub Arc<T>);
+                    impl<
+                        T: Operations,
+                    > tonic::server::UnaryService<super::ReleasePlacementRequest>
+                    for ReleasePlacementSvc<T> {
+                        type Response = super::ReleasePlacementResponse;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::ReleasePlacementRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as Operations>::release_placement(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = ReleasePlacementSvc(inner);
                         let codec = tonic_prost::ProstCodec::default();
                         let mut grpc = tonic::server::Grpc::new(codec)
                             .apply_compression_config(

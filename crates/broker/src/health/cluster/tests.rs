@@ -34,7 +34,13 @@ fn image() -> MetadataImage {
     let orders = Record::TopicCreated(TopicCreated {
         name: "orders".to_owned(),
         topic_id: ORDERS.to_vec().into(),
-        partitions: vec![PartitionAssignment { replicas }; 3],
+        partitions: vec![
+            PartitionAssignment {
+                pinned: false,
+                replicas
+            };
+            3
+        ],
         ..TopicCreated::default()
     });
     for record in nodes.chain([orders]) {

@@ -30,7 +30,13 @@ fn image() -> MetadataImage {
     let created = TopicCreated {
         name: "orders".to_owned(),
         topic_id: vec![7; 16].into(),
-        partitions: vec![PartitionAssignment { replicas: vec![1] }; 2],
+        partitions: vec![
+            PartitionAssignment {
+                pinned: false,
+                replicas: vec![1]
+            };
+            2
+        ],
         config: HashMap::new(),
         as_given: HashMap::new(),
     };
@@ -101,6 +107,7 @@ async fn orphans_are_detected_after_metadata_catch_up() {
 async fn partition_moved_before_first_start_starts_on_original_node() {
     let mut image = image();
     let begun = ReassignmentBegun {
+        pinned: None,
         topic_id: vec![7; 16].into(),
         partition: 1,
         replicas: vec![2],
