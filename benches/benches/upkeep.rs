@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use criterion::{Criterion, SamplingMode, criterion_group, criterion_main};
 use quipu_metadata::{
-    FEATURE_LEVEL, MetadataImage, NodeReport, Observations, ReplicaReport, plan_upkeep,
+    DiskReport, FEATURE_LEVEL, MetadataImage, NodeReport, Observations, ReplicaReport, plan_upkeep,
 };
 use quipu_model::NodeId;
 use quipu_proto::internal::v1::{
@@ -60,7 +60,10 @@ fn cluster() -> MetadataImage {
 fn observe(image: &MetadataImage) -> Observations {
     let mut seen = Observations::default();
     let empty = NodeReport {
-        free_bytes: 1 << 42,
+        disks: vec![DiskReport {
+            used_bytes: 0,
+            size_bytes: 1 << 42,
+        }],
         ..NodeReport::default()
     };
     seen.reports
@@ -76,7 +79,8 @@ fn observe(image: &MetadataImage) -> Observations {
         seen.loads.get_or_insert_default().insert(key, load);
         for node in assignment.holders() {
             let report = seen.reports.entry(node).or_default();
-            report.used_bytes += bytes;
+            report.disks[0].used_bytes += bytes;
+            report.disks[0].size_bytes += bytes;
             report.replicas.insert(
                 key,
                 ReplicaReport {

@@ -64,5 +64,5 @@ pub use settings::{MIN_INSYNC_REPLICAS, check_setting_name, majority};
 pub use state_topics::{
     queue_data_key, queue_state_key, state_data_key, stream_data_key, stream_state_key,
 };
-pub use upkeep::{NodeReport, Observations, ReplicaReport, UpkeepPlan, plan_upkeep};
+pub use upkeep::{DiskReport, NodeReport, Observations, ReplicaReport, UpkeepPlan, plan_upkeep};
 pub use voters::target_voters;

@@ -44,14 +44,29 @@ pub struct Observations {
 /// The disks and replicas of a node.
 #[derive(Clone, Debug, Default)]
 pub struct NodeReport {
-    /// Both are 0 if they are not known.
-    pub used_bytes: u64,
-    pub free_bytes: u64,
+    pub disks: Vec<DiskReport>,
     pub replicas: HashMap<PartitionKey, ReplicaReport>,
+}
+
+#[derive(Clone, Copy, Debug, Default)]
+pub struct DiskReport {
+    pub used_bytes: u64,
+    /// 0 if it is not known.
+    pub size_bytes: u64,
+}
+
+impl DiskReport {
+    /// Returns whether the disk would be more than `percent` full with `bytes` more.
+    fn exceeds(self, percent: u64, bytes: u64) -> bool {
+        let used = u128::from(self.used_bytes) + u128::from(bytes);
+        self.size_bytes > 0 && used * 100 > u128::from(self.size_bytes) * u128::from(percent)
+    }
 }
 
 #[derive(Clone, Debug, Default)]
 pub struct ReplicaReport {
+    /// The index of its disk in [`NodeReport::disks`].
+    pub disk: usize,
     pub bytes: u64,
     /// The bytes that clients have produced and fetched since the replica started.
     pub served_bytes: u64,

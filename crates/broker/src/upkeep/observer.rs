@@ -39,7 +39,7 @@ impl Observer {
     /// Returns the report of this node, unless it may still start replicas that it has lost.
     pub(crate) fn own_usage(&self) -> Option<NodeUsage> {
         let is_ready = *self.node.ready.borrow();
-        is_ready.then(|| usage::measure(&self.node, &self.data_dirs))
+        is_ready.then(|| usage::measure(&self.node, &self.stores, &self.data_dirs))
     }
 
     /// Returns the unreachable nodes, each with the time since the first call that found it so.

@@ -2,33 +2,47 @@
 
 use std::{collections::HashMap, path::PathBuf};
 
-use quipu_metadata::{NodeReport, ReplicaReport};
+use quipu_metadata::{DiskReport, NodeReport, ReplicaReport};
 use quipu_model::{NodeId, Offset, PartitionId, PartitionKey, TopicId};
 use quipu_node::Node;
-use quipu_proto::peer::v1::{NodeUsage, ReplicaUsage};
+use quipu_proto::peer::v1::{DiskUsage, NodeUsage, ReplicaUsage};
+use quipu_storage::Stores;
 use rustix::fs::{stat, statvfs};
 
 use crate::voter_sets;
 
-pub(super) fn measure(node: &Node, data_dirs: &[PathBuf]) -> NodeUsage {
-    // Several directories can be on one disk.
-    let disks = data_dirs
-        .iter()
-        .filter_map(|dir| Some((stat(dir).ok()?.st_dev, statvfs(dir).ok()?)));
+pub(super) fn measure(node: &Node, stores: &Stores, data_dirs: &[PathBuf]) -> NodeUsage {
     let mut usage = NodeUsage {
         node_id: node.id.get(),
         ..NodeUsage::default()
     };
-    for disk in disks.collect::<HashMap<_, _>>().values() {
-        usage.used_bytes += disk.f_blocks.saturating_sub(disk.f_bfree) * disk.f_frsize;
-        usage.free_bytes += disk.f_bavail * disk.f_frsize;
+    // Several directories can be on one disk.
+    let (mut by_device, mut by_directory) = (HashMap::new(), HashMap::new());
+    for dir in data_dirs {
+        let (Ok(file), Ok(disk)) = (stat(dir), statvfs(dir)) else {
+            continue;
+        };
+        let index = by_device.entry(file.st_dev).or_insert_with(|| {
+            usage.disks.push(DiskUsage {
+                used_bytes: disk.f_blocks.saturating_sub(disk.f_bfree) * disk.f_frsize,
+                free_bytes: disk.f_bavail * disk.f_frsize,
+            });
+            usage.disks.len() as u32 - 1
+        });
+        by_directory.insert(dir, *index);
     }
+    usage.used_bytes = usage.disks.iter().map(|it| it.used_bytes).sum();
+    usage.free_bytes = usage.disks.iter().map(|it| it.free_bytes).sum();
     let topics = node.table.snapshot();
     for (assignment, running) in topics.values().flat_map(|topic| topic.assigned()) {
         let (partition, key) = (&running.partition, running.partition.key());
         usage.replicas.push(ReplicaUsage {
             topic_id: key.topic.as_bytes().to_vec().into(),
             partition: key.partition.get(),
+            disk: stores
+                .directory_of(key)
+                .and_then(|dir| by_directory.get(dir).copied())
+                .unwrap_or(0),
             bytes: partition.received_bytes(),
             served_bytes: partition.served_bytes(),
             end_offset: partition.end_offset().get(),
@@ -56,6 +70,7 @@ pub(super) fn decode(usage: NodeUsage) -> NodeReport {
             partition: PartitionId::new(it.partition),
         };
         let report = ReplicaReport {
+            disk: it.disk as usize,
             bytes: it.bytes,
             served_bytes: it.served_bytes,
             end_offset: Offset::new(it.end_offset),
@@ -66,9 +81,20 @@ pub(super) fn decode(usage: NodeUsage) -> NodeReport {
         };
         Some((key, report))
     });
-    NodeReport {
+    let sum = DiskUsage {
         used_bytes: usage.used_bytes,
         free_bytes: usage.free_bytes,
+    };
+    let disks = usage
+        .disks
+        .iter()
+        .chain(usage.disks.is_empty().then_some(&sum));
+    let disks = disks.map(|it| DiskReport {
+        used_bytes: it.used_bytes,
+        size_bytes: it.used_bytes.saturating_add(it.free_bytes),
+    });
+    NodeReport {
+        disks: disks.collect(),
         replicas: replicas.collect(),
     }
 }

@@ -32,10 +32,14 @@ pub(super) fn plan(layout: &mut Layout<'_>, plan: &mut UpkeepPlan) {
     let available = layout.nodes.iter().filter(|(_, node)| node.is_available);
     let available: Vec<_> = available.map(|(id, _)| *id).collect();
     for id in &available {
-        if layout.nodes[id].exceeds(limit, 0) && relieve(layout, *id, limit - DISK_MARGIN_PERCENT) {
-            plan.notes.push(format!(
-                "balance: node {id} uses more than {limit} % of its disk, and gives replicas away"
-            ));
+        for disk in 0..layout.nodes[id].disks.len() {
+            if layout.nodes[id].disks[disk].exceeds(limit, 0)
+                && relieve(layout, *id, disk, limit - DISK_MARGIN_PERCENT)
+            {
+                plan.notes.push(format!(
+                    "balance: node {id} uses more than {limit} % of its disk, and gives replicas away"
+                ));
+            }
         }
     }
     for id in available.iter().filter(|it| layout.image.nodes[it].filling) {
@@ -87,14 +91,21 @@ fn balance_leaders(layout: &mut Layout<'_>, measured: &HashMap<PartitionKey, u64
     }
 }
 
-/// Moves the largest replicas away until the disks are at most `percent` full. Returns whether
+/// Moves the largest replicas away until a disk is at most `percent` full. Returns whether
 /// one moves.
-fn relieve(layout: &mut Layout<'_>, from: NodeId, percent: u64) -> bool {
-    if layout.nodes.values().all(|node| node.exceeds(percent, 0)) {
+fn relieve(layout: &mut Layout<'_>, from: NodeId, disk: usize, percent: u64) -> bool {
+    if !layout.nodes.values().any(|node| node.has_room(percent, 0)) {
         return false;
     }
     let mut held = layout.nodes[&from].partitions.clone();
-    held.retain(|it| layout.partitions[*it].is_still() && layout.partitions[*it].bytes > 0);
+    held.retain(|it| {
+        let placed = &layout.partitions[*it];
+        placed.is_still()
+            && layout
+                .seen
+                .replica(from, placed.key)
+                .is_some_and(|it| it.disk == disk && it.bytes > 0)
+    });
     // A full disk would stop a pinned replica too, so it moves if the others are not enough.
     held.sort_by_key(|it| {
         (
@@ -104,7 +115,7 @@ fn relieve(layout: &mut Layout<'_>, from: NodeId, percent: u64) -> bool {
     });
     let mut has_moved = false;
     for partition in held {
-        if !layout.nodes[&from].exceeds(percent, 0) {
+        if !layout.nodes[&from].disks[disk].exceeds(percent, 0) {
             break;
         }
         if let Some(to) = layout.best_target(partition, Some(from), percent)

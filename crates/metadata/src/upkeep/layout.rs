@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, HashMap};
 use quipu_model::{NodeId, PartitionKey};
 use quipu_proto::internal::v1::{ReassignmentBegun, metadata_record::Record};
 
-use super::Observations;
+use super::{DiskReport, Observations, ReplicaReport};
 use crate::{Assignment, MetadataImage, RegisteredNode};
 
 /// The weight of an empty replica. Replicas without records are therefore spread by their number.
@@ -26,9 +26,7 @@ pub(super) struct NodeUse<'a> {
     pub(super) is_available: bool,
     /// The sum of the weights of its replicas.
     pub(super) weight: u64,
-    pub(super) used_bytes: u64,
-    /// 0 if it is not known.
-    disk_bytes: u64,
+    pub(super) disks: Vec<DiskReport>,
     pub(super) joining: usize,
     /// The partitions that had a replica here before the plan.
     pub(super) partitions: Vec<usize>,
@@ -59,10 +57,26 @@ impl Placed<'_> {
 }
 
 impl NodeUse<'_> {
-    /// Returns whether the disks would be more than `percent` full with `bytes` more.
-    pub(super) fn exceeds(&self, percent: u64, bytes: u64) -> bool {
-        let used = u128::from(self.used_bytes) + u128::from(bytes);
-        self.disk_bytes > 0 && used * 100 > u128::from(self.disk_bytes) * u128::from(percent)
+    /// Returns whether some disk stays within `percent` with `bytes` more.
+    pub(super) fn has_room(&self, percent: u64, bytes: u64) -> bool {
+        self.disks.is_empty() || self.disks.iter().any(|it| !it.exceeds(percent, bytes))
+    }
+
+    /// Counts a replica with the size that it will have. A new one goes to the emptiest disk.
+    fn resize(&mut self, replica: Option<&ReplicaReport>, bytes: u64) {
+        let disk = match replica {
+            Some(replica) => self.disks.get_mut(replica.disk),
+            None => self
+                .disks
+                .iter_mut()
+                .max_by_key(|it| it.size_bytes.saturating_sub(it.used_bytes)),
+        };
+        if let Some(disk) = disk {
+            disk.used_bytes = disk
+                .used_bytes
+                .saturating_sub(replica.map_or(0, |it| it.bytes))
+                + bytes;
+        }
     }
 }
 
@@ -74,8 +88,7 @@ impl<'a> Layout<'a> {
                 known,
                 is_available: report.is_some() && image.takes_work(*id),
                 weight: 0,
-                used_bytes: report.map_or(0, |it| it.used_bytes),
-                disk_bytes: report.map_or(0, |it| it.used_bytes.saturating_add(it.free_bytes)),
+                disks: report.map(|it| it.disks.clone()).unwrap_or_default(),
                 joining: 0,
                 partitions: Vec::new(),
             };
@@ -107,14 +120,14 @@ impl<'a> Layout<'a> {
                 continue;
             };
             if assignment.leaving.contains(&id) {
-                node.used_bytes = node.used_bytes.saturating_sub(size(id));
+                node.resize(self.seen.replica(id, key), 0);
                 continue;
             }
             node.weight += placed.weight();
             node.partitions.push(self.partitions.len());
             if assignment.joining.contains(&id) {
                 node.joining += 1;
-                node.used_bytes += placed.bytes - size(id);
+                node.resize(self.seen.replica(id, key), placed.bytes);
             }
         }
         self.partitions.push(placed);
@@ -131,13 +144,13 @@ impl<'a> Layout<'a> {
             .count()
     }
 
-    /// Returns whether a node can take a replica and stay within `percent` of its disks.
+    /// Returns whether a node can take a replica and stay within `percent` of a disk.
     pub(super) fn accepts(&self, partition: usize, node: NodeId, percent: u64) -> bool {
         let (placed, target) = (&self.partitions[partition], &self.nodes[&node]);
         target.is_available
             && !placed.replicas.contains(&node)
             && !placed.assignment.holds(node)
-            && !target.exceeds(percent, placed.bytes)
+            && target.has_room(percent, placed.bytes)
     }
 
     /// Returns the node for another replica: in the least crowded rack, and there the one that
@@ -173,11 +186,11 @@ impl<'a> Layout<'a> {
             .splice(place.map_or(end..end, |at| at..at + 1), to);
         if let Some(node) = from.and_then(|it| self.nodes.get_mut(&it)) {
             node.weight -= placed.weight();
-            node.used_bytes = node.used_bytes.saturating_sub(placed.bytes);
+            node.resize(from.and_then(|it| self.seen.replica(it, placed.key)), 0);
         }
         if let Some(node) = to.and_then(|it| self.nodes.get_mut(&it)) {
             node.weight += placed.weight();
-            node.used_bytes += placed.bytes;
+            node.resize(None, placed.bytes);
             node.joining += 1;
         }
     }

@@ -7,7 +7,7 @@ use quipu_proto::internal::v1::{
     ReassignmentBegun, ReassignmentDone, TopicCreated, metadata_record::Record,
 };
 
-use super::{NodeReport, Observations, ReplicaReport, UpkeepPlan, plan_upkeep};
+use super::{DiskReport, NodeReport, Observations, ReplicaReport, UpkeepPlan, plan_upkeep};
 use crate::{FEATURE_LEVEL, MetadataImage};
 
 const GIB: u64 = 1 << 30;
@@ -127,12 +127,14 @@ impl World {
                 )
             });
             let used_bytes = self.used(node.get());
-            let free_bytes = self.disk_bytes - used_bytes;
+            let size_bytes = self.disk_bytes;
             seen.reports.insert(
                 *node,
                 NodeReport {
-                    used_bytes,
-                    free_bytes,
+                    disks: vec![DiskReport {
+                        used_bytes,
+                        size_bytes,
+                    }],
                     replicas: replicas.collect(),
                 },
             );

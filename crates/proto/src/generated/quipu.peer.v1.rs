@@ -1558,6 +1558,16 @@ pub struct NodeUsage {
     pub free_bytes: u64,
     #[prost(message, repeated, tag = "4")]
     pub replicas: ::prost::alloc::vec::Vec<ReplicaUsage>,
+    /// Nodes below feature level 9 report only the sums.
+    #[prost(message, repeated, tag = "5")]
+    pub disks: ::prost::alloc::vec::Vec<DiskUsage>,
+}
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct DiskUsage {
+    #[prost(uint64, tag = "1")]
+    pub used_bytes: u64,
+    #[prost(uint64, tag = "2")]
+    pub free_bytes: u64,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct ReplicaUsage {
@@ -1586,6 +1596,9 @@ pub struct ReplicaUsage {
     /// The voters that the replica knows, if its partition moves.
     #[prost(message, repeated, tag = "9")]
     pub voter_sets: ::prost::alloc::vec::Vec<VoterSet>,
+    /// The index of its disk in NodeUsage.
+    #[prost(uint32, tag = "10")]
+    pub disk: u32,
 }
 /// Each decision of a group needs a majority of each of its sets.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]

@@ -164,6 +164,14 @@ impl Stores {
         self.all().find(|store| store.partition(key).is_some())
     }
 
+    /// Returns the data directory that contains a partition.
+    pub fn directory_of(&self, key: PartitionKey) -> Option<&PathBuf> {
+        let mut members = self.0.members.iter();
+        members
+            .find(|it| it.store.partition(key).is_some())
+            .map(|it| &it.root)
+    }
+
     /// Returns the log of a partition, or `None` if no store contains the partition.
     pub fn partition(&self, key: PartitionKey) -> Option<Arc<PartitionLog>> {
         self.all().find_map(|store| store.partition(key))
