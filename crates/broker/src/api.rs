@@ -85,8 +85,9 @@ pub use quipu_coordinator::transaction::{
 };
 pub use quipu_metadata::{
     Assignment, ClusterConfig, ClusterSetting, GroupConfig, GroupRequestError, GroupSetting,
-    HistoryEntry, HistoryPage, LABEL_PREFIX, MIN_INSYNC_REPLICAS, NewTopic, OffsetReset, Quota,
-    QuotaChange, QuotaUser, Topic, Traffic, check_setting_name, decode_acl, encode_acl, majority,
+    HistoryEntry, HistoryPage, LABEL_PREFIX, MIN_INSYNC_REPLICAS, NewTopic, NodeState, NodeVerdict,
+    OffsetReset, Quota, QuotaChange, QuotaUser, Resilience, Survives, Topic, Traffic,
+    check_setting_name, decode_acl, encode_acl, majority,
 };
 pub use quipu_node::{
     Appended, ClientMemory, ClusterDescription, EpochEnd, Fetch, Fetched, ListedOffset,

@@ -117,10 +117,9 @@ impl Parts {
         });
         let node = Arc::new(node(&host, environment, &bootstrap));
         let services = Arc::new(services(config, environment, &node, registry));
-        services
-            .health
-            .caught_up
-            .send_replace(bootstrap.is_single_node());
+        if bootstrap.is_single_node() {
+            services.health.lacks.send_replace(None);
+        }
         let parts = Self {
             services: Arc::clone(&services),
             host: Arc::clone(&host),
@@ -371,7 +370,9 @@ fn services(
                 ),
                 registry,
             )),
-            caught_up: watch::Sender::new(false),
+            lacks: watch::Sender::new(Some(
+                "the replicas of this node are catching up with their leaders".to_owned(),
+            )),
         }),
         sampler: Arc::new(Sampler {
             node: node(),

@@ -265,10 +265,7 @@ impl Startup {
         let publishing = publish_feature_level(Arc::clone(node), registration);
         self.spawn_finite("feature level", Box::pin(publishing));
         let health = Arc::clone(&self.health);
-        let catching_up = async move {
-            wait_until_caught_up(&health).await;
-            health.caught_up.send_replace(true);
-        };
+        let catching_up = async move { wait_until_caught_up(&health).await };
         self.spawn_finite("check of the replicas", Box::pin(catching_up));
         Ok(())
     }

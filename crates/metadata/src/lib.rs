@@ -27,6 +27,7 @@ mod records;
 mod recovery;
 mod registration;
 mod replayer;
+mod resilience;
 mod settings;
 mod state_topics;
 mod upkeep;
@@ -60,6 +61,7 @@ pub use records::{Author, contains_credentials};
 pub use recovery::{LostPartition, lost_partitions};
 pub use registration::{directory_mismatch_error, node_removed_error, unused_node_id};
 pub use replayer::{Metadata, ReplayError, Replayer, read_addresses, read_image};
+pub use resilience::{GroupProgress, NodeVerdict, Progress, Resilience, Survives, assess};
 pub use settings::{MIN_INSYNC_REPLICAS, check_setting_name, majority};
 pub use state_topics::{
     queue_data_key, queue_state_key, state_data_key, stream_data_key, stream_state_key,

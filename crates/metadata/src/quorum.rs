@@ -4,7 +4,7 @@ use std::fmt;
 
 use quipu_model::NodeId;
 
-use crate::error::NodeAddress;
+use crate::{Assignment, error::NodeAddress};
 
 /// Too few voters of a group are reachable to elect a leader or to commit entries.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -31,6 +31,23 @@ impl QuorumLost {
             missing,
             rejected: Vec::new(),
             voters: voters.len(),
+        })
+    }
+
+    /// Like [`Self::check`], for a partition without a leader. A move or a forced recovery can
+    /// depend on any of its replicas.
+    pub fn of_leaderless(
+        assignment: &Assignment,
+        missing: impl Fn(NodeId) -> Option<NodeAddress>,
+    ) -> Option<Self> {
+        if !assignment.is_moving() && assignment.forced_voters.is_none() {
+            return Self::check(&assignment.replicas, missing);
+        }
+        let missing: Vec<_> = assignment.holders().filter_map(missing).collect();
+        (!missing.is_empty()).then(|| Self {
+            missing,
+            rejected: Vec::new(),
+            voters: assignment.holders().count(),
         })
     }
 

@@ -4,7 +4,7 @@ use std::{collections::BTreeSet, sync::Arc};
 
 use futures::future::BoxFuture;
 use quipu_metadata::{
-    BrokerError, ClusterConfig, ClusterSetting, LIFECYCLE_LEVEL, METADATA_KEY, Reason,
+    BrokerError, ClusterConfig, ClusterSetting, LIFECYCLE_LEVEL, METADATA_KEY, Reason, Resilience,
     lost_partitions, shortened_topics, validate_change,
 };
 use quipu_model::{LeaderEpoch, NodeId, Offset, PartitionId, TopicName, acl::Operation};
@@ -14,6 +14,7 @@ use quipu_proto::{
 };
 
 use super::{Resource, Services, Session};
+use crate::health::check_resilience;
 
 /// What the cluster does or waits for.
 #[derive(Clone, Debug)]
@@ -172,6 +173,17 @@ impl<'a> OperationCalls<'a> {
                 partition: partition.map(PartitionId::get),
             };
             self.change(Change::ReleasePlacement(request)).await
+        })
+    }
+
+    /// Asks all nodes what the cluster survives, and which of them can stop.
+    ///
+    /// # Errors
+    /// Returns an error if the client is not authorized or the node is starting.
+    pub fn resilience(self) -> BoxFuture<'a, Result<Resilience, BrokerError>> {
+        Box::pin(async move {
+            let Services { health, .. } = self.authorize(Operation::Describe)?;
+            Ok(check_resilience(health).await)
         })
     }
 

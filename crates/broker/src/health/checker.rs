@@ -21,6 +21,6 @@ pub(crate) struct HealthChecker {
     pub(crate) fetch_memory: MemoryBudget,
     /// `None` on an insecure node.
     pub(crate) transport_security: Option<Arc<TransportSecurity>>,
-    /// Whether the node's replicas have received the records that they missed before its start.
-    pub(crate) caught_up: watch::Sender<bool>,
+    /// What the node has yet to receive since its start. Once it is `None`, it stays so.
+    pub(crate) lacks: watch::Sender<Option<String>>,
 }

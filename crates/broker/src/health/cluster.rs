@@ -8,7 +8,7 @@ use std::{
 
 use futures::future::join_all;
 use quipu_metadata::{BrokerError, MetadataImage, NodeAddress, QuorumLost};
-use quipu_model::{NodeId, PartitionId, PartitionKey, TopicId};
+use quipu_model::{NodeId, PartitionId, PartitionKey};
 use quipu_node::{PeerChannel, plan};
 use quipu_proto::peer::v1::{
     CheckNodeRequest, CheckNodeResponse, LedPartitions, health_client::HealthClient,
@@ -18,18 +18,18 @@ use tonic::{Code, Status};
 
 use super::{
     HealthChecker, described,
-    node::{check_node, members},
+    node::{NodeHealth, check_node, members},
     problems::Problems,
     report::{ClusterHealth, HealthProblem, ProblemKind},
 };
+use crate::voter_sets;
 
 /// The time limit for a member's report. The member itself waits up to two seconds for replicas
 /// that are behind.
 const REPORT_TIMEOUT: Duration = Duration::from_secs(5);
-const CATCH_UP_CHECK_INTERVAL: Duration = Duration::from_millis(200);
 
 /// The report of a member, or the reason why there is none.
-type Report = Result<CheckNodeResponse, String>;
+pub(super) type Report = Result<CheckNodeResponse, String>;
 
 /// Checks all members and all partitions.
 ///
@@ -51,7 +51,11 @@ pub(crate) async fn check_cluster(checker: &HealthChecker) -> Result<ClusterHeal
         metadata_leader: checker.node.metadata_leader(),
         nodes: members.len() as u32,
         partitions: partitions as u32,
-        problems: find_problems(&image, reports),
+        problems: find_problems(
+            &image,
+            &Vec::from_iter(checker.node.metadata_voters()),
+            reports,
+        ),
         uneven_replicas: moves.iter().map(|planned| planned.copies() as u32).sum(),
         uneven_leaders: moves
             .iter()
@@ -60,26 +64,7 @@ pub(crate) async fn check_cluster(checker: &HealthChecker) -> Result<ClusterHeal
     })
 }
 
-/// Waits until no leader reports that a replica of this node is behind. Partitions without a leader
-/// do not count, because one of them would keep all nodes from becoming ready.
-pub(crate) async fn wait_until_caught_up(checker: &HealthChecker) {
-    let objects = async |member: &NodeAddress| match fetch_report(checker, member).await {
-        Ok(report) => (report.problems.into_iter().map(HealthProblem::from))
-            .any(|it| it.kind == ProblemKind::ReplicaBehind && it.node == Some(checker.node.id)),
-        Err(_) => checker.node.node_addresses.is_reachable(member.id),
-    };
-    loop {
-        // The other nodes can register new addresses meanwhile.
-        let mut others = members(checker);
-        others.retain(|member| member.id != checker.node.id);
-        if !join_all(others.iter().map(&objects)).await.contains(&true) {
-            return;
-        }
-        tokio::time::sleep(CATCH_UP_CHECK_INTERVAL).await;
-    }
-}
-
-async fn fetch_report(checker: &HealthChecker, member: &NodeAddress) -> Report {
+pub(super) async fn fetch_report(checker: &HealthChecker, member: &NodeAddress) -> Report {
     if member.id == checker.node.id {
         return Ok(report(checker).await);
     }
@@ -111,17 +96,30 @@ async fn ask(channel: PeerChannel, node: NodeId) -> Result<CheckNodeResponse, St
 
 /// Returns the report of this node.
 pub(super) async fn report(checker: &HealthChecker) -> CheckNodeResponse {
-    let health = check_node(checker).await;
-    let mut led: BTreeMap<TopicId, Vec<u32>> = BTreeMap::new();
-    for PartitionKey { topic, partition } in health.led {
-        led.entry(topic).or_default().push(partition.get());
+    encode(checker.node.id, check_node(checker).await)
+}
+
+pub(super) fn encode(node: NodeId, mut health: NodeHealth) -> CheckNodeResponse {
+    for (topic, replica) in &health.unverified {
+        let message = format!("the replica on node {node} is behind its leader");
+        let place = (topic.as_str(), replica.key().partition);
+        health
+            .problems
+            .add_partition(ProblemKind::ReplicaBehind, Some(node), place, message);
     }
-    let led = led.into_iter().map(|(topic, partitions)| LedPartitions {
-        topic_id: topic.as_bytes().to_vec().into(),
-        partitions,
-    });
+    let mut led: BTreeMap<_, Vec<u32>> = BTreeMap::new();
+    for (PartitionKey { topic, partition }, sets) in health.led {
+        led.entry((topic, sets)).or_default().push(partition.get());
+    }
+    let led = led
+        .into_iter()
+        .map(|((topic, sets), partitions)| LedPartitions {
+            voter_sets: voter_sets::encode(&sets),
+            topic_id: topic.as_bytes().to_vec().into(),
+            partitions,
+        });
     CheckNodeResponse {
-        node_id: checker.node.id.get(),
+        node_id: node.get(),
         problems: Vec::<HealthProblem>::from(health.problems)
             .into_iter()
             .map(Into::into)
@@ -131,7 +129,11 @@ pub(super) async fn report(checker: &HealthChecker) -> CheckNodeResponse {
 }
 
 /// Returns all problems of the cluster, given the reports of its members.
-fn find_problems(image: &MetadataImage, reports: Vec<(NodeAddress, Report)>) -> Vec<HealthProblem> {
+fn find_problems(
+    image: &MetadataImage,
+    metadata_voters: &[NodeId],
+    reports: Vec<(NodeAddress, Report)>,
+) -> Vec<HealthProblem> {
     let mut problems = Problems::default();
     let mut unreachable = BTreeMap::new();
     let mut led: BTreeMap<Vec<u8>, BTreeSet<u32>> = BTreeMap::new();
@@ -155,7 +157,9 @@ fn find_problems(image: &MetadataImage, reports: Vec<(NodeAddress, Report)>) -> 
     }
     for (node, known) in &image.nodes {
         if known.draining {
-            let message = format!("node {node} is being decommissioned");
+            let message = format!(
+                "node {node} is being decommissioned: `quipu cluster decommission {node}` finishes this, and --cancel ends it"
+            );
             problems.add_node(ProblemKind::NodeDraining, *node, message);
         }
     }
@@ -173,8 +177,11 @@ fn find_problems(image: &MetadataImage, reports: Vec<(NodeAddress, Report)>) -> 
             }
             let name = topic.name.as_str();
             leaderless.insert((name, number));
-            let lost =
-                QuorumLost::check(&assignment.replicas, |node| unreachable.get(&node).cloned());
+            let missing = |node| unreachable.get(&node).cloned();
+            let lost = match topic.is_cluster_metadata() {
+                true => QuorumLost::check(metadata_voters, missing),
+                false => QuorumLost::of_leaderless(assignment, missing),
+            };
             let message = lost.map_or_else(
                 || "no leader with a quorum: an election may be in progress".to_owned(),
                 |lost| {
@@ -194,7 +201,10 @@ fn find_problems(image: &MetadataImage, reports: Vec<(NodeAddress, Report)>) -> 
         if is_listed && problem.kind != ProblemKind::NodeRejected {
             continue;
         }
-        if problem.kind == ProblemKind::NoLeader {
+        if matches!(
+            problem.kind,
+            ProblemKind::NoLeader | ProblemKind::ReplicaBehind
+        ) {
             let topic = problem.topic.as_str();
             problem
                 .partitions

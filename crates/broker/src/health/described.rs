@@ -53,6 +53,7 @@ fn led_by(node: NodeId, description: &DescribeTopicResponse) -> Option<LedPartit
     let partitions = description.partitions.iter();
     let led = partitions.filter(|it| it.leader.as_ref().is_some_and(|it| it.id == node.get()));
     Some(LedPartitions {
+        voter_sets: Vec::new(),
         topic_id: id.as_bytes().to_vec().into(),
         partitions: led.map(|it| it.partition).collect(),
     })

@@ -7,10 +7,14 @@ use prometheus_client::{
     metrics::{counter::Counter, family::Family, gauge::Gauge},
     registry::{Registry, Unit},
 };
+use quipu_metadata::Survives;
 use quipu_model::NodeId;
 use quipu_node::entries_behind;
 
-use super::{HealthChecker, node::check_node, report::ProblemKind};
+use super::{
+    HealthChecker, cluster::encode, node::check_node, problems::Problems, report::ProblemKind,
+    resilience::check_with,
+};
 
 #[derive(Clone, Debug, PartialEq, Eq, Hash, EncodeLabelSet)]
 struct FollowerLabels {
@@ -27,6 +31,10 @@ pub(crate) struct HealthMetrics {
     unreachable: Gauge,
     disk_full: Gauge,
     disk_failed: Gauge,
+    can_stop: Gauge,
+    survives_node: Gauge,
+    survives_zone: Gauge,
+    zones: Gauge,
     clock_difference: Gauge<f64, AtomicU64>,
     lag: Family<FollowerLabels, Gauge>,
     /// The number of times that a replica on this node became leader.
@@ -78,6 +86,26 @@ impl HealthMetrics {
                 "1 if a write or sync of the disk failed, otherwise 0. The node accepts no more writes and must be restarted",
                 &metrics.disk_failed,
             ),
+            (
+                "node_can_stop",
+                "1 if all partitions and the metadata continue without this node, otherwise 0. `quipu cluster status --can-stop` gives the reason",
+                &metrics.can_stop,
+            ),
+            (
+                "cluster_survives_node_failure",
+                "1 if all partitions and the metadata continue after the loss of any one node, otherwise 0. `quipu cluster status` gives the reason",
+                &metrics.survives_node,
+            ),
+            (
+                "cluster_survives_zone_failure",
+                "1 if all partitions and the metadata continue after the loss of any one rack, otherwise 0. This needs three racks",
+                &metrics.survives_zone,
+            ),
+            (
+                "cluster_zones",
+                "Different racks of the nodes of the cluster",
+                &metrics.zones,
+            ),
         ] {
             registry.register(name, help, gauge.clone());
         }
@@ -107,7 +135,24 @@ impl HealthMetrics {
         checker.transactions.update_metrics().await;
         let difference_ms = checker.node.clock.difference_ms();
         self.clock_difference.set(difference_ms as f64 / 1000.0);
-        let problems = check_node(checker).await.problems;
+        let own = async {
+            let health = check_node(checker).await;
+            self.update_problems(&health.problems);
+            encode(checker.node.id, health)
+        };
+        let resilience = check_with(checker, own).await;
+        let own = resilience.nodes.get(&checker.node.id);
+        let can_stop =
+            *checker.node.removed.borrow() || own.is_some_and(|it| it.must_run.is_none());
+        self.can_stop.set(can_stop.into());
+        self.survives_node
+            .set((resilience.survives >= Survives::AnyNode).into());
+        self.survives_zone
+            .set((resilience.survives >= Survives::AnyZone).into());
+        self.zones.set(resilience.zones as i64);
+    }
+
+    fn update_problems(&self, problems: &Problems) {
         let set = |gauge: &Gauge, count: usize| gauge.set(i64::try_from(count).unwrap_or(i64::MAX));
         set(&self.problems, problems.len());
         for (gauge, kind) in [

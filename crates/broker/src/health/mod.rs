@@ -4,7 +4,7 @@
 //! Each node checks itself, its replicas and the partitions that it leads ([`node::check_node`]).
 //! The node that a client asks collects the reports of all members. It adds the problems that no
 //! single member can detect ([`check_cluster`]): members that do not respond, and partitions
-//! without a leader.
+//! without a leader. The same reports show what the cluster survives ([`check_resilience`]).
 
 mod checker;
 mod cluster;
@@ -13,12 +13,14 @@ mod metrics;
 mod node;
 mod problems;
 mod report;
+mod resilience;
 mod service;
 
 pub(crate) use checker::HealthChecker;
-pub(crate) use cluster::{check_cluster, wait_until_caught_up};
+pub(crate) use cluster::check_cluster;
 pub use described::described_problems;
 pub(crate) use metrics::HealthMetrics;
 pub(crate) use node::{most_severe_problem, not_ready_reason};
 pub use report::{ClusterHealth, HealthProblem, ProblemKind};
+pub(crate) use resilience::{check_resilience, wait_until_caught_up};
 pub(crate) use service::HealthService;

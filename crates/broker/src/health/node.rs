@@ -2,7 +2,7 @@
 
 use std::{collections::BTreeSet, time::Duration};
 
-use quipu_metadata::{Assignment, METADATA_KEY, NodeAddress};
+use quipu_metadata::{Assignment, METADATA_KEY, NodeAddress, target_voters};
 use quipu_model::{LeaderEpoch, NodeId, PartitionId, PartitionKey, RaftIndex};
 use quipu_replication::Partition;
 use tokio::time::Instant;
@@ -18,8 +18,10 @@ const CATCH_UP_POLL: Duration = Duration::from_millis(20);
 #[derive(Debug, Default)]
 pub(crate) struct NodeHealth {
     pub(crate) problems: Problems,
-    /// The partitions that the node leads with a quorum.
-    pub(crate) led: Vec<PartitionKey>,
+    /// The partitions that the node leads with a quorum, with their sets of voters.
+    pub(crate) led: Vec<(PartitionKey, Vec<BTreeSet<NodeId>>)>,
+    /// The followers on this node that no leader has found complete, with their topics.
+    pub(crate) unverified: Vec<(String, Partition)>,
 }
 
 /// A problem of the node itself.
@@ -45,10 +47,9 @@ impl NodeProblem {
 pub(crate) fn not_ready_reason(checker: &HealthChecker) -> Option<String> {
     let mut problems = own_problems(checker).into_iter();
     let problem = problems.find(NodeProblem::stops_service);
-    problem.map(|problem| problem.message).or_else(|| {
-        let reason = "the replicas of this node are catching up with their leaders";
-        (!*checker.caught_up.borrow()).then(|| reason.to_owned())
-    })
+    problem
+        .map(|problem| problem.message)
+        .or_else(|| checker.lacks.borrow().clone())
 }
 
 /// Returns the most severe problem of the node itself.
@@ -99,7 +100,7 @@ fn own_problems(checker: &HealthChecker) -> Vec<NodeProblem> {
 }
 
 /// Returns the reason why the node is not an active member of its cluster, or `None` if it is.
-fn out_of_service(checker: &HealthChecker) -> Option<String> {
+pub(super) fn out_of_service(checker: &HealthChecker) -> Option<String> {
     let topics = checker.node.table.snapshot();
     let starting: usize = topics.values().map(|topic| topic.not_attempted()).sum();
     if checker.node.stop.is_cancelled() {
@@ -124,10 +125,12 @@ fn out_of_service(checker: &HealthChecker) -> Option<String> {
 pub(super) fn members(checker: &HealthChecker) -> Vec<NodeAddress> {
     let image = checker.node.metadata.image();
     let mut members: BTreeSet<NodeId> = image.nodes.keys().copied().collect();
-    if let Some(metadata) = checker.node.table.replica(METADATA_KEY) {
-        let voters = metadata.members().borrow().voters.clone();
-        members.extend(voters.difference(&image.removed_nodes));
-    }
+    members.extend(
+        checker
+            .node
+            .metadata_voters()
+            .difference(&image.removed_nodes),
+    );
     let members = members.into_iter();
     members
         .map(|id| checker.node.node_addresses.address_or_empty(id))
@@ -167,7 +170,7 @@ pub(crate) async fn check_node(checker: &HealthChecker) -> NodeHealth {
     let (reached, cut_off): (Vec<_>, Vec<_>) = followers
         .into_iter()
         .partition(|follower| checker.node.node_addresses.is_reachable(follower.node));
-    let behind = wait_for_followers(reached).await;
+    let behind = wait_for_followers(reached, &mut health.unverified).await;
     for follower in cut_off.into_iter().chain(behind) {
         let Follower {
             topic, key, node, ..
@@ -243,11 +246,17 @@ fn check_replicas(
                         format!("the replica on node {} knows no leader", checker.node.id);
                     add(ProblemKind::NoLeader, key.partition, message);
                 }
+                let is_member = key == METADATA_KEY
+                    || replica.members().borrow().voters.contains(&checker.node.id)
+                    || !assignment.joining.contains(&checker.node.id);
+                if is_member && !replica.is_verified() {
+                    health.unverified.push((topic.to_owned(), replica.clone()));
+                }
             } else if let Err(message) = check_quorum(checker, replica) {
                 add(ProblemKind::NoLeader, key.partition, message);
             } else {
-                health.led.push(key);
-                if is_moving(assignment, replica) {
+                let voter_sets = replica.voter_sets();
+                if is_moving(checker, assignment, replica) {
                     let message = "the partition is being moved to other nodes".to_owned();
                     add(ProblemKind::PartitionMoving, key.partition, message);
                 }
@@ -257,10 +266,16 @@ fn check_replicas(
                     &assignment.replicas[..]
                 };
                 let last = replica.progress().first().and_then(|other| other.last);
-                let others = wanted
+                let settled = wanted
                     .iter()
-                    .filter(|node| **node != checker.node.id && !assignment.joining.contains(node));
-                followers.extend(others.map(|node| Follower {
+                    .filter(|node| !assignment.joining.contains(node));
+                let mut others: BTreeSet<_> = settled
+                    .chain(voter_sets.iter().flatten())
+                    .copied()
+                    .collect();
+                others.remove(&checker.node.id);
+                health.led.push((key, voter_sets));
+                followers.extend(others.iter().map(|node| Follower {
                     topic: topic.to_owned(),
                     key,
                     leader: replica.clone(),
@@ -278,8 +293,7 @@ fn check_replicas(
 /// # Errors
 /// Returns the problem if no quorum is known to follow the leader.
 fn check_quorum(checker: &HealthChecker, leader: &Partition) -> Result<(), String> {
-    let voters: Vec<_> = leader.members().borrow().voters.iter().copied().collect();
-    if let Some(lost) = checker.node.node_addresses.lost_quorum(&voters) {
+    if let Some(lost) = checker.node.unreached_quorum(leader) {
         return Err(lost.to_string());
     }
     match leader.has_quorum() && leader.leadership().borrow().ready {
@@ -292,20 +306,30 @@ fn check_quorum(checker: &HealthChecker, leader: &Partition) -> Result<(), Strin
 }
 
 /// Whether the members of the group are changing or differ from the assignment.
-fn is_moving(assignment: &Assignment, leader: &Partition) -> bool {
+fn is_moving(checker: &HealthChecker, assignment: &Assignment, leader: &Partition) -> bool {
+    if leader.key() == METADATA_KEY {
+        let (node, sets) = (&checker.node, leader.voter_sets());
+        let is_reachable = |it| node.node_addresses.is_reachable(it);
+        return sets != [target_voters(&node.metadata.image(), &sets, is_reachable)];
+    }
+
     let members = leader.members().borrow().clone();
     let wanted: BTreeSet<NodeId> = assignment.replicas.iter().copied().collect();
     let as_assigned = members.voters == wanted && members.learners.is_empty();
-    members.changing || assignment.is_moving() || (leader.key() != METADATA_KEY && !as_assigned)
+    members.changing || assignment.is_moving() || !as_assigned
 }
 
 /// Waits until the followers have the entries that their leaders had, for at most
 /// [`CATCH_UP_TIMEOUT`]. Returns the followers that are still behind.
-async fn wait_for_followers(mut followers: Vec<Follower>) -> Vec<Follower> {
+async fn wait_for_followers(
+    mut followers: Vec<Follower>,
+    unverified: &mut Vec<(String, Partition)>,
+) -> Vec<Follower> {
     let deadline = Instant::now() + CATCH_UP_TIMEOUT;
     loop {
         followers.retain(Follower::is_behind);
-        if followers.is_empty() || Instant::now() >= deadline {
+        unverified.retain(|(_, replica)| !replica.is_verified());
+        if (followers.is_empty() && unverified.is_empty()) || Instant::now() >= deadline {
             return followers;
         }
         tokio::time::sleep(CATCH_UP_POLL).await;

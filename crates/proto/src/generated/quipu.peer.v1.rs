@@ -1537,13 +1537,16 @@ pub struct CheckNodeResponse {
     #[prost(message, repeated, tag = "3")]
     pub led: ::prost::alloc::vec::Vec<LedPartitions>,
 }
-#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Clone, PartialEq, ::prost::Message)]
 pub struct LedPartitions {
     /// 16 bytes.
     #[prost(bytes = "bytes", tag = "1")]
     pub topic_id: ::prost::bytes::Bytes,
     #[prost(uint32, repeated, tag = "2")]
     pub partitions: ::prost::alloc::vec::Vec<u32>,
+    /// The voters of each of these partitions. Nodes below feature level 9 do not name them.
+    #[prost(message, repeated, tag = "3")]
+    pub voter_sets: ::prost::alloc::vec::Vec<VoterSet>,
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct ReportUsageRequest {}

@@ -55,11 +55,13 @@ fn image() -> MetadataImage {
 fn reports() -> Vec<(NodeAddress, Report)> {
     let report = |node_id: u64| {
         let mut led = vec![LedPartitions {
+            voter_sets: Vec::new(),
             topic_id: ORDERS.to_vec().into(),
             partitions: vec![node_id as u32 - 1],
         }];
         if node_id == 1 {
             led.push(LedPartitions {
+                voter_sets: Vec::new(),
                 topic_id: METADATA_KEY.topic.as_bytes().to_vec().into(),
                 partitions: vec![0],
             });
@@ -81,7 +83,7 @@ fn reports() -> Vec<(NodeAddress, Report)> {
 
 /// Returns the problems as a client receives them.
 fn find_problems(image: &MetadataImage, reports: Vec<(NodeAddress, Report)>) -> Vec<HealthProblem> {
-    let problems = super::find_problems(image, reports);
+    let problems = super::find_problems(image, &[1, 2, 3].map(NodeId::new), reports);
     problems.into_iter().map(Into::into).collect()
 }
 

@@ -1,0 +1,323 @@
+//! The one answer to "can this node stop now?", and to "what does the cluster survive?".
+//!
+//! A group *survives* a failure if a majority of its voters remains, each with all committed
+//! entries. It then loses no record and accepts new ones, also if the failed disks never return.
+
+use std::{
+    collections::{BTreeMap, BTreeSet, HashMap},
+    fmt,
+};
+
+use quipu_model::{NodeId, PartitionKey};
+
+use crate::{Assignment, METADATA_KEY, MetadataImage, Topic, node_state::NodeState};
+
+/// With fewer zones or voters, one of them always has half of the votes.
+const MIN_SPREAD: usize = 3;
+const MAX_REASONS: usize = 5;
+
+type Nodes = BTreeSet<NodeId>;
+
+/// What the nodes have confirmed about their replicas.
+#[derive(Clone, Debug, Default)]
+pub struct Progress {
+    /// The nodes that are known to run.
+    pub running: Nodes,
+    /// Those of them that cannot take over, for example because their disk is full.
+    pub impaired: Nodes,
+    /// The voters of the metadata, for the case that it has no leader.
+    pub metadata_voters: Nodes,
+    pub groups: HashMap<PartitionKey, GroupProgress>,
+}
+
+/// What is known about the replicas of one partition.
+#[derive(Clone, Debug, Default)]
+pub struct GroupProgress {
+    /// Whether a quorum follows a leader.
+    pub is_led: bool,
+    /// The voters according to the leader. Empty if it has not named them.
+    pub voter_sets: Vec<Nodes>,
+    /// The replicas that lack entries, or that no leader has checked since their start.
+    pub behind: Nodes,
+    /// The replicas that are corrupt or did not start.
+    pub broken: Nodes,
+}
+
+/// The largest failure after which all partitions and the metadata continue without a loss.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Survives {
+    NoFailure,
+    AnyNode,
+    AnyZone,
+}
+
+#[derive(Clone, Debug)]
+pub struct Resilience {
+    pub survives: Survives,
+    /// Why the cluster does not survive more.
+    pub reasons: Vec<String>,
+    /// The number of racks.
+    pub zones: usize,
+    pub nodes: BTreeMap<NodeId, NodeVerdict>,
+}
+
+#[derive(Clone, Debug)]
+pub struct NodeVerdict {
+    pub state: NodeState,
+    /// Why the node cannot stop now. `None` if it can.
+    pub must_run: Option<String>,
+    /// What the node lacks so that others can stop. `None` if it carries its part.
+    pub lacks: Option<String>,
+    /// A partition of the node that is about to elect a leader, which then shows what it lacks.
+    pub awaits_election: Option<String>,
+}
+
+/// Derives what the cluster survives, and which nodes can stop.
+pub fn assess(image: &MetadataImage, progress: &Progress) -> Resilience {
+    let unknown = GroupProgress::default();
+    let metadata = image
+        .topic_by_id(METADATA_KEY.topic)
+        .map(|it| (it, METADATA_KEY, &it.assignments[0]));
+    let groups = metadata
+        .into_iter()
+        .chain(image.partitions())
+        .map(|(topic, key, assignment)| {
+            Group::new(
+                topic,
+                key,
+                assignment,
+                progress,
+                progress.groups.get(&key).unwrap_or(&unknown),
+            )
+        });
+    let mut groups: Vec<_> = groups.collect();
+    // A reason should name a topic that the operator knows.
+    groups.sort_by_key(|it| it.topic.is_state_topic());
+    let zones: BTreeSet<_> = image
+        .nodes
+        .keys()
+        .filter_map(|it| image.rack(*it))
+        .collect();
+    let (survives, reasons) = survival(image, &groups, zones.len());
+    let nodes = image
+        .nodes
+        .keys()
+        .filter_map(|node| Some((*node, verdict(image, &groups, *node)?)));
+    Resilience {
+        survives,
+        reasons,
+        zones: zones.len(),
+        nodes: nodes.collect(),
+    }
+}
+
+fn survival(image: &MetadataImage, groups: &[Group<'_>], zones: usize) -> (Survives, Vec<String>) {
+    let reasons = summarize(groups, |group| {
+        let fails =
+            !group.known.is_led || group.voters().any(|node| !group.survives(|it| it == node));
+        fails.then(|| group.weakness())
+    });
+    if !reasons.is_empty() {
+        return (Survives::NoFailure, reasons);
+    }
+    let reasons = match image
+        .nodes
+        .keys()
+        .filter(|it| image.rack(**it).is_none())
+        .min()
+    {
+        Some(node) => vec![format!("node {node} has no zone: give each node a --rack")],
+        None if zones < MIN_SPREAD => vec![format!(
+            "the nodes are in {zones} zone(s), and a quorum needs {MIN_SPREAD}"
+        )],
+        None => summarize(groups, |group| {
+            let mut racks = group.voters().filter_map(|it| image.rack(it));
+            let rack = racks.find(|rack| !group.survives(|it| image.rack(it) == Some(rack)))?;
+            Some(format!(
+                "has no quorum without zone {rack:?}{}",
+                group.release_hint()
+            ))
+        }),
+    };
+    match reasons.is_empty() {
+        true => (Survives::AnyZone, reasons),
+        false => (Survives::AnyNode, reasons),
+    }
+}
+
+/// Returns one line for each of the first faults, with the first group that has it.
+fn summarize(groups: &[Group<'_>], fault: impl Fn(&Group<'_>) -> Option<String>) -> Vec<String> {
+    let mut found: Vec<(&Group<'_>, String, usize)> = Vec::new();
+    for (group, fault) in groups.iter().filter_map(|it| Some((it, fault(it)?))) {
+        if let Some(same) = found.iter_mut().find(|it| it.1 == fault) {
+            same.2 += 1;
+        } else if found.len() < MAX_REASONS {
+            found.push((group, fault, 0));
+        }
+    }
+    let lines = found.into_iter().map(|(group, fault, more)| match more {
+        0 => format!("{group} {fault}"),
+        more => format!("{group}, like {more} other partition(s), {fault}"),
+    });
+    lines.collect()
+}
+
+fn verdict(image: &MetadataImage, groups: &[Group<'_>], node: NodeId) -> Option<NodeVerdict> {
+    // A node in maintenance has been told that it can stop.
+    let may_stop = |it| it != node && image.nodes.get(&it).is_some_and(|it| it.maintenance);
+    let mut own = groups.iter().filter(|it| it.voters().any(|it| it == node));
+    let must_run = own.clone().find_map(|group| {
+        if !group.survives(|it| it == node) {
+            return Some(format!("{group} {}", group.weakness()));
+        }
+        let other = group.voters().find(|it| may_stop(*it))?;
+        (!group.survives(|it| it == node || may_stop(it)))
+            .then(|| format!("{group} also has a replica on node {other}, which is in maintenance"))
+    });
+    let electing = own.find(|it| it.can_elect && !it.known.is_led);
+    Some(NodeVerdict {
+        state: image.node_state(node)?,
+        must_run,
+        lacks: lacks(image, groups, node),
+        awaits_election: electing.map(|group| format!("{group} has no leader yet")),
+    })
+}
+
+fn lacks(image: &MetadataImage, groups: &[Group<'_>], node: NodeId) -> Option<String> {
+    if let Some(new) = image.successor(node) {
+        return Some(format!("node {new} has claimed the place of node {node}"));
+    }
+    let known = &image.nodes[&node];
+    // The controller removes a replaced node as soon as no group needs it.
+    if let Some(old) = known.replaces.filter(|it| image.nodes.contains_key(it)) {
+        let stuck = groups
+            .iter()
+            .find(|it| !it.known.is_led && !it.can_elect && it.voters().any(|it| it == old));
+        return Some(match (stuck, image.count_replicas(old)) {
+            (Some(group), _) => format!(
+                "node {node} replaces node {old}, but {group} has no quorum: start the nodes that are down or mount the old disk; if the data is lost, run `quipu cluster recover --lost {old}`"
+            ),
+            (None, 0) => format!(
+                "node {node} replaces node {old}, which has not left the cluster metadata yet"
+            ),
+            (None, count) => format!(
+                "node {node} replaces node {old}, and {count} replica(s) are not rebuilt yet"
+            ),
+        });
+    }
+    groups.iter().filter(|it| it.known.is_led).find_map(|group| {
+        let assignment = group.assignment;
+        if group.known.behind.contains(&node) {
+            return Some(format!("the replicas of node {node} are catching up with their leaders, such as that of {group}"));
+        }
+        let is_due = known.filling && !assignment.is_moving() && !assignment.holds(node);
+        let kept = assignment.holders().filter(|it| image.nodes.contains_key(it) && !assignment.joining.contains(it));
+        let rebuilds = group.key != METADATA_KEY
+            && (is_due || assignment.joining.contains(&node))
+            && kept.count() < assignment.replication_factor;
+        rebuilds.then(|| format!("node {node} has yet to receive a missing replica of {group}"))
+    })
+}
+
+/// The Raft group of a partition.
+struct Group<'a> {
+    topic: &'a Topic,
+    key: PartitionKey,
+    assignment: &'a Assignment,
+    known: &'a GroupProgress,
+    /// The present sets of voters, and the one that a move is about to make.
+    sets: Vec<Nodes>,
+    /// The voters on which the group can count.
+    sound: Nodes,
+    /// Whether enough replicas run to elect a leader.
+    can_elect: bool,
+}
+
+impl<'a> Group<'a> {
+    fn new(
+        topic: &'a Topic,
+        key: PartitionKey,
+        assignment: &'a Assignment,
+        progress: &Progress,
+        known: &'a GroupProgress,
+    ) -> Self {
+        let mut sets = known.voter_sets.clone();
+        if sets.is_empty() {
+            sets.push(match key {
+                METADATA_KEY => progress.metadata_voters.clone(),
+                _ => assignment
+                    .holders()
+                    .filter(|it| !assignment.joining.contains(it))
+                    .collect(),
+            });
+        }
+        // A joining replica gets its vote only when it has caught up.
+        sets.extend(
+            assignment
+                .is_moving()
+                .then(|| assignment.replicas.iter().copied().collect()),
+        );
+        let runs = |it: NodeId| progress.running.contains(&it) && !known.broken.contains(&it);
+        let is_sound = |it: &NodeId| {
+            runs(*it) && !progress.impaired.contains(it) && !known.behind.contains(it)
+        };
+        Self {
+            topic,
+            key,
+            assignment,
+            known,
+            sound: sets.iter().flatten().copied().filter(is_sound).collect(),
+            can_elect: topic.restore.is_none() && has_quorum(&sets, runs),
+            sets,
+        }
+    }
+
+    fn voters(&self) -> impl Iterator<Item = NodeId> {
+        self.sets.iter().flatten().copied()
+    }
+
+    fn survives(&self, fails: impl Fn(NodeId) -> bool) -> bool {
+        self.known.is_led && has_quorum(&self.sets, |it| self.sound.contains(&it) && !fails(it))
+    }
+
+    /// Explains why the group does not survive the failure of some voter.
+    fn weakness(&self) -> String {
+        let fewest = self.sets.iter().map(Nodes::len).min().unwrap_or(0);
+        match self.voters().find(|it| !self.sound.contains(it)) {
+            _ if !self.known.is_led => "has no leader".to_owned(),
+            Some(node) if fewest >= MIN_SPREAD => {
+                format!("cannot count on node {node}, which is down, behind or has a problem")
+            }
+            _ if self.key == METADATA_KEY => {
+                format!("has {fewest} voter(s): the cluster needs {MIN_SPREAD} nodes")
+            }
+            _ => format!(
+                "has {fewest} replica(s), and needs {MIN_SPREAD}: `quipu cluster reassign` adds replicas"
+            ),
+        }
+    }
+
+    fn release_hint(&self) -> String {
+        match self.assignment.is_pinned && !self.topic.is_hidden() {
+            true => format!(
+                ": it was placed by hand, and `quipu cluster release {}` lets it move",
+                self.topic.name
+            ),
+            false => String::new(),
+        }
+    }
+}
+
+impl fmt::Display for Group<'_> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self.key {
+            METADATA_KEY => f.write_str("the cluster metadata"),
+            key => write!(f, "{}/{}", self.topic.name, key.partition),
+        }
+    }
+}
+
+fn has_quorum(sets: &[Nodes], counts: impl Fn(NodeId) -> bool) -> bool {
+    sets.iter()
+        .all(|set| 2 * set.iter().filter(|it| counts(**it)).count() > set.len())
+}
