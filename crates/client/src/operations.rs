@@ -1,5 +1,7 @@
 //! The settings of a cluster, its own activity, and its recovery.
 
+mod resilience;
+
 use std::sync::Arc;
 
 pub use quipu_proto::v1::{
@@ -12,10 +14,12 @@ pub use quipu_proto::v1::{
 };
 use quipu_proto::v1::{
     CancelDrainRequest, CreateRestorePointRequest, DescribeActivityRequest, DescribeAmqpRequest,
-    DescribeBucketRequest, DescribeClusterConfigRequest, ImportAmqpRequest, ListUsageQuotasRequest,
-    RecoverPartitionsRequest, ReleasePlacementRequest, SetMaintenanceRequest,
+    DescribeBucketRequest, DescribeClusterConfigRequest, DescribeResilienceRequest,
+    ImportAmqpRequest, ListUsageQuotasRequest, RecoverPartitionsRequest, ReleasePlacementRequest,
+    SetMaintenanceRequest,
 };
 
+pub use self::resilience::{NodeVerdict, Resilience, Survives};
 use crate::{
     cluster::Cluster,
     error::Result,
@@ -108,6 +112,18 @@ impl Operations {
         let call =
             operations::RELEASE_PLACEMENT.with(&ReleasePlacementRequest { topic, partition });
         self.cluster.call_idempotent(&call).await.map(drop)
+    }
+
+    /// Returns the failure that the cluster survives at present, and the nodes that can stop.
+    ///
+    /// # Errors
+    /// Returns an error if no broker responds, or if the client is not authorized.
+    pub async fn resilience(&self) -> Result<Resilience> {
+        let call = operations::DESCRIBE_RESILIENCE.with(&DescribeResilienceRequest {});
+        self.cluster
+            .call_idempotent(&call)
+            .await
+            .map(Resilience::decode)
     }
 
     /// Returns the moves of partitions, and what else the cluster does or waits for.

@@ -1,16 +1,17 @@
 //! The gRPC service `quipu.v1.Operations`.
 
+use quipu_broker::api::Survives;
 use quipu_model::{NodeId, PartitionId};
 use quipu_proto::v1::{
     AlterClusterConfigRequest, AlterClusterConfigResponse, AlterUsageQuotaResponse, BucketStatus,
     CancelDrainRequest, CancelDrainResponse, ClusterSetting, ConnectionQuota,
     CreateRestorePointRequest, DescribeActivityRequest, DescribeActivityResponse,
     DescribeBucketRequest, DescribeClusterConfigRequest, DescribeClusterConfigResponse,
-    ListUsageQuotasRequest, LostPartition, MoveProgress, RecoverPartitionsRequest,
-    RecoverPartitionsResponse, ReleasePlacementRequest, ReleasePlacementResponse, RequestQuota,
-    RestorePointSummary, RestoreRequest, RestoreResponse, SetMaintenanceRequest,
-    SetMaintenanceResponse, UsageQuotas, VerifyBucketRequest, VerifyBucketResponse,
-    operations_server::Operations,
+    DescribeResilienceRequest, ListUsageQuotasRequest, LostPartition, MoveProgress, NodeVerdict,
+    RecoverPartitionsRequest, RecoverPartitionsResponse, ReleasePlacementRequest,
+    ReleasePlacementResponse, RequestQuota, Resilience, RestorePointSummary, RestoreRequest,
+    RestoreResponse, SetMaintenanceRequest, SetMaintenanceResponse, UsageQuotas,
+    VerifyBucketRequest, VerifyBucketResponse, operations_server::Operations,
 };
 use tonic::{Request, Response, Status};
 
@@ -88,6 +89,26 @@ impl Operations for OperationsService {
             .release_placement(&request.topic, partition)
             .await?;
         Ok(Response::new(ReleasePlacementResponse {}))
+    }
+
+    async fn describe_resilience(
+        &self,
+        request: Request<DescribeResilienceRequest>,
+    ) -> Result<Response<Resilience>, Status> {
+        let (session, _) = accept(request)?;
+        let resilience = session.operations().resilience().await?;
+        let nodes = resilience.nodes.into_iter().map(|(node, it)| NodeVerdict {
+            node_id: node.get(),
+            state: it.state.to_string(),
+            must_run: it.must_run,
+            lacks: it.lacks,
+        });
+        Ok(Response::new(Resilience {
+            survives_any_node: resilience.survives >= Survives::AnyNode,
+            survives_any_zone: resilience.survives >= Survives::AnyZone,
+            reasons: resilience.reasons,
+            nodes: nodes.collect(),
+        }))
     }
 
     async fn describe_activity(

@@ -5,12 +5,12 @@ use std::{
     time::Duration,
 };
 
-use anyhow::{Context, Result, ensure};
+use anyhow::{Context, Result, bail, ensure};
 use clap::Args;
 use quipu_client::Admin;
 use tokio::time::{Instant, sleep};
 
-use super::POLL_INTERVAL;
+use super::{POLL_INTERVAL, can_stop};
 use crate::{connect::ConnectArgs, progress};
 
 /// The time without progress after which the command gives up.
@@ -42,6 +42,10 @@ pub(super) async fn run(args: MaintenanceArgs) -> Result<()> {
         left == 0,
         "node {node} is in maintenance, but still leads {left} partition(s) whose other replicas are missing, behind or in maintenance: they are unavailable while it is down"
     );
+    let verdict = can_stop::wait_for(&client, node, PATIENCE).await?;
+    if let Some(reason) = verdict.and_then(|it| it.must_run) {
+        bail!("node {node} is in maintenance, but cannot stop now: {reason}");
+    }
     writeln!(
         stdout(),
         "node {node} is in maintenance and leads no partition: end this with `quipu cluster maintenance {node} --end`"

@@ -1,6 +1,8 @@
 //! `quipu cluster`.
 
+mod can_stop;
 mod config;
+mod decommission;
 mod history;
 mod maintenance;
 mod older_nodes;
@@ -32,12 +34,16 @@ pub(crate) struct ClusterArgs {
 #[derive(Debug, Subcommand)]
 enum ClusterCommand {
     /// Check every node and every partition. The exit status is 0 only if the cluster is healthy.
-    /// Only then is it safe to restart a node
+    /// The output says which failure it survives
     #[command(after_help = "\
 Examples:
   quipu cluster status
-  quipu cluster status --wait 5m")]
+  quipu cluster status --wait 5m
+  quipu cluster status --can-stop 2 --wait 5m")]
     Status {
+        /// Only check whether this node can stop now, without a loss of records or of a quorum
+        #[arg(long, value_name = "N")]
+        can_stop: Option<u64>,
         /// Wait up to this long for the cluster to become healthy. Give seconds, or a duration such
         /// as 5m
         #[arg(long, value_name = "TIME", value_parser = parse_timeout)]
@@ -124,24 +130,20 @@ Examples:
     },
     /// Move all replicas of a node to other nodes, and remove it from the cluster for good. This
     /// also works if the node is down
-    #[command(after_help = "\
-Examples:
-  quipu cluster decommission 3")]
-    Decommission {
-        /// The id of the node
-        node: u64,
-        #[command(flatten)]
-        connect: ConnectArgs,
-    },
+    Decommission(decommission::DecommissionArgs),
 }
 
 pub(crate) async fn run(args: ClusterArgs) -> Result<()> {
     match args.command {
         ClusterCommand::Status {
+            can_stop,
             wait,
             connect,
             json,
-        } => status::run(&connect, wait, json).await,
+        } => match can_stop {
+            Some(node) => can_stop::run(&connect, node, wait.unwrap_or_default(), json).await,
+            None => status::run(&connect, wait, json).await,
+        },
         ClusterCommand::Nodes { connect, json } => {
             let client = connect.connect().await?;
             let cluster = client.admin().describe_cluster().await?;
@@ -199,9 +201,7 @@ pub(crate) async fn run(args: ClusterArgs) -> Result<()> {
             )?;
             Ok(())
         }
-        ClusterCommand::Decommission { node, connect } => {
-            decommission(&admin(&connect).await?, node).await
-        }
+        ClusterCommand::Decommission(args) => decommission::run(args).await,
     }
 }
 
@@ -282,25 +282,4 @@ async fn wait_for_move(admin: &Admin, topic: &str, partition: u32) -> Result<()>
         ))?;
         tokio::time::sleep(POLL_INTERVAL).await;
     }
-}
-
-async fn decommission(admin: &Admin, node: u64) -> Result<()> {
-    admin.drain_node(node).await?;
-    loop {
-        let cluster = admin.describe_cluster().await?;
-        let state = cluster.states.iter().find(|state| state.id == node);
-        let state = state.with_context(|| format!("node {node} was removed"))?;
-        if state.replicas == 0 {
-            break;
-        }
-        progress::show(&format!("{} replica(s) left to move", state.replicas))?;
-        tokio::time::sleep(POLL_INTERVAL).await;
-    }
-    progress::show("")?;
-    admin.remove_node(node).await?;
-    writeln!(
-        stdout(),
-        "node {node} is removed from the cluster: stop it, and do not use its id again"
-    )?;
-    Ok(())
 }

@@ -7,11 +7,14 @@ use std::{
 };
 
 use anyhow::{Result, ensure};
-use quipu_client::{ClusterHealth, ErrorKind, HealthProblem, ProblemKind, operations::Activity};
+use quipu_client::{
+    ClusterHealth, ErrorKind, HealthProblem, ProblemKind,
+    operations::{Activity, Resilience},
+};
 use serde_json::{Value, json};
 use tokio::time::Instant;
 
-use super::{admin, older_nodes};
+use super::{admin, can_stop, older_nodes};
 use crate::{connect::ConnectArgs, progress, units::format_bytes};
 
 /// The interval between health checks while waiting.
@@ -39,15 +42,28 @@ pub(super) async fn run(connect: &ConnectArgs, wait: Option<Duration>, json: boo
     };
     progress::show("")?;
     // The health is worth printing without this, and older brokers do not have it.
-    let activity = async { anyhow::Ok(connect.connect().await?.operations().activity().await?) };
-    let activity = activity.await.unwrap_or_default();
+    let (activity, resilience) = match connect.connect().await.map(|it| it.operations()) {
+        Ok(operations) => {
+            let (activity, resilience) =
+                tokio::join!(operations.activity(), operations.resilience());
+            (activity.unwrap_or_default(), resilience.ok())
+        }
+        Err(_) => Default::default(),
+    };
     let mut out = stdout().lock();
     if json {
         let mut object = to_json(&health);
         object["activity"] = activity_to_json(&activity);
+        object["survives"] = json!(resilience.as_ref().map(|it| it.survives.to_string()));
+        object["why_not_more"] = json!(resilience.as_ref().map(|it| &it.reasons));
+        object["node_states"] = resilience
+            .iter()
+            .flat_map(|it| &it.nodes)
+            .map(can_stop::to_json)
+            .collect();
         writeln!(out, "{object}")?;
     } else {
-        print(&mut out, &health, &activity)?;
+        print(&mut out, &health, &activity, resilience.as_ref())?;
     }
     let problems = count_faults(&health);
     ensure!(
@@ -161,7 +177,12 @@ fn add_deprecated_fields(object: &mut Value, health: &ClusterHealth) {
     object["troubles"] = json!(of_partitions);
 }
 
-fn print(out: &mut impl Write, health: &ClusterHealth, activity: &Activity) -> Result<()> {
+fn print(
+    out: &mut impl Write,
+    health: &ClusterHealth,
+    activity: &Activity,
+    resilience: Option<&Resilience>,
+) -> Result<()> {
     let leader = match health.metadata_leader {
         0 => "no node".to_owned(),
         node => format!("node {node}"),
@@ -181,6 +202,15 @@ fn print(out: &mut impl Write, health: &ClusterHealth, activity: &Activity) -> R
             out,
             "the load is uneven: `quipu cluster rebalance` would move {replicas} replica(s) and {leaders} leader(s)"
         )?;
+    }
+    if let Some(Resilience {
+        survives, reasons, ..
+    }) = resilience
+    {
+        writeln!(out, "the cluster survives {survives}")?;
+        for reason in reasons {
+            writeln!(out, "  why not more: {reason}")?;
+        }
     }
     match health.problems.len() {
         _ if count_faults(health) == 0 => writeln!(out, "the cluster is healthy")?,
@@ -229,7 +259,7 @@ mod tests {
             ..ClusterHealth::default()
         };
         let mut out = Vec::new();
-        super::print(&mut out, &health, &super::Activity::default()).unwrap();
+        super::print(&mut out, &health, &super::Activity::default(), None).unwrap();
         String::from_utf8(out).unwrap()
     }
 

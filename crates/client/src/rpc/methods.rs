@@ -85,6 +85,7 @@ services! {
         DESCRIBE_CLUSTER_CONFIG = "DescribeClusterConfig"(DescribeClusterConfigRequest) -> DescribeClusterConfigResponse;
         ALTER_CLUSTER_CONFIG = "AlterClusterConfig"(AlterClusterConfigRequest) -> AlterClusterConfigResponse;
         SET_MAINTENANCE = "SetMaintenance"(SetMaintenanceRequest) -> SetMaintenanceResponse;
+        DESCRIBE_RESILIENCE = "DescribeResilience"(DescribeResilienceRequest) -> Resilience;
         RELEASE_PLACEMENT = "ReleasePlacement"(ReleasePlacementRequest) -> ReleasePlacementResponse;
         CANCEL_DRAIN = "CancelDrain"(CancelDrainRequest) -> CancelDrainResponse;
         ALTER_REQUEST_QUOTA = "AlterRequestQuota"(RequestQuota) -> AlterUsageQuotaResponse;

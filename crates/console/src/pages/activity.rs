@@ -10,8 +10,13 @@ use super::{
 use crate::{listing::PAGE_ROWS, visit::Visit};
 
 pub(super) async fn activity(visit: &Visit) -> Markup {
-    let activity = visit.client().operations().activity().await;
+    let operations = visit.client().operations();
+    let (activity, resilience) = tokio::join!(operations.activity(), operations.resilience());
     html! {
+        @if let Ok(resilience) = resilience {
+            h2 { "The cluster survives " (resilience.survives) }
+            @for reason in resilience.reasons { p { "Why not more: " (reason) } }
+        }
         h2 { "Healing and moves" }
         @match activity {
             Err(error) => p.muted { "The activity is not available: " (error) },

@@ -128,6 +128,7 @@ fn admin_methods() -> Vec<Method> {
         ),
         method("Operations/CancelDrain", &[cluster(Alter)], ()),
         method("Operations/ReleasePlacement", &[cluster(Alter)], ()),
+        method("Operations/DescribeResilience", &[cluster(Describe)], ()),
         method("Operations/SetMaintenance", &[cluster(Alter)], ()),
         method("Operations/DescribeBucket", &[cluster(Describe)], ()),
         method("Operations/CreateRestorePoint", &[cluster(Alter)], ()),

@@ -7089,6 +7089,38 @@ pub struct ReleasePlacementRequest {
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct ReleasePlacementResponse {}
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct DescribeResilienceRequest {}
+/// A cluster survives a failure if all partitions and the metadata then keep their records and
+/// accept new ones.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct Resilience {
+    #[prost(bool, tag = "1")]
+    pub survives_any_node: bool,
+    /// A zone consists of the nodes with the same rack.
+    #[prost(bool, tag = "2")]
+    pub survives_any_zone: bool,
+    /// One line for each of the first reasons why the cluster does not survive more.
+    #[prost(string, repeated, tag = "3")]
+    pub reasons: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// Sorted by id.
+    #[prost(message, repeated, tag = "4")]
+    pub nodes: ::prost::alloc::vec::Vec<NodeVerdict>,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct NodeVerdict {
+    #[prost(uint64, tag = "1")]
+    pub node_id: u64,
+    /// "joining", "active", "in maintenance", "draining" or "replaced".
+    #[prost(string, tag = "2")]
+    pub state: ::prost::alloc::string::String,
+    /// Why the node cannot stop now. Unset if it can.
+    #[prost(string, optional, tag = "3")]
+    pub must_run: ::core::option::Option<::prost::alloc::string::String>,
+    /// What the node lacks so that others can stop. Unset if it carries its part.
+    #[prost(string, optional, tag = "4")]
+    pub lacks: ::core::option::Option<::prost::alloc::string::String>,
+}
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct DescribeActivityRequest {}
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct DescribeActivityResponse {
@@ -7546,6 +7578,28 @@ pub mod operations_client {
                 .insert(GrpcMethod::new("quipu.v1.Operations", "ReleasePlacement"));
             self.inner.unary(req, path, codec).await
         }
+        /// Returns the failure that the cluster survives at present, and the nodes that can stop.
+        pub async fn describe_resilience(
+            &mut self,
+            request: impl tonic::IntoRequest<super::DescribeResilienceRequest>,
+        ) -> std::result::Result<tonic::Response<super::Resilience>, tonic::Status> {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/quipu.v1.Operations/DescribeResilience",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("quipu.v1.Operations", "DescribeResilience"));
+            self.inner.unary(req, path, codec).await
+        }
         /// Returns what the cluster does or waits for.
         pub async fn describe_activity(
             &mut self,
@@ -7827,6 +7881,11 @@ pub mod operations_server {
             tonic::Response<super::ReleasePlacementResponse>,
             tonic::Status,
         >;
+        /// Returns the failure that the cluster survives at present, and the nodes that can stop.
+        async fn describe_resilience(
+            &self,
+            request: tonic::Request<super::DescribeResilienceRequest>,
+        ) -> std::result::Result<tonic::Response<super::Resilience>, tonic::Status>;
         /// Returns what the cluster does or waits for.
         async fn describe_activity(
             &self,
@@ -8185,6 +8244,52 @@ pub mod operations_server {
                     let inner = self.inner.clone();
                     let fut = async move {
                         let method = ReleasePlacementSvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/quipu.v1.Operations/DescribeResilience" => {
+                    #[allow(non_camel_case_types)]
+                    struct DescribeResilienceSvc<T: Operations>(pub Arc<T>);
+                    impl<
+                        T: Operations,
+                    > tonic::server::UnaryService<super::DescribeResilienceRequest>
+                    for DescribeResilienceSvc<T> {
+                        type Response = super::Resilience;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::DescribeResilienceRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as Operations>::describe_resilience(&inner, request)
+                                    .await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = DescribeResilienceSvc(inner);
                         let codec = tonic_prost::ProstCodec::default();
                         let mut grpc = tonic::server::Grpc::new(codec)
                             .apply_compression_config(

@@ -1,0 +1,87 @@
+//! `quipu cluster decommission`.
+
+use std::{
+    io::{Write, stderr, stdout},
+    time::Duration,
+};
+
+use anyhow::{Result, ensure};
+use clap::Args;
+use quipu_client::Client;
+use tokio::time::{Instant, sleep};
+
+use super::{POLL_INTERVAL, can_stop};
+use crate::{connect::ConnectArgs, progress};
+
+/// The time without a finished move after which the command looks for the cause.
+const EXPLANATION_INTERVAL: Duration = Duration::from_secs(10);
+/// The broker that answers can learn of the drain later than the one that has started it.
+const PROPAGATION_TIMEOUT: Duration = Duration::from_secs(5);
+
+#[derive(Debug, Args)]
+#[command(after_help = "\
+Examples:
+  quipu cluster decommission 3
+  quipu cluster decommission 3 --cancel")]
+pub(super) struct DecommissionArgs {
+    /// The id of the node
+    node: u64,
+    /// End a decommission that has not finished. The node stays, and receives its share again
+    #[arg(long)]
+    cancel: bool,
+    #[command(flatten)]
+    connect: ConnectArgs,
+}
+
+pub(super) async fn run(args: DecommissionArgs) -> Result<()> {
+    let (client, node) = (args.connect.connect().await?, args.node);
+    if args.cancel {
+        client.operations().cancel_drain(node).await?;
+        return Ok(writeln!(stdout(), "node {node} stays in the cluster")?);
+    }
+    client.admin().drain_node(node).await?;
+    wait_until_empty(&client, node).await?;
+    progress::show("")?;
+    client.admin().remove_node(node).await?;
+    writeln!(
+        stdout(),
+        "node {node} is removed from the cluster: stop it, and do not use its id again"
+    )?;
+    Ok(())
+}
+
+async fn wait_until_empty(client: &Client, node: u64) -> Result<()> {
+    let (mut left, mut explained) = (u32::MAX, None);
+    let (started, mut changed) = (Instant::now(), Instant::now());
+    loop {
+        let cluster = client.admin().describe_cluster().await?;
+        let Some(state) = cluster
+            .states
+            .iter()
+            .find(|it| it.id == node && it.replicas > 0)
+        else {
+            return Ok(());
+        };
+        ensure!(
+            state.draining || started.elapsed() < PROPAGATION_TIMEOUT,
+            "the decommission of node {node} was cancelled"
+        );
+        if state.replicas != left {
+            (left, changed) = (state.replicas, Instant::now());
+        } else if changed.elapsed() >= EXPLANATION_INTERVAL {
+            changed = Instant::now();
+            // The moves continue without an explanation.
+            let verdict = can_stop::wait_for(client, node, Duration::ZERO).await;
+            let reason = verdict.ok().flatten().and_then(|it| it.must_run);
+            if let Some(new) = reason.as_ref().filter(|_| reason != explained) {
+                writeln!(
+                    stderr(),
+                    "node {node} is still needed, because {new}; `quipu cluster status` says more"
+                )?;
+            }
+            explained = reason;
+        }
+        progress::show(&format!("{left} replica(s) left to move"))?;
+        sleep(POLL_INTERVAL).await;
+    }
+}
