@@ -1,17 +1,24 @@
 //! `quipu cluster recover`.
 
 use std::{
+    collections::HashSet,
     io::{Write, stdout},
     path::PathBuf,
+    time::Duration,
 };
 
-use anyhow::Result;
+use anyhow::{Result, ensure};
 use clap::Args;
 use quipu_broker::Recovery;
-use quipu_client::operations::LostPartition;
+use quipu_client::{Client, ProblemKind, operations::LostPartition};
 use quipu_model::NodeId;
+use tokio::time::{Instant, sleep};
 
+use super::POLL_INTERVAL;
 use crate::{confirm::ApproveArgs, connect::ConnectArgs, table};
+
+/// The time in which a further partition must get a leader.
+const PROGRESS_TIMEOUT: Duration = Duration::from_secs(30);
 
 #[derive(Debug, Args)]
 #[command(after_help = "\
@@ -37,19 +44,49 @@ pub(super) async fn run(args: RecoverArgs) -> Result<()> {
     if !args.data_dir.is_empty() {
         return recover_directory(args).await;
     }
-    let operations = args.connect.connect().await?.operations();
-    print_plan(&operations.plan_recovery(&args.lost).await?, None)?;
+    let client = args.connect.connect().await?;
+    let mut partitions = client.operations().plan_recovery(&args.lost).await?;
+    print_plan(&partitions, None)?;
     if args.approve.dry_run {
         return Ok(());
     }
     args.approve.ask(&question(&args.lost))?;
-    operations.recover(&args.lost).await?;
+    partitions.extend(client.operations().recover(&args.lost).await?);
+    wait_for_leaders(&client, &partitions).await?;
     writeln!(
         stdout(),
-        "the nodes {:?} are removed: `quipu cluster status` shows the progress of the recovery",
+        "the nodes {:?} are removed, and their partitions have leaders: `quipu cluster status` shows how the replicas are rebuilt",
         args.lost
     )?;
     Ok(())
+}
+
+async fn wait_for_leaders(client: &Client, partitions: &[LostPartition]) -> Result<()> {
+    let wanted: HashSet<_> = partitions
+        .iter()
+        .map(|it| (it.topic.as_str(), it.partition))
+        .collect();
+    let (mut fewest, mut deadline) = (usize::MAX, Instant::now());
+    loop {
+        let problems = client.admin().check_health().await?.problems;
+        let leaderless = problems
+            .iter()
+            .filter(|it| it.kind() == ProblemKind::NoLeader && it.node == 0);
+        let all = leaderless.flat_map(|it| {
+            it.partitions
+                .iter()
+                .map(|number| (it.topic.as_str(), *number))
+        });
+        match all.filter(|it| wanted.contains(it)).count() {
+            0 => return Ok(()),
+            left if left < fewest => (fewest, deadline) = (left, Instant::now() + PROGRESS_TIMEOUT),
+            left => ensure!(
+                Instant::now() < deadline,
+                "the nodes are removed, but {left} partition(s) have no leader yet: start all of their remaining nodes, or add those to --lost"
+            ),
+        }
+        sleep(POLL_INTERVAL).await;
+    }
 }
 
 async fn recover_directory(args: RecoverArgs) -> Result<()> {
