@@ -92,10 +92,9 @@ impl Registration {
             let nodes = lost.iter().map(|node| node.get()).collect();
             let declaring =
                 controller.change_and_wait(Change::DeclareLost(DeclareLost { nodes }), None);
-            if let Err(error) = declaring.await {
-                tracing::info!(%error, "could not remove the lost nodes yet: retrying");
-                tokio::time::sleep(Self::MAX_BACKOFF).await;
-            }
+            let Err(error) = declaring.await else { return };
+            tracing::info!(%error, "could not remove the lost nodes yet: retrying");
+            tokio::time::sleep(Self::MAX_BACKOFF).await;
         }
     }
 
