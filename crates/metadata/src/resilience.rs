@@ -30,7 +30,7 @@ pub struct Progress {
     pub groups: HashMap<PartitionKey, GroupProgress>,
 }
 
-/// What is known about the replicas of one partition.
+/// The state of the replicas of one partition.
 #[derive(Clone, Debug, Default)]
 pub struct GroupProgress {
     /// Whether a quorum follows a leader.
@@ -163,7 +163,7 @@ fn summarize(groups: &[Group<'_>], fault: impl Fn(&Group<'_>) -> Option<String>)
 }
 
 fn verdict(image: &MetadataImage, groups: &[Group<'_>], node: NodeId) -> Option<NodeVerdict> {
-    // A node in maintenance has been told that it can stop.
+    // A node in maintenance can stop at any moment.
     let may_stop = |it| it != node && image.nodes.get(&it).is_some_and(|it| it.maintenance);
     let mut own = groups.iter().filter(|it| it.voters().any(|it| it == node));
     let must_run = own.clone().find_map(|group| {

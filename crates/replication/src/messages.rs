@@ -27,7 +27,7 @@ pub enum Request {
     FetchSnapshot,
     /// Requests batches. Responses can be large and must not delay heartbeats or new records.
     Copy(CopyRequest),
-    /// Tells a replica that has lost acknowledged entries not to vote until it has this one.
+    /// Asks a replica that has lost acknowledged entries not to vote until it has this one.
     Abstain(RaftIndex),
 }
 

@@ -140,7 +140,7 @@ pub(crate) struct Peer {
 }
 
 impl Peer {
-    /// Tells a follower that has lost entries not to vote. The call has its own task, because it
+    /// Asks a follower that has lost entries not to vote. The call has its own task, because it
     /// can take longer than a heartbeat may. If it fails, the next conflict repeats it.
     fn request_abstention(&self, until: RaftIndex) {
         let (network, node, conflicts) = (

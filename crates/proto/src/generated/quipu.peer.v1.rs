@@ -2919,7 +2919,7 @@ pub struct Copy {
 /// corrupt.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct FetchSnapshot {}
-/// Tells a replica that it has lost entries that it had acknowledged.
+/// Notifies a replica that it has lost entries that it had acknowledged.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct Abstain {
     /// The replica must not vote until its log reaches this committed entry.
