@@ -1,3 +1,7 @@
+mod lifecycle;
+mod placement;
+mod resilience;
+
 use std::{collections::BTreeSet, time::Duration};
 
 use proptest::{prelude::*, test_runner::RngSeed};
@@ -6,9 +10,10 @@ use quipu_proto::internal::v1::{
     MetadataRecord, NodeRegistered, NodeRemoved, NodeStateChanged, PartitionAssignment,
     ReassignmentBegun, ReassignmentDone, TopicCreated, metadata_record::Record,
 };
+use quipu_proto::peer::v1::{Reassign, RegisterNode, change_request::Change};
 
 use super::{DiskReport, NodeReport, Observations, ReplicaReport, UpkeepPlan, plan_upkeep};
-use crate::{FEATURE_LEVEL, MetadataImage};
+use crate::{BrokerError, FEATURE_LEVEL, MetadataImage, decide::decide_avoiding};
 
 const GIB: u64 = 1 << 30;
 
@@ -70,6 +75,41 @@ impl World {
             .unwrap();
     }
 
+    /// Makes a change as the controller does. The moves that it begins do not end.
+    fn change(&mut self, change: Change) -> Result<(), BrokerError> {
+        let down: Vec<_> = self.silent.iter().map(|it| NodeId::new(it.0)).collect();
+        for record in decide_avoiding(&self.image, change, &down)? {
+            self.apply(record);
+        }
+        self.assert_snapshot_is_complete();
+        Ok(())
+    }
+
+    fn register(&mut self, node_id: u64, replaces: u64) -> Result<(), BrokerError> {
+        self.change(Change::RegisterNode(RegisterNode {
+            node_id,
+            replaces,
+            address: format!("host-{node_id}"),
+            directory_id: vec![1; 16].into(),
+            feature_level: FEATURE_LEVEL,
+            ..RegisterNode::default()
+        }))
+    }
+
+    fn reassign(&mut self, partition: u32, replicas: &[u64]) {
+        let (name, replicas) = ("orders".to_owned(), replicas.to_vec());
+        self.change(Change::Reassign(Reassign {
+            name,
+            partition,
+            replicas,
+        }))
+        .unwrap();
+    }
+
+    fn silence(&mut self, nodes: &[u64]) {
+        self.silent = nodes.iter().map(|it| (*it, Duration::ZERO)).collect();
+    }
+
     /// Each state that a test reaches must also survive a snapshot.
     fn assert_snapshot_is_complete(&self) {
         let restored = MetadataImage::empty(&[])
@@ -86,6 +126,10 @@ impl World {
 
     fn plan(&self) -> UpkeepPlan {
         self.assert_snapshot_is_complete();
+        plan_upkeep(&self.image, &self.observe())
+    }
+
+    fn observe(&self) -> Observations {
         let index = |key: PartitionKey| key.partition.get() as usize;
         let mut seen = Observations {
             silent: self
@@ -139,7 +183,7 @@ impl World {
                 },
             );
         }
-        plan_upkeep(&self.image, &seen)
+        seen
     }
 
     /// Carries out plans until one is empty. Returns its notes.
@@ -184,6 +228,10 @@ impl World {
         let all = self.replicas().into_iter().zip(&self.bytes);
         all.filter(|it| it.0.contains(&node)).map(|it| it.1).sum()
     }
+}
+
+fn nodes(ids: &[u64]) -> BTreeSet<NodeId> {
+    ids.iter().copied().map(NodeId::new).collect()
 }
 
 fn minutes(count: u64) -> Duration {

@@ -1,0 +1,113 @@
+use quipu_model::NodeId;
+use quipu_proto::{peer::v1::change_request::Change, v1::SetMaintenanceRequest};
+
+use super::{GIB, World, nodes};
+use crate::{GroupProgress, METADATA_KEY, Progress, Resilience, Survives, assess};
+
+/// Assesses a cluster in which all groups have leaders.
+fn check(world: &World, voters: &[u64], behind: &[u64]) -> Resilience {
+    let group = GroupProgress {
+        is_led: true,
+        behind: nodes(behind),
+        ..GroupProgress::default()
+    };
+    let keys = world
+        .image
+        .partitions()
+        .map(|it| it.1)
+        .chain([METADATA_KEY]);
+    let progress = Progress {
+        running: world.observe().reports.into_keys().collect(),
+        metadata_voters: nodes(voters),
+        groups: keys.map(|key| (key, group.clone())).collect(),
+        ..Progress::default()
+    };
+    assess(&world.image, &progress)
+}
+
+fn can_stop(resilience: &Resilience) -> Vec<u64> {
+    resilience
+        .nodes
+        .iter()
+        .filter(|it| it.1.must_run.is_none())
+        .map(|it| it.0.get())
+        .collect()
+}
+
+#[test]
+fn weakest_group_decides_what_the_cluster_survives() {
+    let mut world = World::new(&["a", "b", "c", "a"], vec![GIB]);
+    let expect = |found: Resilience, survives, reason: &str| {
+        assert_eq!(found.survives, survives, "{found:?}");
+        assert!(found.reasons.concat().contains(reason), "{found:?}");
+    };
+    expect(check(&world, &[1, 2, 3], &[]), Survives::AnyZone, "");
+    expect(
+        check(&world, &[1, 2, 4], &[]),
+        Survives::AnyNode,
+        "metadata has no quorum without zone \"a\"",
+    );
+    expect(
+        check(&world, &[1], &[]),
+        Survives::NoFailure,
+        "has 1 voter(s)",
+    );
+    expect(
+        check(&world, &[1, 2, 3], &[3]),
+        Survives::NoFailure,
+        "cannot count on node 3",
+    );
+    expect(
+        assess(&world.image, &Progress::default()),
+        Survives::NoFailure,
+        "has no leader",
+    );
+    world.reassign(0, &[1, 2, 4]);
+    expect(
+        check(&world, &[1, 2, 3], &[]),
+        Survives::AnyNode,
+        "quipu cluster release orders",
+    );
+    world.reassign(0, &[1, 2]);
+    expect(
+        check(&world, &[1, 2, 3], &[]),
+        Survives::NoFailure,
+        "orders/0 has 2 replica(s)",
+    );
+}
+
+#[test]
+fn node_cannot_stop_beside_one_that_is_behind_down_or_in_maintenance() {
+    let mut world = World::new(&[""; 4], vec![GIB]);
+    assert_eq!(can_stop(&check(&world, &[1, 2, 3], &[])), [1, 2, 3, 4]);
+    assert_eq!(can_stop(&check(&world, &[1, 2, 3], &[2])), [2, 4]);
+    world.silence(&[1]);
+    assert_eq!(can_stop(&check(&world, &[1, 2, 3], &[])), [1, 4]);
+    world.silence(&[]);
+    world
+        .change(Change::SetMaintenance(SetMaintenanceRequest {
+            node_id: 3,
+            maintenance: true,
+        }))
+        .unwrap();
+    assert_eq!(can_stop(&check(&world, &[1, 2, 3], &[])), [3, 4]);
+}
+
+#[test]
+fn replacement_lacks_the_replicas_of_its_predecessor() {
+    let mut world = World::new(&[""; 3], vec![GIB; 2]);
+    world.silence(&[2]);
+    world.register(1002, 2).unwrap();
+    let lacks = |world: &World| {
+        check(world, &[1, 1002, 3], &[]).nodes[&NodeId::new(1002)]
+            .lacks
+            .clone()
+    };
+    assert!(
+        lacks(&world)
+            .unwrap()
+            .contains("2 replica(s) are not rebuilt")
+    );
+    world.settle();
+    assert_eq!(lacks(&world), None);
+}
