@@ -7,6 +7,7 @@ mod listeners;
 mod quotas;
 mod racks;
 mod recovery;
+mod replacement;
 mod snapshot;
 
 use std::{
