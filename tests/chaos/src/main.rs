@@ -22,6 +22,7 @@ mod node;
 mod outages;
 mod proxy;
 mod queues;
+mod replacement;
 mod rounds;
 mod shell;
 mod skips;
@@ -88,6 +89,8 @@ enum Scenario {
     Healing,
     /// Start a node on an older copy of its data directory, and check that it is rejected
     Rollback,
+    /// Replace every machine twice, each when the last one is ready. Then kill all nodes
+    Replacement,
     /// Inject single faults while transactions copy a topic, and check that each record is copied
     /// exactly once
     Transactions,
@@ -294,6 +297,7 @@ fn run(args: &Args, config: ClusterConfig, faults: &[Fault]) -> Result<bool> {
             findings
         }
         Scenario::Rollback => outages::run(&mut cluster, &load, outages::roll_back, args.trials)?,
+        Scenario::Replacement => replacement::run(&mut cluster, &load)?,
         Scenario::Groups => {
             let rounds = (args.rounds, Duration::from_secs_f64(args.seconds_a_round));
             let (size, losses) = (size(args), losses(args, isolated));
@@ -372,9 +376,16 @@ fn plan(args: &Args, cluster: &Cluster) -> Plan {
             args.producers
         },
         rate: args.rate.unwrap_or(if is_copied { 30 } else { 200 }),
-        value_bytes: 40,
+        value_bytes: if args.scenario == Scenario::Replacement {
+            replacement::VALUE_BYTES
+        } else {
+            40
+        },
         delays: args.scenario == Scenario::Queues,
-        consume: matches!(args.scenario, Scenario::Rounds | Scenario::Healing),
+        consume: matches!(
+            args.scenario,
+            Scenario::Rounds | Scenario::Healing | Scenario::Replacement
+        ),
         addresses: (0..count).map(|first| cluster.addresses(first)).collect(),
         default_timeouts: !matches!(
             args.scenario,

@@ -77,6 +77,7 @@ impl Node {
             .args(["server", "--node-id", &self.id.to_string(), "--data-dir"])
             .arg(self.data())
             .args(&self.membership)
+            .arg("--rejoin")
             .args(["--grpc-listen", &self.grpc.to_string()])
             .args(["--http-listen", &self.http.to_string()])
             .args(["--kafka-listen", &self.kafka.to_string(), "--insecure"])

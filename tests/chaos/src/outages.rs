@@ -73,10 +73,16 @@ pub(crate) fn shorten_delays(load: &Load) -> Result<()> {
         ("quipu.balance.interval.ms", "2000"),
         ("quipu.disk.limit.percent", "100"),
     ];
+    configure(load, &set)
+}
+
+/// Changes settings of the cluster.
+pub(crate) fn configure(load: &Load, set: &[(&str, &str)]) -> Result<()> {
     let change = ClusterConfigChange {
         set: set
-            .map(|(name, value)| (name.to_owned(), value.to_owned()))
-            .into(),
+            .iter()
+            .map(|&(name, value)| (name.to_owned(), value.to_owned()))
+            .collect(),
         ..ClusterConfigChange::default()
     };
     let operations = load.client().operations();
