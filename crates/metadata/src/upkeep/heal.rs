@@ -9,6 +9,9 @@ use super::{
     layout::{Layout, MAX_JOINING},
 };
 
+/// A replaced disk can have been fuller than the limit for moves, and its replicas must fit again.
+const MAX_REPLACEMENT_PERCENT: u64 = 95;
+
 /// Returns whether all nodes are up and no replica is missing that could be rebuilt.
 pub(super) fn plan(
     layout: &mut Layout<'_>,
@@ -136,6 +139,11 @@ fn heal(layout: &mut Layout<'_>, partition: usize, gone: &BTreeSet<NodeId>) -> H
                 && !layout.partitions[partition].replicas.contains(node)
         };
         let best = layout.best_target(partition, from, limit);
+        let heir = from
+            .map(|it| layout.image.heir(it))
+            .filter(|it| nodes.contains_key(it));
+        let best =
+            best.or(heir.filter(|it| layout.accepts(partition, *it, MAX_REPLACEMENT_PERCENT)));
         let best = best.or_else(|| assignment.leaving.iter().copied().find(can_stay));
         let to = best.filter(|it| layout.nodes[it].joining < MAX_JOINING);
         // A lost node leaves even without a successor, because a recovery ends with a move.

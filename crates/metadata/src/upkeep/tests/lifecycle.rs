@@ -171,3 +171,13 @@ fn partitions_of_draining_nodes_are_recovered() {
             .all(|it| it.2.forced_voters.is_some())
     );
 }
+
+#[test]
+fn replacement_of_a_disk_above_the_limit_gets_all_replicas() {
+    let mut world = World::new(&[""; 3], vec![GIB; 9]);
+    world.disk_bytes = 10 * GIB;
+    world.register(1002, 2).unwrap();
+    world.silence(&[2]);
+    world.settle();
+    assert_eq!(world.used(1002), 9 * GIB);
+}
