@@ -96,6 +96,7 @@ pub(crate) struct BootstrapConfig {
     seeds: Vec<String>,
     /// Whether the metadata in the data directory has another voter than this node.
     has_grown: bool,
+    rejoin: bool,
 }
 
 impl BootstrapConfig {
@@ -142,6 +143,7 @@ impl BootstrapConfig {
             voters,
             seeds,
             has_grown: false,
+            rejoin: config.rejoin,
         })
     }
 
@@ -194,6 +196,8 @@ pub struct Startup {
 
 impl Startup {
     const LEADER_TIMEOUT: Duration = Duration::from_secs(30);
+    /// The time in which the members of a cluster connect to an address that answers again.
+    const RECONNECT_TIMEOUT: Duration = Duration::from_secs(3);
 
     /// Starts and replays the metadata partition, starts all partitions that it assigns to this
     /// node, and registers the node.
@@ -291,6 +295,10 @@ impl Startup {
     async fn wait_for_voters(&self) -> Result<(), StartError> {
         if self.host.forming_with().is_empty() {
             return Ok(());
+        }
+        // A node that formed its cluster alone has no seed to ask whether it has lost its disk.
+        if self.bootstrap.rejoin && self.bootstrap.is_single_node() {
+            tokio::time::sleep(Self::RECONNECT_TIMEOUT).await;
         }
         match wait_for_bootstrap(&self.host, &self.bootstrap.initial_voters()).await {
             BootstrapOutcome::Ready => Ok(()),

@@ -78,6 +78,14 @@ impl NodeHost {
     /// count this node as one of its voters, and reject the right one afterwards.
     fn check_forming(&self, peer: &NodeIdentity) -> Result<(), String> {
         let (node, own) = (peer.node, self.forming_with());
+        if own == [self.node] && peer.cluster_id.is_some() {
+            let reason = format!(
+                "node {node} knows node {} as a member of its cluster, but the data directory is empty: mount the disk, or start with --rejoin and with --join instead of --voters",
+                self.node
+            );
+            self.refusal.send_replace(Some(reason.clone()));
+            return Err(reason);
+        }
         let is_same_cluster = match own.is_empty() {
             true => {
                 self.initial_voters.contains(&node)
