@@ -1,6 +1,7 @@
 # Tests the certificates that the chart generates, with a real broker. chart.sh renders "three".
 
-chart_pids=()
+# Several parts source this file, and the list must keep the processes of the earlier ones.
+chart_pids+=()
 
 check_certificates() {
   local api=$(free_port) broker=127.0.0.1:$(free_port)
