@@ -4,6 +4,7 @@
 source tests/deploy/chart_bucket.sh
 source tests/deploy/chart_certificates.sh
 source tests/deploy/chart_options.sh
+source tests/deploy/chart_placement.sh
 source tests/deploy/chart_upgrades.sh
 
 chart=deploy/helm/quipu
@@ -27,6 +28,7 @@ try_chart() {
   check_rendered
   check_schemas
   check_options
+  check_placement
   check_bucket
   check_certificates
   check_upgrades

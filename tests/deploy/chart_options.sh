@@ -17,7 +17,7 @@ check_options() {
   check "the values of an older release are rendered" render older \
     --set external=null,sqs=null,rejoin=null,ipFamilies=null,ipFamilyPolicy=null,extraVolumes=null \
     --set extraVolumeMounts=null,persistence.extraData=null,persistence.wal=null \
-    --set bucket=null,serviceAccount=null,podLabels=null
+    --set bucket=null,serviceAccount=null,podLabels=null,rackFromZone=null,clusterReleases=null,hookResources=null
   check "and its pods rejoin" variable_is older QUIPU_REJOIN true
   check "pull secrets are rendered" render private --is-upgrade --set 'imagePullSecrets[0].name=registry'
   check "for each pod" output_is "$(grep -c '^ *containers:' "$scratch/private.yaml")" grep -c -- '- name: registry' "$scratch/private.yaml"

@@ -1,7 +1,8 @@
 # The image that deploy/Dockerfile builds, in a registry that the Kubernetes nodes can reach.
 image:
   repository: quipu
-  # If empty, the chart's appVersion is used.
+  # If empty, the chart's appVersion is used. Give each build its own tag, because machines keep the
+  # image that they have pulled for a tag.
   tag: ""
   pullPolicy: IfNotPresent
 # The Secrets for the registry, such as [{name: registry}]. All pods of the chart use them.
@@ -19,9 +20,13 @@ voters: 3
 firstNodeId: 1
 
 # The addresses (host:port,…) of members of a running cluster that all brokers of this release join.
-# `voters` is then ignored. Node ids can't be reused. To replace removed nodes, install a second
-# release with `join` and a firstNodeId that is greater than all previous ids.
+# `voters` is then ignored. firstNodeId must be greater than the pod numbers of the other releases.
 join: ""
+
+# If a cluster consists of several releases in one namespace, their names, such as [logs, logs-b].
+# Give each release the same list. The first has one disruption budget for all brokers, and
+# antiAffinity and zoneSkew apply to all of them.
+clusterReleases: []
 
 # If true, a pod whose volumes are empty although the cluster knows its id joins under a new id (the
 # old id + 1000) and takes over the replicas of the old id. If false, the cluster refuses the pod.
@@ -130,6 +135,10 @@ memory: 512MiB
 # The rack of all nodes of this release. The replicas of a partition are spread over as many racks
 # as possible.
 rack: ""
+# If `rack` is empty, each pod takes its rack from its label topology.kubernetes.io/zone, which
+# Kubernetes sets from version 1.35. A pod without the label has no rack. This does not apply if
+# extraEnv has QUIPU_RACK or QUIPU_CONFIG.
+rackFromZone: true
 logFormat: json
 # Additional environment variables for all brokers, in the format of a pod's `env`.
 extraEnv: []
@@ -150,6 +159,7 @@ hookResources: {}
 persistence:
   # If empty, the default storage class of the cluster is used.
   storageClassName: ""
+  # To raise it in an installed release, see docs/operations/kubernetes.md.
   size: 20Gi
   # Further data volumes for each broker, such as [{name: data-b, size: 20Gi}]. An entry can have
   # a storageClassName. A volume can't be removed later. To add one to an installed release, or to

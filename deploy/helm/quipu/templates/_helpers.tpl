@@ -7,6 +7,27 @@ app.kubernetes.io/name: {{ .Chart.Name }}
 app.kubernetes.io/instance: {{ .Release.Name }}
 {{- end -}}
 
+{{/* The label selector for the brokers of all releases of the cluster. */}}
+{{- define "quipu.clusterSelector" -}}
+{{- with .Values.clusterReleases -}}
+matchLabels:
+  app.kubernetes.io/name: {{ $.Chart.Name }}
+matchExpressions:
+  - {key: app.kubernetes.io/instance, operator: In, values: {{ toJson . }}}
+{{- else -}}
+matchLabels: {{- include "quipu.selector" . | nindent 2 }}
+{{- end -}}
+{{- end -}}
+
+{{/* Empty if the rack can have another source. The variable would override a configuration file. */}}
+{{- define "quipu.rackIsZone" -}}
+{{- $isZone := and (not .Values.rack) (ne (toString .Values.rackFromZone) "false") -}}
+{{- range .Values.extraEnv -}}
+{{- $isZone = and $isZone (not (has .name (list "QUIPU_RACK" "QUIPU_CONFIG"))) -}}
+{{- end -}}
+{{- if $isZone }}true{{ end -}}
+{{- end -}}
+
 {{- define "quipu.labels" -}}
 {{ include "quipu.selector" . }}
 app.kubernetes.io/version: {{ .Chart.AppVersion | quote }}

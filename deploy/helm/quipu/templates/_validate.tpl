@@ -6,6 +6,9 @@
 {{- if and (eq (len (default list .Values.ipFamilies)) 2) (not (hasSuffix "DualStack" (default "" .Values.ipFamilyPolicy))) -}}
 {{- fail "two ipFamilies need the ipFamilyPolicy PreferDualStack or RequireDualStack" -}}
 {{- end -}}
+{{- if and .Values.clusterReleases (not (has .Release.Name .Values.clusterReleases)) -}}
+{{- fail (printf "clusterReleases lacks %s, so its pods would have no disruption budget: list all releases of the cluster" .Release.Name) -}}
+{{- end -}}
 {{- include "quipu.validateVolumes" . -}}
 {{- include "quipu.validateBucket" . -}}
 {{- range $label, $_ := include "quipu.labels" . | fromYaml -}}

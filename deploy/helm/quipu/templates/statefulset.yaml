@@ -86,22 +86,19 @@ spec:
           {{- if eq .Values.antiAffinity "required" }}
           requiredDuringSchedulingIgnoredDuringExecution:
             - topologyKey: kubernetes.io/hostname
-              labelSelector:
-                matchLabels: {{- include "quipu.selector" . | nindent 18 }}
+              labelSelector: {{- include "quipu.clusterSelector" . | nindent 16 }}
           {{- else }}
           preferredDuringSchedulingIgnoredDuringExecution:
             - weight: 100
               podAffinityTerm:
                 topologyKey: kubernetes.io/hostname
-                labelSelector:
-                  matchLabels: {{- include "quipu.selector" . | nindent 20 }}
+                labelSelector: {{- include "quipu.clusterSelector" . | nindent 18 }}
           {{- end }}
       topologySpreadConstraints:
         - topologyKey: topology.kubernetes.io/zone
           maxSkew: {{ .Values.zoneSkew }}
           whenUnsatisfiable: ScheduleAnyway
-          labelSelector:
-            matchLabels: {{- include "quipu.selector" . | nindent 14 }}
+          labelSelector: {{- include "quipu.clusterSelector" . | nindent 12 }}
       {{- with .Values.nodeSelector }}
       nodeSelector: {{- toYaml . | nindent 8 }}
       {{- end }}
@@ -183,6 +180,13 @@ spec:
             - name: QUIPU_RACK
               value: {{ . | quote }}
             {{- end }}
+            {{- if include "quipu.rackIsZone" . }}
+            # Without the label, the variable is empty and the node has no rack.
+            - name: QUIPU_RACK
+              valueFrom:
+                fieldRef:
+                  fieldPath: metadata.labels['topology.kubernetes.io/zone']
+            {{- end }}
             {{- if .Values.security.insecure }}
             - name: QUIPU_INSECURE
               value: "true"
@@ -256,8 +260,8 @@ spec:
             periodSeconds: 10
             timeoutSeconds: 5
             failureThreshold: 6
-          # Checks that the node is a member, knows the leader of the metadata and that its
-          # replicas have caught up since its start.
+          # Checks that the node is a member and has caught up. A node that replaces a lost disk can
+          # need hours for that, so no probe that restarts the pod may use /readyz.
           readinessProbe:
             httpGet:
               path: /readyz
