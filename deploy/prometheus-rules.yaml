@@ -131,6 +131,29 @@ groups:
         labels: {severity: ticket}
         annotations:
           summary: "{{ $labels.instance }} still serves plaintext: complete the migration to TLS"
+  # A quorum needs three nodes to survive one of them, and three zones to survive a zone. Smaller
+  # clusters raise none of these alerts.
+  - name: quipu-redundancy
+    rules:
+      - alert: QuipuSurvivesNoFailure
+        expr: min(quipu_cluster_survives_node_failure) == 0 and count(up{job="quipu"}) >= 3
+        for: 30m
+        labels: {severity: ticket}
+        annotations:
+          summary: "the cluster depends on one of its nodes: `quipu cluster status` says why"
+      - alert: QuipuSurvivesNoZoneFailure
+        expr: min(quipu_cluster_survives_zone_failure) == 0 and min(quipu_cluster_survives_node_failure) == 1 and max(quipu_cluster_zones) >= 3
+        for: 1h
+        labels: {severity: ticket}
+        annotations:
+          summary: "the cluster depends on one of its zones: `quipu cluster status` says why"
+      # The other nodes cannot stop while one is replaced, which can take hours.
+      - alert: QuipuNodeCannotStop
+        expr: quipu_node_can_stop == 0 and on () count(up{job="quipu"}) >= 3
+        for: 6h
+        labels: {severity: ticket}
+        annotations:
+          summary: "{{ $labels.instance }} has not been safe to stop for six hours: pause upgrades of its machine"
   # Without a bucket, these metrics are 0. The times suit a restore point every five minutes: raise
   # them together with quipu.restore.interval.ms.
   - name: quipu-bucket

@@ -41,6 +41,14 @@ HEALTH = [
 
 # The other rows show charts. Each has a title, a unit, and an expression for each legend.
 CHARTS = {
+    "Redundancy": [
+        ("Failures that the cluster survives", "bool_yes_no", {
+            "any one node": "min(quipu_cluster_survives_node_failure)",
+            "any one zone": "min(quipu_cluster_survives_zone_failure)",
+        }),
+        ("Nodes that can stop", "bool_yes_no", by_node("quipu_node_can_stop")),
+        ("Zones", "short", {"zones": "max(quipu_cluster_zones)"}),
+    ],
     "The ten busiest topics": [
         ("Records in", "cps", by_topic("quipu_messages_published_total")),
         ("Bytes in", "binBps", by_topic("quipu_topic_produced_bytes_total")),

@@ -11,6 +11,7 @@ try_monitoring() {
   fi
   check "the alert rules are valid" quietly promtool check rules --lint-fatal deploy/prometheus-rules.yaml
   check "the alerts on groups and on the bucket fire only above their thresholds" quietly promtool test rules tests/deploy/alerts.yaml
+  check "those on redundancy fire only in clusters that can have it" quietly promtool test rules tests/deploy/redundancy_alerts.yaml
   QUIPU_BUCKET=$scratch/bucket check "a broker starts" start_broker "$scratch/monitored"
   check "it gets a lagging group and a dead letter" quietly create_backlog
   start_prometheus
