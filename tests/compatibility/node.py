@@ -44,16 +44,22 @@ class Node:
         self.data = data
         self.log = data.with_suffix(".log")
         self.grpc, self.kafka, self.http, self.sqs = (free_address() for _ in range(4))
+        self.amqp, self.redis = free_address(), free_address()
         self.process = None
 
-    def start(self, binary, *arguments):
+    def start(self, binary, command, *arguments, directory=None):
         options = ["--data-dir", self.data, "--grpc-listen", self.grpc]
         options += ["--kafka-listen", self.kafka, "--http-listen", self.http]
-        # A release without the SQS endpoint ignores the variable, but would refuse the option.
+        # A release without an endpoint ignores its variable, but would refuse its option.
         environment = {**os.environ, "QUIPU_SQS_LISTEN": self.sqs}
+        environment |= {"QUIPU_AMQP_LISTEN": self.amqp, "QUIPU_REDIS_LISTEN": self.redis}
         with self.log.open("a") as log:
             self.process = subprocess.Popen(
-                [binary, *arguments, *options], stdout=log, stderr=log, env=environment
+                [binary, command, *options, *arguments],
+                stdout=log,
+                stderr=log,
+                env=environment,
+                cwd=directory,
             )
 
     def stop(self):

@@ -1,5 +1,5 @@
 #!/usr/bin/env python3
-"""Writes data/RELEASE-stopped.tar.gz and data/RELEASE-killed.tar.gz with a release's binary.
+"""Writes the archives data/RELEASE-*.tar.gz with a release's binary.
 
 Usage: tests/compatibility/write_data.py RELEASE BINARY
 
@@ -9,6 +9,7 @@ no step depends on a lock or a transaction being open.
 """
 
 import base64
+import itertools
 import json
 import shlex
 import shutil
@@ -19,9 +20,14 @@ import urllib.request
 from pathlib import Path
 
 import kafka_requests as kafka
+from fronts import write_amqp, write_redis, write_unacknowledged
 from node import Node, run, until
 
 FOREVER = 2**63 - 1
+# The metadata has the absolute path of the bucket. This one is valid wherever the archive is
+# unpacked, if the node runs in that directory.
+BUCKET = "/proc/self/cwd/bucket"
+BUCKET_KEY = ["--bucket-key-file", "bucket.key"]
 ADMIN = "--certs-dir data/certs/users/admin"
 ADA = "--tls-ca data/certs/ca.crt --user ada --password-file ada.password"
 
@@ -55,7 +61,9 @@ class Writer:
         self.binary = binary
         self.directory = directory
         self.node = Node(directory / "data")
-        self.checks = {"stored": [], "writes": [], "written": [], "secure": []}
+        self.checks = {"stored": [], "writes": [], "written": [], "secure": [], "options": []}
+        # These stay open until the node has ended.
+        self.connections = []
         self.commands = self.ok("--help").split()
 
     def run(self, command, text=""):
@@ -67,7 +75,8 @@ class Writer:
         return done.stdout
 
     def start(self, *arguments, login=""):
-        self.node.start(self.binary, "dev", *arguments)
+        options = self.checks["options"]
+        self.node.start(self.binary, "dev", *arguments, *options, directory=self.directory)
         until("the start", lambda: self.run(f"cluster status {login}").returncode == 0)
 
     def create(self, topic, options=""):
@@ -311,7 +320,7 @@ def write_export(writer):
 
 def write_due_record(writer):
     """The record is due after the node has ended, so the next version must publish it, once."""
-    writer.create("due")
+    writer.create("due", "--partitions 1")
     writer.ok("schedule create due once --delay 15s")
     writer.stays(text_step("consume due", "once\n"))
 
@@ -325,10 +334,64 @@ def write_large_append(writer):
         assert "quipu_wal_referenced_bytes_total 0" not in response.read().decode().splitlines()
 
 
+def write_settings(writer):
+    """A snapshot of the metadata has all earlier changes, and only the log has the last one."""
+    for number in itertools.count(1):
+        if (writer.node.data / "metadata-image").exists():
+            break
+        assert number < 2000, "the node writes no snapshot of the metadata"
+        writer.ok(f"cluster config --set quipu.healing.delay.ms={900_000 + number}")
+    writer.ok("cluster config --set num.partitions=2")
+    writer.checks["writes"].append(text_step("topic create defaults"))
+    defaults = {"partitions": 2, "config": {"max.message.bytes": "900000"}}
+    writer.checks["written"].append(json_step("topic describe defaults --json", defaults))
+
+
+def write_tiered_topic(writer):
+    settings = ["remote.storage.enable=true", "local.retention.bytes=1", "segment.bytes=4096"]
+    writer.create("tiered", " ".join(f"--config {it}" for it in settings))
+    values = [f"evicted {number:04}" * 20 for number in range(100)]
+    writer.ok("produce tiered --batch-bytes 1KiB", lines(values))
+    writer.ok("remote save")
+    topic = json.loads(writer.ok("topic describe tiered --json"))["id"]
+    [partition] = writer.directory.glob(f"data*/topics/{topic}/0")
+    until("the eviction", lambda: not any(partition.glob(f"{0:020}-*.log")))
+    writer.holds("tiered", values)
+    # The stored points may have expired. A new one names the same objects.
+    restore = ["remote save", "topic restore tiered --as copy"]
+    writer.checks["writes"] += map(text_step, restore)
+    writer.checks["written"].append(text_step("consume copy", lines([*values, "record"])))
+
+
+def write_bucket(writer):
+    """A node with two data directories, a directory for its write-ahead logs, and a bucket."""
+    (writer.directory / "bucket").mkdir()
+    (writer.directory / "bucket.key").write_text("this key protects only the data of a test\n")
+    writer.checks["options"] = ["--data-dir", "data-b", "--wal-dir", "wal", *BUCKET_KEY]
+    write_users(writer)
+    writer.start()
+    writer.ok(f"cluster config --set quipu.bucket.url={BUCKET}")
+    until("the bucket", lambda: writer.run("remote save").returncode == 0)
+    for part in (write_tiered_topic, write_groups, write_redis, write_amqp):
+        part(writer)
+    writer.stays(text_step("remote verify --all-bytes"))
+    writer.ok("remote save")
+    restore = text_step(f"cluster restore --from {BUCKET} --take-over --yes")
+    copied = {name: list(steps) for name, steps in writer.checks.items()}
+    writer.checks["restored"] = copied | {"options": BUCKET_KEY, "setup": [restore]}
+
+    # A restore does not keep the sequences of producers.
+    write_producer(writer, "logged")
+    for name in ("data", "data-b"):
+        assert len(list(writer.directory.glob(f"{name}/topics/*/*"))) > 1, f"{name} is unused"
+
+
 def write(writer):
     if "user" in writer.commands:
         write_users(writer)
     writer.start()
+    if "amqp" in writer.commands:
+        writer.ok("cluster config --set message.max.bytes=900000")
     values = write_segments(writer)
     write_producer(writer, "checkpointed")
     # A log uses references only after a checkpoint.
@@ -344,6 +407,11 @@ def write(writer):
         ("queue", write_queues),
         ("txn", write_transactions),
         ("export", write_export),
+        # These four came with the same release.
+        ("amqp", write_redis),
+        ("amqp", write_amqp),
+        ("amqp", write_unacknowledged),
+        ("amqp", write_settings),
         ("schedule", write_due_record),
     ]:
         if command in writer.commands:
@@ -352,18 +420,22 @@ def write(writer):
 
 
 def main(release, binary):
-    for ending, end in [("stopped", Node.stop), ("killed", Node.kill)]:
+    kinds = [(release, write)]
+    if "remote" in run(binary, "", ["--help"]).stdout.split():
+        kinds.append((f"{release}-bucket", write_bucket))
+    endings = [("stopped", Node.stop), ("killed", Node.kill)]
+    for (kind, fill), (ending, end) in itertools.product(kinds, endings):
         with tempfile.TemporaryDirectory() as name:
             directory = Path(name)
             writer = Writer(Path(binary).resolve(), directory)
             try:
-                write(writer)
+                fill(writer)
                 end(writer.node)
             finally:
                 writer.node.kill()
             writer.node.log.unlink()
             (directory / "checks.json").write_text(json.dumps(writer.checks))
-            archive = Path(__file__).parent / "data" / f"{release}-{ending}.tar.gz"
+            archive = Path(__file__).parent / "data" / f"{kind}-{ending}.tar.gz"
             # Most bytes are the zeros of reserved space.
             options = ["--sparse", "--hole-detection=raw", "--sort=name", "--numeric-owner"]
             subprocess.run(["tar", *options, "-czf", archive, "-C", directory, "."], check=True)

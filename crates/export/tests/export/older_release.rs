@@ -29,9 +29,11 @@ fn continues_exactly_once(archive: &str) {
 #[test]
 fn an_export_continues_after_an_upgrade() {
     continues_exactly_once("bbb5521-stopped");
+    continues_exactly_once("f3b5dd26-stopped");
 }
 
 #[test]
 fn an_export_continues_after_a_crash_and_an_upgrade() {
     continues_exactly_once("bbb5521-killed");
+    continues_exactly_once("f3b5dd26-killed");
 }

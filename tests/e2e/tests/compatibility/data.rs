@@ -17,7 +17,7 @@ use base64::{Engine, prelude::BASE64_STANDARD};
 use quipu_tests::{
     Broker, Launch,
     compatibility::{archives, unpack},
-    quipu, run, scratch,
+    free_address, quipu, run, scratch,
 };
 use serde::Deserialize;
 use serde_json::Value;
@@ -29,6 +29,12 @@ const POLL_INTERVAL: Duration = Duration::from_millis(100);
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
 struct Checks {
+    /// Further options of the node.
+    #[serde(default)]
+    options: Vec<String>,
+    /// Runs once, before all other steps.
+    #[serde(default)]
+    setup: Vec<Step>,
     /// Reads all stored data.
     stored: Vec<Step>,
     writes: Vec<Step>,
@@ -36,6 +42,8 @@ struct Checks {
     written: Vec<Step>,
     /// Reads the data that only a secure node serves.
     secure: Vec<Step>,
+    /// The checks for an empty node that has only the bucket of the archive.
+    restored: Option<Box<Checks>>,
 }
 
 #[derive(Debug, Deserialize)]
@@ -61,18 +69,47 @@ enum Step {
     Attempt { arguments: Vec<String> },
     /// A request and its exact response, in Base64.
     Kafka { request: String, response: String },
+    /// A command and the start of its response, in RESP.
+    Redis { request: String, response: String },
+    /// The calls of one connection.
+    Amqp { calls: Vec<AmqpCall> },
 }
 
-/// A broker, and the directory to which the paths in steps are relative.
+/// A request, and the parts that each frame of its reply must contain, in Base64.
+#[derive(Debug, Deserialize)]
+#[serde(deny_unknown_fields)]
+struct AmqpCall {
+    request: String,
+    frames: Vec<Vec<String>>,
+}
+
+/// A broker, and the directory to which the paths in steps and options are relative.
 struct Target<'a> {
     broker: Broker,
+    amqp: String,
+    redis: String,
     directory: &'a Path,
 }
 
 impl<'a> Target<'a> {
-    fn start(directory: &'a Path, configure: impl FnOnce(Launch) -> Launch) -> Result<Self> {
-        let broker = configure(Launch::dev(&directory.join("data"))).start()?;
-        Ok(Self { broker, directory })
+    fn start(
+        directory: &'a Path,
+        options: &[String],
+        configure: impl FnOnce(Launch) -> Launch,
+    ) -> Result<Self> {
+        let (amqp, redis) = (free_address()?.to_string(), free_address()?.to_string());
+        let quoted = directory.display().to_string().replace('\'', r"'\''");
+        let launch = Launch::dev(&directory.join("data"))
+            .prelude(&format!("cd '{quoted}' || exit"))
+            .argument(&format!("--amqp-listen={amqp}"))
+            .argument(&format!("--redis-listen={redis}"));
+        let launch = options.iter().fold(launch, |all, it| all.argument(it));
+        Ok(Self {
+            broker: configure(launch).start()?,
+            amqp,
+            redis,
+            directory,
+        })
     }
 
     fn quipu(&self, arguments: &[String], input: &str) -> Result<String> {
@@ -86,14 +123,43 @@ impl<'a> Target<'a> {
     }
 
     fn kafka(&self, request: &[u8]) -> Result<Vec<u8>> {
-        let mut stream = TcpStream::connect(self.broker.kafka())?;
-        stream.set_read_timeout(Some(PATIENCE))?;
+        let mut stream = connect(self.broker.kafka())?;
         stream.write_all(request)?;
         let mut length = [0; 4];
         stream.read_exact(&mut length)?;
         let mut response = vec![0; u32::from_be_bytes(length) as usize];
         stream.read_exact(&mut response)?;
         Ok(response)
+    }
+
+    fn redis(&self, request: &str) -> Result<String> {
+        let mut stream = connect(&self.redis)?;
+        stream.write_all(format!("{request}*1\r\n$4\r\nQUIT\r\n").as_bytes())?;
+        let mut response = String::new();
+        stream.read_to_string(&mut response)?;
+        Ok(response)
+    }
+
+    fn amqp(&self, calls: &[AmqpCall]) -> Result<()> {
+        let mut stream = connect(&self.amqp)?;
+        for call in calls {
+            let request = BASE64_STANDARD.decode(&call.request)?;
+            stream.write_all(&request)?;
+            for parts in &call.frames {
+                let frame = read_amqp_frame(&mut stream)?;
+                for part in parts {
+                    let part = BASE64_STANDARD.decode(part)?;
+                    ensure!(
+                        frame.windows(part.len()).any(|it| it == part),
+                        "the reply to {} lacks {}: {}",
+                        request.escape_ascii(),
+                        part.escape_ascii(),
+                        frame.escape_ascii()
+                    );
+                }
+            }
+        }
+        Ok(())
     }
 
     fn perform(&self, step: &Step) -> Result<()> {
@@ -126,6 +192,11 @@ impl<'a> Target<'a> {
                 let received = BASE64_STANDARD.encode(received);
                 ensure!(received == *response, "the response is {received}");
             }
+            Step::Redis { request, response } => {
+                let received = self.redis(request)?;
+                ensure!(received.starts_with(response), "the reply is {received:?}");
+            }
+            Step::Amqp { calls } => self.amqp(calls)?,
         }
         Ok(())
     }
@@ -152,6 +223,22 @@ impl<'a> Target<'a> {
     }
 }
 
+fn connect(address: &str) -> Result<TcpStream> {
+    let stream = TcpStream::connect(address)?;
+    stream.set_read_timeout(Some(PATIENCE))?;
+    Ok(stream)
+}
+
+fn read_amqp_frame(stream: &mut TcpStream) -> Result<Vec<u8>> {
+    let mut head = [0; 7];
+    stream.read_exact(&mut head)?;
+    let [_, _, _, length @ ..] = head;
+    // One byte ends the frame.
+    let mut rest = vec![0; u32::from_be_bytes(length) as usize + 1];
+    stream.read_exact(&mut rest)?;
+    Ok([head.as_slice(), &rest].concat())
+}
+
 fn describe(step: &Step) -> String {
     format!("{:.4000}", format!("{step:?}"))
 }
@@ -176,30 +263,51 @@ fn opens_whole(archive: &str) -> Result<()> {
     let dir = dir.path();
     unpack(archive, dir)?;
     let checks: Checks = serde_json::from_slice(&fs::read(dir.join("checks.json"))?)?;
+    passes(dir, &checks)?;
+    let Some(restored) = &checks.restored else {
+        return Ok(());
+    };
 
-    let target = Target::start(dir, |launch| launch)?;
+    // The first node has changed its bucket, so the restore needs another copy.
+    let copy = scratch()?;
+    unpack(archive, copy.path())?;
+    for data in data_directories(&checks) {
+        fs::remove_dir_all(copy.path().join(data))?;
+    }
+    passes(copy.path(), restored).context("in a restored cluster")
+}
+
+fn data_directories(checks: &Checks) -> impl Iterator<Item = &str> {
+    let further = checks.options.windows(2).filter(|it| it[0] == "--data-dir");
+    further.map(|it| it[1].as_str()).chain(["data"])
+}
+
+fn passes(dir: &Path, checks: &Checks) -> Result<()> {
+    let target = Target::start(dir, &checks.options, |launch| launch)?;
+    target.write(&checks.setup)?;
     target.read(&checks.stored).context("after the upgrade")?;
     target.write(&checks.writes)?;
     target.read(&checks.written).context("after the writes")?;
     target.broker.kill()?;
 
-    let target = Target::start(dir, |launch| launch)?;
+    let target = Target::start(dir, &checks.options, |launch| launch)?;
     target.read(&checks.written).context("after a crash")?;
     ensure!(target.broker.terminate()?.success(), "the stop failed");
-    verify_files(dir)?;
+    for data in data_directories(checks) {
+        verify_files(&dir.join(data))?;
+    }
 
     // The node creates new certificates. Stored ones would expire.
     let ca = dir.join("data/certs/ca.crt");
-    let target = Target::start(dir, |launch| launch.argument("--secure").trust(&ca))?;
+    let target = Target::start(dir, &checks.options, |launch| {
+        launch.argument("--secure").trust(&ca)
+    })?;
     target.read(&checks.secure).context("on a secure node")
 }
 
 fn verify_files(directory: &Path) -> Result<()> {
     let mut verify = Command::new(quipu());
-    let output = run(
-        verify.args(["log", "verify"]).arg(directory.join("data")),
-        b"",
-    )?;
+    let output = run(verify.args(["log", "verify"]).arg(directory), b"")?;
     ensure!(output.status.success(), "{output:?}");
     Ok(())
 }
@@ -211,7 +319,7 @@ fn the_data_of_each_release_opens_whole_and_accepts_writes() -> Result<()> {
         let file = entry?.file_name().display().to_string();
         names.extend(file.strip_suffix(".tar.gz").map(str::to_owned));
     }
-    ensure!(names.len() >= 4, "archives are missing: {names:?}");
+    ensure!(names.len() >= 8, "archives are missing: {names:?}");
     thread::scope(|scope| {
         let open = |name: &String| opens_whole(name).with_context(|| name.clone());
         let threads = names.iter().map(|name| scope.spawn(move || open(name)));
