@@ -8,6 +8,7 @@ mod directories;
 mod format;
 mod housekeeper;
 mod lifecycle;
+mod notes;
 mod open;
 mod peers;
 mod revisions;
