@@ -182,12 +182,15 @@ impl Partition {
         request: SnapshotRequest,
     ) -> BoxFuture<'_, Result<SnapshotResponse, AppendError>> {
         Box::pin(async move {
-            let (vote, snapshot) = request.into_raft().map_err(|error| self.invalid(error))?;
+            let (vote, mut snapshot) = request.into_raft().map_err(|error| self.invalid(error))?;
             self.inner().quiescence.on_leader_message();
             if let Some(log) = &snapshot.snapshot.log {
                 let leader = NodeId::new(vote.leader_id().voted_for);
                 self.copy_from(leader, log).await?;
             }
+            // Lost voters would make the supervisor restart Raft in the middle of the installation.
+            let members = snapshot.meta.last_membership;
+            snapshot.meta.last_membership = self.inner().replica.force_stored(members);
             let answer = self.raft()?.install_full_snapshot(vote, snapshot).await;
             answer.map(SnapshotResponse::from_raft).map_err(failed)
         })
