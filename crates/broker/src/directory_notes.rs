@@ -2,8 +2,7 @@
 
 use std::{
     collections::BTreeSet,
-    fs,
-    io::{self, Write},
+    io,
     path::{Path, PathBuf},
     sync::Arc,
 };
@@ -11,6 +10,7 @@ use std::{
 use quipu_metadata::NodeAddress;
 use quipu_model::NodeId;
 use quipu_replication::ForcedVoters;
+use quipu_storage::Store;
 
 /// Two lines: `lost` with node ids, and `survivors` with entries `ID@HOST:PORT`.
 const LOST_NODES: &str = "lost-nodes";
@@ -52,9 +52,10 @@ impl DirectoryNotes {
         }
     }
 
-    pub(crate) fn read(dir: &Path) -> Result<Self, NoteError> {
-        let [lost, mut survivors] = read(dir, LOST_NODES, ["lost", "survivors"])?;
-        let [id, replaces] = read(dir, NODE_ID, ["id", "replaces"])?;
+    /// `dir` is the path of the store, for errors.
+    pub(crate) fn read(store: &Store, dir: &Path) -> Result<Self, NoteError> {
+        let [lost, mut survivors] = read(store, dir, LOST_NODES, ["lost", "survivors"])?;
+        let [id, replaces] = read(store, dir, NODE_ID, ["id", "replaces"])?;
         let ids = |nodes: &[NodeAddress]| nodes.iter().map(|it| it.id).collect();
         let forced = ForcedVoters {
             lost: ids(&lost),
@@ -70,6 +71,7 @@ impl DirectoryNotes {
     }
 
     pub(crate) fn write_recovery(
+        store: &Store,
         dir: &Path,
         lost: &BTreeSet<NodeId>,
         survivors: &[NodeAddress],
@@ -80,6 +82,7 @@ impl DirectoryNotes {
             .map(|it| format!("{}@{}", it.id, it.address))
             .collect();
         write(
+            store,
             dir,
             LOST_NODES,
             &format!(
@@ -91,21 +94,32 @@ impl DirectoryNotes {
     }
 
     pub(crate) fn write_node_id(
+        store: &Store,
         dir: &Path,
         id: NodeId,
         replaces: Option<NodeId>,
     ) -> Result<(), NoteError> {
         let replaces = replaces.map(|it| it.to_string()).unwrap_or_default();
-        write(dir, NODE_ID, &format!("id {id}\nreplaces {replaces}\n"))
+        write(
+            store,
+            dir,
+            NODE_ID,
+            &format!("id {id}\nreplaces {replaces}\n"),
+        )
     }
 }
 
 /// Returns the nodes of two lines. A missing file has none.
-fn read(dir: &Path, name: &str, labels: [&str; 2]) -> Result<[Vec<NodeAddress>; 2], NoteError> {
+fn read(
+    store: &Store,
+    dir: &Path,
+    name: &str,
+    labels: [&str; 2],
+) -> Result<[Vec<NodeAddress>; 2], NoteError> {
     let path = dir.join(name);
-    let text = match fs::read_to_string(&path) {
-        Ok(text) => text,
-        Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(Default::default()),
+    let text = match store.read_note(name) {
+        Ok(Some(text)) => text,
+        Ok(None) => return Ok(Default::default()),
         Err(error) => return Err(NoteError { path, error }),
     };
     let node = |word: &str| {
@@ -130,18 +144,9 @@ fn read(dir: &Path, name: &str, labels: [&str; 2]) -> Result<[Vec<NodeAddress>; 
     }
 }
 
-#[expect(
-    clippy::disallowed_methods,
-    reason = "the files are used only before a node starts"
-)]
-fn write(dir: &Path, name: &str, text: &str) -> Result<(), NoteError> {
-    let (path, temporary) = (dir.join(name), dir.join(format!("{name}.tmp")));
-    let store = || {
-        let mut file = fs::File::create(&temporary)?;
-        file.write_all(text.as_bytes())?;
-        file.sync_all()?;
-        fs::rename(&temporary, &path)?;
-        fs::File::open(dir)?.sync_all()
-    };
-    store().map_err(|error| NoteError { path, error })
+fn write(store: &Store, dir: &Path, name: &str, text: &str) -> Result<(), NoteError> {
+    let path = dir.join(name);
+    store
+        .write_note(name, text)
+        .map_err(|error| NoteError { path, error })
 }

@@ -39,6 +39,7 @@ pub use quipu_transport::{
     ClusterClock, ListenerProtocol,
     tls::{TlsConfig, TlsMode},
 };
-pub use recovery::{Recovery, RecoveryError};
+pub use recovery::{Loss, Recovery, RecoveryError};
+pub use rejoin::resolve_identity;
 pub use retention::policy as retention_policy;
 pub use startup::StartError;

@@ -25,6 +25,7 @@ use crate::{
     config::{BrokerConfig, Enforcement, Membership, reachable_address},
     directories::open_stores,
     failure::NodeFailure,
+    health::not_ready_reason,
     http,
     rejoin::resolve_identity,
     sampler,
@@ -299,6 +300,13 @@ impl Broker {
             tracing::info!("the broker is down");
             closed.unwrap_or(Ok(()))
         })
+    }
+}
+
+impl Parts {
+    /// Returns the reason with which `/readyz` fails, or `None` if the node is ready.
+    pub fn not_ready_reason(&self) -> Option<String> {
+        not_ready_reason(&self.services.health)
     }
 }
 

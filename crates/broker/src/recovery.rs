@@ -3,12 +3,18 @@
 //! It only stores the ids of the lost nodes. At its next start, the node elects a controller with
 //! the other survivors. That controller removes the lost nodes and recovers their partitions.
 
-use std::{collections::BTreeSet, net::SocketAddr, path::PathBuf, sync::Arc, time::Duration};
+use std::{
+    collections::BTreeSet,
+    net::SocketAddr,
+    path::{Path, PathBuf},
+    sync::Arc,
+    time::Duration,
+};
 
 use futures::future::BoxFuture;
 use quipu_metadata::{METADATA_KEY, MetadataImage, NodeAddress, lost_partitions, read_image};
 use quipu_model::NodeId;
-use quipu_replication::{ForcedVoters, stored_voters};
+use quipu_replication::{ForcedVoters, stored_voter_sets};
 use quipu_storage::{Stores, io::SystemClock};
 use tokio::{net::TcpStream, time::timeout};
 
@@ -32,18 +38,29 @@ pub enum RecoveryError {
     Refused(String),
 }
 
+/// What an operator knows about the nodes.
+#[derive(Clone, Debug)]
+pub struct Loss {
+    /// The nodes whose data is gone.
+    pub lost: BTreeSet<NodeId>,
+    /// All other nodes. If it is empty, they follow from the log in the data directory. That is
+    /// enough only if the logs of all survivors know the same members.
+    pub survivors: Vec<NodeAddress>,
+}
+
 /// The plan of a recovery. It keeps the node from starting until it is dropped.
 #[derive(Debug)]
 pub struct Recovery {
-    /// The owner of the data directory.
-    pub node: NodeId,
+    /// The owner of the data directory, unless its log ends before its registration.
+    pub node: Option<NodeId>,
     /// The partitions without a majority. Their ends are those of this node's replicas.
     pub partitions: Vec<LostReplicas>,
     /// The nodes that continue the cluster. Each of them needs the recovery.
     pub survivors: Vec<NodeAddress>,
     lost: BTreeSet<NodeId>,
     data_dir: PathBuf,
-    _stores: Stores,
+    lost_addresses: Vec<NodeAddress>,
+    stores: Stores,
 }
 
 impl Recovery {
@@ -53,7 +70,7 @@ impl Recovery {
     /// Returns an error if the node or one of the lost nodes runs, or if a quorum remains.
     pub fn plan(
         mut data_dirs: Vec<PathBuf>,
-        lost: BTreeSet<NodeId>,
+        loss: Loss,
     ) -> BoxFuture<'static, Result<Self, RecoveryError>> {
         Box::pin(async move {
             if let Some(dir) = data_dirs.iter().find(|dir| !is_data_dir(dir)) {
@@ -72,37 +89,54 @@ impl Recovery {
                 ..BrokerConfig::new(NodeId::new(0), data_dir.clone(), unused, unused)
             };
             let (stores, _) = open_stores(&config, Arc::new(SystemClock::default())).await?;
-            let (node, image, voters) = read_membership(&stores)?;
-            let earlier = DirectoryNotes::read(&data_dir)?.forced_voters;
-            let forced = choose_voters(node, &image, &voters, &lost, earlier.as_deref())?;
-            check_gone(&image, &lost).await?;
-            let partitions = lost_partitions(&image, &Default::default(), &forced.lost)
-                .into_iter()
-                .map(|it| LostReplicas {
-                    end_offset: stores
-                        .partition(it.key)
-                        .map(|log| log.state().end_offset)
-                        .unwrap_or_default(),
-                    topic: it.topic,
-                    partition: it.key.partition,
-                    survivors: it.survivors,
-                });
-            let survivors = forced.survivors.iter().map(|id| NodeAddress {
-                id: *id,
-                address: image
-                    .nodes
-                    .get(id)
-                    .map(|it| it.address.clone())
+            let recovery = Self::plan_opened(stores, data_dir, &loss)?;
+            check_gone(&recovery.lost_addresses).await?;
+            Ok(recovery)
+        })
+    }
+
+    /// Like [`Self::plan`], for open stores. The caller must know that no lost node runs.
+    ///
+    /// # Errors
+    /// Returns an error if the loss contradicts the stored metadata, or if a quorum remains.
+    pub fn plan_opened(
+        stores: Stores,
+        data_dir: PathBuf,
+        loss: &Loss,
+    ) -> Result<Self, RecoveryError> {
+        let known = Known::read(&stores, &data_dir)?;
+        let forced = known.choose_voters(loss)?;
+        let partitions = lost_partitions(&known.image, &Default::default(), &forced.lost)
+            .into_iter()
+            .map(|it| LostReplicas {
+                end_offset: stores
+                    .partition(it.key)
+                    .map(|log| log.state().end_offset)
                     .unwrap_or_default(),
+                topic: it.topic,
+                partition: it.key.partition,
+                survivors: it.survivors,
             });
-            Ok(Self {
-                node,
-                partitions: partitions.collect(),
-                survivors: survivors.collect(),
-                lost: forced.lost,
-                data_dir,
-                _stores: stores,
-            })
+        let with_address = |id: &NodeId| {
+            let named = loss
+                .survivors
+                .iter()
+                .find(|it| it.id == *id)
+                .map(|it| &it.address);
+            let address = named.or(known.image.nodes.get(id).map(|it| &it.address));
+            NodeAddress {
+                id: *id,
+                address: address.cloned().unwrap_or_default(),
+            }
+        };
+        Ok(Self {
+            node: known.node,
+            partitions: partitions.collect(),
+            survivors: forced.survivors.iter().map(with_address).collect(),
+            lost_addresses: loss.lost.iter().map(with_address).collect(),
+            lost: forced.lost,
+            data_dir,
+            stores,
         })
     }
 
@@ -112,6 +146,7 @@ impl Recovery {
     /// Returns an error if the data directory cannot be written.
     pub fn apply(self) -> Result<(), RecoveryError> {
         Ok(DirectoryNotes::write_recovery(
+            self.stores.first(),
             &self.data_dir,
             &self.lost,
             &self.survivors,
@@ -123,85 +158,195 @@ fn refuse<T>(message: String) -> Result<T, RecoveryError> {
     Err(RecoveryError::Refused(message))
 }
 
-/// Returns the owner of the stores, its metadata, and the voters of the metadata.
-fn read_membership(
-    stores: &Stores,
-) -> Result<(NodeId, MetadataImage, BTreeSet<NodeId>), RecoveryError> {
-    let not_joined = || {
-        refuse(
-            "the data directory has not joined a cluster: give the --data-dir of a surviving node"
-                .to_owned(),
-        )
-    };
-    let Some(log) = stores.partition(METADATA_KEY) else {
-        return not_joined();
-    };
-    let image =
-        read_image(&log).map_err(|error| StartError::MetadataUnreadable(error.to_string()))?;
-    let own = image
-        .nodes
-        .iter()
-        .find(|it| it.1.directory_id == stores.first().directory_id());
-    match own.map(|it| *it.0) {
-        Some(node) => Ok((node, image, stored_voters(&log))),
-        None => not_joined(),
-    }
+fn numbers(nodes: &BTreeSet<NodeId>) -> Vec<u64> {
+    nodes.iter().map(|it| it.get()).collect()
 }
 
-fn choose_voters(
-    node: NodeId,
-    image: &MetadataImage,
-    voters: &BTreeSet<NodeId>,
-    lost: &BTreeSet<NodeId>,
-    earlier: Option<&ForcedVoters>,
-) -> Result<ForcedVoters, RecoveryError> {
-    let members: BTreeSet<_> = image.nodes.keys().chain(voters).copied().collect();
-    if lost.contains(&node) {
-        return refuse(format!(
-            "the data directory belongs to node {node}, which --lost names: name only the nodes that are gone"
-        ));
+/// What a data directory knows about its cluster.
+struct Known {
+    node: Option<NodeId>,
+    image: MetadataImage,
+    voter_sets: Vec<BTreeSet<NodeId>>,
+    /// The last recovery.
+    earlier: Option<Arc<ForcedVoters>>,
+}
+
+impl Known {
+    fn read(stores: &Stores, data_dir: &Path) -> Result<Self, RecoveryError> {
+        let (image, voter_sets) = match stores.partition(METADATA_KEY) {
+            Some(log) => (read_image(&log), stored_voter_sets(&log)),
+            None => (Ok(MetadataImage::empty(&[])), Vec::new()),
+        };
+        let image = image.map_err(|error| StartError::MetadataUnreadable(error.to_string()))?;
+        let own = image
+            .nodes
+            .iter()
+            .find(|it| it.1.directory_id == stores.first().directory_id());
+        Ok(Self {
+            node: own.map(|it| *it.0),
+            image,
+            voter_sets,
+            earlier: DirectoryNotes::read(stores.first(), data_dir)?.forced_voters,
+        })
     }
-    if let Some(id) = lost
-        .iter()
-        .find(|it| !members.contains(it) && !image.removed_nodes.contains(it))
-    {
-        let members: Vec<_> = members.iter().map(|it| it.get()).collect();
-        return refuse(format!(
-            "the cluster has no node {id}: its nodes are {members:?}"
-        ));
+
+    fn voters(&self) -> BTreeSet<NodeId> {
+        self.voter_sets.iter().flatten().copied().collect()
     }
-    // Until its first change of the voters, a recovered cluster needs all survivors.
-    let is_unfinished = earlier.is_some_and(|it| !it.lost.is_disjoint(voters));
-    let mut lost = lost | &image.removed_nodes;
-    lost.extend(earlier.iter().flat_map(|it| &it.lost));
-    if !is_unfinished && 2 * voters.difference(&lost).count() > voters.len() {
-        let left: Vec<_> = voters.difference(&lost).map(|it| it.get()).collect();
-        return refuse(format!(
-            "the cluster metadata still has a quorum on the nodes {left:?}: add those that are gone to --lost, or start them and run the command without --data-dir"
-        ));
+
+    fn members(&self) -> BTreeSet<NodeId> {
+        self.image
+            .nodes
+            .keys()
+            .copied()
+            .chain(self.voters())
+            .collect()
     }
-    let survivors = &members - &lost;
-    if survivors.len() > ForcedVoters::MAX_SURVIVORS {
-        return refuse(format!(
-            "a recovery supports at most {} remaining nodes",
-            ForcedVoters::MAX_SURVIVORS
-        ));
+
+    fn choose_voters(&self, loss: &Loss) -> Result<ForcedVoters, RecoveryError> {
+        if let Some(node) = self.node.filter(|it| loss.lost.contains(it)) {
+            return refuse(format!(
+                "the data directory belongs to node {node}, which --lost names: name only the nodes that are gone"
+            ));
+        }
+        let mut lost = self.image.removed_nodes.clone();
+        lost.extend(self.earlier.iter().flat_map(|it| &it.lost));
+        let unknown = &(&loss.lost - &lost) - &self.members();
+        lost.extend(&loss.lost);
+        let survivors = match loss.survivors.is_empty() {
+            true => self.derive_survivors(&lost, &unknown)?,
+            false => {
+                self.check_survivors(&lost, loss.survivors.iter().map(|it| it.id).collect())?
+            }
+        };
+        if survivors.len() > ForcedVoters::MAX_SURVIVORS {
+            return refuse(format!(
+                "a recovery supports at most {} remaining nodes",
+                ForcedVoters::MAX_SURVIVORS
+            ));
+        }
+        Ok(ForcedVoters { lost, survivors })
     }
-    Ok(ForcedVoters { lost, survivors })
+
+    fn derive_survivors(
+        &self,
+        lost: &BTreeSet<NodeId>,
+        unknown: &BTreeSet<NodeId>,
+    ) -> Result<BTreeSet<NodeId>, RecoveryError> {
+        const IF_BEHIND: &str = "if another survivor knows better, add --survivors on all of them";
+        let (members, voters) = (self.members(), self.voters());
+        if self.node.is_none() {
+            return refuse(format!(
+                "the data directory has not joined a cluster: give the --data-dir of a surviving node; {IF_BEHIND}"
+            ));
+        }
+        if let Some(id) = unknown.first() {
+            let members = numbers(&members);
+            return refuse(format!(
+                "the cluster has no node {id}: its nodes are {members:?}; {IF_BEHIND}"
+            ));
+        }
+        // Until its first change of the voters, a recovered cluster needs all survivors.
+        let is_unfinished = self
+            .earlier
+            .as_ref()
+            .is_some_and(|it| !it.lost.is_disjoint(&voters));
+        let has_majority = |set: &BTreeSet<NodeId>| 2 * set.difference(lost).count() > set.len();
+        if !is_unfinished && self.voter_sets.iter().all(has_majority) {
+            let left = numbers(&(&voters - lost));
+            return refuse(format!(
+                "the cluster metadata still has a quorum on the nodes {left:?}: add those that are gone to --lost, or start them and run the command without --data-dir; {IF_BEHIND}"
+            ));
+        }
+        Ok(&members - lost)
+    }
+
+    /// The log can be behind, so it can neither refute a node nor prove a quorum.
+    fn check_survivors(
+        &self,
+        lost: &BTreeSet<NodeId>,
+        survivors: BTreeSet<NodeId>,
+    ) -> Result<BTreeSet<NodeId>, RecoveryError> {
+        if let Some(id) = survivors.intersection(lost).next() {
+            return refuse(format!(
+                "node {id} is lost or removed: name it only in --lost"
+            ));
+        }
+        if let Some(id) = (&self.members() - lost).difference(&survivors).next() {
+            return refuse(format!(
+                "the cluster also has node {id}: add it to --lost or to --survivors"
+            ));
+        }
+        Ok(survivors)
+    }
 }
 
 /// A lost node that still runs would continue the old cluster beside the recovered one.
-async fn check_gone(image: &MetadataImage, lost: &BTreeSet<NodeId>) -> Result<(), RecoveryError> {
-    for (id, node) in lost
-        .iter()
-        .filter_map(|id| Some((id, image.nodes.get(id)?)))
-    {
-        if let Ok(Ok(_)) = timeout(PROBE_TIMEOUT, TcpStream::connect(&node.address)).await {
+async fn check_gone(lost: &[NodeAddress]) -> Result<(), RecoveryError> {
+    for NodeAddress { id, address } in lost {
+        if let Ok(Ok(_)) = timeout(PROBE_TIMEOUT, TcpStream::connect(address)).await {
             return refuse(format!(
-                "a process answers at {}, the address of node {id}: if the node has its data, no recovery is needed; otherwise, stop it first",
-                node.address
+                "a process answers at {address}, the address of node {id}: if the node has its data, no recovery is needed; otherwise, stop it first"
             ));
         }
     }
     Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn ids(numbers: &[u64]) -> BTreeSet<NodeId> {
+        numbers.iter().copied().map(NodeId::new).collect()
+    }
+
+    fn choose(sets: &[&[u64]], lost: &[u64], named: &[u64]) -> Result<Vec<u64>, String> {
+        let known = Known {
+            node: sets.first().map(|_| NodeId::new(1)),
+            image: MetadataImage::empty(&[]),
+            voter_sets: sets.iter().map(|it| ids(it)).collect(),
+            earlier: None,
+        };
+        let survivors = ids(named).into_iter().map(|id| NodeAddress {
+            id,
+            address: String::new(),
+        });
+        let loss = Loss {
+            lost: ids(lost),
+            survivors: survivors.collect(),
+        };
+        let forced = known.choose_voters(&loss).map_err(|it| it.to_string())?;
+        Ok(numbers(&forced.survivors))
+    }
+
+    #[test]
+    fn changing_voters_need_a_majority_of_each_set() {
+        let sets: [&[u64]; 2] = [&[1, 2, 3], &[1, 4, 5]];
+        assert_eq!(choose(&sets, &[2, 3], &[]).unwrap(), [1, 4, 5]);
+        assert!(
+            choose(&sets, &[2, 4], &[])
+                .unwrap_err()
+                .contains("still has a quorum")
+        );
+    }
+
+    #[test]
+    fn named_survivors_complete_a_log_that_is_behind() {
+        for sets in [&[&[1, 2, 3][..]][..], &[]] {
+            assert!(
+                choose(sets, &[3, 4], &[])
+                    .unwrap_err()
+                    .contains("--survivors")
+            );
+            assert_eq!(choose(sets, &[3, 4], &[1, 2, 5]).unwrap(), [1, 2, 5]);
+        }
+    }
+
+    #[test]
+    fn each_known_node_is_either_lost_or_a_survivor() {
+        let refusal = |named| choose(&[&[1, 2, 3]], &[3], named).unwrap_err();
+        assert!(refusal(&[1]).contains("also has node 2"));
+        assert!(refusal(&[1, 2, 3]).contains("node 3 is lost"));
+    }
 }

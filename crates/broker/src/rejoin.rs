@@ -3,7 +3,7 @@
 
 use std::time::Duration;
 
-use futures::future::join_all;
+use futures::future::{BoxFuture, join_all};
 use quipu_metadata::METADATA_KEY;
 use quipu_model::NodeId;
 use quipu_node::Dialer;
@@ -23,11 +23,23 @@ const TIMEOUT: Duration = Duration::from_secs(2);
 ///
 /// If no node answers, the id stays. A cluster that knows it refuses the node, and the next start
 /// asks again.
-pub(crate) async fn resolve_identity(
+///
+/// # Errors
+/// Returns an error if a note cannot be read or written.
+pub fn resolve_identity<'a>(
+    config: &'a mut BrokerConfig,
+    stores: &'a Stores,
+    dialer: &'a dyn Dialer,
+) -> BoxFuture<'a, Result<DirectoryNotes, StartError>> {
+    Box::pin(resolve(config, stores, dialer))
+}
+
+async fn resolve(
     config: &mut BrokerConfig,
     stores: &Stores,
     dialer: &dyn Dialer,
 ) -> Result<DirectoryNotes, StartError> {
+    let store = stores.first();
     let (configured, dir) = (config.node_id, &config.data_dir);
     let seeds = match &config.membership {
         Membership::SingleNode => Vec::new(),
@@ -39,16 +51,20 @@ pub(crate) async fn resolve_identity(
     };
     let metadata = stores.partition(METADATA_KEY);
     let has_joined = metadata.is_some_and(|log| log.state().last.is_some() || log.vote().is_some());
-    if config.rejoin && !has_joined && DirectoryNotes::read(dir)?.node_id.is_none() {
+    if config.rejoin && !has_joined {
+        // Since an earlier start, the cluster can have given the noted id away or removed it.
+        let current = DirectoryNotes::read(store, dir)?
+            .node_id
+            .unwrap_or(configured);
         let answers = join_all(seeds.iter().map(|seed| ask(dialer, seed, configured))).await;
         let newest = answers.into_iter().flatten().max_by_key(|it| it.node_id);
-        if let Some(found) = newest.filter(|it| it.node_id != configured.get()) {
+        if let Some(found) = newest.filter(|it| it.node_id > current.get()) {
             let replaces = (found.replaces > 0).then(|| NodeId::new(found.replaces));
-            DirectoryNotes::write_node_id(dir, NodeId::new(found.node_id), replaces)?;
+            DirectoryNotes::write_node_id(store, dir, NodeId::new(found.node_id), replaces)?;
             tracing::warn!(%configured, node = found.node_id, "the data directory is empty, so the node rejoins under a new id");
         }
     }
-    let notes = DirectoryNotes::read(dir)?;
+    let notes = DirectoryNotes::read(store, dir)?;
     if let Some(id) = notes.node_id {
         (config.node_id, config.membership) = (id, Membership::Join(seeds));
     }

@@ -332,7 +332,7 @@ impl NodeSettings {
     }
 }
 
-fn voter(text: &str) -> Result<NodeAddress> {
+pub(crate) fn voter(text: &str) -> Result<NodeAddress> {
     let (id, at) = text
         .trim()
         .split_once('@')

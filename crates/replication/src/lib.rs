@@ -61,7 +61,8 @@ mod tests;
 pub use blocking::blocking;
 pub use error::{Acks, AppendError, Appended};
 pub use members::{
-    FollowerProgress, ForcedVoters, Leadership, Members, StableMembership, stored_voters,
+    FollowerProgress, ForcedVoters, Leadership, Members, StableMembership, stored_voter_sets,
+    stored_voters,
 };
 pub use messages::{
     AppendRequest, AppendResponse, BadMessage, CopyRequest, CopyResponse, QuiesceRequest,

@@ -75,10 +75,19 @@ pub struct ForcedVoters {
 
 /// Returns the voters according to the newest membership in a log.
 pub fn stored_voters(log: &PartitionLog) -> BTreeSet<NodeId> {
+    stored_voter_sets(log).into_iter().flatten().collect()
+}
+
+/// Like [`stored_voters`], as the sets of which a decision needs a majority each. There are several
+/// while the voters change.
+pub fn stored_voter_sets(log: &PartitionLog) -> Vec<BTreeSet<NodeId>> {
     let last = log.state().last;
     let newest = last.and_then(|last| log.newest_control(ControlKind::Membership, last.index));
     let membership = newest.or(log.recovered_applied().1);
     let membership =
         membership.and_then(|(_, bytes)| crate::type_config::decode_membership(&bytes).ok());
-    Members::from_membership(&membership.unwrap_or_default()).voters
+    let membership = membership.unwrap_or_default();
+    let sets = membership.get_joint_config().iter();
+    sets.map(|set| set.iter().copied().map(NodeId::new).collect())
+        .collect()
 }

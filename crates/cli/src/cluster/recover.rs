@@ -9,13 +9,13 @@ use std::{
 
 use anyhow::{Result, ensure};
 use clap::Args;
-use quipu_broker::Recovery;
+use quipu_broker::{Loss, NodeAddress, Recovery};
 use quipu_client::{Client, ProblemKind, operations::LostPartition};
 use quipu_model::NodeId;
 use tokio::time::{Instant, sleep};
 
 use super::POLL_INTERVAL;
-use crate::{confirm::ApproveArgs, connect::ConnectArgs, table};
+use crate::{confirm::ApproveArgs, connect::ConnectArgs, settings::voter, table};
 
 /// The time in which a further partition must get a leader.
 const PROGRESS_TIMEOUT: Duration = Duration::from_secs(30);
@@ -34,6 +34,11 @@ pub(super) struct RecoverArgs {
     /// Repeat the option as for `quipu server`. Without it, the running cluster recovers
     #[arg(long, value_name = "DIR")]
     data_dir: Vec<PathBuf>,
+    /// All remaining nodes. Give them if the plans of the survivors list different nodes, or if
+    /// only some survivors refuse the recovery
+    #[arg(long, value_name = "ID@HOST:PORT,…", value_delimiter = ',', value_parser = voter)]
+    #[arg(requires = "data_dir")]
+    survivors: Vec<NodeAddress>,
     #[command(flatten)]
     approve: ApproveArgs,
     #[command(flatten)]
@@ -91,19 +96,25 @@ async fn wait_for_leaders(client: &Client, partitions: &[LostPartition]) -> Resu
 
 async fn recover_directory(args: RecoverArgs) -> Result<()> {
     let lost = args.lost.iter().copied().map(NodeId::new).collect();
-    let recovery = Recovery::plan(args.data_dir, lost).await?;
+    let survivors = args.survivors;
+    let recovery = Recovery::plan(args.data_dir, Loss { lost, survivors }).await?;
     let partitions = recovery.partitions.iter().map(|it| LostPartition {
         topic: it.topic.to_string(),
         partition: it.partition.get(),
         survivors: it.survivors.iter().map(|node| node.get()).collect(),
         end_offset: it.end_offset.get(),
     });
-    let node = recovery.node.get();
+    // No node has the id 0, so the plan then refers to the other survivors.
+    let node = recovery.node.map_or(0, NodeId::get);
     print_plan(&partitions.collect::<Vec<_>>(), Some(node))?;
     let survivors: Vec<_> = recovery.survivors.iter().map(|it| it.id.get()).collect();
     writeln!(
         stdout(),
         "The last changes of topics, users and ACLs can be lost too. The cluster continues with the nodes {survivors:?}."
+    )?;
+    writeln!(
+        stdout(),
+        "If another node survives, or its plan lists other nodes, add --survivors on all of them."
     )?;
     if args.approve.dry_run {
         return Ok(());
@@ -116,7 +127,7 @@ async fn recover_directory(args: RecoverArgs) -> Result<()> {
     };
     Ok(writeln!(
         stdout(),
-        "node {node} is ready for the recovery: {next}"
+        "the node is ready for the recovery: {next}"
     )?)
 }
 
