@@ -29,7 +29,7 @@ use crate::{
 };
 
 /// The maximum number of messages of a stream that are in transit at the same time.
-const MAX_IN_FLIGHT: usize = 32;
+pub(crate) const MAX_IN_FLIGHT: usize = 32;
 /// The number of vote requests per thousand that are delivered twice.
 const DUPLICATE_PER_MILLE: u64 = 100;
 /// The maximum delay of the duplicate in milliseconds.
@@ -277,7 +277,7 @@ pub(crate) fn receive(
 }
 
 /// Ends the requests of a call when it is dropped.
-struct RequestsOwner {
+pub(crate) struct RequestsOwner {
     requests: Arc<Mutex<Option<BoxStream<'static, AppendRequest>>>>,
     borrower: AbortHandle,
 }
@@ -291,7 +291,7 @@ impl Drop for RequestsOwner {
 
 /// Lets a task of the follower read the leader's requests. That task can outlive the call, but the
 /// requests must not: see [`Transport::append`].
-fn lend(
+pub(crate) fn lend(
     requests: BoxStream<'static, AppendRequest>,
 ) -> (impl Stream<Item = AppendRequest>, RequestsOwner) {
     let requests = Arc::new(Mutex::new(Some(requests)));
@@ -305,7 +305,7 @@ fn lend(
 }
 
 /// Ends the stream with an error if a request has no response in time.
-fn end_when_silent(
+pub(crate) fn end_when_silent(
     answers: AppendResponseStream,
     open: Arc<AtomicU64>,
     within: Duration,

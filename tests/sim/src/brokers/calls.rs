@@ -1,27 +1,41 @@
 //! Carries the gRPC calls between nodes over the simulated network.
 
-use std::{convert::Infallible, future::ready, time::Duration};
+use std::{convert::Infallible, fmt::Debug, future::ready, sync::Arc, time::Duration};
 
 use bytes::Bytes;
 use futures::future::BoxFuture;
 use http::{HeaderMap, Request, Response, request::Parts};
 use http_body_util::{BodyExt, Full};
 use quipu_broker::assembly::{Dialer, PeerChannel};
+use quipu_model::NodeId;
 use tokio::time::{Instant, timeout, timeout_at};
 use tonic::{Status, body::Body, service::Routes};
 use tower::ServiceExt;
 
 use super::{mutants, node::node_at};
-use crate::{cluster::Cluster, network::Link};
+use crate::{cluster::Cluster, mutants::Mutant, network::Link};
 
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
 /// The time after which the pings of a real connection would show that a message was lost.
 const LOSS_TIMEOUT: Duration = Duration::from_secs(5);
 
+/// The brokers that calls can reach.
+pub(crate) trait Servers: Debug + Send + Sync {
+    /// Returns the services at a place of the network.
+    fn routes(&self, at: NodeId) -> Option<Routes>;
+}
+
+impl Servers for Cluster {
+    fn routes(&self, at: NodeId) -> Option<Routes> {
+        Some(self.broker(at)?.routes.clone())
+    }
+}
+
 #[derive(Debug)]
-pub(super) struct SimDialer {
-    pub(super) cluster: Cluster,
-    pub(super) own: Link,
+pub(crate) struct SimDialer {
+    pub(crate) servers: Arc<dyn Servers>,
+    pub(crate) mutant: Option<Mutant>,
+    pub(crate) own: Link,
 }
 
 impl Dialer for SimDialer {
@@ -46,7 +60,8 @@ impl Dialer for SimDialer {
                 .map_err(|_| "the connection timed out")?;
             let boot = link.network.boot(to).ok_or("the connection was refused")?;
             let connection = Connection {
-                cluster: self.cluster.clone(),
+                servers: Arc::clone(&self.servers),
+                mutant: self.mutant,
                 link,
                 boot,
             };
@@ -59,7 +74,8 @@ impl Dialer for SimDialer {
 /// A connection to one boot of a node.
 #[derive(Clone)]
 struct Connection {
-    cluster: Cluster,
+    servers: Arc<dyn Servers>,
+    mutant: Option<Mutant>,
     link: Link,
     boot: u64,
 }
@@ -76,7 +92,7 @@ impl Connection {
             head,
         };
         // The server goes on if the caller gives up, as it does if a connection breaks unnoticed.
-        let serving = tokio::spawn(mutants::serve(self.cluster.mutant, server, message));
+        let serving = tokio::spawn(mutants::serve(self.mutant, server, message));
         let message = serving.await.map_err(|_| broken())??;
         timeout(LOSS_TIMEOUT, self.link.transmit_response())
             .await
@@ -93,8 +109,10 @@ impl Connection {
     fn routes(&self) -> Result<Routes, Status> {
         let link = &self.link;
         let is_open = link.is_sender_up() && link.network.boot(link.to) == Some(self.boot);
-        let broker = self.cluster.broker(link.to).filter(|_| is_open);
-        Ok(broker.ok_or_else(broken)?.routes.clone())
+        self.servers
+            .routes(link.to)
+            .filter(|_| is_open)
+            .ok_or_else(broken)
     }
 }
 

@@ -22,7 +22,7 @@
 //! [`bucket`] lists the checks that a bucket adds.
 
 pub(crate) mod bucket;
-mod calls;
+pub(crate) mod calls;
 mod client;
 mod healing;
 mod links;

@@ -9,7 +9,7 @@ use std::{
 use prometheus_client::registry::Registry;
 use quipu_broker::{
     BrokerConfig, ClusterClock, Membership, NodeAddress, NodeFailure, StartError,
-    assembly::{Environment, Parts},
+    assembly::{Environment, Parts, Startup},
 };
 use quipu_model::NodeId;
 use quipu_replication::Replicator;
@@ -18,7 +18,11 @@ use tokio::task::JoinHandle;
 use tonic::service::Routes;
 
 use super::{bucket::Access, calls::SimDialer, links::SimLinks};
-use crate::{cluster::Cluster, network::Link, trace::note};
+use crate::{
+    cluster::Cluster,
+    network::Link,
+    trace::{Trace, note},
+};
 
 const INITIAL_VOTERS: u64 = 3;
 /// The cache then holds only a part of the objects.
@@ -28,16 +32,16 @@ const BUCKET_MEMORY_BYTES: usize = 8 << 20;
 #[derive(Debug)]
 pub(crate) struct Broker {
     pub(crate) parts: Parts,
-    pub(super) routes: Routes,
+    pub(crate) routes: Routes,
     startup: JoinHandle<()>,
     start_error: tokio::sync::watch::Receiver<Option<String>>,
 }
 
-pub(super) fn address_of(node: NodeId) -> String {
+pub(crate) fn address_of(node: NodeId) -> String {
     format!("{node}:9093")
 }
 
-pub(super) fn node_at(address: &str) -> Option<NodeId> {
+pub(crate) fn node_at(address: &str) -> Option<NodeId> {
     Some(NodeId::new(address.split_once(':')?.0.parse().ok()?))
 }
 
@@ -69,7 +73,8 @@ impl Broker {
     ) -> Result<Arc<Self>, StartError> {
         let (node, links) = (own.from, Arc::<SimLinks>::default());
         let dialer = SimDialer {
-            cluster: cluster.clone(),
+            servers: Arc::new(cluster.clone()),
+            mutant: cluster.mutant,
             own: own.clone(),
         };
         let environment = Environment {
@@ -94,20 +99,25 @@ impl Broker {
         cluster.network.serve_all(node, parts.host());
         parts.connect();
         tokio::spawn(links.maintain(cluster.clone(), own, parts.host()));
+        Ok(Self::run(parts, startup, cluster.trace.clone()))
+    }
+
+    /// Runs the startup in the background.
+    pub(crate) fn run(parts: Parts, startup: Startup, trace: Trace) -> Arc<Self> {
         let (failed, start_error) = tokio::sync::watch::channel(None);
-        let trace = cluster.trace.clone();
+        let node = parts.api().node();
         let startup = tokio::spawn(async move {
             match startup.run().await {
                 Ok(()) => note!(trace, "node {node} is ready"),
                 Err(error) => drop(failed.send_replace(Some(error.to_string()))),
             }
         });
-        Ok(Arc::new(Self {
+        Arc::new(Self {
             routes: parts.peer_routes(),
             parts,
             startup,
             start_error,
-        }))
+        })
     }
 
     /// Resolves when the process of a broker would exit.
