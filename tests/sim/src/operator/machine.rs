@@ -1,0 +1,301 @@
+//! A machine: its settings, its disk, and a service manager that keeps its broker running.
+
+use std::{
+    collections::BTreeSet,
+    net::{Ipv4Addr, SocketAddr},
+    path::PathBuf,
+    sync::Arc,
+    time::Duration,
+};
+
+use parking_lot::Mutex;
+use prometheus_client::registry::Registry;
+use quipu_broker::{
+    BrokerConfig, ClusterClock, Membership, NodeFailure, StartError,
+    assembly::{Environment, ObjectStores, Parts},
+    resolve_identity,
+};
+use quipu_model::NodeId;
+use quipu_replication::Replicator;
+use quipu_storage::{OpenError, StoreConfig, Stores, UnrecoveredStore, io::FaultyDisk};
+use tokio::{
+    task::AbortHandle,
+    time::{Instant, sleep},
+};
+
+use super::{
+    links::MachineLinks,
+    site::{Place, Site},
+    transport::LinkTransport,
+};
+use crate::{
+    brokers::{
+        calls::SimDialer,
+        node::{Broker, address_of},
+    },
+    cluster::{CrashKind, QUIESCE_AFTER},
+    disk::NodeDisk,
+    invariants::violated,
+    mutants::Mutant,
+    network::Link,
+    rng::Rng,
+    sizes::Sizes,
+    trace::note,
+    workers::{DiskLatency, NodeWorkers},
+};
+
+const RESTART_BACKOFF: Duration = Duration::from_secs(5);
+const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(2);
+
+#[derive(Clone, Debug)]
+pub(super) struct Volume {
+    pub(super) disk: FaultyDisk,
+    /// The node whose data it has. `None` until a rejoin has found an id.
+    pub(super) node: Option<NodeId>,
+}
+
+impl Volume {
+    pub(super) fn empty(site: &Site, node: Option<NodeId>) -> Self {
+        Self {
+            disk: FaultyDisk::new(site.random()),
+            node,
+        }
+    }
+}
+
+#[derive(Debug)]
+pub(super) struct Machine {
+    pub(super) place: Place,
+    pub(super) zone: &'static str,
+    pub(super) configured: NodeId,
+    site: Arc<Site>,
+    state: Mutex<State>,
+}
+
+#[derive(Debug)]
+struct State {
+    membership: Membership,
+    volume: Volume,
+    service: Option<AbortHandle>,
+    /// The disk as the current process sees it.
+    mounted: Option<NodeDisk>,
+    stores: Option<Stores>,
+    /// The reason for the last exit since the operator has started the service.
+    exit: String,
+}
+
+impl Machine {
+    pub(super) fn new(
+        site: &Arc<Site>,
+        place: Place,
+        zone: &'static str,
+        configured: NodeId,
+        membership: Membership,
+    ) -> Arc<Self> {
+        let volume = Volume::empty(site, (place == configured).then_some(configured));
+        let state = State {
+            membership,
+            volume,
+            service: None,
+            mounted: None,
+            stores: None,
+            exit: String::new(),
+        };
+        Arc::new(Self {
+            place,
+            zone,
+            configured,
+            site: Arc::clone(site),
+            state: Mutex::new(state),
+        })
+    }
+
+    pub(super) fn node(&self) -> Option<NodeId> {
+        self.state.lock().volume.node
+    }
+
+    pub(super) fn membership(&self) -> Membership {
+        self.state.lock().membership.clone()
+    }
+
+    pub(super) fn set_membership(&self, membership: Membership) {
+        self.state.lock().membership = membership;
+    }
+
+    /// Returns the reason with which `/readyz` fails.
+    pub(super) fn not_ready_reason(&self) -> Option<String> {
+        let Some(broker) = self.site.broker(self.place) else {
+            return Some(format!("no process answers: {}", self.state.lock().exit));
+        };
+        let is_hasty = self.site.mutant == Some(Mutant::ReadyWhileEmpty)
+            && broker.parts.api().is_ready()
+            && self.node() != Some(self.configured);
+        broker
+            .parts
+            .not_ready_reason()
+            .filter(|it| !is_hasty || it.contains("removed"))
+    }
+
+    /// Returns a snapshot of the volume.
+    pub(super) fn copy_volume(&self) -> Volume {
+        let Volume { disk, node } = &self.state.lock().volume;
+        let disk = disk.fork(self.site.random());
+        disk.crash();
+        Volume { disk, node: *node }
+    }
+
+    /// Stops the service and exchanges the volume.
+    pub(super) fn swap_volume(&self, volume: Volume) -> Volume {
+        self.crash(CrashKind::Kill);
+        std::mem::replace(&mut self.state.lock().volume, volume)
+    }
+
+    /// Starts the service unless it runs.
+    pub(super) fn start(self: &Arc<Self>) {
+        let mut state = self.state.lock();
+        if state.service.is_none() {
+            state.exit.clear();
+            state.service = Some(tokio::spawn(Arc::clone(self).supervise()).abort_handle());
+        }
+    }
+
+    /// Stops the service at once.
+    pub(super) fn crash(&self, kind: CrashKind) {
+        self.stop_service();
+        self.end_process(kind);
+    }
+
+    /// Stops the service as a signal does.
+    pub(super) async fn shut_down(&self) {
+        self.stop_service();
+        let stores = self.state.lock().stores.clone();
+        if let Some((broker, stores)) = self.site.broker(self.place).zip(stores) {
+            broker.parts.leave(SHUTDOWN_TIMEOUT).await;
+            broker.stop().await;
+            let closed = stores.close();
+            self.site
+                .invariants
+                .note(closed.or_else(|it| violated("recovery", it.to_string())));
+        }
+        self.end_process(CrashKind::Kill);
+    }
+
+    fn stop_service(&self) {
+        if let Some(service) = self.state.lock().service.take() {
+            service.abort();
+        }
+    }
+
+    fn end_process(&self, kind: CrashKind) {
+        let (site, mut state) = (&self.site, self.state.lock());
+        let Some(mounted) = state.mounted.take() else {
+            return;
+        };
+        state.volume.disk = match kind {
+            CrashKind::PowerLoss => mounted.lose_power(),
+            CrashKind::Kill => mounted.kill(),
+        };
+        state.stores = None;
+        site.network.leave(self.place);
+        site.changed.send_replace(());
+        // The remaining tasks can neither write to the disk nor send messages.
+        if let Some(broker) = site.brokers.lock().remove(&self.place) {
+            tokio::spawn(async move { broker.stop().await });
+        }
+    }
+
+    async fn supervise(self: Arc<Self>) {
+        loop {
+            let exit = match self.boot().await {
+                Ok(broker) => broker.failed().await,
+                Err(error) => NodeFailure::Start(error.to_string()),
+            };
+            let line = format!("machine {} exits: {exit}", self.place);
+            note!(self.site.trace, "{line}");
+            if !matches!(exit, NodeFailure::Start(_)) {
+                self.site.invariants.note(violated("panic", line));
+            }
+            self.state.lock().exit = exit.to_string();
+            self.end_process(CrashKind::Kill);
+            sleep(RESTART_BACKOFF).await;
+        }
+    }
+
+    /// Opens the data directory for a process, which lasts until the next crash.
+    pub(super) fn open_stores(&self) -> Result<Stores, OpenError> {
+        let (site, mut state) = (&self.site, self.state.lock());
+        let disk = NodeDisk::new(state.volume.disk.clone(), site.random(), None);
+        state.mounted = Some(disk.clone());
+        let latency = Arc::new(DiskLatency::new(Rng::new(site.random())));
+        let workers = Arc::new(NodeWorkers::new(latency, state.volume.disk.clone()));
+        let config = StoreConfig {
+            wal_file_bytes: 64 << 10,
+            checkpoint_bytes: site.checkpoint_bytes,
+            ..StoreConfig::default()
+        };
+        let locked = UnrecoveredStore::open(Arc::new(disk), Arc::clone(&site.clock) as _, config)?;
+        let (store, _) = locked.with_workers(workers).recover()?;
+        Stores::open((PathBuf::new(), store), Vec::new(), |_| Ok(Vec::new()))
+    }
+
+    async fn boot(&self) -> Result<Arc<Broker>, StartError> {
+        let (site, place) = (&self.site, self.place);
+        let unused = SocketAddr::from((Ipv4Addr::LOCALHOST, 0));
+        let mut config = BrokerConfig {
+            membership: self.membership(),
+            rack: self.zone.to_owned(),
+            rejoin: true,
+            ..BrokerConfig::new(self.configured, "simulated".into(), unused, unused)
+        };
+        let stores = self.open_stores()?;
+        let own = Link {
+            network: site.network.clone(),
+            from: place,
+            boot: site.random(),
+            to: place,
+        };
+        site.network.join(place, own.boot);
+        let dialer = SimDialer {
+            servers: Arc::clone(site) as _,
+            mutant: None,
+            own: own.clone(),
+        };
+        let notes = resolve_identity(&mut config, &stores, &dialer).await?;
+        let node = config.node_id;
+        note!(site.trace, "machine {place} starts as node {node}");
+        if node != self.configured {
+            self.state.lock().volume.node = Some(node);
+        }
+        self.state.lock().stores = Some(stores.clone());
+        let voters = match &config.membership {
+            Membership::Voters(voters) => voters.iter().map(|it| it.id).collect(),
+            _ => BTreeSet::new(),
+        };
+        let links = MachineLinks::new(Arc::clone(site), own, voters);
+        let transport = LinkTransport {
+            site: Arc::clone(site),
+            links: Arc::clone(&links),
+            paced_until: Mutex::new(Instant::now()),
+        };
+        let environment = Environment {
+            advertised: address_of(place),
+            replicator: Replicator::new(node, stores.clone(), Arc::new(transport))
+                .quiesce_after(QUIESCE_AFTER)
+                .catch_up_threshold_bytes(Sizes::TINY.catch_up_threshold_bytes()),
+            stores,
+            notes,
+            clock: Arc::new(ClusterClock::new(Arc::clone(&site.clock) as _)),
+            links: Arc::clone(&links) as _,
+            dialer: Arc::new(dialer),
+            buckets: Arc::new(ObjectStores),
+            security: None,
+        };
+        let (parts, startup) = Parts::new(&config, &environment, &mut Registry::default())?;
+        site.network.serve_all(place, parts.host());
+        links.start(parts.host());
+        parts.connect();
+        let broker = Broker::run(parts, startup, site.trace.clone());
+        site.brokers.lock().insert(place, Arc::clone(&broker));
+        Ok(broker)
+    }
+}
