@@ -1,0 +1,198 @@
+//! Compares the cluster with what it has promised.
+
+use quipu_broker::api::{Assignment, Resilience, Session, Survives};
+use quipu_metadata::METADATA_KEY;
+use quipu_model::PartitionKey;
+
+use super::{
+    Operator,
+    fleet::ZONES,
+    records::{Log, SINGLE},
+    until,
+};
+use crate::{
+    invariants::{Check, violated},
+    mutants::Mutant,
+    trace::note,
+};
+
+impl Operator {
+    /// Returns the assignment of a partition according to each machine that answers.
+    pub(super) fn assignments(&self, (topic, partition): Log) -> Vec<(PartitionKey, Assignment)> {
+        let view = |place| {
+            let (topic, _) = self
+                .site
+                .session(place)
+                .ok()?
+                .topics()
+                .describe_topic(topic)
+                .ok()?;
+            let assignment = topic.assignments.get(partition.get() as usize)?.clone();
+            Some((
+                PartitionKey {
+                    topic: topic.id,
+                    partition,
+                },
+                assignment,
+            ))
+        };
+        self.site.serving().into_iter().filter_map(view).collect()
+    }
+
+    async fn resilience(&self) -> Result<Resilience, String> {
+        let mut status = self
+            .site
+            .on_any(async |it: Session| it.operations().resilience().await)
+            .await?;
+        if self.site.mutant == Some(Mutant::IgnoresZones)
+            && status.survives == Survives::AnyNode
+            && self.has_all_zones()
+        {
+            status.survives = Survives::AnyZone;
+        }
+        Ok(status)
+    }
+
+    fn has_all_zones(&self) -> bool {
+        ZONES.iter().all(|it| !self.fleet.in_zone(it).is_empty())
+    }
+
+    /// Causes one of the failures that the status allows, in addition to the current outages.
+    pub(super) async fn check_promise(&mut self) -> Check {
+        let Ok(status) = self.resilience().await else {
+            return Ok(());
+        };
+        let may_stop = status
+            .nodes
+            .iter()
+            .filter(|it| it.1.must_run.is_none() || status.survives != Survives::NoFailure);
+        let places = may_stop.filter_map(|it| self.fleet.place_of(*it.0));
+        let places: Vec<_> = places
+            .filter(|it| !self.fleet.out.contains_key(it))
+            .collect();
+        let Some(place) = self.pick(places) else {
+            return Ok(());
+        };
+        let failing = match status.survives {
+            Survives::AnyZone if self.rng.per_mille(800) => {
+                self.fleet.in_zone(self.fleet.machines[&place].zone)
+            }
+            _ => vec![place],
+        };
+        note!(self.site.trace, "operator: relies on {status:?}");
+        let outage = self.any_outage();
+        self.fleet.interrupt(&failing, outage).await;
+        self.check_writes("survives").await
+    }
+
+    /// Checks that all partitions and the metadata accept a write.
+    pub(super) async fn check_writes(&self, invariant: &'static str) -> Check {
+        let writing = async {
+            for log in &self.records.logs {
+                until(invariant, async || {
+                    self.records
+                        .write(*log, 100)
+                        .await
+                        .map_err(|error| format!("{log:?}: {error}"))
+                })
+                .await?;
+            }
+            until(invariant, async || self.change_metadata().await).await
+        };
+        writing.await.inspect_err(|_| self.trace_replicas())
+    }
+
+    pub(super) async fn check_records(&self) -> Check {
+        for log in &self.records.logs {
+            let missing = until("healthy", async || self.records.missing(*log).await).await?;
+            if let Some(first) = missing.first() {
+                self.trace_replicas();
+                return violated(
+                    "kept",
+                    format!(
+                        "{log:?} lacks {} records, from offset {first}",
+                        missing.len()
+                    ),
+                );
+            }
+        }
+        Ok(())
+    }
+
+    pub(super) async fn check_leaders(&self) -> Check {
+        let knows = |place, log: Log| {
+            let described = self.site.session(place)?.topics().describe_topic(log.0);
+            let (topic, partitions) = described.map_err(|it| it.message)?;
+            let key = PartitionKey {
+                topic: topic.id,
+                partition: log.1,
+            };
+            let named = partitions[log.1.get() as usize]
+                .leader
+                .as_ref()
+                .map(|it| it.id);
+            let replica =
+                named.and_then(|it| self.site.network.partition(self.fleet.place_of(it)?, key));
+            match replica.is_some_and(|it| it.is_leader()) {
+                true => Ok(()),
+                false => Err(format!(
+                    "machine {place} names {named:?} as the leader of {log:?}"
+                )),
+            }
+        };
+        for place in self.fleet.places() {
+            for log in &self.records.logs {
+                until("leaders", async || knows(place, *log)).await?;
+            }
+        }
+        Ok(())
+    }
+
+    /// Checks that a healthy cluster makes the best of its machines once it may place all replicas.
+    pub(super) async fn check_resilience(&self) -> Check {
+        if self.records.logs.iter().any(|it| it.0 == SINGLE) {
+            return Ok(());
+        }
+        for log in &self.records.logs {
+            until("healthy", async || self.release(*log).await).await?;
+        }
+        let wanted = if self.has_all_zones() {
+            Survives::AnyZone
+        } else {
+            Survives::AnyNode
+        };
+        let check = async || match self.resilience().await? {
+            status if status.survives == wanted => Ok(()),
+            status => Err(format!("{status:?}")),
+        };
+        until("resilient", check)
+            .await
+            .inspect_err(|_| self.trace_replicas())
+    }
+
+    /// Describes all replicas for the report of a violation.
+    pub(super) fn trace_replicas(&self) {
+        let (trace, mut groups) = (
+            &self.site.trace,
+            vec![("the metadata".to_owned(), METADATA_KEY)],
+        );
+        for log in &self.records.logs {
+            let view = self.assignments(*log).pop();
+            groups.extend(view.map(|(key, it)| (format!("{log:?}: {it:?}"), key)));
+        }
+        for (name, key) in groups {
+            note!(trace, "state of {name}");
+            for place in self.fleet.places() {
+                let Some(replica) = self.site.network.partition(place, key) else {
+                    continue;
+                };
+                let (end, committed) = (replica.end_offset(), *replica.high_watermark().borrow());
+                let (leader, members) = (replica.leader(), replica.members().borrow().clone());
+                note!(
+                    trace,
+                    "state on machine {place}: {committed} of {end}, {leader:?}, {members:?}"
+                );
+            }
+        }
+    }
+}

@@ -1,0 +1,191 @@
+//! Simulates an operator who takes random steps, through the real startup and the real API.
+//!
+//! Most steps come at any moment. Before a step that destroys a disk, the operator waits until all
+//! machines are ready. Only a disaster destroys disks without warning.
+//!
+//! | Invariant | Promise |
+//! |---|---|
+//! | `kept` | No acknowledged record and no majority is lost, except with the disks of a disaster |
+//! | `survives` | All partitions and the metadata work after a failure that the status allows |
+//! | `healthy` | Without faults, the cluster heals by itself or by the advice of its status |
+//! | `leaders` | Each node of a healthy cluster knows all leaders |
+//! | `resilient` | A healthy cluster comes to survive any node, and with three zones any zone |
+//! | `unharmed` | A claim to the id of a running node does not drain or remove it |
+
+mod checks;
+mod commands;
+mod disks;
+mod fleet;
+mod links;
+mod machine;
+mod records;
+mod recovery;
+mod remedies;
+mod site;
+mod steps;
+mod transport;
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    sync::Arc,
+    time::Duration,
+};
+
+use parking_lot::Mutex;
+use quipu_broker::api::{NewTopic, Session};
+use quipu_model::{NodeId, PartitionId};
+use tokio::{
+    sync::watch,
+    time::{Instant, sleep},
+};
+
+use self::{
+    fleet::Fleet,
+    machine::Volume,
+    records::{BUSY, IDLE, Records, SINGLE},
+    site::{Place, Site},
+};
+use crate::{
+    clock::NodeClock,
+    cluster::Cluster,
+    invariants::{Check, Violation, violated},
+    rng::Rng,
+    trace::note,
+};
+
+/// The time in which a working cluster must serve a request.
+const PROGRESS_TIMEOUT: Duration = Duration::from_secs(90);
+const POLL_INTERVAL: Duration = Duration::from_secs(1);
+const REPLICAS: usize = 3;
+
+struct Operator {
+    site: Arc<Site>,
+    rng: Rng,
+    fleet: Fleet,
+    records: Arc<Records>,
+    /// The snapshots of the current volumes.
+    copies: BTreeMap<Place, Volume>,
+    /// The machine that runs without its volume.
+    unmounted: Option<(Place, Volume)>,
+    /// The machine that was started on a snapshot, and may be refused.
+    restored: Option<Place>,
+    /// The nodes for which the operator has requested a drain.
+    drained: BTreeSet<NodeId>,
+    maintained: BTreeSet<NodeId>,
+    /// Whether the cluster has had all replicas since it last lost a machine. Readiness says nothing
+    /// about a machine that no longer exists.
+    is_whole: bool,
+    /// Whether a majority can have been destroyed since the cluster was last healthy.
+    may_recover: bool,
+}
+
+/// Takes steps for about `duration`, and then checks the cluster without faults.
+pub(crate) async fn run(cluster: &Cluster, seed: u64, duration: Duration) -> Check {
+    let mut operator = Operator::new(cluster, seed);
+    operator.install().await?;
+    let end = Instant::now() + duration;
+    while Instant::now() < end {
+        operator.step().await?;
+    }
+    note!(cluster.trace, "operator: no more steps");
+    operator.make_whole().await?;
+    operator.check_resilience().await?;
+    operator.check_promise().await?;
+    operator.make_whole().await
+}
+
+impl Operator {
+    fn new(cluster: &Cluster, seed: u64) -> Self {
+        let mut rng = Rng::stream(seed, 91_000);
+        let site = Arc::new(Site {
+            network: cluster.network.clone(),
+            invariants: cluster.invariants.clone(),
+            trace: cluster.trace.clone(),
+            mutant: cluster.mutant,
+            clock: Arc::new(NodeClock::new(Instant::now())),
+            rng: Mutex::new(Rng::new(rng.next())),
+            changed: watch::Sender::new(()),
+            brokers: Mutex::default(),
+            catch_up_rate: *rng.pick(&[8 << 10, 100 << 20]),
+            // Without a checkpoint, a node applies no metadata after a crash until it has a leader.
+            checkpoint_bytes: *rng.pick(&[64 << 10, 16 << 20]),
+        });
+        let mut logs = vec![(BUSY, 0), (IDLE, 0), (IDLE, 1)];
+        logs.extend(rng.per_mille(150).then_some((SINGLE, 0)));
+        let logs = logs
+            .into_iter()
+            .map(|(topic, it)| (topic, PartitionId::new(it)));
+        Self {
+            fleet: Fleet::new(Arc::clone(&site), rng.per_mille(600)),
+            records: Arc::new(Records::new(Arc::clone(&site), logs.collect())),
+            site,
+            rng,
+            copies: BTreeMap::new(),
+            unmounted: None,
+            restored: None,
+            drained: BTreeSet::new(),
+            maintained: BTreeSet::new(),
+            is_whole: false,
+            may_recover: false,
+        }
+    }
+
+    /// Starts the first machines, and creates and fills the topics.
+    async fn install(&mut self) -> Check {
+        let size = *self.rng.pick(&[1, 3, 3, 3, 4, 5, 6]);
+        self.fleet.found(size);
+        until("healthy", async || {
+            self.fleet.unready().pop().map_or(Ok(()), Err)
+        })
+        .await?;
+        if self.rng.per_mille(500) {
+            for name in ["quipu.healing.delay.ms", "quipu.balance.interval.ms"] {
+                let delay = self.rng.within(3000..20_000);
+                note!(self.site.trace, "operator: sets {name} to {delay}");
+                until("healthy", async || self.configure(name, delay).await).await?;
+            }
+        }
+        let logs = &self.records.logs;
+        for topic in logs.chunk_by(|a, b| a.0 == b.0) {
+            let name = topic[0].0;
+            let new = || NewTopic {
+                name: name.to_owned(),
+                partitions: Some(topic.len() as u32),
+                replication_factor: Some(if name == SINGLE {
+                    1
+                } else {
+                    size.min(REPLICAS) as u32
+                }),
+                placement: Vec::new(),
+                settings: [("segment.bytes".to_owned(), "16384".to_owned())].into(),
+            };
+            let create = async |it: Session| it.topics().create_topic(new()).await;
+            until("healthy", async || self.site.on_any(create).await).await?;
+        }
+        for log in logs.repeat(6) {
+            until("healthy", async || self.records.write(log, 7000).await).await?;
+        }
+        tokio::spawn(Arc::clone(&self.records).keep_busy(logs[0], Rng::new(self.rng.next())));
+        Ok(())
+    }
+
+    fn pick<T: Clone>(&mut self, of: impl IntoIterator<Item = T>) -> Option<T> {
+        let all = Vec::from_iter(of);
+        (!all.is_empty()).then(|| self.rng.pick(&all).clone())
+    }
+}
+
+/// Repeats a request. Its last error violates the invariant.
+async fn until<T>(
+    invariant: &'static str,
+    mut request: impl AsyncFnMut() -> Result<T, String>,
+) -> Result<T, Violation> {
+    let deadline = Instant::now() + PROGRESS_TIMEOUT;
+    loop {
+        match request().await {
+            Ok(result) => return Ok(result),
+            Err(error) if Instant::now() > deadline => return violated(invariant, error),
+            Err(_) => sleep(POLL_INTERVAL).await,
+        }
+    }
+}
