@@ -6,6 +6,7 @@
 //! seed always gives the same run. Each seed runs in a separate process, because the randomness of
 //! a process can be seeded only once.
 
+mod blocking;
 mod brokers;
 mod clock;
 mod cluster;
@@ -21,6 +22,7 @@ mod liveness;
 mod load;
 mod mutants;
 mod network;
+mod operator;
 mod placement;
 mod queues;
 mod readers;
@@ -101,6 +103,10 @@ struct Options {
     /// mutants of the bucket instead of the others.
     #[arg(long, requires = "brokers")]
     bucket: bool,
+    /// Run a random operator, who replaces, drains and recovers machines. With `--mutants`, run the
+    /// mutants of these operations instead of the others.
+    #[arg(long, conflicts_with_all = ["brokers", "queues", "transactions", "clocks", "rollbacks", "corrupts"])]
+    operator: bool,
     /// Run every mutant until an invariant detects it, for at most `--seeds` seeds each.
     #[arg(long)]
     mutants: bool,
@@ -148,6 +154,7 @@ impl Options {
             compacts,
             groups: groups && !brokers,
             brokers,
+            operator: self.operator || self.mutant.is_some_and(Mutant::needs_operator),
             bucket: self.bucket || self.mutant.is_some_and(Mutant::needs_bucket),
             queues,
             transactions,

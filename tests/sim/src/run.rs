@@ -20,9 +20,10 @@ use tokio::{
     task::JoinHandle,
     time::{Instant, sleep, timeout},
 };
+use tracing_subscriber::{filter::Targets, layer::SubscriberExt as _};
 
 use crate::{
-    brokers,
+    blocking, brokers,
     cluster::{Cluster, ClusterConfig},
     compaction, corruption, entropy, faults,
     groups::GroupMembers,
@@ -34,6 +35,7 @@ use crate::{
     liveness,
     load::{Producer, Progress},
     mutants::{self, Mutant},
+    operator,
     queues::{self, QueueLoad},
     readers::Reader,
     reassignments, retention,
@@ -71,6 +73,8 @@ pub(crate) struct Plan {
     /// Whether transactions run instead of all other clients.
     pub(crate) transactions: bool,
     pub(crate) brokers: bool,
+    /// Whether the random operator runs instead of all other faults and clients.
+    pub(crate) operator: bool,
     /// Whether the brokers have a bucket.
     pub(crate) bucket: bool,
     /// Whether the trace is printed to standard error.
@@ -100,13 +104,16 @@ pub(crate) fn run(plan: Plan) -> anyhow::Result<Outcome> {
     let (outcome_sender, outcome_receiver) = mpsc::channel();
     let thread = std::thread::Builder::new().stack_size(8 << 20);
     thread.spawn(move || {
-        let runtime = tokio::runtime::Builder::new_current_thread()
+        let runtime = blocking::take_turns(&mut tokio::runtime::Builder::new_current_thread())
             .enable_time()
             .start_paused(true)
             .build();
         // If the receiver was dropped, the process is exiting.
-        let _ = outcome_sender
-            .send(runtime.map(|runtime| runtime.block_on(simulate(plan, &trace_sender))));
+        let _ = outcome_sender.send(runtime.map(|runtime| {
+            let outcome = runtime.block_on(simulate(plan, &trace_sender));
+            blocking::run_waiting();
+            outcome
+        }));
     })?;
     let trace: Trace = trace_receiver
         .recv()
@@ -184,12 +191,16 @@ async fn simulate(plan: Plan, trace_sender: &mpsc::Sender<Trace>) -> Outcome {
 /// Writes the logs and panics of the tested code to the trace.
 fn capture_logs(trace: &Trace) {
     let writer = trace.clone();
+    let selected = std::env::var("QUIPU_SIM_LOG")
+        .ok()
+        .and_then(|it| it.parse().ok());
     let lines = tracing_subscriber::fmt()
         .with_writer(move || writer.clone())
         .without_time()
         .with_ansi(false)
-        .with_max_level(tracing::Level::WARN)
-        .finish();
+        .with_max_level(tracing::Level::TRACE)
+        .finish()
+        .with(selected.unwrap_or_else(|| Targets::new().with_default(tracing::Level::WARN)));
     // This fails only if a subscriber is already set, and a process has only one run.
     let _ = tracing::subscriber::set_global_default(lines);
     std::panic::set_hook(Box::new(|panic| {
@@ -228,6 +239,10 @@ struct Simulation {
 impl Simulation {
     async fn run(&self) {
         let cluster = &self.cluster;
+        if self.plan.operator {
+            let running = operator::run(cluster, self.plan.seed, self.plan.fault_duration);
+            return cluster.invariants.note(running.await);
+        }
         join_all(cluster.nodes.iter().map(|node| cluster.start(*node))).await;
         match self.plan.transactions {
             _ if self.plan.brokers => cluster.invariants.note(self.run_brokers().await),

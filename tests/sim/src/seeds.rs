@@ -115,6 +115,7 @@ fn arguments(options: &Options, seed: u64, mutant: Option<Mutant>) -> Vec<String
     arguments.extend(options.transactions.then(|| "--transactions".to_owned()));
     arguments.extend(options.brokers.then(|| "--brokers".to_owned()));
     arguments.extend(options.bucket.then(|| "--bucket".to_owned()));
+    arguments.extend(options.operator.then(|| "--operator".to_owned()));
     let name = mutant.and_then(|mutant| mutant.to_possible_value());
     arguments.extend(name.map(|name| format!("--mutant={}", name.get_name())));
     arguments
@@ -217,6 +218,7 @@ pub(crate) fn mutants(options: &Options) -> anyhow::Result<bool> {
     for mutant in Mutant::value_variants() {
         if mutant.needs_corruption() && !options.corrupts
             || mutant.needs_brokers() != options.brokers
+            || mutant.needs_operator() != options.operator
             || mutant.needs_bucket() != options.bucket
             || mutant.needs_queues() != options.queues
             || mutant.needs_transactions() != options.transactions

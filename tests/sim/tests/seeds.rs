@@ -36,6 +36,17 @@ fn same_seed_gives_same_trace_of_whole_brokers() {
     assert_repeatable(&["--minutes-each=0.2", "--brokers"]);
 }
 
+#[test]
+fn random_operator_violates_no_invariant() {
+    let (good, printed) = simulate(&["--operator", "--minutes-each=2"]);
+    assert!(good, "{printed}");
+}
+
+#[test]
+fn same_seed_gives_same_trace_of_the_operator() {
+    assert_repeatable(&["--minutes-each=1", "--operator"]);
+}
+
 fn assert_repeatable(options: &[&str]) {
     let run = |seed| simulate(&[&["--one", seed], options].concat()).1;
     let [first, again, other] = thread::scope(|scope| {
