@@ -4,6 +4,7 @@ use std::{fmt::Display, future::poll_fn, io, net::IpAddr, pin::pin, sync::Arc, t
 
 use futures::future::BoxFuture;
 use quipu_auth::Origin;
+use socket2::{SockRef, TcpKeepalive};
 use tokio::{
     io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt},
     net::TcpStream,
@@ -21,6 +22,12 @@ use crate::{
 };
 
 const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
+/// Frees the connection of a vanished client after two minutes. The probes also keep a blocked
+/// reader's connection in the tables of firewalls and load balancers.
+const KEEPALIVE: TcpKeepalive = TcpKeepalive::new()
+    .with_time(Duration::from_secs(60))
+    .with_interval(Duration::from_secs(10))
+    .with_retries(6);
 /// The first byte of TLS. HTTP starts with a letter, and a Kafka request with a smaller number.
 const HANDSHAKE_RECORD: u8 = 0x16;
 /// The time for a refused client to read the reason.
@@ -117,6 +124,7 @@ impl Acceptor {
         pending: &PendingConnection,
     ) -> io::Result<(Stream, Origin)> {
         tcp.set_nodelay(true)?;
+        SockRef::from(&tcp).set_tcp_keepalive(&KEEPALIVE)?;
         let address = tcp.peer_addr()?.ip().to_canonical();
         let Some(security) = &self.security else {
             return Ok((

@@ -87,3 +87,16 @@ async fn stalled_handshakes_do_not_block_the_listener() {
     soon(accepting).await.unwrap();
     assert!(node.metric("unauthenticated_evictions_total") > 0);
 }
+
+#[tokio::test]
+async fn accepted_connection_has_keepalive() {
+    let (listener, address) = listen();
+    let _client = TcpStream::connect(address).await.unwrap();
+    let (tcp, _) = listener.accept().await.unwrap();
+    let socket = socket2::SockRef::from(&tcp).try_clone().unwrap();
+    assert!(!socket.keepalive().unwrap());
+    let (acceptor, pending) = (Acceptor::new(None), PendingConnection::EXEMPT);
+    let _open = acceptor.open(tcp, Alpn::None, &pending).await.unwrap();
+    assert!(socket.keepalive().unwrap());
+    assert_eq!(socket.tcp_keepalive_time().unwrap().as_secs(), 60);
+}
