@@ -109,11 +109,33 @@ pub struct ListedOffset {
 #[derive(Clone, Debug)]
 pub struct Admin {
     cluster: Arc<Cluster>,
+    pub(crate) freshness: Freshness,
+}
+
+/// Whether a lookup accepts an end of a partition that no quorum confirms.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Freshness {
+    Confirmed,
+    MayBeStale,
 }
 
 impl Admin {
     pub(crate) fn new(cluster: Arc<Cluster>) -> Self {
-        Self { cluster }
+        Self {
+            cluster,
+            freshness: Freshness::Confirmed,
+        }
+    }
+
+    /// Returns a handle whose [`Admin::list_offset`] and [`Admin::resolve_offset`] also work while
+    /// a partition has no quorum. The end of the partition can then be too low, so use it to stop a
+    /// read, and never as the position of a consumer.
+    #[must_use]
+    pub fn allowing_stale_offsets(&self) -> Self {
+        Self {
+            freshness: Freshness::MayBeStale,
+            ..self.clone()
+        }
     }
 
     pub(crate) fn cluster(&self) -> &Cluster {
@@ -378,7 +400,15 @@ impl Admin {
             OffsetSpec::LastStable => Isolation::ReadCommitted,
             _ => Isolation::ReadUncommitted,
         };
-        list_offset(&self.cluster, topic, partition, at, isolation).await
+        list_offset(
+            &self.cluster,
+            topic,
+            partition,
+            at,
+            isolation,
+            self.freshness,
+        )
+        .await
     }
 
     /// Checks every node and every partition. The cluster is healthy if the result contains no
@@ -411,6 +441,7 @@ pub(crate) fn list_offset<'a>(
     partition: u32,
     at: OffsetSpec,
     isolation: Isolation,
+    freshness: Freshness,
 ) -> BoxFuture<'a, Result<ListedOffset>> {
     Box::pin(async move {
         let request = ListOffsetsRequest {
@@ -422,6 +453,7 @@ pub(crate) fn list_offset<'a>(
                 OffsetSpec::Timestamp(timestamp) => At::TimestampMs(timestamp.get()),
             }),
             isolation: isolation_to_proto(isolation).into(),
+            allow_stale: freshness == Freshness::MayBeStale,
         };
         let call = &rpc::log::LIST_OFFSETS.with(&request);
         let look_up = |attempt: Attempt| async move {

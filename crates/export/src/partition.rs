@@ -103,7 +103,7 @@ impl Partition {
     }
 
     async fn end(&self, source: &Source) -> Result<Offset> {
-        let resolve = |position| source.resolve(self.number, position);
+        let resolve = |position| source.resolve_bound(self.number, position);
         let latest = resolve(StartOffset::Latest).await?;
         Ok(match self.shared.args.to {
             StartOffset::Latest => latest,

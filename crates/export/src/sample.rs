@@ -111,7 +111,7 @@ impl Selection<'_> {
     ) -> Result<Vec<Window>> {
         let mut ranges = Vec::new();
         for &partition in self.partitions {
-            let resolve = |position| self.source.resolve(partition, position);
+            let resolve = |position| self.source.resolve_bound(partition, position);
             let (start, to) = (resolve(from).await?, resolve(to).await?);
             let end = to.min(resolve(StartOffset::Latest).await?);
             if start < end {

@@ -121,10 +121,15 @@ pub(crate) fn list_offsets_response(listed: ListedOffset) -> v1::ListOffsetsResp
 /// Converts the position in a `ListOffsets` request.
 pub(crate) fn offset_query(
     at: Option<v1::list_offsets_request::At>,
+    allow_stale: bool,
 ) -> Result<OffsetQuery, BrokerError> {
     use v1::list_offsets_request::At;
     match at {
         Some(At::Earliest(_)) => Ok(OffsetQuery::Earliest),
+        Some(At::Latest(_)) if allow_stale => Ok(OffsetQuery::ReadEnd(None)),
+        Some(At::TimestampMs(timestamp)) if allow_stale => {
+            Ok(OffsetQuery::ReadEnd(Some(TimestampMs::new(timestamp))))
+        }
         Some(At::Latest(_)) => Ok(OffsetQuery::Latest),
         Some(At::TimestampMs(timestamp)) => Ok(OffsetQuery::At(TimestampMs::new(timestamp))),
         None => Err(invalid_request_error(

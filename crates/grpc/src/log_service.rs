@@ -126,7 +126,7 @@ impl Log for LogService {
         let (session, request) = accept(request)?;
         session.check(Operation::Describe, Resource::Topic(&request.topic))?;
         let isolation = convert::isolation(request.isolation)?;
-        let query = convert::offset_query(request.at)?;
+        let query = convert::offset_query(request.at, request.allow_stale)?;
         let partition = PartitionId::new(request.partition);
         let listed = session
             .records()

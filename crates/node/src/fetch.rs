@@ -280,9 +280,6 @@ impl Fetcher {
     }
 }
 
-/// The time limit for a leader to confirm its leadership with a quorum.
-const LEADERSHIP_CONFIRMATION_TIMEOUT: Duration = Duration::from_secs(1);
-
 /// Reads batches from `from` on. Returns no batches if the reader must wait for that offset.
 async fn read_below(
     partition: &Partition,
@@ -304,9 +301,12 @@ async fn read_below(
             Err(BrokerError::new(Reason::NotLeader, damage.to_string()))
         }
         // The log of the leader can start earlier.
-        Err(error @ ReadError::OutOfRange { .. }) if role == ReadRole::Follower => Err(
-            BrokerError::new(Reason::NotLeader, format!("{error}: ask the leader")),
-        ),
+        Err(error @ ReadError::OutOfRange { .. }) => {
+            Err(match partition.confirmed_high_watermark().await {
+                Ok(_) => error.into(),
+                Err(_) => BrokerError::new(Reason::NotLeader, format!("{error}: ask the leader")),
+            })
+        }
         read => Ok(read?),
     }
 }
@@ -330,25 +330,13 @@ fn nearer_replica_error(replica: NodeAddress) -> BrokerError {
     }
 }
 
-/// Returns the end of a partition. Returns `None` if this node cannot confirm that it is the
-/// leader, or does not know the high watermark yet.
-pub(crate) async fn confirmed_high_watermark(partition: &Partition) -> Option<Offset> {
-    let epoch = partition.leader().1;
-    partition
-        .confirm_leadership(epoch, LEADERSHIP_CONFIRMATION_TIMEOUT)
-        .await
-        .ok()?;
-    let ready = partition.leadership().borrow().ready;
-    ready.then(|| *partition.high_watermark().borrow())
-}
-
 /// Returns the error for an offset past the end of the local log. A consumer that receives "out of
 /// range" may reset its position, so only a confirmed leader returns that error. A leader that was
 /// deposed without knowing it lacks the records of its successor.
 async fn unreadable_offset_error(partition: &Partition, from: Offset) -> BrokerError {
-    let end = confirmed_high_watermark(partition).await;
+    let end = partition.confirmed_high_watermark().await;
     let high_watermark = *partition.high_watermark().borrow();
-    if end.is_some_and(|end| is_past_end(partition, from, end)) {
+    if end.is_ok_and(|end| is_past_end(partition, from, end)) {
         return BrokerError::new(
             Reason::OffsetOutOfRange,
             format!(

@@ -87,6 +87,11 @@ impl ReadArgs {
                 IsolationArg::Committed => OffsetSpec::LastStable,
                 IsolationArg::Uncommitted => OffsetSpec::Latest,
             };
+            // With `--follow`, the end becomes the position from which reading continues.
+            let admin = match self.follow {
+                true => admin.clone(),
+                false => admin.allowing_stale_offsets(),
+            };
             Ok(admin.list_offset(&self.topic, partition, at).await?.offset)
         })
     }
@@ -109,11 +114,12 @@ impl ReadArgs {
             let mut assignments = Vec::new();
             for &partition in partitions {
                 if let (StartOffset::Offset(offset), false) = (self.from, self.follow) {
-                    let latest = admin.list_offset(&self.topic, partition, OffsetSpec::Latest);
-                    let latest = latest.await?.offset;
+                    let nearest = admin
+                        .resolve_offset(&self.topic, partition, self.from)
+                        .await?;
                     ensure!(
-                        offset <= latest,
-                        "--from {offset} is past the end of partition {partition} of topic {:?}, which is {latest}: use a smaller offset, or --follow to wait",
+                        offset <= nearest,
+                        "--from {offset} is past the end of partition {partition} of topic {:?}, which is {nearest}: use a smaller offset, or --follow to wait",
                         self.topic
                     );
                 }

@@ -375,8 +375,13 @@ impl LedQueue<'_> {
         group: &GroupId,
         start: Option<Offset>,
     ) -> Result<(), BrokerError> {
+        let reset = self.queues.group_config(group).offset_reset;
+        if !matches!((start, reset), (None, OffsetReset::Earliest)) {
+            // The state has its own Raft group, which would store the end of a deposed leader.
+            self.queues.node.confirmed_end(&self.data).await?;
+        }
         let (log_start, end) = (self.data.start_offset(), self.readable_end(group));
-        let start = match (start, self.queues.group_config(group).offset_reset) {
+        let start = match (start, reset) {
             (Some(start), _) => start.max(log_start).min(self.high_watermark()),
             (None, OffsetReset::Earliest) => log_start,
             (None, OffsetReset::Latest) => end,

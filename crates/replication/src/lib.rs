@@ -13,6 +13,7 @@ mod blocking;
 mod catch_up;
 mod catch_up_source;
 mod config;
+mod confirmed_end;
 mod conflicts;
 mod election_queue;
 mod elections;

@@ -117,6 +117,7 @@ impl Led {
     }
 
     async fn position_of(&self, place: StreamPlace) -> Result<StreamPosition, BrokerError> {
+        self.confirm_log().await?;
         let end = self.log.end();
         let last = self.last_id(end).await?;
         let next = match place.last_id {

@@ -181,6 +181,7 @@ async fn progress(admin: &Admin, name: &str, group: &GroupDescription) -> Result
     for ((topic, partition), (stored, member)) in partitions {
         // A partition without a leader is shown without its end.
         let end = admin
+            .allowing_stale_offsets()
             .list_offset(&topic, partition, OffsetSpec::Latest)
             .await;
         let mut start = None;

@@ -63,7 +63,8 @@ pub enum EndOffset {
     /// Never: the consumer waits for new records.
     #[default]
     Never,
-    /// After the last record that is committed now.
+    /// After the last record that is committed now. While the partition has no quorum, this is the
+    /// last record that a remaining replica knows to be committed.
     Latest,
     /// Before this offset. If the partition does not contain it yet, the consumer waits for more
     /// records.

@@ -14,7 +14,7 @@ use tokio::{
 use super::{ConsumerConfig, OffsetReset};
 use crate::{
     OffsetSpec, Result,
-    admin::{isolation_to_proto, list_offset},
+    admin::{Freshness, isolation_to_proto, list_offset},
     backoff::backoff,
     broker_channel::BrokerChannel,
     cluster::{Cluster, log_client},
@@ -273,7 +273,15 @@ impl Fetcher {
             OffsetReset::Latest => OffsetSpec::Latest,
         };
         let isolation = self.config.isolation;
-        let found = list_offset(&self.cluster, &self.topic, self.partition, at, isolation).await;
+        let found = list_offset(
+            &self.cluster,
+            &self.topic,
+            self.partition,
+            at,
+            isolation,
+            Freshness::Confirmed,
+        )
+        .await;
         match found {
             Ok(found) => {
                 tracing::warn!(

@@ -29,7 +29,12 @@ use self::{
     fetcher::{ConnectionPool, Fetcher},
     partition::{AssignedPartition, FetchTask},
 };
-use crate::{Admin, OffsetSpec, Result, admin::list_offset, cluster::Cluster, error::Error};
+use crate::{
+    Admin, OffsetSpec, Result,
+    admin::{Freshness, list_offset},
+    cluster::Cluster,
+    error::Error,
+};
 
 /// A record that was read from a partition.
 ///
@@ -413,6 +418,7 @@ impl Consumer {
             partition,
             start,
             self.config.isolation,
+            Freshness::Confirmed,
         )
         .await
     }
@@ -425,7 +431,8 @@ impl Consumer {
             EndOffset::Timestamp(timestamp) => OffsetSpec::Timestamp(timestamp),
         };
         let (topic, partition) = (&assignment.topic, assignment.partition);
-        let found = list_offset(&self.cluster, topic, partition, at, self.config.isolation).await?;
+        let (isolation, freshness) = (self.config.isolation, Freshness::MayBeStale);
+        let found = list_offset(&self.cluster, topic, partition, at, isolation, freshness).await?;
         Ok(Some(found.offset))
     }
 }
@@ -444,11 +451,25 @@ impl Admin {
     ) -> Result<Offset> {
         let StartOffset::Offset(offset) = start else {
             let isolation = Isolation::ReadCommitted;
-            return resolve_start(self.cluster(), topic, partition, start, isolation).await;
+            return resolve_start(
+                self.cluster(),
+                topic,
+                partition,
+                start,
+                isolation,
+                self.freshness,
+            )
+            .await;
         };
         let look_up = |at| self.list_offset(topic, partition, at);
         let first = look_up(OffsetSpec::Earliest).await?.offset;
-        let end = look_up(OffsetSpec::Latest).await?.offset;
+        // Even a stale end proves that the offsets below it exist.
+        let any_replica = self.allowing_stale_offsets();
+        let known = any_replica.list_offset(topic, partition, OffsetSpec::Latest);
+        let mut end = known.await?.offset;
+        if offset > end {
+            end = look_up(OffsetSpec::Latest).await?.offset;
+        }
         Ok(offset.clamp(first, end.max(first)))
     }
 }
@@ -460,8 +481,9 @@ pub(crate) async fn resolve_start(
     partition: u32,
     start: StartOffset,
     isolation: Isolation,
+    freshness: Freshness,
 ) -> Result<Offset> {
-    let look_up = |at| list_offset(cluster, topic, partition, at, isolation);
+    let look_up = |at| list_offset(cluster, topic, partition, at, isolation, freshness);
     Ok(match start {
         StartOffset::Offset(offset) => offset,
         StartOffset::Earliest => look_up(OffsetSpec::Earliest).await?.offset,

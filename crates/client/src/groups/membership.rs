@@ -29,6 +29,7 @@ use super::{
 };
 use crate::{
     Result,
+    admin::Freshness,
     backoff::backoff,
     cluster::groups_client,
     consumer::resolve_start,
@@ -576,5 +577,13 @@ async fn start_offset(
         return Ok(stored.offset);
     }
     let (start, isolation) = (config.start, config.consumer.isolation);
-    resolve_start(progress.cluster(), topic, *partition, start, isolation).await
+    resolve_start(
+        progress.cluster(),
+        topic,
+        *partition,
+        start,
+        isolation,
+        Freshness::Confirmed,
+    )
+    .await
 }

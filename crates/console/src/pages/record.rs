@@ -26,7 +26,7 @@ pub(super) async fn page(
     let stored = record.value.clone();
     let undecoded = records::Decoding::new(&visit).apply(&mut record).await;
     let previous = records::search_before(&visit, &topic, partition, record.offset).await?;
-    let admin = visit.admin();
+    let admin = visit.admin().allowing_stale_offsets();
     let end = admin
         .resolve_offset(&topic, partition, StartOffset::Latest)
         .await?;

@@ -3,7 +3,7 @@
 use std::{collections::BTreeMap, fmt, str::FromStr};
 
 use futures::{StreamExt, TryStreamExt, stream};
-use quipu_client::{Admin, Offset, OffsetSpec, StartOffset};
+use quipu_client::{Admin, Offset, StartOffset};
 
 use crate::{
     error::{Error, Result},
@@ -53,8 +53,9 @@ impl Cursor {
     /// name, and a reader would silently skip records.
     pub(crate) async fn check(&self, admin: &Admin, topic: &str) -> Result<()> {
         for (partition, offset) in &self.0 {
-            let end = admin.list_offset(topic, *partition, OffsetSpec::Latest);
-            let end = end.await?.offset;
+            let end = admin
+                .resolve_offset(topic, *partition, StartOffset::Offset(*offset))
+                .await?;
             if *offset > end {
                 return Err(Error::invalid(format_args!(
                     "the cursor is past the end of partition {partition}, which is {end}: start without it"

@@ -3,8 +3,7 @@
 use std::time::Duration;
 
 use quipu_client::{
-    Assignment, Consumer, ConsumerConfig, EndOffset, ErrorReason, Offset, OffsetSpec, StartOffset,
-    StoredRecord,
+    Assignment, Consumer, ConsumerConfig, EndOffset, ErrorReason, Offset, StartOffset, StoredRecord,
 };
 use quipu_model::units::parse_duration;
 use serde_json::{Value, json};
@@ -57,7 +56,7 @@ pub(crate) async fn record_at(
 /// A partition starts at its offset in `cursor`, or else at the committed offset of `group`, or
 /// else at the position `from`. `limit` bounds the records, and `wait` the time without any.
 pub(crate) async fn consume(visit: &Visit, topic: &str) -> Result<(Vec<Value>, Cursor)> {
-    let (admin, params) = (visit.admin(), &visit.params);
+    let (admin, params) = (visit.admin().allowing_stale_offsets(), &visit.params);
     let limit = params.parse("limit")?.unwrap_or(DEFAULT_LIMIT);
     let wait = params
         .parse_with("wait", parse_duration)?
@@ -106,10 +105,7 @@ async fn starting_cursor(visit: &Visit, topic: &str, partitions: &[u32]) -> Resu
     if let StartOffset::Offset(offset) = from {
         for partition in &others {
             let admin = visit.admin();
-            let end = admin
-                .list_offset(topic, *partition, OffsetSpec::Latest)
-                .await?
-                .offset;
+            let end = admin.resolve_offset(topic, *partition, from).await?;
             if offset > end {
                 return Err(Error::invalid(format_args!(
                     "from={offset} is past the end of partition {partition}, which is {end}: use a smaller offset, or @ before a time"

@@ -26,7 +26,7 @@ use crate::{error::Result, listing::PAGE_ROWS, visit::Visit};
 /// below another cursor. With the field `from`, the step reads forwards from there or from
 /// `cursor`. [`Filter::new`] lists the fields of the conditions.
 pub(crate) async fn search(visit: &Visit, topic: &str) -> Result<SearchStep> {
-    let (admin, params) = (visit.admin(), &visit.params);
+    let (admin, params) = (visit.admin().allowing_stale_offsets(), &visit.params);
     let filter = Filter::new(params)?;
     let _turn = visit.reader().await?;
     let cursor: Option<Cursor> = params.parse("cursor")?;

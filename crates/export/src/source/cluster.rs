@@ -33,6 +33,15 @@ impl Cluster {
         })
     }
 
+    pub(super) async fn resolve_bound(
+        &self,
+        partition: u32,
+        position: StartOffset,
+    ) -> Result<Offset> {
+        let (admin, topic) = (self.client.admin().allowing_stale_offsets(), &self.topic);
+        Ok(admin.resolve_offset(topic, partition, position).await?)
+    }
+
     pub(super) async fn resolve(&self, partition: u32, position: StartOffset) -> Result<Offset> {
         let (admin, topic) = (self.client.admin(), &self.topic);
         Ok(admin.resolve_offset(topic, partition, position).await?)

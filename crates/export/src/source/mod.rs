@@ -94,6 +94,18 @@ impl Source {
         }
     }
 
+    /// Like [`Self::resolve`], for an offset that may be too low while the quorum is lost.
+    pub(crate) async fn resolve_bound(
+        &self,
+        partition: u32,
+        position: StartOffset,
+    ) -> Result<Offset> {
+        match &self.0 {
+            Backend::Cluster(cluster) => cluster.resolve_bound(partition, position).await,
+            Backend::Bucket(_) => self.resolve(partition, position).await,
+        }
+    }
+
     /// Starts to read a range that ends at [`StartOffset::Latest`] or earlier.
     pub(crate) async fn read(
         &self,

@@ -87,6 +87,7 @@ async fn all_methods_honor_the_isolation_level_and_hide_markers() {
                 topic: "a".into(),
                 partition: 0,
                 at: Some(at),
+                allow_stale: false,
                 isolation: isolation.into(),
             };
             assert_eq!(

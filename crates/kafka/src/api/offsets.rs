@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use futures::future::join_all;
 use quipu_broker::api::OffsetQuery;
 use quipu_model::{Isolation, LeaderEpoch, TimestampMs, acl::Operation};
 
@@ -32,18 +33,36 @@ const LATEST_TIERED: i64 = -5;
 /// The first offset that still has to be uploaded.
 const EARLIEST_PENDING: i64 = -6;
 
+/// Each lookup can wait for a quorum or for the bucket.
+const MAX_CONCURRENT_LOOKUPS: usize = 16;
+
+/// Performs lookups concurrently, and returns their results in order.
+async fn look_up_all<T: Copy, F: Future>(
+    wanted: Vec<T>,
+    look_up: impl Fn(T) -> F,
+) -> Vec<F::Output> {
+    let mut found = Vec::with_capacity(wanted.len());
+    for some in wanted.chunks(MAX_CONCURRENT_LOOKUPS) {
+        found.extend(join_all(some.iter().copied().map(&look_up)).await);
+    }
+    found
+}
+
 pub(crate) async fn list_offsets(
     client: &Arc<Client>,
     request: ListOffsetsRequest,
     _version: i16,
 ) -> ListOffsetsResponse {
     let isolation = isolation(request.isolation_level);
+    let mut wanted = Vec::new();
+    for topic in &request.topics {
+        wanted.extend(topic.partitions.iter().map(|it| (&*topic.name, it)));
+    }
+    let found = look_up_all(wanted, |(topic, it)| list(client, topic, it, isolation));
+    let mut found = found.await.into_iter();
     let mut topics = Vec::with_capacity(request.topics.len());
     for topic in request.topics {
-        let mut partitions = Vec::with_capacity(topic.partitions.len());
-        for requested in &topic.partitions {
-            partitions.push(list(client, &topic.name, requested, isolation).await);
-        }
+        let partitions = found.by_ref().take(topic.partitions.len()).collect();
         topics.push(ListOffsetsTopicResponse {
             name: topic.name,
             partitions,
@@ -124,11 +143,18 @@ pub(crate) async fn offset_for_leader_epoch(
     request: OffsetForLeaderEpochRequest,
     _version: i16,
 ) -> OffsetForLeaderEpochResponse {
+    let mut wanted = Vec::new();
+    for topic in &request.topics {
+        wanted.extend(topic.partitions.iter().map(|it| (&*topic.topic, it)));
+    }
+    let ends = look_up_all(wanted, |(topic, it)| {
+        end_offset_for_epoch(client, topic, it)
+    });
+    let mut ends = ends.await.into_iter();
     let mut topics = Vec::with_capacity(request.topics.len());
     for topic in request.topics {
         let mut partitions = Vec::with_capacity(topic.partitions.len());
-        for requested in topic.partitions {
-            let found = end_offset_for_epoch(client, &topic.topic, &requested).await;
+        for (requested, found) in topic.partitions.iter().zip(&mut ends) {
             let (leader_epoch, end_offset) = found.unwrap_or((-1, -1));
             partitions.push(EpochEndOffset {
                 error_code: found.err().unwrap_or(ErrorCode::None).code(),

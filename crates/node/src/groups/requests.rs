@@ -9,9 +9,7 @@ use quipu_model::{PartitionId, PartitionKey};
 use tokio::time::Instant;
 
 use super::{Groups, MemberSession};
-use crate::{
-    coordinators::not_coordinator_error, fetch::confirmed_high_watermark, node::Coordinated,
-};
+use crate::{coordinators::not_coordinator_error, node::Coordinated};
 
 impl Groups {
     /// Returns the partition of a group. Creates the internal topic if it does not exist.
@@ -207,8 +205,8 @@ impl Groups {
         if offset <= *partition.high_watermark().borrow() {
             return Ok(());
         }
-        match confirmed_high_watermark(&partition).await {
-            Some(end) if offset > end => Err(BrokerError::new(
+        match partition.confirmed_high_watermark().await {
+            Ok(end) if offset > end => Err(BrokerError::new(
                 Reason::OffsetOutOfRange,
                 format!("offset {offset} is past the end of the partition, which is {end}"),
             )),

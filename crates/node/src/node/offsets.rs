@@ -21,6 +21,9 @@ pub enum OffsetQuery {
     At(TimestampMs),
     /// The offset of the first record with the greatest timestamp.
     MaxTimestamp,
+    /// Like `At`, or like `Latest` without a timestamp, for the place where a read stops. While the
+    /// quorum is lost, the result can be too low.
+    ReadEnd(Option<TimestampMs>),
 }
 
 /// The end offset of a leader epoch.
@@ -62,7 +65,7 @@ impl Node {
         if let Some(error) = self.redirect_error(partition) {
             return Err(error);
         }
-        let end = *partition.high_watermark().borrow();
+        let end = self.confirmed_end(partition).await?;
         let before = before.unwrap_or(end);
         if before > end {
             return Err(BrokerError::new(
@@ -85,7 +88,8 @@ impl Node {
     /// latest offset.
     ///
     /// # Errors
-    /// Returns an error if this node does not serve the partition.
+    /// Returns an error if this node does not serve the partition, or if the answer depends on the
+    /// end of the log and no quorum confirms it.
     pub async fn list_offset(
         &self,
         topic: &str,
@@ -95,13 +99,18 @@ impl Node {
     ) -> Result<ListedOffset, BrokerError> {
         let found = self.find(topic, partition)?;
         let partition = &found.running.partition;
-        let error = match query {
+        let doubt = match query {
+            // Only committed deletions move the start, so no replica skips a retained record.
             OffsetQuery::Earliest => self.redirect_error(partition),
-            _ => self.latest_offset_error(partition),
+            _ => self.confirmed_end(partition).await.err(),
         };
-        if let Some(error) = error {
-            return Err(error);
-        }
+        let error_at_end = match (doubt, query) {
+            (None, _) => None,
+            (_, OffsetQuery::ReadEnd(_)) if self.is_last_resort(partition) => None,
+            // The first match among the committed records is the same in any longer log.
+            (doubt, OffsetQuery::At(_)) if self.is_last_resort(partition) => doubt,
+            (Some(error), _) => return Err(error),
+        };
         let bare = |offset| ListedOffset {
             offset,
             timestamp: None,
@@ -109,7 +118,7 @@ impl Node {
         let latest = LogEnds::of(partition).readable(isolation);
         let record = match query {
             OffsetQuery::Earliest => return Ok(bare(partition.start_offset())),
-            OffsetQuery::Latest => return Ok(bare(latest)),
+            OffsetQuery::Latest | OffsetQuery::ReadEnd(None) => return Ok(bare(latest)),
             OffsetQuery::EarliestLocal => return Ok(bare(partition.tiers().local_start)),
             OffsetQuery::UploadedEnd => {
                 let list = partition.tiers().remote;
@@ -117,7 +126,9 @@ impl Node {
                     list.objects().last().map_or(Offset::ZERO, |it| it.next),
                 ));
             }
-            OffsetQuery::At(timestamp) => partition.offset_for_timestamp(timestamp).await,
+            OffsetQuery::At(timestamp) | OffsetQuery::ReadEnd(Some(timestamp)) => {
+                partition.offset_for_timestamp(timestamp).await
+            }
             OffsetQuery::MaxTimestamp => partition.offset_of_max_timestamp().await,
         };
         let record =
@@ -125,6 +136,9 @@ impl Node {
         // The search also finds records that were committed while it ran.
         let end = LogEnds::of(partition).readable(isolation);
         let record = record.filter(|record| record.offset < end);
+        if let (None, Some(error)) = (&record, error_at_end) {
+            return Err(error);
+        }
         Ok(record.map_or(bare(latest), |record| ListedOffset {
             offset: record.offset,
             timestamp: Some(record.timestamp),
@@ -135,7 +149,7 @@ impl Node {
     /// epochs.
     ///
     /// # Errors
-    /// Returns an error if this node does not serve the partition.
+    /// Returns an error unless a quorum confirms that this node leads the partition.
     pub async fn end_offset_for_epoch(
         &self,
         topic: &str,
@@ -144,9 +158,7 @@ impl Node {
     ) -> Result<Option<EpochEnd>, BrokerError> {
         let found = self.find(topic, partition)?;
         let partition = &found.running.partition;
-        if let Some(error) = self.latest_offset_error(partition) {
-            return Err(error);
-        }
+        self.confirmed_end(partition).await?;
         let end = partition.end_offset_for_epoch(epoch).await;
         let end = end.map_err(|error| self.with_partition_name(partition.key(), error.into()))?;
         Ok(end.map(|found| EpochEnd {

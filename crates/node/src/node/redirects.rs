@@ -1,7 +1,7 @@
 //! Explains why this node does not serve a partition, and where to ask instead.
 
 use quipu_metadata::{BrokerError, METADATA_KEY, Outcome, QuorumLost, Reason};
-use quipu_model::{PartitionId, PartitionKey, TopicId};
+use quipu_model::{Offset, PartitionId, PartitionKey, TopicId};
 use quipu_replication::{AppendError, Partition};
 
 use super::Node;
@@ -127,22 +127,24 @@ impl Node {
         })
     }
 
-    /// Returns an error if the client should ask another node for the latest offset or retry later.
-    /// Only a leader that is ready knows all committed records. If the quorum is lost, any replica
-    /// that has followed the last leader returns its own high watermark. A replica that has just
-    /// restarted returns an error, because its high watermark is stale, until the node is stranded.
-    pub(crate) fn latest_offset_error(&self, partition: &Partition) -> Option<BrokerError> {
-        let key = partition.key();
-        let leadership = *partition.leadership().borrow();
-        let is_current = leadership.ready && leadership.leader == Some(self.id);
-        let is_last_resort = || {
-            (leadership.leader.is_some() || self.stranded().is_some())
-                && self.lost_quorum(key).is_some()
-        };
-        (!is_current && !is_last_resort()).then(|| {
-            let leader = leadership.leader.filter(|leader| *leader != self.id);
-            self.append_error(key, AppendError::NotLeader { key, leader })
-        })
+    /// Returns the high watermark for an answer that moves a consumer. A deposed leader lacks the
+    /// records of its successor, and a restarted replica does not know which ones are committed.
+    ///
+    /// # Errors
+    /// Returns an error unless a quorum confirms that this node leads the partition.
+    pub async fn confirmed_end(&self, partition: &Partition) -> Result<Offset, BrokerError> {
+        if let Some(error) = self.no_quorum_error(partition) {
+            return Err(error);
+        }
+        let end = partition.confirmed_high_watermark().await;
+        end.map_err(|error| self.append_error(partition.key(), error))
+    }
+
+    /// Returns whether no better answer than this replica's can be expected, because the quorum is
+    /// lost. A replica that has just restarted waits for the others until its node is stranded.
+    pub(crate) fn is_last_resort(&self, partition: &Partition) -> bool {
+        (partition.leader().0.is_some() || self.stranded().is_some())
+            && self.lost_quorum(partition.key()).is_some()
     }
 
     /// Returns an error if this leader has lost its quorum, so that long polls fail early. A

@@ -371,6 +371,10 @@ pub struct ListOffsetsRequest {
     pub partition: u32,
     #[prost(enumeration = "Isolation", tag = "6")]
     pub isolation: i32,
+    /// While the partition has no quorum, return the end that a remaining replica knows instead of
+    /// NOT_LEADER. It can be too low, so use it to stop a read, and never to start one.
+    #[prost(bool, tag = "7")]
+    pub allow_stale: bool,
     /// The offset to look up. Required.
     #[prost(oneof = "list_offsets_request::At", tags = "3, 4, 5")]
     pub at: ::core::option::Option<list_offsets_request::At>,

@@ -9,6 +9,7 @@ mod racks;
 mod recovery;
 mod replacement;
 mod snapshot;
+mod stale_answers;
 
 use std::{
     process::Output,

@@ -243,3 +243,29 @@ async fn lagging_or_doubting_followers_refuse_to_quiesce() {
     assert_eq!(ask(request), QuiesceResponse::Refused);
     cluster.stop().await;
 }
+
+#[tokio::test]
+async fn end_of_a_quiesced_group_needs_a_quorum_but_no_wake_up() {
+    let cluster = Cluster::start_with_idle_timeout(IDLE_TIMEOUT).await;
+    cluster.fill(0, 2).await;
+    cluster.wait_until_quiesced().await;
+    let (leader, [first, second]) = (cluster.leader().await.1, cluster.followers().await);
+    assert!(
+        cluster
+            .partition(first)
+            .confirmed_high_watermark()
+            .await
+            .is_err()
+    );
+    cluster.cut_off(first);
+    assert_eq!(leader.confirmed_high_watermark().await.unwrap().get(), 2);
+    assert!(
+        cluster
+            .members
+            .values()
+            .all(|it| it.partition.is_quiesced())
+    );
+    cluster.cut_off(second);
+    assert!(leader.confirmed_high_watermark().await.is_err());
+    cluster.stop().await;
+}

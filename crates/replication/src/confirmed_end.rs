@@ -1,0 +1,62 @@
+//! Proves that the end of a leader's log is the end of the partition.
+
+use std::{future::ready, time::Duration};
+
+use futures::{StreamExt, future::BoxFuture, stream::FuturesUnordered};
+use quipu_model::Offset;
+
+use crate::{
+    error::AppendError,
+    messages::{QuiesceRequest, QuiesceResponse, Request},
+    partition::Partition,
+};
+
+/// The time limit for a leader to confirm its leadership with a quorum.
+const CONFIRMATION_TIMEOUT: Duration = Duration::from_secs(1);
+
+impl Partition {
+    /// Returns a high watermark that covers every record that was acknowledged before the call.
+    ///
+    /// # Errors
+    /// Returns an error if this replica is not a ready leader, or no quorum confirms that in time.
+    pub fn confirmed_high_watermark(&self) -> BoxFuture<'_, Result<Offset, AppendError>> {
+        Box::pin(async move {
+            let leadership = self.inner().lifecycle.current_leadership();
+            if !leadership.ready {
+                let own = self.inner().replica.node;
+                return Err(self.not_leader(leadership.leader.filter(|it| *it != own)));
+            }
+            if !self.is_quorum_quiesced().await {
+                self.confirm_leadership(leadership.epoch, CONFIRMATION_TIMEOUT)
+                    .await?;
+            }
+            Ok(self.inner().replica.high_watermark())
+        })
+    }
+
+    /// Repeats the request to quiesce. A follower agrees only if it still has this leader and its
+    /// last entry. A heartbeat would prove the same, but a monitor that polls the ends of all
+    /// partitions would then keep their groups awake.
+    async fn is_quorum_quiesced(&self) -> bool {
+        let (true, Ok(raft_handle)) = (self.is_quiesced(), self.raft_handle()) else {
+            return false;
+        };
+        let members = raft_handle.members();
+        let is_plain = !members.changing && members.voters.contains(&raft_handle.node());
+        let point = self.inner().quiescence.quiesce_point(&raft_handle);
+        let Some(point) = point.filter(|_| is_plain) else {
+            return false;
+        };
+        let request = QuiesceRequest {
+            leader: point.leader,
+            last: point.last,
+        };
+        let (network, answers) = (&self.inner().network, FuturesUnordered::new());
+        for voter in point.others.iter().filter(|it| members.voters.contains(it)) {
+            answers.push(network.call(*voter, Request::Quiesce(request), CONFIRMATION_TIMEOUT / 2));
+        }
+        let needed = members.voters.len() / 2;
+        let agreed = answers.filter(|it| ready(matches!(it, Ok(QuiesceResponse::Agreed))));
+        agreed.take(needed).count().await == needed
+    }
+}
