@@ -22,6 +22,9 @@ use crate::{
     read_starts::Reader,
 };
 
+/// The interval at which a waiting or streaming reader checks that it is on the right node.
+const ROLE_CHECK_INTERVAL: Duration = Duration::from_secs(1);
+
 /// A fetch request.
 #[derive(Clone, Debug)]
 pub struct Fetch<'a> {
@@ -151,7 +154,9 @@ impl Fetcher {
         let started = Instant::now();
         let found = self.node.find(request.topic, request.partition)?;
         let partition = &found.running.partition;
-        let role = self.node.read_role(partition, request.rack)?;
+        let role = self
+            .node
+            .read_role(partition, request.rack, request.offset)?;
         if let Some(replica) = self
             .node
             .nearest_replica(partition, request.rack, request.offset)
@@ -202,7 +207,9 @@ impl Fetcher {
             // Fail an empty fetch if the quorum is lost. Otherwise, a consumer at the end of the
             // log would keep polling a deposed leader.
             if batches.is_empty()
-                && let Some(error) = self.node.waiting_error(partition, request.rack)
+                && let Some(error) =
+                    self.node
+                        .waiting_error(partition, request.rack, request.offset)
             {
                 return Err(error);
             }
@@ -218,6 +225,7 @@ impl Fetcher {
                     return Err(self.node.stopped_error(request.topic));
                 },
                 () = tokio::time::sleep_until(deadline) => {}
+                () = tokio::time::sleep(ROLE_CHECK_INTERVAL), if role == ReadRole::Follower => {}
                 () = found.running.stopped.cancelled() => {
                     return Err(self.node.stopped_error(request.topic));
                 }
@@ -244,9 +252,14 @@ impl Fetcher {
         // evaluates the condition, and the condition takes the same lock again. If a sender waited
         // for the lock in between, both would deadlock.
         let elsewhere = async {
-            while self.node.read_role(&found.running.partition, rack).is_ok()
-                && leadership.changed().await.is_ok()
-            {}
+            while let Ok(role) = self.node.read_role(&found.running.partition, rack, seen) {
+                // No event notifies a follower that it has fallen behind.
+                if role == ReadRole::Follower {
+                    tokio::time::sleep(ROLE_CHECK_INTERVAL).await;
+                } else if leadership.changed().await.is_err() {
+                    break;
+                }
+            }
         };
         // The last stable offset moves when the high watermark passes a marker.
         let moved = async {

@@ -22,6 +22,7 @@ mod factory;
 mod failover;
 mod forced_voters;
 mod gaps;
+mod in_sync;
 mod lifecycle;
 mod log_store;
 mod member_changes;

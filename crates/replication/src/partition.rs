@@ -10,7 +10,7 @@ use std::{
 };
 
 use futures::future::BoxFuture;
-use openraft::{ServerState, metrics::WaitError};
+use openraft::{ServerState, async_runtime::watch::WatchReceiver as _, metrics::WaitError};
 use quipu_model::{LeaderEpoch, NodeId, Offset, PartitionKey, Term, TimestampMs, TopicConfig};
 use quipu_storage::{
     AppendError as LogError, PartitionDamage, PartitionLog, ReadBatches, ReadError, ReserveError,
@@ -25,6 +25,7 @@ use crate::{
     blocking::blocking,
     elections::Elections,
     error::AppendError,
+    in_sync::SyncSamples,
     lifecycle::{Lifecycle, RunState},
     metrics::Metrics,
     network::Network,
@@ -35,8 +36,9 @@ use crate::{
     raft_handle::{Raft, RaftHandle},
     remote_store::{RemoteStore, Uploads},
     repair::Repairer,
-    replica::Replica,
+    replica::{Replica, offset_after},
     tasks::TaskOwner,
+    type_config::from_raft_id,
 };
 
 /// The time for which a leader that shuts down waits for responses from the replicas that it wakes.
@@ -73,6 +75,7 @@ pub(crate) struct Inner {
     /// Whether this replica has led or has accepted a leader's request since its start.
     pub(crate) has_matched_leader: AtomicBool,
     pub(crate) began_abstention: Notify,
+    pub(crate) sync_samples: SyncSamples,
     pub(crate) producer_locks: ProducerLocks,
     pub(crate) remote: Arc<RemoteStore>,
     pub(crate) uploads: Uploads,
@@ -394,6 +397,47 @@ impl Partition {
     pub fn announce_commits(&self) {
         let announces = &self.inner.network.announces_commits;
         announces.store(true, Ordering::Relaxed);
+    }
+
+    /// Returns whether this follower is in sync and has all records before `offset`.
+    pub fn can_serve_as_follower(&self, offset: Offset) -> bool {
+        let Ok(raft_handle) = self.raft_handle() else {
+            return false;
+        };
+        let [applied, committed] = {
+            let data = raft_handle.data.borrow_watched();
+            [data.last_applied, data.cluster_committed].map(|id| id.map(|it| it.index))
+        };
+        let (replica, samples) = (&self.inner().replica, &self.inner().sync_samples);
+        !samples
+            .sample(replica.node, applied, committed)
+            .is_proven_high()
+            && samples.hears_leader(self.is_quiesced())
+            && (offset <= replica.high_watermark() || offset <= self.end_offset())
+    }
+
+    /// Returns whether this leader knows that a follower is in sync and has all records before
+    /// `offset`. In a busy partition, the proof can take two calls within two seconds.
+    pub fn can_refer_to(&self, follower: NodeId, offset: Offset) -> bool {
+        let Ok(raft_handle) = self.raft_handle() else {
+            return false;
+        };
+        let (matched, committed) = {
+            let data = raft_handle.data.borrow_watched();
+            let matched = data
+                .replication
+                .as_ref()
+                .and_then(|it| *it.get(&follower.get())?);
+            (matched, data.cluster_committed.map(|it| it.index))
+        };
+        matched.is_some_and(|matched| {
+            let samples = &self.inner().sync_samples;
+            samples
+                .sample(follower, Some(matched.index), committed)
+                .is_proven_low()
+                && offset_after(self.log(), Some(from_raft_id(&matched)))
+                    .is_ok_and(|end| offset <= end)
+        })
     }
 
     /// Returns whether the group is quiesced, as far as this replica knows.

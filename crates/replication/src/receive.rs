@@ -101,6 +101,7 @@ impl Partition {
     ) -> Result<AppendEntriesRequest<TypeConfig>, AppendError> {
         let mut request = request.into_raft().map_err(|error| self.invalid(error))?;
         self.inner().quiescence.on_leader_message();
+        self.inner().sync_samples.on_leader_message();
         self.reserve_for_entries(&mut request.entries).await?;
         Ok(request)
     }

@@ -377,7 +377,7 @@ fn recovered_state(log: &PartitionLog) -> Result<AppliedState, UnsupportedFormat
 }
 
 /// Returns the offset of the first record after an entry, or of the first record if `id` is `None`.
-fn offset_after(log: &PartitionLog, id: Option<LogId>) -> Result<Offset, ReadError> {
+pub(crate) fn offset_after(log: &PartitionLog, id: Option<LogId>) -> Result<Offset, ReadError> {
     const CHUNK: u64 = 64;
     let state = log.state();
     let end = state.last.map_or(0, |last| last.index.get() + 1);

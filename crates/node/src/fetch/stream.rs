@@ -10,7 +10,8 @@ use tokio::{sync::watch, time::Instant};
 use tokio_util::task::AbortOnDropHandle;
 
 use super::{
-    Fetch, Fetched, Fetcher, is_past_end, nearer_replica_error, read_below, truncate_batches,
+    Fetch, Fetched, Fetcher, ROLE_CHECK_INTERVAL, is_past_end, nearer_replica_error, read_below,
+    truncate_batches,
 };
 use crate::{
     isolation::{LogEnds, visible_batches},
@@ -18,11 +19,6 @@ use crate::{
     node::{ReadRole, RequestPartition},
     quotas::QuotaClient,
 };
-
-/// The interval at which a leader with waiting consumers checks that it still has a quorum.
-const QUORUM_CHECK_INTERVAL: Duration = Duration::from_secs(1);
-/// The interval at which a stream checks whether it runs on the right node for its rack.
-const RACK_CHECK_INTERVAL: Duration = Duration::from_secs(10);
 
 impl Fetcher {
     /// Streams a partition, up to `end` if it is given. The stream ignores the request's
@@ -44,10 +40,12 @@ impl Fetcher {
             client,
             high_watermark: partition.high_watermark(),
             leadership: partition.leadership(),
-            role: self.node.read_role(partition, request.rack)?,
+            role: self
+                .node
+                .read_role(partition, request.rack, request.offset)?,
             epoch: partition.leader().1,
             rack: request.rack.into(),
-            next_rack_check: Instant::now(),
+            next_role_check: Instant::now(),
             found,
             next: request.offset,
             isolation: request.isolation,
@@ -56,7 +54,7 @@ impl Fetcher {
             memory: None,
             ahead: None,
         };
-        stream.check_rack()?;
+        stream.check_role()?;
         Ok(stream)
     }
 }
@@ -76,7 +74,7 @@ pub struct FetchStream {
     /// The leader epoch at the start of the stream.
     epoch: LeaderEpoch,
     rack: Box<str>,
-    next_rack_check: Instant,
+    next_role_check: Instant,
     next: Offset,
     isolation: Isolation,
     max_bytes: usize,
@@ -109,9 +107,10 @@ impl FetchStream {
         if self.end.is_some_and(|end| self.next >= end) {
             return Ok(None);
         }
-        self.check_rack()?;
         self.wait_for_quota().await;
         let ends = self.wait_for_batches().await?;
+        // After the wait, a follower is most likely to have all that the client has received.
+        self.check_role()?;
         let started = Instant::now();
         let (read, memory) = self.read(ends).await?;
         self.next = read.next_offset;
@@ -136,14 +135,14 @@ impl FetchStream {
     }
 
     /// Ends the stream if a replica in the client's rack can take it over, or if this follower no
-    /// longer serves that rack.
-    fn check_rack(&mut self) -> Result<(), BrokerError> {
-        if self.rack.is_empty() || Instant::now() < self.next_rack_check {
+    /// longer serves the client.
+    fn check_role(&mut self) -> Result<(), BrokerError> {
+        if Instant::now() < self.next_role_check {
             return Ok(());
         }
-        self.next_rack_check = Instant::now() + RACK_CHECK_INTERVAL;
+        self.next_role_check = Instant::now() + ROLE_CHECK_INTERVAL;
+        self.check_leader()?;
         let (node, partition) = (&self.fetcher.node, &self.found.running.partition);
-        node.read_role(partition, &self.rack)?;
         let nearest = node.nearest_replica(partition, &self.rack, self.next);
         nearest.map_or(Ok(()), |replica| Err(nearer_replica_error(replica)))
     }
@@ -235,10 +234,11 @@ impl FetchStream {
                 () = self.found.running.stopped.cancelled() => {}
                 // The other replicas may have elected a new leader while this node is disconnected
                 // from them.
-                () = tokio::time::sleep(QUORUM_CHECK_INTERVAL) => {
-                    if let Some(error) = self.fetcher.node.waiting_error(&self.found.running.partition, &self.rack) {
+                () = tokio::time::sleep(ROLE_CHECK_INTERVAL) => {
+                    if let Some(error) = self.fetcher.node.waiting_error(&self.found.running.partition, &self.rack, self.next) {
                         return Err(error);
                     }
+                    self.check_role()?;
                 }
                 // If another replica leads now, a consumer at the end of the log must continue
                 // there to receive new records.
@@ -255,7 +255,7 @@ impl FetchStream {
     /// A follower refers the client to each new leader, which then reports its commits at once.
     fn check_leader(&self) -> Result<(), BrokerError> {
         let (node, partition) = (&self.fetcher.node, &self.found.running.partition);
-        let role = node.read_role(partition, &self.rack)?;
+        let role = node.read_role(partition, &self.rack, self.next)?;
         let is_new = role != self.role || partition.leader().1 != self.epoch;
         match is_new && [role, self.role].contains(&ReadRole::Follower) {
             true => Err(node.ask_leader_error(partition)),

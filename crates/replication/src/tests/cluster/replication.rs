@@ -106,3 +106,25 @@ async fn followers_learn_of_committed_batches_without_further_messages() {
     assert!(notices() - before < 20, "{} notices", notices() - before);
     cluster.stop().await;
 }
+
+#[tokio::test]
+async fn follower_that_falls_behind_has_no_readers_until_it_catches_up() {
+    let cluster = Cluster::start().await;
+    cluster.fill(0, 2).await;
+    let (leader, [behind, _]) = (cluster.leader().await.1, cluster.followers().await);
+    let views = |offset| {
+        let offset = Offset::new(offset);
+        [
+            leader.can_refer_to(behind, offset),
+            cluster.partition(behind).can_serve_as_follower(offset),
+        ]
+    };
+    wait_until(|| views(2) == [true; 2]).await;
+    cluster.cut_off(behind);
+    cluster.fill(2, 4).await;
+    assert_eq!(views(3), [false; 2]);
+    wait_until(|| views(0) == [false; 2]).await;
+    cluster.heal();
+    wait_until(|| views(4) == [true; 2]).await;
+    cluster.stop().await;
+}
