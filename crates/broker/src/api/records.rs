@@ -6,7 +6,7 @@ use futures::future::BoxFuture;
 use quipu_coordinator::transaction::TransactionVersion;
 use quipu_metadata::{BrokerError, Traffic};
 use quipu_model::{
-    Isolation, LeaderEpoch, Offset, PartitionId, ProducerId, TransactionalId,
+    Isolation, LeaderEpoch, NodeId, Offset, PartitionId, PartitionKey, ProducerId, TransactionalId,
     acl::{Operation, ResourceType},
 };
 use quipu_node::{
@@ -232,6 +232,11 @@ impl<'a> RecordCalls<'a> {
             .fetcher
             .downloaded(topic, partition, offset)
             .await;
+    }
+
+    /// Returns the leader and its epoch, for the error of a request that was authorized.
+    pub fn leader_hint(self, key: PartitionKey) -> Option<(NodeId, LeaderEpoch)> {
+        self.session.unrestricted().node.leader_hint(key)
     }
 
     /// Looks up an offset. If no record is as new as the requested timestamp, returns the latest

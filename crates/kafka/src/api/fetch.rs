@@ -4,14 +4,14 @@ use std::{sync::Arc, time::Duration};
 
 use bytes::Bytes;
 use futures::{StreamExt, future::Either, stream::FuturesUnordered};
-use quipu_broker::{
-    BrokerError,
-    api::{Fetch, Fetched},
-};
+use quipu_broker::api::{Fetch, Fetched};
 use quipu_model::{Isolation, Offset, PartitionId, acl::Operation};
 use tokio::time::Instant;
 
-use super::{broker_id, check_topic, isolation, metadata::endpoints, partition, topic_name_by_id};
+use super::{
+    NO_LEADER, broker_id, check_topic, isolation, leader_hint_by_name, metadata::endpoints,
+    partition, topic_name_by_id,
+};
 use crate::{
     client::Client,
     error::ErrorCode,
@@ -54,7 +54,8 @@ struct ResolvedPartition {
 #[derive(Debug)]
 enum PartitionResult {
     Batches(Fetched),
-    Failed(ErrorCode, Option<BrokerError>),
+    /// An error, with the id and the epoch of the leader to ask instead.
+    Failed(ErrorCode, (i32, i32)),
 }
 
 pub(crate) async fn fetch(
@@ -239,10 +240,10 @@ async fn read_one(
 ) -> PartitionResult {
     let partition = match resolved.partition {
         Ok(partition) => partition,
-        Err(error) => return PartitionResult::Failed(error, None),
+        Err(error) => return PartitionResult::Failed(error, NO_LEADER),
     };
     let Ok(offset) = u64::try_from(resolved.requested.offset) else {
-        return PartitionResult::Failed(ErrorCode::OffsetOutOfRange, None);
+        return PartitionResult::Failed(ErrorCode::OffsetOutOfRange, NO_LEADER);
     };
     let max_bytes = usize::try_from(resolved.requested.max_bytes).unwrap_or(0);
     let fetching = client.session.records().fetch(Fetch {
@@ -256,14 +257,28 @@ async fn read_one(
         rack: &resolved.rack,
         waits_for_bucket: false,
     });
+    let leader = || {
+        leader_hint_by_name(
+            &client.session,
+            Operation::Read,
+            &resolved.topic,
+            resolved.requested.index,
+        )
+    };
     match fetching.await {
         Ok(fetched) => {
             match check_leader_epoch(resolved.requested.epoch, fetched.leader_epoch.get()) {
-                Some(error) => PartitionResult::Failed(error, None),
+                Some(error @ ErrorCode::FencedLeaderEpoch) => {
+                    PartitionResult::Failed(error, leader())
+                }
+                Some(error) => PartitionResult::Failed(error, NO_LEADER),
                 None => PartitionResult::Batches(fetched),
             }
         }
-        Err(error) => PartitionResult::Failed(ErrorCode::from(&error), Some(error)),
+        Err(error) => PartitionResult::Failed(
+            ErrorCode::from(&error),
+            error.leader.map_or(NO_LEADER, |_| leader()),
+        ),
     }
 }
 
@@ -304,15 +319,11 @@ impl PartitionResult {
         }
     }
 
-    fn leader(&self) -> Option<i32> {
-        match self {
-            Self::Failed(_, Some(error)) => error.leader.as_ref().map(|node| broker_id(node.id)),
-            _ => None,
-        }
+    fn names_leader(&self) -> bool {
+        matches!(self, Self::Failed(_, leader) if *leader != NO_LEADER)
     }
 
     fn into_data(self, index: i32, isolation: Isolation) -> PartitionData {
-        let leader = self.leader();
         match self {
             Self::Batches(fetched) => PartitionData {
                 partition_index: index,
@@ -325,13 +336,13 @@ impl PartitionResult {
                 records: Some(fetched.batches),
                 ..PartitionData::default()
             },
-            Self::Failed(code, _) => PartitionData {
+            Self::Failed(code, (leader_id, leader_epoch)) => PartitionData {
                 partition_index: index,
                 error_code: code.code(),
                 high_watermark: -1,
                 current_leader: LeaderIdAndEpoch {
-                    leader_id: leader.unwrap_or(-1),
-                    ..LeaderIdAndEpoch::default()
+                    leader_id,
+                    leader_epoch,
                 },
                 aborted_transactions: None,
                 records: Some(Bytes::new()),
@@ -391,7 +402,7 @@ fn responses(
 
 /// Returns the addresses of all brokers if the client must switch to another leader.
 fn node_endpoints(client: &Arc<Client>, fetched: &[PartitionResult]) -> Vec<NodeEndpoint> {
-    if fetched.iter().all(|fetched| fetched.leader().is_none()) {
+    if !fetched.iter().any(PartitionResult::names_leader) {
         return Vec::new();
     }
     let endpoints = endpoints(&client.session.cluster().describe()).into_iter();

@@ -36,7 +36,7 @@ use quipu_broker::{
     BrokerError,
     api::{Resource, Session},
 };
-use quipu_model::{Isolation, PartitionId, TopicId, TopicName, acl::Operation};
+use quipu_model::{Isolation, PartitionId, PartitionKey, TopicId, TopicName, acl::Operation};
 
 use crate::{
     error::ErrorCode,
@@ -47,6 +47,37 @@ use crate::{
 /// Returns the id of a node for Kafka clients, or -1 if it does not fit into their 31 bits.
 pub(crate) fn broker_id(node: quipu_model::NodeId) -> i32 {
     i32::try_from(node.get()).unwrap_or(-1)
+}
+
+/// The id and the epoch of an unknown leader.
+pub(crate) const NO_LEADER: (i32, i32) = (-1, -1);
+
+/// Returns the id and the epoch of a partition's leader. Java ignores a hint without an epoch.
+pub(crate) fn leader_hint(session: &Session, key: PartitionKey) -> (i32, i32) {
+    let hint = session.records().leader_hint(key);
+    hint.map_or(NO_LEADER, |(node, epoch)| (broker_id(node), epoch.get()))
+}
+
+/// Like [`leader_hint`], for a topic that a request names.
+pub(crate) fn leader_hint_by_name(
+    session: &Session,
+    operation: Operation,
+    topic: &str,
+    index: i32,
+) -> (i32, i32) {
+    match (
+        session.topics().topic_for(operation, topic),
+        partition(index),
+    ) {
+        (Ok(topic), Ok(partition)) => leader_hint(
+            session,
+            PartitionKey {
+                topic: topic.id,
+                partition,
+            },
+        ),
+        _ => NO_LEADER,
+    }
 }
 
 /// Converts an error of the broker for the response.

@@ -11,7 +11,7 @@ use quipu_broker::{
 use quipu_model::{TimestampMs, TransactionalId, acl::Operation};
 
 use super::{
-    check_topic,
+    NO_LEADER, check_topic, leader_hint_by_name,
     metadata::endpoints,
     partition, topic_name_by_id,
     transactions::{transaction_version, writable_id},
@@ -153,11 +153,17 @@ async fn produce_to_topic(
         let name = name.clone();
         async move {
             let index = data.index;
-            let appended = match name {
-                Ok(name) => append(client, &name, data, options).await,
-                Err(error) => Err(AppendError::from(error)),
+            let appended = match &name {
+                Ok(name) => append(client, name, data, options).await,
+                Err(error) => Err(AppendError::from(*error)),
             };
-            response(client, index, appended, options.version)
+            response(
+                client,
+                name.as_deref().unwrap_or_default(),
+                index,
+                appended,
+                options.version,
+            )
         }
     });
     TopicProduceResponse {
@@ -246,6 +252,7 @@ async fn append(
 
 fn response(
     client: &Arc<Client>,
+    topic: &str,
     index: i32,
     appended: Result<Appended, AppendError>,
     version: i16,
@@ -272,6 +279,9 @@ fn response(
             let leader = error.as_ref().and_then(|error| error.leader.as_ref());
             // An error of the coordinator can name the coordinator's node.
             let leader = leader.filter(|_| code != ErrorCode::NotEnoughReplicas);
+            let (leader_id, leader_epoch) = leader.map_or(NO_LEADER, |_| {
+                leader_hint_by_name(&client.session, Operation::Write, topic, index)
+            });
             let error_message = error.as_ref().map(|error| {
                 Text::from(&error.message[..error.message.floor_char_boundary(MAX_MESSAGE_BYTES)])
             });
@@ -286,12 +296,10 @@ fn response(
                 });
             PartitionProduceResponse {
                 error_code: code.code(),
-                current_leader: leader.map_or_else(LeaderIdAndEpoch::default, |leader| {
-                    LeaderIdAndEpoch {
-                        leader_id: super::broker_id(leader.id),
-                        ..LeaderIdAndEpoch::default()
-                    }
-                }),
+                current_leader: LeaderIdAndEpoch {
+                    leader_id,
+                    leader_epoch,
+                },
                 record_errors: record_errors.collect(),
                 error_message,
                 ..done

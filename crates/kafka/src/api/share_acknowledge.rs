@@ -15,8 +15,8 @@ use quipu_broker::{
 use quipu_model::{Offset, PartitionId, PartitionKey, TopicId, acl::Operation};
 
 use super::{
-    broker_id, groups::authorized_group, invalid_request, metadata::endpoints, milliseconds,
-    topic_name_by_id,
+    NO_LEADER, groups::authorized_group, invalid_request, leader_hint, metadata::endpoints,
+    milliseconds, topic_name_by_id,
 };
 use crate::{
     client::Client,
@@ -43,8 +43,17 @@ pub(super) type Acknowledged = Result<(), PartitionError>;
 pub(super) struct PartitionError {
     pub(super) code: ErrorCode,
     pub(super) message: String,
-    /// The id of the partition's leader, or -1 if it is unknown.
-    pub(super) leader: i32,
+    names_leader: bool,
+}
+
+impl PartitionError {
+    /// Returns the id and the epoch of the leader to ask instead.
+    pub(super) fn leader(&self, client: &Client, key: PartitionKey) -> (i32, i32) {
+        match self.names_leader {
+            true => leader_hint(&client.session, key),
+            false => NO_LEADER,
+        }
+    }
 }
 
 impl From<BrokerError> for PartitionError {
@@ -57,7 +66,7 @@ impl From<BrokerError> for PartitionError {
                 // The client finds the leader again and retries.
                 _ => ErrorCode::NotLeaderOrFollower,
             },
-            leader: error.leader.map_or(-1, |leader| broker_id(leader.id)),
+            names_leader: error.leader.is_some(),
             message: error.message,
         }
     }
@@ -72,7 +81,7 @@ impl From<ErrorCode> for PartitionError {
         Self {
             code,
             message: message.to_owned(),
-            leader: -1,
+            names_leader: false,
         }
     }
 }
@@ -87,7 +96,7 @@ impl From<QueueRequestError> for PartitionError {
         Self {
             code,
             message: failure.to_string(),
-            leader: -1,
+            names_leader: false,
         }
     }
 }
@@ -202,7 +211,7 @@ fn check_renewal(client: &Client, group: &GroupId, given: &[Acknowledgement]) ->
         message: format!(
             "group {group} does not allow the renewal of locks: set share.renew.acknowledge.enable=true"
         ),
-        leader: -1,
+        names_leader: false,
     })
 }
 
@@ -326,7 +335,7 @@ async fn acknowledge(
             acknowledge_all(client, &key, acknowledgements).await
         }
     };
-    let names_leader = |result: &Acknowledged| result.as_ref().is_err_and(|it| it.leader >= 0);
+    let names_leader = |result: &Acknowledged| result.as_ref().is_err_and(|it| it.names_leader);
     let node_endpoints = match acknowledged.values().any(names_leader) {
         true => node_endpoints(client),
         false => Vec::new(),
@@ -335,20 +344,24 @@ async fn acknowledge(
         acquisition_lock_timeout_ms: milliseconds(
             client.session.share_groups().lock_duration(&key.0),
         ),
-        responses: responses(acknowledged),
+        responses: responses(client, acknowledged),
         node_endpoints,
         ..ShareAcknowledgeResponse::default()
     })
 }
 
 fn responses(
+    client: &Client,
     acknowledged: BTreeMap<PartitionKey, Acknowledged>,
 ) -> Vec<ShareAcknowledgeTopicResponse> {
     let mut responses: Vec<ShareAcknowledgeTopicResponse> = Vec::new();
     for (key, result) in acknowledged {
         let data = PartitionData {
             partition_index: key.partition.get() as i32,
-            ..result.map_or_else(error_data, |()| PartitionData::default())
+            ..result.map_or_else(
+                |it| error_data(client, key, it),
+                |()| PartitionData::default(),
+            )
         };
         match responses.last_mut() {
             Some(last) if last.topic_id == *key.topic.as_bytes() => last.partitions.push(data),
@@ -361,13 +374,14 @@ fn responses(
     responses
 }
 
-fn error_data(error: PartitionError) -> PartitionData {
+fn error_data(client: &Client, key: PartitionKey, error: PartitionError) -> PartitionData {
+    let (leader_id, leader_epoch) = error.leader(client, key);
     PartitionData {
         error_code: error.code.code(),
         error_message: Some(error.message.into()),
         current_leader: LeaderIdAndEpoch {
-            leader_id: error.leader,
-            ..LeaderIdAndEpoch::default()
+            leader_id,
+            leader_epoch,
         },
         ..PartitionData::default()
     }

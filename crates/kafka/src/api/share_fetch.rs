@@ -93,7 +93,7 @@ async fn fetch(
     };
     let sizes = fetched.iter().flat_map(|(_, result)| result);
     let bytes = sizes.map(|received| received.batches.len()).sum();
-    let responses = responses(acknowledged, fetched);
+    let responses = responses(client, acknowledged, fetched);
     let response = ShareFetchResponse {
         throttle_time_ms: client.throttle(client.session.records().charge_fetch(bytes)),
         acquisition_lock_timeout_ms: milliseconds(
@@ -280,16 +280,24 @@ async fn receive(
 
 /// Returns the partitions with records, errors or acknowledgements.
 fn responses(
+    client: &Client,
     acknowledged: BTreeMap<PartitionKey, Acknowledged>,
     fetched: Vec<Fetched>,
 ) -> Vec<ShareFetchableTopicResponse> {
+    let leader = |key, error: &PartitionError| {
+        let (leader_id, leader_epoch) = error.leader(client, key);
+        LeaderIdAndEpoch {
+            leader_id,
+            leader_epoch,
+        }
+    };
     let mut partitions = BTreeMap::<PartitionKey, PartitionData>::new();
     for (key, result) in acknowledged {
         let data = partitions.entry(key).or_default();
         if let Err(error) = result {
+            data.current_leader = leader(key, &error);
             data.acknowledge_error_code = error.code.code();
             data.acknowledge_error_message = Some(error.message.into());
-            data.current_leader.leader_id = error.leader;
         }
     }
     for (key, result) in fetched {
@@ -302,12 +310,9 @@ fn responses(
             }
             Err(error) => {
                 let data = partitions.entry(key).or_default();
+                data.current_leader = leader(key, &error);
                 data.error_code = error.code.code();
                 data.error_message = Some(error.message.into());
-                data.current_leader = LeaderIdAndEpoch {
-                    leader_id: error.leader,
-                    ..LeaderIdAndEpoch::default()
-                };
             }
         }
     }

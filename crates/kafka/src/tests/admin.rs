@@ -384,3 +384,23 @@ fn described_partitions_are_paged_over_topics() {
         assert_eq!(cursor, None);
     });
 }
+
+#[test]
+fn fetch_in_an_old_epoch_learns_the_leader_and_its_epoch() {
+    with_node(KafkaConfig::default(), |address| async move {
+        let mut client = connect(address).await;
+        client.create("orders").await;
+        client.produce(1, -1, "orders", batch("a")).await;
+        client.receive().await;
+        let mut request = fetch_at(0, 0);
+        request.topics[0].partitions[0].current_leader_epoch = 0;
+        let response = client.ask_in(&request, 12).await;
+        let fenced = &response.responses[0].partitions[0];
+        assert_eq!(fenced.error_code, ErrorCode::FencedLeaderEpoch.code());
+        let hint = &fenced.current_leader;
+        assert!(hint.leader_id == 1 && hint.leader_epoch > 0, "{hint:?}");
+        request.topics[0].partitions[0].current_leader_epoch = hint.leader_epoch;
+        let response = client.ask_in(&request, 12).await;
+        assert_eq!(response.responses[0].partitions[0].error_code, 0);
+    });
+}

@@ -1,7 +1,7 @@
 //! Explains why this node does not serve a partition, and where to ask instead.
 
 use quipu_metadata::{BrokerError, METADATA_KEY, Outcome, QuorumLost, Reason};
-use quipu_model::{Offset, PartitionId, PartitionKey, TopicId};
+use quipu_model::{LeaderEpoch, NodeId, Offset, PartitionId, PartitionKey, TopicId};
 use quipu_replication::{AppendError, Partition};
 
 use super::Node;
@@ -25,6 +25,12 @@ impl Node {
             ..error
         };
         self.with_lost_quorum(error, key)
+    }
+
+    /// Returns the newest known leader of a partition with its epoch, if it is reachable.
+    pub fn leader_hint(&self, key: PartitionKey) -> Option<(NodeId, LeaderEpoch)> {
+        let newest = self.leaders.newest(key, self.table.replica(key).as_ref());
+        newest.filter(|(node, _)| self.node_addresses.is_reachable(*node))
     }
 
     /// Replaces the topic id in an error message with the name of the topic.
