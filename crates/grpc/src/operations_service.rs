@@ -33,7 +33,7 @@ impl Operations for OperationsService {
         let (session, _) = accept(request)?;
         let settings = session.operations().settings()?.into_iter();
         let settings = settings.map(|it| ClusterSetting {
-            name: it.name.to_owned(),
+            name: it.key(),
             value: it.value,
             is_set: it.is_set,
         });

@@ -25,6 +25,8 @@ pub(crate) enum ConfigType {
 #[repr(i8)]
 pub(crate) enum ConfigSource {
     Topic = 1,
+    /// Kafka's dynamic setting of one broker.
+    Broker = 2,
     /// Kafka's dynamic default for all brokers.
     Cluster = 3,
     StaticBroker = 4,
@@ -52,7 +54,7 @@ fn config_type(name: &str) -> ConfigType {
     }
 }
 
-fn ignored_config_type(values: SettingValues) -> ConfigType {
+pub(crate) fn ignored_config_type(values: SettingValues) -> ConfigType {
     match values {
         SettingValues::Boolean => ConfigType::Boolean,
         SettingValues::Int(_) => ConfigType::Int,

@@ -1,5 +1,7 @@
 //! The settings of the cluster. They change without a restart.
 
+pub(crate) mod stored;
+
 use std::{
     collections::{BTreeMap, HashMap},
     num::NonZeroU64,
@@ -7,7 +9,7 @@ use std::{
     time::Duration,
 };
 
-use quipu_model::{ConfigError, RemoteConfig, TopicConfig, TopicName};
+use quipu_model::{ConfigError, NodeId, RemoteConfig, SettingValues, TopicConfig, TopicName};
 use quipu_proto::v1::AlterClusterConfigRequest;
 
 use crate::error::{BrokerError, Reason};
@@ -21,8 +23,7 @@ pub(crate) const MAX_PARTITIONS: u32 = 10_000;
 /// The maximum number of replicas of a partition.
 pub(crate) const MAX_REPLICATION_FACTOR: usize = 9;
 
-/// Kafka's names for the defaults of topics, with the settings of topics. `log.cleanup.policy` is
-/// missing, because it would compact existing topics whose records have no keys.
+/// Kafka's names for the defaults of topics, with the settings of topics.
 const TOPIC_DEFAULTS: [(&str, &str); 15] = [
     ("compression.type", "compression.type"),
     ("log.cleaner.delete.retention.ms", "delete.retention.ms"),
@@ -68,6 +69,9 @@ const DEFAULTS: [(&str, &str); 15] = [
     (BucketConfig::DELIVERY_PAUSED, "false"),
 ];
 const MAX_DELAY_MS: u64 = 365 * 24 * 3600 * 1000;
+/// Bytes per second. A message that was sent at a lower rate would delay the next one for minutes,
+/// even after the throttle was removed.
+const MIN_THROTTLE_RATE: u64 = 64 << 10;
 
 /// A setting of the cluster, for descriptions.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -76,6 +80,15 @@ pub struct ClusterSetting {
     /// Empty if it is not set and has no fixed default.
     pub value: String,
     pub is_set: bool,
+    /// The node to which the setting is limited.
+    pub node: Option<NodeId>,
+}
+
+impl ClusterSetting {
+    /// Returns the key with which the setting is changed.
+    pub fn key(&self) -> String {
+        stored::key_of(self.node, self.name)
+    }
 }
 
 /// The settings of the cluster. `None` leaves a setting to the node's options.
@@ -156,7 +169,10 @@ impl Default for ClusterConfig {
 
 impl ClusterConfig {
     pub(crate) fn new(given: HashMap<String, String>) -> Result<Self, BrokerError> {
-        given.keys().try_for_each(|name| check_name(name))?;
+        for (name, value) in &given {
+            check_name(name)?;
+            stored::check(name, value)?;
+        }
         let mut topic_defaults = TopicConfig::default();
         for (name, of_topic) in TOPIC_DEFAULTS {
             let value = given.get(name);
@@ -208,6 +224,38 @@ impl ClusterConfig {
             .iter()
             .chain(&DEFAULTS)
             .any(|it| it.0 == name)
+            || stored::find(name).is_some()
+    }
+
+    /// Returns the key of a setting of one node, or of all nodes.
+    pub fn key_of(node: Option<NodeId>, name: &str) -> String {
+        stored::key_of(node, name)
+    }
+
+    /// Returns the valid values of a setting that is stored as given, or `None` for any other key.
+    /// Nodes below feature level 9 do not know these settings.
+    pub fn stored_values(key: &str) -> Option<SettingValues> {
+        stored::find(key).map(|(_, setting)| setting.values)
+    }
+
+    /// Returns the cluster's default for a topic's setting that is stored as given.
+    pub fn stored_default_of(&self, setting: &str) -> Option<&String> {
+        let (name, _) = stored::STORED_DEFAULTS.iter().find(|it| it.1 == setting)?;
+        self.given.get(*name)
+    }
+
+    /// Returns the bytes per second that a node sends to replicas that catch up. `None` leaves it
+    /// to the node's options.
+    pub fn catch_up_rate_of(&self, node: NodeId) -> Option<NonZeroU64> {
+        let throttle = |node| {
+            let rate = self
+                .given
+                .get(&stored::key_of(node, stored::LEADER_THROTTLE))?;
+            NonZeroU64::new(MIN_THROTTLE_RATE.max(rate.parse().ok()?))
+        };
+        throttle(Some(node))
+            .or_else(|| throttle(None))
+            .or(self.catch_up_rate)
     }
 
     /// Returns whether the cluster sets the default of a topic's setting.
@@ -217,7 +265,7 @@ impl ClusterConfig {
             .any(|it| it.1 == setting && self.given.contains_key(it.0))
     }
 
-    /// Returns all settings, sorted by name.
+    /// Returns the settings, sorted by key. Those that are stored as given appear if they are set.
     pub fn list(&self) -> Vec<ClusterSetting> {
         let (of_topics, values) = (self.topic_defaults.settings(), Values(&self.given));
         let mut all = BTreeMap::from(TOPIC_DEFAULTS.map(|it| (it.0, &*of_topics[it.1])));
@@ -226,8 +274,20 @@ impl ClusterConfig {
             name,
             value: value.to_owned(),
             is_set: self.given.contains_key(name),
+            node: None,
         });
-        settings.collect()
+        let stored = self.given.iter().filter_map(|(key, value)| {
+            let (node, setting) = stored::find(key)?;
+            Some(ClusterSetting {
+                name: setting.name,
+                value: value.clone(),
+                is_set: true,
+                node,
+            })
+        });
+        let mut settings: Vec<_> = settings.chain(stored).collect();
+        settings.sort_by_cached_key(ClusterSetting::key);
+        settings
     }
 
     /// Returns the effective configuration of a topic with these settings of its own. The cluster
@@ -237,7 +297,8 @@ impl ClusterConfig {
         name: &TopicName,
         settings: &HashMap<String, String>,
     ) -> Result<TopicConfig, ConfigError> {
-        let mut config = match name.is_internal() || name.is_schedule_topic() {
+        let holds_state = name.is_internal() || name.is_schedule_topic();
+        let mut config = match holds_state {
             true => TopicConfig::default(),
             false => self.topic_defaults.clone(),
         };
@@ -248,7 +309,11 @@ impl ClusterConfig {
         }
         // A restored cluster starts without transactions.
         if self.bucket.is_written() && name.as_str() != TRANSACTIONS_TOPIC {
-            config.remote = RemoteConfig::new(settings, config.cleanup.compact);
+            let effective = RemoteConfig::NAMES.into_iter().filter_map(|name| {
+                let default = self.stored_default_of(name).filter(|_| !holds_state);
+                Some((name.to_owned(), settings.get(name).or(default)?.clone()))
+            });
+            config.remote = RemoteConfig::new(&effective.collect(), config.cleanup.compact);
         }
         if config.remote.is_tiered && !settings.contains_key("segment.bytes") {
             config.segment_bytes = config.segment_bytes.min(RemoteConfig::SEGMENT_BYTES);
@@ -325,7 +390,11 @@ fn check_name(name: &str) -> Result<(), BrokerError> {
     if ClusterConfig::knows(name) {
         return Ok(());
     }
-    let advice = match TOPIC_DEFAULTS.iter().find(|it| it.1 == name) {
+    let advice = match TOPIC_DEFAULTS
+        .iter()
+        .chain(&stored::STORED_DEFAULTS)
+        .find(|it| it.1 == name)
+    {
         Some((default, _)) => format!("the default of topics is {default}"),
         None if name.starts_with("log.retention.") => "use log.retention.ms".to_owned(),
         None if name.ends_with("cleanup.policy") => "set cleanup.policy for each topic".to_owned(),
@@ -334,4 +403,53 @@ fn check_name(name: &str) -> Result<(), BrokerError> {
     let name: String = name.chars().take(64).collect();
     let message = format!("unknown cluster setting {name:?}: {advice}");
     Err(BrokerError::new(Reason::InvalidConfig, message))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn given(settings: &[(&str, &str)]) -> HashMap<String, String> {
+        settings
+            .iter()
+            .map(|it| (it.0.into(), it.1.into()))
+            .collect()
+    }
+
+    #[test]
+    fn most_specific_throttle_sets_the_catch_up_rate() {
+        let settings = [
+            ("quipu.catch.up.rate.bytes", "300000"),
+            ("node.1.leader.replication.throttled.rate", "0"),
+            ("leader.replication.throttled.rate", "200000"),
+        ];
+        for (count, expected) in [(2, 300_000), (3, 200_000)] {
+            let config = ClusterConfig::new(given(&settings[..count])).unwrap();
+            let rate = |node| config.catch_up_rate_of(NodeId::new(node)).unwrap().get();
+            assert_eq!([1, 2].map(rate), [MIN_THROTTLE_RATE, expected]);
+        }
+        assert!(!ClusterConfig::knows(
+            "node.01.leader.replication.throttled.rate"
+        ));
+    }
+
+    #[test]
+    fn topics_inherit_the_local_retention() {
+        let settings = [
+            (BucketConfig::URL, "file:///bucket"),
+            ("log.local.retention.ms", "5"),
+        ];
+        let cluster = ClusterConfig::new(given(&settings)).unwrap();
+        let retention = |own: &[_]| {
+            let config = cluster.topic_config(&TopicName::new("orders").unwrap(), &given(own));
+            config.unwrap().remote.local_retention_ms
+        };
+        assert_eq!(retention(&[]), Some(5));
+        assert_eq!(retention(&[("local.retention.ms", "-2")]), None);
+        assert!(
+            stored::STORED_DEFAULTS
+                .iter()
+                .all(|it| ClusterConfig::knows(it.0))
+        );
+    }
 }

@@ -5,13 +5,13 @@ use std::{collections::HashMap, sync::Arc};
 use quipu_broker::api::{
     AlterClusterConfigRequest, ClusterConfig, ClusterSetting, MAX_TRANSACTION_TIMEOUT,
 };
-use quipu_model::acl::Operation;
+use quipu_model::{NodeId, acl::Operation};
 
-use super::{api_error, broker_id, check_cluster, metadata::endpoints};
+use super::{api_error, broker_id, check_cluster, invalid_request, metadata::endpoints};
 use crate::{
     client::Client,
     error::ErrorCode,
-    settings::{ApiError, ConfigSource, ConfigType, Setting},
+    settings::{ApiError, ConfigSource, ConfigType, Setting, ignored_config_type},
 };
 
 /// Set beside a change to let it shorten the retention of topics. It is not stored.
@@ -53,13 +53,22 @@ pub(super) fn broker_settings(client: &Arc<Client>, name: &str) -> Result<Vec<Se
             &MAX_TRANSACTION_TIMEOUT.as_millis(),
         ),
     ];
-    let of_cluster = client.session.operations().settings().map_err(api_error)?;
+    let node = (!name.is_empty()).then(|| client.session.node());
+    let nodes = client.session.cluster().describe().nodes;
+    let own = nodes
+        .iter()
+        .find(|it| Some(it.address.id) == node && !it.rack.is_empty());
+    settings.extend(own.map(|it| setting("broker.rack", &it.rack, ConfigType::String)));
+    let mut of_cluster = client.session.operations().settings().map_err(api_error)?;
+    of_cluster.retain(|it| it.node.is_none() || it.node == node);
     settings.extend(
         of_cluster
             .into_iter()
             .filter_map(|it| cluster_setting(client, it)),
     );
-    settings.sort_by_key(|setting| setting.name);
+    // The setting of this broker hides the default for all brokers.
+    settings.sort_by_key(|setting| (setting.name, setting.source != ConfigSource::Broker));
+    settings.dedup_by_key(|setting| setting.name);
     Ok(settings)
 }
 
@@ -90,6 +99,11 @@ fn cluster_setting(client: &Client, setting: ClusterSetting) -> Option<Setting> 
         name: setting.name,
         value,
         kind: match setting.name {
+            name if let Some(values) = ClusterConfig::stored_values(name) => {
+                ignored_config_type(values)
+            }
+            "quipu.bucket.url" => ConfigType::String,
+            "quipu.bucket.read.only" | "quipu.delivery.paused" => ConfigType::Boolean,
             name if name.ends_with(".enable") => ConfigType::Boolean,
             name if name.ends_with(".type") => ConfigType::String,
             name if name.ends_with(".ratio") => ConfigType::Double,
@@ -100,7 +114,9 @@ fn cluster_setting(client: &Client, setting: ClusterSetting) -> Option<Setting> 
             | "log.index.interval.bytes" => ConfigType::Int,
             _ => ConfigType::Long,
         },
-        source: if setting.is_set {
+        source: if setting.node.is_some() {
+            ConfigSource::Broker
+        } else if setting.is_set {
             ConfigSource::Cluster
         } else {
             ConfigSource::Default
@@ -109,10 +125,8 @@ fn cluster_setting(client: &Client, setting: ClusterSetting) -> Option<Setting> 
     })
 }
 
-/// Changes the settings of the cluster. `reset` is `None` to reset all that `set` omits.
-///
-/// Resetting an unknown setting has no effect, because Kafka's tools delete their throttles after a
-/// reassignment.
+/// Changes the settings of the cluster, or the throttles of one broker. `reset` is `None` to reset
+/// all that `set` omits. Resetting an unknown setting has no effect.
 pub(super) async fn alter_broker(
     client: &Client,
     broker: &str,
@@ -125,21 +139,35 @@ pub(super) async fn alter_broker(
     let confirm_deletion = set
         .remove(CONFIRM_DELETION)
         .is_some_and(|it| it.eq_ignore_ascii_case("true"));
-    let mut reset = reset.unwrap_or_else(|| {
-        let given = operations
-            .config()
-            .list()
-            .into_iter()
-            .filter(|it| it.is_set);
-        given.map(|it| it.name.to_owned()).collect()
+    let node = (!broker.is_empty())
+        .then(|| broker.parse().map(NodeId::new))
+        .transpose();
+    let node = node.map_err(|_| invalid_request("the name of a broker must be its id"))?;
+    let (config, key) = (operations.config(), |name: &str| {
+        ClusterConfig::key_of(node, name)
     });
-    reset.retain(|name| broker.is_empty() && ClusterConfig::knows(name));
+    let set: HashMap<_, _> = set.into_iter().map(|it| (key(&it.0), it.1)).collect();
+    let mut reset: Vec<_> = match reset {
+        Some(names) => names.iter().map(|it| key(it)).collect(),
+        None => {
+            let all = config.list().into_iter();
+            all.filter(|it| it.is_set && it.node == node)
+                .map(|it| it.key())
+                .collect()
+        }
+    };
+    // Kafka's tools delete their throttles after each reassignment. During an upgrade, the
+    // controller may not know their names.
+    reset.retain(|key| match ClusterConfig::stored_values(key) {
+        Some(_) => config.given().contains_key(key),
+        None => ClusterConfig::knows(key),
+    });
     if set.is_empty() && reset.is_empty() {
         return Ok(());
     }
-    if !broker.is_empty() {
-        let line = "a single broker has no settings that can be changed: use --entity-default for the cluster";
-        return Err((ErrorCode::InvalidRequest, line.to_owned()));
+    if node.is_some() && !set.keys().all(|it| ClusterConfig::knows(it)) {
+        let line = "only the throttles of a single broker can be changed: use --entity-default for the cluster";
+        return Err(invalid_request(line));
     }
     let alter = AlterClusterConfigRequest {
         set,

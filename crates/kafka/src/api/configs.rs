@@ -159,9 +159,13 @@ fn settings(client: &Arc<Client>, resource_type: i8, name: &str) -> Result<Vec<S
         TOPIC => {
             let mut settings = topic_settings(&*topic(client, operation, name)?);
             let cluster = client.session.operations().config();
-            for setting in &mut settings {
-                if setting.source == ConfigSource::Default && cluster.sets_default_of(setting.name)
-                {
+            for setting in settings
+                .iter_mut()
+                .filter(|it| it.source == ConfigSource::Default)
+            {
+                if let Some(value) = cluster.stored_default_of(setting.name) {
+                    (setting.value, setting.source) = (value.clone(), ConfigSource::Cluster);
+                } else if cluster.sets_default_of(setting.name) {
                     setting.source = ConfigSource::Cluster;
                 }
             }

@@ -18,10 +18,14 @@ use crate::wire::{
 };
 
 const TOPIC: i8 = 2;
+const BROKER: i8 = 4;
 const SET: i8 = 0;
 const DELETE: i8 = 1;
 /// The source of a setting that was set for the topic.
 const TOPIC_CONFIG_SOURCE: i8 = 1;
+const BROKER_SOURCE: i8 = 2;
+const CLUSTER_SOURCE: i8 = 3;
+const STATIC_SOURCE: i8 = 4;
 const CREATE_VERSION: i16 = 5;
 
 impl Client {
@@ -52,10 +56,21 @@ impl Client {
 
     /// Changes a setting of "orders" and returns the error code.
     async fn change(&mut self, name: &str, operation: i8, value: Option<&str>) -> i16 {
+        self.change_in((TOPIC, "orders"), name, operation, value)
+            .await
+    }
+
+    async fn change_in(
+        &mut self,
+        resource: (i8, &str),
+        name: &str,
+        operation: i8,
+        value: Option<&str>,
+    ) -> i16 {
         let request = IncrementalAlterConfigsRequest {
             resources: vec![AlterConfigsResource {
-                resource_type: TOPIC,
-                resource_name: "orders".into(),
+                resource_type: resource.0,
+                resource_name: resource.1.into(),
                 configs: vec![AlterableConfig {
                     name: name.into(),
                     config_operation: operation,
@@ -74,10 +89,19 @@ impl Client {
 
     /// Returns the settings that were set for "orders".
     async fn topic_overrides(&mut self) -> BTreeMap<String, String> {
+        self.settings_from((TOPIC, "orders"), TOPIC_CONFIG_SOURCE)
+            .await
+    }
+
+    async fn settings_from(
+        &mut self,
+        resource: (i8, &str),
+        source: i8,
+    ) -> BTreeMap<String, String> {
         let request = DescribeConfigsRequest {
             resources: vec![DescribeConfigsResource {
-                resource_type: TOPIC,
-                resource_name: "orders".into(),
+                resource_type: resource.0,
+                resource_name: resource.1.into(),
                 configuration_keys: None,
             }],
             ..DescribeConfigsRequest::default()
@@ -86,7 +110,7 @@ impl Client {
         let mut body = self.call(key_and_version, |w| request.encode(w, 4)).await;
         let response = DescribeConfigsResponse::decode(&mut body, 4).unwrap();
         let configs = response.results[0].configs.iter();
-        let own = configs.filter(|config| config.config_source == TOPIC_CONFIG_SOURCE);
+        let own = configs.filter(|config| config.config_source == source);
         own.map(|config| {
             (
                 config.name.to_string(),
@@ -220,44 +244,62 @@ fn describe_acls_returns_security_disabled() {
 }
 
 #[test]
-fn broker_throttles_can_be_deleted_but_not_set() {
-    const BROKER: i8 = 4;
+fn throttles_of_a_reassignment_are_set_described_and_deleted() {
     with_node(KafkaConfig::default(), |address| async move {
         let mut client = connect(address).await;
         client.create("orders").await;
-        let change = |what: i8, of: &str, name: &str, operation| AlterConfigsResource {
-            resource_type: what,
-            resource_name: of.into(),
-            configs: vec![AlterableConfig {
-                name: name.into(),
-                config_operation: operation,
-                value: (operation == SET).then(|| "1".into()),
-            }],
-        };
-        let (rate, replicas) = (
-            "leader.replication.throttled.rate",
-            "leader.replication.throttled.replicas",
+        let (broker, topic) = (
+            ((BROKER, "1"), BROKER_SOURCE),
+            ((TOPIC, "orders"), TOPIC_CONFIG_SOURCE),
         );
-        let request = IncrementalAlterConfigsRequest {
-            resources: vec![
-                change(BROKER, "1", rate, DELETE),
-                change(TOPIC, "orders", replicas, DELETE),
-                change(BROKER, "1", rate, SET),
-                change(TOPIC, "orders", replicas, SET),
-            ],
-            validate_only: false,
-        };
-        let key_and_version = (IncrementalAlterConfigsRequest::KEY, 0);
-        client
-            .send(key_and_version, 1, |w| request.encode(w, 0))
+        for ((resource, source), name, value) in [
+            (broker, "leader.replication.throttled.rate", "1000000"),
+            (broker, "follower.replication.throttled.rate", "1000000"),
+            (
+                broker,
+                "replica.alter.log.dirs.io.max.bytes.per.second",
+                "1",
+            ),
+            (topic, "leader.replication.throttled.replicas", "0:1,0:2"),
+            (topic, "follower.replication.throttled.replicas", "0:3"),
+        ] {
+            assert_eq!(client.change_in(resource, name, DELETE, None).await, 0);
+            assert_eq!(client.change_in(resource, name, SET, Some(value)).await, 0);
+            assert_eq!(client.settings_from(resource, source).await[name], value);
+            assert!(client.settings_from((BROKER, ""), source).await.is_empty());
+            assert_eq!(client.change_in(resource, name, DELETE, None).await, 0);
+            assert!(client.settings_from(resource, source).await.is_empty());
+        }
+    });
+}
+
+#[test]
+fn brokers_describe_their_rack_and_accept_the_usual_defaults() {
+    let in_rack = |it: &mut BrokerConfig| it.rack = "zone-a".into();
+    with_broker(in_rack, KafkaConfig::default(), |address| async move {
+        let mut client = connect(address).await;
+        client.create("orders").await;
+        let (one, all) = ((BROKER, "1"), (BROKER, ""));
+        assert_eq!(
+            client.settings_from(one, STATIC_SOURCE).await["broker.rack"],
+            "zone-a"
+        );
+        for (name, good, bad) in [
+            ("min.insync.replicas", "2", "3"),
+            ("unclean.leader.election.enable", "false", "no"),
+            ("log.local.retention.ms", "60000", "-3"),
+            ("log.cleanup.policy", "delete", "compact"),
+        ] {
+            assert_eq!(client.change_in(all, name, SET, Some(good)).await, 0);
+            let refused = client.change_in(all, name, SET, Some(bad)).await;
+            assert_eq!(refused, ErrorCode::InvalidConfig.code());
+            let refused = client.change_in(one, name, SET, Some(good)).await;
+            assert_eq!(refused, ErrorCode::InvalidRequest.code());
+            assert_eq!(client.settings_from(one, CLUSTER_SOURCE).await[name], good);
+        }
+        let inherited = client
+            .settings_from((TOPIC, "orders"), CLUSTER_SOURCE)
             .await;
-        let (_, body) = client.receive().await;
-        let response = IncrementalAlterConfigsResponse::decode(&mut Reader::new(body), 0);
-        let responses = response.unwrap().responses;
-        let errors: Vec<_> = responses
-            .iter()
-            .map(|response| response.error_code)
-            .collect();
-        assert_eq!(errors, [0, 0, ErrorCode::InvalidRequest.code(), 0]);
+        assert_eq!(inherited["local.retention.ms"], "60000");
     });
 }

@@ -8,7 +8,9 @@ use quipu_proto::{
 
 use crate::{
     MetadataImage,
+    cluster_config::{ClusterConfig, stored},
     error::{BrokerError, Reason},
+    settings::check_min_insync_replicas,
 };
 
 const MAX_LISTED_TOPICS: usize = 20;
@@ -45,11 +47,29 @@ pub fn shortened_topics(
     Ok(names)
 }
 
+/// Checks the settings of Kafka whose valid values depend on the cluster.
+fn check_stored(
+    image: &MetadataImage,
+    alter: &AlterClusterConfigRequest,
+    altered: &ClusterConfig,
+) -> Result<(), BrokerError> {
+    let nodes = alter.set.keys().filter_map(|key| stored::find(key)?.0);
+    if let Some(node) = nodes.filter(|it| !image.nodes.contains_key(it)).min() {
+        let message =
+            format!("node {node} is not in the cluster: `quipu cluster nodes` lists the nodes");
+        return Err(BrokerError::new(Reason::InvalidConfig, message));
+    }
+    // A cluster that has not grown to three nodes yet accepts the usual value of 2.
+    let replicas = altered.replication_factor.unwrap_or(0).max(3);
+    Ok(check_min_insync_replicas(&alter.set, replicas as usize)?)
+}
+
 pub(super) fn alter_cluster_config(
     image: &MetadataImage,
     alter: AlterClusterConfigRequest,
 ) -> Result<Vec<Record>, BrokerError> {
     let altered = image.cluster_config.altered(&alter)?;
+    check_stored(image, &alter, &altered)?;
     let nodes = image.nodes.values().filter(|node| !node.draining).count();
     let is_changed = |factor: &u32| Some(*factor) != image.cluster_config.replication_factor;
     if let Some(factor) = altered
