@@ -197,6 +197,9 @@ fn lacks(image: &MetadataImage, groups: &[Group<'_>], node: NodeId) -> Option<St
             (Some(group), _) => format!(
                 "node {node} replaces node {old}, but {group} has no quorum: start the nodes that are down or mount the old disk; if the data is lost, run `quipu cluster recover --lost {old}`"
             ),
+            (None, _) if known.maintenance => format!(
+                "node {node} replaces node {old}, but receives no replica and no vote during its maintenance: run `quipu cluster maintenance {node} --end`"
+            ),
             (None, 0) => format!(
                 "node {node} replaces node {old}, which has not left the cluster metadata yet"
             ),
