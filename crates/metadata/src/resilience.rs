@@ -174,6 +174,13 @@ fn verdict(image: &MetadataImage, groups: &[Group<'_>], node: NodeId) -> Option<
         (!group.survives(|it| it == node || may_stop(it)))
             .then(|| format!("{group} also has a replica on node {other}, which is in maintenance"))
     });
+    // Without a leader, a node that does not vote can have the last copy of the metadata.
+    let must_run = must_run.or_else(|| {
+        let group = groups
+            .iter()
+            .find(|it| it.key == METADATA_KEY && !it.known.is_led)?;
+        Some(format!("{group} {}", group.weakness()))
+    });
     let electing = own.find(|it| it.can_elect && !it.known.is_led);
     Some(NodeVerdict {
         state: image.node_state(node)?,
