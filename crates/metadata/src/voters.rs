@@ -79,7 +79,9 @@ pub fn target_voters(
     let drops_vote = target.len() < count
         && current.is_disjoint(&image.removed_nodes)
         && image.nodes.keys().any(is_awaited);
-    if has_quorum && !drops_vote {
+    // A recovery needs all survivors in any case. If it ended with all of them, they would stay.
+    let ends_recovery = sets.len() > 2 && target.len() == VOTERS;
+    if ends_recovery || (has_quorum && !drops_vote) {
         target
     } else {
         current

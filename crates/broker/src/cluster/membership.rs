@@ -189,7 +189,9 @@ impl MetadataMembers {
         }
         let image = self.metadata.image();
         let members = self.partition.members().borrow().clone();
-        for node in image.nodes.keys() {
+        // Any change ends a forced recovery, and a new learner would leave all survivors as voters.
+        let is_forced = self.partition.voter_sets().len() > 2;
+        for node in image.nodes.keys().filter(|_| !is_forced) {
             if !members.voters.contains(node) && !members.learners.contains(node) {
                 self.partition.add_learner(*node, Self::TIMEOUT).await?;
             }
