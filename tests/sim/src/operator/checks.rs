@@ -80,15 +80,25 @@ impl Operator {
             _ => vec![place],
         };
         note!(self.site.trace, "operator: relies on {status:?}");
+        let mut logs = self.records.logs.clone();
+        // A node can stop although a partition on other nodes is down already.
+        if status.reasons.iter().any(|it| it.contains("has no leader")) {
+            let node = self.fleet.machines[&place].node();
+            logs.retain(|log| {
+                self.assignments(*log)
+                    .iter()
+                    .any(|(_, it)| node.is_some_and(|node| it.holds(node)))
+            });
+        }
         let outage = self.any_outage();
         self.fleet.interrupt(&failing, outage).await;
-        self.check_writes("survives").await
+        self.check_writes("survives", &logs).await
     }
 
-    /// Checks that all partitions and the metadata accept a write.
-    pub(super) async fn check_writes(&self, invariant: &'static str) -> Check {
+    /// Checks that partitions and the metadata accept a write.
+    pub(super) async fn check_writes(&self, invariant: &'static str, logs: &[Log]) -> Check {
         let writing = async {
-            for log in &self.records.logs {
+            for log in logs {
                 until(invariant, async || {
                     self.records
                         .write(*log, 100)

@@ -67,7 +67,7 @@ impl Operator {
         if self.copies.is_empty() {
             let place = self.any_place();
             self.copy(place);
-            self.check_writes("healthy").await?;
+            self.check_writes("healthy", &self.records.logs).await?;
             self.pause().await;
             self.wait_until_ready().await?;
         }

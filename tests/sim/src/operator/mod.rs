@@ -49,6 +49,7 @@ use crate::{
     clock::NodeClock,
     cluster::Cluster,
     invariants::{Check, Violation, violated},
+    mutants::Mutant,
     rng::Rng,
     trace::note,
 };
@@ -61,6 +62,7 @@ const REPLICAS: usize = 3;
 struct Operator {
     site: Arc<Site>,
     rng: Rng,
+    steps: Vec<steps::Step>,
     fleet: Fleet,
     records: Arc<Records>,
     /// The snapshots of the current volumes.
@@ -116,6 +118,7 @@ impl Operator {
             .into_iter()
             .map(|(topic, it)| (topic, PartitionId::new(it)));
         Self {
+            steps: steps::mix(seed, cluster.mutant),
             fleet: Fleet::new(Arc::clone(&site), rng.per_mille(600)),
             records: Arc::new(Records::new(Arc::clone(&site), logs.collect())),
             site,
@@ -132,7 +135,11 @@ impl Operator {
 
     /// Starts the first machines, and creates and fills the topics.
     async fn install(&mut self) -> Check {
-        let size = *self.rng.pick(&[1, 3, 3, 3, 4, 5, 6]);
+        let size = match self.site.mutant {
+            // Two lost nodes can be drained only if three others remain.
+            Some(Mutant::SkipsDrainingLostNodes) => 6,
+            _ => *self.rng.pick(&[1, 3, 3, 3, 4, 5, 6]),
+        };
         self.fleet.found(size);
         until("healthy", async || {
             self.fleet.unready().pop().map_or(Ok(()), Err)

@@ -5,7 +5,7 @@ use std::{collections::BTreeSet, path::PathBuf};
 use quipu_broker::{Loss, NodeAddress, Recovery, api::Session};
 use quipu_model::{NodeId, Offset};
 
-use super::{Operator, fleet::Outage, machine::Machine, records::Log};
+use super::{Operator, fleet::Outage, machine::Machine, records::Log, site::Place};
 use crate::{
     brokers::node::address_of,
     cluster::CrashKind,
@@ -27,12 +27,8 @@ impl Operator {
             return Ok(());
         };
         let before = self.fleet.nodes();
-        for _ in 0..self.rng.within(2..4) {
-            if let Some(place) =
-                self.pick(self.fleet.places().into_iter().filter(|it| *it != spared))
-            {
-                self.destroy(place);
-            }
+        for place in self.victims(spared).await {
+            self.destroy(place);
         }
         (self.may_recover, self.is_whole) = (true, false);
         for log in &self.records.logs {
@@ -48,6 +44,32 @@ impl Operator {
             self.recover().await?;
         }
         Ok(())
+    }
+
+    /// Random victims seldom take the majority of a partition and leave that of the metadata.
+    async fn victims(&mut self, spared: Place) -> Vec<Place> {
+        let mut places = self.fleet.places();
+        places.retain(|it| *it != spared);
+        places.sort_by_cached_key(|_| self.rng.next());
+        let aims = self.rng.per_mille(500);
+        if aims {
+            let log = *self.rng.pick(&self.records.logs);
+            let (views, members) = (self.assignments(log), self.members().await);
+            places.sort_by_key(|place| {
+                let node = self.fleet.machines[place].node()?;
+                let holds = views.iter().any(|it| it.1.holds(node));
+                Some((
+                    !holds,
+                    members.iter().any(|it| it.address.id == node && it.voter),
+                ))
+            });
+        }
+        places.truncate(if aims {
+            2
+        } else {
+            self.rng.within(2..4) as usize
+        });
+        places
     }
 
     /// Returns an offset below which a surviving voter certainly has all records.
@@ -80,9 +102,13 @@ impl Operator {
             return Ok(());
         }
         let lost: BTreeSet<_> = members.iter().map(|it| it.address.id).collect();
-        let recover =
-            async |it: Session| it.operations().recover(lost.clone(), false).await.map(drop);
-        let mut done = self.site.on_any(recover).await;
+        let recover = async |it: Session| it.operations().recover(lost.clone(), false).await;
+        let mut done = self.site.on_any(recover).await.and_then(|partitions| {
+            partitions
+                .first()
+                .map(drop)
+                .ok_or_else(|| "no partition needs it".to_owned())
+        });
         note!(
             self.site.trace,
             "operator: recovers from the loss of {lost:?}: {done:?}"

@@ -3,12 +3,13 @@
 use tokio::time::sleep;
 
 use super::{Operator, fleet::Outage, site::Place};
-use crate::{invariants::Check, trace::note};
+use crate::{invariants::Check, mutants::Mutant, rng::Rng, trace::note};
 
+const FAVOURED_WEIGHT: usize = 25;
 const MAX_MACHINES: usize = 6;
 
 #[derive(Clone, Copy, Debug)]
-enum Step {
+pub(super) enum Step {
     Join,
     Interrupt,
     LoseZone,
@@ -55,13 +56,26 @@ const STEPS: [(Step, usize); 20] = [
     (Step::MakeWhole, 2),
 ];
 
+/// Returns the steps of a run, each as often as it is likely. Every third seed favours a few of
+/// them, because some faults need the same rare step several times.
+pub(super) fn mix(seed: u64, mutant: Option<Mutant>) -> Vec<Step> {
+    let mut rng = Rng::stream(seed, 91_001);
+    let weighted = STEPS.into_iter().flat_map(|(step, weight)| {
+        let is_favoured = match mutant {
+            Some(Mutant::ForgetsAddresses) => matches!(step, Step::Wipe | Step::CutAllPower),
+            Some(Mutant::SkipsDrainingLostNodes) => {
+                matches!(step, Step::Disaster | Step::Join | Step::MakeWhole)
+            }
+            _ => seed.is_multiple_of(3) && rng.per_mille(250),
+        };
+        vec![step; if is_favoured { FAVOURED_WEIGHT } else { weight }]
+    });
+    weighted.collect()
+}
+
 impl Operator {
     pub(super) async fn step(&mut self) -> Check {
-        let steps: Vec<_> = STEPS
-            .into_iter()
-            .flat_map(|(step, weight)| vec![step; weight])
-            .collect();
-        let step = *self.rng.pick(&steps);
+        let step = *self.rng.pick(&self.steps);
         if self.rng.per_mille(400) {
             self.records.burst.notify_one();
             sleep(self.rng.millis(0..300)).await;
