@@ -74,8 +74,8 @@ struct Operator {
     /// The nodes for which the operator has requested a drain.
     drained: BTreeSet<NodeId>,
     maintained: BTreeSet<NodeId>,
-    /// Whether the cluster has had all replicas since it last lost a machine. Readiness says nothing
-    /// about a machine that no longer exists.
+    /// Whether the cluster has had all replicas since it last lost a machine. Readiness says
+    /// nothing about a machine that no longer exists.
     is_whole: bool,
     /// Whether a majority can have been destroyed since the cluster was last healthy.
     may_recover: bool,
