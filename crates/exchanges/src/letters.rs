@@ -81,14 +81,15 @@ impl LetterRouter for Exchanges {
             let Some(queue) = queue.filter(|it| it.options.dead_letter_exchange.is_some()) else {
                 let others = Box::pin(async {});
                 return Ok(RoutedLetters {
-                    count: letters.len(),
+                    chosen: (0..letters.len()).collect(),
                     is_unroutable: !letters.is_empty(),
                     batches: Vec::new(),
                     others,
                 });
             };
             let (mut same, mut is_unroutable) = (Vec::<Routed>::new(), false);
-            for (record, failed) in letters {
+            let mut chosen = Vec::new();
+            for (index, (record, failed)) in letters.iter().enumerate() {
                 let message = Message::from_record(record.clone(), &queue);
                 let (routed, matches_none) =
                     self.route_dead_letter(&queue, &message, Death::of(&failed.cause));
@@ -101,11 +102,19 @@ impl LetterRouter for Exchanges {
                             .map(|it| it.name())
                             .eq(routed.queues.iter().map(|it| it.name()));
                         if !is_resent && (!is_same || matches_none != is_unroutable) {
-                            break;
+                            // Later letters would overtake this one in a target that they share.
+                            let is_shared = |it: &Arc<Queue>| {
+                                first.queues.iter().any(|own| own.name() == it.name())
+                            };
+                            if routed.queues.iter().any(is_shared) {
+                                break;
+                            }
+                            continue;
                         }
                     }
                 }
                 same.push(routed);
+                chosen.push(index);
             }
             let (targets, now) = (
                 same.first().map(|it| it.queues.clone()).unwrap_or_default(),
@@ -118,7 +127,7 @@ impl LetterRouter for Exchanges {
                 (target.resource.topic.clone(), records.collect())
             };
             Ok(RoutedLetters {
-                count: same.len(),
+                chosen,
                 is_unroutable,
                 batches: targets
                     .iter()

@@ -57,7 +57,7 @@ impl LedQueue<'_> {
     ) -> Result<(), BrokerError> {
         let Outbox { last, records } = outbox;
         let in_flight = last.clone().filter(|last| !last.ranges.is_empty());
-        let (mut letters, mut bytes) = (Vec::new(), 0);
+        let (mut letters, mut ended, mut bytes) = (Vec::new(), Vec::new(), 0);
         for outgoing in &records {
             let Some(record) = self
                 .queues
@@ -65,6 +65,8 @@ impl LedQueue<'_> {
                 .record(&self.data, outgoing.offset)
                 .await?
             else {
+                // Compaction has removed the record, which ends with its neighbors.
+                ended.push(outgoing.offset);
                 continue;
             };
             bytes += record_bytes(&record);
@@ -80,14 +82,9 @@ impl LedQueue<'_> {
         let batch = match in_flight {
             Some(batch) => batch,
             None => {
-                // Compaction may have removed records, which then end with their neighbors.
-                let end = routed
-                    .count
-                    .checked_sub(1)
-                    .map(|last| letters[last].1.offset);
-                let ended = records.iter().map(|it| it.offset);
-                let ended = ended.take_while(|it| end.is_none_or(|end| *it <= end));
-                self.store_batch(group.clone(), last, ended.collect(), PartitionId::default())
+                ended.extend(routed.chosen.iter().map(|it| letters[*it].1.offset));
+                ended.sort_unstable();
+                self.store_batch(group.clone(), last, ended, PartitionId::default())
                     .await?
             }
         };
@@ -103,9 +100,13 @@ impl LedQueue<'_> {
                 group: group.clone(),
             };
             let (origin, now) = ((&queue, self.data.key().partition), self.queues.node.now());
-            let kept = letters[..routed.count].iter().map(|(record, failed)| {
-                dead_letter(origin, failed, Some(record.clone()), true, now)
-            });
+            let kept = routed
+                .chosen
+                .iter()
+                .map(|it| &letters[*it])
+                .map(|(record, failed)| {
+                    dead_letter(origin, failed, Some(record.clone()), true, now)
+                });
             self.append_letters(&target.name, &kept.collect::<Vec<_>>(), &batch)
                 .await?;
         }

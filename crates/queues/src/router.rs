@@ -7,8 +7,8 @@ use quipu_model::{TopicName, batch::Record};
 
 /// Decides where the dead letters of AMQP queues go.
 pub trait LetterRouter: Send + Sync {
-    /// Routes the first letter, and the following ones as long as they have the same targets. If
-    /// `is_resent` is set, all letters go to the targets of the first.
+    /// Routes the first letter, and later ones with the same targets. No letter overtakes another
+    /// on the way to a target. If `is_resent` is set, all letters go to the targets of the first.
     fn route<'a>(
         &'a self,
         group: &'a GroupId,
@@ -19,8 +19,8 @@ pub trait LetterRouter: Send + Sync {
 
 /// Dead letters with the same targets.
 pub struct RoutedLetters<'a> {
-    /// The number of letters that were routed.
-    pub count: usize,
+    /// The indexes of the letters that were routed, in ascending order.
+    pub chosen: Vec<usize>,
     /// Whether they match no queue. They then go to the dead-letter topic of the group.
     pub is_unroutable: bool,
     /// The records for each topic.

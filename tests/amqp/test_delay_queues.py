@@ -1,0 +1,42 @@
+"""A delay queue hands over all of its dead letters, in order."""
+
+from client import bodies
+
+
+def delay_queue(client, exchange, **arguments):
+    """Returns an exchange whose messages wait in a queue, and that queue."""
+    entry, queue = client.exchange("fanout"), client.queue(dead_letter_exchange=exchange, **arguments)
+    client.channel.queue_bind(queue, entry)
+    return entry, queue
+
+
+def commit(client, entry, keys):
+    client.channel.tx_select()
+    for number, key in enumerate(keys):
+        client.publish(key, number, exchange=entry)
+    client.channel.tx_commit()
+
+
+def two_targets(client):
+    """Returns an exchange, and the deliveries of the queues for the keys "a" and "b". "ab" reaches both."""
+    exchange, inboxes = client.exchange(), {}
+    for name in "ab":
+        queue = client.queue()
+        for key in name, "ab":
+            client.channel.queue_bind(queue, exchange, key)
+        inboxes[name] = client.consume(queue, auto_ack=True)
+    return exchange, inboxes
+
+
+def assert_arrived(client, inboxes, keys):
+    for name, inbox in inboxes.items():
+        expected = [str(number) for number, key in enumerate(keys) if name in key]
+        assert bodies(client.receive_only(inbox, len(expected))) == expected
+
+
+def test_mixed_dead_letters_keep_their_order_in_each_target(client, connect):
+    exchange, inboxes = two_targets(client)
+    entry, _ = delay_queue(client, exchange, message_ttl=100)
+    keys = (["a", "b"] * 20 + ["ab"]) * 10
+    commit(connect(), entry, keys)
+    assert_arrived(client, inboxes, keys)
