@@ -1,5 +1,7 @@
 """A delay queue hands over all of its dead letters, in order."""
 
+import pytest
+
 from client import bodies
 
 
@@ -39,4 +41,15 @@ def test_mixed_dead_letters_keep_their_order_in_each_target(client, connect):
     entry, _ = delay_queue(client, exchange, message_ttl=100)
     keys = (["a", "b"] * 20 + ["ab"]) * 10
     commit(connect(), entry, keys)
+    assert_arrived(client, inboxes, keys)
+
+
+@pytest.mark.quipu
+def test_a_deleted_queue_forwards_its_expired_messages_first(client, connect):
+    exchange, inboxes = two_targets(client)
+    entry, queue = delay_queue(client, exchange, message_ttl=0)
+    # These letters cannot share a batch, so the deletion overtakes them.
+    keys = ["a", "ab"] * 100
+    commit(connect(), entry, keys)
+    client.channel.queue_delete(queue)
     assert_arrived(client, inboxes, keys)

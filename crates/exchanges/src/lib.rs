@@ -21,6 +21,7 @@ mod message;
 mod name_pattern;
 mod names;
 mod options;
+mod owed;
 mod patterns;
 mod policies;
 mod properties;

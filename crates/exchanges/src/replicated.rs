@@ -3,7 +3,7 @@
 //! The entry of the queue is stored before its topic is created, and removed after the topic is
 //! deleted. Its state lets any node complete an interrupted operation.
 
-use std::{collections::HashMap, sync::Arc};
+use std::{collections::HashMap, sync::Arc, time::Duration};
 
 use quipu_metadata::{
     AMQP_LENGTH_LABEL, AMQP_QUEUE_LABEL, AMQP_TTL_LABEL, Author, BrokerError, Reason,
@@ -23,6 +23,7 @@ use crate::{
     message::Message,
     options::{Kind, Options, Overflow},
     queue::Queue,
+    sync::TIMEOUT,
 };
 
 /// The maximum of `share.delivery.count.limit`.
@@ -108,6 +109,11 @@ fn topic_settings(queue: &Queue) -> HashMap<String, String> {
         ]));
     }
     all
+}
+
+/// Returns the time of the last change of a queue's entry.
+fn stored_at(queue: &Queue) -> TimestampMs {
+    TimestampMs::new((queue.number / NUMBERS_PER_MS).cast_signed())
 }
 
 impl Exchanges {
@@ -229,8 +235,7 @@ impl Exchanges {
         let (Some(current), Some(expires)) = (current, queue.options.expires) else {
             return Ok(());
         };
-        let stored_at = TimestampMs::new((current.number / NUMBERS_PER_MS).cast_signed());
-        if stored_at.plus(expires / TOUCHES_PER_EXPIRY) <= self.node.now() {
+        if stored_at(&current).plus(expires / TOUCHES_PER_EXPIRY) <= self.node.now() {
             self.store_entry(&current, |_| ()).await?;
         }
         Ok(())
@@ -255,6 +260,10 @@ impl Exchanges {
         {
             return Ok(());
         }
+        // The sweep has other entries to tend, and returns to this one.
+        let patience = author.map_or(Duration::ZERO, |_| TIMEOUT);
+        self.finish_letters(queue, stored_at(queue), patience)
+            .await?;
         let group = resource.group.to_string();
         if queue.owns_topic() && image.cluster_config.may_delete_topics {
             if let Some(topic) = image.topic(&resource.topic) {

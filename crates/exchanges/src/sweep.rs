@@ -144,6 +144,7 @@ impl Exchanges {
                 if is_unused && self.has_foreign_locks(&queue).await? {
                     self.store_entry(&queue, |_| ()).await?;
                 } else if is_unused
+                    && !self.owes_letters(&queue).await?
                     && self
                         .store_entry(&queue, |it| it.set_state(State::Deleting))
                         .await?

@@ -67,9 +67,16 @@ impl LedQueue<'_> {
                 .skip_gaps(&self.data, &self.queue, &group)
                 .await?;
             let own = group.clone();
+            let expires = self.queues.group_config(&group).queue.follows_amqp;
             let Ok(view) = self
                 .queue
-                .call(move |queues, _, _| queues.describe(&own))
+                .call(move |queues, now, effects| {
+                    // A deletion relies on the length, which must include expired messages.
+                    if expires {
+                        queues.expire_head(now, &own, effects)?;
+                    }
+                    queues.describe(&own)
+                })
                 .await?
             else {
                 continue;
