@@ -88,7 +88,8 @@ async fn create_new(caller: &Caller, name: &str, changes: Changes) -> Result<()>
         .await?;
     let topic = NewTopic {
         name: name.to_owned(),
-        partitions: None,
+        // Deduplication works within a partition, so `num.partitions` must not apply.
+        partitions: Some(1),
         replication_factor: None,
         placement: Vec::new(),
         settings: changes.topic,

@@ -6,7 +6,10 @@ mod node;
 use std::time::Duration;
 
 use futures::{StreamExt, stream::FuturesUnordered};
-use quipu_broker::Enforcement::{Enforce, Log};
+use quipu_broker::{
+    Enforcement::{Enforce, Log},
+    api::AlterClusterConfigRequest,
+};
 use quipu_model::acl::{
     Operation::{self, All, AlterConfigs, Read, Write},
     ResourceType::{self, Group, Topic},
@@ -178,6 +181,23 @@ async fn move_task_belongs_to_its_user_and_fails_without_its_rights() {
                 .to_string()
                 .contains("not authorized")
         );
+    })
+    .await;
+}
+
+#[tokio::test]
+async fn new_queue_ignores_the_default_number_of_partitions() {
+    with_node(Enforce, async |node| {
+        let set = [("num.partitions".to_owned(), "6".to_owned())].into();
+        let alter = AlterClusterConfigRequest {
+            set,
+            ..AlterClusterConfigRequest::default()
+        };
+        node.admin.operations().alter_config(alter).await.unwrap();
+        node.create_queue("jobs", 0).await;
+        let topics = node.admin.topics().list().unwrap();
+        let jobs = topics.iter().find(|it| it.name.as_str() == "jobs").unwrap();
+        assert_eq!(jobs.assignments.len(), 1);
     })
     .await;
 }
