@@ -82,6 +82,8 @@ impl Message {
         deaths.insert(0, newest.finish());
         let mut replaced = vec![
             HISTORY,
+            // Only a record of another protocol has it, and no right was checked for its keys.
+            "BCC",
             "x-last-death-reason",
             "x-last-death-queue",
             "x-last-death-exchange",
@@ -152,6 +154,24 @@ impl Message {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn stored_headers_add_no_target_to_a_fixed_dead_letter_key() {
+        let arguments = [
+            ("x-dead-letter-exchange", Value::text("")),
+            ("x-dead-letter-routing-key", Value::text("failed")),
+        ];
+        let keys = Value::array([Value::text("forbidden")]);
+        let headers = TableWriter::default().with("CC", &keys).with("BCC", &keys);
+        let mut message = Message::default();
+        message.properties = message.properties.with_headers(&headers.finish());
+        let letter = message.died(
+            &Queue::example("work", &arguments),
+            Death::Rejected,
+            TimestampMs::new(0),
+        );
+        assert_eq!(letter.routing_keys(), ["failed"]);
+    }
 
     #[test]
     fn a_retry_loop_counts_its_rounds_and_only_an_automatic_cycle_ends() {
