@@ -33,10 +33,13 @@ pub(crate) fn register_node(
 ) -> Result<Vec<Record>, BrokerError> {
     let id = NodeId::new(node.node_id);
     let returns = image.removed_nodes.contains(&id);
+    if returns && !may_return(image, node) {
+        return Err(node_removed_error(id));
+    }
     let replaces = match image.nodes.get(&id) {
         // A claim counts once. The controller may have dismissed it since.
         Some(known) => known.replaces,
-        None if returns => Some(stand_in(image, node, down).ok_or_else(|| node_removed_error(id))?),
+        None if returns => stopped_stand_in(image, node, down),
         None => claimed_node(image, NodeId::new(node.replaces)),
     };
     if node.feature_level < image.used_feature_level {
@@ -88,18 +91,22 @@ fn claimed_node(image: &MetadataImage, named: NodeId) -> Option<NodeId> {
     applies.then(|| image.heir(named))
 }
 
-/// Returns the node that gives its place back to a removed node, whose disk was only missing.
-fn stand_in(image: &MetadataImage, node: &RegisterNode, down: &[NodeId]) -> Option<NodeId> {
-    let directory = image.returnable_nodes.get(&NodeId::new(node.node_id))?;
-    let may_return = directory[..] == node.directory_id[..]
+/// Returns whether a removed node was only replaced, and still has its data directory.
+fn may_return(image: &MetadataImage, node: &RegisterNode) -> bool {
+    let directory = image.returnable_nodes.get(&NodeId::new(node.node_id));
+    directory.is_some_and(|it| it[..] == node.directory_id[..])
         && node.feature_level >= LIFECYCLE_LEVEL
-        && image.supports(LIFECYCLE_LEVEL);
+        && image.supports(LIFECYCLE_LEVEL)
+}
+
+/// Returns the node that gives its place back to a returning one. A stand-in that runs stays.
+fn stopped_stand_in(image: &MetadataImage, node: &RegisterNode, down: &[NodeId]) -> Option<NodeId> {
     let stopped = image.nodes.iter().filter(|(id, known)| {
         id.get() % REJOIN_STEP == node.node_id % REJOIN_STEP
             && image.successor(**id).is_none()
             && (down.contains(id) || known.address == node.address)
     });
-    stopped.map(|it| *it.0).max().filter(|_| may_return)
+    stopped.map(|it| *it.0).max()
 }
 
 /// Returns the id under which a node with an empty data directory can join, and the registered node

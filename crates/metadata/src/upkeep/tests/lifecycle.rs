@@ -121,11 +121,6 @@ fn returning_disk_takes_its_place_back() {
             world.silence(&[2]);
             world.settle();
             assert_eq!((state(&world, 2), world.used(1002)), (Removed, GIB));
-            assert_eq!(
-                world.register(2, 0).unwrap_err().reason,
-                Reason::NodeRemoved,
-                "its successor runs"
-            );
         }
         world.silence(&[1002]);
         world.register(2, 0).unwrap();
@@ -180,4 +175,15 @@ fn replacement_of_a_disk_above_the_limit_gets_all_replicas() {
     world.silence(&[2]);
     world.settle();
     assert_eq!(world.used(1002), 9 * GIB);
+}
+
+#[test]
+fn node_that_was_replaced_during_a_pause_returns_beside_its_twin() {
+    let mut world = world_with(Replaced);
+    world.silence(&[2]);
+    world.settle();
+    world.silence(&[]);
+    world.register(2, 0).unwrap();
+    world.settle();
+    assert_eq!([state(&world, 2), state(&world, 1002)], [Active; 2]);
 }
