@@ -86,7 +86,7 @@ pub use quipu_coordinator::transaction::{
 pub use quipu_metadata::{
     Assignment, ClusterConfig, ClusterSetting, GroupConfig, GroupRequestError, GroupSetting,
     HistoryEntry, HistoryPage, LABEL_PREFIX, MIN_INSYNC_REPLICAS, NewTopic, NodeState, NodeVerdict,
-    OffsetReset, Quota, QuotaChange, QuotaUser, Resilience, Survives, Topic, Traffic,
+    OffsetReset, Quota, QuotaChange, QuotaUser, REJOIN_STEP, Resilience, Survives, Topic, Traffic,
     check_setting_name, decode_acl, encode_acl, majority,
 };
 pub use quipu_node::{

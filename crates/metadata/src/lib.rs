@@ -59,7 +59,7 @@ pub use quorum::QuorumLost;
 pub use quotas::{MAX_CLIENT_ID_BYTES, Quota, QuotaChange, QuotaUser, Rate, SharedBy, Traffic};
 pub use records::{Author, contains_credentials};
 pub use recovery::{LostPartition, lost_partitions};
-pub use registration::{directory_mismatch_error, node_removed_error, unused_node_id};
+pub use registration::{REJOIN_STEP, directory_mismatch_error, node_removed_error, unused_node_id};
 pub use replayer::{Metadata, ReplayError, Replayer, read_addresses, read_image};
 pub use resilience::{GroupProgress, NodeVerdict, Progress, Resilience, Survives, assess};
 pub use settings::{MIN_INSYNC_REPLICAS, check_setting_name, majority};

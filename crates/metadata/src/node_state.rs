@@ -61,7 +61,7 @@ impl NodeState {
 
         match (self, event) {
             (Lost | Removed, BeginMaintenance | EndMaintenance | CancelDrain) => {
-                Refused("its machine can join again with an empty data directory and --rejoin")
+                Refused("`quipu cluster nodes` shows the new id of a machine that has rejoined")
             }
             (Lost | Removed, Drain | Remove | DeclareLost | Claim | Answer) => Holds,
             (Joining | Active | Maintenance, Remove) => {

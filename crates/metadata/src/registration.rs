@@ -22,7 +22,7 @@ use crate::{
 const FIRST_PRODUCER_ID_LIMIT: u128 = 1 << 52;
 
 /// The difference between the ids that the data directories of one machine get.
-const REJOIN_STEP: u64 = 1000;
+pub const REJOIN_STEP: u64 = 1000;
 
 /// Registers a node. A node id belongs to one data directory, because another directory lacks the
 /// data that the node has acknowledged.

@@ -5,8 +5,9 @@ use std::{
     time::Duration,
 };
 
-use anyhow::{Result, ensure};
+use anyhow::{Result, bail, ensure};
 use clap::Args;
+use quipu_broker::api::REJOIN_STEP;
 use quipu_client::Client;
 use tokio::time::{Instant, sleep};
 
@@ -35,6 +36,16 @@ pub(super) struct DecommissionArgs {
 
 pub(super) async fn run(args: DecommissionArgs) -> Result<()> {
     let (client, node) = (args.connect.connect().await?, args.node);
+    let members = client.admin().describe_cluster().await?.states;
+    let rejoined = members
+        .iter()
+        .map(|it| it.id)
+        .filter(|id| *id > node && (id - node).is_multiple_of(REJOIN_STEP))
+        .max();
+    // The settings of the machine keep the old id, so an operator is likely to give that one.
+    if let Some(new) = rejoined.filter(|_| members.iter().all(|it| it.id != node)) {
+        bail!("node {node} is not a member, and its machine runs as node {new}: give that id");
+    }
     if args.cancel {
         client.operations().cancel_drain(node).await?;
         return Ok(writeln!(stdout(), "node {node} stays in the cluster")?);
@@ -43,10 +54,11 @@ pub(super) async fn run(args: DecommissionArgs) -> Result<()> {
     wait_until_empty(&client, node).await?;
     progress::show("")?;
     client.admin().remove_node(node).await?;
-    writeln!(
-        stdout(),
-        "node {node} is removed from the cluster: stop it, and do not use its id again"
-    )?;
+    let next = match rejoined {
+        Some(new) => format!("node {new} stays, and can be on the same machine"),
+        None => "stop it, and do not use its id again".to_owned(),
+    };
+    writeln!(stdout(), "node {node} is removed from the cluster: {next}")?;
     Ok(())
 }
 

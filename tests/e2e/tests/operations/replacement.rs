@@ -44,6 +44,13 @@ fn disk_that_was_not_mounted_takes_its_place_back() {
     fs::rename(cluster.data(2), &disk).unwrap();
     rejoin(&mut cluster, 2);
     produce(&cluster, "orders", 50..100);
+    assert_refused(
+        cluster
+            .node(2)
+            .unwrap()
+            .client(&words("cluster decommission 2"), b""),
+        "runs as node 1002",
+    );
 
     cluster.take(2).unwrap().kill().unwrap();
     fs::remove_dir_all(cluster.data(2)).unwrap();
