@@ -12,8 +12,8 @@ imagePullSecrets: []
 # it, remove the brokers of the last pods with `quipu cluster decommission`.
 replicas: 3
 
-# The number of brokers that form the cluster and vote on its metadata: 1, 3 or 5. It can't be
-# changed later.
+# The number of brokers that form the cluster and vote on its metadata: 1, 3 or 5. Its only
+# later change is from 1 to 3, after the cluster has grown to three brokers.
 voters: 3
 
 # The id of the first broker. The pods are NAME-1, NAME-2, … and their node ids 1, 2, …
