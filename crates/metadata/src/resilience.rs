@@ -10,7 +10,7 @@ use std::{
 
 use quipu_model::{NodeId, PartitionKey};
 
-use crate::{Assignment, METADATA_KEY, MetadataImage, Topic, node_state::NodeState};
+use crate::{Assignment, METADATA_KEY, MetadataImage, Topic, node_state::NodeState, target_voters};
 
 /// With fewer zones or voters, one of them always has half of the votes.
 const MIN_SPREAD: usize = 3;
@@ -102,7 +102,7 @@ pub fn assess(image: &MetadataImage, progress: &Progress) -> Resilience {
     let nodes = image
         .nodes
         .keys()
-        .filter_map(|node| Some((*node, verdict(image, &groups, *node)?)));
+        .filter_map(|node| Some((*node, verdict(image, progress, &groups, *node)?)));
     Resilience {
         survives,
         reasons,
@@ -162,7 +162,12 @@ fn summarize(groups: &[Group<'_>], fault: impl Fn(&Group<'_>) -> Option<String>)
     lines.collect()
 }
 
-fn verdict(image: &MetadataImage, groups: &[Group<'_>], node: NodeId) -> Option<NodeVerdict> {
+fn verdict(
+    image: &MetadataImage,
+    progress: &Progress,
+    groups: &[Group<'_>],
+    node: NodeId,
+) -> Option<NodeVerdict> {
     // A node in maintenance can stop at any moment.
     let may_stop = |it| it != node && image.nodes.get(&it).is_some_and(|it| it.maintenance);
     let mut own = groups.iter().filter(|it| it.voters().any(|it| it == node));
@@ -185,12 +190,17 @@ fn verdict(image: &MetadataImage, groups: &[Group<'_>], node: NodeId) -> Option<
     Some(NodeVerdict {
         state: image.node_state(node)?,
         must_run,
-        lacks: lacks(image, groups, node),
+        lacks: lacks(image, progress, groups, node),
         awaits_election: electing.map(|group| format!("{group} has no leader yet")),
     })
 }
 
-fn lacks(image: &MetadataImage, groups: &[Group<'_>], node: NodeId) -> Option<String> {
+fn lacks(
+    image: &MetadataImage,
+    progress: &Progress,
+    groups: &[Group<'_>],
+    node: NodeId,
+) -> Option<String> {
     if let Some(new) = image.successor(node) {
         return Some(format!("node {new} has claimed the place of node {node}"));
     }
@@ -215,18 +225,19 @@ fn lacks(image: &MetadataImage, groups: &[Group<'_>], node: NodeId) -> Option<St
             ),
         });
     }
-    groups.iter().filter(|it| it.known.is_led).find_map(|group| {
-        let assignment = group.assignment;
-        if group.known.behind.contains(&node) {
-            return Some(format!("the replicas of node {node} are catching up with their leaders, such as that of {group}"));
-        }
-        let is_due = known.filling && !assignment.is_moving() && !assignment.holds(node);
-        let kept = assignment.holders().filter(|it| image.nodes.contains_key(it) && !assignment.joining.contains(it));
-        let rebuilds = group.key != METADATA_KEY
-            && (is_due || assignment.joining.contains(&node))
-            && kept.count() < assignment.replication_factor;
-        rebuilds.then(|| format!("node {node} has yet to receive a missing replica of {group}"))
-    })
+    groups
+        .iter()
+        .filter(|it| it.known.is_led)
+        .find_map(|group| {
+            let lack = if group.known.behind.contains(&node) {
+                "is catching up with the leader of"
+            } else if group.is_short_without(image, progress, node) {
+                "has yet to become a voter of"
+            } else {
+                return None;
+            };
+            Some(format!("node {node} {lack} {group}"))
+        })
 }
 
 /// The Raft group of a partition.
@@ -288,6 +299,29 @@ impl<'a> Group<'a> {
 
     fn survives(&self, fails: impl Fn(NodeId) -> bool) -> bool {
         self.known.is_led && has_quorum(&self.sets, |it| self.sound.contains(&it) && !fails(it))
+    }
+
+    /// Returns whether the group has too few voters, and a node is about to become one.
+    fn is_short_without(&self, image: &MetadataImage, progress: &Progress, node: NodeId) -> bool {
+        if self.key == METADATA_KEY {
+            let is_short = |set: &Nodes| set.len() < MIN_SPREAD && !set.contains(&node);
+            return self.sets.iter().any(is_short)
+                && target_voters(image, &self.sets, |it| progress.running.contains(&it))
+                    .contains(&node);
+        }
+        let assignment = self.assignment;
+        let wanted = image.wanted_replicas(self.key, assignment);
+        let members = assignment
+            .holders()
+            .filter(|it| image.nodes.contains_key(it));
+        let (joining, kept): (Vec<_>, Vec<_>) =
+            members.partition(|it| assignment.joining.contains(it));
+        let is_due = || {
+            joining.len() + kept.len() < wanted
+                && !assignment.holds(node)
+                && image.node_state(node) == Some(NodeState::Joining)
+        };
+        kept.len() < wanted && (joining.contains(&node) || is_due())
     }
 
     /// Explains why the group does not survive the failure of some voter.

@@ -109,12 +109,15 @@ fn heal(layout: &mut Layout<'_>, partition: usize, gone: &BTreeSet<NodeId>) -> H
             || removed.contains(node)
             || nodes.get(node).is_some_and(|it| it.draining)
     };
-    let lacks = assignment.replicas.len() < assignment.replication_factor;
-    if !assignment.replicas.iter().any(is_gone) && (!lacks || assignment.is_moving()) {
+    let key = layout.partitions[partition].key;
+    let missing = layout
+        .image
+        .wanted_replicas(key, assignment)
+        .saturating_sub(assignment.replicas.len());
+    if !assignment.replicas.iter().any(is_gone) && (missing == 0 || assignment.is_moving()) {
         return Healing::Unneeded;
     }
     // Without a majority, no move can end. The partition needs its nodes or a forced recovery.
-    let key = layout.partitions[partition].key;
     if layout
         .seen
         .lacks_majority(key, assignment, &(gone | removed))
@@ -122,9 +125,7 @@ fn heal(layout: &mut Layout<'_>, partition: usize, gone: &BTreeSet<NodeId>) -> H
         return Healing::Unneeded;
     }
     let limit = layout.image.cluster_config.disk_limit_percent;
-    let missing = assignment
-        .replication_factor
-        .saturating_sub(assignment.replicas.len());
+
     let leaving = assignment
         .replicas
         .iter()

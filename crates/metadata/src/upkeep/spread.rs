@@ -1,5 +1,5 @@
-//! Keeps partitions as safe as the cluster allows. Replicas that were placed while a zone was down
-//! move to it, and the internal topics of a cluster that has grown get more replicas.
+//! Keeps the replicas of each partition in as many racks as possible. They can share one because
+//! they were placed while a zone was down, or before the nodes had racks.
 
 use quipu_model::NodeId;
 
@@ -9,36 +9,24 @@ use super::{
     layout::{Layout, MAX_JOINING},
 };
 
-const INTERNAL_REPLICAS: usize = 3;
-
 pub(super) fn plan(layout: &mut Layout<'_>, plan: &mut UpkeepPlan) {
     let percent = layout.image.cluster_config.disk_limit_percent - DISK_MARGIN_PERCENT;
-    let has_grown = layout.nodes.values().filter(|it| it.is_available).count() >= INTERNAL_REPLICAS;
     let mut due = 0;
     for partition in 0..layout.partitions.len() {
-        let placed = &layout.partitions[partition];
-        if !placed.is_free() {
+        if !layout.partitions[partition].is_free() {
             continue;
         }
-        let topic = layout.image.topic_by_id(placed.key.topic);
-        let grows = has_grown
-            && placed.replicas.len() < INTERNAL_REPLICAS
-            && topic.is_some_and(|it| it.name.is_internal());
-        let step = match grows {
-            true => layout
-                .best_target(partition, None, percent)
-                .map(|to| (None, to)),
-            false => better_rack(layout, partition, percent).map(|(from, to)| (Some(from), to)),
+        let Some((from, to)) = better_rack(layout, partition, percent) else {
+            continue;
         };
-        let Some((from, to)) = step else { continue };
         due += 1;
         if layout.nodes[&to].joining < MAX_JOINING {
-            layout.transfer(partition, from, Some(to));
+            layout.transfer(partition, Some(from), Some(to));
         }
     }
     if due > 0 {
         plan.notes.push(format!(
-            "placement: {due} partition(s) are about to spread over more nodes or racks"
+            "placement: {due} partition(s) are about to spread over more racks"
         ));
     }
 }

@@ -1,5 +1,9 @@
 use quipu_model::NodeId;
-use quipu_proto::{peer::v1::change_request::Change, v1::SetMaintenanceRequest};
+use quipu_proto::{
+    internal::v1::{PartitionAssignment, TopicCreated, metadata_record::Record},
+    peer::v1::change_request::Change,
+    v1::SetMaintenanceRequest,
+};
 
 use super::{GIB, World, nodes};
 use crate::{GroupProgress, METADATA_KEY, Progress, Resilience, Survives, assess};
@@ -110,4 +114,36 @@ fn replacement_lacks_the_replicas_of_its_predecessor() {
     );
     world.settle();
     assert_eq!(lacks(&world), None);
+}
+
+#[test]
+fn third_node_lacks_the_votes_and_the_group_offsets_of_a_single_one() {
+    let mut world = World::new(&["", ""], Vec::new());
+    world.apply(Record::TopicCreated(TopicCreated {
+        name: "__consumer_offsets".to_owned(),
+        topic_id: vec![2; 16].into(),
+        partitions: vec![PartitionAssignment {
+            replicas: vec![1],
+            pinned: false,
+        }],
+        ..TopicCreated::default()
+    }));
+    (world.bytes, world.loads) = (vec![GIB], vec![0]);
+    world.join(3, "");
+    let lacks = |world: &World, voters: &[u64]| {
+        check(world, voters, &[]).nodes[&NodeId::new(3)]
+            .lacks
+            .clone()
+    };
+    assert!(lacks(&world, &[1]).unwrap().contains("metadata"));
+    assert!(
+        lacks(&world, &[1, 2, 3])
+            .unwrap()
+            .contains("__consumer_offsets/0")
+    );
+    world.settle();
+    assert_eq!(
+        (lacks(&world, &[1, 2, 3]), world.replicas()[0].len()),
+        (None, 3)
+    );
 }
