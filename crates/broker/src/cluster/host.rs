@@ -137,6 +137,7 @@ impl Host for NodeHost {
         let check = DirectoryCheck {
             store: Arc::clone(&self.store),
             registered: image.nodes.get(&node).map(|known| known.directory_id),
+            is_initial_voter: self.initial_voters.contains(&node),
         };
         let rejected_nodes = self.rejected_nodes.clone();
         Box::pin(async move {

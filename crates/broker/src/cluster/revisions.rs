@@ -33,6 +33,7 @@ pub(super) struct DirectoryCheck {
     pub(super) store: Arc<Store>,
     /// The directory id in the cluster metadata.
     pub(super) registered: Option<[u8; 16]>,
+    pub(super) is_initial_voter: bool,
 }
 
 impl DirectoryCheck {
@@ -45,6 +46,9 @@ impl DirectoryCheck {
     fn run(&self, peer: &NodeIdentity) -> Result<(), Rejection> {
         let directory_id = match self.registered {
             Some(registered) => registered,
+            // A leader has accepted this directory. The first one that this node saw can have been
+            // an empty one, which must not keep the member out.
+            None if peer.cluster_id.is_some() && !self.is_initial_voter => peer.directory_id,
             // Either the node is new, or this node has just started and does not know the
             // registered nodes yet.
             None => {
