@@ -302,6 +302,13 @@ impl Startup {
         }
         match wait_for_bootstrap(&self.host, &self.bootstrap.initial_voters()).await {
             BootstrapOutcome::Ready => Ok(()),
+            BootstrapOutcome::Refused(reason)
+                if self.bootstrap.rejoin && !self.bootstrap.is_single_node() =>
+            {
+                Err(StartError::Refused(format!(
+                    "the data directory is empty, and no ready node has answered --rejoin: start this node again when the others are ready ({reason})"
+                )))
+            }
             BootstrapOutcome::Refused(reason) => Err(StartError::Refused(reason)),
         }
     }

@@ -64,6 +64,7 @@ impl NodeState {
                 Refused("`quipu cluster nodes` shows the new id of a machine that has rejoined")
             }
             (Lost | Removed, Drain | Remove | DeclareLost | Claim | Answer) => Holds,
+            (Replaced, CancelDrain) => Refused("start it with its own disk"),
             (Joining | Active | Maintenance, Remove) => {
                 Refused("move its replicas with `quipu cluster decommission`")
             }
@@ -73,7 +74,8 @@ impl NodeState {
             | (Maintenance, BeginMaintenance) => Holds,
             (Joining | Active | Draining | Replaced, BeginMaintenance)
             | (Maintenance | Draining | Replaced, EndMaintenance)
-            | (Draining | Replaced, CancelDrain | Remove)
+            | (Draining, CancelDrain)
+            | (Draining | Replaced, Remove)
             | (Joining | Active | Maintenance | Draining | Replaced, Drain | DeclareLost | Claim)
             | (Replaced, Answer) => Applies,
         }

@@ -33,8 +33,8 @@ pub(crate) fn register_node(
 ) -> Result<Vec<Record>, BrokerError> {
     let id = NodeId::new(node.node_id);
     let returns = image.removed_nodes.contains(&id);
-    if returns && !may_return(image, node) {
-        return Err(node_removed_error(id));
+    if returns {
+        check_return(image, node)?;
     }
     let replaces = match image.nodes.get(&id) {
         // A claim counts once. The controller may have dismissed it since.
@@ -91,12 +91,21 @@ fn claimed_node(image: &MetadataImage, named: NodeId) -> Option<NodeId> {
     applies.then(|| image.heir(named))
 }
 
-/// Returns whether a removed node was only replaced, and still has its data directory.
-fn may_return(image: &MetadataImage, node: &RegisterNode) -> bool {
-    let directory = image.returnable_nodes.get(&NodeId::new(node.node_id));
-    directory.is_some_and(|it| it[..] == node.directory_id[..])
-        && node.feature_level >= LIFECYCLE_LEVEL
-        && image.supports(LIFECYCLE_LEVEL)
+/// Checks that a removed node was only replaced, and still has its data directory.
+fn check_return(image: &MetadataImage, node: &RegisterNode) -> Result<(), BrokerError> {
+    let id = NodeId::new(node.node_id);
+    if image
+        .returnable_nodes
+        .get(&id)
+        .is_none_or(|it| it[..] != node.directory_id[..])
+    {
+        return Err(node_removed_error(id));
+    }
+    if node.feature_level < LIFECYCLE_LEVEL || !image.supports(LIFECYCLE_LEVEL) {
+        let message = format!("node {id} was replaced: upgrade all nodes, and its disk can return");
+        return Err(BrokerError::new(Reason::UpgradeRequired, message));
+    }
+    Ok(())
 }
 
 /// Returns the node that gives its place back to a returning one. A stand-in that runs stays.

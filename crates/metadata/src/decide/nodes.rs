@@ -91,7 +91,7 @@ fn with_balanced_leaders(image: &MetadataImage, mut records: Vec<Record>) -> Dec
 
 /// Ends a drain, and turns back the moves that have not taken their replica from the node yet.
 pub(super) fn cancel_drain(image: &MetadataImage, node: NodeId) -> Decided {
-    if !applies(image, node, NodeEvent::CancelDrain)? || !image.nodes[&node].draining {
+    if !applies(image, node, NodeEvent::CancelDrain)? {
         return Ok(Vec::new());
     }
     let mut records = vec![Record::NodeReinstated(NodeReinstated {

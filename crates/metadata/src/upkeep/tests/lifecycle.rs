@@ -73,7 +73,7 @@ fn each_command_has_a_result_in_each_state() {
             "Maintenance Active Draining Maintenance - Lost",
         ),
         (Draining, "Draining Draining Draining Joining - Lost"),
-        (Replaced, "Replaced Replaced Replaced Replaced - Lost"),
+        (Replaced, "Replaced Replaced Replaced - - Lost"),
         (Lost, "- - Lost - Lost Lost"),
         (Removed, "- - Removed - Removed Removed"),
     ] {
