@@ -101,7 +101,7 @@ pub struct ClusterConfig {
     pub(crate) replication_factor: Option<u32>,
     pub auto_create_topics: Option<bool>,
     pub may_delete_topics: bool,
-    pub catch_up_rate: Option<NonZeroU64>,
+    catch_up_rate: Option<NonZeroU64>,
     pub compaction_rate: Option<u64>,
     /// The silence after which the replicas of a node are rebuilt. `None` turns healing off.
     pub(crate) healing_delay: Option<Duration>,
@@ -407,6 +407,8 @@ fn check_name(name: &str) -> Result<(), BrokerError> {
 
 #[cfg(test)]
 mod tests {
+    use quipu_proto::internal::v1::{ClusterConfigChanged, metadata_record::Record};
+
     use super::*;
 
     fn given(settings: &[(&str, &str)]) -> HashMap<String, String> {
@@ -414,6 +416,18 @@ mod tests {
             .iter()
             .map(|it| (it.0.into(), it.1.into()))
             .collect()
+    }
+
+    #[test]
+    fn stored_settings_wait_for_the_upgrade_of_all_nodes() {
+        for key in [
+            "min.insync.replicas",
+            "node.1.leader.replication.throttled.rate",
+        ] {
+            let config = given(&[(BucketConfig::URL, "file:///bucket"), (key, "1")]);
+            let record = Record::ClusterConfigChanged(ClusterConfigChanged { config });
+            assert_eq!(crate::features::level_of(&record), 9);
+        }
     }
 
     #[test]

@@ -8,14 +8,14 @@ use quipu_model::TopicName;
 use quipu_proto::internal::v1::metadata_record::Record;
 
 use crate::{
-    cluster_config::{AMQP_TOPIC, BucketConfig, KEYS_TOPIC, TRANSACTIONS_TOPIC},
+    cluster_config::{AMQP_TOPIC, BucketConfig, ClusterConfig, KEYS_TOPIC, TRANSACTIONS_TOPIC},
     group_configs::is_push_setting,
 };
 
 /// The level of this version. Increase it for each new kind of record.
 pub const FEATURE_LEVEL: u32 = 9;
 
-/// The level of cancelled drains, returning nodes and pinned placements.
+/// The level of cancelled drains, returning nodes, pinned placements and Kafka's stored settings.
 pub const LIFECYCLE_LEVEL: u32 = 9;
 /// The level of the state of Redis streams, and of the key store.
 pub const REDIS_LEVEL: u32 = 8;
@@ -40,6 +40,14 @@ pub(crate) fn level_of(record: &Record) -> u32 {
         Record::TopicCreated(topic) if topic.name == TRANSACTIONS_TOPIC => TRANSACTIONS_LEVEL,
         Record::GroupConfigChanged(it) if it.config.keys().any(|name| is_push_setting(name)) => {
             PUSH_LEVEL
+        }
+        Record::ClusterConfigChanged(it)
+            if it
+                .config
+                .keys()
+                .any(|it| ClusterConfig::stored_values(it).is_some()) =>
+        {
+            LIFECYCLE_LEVEL
         }
         Record::ClusterConfigChanged(it) if it.config.keys().any(|it| BucketConfig::knows(it)) => {
             BUCKET_LEVEL

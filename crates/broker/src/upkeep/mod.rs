@@ -45,7 +45,9 @@ impl Upkeep {
             let image = node.metadata.image();
             if !Arc::ptr_eq(&config, &image.cluster_config) {
                 config = Arc::clone(&image.cluster_config);
-                self.host.catch_up_throttle.set_rate(config.catch_up_rate);
+                self.host
+                    .catch_up_throttle
+                    .set_rate(config.catch_up_rate_of(node.id));
                 stores.set_compaction_rate(config.compaction_rate);
             }
             let has_quorum = node.lost_metadata_quorum().is_none();
