@@ -35,7 +35,7 @@ pub const TRANSACTIONS_LEVEL: u32 = 2;
 const PUSH_LEVEL: u32 = 3;
 
 /// Returns the lowest level that knows a record.
-pub(crate) fn level_of(record: &Record) -> u32 {
+pub fn level_of(record: &Record) -> u32 {
     match record {
         Record::TopicCreated(topic) if topic.name == TRANSACTIONS_TOPIC => TRANSACTIONS_LEVEL,
         Record::GroupConfigChanged(it) if it.config.keys().any(|name| is_push_setting(name)) => {

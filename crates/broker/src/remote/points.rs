@@ -8,7 +8,9 @@ use std::{
 use futures::{StreamExt, TryStreamExt, stream};
 use prost::Message;
 use quipu_bucket::{PointName, list_topic_directories, partition_lists};
-use quipu_metadata::{BrokerError, METADATA_KEY, MetadataImage, REDIS_LEVEL, contains_credentials};
+use quipu_metadata::{
+    BrokerError, METADATA_KEY, MetadataImage, REDIS_LEVEL, contains_credentials, level_of,
+};
 use quipu_model::{PartitionId, PartitionKey, TimestampMs};
 use quipu_proto::{
     internal::v1::{
@@ -253,6 +255,12 @@ impl Tiering {
                 )
             )
         });
+        // The lowest possible level keeps the point readable after a rollback.
+        let levels = records
+            .iter()
+            .filter_map(|it| it.record.as_ref())
+            .map(level_of);
+        let feature_level = levels.fold(REDIS_LEVEL, u32::max);
         let mut secrets = Records::default();
         for record in &mut records {
             if contains_credentials(&record.encode_to_vec()) {
@@ -273,8 +281,7 @@ impl Tiering {
             .filter(|_| has_secrets)
             .and_then(|key| key.encrypt(&secrets));
         RestorePoint {
-            // Later levels add nothing to a point, so it stays readable after a rollback.
-            feature_level: REDIS_LEVEL,
+            feature_level,
             settings: Some(Records { records }),
             lacks_secrets: has_secrets && encrypted.is_none(),
             encrypted_secrets: encrypted.unwrap_or_default().into(),
