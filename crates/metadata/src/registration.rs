@@ -108,7 +108,7 @@ fn check_return(image: &MetadataImage, node: &RegisterNode) -> Result<(), Broker
     Ok(())
 }
 
-/// Returns the node that gives its place back to a returning one. A stand-in that runs stays.
+/// Returns the node that gives its place back to a returning one. A successor that runs stays.
 fn stopped_stand_in(image: &MetadataImage, node: &RegisterNode, down: &[NodeId]) -> Option<NodeId> {
     let stopped = image.nodes.iter().filter(|(id, known)| {
         id.get() % REJOIN_STEP == node.node_id % REJOIN_STEP
