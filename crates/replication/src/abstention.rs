@@ -3,7 +3,7 @@
 //!
 //! The leader notices the loss: see `conflicts`.
 
-use std::{collections::BTreeSet, sync::atomic::Ordering::Relaxed};
+use std::collections::BTreeSet;
 
 use quipu_model::{NodeId, RaftIndex};
 use tokio::sync::oneshot;
@@ -14,7 +14,7 @@ impl Partition {
     /// Returns whether this replica may vote, and a leader has compared its log since its start.
     /// Until then, the progress that the leader remembers can be that of a newer data directory.
     pub fn is_verified(&self) -> bool {
-        self.inner().has_matched_leader.load(Relaxed) && self.can_vote()
+        self.inner().network.first_election.is_over() && self.can_vote()
     }
 
     /// Returns the voters that this replica knows if it is intact, but lacks entries to vote.

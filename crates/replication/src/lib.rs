@@ -20,6 +20,7 @@ mod elections;
 mod error;
 mod factory;
 mod failover;
+mod first_election;
 mod forced_voters;
 mod gaps;
 mod in_sync;

@@ -29,6 +29,7 @@ use quipu_storage::{PartitionLog, Payload};
 use crate::{
     config::APPEND_TIMEOUT,
     conflicts::ConflictTracker,
+    first_election::{ANSWER_TIMEOUT, FirstElection},
     members::stored_voters,
     messages::{
         AppendRequest, Request, Response, SnapshotRequest, SnapshotResponse, TransferRequest,
@@ -56,6 +57,7 @@ pub(crate) struct Network {
     pub(crate) transferred_term: Arc<Mutex<Term>>,
     /// See [`crate::Replicator::announce_commits`].
     pub(crate) announces_commits: Arc<AtomicBool>,
+    pub(crate) first_election: Arc<FirstElection>,
 }
 
 impl Network {
@@ -88,6 +90,14 @@ impl Network {
             OptionFuture::from(turn).map(|_| request)
         });
         paced.boxed()
+    }
+
+    /// Returns whether a pre-vote that `voter` has granted may count. See `first_election`.
+    pub(crate) async fn upholds_pre_vote(&self, request: VoteRequest, voter: NodeId) -> bool {
+        let mut remaining = stored_voters(&self.log);
+        remaining.retain(|it| ![voter, request.candidate.node].contains(it));
+        let ask = |voter, question| self.call(voter, Request::PreVote(question), ANSWER_TIMEOUT);
+        self.first_election.upholds(request, remaining, ask).await
     }
 
     /// Sends a request whose response is a `T`. Any other response is an error.
@@ -292,9 +302,11 @@ impl RaftNetworkV2<TypeConfig> for Peer {
         rpc: raft::VoteRequest<TypeConfig>,
         option: RPCOption,
     ) -> Result<raft::VoteResponse<TypeConfig>, RaftError> {
-        let request = Request::PreVote(VoteRequest::from_raft(rpc));
-        let answer = self.network.call(self.target, request, option.hard_ttl());
-        Ok(VoteResponse::into_raft(answer.await.map_err(unreachable)?))
+        let (network, request) = (&self.network, VoteRequest::from_raft(rpc));
+        let asking = network.call(self.target, Request::PreVote(request), option.hard_ttl());
+        let mut answer: VoteResponse = asking.await.map_err(unreachable)?;
+        answer.granted = answer.granted && network.upholds_pre_vote(request, self.target).await;
+        Ok(answer.into_raft())
     }
 
     async fn full_snapshot(

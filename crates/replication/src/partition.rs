@@ -4,7 +4,7 @@ use std::{
     io,
     sync::{
         Arc,
-        atomic::{AtomicBool, AtomicI64, AtomicU64, Ordering},
+        atomic::{AtomicI64, AtomicU64, Ordering},
     },
     time::Duration,
 };
@@ -72,8 +72,6 @@ pub(crate) struct Inner {
     pub(crate) append_time: AtomicI64,
     /// The bytes of the current catch-up that have arrived.
     pub(crate) copied_bytes: AtomicU64,
-    /// Whether this replica has led or has accepted a leader's request since its start.
-    pub(crate) has_matched_leader: AtomicBool,
     pub(crate) began_abstention: Notify,
     pub(crate) sync_samples: SyncSamples,
     pub(crate) producer_locks: ProducerLocks,

@@ -1,7 +1,7 @@
 //! Handles messages from the replicas on other nodes. This is the receiving side of
 //! [`crate::Transport`].
 
-use std::{sync::atomic::Ordering::Relaxed, time::Duration};
+use std::time::Duration;
 
 use futures::{
     StreamExt,
@@ -82,7 +82,7 @@ impl Partition {
         let partition = self.clone();
         let answers = raft.stream_append(requests).map(move |answer| {
             if matches!(answer, Ok(Ok(_))) {
-                partition.inner().has_matched_leader.store(true, Relaxed);
+                partition.inner().network.first_election.end();
             }
             answer.map(AppendResponse::from_raft).map_err(failed)
         });
@@ -165,13 +165,15 @@ impl Partition {
             {
                 return Ok(raft_handle.vote_rejection());
             }
-            let request = request.into_raft();
-            let last = request.last_log_id;
-            let answer = raft_handle.raft.pre_vote(request).await.map_err(failed)?;
-            if !answer.vote_granted && answer.last_log_id > last {
+            let answer = raft_handle.raft.pre_vote(request.into_raft()).await;
+            let mut answer = VoteResponse::from_raft(answer.map_err(failed)?);
+            if answer.granted {
+                let network = &self.inner().network;
+                answer.granted = network.upholds_pre_vote(request, raft_handle.node()).await;
+            } else if answer.last > request.last {
                 self.request_election();
             }
-            Ok(VoteResponse::from_raft(answer))
+            Ok(answer)
         })
     }
 

@@ -21,6 +21,7 @@ use crate::{
     error::AppendError,
     factory::{ReplicaFactory, StartedRaft},
     failover::replace_leaders_on,
+    first_election::FirstElection,
     in_sync::SyncSamples,
     lifecycle::Lifecycle,
     members::StableMembership,
@@ -244,6 +245,7 @@ impl Replicator {
         let factory = ReplicaFactory {
             network: Network {
                 transferred_term: Arc::default(),
+                first_election: Arc::new(FirstElection::new(log.state().last.is_some())),
                 announces_commits: Arc::new(self.announces_commits.into()),
                 log: Arc::clone(&log),
                 transport: Arc::clone(&self.transport),
@@ -305,7 +307,6 @@ impl Replicator {
             served_bytes: AtomicU64::new(0),
             append_time: 0.into(),
             copied_bytes: AtomicU64::new(0),
-            has_matched_leader: false.into(),
             began_abstention: Notify::new(),
             sync_samples: SyncSamples::default(),
             producer_locks: ProducerLocks::default(),

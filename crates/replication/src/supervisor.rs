@@ -1,9 +1,6 @@
 //! The background task of each replica. See `supervise`.
 
-use std::{
-    sync::{Arc, atomic::Ordering::Relaxed},
-    time::Duration,
-};
+use std::{sync::Arc, time::Duration};
 
 use futures::{
     FutureExt,
@@ -109,7 +106,7 @@ async fn event_loop(
         }
         if raft_handle.leading().is_ok() {
             inner.quiescence.on_leader_found();
-            inner.has_matched_leader.store(true, Relaxed);
+            inner.network.first_election.end();
         }
         let abstains = !inner.replica.log.may_vote();
         inner.quiescence.update_ticks();

@@ -1,4 +1,4 @@
-//! Tests of a follower that returns with less than it has acknowledged.
+//! Tests of a replica that returns with less than it has acknowledged.
 
 use std::{sync::Arc, time::Duration};
 
@@ -72,5 +72,42 @@ async fn old_copy_does_not_vote_during_its_repair() {
     *cluster.network.copies_left.lock() = None;
     cluster.assert_replicas_equal(&[1, 2, 3], 0, 600).await;
     wait_until(|| replica.is_verified()).await;
+    cluster.stop().await;
+}
+
+#[tokio::test]
+async fn old_copy_supports_only_the_longest_log() {
+    let mut cluster = Cluster::start().await;
+    cluster.fill(0, 20).await;
+    cluster.assert_replicas_equal(&[1, 2, 3], 0, 20).await;
+    let (leader, _) = cluster.leader().await;
+    let [behind, _] = cluster.followers().await;
+    let copy = Arc::new(cluster.members[&leader].disk.fork(1));
+    copy.crash();
+    cluster.cut_off(behind);
+    cluster.fill(20, 40).await;
+    cluster.cut_off(leader);
+    let member = cluster.members.remove(&leader).unwrap();
+    member.partition.shutdown().await;
+    member.store.close().unwrap();
+    cluster.run(leader, copy, StartMode::Join(None)).await;
+    cluster.network.cut.lock().remove(&leader);
+
+    let candidate = Vote {
+        term: Term::new(1000),
+        node: behind,
+        committed: false,
+    };
+    let last = cluster.partition(behind).log().state().last;
+    let request = VoteRequest {
+        candidate,
+        last,
+        transfer: true,
+    };
+    let answer = cluster.partition(leader).receive_pre_vote(request).await;
+    assert!(!answer.unwrap().granted);
+
+    cluster.heal();
+    cluster.assert_replicas_equal(&[1, 2, 3], 0, 40).await;
     cluster.stop().await;
 }
