@@ -74,13 +74,6 @@ impl Metadata {
     pub fn applied(&self) -> watch::Receiver<Offset> {
         self.applied.subscribe()
     }
-
-    /// Waits until a node is removed from the cluster.
-    pub async fn wait_for_removal(&self, node: NodeId) {
-        let is_removed = |_: &Offset| self.image().removed_nodes.contains(&node);
-        // The sender is part of `self`, so this cannot fail.
-        let _ = self.applied().wait_for(is_removed).await;
-    }
 }
 
 /// The reason why the replay cannot continue.

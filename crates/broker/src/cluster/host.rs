@@ -110,6 +110,14 @@ impl NodeHost {
     }
 }
 
+/// Returns whether to refuse the links of a removed node. A replaced node can return and become the
+/// controller, so only the controller knows that it is still removed.
+fn is_shut_out(metadata: &Metadata, table: &PartitionTable, node: NodeId) -> bool {
+    let image = metadata.image();
+    let is_controller = || table.replica(METADATA_KEY).is_some_and(|it| it.is_leader());
+    image.is_removed_for_good(node) || (image.removed_nodes.contains(&node) && is_controller())
+}
+
 impl Host for NodeHost {
     fn identity(&self) -> NodeIdentity {
         NodeIdentity {
@@ -128,7 +136,9 @@ impl Host for NodeHost {
     fn verify_peer(&self, peer: NodeIdentity) -> BoxFuture<'static, Result<(), Rejection>> {
         let (node, image) = (peer.node, self.metadata.image());
         let forced = self.notes.forced_voters.as_ref();
-        if image.removed_nodes.contains(&node) || forced.is_some_and(|it| it.lost.contains(&node)) {
+        if is_shut_out(&self.metadata, &self.table, node)
+            || forced.is_some_and(|it| it.lost.contains(&node))
+        {
             return Box::pin(ready(Err(node_removed_error(node).message.into())));
         }
         if let Err(reason) = self.check_forming(&peer) {
@@ -136,7 +146,7 @@ impl Host for NodeHost {
         }
         let check = DirectoryCheck {
             store: Arc::clone(&self.store),
-            registered: image.nodes.get(&node).map(|known| known.directory_id),
+            registered: image.directory_of(node),
             is_initial_voter: self.initial_voters.contains(&node),
         };
         let rejected_nodes = self.rejected_nodes.clone();
@@ -205,9 +215,13 @@ impl Host for NodeHost {
     }
 
     fn wait_for_removal(&self, node: NodeId) -> BoxFuture<'static, String> {
-        let metadata = Arc::clone(&self.metadata);
+        let (metadata, table) = (Arc::clone(&self.metadata), Arc::clone(&self.table));
         Box::pin(async move {
-            metadata.wait_for_removal(node).await;
+            let mut applied = metadata.applied();
+            // The sender is part of `metadata`, so this cannot fail.
+            let _ = applied
+                .wait_for(|_| is_shut_out(&metadata, &table, node))
+                .await;
             node_removed_error(node).message
         })
     }

@@ -80,6 +80,12 @@ impl MetadataImage {
         self.removed_nodes.contains(&id) && !self.returnable_nodes.contains_key(&id)
     }
 
+    /// Returns the id of the only data directory with which a node can take part.
+    pub fn directory_of(&self, id: NodeId) -> Option<[u8; 16]> {
+        let registered = self.nodes.get(&id).map(|it| it.directory_id);
+        registered.or_else(|| self.returnable_nodes.get(&id).copied())
+    }
+
     /// Returns the node that has claimed the place of a node.
     pub(crate) fn successor(&self, id: NodeId) -> Option<NodeId> {
         let claimants = self.nodes.iter().filter(|it| it.1.replaces == Some(id));

@@ -106,8 +106,10 @@ impl NodeAddresses {
     pub fn others(&self) -> HashMap<NodeId, String> {
         let image = self.metadata.image();
         let mut others = self.configured.clone();
-        others.extend(self.learned.lock().clone());
         others.retain(|node, _| !image.removed_nodes.contains(node));
+        // Other nodes can know that a replaced node has returned.
+        others.extend(self.learned.lock().clone());
+        others.retain(|node, _| !image.is_removed_for_good(*node));
         let registered = image.nodes.iter();
         others.extend(registered.map(|(node, known)| (*node, known.address.clone())));
         others.remove(&self.node);
