@@ -8,6 +8,7 @@
 
 mod blocking;
 mod brokers;
+mod capture;
 mod clock;
 mod cluster;
 mod compaction;
