@@ -104,7 +104,7 @@ struct Options {
     /// mutants of the bucket instead of the others.
     #[arg(long, requires = "brokers")]
     bucket: bool,
-    /// Run a random operator, who replaces, drains and recovers machines. With `--mutants`, run the
+    /// Run a random operator that replaces, drains and recovers machines. With `--mutants`, run the
     /// mutants of these operations instead of the others.
     #[arg(long, conflicts_with_all = ["brokers", "queues", "transactions", "clocks", "rollbacks", "corrupts"])]
     operator: bool,

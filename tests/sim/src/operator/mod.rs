@@ -1,4 +1,4 @@
-//! Simulates an operator who takes random steps, through the real startup and the real API.
+//! Simulates an operator that takes random steps, through the real startup and the real API.
 //!
 //! Most steps come at any moment. Before a step that destroys a disk, the operator waits until all
 //! machines are ready. Only a disaster destroys disks without warning.

@@ -107,7 +107,7 @@ impl Operator {
             .unwrap_or_else(|error| vec![error])
     }
 
-    /// Works towards three replicas on nodes in service. Returns what is still missing.
+    /// Works towards three replicas on nodes in service. Returns the remaining problems.
     async fn complete(&mut self) -> Vec<String> {
         let members = self.members().await;
         self.end_maintenance().await;
