@@ -268,7 +268,7 @@ fn partition_count_only_grows() {
 
 #[test]
 fn invalid_reassignments_are_rejected() {
-    let image = cluster(3);
+    let mut image = cluster(3);
     let reassign = |partition, replicas: &[u64]| {
         Change::Reassign(Reassign {
             name: "orders".to_owned(),
@@ -285,6 +285,10 @@ fn invalid_reassignments_are_rejected() {
         assert_eq!(reason, Reason::InvalidRequest, "{message}");
     }
     let now = replicas(&image)[0].clone();
+    // The present placement is pinned once, and nothing moves.
+    apply_change(&mut image, reassign(0, &now));
+    let mut assignments = image.topics().flat_map(|it| it.assignments.iter());
+    assert!(assignments.all(|it| !it.is_moving()));
     assert_eq!(decide(&image, reassign(0, &now)).unwrap(), []);
 }
 
