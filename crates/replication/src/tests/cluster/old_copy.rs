@@ -46,10 +46,12 @@ async fn old_copy_is_repaired_without_a_further_write() {
 
 #[tokio::test]
 async fn old_copy_does_not_vote_during_its_repair() {
-    let mut cluster = Cluster::start_with_options(TEST_TIMEOUT, 0).await;
+    let mut cluster = Cluster::start_with_segment_copies().await;
     let follower = roll_back(&mut cluster, 600).await;
+    cluster.fill(600, 1600).await;
     let (other, leader) = cluster.leader().await;
     let last = cluster.partition(follower).log().state().last;
+    cluster.purge_sealed_entries().await;
     wait_until(|| leader.log().state().last_purged > last).await;
     *cluster.network.copies_left.lock() = Some(0);
     cluster.heal();
@@ -70,7 +72,7 @@ async fn old_copy_does_not_vote_during_its_repair() {
     assert!(!replica.is_verified());
 
     *cluster.network.copies_left.lock() = None;
-    cluster.assert_replicas_equal(&[1, 2, 3], 0, 600).await;
+    cluster.assert_replicas_equal(&[1, 2, 3], 0, 1600).await;
     wait_until(|| replica.is_verified()).await;
     cluster.stop().await;
 }
