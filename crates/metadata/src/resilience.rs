@@ -68,8 +68,8 @@ pub struct NodeVerdict {
     pub must_run: Option<String>,
     /// What the node lacks so that others can stop. `None` if it carries its part.
     pub lacks: Option<String>,
-    /// A partition of the node that is about to elect a leader, which then shows what it lacks.
-    pub awaits_election: Option<String>,
+    /// An election or a growth that should end soon. A starting node waits for a limited time.
+    pub awaits: Option<String>,
 }
 
 /// Derives what the cluster survives, and which nodes can stop.
@@ -191,7 +191,14 @@ fn verdict(
         state: image.node_state(node)?,
         must_run,
         lacks: lacks(image, progress, groups, node),
-        awaits_election: electing.map(|group| format!("{group} has no leader yet")),
+        awaits: electing
+            .map(|group| format!("{group} has no leader yet"))
+            .or_else(|| {
+                let group = groups
+                    .iter()
+                    .find(|it| it.grows_from(image, progress, node))?;
+                Some(format!("{group} is about to get {MIN_SPREAD} voters"))
+            }),
     })
 }
 
@@ -324,6 +331,20 @@ impl<'a> Group<'a> {
         kept.len() < wanted && (joining.contains(&node) || is_due())
     }
 
+    /// Returns whether a node is the only voter of an internal group that is about to get more.
+    /// After an upgrade, the nodes that receive the votes are already ready.
+    fn grows_from(&self, image: &MetadataImage, progress: &Progress, node: NodeId) -> bool {
+        let runs = |it| progress.running.contains(&it);
+        let wanted = || match self.key {
+            METADATA_KEY => target_voters(image, &self.sets, runs).len(),
+            key if self.topic.name.is_internal() => image.wanted_replicas(key, self.assignment),
+            _ => 0,
+        };
+        self.sets.iter().any(|set| set.iter().eq([&node]))
+            && progress.running.len() >= MIN_SPREAD
+            && wanted() >= MIN_SPREAD
+    }
+
     /// Explains why the group does not survive the failure of some voter.
     fn weakness(&self) -> String {
         let fewest = self.sets.iter().map(Nodes::len).min().unwrap_or(0);
@@ -333,7 +354,9 @@ impl<'a> Group<'a> {
                 format!("cannot count on node {node}, which is down, behind or has a problem")
             }
             _ if self.key == METADATA_KEY => {
-                format!("has {fewest} voter(s): the cluster needs {MIN_SPREAD} nodes")
+                format!(
+                    "has {fewest} voter(s): it gets {MIN_SPREAD} as soon as {MIN_SPREAD} upgraded nodes run"
+                )
             }
             _ => format!(
                 "has {fewest} replica(s), and needs {MIN_SPREAD}: `quipu cluster reassign` adds replicas"

@@ -18,8 +18,8 @@ use crate::voter_sets;
 
 const MIN_CHECK_BACKOFF: Duration = Duration::from_millis(100);
 const MAX_CHECK_BACKOFF: Duration = Duration::from_secs(1);
-/// A partition that cannot elect a leader must not take all of its nodes out of service.
-const ELECTION_TIMEOUT: Duration = Duration::from_secs(60);
+/// A partition that cannot elect a leader or grow must not take all of its nodes out of service.
+const AWAIT_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Asks all reachable members what the cluster survives.
 pub(crate) async fn check_resilience(checker: &HealthChecker) -> Resilience {
@@ -58,17 +58,17 @@ pub(super) async fn check_with(
 /// Waits until this node carries its part of the cluster, and publishes what it lacks until then.
 pub(crate) async fn wait_until_caught_up(checker: &HealthChecker) {
     let (node, mut backoff) = (&checker.node, MIN_CHECK_BACKOFF);
-    let mut deadline = Instant::now() + ELECTION_TIMEOUT;
+    let mut deadline = Instant::now() + AWAIT_TIMEOUT;
     while checker.lacks.borrow().is_some() {
         // A replica that has not started reports nothing.
         if out_of_service(checker).is_none()
             && let Some(own) = check_resilience(checker).await.nodes.remove(&node.id)
         {
-            if own.awaits_election.is_none() {
-                deadline = Instant::now() + ELECTION_TIMEOUT;
+            if own.awaits.is_none() {
+                deadline = Instant::now() + AWAIT_TIMEOUT;
             }
-            let electing = own.awaits_election.filter(|_| Instant::now() < deadline);
-            checker.lacks.send_replace(own.lacks.or(electing));
+            let awaited = own.awaits.filter(|_| Instant::now() < deadline);
+            checker.lacks.send_replace(own.lacks.or(awaited));
             backoff = MAX_CHECK_BACKOFF.min(backoff + MIN_CHECK_BACKOFF);
         }
         sleep(backoff).await;
