@@ -104,7 +104,13 @@ impl Recovery {
         data_dir: PathBuf,
         loss: &Loss,
     ) -> Result<Self, RecoveryError> {
-        let known = Known::read(&stores, &data_dir)?;
+        let mut known = Known::read(&stores, &data_dir)?;
+        // This log can end before the return of a replaced node.
+        for survivor in &loss.survivors {
+            if !known.image.is_removed_for_good(survivor.id) {
+                known.image.removed_nodes.remove(&survivor.id);
+            }
+        }
         let forced = known.choose_voters(loss)?;
         let partitions = lost_partitions(&known.image, &Default::default(), &forced.lost)
             .into_iter()
@@ -269,7 +275,7 @@ impl Known {
     ) -> Result<BTreeSet<NodeId>, RecoveryError> {
         if let Some(id) = survivors.intersection(lost).next() {
             return refuse(format!(
-                "node {id} is lost or removed: name it only in --lost"
+                "node {id} is lost or removed: name it only in --lost, or give the id with which its machine has rejoined"
             ));
         }
         if let Some(id) = (&self.members() - lost).difference(&survivors).next() {
