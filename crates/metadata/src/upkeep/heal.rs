@@ -36,7 +36,7 @@ pub(super) fn plan(
     if without_place > 0 {
         let limit = layout.image.cluster_config.disk_limit_percent;
         plan.notes.push(format!(
-            "healing: {without_place} partition(s) lack replicas, and no other node has room for them: add a node, or free a disk that is more than {limit} % full"
+            "healing: {without_place} partition(s) lack replicas, and no other node has room for them: add a node, or free a disk that is more than {limit} % full; a node in maintenance or in a drain receives none"
         ));
     }
     waiting == 0
