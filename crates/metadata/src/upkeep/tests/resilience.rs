@@ -141,9 +141,21 @@ fn third_node_lacks_the_votes_and_the_group_offsets_of_a_single_one() {
             .unwrap()
             .contains("__consumer_offsets/0")
     );
+    let awaits = |world: &World, voters: &[u64]| {
+        check(world, voters, &[]).nodes[&NodeId::new(1)]
+            .awaits
+            .clone()
+    };
+    assert!(awaits(&world, &[1]).is_some());
+    assert!(
+        awaits(&world, &[1, 2, 3])
+            .unwrap()
+            .contains("__consumer_offsets/0")
+    );
     world.settle();
     assert_eq!(
         (lacks(&world, &[1, 2, 3]), world.replicas()[0].len()),
         (None, 3)
     );
+    assert_eq!(awaits(&world, &[1, 2, 3]), None);
 }
