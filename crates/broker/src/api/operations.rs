@@ -259,7 +259,7 @@ impl<'a> OperationCalls<'a> {
                 ));
             }
             let partitions = lost_partitions(&image, &seen, &lost);
-            if partitions.is_empty() && !lost.is_subset(&image.removed_nodes) {
+            if partitions.is_empty() {
                 let silent = seen.silent.keys().copied().collect();
                 if !lost_partitions(&image, &seen, &silent).is_empty() {
                     let others: Vec<_> = silent.difference(&lost).map(|it| it.get()).collect();
@@ -267,7 +267,10 @@ impl<'a> OperationCalls<'a> {
                         "the partitions without a quorum also depend on the nodes {others:?}: start those, or add them to --lost"
                     ));
                 }
-                return refuse("all partitions have a quorum without these nodes: use `quipu cluster decommission`, which loses no records".to_owned());
+                // A repeated recovery succeeds.
+                if !lost.is_subset(&image.removed_nodes) {
+                    return refuse("all partitions have a quorum without these nodes: use `quipu cluster decommission`, which loses no records".to_owned());
+                }
             }
             if !is_dry_run {
                 let nodes = lost.iter().map(|node| node.get()).collect();
