@@ -8,13 +8,24 @@ use std::collections::BTreeSet;
 use quipu_model::{NodeId, RaftIndex};
 use tokio::sync::oneshot;
 
-use crate::{error::AppendError, members::stored_voters, partition::Partition};
+use crate::{
+    error::AppendError, members::stored_voters, partition::Partition, quiescence::wake_group,
+};
 
 impl Partition {
     /// Returns whether this replica may vote, and a leader has compared its log since its start.
     /// Until then, the progress that the leader remembers can be that of a newer data directory.
     pub fn is_verified(&self) -> bool {
         self.inner().network.first_election.is_over() && self.can_vote()
+    }
+
+    /// Wakes a leader that this replica does not know as a voter. An old copy can predate all other
+    /// voters, and a quiesced leader believes that it is complete.
+    pub async fn wake_unknown_leader(&self, leader: NodeId) {
+        let inner = self.inner();
+        if !stored_voters(self.log()).contains(&leader) {
+            wake_group(inner.replica.node, [leader].into(), inner.network.clone()).await;
+        }
     }
 
     /// Returns the voters that this replica knows if it is intact, but lacks entries to vote.

@@ -30,6 +30,7 @@
 //! is overdue.
 
 use std::{
+    collections::BTreeSet,
     sync::{
         Arc,
         atomic::{AtomicBool, Ordering},
@@ -332,9 +333,9 @@ impl Quiescence {
     }
 }
 
-/// Wakes the group by sending pre-vote requests whose responses are ignored. Runs on a learner.
-pub(crate) async fn wake_group(raft_handle: RaftHandle, network: Network) {
-    let (own, members) = (raft_handle.node(), raft_handle.members());
+/// Wakes the group by sending pre-vote requests whose responses are ignored. Runs on a replica
+/// whose own campaigns do not reach the leader.
+pub(crate) async fn wake_group(own: NodeId, voters: BTreeSet<NodeId>, network: Network) {
     let request = VoteRequest {
         candidate: Vote {
             term: Term::default(),
@@ -344,7 +345,7 @@ pub(crate) async fn wake_group(raft_handle: RaftHandle, network: Network) {
         last: None,
         transfer: false,
     };
-    let others = members.voters.iter().filter(|voter| **voter != own);
+    let others = voters.iter().filter(|voter| **voter != own);
     join_all(others.map(|voter| {
         network.call::<VoteResponse>(*voter, Request::PreVote(request), RESPONSE_TIMEOUT)
     }))

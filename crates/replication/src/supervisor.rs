@@ -156,7 +156,8 @@ async fn event_loop(
             () = &mut quiescing, if !quiescing.is_terminated() => {}
             _ = learner_wake.tick(),
                 if !inner.quiescence.has_heard_from_leader() && raft_handle.is_learner() => {
-                tokio::spawn(wake_group(raft_handle.clone(), inner.network.clone()));
+                let voters = raft_handle.members().voters;
+                tokio::spawn(wake_group(raft_handle.node(), voters, inner.network.clone()));
             }
             _ = requested_trim.changed(), if trimming.is_terminated() => {
                 let before = *requested_trim.borrow_and_update();

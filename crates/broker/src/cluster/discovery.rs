@@ -46,6 +46,7 @@ impl Discovery {
         loop {
             set_peers(node, &*self.links);
             sleep(ROUND_INTERVAL).await;
+            self.wake_unknown_leaders().await;
             let is_registered = *node.ready.borrow();
             let has_controller = is_registered && node.lost_metadata_quorum().is_none();
             if has_controller {
@@ -58,6 +59,20 @@ impl Discovery {
             addresses.set_learned(learned.clone());
             addresses.try_other_addresses(has_controller);
         }
+    }
+
+    async fn wake_unknown_leaders(&self) {
+        let topics = self.node.table.snapshot();
+        let mut waking = Vec::new();
+        for running in topics.values().flat_map(|topic| topic.running()) {
+            let replica = running.partition.clone();
+            if !replica.is_verified()
+                && let Some((leader, _)) = self.node.leaders.leader(replica.key())
+            {
+                waking.push(async move { replica.wake_unknown_leader(leader).await });
+            }
+        }
+        join_all(waking).await;
     }
 
     /// A log that cannot be read yields no address. The replay reports its fault.
