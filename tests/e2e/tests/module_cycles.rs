@@ -45,17 +45,18 @@ type Modules = BTreeMap<ItemPath, Module>;
 
 #[test]
 fn modules_have_no_unexplained_cycles() {
-    let crates = quipu_tests::repository().join("crates");
     let mut found = Vec::new();
-    for entry in fs::read_dir(crates).unwrap() {
-        let entry = entry.unwrap();
-        let source = entry.path().join("src");
+    let mut manifests = crate::source_rules::files_in(&["crates"]);
+    manifests.retain(|path| path.ends_with("Cargo.toml"));
+    for manifest in manifests {
+        let directory = manifest.parent().unwrap();
+        let source = directory.join("src");
         let roots = ["lib.rs", "main.rs"].map(|name| source.join(name));
         let root = roots.iter().find(|path| path.exists()).unwrap();
         let mut modules = Modules::new();
         read_module(root, &source, Vec::new(), &mut modules);
-        let name = entry.file_name().into_string().unwrap();
-        found.extend(cycles(&name, &modules));
+        let name = directory.file_name().unwrap().to_str().unwrap();
+        found.extend(cycles(name, &modules));
     }
     let explains = |(parent, modules): &(String, BTreeSet<String>),
                     allowed: &(&str, &str, &str)| {

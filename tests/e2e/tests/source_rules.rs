@@ -83,7 +83,7 @@ fn watch_predicates_use_only_their_argument() {
 #[test]
 fn unsafe_code_is_in_two_files() {
     // docs/decisions/2026-11-24-simulated-randomness.md
-    let known = ["crates/io/src/mmap.rs", "tests/sim/src/entropy.rs"];
+    let known = ["crates/common/io/src/mmap.rs", "tests/sim/src/entropy.rs"];
     // Split the words, so that this file does not match.
     let words = [
         concat!("unsa", "fe {"),

@@ -135,7 +135,7 @@ fn meanings(file: &str) -> BTreeMap<String, String> {
 }
 
 fn topic_table() -> String {
-    let meanings = meanings("crates/model/src/topic_config.rs");
+    let meanings = meanings("crates/common/model/src/topic_config.rs");
     let defaults = TopicConfig::default().settings();
     let limit = format!("{} MiB", TopicConfig::MAX_MESSAGE_BYTES_LIMIT >> 20);
     let without_limit = |text: &str| text.replace(&i64::MAX.to_string(), "2^63 - 1");
@@ -171,7 +171,7 @@ fn ignored_table() -> String {
 }
 
 fn group_table() -> String {
-    let meanings = meanings("crates/metadata/src/group_configs/config.rs");
+    let meanings = meanings("crates/services/metadata/src/group_configs/config.rs");
     let queue_defaults = BTreeMap::from(GroupConfig::QUEUE_DEFAULTS);
     let rows = GroupConfig::DEFAULTS.map(|(name, default)| {
         vec![

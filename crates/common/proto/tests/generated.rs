@@ -1,0 +1,108 @@
+//! Checks that the committed code matches the files in `proto/`. After a change to those files,
+//! rewrite the code with:
+//!
+//! ```sh
+//! QUIPU_REGENERATE=1 cargo test --workspace --test generated
+//! ```
+#![allow(
+    clippy::disallowed_methods,
+    clippy::unwrap_used,
+    reason = "the test reads and writes the files of this checkout"
+)]
+
+use std::{
+    collections::BTreeMap,
+    env,
+    ffi::OsString,
+    fs,
+    path::{Path, PathBuf},
+};
+
+use prost::Message;
+use prost_types::FileDescriptorSet;
+use tempfile::TempDir;
+
+#[test]
+fn code_of_the_api_is_current() {
+    let descriptors = compile(&[
+        "quipu/v1/quipu.proto",
+        "quipu/v1/access.proto",
+        "quipu/v1/amqp.proto",
+        "quipu/v1/groups.proto",
+        "quipu/v1/health.proto",
+        "quipu/v1/monitor.proto",
+        "quipu/v1/operations.proto",
+        "quipu/v1/queues.proto",
+        "quipu/v1/transactions.proto",
+        "quipu/internal/v1/amqp.proto",
+        "quipu/internal/v1/metadata.proto",
+        "quipu/internal/v1/streams.proto",
+        "quipu/peer/v1/controller.proto",
+        "quipu/peer/v1/exchanges.proto",
+        "quipu/peer/v1/health.proto",
+        "quipu/peer/v1/lag.proto",
+        "quipu/peer/v1/peer.proto",
+        "quipu/peer/v1/queues.proto",
+        "quipu/peer/v1/streams.proto",
+        "quipu/peer/v1/transactions.proto",
+    ]);
+    // The descriptors keep their comments, because clients of server reflection display them.
+    let encoded = descriptors.encode_to_vec();
+    let fresh = generate(descriptors);
+    fs::write(fresh.path().join("quipu_descriptor.bin"), encoded).unwrap();
+    assert_current("crates/common/proto/src/generated", fresh.path());
+}
+
+/// The coordinators have their own code, so that they do not depend on tonic.
+#[test]
+fn code_of_the_coordinator_records_is_current() {
+    let fresh = generate(compile(&[
+        "quipu/internal/v1/groups.proto",
+        "quipu/internal/v1/transactions.proto",
+    ]));
+    assert_current("crates/services/coordinator/src/generated", fresh.path());
+}
+
+fn repository() -> PathBuf {
+    Path::new(env!("CARGO_MANIFEST_DIR")).join("../../..")
+}
+
+fn compile(files: &[&str]) -> FileDescriptorSet {
+    protox::compile(files, [repository().join("proto")]).unwrap()
+}
+
+fn generate(descriptors: FileDescriptorSet) -> TempDir {
+    let directory = TempDir::new().unwrap();
+    tonic_prost_build::configure()
+        .out_dir(directory.path())
+        .bytes(".")
+        .type_attribute(".quipu.internal.v1.EntryId", "#[derive(PartialOrd, Ord)]")
+        .compile_fds(descriptors)
+        .unwrap();
+    directory
+}
+
+fn assert_current(name: &str, fresh: &Path) {
+    let committed = repository().join(name);
+    let expected = files_in(fresh);
+    if env::var_os("QUIPU_REGENERATE").is_some() {
+        fs::remove_dir_all(&committed).unwrap();
+        fs::create_dir(&committed).unwrap();
+        for (file, content) in &expected {
+            fs::write(committed.join(file), content).unwrap();
+        }
+    }
+    assert!(
+        files_in(&committed) == expected,
+        "{name} does not match proto/. Rewrite it with:\n\
+         QUIPU_REGENERATE=1 cargo test --workspace --test generated"
+    );
+}
+
+fn files_in(directory: &Path) -> BTreeMap<OsString, Vec<u8>> {
+    fs::read_dir(directory)
+        .unwrap()
+        .map(Result::unwrap)
+        .map(|entry| (entry.file_name(), fs::read(entry.path()).unwrap()))
+        .collect()
+}
