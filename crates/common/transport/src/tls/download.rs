@@ -52,14 +52,13 @@ async fn get(url: &str, extra_ca: &Path) -> Result<Bytes, Cause> {
         return Err("the URL must start with https://".into());
     }
     let endpoint = HttpEndpoint::new(url, Some(extra_ca.to_owned()));
-    let connection = endpoint.connect().await?;
-    let (response, _connection) = endpoint
-        .send(connection, Method::GET, &HeaderMap::new(), Bytes::new())
+    let response = endpoint
+        .send(Method::GET, &HeaderMap::new(), &Bytes::new())
         .await?;
     if response.status() != StatusCode::OK {
         return Err(format!("the server responds with status {}", response.status()).into());
     }
-    match Limited::new(response.into_body(), MAX_DOCUMENT_BYTES)
+    match Limited::new(reqwest::Body::from(response), MAX_DOCUMENT_BYTES)
         .collect()
         .await
     {

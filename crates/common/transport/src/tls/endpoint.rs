@@ -2,28 +2,31 @@
 
 use std::{
     error::Error,
+    iter,
     net::ToSocketAddrs,
     path::{Path, PathBuf},
-    sync::Arc,
+    sync::{
+        Arc,
+        atomic::{AtomicBool, Ordering},
+    },
     time::{Duration, SystemTime},
 };
 
 use bytes::Bytes;
 use futures::future::BoxFuture;
-use http::{HeaderMap, Method, Request, Response, StatusCode, header};
-use http_body_util::{BodyExt, Full, Limited};
-use hyper::{body::Incoming, client::conn::http1};
-use hyper_util::rt::TokioIo;
+use http::{HeaderMap, Method, StatusCode, header};
+use http_body_util::{BodyExt, Limited};
 use parking_lot::Mutex;
+use reqwest::{
+    Body, Client, Response,
+    dns::{Addrs, Name, Resolve, Resolving},
+    redirect,
+};
 use rustls::{ClientConfig, RootCertStore, crypto::aws_lc_rs, pki_types::CertificateDer};
 use tokio::{
-    io::{AsyncRead, AsyncWrite},
-    net::TcpStream,
     task::spawn_blocking,
-    time::{Instant, timeout, timeout_at},
+    time::{Instant, timeout},
 };
-use tokio_rustls::TlsConnector;
-use tokio_util::task::AbortOnDropHandle;
 
 use super::{files::read_pem, url::HttpUrl};
 
@@ -34,7 +37,7 @@ const DISCARD_TIMEOUT: Duration = Duration::from_secs(1);
 /// An older idle connection is not reused, because a firewall may have dropped it silently.
 const MAX_IDLE_TIME: Duration = Duration::from_secs(30);
 
-/// The time after which a new connection reads the CAs again.
+/// The time after which a request reads the CAs again.
 const MAX_CA_AGE: Duration = Duration::from_secs(30);
 
 pub(super) type Cause = Box<dyn Error + Send + Sync>;
@@ -69,18 +72,29 @@ fn retry_after(headers: &HeaderMap, now: SystemTime) -> Option<Duration> {
 pub struct HttpEndpoint {
     url: HttpUrl,
     extra_ca: Option<PathBuf>,
-    /// The TLS settings, with the time at which their CAs were read.
-    tls: Mutex<Option<(Arc<ClientConfig>, Instant)>>,
-    lookup: Arc<tokio::sync::Mutex<()>>,
-    /// At most one for each concurrent request, with the time of its last response.
-    idle: Mutex<Vec<(Connection, Instant)>>,
+    /// The client, with the time at which its CAs were read.
+    client: Mutex<Option<(Client, Instant)>>,
+    /// Whether the last request had a response, and so can have left an idle connection.
+    has_responded: AtomicBool,
+    resolver: Resolver,
 }
 
-/// Dropping it closes the connection.
-#[derive(Debug)]
-pub(super) struct Connection {
-    sender: http1::SendRequest<Full<Bytes>>,
-    _task: AbortOnDropHandle<hyper::Result<()>>,
+/// A lookup cannot be cancelled, so a slow name server gets one thread at most.
+#[derive(Clone, Debug, Default)]
+struct Resolver(Arc<tokio::sync::Mutex<()>>);
+
+impl Resolve for Resolver {
+    fn resolve(&self, name: Name) -> Resolving {
+        let turn = Arc::clone(&self.0).lock_owned();
+        Box::pin(async move {
+            let turn = turn.await;
+            let lookup = spawn_blocking(move || {
+                let _turn = turn;
+                (name.as_str(), 0).to_socket_addrs()
+            });
+            Ok(Box::new(lookup.await??) as Addrs)
+        })
+    }
 }
 
 impl HttpEndpoint {
@@ -89,9 +103,9 @@ impl HttpEndpoint {
         Self {
             url,
             extra_ca,
-            tls: Mutex::default(),
-            lookup: Arc::default(),
-            idle: Mutex::default(),
+            client: Mutex::default(),
+            has_responded: AtomicBool::new(false),
+            resolver: Resolver::default(),
         }
     }
 
@@ -108,17 +122,7 @@ impl HttpEndpoint {
         now: SystemTime,
     ) -> BoxFuture<'a, Result<Posted, RequestError>> {
         Box::pin(async move {
-            let deadline = Instant::now() + limit;
-            let posting = async {
-                let send = |connection| self.send(connection, Method::POST, headers, body.clone());
-                if let Some(idle) = self.take_idle()
-                    && let Ok(sent) = send(idle).await
-                {
-                    return Ok(sent);
-                }
-                send(self.connect().await?).await
-            };
-            let (response, connection) = timeout_at(deadline, posting)
+            let response = timeout(limit, self.send(Method::POST, headers, body))
                 .await
                 .unwrap_or_else(|_| Err(format!("no response within {limit:?}").into()))
                 .map_err(RequestError)?;
@@ -126,106 +130,96 @@ impl HttpEndpoint {
                 status: response.status(),
                 retry_after: retry_after(response.headers(), now),
             };
-            let discarding = Limited::new(response.into_body(), MAX_RESPONSE_BYTES).collect();
-            if let Ok(Ok(_)) = timeout(DISCARD_TIMEOUT.min(limit / 2), discarding).await {
-                self.idle.lock().push((connection, Instant::now()));
-            }
+            let discarding = Limited::new(Body::from(response), MAX_RESPONSE_BYTES).collect();
+            // The client reuses the connection only if the whole body has arrived.
+            let _ = timeout(DISCARD_TIMEOUT.min(limit / 2), discarding).await;
             Ok(posted)
         })
     }
 
-    fn take_idle(&self) -> Option<Connection> {
-        let mut idle = self.idle.lock();
-        idle.retain(|(it, since)| !it.sender.is_closed() && since.elapsed() < MAX_IDLE_TIME);
-        Some(idle.pop()?.0)
-    }
-
-    /// Returns the head of the response. Its body arrives only while the connection exists.
+    /// Returns the head of the response.
     pub(super) async fn send(
         &self,
-        mut connection: Connection,
         method: Method,
         headers: &HeaderMap,
-        body: Bytes,
-    ) -> Result<(Response<Incoming>, Connection), Cause> {
-        let mut request = Request::builder()
-            .method(method)
-            .uri(&self.url.target)
-            .header(header::HOST, self.url.authority.as_str())
-            .header(header::USER_AGENT, "quipu")
-            .body(Full::new(body))?;
-        request.headers_mut().extend(headers.clone());
-        connection.sender.ready().await?;
-        Ok((connection.sender.send_request(request).await?, connection))
-    }
-
-    pub(super) async fn connect(&self) -> Result<Connection, Cause> {
-        let tcp = self.connect_tcp().await?;
-        if !self.url.uses_tls {
-            return handshake(tcp).await;
-        }
-        let known = self.tls.lock().clone();
-        let tcp = match known.filter(|(_, read_at)| read_at.elapsed() < MAX_CA_AGE) {
-            Some((config, _)) => match self.connect_tls(config, tcp).await {
-                // The CA of the server may have been added since the files were read.
-                Err(_) => self.connect_tcp().await?,
-                connected => return connected,
-            },
-            None => tcp,
+        body: &Bytes,
+    ) -> Result<Response, Cause> {
+        let send = |client: Client| {
+            let request = client.request(method.clone(), self.url.to_string());
+            request.headers(headers.clone()).body(body.clone()).send()
         };
-        let extra_ca = self.extra_ca.clone();
-        let config = spawn_blocking(move || client_config(extra_ca.as_deref())).await??;
-        *self.tls.lock() = Some((Arc::clone(&config), Instant::now()));
-        self.connect_tls(config, tcp).await
+        let known = self.client.lock().clone();
+        let may_reuse = self.has_responded.load(Ordering::Relaxed);
+        let sent = match known.filter(|(_, read_at)| read_at.elapsed() < MAX_CA_AGE) {
+            Some((client, _)) => match send(client).await {
+                Err(error) if is_curable(&error, may_reuse) => send(self.renew().await?).await,
+                sent => sent,
+            },
+            None => send(self.renew().await?).await,
+        };
+        self.has_responded.store(sent.is_ok(), Ordering::Relaxed);
+        // The outer errors say little, and repeat the URL, whose query can be a secret.
+        let response = sent.map_err(|error| root_cause(&error.without_url()).to_string())?;
+        let sizes = response
+            .headers()
+            .iter()
+            .map(|(name, value)| name.as_str().len() + value.len());
+        if sizes.sum::<usize>() > MAX_RESPONSE_BYTES {
+            return Err(format!(
+                "the response has more than {MAX_RESPONSE_BYTES} bytes of headers"
+            )
+            .into());
+        }
+        Ok(response)
     }
 
-    async fn connect_tls(
-        &self,
-        config: Arc<ClientConfig>,
-        tcp: TcpStream,
-    ) -> Result<Connection, Cause> {
-        let connector = TlsConnector::from(config);
-        handshake(connector.connect(self.url.host.clone(), tcp).await?).await
-    }
-
-    async fn connect_tcp(&self) -> Result<TcpStream, Cause> {
-        let (host, port) = (self.url.host.clone(), self.url.port);
-        // A lookup cannot be cancelled, so a slow name server must not occupy many threads.
-        let turn = Arc::clone(&self.lookup).lock_owned().await;
-        let lookup = spawn_blocking(move || {
-            let _turn = turn;
-            (&*host.to_str(), port).to_socket_addrs()
-        });
-        let tcp = TcpStream::connect(lookup.await??.as_slice()).await?;
-        tcp.set_nodelay(true)?;
-        Ok(tcp)
+    /// Replaces the client by one with the current CAs and without connections.
+    async fn renew(&self) -> Result<Client, Cause> {
+        let (uses_tls, extra_ca) = (self.url.uses_tls, self.extra_ca.clone());
+        let tls = spawn_blocking(move || client_config(uses_tls, extra_ca.as_deref())).await??;
+        let client = Client::builder()
+            .tls_backend_preconfigured(tls)
+            .dns_resolver(self.resolver.clone())
+            .http1_only()
+            .no_proxy()
+            .redirect(redirect::Policy::none())
+            .pool_idle_timeout(MAX_IDLE_TIME)
+            .user_agent("quipu")
+            .build()?;
+        *self.client.lock() = Some((client.clone(), Instant::now()));
+        Ok(client)
     }
 }
 
-async fn handshake(
-    stream: impl AsyncRead + AsyncWrite + Send + Unpin + 'static,
-) -> Result<Connection, Cause> {
-    let (sender, connection) = http1::Builder::new()
-        .max_buf_size(MAX_RESPONSE_BYTES)
-        .handshake(TokioIo::new(stream))
-        .await?;
-    Ok(Connection {
-        sender,
-        _task: AbortOnDropHandle::new(tokio::spawn(connection)),
-    })
+/// Returns whether a new client can succeed: the server's CA can have been added since the files
+/// were read, or the server can have closed an idle connection.
+fn is_curable(error: &reqwest::Error, may_reuse: bool) -> bool {
+    if !error.is_connect() {
+        return may_reuse;
+    }
+    let cause = root_cause(error).downcast_ref::<std::io::Error>();
+    cause.is_none_or(|it| it.raw_os_error().is_none())
 }
 
-fn client_config(extra_ca: Option<&Path>) -> Result<Arc<ClientConfig>, Cause> {
+fn root_cause<'a>(error: &'a (dyn Error + 'static)) -> &'a (dyn Error + 'static) {
+    iter::successors(Some(error), |&it| it.source())
+        .last()
+        .unwrap_or(error)
+}
+
+fn client_config(uses_tls: bool, extra_ca: Option<&Path>) -> Result<ClientConfig, Cause> {
     let mut roots = RootCertStore::empty();
-    roots.add_parsable_certificates(rustls_native_certs::load_native_certs().certs);
-    if let Some(path) = extra_ca {
+    if uses_tls {
+        roots.add_parsable_certificates(rustls_native_certs::load_native_certs().certs);
+    }
+    if let Some(path) = extra_ca.filter(|_| uses_tls) {
         roots.add_parsable_certificates(read_pem::<CertificateDer<'_>>(path, "certificate")?);
     }
     let config = ClientConfig::builder_with_provider(Arc::new(aws_lc_rs::default_provider()))
         .with_safe_default_protocol_versions()?
         .with_root_certificates(roots)
         .with_no_client_auth();
-    Ok(Arc::new(config))
+    Ok(config)
 }
 
 #[cfg(test)]

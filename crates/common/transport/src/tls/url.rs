@@ -3,7 +3,6 @@
 use std::{fmt, str::FromStr};
 
 use http::{Uri, uri::Authority};
-use rustls::pki_types::ServerName;
 
 use super::trust::server_name;
 
@@ -20,11 +19,9 @@ pub struct InvalidUrl;
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct HttpUrl {
     pub(super) uses_tls: bool,
-    pub(super) authority: Authority,
-    pub(super) host: ServerName<'static>,
-    pub(super) port: u16,
+    authority: Authority,
     /// The path and the query.
-    pub(super) target: String,
+    target: String,
 }
 
 impl FromStr for HttpUrl {
@@ -32,22 +29,21 @@ impl FromStr for HttpUrl {
 
     fn from_str(text: &str) -> Result<Self, InvalidUrl> {
         let uri: Uri = text.parse().map_err(|_| InvalidUrl)?;
-        let (uses_tls, default_port) = match uri.scheme_str() {
-            Some("http") => (false, 80),
-            Some("https") => (true, 443),
+        let uses_tls = match uri.scheme_str() {
+            Some("http") => false,
+            Some("https") => true,
             _ => return Err(InvalidUrl),
         };
         let authority = uri.authority().ok_or(InvalidUrl)?.clone();
         if text.len() > MAX_URL_BYTES || authority.as_str().contains('@') {
             return Err(InvalidUrl);
         }
+        server_name(authority.host()).map_err(|_| InvalidUrl)?;
+        if authority.as_str() != authority.host() && authority.port_u16().is_none() {
+            return Err(InvalidUrl);
+        }
         Ok(Self {
             uses_tls,
-            host: server_name(authority.host()).map_err(|_| InvalidUrl)?,
-            port: match authority.as_str() == authority.host() {
-                true => default_port,
-                false => authority.port_u16().ok_or(InvalidUrl)?,
-            },
             target: match uri.query() {
                 Some(query) => format!("{}?{query}", uri.path()),
                 None => uri.path().to_owned(),
@@ -70,13 +66,13 @@ mod tests {
 
     #[test]
     fn http_url_needs_a_scheme_and_a_host_and_has_no_user() {
-        for (text, port, normal) in [
-            ("http://a.example", 80, "http://a.example/"),
-            ("https://a.example?x=1#y", 443, "https://a.example/?x=1"),
-            ("https://[::1]:8/a/b", 8, "https://[::1]:8/a/b"),
+        for (text, normal) in [
+            ("http://a.example", "http://a.example/"),
+            ("https://a.example?x=1#y", "https://a.example/?x=1"),
+            ("https://[::1]:8/a/b", "https://[::1]:8/a/b"),
         ] {
             let url: HttpUrl = text.parse().unwrap();
-            assert_eq!((url.port, &*url.to_string()), (port, normal));
+            assert_eq!(url.to_string(), normal);
         }
         for text in [
             "a.example/hook",
