@@ -117,9 +117,6 @@ impl Parts {
         });
         let node = Arc::new(node(&host, environment, &bootstrap));
         let services = Arc::new(services(config, environment, &node, registry));
-        if bootstrap.is_single_node() {
-            services.health.lacks.send_replace(None);
-        }
         let parts = Self {
             services: Arc::clone(&services),
             host: Arc::clone(&host),

@@ -264,6 +264,9 @@ impl Startup {
             _ = removed.wait_for(|removed| *removed) => return Ok(()),
         }
         reconciler.caught_up().await;
+        if self.bootstrap.is_single_node() && node.metadata.image().nodes.len() == 1 {
+            self.health.lacks.send_replace(None);
+        }
         node.ready.send_replace(true);
         set_peers(node, &*self.links);
         let publishing = publish_feature_level(Arc::clone(node), registration);

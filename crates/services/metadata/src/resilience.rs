@@ -10,7 +10,10 @@ use std::{
 
 use quipu_model::{NodeId, PartitionKey};
 
-use crate::{Assignment, METADATA_KEY, MetadataImage, Topic, node_state::NodeState, target_voters};
+use crate::{
+    Assignment, METADATA_KEY, MetadataImage, Topic, features::LIFECYCLE_LEVEL,
+    node_state::NodeState, target_voters,
+};
 
 /// With fewer zones or voters, one of them always has half of the votes.
 const MIN_SPREAD: usize = 3;
@@ -194,9 +197,7 @@ fn verdict(
         awaits: electing
             .map(|group| format!("{group} has no leader yet"))
             .or_else(|| {
-                let group = groups
-                    .iter()
-                    .find(|it| it.grows_from(image, progress, node))?;
+                let group = groups.iter().find(|it| it.is_about_to_grow(image))?;
                 Some(format!("{group} is about to get {MIN_SPREAD} voters"))
             }),
     })
@@ -331,17 +332,16 @@ impl<'a> Group<'a> {
         kept.len() < wanted && (joining.contains(&node) || is_due())
     }
 
-    /// Returns whether a node is the only voter of an internal group that is about to get more.
-    /// After an upgrade, the nodes that receive the votes are already ready.
-    fn grows_from(&self, image: &MetadataImage, progress: &Progress, node: NodeId) -> bool {
-        let runs = |it| progress.running.contains(&it);
+    /// Returns whether an internal group is about to get more voters. After an upgrade, only the
+    /// last node can wait for that, because the others are ready. Its links may not be open yet.
+    fn is_about_to_grow(&self, image: &MetadataImage) -> bool {
         let wanted = || match self.key {
-            METADATA_KEY => target_voters(image, &self.sets, runs).len(),
+            METADATA_KEY => target_voters(image, &self.sets, |_| true).len(),
             key if self.topic.name.is_internal() => image.wanted_replicas(key, self.assignment),
             _ => 0,
         };
-        self.sets.iter().any(|set| set.iter().eq([&node]))
-            && progress.running.len() >= MIN_SPREAD
+        self.sets.iter().any(|set| set.len() < MIN_SPREAD)
+            && image.supports(LIFECYCLE_LEVEL)
             && wanted() >= MIN_SPREAD
     }
 

@@ -148,6 +148,12 @@ fn third_node_lacks_the_votes_and_the_group_offsets_of_a_single_one() {
     };
     assert!(awaits(&world, &[1]).is_some());
     assert!(
+        check(&world, &[1, 2, 3], &[])
+            .nodes
+            .values()
+            .all(|it| it.awaits.is_some())
+    );
+    assert!(
         awaits(&world, &[1, 2, 3])
             .unwrap()
             .contains("__consumer_offsets/0")
