@@ -112,7 +112,11 @@ impl Registration {
 
     fn all_seeds(&self) -> BTreeSet<String> {
         let known = self.node_addresses.others().into_values();
-        known.chain(self.seeds.iter().cloned()).collect()
+        // This node can have the former address of another one, and would wait for itself.
+        known
+            .chain(self.seeds.iter().cloned())
+            .filter(|it| *it != self.node.address)
+            .collect()
     }
 
     /// Asks the known nodes and the seeds to register this node.
