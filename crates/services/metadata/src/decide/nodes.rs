@@ -17,6 +17,7 @@ use crate::{
     features::OPERATIONS_LEVEL,
     node_state::{NodeEvent, NodeState, Transition},
     placement::Placement,
+    registration::REJOIN_STEP,
 };
 
 /// More producer ids than the records that only lost nodes had can have reserved.
@@ -24,6 +25,7 @@ const SKIPPED_PRODUCER_IDS: i64 = 1 << 32;
 
 /// Marks a node as draining and moves its replicas to other nodes.
 pub(super) fn drain_node(image: &MetadataImage, node: NodeId, down: &[NodeId]) -> Decided {
+    check_stand_in(image, node, down)?;
     if !applies(image, node, NodeEvent::Drain)? {
         return Ok(make_final(image, node));
     }
@@ -64,6 +66,28 @@ pub(super) fn drain_node(image: &MetadataImage, node: NodeId, down: &[NodeId]) -
         }
     }
     with_balanced_leaders(image, records)
+}
+
+/// A replaced node can have returned in place of its successor. Its machine is then still needed,
+/// although the replicas are listed under the other id.
+fn check_stand_in(image: &MetadataImage, node: NodeId, down: &[NodeId]) -> Result<(), BrokerError> {
+    let stands_in = |id: NodeId| match image.returnable_nodes.contains_key(&node) {
+        true => id.get() % REJOIN_STEP == node.get() % REJOIN_STEP,
+        false => id != node && id == image.heir(node),
+    };
+    match down
+        .iter()
+        .filter(|it| stands_in(**it) && image.stays(**it))
+        .max()
+    {
+        Some(new) => Err(refused(
+            Reason::InvalidRequest,
+            format!(
+                "node {new} has taken the place of node {node}, but is down: start one of them and wait until it is ready, or decommission node {new} first"
+            ),
+        )),
+        None => Ok(()),
+    }
 }
 
 /// Adds the changes that balance the preferred leaders after these records. Draining a node puts

@@ -187,3 +187,23 @@ fn node_that_was_replaced_during_a_pause_returns_beside_its_twin() {
     world.settle();
     assert_eq!([state(&world, 2), state(&world, 1002)], [Active; 2]);
 }
+
+#[test]
+fn replaced_node_is_not_decommissioned_while_its_successor_is_down() {
+    for before in [Replaced, Removed] {
+        let mut world = world_with(Replaced);
+        if before == Removed {
+            world.silent = vec![(2, Default::default())];
+            world.settle();
+        }
+        assert_eq!(state(&world, 2), before);
+        world.silent = vec![(1002, Default::default())];
+        let refusal = world.change(drain(2)).unwrap_err().message;
+        assert!(
+            refusal.contains("decommission node 1002 first"),
+            "{refusal}"
+        );
+        world.change(drain(1002)).unwrap();
+        world.change(drain(2)).unwrap();
+    }
+}
