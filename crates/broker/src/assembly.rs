@@ -177,6 +177,7 @@ impl Parts {
         PeerServices {
             controller: ControllerServer::new(ControllerService {
                 node: Arc::clone(node),
+                host: Arc::clone(&self.host),
             })
             .max_decoding_message_size(MAX_MESSAGE_BYTES),
             queues: QueuesServer::new(QueuesService {
@@ -270,6 +271,7 @@ fn host(config: &BrokerConfig, environment: &Environment, bootstrap: &BootstrapC
         catch_up_throttle: Throttle::new(config.catch_up_rate),
         refusal: watch::Sender::new(None),
         rejected_nodes: watch::Sender::default(),
+        older_copy: watch::Sender::default(),
         failure: watch::Sender::new(None),
     }
 }

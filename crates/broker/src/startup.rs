@@ -33,7 +33,7 @@ use crate::{
         BootstrapOutcome, Discovery, GrpcControllerChannel, LeadershipListener, Links,
         MetadataMembers, NodeHost, ReassignmentController, Registration, RemovalWatcher,
         Verifications, follow_cluster_nodes, forget_unknown_partitions, renew_revisions, set_peers,
-        wait_for_bootstrap,
+        stop_older_copies, wait_for_bootstrap,
     },
     config::{BrokerConfig, ListenerConfig, Membership},
     directory_notes::NoteError,
@@ -211,6 +211,7 @@ impl Startup {
 
     async fn join_cluster(self) -> Result<(), StartError> {
         let node = &self.node;
+        self.wait_for_objections().await?;
         self.wait_for_voters().await?;
         let partition = self.start_metadata().await?;
         let mut replayer = Replayer::resume(
@@ -293,15 +294,32 @@ impl Startup {
         self.background.spawn(stop.run_until_cancelled_owned(task));
     }
 
+    /// The only voter needs no other node to start. If its directory is empty or an older copy, the
+    /// cluster can have members that it does not know, and only they can stop it.
+    async fn wait_for_objections(&self) -> Result<(), StartError> {
+        let is_alone = self.bootstrap.is_single_node()
+            || self.stores.partition(METADATA_KEY).is_some_and(|log| {
+                let lost = self.host.notes.forced_voters.as_ref().map(|it| &it.lost);
+                let voters = stored_voters(&log);
+                voters
+                    .iter()
+                    .filter(|it| lost.is_none_or(|lost| !lost.contains(it)))
+                    .eq([&self.node.id])
+            });
+        if self.bootstrap.rejoin && is_alone {
+            tokio::time::sleep(Self::RECONNECT_TIMEOUT).await;
+        }
+        match &*self.failure.borrow() {
+            Some(NodeFailure::Start(reason)) => Err(StartError::Refused(reason.clone())),
+            _ => Ok(()),
+        }
+    }
+
     /// Waits for the other initial voters before the first start of a cluster. See
     /// [`wait_for_bootstrap`].
     async fn wait_for_voters(&self) -> Result<(), StartError> {
         if self.host.forming_with().is_empty() {
             return Ok(());
-        }
-        // A node that formed its cluster alone has no seed to ask whether it has lost its disk.
-        if self.bootstrap.rejoin && self.bootstrap.is_single_node() {
-            tokio::time::sleep(Self::RECONNECT_TIMEOUT).await;
         }
         match wait_for_bootstrap(&self.host, &self.bootstrap.initial_voters()).await {
             BootstrapOutcome::Ready => Ok(()),
@@ -410,6 +428,10 @@ impl Startup {
         self.spawn(
             "revisions",
             renew_revisions(shared(), self.stores.clone(), links()).boxed(),
+        );
+        self.spawn(
+            "older copies",
+            stop_older_copies(shared(), self.host.older_copy.subscribe()).boxed(),
         );
         self.spawn("nodes", follow_cluster_nodes(links(), shared()).boxed());
         self.spawn("leaders", forget_unknown_partitions(shared()).boxed());

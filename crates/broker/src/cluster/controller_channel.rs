@@ -9,14 +9,19 @@ use quipu_model::NodeId;
 use quipu_node::{Dialer, Node, NodeAddresses, PROPAGATION_TIMEOUT};
 use quipu_proto::{
     peer::v1::{
-        ChangeRequest, ChangeResponse, FindNodeIdRequest, FindNodeIdResponse, ListMembersRequest,
-        ListMembersResponse, WaitAppliedRequest, WaitAppliedResponse, change_request::Change,
+        ChangeRequest, ChangeResponse, CheckRevisionRequest, CheckRevisionResponse,
+        FindNodeIdRequest, FindNodeIdResponse, ListMembersRequest, ListMembersResponse,
+        WaitAppliedRequest, WaitAppliedResponse, change_request::Change,
         controller_client::ControllerClient, controller_server::Controller as ControllerApi,
     },
     v1,
 };
+use quipu_storage::Revision;
+use quipu_transport::peer::{Host, Rejection};
 use tokio::time::{Instant, timeout, timeout_at};
 use tonic::{Request, Response, Status};
+
+use super::{host::NodeHost, revisions::older_copy_error};
 
 /// Sends metadata changes to the gRPC listeners of other nodes. Changes are rare, so each one uses
 /// a new connection.
@@ -77,6 +82,7 @@ impl ControllerChannel for GrpcControllerChannel {
 #[derive(Clone, Debug)]
 pub(crate) struct ControllerService {
     pub(crate) node: Arc<Node>,
+    pub(crate) host: Arc<NodeHost>,
 }
 
 impl ControllerService {
@@ -139,6 +145,27 @@ impl ControllerApi for ControllerService {
                 .into(),
             others: others.map(|(id, address)| (id.get(), address)).collect(),
         }))
+    }
+
+    async fn check_revision(
+        &self,
+        request: Request<CheckRevisionRequest>,
+    ) -> Result<Response<CheckRevisionResponse>, Status> {
+        let request = request.into_inner();
+        if request.directory_id[..] == self.host.store.directory_id()
+            && let Some(revision) = request.revision
+        {
+            let rejection = Rejection {
+                reason: older_copy_error(self.node.id),
+                missing_revision: Some(Revision {
+                    number: revision.number,
+                    id: revision.id,
+                }),
+            };
+            self.host
+                .on_rejected(NodeId::new(request.node_id), &rejection);
+        }
+        Ok(Response::new(CheckRevisionResponse {}))
     }
 
     async fn wait_applied(

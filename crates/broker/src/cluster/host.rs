@@ -18,7 +18,7 @@ use quipu_transport::{
 };
 use tokio::sync::watch;
 
-use super::revisions::DirectoryCheck;
+use super::revisions::{DirectoryCheck, OlderCopy};
 use crate::{directory_notes::DirectoryNotes, failure::NodeFailure};
 
 /// The state of this node that the peer links need.
@@ -45,6 +45,8 @@ pub(crate) struct NodeHost {
     pub(crate) refusal: watch::Sender<Option<String>>,
     /// The nodes that this one rejects because of their data directory, with the reasons.
     pub(crate) rejected_nodes: watch::Sender<BTreeMap<NodeId, String>>,
+    /// The older copy that this node has rejected last.
+    pub(crate) older_copy: watch::Sender<Option<OlderCopy>>,
     pub(crate) failure: watch::Sender<Option<NodeFailure>>,
 }
 
@@ -150,8 +152,16 @@ impl Host for NodeHost {
             is_initial_voter: self.initial_voters.contains(&node),
         };
         let rejected_nodes = self.rejected_nodes.clone();
+        let (older_copy, directory_id) = (self.older_copy.clone(), peer.directory_id);
         Box::pin(async move {
             let checked = check.spawn(peer).await;
+            if let Some(missing) = checked.as_ref().err().and_then(|it| it.missing_revision) {
+                older_copy.send_replace(Some(OlderCopy {
+                    node,
+                    directory_id,
+                    missing,
+                }));
+            }
             rejected_nodes.send_if_modified(|rejected| match &checked {
                 Ok(()) => rejected.remove(&node).is_some(),
                 Err(rejection) => {

@@ -23,6 +23,6 @@ pub(crate) use links::set_peers;
 pub(crate) use membership::{MetadataMembers, Registration};
 pub(crate) use reassignment::ReassignmentController;
 pub(crate) use removal::RemovalWatcher;
-pub(crate) use revisions::{older_copy_error, renew_revisions};
+pub(crate) use revisions::{older_copy_error, renew_revisions, stop_older_copies};
 pub(crate) use routes::{follow_cluster_nodes, forget_unknown_partitions};
 pub(crate) use verification::Verifications;

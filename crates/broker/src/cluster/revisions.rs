@@ -10,15 +10,21 @@ use std::{sync::Arc, time::Duration};
 use quipu_metadata::directory_mismatch_error;
 use quipu_model::NodeId;
 use quipu_node::Node;
+use quipu_proto::peer::v1::{self, CheckRevisionRequest, controller_client::ControllerClient};
 use quipu_replication::blocking;
-use quipu_storage::{Store, Stores};
+use quipu_storage::{Revision, Store, Stores};
 use quipu_transport::peer::{NodeIdentity, Rejection};
+use tokio::{
+    sync::watch,
+    time::{Instant, timeout_at},
+};
 
 use super::links::Links;
 
 /// The interval at which a running node enters a new revision. A copy of its directory is
 /// recognized once the other nodes remember a revision that is newer than the copy.
 const REVISION_INTERVAL: Duration = Duration::from_secs(10 * 60);
+const NOTICE_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Returns the error for a node that was started on an older copy of its data directory.
 pub(crate) fn older_copy_error(node: NodeId) -> String {
@@ -79,6 +85,42 @@ impl DirectoryCheck {
         let store = Arc::clone(&self.store);
         let checked = blocking(&store, move || self.run(&peer)).await;
         checked.unwrap_or_else(|error| Err(error.to_string().into()))
+    }
+}
+
+/// A node whose data directory lacks a revision.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct OlderCopy {
+    pub(super) node: NodeId,
+    pub(super) directory_id: [u8; 16],
+    pub(super) missing: Revision,
+}
+
+/// Sends each rejection to its node. A copy that is older than all other members opens no link that
+/// they could refuse, and would continue as a cluster of its own. A failed link repeats the notice.
+pub(crate) async fn stop_older_copies(
+    node: Arc<Node>,
+    mut found: watch::Receiver<Option<OlderCopy>>,
+) {
+    while found.changed().await.is_ok() {
+        let Some(copy) = *found.borrow_and_update() else {
+            continue;
+        };
+        let address = node.node_addresses.address_or_empty(copy.node).address;
+        let deadline = Instant::now() + NOTICE_TIMEOUT;
+        if let Ok(channel) = node.peers.dialer.dial(&address, deadline).await {
+            let Revision { number, id } = copy.missing;
+            let request = CheckRevisionRequest {
+                node_id: node.id.get(),
+                directory_id: copy.directory_id.to_vec().into(),
+                revision: Some(v1::Revision { number, id }),
+            };
+            let _ = timeout_at(
+                deadline,
+                ControllerClient::new(channel).check_revision(request),
+            )
+            .await;
+        }
     }
 }
 
