@@ -5,10 +5,10 @@
 //! nodes also remember the newest revision of each other's directory (see
 //! [`quipu_storage::Revisions`]).
 
-use std::{sync::Arc, time::Duration};
+use std::{collections::BTreeSet, sync::Arc, time::Duration};
 
-use quipu_metadata::directory_mismatch_error;
-use quipu_model::NodeId;
+use quipu_metadata::{METADATA_KEY, directory_mismatch_error};
+use quipu_model::{NodeId, PartitionKey};
 use quipu_node::Node;
 use quipu_proto::peer::v1::{self, CheckRevisionRequest, controller_client::ControllerClient};
 use quipu_replication::blocking;
@@ -16,7 +16,7 @@ use quipu_storage::{Revision, Store, Stores};
 use quipu_transport::peer::{NodeIdentity, Rejection};
 use tokio::{
     sync::watch,
-    time::{Instant, timeout_at},
+    time::{Instant, sleep, timeout_at},
 };
 
 use super::links::Links;
@@ -24,6 +24,7 @@ use super::links::Links;
 /// The interval at which a running node enters a new revision. A copy of its directory is
 /// recognized once the other nodes remember a revision that is newer than the copy.
 const REVISION_INTERVAL: Duration = Duration::from_secs(10 * 60);
+const GROWTH_POLL: Duration = Duration::from_millis(500);
 const NOTICE_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Returns the error for a node that was started on an older copy of its data directory.
@@ -126,8 +127,13 @@ pub(crate) async fn stop_older_copies(
 
 /// Starts a new revision periodically and announces it to the other nodes.
 pub(crate) async fn renew_revisions(node: Arc<Node>, stores: Stores, links: Arc<dyn Links>) {
+    let mut sole = BTreeSet::new();
     loop {
-        tokio::time::sleep(REVISION_INTERVAL).await;
+        let _ = timeout_at(
+            Instant::now() + REVISION_INTERVAL,
+            wait_for_growth(&node, &mut sole),
+        )
+        .await;
         if node.node_addresses.others().is_empty() {
             continue;
         }
@@ -140,6 +146,41 @@ pub(crate) async fn renew_revisions(node: Arc<Node>, stores: Stores, links: Arc<
             Err(error) => {
                 tracing::warn!(%error, "could not start a new revision of the data directory")
             }
+        }
+    }
+}
+
+/// Waits until a group has grown whose only voter was this node. An earlier copy would elect itself
+/// there, so no leader could repair it. `sole` keeps these groups between calls.
+async fn wait_for_growth(node: &Node, sole: &mut BTreeSet<PartitionKey>) {
+    let mut applied = node.metadata.applied();
+    loop {
+        applied.mark_unchanged();
+        let image = node.metadata.image();
+        let own = image.partitions().filter(|(_, _, assignment)| {
+            assignment
+                .holders()
+                .filter(|it| !assignment.joining.contains(it))
+                .eq([node.id])
+        });
+        let votes_alone = node.metadata_voters().iter().eq([&node.id]);
+        let keys = own
+            .map(|it| it.1)
+            .chain(votes_alone.then_some(METADATA_KEY));
+        let before = std::mem::replace(sole, keys.collect());
+        if before
+            .difference(sole)
+            .any(|it| image.topic_by_id(it.topic).is_some())
+        {
+            return;
+        }
+        // A change of the metadata's voters leaves no record.
+        let may_grow = votes_alone && image.nodes.len() > 2;
+        drop(image);
+        sleep(GROWTH_POLL).await;
+        if !may_grow {
+            // This cannot fail, because the sender lives as long as the image.
+            let _ = applied.changed().await;
         }
     }
 }
