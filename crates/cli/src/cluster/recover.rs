@@ -107,6 +107,12 @@ async fn recover_directory(args: RecoverArgs) -> Result<()> {
     // No node has the id 0, so the plan then refers to the other survivors.
     let node = recovery.node.map_or(0, NodeId::get);
     print_plan(&partitions.collect::<Vec<_>>(), Some(node))?;
+    if recovery.survivors.len() > 1 {
+        writeln!(
+            stdout(),
+            "This plan follows one node's copy of the metadata. A survivor with a newer copy can know further replicas, and the recovery keeps them."
+        )?;
+    }
     let survivors: Vec<_> = recovery.survivors.iter().map(|it| it.id.get()).collect();
     writeln!(
         stdout(),
