@@ -149,6 +149,13 @@ pub(crate) async fn run(args: ClusterArgs) -> Result<()> {
             let cluster = client.admin().describe_cluster().await?;
             // The nodes are worth printing for a client without the right to see this.
             let activity = client.operations().activity().await.unwrap_or_default();
+            let reached = cluster.states.iter().filter(|it| it.reached).count();
+            if cluster.states.len() > 1 && reached <= 1 {
+                writeln!(
+                    std::io::stderr(),
+                    "the broker that answers reaches no other node: if it was removed or cut off, ask another one"
+                )?;
+            }
             print_nodes(&cluster, &activity.maintenance, json)
         }
         ClusterCommand::Reassign {
