@@ -1,4 +1,4 @@
-use std::fs;
+use std::{fs, process::Command};
 
 use quipu_tests::{Cluster, Launch, scratch};
 
@@ -65,19 +65,49 @@ fn disk_that_was_not_mounted_takes_its_place_back() {
     assert_eq!(consume(&cluster, "orders"), Vec::from_iter(0..100));
 }
 
+/// Starts a node of a cluster that node 1 forms alone.
+fn spawn(cluster: &mut Cluster, node: u64) {
+    let launch = Launch::server(&cluster.data(node), node, &cluster.addresses()[&node]);
+    let launch = match node {
+        1 => launch,
+        _ => with(launch, &format!("--join {}", cluster.addresses()[&1])),
+    };
+    cluster.spawn_with(node, |_| launch).unwrap();
+    cluster.wait_ready(node).unwrap();
+}
+
+#[test]
+fn copy_from_before_the_growth_is_stopped() {
+    let dir = scratch().unwrap();
+    let mut cluster = Cluster::prepare(dir.path().to_owned()).unwrap();
+    spawn(&mut cluster, 1);
+    cluster.take(1).unwrap().terminate().unwrap();
+    let (data, copy) = (cluster.data(1), dir.path().join("copy"));
+    assert!(
+        Command::new("cp")
+            .arg("-r")
+            .args([&data, &copy])
+            .status()
+            .unwrap()
+            .success()
+    );
+    (1..=3).for_each(|node| spawn(&mut cluster, node));
+    cluster.take(1).unwrap().kill().unwrap();
+
+    let launch = Launch::server(&copy, 1, &cluster.addresses()[&1]);
+    cluster.spawn_with(1, |_| launch).unwrap();
+    let mut stopped = cluster.take(1).unwrap();
+    let (status, log) = (stopped.wait().unwrap(), stopped.log().unwrap());
+    assert!(
+        status.code() == Some(1) && log.contains("older copy"),
+        "{status}: {log}"
+    );
+}
+
 #[test]
 fn single_node_grows_to_three_voters_and_shrinks_again() {
     let dir = scratch().unwrap();
     let mut cluster = Cluster::prepare(dir.path().to_owned()).unwrap();
-    let spawn = |cluster: &mut Cluster, node| {
-        let launch = Launch::server(&cluster.data(node), node, &cluster.addresses()[&node]);
-        let launch = match node {
-            1 => launch,
-            _ => with(launch, &format!("--join {}", cluster.addresses()[&1])),
-        };
-        cluster.spawn_with(node, |_| launch).unwrap();
-        cluster.wait_ready(node).unwrap();
-    };
     spawn(&mut cluster, 1);
     assert_eq!(json(&cluster, "cluster status")["survives"], "no failure");
     (2..=3).for_each(|node| spawn(&mut cluster, node));
