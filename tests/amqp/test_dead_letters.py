@@ -220,3 +220,14 @@ def test_only_quorum_queues_have_a_default_delivery_limit(client):
             client.channel.basic_reject(client.receive(inbox, count)[-1].method.delivery_tag, requeue=True)
     assert deaths(client.get(dead))[0][1] == "delivery_limit"
     assert client.drain(dead) == []
+
+
+def test_a_message_that_a_client_publishes_again_is_no_cycle(each):
+    entry = work = each.queue()
+    for _ in range(2):
+        entry = each.queue(message_ttl=1, dead_letter_exchange="", dead_letter_routing_key=entry)
+    headers = None
+    for _ in range(3):
+        each.publish(entry, "job", headers=headers)
+        headers = each.get(work).properties.headers
+        assert all(name.startswith("x-") for name in headers)

@@ -12,6 +12,9 @@ use crate::{
 };
 
 const HISTORY: &str = "x-death";
+/// The number of deaths since a client has published or rejected the message. Consumers do not
+/// receive it, so it ends when they publish the message again with its history.
+pub(crate) const STREAK: &str = "quipu-amqp-deaths";
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Death {
@@ -51,6 +54,11 @@ fn history(headers: &Table) -> Vec<Table> {
         .collect()
 }
 
+fn streak(headers: &Table) -> u16 {
+    let stored = headers.get(STREAK).and_then(|it| it.as_integer());
+    stored.and_then(|it| it.try_into().ok()).unwrap_or(0)
+}
+
 impl Message {
     /// Returns the dead letter, addressed to the dead-letter exchange of its queue.
     pub(crate) fn died(&self, queue: &Queue, death: Death, now: TimestampMs) -> Self {
@@ -82,6 +90,7 @@ impl Message {
         deaths.insert(0, newest.finish());
         let mut replaced = vec![
             HISTORY,
+            STREAK,
             // Only a record of another protocol has it, and no right was checked for its keys.
             "BCC",
             "x-last-death-reason",
@@ -93,6 +102,12 @@ impl Message {
         let mut table = headers
             .without(&replaced)
             .with(HISTORY, &Value::array(deaths.into_iter().map(Value::table)));
+        if death != Death::Rejected {
+            table = table.with(
+                STREAK,
+                &Value::integer(streak(&headers).saturating_add(1).into()),
+            );
+        }
         for (field, value) in [
             ("reason", death.word()),
             ("queue", name),
@@ -138,14 +153,24 @@ impl Message {
         }
     }
 
-    /// Returns whether a dead letter would return to a queue without any consumer having rejected
-    /// it in between. It would then circle forever.
+    /// Removes the header that is only for brokers.
+    pub(crate) fn for_consumer(mut self) -> Self {
+        let headers = self.properties.headers();
+        if headers.get(STREAK).is_some() {
+            self.properties = self
+                .properties
+                .with_headers(&headers.without(&[STREAK]).finish());
+        }
+        self
+    }
+
+    /// Returns whether a dead letter would return to a queue without any client having published or
+    /// rejected it in between. It would then circle forever.
     pub(crate) fn would_circle(&self, queue: &Queue) -> bool {
-        let deaths = history(&self.properties.headers());
-        let automatic = deaths
+        let headers = self.properties.headers();
+        history(&headers)
             .iter()
-            .take_while(|it| it.get("reason") != Some(Death::Rejected.word()));
-        automatic
+            .take(streak(&headers).into())
             .filter_map(|it| it.get("queue"))
             .any(|it| it.as_text() == Some(queue.name()))
     }

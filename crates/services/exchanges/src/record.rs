@@ -15,6 +15,7 @@ use quipu_model::{
 use quipu_queues::QueueMessage;
 
 use crate::{
+    death::STREAK,
     message::{DELIVERY_HEADERS, Delivery, Message},
     options::{Kind, MIN_TTL},
     properties::{Fields, Properties, Property},
@@ -83,7 +84,9 @@ impl Message {
             all.extend(number.map(|it| headers::new(name, it.to_string())));
         }
         let table = self.properties.headers();
-        let is_allowed = |name: &[u8]| !name.starts_with(b"quipu-") || is_delivery_header(name);
+        let is_allowed = |name: &[u8]| {
+            !name.starts_with(b"quipu-") || is_delivery_header(name) || name == STREAK.as_bytes()
+        };
         let fields: Vec<_> = table.iter().filter(|it| is_allowed(&it.0)).collect();
         let is_plain = |(name, value): &(Bytes, Value)| {
             value.kind() == b'S'
@@ -170,7 +173,7 @@ fn read_property(name: &[u8], value: &Bytes) -> Option<(Property, Bytes)> {
 
 impl Delivery {
     pub fn of(taken: QueueMessage, queue: &Queue) -> Self {
-        let mut message = Message::from_record(taken.record, queue);
+        let mut message = Message::from_record(taken.record, queue).for_consumer();
         if taken.failures > 0 && queue.options.kind == Kind::Quorum {
             const COUNT: &str = "x-delivery-count";
             let headers = message.properties.headers().without(&[COUNT]);

@@ -43,7 +43,7 @@ fn delivery_of(message: VolatileMessage) -> Delivery {
     };
     Delivery {
         receipt,
-        message: message_of(message),
+        message: message_of(message).for_consumer(),
     }
 }
 
