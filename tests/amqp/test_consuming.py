@@ -239,3 +239,9 @@ def test_unsupported_options_close_the_connection(connect):
         client.channel.basic_qos(prefetch_size=1000)
     with (client := connect()).disconnected(540):
         client.channel.basic_recover(requeue=False)
+
+
+def test_headers_beyond_the_frame_size_of_a_consumer_arrive(client, connect):
+    queue, headers = client.queue(), {"trace": "x" * 20_000}
+    client.publish(queue, "job", headers=headers)
+    assert connect(frame_max=8192).get(queue).properties.headers["trace"] == headers["trace"]

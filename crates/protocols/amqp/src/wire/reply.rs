@@ -1,7 +1,7 @@
 //! The frames that the server sends.
 
 use bytes::{BufMut, BytesMut};
-use quipu_broker::api::amqp::{Message, Property};
+use quipu_broker::api::amqp::Message;
 
 use super::{BASIC, BODY, END, HEADER, HEARTBEAT, METHOD, OVERHEAD_BYTES, PREFIX_BYTES};
 use crate::error::Error;
@@ -131,15 +131,8 @@ pub(crate) fn put_heartbeat(out: &mut BytesMut) {
 }
 
 pub(crate) fn put_content(out: &mut BytesMut, channel: u16, message: &Message, frame_max: usize) {
-    let (room, mut properties) = (frame_max - OVERHEAD_BYTES, message.properties.clone());
-    // A header cannot be split. A client would close its connection at each delivery of this one.
-    if properties.bytes().len() + 12 > room {
-        tracing::warn!(
-            frame_max,
-            "a message is delivered without its headers, because they do not fit into a frame"
-        );
-        properties = properties.with(Property::Headers, None);
-    }
+    // A header cannot be split. Like RabbitMQ, Quipu sends it whole even if it exceeds the limit.
+    let (room, properties) = (frame_max - OVERHEAD_BYTES, &message.properties);
     out.reserve(properties.bytes().len() + message.body.len() + 4 * PREFIX_BYTES);
     put_frame(out, HEADER, channel, |out| {
         Arguments(out)
