@@ -148,7 +148,7 @@ impl Channel {
                 }
                 () = self.confirms.arrived() => self.send_confirms()?,
                 Some(event) = self.events.1.recv() => self.on_event(event).await?,
-                () = self.deliveries.request_ended() => {}
+                _ = self.deliveries.request_ended() => {}
                 () = &mut renewal, if self.deliveries.has_open() => {
                     self.deliveries.renew(RENEWAL_INTERVAL);
                     renewal.as_mut().reset(Instant::now() + RENEWAL_INTERVAL);

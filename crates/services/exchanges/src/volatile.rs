@@ -205,7 +205,7 @@ impl Exchanges {
     }
 
     /// Settles messages of a volatile queue. After an error, their locks expire.
-    pub async fn settle_volatile(&self, queue: &Queue, settlements: Vec<Settlement>) {
+    pub async fn settle_volatile(&self, queue: &Queue, settlements: Vec<Settlement>) -> bool {
         let mut settle = VolatileSettle::default();
         for Settlement { receipt, action } in settlements {
             let list = match action {
@@ -216,7 +216,9 @@ impl Exchanges {
             };
             list.push(receipt.offset.get());
         }
-        let _ = self.on_owner(queue, Operation::Settle(settle)).await;
+        self.on_owner(queue, Operation::Settle(settle))
+            .await
+            .is_ok()
     }
 
     /// Applies the timeouts of the volatile queues, and publishes their dead letters.

@@ -5,7 +5,7 @@ use std::{sync::Arc, time::Duration};
 use futures::future::BoxFuture;
 use quipu_coordinator::{group::MemberId, queue::Settlement};
 use quipu_exchanges::{Delivery, ExchangeError, NewConsumer, Queue, Registration};
-use quipu_metadata::Traffic;
+use quipu_metadata::{Reason, Traffic};
 use quipu_node::MemoryPermit;
 use quipu_queues::QueueMember;
 use tokio::time::Instant;
@@ -132,13 +132,13 @@ impl<'a> AmqpCalls<'a> {
     }
 
     /// Stores the outcomes of deliveries. It retries for as long as their locks can last. A message
-    /// whose outcome is not stored is delivered again.
+    /// whose outcome is not stored is delivered again. Returns whether there is no such message.
     pub fn settle(
         self,
         queue: &'a Queue,
         member: &'a MemberId,
         mut settlements: Vec<Settlement>,
-    ) -> BoxFuture<'a, ()> {
+    ) -> BoxFuture<'a, bool> {
         Box::pin(async move {
             if queue.volatile_on().is_some() {
                 return self.exchanges().settle_volatile(queue, settlements).await;
@@ -147,6 +147,8 @@ impl<'a> AmqpCalls<'a> {
                 Instant::now() + LOCK_DURATION,
                 &self.session.unrestricted().node,
             );
+            let is_gone = |reason| matches!(reason, Reason::UnknownTopic | Reason::UnknownGroup);
+            let mut is_stored = true;
             while !settlements.is_empty() && Instant::now() < deadline && !node.stop.is_cancelled()
             {
                 let results = self
@@ -154,13 +156,19 @@ impl<'a> AmqpCalls<'a> {
                     .queues()
                     .settle(&queue.resource, member, settlements.clone())
                     .await;
-                let mut results = results.unwrap_or_default().into_iter();
+                let mut results = match results {
+                    Ok(results) => results.into_iter(),
+                    Err(error) => return is_gone(error.reason),
+                };
                 settlements.retain(|_| {
-                    results
-                        .next()
-                        .is_some_and(|it| it.is_err_and(|it| it.reason.is_retryable()))
+                    let Some(Err(error)) = results.next() else {
+                        return false;
+                    };
+                    is_stored &= error.reason.is_retryable() || is_gone(error.reason);
+                    error.reason.is_retryable()
                 });
             }
+            is_stored && settlements.is_empty()
         })
     }
 }

@@ -178,7 +178,7 @@ impl Channel {
             self.send(routed, mandatory, memory).await;
         }
         self.finish_publishes().await?;
-        self.deliveries.commit().await;
+        self.deliveries.commit().await?;
         self.reply(true, Reply::COMMIT_OK, |it| it);
         Ok(())
     }

@@ -58,7 +58,8 @@ pub(super) struct Deliveries {
     last_tag: u64,
     open: BTreeMap<u64, Open>,
     unsent: Vec<Request>,
-    requests: JoinSet<()>,
+    /// Each returns whether it has stored its outcomes.
+    requests: JoinSet<bool>,
 }
 
 impl Deliveries {
@@ -168,7 +169,9 @@ impl Deliveries {
         Ok(())
     }
 
-    pub(super) async fn commit(&mut self) {
+    pub(super) async fn commit(&mut self) -> Result<()> {
+        // Earlier requests, such as renewals, are no part of the transaction.
+        self.finish().await;
         for (_, open) in self
             .open
             .extract_if(.., |_, it| it.pending.is_some())
@@ -180,7 +183,10 @@ impl Deliveries {
                 open.pending.unwrap_or(Verdict::Requeue),
             );
         }
-        self.finish().await;
+        match self.finish().await {
+true => Ok(()),
+false => Err(Code::PreconditionFailed.error("partial tx completion: the published messages are stored, but a queue has not confirmed the acknowledgements, and can deliver their messages again")),
+}
     }
 
     pub(super) fn roll_back(&mut self) {
@@ -222,33 +228,40 @@ impl Deliveries {
             let link = Arc::clone(&self.link);
             holder.requests.fetch_add(1, Relaxed);
             self.requests.spawn(async move {
-                link.calls()
+                let is_stored = link
+                    .calls()
                     .settle(&holder.queue, &holder.member, settlements)
                     .await;
                 holder.give_credit(credit);
                 holder.requests.fetch_sub(1, Relaxed);
+                is_stored
             });
         }
     }
 
-    /// Resolves when a request has ended. This method is cancel safe.
-    pub(super) async fn request_ended(&mut self) {
+    /// Returns whether the next request that ends has succeeded. This method is cancel safe.
+    pub(super) async fn request_ended(&mut self) -> bool {
         match self.requests.join_next().await {
-            Some(Ok(())) => {}
-            Some(Err(_)) => self.link.fail(
-                Code::InternalError
-                    .error("a settlement has failed: the broker's log has the cause"),
-            ),
+            Some(Ok(is_stored)) => is_stored,
+            Some(Err(_)) => {
+                self.link.fail(
+                    Code::InternalError
+                        .error("a settlement has failed: the broker's log has the cause"),
+                );
+                false
+            }
             None => std::future::pending().await,
         }
     }
 
-    /// Waits until all outcomes are stored.
-    pub(super) async fn finish(&mut self) {
+    /// Waits for all outcomes, and returns whether they are stored.
+    pub(super) async fn finish(&mut self) -> bool {
+        let mut is_stored = true;
         self.send();
         while !self.requests.is_empty() {
-            self.request_ended().await;
+            is_stored &= self.request_ended().await;
             self.send();
         }
+        is_stored
     }
 }
