@@ -245,3 +245,13 @@ def test_headers_beyond_the_frame_size_of_a_consumer_arrive(client, connect):
     queue, headers = client.queue(), {"trace": "x" * 20_000}
     client.publish(queue, "job", headers=headers)
     assert connect(frame_max=8192).get(queue).properties.headers["trace"] == headers["trace"]
+
+
+def test_recover_spares_what_the_open_transaction_has_acknowledged(each):
+    queue = each.filled(2)
+    each.channel.tx_select()
+    first, _ = (each.get(queue, auto_ack=False) for _ in range(2))
+    each.channel.basic_ack(first.method.delivery_tag)
+    each.channel.basic_recover(requeue=True)
+    each.channel.tx_commit()
+    assert each.drain(queue) == ["1"]

@@ -306,6 +306,7 @@ impl Channel {
             registrations.push(consumer.stop().await);
         }
         self.return_undelivered();
+        self.deliveries.roll_back();
         self.deliveries
             .return_all(if is_lost {
                 Verdict::Retry

@@ -193,8 +193,13 @@ false => Err(Code::PreconditionFailed.error("partial tx completion: the publishe
         self.open.values_mut().for_each(|it| it.pending = None);
     }
 
+    /// Returns the deliveries that the open transaction has not decided.
     pub(super) async fn return_all(&mut self, verdict: Verdict) {
-        for open in std::mem::take(&mut self.open).into_values() {
+        let undecided: Vec<_> = self
+            .open
+            .extract_if(.., |_, it| it.pending.is_none())
+            .collect();
+        for (_, open) in undecided {
             self.settle(&open.holder, open.receipt, verdict);
         }
         self.finish().await;
