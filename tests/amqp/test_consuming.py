@@ -255,3 +255,12 @@ def test_recover_spares_what_the_open_transaction_has_acknowledged(each):
     each.channel.basic_recover(requeue=True)
     each.channel.tx_commit()
     assert each.drain(queue) == ["1"]
+
+
+@pytest.mark.parametrize("highest", [10, 255])
+def test_distinct_priorities_stay_distinct(each, highest):
+    queue, priorities = each.queue(max_priority=highest), [1, 2, highest - 1, highest]
+    for priority in priorities:
+        each.publish(queue, priority, priority=priority)
+    each.wait_for_count(queue, 4)
+    assert each.drain(queue) == [str(it) for it in reversed(priorities)]

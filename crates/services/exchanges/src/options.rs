@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use quipu_model::{TopicName, headers::MAX_PRIORITY};
+use quipu_model::TopicName;
 
 use crate::{
     error::{ExchangeError, Refusal},
@@ -263,11 +263,5 @@ impl Options {
             _ => Some(given.min(self.max_priority)),
         }
         .filter(|it| *it > 0)
-    }
-
-    /// Like [`Self::priority_of`], in the ten levels of a replicated queue. Only 0 maps to 0.
-    pub(crate) fn level_of(&self, message: &Message) -> Option<u8> {
-        let scaled = u16::from(self.priority_of(message)?) * u16::from(MAX_PRIORITY);
-        Some(scaled.div_ceil(self.max_priority.max(MAX_PRIORITY).into()) as u8)
     }
 }

@@ -78,7 +78,7 @@ impl Message {
                 EXPIRES_AT,
                 self.expiration().map(|it| due.plus(it.max(MIN_TTL)).get()),
             ),
-            (PRIORITY, queue.options.level_of(self).map(i64::from)),
+            (PRIORITY, queue.options.priority_of(self).map(i64::from)),
         ];
         for (name, number) in for_queue {
             all.extend(number.map(|it| headers::new(name, it.to_string())));

@@ -54,9 +54,14 @@ pub(crate) fn inspect(
         .timestamp
         .max(time(headers::DELIVER_AT).unwrap_or(TimestampMs::NONE));
     let end_of_ttl = config.ttl.map(|ttl| waits_from.plus(ttl));
+    let highest = if config.queue.follows_amqp {
+        u8::MAX
+    } else {
+        headers::MAX_PRIORITY
+    };
     let attributes = Attributes {
         key,
-        priority: priority.min(headers::MAX_PRIORITY.into()) as u8,
+        priority: priority.min(highest.into()) as u8,
         expires_at: time(headers::EXPIRES_AT)
             .into_iter()
             .chain(end_of_ttl)

@@ -8,7 +8,7 @@ use std::{
     num::NonZeroU64,
 };
 
-use quipu_model::{Offset, TimestampMs, headers::MAX_PRIORITY};
+use quipu_model::{Offset, TimestampMs};
 
 use super::{
     range::{OffsetRange, sort_ranges},
@@ -35,7 +35,7 @@ pub(super) struct Order {
     attributes: BTreeMap<Offset, Attributes>,
     /// The waiting records that can be delivered, by priority. A record with a key is eligible if
     /// the key is not busy and has no earlier waiting record.
-    eligible: [Runs<()>; MAX_PRIORITY as usize + 1],
+    eligible: BTreeMap<u8, Runs<()>>,
     /// The waiting records that have a key.
     keyed: BTreeSet<(KeyHash, Offset)>,
     /// The number of locked or delayed records of each key that has any.
@@ -47,7 +47,7 @@ impl Order {
     const OLDEST_FIRST_INTERVAL: u64 = 8;
 
     pub(super) fn memory_bytes(&self) -> usize {
-        let runs: usize = self.eligible.iter().map(Runs::len).sum();
+        let runs: usize = self.eligible.values().map(Runs::len).sum();
         80 * self.attributes.len() + 28 * (runs + self.keyed.len() + self.busy.len())
     }
 
@@ -138,7 +138,7 @@ impl Order {
     }
 
     fn set_eligible(&mut self, range: OffsetRange, priority: u8, is_eligible: bool) {
-        let level = &mut self.eligible[usize::from(priority.min(MAX_PRIORITY))];
+        let level = self.eligible.entry(priority).or_default();
         match is_eligible {
             _ if range.is_empty() => {}
             true => drop(level.insert(range, ())),
@@ -148,7 +148,7 @@ impl Order {
 
     /// Returns the eligible records of a range, in ascending order.
     pub(super) fn eligible_in(&self, range: OffsetRange) -> Vec<OffsetRange> {
-        let levels = self.eligible.iter().filter(|level| level.records() > 0);
+        let levels = self.eligible.values().filter(|level| level.records() > 0);
         sort_ranges(
             levels
                 .flat_map(|level| level.overlapping(range))
@@ -170,7 +170,7 @@ impl Order {
         let oldest = delivered.map_or(0, |before| (before % interval + max_records) / interval);
         let levels = self
             .eligible
-            .iter()
+            .values()
             .rev()
             .filter(|level| level.records() > 0);
         // Each level, with the offset from which its records are not selected yet.
