@@ -264,3 +264,12 @@ def test_distinct_priorities_stay_distinct(each, highest):
         each.publish(queue, priority, priority=priority)
     each.wait_for_count(queue, 4)
     assert each.drain(queue) == [str(it) for it in reversed(priorities)]
+
+
+@pytest.mark.quipu
+def test_a_consumer_timeout_closes_the_channel_and_returns_the_message(client):
+    queue = client.filled(1, consumer_timeout=100, queue_type="quorum")
+    with client.refused(406, "timed out"):
+        client.get(queue, auto_ack=False)
+        client.wait(lambda: False, "the channel stays open")
+    assert client.get(queue).properties.headers["x-delivery-count"] == 1

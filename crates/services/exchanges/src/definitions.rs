@@ -9,7 +9,7 @@ use crate::{
     json,
     lifecycle::Declaration,
     names::predefined,
-    options::{KNOWN_ARGUMENTS, SHARED_TOPIC},
+    options::{CONSUMER_TIMEOUT, KNOWN_ARGUMENTS, SHARED_TOPIC},
     routing::ALTERNATE,
     table::Table,
 };
@@ -270,6 +270,7 @@ impl Definitions {
         for (key, value) in fields.object("definition")? {
             match format!("x-{key}") {
                 _ if key == ALTERNATE => drop(arguments.insert(key, value)),
+                argument if argument == CONSUMER_TIMEOUT => drop(arguments.insert(argument, value)),
                 argument if KNOWN_ARGUMENTS.contains(&&*argument) && argument != SHARED_TOPIC => {
                     drop(arguments.insert(argument, value))
                 }

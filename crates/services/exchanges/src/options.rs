@@ -19,6 +19,7 @@ const DEFAULT_DELIVERY_LIMIT: u64 = 20;
 
 /// Makes a queue a further group on an existing topic. A policy cannot set it.
 pub(crate) const SHARED_TOPIC: &str = "x-quipu-topic";
+pub(crate) const CONSUMER_TIMEOUT: &str = "x-consumer-timeout";
 /// A redeclaration must repeat these arguments.
 pub(crate) const KNOWN_ARGUMENTS: [&str; 12] = [
     "x-max-age",
@@ -68,6 +69,8 @@ pub struct Options {
     /// Negative for no limit.
     delivery_limit: Option<i64>,
     pub(crate) has_single_consumer: bool,
+    /// The time in which a consumer must settle a delivery.
+    pub consumer_timeout: Option<Duration>,
     /// The topic of a queue that only reads, and to which no exchange routes.
     pub shared_topic: Option<TopicName>,
 }
@@ -202,6 +205,8 @@ impl Options {
                 .duration("x-message-ttl", 0)?
                 .map(|it| it.max(MIN_TTL)),
             expires: given.duration("x-expires", 1)?,
+            // Stored queues can have any value, and must stay readable.
+            consumer_timeout: given.duration(CONSUMER_TIMEOUT, 1).unwrap_or_default(),
             max_length: count("x-max-length")?,
             max_bytes: count("x-max-length-bytes")?,
             max_age: given.first(

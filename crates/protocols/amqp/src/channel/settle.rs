@@ -38,7 +38,9 @@ pub(super) enum Verdict {
 struct Open {
     holder: Arc<Holder>,
     receipt: Receipt,
+    delivered_at: Instant,
     locked_at: Instant,
+    has_timed_out: bool,
     /// The verdict in the open transaction.
     pending: Option<Verdict>,
 }
@@ -93,7 +95,9 @@ impl Deliveries {
                 Open {
                     holder: Arc::clone(holder),
                     receipt,
+                    delivered_at: now,
                     locked_at: now,
+                    has_timed_out: false,
                     pending: None,
                 },
             )),
@@ -200,9 +204,31 @@ false => Err(Code::PreconditionFailed.error("partial tx completion: the publishe
             .extract_if(.., |_, it| it.pending.is_none())
             .collect();
         for (_, open) in undecided {
+            let verdict = if open.has_timed_out {
+                Verdict::Retry
+            } else {
+                verdict
+            };
             self.settle(&open.holder, open.receipt, verdict);
         }
         self.finish().await;
+    }
+
+    /// Fails if a delivery is open for longer than its queue allows. Its attempt has failed then.
+    pub(super) fn check_timeouts(&mut self) -> Result<()> {
+        let now = Instant::now();
+        let is_late = |it: &Open| {
+            it.holder
+                .queue
+                .options
+                .consumer_timeout
+                .is_some_and(|limit| now - it.delivered_at > limit)
+        };
+        let Some((tag, late)) = self.open.iter_mut().find(|it| is_late(it.1)) else {
+            return Ok(());
+        };
+        late.has_timed_out = true;
+        Err(Code::PreconditionFailed.error(format!("delivery acknowledgement {tag} for {} timed out: acknowledge sooner, or raise x-consumer-timeout", late.holder.queue)))
     }
 
     /// Restarts the locks that are older than `age`.
