@@ -2,6 +2,8 @@
 
 import json
 import os
+import re
+import shutil
 import signal
 import subprocess
 import sys
@@ -28,6 +30,17 @@ RAILS = ["ruby", "-I", ROOT / "deploy/rails", servers.HERE / "jobs.rb"]
 def server():
     with servers.quipu(1, "--amqp-listen", f"127.0.0.1:{AMQP_PORT}") as started:
         yield started
+
+
+def test_the_recipe_for_celery_runs_as_printed(server, tmp_path):
+    recipe = re.search("```text\n([^`]*quipu_backend:[^`]*)```", (ROOT / "docs/migrating.md").read_text())[1]
+    lines = ["import celery", f"app = celery.Celery(broker={URL!r})", recipe.replace("6379", str(server.ports[1]))]
+    (tmp_path / "jobs.py").write_text("\n".join([*lines, "@app.task", "def double(number): return 2 * number"]))
+    shutil.copy(ROOT / "deploy/celery/quipu_backend.py", tmp_path)
+    worker = [os.path.join(os.path.dirname(sys.executable), "celery"), "-A", "jobs", "worker", "--pool=solo"]
+    with running(worker, cwd=tmp_path):
+        call = [sys.executable, "-c", f"import jobs; print(jobs.double.delay(21).get({TIMEOUT}))"]
+        assert subprocess.check_output(call, cwd=tmp_path) == b"42\n"
 
 
 def test_celery_stores_results_and_runs_chords(server, tmp_path):
