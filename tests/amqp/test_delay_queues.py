@@ -53,3 +53,16 @@ def test_a_deleted_queue_forwards_its_expired_messages_first(client, connect):
     commit(connect(), entry, keys)
     client.channel.queue_delete(queue)
     assert_arrived(client, inboxes, keys)
+
+
+@pytest.mark.quipu
+def test_a_deleted_queue_forwards_expired_messages_behind_one_that_lives_on(client, connect):
+    exchange, inboxes = two_targets(client)
+    entry, queue = delay_queue(client, exchange)
+    publisher = connect()
+    publisher.channel.tx_select()
+    publisher.publish("a", "dropped", exchange=entry, expiration="600000")
+    publisher.publish("ab", *range(50), exchange=entry, expiration="0")
+    publisher.channel.tx_commit()
+    client.channel.queue_delete(queue)
+    assert_arrived(client, inboxes, ["ab"] * 50)

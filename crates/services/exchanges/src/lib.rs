@@ -21,7 +21,6 @@ mod message;
 mod name_pattern;
 mod names;
 mod options;
-mod owed;
 mod patterns;
 mod policies;
 mod properties;

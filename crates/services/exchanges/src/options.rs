@@ -12,8 +12,7 @@ use crate::{
     table::{Table, Value},
 };
 
-/// A message must be stored before it can be delivered, so a shorter time would expire all of them.
-pub(crate) const MIN_TTL: Duration = Duration::from_millis(50);
+pub(crate) const MIN_TTL: Duration = quipu_coordinator::queue::QueueCoordinator::MIN_TTL;
 /// The delivery limit of a quorum queue without `x-delivery-limit`.
 const DEFAULT_DELIVERY_LIMIT: u64 = 20;
 

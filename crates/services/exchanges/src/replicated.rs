@@ -3,7 +3,7 @@
 //! The entry of the queue is stored before its topic is created, and removed after the topic is
 //! deleted. Its state lets any node complete an interrupted operation.
 
-use std::{collections::HashMap, sync::Arc, time::Duration};
+use std::{collections::HashMap, sync::Arc};
 
 use quipu_metadata::{
     AMQP_LENGTH_LABEL, AMQP_QUEUE_LABEL, AMQP_TTL_LABEL, Author, BrokerError, Reason,
@@ -23,7 +23,6 @@ use crate::{
     message::Message,
     options::{Kind, Options, Overflow},
     queue::Queue,
-    sync::TIMEOUT,
 };
 
 /// The maximum of `share.delivery.count.limit`.
@@ -260,40 +259,21 @@ impl Exchanges {
         {
             return Ok(());
         }
-        // The sweep has other entries to tend, and returns to this one.
-        let patience = author.map_or(Duration::ZERO, |_| TIMEOUT);
-        self.finish_letters(queue, stored_at(queue), patience)
-            .await?;
-        let group = resource.group.to_string();
-        if queue.owns_topic() && image.cluster_config.may_delete_topics {
-            if let Some(topic) = image.topic(&resource.topic) {
-                let topic_id = topic.id.as_bytes().to_vec().into();
-                controller
-                    .change_and_wait(
-                        Change::DeleteTopicById(DeleteTopicById { topic_id }),
-                        author,
-                    )
-                    .await?;
-            }
-            let reset = image
-                .group_configs
-                .given(&resource.group)
-                .into_keys()
-                .collect();
-            let reset = AlterGroup {
-                group,
-                reset,
-                ..AlterGroup::default()
-            };
+        match self.queues.delete_queue(resource, author).await {
+            Err(error) if matches!(error.reason, Reason::UnknownGroup | Reason::UnknownTopic) => {}
+            deleted => deleted?,
+        }
+        if queue.owns_topic()
+            && image.cluster_config.may_delete_topics
+            && let Some(topic) = image.topic(&resource.topic)
+        {
+            let topic_id = topic.id.as_bytes().to_vec().into();
             self.node
-                .change_on_all_nodes(Change::AlterGroup(reset), author)
+                .change_on_all_nodes(
+                    Change::DeleteTopicById(DeleteTopicById { topic_id }),
+                    author,
+                )
                 .await?;
-        } else {
-            match self.queues.delete_queue(resource, author).await {
-                Err(error)
-                    if matches!(error.reason, Reason::UnknownGroup | Reason::UnknownTopic) => {}
-                deleted => deleted?,
-            }
         }
         self.change(remove(
             queue_key(&queue.vhost, queue.name()),

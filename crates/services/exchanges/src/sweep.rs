@@ -92,6 +92,12 @@ impl Exchanges {
         due
     }
 
+    /// A queue whose dead letters cannot leave stays usable instead of blocking its name.
+    async fn owes_letters(&self, queue: &Queue) -> Result<bool, ExchangeError> {
+        Ok(queue.check_readable().is_ok()
+            && self.queues.queue_length(&queue.resource).await?.dead > 0)
+    }
+
     /// A consumer of another protocol has no entry, but its locks show it.
     async fn has_foreign_locks(&self, queue: &Queue) -> Result<bool, ExchangeError> {
         if self.counts(queue, false).await?.locked == 0 {

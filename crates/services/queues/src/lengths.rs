@@ -12,15 +12,29 @@ use quipu_model::{Offset, TimestampMs};
 use crate::{led::LedQueue, messages::QueueLength};
 
 impl LedQueue<'_> {
+    /// Finishes the messages of a group. A deletion fails until the group has forwarded its dead
+    /// letters, including the messages whose time has passed.
     pub(crate) async fn purge(&self, group: GroupId, deletes: bool) -> Result<(), BrokerError> {
-        let data = self.data.clone();
-        let spares_locked = !deletes && self.queues.group_config(&group).queue.follows_amqp;
+        let (data, config) = (self.data.clone(), self.queues.group_config(&group));
+        let (is_amqp, may_owe) = (
+            config.queue.follows_amqp,
+            deletes && config.queue.has_dead_letters,
+        );
+        // Other queues expire only what they have scanned, and may read a log of any length.
+        let owed_end = if is_amqp {
+            self.readable_end(&group)
+        } else {
+            Offset::ZERO
+        };
+        if may_owe && !self.catch_up(&group).await? && is_amqp {
+            return Err(QueueError::DeadLettersPending(group).into());
+        }
         let purging = self.queue.call(move |queues, now, effects| {
             let end = *data.high_watermark().borrow();
-            if spares_locked {
+            if is_amqp && !deletes {
                 return queues.purge_waiting(now, &group, end, effects);
             }
-            if deletes && queues.describe(&group)?.dead > 0 {
+            if may_owe && !queues.wind_up(now, &group, owed_end, effects)? {
                 return Err(QueueError::DeadLettersPending(group));
             }
             queues.purge(now, &group, OffsetRange::new(Offset::ZERO, end), effects)?;
@@ -71,7 +85,7 @@ impl LedQueue<'_> {
             let Ok(view) = self
                 .queue
                 .call(move |queues, now, effects| {
-                    // A deletion relies on the length, which must include expired messages.
+                    // The expiry of a queue waits for its expired messages.
                     if expires {
                         queues.expire_head(now, &own, effects)?;
                     }

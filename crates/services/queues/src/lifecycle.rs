@@ -3,16 +3,18 @@
 use std::{
     collections::{BTreeMap, HashMap},
     sync::Arc,
+    time::Duration,
 };
 
 use futures::{StreamExt, TryStreamExt, future::BoxFuture, stream};
-use quipu_coordinator::{group::GroupId, queue::QueueError};
+use quipu_coordinator::group::GroupId;
 use quipu_metadata::{
     Author, BrokerError, NewTopic, Reason, Topic, internal_topic_error, queue_setting,
     queue_state_key, queue_topics, validate_change,
 };
 use quipu_model::{Offset, PartitionId, PartitionKey, TopicName};
 use quipu_proto::peer::v1::{AlterGroup, change_request::Change};
+use tokio::time::{Instant, sleep};
 
 use crate::{
     messages::{QueueLength, QueueName},
@@ -24,6 +26,9 @@ use crate::{
 
 /// The maximum number of partitions that one request addresses at the same time.
 const MAX_CONCURRENT_PARTITIONS: usize = 64;
+/// How long a deletion waits for the dead letters of its queue.
+const DELETION_TIMEOUT: Duration = Duration::from_secs(10);
+const DELETION_POLL_INTERVAL: Duration = Duration::from_millis(20);
 
 /// The parameters of a new queue.
 #[derive(Clone, Debug, Default)]
@@ -250,17 +255,23 @@ impl Queues {
         name: &QueueName,
         author: Author<'_>,
     ) -> Result<(), BrokerError> {
-        if self.queue_length(name).await?.dead > 0 {
-            return Err(QueueError::DeadLettersPending(name.group.clone()).into());
-        }
+        self.queue_length(name).await?;
         // This comes first, so that the leaders do not create the group again.
         let reset = vec![queue_setting(self.queue_topic(name)?.id)];
         self.node
             .controller()?
             .change_and_wait(alter_group(name, HashMap::new(), reset), author)
             .await?;
-        self.in_all_partitions(name, &|_| Delete { group: &name.group })
-            .await?;
+        let deadline = Instant::now() + DELETION_TIMEOUT;
+        while let Err(error) = self
+            .in_all_partitions(name, &|_| Delete { group: &name.group })
+            .await
+        {
+            if error.reason != Reason::GroupNotEmpty || Instant::now() >= deadline {
+                return Err(error);
+            }
+            sleep(DELETION_POLL_INTERVAL).await;
+        }
         if self.has_queues(&name.group) {
             return Ok(());
         }

@@ -75,16 +75,10 @@ impl Queues {
     /// Returns whether limits on size and number must also spare what the queues need.
     pub fn is_owned_by_queue(&self, key: PartitionKey) -> bool {
         let image = self.node.metadata.image();
-        let (topic, mut groups) = (
-            image.topic_by_id(key.topic),
-            image.group_configs.queues_of(key.topic),
-        );
-        groups.any(|it| {
-            image
-                .group_configs
-                .given(it)
-                .get(AMQP_TOPIC_LABEL)
-                .is_some_and(|name| topic.is_some_and(|it| it.name.as_str() == name))
+        image.topic_by_id(key.topic).is_some_and(|topic| {
+            let name = topic.name.as_str();
+            let given = GroupId::new(name).map(|it| image.group_configs.given(&it));
+            given.is_ok_and(|it| it.get(AMQP_TOPIC_LABEL).is_some_and(|it| it == name))
         })
     }
 

@@ -121,6 +121,9 @@ impl Drop for QueueCoordinator {
 }
 
 impl QueueCoordinator {
+    /// A record must be stored before it can be delivered, so a shorter time to live is raised to
+    /// this one. A record that expires this soon may therefore be past its real time.
+    pub const MIN_TTL: Duration = Duration::from_millis(50);
     /// The maximum number of runs of expired locks that one tick releases in each group. If more
     /// have expired, the next tick is due at once.
     const MAX_EXPIRED_RUNS: usize = 10_000;
@@ -248,6 +251,48 @@ impl QueueCoordinator {
         self.check_unlocked(group)?;
         self.store(now, group, vec![Change::Delete], effects);
         Ok(())
+    }
+
+    /// Takes one step towards the deletion of a group: expired records become dead letters, and the
+    /// other waiting ones are finished. Returns whether the group owes nothing for the records
+    /// before `end`. Otherwise, the caller scans and forwards, and calls again.
+    ///
+    /// # Errors
+    /// Returns an error if the group does not exist.
+    pub fn wind_up(
+        &mut self,
+        now: Now,
+        group: &GroupId,
+        end: Offset,
+        effects: &mut Effects,
+    ) -> Result<bool, QueueError> {
+        let due = now.wall.plus(Self::MIN_TTL);
+        let had_waiting = self.find(group)?.waiting.records() > 0;
+        let is_sorted_out = self.settle_with(now, group, effects, |settlement| {
+            let known = settlement.group;
+            let waiting = known.waiting.overlapping(OffsetRange::ALL);
+            let mut expired = 0;
+            for (offset, attributes) in waiting.flat_map(|(run, _)| known.order.attributes(run)) {
+                match attributes.expires_at {
+                    Some(_) if !now.confirmed || expired == Self::MAX_EXPIRED_RUNS => {
+                        return Ok(false);
+                    }
+                    Some(at) if at <= due => {
+                        settlement.expire(offset);
+                        expired += 1;
+                    }
+                    _ => {}
+                }
+            }
+            Ok(true)
+        })?;
+        if is_sorted_out {
+            self.purge_waiting(now, group, Offset::ZERO, effects)?;
+        }
+        // Waiting records can have kept the scan from scheduled ones that are due.
+        let known = self.find(group)?;
+        let may_have_more = known.next < end || had_waiting && known.delayed_records() > 0;
+        Ok(is_sorted_out && !may_have_more && known.dead.records() == 0)
     }
 
     /// Begins a snapshot after [`QueueNotification::SnapshotDue`]. Later events write the snapshot
