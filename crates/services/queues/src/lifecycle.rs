@@ -7,7 +7,7 @@ use std::{
 };
 
 use futures::{StreamExt, TryStreamExt, future::BoxFuture, stream};
-use quipu_coordinator::group::GroupId;
+use quipu_coordinator::{group::GroupId, queue::QueueError};
 use quipu_metadata::{
     Author, BrokerError, NewTopic, Reason, Topic, internal_topic_error, queue_setting,
     queue_state_key, queue_topics, validate_change,
@@ -255,7 +255,11 @@ impl Queues {
         name: &QueueName,
         author: Author<'_>,
     ) -> Result<(), BrokerError> {
-        self.queue_length(name).await?;
+        // Only the deletion of an AMQP queue resumes by itself. Others must fail without an effect.
+        let resumes = self.group_config(&name.group).queue.follows_amqp;
+        if self.queue_length(name).await?.dead > 0 && !resumes {
+            return Err(QueueError::DeadLettersPending(name.group.clone()).into());
+        }
         // This comes first, so that the leaders do not create the group again.
         let reset = vec![queue_setting(self.queue_topic(name)?.id)];
         self.node
