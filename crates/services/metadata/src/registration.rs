@@ -40,7 +40,7 @@ pub(crate) fn register_node(
         // A claim counts once. The controller may have dismissed it since.
         Some(known) => known.replaces,
         None if returns => stopped_stand_in(image, node, down),
-        None => claimed_node(image, NodeId::new(node.replaces)),
+        None => claimed_node(image, node, down),
     };
     if node.feature_level < image.used_feature_level {
         return Err(BrokerError::new(
@@ -86,7 +86,18 @@ pub(crate) fn register_node(
     Ok(records)
 }
 
-fn claimed_node(image: &MetadataImage, named: NodeId) -> Option<NodeId> {
+fn claimed_node(image: &MetadataImage, node: &RegisterNode, down: &[NodeId]) -> Option<NodeId> {
+    let mut named = NodeId::new(node.replaces);
+    // A machine with the id of a running node has wrong settings. Its address shows its place.
+    if image.nodes.contains_key(&named) && !down.contains(&named) {
+        let was_here = |id: &NodeId| {
+            image
+                .nodes
+                .get(id)
+                .is_some_and(|it| it.address == node.address)
+        };
+        named = down.iter().copied().filter(was_here).max().unwrap_or(named);
+    }
     let applies = image.node_state(named)?.on(NodeEvent::Claim) == Transition::Applies;
     applies.then(|| image.heir(named))
 }

@@ -12,7 +12,7 @@ use quipu_model::{NodeId, PartitionKey};
 
 use crate::{
     Assignment, METADATA_KEY, MetadataImage, Topic, features::LIFECYCLE_LEVEL,
-    node_state::NodeState, target_voters,
+    node_state::NodeState, registration::REJOIN_STEP, target_voters,
 };
 
 /// With fewer zones or voters, one of them always has half of the votes.
@@ -233,6 +233,11 @@ fn lacks(
             ),
         });
     }
+    if let Some((twin, gone)) = mistaken_id(image, progress, groups, node) {
+        return Some(format!(
+            "node {node} has the --node-id of node {twin}, which runs, while node {gone} is down: start node {gone}, or run `quipu cluster decommission {gone}` if this machine replaces it"
+        ));
+    }
     groups
         .iter()
         .filter(|it| it.known.is_led)
@@ -246,6 +251,25 @@ fn lacks(
             };
             Some(format!("node {node} {lack} {group}"))
         })
+}
+
+/// Returns the running node whose id a new node was given, and the silent voter that it was
+/// probably meant to replace. Its readiness would hide that this voter is missing.
+fn mistaken_id(
+    image: &MetadataImage,
+    progress: &Progress,
+    groups: &[Group<'_>],
+    node: NodeId,
+) -> Option<(NodeId, NodeId)> {
+    let mut older = progress.running.range(..node);
+    let twin = older.find(|it| it.get() % REJOIN_STEP == node.get() % REJOIN_STEP)?;
+    let is_new =
+        image.node_state(node) == Some(NodeState::Joining) || image.count_replicas(node) == 0;
+    let gone = groups
+        .iter()
+        .flat_map(Group::voters)
+        .find(|it| !progress.running.contains(it))?;
+    is_new.then_some((*twin, gone))
 }
 
 /// The Raft group of a partition.

@@ -1,7 +1,7 @@
 use quipu_model::NodeId;
 use quipu_proto::{
     internal::v1::{PartitionAssignment, TopicCreated, metadata_record::Record},
-    peer::v1::change_request::Change,
+    peer::v1::{RegisterNode, change_request::Change},
     v1::SetMaintenanceRequest,
 };
 
@@ -164,4 +164,30 @@ fn third_node_lacks_the_votes_and_the_group_offsets_of_a_single_one() {
         (None, 3)
     );
     assert_eq!(awaits(&world, &[1, 2, 3]), None);
+}
+
+#[test]
+fn replacement_with_the_id_of_a_running_node_is_not_ready() {
+    for (address, reason) in [("former", "replaces node 2"), ("other", "decommission 2")] {
+        let mut world = World::new(&[""; 3], vec![GIB]);
+        world.image.nodes.get_mut(&NodeId::new(2)).unwrap().address = "former".to_owned();
+        world.silent = vec![(2, Default::default())];
+        let register = RegisterNode {
+            node_id: 1003,
+            replaces: 3,
+            address: address.to_owned(),
+            directory_id: vec![2; 16].into(),
+            feature_level: crate::FEATURE_LEVEL,
+            ..RegisterNode::default()
+        };
+        world.change(Change::RegisterNode(register)).unwrap();
+        for record in super::plan_upkeep(&world.image, &world.observe()).records {
+            world.apply(record);
+        }
+        let lacks = check(&world, &[1, 2, 3], &[]).nodes[&NodeId::new(1003)]
+            .lacks
+            .clone()
+            .unwrap();
+        assert!(lacks.contains(reason), "{lacks}");
+    }
 }
