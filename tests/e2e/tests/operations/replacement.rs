@@ -136,3 +136,18 @@ fn single_node_grows_to_three_voters_and_shrinks_again() {
     ok(&cluster, "topic create later");
     assert_eq!(consume(&cluster, "orders"), Vec::from_iter(0..10));
 }
+
+#[test]
+fn reassignment_ends_when_the_state_of_the_queue_has_moved_too() {
+    let dir = scratch().unwrap();
+    let mut cluster = start(&dir, 3);
+    ok(&cluster, "topic create jobs --replication-factor 1");
+    ok(&cluster, "cluster reassign jobs --partition 0 --replicas 3");
+    ok(&cluster, "queue create jobs");
+    ok(
+        &cluster,
+        "cluster reassign jobs --partition 0 --replicas 3,1,2",
+    );
+    cluster.take(3).unwrap().kill().unwrap();
+    ok(&cluster, "queue describe jobs");
+}

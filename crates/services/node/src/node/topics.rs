@@ -4,7 +4,7 @@ use std::{collections::HashMap, sync::Arc, time::Duration};
 
 use quipu_metadata::{
     Assignment, Author, BrokerError, METADATA_KEY, NewTopic, NodeAddress, Reason, RegisteredNode,
-    Topic,
+    Topic, queue_state_key, stream_state_key,
 };
 use quipu_model::{LeaderEpoch, NodeId, Offset, PartitionId, PartitionKey, TopicId, TopicName};
 use quipu_replication::AppendError;
@@ -252,13 +252,22 @@ impl Node {
             Some((leader, epoch)) => (Some(leader).filter(reached), epoch),
             None => (None, LeaderEpoch::new(-1)),
         };
+        // The state of queues and streams moves after the records, and is part of their move.
+        let image = self.metadata.image();
+        let states = [queue_state_key(key), stream_state_key(key)];
+        let mut states = states.into_iter().filter_map(|it| image.assignment(it));
+        let moving = states
+            .find(|it| {
+                it.is_moving() && !assignment.is_moving() && it.replicas == assignment.replicas
+            })
+            .unwrap_or(assignment);
         let mut description = PartitionDescription {
             partition,
             leader: leader.and_then(|id| self.node_addresses.address_of(id)),
             leader_epoch: epoch,
             replicas: assignment.replicas.clone(),
-            leaving: assignment.leaving.clone(),
-            joining: assignment.joining.clone(),
+            leaving: moving.leaving.clone(),
+            joining: moving.joining.clone(),
             lagging: Box::default(),
             offline: assignment
                 .replicas
