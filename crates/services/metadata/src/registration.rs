@@ -88,15 +88,20 @@ pub(crate) fn register_node(
 
 fn claimed_node(image: &MetadataImage, node: &RegisterNode, down: &[NodeId]) -> Option<NodeId> {
     let mut named = NodeId::new(node.replaces);
-    // A machine with the id of a running node has wrong settings. Its address shows its place.
-    if image.nodes.contains_key(&named) && !down.contains(&named) {
+    // The id of a machine can be mistaken or new. Its address then shows its place.
+    if !down.contains(&named) && (node.replaces > 0 || image.supports(LIFECYCLE_LEVEL)) {
         let was_here = |id: &NodeId| {
             image
                 .nodes
                 .get(id)
                 .is_some_and(|it| it.address == node.address)
         };
-        named = down.iter().copied().filter(was_here).max().unwrap_or(named);
+        let vacant = down
+            .iter()
+            .copied()
+            .filter(was_here)
+            .filter(|it| image.stays(*it));
+        named = vacant.max().unwrap_or(named);
     }
     let applies = image.node_state(named)?.on(NodeEvent::Claim) == Transition::Applies;
     applies.then(|| image.heir(named))

@@ -235,7 +235,7 @@ fn lacks(
     }
     if let Some((twin, gone)) = mistaken_id(image, progress, groups, node) {
         return Some(format!(
-            "node {node} has the --node-id of node {twin}, which runs, while node {gone} is down: start node {gone}, or run `quipu cluster decommission {gone}` if this machine replaces it"
+            "node {node} has the --node-id of node {twin}, but node {gone} is down: start node {gone}, or run `quipu cluster decommission {gone}` if this machine replaces it"
         ));
     }
     groups
@@ -253,23 +253,29 @@ fn lacks(
         })
 }
 
-/// Returns the running node whose id a new node was given, and the silent voter that it was
-/// probably meant to replace. Its readiness would hide that this voter is missing.
+/// Returns the running or removed node whose id a new node was given, and the silent voter that it
+/// was probably meant to replace. Its readiness would hide that this voter is missing.
 fn mistaken_id(
     image: &MetadataImage,
     progress: &Progress,
     groups: &[Group<'_>],
     node: NodeId,
 ) -> Option<(NodeId, NodeId)> {
-    let mut older = progress.running.range(..node);
-    let twin = older.find(|it| it.get() % REJOIN_STEP == node.get() % REJOIN_STEP)?;
-    let is_new =
-        image.node_state(node) == Some(NodeState::Joining) || image.count_replicas(node) == 0;
-    let gone = groups
-        .iter()
-        .flat_map(Group::voters)
-        .find(|it| !progress.running.contains(it))?;
-    is_new.then_some((*twin, gone))
+    let twin_in = |nodes: &Nodes| {
+        nodes
+            .range(..node)
+            .copied()
+            .find(|it| it.get() % REJOIN_STEP == node.get() % REJOIN_STEP)
+    };
+    let voters = || groups.iter().flat_map(Group::voters);
+    let is_idle = || voters().all(|it| it != node);
+    let twin = match twin_in(&progress.running) {
+        Some(twin) if image.node_state(node) == Some(NodeState::Joining) || is_idle() => twin,
+        _ => twin_in(&image.removed_nodes)
+            .filter(|it| image.is_removed_for_good(*it) && is_idle())?,
+    };
+    let gone = voters().find(|it| !progress.running.contains(it) && image.stays(*it))?;
+    Some((twin, gone))
 }
 
 /// The Raft group of a partition.

@@ -167,14 +167,21 @@ fn third_node_lacks_the_votes_and_the_group_offsets_of_a_single_one() {
 }
 
 #[test]
-fn replacement_with_the_id_of_a_running_node_is_not_ready() {
-    for (address, reason) in [("former", "replaces node 2"), ("other", "decommission 2")] {
+fn replacement_with_a_wrong_id_is_not_ready() {
+    for (node_id, replaces, address, reason) in [
+        (1003, 3, "former", "replaces node 2"),
+        (1003, 3, "other", "decommission 2"),
+        (1004, 0, "former", "replaces node 2"),
+        (1004, 0, "other", "decommission 2"),
+        (7, 0, "former", "replaces node 2"),
+    ] {
         let mut world = World::new(&[""; 3], vec![GIB]);
         world.image.nodes.get_mut(&NodeId::new(2)).unwrap().address = "former".to_owned();
+        world.image.removed_nodes.insert(NodeId::new(4));
         world.silent = vec![(2, Default::default())];
         let register = RegisterNode {
-            node_id: 1003,
-            replaces: 3,
+            node_id,
+            replaces,
             address: address.to_owned(),
             directory_id: vec![2; 16].into(),
             feature_level: crate::FEATURE_LEVEL,
@@ -184,7 +191,7 @@ fn replacement_with_the_id_of_a_running_node_is_not_ready() {
         for record in super::plan_upkeep(&world.image, &world.observe()).records {
             world.apply(record);
         }
-        let lacks = check(&world, &[1, 2, 3], &[]).nodes[&NodeId::new(1003)]
+        let lacks = check(&world, &[1, 2, 3], &[]).nodes[&NodeId::new(node_id)]
             .lacks
             .clone()
             .unwrap();
