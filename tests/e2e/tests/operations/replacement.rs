@@ -151,3 +151,17 @@ fn reassignment_ends_when_the_state_of_the_queue_has_moved_too() {
     cluster.take(3).unwrap().kill().unwrap();
     ok(&cluster, "queue describe jobs");
 }
+
+#[test]
+fn offsets_grow_with_the_cluster_while_the_balance_is_off() {
+    let dir = scratch().unwrap();
+    let mut cluster = Cluster::prepare(dir.path().to_owned()).unwrap();
+    spawn(&mut cluster, 1);
+    cluster.turn_balance_off().unwrap();
+    ok(&cluster, "topic create first");
+    produce(&cluster, "first", 0..1);
+    ok(&cluster, "consume first --group readers");
+    ok(&cluster, "topic delete first --yes");
+    (2..=3).for_each(|node| spawn(&mut cluster, node));
+    ok(&cluster, "cluster status --can-stop 1 --wait 1m");
+}

@@ -103,7 +103,6 @@ impl MetadataImage {
     pub(crate) fn wanted_replicas(&self, key: PartitionKey, assignment: &Assignment) -> usize {
         let grows = assignment.replication_factor < INTERNAL_REPLICAS
             && !assignment.is_pinned
-            && self.cluster_config.balances
             && self
                 .topic_by_id(key.topic)
                 .is_some_and(|it| it.name.is_internal() && !it.is_hidden())
