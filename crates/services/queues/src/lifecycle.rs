@@ -255,13 +255,14 @@ impl Queues {
         name: &QueueName,
         author: Author<'_>,
     ) -> Result<(), BrokerError> {
+        let topic = self.queue_topic(name)?.id;
         // Only the deletion of an AMQP queue resumes by itself. Others must fail without an effect.
         let resumes = self.group_config(&name.group).queue.follows_amqp;
         if self.queue_length(name).await?.dead > 0 && !resumes {
             return Err(QueueError::DeadLettersPending(name.group.clone()).into());
         }
         // This comes first, so that the leaders do not create the group again.
-        let reset = vec![queue_setting(self.queue_topic(name)?.id)];
+        let reset = vec![queue_setting(topic)];
         self.node
             .controller()?
             .change_and_wait(alter_group(name, HashMap::new(), reset), author)
@@ -275,6 +276,18 @@ impl Queues {
                 return Err(error);
             }
             sleep(DELETION_POLL_INTERVAL).await;
+            // Another node can have completed the deletion, and the name can belong to a new queue.
+            self.node.controller()?.catch_up().await?;
+            if self.queue_topic(name)?.id != topic
+                || self
+                    .node
+                    .metadata
+                    .image()
+                    .group_configs
+                    .is_queue(topic, &name.group)
+            {
+                return Err(name.unknown_error());
+            }
         }
         if self.has_queues(&name.group) {
             return Ok(());
