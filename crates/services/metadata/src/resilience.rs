@@ -233,6 +233,15 @@ fn lacks(
             ),
         });
     }
+    // On bad links, the reports of the leaders are missing. Their silence confirms nothing.
+    if groups
+        .iter()
+        .any(|it| it.key == METADATA_KEY && !it.known.is_led)
+    {
+        return Some(format!(
+            "no leader of the cluster metadata has confirmed that node {node} is caught up"
+        ));
+    }
     if let Some((twin, gone)) = mistaken_id(image, progress, groups, node) {
         return Some(format!(
             "node {node} has the --node-id of node {twin}, but node {gone} is down: start node {gone}, or run `quipu cluster decommission {gone}` if this machine replaces it"

@@ -198,3 +198,20 @@ fn replacement_with_a_wrong_id_is_not_ready() {
         assert!(lacks.contains(reason), "{lacks}");
     }
 }
+
+#[test]
+fn node_without_a_report_of_the_controller_is_not_ready() {
+    let world = World::new(&[""; 3], vec![GIB]);
+    for running in [nodes(&[2]), nodes(&[1, 2, 3])] {
+        let progress = Progress {
+            running,
+            metadata_voters: nodes(&[1, 2, 3]),
+            ..Progress::default()
+        };
+        assert!(
+            assess(&world.image, &progress).nodes[&NodeId::new(2)]
+                .lacks
+                .is_some()
+        );
+    }
+}
