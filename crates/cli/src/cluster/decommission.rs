@@ -11,13 +11,11 @@ use quipu_broker::api::REJOIN_STEP;
 use quipu_client::Client;
 use tokio::time::{Instant, sleep};
 
-use super::{POLL_INTERVAL, can_stop};
+use super::{POLL_INTERVAL, PROPAGATION_TIMEOUT, can_stop};
 use crate::{connect::ConnectArgs, progress};
 
 /// The time without a finished move after which the command looks for the cause.
 const EXPLANATION_INTERVAL: Duration = Duration::from_secs(10);
-/// The broker that answers can learn of the drain later than the one that has started it.
-const PROPAGATION_TIMEOUT: Duration = Duration::from_secs(5);
 
 #[derive(Debug, Args)]
 #[command(after_help = "\

@@ -15,15 +15,18 @@ use std::{
     time::Duration,
 };
 
-use anyhow::{Context, Result};
+use anyhow::{Context, Result, ensure};
 use clap::{Args, Subcommand};
 use quipu_client::{Admin, ClusterDescription, NodeState};
 use serde_json::{Value, json};
+use tokio::time::Instant;
 
 use crate::{connect::ConnectArgs, progress, table, units::parse_timeout};
 
 /// How often the progress of a move is checked.
 const POLL_INTERVAL: Duration = Duration::from_millis(300);
+/// The broker that answers can learn of a change later than the one that has made it.
+const PROPAGATION_TIMEOUT: Duration = Duration::from_secs(5);
 
 #[derive(Debug, Args)]
 pub(crate) struct ClusterArgs {
@@ -167,13 +170,13 @@ pub(crate) async fn run(args: ClusterArgs) -> Result<()> {
         } => {
             let admin = admin(&connect).await?;
             admin
-                .reassign_partition(&topic, partition, replicas)
+                .reassign_partition(&topic, partition, replicas.clone())
                 .await?;
             if no_wait {
                 writeln!(stdout(), "partition {partition} of topic {topic} is moving")?;
                 return Ok(());
             }
-            wait_for_move(&admin, &topic, partition).await
+            wait_for_move(&admin, &topic, partition, &replicas).await
         }
         ClusterCommand::Release {
             topic,
@@ -268,13 +271,21 @@ fn print_nodes(cluster: &ClusterDescription, maintenance: &[u64], json: bool) ->
     Ok(())
 }
 
-async fn wait_for_move(admin: &Admin, topic: &str, partition: u32) -> Result<()> {
+async fn wait_for_move(admin: &Admin, topic: &str, partition: u32, wanted: &[u64]) -> Result<()> {
+    let started = Instant::now();
     loop {
         let description = admin.describe_topic(topic).await?;
         let state = description.partitions.get(partition as usize);
         let state =
             state.with_context(|| format!("partition {partition} of topic {topic} was deleted"))?;
-        if state.leaving.is_empty() && state.joining.is_empty() {
+        let is_wanted = state.replicas.len() == wanted.len()
+            && wanted.iter().all(|it| state.replicas.contains(it));
+        ensure!(
+            is_wanted || started.elapsed() < PROPAGATION_TIMEOUT,
+            "another change has sent partition {partition} of topic {topic} to nodes {:?}: `quipu cluster history` shows it",
+            state.replicas
+        );
+        if is_wanted && state.leaving.is_empty() && state.joining.is_empty() {
             progress::show("")?;
             writeln!(
                 stdout(),
