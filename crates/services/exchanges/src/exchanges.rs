@@ -8,9 +8,7 @@ use std::{
 use parking_lot::{Mutex, RwLock};
 use quipu_metadata::MetadataImage;
 use quipu_model::{PartitionId, PartitionKey};
-use quipu_node::{
-    CoordinatorHandle, MemoryBudget, Node, NotificationHandler, RunningReplica, Runtime,
-};
+use quipu_node::{CoordinatorHandle, MemoryBudget, Node, RunningReplica, Runtime};
 use quipu_proto::internal::v1::AmqpOwner;
 use quipu_queues::Queues;
 use tokio::{sync::watch, time::Instant};
@@ -35,32 +33,18 @@ pub struct Exchanges {
     pub(crate) synced_at: Mutex<Option<Instant>>,
     /// The catalog of this node's replica, if it has had one.
     pub(crate) catalog: RwLock<Option<Arc<CoordinatorHandle<Catalog>>>>,
-    pub(crate) catalog_changes: Arc<CatalogChanges>,
+    pub(crate) catalog_changes: Arc<watch::Sender<()>>,
     /// The ids of this node's consumers of replicated queues.
     pub(crate) consumers: Mutex<HashSet<u64>>,
     pub(crate) volatile: VolatileQueues,
     pub(crate) lanes: Lanes,
     /// Limits the messages on their way to the queues.
     pub memory: MemoryBudget,
-    topics: watch::Sender<Arc<quipu_coordinator::TopicsView>>,
 }
 
 impl std::fmt::Debug for Exchanges {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         f.debug_struct("Exchanges").finish_non_exhaustive()
-    }
-}
-
-#[derive(Debug, Default)]
-pub(crate) struct CatalogChanges(pub(crate) watch::Sender<()>);
-
-impl NotificationHandler<()> for CatalogChanges {
-    fn notify(&self, (): ()) {
-        self.0.send_replace(());
-    }
-
-    fn coordinator_stopped(&self) {
-        self.0.send_replace(());
     }
 }
 
@@ -82,7 +66,6 @@ impl Exchanges {
             volatile: VolatileQueues::new(memory_bytes / 8),
             lanes: Lanes::default(),
             memory: MemoryBudget::new(memory_bytes / 8),
-            topics: watch::Sender::default(),
         });
         queues.set_router(Arc::downgrade(&exchanges) as Weak<_>);
         exchanges
@@ -98,18 +81,8 @@ impl Exchanges {
             Arc::clone(&self.catalog_changes) as _
         ));
         *self.catalog.write() = Some(Arc::clone(&handle));
-        let runtime = Runtime {
-            node: self.node.id,
-            topic: MetadataImage::AMQP_TOPIC,
-            partition: running.partition.clone(),
-            stopped: running.stopped.clone(),
-            clock: Arc::clone(&self.node.clock) as _,
-            create: Box::new(|| Catalog::new(new_id())),
-            handle,
-            topics: self.topics.subscribe(),
-            started: self.node.started,
-        };
-        runtime.spawn();
+        let (host, topic) = (self.node.id_and_clock(), MetadataImage::AMQP_TOPIC);
+        Runtime::new(host, topic, running, &handle, || Catalog::new(new_id())).spawn();
     }
 
     /// Follows the topology and removes expired entries, until the future is dropped.

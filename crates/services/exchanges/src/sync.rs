@@ -199,7 +199,7 @@ impl Exchanges {
         let catalog = self.catalog.read().clone().ok_or_else(not_coordinator)?;
         let known = request.known.unwrap_or_default();
         if request.waits {
-            let mut changes = self.catalog_changes.0.subscribe();
+            let mut changes = self.catalog_changes.subscribe();
             let mut response = catalog.call(move |it, _, _| it.since(known)).await?;
             if response.version == Some(known) && timeout(MAX_WAIT, changes.changed()).await.is_ok()
             {

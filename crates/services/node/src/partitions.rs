@@ -27,6 +27,11 @@ pub struct RunningReplica {
 }
 
 impl RunningReplica {
+    pub fn new(partition: Partition) -> Self {
+        let stopped = CancellationToken::new();
+        Self { partition, stopped }
+    }
+
     /// Returns whether the replica leads and knows all committed records.
     pub fn is_serving_leader(&self) -> bool {
         self.partition.leadership().borrow().ready

@@ -9,17 +9,11 @@ use std::{
 
 use futures::future::{BoxFuture, WeakShared};
 use parking_lot::{Mutex, RwLock};
-use quipu_coordinator::{
-    TopicsView,
-    queue::{QueueCoordinator, QueueLimits},
-};
+use quipu_coordinator::queue::{QueueCoordinator, QueueLimits};
 use quipu_metadata::queue_data_key;
 use quipu_model::PartitionKey;
 use quipu_node::{Appender, Fetcher, LeadershipFollower, Node, RunningReplica, Runtime};
-use tokio::{
-    sync::{Notify, mpsc, watch},
-    time::Instant,
-};
+use tokio::sync::{Notify, mpsc};
 use tokio_util::{sync::CancellationToken, task::TaskTracker};
 
 use crate::{
@@ -43,9 +37,6 @@ pub struct Queues {
     partitions: RwLock<HashMap<PartitionKey, Weak<QueuePartition>>>,
     newly_started: Mutex<Vec<StartedPartition>>,
     has_started: Notify,
-    /// The runtime requires a view of the topics, but queue coordinators do not use it.
-    topics: watch::Sender<Arc<TopicsView>>,
-    started: Instant,
     pub limits: QueueLimits,
     pub pages: PageCache,
     pub consumers: QueueConsumers,
@@ -81,8 +72,6 @@ impl Queues {
             partitions: RwLock::default(),
             newly_started: Mutex::default(),
             has_started: Notify::new(),
-            topics: watch::Sender::default(),
-            started: Instant::now(),
             limits: QueueLimits {
                 bytes: memory_bytes / 4,
                 ..QueueLimits::default()
@@ -120,20 +109,12 @@ impl Queues {
             .push((data, Arc::clone(&partition), running.stopped.clone()));
         self.has_started.notify_one();
         let (metadata, limits) = (Arc::clone(&self.node.metadata), self.limits.clone());
-        let runtime = Runtime {
-            node: self.node.id,
-            topic: Self::TOPIC,
-            partition: state.clone(),
-            stopped: running.stopped.clone(),
-            clock: Arc::clone(&self.node.clock) as _,
-            create: Box::new(move || {
-                let settings = metadata.image().group_configs.queues();
-                QueueCoordinator::new(limits.clone(), settings)
-            }),
-            handle: Arc::clone(&partition.coordinator),
-            topics: self.topics.subscribe(),
-            started: self.started,
+        let create = move || {
+            let settings = metadata.image().group_configs.queues();
+            QueueCoordinator::new(limits.clone(), settings)
         };
+        let host = self.node.id_and_clock();
+        Runtime::new(host, Self::TOPIC, running, &partition.coordinator, create).spawn();
         let upkeep = Upkeep {
             coordinator: Arc::clone(&partition.coordinator),
             state: state.clone(),
@@ -145,7 +126,6 @@ impl Queues {
             data,
         };
         let stopped = running.stopped.clone();
-        runtime.spawn();
         let maintaining = async move {
             tokio::select! {
                 () = stopped.cancelled() => {}

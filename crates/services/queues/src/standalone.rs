@@ -8,14 +8,11 @@ use quipu_coordinator::{
 };
 use quipu_metadata::BrokerError;
 use quipu_model::NodeId;
-use quipu_node::{CoordinatorHandle, NotificationHandler, Runtime};
+use quipu_node::{CoordinatorHandle, NotificationHandler, RunningReplica, Runtime};
 use quipu_replication::Partition;
 use quipu_storage::io::Clock;
-use tokio::{
-    sync::{mpsc, watch},
-    time::Instant,
-};
-use tokio_util::sync::{CancellationToken, DropGuard};
+use tokio::sync::mpsc;
+use tokio_util::sync::DropGuard;
 
 use crate::{queues::Queues, upkeep::Upkeep};
 
@@ -37,24 +34,14 @@ impl StandaloneQueues {
     ) -> Self {
         let (sender, requests) = mpsc::unbounded_channel();
         let coordinator = Arc::new(CoordinatorHandle::new(Arc::new(UpkeepSender(sender))));
-        let stopped = CancellationToken::new();
-        let runtime = Runtime {
-            node,
-            topic: Queues::TOPIC,
-            partition: state.clone(),
-            stopped: stopped.clone(),
-            clock,
-            create: Box::new(create),
-            handle: Arc::clone(&coordinator),
-            topics: watch::Sender::default().subscribe(),
-            started: Instant::now(),
-        };
+        let replica = RunningReplica::new(state.clone());
+        Runtime::new((node, clock), Queues::TOPIC, &replica, &coordinator, create).spawn();
         let upkeep = Upkeep {
             coordinator: Arc::clone(&coordinator),
             state,
             requests,
         };
-        runtime.spawn();
+        let stopped = replica.stopped;
         tokio::spawn(stopped.clone().run_until_cancelled_owned(upkeep.run()));
         Self {
             coordinator,

@@ -173,7 +173,7 @@ impl Led {
         &self,
         next: impl Fn() -> F,
     ) -> Result<StreamReply, BrokerError> {
-        let mut changes = self.state.ledger.changes.0.subscribe();
+        let mut changes = self.state.ledger.changes.subscribe();
         let mut written = self.log.partition.high_watermark();
         let waiting = async {
             while next().await? >= self.log.end() {

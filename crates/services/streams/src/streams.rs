@@ -7,12 +7,10 @@ use std::{
 
 use bytes::Bytes;
 use parking_lot::{Mutex, RwLock};
-use quipu_coordinator::{StateMachine, TopicsView};
+use quipu_coordinator::StateMachine;
 use quipu_metadata::MetadataImage;
 use quipu_model::{LeaderEpoch, PartitionId, PartitionKey, TopicId, TopicName};
-use quipu_node::{
-    Admission, Appender, CoordinatorHandle, Node, NotificationHandler, RunningReplica, Runtime,
-};
+use quipu_node::{Admission, Appender, CoordinatorHandle, Node, RunningReplica, Runtime};
 use tokio::sync::watch;
 
 use crate::{
@@ -43,7 +41,6 @@ pub struct Streams {
     pub(crate) lanes: Lanes,
     pub(crate) ledger_memory: Arc<LedgerMemory>,
     pub(crate) max_key_bytes: usize,
-    topics: watch::Sender<Arc<TopicsView>>,
 }
 
 impl std::fmt::Debug for Streams {
@@ -52,25 +49,12 @@ impl std::fmt::Debug for Streams {
     }
 }
 
-/// Changes with each notification of a state machine, and when it stops.
-#[derive(Debug, Default)]
-pub(crate) struct Changes(pub(crate) watch::Sender<()>);
-
-impl NotificationHandler<()> for Changes {
-    fn notify(&self, (): ()) {
-        self.0.send_replace(());
-    }
-
-    fn coordinator_stopped(&self) {
-        self.0.send_replace(());
-    }
-}
-
 /// The state machine of a local replica.
 #[derive(Debug)]
 pub(crate) struct Machine<S: StateMachine> {
     pub(crate) handle: Arc<CoordinatorHandle<S>>,
-    pub(crate) changes: Arc<Changes>,
+    /// Changes with each notification, and when the machine stops.
+    pub(crate) changes: watch::Sender<()>,
     pub(crate) running: RunningReplica,
 }
 
@@ -126,7 +110,6 @@ impl Streams {
             lanes: Lanes::default(),
             ledger_memory: LedgerMemory::new(memory_bytes / 8),
             max_key_bytes: memory_bytes / 4,
-            topics: watch::Sender::default(),
         })
     }
 
@@ -137,21 +120,11 @@ impl Streams {
         running: &RunningReplica,
         create: impl Fn() -> S + Send + Sync + 'static,
     ) -> Machine<S> {
-        let changes = Arc::new(Changes::default());
+        let changes = watch::Sender::default();
         let handle =
-            Arc::new(CoordinatorHandle::new(Arc::clone(&changes) as _).reading_with_full_disk());
-        let runtime = Runtime {
-            node: self.node.id,
-            topic,
-            partition: running.partition.clone(),
-            stopped: running.stopped.clone(),
-            clock: Arc::clone(&self.node.clock) as _,
-            create: Box::new(create),
-            handle: Arc::clone(&handle),
-            topics: self.topics.subscribe(),
-            started: self.node.started,
-        };
-        runtime.spawn();
+            Arc::new(CoordinatorHandle::new(Arc::new(changes.clone())).reading_with_full_disk());
+        Runtime::new(self.node.id_and_clock(), topic, running, &handle, create).spawn();
+
         let running = running.clone();
         Machine {
             handle,

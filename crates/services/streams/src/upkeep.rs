@@ -21,7 +21,7 @@ const INTERVAL: Duration = Duration::from_secs(1);
 impl<S: StateMachine> Machine<S> {
     /// Runs `work` after changes, at most once a second, until the replica stops.
     async fn tend<F: Future<Output = Result<(), BrokerError>>>(&self, work: impl Fn() -> F) {
-        let mut changes = self.changes.0.subscribe();
+        let mut changes = self.changes.subscribe();
         let mut written = self.running.partition.high_watermark();
         let working = async {
             loop {

@@ -16,7 +16,7 @@ use quipu_metadata::{BrokerError, Outcome, Reason};
 use quipu_model::LeaderEpoch;
 use quipu_replication::Partition;
 use tokio::{
-    sync::{mpsc, oneshot},
+    sync::{mpsc, oneshot, watch},
     time::Instant,
 };
 
@@ -60,6 +60,17 @@ pub trait NotificationHandler<N>: Send + Sync {
 
     /// Called when the coordinator has stopped. It may start again later.
     fn coordinator_stopped(&self);
+}
+
+/// Changes with each notification of a state machine, and when it stops.
+impl NotificationHandler<()> for watch::Sender<()> {
+    fn notify(&self, (): ()) {
+        self.send_replace(());
+    }
+
+    fn coordinator_stopped(&self) {
+        self.send_replace(());
+    }
 }
 
 type ReplySender<R> = oneshot::Sender<Result<R, BrokerError>>;

@@ -23,6 +23,7 @@ use super::{
     handle::{Active, CoordinatorHandle, Operation, State, not_coordinator_error},
     writer::Writer,
 };
+use crate::partitions::RunningReplica;
 
 /// The reason why a coordinator could not load its state or stopped.
 #[derive(Debug, thiserror::Error)]
@@ -47,19 +48,18 @@ enum StopReason {
 
 /// Loads and runs the coordinator of a partition.
 pub struct Runtime<S: StateMachine> {
-    pub node: NodeId,
+    node: NodeId,
     /// The name of the internal topic, for log messages.
-    pub topic: &'static str,
-    pub partition: Partition,
+    topic: &'static str,
+    partition: Partition,
     /// Cancelled when the replica stops.
-    pub stopped: CancellationToken,
-    pub clock: Arc<dyn Clock>,
-    /// Creates a state machine without state.
-    pub create: Box<dyn Fn() -> S + Send + Sync>,
-    pub handle: Arc<CoordinatorHandle<S>>,
-    pub topics: watch::Receiver<Arc<TopicsView>>,
+    stopped: CancellationToken,
+    clock: Arc<dyn Clock>,
+    create: Box<dyn Fn() -> S + Send + Sync>,
+    handle: Arc<CoordinatorHandle<S>>,
+    topics: watch::Receiver<Arc<TopicsView>>,
     /// The moment from which [`Now::elapsed`] counts.
-    pub started: Instant,
+    started: Instant,
 }
 
 impl<S: StateMachine> std::fmt::Debug for Runtime<S> {
@@ -76,6 +76,33 @@ impl<S: StateMachine> Runtime<S> {
     /// The delay before the state is loaded again after a failure.
     const RELOAD_BACKOFF: Duration = Duration::from_millis(200);
     const BARRIER_TIMEOUT: Duration = Duration::from_secs(10);
+
+    /// Creates the runtime of a replica. It calls `create` each time before it loads the state.
+    pub fn new(
+        (node, clock): (NodeId, Arc<dyn Clock>),
+        topic: &'static str,
+        replica: &RunningReplica,
+        handle: &Arc<CoordinatorHandle<S>>,
+        create: impl Fn() -> S + Send + Sync + 'static,
+    ) -> Self {
+        Self {
+            node,
+            topic,
+            partition: replica.partition.clone(),
+            stopped: replica.stopped.clone(),
+            clock,
+            create: Box::new(create),
+            handle: Arc::clone(handle),
+            topics: watch::Sender::default().subscribe(),
+            started: Instant::now(),
+        }
+    }
+
+    /// Sets the topics that the state machine sees. By default, it sees none.
+    #[must_use]
+    pub fn with_topics(self, topics: watch::Receiver<Arc<TopicsView>>) -> Self {
+        Self { topics, ..self }
+    }
 
     /// Starts a task that runs until the replica stops.
     pub fn spawn(self) {

@@ -9,13 +9,14 @@ use quipu_metadata::BrokerError;
 use quipu_model::NodeId;
 use quipu_replication::Partition;
 use quipu_storage::io::Clock;
-use tokio::{sync::watch, time::Instant};
+use tokio::sync::watch;
 use tokio_util::sync::{CancellationToken, DropGuard};
 
 use super::{
     handle::{CoordinatorHandle, NotificationHandler},
     runtime::Runtime,
 };
+use crate::partitions::RunningReplica;
 
 /// Drives a state machine while a replica leads. Stops when it is dropped.
 #[derive(Debug)]
@@ -40,22 +41,14 @@ impl<S: StateMachine> StandaloneRuntime<S> {
             on_notification,
             stopped: Mutex::default(),
         })));
-        let stopped = CancellationToken::new();
-        let runtime = Runtime {
-            node,
-            topic: "standalone",
-            partition,
-            stopped: stopped.clone(),
-            clock,
-            create: Box::new(create),
-            handle: Arc::clone(&handle),
-            topics: watch::Sender::new(Arc::new(topics)).subscribe(),
-            started: Instant::now(),
-        };
-        runtime.spawn();
+        let replica = RunningReplica::new(partition);
+        Runtime::new((node, clock), "standalone", &replica, &handle, create)
+            .with_topics(watch::Sender::new(Arc::new(topics)).subscribe())
+            .spawn();
+
         Self {
             handle,
-            _stop_guard: stopped.drop_guard(),
+            _stop_guard: replica.stopped.drop_guard(),
         }
     }
 

@@ -111,18 +111,11 @@ impl Groups {
             .write()
             .insert(key.partition, partition.clone());
         let limits = self.limits.clone();
-        let runtime = Runtime {
-            node: self.node.id,
-            topic: MetadataImage::OFFSETS_TOPIC,
-            partition: running.partition.clone(),
-            stopped: running.stopped.clone(),
-            clock: Arc::clone(&self.node.clock) as _,
-            create: Box::new(move || GroupCoordinator::new(limits.clone())),
-            handle: partition.coordinator,
-            topics: self.topics.subscribe(),
-            started: self.started,
-        };
-        runtime.spawn();
+        let create = move || GroupCoordinator::new(limits.clone());
+        let (host, topic) = (self.node.id_and_clock(), MetadataImage::OFFSETS_TOPIC);
+        Runtime::new(host, topic, running, &partition.coordinator, create)
+            .with_topics(self.topics.subscribe())
+            .spawn();
     }
 
     /// Informs the coordinators of changed topics and ACLs, until the node stops. `rules` is `None`

@@ -13,11 +13,14 @@ use quipu_metadata::{GroupRequestError, MetadataImage};
 use quipu_model::{NodeId, PartitionKey, TopicId};
 use quipu_replication::Partition;
 use quipu_storage::io::Clock;
-use tokio::{sync::watch, time::Instant};
-use tokio_util::sync::{CancellationToken, DropGuard};
+use tokio::sync::watch;
+use tokio_util::sync::DropGuard;
 
 use super::GroupPartition;
-use crate::coordinators::{CoordinatorHandle, Runtime};
+use crate::{
+    coordinators::{CoordinatorHandle, Runtime},
+    partitions::RunningReplica,
+};
 
 /// Coordinates the groups of a replica of the internal topic while that replica leads. Stops when
 /// it is dropped.
@@ -46,23 +49,18 @@ impl StandaloneCoordinator {
             racks: vec![[].into(); partitions],
         };
         let topics = Arc::new(TopicsView::new([(name.into(), topic)]));
-        let stopped = CancellationToken::new();
+        let replica = RunningReplica::new(partition);
         let GroupPartition { coordinator, .. } = GroupPartition::new();
-        let runtime = Runtime {
-            node,
-            topic: MetadataImage::OFFSETS_TOPIC,
-            partition,
-            stopped: stopped.clone(),
-            clock,
-            create: Box::new(|| GroupCoordinator::new(Limits::default())),
-            handle: Arc::clone(&coordinator),
-            topics: watch::Sender::new(topics).subscribe(),
-            started: Instant::now(),
-        };
-        runtime.spawn();
+        let (topic, create) = (MetadataImage::OFFSETS_TOPIC, || {
+            GroupCoordinator::new(Limits::default())
+        });
+        Runtime::new((node, clock), topic, &replica, &coordinator, create)
+            .with_topics(watch::Sender::new(topics).subscribe())
+            .spawn();
+
         Self {
             coordinator,
-            _stop_guard: stopped.drop_guard(),
+            _stop_guard: replica.stopped.drop_guard(),
         }
     }
 

@@ -21,7 +21,7 @@ use std::{
 use quipu_metadata::{BrokerError, Controller, Metadata, Reason};
 use quipu_model::{NodeId, PartitionId, TimestampMs, TopicName};
 use quipu_replication::TaskOwner;
-use quipu_storage::io::Clock as _;
+use quipu_storage::io::Clock;
 use quipu_transport::ClusterClock;
 use tokio::{sync::watch, time::Instant};
 use tokio_util::sync::CancellationToken;
@@ -76,6 +76,11 @@ impl Node {
     /// Returns the time for new records and metadata. See [`ClusterClock`].
     pub fn now(&self) -> TimestampMs {
         self.clock.now()
+    }
+
+    /// Returns the id and the clock for a [`Runtime`](crate::Runtime).
+    pub fn id_and_clock(&self) -> (NodeId, Arc<dyn Clock>) {
+        (self.id, Arc::clone(&self.clock) as _)
     }
 
     /// Finds the partition of a request.

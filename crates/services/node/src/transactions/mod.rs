@@ -18,10 +18,7 @@ use quipu_coordinator::transaction::{
 };
 use quipu_metadata::{BrokerError, MetadataImage, Reason};
 use quipu_model::{PartitionId, ProducerIdentity, TransactionalId};
-use tokio::{
-    sync::{mpsc, watch},
-    time::Instant,
-};
+use tokio::sync::mpsc;
 use tokio_util::sync::CancellationToken;
 
 use self::metrics::TransactionMetrics;
@@ -122,18 +119,15 @@ impl Transactions {
         self.coordinators
             .write()
             .insert(key.partition, Arc::clone(&handle));
-        let runtime = Runtime {
-            node: self.node.id,
-            topic: MetadataImage::TRANSACTIONS_TOPIC,
-            partition: running.partition.clone(),
-            stopped: running.stopped.clone(),
-            clock: Arc::clone(&self.node.clock) as _,
-            create: Box::new(TransactionCoordinator::default),
-            handle,
-            topics: watch::Sender::default().subscribe(),
-            started: Instant::now(),
-        };
-        runtime.spawn();
+        let (host, topic) = (self.node.id_and_clock(), MetadataImage::TRANSACTIONS_TOPIC);
+        Runtime::new(
+            host,
+            topic,
+            running,
+            &handle,
+            TransactionCoordinator::default,
+        )
+        .spawn();
     }
 
     pub fn coordinator(&self, partition: PartitionId) -> Result<Handle, BrokerError> {
