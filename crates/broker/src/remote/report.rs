@@ -3,9 +3,9 @@
 use std::{collections::BTreeMap, time::Duration};
 
 use futures::{StreamExt, future::join_all, stream};
-use quipu_metadata::{BrokerError, Reason, Topic};
+use quipu_metadata::{BrokerError, Topic};
 use quipu_model::{NodeId, Offset, PartitionId, PartitionKey};
-use quipu_node::PeerChannel;
+use quipu_node::{LeaderCall, PeerChannel, PeerReply};
 use quipu_proto::{
     peer::v1::{
         NodeTiers, PartitionTiers, ReportTiersRequest, UploadScope, health_client::HealthClient,
@@ -163,29 +163,7 @@ impl Tiering {
     ) -> Result<VerifyBucketResponse, BrokerError> {
         self.bucket()?;
         let key = self.node.partition_key(&request.topic, request.partition)?;
-        let no_leader = || {
-            BrokerError::new(
-                Reason::NotLeader,
-                format!("{key} has no reachable leader: retry shortly"),
-            )
-        };
-        let leader = self.node.leader_of(key).ok_or_else(no_leader)?;
-        if leader == self.node.id {
-            return self.verify_here(&request).await;
-        }
-        let mut client = self.connect(leader).await.ok_or_else(no_leader)?;
-        match timeout_at(
-            Instant::now() + VERIFY_TIMEOUT,
-            client.verify_objects(request),
-        )
-        .await
-        {
-            Ok(Ok(response)) => Ok(response.into_inner()),
-            Ok(Err(status)) if status.code() != tonic::Code::Unavailable => {
-                Err(refused(status.message()))
-            }
-            _ => Err(no_leader()),
-        }
+        self.node.try_on_leader(key, Verify(self, request)).await
     }
 
     pub(crate) async fn verify_here(
@@ -211,6 +189,28 @@ impl Tiering {
             problems: verified.problems,
             next_offset: verified.next.map(Offset::get),
         })
+    }
+}
+
+/// Checks the objects of a partition.
+struct Verify<'a>(&'a Tiering, VerifyBucketRequest);
+
+impl LeaderCall for Verify<'_> {
+    type Reply = VerifyBucketResponse;
+    const ATTEMPT_TIMEOUT: Duration = VERIFY_TIMEOUT;
+
+    async fn perform(&self, _: PartitionKey) -> Result<Self::Reply, BrokerError> {
+        self.0.verify_here(&self.1).await
+    }
+
+    async fn send(&self, _: PartitionKey, channel: PeerChannel) -> PeerReply<Self::Reply> {
+        let mut client = HealthClient::new(channel).max_decoding_message_size(MAX_REPORT_BYTES);
+        match client.verify_objects(self.1.clone()).await {
+            Err(status) if status.code() != tonic::Code::Unavailable => {
+                Ok(Err(refused(status.message())))
+            }
+            response => Ok(Ok(response?.into_inner())),
+        }
     }
 }
 

@@ -68,6 +68,11 @@ impl Topic {
         }
     }
 
+    pub fn key(&self, partition: PartitionId) -> PartitionKey {
+        let topic = self.id;
+        PartitionKey { topic, partition }
+    }
+
     /// Returns whether this is the metadata topic. Every node has a replica of it; those that are
     /// not voters are learners.
     pub fn is_cluster_metadata(&self) -> bool {

@@ -33,9 +33,9 @@ pub use memory::{
 };
 pub use metrics::Metrics;
 pub use node::{
-    ClusterDescription, Coordinated, EpochEnd, ListedOffset, Node, NodeDescription, NodeLoad,
-    OffsetQuery, PROPAGATION_TIMEOUT, PartitionDescription, PlannedMove, RebalancePlan,
-    RequestPartition, entries_behind, is_nearly_caught_up, plan,
+    ClusterDescription, Coordinated, EpochEnd, LeaderCall, ListedOffset, Node, NodeDescription,
+    NodeLoad, OffsetQuery, PROPAGATION_TIMEOUT, PartitionDescription, PeerReply, PlannedMove,
+    RebalancePlan, RequestPartition, entries_behind, is_nearly_caught_up, is_transient, plan,
 };
 pub use partitions::{
     PartitionTable, Reconciler, ReplicaListener, RunningReplica, TopicPartitions, stop_partitions,

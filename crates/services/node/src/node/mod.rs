@@ -3,12 +3,14 @@
 
 mod coordinators;
 mod lag;
+mod leader;
 mod nearest;
 mod offsets;
 mod peers;
 mod propagation;
 mod rebalance;
 mod redirects;
+mod retry;
 mod stranded;
 mod topics;
 mod voters;
@@ -19,7 +21,7 @@ use std::{
 };
 
 use quipu_metadata::{BrokerError, Controller, Metadata, Reason};
-use quipu_model::{NodeId, PartitionId, TimestampMs, TopicName};
+use quipu_model::{NodeId, PartitionId, PartitionKey, TimestampMs, TopicName};
 use quipu_replication::TaskOwner;
 use quipu_storage::io::Clock;
 use quipu_transport::ClusterClock;
@@ -35,9 +37,11 @@ pub(crate) use self::nearest::ReadRole;
 pub use self::{
     coordinators::Coordinated,
     lag::{entries_behind, is_nearly_caught_up},
+    leader::{LeaderCall, PeerReply},
     offsets::{EpochEnd, ListedOffset, OffsetQuery},
     propagation::PROPAGATION_TIMEOUT,
     rebalance::{PlannedMove, RebalancePlan, plan},
+    retry::is_transient,
     topics::{ClusterDescription, NodeDescription, NodeLoad, PartitionDescription},
 };
 
@@ -111,6 +115,20 @@ impl Node {
             return Err(BrokerError::new(Reason::NotLeader, message));
         }
         Ok(RequestPartition { topic, running })
+    }
+
+    /// Like [`Node::find`], but never finds a later topic with the same name.
+    pub fn find_by_id(&self, key: PartitionKey) -> Result<RequestPartition, BrokerError> {
+        let name = self.topic_name(key.topic);
+        let found = name
+            .map(|it| self.find(it.as_str(), key.partition))
+            .transpose()?;
+        found
+            .filter(|it| it.topic.topic.id == key.topic)
+            .ok_or_else(|| {
+                let message = format!("this node does not have partition {key}");
+                BrokerError::new(Reason::UnknownTopic, message)
+            })
     }
 
     /// Finds a topic by name. Some internal topics are not visible to clients.

@@ -17,11 +17,6 @@ const TIMEOUT: Duration = Duration::from_secs(10);
 const LEADER_POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 impl Node {
-    pub fn leader_of(&self, key: PartitionKey) -> Option<NodeId> {
-        let leader = self.leaders.newest(key, self.table.replica(key).as_ref());
-        leader.map(|(leader, _)| leader)
-    }
-
     /// Calls the leader of a partition once. Fails early if the leader is replaced or unreachable.
     pub async fn call_leader<T, F: Future<Output = Result<Response<T>, Status>>>(
         &self,

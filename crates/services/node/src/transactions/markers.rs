@@ -2,28 +2,24 @@
 
 use std::{sync::Arc, time::Duration};
 
-use futures::future::join_all;
+use futures::future::try_join_all;
 use quipu_metadata::{BrokerError, MetadataImage};
-use quipu_model::{Decision, PartitionKey, batch::Marker};
-use quipu_proto::peer::v1::{
-    ReserveProducerIds, WriteMarkerRequest, change_request::Change,
-    transactions_client::TransactionsClient,
-};
+use quipu_model::{PartitionKey, batch::Marker};
+use quipu_proto::peer::v1::{ReserveProducerIds, change_request::Change};
 use quipu_replication::AppendError;
 use tokio::{
     sync::{OnceCell, Semaphore},
-    time::sleep,
+    time::Instant,
 };
 
-use super::{Delivery, Transactions, requests::MARKER_TIMEOUT, service::encode_participant};
+use super::{Delivery, Transactions, requests::MARKER_TIMEOUT, service::WriteMarker};
 use crate::coordinators::not_coordinator_error;
 
 /// The maximum number of a node's markers in flight. It limits the connections to other nodes.
 const MAX_IN_FLIGHT: usize = 2048;
-const MIN_BACKOFF: Duration = Duration::from_millis(10);
-const MAX_BACKOFF: Duration = Duration::from_millis(250);
-/// The number of failed attempts after which the node logs a warning.
-const ATTEMPTS_BEFORE_WARNING: u32 = 40;
+/// The time after which the node logs a warning about a delivery.
+const WARNING_DELAY: Duration = Duration::from_secs(10);
+const RETRY_TIMEOUT: Duration = Duration::from_secs(3600);
 
 impl Transactions {
     /// Runs until the node stops.
@@ -34,7 +30,7 @@ impl Transactions {
             let (transactions, in_flight) = (Arc::clone(&self), Arc::clone(&in_flight));
             let delivering = async move {
                 tokio::select! {
-                    () = transactions.deliver(&delivery, &in_flight) => {}
+                    _ = transactions.deliver(&delivery, &in_flight) => {}
                     () = delivery.stopped.cancelled() => {}
                 }
             };
@@ -43,18 +39,17 @@ impl Transactions {
         }
     }
 
-    async fn deliver(&self, delivery: &Delivery, in_flight: &Semaphore) {
+    async fn deliver(&self, delivery: &Delivery, in_flight: &Semaphore) -> Result<(), BrokerError> {
         let marker = delivery.order.marker;
         let caught_up = &OnceCell::new();
         let writes = delivery.order.participants.iter().map(|&key| {
-            retry(delivery, move || async move {
+            self.until_done(delivery, move || async move {
                 let _permit = in_flight.acquire().await;
                 // Boxed so that waiting participants need little memory.
-                let sent = Box::pin(self.send_marker(key, marker, caught_up)).await;
-                sent.map_err(|error| self.node.with_partition_name(key, error))
+                Box::pin(self.send_marker(key, marker, caught_up)).await
             })
         });
-        join_all(writes).await;
+        try_join_all(writes).await?;
         self.metrics.count(marker.decision);
         let report = || async {
             let (handle, id) = (
@@ -67,7 +62,24 @@ impl Transactions {
                 })
                 .await
         };
-        retry(delivery, report).await;
+        self.until_done(delivery, report).await
+    }
+
+    /// Repeats a step of a delivery until it succeeds. Fails only if the node stops.
+    async fn until_done<F: Future<Output = Result<(), BrokerError>>>(
+        &self,
+        delivery: &Delivery,
+        step: impl Fn() -> F,
+    ) -> Result<(), BrokerError> {
+        let mut deadline = Instant::now() + WARNING_DELAY;
+        while let Err(error) = self.node.retry(deadline, |_| true, &step).await {
+            if self.node.stop.is_cancelled() {
+                return Err(error);
+            }
+            tracing::warn!(transactional_id = delivery.order.id.as_str(), %error, "a transaction cannot end yet; the coordinator keeps retrying");
+            deadline += RETRY_TIMEOUT;
+        }
+        Ok(())
     }
 
     /// Sends a marker to the leader of a participant once. A deleted topic needs no marker.
@@ -93,18 +105,9 @@ impl Transactions {
                 return Ok(());
             }
         }
-        let leader = self.node.leader_of(key);
-        if leader == Some(self.node.id) {
-            return self.write_marker(key, marker).await;
-        }
-        let request = WriteMarkerRequest {
-            participant: Some(encode_participant(key, marker.producer)),
-            transaction_number: marker.number.get(),
-            commit: marker.decision == Decision::Commit,
-        };
-        let send = |channel| async { TransactionsClient::new(channel).write_marker(request).await };
-        let response = Box::pin(self.node.call_leader(key, leader, send)).await?;
-        response.error.map_or(Ok(()), |error| Err(error.into()))
+        self.node
+            .try_on_leader(key, WriteMarker(self, marker))
+            .await
     }
 
     /// Ends a transaction in a partition that this node leads.
@@ -130,20 +133,5 @@ impl Transactions {
         Ok(replica
             .write_marker(marker, self.node.now(), MARKER_TIMEOUT)
             .await?)
-    }
-}
-
-/// Repeats a step of a delivery until it succeeds.
-async fn retry<F: Future<Output = Result<(), BrokerError>>>(
-    delivery: &Delivery,
-    attempt: impl Fn() -> F,
-) {
-    let mut failures = 0_u32;
-    while let Err(error) = attempt().await {
-        failures = failures.saturating_add(1);
-        if failures == ATTEMPTS_BEFORE_WARNING {
-            tracing::warn!(transactional_id = delivery.order.id.as_str(), %error, "a transaction cannot end yet; the coordinator keeps retrying");
-        }
-        sleep((MIN_BACKOFF * failures).min(MAX_BACKOFF)).await;
     }
 }

@@ -9,11 +9,10 @@ use quipu_metadata::{BrokerError, Controller, MetadataImage, Outcome, Reason};
 use quipu_model::{
     PartitionId, PartitionKey, ProducerId, ProducerIdentity, TransactionNumber, TransactionalId,
 };
-use quipu_proto::peer::v1::{RegisterParticipantRequest, transactions_client::TransactionsClient};
 use quipu_storage::ProducerEntry;
 use tokio::time::{Instant, sleep};
 
-use super::{TransactionalProducer, Transactions, service::encode_participant};
+use super::{TransactionalProducer, Transactions, service::Register};
 use crate::node::Coordinated;
 
 /// The time limit of one attempt to append a marker.
@@ -106,21 +105,13 @@ impl Transactions {
             .node
             .coordinator_partition(Coordinated::Transaction(&producer.id))
             .await?;
-        let leader = self.node.leader_of(key);
-        if leader == Some(self.node.id) {
-            return self.register_locally(producer, partition).await;
-        }
-        let request = RegisterParticipantRequest {
-            transactional_id: producer.id.to_string(),
-            participant: Some(encode_participant(partition, producer.identity)),
-            verify_only: producer.version == TransactionVersion::V1,
+        let call = Register {
+            transactions: self,
+            producer,
+            partition,
         };
-        let send = |channel| async { TransactionsClient::new(channel).register(request).await };
-        let response = Box::pin(self.node.call_leader(key, leader, send)).await?;
-        match response.error {
-            Some(error) => Err(error.into()),
-            None => Ok(TransactionNumber::new(response.transaction_number)),
-        }
+        // The producer repeats its request,  so one attempt is enough.
+        self.node.try_on_leader(key, call).await
     }
 
     pub(super) async fn register_locally(

@@ -1,4 +1,4 @@
-//! Serves the registrations and markers of other nodes.
+//! Sends registrations and markers to other nodes, and serves theirs.
 
 use std::sync::Arc;
 
@@ -10,11 +10,71 @@ use quipu_model::{
 };
 use quipu_proto::peer::v1::{
     Participant, RegisterParticipantRequest, RegisterParticipantResponse, WriteMarkerRequest,
-    WriteMarkerResponse, transactions_server::Transactions as TransactionsApi,
+    WriteMarkerResponse, transactions_client::TransactionsClient,
+    transactions_server::Transactions as TransactionsApi,
 };
 use tonic::{Request, Response, Status};
 
 use super::{TransactionalProducer, Transactions};
+use crate::{
+    node::{LeaderCall, PeerReply},
+    routing::PeerChannel,
+};
+
+/// Adds a partition to the transaction of a producer, at its coordinator.
+pub(super) struct Register<'a> {
+    pub(super) transactions: &'a Transactions,
+    pub(super) producer: &'a TransactionalProducer,
+    pub(super) partition: PartitionKey,
+}
+
+impl LeaderCall for Register<'_> {
+    type Reply = TransactionNumber;
+
+    async fn perform(&self, _: PartitionKey) -> Result<Self::Reply, BrokerError> {
+        self.transactions
+            .register_locally(self.producer, self.partition)
+            .await
+    }
+
+    async fn send(&self, _: PartitionKey, channel: PeerChannel) -> PeerReply<Self::Reply> {
+        let request = RegisterParticipantRequest {
+            transactional_id: self.producer.id.to_string(),
+            participant: Some(encode_participant(self.partition, self.producer.identity)),
+            verify_only: self.producer.version == TransactionVersion::V1,
+        };
+        let response = TransactionsClient::new(channel)
+            .register(request)
+            .await?
+            .into_inner();
+        let number = TransactionNumber::new(response.transaction_number);
+        Ok(response.error.map_or(Ok(number), |it| Err(it.into())))
+    }
+}
+
+/// Ends a transaction in a partition.
+pub(super) struct WriteMarker<'a>(pub(super) &'a Transactions, pub(super) Marker);
+
+impl LeaderCall for WriteMarker<'_> {
+    type Reply = ();
+
+    async fn perform(&self, key: PartitionKey) -> Result<(), BrokerError> {
+        self.0.write_marker(key, self.1).await
+    }
+
+    async fn send(&self, key: PartitionKey, channel: PeerChannel) -> PeerReply<()> {
+        let request = WriteMarkerRequest {
+            participant: Some(encode_participant(key, self.1.producer)),
+            transaction_number: self.1.number.get(),
+            commit: self.1.decision == Decision::Commit,
+        };
+        let response = TransactionsClient::new(channel)
+            .write_marker(request)
+            .await?
+            .into_inner();
+        Ok(response.error.map_or(Ok(()), |it| Err(it.into())))
+    }
+}
 
 #[derive(Debug)]
 pub struct TransactionsService {
@@ -86,7 +146,7 @@ impl TransactionsApi for TransactionsService {
     }
 }
 
-pub(super) fn encode_participant(key: PartitionKey, producer: ProducerIdentity) -> Participant {
+fn encode_participant(key: PartitionKey, producer: ProducerIdentity) -> Participant {
     Participant {
         topic_id: key.topic.as_bytes().to_vec().into(),
         partition: key.partition.get(),
