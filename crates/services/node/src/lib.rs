@@ -14,7 +14,7 @@ mod metrics;
 mod node;
 mod partitions;
 mod produce;
-mod producer_epochs;
+
 mod quotas;
 mod read_starts;
 mod retention_ratio;
@@ -22,6 +22,7 @@ mod routing;
 mod state_follower;
 mod traffic;
 mod transactions;
+mod writer;
 
 pub use coordinators::{CoordinatorHandle, NotificationHandler, Runtime, StandaloneRuntime};
 pub use fetch::{Fetch, FetchStream, Fetched, Fetcher};
@@ -40,8 +41,8 @@ pub use node::{
 pub use partitions::{
     PartitionTable, Reconciler, ReplicaListener, RunningReplica, TopicPartitions, stop_partitions,
 };
-pub use produce::{Admission, Appended, Appender, Payload, Prepared, Produce};
-pub use producer_epochs::{ProducerEpochs, Sequenced};
+pub use produce::{Admission, Appended, Appender, Payload, Prepared, Produce, received_batch};
+
 pub use quotas::{QuotaClient, Quotas};
 pub use read_starts::{ReadStart, Reader};
 pub use retention_ratio::retention_ratio;
@@ -49,3 +50,4 @@ pub use routing::{Dialer, LeaderTable, NodeAddresses, PeerChannel, PeerConnectio
 pub use state_follower::LeadershipFollower;
 pub use traffic::{ClientName, ClientTraffic, OTHER, TrafficCounters, Transferred};
 pub use transactions::{TransactionalProducer, Transactions, TransactionsService};
+pub use writer::{Awaited, Front, Lanes, ProducerEpochs, Records, Sequenced, Stored, Writer};

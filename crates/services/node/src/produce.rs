@@ -38,15 +38,17 @@ pub enum Payload {
     Encoded(Bytes),
     /// Unchecked bytes for which the caller has reserved memory until the append ends.
     Reserved(Bytes),
-    /// Unchecked bytes with dead letters or scheduled records. `max.message.bytes` does not apply,
-    /// because another topic has already accepted the records.
-    Forwarded(Bytes),
+    /// A batch of a broker with dead letters or scheduled records. `max.message.bytes` does not
+    /// apply, because another topic has already accepted the records.
+    Forwarded(RecordBatch),
     /// A batch that this broker built.
     Built(RecordBatch),
 }
 
 impl Produce<'_> {
     const DEFAULT_TIMEOUT: Duration = Duration::from_secs(30);
+    /// It is below the time limit of a call to another node.
+    const BROKER_TIMEOUT: Duration = Duration::from_secs(8);
     const MAX_TIMEOUT: Duration = Duration::from_secs(600);
 }
 
@@ -114,8 +116,40 @@ impl Appender {
         request: Produce<'_>,
         admission: &dyn Admission,
     ) -> Result<Prepared, BrokerError> {
-        let started = Instant::now();
         let found = self.node.find(request.topic, request.partition)?;
+        self.prepare_at(found, transaction, request, admission)
+    }
+
+    /// Appends a batch of a broker to a partition that this node leads. A later topic with the
+    /// same name never receives it. The errors are those of [`Prepared::append`].
+    pub async fn append_to(
+        self: &Arc<Self>,
+        key: PartitionKey,
+        payload: Payload,
+        admission: &dyn Admission,
+    ) -> Result<Appended, BrokerError> {
+        let found = self.node.find_by_id(key)?;
+        let topic = Arc::clone(&found.topic);
+        let request = Produce {
+            topic: topic.topic.name.as_str(),
+            partition: key.partition,
+            acks: Acks::All,
+            timeout: Some(Produce::BROKER_TIMEOUT),
+            payload,
+        };
+        self.prepare_at(found, None, request, admission)?
+            .append()
+            .await
+    }
+
+    fn prepare_at(
+        self: &Arc<Self>,
+        found: RequestPartition,
+        transaction: Option<(&TransactionalId, TransactionVersion)>,
+        request: Produce<'_>,
+        admission: &dyn Admission,
+    ) -> Result<Prepared, BrokerError> {
+        let started = Instant::now();
         let topic = &found.topic.topic;
         if topic.name.is_internal() {
             return Err(internal_topic_error(&topic.name));
@@ -151,6 +185,16 @@ impl Appender {
     }
 }
 
+/// Checks the batch that another broker has built and sent.
+///
+/// # Errors
+/// Returns an error if the bytes are not a valid batch.
+pub fn received_batch(bytes: Bytes) -> Result<RecordBatch, BrokerError> {
+    let batch = RecordBatch::from_bytes(bytes)?;
+    batch.validate_records()?;
+    Ok(batch)
+}
+
 fn check_size(size: usize, max_bytes: u32, topic: &TopicName) -> Result<(), BrokerError> {
     if size > max_bytes as usize {
         return Err(BrokerError::new(
@@ -184,17 +228,17 @@ impl Payload {
     /// Returns the size of the batch in bytes.
     pub fn size(&self) -> usize {
         match self {
-            Self::Encoded(bytes) | Self::Reserved(bytes) | Self::Forwarded(bytes) => bytes.len(),
-            Self::Built(batch) => batch.bytes().len(),
+            Self::Encoded(bytes) | Self::Reserved(bytes) => bytes.len(),
+            Self::Built(batch) | Self::Forwarded(batch) => batch.bytes().len(),
         }
     }
 
     fn check(self, config: &TopicConfig, now: TimestampMs) -> Result<RecordBatch, BrokerError> {
         let (batch, is_validated) = match self {
-            Self::Encoded(bytes) | Self::Reserved(bytes) | Self::Forwarded(bytes) => {
+            Self::Encoded(bytes) | Self::Reserved(bytes) => {
                 (RecordBatch::from_bytes(bytes)?, false)
             }
-            Self::Built(batch) => (batch, true),
+            Self::Built(batch) | Self::Forwarded(batch) => (batch, true),
         };
         let max_timestamp = if config.cleanup.compact {
             batch.validate_keyed_records()?

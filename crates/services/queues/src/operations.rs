@@ -402,7 +402,9 @@ impl Operation for Append {
     ) -> Performing<'a, Self::Reply> {
         Box::pin(async move {
             let payload = match self.source {
-                BatchSource::Forwarded => Payload::Forwarded(self.batch.clone()),
+                BatchSource::Forwarded => {
+                    Payload::Forwarded(quipu_node::received_batch(self.batch.clone())?)
+                }
                 BatchSource::Client => Payload::Encoded(self.batch.clone()),
             };
             let request = Produce {

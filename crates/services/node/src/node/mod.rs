@@ -33,7 +33,6 @@ use crate::{
     routing::{LeaderTable, NodeAddresses, PeerConnections},
 };
 
-pub(crate) use self::nearest::ReadRole;
 pub use self::{
     coordinators::Coordinated,
     lag::{entries_behind, is_nearly_caught_up},
@@ -44,6 +43,7 @@ pub use self::{
     retry::is_transient,
     topics::{ClusterDescription, NodeDescription, NodeLoad, PartitionDescription},
 };
+pub(crate) use self::{leader::LAST_ATTEMPT_TIMEOUT, nearest::ReadRole};
 
 /// Finds the partition of a request, or the node that serves it.
 #[derive(Debug)]
