@@ -13,7 +13,8 @@ use quipu_exchanges::{Exchanges, ExchangesService};
 use quipu_metadata::Metadata;
 use quipu_node::{
     Appender, ClientShares, Fetcher, Groups, MemoryBudget, Metrics, Node, NodeAddresses,
-    PartitionTable, PeerConnections, Quotas, Transactions, TransactionsService, stop_partitions,
+    PartitionTable, PeerConnections, Quotas, Transactions, TransactionsService, Writer,
+    stop_partitions,
 };
 use quipu_proto::peer::v1::{
     controller_server::ControllerServer, exchanges_server::ExchangesServer,
@@ -327,6 +328,7 @@ fn services(
         quotas: Quotas::new(metadata(), registry),
         metrics: Arc::clone(&metrics),
     });
+    let writer = Arc::new(Writer::new(node(), config.memory_bytes));
     let cluster_ca = config.security.as_ref().map(|it| it.tls.ca.clone());
     let queues = Arc::new(Queues::new(
         Arc::clone(&appender),
@@ -338,6 +340,7 @@ fn services(
     let streams = Streams::new(
         Arc::clone(&appender),
         Arc::clone(&queues) as _,
+        &writer,
         config.memory_bytes,
     );
     Services {

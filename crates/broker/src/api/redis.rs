@@ -4,6 +4,7 @@
 //! seconds. `docs/redis.md` lists the rights.
 
 mod keys;
+mod requests;
 
 use std::{collections::HashMap, sync::Arc};
 
@@ -12,20 +13,19 @@ use futures::future::BoxFuture;
 use quipu_coordinator::group::GroupId;
 use quipu_metadata::{BrokerError, NewTopic, REDIS_LEVEL, Reason, Topic, Traffic};
 use quipu_model::{REDIS_STREAM, TimestampType, TopicName, acl::Operation as Right};
+use quipu_node::Records;
 use quipu_proto::peer::v1::change_request::Change;
-pub use quipu_proto::{
-    internal::v1::EntryId,
-    peer::v1::{
-        ClaimEntries, ClaimIdle, ClaimTerms, DescribeStream, EntryIds, ExpireKey, KeyExpiry,
-        KeyItem, ListPending, PageSize, PendingSummary, ReadNew, ReadPending, ReadRange, SetKey,
-        StreamEntry, StreamGroupCall, StreamGroupSummary, StreamPlace, StreamReply, TrimStream,
-        claim_terms::Delivered, key_call::Action as KeyAction, stream_call::Operation,
-        stream_group_call::Action, trim_stream::Threshold,
-    },
+pub use quipu_streams::{
+    Acknowledge, AddConsumer, ClaimEntries, ClaimIdle, ClaimTerms, CreateGroup, DeleteEntries,
+    Delivered, DescribeGroup, DescribeStream, DestroyGroup, EntryId, ExpireKey, FindGroup, IdExt,
+    KeyExpiry, KeyItem, Length, ListPending, MAX_ID, MoveGroup, NewEntries, Page, PageSize,
+    PendingSummary, ReadNew, ReadPending, ReadRange, RemoveConsumer, SetKey, StreamEntry,
+    StreamGroupSummary, StreamPlace, TRIM_STEP, Threshold, Timed, TrimStream, WaitForEnd,
+    WaitForNew, page_bytes,
 };
-pub use quipu_streams::{IdExt, MAX_ID, NewEntries, TRIM_STEP, page_bytes};
-use quipu_streams::{escape, no_times_error, topic_of};
+use quipu_streams::{Subject, escape, no_times_error, topic_of};
 
+pub use self::requests::StreamRequest;
 pub use super::redis_metrics::RedisMetrics;
 use super::{Resource, Services, Session};
 
@@ -243,10 +243,9 @@ impl<'a> RedisCalls<'a> {
     /// Returns an error if the entries were not stored, or if that is unknown.
     pub async fn add(self, stream: &Writable, entries: NewEntries) -> Result<EntryId, StreamError> {
         self.session
-            .throttle(entries.count(), entries.batch_bytes())
+            .throttle(entries.count().into(), entries.batch_bytes())
             .await;
-        let storing = self.services().streams.add(&stream.0, &entries);
-        drop(entries);
+        let storing = self.services().streams.add(stream.0.id, entries);
         storing.await.map_err(|error| match error.reason {
             Reason::BatchTooLarge => invalid(format!(
                 "the entry exceeds the {} bytes that topic {} accepts: send a smaller one, or raise max.message.bytes",
@@ -256,16 +255,29 @@ impl<'a> RedisCalls<'a> {
         })
     }
 
-    /// Performs an operation on a stream. With `creates`, a missing stream is created first.
-    pub fn call(
+    /// Performs an operation on a stream.
+    pub fn call<O: StreamRequest>(self, key: &'a [u8], operation: O) -> Reply<'a, O::Reply> {
+        const { assert!(O::ON_GROUP.is_none(), "the operation needs a group") };
+        self.call_in_group(key, Default::default(), operation, false)
+    }
+
+    /// Performs an operation for a group and a consumer. With `creates`, a missing stream is
+    /// created first.
+    pub fn call_in_group<O: StreamRequest>(
         self,
         key: &'a [u8],
-        operation: Operation,
+        (group, consumer): (Bytes, Bytes),
+        operation: O,
         creates: bool,
-    ) -> Reply<'a, StreamReply> {
+    ) -> Reply<'a, O::Reply> {
         Box::pin(async move {
-            let name = topic_of(key)?;
-            let right = self.authorize(&name, &operation)?;
+            let (name, keys, right) = (topic_of(key)?, Vec::new(), O::ON_TOPIC);
+            let subject = Subject {
+                group,
+                consumer,
+                keys,
+            };
+            self.authorize(&name, &subject, right, O::ON_GROUP)?;
             let topic = self.find(key, &name, creates).await?;
             if right == Right::Delete {
                 check_enabled(&topic)?;
@@ -275,50 +287,49 @@ impl<'a> RedisCalls<'a> {
             if right == Right::Read && !throttle.is_zero() {
                 tokio::time::sleep(throttle).await;
             }
-            let mut reply = self.services().streams.call(topic.id, operation).await?;
-            if !reply.entries.is_empty() {
-                records.charge_fetch(reply.entries.iter().map(page_bytes).sum::<u64>() as usize);
+            let mut reply = self
+                .services()
+                .streams
+                .call(topic.id, subject, operation)
+                .await?;
+            let entries = O::entries(&reply);
+            if !entries.is_empty() {
+                records.charge_fetch(entries.iter().map(page_bytes).sum::<u64>() as usize);
             }
-            reply.groups.retain(|it| {
-                group_resource(&name, &it.name)
-                    .is_ok_and(|it| self.session.may_describe(Resource::Group(&it)))
-            });
+            if let Some(groups) = O::groups(&mut reply) {
+                groups.retain(|it| {
+                    group_resource(&name, &it.name)
+                        .is_ok_and(|it| self.session.may_describe(Resource::Group(&it)))
+                });
+            }
             Ok(reply)
         })
     }
 
-    /// Returns the right that the operation needs on the topic.
-    fn authorize(self, topic: &TopicName, operation: &Operation) -> Result<Right, StreamError> {
-        let (on_topic, group) = match operation {
-            Operation::Append(_) | Operation::Keys(_) => {
-                unreachable!("entries and keys have their own methods")
-            }
-            Operation::Length(_) | Operation::Describe(_) => (Right::Describe, None),
-            Operation::Range(_) | Operation::Wait(_) => (Right::Read, None),
-            Operation::Trim(_) | Operation::Delete(_) => (Right::Delete, None),
-            Operation::Group(call) => match call.action {
-                Some(Action::Describe(_) | Action::ListPending(_)) => {
-                    (Right::Describe, Some((Right::Describe, call)))
-                }
-                Some(Action::Destroy(_)) => (Right::Read, Some((Right::Delete, call))),
-                _ => (Right::Read, Some((Right::Read, call))),
-            },
-        };
+    fn authorize(
+        self,
+        topic: &TopicName,
+        subject: &Subject,
+        on_topic: Right,
+        on_group: Option<Right>,
+    ) -> Result<(), StreamError> {
         self.session
             .check(on_topic, Resource::Topic(topic.as_str()))?;
-        if let Some((right, call)) = group {
-            if call.group.len().max(call.consumer.len()) > MAX_NAME_BYTES {
+        if let Some(right) = on_group {
+            if subject.group.len().max(subject.consumer.len()) > MAX_NAME_BYTES {
                 return Err(invalid(format!(
                     "the name of a group or a consumer may have {MAX_NAME_BYTES} bytes: use a shorter one"
                 )));
             }
             // An insecure node saves the name for each entry.
             if self.services().access.is_some() {
-                self.session
-                    .check(right, Resource::Group(&group_resource(topic, &call.group)?))?;
+                self.session.check(
+                    right,
+                    Resource::Group(&group_resource(topic, &subject.group)?),
+                )?;
             }
         }
-        Ok(on_topic)
+        Ok(())
     }
 
     /// Resolves when this node knows a stream.

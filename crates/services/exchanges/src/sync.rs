@@ -165,6 +165,7 @@ impl Exchanges {
             known: Some(known),
             waits,
             change,
+            node: None,
         };
         let mut response = match self.node.leader_of(TOPOLOGY_KEY) {
             Some(leader) if leader == self.node.id => self.coordinate(request).await?,

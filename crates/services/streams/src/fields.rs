@@ -11,6 +11,7 @@ use quipu_model::{
     TimestampMs,
     batch::{BatchBuilder, BatchHeader, Record},
 };
+use quipu_node::Records;
 use serde::{
     Deserialize, Deserializer,
     de::{MapAccess, Visitor},
@@ -60,16 +61,22 @@ impl NewEntries {
         fits
     }
 
-    pub fn count(&self) -> u64 {
-        self.ends.len() as u64
-    }
-
     /// Returns an upper bound for the size of a batch with these entries.
     pub fn batch_bytes(&self) -> usize {
-        BatchHeader::LEN + self.values.len() + self.ends.len() * RECORD_BYTES
+        BatchHeader::LEN + self.size()
+    }
+}
+
+impl Records for NewEntries {
+    fn count(&self) -> u32 {
+        self.ends.len() as u32
     }
 
-    pub(crate) fn append_to(&self, batch: &mut BatchBuilder, now: TimestampMs) {
+    fn size(&self) -> usize {
+        self.values.len() + self.ends.len() * RECORD_BYTES
+    }
+
+    fn append_to(&self, batch: &mut BatchBuilder, now: TimestampMs) {
         let mut start = 0;
         for (end, encoding) in &self.ends {
             let value = &self.values[start..*end];

@@ -1,4 +1,4 @@
-//! Performs the operations on the groups of a stream that this node leads.
+//! The operations on the groups of a stream, as its leader performs them.
 
 use std::sync::Arc;
 
@@ -7,8 +7,8 @@ use quipu_metadata::{BrokerError, Outcome};
 use quipu_proto::{
     internal::v1::{EntryId, StreamPosition},
     peer::v1::{
-        ClaimEntries, ClaimTerms, ReadNew, StreamEntry, StreamPlace, StreamReply,
-        stream_group_call::Action,
+        ClaimEntries, ClaimIdle, ClaimTerms, ListPending, PendingSummary, ReadNew, ReadPending,
+        StreamEntry, StreamGroupSummary, StreamPlace,
     },
 };
 use tokio::sync::Mutex;
@@ -17,100 +17,249 @@ use crate::{
     cursor::Cursor,
     led::Led,
     ledger::{Claim, Delivery, Plan, Reader},
-    operations::counted,
+    operations::{Operation, Target},
     page::{Room, page_bytes},
     streams::Turn,
 };
 
-fn with_entries(entries: Vec<StreamEntry>) -> StreamReply {
-    StreamReply {
-        entries,
-        ..StreamReply::default()
+/// A reply with the time of the leader, in milliseconds.
+#[derive(Clone, Debug)]
+pub struct Timed<T>(pub T, pub i64);
+
+#[derive(Clone, Debug)]
+pub struct Claimed {
+    pub entries: Vec<StreamEntry>,
+    /// The pending entries that the stream does not have.
+    pub removed: Vec<EntryId>,
+    /// The id at which the next request continues.
+    pub next: Option<EntryId>,
+}
+
+impl Target<'_> {
+    fn reader(self) -> Reader {
+        let (group, consumer) = (self.subject.group.clone(), self.subject.consumer.clone());
+        Reader {
+            group,
+            consumer,
+            token: self.token,
+        }
+    }
+
+    /// Returns the stream for an operation that changes its ledger.
+    async fn in_group(self) -> Result<(Led, Reader), BrokerError> {
+        let led = self.led().await?;
+        led.check_space()?;
+        Ok((led, self.reader()))
+    }
+}
+
+/// The reply is `false` if the group exists.
+#[derive(Clone, Debug)]
+pub struct CreateGroup(pub StreamPlace);
+
+impl Operation for CreateGroup {
+    type Reply = bool;
+
+    async fn perform(self, at: Target<'_>) -> Result<Self::Reply, BrokerError> {
+        let (led, reader) = at.in_group().await?;
+        let position = led.position_of(self.0).await?;
+        led.answer(move |it, _, effects| it.create_group(&reader.group, position, effects))
+            .await?
+    }
+}
+
+#[derive(Clone, Debug)]
+pub struct MoveGroup(pub StreamPlace);
+
+impl Operation for MoveGroup {
+    type Reply = ();
+
+    async fn perform(self, at: Target<'_>) -> Result<Self::Reply, BrokerError> {
+        let (led, reader) = at.in_group().await?;
+        let position = led.position_of(self.0).await?;
+        led.answer(move |it, _, effects| it.move_group(&reader.group, position, effects))
+            .await?
+    }
+}
+
+#[derive(Clone, Debug)]
+pub struct DestroyGroup;
+
+impl Operation for DestroyGroup {
+    type Reply = ();
+
+    async fn perform(self, at: Target<'_>) -> Result<Self::Reply, BrokerError> {
+        let (led, reader) = at.in_group().await?;
+        led.answer(move |it, _, effects| it.destroy_group(&reader.group, effects))
+            .await?
+    }
+}
+
+/// The reply is `false` if the consumer exists.
+#[derive(Clone, Debug)]
+pub struct AddConsumer;
+
+impl Operation for AddConsumer {
+    type Reply = bool;
+
+    async fn perform(self, at: Target<'_>) -> Result<Self::Reply, BrokerError> {
+        let (led, reader) = at.in_group().await?;
+        led.answer(move |it, now_ms, effects| it.add_consumer(&reader, now_ms, effects))
+            .await?
+    }
+}
+
+/// The reply is the number of its pending entries.
+#[derive(Clone, Debug)]
+pub struct RemoveConsumer;
+
+impl Operation for RemoveConsumer {
+    type Reply = u64;
+
+    async fn perform(self, at: Target<'_>) -> Result<Self::Reply, BrokerError> {
+        let (led, reader) = at.in_group().await?;
+        led.answer(move |it, _, effects| it.remove_consumer(&reader, effects))
+            .await?
+    }
+}
+
+/// The reply is the number of entries that were pending.
+#[derive(Clone, Debug)]
+pub struct Acknowledge(pub Vec<EntryId>);
+
+impl Operation for Acknowledge {
+    type Reply = u64;
+
+    async fn perform(self, at: Target<'_>) -> Result<Self::Reply, BrokerError> {
+        let (led, reader) = at.in_group().await?;
+        led.answer(move |it, _, effects| it.acknowledge(&reader.group, self.0, effects))
+            .await?
+    }
+}
+
+#[derive(Clone, Debug)]
+pub struct DescribeGroup;
+
+impl Operation for DescribeGroup {
+    type Reply = Timed<StreamGroupSummary>;
+
+    async fn perform(self, at: Target<'_>) -> Result<Self::Reply, BrokerError> {
+        let (led, group) = (at.led().await?, at.reader().group);
+        let end = led.log.end();
+        led.answer(move |it, now_ms, _| Ok(Timed(it.describe_group(&group, end, Some(0))?, now_ms)))
+            .await?
+    }
+}
+
+impl Operation for ListPending {
+    type Reply = Timed<Vec<PendingSummary>>;
+
+    async fn perform(self, at: Target<'_>) -> Result<Self::Reply, BrokerError> {
+        let (led, reader) = (at.led().await?, at.reader());
+        led.answer(move |it, now_ms, _| Ok(Timed(it.list_pending(&reader, self, now_ms)?, now_ms)))
+            .await?
+    }
+}
+
+/// The reply is the next offset of the group.
+#[derive(Clone, Debug)]
+pub struct FindGroup;
+
+impl Operation for FindGroup {
+    type Reply = u64;
+
+    async fn perform(self, at: Target<'_>) -> Result<Self::Reply, BrokerError> {
+        at.led().await?.next_offset(&at.subject.group).await
+    }
+}
+
+/// Waits for a few seconds. The reply is whether the group may have new entries.
+#[derive(Clone, Debug)]
+pub struct WaitForNew;
+
+impl Operation for WaitForNew {
+    type Reply = bool;
+
+    async fn perform(self, at: Target<'_>) -> Result<Self::Reply, BrokerError> {
+        let led = at.led().await?;
+        led.wait(|| led.next_offset(&at.subject.group)).await
+    }
+}
+
+impl Operation for ReadNew {
+    type Reply = Vec<StreamEntry>;
+
+    async fn perform(self, at: Target<'_>) -> Result<Self::Reply, BrokerError> {
+        let (led, reader) = at.in_group().await?;
+        led.read_new(reader, self).await
+    }
+}
+
+impl Operation for ReadPending {
+    type Reply = Vec<StreamEntry>;
+
+    async fn perform(self, at: Target<'_>) -> Result<Self::Reply, BrokerError> {
+        let (led, reader) = at.in_group().await?;
+        let page = (self.first.unwrap_or_default(), Room::of(self.page));
+        let reading =
+            led.answer(move |it, now, effects| it.read_pending(&reader, page, now, effects));
+        led.entries(reading.await??, true).await
+    }
+}
+
+impl Operation for ClaimEntries {
+    type Reply = Vec<StreamEntry>;
+
+    async fn perform(self, at: Target<'_>) -> Result<Self::Reply, BrokerError> {
+        let (led, reader) = at.in_group().await?;
+        let (terms, mut claim): (ClaimTerms, _) =
+            (self.terms.unwrap_or_default(), Claim::default());
+        if self.last_id.is_some() {
+            let place = StreamPlace {
+                last_id: self.last_id,
+                entries_read: None,
+            };
+            claim.position = Some(led.position_of(place).await?);
+        }
+        if self.is_forced {
+            let (extent, mut cursor) = (led.peek(|it| it.extent()).await?, Cursor::default());
+            for id in &self.ids {
+                let entry = cursor.entry((&led.log, &extent), *id).await?;
+                claim
+                    .forced
+                    .extend((!entry.fields.is_empty()).then(|| (*id, page_bytes(&entry) as u32)));
+                tokio::task::consume_budget().await;
+            }
+        }
+        claim.ids = self.ids;
+        let claiming = led
+            .answer(move |it, now_ms, effects| it.claim(&reader, (claim, terms), now_ms, effects));
+        let ids = claiming.await??.ids;
+        led.entries(ids, !terms.is_ids_only).await
+    }
+}
+
+impl Operation for ClaimIdle {
+    type Reply = Claimed;
+
+    async fn perform(self, at: Target<'_>) -> Result<Self::Reply, BrokerError> {
+        let (led, reader) = at.in_group().await?;
+        let (first, terms) = (
+            self.first.unwrap_or_default(),
+            self.terms.unwrap_or_default(),
+        );
+        let claiming = led
+            .answer(move |it, now, effects| it.claim_idle(&reader, (first, terms), now, effects));
+        let claimed = claiming.await??;
+        Ok(Claimed {
+            entries: led.entries(claimed.ids, !terms.is_ids_only).await?,
+            removed: claimed.removed,
+            next: claimed.next,
+        })
     }
 }
 
 impl Led {
-    pub(crate) async fn perform_in_group(
-        &self,
-        reader: Reader,
-        action: Action,
-    ) -> Result<StreamReply, BrokerError> {
-        if !matches!(
-            action,
-            Action::Wait(_) | Action::Describe(_) | Action::ListPending(_)
-        ) {
-            self.check_space()?;
-        }
-        match action {
-            Action::ReadNew(read) => self.read_new(reader, read).await,
-            Action::Acknowledge(it) => {
-                let finishing = self.answer(move |ledger, _, effects| {
-                    ledger.acknowledge(&reader.group, it.ids, effects)
-                });
-                finishing.await?.map(counted)
-            }
-            Action::Wait(true) => self.wait(|| self.next_offset(&reader.group)).await,
-            Action::Wait(false) => self.next_offset(&reader.group).await.map(counted),
-            rare => Box::pin(self.manage(reader, rare)).await,
-        }
-    }
-
-    async fn manage(&self, reader: Reader, action: Action) -> Result<StreamReply, BrokerError> {
-        let end = self.log.end();
-        let position = match action {
-            Action::Create(place) | Action::Move(place) => self.position_of(place).await?,
-            Action::Claim(claim) => return self.claim(reader, claim).await,
-            _ => StreamPosition::default(),
-        };
-        let has_fields =
-            !matches!(action, Action::ClaimIdle(it) if it.terms.is_some_and(|it| it.is_ids_only));
-        let performing = self.answer(move |ledger, now_ms, effects| {
-            let (name, mut reply, mut ids) = (&reader.group, StreamReply::default(), Vec::new());
-            match action {
-                Action::Create(_) => {
-                    reply.count = ledger.create_group(name, position, effects)?.into()
-                }
-                Action::Move(_) => ledger.move_group(name, position, effects)?,
-                Action::Destroy(_) => ledger.destroy_group(name, effects)?,
-                Action::AddConsumer(_) => {
-                    reply.count = ledger.add_consumer(&reader, now_ms, effects)?.into()
-                }
-                Action::RemoveConsumer(_) => {
-                    reply.count = ledger.remove_consumer(&reader, effects)?
-                }
-                Action::Describe(_) => {
-                    reply
-                        .groups
-                        .push(ledger.describe_group(name, end, Some(0))?)
-                }
-                Action::ListPending(list) => {
-                    reply.pending = ledger.list_pending(&reader, list, now_ms)?
-                }
-                Action::ReadPending(it) => {
-                    let page = (it.first.unwrap_or_default(), Room::of(it.page));
-                    ids = ledger.read_pending(&reader, page, now_ms, effects)?;
-                }
-                Action::ClaimIdle(it) => {
-                    let claim = (it.first.unwrap_or_default(), it.terms.unwrap_or_default());
-                    let claimed = ledger.claim_idle(&reader, claim, now_ms, effects)?;
-                    (ids, reply.ids, reply.id) = (claimed.ids, claimed.removed, claimed.next);
-                }
-                Action::ReadNew(_)
-                | Action::Acknowledge(_)
-                | Action::Wait(_)
-                | Action::Claim(_) => {
-                    unreachable!("the callers perform these actions")
-                }
-            }
-            Ok::<_, BrokerError>((StreamReply { now_ms, ..reply }, ids))
-        });
-        let (reply, ids) = performing.await??;
-        Ok(StreamReply {
-            entries: self.entries(ids, has_fields).await?,
-            ..reply
-        })
-    }
-
     async fn next_offset(&self, group: &Bytes) -> Result<u64, BrokerError> {
         let group = group.clone();
         self.peek(move |it| it.next_offset(&group)).await?
@@ -145,7 +294,11 @@ impl Led {
             })
     }
 
-    async fn read_new(&self, reader: Reader, read: ReadNew) -> Result<StreamReply, BrokerError> {
+    async fn read_new(
+        &self,
+        reader: Reader,
+        read: ReadNew,
+    ) -> Result<Vec<StreamEntry>, BrokerError> {
         let (turn, is_finished) = (self.turn_of(&reader.group), read.is_finished);
         let mut is_first_try = true;
         loop {
@@ -168,7 +321,7 @@ impl Led {
                 cursor.seek(offsets.start);
                 let entries = cursor.page(source, offsets.end, &mut room, None).await?;
                 // The earlier attempt may not be stored yet.
-                return self.call(|_, _, _| with_entries(entries)).await;
+                return self.call(|_, _, _| entries).await;
             }
             room.count = room.count.min(plan.max_count);
             let first = plan.extent.first_from(from.next);
@@ -179,7 +332,7 @@ impl Led {
                 .await?;
             match cursor.position() == first {
                 true if is_assumed => continue,
-                true => return Ok(with_entries(entries)),
+                true => return Ok(entries),
                 false => {}
             }
 
@@ -203,42 +356,9 @@ impl Led {
             // The next consumer reads while this delivery is synced.
             drop(held);
             if storing.await?? {
-                return Ok(with_entries(entries));
+                return Ok(entries);
             }
         }
-    }
-
-    async fn claim(
-        &self,
-        reader: Reader,
-        wanted: ClaimEntries,
-    ) -> Result<StreamReply, BrokerError> {
-        let (terms, mut claim): (ClaimTerms, _) =
-            (wanted.terms.unwrap_or_default(), Claim::default());
-        if wanted.last_id.is_some() {
-            let place = StreamPlace {
-                last_id: wanted.last_id,
-                entries_read: None,
-            };
-            claim.position = Some(self.position_of(place).await?);
-        }
-        if wanted.is_forced {
-            let (extent, mut cursor) = (self.peek(|it| it.extent()).await?, Cursor::default());
-            for id in &wanted.ids {
-                let entry = cursor.entry((&self.log, &extent), *id).await?;
-                claim
-                    .forced
-                    .extend((!entry.fields.is_empty()).then(|| (*id, page_bytes(&entry) as u32)));
-                tokio::task::consume_budget().await;
-            }
-        }
-        claim.ids = wanted.ids;
-        let claiming = self
-            .answer(move |it, now_ms, effects| it.claim(&reader, (claim, terms), now_ms, effects));
-        let ids = claiming.await??.ids;
-        self.entries(ids, !terms.is_ids_only)
-            .await
-            .map(with_entries)
     }
 
     async fn entries(

@@ -13,9 +13,7 @@ use quipu_coordinator::{DecodeError, EffectsOf, Now, StateMachine, StoredRecord,
 use quipu_metadata::{BrokerError, Reason};
 use quipu_proto::{
     internal::v1::StoredKey,
-    peer::v1::{
-        ExpireKey, KeyCall, KeyExpiry, KeyItem, ScanKeys, SetKey, StreamReply, key_call::Action,
-    },
+    peer::v1::{ExpireKey, KeyExpiry, KeyItem, ScanKeys, SetKey},
 };
 use twox_hash::XxHash3_64;
 
@@ -132,55 +130,45 @@ impl KeyStore {
         effects.records.push(KeyRecord(key, item));
     }
 
-    pub(crate) fn perform(
+    pub(crate) fn read(
+        &self,
+        keys: &[Bytes],
+        with_values: bool,
+        now: Now,
+    ) -> Result<Vec<KeyItem>, BrokerError> {
+        let items = Vec::from_iter(keys.iter().map(|key| self.describe(key, with_values, now)));
+        match items.iter().map(|it| it.value.len()).sum::<usize>() > MAX_REPLY_BYTES {
+            true => Err(invalid("the values exceed 16 MiB: ask for fewer keys")),
+            false => Ok(items),
+        }
+    }
+
+    /// Returns whether the value was set, and the previous item.
+    pub(crate) fn replace(
         &mut self,
-        (KeyCall { keys, action }, token): (KeyCall, u64),
+        key: &Bytes,
+        (set, token): (SetKey, u64),
         now: Now,
         effects: &mut Effects,
-    ) -> Result<StreamReply, BrokerError> {
-        let mut reply = StreamReply::default();
-        match (action, &keys[..]) {
-            (Some(Action::Read(with_values)), _) => {
-                reply.keys = keys
-                    .iter()
-                    .map(|key| self.describe(key, with_values, now))
-                    .collect();
-                if reply.keys.iter().map(|it| it.value.len()).sum::<usize>() > MAX_REPLY_BYTES {
-                    return Err(invalid("the values exceed 16 MiB: ask for fewer keys"));
-                }
+    ) -> Result<(bool, KeyItem), BrokerError> {
+        let is_repeated = self.get(key, now).is_some_and(|it| it.token == token);
+        let previous = match set.if_exists {
+            Some(false) if is_repeated => KeyItem::default(),
+            _ if is_repeated && set.returns_value => {
+                let message = "a failover has lost the previous value of the key";
+                return Err(BrokerError::indefinite(Reason::Internal, message));
             }
-            (Some(Action::Set(set)), [key]) => {
-                let is_repeated = self.get(key, now).is_some_and(|it| it.token == token);
-                reply.keys.push(match set.if_exists {
-                    Some(false) if is_repeated => KeyItem::default(),
-                    _ if is_repeated && set.returns_value => {
-                        let message = "a failover has lost the previous value of the key";
-                        return Err(BrokerError::indefinite(Reason::Internal, message));
-                    }
-                    _ => self.describe(key, set.returns_value, now),
-                });
-                reply.count = self.set(key, (set, token), now, effects)?.into();
-            }
-            (Some(Action::Expire(expire)), [key]) => {
-                reply.count = self.expire(key, expire, now, effects).into();
-            }
-            (Some(Action::Remove(_)), _) => {
-                for key in &keys {
-                    if self.get(key, now).is_some() {
-                        self.write(key, None, effects);
-                        reply.count += 1;
-                    }
-                }
-            }
-            (Some(Action::Scan(scan)), _) => (reply.count, reply.keys) = self.scan(scan, now),
-            _ => {
-                return Err(invalid(
-                    "the key store does not know this operation: upgrade its node",
-                ));
-            }
+            _ => self.describe(key, set.returns_value, now),
+        };
+        Ok((self.set(key, (set, token), now, effects)?, previous))
+    }
+
+    pub(crate) fn remove(&mut self, key: &Bytes, now: Now, effects: &mut Effects) -> bool {
+        let exists = self.get(key, now).is_some();
+        if exists {
+            self.write(key, None, effects);
         }
-        self.schedule(now);
-        Ok(reply)
+        exists
     }
 
     fn describe(&self, key: &Bytes, with_value: bool, now: Now) -> KeyItem {
@@ -232,7 +220,13 @@ impl KeyStore {
         Ok(true)
     }
 
-    fn expire(&mut self, key: &Bytes, expire: ExpireKey, now: Now, effects: &mut Effects) -> bool {
+    pub(crate) fn expire(
+        &mut self,
+        key: &Bytes,
+        expire: ExpireKey,
+        now: Now,
+        effects: &mut Effects,
+    ) -> bool {
         let expires_ms = end_of(expire.expiry.unwrap_or_default(), now);
         let Some(old) = self.get(key, now).filter(|old| match expire.if_later {
             Some(true) => expires_ms > old.expires_ms,
@@ -250,7 +244,7 @@ impl KeyStore {
     }
 
     /// Keys with the same position are on the same page.
-    fn scan(&self, scan: ScanKeys, now: Now) -> (u64, Vec<KeyItem>) {
+    pub(crate) fn scan(&self, scan: ScanKeys, now: Now) -> (u64, Vec<KeyItem>) {
         let (mut keys, mut last) = (Vec::new(), 0);
         for (seen, ((position, key), item)) in
             (0..).zip(self.items.range((scan.cursor, Bytes::new())..))
@@ -269,7 +263,7 @@ impl KeyStore {
         (0, keys)
     }
 
-    fn schedule(&mut self, now: Now) {
+    pub(crate) fn schedule(&mut self, now: Now) {
         if let Some((first, _)) = self.expiries.first() {
             let (min, max) = SWEEP_INTERVAL_MS;
             let wait = first.saturating_sub(now.wall.get()).clamp(min, max);
@@ -368,13 +362,11 @@ mod tests {
             if_exists: Some(false),
             returns_value: true,
         };
-        let call = KeyCall {
-            keys: vec![key.to_owned().into()],
-            action: Some(Action::Set(set)),
-        };
-        let reply = store.perform((call, token), at(0, true), effects)?;
-        assert_eq!(reply.keys[0].ttl_ms.is_none(), reply.count == 1);
-        Ok(reply.count)
+        let (key, now) = (Bytes::from(key.to_owned()), at(0, true));
+        let (is_set, previous) = store.replace(&key, (set, token), now, effects)?;
+        store.schedule(now);
+        assert_eq!(previous.ttl_ms.is_none(), is_set);
+        Ok(is_set.into())
     }
 
     #[test]

@@ -4,33 +4,47 @@
 //! stored in a state topic. The leader of the stream performs all operations. Start at [`Streams`].
 #![forbid(unsafe_code)]
 
+mod add;
 mod cursor;
 mod extent;
 mod fields;
-mod gathering;
 mod groups;
 mod id;
+mod key_operations;
 mod keys;
-mod lane_table;
-mod lanes;
 mod led;
 mod ledger;
 mod log;
 mod names;
 mod operations;
 mod page;
+mod peer;
 mod rewrite;
-mod route;
 mod streams;
 mod upkeep;
 
 pub use self::{
     fields::NewEntries,
+    groups::{
+        Acknowledge, AddConsumer, Claimed, CreateGroup, DescribeGroup, DestroyGroup, FindGroup,
+        MoveGroup, RemoveConsumer, Timed, WaitForNew,
+    },
     id::{IdExt, MAX_ID, TRIM_STEP},
+    key_operations::{ReadKeys, RemoveKeys},
     keys::{MAX_KEY_BYTES, MAX_VALUE_BYTES, scan_position},
     log::no_times_error,
     names::{escape, key_of, topic_of},
+    operations::{DeleteEntries, Described, Length, Operation, Page, Subject, WaitForEnd},
     page::page_bytes,
-    route::StreamsService,
+    peer::{Remote, StreamsService},
     streams::{GroupFigures, KeyFigures, Streams},
+};
+pub use quipu_proto::{
+    internal::v1::EntryId,
+    peer::v1::{
+        ClaimEntries, ClaimIdle, ClaimTerms, DescribeStream, ExpireKey, KeyExpiry, KeyItem,
+        ListPending, PageSize, PendingSummary, ReadNew, ReadPending, ReadRange, ScanKeys, SetKey,
+        StreamEntry, StreamGroupSummary, StreamPlace, TrimStream, claim_terms::Delivered,
+        trim_stream::Threshold,
+    },
 };

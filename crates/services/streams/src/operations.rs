@@ -1,18 +1,18 @@
-//! Performs the operations on the entries of a stream that this node leads.
+//! The operations on the entries of a stream, as its leader performs them.
 
 use std::time::Duration;
 
 use bytes::Bytes;
 use quipu_metadata::{BrokerError, Reason};
-use quipu_model::{Offset, PartitionId};
-use quipu_node::{Payload, Produce};
+use quipu_model::{Offset, RecordBatch, TopicId};
+use quipu_node::Payload;
 use quipu_proto::{
     internal::v1::EntryId,
     peer::v1::{
-        DescribeStream, ReadRange, StreamReply, StreamSummary, TrimStream, trim_stream::Threshold,
+        DescribeStream, ReadRange, StreamEntry, StreamGroupSummary, TrimStream,
+        trim_stream::Threshold,
     },
 };
-use quipu_replication::Acks;
 
 use crate::{
     cursor::Cursor,
@@ -23,68 +23,121 @@ use crate::{
     streams::Streams,
 };
 
-/// Both are below the time limit of a call to another node.
-const APPEND_TIMEOUT: Duration = Duration::from_secs(8);
+/// It is below the time limit of a call to another node.
 const MAX_WAIT: Duration = Duration::from_secs(5);
-
-pub(crate) fn counted(count: impl Into<u64>) -> StreamReply {
-    StreamReply {
-        count: count.into(),
-        ..StreamReply::default()
-    }
-}
 
 pub(crate) fn unknown_operation() -> BrokerError {
     let message = "the leader of the stream does not know this operation: upgrade all nodes";
     BrokerError::new(Reason::UpgradeRequired, message)
 }
 
-impl Streams {
-    pub(crate) async fn append(&self, led: &Led, batch: Bytes) -> Result<StreamReply, BrokerError> {
-        let request = Produce {
-            topic: led.topic.name.as_str(),
-            partition: PartitionId::new(0),
-            acks: Acks::All,
-            timeout: Some(APPEND_TIMEOUT),
-            payload: Payload::Encoded(batch),
-        };
-        let appended = self
-            .appender
-            .prepare(request, &*self.admission)?
-            .append()
-            .await?;
-        let offset = appended.base_offset.unwrap_or_default().get();
-        let id = match appended.append_time {
-            Some(time) => id_at(time.get() as u64, offset),
-            None if appended.duplicate => led.last_id(offset + 1).await?,
-            None => id_at(0, offset),
-        };
-        Ok(StreamReply {
-            id: Some(id),
-            ..StreamReply::default()
-        })
+/// A request for the leader of a stream or of the key store. Each may be repeated.
+pub trait Operation: Clone + Send + Sync {
+    type Reply: Send;
+
+    fn perform(
+        self,
+        at: Target<'_>,
+    ) -> impl Future<Output = Result<Self::Reply, BrokerError>> + Send;
+}
+
+/// The group and the consumer of an operation, or its keys. It is empty for one on a whole stream.
+#[derive(Clone, Debug, Default)]
+pub struct Subject {
+    pub group: Bytes,
+    pub consumer: Bytes,
+    pub keys: Vec<Bytes>,
+}
+
+/// The context of an operation on its leader.
+#[derive(Clone, Copy, Debug)]
+pub struct Target<'a> {
+    pub(crate) streams: &'a Streams,
+    pub(crate) topic: TopicId,
+    pub(crate) subject: &'a Subject,
+    /// The same in each attempt of a request.
+    pub(crate) token: u64,
+}
+
+impl Target<'_> {
+    pub(crate) async fn led(self) -> Result<Led, BrokerError> {
+        self.streams.led(self.topic).await
+    }
+
+    async fn confirmed(self) -> Result<Led, BrokerError> {
+        let led = self.led().await?;
+        led.confirm_log().await?;
+        Ok(led)
     }
 }
 
-impl Led {
-    pub(crate) async fn length(&self) -> Result<StreamReply, BrokerError> {
-        let log = self.log.clone();
-        self.answer(move |it, _, _| counted(it.extent().count(0, log.end())))
+#[derive(Clone, Debug, Default)]
+pub struct Page {
+    pub entries: Vec<StreamEntry>,
+    /// The offset at which the stream ended.
+    pub end: u64,
+    pub is_full: bool,
+}
+
+#[derive(Clone, Debug)]
+pub struct Described {
+    pub length: u64,
+    pub end: u64,
+    pub last_id: Option<EntryId>,
+    pub max_deleted: Option<EntryId>,
+    pub group_count: u64,
+    pub groups: Vec<StreamGroupSummary>,
+}
+
+/// The reply is the id of the first entry.
+#[derive(Clone, Debug)]
+pub(crate) struct Append(pub(crate) RecordBatch);
+
+impl Operation for Append {
+    type Reply = EntryId;
+
+    async fn perform(self, at: Target<'_>) -> Result<Self::Reply, BrokerError> {
+        let (led, streams) = (at.led().await?, at.streams);
+        let (key, payload) = (led.log.partition.key(), Payload::Built(self.0));
+        let appended = streams
+            .appender
+            .append_to(key, payload, &*streams.admission)
+            .await?;
+        let offset = appended.base_offset.unwrap_or_default().get();
+        match appended.append_time {
+            Some(time) => Ok(id_at(time.get() as u64, offset)),
+            None if appended.duplicate => led.last_id(offset + 1).await,
+            None => Ok(id_at(0, offset)),
+        }
+    }
+}
+
+#[derive(Clone, Debug)]
+pub struct Length;
+
+impl Operation for Length {
+    type Reply = u64;
+
+    async fn perform(self, at: Target<'_>) -> Result<Self::Reply, BrokerError> {
+        let led = at.confirmed().await?;
+        let log = led.log.clone();
+        led.answer(move |it, _, _| it.extent().count(0, log.end()))
             .await
     }
+}
 
-    pub(crate) async fn range(&self, range: ReadRange) -> Result<StreamReply, BrokerError> {
-        let extent = self.answer(|it, _, _| it.extent()).await?;
-        let (log, mut room, mut cursor) = (&self.log, Room::of(range.page), Cursor::default());
+impl Operation for ReadRange {
+    type Reply = Page;
+
+    async fn perform(self, at: Target<'_>) -> Result<Self::Reply, BrokerError> {
+        let led = at.confirmed().await?;
+        let extent = led.answer(|it, _, _| it.extent()).await?;
+        let (log, mut room, mut cursor) = (&led.log, Room::of(self.page), Cursor::default());
         let end = log.end();
-        let first = log
-            .offset_from(range.first.unwrap_or_default(), end)
-            .await?;
-        let last = log
-            .offset_after(range.last.unwrap_or_default(), end)
-            .await?;
+        let first = log.offset_from(self.first.unwrap_or_default(), end).await?;
+        let last = log.offset_after(self.last.unwrap_or_default(), end).await?;
         cursor.seek(first);
-        let entries = match range.is_reversed {
+        let entries = match self.is_reversed {
             true => {
                 cursor
                     .reversed_page((log, &extent), first..last, &mut room)
@@ -92,87 +145,114 @@ impl Led {
             }
             false => cursor.page((log, &extent), last, &mut room, None).await?,
         };
-        Ok(StreamReply {
+        let is_full = room.is_full();
+        Ok(Page {
             entries,
             end,
-            is_full: room.is_full(),
-            ..StreamReply::default()
+            is_full,
         })
     }
+}
 
-    pub(crate) async fn trim(&self, trim: TrimStream) -> Result<StreamReply, BrokerError> {
-        let end = trim.end.unwrap_or(u64::MAX).min(self.log.end());
-        let kept = match trim.threshold.ok_or_else(unknown_operation)? {
+/// The reply is the number of removed entries.
+impl Operation for TrimStream {
+    type Reply = u64;
+
+    async fn perform(self, at: Target<'_>) -> Result<Self::Reply, BrokerError> {
+        let led = at.led().await?;
+        let end = self.end.unwrap_or(u64::MAX).min(led.log.end());
+        let kept = match self.threshold.ok_or_else(unknown_operation)? {
             Threshold::MaxLength(count) => Kept::Last(count),
-            Threshold::MinId(id) => Kept::From(self.log.offset_from(id, end).await?),
+            Threshold::MinId(id) => Kept::From(led.log.offset_from(id, end).await?),
         };
-        let limit = if trim.limit == 0 {
+        let limit = if self.limit == 0 {
             u64::MAX
         } else {
-            trim.limit
+            self.limit
         };
         let trim = Trim {
             kept,
-            is_approximate: trim.is_approximate,
+            is_approximate: self.is_approximate,
             end,
             limit,
         };
-        if self.check_space().is_ok() {
-            return self
+        if led.check_space().is_ok() {
+            return led
                 .answer(move |it, _, effects| it.trim(trim, effects))
-                .await
-                .map(counted);
+                .await;
         }
         // The log takes a trim even on a full disk, and the ledger follows its start.
-        let (start, removed) = self.answer(move |it, _, _| it.plan_trim(trim)).await?;
-        self.log.partition.delete_before(Offset::new(start)).await?;
-        Ok(counted(removed))
+        let (start, removed) = led.answer(move |it, _, _| it.plan_trim(trim)).await?;
+        led.log.partition.delete_before(Offset::new(start)).await?;
+        Ok(removed)
     }
+}
 
-    pub(crate) async fn delete(&self, mut ids: Vec<EntryId>) -> Result<StreamReply, BrokerError> {
-        self.check_space()?;
+/// The reply is the number of removed entries.
+#[derive(Clone, Debug)]
+pub struct DeleteEntries(pub Vec<EntryId>);
+
+impl Operation for DeleteEntries {
+    type Reply = u64;
+
+    async fn perform(self, at: Target<'_>) -> Result<Self::Reply, BrokerError> {
+        let (led, mut ids) = (at.led().await?, self.0);
+        led.check_space()?;
         ids.sort_unstable();
         ids.dedup();
         let mut logged = Vec::new();
         for id in ids {
-            if id.sequence <= self.log.end() && self.log.has(id).await? {
+            if id.sequence <= led.log.end() && led.log.has(id).await? {
                 logged.push(id);
             }
             tokio::task::consume_budget().await;
         }
-        self.answer(|it, _, effects| it.delete(logged, effects))
+        led.answer(|it, _, effects| it.delete(logged, effects))
             .await?
-            .map(counted)
     }
+}
 
-    pub(crate) async fn describe(
-        &self,
-        wanted: DescribeStream,
-    ) -> Result<StreamReply, BrokerError> {
-        let end = self.log.end();
-        let last_id = Some(self.last_id(end).await?);
-        let describing = self.answer(move |it, now_ms, _| StreamReply {
-            stream: Some(StreamSummary {
-                last_id,
-                max_deleted: it.head().max_deleted,
-                groups: it.group_count(),
-            }),
-            groups: match wanted.with_groups {
-                true => it.describe_groups(end, wanted.pending),
+impl Operation for DescribeStream {
+    type Reply = Described;
+
+    async fn perform(self, at: Target<'_>) -> Result<Self::Reply, BrokerError> {
+        let led = at.confirmed().await?;
+        let end = led.log.end();
+        let last_id = Some(led.last_id(end).await?);
+        let describing = led.answer(move |it, _, _| Described {
+            length: it.extent().count(0, end),
+            end,
+            last_id,
+            max_deleted: it.head().max_deleted,
+            group_count: it.group_count(),
+            groups: match self.with_groups {
+                true => it.describe_groups(end, self.pending),
                 false => Vec::new(),
             },
-            end,
-            now_ms,
-            ..counted(it.extent().count(0, end))
         });
         describing.await
     }
+}
 
+/// Waits for a few seconds. The reply is whether the stream has records from this offset on.
+#[derive(Clone, Debug)]
+pub struct WaitForEnd(pub u64);
+
+impl Operation for WaitForEnd {
+    type Reply = bool;
+
+    async fn perform(self, at: Target<'_>) -> Result<Self::Reply, BrokerError> {
+        let led = at.led().await?;
+        led.wait(|| std::future::ready(Ok(self.0))).await
+    }
+}
+
+impl Led {
     /// Waits a limited time until the stream ends after the offset that `next` returns.
     pub(crate) async fn wait<F: Future<Output = Result<u64, BrokerError>>>(
         &self,
         next: impl Fn() -> F,
-    ) -> Result<StreamReply, BrokerError> {
+    ) -> Result<bool, BrokerError> {
         let mut changes = self.state.ledger.changes.subscribe();
         let mut written = self.log.partition.high_watermark();
         let waiting = async {
@@ -183,10 +263,10 @@ impl Led {
                     _ = changes.changed() => {}
                 }
             }
-            Ok(counted(true))
+            Ok(true)
         };
         tokio::time::timeout(MAX_WAIT, waiting)
             .await
-            .unwrap_or_else(|_| Ok(counted(false)))
+            .unwrap_or(Ok(false))
     }
 }

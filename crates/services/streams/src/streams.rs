@@ -10,13 +10,14 @@ use parking_lot::{Mutex, RwLock};
 use quipu_coordinator::StateMachine;
 use quipu_metadata::MetadataImage;
 use quipu_model::{LeaderEpoch, PartitionId, PartitionKey, TopicId, TopicName};
-use quipu_node::{Admission, Appender, CoordinatorHandle, Node, RunningReplica, Runtime};
+use quipu_node::{
+    Admission, Appender, CoordinatorHandle, Lanes, Node, RunningReplica, Runtime, Writer,
+};
 use tokio::sync::watch;
 
 use crate::{
     cursor::Cursor,
     keys::KeyStore,
-    lane_table::Lanes,
     ledger::{Ledger, LedgerMemory, Plan},
 };
 
@@ -38,7 +39,7 @@ pub struct Streams {
     pub(crate) states: RwLock<HashMap<TopicId, Weak<StreamState>>>,
     pub(crate) keys: RwLock<Weak<Machine<KeyStore>>>,
     pub(crate) key_figures: Mutex<KeyFigures>,
-    pub(crate) lanes: Lanes,
+    pub(crate) lanes: Lanes<Self>,
     pub(crate) ledger_memory: Arc<LedgerMemory>,
     pub(crate) max_key_bytes: usize,
 }
@@ -98,6 +99,7 @@ impl Streams {
     pub fn new(
         appender: Arc<Appender>,
         admission: Arc<dyn Admission + Send>,
+        writer: &Arc<Writer>,
         memory_bytes: usize,
     ) -> Arc<Self> {
         Arc::new(Self {
@@ -107,7 +109,7 @@ impl Streams {
             states: RwLock::default(),
             keys: RwLock::default(),
             key_figures: Mutex::default(),
-            lanes: Lanes::default(),
+            lanes: Lanes::new(writer),
             ledger_memory: LedgerMemory::new(memory_bytes / 8),
             max_key_bytes: memory_bytes / 4,
         })

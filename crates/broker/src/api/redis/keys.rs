@@ -5,14 +5,14 @@ use std::sync::Arc;
 use bytes::Bytes;
 use quipu_metadata::{BrokerError, MetadataImage, Topic};
 use quipu_model::acl::Operation as Right;
-use quipu_proto::peer::v1::{
-    CreateKeysTopic, DeleteTopicById, KeyCall, ScanKeys, change_request::Change,
+use quipu_proto::peer::v1::{CreateKeysTopic, DeleteTopicById, change_request::Change};
+use quipu_streams::{
+    MAX_KEY_BYTES, MAX_VALUE_BYTES, ReadKeys, Remote, RemoveKeys, ScanKeys, Subject, key_of,
+    scan_position, topic_of,
 };
-use quipu_streams::{MAX_KEY_BYTES, MAX_VALUE_BYTES, key_of, scan_position, topic_of};
 
 use super::{
-    KeyAction, KeyItem, Operation, RedisCalls, Reply, StreamError, StreamReply, check_enabled,
-    invalid, is_enabled,
+    ExpireKey, KeyItem, RedisCalls, Reply, SetKey, StreamError, check_enabled, invalid, is_enabled,
 };
 use crate::api::Resource;
 
@@ -70,43 +70,93 @@ impl<'a> RedisCalls<'a> {
         })
     }
 
-    /// Performs an action on values. It ignores streams.
-    pub fn on_values(self, keys: Vec<Bytes>, action: KeyAction) -> Reply<'a, StreamReply> {
+    fn authorize_values(self, keys: &[Bytes], right: Right) -> Result<(), StreamError> {
+        for key in keys {
+            if key.len() > MAX_KEY_BYTES {
+                return Err(invalid(format!(
+                    "a key has {} bytes: use at most {MAX_KEY_BYTES}",
+                    key.len()
+                )));
+            }
+            self.session
+                .check(right, Resource::Key(&resource_of(key)))?;
+        }
+        Ok(())
+    }
+
+    async fn charge_fetch(self, bytes: usize) {
+        let throttle = self.session.records().charge_fetch(bytes);
+        if !throttle.is_zero() {
+            tokio::time::sleep(throttle).await;
+        }
+    }
+
+    /// Returns one item for each key. Like the other methods on values, it ignores streams.
+    pub fn read_values(self, keys: Vec<Bytes>, with_values: bool) -> Reply<'a, Vec<KeyItem>> {
         Box::pin(async move {
-            let rights: &[Right] = match &action {
-                KeyAction::Read(false) | KeyAction::Scan(_) => &[Right::Describe],
-                KeyAction::Read(true) => &[Right::Read],
-                KeyAction::Set(set) if set.returns_value => &[Right::Write, Right::Read],
-                KeyAction::Set(_) | KeyAction::Expire(_) | KeyAction::Remove(_) => &[Right::Write],
-            };
-            for key in &keys {
-                if key.len() > MAX_KEY_BYTES {
-                    return Err(invalid(format!(
-                        "a key has {} bytes: use at most {MAX_KEY_BYTES}",
-                        key.len()
-                    )));
-                }
-                let name = resource_of(key);
-                rights
-                    .iter()
-                    .try_for_each(|it| self.session.check(*it, Resource::Key(&name)))?;
+            self.authorize_values(
+                &keys,
+                if with_values {
+                    Right::Read
+                } else {
+                    Right::Describe
+                },
+            )?;
+            let count = keys.len();
+            let mut items = self.ask_store(keys, ReadKeys { with_values }).await?;
+            items.resize(count, KeyItem::default());
+            self.charge_fetch(items.iter().map(|it| it.value.len()).sum())
+                .await;
+            Ok(items)
+        })
+    }
+
+    /// Returns whether the value was set, and the previous item. The first value creates the store.
+    pub fn set_value(self, key: Bytes, set: SetKey) -> Reply<'a, (bool, KeyItem)> {
+        Box::pin(async move {
+            let keys = vec![key];
+            self.authorize_values(&keys, Right::Write)?;
+            if set.returns_value {
+                self.authorize_values(&keys, Right::Read)?;
             }
-            if let KeyAction::Set(set) = &action {
-                if set.value.len() > MAX_VALUE_BYTES {
-                    return Err(invalid(format!(
-                        "the value has {} bytes: use at most {MAX_VALUE_BYTES}",
-                        set.value.len()
-                    )));
-                }
-                self.session.throttle(1, set.value.len()).await;
+            if set.value.len() > MAX_VALUE_BYTES {
+                return Err(invalid(format!(
+                    "the value has {} bytes: use at most {MAX_VALUE_BYTES}",
+                    set.value.len()
+                )));
             }
-            let reply = self.ask_store(keys, action).await?;
-            let bytes = reply.keys.iter().map(|it| it.value.len()).sum();
-            let throttle = self.session.records().charge_fetch(bytes);
-            if !throttle.is_zero() {
-                tokio::time::sleep(throttle).await;
+            self.session.throttle(1, set.value.len()).await;
+            if !self.has_store() {
+                self.check_supported()?;
+                let create = Change::CreateKeysTopic(CreateKeysTopic {});
+                Box::pin(
+                    self.services()
+                        .node
+                        .controller()?
+                        .change_and_wait(create, None),
+                )
+                .await?;
             }
-            Ok(reply)
+            let (is_set, previous) = self.ask_store(keys, set).await?;
+            self.charge_fetch(previous.value.len()).await;
+            Ok((is_set, previous))
+        })
+    }
+
+    /// Returns whether the expiry was changed.
+    pub fn expire_value(self, key: Bytes, expire: ExpireKey) -> Reply<'a, bool> {
+        Box::pin(async move {
+            let keys = vec![key];
+            self.authorize_values(&keys, Right::Write)?;
+            Ok(self.ask_store(keys, expire).await?)
+        })
+    }
+
+    /// Returns the number of values that existed.
+    pub fn remove_values(self, keys: Vec<Bytes>) -> Reply<'a, u64> {
+        Box::pin(async move {
+            self.authorize_values(&keys, Right::Write)?;
+            Ok(self.ask_store(keys, RemoveKeys).await?)
         })
     }
 
@@ -114,10 +164,9 @@ impl<'a> RedisCalls<'a> {
         if !self.has_store() {
             return Ok(false);
         }
-        let reply = self
-            .ask_store(vec![Bytes::copy_from_slice(key)], KeyAction::Read(false))
-            .await?;
-        Ok(reply.keys.iter().any(|it| it.ttl_ms.is_some()))
+        let (keys, with_values) = (vec![Bytes::copy_from_slice(key)], false);
+        let items = self.ask_store(keys, ReadKeys { with_values }).await?;
+        Ok(items.iter().any(|it| it.ttl_ms.is_some()))
     }
 
     fn has_store(self) -> bool {
@@ -129,37 +178,26 @@ impl<'a> RedisCalls<'a> {
             .is_some()
     }
 
-    /// The first value creates the store.
-    async fn ask_store(
+    /// Returns the default reply if the store does not exist.
+    async fn ask_store<O: Remote<Reply: Default> + 'static>(
         self,
         keys: Vec<Bytes>,
-        action: KeyAction,
-    ) -> Result<StreamReply, BrokerError> {
+        operation: O,
+    ) -> Result<O::Reply, BrokerError> {
         if !self.has_store() {
             self.check_supported()?;
-            let controller = self.services().node.controller()?;
-            match action {
-                KeyAction::Set(_) => {
-                    let create = Change::CreateKeysTopic(CreateKeysTopic {});
-                    Box::pin(controller.change_and_wait(create, None)).await?;
-                }
-                _ => Box::pin(controller.catch_up()).await?,
-            }
+            Box::pin(self.services().node.controller()?.catch_up()).await?;
             if !self.has_store() {
-                let keys = vec![KeyItem::default(); keys.len()];
-                return Ok(StreamReply {
-                    keys,
-                    ..StreamReply::default()
-                });
+                return Ok(Default::default());
             }
         }
-        let call = Operation::Keys(KeyCall {
+        let subject = Subject {
             keys,
-            action: Some(action),
-        });
-        self.services()
-            .streams
-            .call(MetadataImage::KEYS_TOPIC_ID, call)
+            ..Subject::default()
+        };
+        let streams = &self.services().streams;
+        streams
+            .call(MetadataImage::KEYS_TOPIC_ID, subject, operation)
             .await
     }
 
@@ -168,10 +206,8 @@ impl<'a> RedisCalls<'a> {
     pub fn scan(self, cursor: u64, count: u64) -> Reply<'a, (u64, Vec<(Bytes, bool)>)> {
         Box::pin(async move {
             self.session.caller().check_authenticated()?;
-            let scan = KeyAction::Scan(ScanKeys { cursor, count });
-            let StreamReply {
-                count: next, keys, ..
-            } = self.ask_store(Vec::new(), scan).await?;
+            let scan = ScanKeys { cursor, count };
+            let (next, keys) = self.ask_store(Vec::new(), scan).await?;
             let values = keys.into_iter().map(|it| (it.key, false));
             let values = values.filter(|it| {
                 self.session

@@ -1793,11 +1793,14 @@ pub struct TopologyRequest {
     /// The version that the sender has.
     #[prost(message, optional, tag = "1")]
     pub known: ::core::option::Option<TopologyVersion>,
-    /// Whether to wait a few seconds for a newer version. No quorum confirms such a response.
+    /// Whether to wait a few seconds for a newer version.
     #[prost(bool, tag = "2")]
     pub waits: bool,
     #[prost(message, optional, tag = "3")]
     pub change: ::core::option::Option<TopologyChange>,
+    /// The sender, which takes the response as a lease. Earlier versions do not set it.
+    #[prost(uint64, optional, tag = "4")]
+    pub node: ::core::option::Option<u64>,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct TopologyChange {
@@ -1823,6 +1826,9 @@ pub struct TopologyResponse {
     pub is_complete: bool,
     #[prost(message, repeated, tag = "5")]
     pub changes: ::prost::alloc::vec::Vec<TopologyChange>,
+    /// The nodes that may still route with an older version, and for how many milliseconds.
+    #[prost(map = "uint64, uint64", tag = "6")]
+    pub leases_ms: ::std::collections::HashMap<u64, u64>,
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct RefreshRequest {}
@@ -3608,6 +3614,9 @@ pub struct QueueCall {
     pub queue: ::core::option::Option<super::super::v1::QueueName>,
     #[prost(uint32, tag = "2")]
     pub partition: u32,
+    /// 16 bytes. Earlier versions neither set nor read it, and use the name of the topic.
+    #[prost(bytes = "bytes", tag = "13")]
+    pub topic_id: ::prost::bytes::Bytes,
     #[prost(oneof = "queue_call::Operation", tags = "3, 4, 5, 6, 7, 8, 9, 10, 11, 12")]
     pub operation: ::core::option::Option<queue_call::Operation>,
 }

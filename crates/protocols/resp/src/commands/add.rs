@@ -4,7 +4,7 @@ use std::collections::HashMap;
 
 use futures::{StreamExt, stream};
 use quipu_broker::api::redis::{
-    EntryId, NewEntries, Operation, StreamError, TRIM_STEP, Threshold, TrimStream,
+    EntryId, NewEntries, StreamError, TRIM_STEP, Threshold, TrimStream,
 };
 
 use super::trim::parse_options;
@@ -182,17 +182,13 @@ async fn trim(context: Context<'_>, added: &[Addition<'_>], first_sequence: u64)
             continue;
         }
         let limit = trim.limit.saturating_mul(alike.len() as u64);
-        let operation = Operation::Trim(TrimStream {
+        let operation = TrimStream {
             end: Some(end),
             limit,
             ..trim
-        });
+        };
         // The entries are stored, so the client needs their ids. Its next entry repeats the trim.
-        if let Err(error) = context
-            .calls()
-            .call(last.request.word(1), operation, false)
-            .await
-        {
+        if let Err(error) = context.calls().call(last.request.word(1), operation).await {
             tracing::debug!(?error, "a stream was not trimmed");
         }
     }

@@ -1,7 +1,7 @@
 //! `XCLAIM` and `XAUTOCLAIM`.
 
 use quipu_broker::api::redis::{
-    Action, ClaimEntries, ClaimIdle, ClaimTerms, Delivered, EntryId, StreamEntry,
+    ClaimEntries, ClaimIdle, ClaimTerms, Delivered, EntryId, StreamEntry,
 };
 
 use super::group::{in_group, missing_key_or_group};
@@ -58,13 +58,9 @@ pub(super) async fn named(context: Context<'_>, request: &Request) -> Reply {
         }
     }
     claim.terms = Some(terms);
-    let operation = in_group(request, (2, Some(3)), Action::Claim(claim));
-    let reply = context
-        .calls()
-        .call(request.word(1), operation, false)
-        .await;
+    let reply = in_group(context, request, (1, Some(3)), claim).await;
     Ok(claimed(
-        reply.or_missing(|| missing_key_or_group(request))?.entries,
+        reply.or_missing(|| missing_key_or_group(request))?,
         terms,
     ))
 }
@@ -89,22 +85,15 @@ pub(super) async fn idle(context: Context<'_>, request: &Request) -> Reply {
     }
     let (page, _permit) = context.page(count);
     terms.page = Some(page);
-    let operation = in_group(
-        request,
-        (2, Some(3)),
-        Action::ClaimIdle(ClaimIdle {
-            terms: Some(terms),
-            first,
-        }),
-    );
-    let reply = context
-        .calls()
-        .call(request.word(1), operation, false)
-        .await;
+    let operation = ClaimIdle {
+        terms: Some(terms),
+        first,
+    };
+    let reply = in_group(context, request, (1, Some(3)), operation).await;
     let reply = reply.or_missing(|| missing_key_or_group(request))?;
     Ok(Value::Array(vec![
-        reply.id.into(),
+        reply.next.into(),
         claimed(reply.entries, terms),
-        Value::array(reply.ids, Value::Id),
+        Value::array(reply.removed, Value::Id),
     ]))
 }

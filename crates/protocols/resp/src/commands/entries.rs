@@ -3,7 +3,7 @@
 use bytes::BytesMut;
 use quipu_broker::api::{
     MemoryPermit,
-    redis::{EntryIds, IdExt, Operation, ReadRange, StreamReply},
+    redis::{DeleteEntries, IdExt, Length, Page, ReadRange},
 };
 
 use crate::{
@@ -16,28 +16,14 @@ use crate::{
 };
 
 pub(super) async fn length(context: Context<'_>, request: &Request) -> Reply {
-    let reply = context
-        .calls()
-        .call(request.word(1), Operation::Length(true), false)
-        .await;
-    reply
-        .map(|it| it.count)
-        .or_missing(|| Ok(0))
-        .map(Value::count)
+    let reply = context.calls().call(request.word(1), Length).await;
+    reply.or_missing(|| Ok(0)).map(Value::count)
 }
 
 pub(super) async fn delete(context: Context<'_>, request: &Request) -> Reply {
-    let operation = Operation::Delete(EntryIds {
-        ids: Arguments::from(request, 2).ids()?,
-    });
-    let reply = context
-        .calls()
-        .call(request.word(1), operation, false)
-        .await;
-    reply
-        .map(|it| it.count)
-        .or_missing(|| Ok(0))
-        .map(Value::count)
+    let operation = DeleteEntries(Arguments::from(request, 2).ids()?);
+    let reply = context.calls().call(request.word(1), operation).await;
+    reply.or_missing(|| Ok(0)).map(Value::count)
 }
 
 pub(super) async fn range(context: Context<'_>, Command { spec, request }: &Command) -> Reply {
@@ -55,10 +41,7 @@ pub(super) async fn range(context: Context<'_>, Command { spec, request }: &Comm
         }
     }
     if count == 0 {
-        let found = context
-            .calls()
-            .call(request.word(1), Operation::Length(true), false)
-            .await;
+        let found = context.calls().call(request.word(1), Length).await;
         return found
             .map(|_| Value::NullArray)
             .or_missing(|| Ok(Value::array_start(0)));
@@ -87,14 +70,14 @@ pub(super) async fn read_range(
     let (mut encoded, mut length, mut memory) = (BytesMut::new(), 0, MemoryPermit::default());
     loop {
         let (page, permit) = context.page(count - length);
-        let operation = Operation::Range(ReadRange {
+        let operation = ReadRange {
             page: Some(page),
             ..range
-        });
-        let reply = context.calls().call(key, operation, false).await;
-        let StreamReply {
+        };
+        let reply = context.calls().call(key, operation).await;
+        let Page {
             entries, is_full, ..
-        } = reply.or_missing(|| Ok(StreamReply::default()))?;
+        } = reply.or_missing(|| Ok(Page::default()))?;
         let (last, before) = (entries.last().and_then(|it| it.id), encoded.len());
         length += entries.len() as u64;
         entries

@@ -2,7 +2,8 @@
 
 use bytes::Bytes;
 use quipu_broker::api::redis::{
-    Action, EntryIds, Operation, StreamError, StreamGroupCall, StreamPlace,
+    Acknowledge, AddConsumer, CreateGroup, DestroyGroup, MoveGroup, RemoveConsumer, StreamError,
+    StreamPlace, StreamRequest,
 };
 
 use crate::{
@@ -29,17 +30,24 @@ const HELP: [&str; 5] = [
     "XGROUP DELCONSUMER <key> <group> <consumer>",
 ];
 
-/// Returns an operation on the group and the consumer at these places of a request.
-pub(super) fn in_group(
+/// Returns the group after the key at this place of a request, and the consumer at that place.
+fn reader_of(request: &Request, (key, consumer): (usize, Option<usize>)) -> (Bytes, Bytes) {
+    let word = |at| request.share(request.word(at));
+    (word(key + 1), consumer.map_or_else(Bytes::new, word))
+}
+
+/// Performs an operation. `places` are those of the key, which the group follows, and the consumer.
+pub(super) async fn in_group<O: StreamRequest>(
+    context: Context<'_>,
     request: &Request,
-    (group, consumer): (usize, Option<usize>),
-    action: Action,
-) -> Operation {
-    Operation::Group(StreamGroupCall {
-        group: request.share(request.word(group)),
-        consumer: consumer.map_or_else(Bytes::new, |it| request.share(request.word(it))),
-        action: Some(action),
-    })
+    places: (usize, Option<usize>),
+    operation: O,
+) -> Result<O::Reply, StreamError> {
+    let (key, reader) = (request.word(places.0), reader_of(request, places));
+    context
+        .calls()
+        .call_in_group(key, reader, operation, false)
+        .await
 }
 
 /// The error of the commands that begin with a key and a group.
@@ -59,15 +67,9 @@ pub(super) fn missing_group(request: &Request) -> Error {
 }
 
 pub(super) async fn acknowledge(context: Context<'_>, request: &Request) -> Reply {
-    let action = Action::Acknowledge(EntryIds {
-        ids: Arguments::from(request, 3).ids()?,
-    });
-    let reply = context
-        .calls()
-        .call(request.word(1), in_group(request, (2, None), action), false)
-        .await;
-    reply
-        .map(|it| it.count)
+    let operation = Acknowledge(Arguments::from(request, 3).ids()?);
+    in_group(context, request, (1, None), operation)
+        .await
         .or_missing(|| Ok(0))
         .map(Value::count)
 }
@@ -99,37 +101,45 @@ fn parse_place(command: &Command, is_new: bool) -> Result<(StreamPlace, bool), E
 
 pub(super) async fn manage(context: Context<'_>, command: &Command) -> Reply {
     let (name, request) = (command.subcommand(&SUBCOMMANDS)?, &command.request);
-    let (action, creates) = match name {
+    let (group, consumer) = ((2, None), (2, Some(4)));
+    let reply = match name {
         "create" => {
-            parse_place(command, true).map(|(place, creates)| (Action::Create(place), creates))?
+            let ((place, creates), reader) =
+                (parse_place(command, true)?, reader_of(request, group));
+            let creating =
+                context
+                    .calls()
+                    .call_in_group(request.word(2), reader, CreateGroup(place), creates);
+            match creating.await {
+                Ok(false) => {
+                    return Err(Error("BUSYGROUP Consumer Group name already exists".into()));
+                }
+                created => created.map(|_| Value::OK),
+            }
         }
-        "setid" => (Action::Move(parse_place(command, false)?.0), false),
-        "destroy" => (Action::Destroy(true), false),
-        "createconsumer" => (Action::AddConsumer(true), false),
-        "delconsumer" => (Action::RemoveConsumer(true), false),
-        _ => return Ok(Value::array(HELP, Value::Status)),
-    };
-    let operation = in_group(
-        request,
-        (3, name.ends_with("consumer").then_some(4)),
-        action,
-    );
-    match (
-        name,
-        context
-            .calls()
-            .call(request.word(2), operation, creates)
+        "setid" => {
+            let operation = MoveGroup(parse_place(command, false)?.0);
+            in_group(context, request, group, operation)
+                .await
+                .map(|()| Value::OK)
+        }
+        "destroy" => match in_group(context, request, group, DestroyGroup).await {
+            Err(StreamError::NoGroup) => Ok(Value::Integer(0)),
+            destroyed => destroyed.map(|()| Value::Integer(1)),
+        },
+        "createconsumer" => in_group(context, request, consumer, AddConsumer)
             .await
-            .map(|it| it.count),
-    ) {
-        ("create", Ok(0)) => Err(Error("BUSYGROUP Consumer Group name already exists".into())),
-        ("create" | "setid", Ok(_)) => Ok(Value::OK),
-        ("destroy", Ok(_)) => Ok(Value::Integer(1)),
-        ("destroy", Err(StreamError::NoGroup)) => Ok(Value::Integer(0)),
-        (_, Err(StreamError::NoGroup)) => Err(missing_group(request)),
-        (_, Err(StreamError::NoStream)) => Err(Error::new(
+            .map(|is_new| Value::Integer(is_new.into())),
+        "delconsumer" => in_group(context, request, consumer, RemoveConsumer)
+            .await
+            .map(Value::count),
+        _ => Ok(Value::array(HELP, Value::Status)),
+    };
+    match reply {
+        Err(StreamError::NoGroup) => Err(missing_group(request)),
+        Err(StreamError::NoStream) => Err(Error::new(
             "The XGROUP subcommand requires the key to exist. Note that for CREATE you may want to use the MKSTREAM option to create an empty stream automatically.",
         )),
-        (_, count) => Ok(Value::count(count?)),
+        reply => Ok(reply?),
     }
 }

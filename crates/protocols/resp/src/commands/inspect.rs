@@ -1,8 +1,8 @@
 //! `XPENDING` and `XINFO`.
 
 use quipu_broker::api::redis::{
-    Action, DescribeStream, EntryId, ListPending, MAX_ID, Operation, PageSize, PendingSummary,
-    ReadRange, StreamEntry, StreamError, StreamGroupSummary,
+    DescribeGroup, DescribeStream, EntryId, ListPending, MAX_ID, PageSize, PendingSummary,
+    ReadRange, StreamEntry, StreamError, StreamGroupSummary, Timed,
 };
 
 use super::{
@@ -53,21 +53,13 @@ pub(super) async fn pending(context: Context<'_>, request: &Request) -> Reply {
     list.count = arguments.integer()?.max(0) as u64;
     (list.first, list.last) = (Some(parse_first(first)?), Some(parse_last(last)?));
     list.is_of_consumer = arguments.left() > 0;
-    let operation = in_group(
-        request,
-        (2, Some(arguments.position)),
-        Action::ListPending(list),
-    );
-    let reply = context
-        .calls()
-        .call(request.word(1), operation, false)
-        .await;
-    let reply = reply.or_missing(|| missing_key_or_group(request))?;
+    let reply = in_group(context, request, (1, Some(arguments.position)), list).await;
+    let Timed(pending, now_ms) = reply.or_missing(|| missing_key_or_group(request))?;
     Ok(Value::array(
-        reply.pending,
+        pending,
         |PendingSummary { entry, consumer }| {
             let entry = entry.unwrap_or_default();
-            let idle = since(reply.now_ms, entry.delivered_ms);
+            let idle = since(now_ms, entry.delivered_ms);
             Value::Array(vec![
                 entry.id.into(),
                 Value::Bulk(consumer),
@@ -79,16 +71,8 @@ pub(super) async fn pending(context: Context<'_>, request: &Request) -> Reply {
 }
 
 async fn pending_summary(context: Context<'_>, request: &Request) -> Reply {
-    let operation = in_group(request, (2, None), Action::Describe(true));
-    let reply = context
-        .calls()
-        .call(request.word(1), operation, false)
-        .await;
-    let group = reply
-        .or_missing(|| missing_key_or_group(request))?
-        .groups
-        .pop()
-        .unwrap_or_default();
+    let reply = in_group(context, request, (1, None), DescribeGroup).await;
+    let Timed(group, _) = reply.or_missing(|| missing_key_or_group(request))?;
     if group.pending_count == 0 {
         return Ok(Value::Array(vec![
             Value::Integer(0),
@@ -115,15 +99,20 @@ async fn pending_summary(context: Context<'_>, request: &Request) -> Reply {
 
 pub(super) async fn describe(context: Context<'_>, command: &Command) -> Reply {
     let request = &command.request;
-    let call = |operation| context.calls().call(request.word(2), operation, false);
+
     match command.subcommand(&SUBCOMMANDS)? {
         "stream" => describe_stream(context, request.word(2), parse_full(command)?).await,
         "groups" => {
-            let reply = call(Operation::Describe(DescribeStream {
-                with_groups: true,
-                pending: None,
-            }))
-            .await?;
+            let reply = context
+                .calls()
+                .call(
+                    request.word(2),
+                    DescribeStream {
+                        with_groups: true,
+                        pending: None,
+                    },
+                )
+                .await?;
             Ok(Value::array(reply.groups, |it| {
                 let counts = [
                     ("consumers", it.consumer_count),
@@ -138,20 +127,18 @@ pub(super) async fn describe(context: Context<'_>, command: &Command) -> Reply {
             }))
         }
         "consumers" => {
-            let mut reply = match call(in_group(request, (3, None), Action::Describe(true))).await {
-                Err(StreamError::NoGroup) => return Err(missing_group(request)),
-                reply => reply?,
-            };
-            Ok(Value::array(
-                reply.groups.pop().unwrap_or_default().consumers,
-                |it| {
-                    Value::Map(vec![
-                        ("name", Value::Bulk(it.name)),
-                        ("pending", Value::count(it.pending_count)),
-                        ("idle", since(reply.now_ms, it.seen_ms)),
-                    ])
-                },
-            ))
+            let Timed(group, now_ms) =
+                match in_group(context, request, (2, None), DescribeGroup).await {
+                    Err(StreamError::NoGroup) => return Err(missing_group(request)),
+                    reply => reply?,
+                };
+            Ok(Value::array(group.consumers, |it| {
+                Value::Map(vec![
+                    ("name", Value::Bulk(it.name)),
+                    ("pending", Value::count(it.pending_count)),
+                    ("idle", since(now_ms, it.seen_ms)),
+                ])
+            }))
         }
         _ => Ok(Value::array(HELP, Value::Status)),
     }
@@ -187,29 +174,27 @@ fn group_fields(group: &StreamGroupSummary) -> Fields {
 }
 
 async fn describe_stream(context: Context<'_>, key: &[u8], full: Option<u64>) -> Reply {
-    let call = |operation| context.calls().call(key, operation, false);
     let edge = async |is_reversed| {
-        let reply = call(Operation::Range(ReadRange {
+        let range = ReadRange {
             is_reversed,
             ..WHOLE
-        }))
-        .await;
+        };
+        let reply = context.calls().call(key, range).await;
         reply.map(|mut it| it.entries.pop())
     };
-    let reply = call(Operation::Describe(DescribeStream {
+    let wanted = DescribeStream {
         with_groups: full.is_some(),
         pending: full,
-    }))
-    .await?;
-    let (stream, first) = (reply.stream.unwrap_or_default(), edge(false).await?);
+    };
+    let (stream, first) = (context.calls().call(key, wanted).await?, edge(false).await?);
     let mut fields = vec![
-        ("length", Value::count(reply.count)),
+        ("length", Value::count(stream.length)),
         // Clients expect these figures of Redis's memory.
         ("radix-tree-keys", Value::Integer(0)),
         ("radix-tree-nodes", Value::Integer(0)),
         ("last-generated-id", stream.last_id.into()),
         ("max-deleted-entry-id", stream.max_deleted.into()),
-        ("entries-added", Value::count(reply.end)),
+        ("entries-added", Value::count(stream.end)),
         (
             "recorded-first-entry-id",
             first.as_ref().and_then(|it| it.id).into(),
@@ -219,10 +204,10 @@ async fn describe_stream(context: Context<'_>, key: &[u8], full: Option<u64>) ->
     match full {
         Some(count) => fields.extend([
             ("entries", read_range(context, key, WHOLE, count).await?),
-            ("groups", Value::array(reply.groups, full_group)),
+            ("groups", Value::array(stream.groups, full_group)),
         ]),
         None => fields.extend([
-            ("groups", Value::count(stream.groups)),
+            ("groups", Value::count(stream.group_count)),
             ("first-entry", entry(first)),
             ("last-entry", entry(edge(true).await?)),
         ]),

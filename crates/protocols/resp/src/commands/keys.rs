@@ -1,9 +1,7 @@
 //! The commands for values with an expiry, and those for keys of any type.
 
 use bytes::Bytes;
-use quipu_broker::api::redis::{
-    ExpireKey, KeyAction, KeyExpiry, KeyItem, SetKey, StreamError, StreamReply,
-};
+use quipu_broker::api::redis::{ExpireKey, KeyExpiry, KeyItem, SetKey, StreamError};
 
 use super::glob;
 use crate::{
@@ -25,15 +23,15 @@ pub(super) async fn perform(context: Context<'_>, command: &Command) -> Reply {
     if matches!(name, "mget" | "exists" | "del" | "unlink") {
         return perform_on_all(context, command).await;
     }
-    let action = match name {
-        "set" | "setex" | "psetex" => KeyAction::Set(parse_set(command)?),
+    let (mut set, mut expire) = (None, None);
+    match name {
+        "set" | "setex" | "psetex" => set = Some(parse_set(command)?),
         "expire" | "pexpire" => match parse_expire(command)? {
-            Some(expire) => KeyAction::Expire(expire),
             None => return Ok(Value::Integer(0)),
+            parsed => expire = parsed,
         },
-        _ => KeyAction::Read(name == "get"),
-    };
-    let returns_value = matches!(&action, KeyAction::Set(it) if it.returns_value);
+        _ => {}
+    }
     if calls.is_stream(request.word(1))? {
         return match name {
             "type" => Ok(Value::Status("stream")),
@@ -44,25 +42,30 @@ pub(super) async fn perform(context: Context<'_>, command: &Command) -> Reply {
             _ => Err(StreamError::WrongType.into()),
         };
     }
-    let mut reply = match action {
-        KeyAction::Read(false) if calls.knows_only_stream(request.word(1)) => {
-            StreamReply::default()
-        }
-        action => {
-            calls
-                .on_values(vec![request.share(request.word(1))], action)
-                .await?
-        }
+    let key = request.share(request.word(1));
+    if let Some(set) = set {
+        let returns_value = set.returns_value;
+        return Ok(match calls.set_value(key, set).await? {
+            (_, previous) if returns_value => value_of(previous),
+            (true, _) => Value::OK,
+            (false, _) => Value::Null,
+        });
+    }
+    if let Some(expire) = expire {
+        return Ok(Value::Integer(
+            calls.expire_value(key, expire).await?.into(),
+        ));
+    }
+    let item = match name != "get" && calls.knows_only_stream(&key) {
+        true => None,
+        false => calls.read_values(vec![key], name == "get").await?.pop(),
     };
-    let item = reply.keys.pop().unwrap_or_default();
+    let item = item.unwrap_or_default();
     Ok(match name {
         "type" => Value::Status(item.ttl_ms.map_or("none", |_| "string")),
         "ttl" => Value::Integer(item.ttl_ms.map_or(-2, |it| (it + 500) / 1000)),
         "pttl" => Value::Integer(item.ttl_ms.unwrap_or(-2)),
-        "expire" | "pexpire" => Value::count(reply.count),
-        _ if name == "get" || returns_value => value_of(item),
-        _ if reply.count == 1 => Value::OK,
-        _ => Value::Null,
+        _ => value_of(item),
     })
 }
 
@@ -91,20 +94,15 @@ async fn perform_on_all(context: Context<'_>, Command { spec, request }: &Comman
         _ if values.is_empty() => {}
         "mget" => {
             return Ok(Value::array(
-                calls.on_values(values, KeyAction::Read(true)).await?.keys,
+                calls.read_values(values, true).await?,
                 value_of,
             ));
         }
         "exists" => {
-            let items = calls.on_values(values, KeyAction::Read(false)).await?.keys;
+            let items = calls.read_values(values, false).await?;
             count += items.iter().filter(|it| it.ttl_ms.is_some()).count() as u64;
         }
-        _ => {
-            count += calls
-                .on_values(values, KeyAction::Remove(true))
-                .await?
-                .count
-        }
+        _ => count += calls.remove_values(values).await?,
     }
     Ok(Value::count(count))
 }

@@ -11,8 +11,8 @@ use std::{
 use bytes::Bytes;
 use futures::future::{BoxFuture, join_all, select_all};
 use quipu_broker::api::redis::{
-    Action, DescribeStream, EntryId, IdExt, MAX_ID, Operation, PageSize, ReadNew, ReadPending,
-    ReadRange, StreamError, StreamGroupCall, StreamReply, page_bytes,
+    DescribeStream, EntryId, FindGroup, IdExt, MAX_ID, Page, PageSize, ReadNew, ReadPending,
+    ReadRange, StreamError, StreamRequest, WaitForEnd, WaitForNew, page_bytes,
 };
 use tokio::time::{Instant, timeout_at};
 
@@ -145,13 +145,17 @@ pub(super) async fn perform(context: Context<'_>, command: &Command) -> Reply {
 }
 
 impl Read {
-    fn in_group(&self, action: Action) -> Operation {
-        let (group, consumer) = self.reader.clone().unwrap_or_default();
-        Operation::Group(StreamGroupCall {
-            group,
-            consumer,
-            action: Some(action),
-        })
+    async fn in_group<O: StreamRequest>(
+        &self,
+        context: Context<'_>,
+        key: &[u8],
+        operation: O,
+    ) -> Result<O::Reply, StreamError> {
+        let reader = self.reader.clone().unwrap_or_default();
+        context
+            .calls()
+            .call_in_group(key, reader, operation, false)
+            .await
     }
 
     fn missing_group(&self, key: &[u8]) -> Error {
@@ -170,16 +174,13 @@ impl Read {
         }
         let this = &*self;
         let preparing = self.sources.iter().map(|(key, start)| async move {
-            let call = |operation| context.calls().call(key, operation, false);
             if this.reader.is_some() {
-                call(this.in_group(Action::Wait(false)))
+                this.in_group(context, key, FindGroup)
                     .await
                     .or_missing(|| Err(this.missing_group(key)))?;
             } else if *start == Start::End {
-                let described = call(Operation::Describe(DescribeStream::default())).await;
-                let last = described
-                    .map(|it| it.stream.and_then(|it| it.last_id))
-                    .or_missing(|| Ok(None))?;
+                let described = context.calls().call(key, DescribeStream::default()).await;
+                let last = described.map(|it| it.last_id).or_missing(|| Ok(None))?;
                 return Ok((key.clone(), Start::After(last.unwrap_or_default())));
             }
             Ok::<_, Error>((key.clone(), *start))
@@ -243,10 +244,10 @@ impl Read {
         &self,
         context: Context<'_>,
         page: PageSize,
-    ) -> Vec<Result<Option<StreamReply>, Error>> {
-        let left_out = StreamReply {
+    ) -> Vec<Result<Option<Page>, Error>> {
+        let left_out = Page {
             is_full: true,
-            ..StreamReply::default()
+            ..Page::default()
         };
         let (mut replies, mut bytes) = (vec![Ok(Some(left_out)); self.sources.len()], 0);
         let mut parts = Vec::from_iter(
@@ -276,7 +277,7 @@ impl Read {
         context: Context<'_>,
         (key, start): &(Bytes, Start),
         page: PageSize,
-    ) -> Result<Option<StreamReply>, Error> {
+    ) -> Result<Option<Page>, Error> {
         let (page, first) = (
             Some(page),
             match start {
@@ -284,22 +285,31 @@ impl Read {
                 _ => None,
             },
         );
-        let operation = match start {
-            Start::New => self.in_group(Action::ReadNew(ReadNew {
-                page,
-                is_finished: self.is_finished,
-            })),
-            _ if self.reader.is_some() => {
-                self.in_group(Action::ReadPending(ReadPending { first, page }))
-            }
-            _ => Operation::Range(ReadRange {
-                first,
-                last: Some(MAX_ID),
-                is_reversed: false,
-                page,
-            }),
+        let page_of = |entries| Page {
+            entries,
+            ..Page::default()
         };
-        let reply = context.calls().call(key, operation, false).await;
+        let reply = match start {
+            Start::New => {
+                let is_finished = self.is_finished;
+                self.in_group(context, key, ReadNew { page, is_finished })
+                    .await
+                    .map(page_of)
+            }
+            _ if self.reader.is_some() => self
+                .in_group(context, key, ReadPending { first, page })
+                .await
+                .map(page_of),
+            _ => {
+                let range = ReadRange {
+                    first,
+                    last: Some(MAX_ID),
+                    is_reversed: false,
+                    page,
+                };
+                context.calls().call(key, range).await
+            }
+        };
         reply.map(Some).or_missing(|| {
             self.reader
                 .as_ref()
@@ -343,13 +353,13 @@ impl Read {
             return Ok(());
         };
         loop {
-            let operation = self
-                .reader
-                .as_ref()
-                .map_or(Operation::Wait(end), |_| self.in_group(Action::Wait(true)));
-            return match context.calls().call(key, operation, false).await {
+            let has_entries = match self.reader {
+                Some(_) => self.in_group(context, key, WaitForNew).await,
+                None => context.calls().call(key, WaitForEnd(end)).await,
+            };
+            return match has_entries {
                 // A stream with the same name may have replaced the one that ended at `end`.
-                Ok(reply) if reply.count == 0 && self.reader.is_some() => continue,
+                Ok(false) if self.reader.is_some() => continue,
                 Err(StreamError::NoStream) if self.reader.is_some() => {
                     Err(Error("UNBLOCKED the stream key no longer exists".into()))
                 }

@@ -1,6 +1,6 @@
 //! `XTRIM`, and the options that `XADD` shares with it.
 
-use quipu_broker::api::redis::{Operation, Threshold, TrimStream};
+use quipu_broker::api::redis::{Threshold, TrimStream};
 
 use crate::{
     arguments::{Arguments, Keyword},
@@ -64,12 +64,6 @@ pub(super) async fn perform(context: Context<'_>, request: &Request) -> Reply {
     let ((Some(trim), false), 0) = (parse_options(&mut arguments)?, arguments.left()) else {
         return Err(Error::syntax());
     };
-    let trimmed = context
-        .calls()
-        .call(request.word(1), Operation::Trim(trim), false)
-        .await;
-    trimmed
-        .map(|it| it.count)
-        .or_missing(|| Ok(0))
-        .map(Value::count)
+    let trimmed = context.calls().call(request.word(1), trim).await;
+    trimmed.or_missing(|| Ok(0)).map(Value::count)
 }

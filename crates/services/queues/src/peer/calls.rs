@@ -48,6 +48,7 @@ impl Queues {
             queue: Some(queue),
             partition: at.partition.get(),
             operation: Some(call),
+            topic_id: key.topic.as_bytes().to_vec().into(),
         };
         operation.decode_reply(self.call(key, leader, call).await?)
     }

@@ -1,0 +1,319 @@
+//! Brings an operation to its leader. Only here is it a message of `quipu.peer.v1.Streams`.
+
+use std::{sync::Arc, time::Duration};
+
+use bytes::Bytes;
+use futures::future::BoxFuture;
+use prost::Message;
+use quipu_metadata::{BrokerError, Reason};
+use quipu_model::{PartitionKey, TopicConfig, TopicId};
+use quipu_node::{LeaderCall, PeerChannel, PeerReply, received_batch};
+use quipu_proto::{
+    internal::v1::EntryId,
+    peer::v1::{
+        ClaimEntries, ClaimIdle, DescribeStream, EntryIds, ExpireKey, KeyCall, KeyItem,
+        ListPending, PendingSummary, ReadNew, ReadPending, ReadRange, ScanKeys, SetKey, StreamCall,
+        StreamEntry, StreamGroupCall, StreamGroupSummary, StreamReply, StreamSummary, TrimStream,
+        key_call::Action as OnKeys, stream_call::Operation as OnStream,
+        stream_group_call::Action as OnGroup, streams_client::StreamsClient, streams_server,
+    },
+};
+use tokio::time::Instant;
+use tonic::{Request, Response, Status};
+
+use crate::{
+    groups::{
+        Acknowledge, AddConsumer, Claimed, CreateGroup, DescribeGroup, DestroyGroup, FindGroup,
+        MoveGroup, RemoveConsumer, Timed, WaitForNew,
+    },
+    key_operations::{ReadKeys, RemoveKeys},
+    operations::{
+        Append, DeleteEntries, Described, Length, Operation, Page, Subject, Target, WaitForEnd,
+        unknown_operation,
+    },
+    streams::{Streams, partition_of},
+};
+
+/// The time for which an operation waits for a leader.
+pub(crate) const TIMEOUT: Duration = Duration::from_secs(15);
+const MAX_REPLY_BYTES: usize = 2 * TopicConfig::MAX_MESSAGE_BYTES_LIMIT as usize;
+
+/// An operation that a node can send to another one.
+pub trait Remote: Operation<Reply: WireReply> {
+    fn encode(self, subject: Subject) -> OnStream;
+}
+
+/// The reply of a remote operation.
+pub trait WireReply: Sized {
+    fn encode(self) -> StreamReply;
+    fn decode(reply: StreamReply) -> Option<Self>;
+}
+
+/// Each row has a type, and two forms of its value. Each form is both a pattern and an expression.
+/// `$wrap` makes the message of an operation, and `$serve` performs a message.
+macro_rules! requests {
+    ($serve:ident, $message:ty, $wrap:expr; $($type:ty: [$($typed:tt)*] = [$($wire:tt)*];)*) => {
+        $(impl Remote for $type {
+            fn encode(self, subject: Subject) -> OnStream {
+                let $($typed)* = self;
+                $wrap($($wire)*, subject)
+            }
+        })*
+
+        async fn $serve(message: Option<$message>, at: Target<'_>) -> Result<StreamReply, BrokerError> {
+            match message {
+                $(Some($($wire)*) => Box::pin(perform($($typed)*, at)).await.map(WireReply::encode),)*
+                _ => Err(unknown_operation()),
+            }
+        }
+    };
+}
+
+requests! {
+    serve_stream, OnStream, whole;
+    Length: [Length] = [OnStream::Length(true)];
+    ReadRange: [it] = [OnStream::Range(it)];
+    TrimStream: [it] = [OnStream::Trim(it)];
+    DeleteEntries: [DeleteEntries(ids)] = [OnStream::Delete(EntryIds { ids })];
+    DescribeStream: [it] = [OnStream::Describe(it)];
+    WaitForEnd: [WaitForEnd(end)] = [OnStream::Wait(end)];
+}
+
+requests! {
+    serve_group, OnGroup, in_group;
+    CreateGroup: [CreateGroup(place)] = [OnGroup::Create(place)];
+    MoveGroup: [MoveGroup(place)] = [OnGroup::Move(place)];
+    DestroyGroup: [DestroyGroup] = [OnGroup::Destroy(true)];
+    AddConsumer: [AddConsumer] = [OnGroup::AddConsumer(true)];
+    RemoveConsumer: [RemoveConsumer] = [OnGroup::RemoveConsumer(true)];
+    ReadNew: [it] = [OnGroup::ReadNew(it)];
+    ReadPending: [it] = [OnGroup::ReadPending(it)];
+    Acknowledge: [Acknowledge(ids)] = [OnGroup::Acknowledge(EntryIds { ids })];
+    ListPending: [it] = [OnGroup::ListPending(it)];
+    ClaimEntries: [it] = [OnGroup::Claim(it)];
+    ClaimIdle: [it] = [OnGroup::ClaimIdle(it)];
+    DescribeGroup: [DescribeGroup] = [OnGroup::Describe(true)];
+    WaitForNew: [WaitForNew] = [OnGroup::Wait(true)];
+    FindGroup: [FindGroup] = [OnGroup::Wait(false)];
+}
+
+requests! {
+    serve_keys, OnKeys, on_keys;
+    ReadKeys: [ReadKeys { with_values }] = [OnKeys::Read(with_values)];
+    SetKey: [it] = [OnKeys::Set(it)];
+    ExpireKey: [it] = [OnKeys::Expire(it)];
+    RemoveKeys: [RemoveKeys] = [OnKeys::Remove(true)];
+    ScanKeys: [it] = [OnKeys::Scan(it)];
+}
+
+impl Remote for Append {
+    fn encode(self, _: Subject) -> OnStream {
+        OnStream::Append(self.0.into_bytes())
+    }
+}
+
+fn whole(message: OnStream, _: Subject) -> OnStream {
+    message
+}
+
+fn in_group(action: OnGroup, subject: Subject) -> OnStream {
+    OnStream::Group(StreamGroupCall {
+        group: subject.group,
+        consumer: subject.consumer,
+        action: Some(action),
+    })
+}
+
+fn on_keys(action: OnKeys, Subject { keys, .. }: Subject) -> OnStream {
+    let action = Some(action);
+    OnStream::Keys(KeyCall { keys, action })
+}
+
+/// Each row has a type, the pattern of its value, the fields for it, and its value in `$reply`.
+macro_rules! replies {
+    ($reply:ident; $($type:ty: $typed:pat => { $($field:ident: $value:expr),* } => $decode:expr;)*) => {
+        $(impl WireReply for $type {
+            fn encode(self) -> StreamReply {
+                let $typed = self;
+                StreamReply { $($field: $value,)* ..StreamReply::default() }
+            }
+
+            fn decode($reply: StreamReply) -> Option<Self> {
+                Some($decode)
+            }
+        })*
+    };
+}
+
+replies! {
+    it;
+    (): () => {} => drop(it);
+    bool: is_true => { count: is_true.into() } => it.count != 0;
+    u64: number => { count: number } => it.count;
+    EntryId: id => { id: Some(id) } => it.id?;
+    Vec<StreamEntry>: all => { entries: all } => it.entries;
+    Page: page => { entries: page.entries, end: page.end, is_full: page.is_full }
+        => Page { entries: it.entries, end: it.end, is_full: it.is_full };
+    Claimed: claimed => { entries: claimed.entries, ids: claimed.removed, id: claimed.next }
+        => Claimed { entries: it.entries, removed: it.ids, next: it.id };
+    Described: Described { length, end: last, last_id, max_deleted, group_count, groups: all } => {
+        count: length,
+        end: last,
+        stream: Some(StreamSummary { last_id, max_deleted, groups: group_count }),
+        groups: all
+    } => Described {
+        length: it.count,
+        end: it.end,
+        last_id: it.stream?.last_id,
+        max_deleted: it.stream?.max_deleted,
+        group_count: it.stream?.groups,
+        groups: it.groups,
+    };
+    Timed<StreamGroupSummary>: Timed(group, now) => { groups: vec![group], now_ms: now }
+        => Timed(it.groups.into_iter().next()?, it.now_ms);
+    Timed<Vec<PendingSummary>>: Timed(all, now) => { pending: all, now_ms: now }
+        => Timed(it.pending, it.now_ms);
+    Vec<KeyItem>: items => { keys: items } => it.keys;
+    (bool, KeyItem): (is_set, previous) => { count: is_set.into(), keys: vec![previous] }
+        => (it.count != 0, it.keys.into_iter().next()?);
+    (u64, Vec<KeyItem>): (cursor, items) => { count: cursor, keys: items } => (it.count, it.keys);
+}
+
+async fn perform<O: Operation>(operation: O, at: Target<'_>) -> Result<O::Reply, BrokerError> {
+    match operation.perform(at).await {
+        Err(error) if error.reason == Reason::UnknownGroup => {
+            // A deposed leader does not know the newest groups.
+            Box::pin(async { at.led().await?.state.ledger.handle.read(|_| ()).await }).await?;
+            Err(error)
+        }
+        result => result,
+    }
+}
+
+/// An operation on its way to the leader.
+pub(crate) struct Call<'a, O> {
+    streams: &'a Streams,
+    subject: Subject,
+    token: u64,
+    operation: O,
+}
+
+impl<'a, O> Call<'a, O> {
+    pub(crate) fn new(streams: &'a Streams, subject: Subject, operation: O) -> Self {
+        let token = rand::random::<u64>().max(1);
+        Self {
+            streams,
+            subject,
+            token,
+            operation,
+        }
+    }
+}
+
+impl<O: Remote> LeaderCall for Call<'_, O> {
+    type Reply = O::Reply;
+
+    async fn perform(&self, key: PartitionKey) -> Result<O::Reply, BrokerError> {
+        let at = Target {
+            streams: self.streams,
+            topic: key.topic,
+            subject: &self.subject,
+            token: self.token,
+        };
+        perform(self.operation.clone(), at).await
+    }
+
+    async fn send(&self, key: PartitionKey, channel: PeerChannel) -> PeerReply<O::Reply> {
+        let call = StreamCall {
+            topic_id: Bytes::copy_from_slice(key.topic.as_bytes()),
+            token: self.token,
+            operation: Some(self.operation.clone().encode(self.subject.clone())),
+        };
+        let mut reply = exchange(channel, call).await?.into_inner();
+        Ok(match reply.error.take() {
+            Some(error) => Err(error.into()),
+            None => WireReply::decode(reply).ok_or_else(unknown_operation),
+        })
+    }
+}
+
+/// The box lets all operations share the code of the client.
+fn exchange(
+    channel: PeerChannel,
+    call: StreamCall,
+) -> BoxFuture<'static, Result<Response<StreamReply>, Status>> {
+    let mut client = StreamsClient::new(channel).max_decoding_message_size(MAX_REPLY_BYTES);
+    Box::pin(async move { client.perform(call).await })
+}
+
+impl Streams {
+    /// Performs an operation on the stream in a topic, or on the key store.
+    ///
+    /// # Errors
+    /// Returns an error if the operation is refused, or if there is no leader for 15 seconds.
+    pub fn call<'a, O: Remote + 'a>(
+        &'a self,
+        topic: TopicId,
+        subject: Subject,
+        operation: O,
+    ) -> BoxFuture<'a, Result<O::Reply, BrokerError>> {
+        let call = Call::new(self, subject, operation);
+        self.node
+            .on_leader(partition_of(topic), call, Instant::now() + TIMEOUT)
+    }
+
+    async fn serve(&self, call: StreamCall) -> Result<StreamReply, BrokerError> {
+        let at = Target {
+            streams: self,
+            topic: TopicId::from_bytes(call.topic_id[..].try_into().unwrap_or_default()),
+            subject: &Subject::default(),
+            token: call.token,
+        };
+        match call.operation {
+            Some(OnStream::Append(batch)) => Append(received_batch(batch)?)
+                .perform(at)
+                .await
+                .map(WireReply::encode),
+            Some(OnStream::Group(it)) => {
+                let subject = &Subject {
+                    group: it.group,
+                    consumer: it.consumer,
+                    keys: Vec::new(),
+                };
+                serve_group(it.action, Target { subject, ..at }).await
+            }
+            Some(OnStream::Keys(KeyCall { keys, action })) => {
+                let subject = &Subject {
+                    keys,
+                    ..Subject::default()
+                };
+                serve_keys(action, Target { subject, ..at }).await
+            }
+            other => serve_stream(other, at).await,
+        }
+    }
+}
+
+/// The gRPC service `quipu.peer.v1.Streams`.
+#[derive(Clone, Debug)]
+pub struct StreamsService {
+    pub streams: Arc<Streams>,
+}
+
+#[tonic::async_trait]
+impl streams_server::Streams for StreamsService {
+    async fn perform(&self, request: Request<StreamCall>) -> Result<Response<StreamReply>, Status> {
+        let error = match self.streams.serve(request.into_inner()).await {
+            Ok(reply) if reply.encoded_len() <= MAX_REPLY_BYTES => return Ok(Response::new(reply)),
+            Ok(_) => BrokerError::new(
+                Reason::InvalidRequest,
+                "the reply exceeds 64 MiB: use a smaller COUNT",
+            ),
+            Err(error) => error,
+        };
+        Ok(Response::new(StreamReply {
+            error: Some(error.into()),
+            ..StreamReply::default()
+        }))
+    }
+}
