@@ -48,7 +48,6 @@ def test_mixed_dead_letters_keep_their_order_in_each_target(client, connect):
 def test_a_deleted_queue_forwards_its_expired_messages_first(client, connect):
     exchange, inboxes = two_targets(client)
     entry, queue = delay_queue(client, exchange, message_ttl=0)
-    # These letters cannot share a batch, so the deletion overtakes them.
     keys = ["a", "ab"] * 100
     commit(connect(), entry, keys)
     client.channel.queue_delete(queue)

@@ -186,7 +186,8 @@ impl Parts {
             })
             .max_decoding_message_size(MAX_MESSAGE_BYTES),
             exchanges: ExchangesServer::new(ExchangesService {
-                exchanges: Arc::clone(&self.services.exchanges),
+                topology: Arc::clone(&self.services.exchanges.topology),
+                owners: Arc::clone(&self.services.exchanges.owners),
             })
             .max_decoding_message_size(MAX_MESSAGE_BYTES),
             streams: StreamsServer::new(StreamsService {
@@ -333,6 +334,7 @@ fn services(
     let queues = Arc::new(Queues::new(
         Arc::clone(&appender),
         Arc::clone(&fetcher),
+        &writer,
         config.memory_bytes,
         cluster_ca,
     ));

@@ -63,7 +63,7 @@ impl<'a> AmqpCalls<'a> {
 
     /// Checks that the vhost exists, and that the cluster serves AMQP.
     pub fn open(self) -> Reply<'a, ()> {
-        Box::pin(self.exchanges().open_vhost(self.vhost))
+        Box::pin(self.exchanges().topology.open_vhost(self.vhost))
     }
 
     /// Checks that an exchange exists.
@@ -71,6 +71,7 @@ impl<'a> AmqpCalls<'a> {
         Box::pin(async move {
             self.check_exchange(Operation::Describe, name)?;
             self.exchanges()
+                .topology
                 .find_exchange(self.vhost, name)
                 .await
                 .map(drop)
@@ -89,6 +90,7 @@ impl<'a> AmqpCalls<'a> {
                 Ok(())
             };
             self.exchanges()
+                .topology
                 .declare_exchange(self.vhost, new.clone(), &authorize)
                 .await
         })
@@ -99,6 +101,7 @@ impl<'a> AmqpCalls<'a> {
         Box::pin(async move {
             self.check_exchange(Operation::Delete, name)?;
             self.exchanges()
+                .topology
                 .delete_exchange(self.vhost, name, if_unused)
                 .await?;
             self.audit("deleted", "exchange", name);
@@ -128,10 +131,11 @@ impl<'a> AmqpCalls<'a> {
             match is_added {
                 true => {
                     self.exchanges()
+                        .topology
                         .bind(self.vhost, binding, queue.as_deref())
                         .await
                 }
-                false => self.exchanges().unbind(self.vhost, binding).await,
+                false => self.exchanges().topology.unbind(self.vhost, binding).await,
             }
         })
     }
@@ -209,12 +213,12 @@ impl<'a> AmqpCalls<'a> {
     /// # Errors
     /// Returns an error if the message exceeds the memory for all messages.
     pub async fn reserve(self, bytes: usize) -> Result<MemoryPermit, ExchangeError> {
-        Ok(self.exchanges().memory.wait(bytes).await?)
+        Ok(self.exchanges().publisher.memory.wait(bytes).await?)
     }
 
     /// Returns the number of queues whose publishers wait for space on a disk.
     pub fn stalled_queues(self) -> watch::Receiver<usize> {
-        self.exchanges().stalled_queues()
+        self.exchanges().publisher.stalled_queues()
     }
 
     /// Authorizes a message, charges it to the client's quota, and finds its queues.
@@ -227,18 +231,18 @@ impl<'a> AmqpCalls<'a> {
         self.session
             .throttle(1, message.body.len() + message.properties.bytes().len())
             .await;
-        self.exchanges().route(self.vhost, message).await
+        self.exchanges().router.route(self.vhost, message).await
     }
 
     /// Returns whether a message has a queue.
     pub async fn is_routable(self, routed: &Routed) -> bool {
-        self.exchanges().is_routable(routed).await
+        self.exchanges().router.is_routable(routed).await
     }
 
     /// Sends a message to its queues. The ticket reports when a majority has synced it in each
     /// replicated one.
     pub fn publish(self, routed: Routed, ticket: Ticket) {
         self.metrics().count_publish(&routed);
-        self.exchanges().publish(routed, ticket);
+        self.exchanges().publisher.publish(routed, ticket);
     }
 }

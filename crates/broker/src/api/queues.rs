@@ -21,8 +21,7 @@ use quipu_model::{
     partition_for_key,
 };
 use quipu_queues::{
-    BatchSource, Cron, NewQueue, PublishTime, QueueLength, QueueMember, QueueMessage, QueueName,
-    build_batch, record_bytes,
+    Cron, NewQueue, PublishTime, QueueLength, QueueMember, QueueMessage, QueueName, record_bytes,
 };
 
 use super::{
@@ -223,14 +222,11 @@ impl<'a> QueueCalls<'a> {
             let appending = by_partition
                 .into_iter()
                 .map(|(partition, indexes)| async move {
-                    let batch = build_batch(indexes.iter().map(|index| &records[*index]));
-                    let base = async {
-                        services
-                            .queues
-                            .append_anywhere(&topic.name, partition, batch?, BatchSource::Client)
-                            .await
-                    }
-                    .await;
+                    let own = indexes
+                        .iter()
+                        .map(|index| records[*index].clone())
+                        .collect();
+                    let base = services.queues.send(topic.key(partition), own).await;
                     let positions = (0..).map(|number| Ok((partition, base.clone()?.plus(number))));
                     indexes.into_iter().zip(positions).collect::<Vec<_>>()
                 });

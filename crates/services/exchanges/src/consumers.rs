@@ -1,19 +1,23 @@
 //! Registers consumers, so that all nodes know their number and their order.
 
-use std::{sync::Arc, time::Duration};
+use std::{collections::HashSet, sync::Arc, time::Duration};
+
+use parking_lot::Mutex;
 
 use quipu_proto::{
-    internal::v1::{AmqpConsumer, amqp_entry::Kind},
+    internal::v1::{AmqpConsumer, AmqpOwner, amqp_entry::Kind},
     peer::v1::{VolatileConsumer, VolatileReply, volatile_call::Operation},
 };
+use quipu_queues::Queues;
 use tokio::time::{Instant, sleep};
 
 use crate::{
-    entries::{consumer_key, put, remove},
+    entries::{consumer_key, new_id, put, remove},
     error::{ExchangeError, Refusal},
-    exchanges::{Exchanges, new_id},
     names::is_reply_address,
     queue::Queue,
+    sync::TopologyCopy,
+    volatile::QueueOwners,
     volatile_queues::LEASE,
 };
 
@@ -42,12 +46,56 @@ pub enum ConsumerEnd {
 /// A consumer that the cluster knows. If it is dropped, the cluster forgets it within its lease.
 #[derive(Debug)]
 pub struct Registration {
-    exchanges: Arc<Exchanges>,
+    consumers: Arc<Consumers>,
     queue: Arc<Queue>,
     id: u64,
 }
 
-impl Exchanges {
+/// The consumers of this node.
+#[derive(Debug)]
+pub struct Consumers {
+    owner: AmqpOwner,
+    topology: Arc<TopologyCopy>,
+    owners: Arc<QueueOwners>,
+    queues: Arc<Queues>,
+    /// The ids of those of replicated queues.
+    ids: Mutex<HashSet<u64>>,
+}
+
+impl Consumers {
+    pub(crate) fn new(
+        owner: AmqpOwner,
+        topology: &Arc<TopologyCopy>,
+        owners: &Arc<QueueOwners>,
+        queues: &Arc<Queues>,
+    ) -> Self {
+        Self {
+            owner,
+            topology: Arc::clone(topology),
+            owners: Arc::clone(owners),
+            queues: Arc::clone(queues),
+            ids: Mutex::default(),
+        }
+    }
+
+    pub(crate) fn contains(&self, id: u64) -> bool {
+        self.ids.lock().contains(&id)
+    }
+
+    /// Returns `None` if the queue is unavailable.
+    async fn count_locked(&self, queue: &Queue) -> Option<u64> {
+        Some(match queue.volatile_on() {
+            Some(_) => {
+                self.owners
+                    .count_volatile(queue, Operation::Describe(false))
+                    .await
+                    .ok()?
+                    .locked
+            }
+            None => self.queues.queue_length(&queue.resource).await.ok()?.locked,
+        })
+    }
+
     /// # Errors
     /// Returns an error if the queue is gone, or if it or the consumer is exclusive and not alone.
     pub async fn register(
@@ -62,7 +110,7 @@ impl Exchanges {
             client,
         } = new;
         let registration = Registration {
-            exchanges: Arc::clone(self),
+            consumers: Arc::clone(self),
             queue: Arc::clone(&queue),
             id: new_id(),
         };
@@ -70,6 +118,7 @@ impl Exchanges {
         let in_use = || Refusal::AccessRefused.error(format!("{queue} in exclusive use"));
         if queue.volatile_on().is_some() {
             let reply = self
+                .owners
                 .on_owner(
                     &queue,
                     Operation::Consume(VolatileConsumer {
@@ -89,9 +138,9 @@ impl Exchanges {
                 _ => Ok(registration),
             };
         }
-        self.consumers.lock().insert(id);
-        self.ensure_entry(&queue).await?;
-        self.touch(&queue).await?;
+        self.ids.lock().insert(id);
+        self.topology.ensure_entry(&queue).await?;
+        self.topology.touch(&queue).await?;
         let consumer = AmqpConsumer {
             queue: queue.name().to_owned(),
             id,
@@ -101,7 +150,8 @@ impl Exchanges {
             prefetch,
             client,
         };
-        self.change(put(&queue.vhost, Kind::Consumer(consumer), Some(0)))
+        self.topology
+            .change(put(&queue.vhost, Kind::Consumer(consumer), Some(0)))
             .await?;
         // Of two consumers that exclude each other, the one with the earlier entry stays.
         let conflicts = self
@@ -122,7 +172,7 @@ impl Exchanges {
 impl Registration {
     /// Returns whether the consumer of a replicated queue is the oldest one.
     fn position(&self) -> Result<bool, ConsumerEnd> {
-        let topology = self.exchanges.topology.read();
+        let topology = self.consumers.topology.read();
         let queue = topology.queue(&self.queue.vhost, self.queue.name());
         if queue.is_none_or(|it| it.id() != self.queue.id() || !it.is_live()) {
             return Err(ConsumerEnd::QueueDeleted);
@@ -145,7 +195,8 @@ impl Registration {
             exclusive: false,
             renews: true,
         };
-        self.exchanges
+        self.consumers
+            .owners
             .on_owner(&self.queue, Operation::Consume(renewal))
             .await
     }
@@ -154,7 +205,7 @@ impl Registration {
     pub fn has_rivals(&self) -> bool {
         match self.queue.volatile_on() {
             Some(_) => !self.queue.is_exclusive() && !is_reply_address(self.queue.name()),
-            None => self.exchanges.topology.read().count_consumers(&self.queue) > 1,
+            None => self.consumers.topology.read().count_consumers(&self.queue) > 1,
         }
     }
 
@@ -173,19 +224,14 @@ impl Registration {
                 sleep(POLL_INTERVAL).await;
             }
         } else {
-            let mut changes = self.exchanges.topology.write().watch(&self.queue);
+            let mut changes = self.consumers.topology.watch(&self.queue);
             while self.position() != Ok(true) {
                 // The topology keeps the sender while it has a receiver.
                 let _ = changes.changed().await;
             }
         }
         let deadline = Instant::now() + MAX_HANDOVER;
-        while Instant::now() < deadline
-            && !self
-                .exchanges
-                .counts(&self.queue, false)
-                .await
-                .is_ok_and(|it| it.locked == 0)
+        while Instant::now() < deadline && self.consumers.count_locked(&self.queue).await != Some(0)
         {
             sleep(POLL_INTERVAL).await;
         }
@@ -194,7 +240,7 @@ impl Registration {
     /// Keeps the consumer registered, and resolves when it is not any more.
     pub async fn ended(&self) -> ConsumerEnd {
         if self.queue.volatile_on().is_none() {
-            let mut changes = self.exchanges.topology.write().watch(&self.queue);
+            let mut changes = self.consumers.topology.watch(&self.queue);
             loop {
                 match self.position() {
                     Ok(_) => drop(changes.changed().await),
@@ -218,26 +264,31 @@ impl Registration {
     /// Removes the consumer, and an auto-delete queue with its last one. After an error, the
     /// cluster does that later.
     pub async fn end(&self) {
-        let (exchanges, queue) = (&self.exchanges, &self.queue);
+        let (
+            Consumers {
+                topology, owners, ..
+            },
+            queue,
+        ) = (&*self.consumers, &self.queue);
         if queue.volatile_on().is_none() {
             if self.position().is_ok() {
-                let _ = exchanges.touch(queue).await;
-                let _ = exchanges
+                let _ = topology.touch(queue).await;
+                let _ = topology
                     .change(remove(consumer_key(&queue.vhost, self.id), None))
                     .await;
             }
-        } else if exchanges
+        } else if owners
             .on_owner(queue, Operation::Cancel(self.id))
             .await
             .is_ok_and(|it| it.is_missing)
         {
-            let _ = exchanges.remove_volatile_entry(queue).await;
+            let _ = topology.remove_volatile_entry(queue).await;
         }
     }
 }
 
 impl Drop for Registration {
     fn drop(&mut self) {
-        self.exchanges.consumers.lock().remove(&self.id);
+        self.consumers.ids.lock().remove(&self.id);
     }
 }

@@ -33,10 +33,10 @@ impl Exchanges {
         &self,
         only: &str,
     ) -> Result<(DescribeAmqpResponse, Vec<Arc<Queue>>), ExchangeError> {
-        self.check_supported()?;
-        self.refresh().await?;
+        self.topology.check_supported()?;
+        self.topology.refresh().await?;
         if !only.is_empty() {
-            self.open_vhost(only).await?;
+            self.topology.open_vhost(only).await?;
         }
         let (mut all, mut queues, topology) = (
             DescribeAmqpResponse::default(),
@@ -57,7 +57,9 @@ impl Exchanges {
                 .topics()
                 .map(|it| it.name.as_str())
                 .filter(|it| topology.queue(DEFAULT_VHOST, it).is_none());
-            queues.extend(unlisted.filter_map(|name| self.foreign_queue(DEFAULT_VHOST, name)));
+            queues.extend(
+                unlisted.filter_map(|name| self.topology.foreign_queue(DEFAULT_VHOST, name)),
+            );
         }
         queues.sort_by(|a, b| (&a.vhost, a.name()).cmp(&(&b.vhost, b.name())));
         all.exchanges

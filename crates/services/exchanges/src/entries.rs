@@ -12,6 +12,11 @@ use twox_hash::XxHash3_128;
 
 use crate::{names::predefined, table::Table};
 
+/// Returns a random number that is not 0.
+pub(crate) fn new_id() -> u64 {
+    rand::random::<u64>().max(1)
+}
+
 fn key(kind: &str, vhost: &str, name: &str) -> String {
     format!("{kind}:{}:{vhost}:{name}", vhost.len())
 }

@@ -1,141 +1,90 @@
 //! Routes dead letters through the dead-letter exchange of their queue.
 
-use std::sync::Arc;
+use std::{collections::BTreeMap, sync::Arc};
 
-use futures::future::BoxFuture;
+use futures::future::{BoxFuture, join_all};
 use quipu_coordinator::{group::GroupId, queue::Outgoing};
 use quipu_metadata::BrokerError;
 use quipu_model::batch::Record;
-use quipu_queues::{LetterRouter, RoutedLetters};
+use quipu_queues::{Grouping, LetterRouter, RoutedLetters};
 
 use crate::{
     death::Death,
-    exchanges::Exchanges,
-    lane_table::Parcel,
     message::Message,
-    publish::Routed,
-    queue::Queue,
-    ticket::{Share, Ticket},
+    parcel::Parcel,
+    router::{Router, Target},
 };
 
-impl Exchanges {
-    /// Returns the dead letter with its queues, and whether it matches none.
-    fn route_dead_letter(&self, queue: &Queue, message: &Message, death: Death) -> (Routed, bool) {
-        let mut routed = self.route_now(&queue.vhost, message.died(queue, death, self.node.now()));
-        let is_unroutable = routed.queues.is_empty();
-        routed.queues.retain(|it| !routed.message.would_circle(it));
-        (routed, is_unroutable)
-    }
+/// Routes the stored dead letters of the queues that this node leads.
+#[derive(Debug)]
+pub(crate) struct DeadLetters(pub(crate) Arc<Router>);
 
-    /// Publishes a dead letter that is not stored anywhere, at most once.
-    pub(crate) fn publish_dead_letter(
-        self: &Arc<Self>,
-        queue: &Queue,
-        message: &Message,
-        death: Death,
-    ) {
-        if queue.options.dead_letter_exchange.is_some()
-            && let Ok(memory) = self.memory.take(message.size())
-        {
-            self.publish(
-                self.route_dead_letter(queue, message, death).0,
-                Ticket::unconfirmed(memory),
-            );
-        }
-    }
-
-    async fn deliver_to_volatile(&self, letters: Vec<Routed>, targets: Vec<Arc<Queue>>) {
-        let ticket = Arc::new(Ticket::unconfirmed(quipu_node::MemoryPermit::default()));
-        for (queue, node) in targets
-            .iter()
-            .filter_map(|it| Some((it, it.volatile_on()?)))
-        {
-            let call = |it: &Routed| {
-                Parcel {
-                    message: Arc::clone(&it.message),
-                    queue: Arc::clone(queue),
-                    delay: it.delay,
-                    share: Share::of(&ticket),
-                }
-                .to_call()
-            };
-            // The queues of an unreachable node are lost.
-            let _ = self
-                .call_node(node, letters.iter().map(call).collect())
-                .await;
-        }
-    }
+fn is_same(a: &[Target], b: &[Target]) -> bool {
+    a.iter()
+        .map(|it| it.queue.name())
+        .eq(b.iter().map(|it| it.queue.name()))
 }
 
-impl LetterRouter for Exchanges {
+impl LetterRouter for DeadLetters {
     fn route<'a>(
         &'a self,
         group: &'a GroupId,
         letters: &'a [(Record, &'a Outgoing)],
-        is_resent: bool,
-    ) -> BoxFuture<'a, Result<RoutedLetters<'a>, BrokerError>> {
+        grouping: Grouping,
+    ) -> BoxFuture<'a, Result<RoutedLetters, BrokerError>> {
         Box::pin(async move {
+            let (router, mut all) = (&self.0, RoutedLetters::default());
             // A letter that is routed with an old topology would miss its queue for good.
-            self.refresh().await?;
-            let queue = self.topology.read().by_group.get(group).cloned();
+            router.topology.refresh().await?;
+            let queue = router.topology.read().by_group.get(group).cloned();
             let Some(queue) = queue.filter(|it| it.options.dead_letter_exchange.is_some()) else {
-                let others = Box::pin(async {});
-                return Ok(RoutedLetters {
-                    chosen: (0..letters.len()).collect(),
-                    is_unroutable: !letters.is_empty(),
-                    batches: Vec::new(),
-                    others,
-                });
+                (all.count, all.unroutable) = (letters.len(), (0..letters.len()).collect());
+                return Ok(all);
             };
-            let (mut same, mut is_unroutable) = (Vec::<Routed>::new(), false);
-            let mut chosen = Vec::new();
+            let mut topics = BTreeMap::<_, (Vec<usize>, Vec<Parcel>)>::new();
+            let (mut nodes, mut first) = (BTreeMap::<_, Vec<Parcel>>::new(), None);
             for (index, (record, failed)) in letters.iter().enumerate() {
-                let message = Message::from_record(record.clone(), &queue);
-                let (routed, matches_none) =
-                    self.route_dead_letter(&queue, &message, Death::of(&failed.cause));
-                match same.first() {
-                    None => is_unroutable = matches_none,
-                    Some(first) => {
-                        let is_same = first
-                            .queues
-                            .iter()
-                            .map(|it| it.name())
-                            .eq(routed.queues.iter().map(|it| it.name()));
-                        if !is_resent && (!is_same || matches_none != is_unroutable) {
-                            // Later letters would overtake this one in a target that they share.
-                            let is_shared = |it: &Arc<Queue>| {
-                                first.queues.iter().any(|own| own.name() == it.name())
-                            };
-                            if routed.queues.iter().any(is_shared) {
-                                break;
-                            }
-                            continue;
-                        }
-                    }
+                let (message, death) = (
+                    Message::from_record(record.clone(), &queue),
+                    Death::of(&failed.cause),
+                );
+                let (mut routed, mut is_unroutable) =
+                    router.route_dead_letter(&queue, &message, death).await?;
+                let first = first.get_or_insert_with(|| (routed.targets.clone(), is_unroutable));
+                match grouping {
+                    _ if is_same(&first.0, &routed.targets) && first.1 == is_unroutable => {}
+                    Grouping::Mixed => all.is_mixed = true,
+                    Grouping::Alike => break,
+                    Grouping::Repeated => (routed.targets, is_unroutable) = first.clone(),
                 }
-                same.push(routed);
-                chosen.push(index);
+                all.count += 1;
+                all.unroutable.extend(is_unroutable.then_some(index));
+                for Target { queue, key } in &routed.targets {
+                    let parcel = Parcel::new(&routed, queue);
+                    if let Some(node) = queue.volatile_on() {
+                        nodes.entry(node).or_default().push(parcel);
+                        continue;
+                    }
+                    let missing = || BrokerError::unknown_topic(queue.resource.topic.as_str());
+                    let part = topics.entry(key.ok_or_else(missing)?.topic).or_default();
+                    part.0.push(index);
+                    part.1.push(parcel);
+                }
             }
-            let (targets, now) = (
-                same.first().map(|it| it.queues.clone()).unwrap_or_default(),
-                self.node.now(),
-            );
-            let batch = |target: &Arc<Queue>| {
-                let records = same
-                    .iter()
-                    .map(|it| it.message.to_record(target, it.delay, now));
-                (target.resource.topic.clone(), records.collect())
-            };
-            Ok(RoutedLetters {
-                chosen,
-                is_unroutable,
-                batches: targets
-                    .iter()
-                    .filter(|it| it.volatile_on().is_none())
-                    .map(batch)
-                    .collect(),
-                others: Box::pin(self.deliver_to_volatile(same, targets)),
-            })
+            for (topic, (indexes, parcels)) in topics {
+                all.parts.push((topic, indexes, Box::new(parcels)));
+            }
+            let owners = Arc::clone(&router.owners);
+            all.others = Some(Box::pin(async move {
+                for (node, parcels) in nodes {
+                    // The queues of an unreachable node are lost.
+                    let delivered = parcels
+                        .iter()
+                        .map(|it| owners.call_in_order(node, it.to_call()));
+                    join_all(Vec::from_iter(delivered)).await;
+                }
+            }));
+            Ok(all)
         })
     }
 }

@@ -12,12 +12,12 @@ use quipu_proto::{
 use tokio::time::sleep;
 
 use crate::{
-    entries::put,
+    entries::{new_id, put},
     error::{ExchangeError, Refusal},
-    exchanges::{Exchanges, new_id},
-    names::{self, DEFAULT_VHOST, queue_resource},
+    exchanges::Exchanges,
+    names,
     options::{KNOWN_ARGUMENTS, Kind},
-    queue::Queue,
+    queue::{Counts, Queue},
     routes::{MAX_ATTEMPTS, check_flag, check_same, check_unreserved},
     sync::RETRY_BACKOFF,
     table::{Table, Value},
@@ -36,13 +36,6 @@ pub struct Declaration {
     pub arguments: Table,
     /// The id of the declaring connection.
     pub connection: u64,
-}
-
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Counts {
-    pub waiting: u64,
-    pub locked: u64,
-    pub consumers: u32,
 }
 
 pub(crate) type Authorize<'a> = &'a (dyn Fn(&Queue) -> Result<(), BrokerError> + Sync);
@@ -77,35 +70,6 @@ fn check_equivalent(new: &Queue, known: &Queue) -> Result<(), ExchangeError> {
 }
 
 impl Exchanges {
-    /// Returns a queue that needs no entry: one that another protocol has created.
-    pub(crate) fn foreign_queue(&self, vhost: &str, name: &str) -> Option<Arc<Queue>> {
-        let (resource, image) = (
-            queue_resource(vhost, name).ok()?,
-            self.node.metadata.image(),
-        );
-        let topic = image
-            .topic(&resource.topic)
-            .filter(|_| vhost == DEFAULT_VHOST)?;
-        let configs = &image.group_configs;
-        if !configs.is_queue(topic.id, &resource.group)
-            || configs.config(&resource.group).queue.follows_amqp
-        {
-            return None;
-        }
-        let id = topic
-            .id
-            .as_bytes()
-            .last_chunk()
-            .map_or(1, |it| u64::from_be_bytes(*it));
-        let stored = AmqpQueue {
-            name: name.to_owned(),
-            id,
-            durable: true,
-            ..AmqpQueue::default()
-        };
-        Queue::new(vhost, stored, 0).ok().map(Arc::new)
-    }
-
     /// Returns the current state of a queue, which may be one that is being created or deleted.
     pub async fn look_up(
         &self,
@@ -113,17 +77,17 @@ impl Exchanges {
         name: &str,
     ) -> Result<Option<Arc<Queue>>, ExchangeError> {
         if let Some(node) = names::node_in(name) {
-            return self.find_volatile(vhost, name, node).await;
+            return self.owners.find_volatile(vhost, name, node).await;
         }
-        self.refresh().await?;
+        self.topology.refresh().await?;
         let known = self.topology.read().queue(vhost, name);
-        Ok(known.or_else(|| self.foreign_queue(vhost, name)))
+        Ok(known.or_else(|| self.topology.foreign_queue(vhost, name)))
     }
 
     /// # Errors
     /// Returns an error if the queue does not exist.
     pub async fn find_queue(&self, vhost: &str, name: &str) -> Result<Arc<Queue>, ExchangeError> {
-        self.ensure_current().await?;
+        self.topology.ensure_current().await?;
         let known = self
             .topology
             .read()
@@ -257,6 +221,7 @@ impl Exchanges {
         if let Some(node) = queue.volatile_on() {
             return Ok(!self.node.node_addresses.is_reachable(node)
                 || self
+                    .owners
                     .on_owner(queue, Operation::Describe(false))
                     .await?
                     .is_missing);
@@ -280,12 +245,13 @@ impl Exchanges {
             .volatile_on()
             .map(|_| self.volatile.begin(new.clone()))
             .transpose()?;
-        self.change(put(
-            &new.vhost,
-            amqp_entry::Kind::Queue(new.stored.clone()),
-            Some(expected),
-        ))
-        .await?;
+        self.topology
+            .change(put(
+                &new.vhost,
+                amqp_entry::Kind::Queue(new.stored.clone()),
+                Some(expected),
+            ))
+            .await?;
         let Some(stored) = self
             .topology
             .read()
@@ -298,7 +264,7 @@ impl Exchanges {
             return self.complete_creation(stored, author).await;
         };
         creating.finish();
-        self.propagate().await;
+        self.topology.propagate().await;
         Ok(Some(stored))
     }
 
@@ -307,14 +273,15 @@ impl Exchanges {
     /// # Errors
     /// Returns an error if the queue is gone or unavailable.
     pub async fn counts(&self, queue: &Queue, is_use: bool) -> Result<Counts, ExchangeError> {
-        self.flush(queue).await;
+        self.publisher.flush(queue).await;
         if queue.volatile_on().is_some() {
             return self
+                .owners
                 .count_volatile(queue, Operation::Describe(is_use))
                 .await;
         }
         if is_use {
-            self.touch(queue).await?;
+            self.topology.touch(queue).await?;
         }
         let length = match queue.options.kind {
             Kind::Stream => Ok(quipu_queues::QueueLength::default()),
@@ -338,6 +305,7 @@ impl Exchanges {
         let before = self.counts(queue, false).await?;
         match queue.volatile_on() {
             Some(_) => Ok(self
+                .owners
                 .count_volatile(queue, Operation::Purge(true))
                 .await?
                 .waiting),
@@ -359,10 +327,10 @@ impl Exchanges {
         author: Author<'_>,
     ) -> Result<(), ExchangeError> {
         if queue.volatile_on().is_some() {
-            self.on_owner(queue, Operation::Delete(true)).await?;
-            return Ok(self.remove_volatile_entry(queue).await?);
+            self.owners.on_owner(queue, Operation::Delete(true)).await?;
+            return Ok(self.topology.remove_volatile_entry(queue).await?);
         }
-        self.ensure_entry(queue).await?;
+        self.topology.ensure_entry(queue).await?;
         for _ in 0..MAX_ATTEMPTS {
             let current = self.topology.read().queue(&queue.vhost, queue.name());
             match current.filter(|it| it.id() == queue.id()) {
@@ -371,7 +339,8 @@ impl Exchanges {
                     return Ok(self.complete_deletion(&current, author).await?);
                 }
                 Some(current) => {
-                    self.store_entry(&current, |it| it.set_state(State::Deleting))
+                    self.topology
+                        .store_entry(&current, |it| it.set_state(State::Deleting))
                         .await?
                 }
             };

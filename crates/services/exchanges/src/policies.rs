@@ -41,11 +41,12 @@ impl Exchanges {
     /// # Errors
     /// Returns an error if the topology is unavailable.
     pub async fn create_vhost(&self, name: &str) -> Result<(), ExchangeError> {
-        self.refresh().await?;
+        self.topology.refresh().await?;
         if self.topology.read().vhost(name).is_none() {
-            self.change(put(name, amqp_entry::Kind::Root(AmqpVhost {}), Some(0)))
+            self.topology
+                .change(put(name, amqp_entry::Kind::Root(AmqpVhost {}), Some(0)))
                 .await?;
-            self.propagate().await;
+            self.topology.propagate().await;
         }
         Ok(())
     }
@@ -69,7 +70,7 @@ impl Exchanges {
         if NamePattern::new(&policy.pattern).is_none() {
             return Err(Refusal::Precondition.error(format!("the pattern of {subject} is not a regular expression, or has back-references or look-around other than a leading ^(?!…)")));
         }
-        self.refresh().await?;
+        self.topology.refresh().await?;
         let kind = amqp_entry::Kind::Policy(policy);
         if self
             .topology
@@ -78,7 +79,7 @@ impl Exchanges {
             .get(&key_of(vhost, &kind))
             .is_none_or(|it| it.kind.as_ref() != Some(&kind))
         {
-            self.change(put(vhost, kind, None)).await?;
+            self.topology.change(put(vhost, kind, None)).await?;
         }
         let queues: Vec<_> = self
             .topology
@@ -92,12 +93,12 @@ impl Exchanges {
             let changed = self.with_policy(queue)?;
             if changed.stored.policy != queue.stored.policy {
                 self.change_settings(queue, &changed, author).await?;
-                if !self.store_entry(&changed, |_| ()).await? {
+                if !self.topology.store_entry(&changed, |_| ()).await? {
                     return Err(ExchangeError::contended(queue.name()));
                 }
             }
         }
-        self.propagate().await;
+        self.topology.propagate().await;
         Ok(())
     }
 }

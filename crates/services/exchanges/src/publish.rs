@@ -1,144 +1,208 @@
-//! Routes a message, and passes a copy to each of its queues.
+//! Passes a copy of a routed message to each of its queues.
 
 use std::{sync::Arc, time::Duration};
 
-use quipu_proto::{
-    internal::v1::{AmqpOwner, AmqpQueue},
-    peer::v1::volatile_call::Operation,
+use quipu_metadata::{BrokerError, Reason};
+use quipu_model::{Offset, RecordBatch, TimestampMs, batch::BatchBuilder};
+use quipu_node::{Front, Lanes, LeaderCall, MemoryBudget, Records, Stored};
+use quipu_proto::peer::v1::volatile_call::Operation;
+use quipu_queues::Queues;
+use tokio::{
+    sync::watch,
+    time::{Instant, sleep, timeout},
 };
 
 use crate::{
+    death::Death,
     error::{ExchangeError, Refusal},
-    exchanges::Exchanges,
-    lane_table::Parcel,
-    message::{MAX_DURATION_MS, Message},
-    names,
-    queue::{Queue, subject},
+    message::Message,
+    options::Overflow,
+    parcel::Parcel,
+    queue::Queue,
+    router::{Routed, Router},
+    sync::TIMEOUT,
     ticket::{Share, Ticket},
+    volatile::call_of,
+    volatile_queues::VolatileQueues,
 };
 
-/// A message with its queues.
-#[derive(Clone, Debug)]
-pub struct Routed {
-    pub message: Arc<Message>,
-    pub(crate) queues: Vec<Arc<Queue>>,
-    pub(crate) delay: Duration,
+/// The time in which an idle consumer can take the messages of a full queue.
+const DEMAND_TIMEOUT: Duration = Duration::from_millis(500);
+const DEMAND_POLL_INTERVAL: Duration = Duration::from_millis(2);
+
+/// Sends the messages of this node's clients to their queues.
+#[derive(Debug)]
+pub struct Publisher {
+    router: Arc<Router>,
+    queues: Arc<Queues>,
+    lanes: Lanes<Self>,
+    /// Limits the messages on their way to the queues.
+    pub memory: MemoryBudget,
 }
 
-impl Routed {
-    pub fn has_queues(&self) -> bool {
-        !self.queues.is_empty()
-    }
-}
-
-impl Exchanges {
-    /// Routes the message of a client.
-    ///
-    /// # Errors
-    /// Returns an error if the exchange is missing or internal, or if the topology is unavailable.
-    pub async fn route(&self, vhost: &str, message: Message) -> Result<Routed, ExchangeError> {
-        self.ensure_current().await?;
-        let name = &message.exchange;
-        let is_internal = self
-            .topology
-            .read()
-            .vhost(vhost)
-            .and_then(|it| Some(it.exchanges.get(name)?.internal));
-        let is_internal = match is_internal {
-            Some(known) => known,
-            None => Box::pin(self.find_exchange(vhost, name)).await?.internal,
-        };
-        if is_internal {
-            return Err(Refusal::AccessRefused.error(format!(
-                "cannot publish to internal {}",
-                subject("exchange", vhost, name)
-            )));
+impl Publisher {
+    pub(crate) fn new(router: &Arc<Router>, queues: &Arc<Queues>, memory_bytes: usize) -> Self {
+        Self {
+            router: Arc::clone(router),
+            queues: Arc::clone(queues),
+            lanes: Lanes::new(&queues.writer),
+            memory: MemoryBudget::new(memory_bytes),
         }
-        Ok(self.route_now(vhost, message))
-    }
-
-    pub(crate) fn route_now(&self, vhost: &str, mut message: Message) -> Routed {
-        let (keys, headers) = (message.routing_keys(), message.properties.headers());
-        let reached = self
-            .topology
-            .read()
-            .vhost(vhost)
-            .map(|it| it.route(&message.exchange, &keys, &headers));
-        let mut reached = reached.unwrap_or_default();
-        if reached.default_exchange {
-            reached
-                .queues
-                .extend(keys.iter().filter_map(|name| self.queue_named(vhost, name)));
-        }
-        let mut queues = reached.queues;
-        queues.retain(|it| it.is_live() && it.options.shared_topic.is_none());
-        queues.sort_unstable_by(|a, b| a.name().cmp(b.name()));
-        queues.dedup_by(|a, b| a.name() == b.name());
-        let delay = headers.get("x-delay").filter(|_| reached.delayed_exchange);
-        let delay = delay.and_then(|it| it.as_integer().or_else(|| it.as_text()?.parse().ok()));
-        let delay = delay.and_then(|it| u64::try_from(it).ok()).unwrap_or(0);
-        message.hide_blind_copies();
-        Routed {
-            message: Arc::new(message),
-            queues,
-            delay: Duration::from_millis(delay.min(MAX_DURATION_MS)),
-        }
-    }
-
-    /// Returns the queue that the default exchange has for a key. Only the node of a server-named
-    /// queue knows whether it exists.
-    fn queue_named(&self, vhost: &str, name: &str) -> Option<Arc<Queue>> {
-        let Some(node) = names::node_in(name) else {
-            let known = self.topology.read().queue(vhost, name);
-            return known.or_else(|| self.foreign_queue(vhost, name));
-        };
-        let local = self.volatile.get(vhost, name);
-        if local.is_some() || (node == self.owner.node && !names::is_reply_address(name)) {
-            return local;
-        }
-        let stored = AmqpQueue {
-            name: name.to_owned(),
-            owner: Some(AmqpOwner {
-                node,
-                incarnation: 0,
-            }),
-            ..AmqpQueue::default()
-        };
-        Queue::new(vhost, stored, 0).ok().map(Arc::new)
-    }
-
-    /// Returns whether a message has a queue. A reply always has one, as in RabbitMQ.
-    pub async fn is_routable(&self, routed: &Routed) -> bool {
-        for queue in &routed.queues {
-            let is_certain = queue.id() != 0 || names::is_reply_address(queue.name());
-            if is_certain
-                || Box::pin(self.on_owner(queue, Operation::Describe(false)))
-                    .await
-                    .is_ok_and(|it| !it.is_missing)
-            {
-                return true;
-            }
-        }
-        false
     }
 
     /// Sends a message to its queues. Each queue receives the messages of a caller in order.
     pub fn publish(self: &Arc<Self>, routed: Routed, ticket: Ticket) {
         let ticket = Arc::new(ticket);
-        for queue in routed.queues {
-            let parcel = Parcel {
-                message: Arc::clone(&routed.message),
-                queue,
-                delay: routed.delay,
-                share: Share::of(&ticket),
-            };
-            match parcel.queue.volatile_on() {
-                Some(node) if node == self.node.id => {
-                    let reply = self.volatile.call(parcel.to_call());
-                    parcel.end_with(&reply);
+        for target in &routed.targets {
+            let (parcel, share) = (Parcel::new(&routed, &target.queue), Share::of(&ticket));
+            match (target.key, target.queue.volatile_on()) {
+                (Some(key), _) => self.submit(key, Published(parcel, share)),
+                (None, Some(node)) => {
+                    self.router
+                        .owners
+                        .enqueue(node, parcel.to_call(), move |reply| {
+                            share.end(match reply {
+                                Ok(reply) if reply.is_refused => Err(full(&parcel.queue).into()),
+                                Ok(_) => Ok(()),
+                                Err(error) => Err(Refusal::NotFound.error(error.message)),
+                            });
+                        })
                 }
-                _ => self.dispatch(parcel),
+                // A queue that is gone drops the message, as if it was deleted a moment later.
+                (None, None) => share.end(Ok(())),
             }
         }
+    }
+
+    /// Publishes a dead letter that is not stored anywhere, at most once.
+    fn publish_dead_letter(self: &Arc<Self>, queue: &Queue, message: &Message, death: Death) {
+        if queue.options.dead_letter_exchange.is_some()
+            && let Ok(memory) = self.memory.take(message.size())
+        {
+            let routed = self.router.route_unstored_letter(queue, message, death);
+            self.publish(routed, Ticket::unconfirmed(memory));
+        }
+    }
+
+    /// Applies the timeouts of the volatile queues, and publishes their dead letters.
+    pub(crate) async fn tend(self: &Arc<Self>, volatile: &VolatileQueues) {
+        loop {
+            let (letters, next) = volatile.tick();
+            for (queue, message, death) in letters {
+                self.publish_dead_letter(&queue, &message, death);
+            }
+            tokio::select! {
+                () = volatile.needs_tick() => {}
+                () = sleep(next.unwrap_or_default()), if next.is_some() => {}
+            }
+        }
+    }
+
+    /// Waits a limited time for the messages that this node is sending to a queue. Programs expect
+    /// to find a message that they have just published.
+    pub(crate) async fn flush(&self, queue: &Queue) {
+        let key = self
+            .router
+            .partition_of(&self.queues.node.metadata.image(), queue);
+        if let Some(key) = key {
+            let _ = timeout(TIMEOUT, self.lanes.flush(key)).await;
+        } else if let Some(node) = queue.volatile_on() {
+            let call = call_of(queue, Operation::Describe(false));
+            let _ = timeout(TIMEOUT, self.router.owners.call_in_order(node, call)).await;
+        }
+    }
+
+    /// Returns the number of queues that wait for space on a disk.
+    pub fn stalled_queues(&self) -> watch::Receiver<usize> {
+        self.lanes.stalled.subscribe()
+    }
+
+    /// Returns the free places of a queue that refuses messages. Other nodes can take the same
+    /// places at the same time. Messages for which a consumer has credit get time to leave.
+    async fn room(&self, queue: &Queue, max: u64) -> Result<usize, BrokerError> {
+        let deadline = Instant::now() + DEMAND_TIMEOUT;
+        loop {
+            let length = match self.queues.queue_length(&queue.resource).await {
+                // The append finds out whether the queue is deleted.
+                Err(error)
+                    if matches!(error.reason, Reason::UnknownTopic | Reason::UnknownGroup) =>
+                {
+                    Default::default()
+                }
+                length => length?,
+            };
+            if length.waiting < max {
+                return Ok((max - length.waiting) as usize);
+            }
+            let limit = |prefetch| if prefetch == 0 { u32::MAX } else { prefetch };
+            let credit: u64 = self
+                .router
+                .topology
+                .read()
+                .consumers(queue)
+                .map(|it| u64::from(limit(it.prefetch)))
+                .sum();
+            if credit <= length.locked || Instant::now() >= deadline {
+                return Err(full(queue));
+            }
+            sleep(DEMAND_POLL_INTERVAL).await;
+        }
+    }
+}
+
+fn full(queue: &Queue) -> BrokerError {
+    BrokerError::new(Reason::QueueFull, format!("{queue} is full"))
+}
+
+/// A message for a replicated queue, with the part of that queue in its ticket.
+#[derive(Debug)]
+pub struct Published(Parcel, Share);
+
+impl Records for Published {
+    fn size(&self) -> usize {
+        self.0.size()
+    }
+
+    fn append_to(&self, batch: &mut BatchBuilder, now: TimestampMs) {
+        self.0.append_to(batch, now);
+    }
+}
+
+impl Front for Publisher {
+    type Write = Published;
+    type Position = Offset;
+    const TIMEOUT: Duration = Duration::from_secs(30);
+    const BATCH_BYTES: usize = 512 << 10;
+    const WAITS_FOR_SPACE: bool = true;
+
+    fn lanes(&self) -> &Lanes<Self> {
+        &self.lanes
+    }
+
+    fn append(&self, batch: RecordBatch) -> impl LeaderCall<Reply = Offset> + Send {
+        self.queues.append(batch)
+    }
+
+    async fn admit(&self, first: &Published) -> Result<usize, BrokerError> {
+        match first.0.queue.options.refuses_beyond() {
+            Some(max) => Box::pin(self.room(&first.0.queue, max)).await,
+            None => Ok(usize::MAX),
+        }
+    }
+
+    fn end(self: &Arc<Self>, Published(parcel, share): Published, stored: Stored<Offset>) {
+        let failure = stored.err().map(ExchangeError::from);
+        let refusal = failure.as_ref().map(|it| it.refusal);
+        if refusal == Some(Refusal::Full)
+            && parcel.queue.options.overflow == Overflow::RejectToDeadLetters
+        {
+            self.publish_dead_letter(&parcel.queue, &parcel.message, Death::TooLong);
+        }
+        // A queue that is not found was deleted, with the message.
+        share.end(
+            failure
+                .filter(|it| it.refusal != Refusal::NotFound)
+                .map_or(Ok(()), Err),
+        );
     }
 }

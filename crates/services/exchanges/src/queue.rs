@@ -23,6 +23,13 @@ pub struct Queue {
     pub resource: QueueName,
 }
 
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Counts {
+    pub waiting: u64,
+    pub locked: u64,
+    pub consumers: u32,
+}
+
 impl Queue {
     /// The cause with which a consumer must reject a message.
     pub const REJECTED: &str = "the consumer rejected the record";

@@ -8,16 +8,15 @@ use std::{collections::HashMap, sync::Arc};
 use quipu_metadata::{
     AMQP_LENGTH_LABEL, AMQP_QUEUE_LABEL, AMQP_TTL_LABEL, Author, BrokerError, Reason,
 };
-use quipu_model::TimestampMs;
+
 use quipu_proto::{
-    internal::v1::{AmqpQueue, amqp_entry, amqp_queue::State},
+    internal::v1::amqp_queue::State,
     peer::v1::{AlterGroup, DeleteTopicById, change_request::Change},
 };
 use quipu_queues::{AMQP_TOPIC_LABEL, NewQueue};
 
 use crate::{
-    catalog::NUMBERS_PER_MS,
-    entries::{put, queue_key, remove},
+    entries::{queue_key, remove},
     error::ExchangeError,
     exchanges::Exchanges,
     message::Message,
@@ -27,8 +26,6 @@ use crate::{
 
 /// The maximum of `share.delivery.count.limit`.
 const MAX_FAILURES: u64 = 10_000;
-/// A queue counts as used again after this part of its `x-expires`.
-pub(crate) const TOUCHES_PER_EXPIRY: u32 = 8;
 
 fn settings<const N: usize>(pairs: [(&str, String); N]) -> HashMap<String, String> {
     pairs.map(|(name, value)| (name.to_owned(), value)).into()
@@ -110,11 +107,6 @@ fn topic_settings(queue: &Queue) -> HashMap<String, String> {
     all
 }
 
-/// Returns the time of the last change of a queue's entry.
-fn stored_at(queue: &Queue) -> TimestampMs {
-    TimestampMs::new((queue.number / NUMBERS_PER_MS).cast_signed())
-}
-
 impl Exchanges {
     /// Returns whether the metadata has the topic and the group of a replicated queue.
     pub(crate) fn is_stored(&self, queue: &Queue) -> bool {
@@ -138,13 +130,16 @@ impl Exchanges {
         let key = queue_key(&queue.vhost, queue.name());
         if let Err(error) = self.store_settings(&queue, author).await {
             if !error.reason.is_retryable() {
-                self.change(remove(key, Some(queue.number))).await?;
+                self.topology
+                    .change(remove(key, Some(queue.number)))
+                    .await?;
             }
             return Err(error.into());
         }
-        self.store_entry(&queue, |it| it.set_state(State::Live))
+        self.topology
+            .store_entry(&queue, |it| it.set_state(State::Live))
             .await?;
-        self.propagate().await;
+        self.topology.propagate().await;
         Ok(self
             .topology
             .read()
@@ -212,45 +207,17 @@ impl Exchanges {
             .await
     }
 
-    /// Changes the entry of a queue, unless it has changed since it was read.
-    pub(crate) async fn store_entry(
-        &self,
-        queue: &Queue,
-        edit: impl FnOnce(&mut AmqpQueue),
-    ) -> Result<bool, BrokerError> {
-        let mut stored = queue.stored.clone();
-        edit(&mut stored);
-        self.change(put(
-            &queue.vhost,
-            amqp_entry::Kind::Queue(stored),
-            Some(queue.number),
-        ))
-        .await
-    }
-
-    /// Restarts the `x-expires` of a replicated queue.
-    pub(crate) async fn touch(&self, queue: &Queue) -> Result<(), BrokerError> {
-        let current = self.topology.read().queue(&queue.vhost, queue.name());
-        let (Some(current), Some(expires)) = (current, queue.options.expires) else {
-            return Ok(());
-        };
-        if stored_at(&current).plus(expires / TOUCHES_PER_EXPIRY) <= self.node.now() {
-            self.store_entry(&current, |_| ()).await?;
-        }
-        Ok(())
-    }
-
     pub(crate) async fn complete_deletion(
         &self,
         queue: &Queue,
         author: Author<'_>,
     ) -> Result<(), BrokerError> {
-        self.propagate().await;
+        self.topology.propagate().await;
         let (controller, resource) = (self.node.controller()?, &queue.resource);
         controller.catch_up().await?;
         let image = self.node.metadata.image();
         // The entry still exists after the image was read, so the topic is not that of a successor.
-        self.refresh().await?;
+        self.topology.refresh().await?;
         if self
             .topology
             .read()
@@ -275,11 +242,12 @@ impl Exchanges {
                 )
                 .await?;
         }
-        self.change(remove(
-            queue_key(&queue.vhost, queue.name()),
-            Some(queue.number),
-        ))
-        .await
-        .map(drop)
+        self.topology
+            .change(remove(
+                queue_key(&queue.vhost, queue.name()),
+                Some(queue.number),
+            ))
+            .await
+            .map(drop)
     }
 }

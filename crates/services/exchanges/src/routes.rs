@@ -1,16 +1,18 @@
 //! Declares and deletes exchanges and bindings.
 
+use std::sync::atomic::Ordering;
+
 use quipu_metadata::BrokerError;
 use quipu_proto::internal::v1::{AmqpBinding, AmqpExchange, amqp_entry::Kind};
 
 use crate::{
     entries::{exchange_key, key_of, put, remove},
     error::{ExchangeError, Refusal},
-    exchanges::Exchanges,
     json,
     names::predefined,
     queue::{Queue, subject},
     routing::{ALTERNATE, DELAYED, DELAYED_TYPE, MATCH_MODES, TYPES, routing_type},
+    sync::TopologyCopy,
     table::{Table, Value},
 };
 
@@ -127,14 +129,9 @@ fn check_equivalent(
     }
 }
 
-impl Exchanges {
+impl TopologyCopy {
     fn known_exchange(&self, vhost: &str, name: &str) -> Option<AmqpExchange> {
-        self.topology
-            .read()
-            .vhost(vhost)?
-            .exchanges
-            .get(name)
-            .cloned()
+        self.read().vhost(vhost)?.exchanges.get(name).cloned()
     }
 
     /// # Errors
@@ -199,7 +196,6 @@ impl Exchanges {
         self.refresh().await?;
         if if_unused
             && self
-                .topology
                 .read()
                 .vhost(vhost)
                 .is_some_and(|it| it.bindings.contains_key(name))
@@ -212,7 +208,7 @@ impl Exchanges {
     }
 
     async fn remove_entry(&self, key: String) -> Result<(), ExchangeError> {
-        if self.topology.read().entries.contains_key(&key) {
+        if self.read().entries.contains_key(&key) {
             self.change(remove(key, None)).await?;
             self.propagate().await;
         }
@@ -233,7 +229,7 @@ impl Exchanges {
         check_not_default(&binding.destination)?;
         self.refresh().await?;
         let key = key_of(vhost, &Kind::Binding(binding.clone()));
-        if self.topology.read().entries.contains_key(&key) {
+        if self.confirm_binding(&key).await {
             return Ok(());
         }
         let source = self.find_exchange(vhost, &binding.source).await?;
@@ -256,7 +252,7 @@ impl Exchanges {
         let (source, destination) = (binding.source.clone(), binding.destination.clone());
         self.change(put(vhost, Kind::Binding(binding), Some(0)))
             .await?;
-        if !self.topology.read().entries.contains_key(&key) {
+        if !self.confirm_binding(&key).await {
             self.find_exchange(vhost, &source).await?;
             return Err(ExchangeError::missing(
                 if queue.is_some() { "queue" } else { "exchange" },
@@ -264,8 +260,20 @@ impl Exchanges {
                 &destination,
             ));
         }
-        self.propagate().await;
         Ok(())
+    }
+
+    /// Returns whether a binding exists, once all nodes route through it. Another client may have
+    /// added it a moment ago.
+    async fn confirm_binding(&self, key: &str) -> bool {
+        let Some(number) = self.read().entries.get(key).map(|it| it.number) else {
+            return false;
+        };
+        if number > self.propagated.load(Ordering::Relaxed) {
+            self.propagate().await;
+            self.propagated.fetch_max(number, Ordering::Relaxed);
+        }
+        true
     }
 
     /// Removes a binding, if it exists.
@@ -277,24 +285,5 @@ impl Exchanges {
         self.refresh().await?;
         self.remove_entry(key_of(vhost, &Kind::Binding(binding)))
             .await
-    }
-
-    /// Stores a queue that has needed no entry so far: a server-named one, or one that was created
-    /// through another protocol.
-    pub(crate) async fn ensure_entry(&self, queue: &Queue) -> Result<(), BrokerError> {
-        if self
-            .topology
-            .read()
-            .queue(&queue.vhost, queue.name())
-            .is_none()
-        {
-            self.change(put(
-                &queue.vhost,
-                Kind::Queue(queue.stored.clone()),
-                Some(0),
-            ))
-            .await?;
-        }
-        Ok(())
     }
 }

@@ -8,12 +8,13 @@ use quipu_proto::peer::v1::{
 };
 use tonic::{Request, Response, Status};
 
-use crate::exchanges::Exchanges;
+use crate::{sync::TopologyCopy, volatile::QueueOwners};
 
 /// The gRPC service `quipu.peer.v1.Exchanges`.
 #[derive(Clone, Debug)]
 pub struct ExchangesService {
-    pub exchanges: Arc<Exchanges>,
+    pub topology: Arc<TopologyCopy>,
+    pub owners: Arc<QueueOwners>,
 }
 
 #[tonic::async_trait]
@@ -22,7 +23,7 @@ impl exchanges_server::Exchanges for ExchangesService {
         &self,
         request: Request<TopologyRequest>,
     ) -> Result<Response<TopologyResponse>, Status> {
-        let response = self.exchanges.coordinate(request.into_inner()).await;
+        let response = self.topology.coordinator.serve(request.into_inner()).await;
         Ok(Response::new(response.unwrap_or_else(|error| {
             TopologyResponse {
                 error: Some(error.into()),
@@ -36,8 +37,8 @@ impl exchanges_server::Exchanges for ExchangesService {
         _: Request<RefreshRequest>,
     ) -> Result<Response<RefreshResponse>, Status> {
         // If this fails, the node asks again before it routes.
-        self.exchanges.synced_at.lock().take();
-        let _ = self.exchanges.refresh().await;
+        self.topology.synced_at.lock().take();
+        self.topology.refresh().await?;
         Ok(Response::new(RefreshResponse {}))
     }
 
@@ -45,10 +46,7 @@ impl exchanges_server::Exchanges for ExchangesService {
         &self,
         request: Request<VolatileRequest>,
     ) -> Result<Response<VolatileResponse>, Status> {
-        let mut replies = Vec::new();
-        for call in request.into_inner().calls {
-            replies.push(self.exchanges.perform(call).await);
-        }
+        let replies = self.owners.perform(request.into_inner().calls).await;
         Ok(Response::new(VolatileResponse { replies }))
     }
 }

@@ -9,11 +9,12 @@ use quipu_proto::internal::v1::{AmqpEntry, amqp_entry::Kind, amqp_queue::State};
 use tokio::time::{Instant, sleep};
 
 use crate::{
+    coordinator::TOPOLOGY_KEY,
     entries::{owner_of, remove},
     error::ExchangeError,
-    exchanges::{Exchanges, TOPOLOGY_KEY},
+    exchanges::Exchanges,
     queue::Queue,
-    replicated::TOUCHES_PER_EXPIRY,
+    queue_entries::TOUCHES_PER_EXPIRY,
 };
 
 const INTERVAL: Duration = Duration::from_millis(500);
@@ -27,7 +28,7 @@ type Suspects = HashMap<String, (u64, Instant)>;
 
 impl Exchanges {
     pub(crate) async fn sweep(&self) {
-        self.topology_exists().await;
+        self.topology.topology_exists().await;
         let mut suspects = Suspects::new();
         loop {
             sleep(INTERVAL).await;
@@ -56,7 +57,7 @@ impl Exchanges {
                     (Some((owner, id)), Some(kind)) if owner.node == self.owner.node => {
                         let exists = match kind {
                             Kind::Queue(_) => self.volatile.contains(id),
-                            _ => self.consumers.lock().contains(&id),
+                            _ => self.consumers.contains(id),
                         };
                         (!exists).then_some(Duration::ZERO)
                     }
@@ -124,9 +125,9 @@ impl Exchanges {
             Some(Kind::Queue(it)) if it.owner.is_none() => {
                 Arc::new(Queue::new(&entry.vhost, it, entry.number)?)
             }
-            _ => return Ok(self.change(removal).await.map(drop)?),
+            _ => return Ok(self.topology.change(removal).await.map(drop)?),
         };
-        self.refresh().await?;
+        self.topology.refresh().await?;
         if self
             .topology
             .read()
@@ -140,7 +141,7 @@ impl Exchanges {
             State::Deleting => self.complete_deletion(&queue, None).await?,
             State::Live if was_missing => {
                 if self.is_abandoned(&queue).await? {
-                    self.change(removal).await?;
+                    self.topology.change(removal).await?;
                 }
             }
             State::Live => {
@@ -148,10 +149,11 @@ impl Exchanges {
                 let is_unused = queue.options.expires.is_some()
                     && self.topology.read().count_consumers(&queue) == 0;
                 if is_unused && self.has_foreign_locks(&queue).await? {
-                    self.store_entry(&queue, |_| ()).await?;
+                    self.topology.store_entry(&queue, |_| ()).await?;
                 } else if is_unused
                     && !self.owes_letters(&queue).await?
                     && self
+                        .topology
                         .store_entry(&queue, |it| it.set_state(State::Deleting))
                         .await?
                 {

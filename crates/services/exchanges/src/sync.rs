@@ -1,30 +1,73 @@
 //! Reads and changes the topology through its coordinator, and keeps this node's copy current.
 
-use std::time::Duration;
+use std::{
+    collections::HashMap,
+    sync::{Arc, atomic::AtomicU64},
+    time::Duration,
+};
 
 use futures::future::{BoxFuture, join_all};
+use parking_lot::{Mutex, RwLock, RwLockReadGuard};
 use quipu_metadata::{AMQP_LEVEL, BrokerError, Reason};
+use quipu_node::{Node, is_transient};
 use quipu_proto::peer::v1::{
-    CreateAmqpTopic, RefreshRequest, TopologyChange, TopologyRequest, TopologyResponse,
-    change_request::Change, exchanges_client::ExchangesClient,
+    CreateAmqpTopic, RefreshRequest, TopologyChange, TopologyRequest, change_request::Change,
+    exchanges_client::ExchangesClient,
 };
-use tokio::time::{Instant, sleep, timeout, timeout_at};
+use tokio::{
+    sync::watch,
+    time::{Instant, sleep, sleep_until, timeout_at},
+};
 
 use crate::{
+    coordinator::{Coordinator, LEASE, TOPOLOGY_KEY, TopologyCall, not_coordinator},
     error::{ExchangeError, Refusal},
-    exchanges::{Exchanges, TOPOLOGY_KEY},
+    queue::Queue,
+    topology::Topology,
 };
 
 /// The time limit of a request, including its retries.
 pub(crate) const TIMEOUT: Duration = Duration::from_secs(10);
 pub(crate) const RETRY_BACKOFF: Duration = Duration::from_millis(25);
-const MAX_WAIT: Duration = Duration::from_secs(2);
-/// A node whose last answer is older does not route before it has a new one. A change therefore
-/// waits no longer for a node that does not answer.
-const MAX_AGE: Duration = Duration::from_secs(5);
 
-impl Exchanges {
-    pub(crate) fn has_topology(&self) -> bool {
+/// This node's copy of the topology.
+#[derive(Debug)]
+pub struct TopologyCopy {
+    pub(crate) node: Arc<Node>,
+    pub(crate) coordinator: Coordinator,
+    copy: RwLock<Topology>,
+    /// The time of the last request that returned the current topology.
+    pub(crate) synced_at: Mutex<Option<Instant>>,
+    /// No node routes without the bindings up to this number.
+    pub(crate) propagated: AtomicU64,
+}
+
+struct Answer {
+    is_applied: bool,
+    leases_ms: HashMap<u64, u64>,
+}
+
+impl TopologyCopy {
+    pub(crate) fn new(node: &Arc<Node>) -> Self {
+        Self {
+            node: Arc::clone(node),
+            coordinator: Coordinator::new(node),
+            copy: RwLock::default(),
+            synced_at: Mutex::default(),
+            propagated: AtomicU64::new(0),
+        }
+    }
+
+    pub(crate) fn read(&self) -> RwLockReadGuard<'_, Topology> {
+        self.copy.read()
+    }
+
+    /// Notifies of changes of a queue and its consumers.
+    pub(crate) fn watch(&self, queue: &Queue) -> watch::Receiver<()> {
+        self.copy.write().watch(queue)
+    }
+
+    fn has_topology(&self) -> bool {
         self.node
             .metadata
             .image()
@@ -57,7 +100,7 @@ impl Exchanges {
     /// Returns an error if the vhost does not exist, or if the cluster cannot serve AMQP.
     pub async fn open_vhost(&self, name: &str) -> Result<(), ExchangeError> {
         self.check_supported()?;
-        let exists = || self.topology.read().vhost(name).is_some();
+        let exists = || self.read().vhost(name).is_some();
         if !exists() {
             self.refresh().await?;
         }
@@ -79,14 +122,10 @@ impl Exchanges {
 
     /// Returns at once if this node receives the changes of the topology.
     pub(crate) async fn ensure_current(&self) -> Result<(), BrokerError> {
-        let is_current = self
-            .synced_at
-            .lock()
-            .is_some_and(|it| it.elapsed() < MAX_AGE);
-        if is_current {
-            Ok(())
-        } else {
-            self.refresh().await
+        let synced_at = *self.synced_at.lock();
+        match synced_at.is_some_and(|it| it.elapsed() < LEASE) {
+            true => Ok(()),
+            false => self.refresh().await,
         }
     }
 
@@ -112,123 +151,89 @@ impl Exchanges {
                     .change_on_all_nodes(Change::CreateAmqpTopic(CreateAmqpTopic {}), None)
                     .await?;
             }
-            self.request_patiently(Some(change)).await
+            Ok(self.request_patiently(Some(change)).await?.is_applied)
         })
     }
 
-    /// Waits until the reachable nodes have the current topology. A message that is published there
-    /// would otherwise miss a new binding.
+    /// Waits until each node has the current topology, or its lease has ended. A message that is
+    /// published there would otherwise miss a new binding.
     pub(crate) fn propagate(&self) -> BoxFuture<'_, ()> {
         Box::pin(async move {
-            let (addresses, deadline) = (&self.node.node_addresses, Instant::now() + MAX_AGE);
-            let others = addresses
-                .others()
-                .into_keys()
-                .filter(|it| addresses.is_reachable(*it));
-            let asking = others
-                .filter_map(|it| addresses.address_of(it))
-                .map(|node| async move {
-                    let call = |channel| async {
-                        ExchangesClient::new(channel)
-                            .refresh(RefreshRequest {})
-                            .await
-                    };
-                    self.node.peers.call(&node, call, deadline).await
-                });
-            let _ = timeout_at(deadline, join_all(asking)).await;
+            let (addresses, deadline) = (&self.node.node_addresses, Instant::now() + LEASE);
+            let asking = addresses.others().into_keys().map(|node| async move {
+                let Some(address) = addresses
+                    .address_of(node)
+                    .filter(|_| addresses.is_reachable(node))
+                else {
+                    return Some(node);
+                };
+                let call = |channel| async {
+                    ExchangesClient::new(channel)
+                        .refresh(RefreshRequest {})
+                        .await
+                };
+                self.node
+                    .peers
+                    .call(&address, call, deadline)
+                    .await
+                    .err()
+                    .map(|_| node)
+            });
+            let waiting = async {
+                let silent = Vec::from_iter(join_all(asking).await.into_iter().flatten());
+                if silent.is_empty() {
+                    return;
+                }
+                let Ok(Answer { leases_ms, .. }) = self.request_patiently(None).await else {
+                    return sleep_until(deadline).await;
+                };
+                let rest = silent
+                    .iter()
+                    .filter_map(|it| leases_ms.get(&it.get()))
+                    .max();
+                sleep(Duration::from_millis(rest.copied().unwrap_or(0))).await;
+            };
+            let _ = timeout_at(deadline, waiting).await;
         })
     }
 
-    async fn request_patiently(&self, change: Option<TopologyChange>) -> Result<bool, BrokerError> {
-        let deadline = Instant::now() + TIMEOUT;
-        loop {
-            match self.request(change.clone(), false).await {
-                Err(error)
-                    if error.reason.is_retryable()
-                        && Instant::now() < deadline
-                        && !self.node.stop.is_cancelled() =>
-                {
-                    sleep(RETRY_BACKOFF).await
-                }
-                result => return result,
-            }
-        }
+    async fn request_patiently(
+        &self,
+        change: Option<TopologyChange>,
+    ) -> Result<Answer, BrokerError> {
+        let (deadline, attempt) = (Instant::now() + TIMEOUT, || {
+            self.request(change.clone(), false)
+        });
+
+        Ok(self.node.retry(deadline, is_transient, attempt).await?.0)
     }
 
     async fn request(
         &self,
         change: Option<TopologyChange>,
         waits: bool,
-    ) -> Result<bool, BrokerError> {
-        let (known, started) = (self.topology.read().version, Instant::now());
+    ) -> Result<Answer, BrokerError> {
+        let (known, started) = (self.read().version, Instant::now());
         let request = TopologyRequest {
             known: Some(known),
             waits,
             change,
-            node: None,
+            node: Some(self.node.id.get()),
         };
-        let mut response = match self.node.leader_of(TOPOLOGY_KEY) {
-            Some(leader) if leader == self.node.id => self.coordinate(request).await?,
-            leader => {
-                let call = |channel| async {
-                    ExchangesClient::new(channel)
-                        .max_decoding_message_size(usize::MAX)
-                        .topology(request)
-                        .await
-                };
-                let response = self.node.call_leader(TOPOLOGY_KEY, leader, call).await;
-                response.map_err(|error| self.node.with_partition_name(TOPOLOGY_KEY, error))?
-            }
-        };
-        if let Some(error) = response.error.take() {
-            return Err(error.into());
-        }
-        let is_applied = !response.is_refused;
-        if !self.topology.write().apply(known, response) {
+        let call = TopologyCall(&self.coordinator, request);
+        let mut response = self.node.try_on_leader(TOPOLOGY_KEY, call).await?;
+        let (is_applied, leases_ms) = (
+            !response.is_refused,
+            std::mem::take(&mut response.leases_ms),
+        );
+        if !self.copy.write().apply(known, response) {
             return Err(not_coordinator());
         }
         let mut synced_at = self.synced_at.lock();
         *synced_at = synced_at.max(Some(started));
-        Ok(is_applied)
+        Ok(Answer {
+            is_applied,
+            leases_ms,
+        })
     }
-
-    /// Serves a request as the coordinator.
-    pub(crate) async fn coordinate(
-        &self,
-        request: TopologyRequest,
-    ) -> Result<TopologyResponse, BrokerError> {
-        let catalog = self.catalog.read().clone().ok_or_else(not_coordinator)?;
-        let known = request.known.unwrap_or_default();
-        if request.waits {
-            let mut changes = self.catalog_changes.subscribe();
-            let mut response = catalog.call(move |it, _, _| it.since(known)).await?;
-            if response.version == Some(known) && timeout(MAX_WAIT, changes.changed()).await.is_ok()
-            {
-                response = catalog.call(move |it, _, _| it.since(known)).await?;
-            }
-            // A deposed coordinator must not replace a newer topology with its own.
-            if !response.is_complete {
-                return Ok(response);
-            }
-        }
-        let serving = catalog.call(move |it, now, effects| {
-            let is_refused = request
-                .change
-                .map(|change| it.change(now, change, effects))
-                .transpose()?
-                == Some(false);
-            Ok(TopologyResponse {
-                is_refused,
-                ..it.since(known)
-            })
-        });
-        catalog.confirmed(serving).await?
-    }
-}
-
-fn not_coordinator() -> BrokerError {
-    BrokerError::new(
-        Reason::NotCoordinator,
-        "the coordinator of the AMQP topology is changing: retry shortly",
-    )
 }

@@ -1,27 +1,32 @@
 //! Reaches volatile queues, whichever node has them.
 
-use std::{sync::Arc, time::Duration};
+use std::{collections::HashMap, sync::Arc, time::Duration};
 
+use futures::FutureExt;
+use parking_lot::Mutex;
+use prost::Message as _;
 use quipu_coordinator::queue::{Receipt, SettleAction, Settlement};
 use quipu_metadata::{BrokerError, Reason};
 use quipu_model::{NodeId, Offset, PartitionId};
+use quipu_node::Node;
 use quipu_proto::peer::v1::{
     VolatileCall, VolatileMessage, VolatileReply, VolatileRequest, VolatileSettle,
     exchanges_client::ExchangesClient, volatile_call::Operation,
 };
-use tokio::time::{Instant, sleep, timeout};
-
-use crate::{
-    entries::{queue_key, remove},
-    error::ExchangeError,
-    exchanges::Exchanges,
-    lifecycle::Counts,
-    message::Delivery,
-    queue::Queue,
-    sync::TIMEOUT,
-    volatile_queues::message_of,
+use tokio::{
+    sync::{mpsc, oneshot},
+    time::{Instant, timeout},
 };
 
+use crate::{
+    error::ExchangeError,
+    message::Delivery,
+    queue::{Counts, Queue},
+    sync::TIMEOUT,
+    volatile_queues::{VolatileQueues, message_of},
+};
+
+const MAX_REQUEST_BYTES: usize = 512 << 10;
 /// The time after which a wait ends, even without a message.
 const MAX_WAIT: Duration = Duration::from_secs(5);
 
@@ -32,6 +37,11 @@ pub(crate) fn call_of(queue: &Queue, operation: Operation) -> VolatileCall {
         id: queue.id(),
         operation: Some(operation),
     }
+}
+
+fn unreachable_error(node: NodeId) -> BrokerError {
+    let message = format!("node {node}, which has the queue in its memory, does not answer");
+    BrokerError::indefinite(Reason::TimedOut, message)
 }
 
 fn delivery_of(message: VolatileMessage) -> Delivery {
@@ -47,15 +57,105 @@ fn delivery_of(message: VolatileMessage) -> Delivery {
     }
 }
 
-impl Exchanges {
-    /// Performs a call on a queue of this node.
-    pub(crate) async fn perform(&self, call: VolatileCall) -> VolatileReply {
-        if matches!(call.operation, Some(Operation::Wait(_)))
-            && let Some(mut changes) = self.volatile.watch_if_empty(&call)
-        {
-            let _ = timeout(MAX_WAIT, changes.changed()).await;
+/// A call, and the function that receives its reply.
+type Enqueued = (
+    VolatileCall,
+    Box<dyn FnOnce(Result<VolatileReply, BrokerError>) + Send>,
+);
+
+/// The nodes that have volatile queues, including this one.
+#[derive(Debug)]
+pub struct QueueOwners {
+    node: Arc<Node>,
+    pub(crate) local: Arc<VolatileQueues>,
+    /// The calls for each other node that must keep their order.
+    ordered: Mutex<HashMap<NodeId, mpsc::UnboundedSender<Enqueued>>>,
+}
+
+impl QueueOwners {
+    pub(crate) fn new(node: &Arc<Node>, local: &Arc<VolatileQueues>) -> Self {
+        Self {
+            node: Arc::clone(node),
+            local: Arc::clone(local),
+            ordered: Mutex::default(),
         }
-        self.volatile.call(call)
+    }
+
+    /// Performs calls on the queues of this node.
+    pub(crate) async fn perform(&self, calls: Vec<VolatileCall>) -> Vec<VolatileReply> {
+        let mut replies = Vec::with_capacity(calls.len());
+        for call in calls {
+            if matches!(call.operation, Some(Operation::Wait(_)))
+                && let Some(mut changes) = self.local.watch_if_empty(&call)
+            {
+                let _ = timeout(MAX_WAIT, changes.changed()).await;
+            }
+            replies.push(self.local.call(call));
+        }
+        replies
+    }
+
+    /// Performs a call after those that were enqueued before. It is never repeated, because the
+    /// queues of an unreachable node are lost.
+    pub(crate) fn enqueue(
+        self: &Arc<Self>,
+        node: NodeId,
+        call: VolatileCall,
+        end: impl FnOnce(Result<VolatileReply, BrokerError>) + Send + 'static,
+    ) {
+        if node == self.node.id {
+            return end(Ok(self.local.call(call)));
+        }
+        // Clients choose the node in the name of a queue, so an unknown one must not get a task.
+        if !self.node.node_addresses.is_reachable(node) {
+            return end(Err(unreachable_error(node)));
+        }
+        let mut ordered = self.ordered.lock();
+        let sender = ordered.entry(node).or_insert_with(|| {
+            let (sender, calls) = mpsc::unbounded_channel();
+            let sending = Arc::clone(self).send_in_order(node, calls);
+            let sending = self.node.stop.clone().run_until_cancelled_owned(sending);
+            self.node
+                .tasks
+                .spawn("messages for volatile queues", sending.map(drop).boxed());
+            sender
+        });
+        // The task of a stopping node is gone. A dropped message then fails its ticket.
+        drop(sender.send((call, Box::new(end))));
+    }
+
+    /// Enqueues a call. The future resolves when the call has succeeded or failed.
+    pub(crate) fn call_in_order(
+        self: &Arc<Self>,
+        node: NodeId,
+        call: VolatileCall,
+    ) -> oneshot::Receiver<()> {
+        let (sender, ended) = oneshot::channel();
+        self.enqueue(node, call, |_| drop(sender));
+        ended
+    }
+
+    async fn send_in_order(
+        self: Arc<Self>,
+        node: NodeId,
+        mut enqueued: mpsc::UnboundedReceiver<Enqueued>,
+    ) {
+        while let Some(first) = enqueued.recv().await {
+            let mut bytes = first.0.encoded_len();
+            let more = std::iter::from_fn(|| {
+                let next = (bytes < MAX_REQUEST_BYTES).then(|| enqueued.try_recv().ok())??;
+                bytes += next.0.encoded_len();
+                Some(next)
+            });
+            let (calls, ends): (Vec<_>, Vec<_>) = std::iter::once(first).chain(more).unzip();
+            match self.call_node(node, calls).await {
+                Ok(replies) => ends
+                    .into_iter()
+                    .zip(replies)
+                    .for_each(|(end, it)| end(Ok(it))),
+                Err(error) => ends.into_iter().for_each(|end| end(Err(error.clone()))),
+            }
+        }
     }
 
     pub(crate) async fn call_node(
@@ -64,19 +164,10 @@ impl Exchanges {
         calls: Vec<VolatileCall>,
     ) -> Result<Vec<VolatileReply>, BrokerError> {
         if node == self.node.id {
-            let mut replies = Vec::with_capacity(calls.len());
-            for call in calls {
-                replies.push(self.perform(call).await);
-            }
-            return Ok(replies);
+            return Ok(self.perform(calls).await);
         }
         let addresses = &self.node.node_addresses;
-        let unreachable = || {
-            BrokerError::indefinite(
-                Reason::TimedOut,
-                format!("node {node}, which has the queue in its memory, does not answer"),
-            )
-        };
+        let unreachable = || unreachable_error(node);
         let address = addresses
             .address_of(node)
             .filter(|_| addresses.is_reachable(node))
@@ -87,18 +178,15 @@ impl Exchanges {
                 .volatile(VolatileRequest { calls })
                 .await
         };
+        let calling = self
+            .node
+            .peers
+            .call(&address, send, Instant::now() + TIMEOUT);
         // The box keeps the state of a gRPC call out of the futures of local consumers.
-        let calling = Box::pin(timeout(
-            TIMEOUT,
-            self.node
-                .peers
-                .call(&address, send, Instant::now() + TIMEOUT),
-        ));
-        Ok(calling
-            .await
-            .map_err(|_| unreachable())?
-            .map_err(|_| unreachable())?
-            .replies)
+        match Box::pin(timeout(TIMEOUT, calling)).await {
+            Ok(Ok(response)) => Ok(response.replies),
+            _ => Err(unreachable()),
+        }
     }
 
     pub(crate) async fn on_owner(
@@ -151,8 +239,8 @@ impl Exchanges {
         name: &str,
         node: u64,
     ) -> Result<Option<Arc<Queue>>, ExchangeError> {
-        if node == self.owner.node {
-            return Ok(self.volatile.get(vhost, name));
+        if node == self.node.id.get() {
+            return Ok(self.local.get(vhost, name));
         }
         let call = VolatileCall {
             vhost: vhost.to_owned(),
@@ -169,19 +257,6 @@ impl Exchanges {
             .and_then(|it| it.queue)
             .map(|it| Queue::new(vhost, it, 0).map(Arc::new))
             .transpose()
-    }
-
-    /// Removes the entry of a deleted queue, if it has one. The sweep would do it a moment later.
-    pub(crate) async fn remove_volatile_entry(&self, queue: &Queue) -> Result<(), BrokerError> {
-        let listed = self.topology.read().queue(&queue.vhost, queue.name());
-        if let Some(listed) = listed.filter(|it| it.id() == queue.id()) {
-            self.change(remove(
-                queue_key(&queue.vhost, queue.name()),
-                Some(listed.number),
-            ))
-            .await?;
-        }
-        Ok(())
     }
 
     /// Resolves when a volatile queue may have a message, or is gone.
@@ -219,19 +294,5 @@ impl Exchanges {
         self.on_owner(queue, Operation::Settle(settle))
             .await
             .is_ok()
-    }
-
-    /// Applies the timeouts of the volatile queues, and publishes their dead letters.
-    pub(crate) async fn tend_volatile(self: &Arc<Self>) {
-        loop {
-            let (letters, next) = self.volatile.tick();
-            for (queue, message, death) in letters {
-                self.publish_dead_letter(&queue, &message, death);
-            }
-            tokio::select! {
-                () = self.volatile.needs_tick() => {}
-                () = sleep(next.unwrap_or_default()), if next.is_some() => {}
-            }
-        }
     }
 }

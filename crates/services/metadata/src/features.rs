@@ -13,8 +13,11 @@ use crate::{
 };
 
 /// The level of this version. Increase it for each new kind of record.
-pub const FEATURE_LEVEL: u32 = 9;
+pub const FEATURE_LEVEL: u32 = 10;
 
+/// The level of batches of dead letters with different targets. An older node would repeat such a
+/// batch to the targets of its first letter.
+pub const MIXED_LETTERS_LEVEL: u32 = 10;
 /// The level of cancelled drains, returning nodes, pinned placements and Kafka's stored settings.
 pub const LIFECYCLE_LEVEL: u32 = 9;
 /// The level of the state of Redis streams, and of the key store.

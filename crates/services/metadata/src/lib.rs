@@ -43,8 +43,8 @@ pub use decide::{
 };
 pub use error::{BrokerError, GroupRequestError, NodeAddress, Outcome, Reason};
 pub use features::{
-    AMQP_LEVEL, FEATURE_LEVEL, LIFECYCLE_LEVEL, OPERATIONS_LEVEL, REDIS_LEVEL, TRANSACTIONS_LEVEL,
-    USAGE_QUOTAS_LEVEL, level_of,
+    AMQP_LEVEL, FEATURE_LEVEL, LIFECYCLE_LEVEL, MIXED_LETTERS_LEVEL, OPERATIONS_LEVEL, REDIS_LEVEL,
+    TRANSACTIONS_LEVEL, USAGE_QUOTAS_LEVEL, level_of,
 };
 pub use group_configs::{
     AMQP_LENGTH_LABEL, AMQP_QUEUE_LABEL, AMQP_TTL_LABEL, BACKOFF, DeadLetterTarget, DeliveryOrder,

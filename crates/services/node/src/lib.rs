@@ -50,4 +50,4 @@ pub use routing::{Dialer, LeaderTable, NodeAddresses, PeerChannel, PeerConnectio
 pub use state_follower::LeadershipFollower;
 pub use traffic::{ClientName, ClientTraffic, OTHER, TrafficCounters, Transferred};
 pub use transactions::{TransactionalProducer, Transactions, TransactionsService};
-pub use writer::{Awaited, Front, Lanes, ProducerEpochs, Records, Sequenced, Stored, Writer};
+pub use writer::{Awaited, Front, Lanes, Records, Sequenced, Stored, Writer};

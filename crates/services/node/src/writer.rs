@@ -22,7 +22,7 @@ use tokio::{
 };
 
 pub use self::{
-    epochs::{ProducerEpochs, Sequenced},
+    epochs::Sequenced,
     lanes::{Front, Lanes, Stored},
 };
 use crate::{

@@ -10,11 +10,13 @@ use quipu_coordinator::{
 use quipu_metadata::{BrokerError, Reason, Topic, queue_state_key};
 use quipu_model::{NodeId, Offset, PartitionId, PartitionKey};
 use quipu_node::LogEnds;
+use tokio::time::Instant;
 
 use crate::{
+    led::awaits_state,
     messages::{ManagedOffsets, QueueAction, QueueOffsets},
+    peer::Manage,
     queues::Queues,
-    retry::{Attempts, is_state_unavailable},
 };
 
 /// How long a leader waits until it also leads the state partitions. It is shorter than
@@ -48,19 +50,17 @@ impl Queues {
         Box::pin(async move {
             let mut by_leader = BTreeMap::<Option<NodeId>, Vec<usize>>::new();
             for (index, (key, _)) in actions.iter().enumerate() {
-                let replica = self.node.table.replica(*key);
-                let leader = self.node.leaders.newest(*key, replica.as_ref());
-                let leader = leader.map(|(leader, _)| leader);
-                by_leader.entry(leader).or_default().push(index);
+                by_leader
+                    .entry(self.node.leader_of(*key))
+                    .or_default()
+                    .push(index);
             }
-            let asking = by_leader.into_iter().map(async |(leader, indexes)| {
+            let asking = by_leader.into_values().map(async |indexes| {
                 let own: Vec<_> = indexes.iter().map(|index| actions[*index]).collect();
-                let results = match leader {
-                    Some(leader) if leader == self.node.id => {
-                        self.manage_own_queues(group, &own).await
-                    }
-                    leader => self.ask_leader(leader, group, &own).await,
-                };
+                let asking = self.node.try_on_leader(own[0].0, Manage(self, group, &own));
+                let results = asking
+                    .await
+                    .unwrap_or_else(|error| vec![Err(error); own.len()]);
                 indexes.into_iter().zip(results).collect::<Vec<_>>()
             });
             let results = join_all(asking).await;
@@ -76,18 +76,10 @@ impl Queues {
         group: &GroupId,
         actions: &[(PartitionKey, QueueAction)],
     ) -> Vec<ManagedOffsets> {
+        let deadline = Instant::now() + STATE_LEADER_TIMEOUT;
         let acting = actions.iter().map(async |(key, action)| {
-            let mut attempts = Attempts::new(STATE_LEADER_TIMEOUT, false, is_state_unavailable);
-            loop {
-                match self.manage_queue(group, *key, *action).await {
-                    Ok(offsets) => return Ok(offsets),
-                    Err(error) => {
-                        attempts
-                            .failed(error, self.node.stop.is_cancelled())
-                            .await?
-                    }
-                }
-            }
+            let attempt = || self.manage_queue(group, *key, *action);
+            Ok(self.node.retry(deadline, awaits_state, attempt).await?.0)
         });
         join_all(acting).await
     }

@@ -3,35 +3,33 @@
 
 use std::{collections::HashMap, sync::Arc, time::Duration};
 
-use futures::FutureExt;
+use futures::{FutureExt, future::join_all};
 use quipu_coordinator::{
     group::GroupId,
-    queue::{Forwarding, Outbox, Outgoing, push_range},
+    queue::{Forwarding, Outbox, push_range},
 };
-use quipu_metadata::{BrokerError, GroupConfigs, Reason, Topic};
-use quipu_model::{
-    Offset, PartitionId, PartitionKey, ProducerEpoch, Sequence, TimestampMs, batch::Record,
-    headers, partition_for_key,
-};
+use quipu_metadata::{BrokerError, GroupConfigs, Reason};
+use quipu_model::{Offset, PartitionKey, ProducerEpoch, Sequence, TimestampMs};
+use quipu_node::Sequenced;
 use quipu_storage::io::Clock as _;
 use quipu_transport::ClockProblem;
-use tokio::time::sleep;
+use tokio::time::{Instant, sleep};
 
 use crate::{
-    dead_letter::dead_letter,
     led::LedQueue,
-    messages::{BatchSource, Cron, QueueName},
-    new_batch::build_batch,
-    pages::record_bytes,
     partition::QueuePartition,
+    peer::Append,
     queues::Queues,
+    route::TIMEOUT,
     scheduled,
+    shipment::{Shipment, is_mixed},
 };
+
+/// The mixed batches that are not stored yet. Each keeps its routes while this node leads.
+type Unsent = HashMap<GroupId, (Forwarding, Shipment)>;
 
 const MIN_RETRY_BACKOFF: Duration = Duration::from_millis(20);
 const MAX_RETRY_BACKOFF: Duration = Duration::from_secs(5);
-/// The maximum size of a batch with more than one record.
-pub(crate) const MAX_BATCH_BYTES: usize = 1 << 20;
 
 impl Queues {
     /// Runs a task that forwards records for each state partition that starts on this node.
@@ -49,16 +47,18 @@ impl Queues {
 
     async fn forward_partition(self: Arc<Self>, key: PartitionKey, queue: Arc<QueuePartition>) {
         let (mut backoff, mut settled) = (MIN_RETRY_BACKOFF, Offset::ZERO);
+        let mut unsent = Unsent::new();
         while let Some(topic) = self.node.topic_name(key.topic) {
             if !queue.is_active() {
+                unsent.clear();
                 // The coordinator sends this notification when it has loaded its state.
                 queue.forwarding_due().await;
                 continue;
             }
             let forwarding = async {
-                self.led_queue(topic.as_str(), key.partition)
+                self.led_queue(key)
                     .await?
-                    .forward_or_wait(&mut settled)
+                    .forward_or_wait(&mut settled, &mut unsent)
                     .await
             };
             let Err(error) = Box::pin(forwarding).await else {
@@ -80,17 +80,14 @@ impl Queues {
 const GRACE: Duration = Duration::from_millis(25);
 const PAUSE_POLL_INTERVAL: Duration = Duration::from_secs(1);
 
-/// A record for the target topic. It has the offset of the original.
-struct Copied {
-    record: Record,
-    /// The next time of a periodic record.
-    repeat_at: Option<TimestampMs>,
-}
-
 impl LedQueue<'_> {
     /// Forwards one batch of each group. If no group has one, waits until that may have changed.
     /// New records count for the limits of AMQP queues once they are below `settled`.
-    async fn forward_or_wait(&self, settled: &mut Offset) -> Result<(), BrokerError> {
+    async fn forward_or_wait(
+        &self,
+        settled: &mut Offset,
+        unsent: &mut Unsent,
+    ) -> Result<(), BrokerError> {
         let mut appended = self.data.high_watermark();
         appended.mark_unchanged();
         let configs = Arc::clone(&self.queues.node.metadata.image().group_configs);
@@ -120,6 +117,7 @@ impl LedQueue<'_> {
             is_busy = !self.find_due(&scheduled::queue_of(target)?.group).await?;
         }
         let groups = self.groups().await?;
+        unsent.retain(|group, _| groups.contains(group));
         let mut available = self.queue.available();
         let is_amqp = |it: &&GroupId| configs.config(it).queue.follows_amqp;
         let (mut has_limits, mut due) = (false, None);
@@ -131,7 +129,7 @@ impl LedQueue<'_> {
             due = due.into_iter().chain(next).min();
         }
         for group in &groups {
-            match self.forward_batch(group.clone()).await {
+            match self.forward_batch(group.clone(), unsent).await {
                 Ok(forwarded) => is_busy |= forwarded,
                 Err(error) => failure = Err(error),
             }
@@ -154,6 +152,25 @@ impl LedQueue<'_> {
             }
         }
         Ok(())
+    }
+
+    /// Applies expiry, and the maximum length up to `end`. Returns the time of the next call.
+    async fn enforce_limits(
+        &self,
+        group: &GroupId,
+        end: Offset,
+    ) -> Result<Option<TimestampMs>, BrokerError> {
+        let is_complete = self.catch_up_to(group, end).await?;
+        let own = group.clone();
+        let expiring = self
+            .queue
+            .prepare(move |queues, now, effects| queues.expire_head(now, &own, effects));
+        let due = expiring.await?.unwrap_or_default();
+        Ok(if is_complete {
+            due
+        } else {
+            Some(self.queues.node.now())
+        })
     }
 
     /// Resolves at a change of the metadata that concerns this partition. Otherwise, each change
@@ -193,7 +210,11 @@ impl LedQueue<'_> {
     }
 
     /// Forwards the next batch of a group. Returns `false` if there is none.
-    async fn forward_batch(&self, group: GroupId) -> Result<bool, BrokerError> {
+    async fn forward_batch(
+        &self,
+        group: GroupId,
+        unsent: &mut Unsent,
+    ) -> Result<bool, BrokerError> {
         let (own, log_start) = (group.clone(), self.data.start_offset());
         let listing = self.queue.call(move |queues, now, effects| {
             queues.log_start_moved(now, log_start, effects);
@@ -202,168 +223,93 @@ impl LedQueue<'_> {
         let Some(Outbox { last, records }) = listing.await? else {
             return Ok(false);
         };
-        let config = self.queues.group_config(&group);
-        if config.queue.follows_amqp && config.queue.has_dead_letters {
-            self.forward_routed(group, Outbox { last, records }).await?;
-            return Ok(true);
-        }
-        let Some(target) = self.target(&group).await? else {
-            self.queue
-                .call(move |queues, now, effects| queues.drop_dead_letters(now, &group, effects))
-                .await??;
-            return Ok(false);
-        };
-        let partitions = target.assignments.len() as u32;
-        let in_flight = last.clone().filter(|last| !last.ranges.is_empty());
-        let mut copies = self
-            .copy(&group, &records, &target, in_flight.is_some())
-            .await?;
-        let batch = match in_flight {
-            Some(batch) => batch,
+        let in_flight = last.as_ref().filter(|last| !last.ranges.is_empty());
+        let (batch, shipment) = match unsent.remove(&group).filter(|it| Some(&it.0) == in_flight) {
+            Some(kept) => kept,
             None => {
-                self.begin(group.clone(), last, &mut copies, partitions)
-                    .await?
+                let resent = in_flight.map(|it| it.partition);
+                let Some(shipment) = self.shipment(&group, &records, resent).await? else {
+                    let dropping = self.queue.call(move |queues, now, effects| {
+                        queues.drop_dead_letters(now, &group, effects)
+                    });
+                    dropping.await??;
+                    return Ok(false);
+                };
+                // If the routes of a mixed batch have changed, a target could take other letters
+                // for a repetition. A new epoch may repeat letters, but loses none.
+                match in_flight
+                    .filter(|it| !is_mixed(it.partition) || it.partition == shipment.label)
+                {
+                    Some(batch) => (batch.clone(), shipment),
+                    None => (
+                        self.store_batch(group.clone(), last, &shipment).await?,
+                        shipment,
+                    ),
+                }
             }
         };
-        if !copies.is_empty() {
-            let built = build_batch(copies.iter().map(|copy| &copy.record))?;
-            let built = built.with_producer(batch.producer, batch.epoch, Sequence::new(0));
-            // The group may have received another dead-letter topic since the batch began.
-            let partition = PartitionId::new(batch.partition.get() % partitions);
-            match self
-                .queues
-                .append_anywhere(&target.name, partition, built, BatchSource::Forwarded)
-                .await
-            {
-                // An earlier attempt stored these records and some that were deleted since.
-                Err(error) if error.reason == Reason::DuplicateSequence => {}
-                appended => drop(appended?),
-            }
+        if let Err(error) = self.append(&batch, &shipment).await {
+            unsent.extend(is_mixed(shipment.label).then_some((group, (batch, shipment))));
+            return Err(error);
         }
-        let repeats: Vec<_> = copies
-            .iter()
-            .filter_map(|copy| Some((copy.record.offset, copy.repeat_at?)))
-            .collect();
-        self.queue
-            .call(move |queues, now, effects| {
-                queues.end_forwarding(now, &group, batch, &repeats, effects)
-            })
-            .await??;
+        let Shipment {
+            repeats, others, ..
+        } = shipment;
+        if let Some(others) = others.into_inner() {
+            others.await;
+        }
+        let ending = self.queue.call(move |queues, now, effects| {
+            queues.end_forwarding(now, &group, batch, &repeats, effects)
+        });
+        ending.await??;
         Ok(true)
     }
 
-    /// Returns the topic to which a group forwards records. Creates a missing dead-letter topic.
-    pub(crate) async fn target(&self, group: &GroupId) -> Result<Option<Arc<Topic>>, BrokerError> {
-        let config = self.queues.group_config(group);
-        if config.queue.publishes {
-            let target = scheduled::target_of(&self.topic.name);
-            return Ok(
-                target.and_then(|id| self.queues.node.metadata.image().topic_by_id(id).cloned())
+    /// Appends the parts of a batch at the same time. They have the same producer epoch, so each
+    /// target recognizes a repetition.
+    async fn append(&self, batch: &Forwarding, shipment: &Shipment) -> Result<(), BrokerError> {
+        let (queues, deadline) = (&**self.queues, Instant::now() + TIMEOUT);
+        let producer = Sequenced {
+            id: batch.producer,
+            epoch: batch.epoch,
+            next: Sequence::new(0),
+        };
+        let mut appending = Vec::new();
+        for (key, records) in &shipment.parts {
+            let call = move |batch| Append {
+                queues,
+                batch,
+                is_forwarded: true,
+            };
+            appending.push(
+                queues
+                    .writer
+                    .append((*key, producer), &**records, call, deadline),
             );
         }
-        let Some(name) = config.dead_letter_topic(&self.topic.name, group)? else {
-            return Ok(None);
-        };
-        // A topic that is created here would prevent the creation of the queue with its attributes.
-        if config.is_sqs_queue && self.queues.node.metadata.image().topic(&name).is_none() {
-            return Err(BrokerError::new(
-                Reason::UnknownTopic,
-                format!("dead-letter queue {name} does not exist: create it again"),
-            ));
-        }
-        // RabbitMQ drops unroutable dead letters, so programs do not expect them to fill a disk.
-        let retention = if config.queue.follows_amqp {
-            "604800000"
-        } else {
-            "-1"
-        };
-        let settings = HashMap::from([("retention.ms".to_owned(), retention.to_owned())]);
-        self.queues
-            .ensure_topic(&name, None, settings, None)
+        let mut errors = join_all(appending)
             .await
-            .map(Some)
-    }
-
-    /// Builds the records for the target topic. A batch that is sent again keeps all its records.
-    async fn copy(
-        &self,
-        group: &GroupId,
-        records: &[Outgoing],
-        target: &Topic,
-        is_resent: bool,
-    ) -> Result<Vec<Copied>, BrokerError> {
-        let (config, now) = (self.queues.group_config(group), self.queues.node.now());
-        let queue = QueueName {
-            topic: self.topic.name.clone(),
-            group: group.clone(),
-        };
-        let origin = (&queue, self.data.key().partition);
-        let (mut copies, mut bytes) = (Vec::new(), 0);
-        for outgoing in records {
-            // A batch that is sent again must stay small, even if copying was enabled in between.
-            let copies_record = config.copies_dead_letters && bytes <= 2 * MAX_BATCH_BYTES;
-            let mut copy = match self
-                .queues
-                .pages
-                .record(&self.data, outgoing.offset)
-                .await?
-            {
-                Some(mut record) if config.queue.publishes => {
-                    let repeat_at = Cron::of(&record).and_then(|cron| cron.next_time(now).ok());
-                    record.headers.retain(|it| {
-                        ![headers::DELIVER_AT, scheduled::EXPRESSION_HEADER].contains(&it.key_str())
-                    });
-                    record.timestamp = now;
-                    Copied { record, repeat_at }
-                }
-                original => Copied {
-                    record: dead_letter(origin, outgoing, original, copies_record, now),
-                    repeat_at: None,
-                },
-            };
-            if target.config.cleanup.compact && copy.record.key.is_none() {
-                copy.record.key =
-                    Some(format!("{}/{}/{}", queue.topic, origin.1, outgoing.offset).into());
-            }
-            bytes += record_bytes(&copy.record);
-            if bytes > MAX_BATCH_BYTES && !is_resent && !copies.is_empty() {
-                break;
-            }
-            copies.push(copy);
-        }
-        Ok(copies)
-    }
-
-    /// Stores a new batch. Keeps the copies that belong to the same partition as the first one.
-    async fn begin(
-        &self,
-        group: GroupId,
-        last: Option<Forwarding>,
-        copies: &mut Vec<Copied>,
-        partitions: u32,
-    ) -> Result<Forwarding, BrokerError> {
-        let partition_of =
-            |copy: &Copied| Some(partition_for_key(copy.record.key.as_ref()?, partitions));
-        let partition = copies
-            .iter()
-            .find_map(partition_of)
-            .unwrap_or_else(|| rand::random_range(0..partitions));
-        copies.retain(|copy| partition_of(copy).is_none_or(|own| own == partition));
-        let offsets = copies.iter().map(|copy| copy.record.offset).collect();
-        self.store_batch(group, last, offsets, PartitionId::new(partition))
-            .await
+            .into_iter()
+            .filter_map(Result::err);
+        let failure = errors.find(|error| match error.reason {
+            // An earlier attempt stored these records and some that were deleted since.
+            Reason::DuplicateSequence => false,
+            // The letters were routed before the deletion of this queue, and end with it.
+            Reason::UnknownTopic => !is_mixed(shipment.label),
+            _ => true,
+        });
+        failure.map_or(Ok(()), Err)
     }
 
     /// Stores the next batch of a group, with the next epoch of its producer.
-    pub(crate) async fn store_batch(
+    async fn store_batch(
         &self,
         group: GroupId,
         last: Option<Forwarding>,
-        offsets: Vec<Offset>,
-        partition: PartitionId,
+        shipment: &Shipment,
     ) -> Result<Forwarding, BrokerError> {
         let mut ranges = Vec::new();
-        for offset in offsets {
+        for &offset in &shipment.offsets {
             push_range(&mut ranges, offset.into());
         }
         let (producer, epoch) = match last
@@ -376,7 +322,7 @@ impl LedQueue<'_> {
         let batch = Forwarding {
             producer,
             epoch: ProducerEpoch::new(epoch),
-            partition,
+            partition: shipment.label,
             ranges,
         };
         let next = batch.clone();

@@ -1,17 +1,18 @@
 //! Finds the queues of the partitions that this node leads.
 
-use std::sync::Arc;
+use std::{sync::Arc, time::Duration};
 
 use quipu_coordinator::group::GroupId;
-use quipu_metadata::{BrokerError, GroupConfig, Reason, Topic, queue_state_key};
+use quipu_metadata::{BrokerError, GroupConfig, Outcome, Reason, Topic, queue_state_key};
 use quipu_model::{Isolation, Offset, PartitionId, PartitionKey, TopicId};
 use quipu_node::{LogEnds, RequestPartition, TrafficCounters};
 use quipu_proto::peer::v1::{CreateQueueState, change_request::Change};
 use quipu_replication::{AppendError, Partition};
 
-use crate::{
-    messages::QueueProgress, partition::QueuePartition, queues::Queues, retry::STATE_POLL_INTERVAL,
-};
+use crate::{messages::QueueProgress, partition::QueuePartition, queues::Queues};
+
+/// The interval at which a request checks whether the state partition has a leader.
+pub(crate) const STATE_POLL_INTERVAL: Duration = Duration::from_millis(20);
 
 /// A partition that this node leads, with its queue groups.
 pub(crate) struct LedQueue<'a> {
@@ -64,15 +65,14 @@ impl Queues {
     /// Finds the queues of a partition that this node leads.
     pub(crate) async fn led_queue(
         self: &Arc<Self>,
-        topic: &str,
-        partition: PartitionId,
+        key: PartitionKey,
     ) -> Result<LedQueue<'_>, BrokerError> {
-        let found = self.find_led(topic, partition)?;
+        let found = self.if_led(self.node.find_by_id(key))?;
         let data = found.running.partition;
         let queue = self
-            .queue(data.key())
+            .queue(key)
             .await?
-            .ok_or_else(|| loading_error(topic, partition))?;
+            .ok_or_else(|| loading_error(&found.topic.topic, key))?;
         Ok(LedQueue {
             queues: self,
             topic: Arc::clone(&found.topic.topic),
@@ -90,7 +90,7 @@ impl Queues {
         partition: PartitionId,
         seen: Option<QueueProgress>,
     ) {
-        let Ok(found) = self.find_led(topic, partition) else {
+        let Ok(found) = self.if_led(self.node.find(topic, partition)) else {
             return;
         };
         let data = &found.running.partition;
@@ -109,16 +109,12 @@ impl Queues {
         }
     }
 
-    /// Finds a partition that this node leads.
-    ///
-    /// # Errors
-    /// Returns an error if the partition does not exist, or if another node leads it.
-    pub(crate) fn find_led(
+    /// Fails if another node leads the partition that was found.
+    pub(crate) fn if_led(
         &self,
-        topic: &str,
-        partition: PartitionId,
+        found: Result<RequestPartition, BrokerError>,
     ) -> Result<RequestPartition, BrokerError> {
-        let found = self.node.find(topic, partition)?;
+        let found = found?;
         let data = &found.running.partition;
         if let Some(error) = self.node.redirect_error(data) {
             return Err(error);
@@ -151,9 +147,23 @@ impl Queues {
     }
 }
 
-pub(crate) fn loading_error(topic: &str, partition: PartitionId) -> BrokerError {
+pub(crate) fn loading_error(topic: &Topic, key: PartitionKey) -> BrokerError {
+    let (topic, partition) = (&topic.name, key.partition);
     BrokerError::new(
         Reason::CoordinatorLoading,
         format!("the queues of partition {partition} of {topic} are being loaded: retry shortly"),
     )
+}
+
+/// Returns whether this node does not serve the state partition at present.
+pub(crate) fn is_state_unavailable(error: &BrokerError) -> bool {
+    matches!(
+        error.reason,
+        Reason::NotCoordinator | Reason::CoordinatorLoading | Reason::Overloaded
+    )
+}
+
+/// Returns whether a request that is not idempotent may wait for the state partition.
+pub(crate) fn awaits_state(error: &BrokerError) -> bool {
+    is_state_unavailable(error) && error.outcome == Outcome::Definite
 }

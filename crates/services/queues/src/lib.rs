@@ -22,7 +22,7 @@ mod led;
 mod lengths;
 mod lifecycle;
 mod messages;
-mod new_batch;
+
 mod observe;
 mod operations;
 mod pages;
@@ -32,13 +32,14 @@ mod push;
 mod push_pause;
 mod queues;
 mod receiver;
-mod retry;
 mod route;
-mod routed;
+
 mod router;
 pub mod scheduled;
 mod schedules;
+mod send;
 mod share;
+mod shipment;
 mod standalone;
 mod subscriptions;
 mod turn;
@@ -49,16 +50,16 @@ mod wire;
 pub use consumers::{Deliveries, QueueConsumer};
 pub use lifecycle::NewQueue;
 pub use messages::{
-    BatchSource, Cron, ManagedOffsets, PublishTime, QueueAction, QueueLength, QueueMember,
-    QueueMessage, QueueName, QueueOffsets, QueueProgress, QueueRequestError, Receive, Received,
+    Cron, ManagedOffsets, PublishTime, QueueAction, QueueLength, QueueMember, QueueMessage,
+    QueueName, QueueOffsets, QueueProgress, QueueRequestError, Receive, Received,
 };
-pub use new_batch::build_batch;
+
 pub use observe::{AMQP_TOPIC_LABEL, QueueFigures};
 pub use pages::record_bytes;
 pub use peer::QueuesService;
 pub use queues::Queues;
 pub use receiver::{QueueReceiver, Taken};
-pub use router::{LetterRouter, RoutedLetters};
+pub use router::{Grouping, LetterRouter, RoutedLetters};
 pub use standalone::StandaloneQueues;
 pub use subscriptions::NewSubscription;
 pub use wire::{decode_record, decode_settlement, encode_pending, encode_record};

@@ -18,7 +18,7 @@ use tokio::time::{Instant, sleep};
 
 use crate::{
     messages::{QueueLength, QueueName},
-    operations::{Delete, Describe, Open, Place, Purge},
+    operations::{Delete, Describe, Open, Purge},
     peer::Remote,
     queues::Queues,
     scheduled,
@@ -170,11 +170,9 @@ impl Queues {
         name: &QueueName,
         operation: &(dyn Fn(PartitionId) -> O + Sync),
     ) -> Result<Vec<O::Reply>, BrokerError> {
-        let partitions =
-            (0..self.queue_topic(name)?.assignments.len() as u32).map(PartitionId::new);
-        let calls = partitions.map(|partition| {
-            self.on_leader(Place::new(&name.topic, partition), operation(partition))
-        });
+        let topic = self.queue_topic(name)?;
+        let partitions = (0..topic.assignments.len() as u32).map(PartitionId::new);
+        let calls = partitions.map(|it| self.on_leader(topic.key(it), operation(it)));
         let calls: Vec<_> = calls.collect();
         stream::iter(calls)
             .buffer_unordered(MAX_CONCURRENT_PARTITIONS)

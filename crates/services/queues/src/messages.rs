@@ -191,15 +191,6 @@ impl Received {
     }
 }
 
-/// The source of a batch.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum BatchSource {
-    /// The limits of the topic apply.
-    Client,
-    /// The batch contains copies of stored records, which must not be refused for their size.
-    Forwarded,
-}
-
 /// A change of a queue group in one partition.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum QueueAction {

@@ -87,8 +87,7 @@ impl Queues {
     pub async fn measure_queues(self: &Arc<Self>) -> Vec<(QueueName, QueueFigures)> {
         let deadline = Instant::now() + TIMEOUT;
         let measuring = self.keys().into_iter().map(|key| async move {
-            let topic = self.node.topic_name(key.topic)?;
-            let led = timeout_at(deadline, self.led_queue(topic.as_str(), key.partition));
+            let led = timeout_at(deadline, self.led_queue(key));
             led.await.ok()?.ok()?.measure(deadline).await
         });
         let measured = join_all(measuring).await;

@@ -2,56 +2,34 @@
 
 use std::{sync::Arc, time::Duration};
 
-use bytes::Bytes;
-use futures::future::BoxFuture;
 use quipu_coordinator::{
     group::{GroupId, MemberId},
-    queue::{Acknowledgement, PendingRecords, QueueError, Retries, Settlement},
+    queue::{PendingRecords, Retries, Settlement},
 };
 use quipu_metadata::{BrokerError, Outcome};
-use quipu_model::{Offset, PartitionId, TopicName};
-use quipu_node::{Payload, Produce};
-use quipu_replication::Acks;
+use quipu_model::Offset;
 
 use crate::{
-    led::loading_error,
-    messages::{
-        BatchSource, Cron, QueueLength, QueueMember, QueueMessage, QueueProgress, Receive, Received,
-    },
+    led::{LedQueue, loading_error},
+    messages::{Cron, QueueLength, QueueMember, QueueMessage, QueueProgress},
     pages::record_bytes,
-    queues::Queues,
 };
 
 /// The maximum time for which a request waits for records before it checks the partition again.
 const MAX_WAIT: Duration = Duration::from_secs(5);
 const MAX_PENDING_RANGES: usize = 1000;
 
-type Performing<'a, Reply> = BoxFuture<'a, Result<Reply, BrokerError>>;
-
-/// The partition of an operation.
-#[derive(Clone, Copy, Debug)]
-pub(crate) struct Place<'a> {
-    pub topic: &'a str,
-    pub partition: PartitionId,
-}
-
-impl<'a> Place<'a> {
-    pub(crate) fn new(topic: &'a TopicName, partition: PartitionId) -> Self {
-        let topic = topic.as_str();
-        Self { topic, partition }
-    }
-
+impl LedQueue<'_> {
     /// Checks that this node has applied the metadata that the sender of an operation has seen.
-    fn check_metadata(self, is_current: bool) -> Result<(), BrokerError> {
+    fn check_metadata(&self, is_current: bool) -> Result<(), BrokerError> {
         is_current
             .then_some(())
-            .ok_or_else(|| loading_error(self.topic, self.partition))
+            .ok_or_else(|| loading_error(&self.topic, self.data.key()))
     }
 
-    fn has_queue(self, queues: &Queues, group: &GroupId) -> bool {
-        let image = queues.node.metadata.image();
-        let topic = queues.node.table.topic(self.topic);
-        topic.is_ok_and(|entry| image.group_configs.is_queue(entry.topic.id, group))
+    fn has_queue(&self, group: &GroupId) -> bool {
+        let image = self.queues.node.metadata.image();
+        image.group_configs.is_queue(self.topic.id, group)
     }
 }
 
@@ -61,9 +39,10 @@ pub(crate) trait Operation: Send + Sync {
     /// Whether the operation may be repeated after an attempt with an unknown outcome.
     const IS_IDEMPOTENT: bool = true;
 
-    /// Fails if this node does not lead the partition.
-    fn perform<'a>(&'a self, queues: &'a Arc<Queues>, at: Place<'a>)
-    -> Performing<'a, Self::Reply>;
+    fn perform(
+        &self,
+        led: &LedQueue<'_>,
+    ) -> impl Future<Output = Result<Self::Reply, BrokerError>> + Send;
 
     /// Corrects the reply of a repetition for what the earlier attempt may have done.
     fn after_unknown_attempt(reply: Self::Reply) -> Self::Reply {
@@ -80,26 +59,10 @@ pub(crate) struct Open<'a> {
 impl Operation for Open<'_> {
     type Reply = ();
 
-    fn perform<'a>(
-        &'a self,
-        queues: &'a Arc<Queues>,
-        at: Place<'a>,
-    ) -> Performing<'a, Self::Reply> {
-        Box::pin(async move {
-            at.check_metadata(
-                queues
-                    .node
-                    .metadata
-                    .image()
-                    .group_configs
-                    .contains(self.group),
-            )?;
-            queues
-                .led_queue(at.topic, at.partition)
-                .await?
-                .open(self.group, self.start)
-                .await
-        })
+    async fn perform(&self, led: &LedQueue<'_>) -> Result<Self::Reply, BrokerError> {
+        let image = led.queues.node.metadata.image();
+        led.check_metadata(image.group_configs.contains(self.group))?;
+        led.open(self.group, self.start).await
     }
 }
 
@@ -124,53 +87,24 @@ pub(crate) struct Take<'a> {
 impl Operation for Take<'_> {
     type Reply = Delivery;
 
-    fn perform<'a>(
-        &'a self,
-        queues: &'a Arc<Queues>,
-        at: Place<'a>,
-    ) -> Performing<'a, Self::Reply> {
-        Box::pin(async move {
-            at.check_metadata(at.has_queue(queues, &self.member.queue.group))?;
-            let led = queues.led_queue(at.topic, at.partition).await?;
-            let before = led.progress();
-            let taken = led
-                .take(self.member, self.max_messages, self.retries)
-                .await?;
-            let progress = taken.is_some().then_some(before);
-            let messages = taken.unwrap_or_default();
-            let may_hold = self.held_last_attempt || messages.iter().any(|it| it.failures > 0);
-            // An error must not discard the messages, which are locked.
-            let holds_last_attempt =
-                may_hold && led.holds_last_attempt(self.member).await.unwrap_or(false);
-            led.traffic
-                .fetched(messages.iter().map(|it| record_bytes(&it.record)).sum());
-            Ok(Delivery {
-                messages,
-                progress,
-                holds_last_attempt,
-            })
-        })
-    }
-}
-
-/// Locks records like [`Take`], but returns their batches as they are stored.
-impl Operation for Receive<'_> {
-    type Reply = Received;
-
-    fn perform<'a>(
-        &'a self,
-        queues: &'a Arc<Queues>,
-        at: Place<'a>,
-    ) -> Performing<'a, Self::Reply> {
-        Box::pin(async move {
-            let led = queues.led_queue(at.topic, at.partition).await?;
-            if !led.queue.admit_kafka_client() {
-                return Ok(Received::nothing(None));
-            }
-            led.receive(self)
-                .await
-                .inspect(|received| led.traffic.fetched(received.batches.len()))
-                .map_err(|error| queues.node.with_partition_name(led.data.key(), error))
+    async fn perform(&self, led: &LedQueue<'_>) -> Result<Self::Reply, BrokerError> {
+        led.check_metadata(led.has_queue(&self.member.queue.group))?;
+        let before = led.progress();
+        let taken = led
+            .take(self.member, self.max_messages, self.retries)
+            .await?;
+        let progress = taken.is_some().then_some(before);
+        let messages = taken.unwrap_or_default();
+        let may_hold = self.held_last_attempt || messages.iter().any(|it| it.failures > 0);
+        // An error must not discard the messages, which are locked.
+        let holds_last_attempt =
+            may_hold && led.holds_last_attempt(self.member).await.unwrap_or(false);
+        led.traffic
+            .fetched(messages.iter().map(|it| record_bytes(&it.record)).sum());
+        Ok(Delivery {
+            messages,
+            progress,
+            holds_last_attempt,
         })
     }
 }
@@ -183,16 +117,11 @@ pub(crate) struct Wait {
 impl Operation for Wait {
     type Reply = ();
 
-    fn perform<'a>(
-        &'a self,
-        queues: &'a Arc<Queues>,
-        at: Place<'a>,
-    ) -> Performing<'a, Self::Reply> {
-        Box::pin(async move {
-            let changed = queues.queue_changed(at.topic, at.partition, Some(self.seen));
-            let _ = tokio::time::timeout(MAX_WAIT, changed).await;
-            Ok(())
-        })
+    async fn perform(&self, led: &LedQueue<'_>) -> Result<Self::Reply, BrokerError> {
+        let (topic, partition) = (led.topic.name.as_str(), led.data.key().partition);
+        let changed = led.queues.queue_changed(topic, partition, Some(self.seen));
+        let _ = tokio::time::timeout(MAX_WAIT, changed).await;
+        Ok(())
     }
 }
 
@@ -214,59 +143,17 @@ impl Operation for Settle<'_> {
         results
     }
 
-    fn perform<'a>(
-        &'a self,
-        queues: &'a Arc<Queues>,
-        at: Place<'a>,
-    ) -> Performing<'a, Self::Reply> {
-        Box::pin(async move {
-            let led = queues.led_queue(at.topic, at.partition).await?;
-            let (group, member) = (self.group.clone(), self.member.clone());
-            let settlements = Arc::clone(&self.settlements);
-            let settling = led.queue.call(move |queues, now, effects| {
-                queues.settle(now, &group, &member, &settlements, effects)
-            });
-            Ok(settling
-                .await??
-                .into_iter()
-                .map(|result| Ok(result?))
-                .collect())
-        })
-    }
-}
-
-/// Settles ranges of records that a member holds: all of them, or none.
-pub(crate) struct Acknowledge<'a> {
-    pub group: &'a GroupId,
-    pub member: &'a MemberId,
-    pub acknowledgements: Arc<[Acknowledgement]>,
-}
-
-impl Operation for Acknowledge<'_> {
-    type Reply = Result<(), QueueError>;
-    const IS_IDEMPOTENT: bool = false;
-
-    fn perform<'a>(
-        &'a self,
-        queues: &'a Arc<Queues>,
-        at: Place<'a>,
-    ) -> Performing<'a, Self::Reply> {
-        Box::pin(async move {
-            let key = queues
-                .find_led(at.topic, at.partition)?
-                .running
-                .partition
-                .key();
-            let (group, member) = (self.group.clone(), self.member.clone());
-            let Some(queue) = queues.partition(key) else {
-                return Ok(Err(QueueError::UnknownGroup(group)));
-            };
-            let acknowledgements = Arc::clone(&self.acknowledgements);
-            let settling = queue.call(move |queues, now, effects| {
-                queues.acknowledge(now, &group, &member, &acknowledgements, effects)
-            });
-            settling.await
-        })
+    async fn perform(&self, led: &LedQueue<'_>) -> Result<Self::Reply, BrokerError> {
+        let (group, member) = (self.group.clone(), self.member.clone());
+        let settlements = Arc::clone(&self.settlements);
+        let settling = led.queue.call(move |queues, now, effects| {
+            queues.settle(now, &group, &member, &settlements, effects)
+        });
+        Ok(settling
+            .await??
+            .into_iter()
+            .map(|result| Ok(result?))
+            .collect())
     }
 }
 
@@ -279,15 +166,8 @@ pub(crate) struct Claim<'a> {
 impl Operation for Claim<'_> {
     type Reply = Option<QueueMessage>;
 
-    fn perform<'a>(
-        &'a self,
-        queues: &'a Arc<Queues>,
-        at: Place<'a>,
-    ) -> Performing<'a, Self::Reply> {
-        Box::pin(async move {
-            let led = queues.led_queue(at.topic, at.partition).await?;
-            Ok(led.claim(self.member.clone(), self.offset).await?.pop())
-        })
+    async fn perform(&self, led: &LedQueue<'_>) -> Result<Self::Reply, BrokerError> {
+        Ok(led.claim(self.member.clone(), self.offset).await?.pop())
     }
 }
 
@@ -300,20 +180,13 @@ pub(crate) struct ListPending<'a> {
 impl Operation for ListPending<'_> {
     type Reply = Vec<PendingRecords>;
 
-    fn perform<'a>(
-        &'a self,
-        queues: &'a Arc<Queues>,
-        at: Place<'a>,
-    ) -> Performing<'a, Self::Reply> {
-        Box::pin(async move {
-            let led = queues.led_queue(at.topic, at.partition).await?;
-            let (group, from) = (self.group.clone(), self.from);
-            let listing = led
-                .queue
-                .call(move |queues, now, _| queues.pending(now, &group, from, MAX_PENDING_RANGES));
-            // The group does not exist in a partition that no member has read.
-            Ok(listing.await?.unwrap_or_default())
-        })
+    async fn perform(&self, led: &LedQueue<'_>) -> Result<Self::Reply, BrokerError> {
+        let (group, from) = (self.group.clone(), self.from);
+        let listing = led
+            .queue
+            .call(move |queues, now, _| queues.pending(now, &group, from, MAX_PENDING_RANGES));
+        // The group does not exist in a partition that no member has read.
+        Ok(listing.await?.unwrap_or_default())
     }
 }
 
@@ -325,18 +198,8 @@ pub(crate) struct Describe<'a> {
 impl Operation for Describe<'_> {
     type Reply = Vec<(GroupId, QueueLength)>;
 
-    fn perform<'a>(
-        &'a self,
-        queues: &'a Arc<Queues>,
-        at: Place<'a>,
-    ) -> Performing<'a, Self::Reply> {
-        Box::pin(async move {
-            queues
-                .led_queue(at.topic, at.partition)
-                .await?
-                .lengths(self.only)
-                .await
-        })
+    async fn perform(&self, led: &LedQueue<'_>) -> Result<Self::Reply, BrokerError> {
+        led.lengths(self.only).await
     }
 }
 
@@ -349,18 +212,8 @@ impl Operation for Purge<'_> {
     type Reply = ();
     const IS_IDEMPOTENT: bool = false;
 
-    fn perform<'a>(
-        &'a self,
-        queues: &'a Arc<Queues>,
-        at: Place<'a>,
-    ) -> Performing<'a, Self::Reply> {
-        Box::pin(async move {
-            queues
-                .led_queue(at.topic, at.partition)
-                .await?
-                .purge(self.group.clone(), false)
-                .await
-        })
+    async fn perform(&self, led: &LedQueue<'_>) -> Result<Self::Reply, BrokerError> {
+        led.purge(self.group.clone(), false).await
     }
 }
 
@@ -372,51 +225,9 @@ pub(crate) struct Delete<'a> {
 impl Operation for Delete<'_> {
     type Reply = ();
 
-    fn perform<'a>(
-        &'a self,
-        queues: &'a Arc<Queues>,
-        at: Place<'a>,
-    ) -> Performing<'a, Self::Reply> {
-        Box::pin(async move {
-            let led = queues.led_queue(at.topic, at.partition).await?;
-            at.check_metadata(!at.has_queue(queues, self.group))?;
-            led.purge(self.group.clone(), true).await
-        })
-    }
-}
-
-/// Appends a batch. The reply is the offset of its first record.
-pub(crate) struct Append {
-    pub batch: Bytes,
-    pub source: BatchSource,
-}
-
-impl Operation for Append {
-    type Reply = Offset;
-    const IS_IDEMPOTENT: bool = false;
-
-    fn perform<'a>(
-        &'a self,
-        queues: &'a Arc<Queues>,
-        at: Place<'a>,
-    ) -> Performing<'a, Self::Reply> {
-        Box::pin(async move {
-            let payload = match self.source {
-                BatchSource::Forwarded => {
-                    Payload::Forwarded(quipu_node::received_batch(self.batch.clone())?)
-                }
-                BatchSource::Client => Payload::Encoded(self.batch.clone()),
-            };
-            let request = Produce {
-                topic: at.topic,
-                partition: at.partition,
-                acks: Acks::All,
-                timeout: None,
-                payload,
-            };
-            let prepared = queues.appender.prepare(request, &**queues)?;
-            Ok(prepared.append().await?.base_offset.unwrap_or_default())
-        })
+    async fn perform(&self, led: &LedQueue<'_>) -> Result<Self::Reply, BrokerError> {
+        led.check_metadata(!led.has_queue(self.group))?;
+        led.purge(self.group.clone(), true).await
     }
 }
 
@@ -430,18 +241,8 @@ pub(crate) struct UpdateSchedules<'a> {
 impl Operation for UpdateSchedules<'_> {
     type Reply = Vec<Cron>;
 
-    fn perform<'a>(
-        &'a self,
-        queues: &'a Arc<Queues>,
-        at: Place<'a>,
-    ) -> Performing<'a, Self::Reply> {
-        Box::pin(async move {
-            queues
-                .led_queue(at.topic, at.partition)
-                .await?
-                .update_schedules(self.group, self.delete.clone())
-                .await
-        })
+    async fn perform(&self, led: &LedQueue<'_>) -> Result<Self::Reply, BrokerError> {
+        led.update_schedules(self.group, self.delete.clone()).await
     }
 }
 

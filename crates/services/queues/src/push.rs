@@ -162,13 +162,7 @@ impl Pusher {
         partition: PartitionId,
         mut slots: OwnedSemaphorePermit,
     ) -> Result<Search, BrokerError> {
-        let led = self
-            .queues
-            .led_queue(self.queue.topic.as_str(), partition)
-            .await?;
-        if led.topic.id != self.topic.id {
-            return Err(self.queue.unknown_error());
-        }
+        let led = self.queues.led_queue(self.topic.key(partition)).await?;
         let lock = self
             .queues
             .group_config(&self.queue.group)

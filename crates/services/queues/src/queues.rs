@@ -12,7 +12,9 @@ use parking_lot::{Mutex, RwLock};
 use quipu_coordinator::queue::{QueueCoordinator, QueueLimits};
 use quipu_metadata::queue_data_key;
 use quipu_model::PartitionKey;
-use quipu_node::{Appender, Fetcher, LeadershipFollower, Node, RunningReplica, Runtime};
+use quipu_node::{
+    Appender, Fetcher, Lanes, LeadershipFollower, Node, RunningReplica, Runtime, Writer,
+};
 use tokio::sync::{Notify, mpsc};
 use tokio_util::{sync::CancellationToken, task::TaskTracker};
 
@@ -31,6 +33,8 @@ pub struct Queues {
     pub node: Arc<Node>,
     pub appender: Arc<Appender>,
     pub fetcher: Arc<Fetcher>,
+    pub writer: Arc<Writer>,
+    pub(crate) lanes: Lanes<Self>,
     /// The CA that webhooks trust in addition to those of the system.
     pub cluster_ca: Option<PathBuf>,
     /// The queue groups of each partition. They exist until the state partition stops.
@@ -61,11 +65,14 @@ impl Queues {
     pub fn new(
         appender: Arc<Appender>,
         fetcher: Arc<Fetcher>,
+        writer: &Arc<Writer>,
         memory_bytes: usize,
         cluster_ca: Option<PathBuf>,
     ) -> Self {
         Self {
             node: Arc::clone(&appender.node),
+            lanes: Lanes::new(writer),
+            writer: Arc::clone(writer),
             appender,
             fetcher,
             cluster_ca,

@@ -5,18 +5,19 @@ use std::{collections::VecDeque, fmt, sync::Arc, time::Duration};
 use futures::{FutureExt, StreamExt, future::BoxFuture, stream::FuturesUnordered};
 use quipu_coordinator::queue::{Retries, SettleAction, Settlement};
 use quipu_metadata::{BrokerError, Reason, Traffic};
-use quipu_model::PartitionId;
-use quipu_node::{ClientMemory, MemoryPermit, QuotaClient};
+use quipu_model::{PartitionId, PartitionKey};
+use quipu_node::{ClientMemory, MemoryPermit, QuotaClient, is_transient};
 use tokio::time::{Instant, sleep, sleep_until};
 use tokio_util::task::AbortOnDropHandle;
 
 use crate::{
     acquire::MAX_TAKE_BYTES,
+    led::STATE_POLL_INTERVAL,
     messages::{QueueMember, QueueMessage, QueueProgress, check_lock_duration},
-    operations::{Delivery, Place, Take, Wait},
+    operations::{Delivery, Take, Wait},
     pages::record_bytes,
+    peer::QueueCall,
     queues::Queues,
-    retry::{STATE_POLL_INTERVAL, is_transient},
 };
 
 /// The maximum number of messages that a member takes at once.
@@ -149,9 +150,10 @@ impl QueueReceiver {
                 },
                 held_last_attempt,
             };
-            let at = Place::new(&self.member.queue.topic, partition);
+            let (node, topic) = (&self.queues.node, &self.member.queue.topic);
+            let key = node.partition_key(topic.as_str(), partition.get())?;
             let started = Instant::now();
-            let reply = match self.queues.try_on_leader(at, &take).await {
+            let reply = match node.try_on_leader(key, QueueCall(&self.queues, take)).await {
                 Ok(reply) => {
                     self.failing_since = None;
                     reply
@@ -174,7 +176,7 @@ impl QueueReceiver {
                 self.candidates.rotate_left(1);
                 return self.charge(reply.messages, started).await;
             }
-            let changed = self.changed(partition, reply.progress)?;
+            let changed = self.changed(key, reply.progress);
             self.candidates.pop_front();
             self.idle.push(changed.map(move |()| partition).boxed());
         }
@@ -232,33 +234,23 @@ impl QueueReceiver {
 
     /// Returns a future that resolves when a partition may have more messages. All receivers of the
     /// node share one request to the leader.
-    fn changed(
-        &self,
-        partition: PartitionId,
-        seen: Option<QueueProgress>,
-    ) -> Result<BoxFuture<'static, ()>, BrokerError> {
+    fn changed(&self, key: PartitionKey, seen: Option<QueueProgress>) -> BoxFuture<'static, ()> {
         let Some(seen) = seen else {
-            return Ok(sleep(STATE_POLL_INTERVAL).boxed());
+            return sleep(STATE_POLL_INTERVAL).boxed();
         };
-        let (queues, queue) = (Arc::clone(&self.queues), self.member.queue.clone());
-        let key = queues
-            .node
-            .partition_key(queue.topic.as_str(), partition.get())?;
+        let queues = Arc::clone(&self.queues);
         let mut waits = self.queues.waits.lock();
         let known = waits.get(&key).filter(|(progress, _)| *progress == seen);
         if let Some(wait) = known
             .and_then(|(_, wait)| wait.upgrade())
             .filter(|wait| wait.peek().is_none())
         {
-            return Ok(wait.boxed());
+            return wait.boxed();
         }
         let wait = async move {
+            let call = QueueCall(&queues, Wait { seen });
             // The next `take` reports the error.
-            if queues
-                .try_on_leader(Place::new(&queue.topic, partition), &Wait { seen })
-                .await
-                .is_err()
-            {
+            if queues.node.try_on_leader(key, call).await.is_err() {
                 sleep(STATE_POLL_INTERVAL).await;
             }
         };
@@ -272,6 +264,6 @@ impl QueueReceiver {
             waits.retain(|_, (_, wait)| wait.upgrade().is_some());
         }
         waits.extend(wait.downgrade().map(|wait| (key, (seen, wait))));
-        Ok(wait.boxed())
+        wait.boxed()
     }
 }

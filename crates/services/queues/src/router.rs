@@ -3,33 +3,45 @@
 use futures::future::BoxFuture;
 use quipu_coordinator::{group::GroupId, queue::Outgoing};
 use quipu_metadata::BrokerError;
-use quipu_model::{TopicName, batch::Record};
+use quipu_model::{TopicId, batch::Record};
+use quipu_node::Records;
 
 /// Decides where the dead letters of AMQP queues go.
 pub trait LetterRouter: Send + Sync {
-    /// Routes the first letter, and later ones with the same targets. No letter overtakes another
-    /// on the way to a target. If `is_resent` is set, all letters go to the targets of the first.
     fn route<'a>(
         &'a self,
         group: &'a GroupId,
         letters: &'a [(Record, &'a Outgoing)],
-        is_resent: bool,
-    ) -> BoxFuture<'a, Result<RoutedLetters<'a>, BrokerError>>;
+        grouping: Grouping,
+    ) -> BoxFuture<'a, Result<RoutedLetters, BrokerError>>;
 }
 
-/// Dead letters with the same targets.
-pub struct RoutedLetters<'a> {
-    /// The indexes of the letters that were routed, in ascending order.
-    pub chosen: Vec<usize>,
-    /// Whether they match no queue. They then go to the dead-letter topic of the group.
-    pub is_unroutable: bool,
-    /// The records for each topic.
-    pub batches: Vec<(TopicName, Vec<Record>)>,
+/// The treatment of a letter whose targets differ from those of the first one.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Grouping {
+    /// It goes to its own targets.
+    Mixed,
+    /// It waits for the next batch, with all later ones.
+    Alike,
+    /// It goes to the targets of the first, because the batch was stored with equal targets.
+    Repeated,
+}
+
+/// The first letters, by target and in their order.
+#[derive(Default)]
+pub struct RoutedLetters {
+    pub count: usize,
+    /// Whether their targets differ.
+    pub is_mixed: bool,
+    /// The indexes of those that match no queue. They go to the dead-letter topic of the group.
+    pub unroutable: Vec<usize>,
+    /// The indexes and the records for each topic.
+    pub parts: Vec<(TopicId, Vec<usize>, Box<dyn Records>)>,
     /// Delivers the letters to the targets that are not topics.
-    pub others: BoxFuture<'a, ()>,
+    pub others: Option<BoxFuture<'static, ()>>,
 }
 
-impl std::fmt::Debug for RoutedLetters<'_> {
+impl std::fmt::Debug for RoutedLetters {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         f.write_str("RoutedLetters")
     }

@@ -7,13 +7,15 @@ use std::{
 
 use quipu_coordinator::group::GroupId;
 use quipu_metadata::{BrokerError, Reason, internal_topic_error};
-use quipu_model::{batch::Record, headers};
+use quipu_model::{
+    batch::{BatchBuilder, Compression, Record},
+    headers,
+};
 
 use crate::{
     led::LedQueue,
-    messages::{BatchSource, Cron, PublishTime},
-    new_batch::build_batch,
-    operations::{Place, UpdateSchedules},
+    messages::{Cron, PublishTime},
+    operations::UpdateSchedules,
     queues::Queues,
     scheduled,
 };
@@ -68,10 +70,12 @@ impl Queues {
             0,
             headers::new(headers::DELIVER_AT, first.get().to_string()),
         );
-        let batch = build_batch([&record])?;
+
         // When the record is due, an error could no longer be reported to the client.
         if target.config.cleanup.compact {
-            batch.validate_keyed_records()?;
+            let mut batch = BatchBuilder::new(Compression::None);
+            batch.append(record.timestamp, record.key.as_deref(), None, &[]);
+            batch.build()?.validate_keyed_records()?;
         }
         let queue = scheduled::queue_of(target.id)?;
         if self.queue_topic(&queue).is_err() {
@@ -82,8 +86,10 @@ impl Queues {
                 .await?;
             self.create_queue_state(created.id).await?;
         }
-        self.append_anywhere(&queue.topic, partition, batch, BatchSource::Client)
-            .await?;
+        let key = self
+            .node
+            .partition_key(queue.topic.as_str(), partition.get())?;
+        self.send(key, vec![record]).await?;
         if partition == scheduled::CRON_PARTITION {
             self.update_schedules(topic, None).await?;
         }
@@ -105,7 +111,7 @@ impl Queues {
             group: &queue.group,
             delete,
         };
-        self.on_leader(Place::new(&queue.topic, scheduled::CRON_PARTITION), update)
+        self.on_leader_of(&queue.topic, scheduled::CRON_PARTITION, update)
             .await
     }
 }

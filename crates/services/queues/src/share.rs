@@ -5,17 +5,16 @@ use std::{sync::Arc, time::Duration};
 use futures::future::BoxFuture;
 use quipu_coordinator::{
     group::{GroupId, MemberId},
-    queue::{Acknowledgement, SessionEnd},
+    queue::{Acknowledgement, QueueError, SessionEnd},
 };
 use quipu_metadata::BrokerError;
 use quipu_model::{PartitionId, PartitionKey};
 use tokio::time::Instant;
 
 use crate::{
+    led::{awaits_state, is_state_unavailable},
     messages::{QueueRequestError, Receive, Received},
-    operations::{Acknowledge, Operation, Place},
     queues::Queues,
-    retry::is_state_unavailable,
 };
 
 /// How long an acknowledgement waits until this node leads the state partition.
@@ -29,10 +28,18 @@ impl Queues {
     /// Returns an error if this node does not lead the partition.
     pub async fn receive(self: &Arc<Self>, request: Receive<'_>) -> Result<Received, BrokerError> {
         let started = Instant::now();
-        let Receive {
-            topic, partition, ..
-        } = request;
-        let receiving = request.perform(self, Place { topic, partition });
+        let found = self.node.find(request.topic, request.partition)?;
+        let key = found.running.partition.key();
+        let receiving = Box::pin(async {
+            let led = self.led_queue(key).await?;
+            if !led.queue.admit_kafka_client() {
+                return Ok(Received::nothing(None));
+            }
+            led.receive(&request)
+                .await
+                .inspect(|received| led.traffic.fetched(received.batches.len()))
+                .map_err(|error| self.node.with_partition_name(key, error))
+        });
         match receiving.await {
             Ok(received) if !received.acquired.is_empty() => {
                 self.fetcher
@@ -58,17 +65,23 @@ impl Queues {
         (topic, partition): (&'a str, PartitionId),
         acknowledgements: Vec<Acknowledgement>,
     ) -> BoxFuture<'a, Result<(), QueueRequestError>> {
-        Box::pin(async move {
-            let acknowledge = Acknowledge {
-                group,
-                member,
-                acknowledgements: acknowledgements.into(),
-            };
-            let at = Place { topic, partition };
-            Ok(self
-                .on_this_node(at, &acknowledge, STATE_LEADER_TIMEOUT)
-                .await??)
-        })
+        let acknowledgements = Arc::<[_]>::from(acknowledgements);
+        let attempt = move || {
+            let (group, member, ranges) =
+                (group.clone(), member.clone(), Arc::clone(&acknowledgements));
+            async move {
+                let found = self.if_led(self.node.find(topic, partition))?;
+                let Some(queue) = self.partition(found.running.partition.key()) else {
+                    return Ok(Err(QueueError::UnknownGroup(group)));
+                };
+                let settling = queue.call(move |queues, now, effects| {
+                    queues.acknowledge(now, &group, &member, &ranges, effects)
+                });
+                settling.await
+            }
+        };
+        let deadline = Instant::now() + STATE_LEADER_TIMEOUT;
+        Box::pin(async move { Ok(self.node.retry(deadline, awaits_state, attempt).await?.0?) })
     }
 
     /// Releases the records that a member holds in the given partitions. In partitions that another

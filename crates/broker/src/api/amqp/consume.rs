@@ -72,6 +72,7 @@ impl Receiver {
                 self.session
                     .unrestricted()
                     .exchanges
+                    .owners
                     .volatile_ready(&self.queue)
                     .await;
             }),
@@ -97,7 +98,11 @@ impl Receiver {
                 }
                 None => {
                     calls.check_reader(queue)?;
-                    let messages = calls.exchanges().take_volatile(queue, max_messages).await?;
+                    let messages = calls
+                        .exchanges()
+                        .owners
+                        .take_volatile(queue, max_messages)
+                        .await?;
                     let bytes: usize = messages.iter().map(|it| it.message.body.len()).sum();
                     self.session.records().charge_fetch(bytes);
                     let memory = self
@@ -127,7 +132,7 @@ impl<'a> AmqpCalls<'a> {
             self.check_reader(&queue)?;
             let caller = self.session.caller();
             new.client = format!("{}@{}", caller.principal().name(), caller.address());
-            self.exchanges().register(queue, new).await
+            self.exchanges().consumers.register(queue, new).await
         })
     }
 
@@ -141,7 +146,11 @@ impl<'a> AmqpCalls<'a> {
     ) -> BoxFuture<'a, bool> {
         Box::pin(async move {
             if queue.volatile_on().is_some() {
-                return self.exchanges().settle_volatile(queue, settlements).await;
+                return self
+                    .exchanges()
+                    .owners
+                    .settle_volatile(queue, settlements)
+                    .await;
             }
             let (deadline, node) = (
                 Instant::now() + LOCK_DURATION,

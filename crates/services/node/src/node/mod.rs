@@ -6,7 +6,6 @@ mod lag;
 mod leader;
 mod nearest;
 mod offsets;
-mod peers;
 mod propagation;
 mod rebalance;
 mod redirects;

@@ -17,14 +17,14 @@ pub struct Sequenced {
 /// Hands out the epochs of one producer id. A new epoch fences the late batches of the earlier ones
 /// in its partition.
 #[derive(Debug, Default)]
-pub struct ProducerEpochs(Mutex<Option<(ProducerId, i16)>>);
+pub(super) struct ProducerEpochs(Mutex<Option<(ProducerId, i16)>>);
 
 impl ProducerEpochs {
     /// Returns a producer that has appended nothing.
     ///
     /// # Errors
     /// Returns an error if the node needs a new id, and the cluster metadata cannot be changed.
-    pub async fn next(&self, node: &Node) -> Result<Sequenced, BrokerError> {
+    pub(super) async fn next(&self, node: &Node) -> Result<Sequenced, BrokerError> {
         loop {
             if let Some((id, epoch)) = self.0.lock().as_mut().filter(|it| it.1 < i16::MAX - 1) {
                 *epoch += 1;

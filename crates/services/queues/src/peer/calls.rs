@@ -1,78 +1,122 @@
 //! The messages of operations and their replies.
 
-use futures::future::BoxFuture;
-use quipu_coordinator::{group::GroupId, queue::Retries};
+use std::sync::Arc;
+
+use quipu_coordinator::{
+    group::GroupId,
+    queue::{PendingRecords, Retries},
+};
 use quipu_metadata::BrokerError;
-use quipu_model::{NodeId, Offset, PartitionKey};
+use quipu_model::{Offset, PartitionKey, RecordBatch};
+use quipu_node::{LeaderCall, Payload, PeerChannel, PeerReply};
 use quipu_proto::{
     peer::v1::{
-        self as peer, QueueCall, QueueReply, queue_call::Operation as Call,
-        queues_client::QueuesClient,
+        self as peer, QueueReply, queue_call::Operation as Call, queues_client::QueuesClient,
     },
     v1,
 };
 
 use crate::{
-    messages::{BatchSource, Cron, QueueProgress},
+    messages::{Cron, QueueLength, QueueMessage, QueueProgress},
     operations::{
-        Append, Claim, Delete, Delivery, Describe, ListPending, Open, Operation, Place, Purge,
-        Settle, Take, UpdateSchedules, Wait,
+        Claim, Delete, Delivery, Describe, ListPending, Open, Operation, Purge, Settle, Take,
+        UpdateSchedules, Wait,
     },
     queues::Queues,
     wire::{decode_pending, encode_pending, encode_settlement},
 };
 
 /// An operation that a node can send to another one.
-pub(crate) trait Remote: Operation {
+pub(crate) trait Remote: Operation<Reply: WireReply> {
     /// Returns the group, if the operation has one, and the message.
     fn encode(&self) -> (Option<&GroupId>, Call);
-    fn decode_reply(&self, reply: QueueReply) -> Result<Self::Reply, BrokerError>;
-    fn encode_reply(reply: Self::Reply) -> QueueReply;
 }
 
-impl Queues {
-    /// Sends an operation to another node once.
-    pub(crate) async fn on_peer<O: Remote>(
-        &self,
-        key: PartitionKey,
-        leader: Option<NodeId>,
-        at: Place<'_>,
-        operation: &O,
-    ) -> Result<O::Reply, BrokerError> {
-        let (group, call) = operation.encode();
-        let queue = v1::QueueName {
-            topic: at.topic.to_owned(),
-            group: group.map_or("", GroupId::as_str).to_owned(),
-        };
-        let call = QueueCall {
-            queue: Some(queue),
-            partition: at.partition.get(),
-            operation: Some(call),
-            topic_id: key.topic.as_bytes().to_vec().into(),
-        };
-        operation.decode_reply(self.call(key, leader, call).await?)
+/// The reply of a remote operation.
+pub(crate) trait WireReply: Sized {
+    fn encode(self, reply: &mut QueueReply);
+    /// `count` is the number of settlements in the request.
+    fn decode(reply: QueueReply, count: usize) -> Result<Self, BrokerError>;
+}
+
+/// An operation for the leader of a partition.
+pub(crate) struct QueueCall<'a, O>(pub &'a Arc<Queues>, pub O);
+
+impl<O: Remote> LeaderCall for QueueCall<'_, O> {
+    type Reply = O::Reply;
+    const IS_IDEMPOTENT: bool = O::IS_IDEMPOTENT;
+
+    async fn perform(&self, key: PartitionKey) -> Result<O::Reply, BrokerError> {
+        self.1.perform(&self.0.led_queue(key).await?).await
     }
 
-    fn call(
-        &self,
-        key: PartitionKey,
-        leader: Option<NodeId>,
-        call: QueueCall,
-    ) -> BoxFuture<'_, Result<QueueReply, BrokerError>> {
-        Box::pin(async move {
-            let send = |channel| async {
-                QueuesClient::new(channel)
-                    .max_decoding_message_size(usize::MAX)
-                    .call(call)
-                    .await
-            };
-            let mut reply = self.node.call_leader(key, leader, send).await?;
-            reply
-                .error
-                .take()
-                .map_or(Ok(reply), |error| Err(error.into()))
-        })
+    async fn send(&self, key: PartitionKey, channel: PeerChannel) -> PeerReply<O::Reply> {
+        let (group, call) = self.1.encode();
+        let count = match &call {
+            Call::Settle(it) => it.settlements.len(),
+            _ => 0,
+        };
+        let reply = send(self.0, key, group, call, channel).await?;
+        Ok(reply.and_then(|it| O::Reply::decode(it, count)))
     }
+
+    fn after_unknown_attempt(reply: O::Reply) -> O::Reply {
+        O::after_unknown_attempt(reply)
+    }
+}
+
+/// Appends the batch of an idempotent producer. The reply is the offset of its first record.
+pub(crate) struct Append<'a> {
+    pub queues: &'a Queues,
+    pub batch: RecordBatch,
+    /// Whether the batch has copies of stored records, which must not be refused for their size.
+    pub is_forwarded: bool,
+}
+
+impl LeaderCall for Append<'_> {
+    type Reply = Offset;
+
+    async fn perform(&self, key: PartitionKey) -> Result<Offset, BrokerError> {
+        let payload = match self.is_forwarded {
+            true => Payload::Forwarded(self.batch.clone()),
+            false => Payload::Built(self.batch.clone()),
+        };
+        let appending = self.queues.appender.append_to(key, payload, self.queues);
+        Ok(appending.await?.base_offset.unwrap_or_default())
+    }
+
+    async fn send(&self, key: PartitionKey, channel: PeerChannel) -> PeerReply<Offset> {
+        let call = Call::Append(peer::AppendBatch {
+            batch: self.batch.bytes().clone(),
+            is_forwarded: self.is_forwarded,
+        });
+        let reply = send(self.queues, key, None, call, channel).await?;
+        Ok(reply.map(|it| Offset::new(it.base_offset)))
+    }
+}
+
+async fn send(
+    queues: &Queues,
+    key: PartitionKey,
+    group: Option<&GroupId>,
+    call: Call,
+    channel: PeerChannel,
+) -> PeerReply<QueueReply> {
+    let Some(topic) = queues.node.topic_name(key.topic) else {
+        return Ok(Err(BrokerError::unknown_topic(&key.topic.to_string())));
+    };
+    let call = peer::QueueCall {
+        queue: Some(v1::QueueName {
+            topic: topic.to_string(),
+            group: group.map_or("", GroupId::as_str).to_owned(),
+        }),
+        topic_id: key.topic.as_bytes().to_vec().into(),
+        partition: key.partition.get(),
+        operation: Some(call),
+    };
+    let mut client = QueuesClient::new(channel).max_decoding_message_size(usize::MAX);
+    let mut reply = client.call(call).await?.into_inner();
+    Ok(reply.error.take().map_or(Ok(reply), |it| Err(it.into())))
 }
 
 fn encode_progress(progress: QueueProgress) -> peer::QueueProgress {
@@ -92,18 +136,8 @@ pub(super) fn decode_progress(progress: peer::QueueProgress) -> QueueProgress {
 impl Remote for Open<'_> {
     fn encode(&self) -> (Option<&GroupId>, Call) {
         let start_offset = self.start.map(Offset::get);
-        (
-            Some(self.group),
-            Call::Open(peer::OpenQueue { start_offset }),
-        )
-    }
-
-    fn decode_reply(&self, _: QueueReply) -> Result<Self::Reply, BrokerError> {
-        Ok(())
-    }
-
-    fn encode_reply((): Self::Reply) -> QueueReply {
-        QueueReply::default()
+        let open = peer::OpenQueue { start_offset };
+        (Some(self.group), Call::Open(open))
     }
 }
 
@@ -117,72 +151,23 @@ impl Remote for Take<'_> {
         };
         (Some(&self.member.queue.group), Call::Take(take))
     }
-
-    fn decode_reply(&self, reply: QueueReply) -> Result<Self::Reply, BrokerError> {
-        Ok(Delivery {
-            messages: reply.messages.into_iter().map(Into::into).collect(),
-            progress: reply.progress.map(decode_progress),
-            holds_last_attempt: reply.holds_last_attempt,
-        })
-    }
-
-    fn encode_reply(reply: Self::Reply) -> QueueReply {
-        QueueReply {
-            messages: reply.messages.into_iter().map(Into::into).collect(),
-            progress: reply.progress.map(encode_progress),
-            holds_last_attempt: reply.holds_last_attempt,
-            ..QueueReply::default()
-        }
-    }
 }
 
 impl Remote for Wait {
     fn encode(&self) -> (Option<&GroupId>, Call) {
         (None, Call::Wait(encode_progress(self.seen)))
     }
-
-    fn decode_reply(&self, _: QueueReply) -> Result<Self::Reply, BrokerError> {
-        Ok(())
-    }
-
-    fn encode_reply((): Self::Reply) -> QueueReply {
-        QueueReply::default()
-    }
 }
 
 impl Remote for Settle<'_> {
     fn encode(&self) -> (Option<&GroupId>, Call) {
+        let settlements = self.settlements.iter().cloned();
         let request = v1::SettleRequest {
             queue: None,
             member_id: self.member.as_str().to_owned(),
-            settlements: self
-                .settlements
-                .iter()
-                .cloned()
-                .map(encode_settlement)
-                .collect(),
+            settlements: settlements.map(encode_settlement).collect(),
         };
         (Some(self.group), Call::Settle(request))
-    }
-
-    fn decode_reply(&self, mut reply: QueueReply) -> Result<Self::Reply, BrokerError> {
-        let result = |index| {
-            reply
-                .settle_errors
-                .remove(&index)
-                .map_or(Ok(()), |it| Err(it.into()))
-        };
-        Ok((0..).take(self.settlements.len()).map(result).collect())
-    }
-
-    fn encode_reply(results: Self::Reply) -> QueueReply {
-        let errors = (0..)
-            .zip(results)
-            .filter_map(|(index, it)| Some((index, it.err()?.into())));
-        QueueReply {
-            settle_errors: errors.collect(),
-            ..QueueReply::default()
-        }
     }
 }
 
@@ -196,33 +181,11 @@ impl Remote for Claim<'_> {
         };
         (Some(&self.member.queue.group), Call::Claim(claim))
     }
-
-    fn decode_reply(&self, mut reply: QueueReply) -> Result<Self::Reply, BrokerError> {
-        Ok(reply.messages.pop().map(Into::into))
-    }
-
-    fn encode_reply(message: Self::Reply) -> QueueReply {
-        QueueReply {
-            messages: message.into_iter().map(Into::into).collect(),
-            ..QueueReply::default()
-        }
-    }
 }
 
 impl Remote for ListPending<'_> {
     fn encode(&self) -> (Option<&GroupId>, Call) {
         (Some(self.group), Call::ListPending(self.from.get()))
-    }
-
-    fn decode_reply(&self, reply: QueueReply) -> Result<Self::Reply, BrokerError> {
-        reply.pending.into_iter().map(decode_pending).collect()
-    }
-
-    fn encode_reply(pending: Self::Reply) -> QueueReply {
-        QueueReply {
-            pending: pending.into_iter().map(encode_pending).collect(),
-            ..QueueReply::default()
-        }
     }
 }
 
@@ -230,36 +193,11 @@ impl Remote for Describe<'_> {
     fn encode(&self) -> (Option<&GroupId>, Call) {
         (self.only, Call::Describe(self.only.is_none()))
     }
-
-    fn decode_reply(&self, reply: QueueReply) -> Result<Self::Reply, BrokerError> {
-        let lengths = reply.lengths.into_iter();
-        lengths
-            .map(|(group, length)| Ok((GroupId::new(&group)?, length.into())))
-            .collect()
-    }
-
-    fn encode_reply(lengths: Self::Reply) -> QueueReply {
-        let lengths = lengths
-            .into_iter()
-            .map(|(group, length)| (group.to_string(), length.into()));
-        QueueReply {
-            lengths: lengths.collect(),
-            ..QueueReply::default()
-        }
-    }
 }
 
 impl Remote for Purge<'_> {
     fn encode(&self) -> (Option<&GroupId>, Call) {
         (Some(self.group), Call::Purge(false))
-    }
-
-    fn decode_reply(&self, _: QueueReply) -> Result<Self::Reply, BrokerError> {
-        Ok(())
-    }
-
-    fn encode_reply((): Self::Reply) -> QueueReply {
-        QueueReply::default()
     }
 }
 
@@ -267,56 +205,98 @@ impl Remote for Delete<'_> {
     fn encode(&self) -> (Option<&GroupId>, Call) {
         (Some(self.group), Call::Purge(true))
     }
-
-    fn decode_reply(&self, _: QueueReply) -> Result<Self::Reply, BrokerError> {
-        Ok(())
-    }
-
-    fn encode_reply((): Self::Reply) -> QueueReply {
-        QueueReply::default()
-    }
-}
-
-impl Remote for Append {
-    fn encode(&self) -> (Option<&GroupId>, Call) {
-        let append = peer::AppendBatch {
-            batch: self.batch.clone(),
-            is_forwarded: self.source == BatchSource::Forwarded,
-        };
-        (None, Call::Append(append))
-    }
-
-    fn decode_reply(&self, reply: QueueReply) -> Result<Self::Reply, BrokerError> {
-        Ok(Offset::new(reply.base_offset))
-    }
-
-    fn encode_reply(offset: Self::Reply) -> QueueReply {
-        QueueReply {
-            base_offset: offset.get(),
-            ..QueueReply::default()
-        }
-    }
 }
 
 impl Remote for UpdateSchedules<'_> {
     fn encode(&self) -> (Option<&GroupId>, Call) {
         let delete = self.delete.clone();
-        (
-            Some(self.group),
-            Call::UpdateSchedules(peer::UpdateSchedules { delete }),
-        )
+        let update = peer::UpdateSchedules { delete };
+        (Some(self.group), Call::UpdateSchedules(update))
+    }
+}
+
+impl WireReply for () {
+    fn encode(self, _: &mut QueueReply) {}
+
+    fn decode(_: QueueReply, _: usize) -> Result<Self, BrokerError> {
+        Ok(())
+    }
+}
+
+impl WireReply for Delivery {
+    fn encode(self, reply: &mut QueueReply) {
+        reply.messages = self.messages.into_iter().map(Into::into).collect();
+        reply.progress = self.progress.map(encode_progress);
+        reply.holds_last_attempt = self.holds_last_attempt;
     }
 
-    fn decode_reply(&self, reply: QueueReply) -> Result<Self::Reply, BrokerError> {
+    fn decode(reply: QueueReply, _: usize) -> Result<Self, BrokerError> {
+        Ok(Self {
+            messages: reply.messages.into_iter().map(Into::into).collect(),
+            progress: reply.progress.map(decode_progress),
+            holds_last_attempt: reply.holds_last_attempt,
+        })
+    }
+}
+
+impl WireReply for Vec<Result<(), BrokerError>> {
+    fn encode(self, reply: &mut QueueReply) {
+        let errors = (0..)
+            .zip(self)
+            .filter_map(|(at, it)| Some((at, it.err()?.into())));
+        reply.settle_errors = errors.collect();
+    }
+
+    fn decode(mut reply: QueueReply, count: usize) -> Result<Self, BrokerError> {
+        let errors = (0..).take(count).map(|at| reply.settle_errors.remove(&at));
+        Ok(errors
+            .map(|it| it.map_or(Ok(()), |it| Err(it.into())))
+            .collect())
+    }
+}
+
+impl WireReply for Option<QueueMessage> {
+    fn encode(self, reply: &mut QueueReply) {
+        reply.messages = self.into_iter().map(Into::into).collect();
+    }
+
+    fn decode(mut reply: QueueReply, _: usize) -> Result<Self, BrokerError> {
+        Ok(reply.messages.pop().map(Into::into))
+    }
+}
+
+impl WireReply for Vec<PendingRecords> {
+    fn encode(self, reply: &mut QueueReply) {
+        reply.pending = self.into_iter().map(encode_pending).collect();
+    }
+
+    fn decode(reply: QueueReply, _: usize) -> Result<Self, BrokerError> {
+        reply.pending.into_iter().map(decode_pending).collect()
+    }
+}
+
+impl WireReply for Vec<(GroupId, QueueLength)> {
+    fn encode(self, reply: &mut QueueReply) {
+        let lengths = self.into_iter().map(|it| (it.0.to_string(), it.1.into()));
+        reply.lengths = lengths.collect();
+    }
+
+    fn decode(reply: QueueReply, _: usize) -> Result<Self, BrokerError> {
+        let lengths = reply.lengths.into_iter();
+        lengths
+            .map(|(group, length)| Ok((GroupId::new(&group)?, length.into())))
+            .collect()
+    }
+}
+
+impl WireReply for Vec<Cron> {
+    fn encode(self, reply: &mut QueueReply) {
+        let encode = |Cron { name, expression }| v1::Cron { name, expression };
+        reply.schedules = self.into_iter().map(encode).collect();
+    }
+
+    fn decode(reply: QueueReply, _: usize) -> Result<Self, BrokerError> {
         let decode = |v1::Cron { name, expression }| Cron { name, expression };
         Ok(reply.schedules.into_iter().map(decode).collect())
-    }
-
-    fn encode_reply(schedules: Self::Reply) -> QueueReply {
-        let encode = |Cron { name, expression }| v1::Cron { name, expression };
-        QueueReply {
-            schedules: schedules.into_iter().map(encode).collect(),
-            ..QueueReply::default()
-        }
     }
 }

@@ -8,6 +8,7 @@ use quipu_coordinator::{
 };
 use quipu_metadata::{BrokerError, Reason};
 use quipu_model::{Offset, PartitionId, PartitionKey, TopicId};
+use quipu_node::{LeaderCall, received_batch};
 use quipu_proto::{
     peer::v1::{
         self, ManageQueuesRequest, ManageQueuesResponse, ManagedQueue, managed_partition::Action,
@@ -17,12 +18,11 @@ use quipu_proto::{
 };
 use tonic::{Request, Response, Status};
 
-use super::calls::{Remote, decode_progress};
+use super::calls::{Append, QueueCall, Remote, WireReply, decode_progress};
 use crate::{
-    messages::{BatchSource, ManagedOffsets, QueueAction, QueueName},
+    messages::{ManagedOffsets, QueueAction, QueueName},
     operations::{
-        Append, Claim, Delete, Describe, ListPending, Open, Place, Purge, Settle, Take,
-        UpdateSchedules, Wait,
+        Claim, Delete, Describe, ListPending, Open, Purge, Settle, Take, UpdateSchedules, Wait,
     },
     queues::Queues,
     wire::decode_settlement,
@@ -35,6 +35,13 @@ fn unknown_action_error() -> BrokerError {
     )
 }
 
+fn key_of(topic_id: &[u8], partition: u32) -> Option<PartitionKey> {
+    Some(PartitionKey {
+        topic: TopicId::from_bytes(topic_id.try_into().ok()?),
+        partition: PartitionId::new(partition),
+    })
+}
+
 /// The gRPC service `quipu.peer.v1.Queues`.
 #[derive(Clone, Debug)]
 pub struct QueuesService {
@@ -44,7 +51,14 @@ pub struct QueuesService {
 impl QueuesService {
     async fn perform(&self, call: v1::QueueCall) -> Result<v1::QueueReply, BrokerError> {
         let QueueName { topic, group } = &call.queue.unwrap_or_default().try_into()?;
-        let at = Place::new(topic, PartitionId::new(call.partition));
+        let at = match key_of(&call.topic_id, call.partition) {
+            Some(key) => key,
+            // Earlier versions send only the name.
+            None => self
+                .queues
+                .node
+                .partition_key(topic.as_str(), call.partition)?,
+        };
         match call.operation.ok_or_else(unknown_action_error)? {
             Call::Open(open) => {
                 let start = open.start_offset.map(Offset::new);
@@ -95,14 +109,14 @@ impl QueuesService {
             Call::Purge(true) => self.reply(at, Delete { group }).await,
             Call::Append(append) => {
                 let append = Append {
-                    batch: append.batch,
-                    source: if append.is_forwarded {
-                        BatchSource::Forwarded
-                    } else {
-                        BatchSource::Client
-                    },
+                    queues: &self.queues,
+                    batch: received_batch(append.batch)?,
+                    is_forwarded: append.is_forwarded,
                 };
-                self.reply(at, append).await
+                Ok(v1::QueueReply {
+                    base_offset: append.perform(at).await?.get(),
+                    ..v1::QueueReply::default()
+                })
             }
             Call::UpdateSchedules(v1::UpdateSchedules { delete }) => {
                 self.reply(at, UpdateSchedules { group, delete }).await
@@ -112,10 +126,15 @@ impl QueuesService {
 
     async fn reply<O: Remote>(
         &self,
-        at: Place<'_>,
+        at: PartitionKey,
         operation: O,
     ) -> Result<v1::QueueReply, BrokerError> {
-        Ok(O::encode_reply(operation.perform(&self.queues, at).await?))
+        let (call, mut reply) = (
+            QueueCall(&self.queues, operation),
+            v1::QueueReply::default(),
+        );
+        Box::pin(call.perform(at)).await?.encode(&mut reply);
+        Ok(reply)
     }
 
     async fn manage_own(
@@ -124,11 +143,7 @@ impl QueuesService {
     ) -> Result<Vec<ManagedOffsets>, BrokerError> {
         let group = GroupId::new(&request.group)?;
         let actions = request.partitions.into_iter().map(|managed| {
-            let topic = <[u8; 16]>::try_from(&managed.topic_id[..]).ok()?;
-            let key = PartitionKey {
-                topic: TopicId::from_bytes(topic),
-                partition: PartitionId::new(managed.partition),
-            };
+            let key = key_of(&managed.topic_id, managed.partition)?;
             Some((
                 key,
                 match managed.action? {

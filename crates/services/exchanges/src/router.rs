@@ -1,0 +1,243 @@
+//! Finds the queues of a message, and the partitions of the replicated ones.
+
+use std::{
+    sync::{
+        Arc,
+        atomic::{AtomicU64, Ordering},
+    },
+    time::Duration,
+};
+
+use quipu_metadata::{BrokerError, MetadataImage};
+use quipu_model::{PartitionId, PartitionKey};
+use quipu_proto::{
+    internal::v1::{AmqpOwner, AmqpQueue},
+    peer::v1::volatile_call::Operation,
+};
+
+use crate::{
+    death::Death,
+    error::{ExchangeError, Refusal},
+    message::{MAX_DURATION_MS, Message},
+    names,
+    queue::{Queue, subject},
+    sync::TopologyCopy,
+    volatile::QueueOwners,
+};
+
+#[derive(Clone, Debug)]
+pub(crate) struct Target {
+    pub(crate) queue: Arc<Queue>,
+    /// `None` for a volatile queue, and for one whose topic is deleted.
+    pub(crate) key: Option<PartitionKey>,
+}
+
+/// A message with its queues.
+#[derive(Clone, Debug)]
+pub struct Routed {
+    pub message: Arc<Message>,
+    pub(crate) targets: Vec<Target>,
+    pub(crate) delay: Duration,
+}
+
+impl Routed {
+    pub fn has_queues(&self) -> bool {
+        !self.targets.is_empty()
+    }
+}
+
+/// The queues of a message.
+struct Reach {
+    targets: Vec<Target>,
+    delay: Duration,
+    /// The number of the newest entry whose topic the metadata of this node may lack.
+    unconfirmed: Option<u64>,
+}
+
+impl Reach {
+    fn with_letter(mut self, letter: Message) -> Routed {
+        self.targets.retain(|it| !letter.would_circle(&it.queue));
+        self.with(letter)
+    }
+
+    fn with(self, mut message: Message) -> Routed {
+        message.hide_blind_copies();
+        Routed {
+            message: Arc::new(message),
+            targets: self.targets,
+            delay: self.delay,
+        }
+    }
+}
+
+/// Routes messages with this node's copy of the topology.
+#[derive(Debug)]
+pub struct Router {
+    pub(crate) topology: Arc<TopologyCopy>,
+    pub(crate) owners: Arc<QueueOwners>,
+    /// The metadata of this node has the topics of the queues up to this entry. For a later one,
+    /// it may have none, or that of an earlier queue with the same name.
+    confirmed: AtomicU64,
+}
+
+impl Router {
+    pub(crate) fn new(topology: &Arc<TopologyCopy>, owners: &Arc<QueueOwners>) -> Self {
+        Self {
+            topology: Arc::clone(topology),
+            owners: Arc::clone(owners),
+            confirmed: AtomicU64::new(0),
+        }
+    }
+
+    /// Routes the message of a client.
+    ///
+    /// # Errors
+    /// Returns an error if the exchange is missing or internal, or if the topology is unavailable.
+    pub async fn route(&self, vhost: &str, message: Message) -> Result<Routed, ExchangeError> {
+        self.topology.ensure_current().await?;
+        let name = &message.exchange;
+        let is_internal = self
+            .topology
+            .read()
+            .vhost(vhost)
+            .and_then(|it| Some(it.exchanges.get(name)?.internal));
+        let is_internal = match is_internal {
+            Some(known) => known,
+            None => {
+                Box::pin(self.topology.find_exchange(vhost, name))
+                    .await?
+                    .internal
+            }
+        };
+        if is_internal {
+            return Err(Refusal::AccessRefused.error(format!(
+                "cannot publish to internal {}",
+                subject("exchange", vhost, name)
+            )));
+        }
+        Ok(self.confirmed_reach(vhost, &message).await?.with(message))
+    }
+
+    /// Returns a dead letter with its queues, and whether it matches none.
+    pub(crate) async fn route_dead_letter(
+        &self,
+        queue: &Queue,
+        message: &Message,
+        death: Death,
+    ) -> Result<(Routed, bool), BrokerError> {
+        let letter = message.died(queue, death, self.topology.node.now());
+        let reach = self.confirmed_reach(&queue.vhost, &letter).await?;
+        let is_unroutable = reach.targets.is_empty();
+        Ok((reach.with_letter(letter), is_unroutable))
+    }
+
+    /// Routes a dead letter that may be lost, without waiting for the metadata.
+    pub(crate) fn route_unstored_letter(
+        &self,
+        queue: &Queue,
+        message: &Message,
+        death: Death,
+    ) -> Routed {
+        let letter = message.died(queue, death, self.topology.node.now());
+        self.reach(&queue.vhost, &letter).with_letter(letter)
+    }
+
+    async fn confirmed_reach(&self, vhost: &str, message: &Message) -> Result<Reach, BrokerError> {
+        loop {
+            let reach = self.reach(vhost, message);
+            let Some(number) = reach.unconfirmed else {
+                return Ok(reach);
+            };
+            Box::pin(self.topology.node.controller()?.catch_up()).await?;
+            self.confirmed.fetch_max(number, Ordering::Release);
+        }
+    }
+
+    fn reach(&self, vhost: &str, message: &Message) -> Reach {
+        // A queue that is live after the image was read has no successor in that image.
+        let confirmed = self.confirmed.load(Ordering::Acquire);
+        let image = self.topology.node.metadata.image();
+        let (keys, headers) = (message.routing_keys(), message.properties.headers());
+        let reached = self
+            .topology
+            .read()
+            .vhost(vhost)
+            .map(|it| it.route(&message.exchange, &keys, &headers));
+        let reached = reached.unwrap_or_default();
+        let mut queues = reached.queues;
+        if reached.default_exchange {
+            queues.extend(keys.iter().filter_map(|name| self.queue_named(vhost, name)));
+        }
+        queues.retain(|it| it.is_live() && it.options.shared_topic.is_none());
+        queues.sort_unstable_by(|a, b| a.name().cmp(b.name()));
+        queues.dedup_by(|a, b| a.name() == b.name());
+        let delay = headers.get("x-delay").filter(|_| reached.delayed_exchange);
+        let delay = delay.and_then(|it| it.as_integer().or_else(|| it.as_text()?.parse().ok()));
+        let delay = delay.and_then(|it| u64::try_from(it).ok()).unwrap_or(0);
+        let replicated = queues.iter().filter(|it| it.volatile_on().is_none());
+        let target = |queue: Arc<Queue>| Target {
+            key: self.partition_of(&image, &queue),
+            queue,
+        };
+        Reach {
+            unconfirmed: replicated
+                .map(|it| it.number)
+                .max()
+                .filter(|it| *it > confirmed),
+            targets: queues.into_iter().map(target).collect(),
+            delay: Duration::from_millis(delay.min(MAX_DURATION_MS)),
+        }
+    }
+
+    /// Returns the partition of a replicated queue to which this node writes.
+    pub(crate) fn partition_of(
+        &self,
+        image: &MetadataImage,
+        queue: &Queue,
+    ) -> Option<PartitionKey> {
+        let topic = image
+            .topic(&queue.resource.topic)
+            .filter(|_| queue.volatile_on().is_none())?;
+        let partition = self.topology.node.id.get() % topic.assignments.len() as u64;
+        Some(topic.key(PartitionId::new(partition as u32)))
+    }
+
+    /// Returns the queue that the default exchange has for a key. Only the node of a server-named
+    /// queue knows whether it exists.
+    fn queue_named(&self, vhost: &str, name: &str) -> Option<Arc<Queue>> {
+        let Some(node) = names::node_in(name) else {
+            let known = self.topology.read().queue(vhost, name);
+            return known.or_else(|| self.topology.foreign_queue(vhost, name));
+        };
+        let local = self.owners.local.get(vhost, name);
+        if local.is_some()
+            || (node == self.topology.node.id.get() && !names::is_reply_address(name))
+        {
+            return local;
+        }
+        let stored = AmqpQueue {
+            name: name.to_owned(),
+            owner: Some(AmqpOwner {
+                node,
+                incarnation: 0,
+            }),
+            ..AmqpQueue::default()
+        };
+        Queue::new(vhost, stored, 0).ok().map(Arc::new)
+    }
+
+    /// Returns whether a message has a queue. A reply always has one, as in RabbitMQ.
+    pub async fn is_routable(&self, routed: &Routed) -> bool {
+        for Target { queue, .. } in &routed.targets {
+            let is_certain = queue.id() != 0 || names::is_reply_address(queue.name());
+            if is_certain
+                || Box::pin(self.owners.on_owner(queue, Operation::Describe(false)))
+                    .await
+                    .is_ok_and(|it| !it.is_missing)
+            {
+                return true;
+            }
+        }
+        false
+    }
+}
