@@ -26,6 +26,8 @@ mod streams;
 mod subscriptions;
 mod topics;
 mod transactions;
+#[cfg(test)]
+mod writer_tests;
 
 use std::{net::IpAddr, sync::Arc, time::Duration};
 
