@@ -88,8 +88,8 @@ pub use quipu_coordinator::transaction::{
 pub use quipu_metadata::{
     Assignment, ClusterConfig, ClusterSetting, GroupConfig, GroupRequestError, GroupSetting,
     HistoryEntry, HistoryPage, LABEL_PREFIX, MIN_INSYNC_REPLICAS, NewTopic, NodeState, NodeVerdict,
-    OffsetReset, Quota, QuotaChange, QuotaUser, REJOIN_STEP, Resilience, Survives, Topic, Traffic,
-    check_setting_name, decode_acl, encode_acl, majority,
+    OffsetReset, Ownership, Phase, Quota, QuotaChange, QuotaUser, REJOIN_STEP, Resilience, Role,
+    Survives, Topic, Traffic, check_setting_name, decode_acl, encode_acl, majority,
 };
 pub use quipu_node::{
     Appended, ClientMemory, ClusterDescription, EpochEnd, Fetch, Fetched, ListedOffset,

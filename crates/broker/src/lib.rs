@@ -16,6 +16,8 @@ mod failure;
 mod health;
 mod http;
 mod node;
+mod owners;
+mod readers;
 mod recovery;
 mod rejoin;
 mod remote;

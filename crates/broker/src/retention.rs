@@ -1,15 +1,17 @@
 //! Enforces retention and prepares compaction.
 
-use std::{sync::Arc, time::Duration};
+use std::time::Duration;
 
 use quipu_model::{TimestampMs, TopicConfig};
-use quipu_node::{Node, TopicPartitions};
-use quipu_queues::Queues;
+use quipu_node::TopicPartitions;
 use quipu_storage::{RetentionPolicy, io::Clock};
+
+use crate::readers::Readers;
 
 /// Enforces retention and prepares compaction periodically until the node stops. The interval
 /// varies randomly by up to 20%.
-pub(crate) async fn run(node: Arc<Node>, queues: Arc<Queues>, interval: Duration) {
+pub(crate) async fn run(readers: Readers, interval: Duration) {
+    let node = &readers.node;
     loop {
         // The variation keeps nodes that started together from deleting at the same moment.
         let wait = interval.mul_f64(rand::random_range(0.8..1.2));
@@ -18,7 +20,7 @@ pub(crate) async fn run(node: Arc<Node>, queues: Arc<Queues>, interval: Duration
             () = node.stop.cancelled() => return,
         }
         for topic in node.table.snapshot().values() {
-            enforce(&node, &queues, topic).await;
+            enforce(&readers, topic).await;
         }
     }
 }
@@ -44,8 +46,8 @@ pub fn policy(config: &TopicConfig, clock: &dyn Clock) -> (RetentionPolicy, Time
     (policy, confirmed.unwrap_or_else(|| clock.now()))
 }
 
-async fn enforce(node: &Node, queues: &Queues, topic: &TopicPartitions) {
-    let config = &topic.topic.config;
+async fn enforce(readers: &Readers, topic: &TopicPartitions) {
+    let (node, config) = (&readers.node, &topic.topic.config);
     for running in topic.running() {
         let partition = &running.partition;
         if node.stop.is_cancelled() {
@@ -65,13 +67,9 @@ async fn enforce(node: &Node, queues: &Queues, topic: &TopicPartitions) {
         }
         let before = partition.start_offset();
         let (policy, now) = policy(config, &*node.clock);
-        let keep_from = queues.retained_by_queues(partition.key()).await;
+        let retained = readers.retained(&topic.topic, partition.key()).await;
         match partition
-            .enforce_retention_keeping(
-                policy,
-                now,
-                (keep_from, queues.is_owned_by_queue(partition.key())),
-            )
+            .enforce_retention_keeping(policy, now, retained)
             .await
         {
             Ok(start) if start > before => {

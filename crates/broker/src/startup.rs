@@ -39,6 +39,8 @@ use crate::{
     directory_notes::NoteError,
     failure::NodeFailure,
     health::{HealthChecker, wait_until_caught_up},
+    owners::OwnerUpkeep,
+    readers::Readers,
     remote::Tiering,
     retention,
     upkeep::{Observer, Upkeep},
@@ -404,10 +406,21 @@ impl Startup {
         self.spawn("reconciliation", Arc::clone(reconciler).follow().boxed());
         let following = follow_metadata(replayer, self.failure.clone());
         self.spawn("cluster metadata", following.boxed());
+        let readers = Readers {
+            node: shared(),
+            queues: queues(),
+            streams: Arc::clone(&self.streams),
+        };
         self.spawn(
             "retention",
-            retention::run(shared(), queues(), self.retention_interval).boxed(),
+            retention::run(readers, self.retention_interval).boxed(),
         );
+        let owners = OwnerUpkeep {
+            node: shared(),
+            queues: queues(),
+            exchanges: Arc::clone(&self.exchanges),
+        };
+        self.spawn("owners of topics", owners.run().boxed());
         self.spawn("forwarding of queues", queues().forward_queues().boxed());
         self.spawn("exchanges", Arc::clone(&self.exchanges).run().boxed());
         self.spawn("push subscriptions", queues().push_subscriptions().boxed());

@@ -219,6 +219,7 @@ impl<'a> OperationCalls<'a> {
                 None => observer.plan(Arc::clone(&image), seen).await.notes,
             };
             notes.extend(crate::remote::delivery_note(&image));
+            notes.extend(crate::owners::notes(&image));
             Ok(Activity {
                 moves,
                 notes,

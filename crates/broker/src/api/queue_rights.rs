@@ -4,7 +4,10 @@
 use std::{collections::HashMap, sync::Arc};
 
 use quipu_coordinator::group::GroupId;
-use quipu_metadata::{BrokerError, DeadLetterTarget, Reason, is_push_setting, queue_topics};
+use quipu_metadata::{
+    BrokerError, DeadLetterTarget, DeletionScope, Reason, is_push_setting, is_reserved_label,
+    queue_topics,
+};
 use quipu_model::acl::Operation;
 use quipu_queues::{NewQueue, QueueName};
 
@@ -45,6 +48,14 @@ impl Session {
         Ok(services)
     }
 
+    /// Returns what the deletion of a queue may remove, given the client's rights on its topic.
+    pub(super) fn deletion_scope(&self, queue: &QueueName) -> DeletionScope {
+        match self.may(Operation::Delete, Resource::Topic(queue.topic.as_str())) {
+            true => DeletionScope::Owned,
+            false => DeletionScope::Group,
+        }
+    }
+
     /// Returns whether a queue exists and `new` would not change it.
     pub(super) fn is_declared(&self, queue: &QueueName, new: &NewQueue) -> bool {
         let image = self.unrestricted().node.metadata.image();
@@ -73,10 +84,10 @@ impl Session {
             ));
         }
         // One of them would let a reader of a topic suspend its retention by size.
-        if set.keys().any(|name| name.starts_with("quipu.label.amqp.")) {
+        if set.keys().chain(reset).any(|name| is_reserved_label(name)) {
             return Err(BrokerError::new(
                 Reason::InvalidConfig,
-                "the labels quipu.label.amqp.* are reserved for AMQP queues: use another name",
+                "the labels quipu.label.amqp.* and quipu.label.deletion.*, and quipu.label.sqs.topic, are reserved for the brokers: use another name",
             ));
         }
         let services = self.unrestricted();

@@ -10,10 +10,10 @@ use std::{
 
 use futures::future::{BoxFuture, join_all};
 use quipu_coordinator::{
-    group::{GroupId, MemberId},
+    group::MemberId,
     queue::{PendingRecords, Settlement},
 };
-use quipu_metadata::{BrokerError, Traffic};
+use quipu_metadata::{BrokerError, Ownership, Role, Traffic};
 use quipu_model::{
     Offset, PartitionId,
     acl::{Operation, ResourceType},
@@ -69,7 +69,7 @@ impl<'a> QueueCalls<'a> {
     pub fn create_queue(
         self,
         queue: &'a QueueName,
-        new: NewQueue,
+        mut new: NewQueue,
     ) -> BoxFuture<'a, Result<(), BrokerError>> {
         Box::pin(async move {
             self.session
@@ -82,11 +82,16 @@ impl<'a> QueueCalls<'a> {
             {
                 return Ok(());
             }
-            self.session
-                .authorize_new_queue(queue, &new)?
+            let services = self.session.authorize_new_queue(queue, &new)?;
+            let topic = queue.topic.as_str();
+            new.owner = new
+                .owner
+                .or_else(|| Some(Ownership::new(Role::Queue, topic)))
+                .filter(|_| self.session.may_create_topic(topic));
+            let creating = services
                 .queues
-                .create_queue(queue, new, self.session.author())
-                .await
+                .create_queue(queue, new, self.session.author());
+            creating.await.map(drop)
         })
     }
 
@@ -134,12 +139,6 @@ impl<'a> QueueCalls<'a> {
         }
     }
 
-    /// Returns whether a group was created as a queue of any existing topic.
-    pub fn has_queues(self, group: &GroupId) -> bool {
-        self.session.may_describe(Resource::Group(group))
-            && self.session.unrestricted().queues.has_queues(group)
-    }
-
     /// Counts the unfinished messages of a queue.
     ///
     /// # Errors
@@ -176,16 +175,21 @@ impl<'a> QueueCalls<'a> {
         })
     }
 
-    /// Deletes a queue. The topic stays.
+    /// Deletes a queue. Its topic stays, unless SQS or AMQP has created it for the queue.
     ///
     /// # Errors
     /// Returns an error if the queue is unknown, is unavailable, or has pending dead letters.
     pub fn delete_queue(self, queue: &'a QueueName) -> BoxFuture<'a, Result<(), BrokerError>> {
         Box::pin(async move {
-            self.session
+            let queues = &self
+                .session
                 .authorize_queue(Operation::Delete, queue)?
-                .queues
-                .delete_queue(queue, self.session.author())
+                .queues;
+            let name = (queues.queue_topic(queue)?.id, &queue.group);
+            queues.check_deletable(queue).await?;
+            let scope = self.session.deletion_scope(queue);
+            queues
+                .delete_queue(name, scope, HashMap::new(), self.session.author())
                 .await
         })
     }

@@ -1,10 +1,10 @@
 //! Requests that write, read and delete records, and the quotas that limit them.
 
-use std::time::Duration;
+use std::{sync::Arc, time::Duration};
 
 use futures::future::BoxFuture;
 use quipu_coordinator::transaction::TransactionVersion;
-use quipu_metadata::{BrokerError, Traffic};
+use quipu_metadata::{BrokerError, Topic, Traffic};
 use quipu_model::{
     Isolation, LeaderEpoch, NodeId, Offset, PartitionId, PartitionKey, ProducerId, TransactionalId,
     acl::{Operation, ResourceType},
@@ -18,6 +18,7 @@ use super::{
     session::{Resource, Session},
     streams::FetchStream,
 };
+use crate::readers::Readers;
 
 /// A produce request that was charged to the client's quota. It can contain several batches.
 #[derive(Clone, Copy, Debug)]
@@ -289,7 +290,7 @@ impl<'a> RecordCalls<'a> {
     ///
     /// # Errors
     /// Returns an error if this node does not lead the partition, the offset is beyond its end, or
-    /// the topic is internal.
+    /// the role of the topic forbids it.
     pub fn delete_records(
         self,
         topic: &'a str,
@@ -300,9 +301,17 @@ impl<'a> RecordCalls<'a> {
             let services = self
                 .session
                 .authorize(Operation::Delete, Resource::Topic(topic))?;
+            let readers = Readers {
+                node: Arc::clone(&services.node),
+                queues: Arc::clone(&services.queues),
+                streams: Arc::clone(&services.streams),
+            };
+            let check = |topic: Arc<Topic>, key, before| async move {
+                readers.check_trim(&topic, key, before).await
+            };
             let start = services
                 .node
-                .delete_records(topic, partition, before)
+                .delete_records(topic, partition, before, check)
                 .await?;
             self.session.caller().audit_change(format_args!(
                 "deleted the records before offset {start} in partition {partition} of {topic}"

@@ -6,15 +6,14 @@
 mod keys;
 mod requests;
 
-use std::{collections::HashMap, sync::Arc};
+use std::{collections::HashMap, sync::Arc, time::Duration};
 
 use bytes::Bytes;
 use futures::future::BoxFuture;
 use quipu_coordinator::group::GroupId;
-use quipu_metadata::{BrokerError, NewTopic, REDIS_LEVEL, Reason, Topic, Traffic};
+use quipu_metadata::{BrokerError, Provision, REDIS_LEVEL, Reason, Topic, Traffic, redis_stream};
 use quipu_model::{REDIS_STREAM, TimestampType, TopicName, acl::Operation as Right};
 use quipu_node::Records;
-use quipu_proto::peer::v1::change_request::Change;
 pub use quipu_streams::{
     Acknowledge, AddConsumer, ClaimEntries, ClaimIdle, ClaimTerms, CreateGroup, DeleteEntries,
     Delivered, DescribeGroup, DescribeStream, DestroyGroup, EntryId, ExpireKey, FindGroup, IdExt,
@@ -31,6 +30,8 @@ use super::{Resource, Services, Session};
 
 /// The limit for the name of a group or a consumer.
 const MAX_NAME_BYTES: usize = 255;
+/// The first record of a Kafka producer in an unclaimed topic changes no metadata.
+const UNCLAIMED_POLL_INTERVAL: Duration = Duration::from_millis(250);
 
 #[derive(Clone, Debug)]
 pub enum StreamError {
@@ -93,39 +94,6 @@ fn invalid(message: String) -> StreamError {
     StreamError::Failed(BrokerError::new(Reason::InvalidRequest, message))
 }
 
-/// Returns whether Redis clients may list, trim and delete a topic.
-fn is_enabled(topic: &Topic) -> bool {
-    topic
-        .settings
-        .get(REDIS_STREAM)
-        .is_some_and(|it| it.trim().eq_ignore_ascii_case("true"))
-}
-
-/// Checks that a topic may get more partitions. That could not be undone.
-pub(super) fn check_may_widen(services: &Services, name: &str) -> Result<(), BrokerError> {
-    let topic = TopicName::new(name)
-        .ok()
-        .and_then(|it| services.node.metadata.image().topic(&it).cloned());
-    match topic.filter(|it| is_enabled(it) && it.assignments.len() == 1) {
-        None => Ok(()),
-        Some(_) => Err(BrokerError::new(
-            Reason::InvalidRequest,
-            format!(
-                "topic {name} is a Redis stream, whose clients cannot use more than one partition: reset {REDIS_STREAM} first if it has no such clients"
-            ),
-        )),
-    }
-}
-
-fn check_enabled(topic: &Topic) -> Result<(), StreamError> {
-    is_enabled(topic).then_some(()).ok_or_else(|| {
-        invalid(format!(
-            "topic {0} was not created as a stream, so Redis clients cannot remove its records: allow it with `quipu topic alter {0} --config {REDIS_STREAM}=true`",
-            topic.name
-        ))
-    })
-}
-
 /// Returns the name whose ACLs apply to a group. Redis has separate groups for each stream.
 fn group_resource(topic: &TopicName, group: &[u8]) -> Result<GroupId, BrokerError> {
     let name = format!("{topic}.{}", escape(group));
@@ -151,6 +119,28 @@ impl<'a> RedisCalls<'a> {
         self.services().node.metadata.image().topic(name).cloned()
     }
 
+    /// Checks that Redis clients may remove the records of a topic.
+    fn check_enabled(self, topic: &Topic) -> Result<(), StreamError> {
+        if topic.enables_stream() {
+            return Ok(());
+        }
+        let (owner, name) = (self.session.topics().owner_of(topic), &topic.name);
+        Err(match owner.rules().is_protected {
+            true => {
+                let problem = "Redis clients cannot remove its records: use another key";
+                StreamError::Failed(owner.refusal(name, problem))
+            }
+            false => invalid(format!(
+                "topic {name} was not created as a stream, so Redis clients cannot remove its records: allow it with `quipu topic alter {name} --config {REDIS_STREAM}=true`"
+            )),
+        })
+    }
+
+    /// Returns whether a reader may have created a topic before its stream.
+    fn is_unclaimed(self, topic: &Topic) -> bool {
+        topic.is_automatic && self.services().node.metadata.image().is_unclaimed(topic)
+    }
+
     /// Returns the topic of a stream. The caller has authorized the request.
     async fn find(
         self,
@@ -159,7 +149,7 @@ impl<'a> RedisCalls<'a> {
         creates: bool,
     ) -> Result<Arc<Topic>, StreamError> {
         self.check_supported()?;
-        let topic = match self.known_topic(name) {
+        let topic = match self.known_topic(name).filter(|it| !self.is_unclaimed(it)) {
             Some(topic) => topic,
             None => Box::pin(self.find_elsewhere(key, name, creates)).await?,
         };
@@ -178,39 +168,34 @@ impl<'a> RedisCalls<'a> {
         creates: bool,
     ) -> Result<Arc<Topic>, StreamError> {
         let node = &self.services().node;
-        node.controller()?.catch_up().await?;
+        if self.known_topic(name).is_none() {
+            node.controller()?.catch_up().await?;
+        }
         if let Some(topic) = self.known_topic(name) {
-            return Ok(topic);
+            let may_claim = creates && self.session.may_create_topic(name.as_str());
+            if !self.is_unclaimed(&topic) || creates && !may_claim {
+                return Ok(topic);
+            }
+            if !creates && !node.is_empty(&topic, false).await? {
+                return Ok(topic);
+            }
         }
         if self.has_value(key).await? {
             return Err(StreamError::WrongType);
         }
-        if creates {
-            self.session.authorize_new_topic(name.as_str())?;
-            let settings = [
-                (REDIS_STREAM, "true"),
-                ("message.timestamp.type", "LogAppendTime"),
-                ("retention.ms", "-1"),
-                ("segment.bytes", "67108864"),
-            ];
-            let new = NewTopic {
-                name: name.to_string(),
-                partitions: Some(1),
-                replication_factor: None,
-                placement: Vec::new(),
-                settings: HashMap::from(settings.map(|(name, value)| (name.into(), value.into()))),
-            };
-            match node
-                .change_on_all_nodes(Change::CreateTopic(new.into()), self.session.author())
-                .await
-            {
-                Err(error) if error.reason == Reason::TopicAlreadyExists => {
-                    node.controller()?.catch_up().await?
-                }
-                created => created?,
-            }
+        if !creates {
+            return Err(StreamError::NoStream);
         }
-        self.known_topic(name).ok_or(StreamError::NoStream)
+        self.session.authorize_new_topic(name.as_str())?;
+        let settings = [
+            (REDIS_STREAM, "true"),
+            ("message.timestamp.type", "LogAppendTime"),
+            ("retention.ms", "-1"),
+            ("segment.bytes", "67108864"),
+        ];
+        let settings = HashMap::from(settings.map(|(name, value)| (name.into(), value.into())));
+        let wanted = Provision::new(name, Some(1), settings, redis_stream(name));
+        Ok(node.provide_topic(wanted, self.session.author()).await?)
     }
 
     /// Finds a stream for [`RedisCalls::add`]. With `trims`, the client must be able to trim it.
@@ -232,7 +217,7 @@ impl<'a> RedisCalls<'a> {
         }
         let topic = self.find(key, &name, creates).await?;
         if trims {
-            check_enabled(&topic)?;
+            self.check_enabled(&topic)?;
         }
         Ok(Writable(topic))
     }
@@ -280,7 +265,7 @@ impl<'a> RedisCalls<'a> {
             self.authorize(&name, &subject, right, O::ON_GROUP)?;
             let topic = self.find(key, &name, creates).await?;
             if right == Right::Delete {
-                check_enabled(&topic)?;
+                self.check_enabled(&topic)?;
             }
             let records = self.session.records();
             let throttle = records.throttle_time(Traffic::Fetch);
@@ -332,13 +317,18 @@ impl<'a> RedisCalls<'a> {
         Ok(())
     }
 
-    /// Resolves when this node knows a stream.
+    /// Resolves when this node may know a stream.
     pub fn created(self, key: Bytes) -> BoxFuture<'a, ()> {
         Box::pin(async move {
             let (name, mut applied) = (topic_of(&key), self.services().node.metadata.applied());
-            while name.as_ref().is_ok_and(|it| self.known_topic(it).is_none())
-                && applied.changed().await.is_ok()
-            {}
+            let Ok(name) = name else { return };
+            while self.known_topic(&name).is_none() && applied.changed().await.is_ok() {}
+            if self
+                .known_topic(&name)
+                .is_some_and(|it| self.is_unclaimed(&it))
+            {
+                let _ = tokio::time::timeout(UNCLAIMED_POLL_INTERVAL, applied.changed()).await;
+            }
         })
     }
 }

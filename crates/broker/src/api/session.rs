@@ -214,6 +214,13 @@ impl Session {
         self.authorize(create, Resource::Topic(name))
     }
 
+    /// Like [`Session::authorize_new_topic`], without an entry in the audit log. The claim of an
+    /// existing topic needs the same right as its creation.
+    pub(super) fn may_create_topic(&self, name: &str) -> bool {
+        self.may(Operation::Create, Resource::Cluster)
+            || self.may(Operation::Create, Resource::Topic(name))
+    }
+
     /// Checks that a group member may describe the topics that it names.
     pub(super) fn authorize_subscription<'a>(
         &self,

@@ -1,9 +1,9 @@
 //! Push subscriptions: queues whose messages the brokers deliver to HTTP endpoints.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, HashMap};
 
 use futures::future::BoxFuture;
-use quipu_metadata::{BrokerError, Reason};
+use quipu_metadata::{BrokerError, DeletionScope, Reason};
 use quipu_model::acl::Operation;
 use quipu_queues::{NewSubscription, QueueName};
 
@@ -97,9 +97,16 @@ impl<'a> SubscriptionCalls<'a> {
                     ),
                 ));
             }
+            let name = (services.queues.queue_topic(queue)?.id, group);
+            services.queues.check_deletable(queue).await?;
             services
                 .queues
-                .delete_queue(queue, self.session.author())
+                .delete_queue(
+                    name,
+                    DeletionScope::Group,
+                    HashMap::new(),
+                    self.session.author(),
+                )
                 .await
         })
     }

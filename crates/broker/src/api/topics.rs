@@ -3,17 +3,18 @@
 use std::{collections::HashMap, sync::Arc};
 
 use futures::future::BoxFuture;
-use quipu_metadata::{BrokerError, NewTopic, Topic, default_replication_factor, validate_change};
+use quipu_metadata::{
+    BrokerError, DeletionScope, NewTopic, Ownership, Phase, Role, Topic,
+    default_replication_factor, validate_change,
+};
 use quipu_model::{NodeId, TopicId, TopicName, acl::Operation};
 use quipu_node::PartitionDescription;
 use quipu_proto::peer::v1::{
-    AddPartitions, AlterTopic, PartitionPlacement, change_request::Change,
+    AddPartitions, AlterTopic, CreateTopic, PartitionPlacement, change_request::Change,
 };
+use quipu_queues::QueueName;
 
-use super::{
-    redis::check_may_widen,
-    session::{Resource, Session},
-};
+use super::session::{Resource, Session};
 
 /// The requests of a session about topics.
 #[derive(Clone, Copy, Debug)]
@@ -129,13 +130,55 @@ impl<'a> TopicCalls<'a> {
     /// # Errors
     /// Returns an error if the topic is rejected or the cluster metadata cannot be changed now.
     pub fn create_topic(self, new: NewTopic) -> BoxFuture<'a, Result<Arc<Topic>, BrokerError>> {
+        self.create(self.with_defaults(new).into())
+    }
+
+    /// Creates a topic with the defaults of the cluster for a client that has only asked for it. A
+    /// queue or a stream can claim the topic while it is empty.
+    ///
+    /// # Errors
+    /// Returns the errors of [`TopicCalls::create_topic`].
+    pub fn create_automatically(
+        self,
+        name: &str,
+    ) -> BoxFuture<'a, Result<Arc<Topic>, BrokerError>> {
+        self.create(CreateTopic {
+            name: name.to_owned(),
+            partitions: self.default_partitions(),
+            is_automatic: true,
+            ..CreateTopic::default()
+        })
+    }
+
+    fn create(self, new: CreateTopic) -> BoxFuture<'a, Result<Arc<Topic>, BrokerError>> {
         Box::pin(async move {
             let services = self.session.authorize_new_topic(&new.name)?;
-            services
-                .node
-                .create_topic(self.with_defaults(new), self.session.author())
-                .await
+            services.node.create_topic(new, self.session.author()).await
         })
+    }
+
+    /// Returns the role and the owner of a topic.
+    pub fn owner_of(self, topic: &Topic) -> Ownership {
+        let image = self.session.unrestricted().node.metadata.image();
+        image.owner_of(topic).into_owned()
+    }
+
+    /// Returns whether a new queue or stream with this role would take over a topic.
+    pub fn may_claim(self, topic: &Topic, role: Role) -> bool {
+        let image = self.session.unrestricted().node.metadata.image();
+        image.may_claim(topic, role)
+    }
+
+    /// Returns the topics that are neither plain logs nor internal, sorted by name.
+    ///
+    /// # Errors
+    /// Returns an error if the node has not joined its cluster yet.
+    pub fn owners(self) -> Result<Vec<(TopicName, Ownership)>, BrokerError> {
+        let all = self.list()?.into_iter();
+        let all = all.map(|it| (it.name.clone(), self.owner_of(&it)));
+        Ok(all
+            .filter(|it| !matches!(it.1.role, Role::Log | Role::State))
+            .collect())
     }
 
     /// Authorizes the creation of a topic in advance, like [`Session::check`].
@@ -222,7 +265,6 @@ impl<'a> TopicCalls<'a> {
         let services = self
             .session
             .authorize(Operation::Alter, Resource::Topic(name))?;
-        check_may_widen(services, name)?;
         let placement = replicas.iter().map(|nodes| PartitionPlacement {
             replicas: nodes.iter().map(|node| node.get()).collect(),
         });
@@ -249,7 +291,6 @@ impl<'a> TopicCalls<'a> {
             let services = self
                 .session
                 .authorize(Operation::Alter, Resource::Topic(name))?;
-            check_may_widen(services, name)?;
             services
                 .node
                 .add_partitions(name, partitions, replicas, self.session.author())
@@ -257,20 +298,62 @@ impl<'a> TopicCalls<'a> {
         })
     }
 
-    /// Deletes a topic and waits until its files on this node are deleted.
+    /// Deletes a topic for an operator, together with the queue or the stream that owns it. Waits
+    /// until its files on this node are deleted.
+    ///
+    /// A queue first forwards its dead letters. If it cannot, a second request gives them up.
     ///
     /// # Errors
     /// Returns an error if the deletion is rejected or the cluster metadata cannot be changed now.
     pub fn delete_topic(self, name: &'a str) -> BoxFuture<'a, Result<(), BrokerError>> {
-        Box::pin(async move {
-            let services = self
-                .session
-                .authorize(Operation::Delete, Resource::Topic(name))?;
+        Box::pin(self.delete(name, true))
+    }
+
+    /// Like [`TopicCalls::delete_topic`], for the client of a protocol that knows no owners.
+    ///
+    /// # Errors
+    /// Also returns an error if the role of the topic protects it.
+    pub fn delete_log(self, name: &'a str) -> BoxFuture<'a, Result<(), BrokerError>> {
+        Box::pin(self.delete(name, false))
+    }
+
+    async fn delete(self, name: &str, is_operator: bool) -> Result<(), BrokerError> {
+        let services = self
+            .session
+            .authorize(Operation::Delete, Resource::Topic(name))?;
+        let (controller, author) = (services.node.controller()?, self.session.author());
+        let known = services
+            .node
+            .metadata
+            .image()
+            .topic(&TopicName::new(name)?)
+            .cloned();
+        let Some(topic) = known.filter(|it| !it.name.is_internal()) else {
+            return controller.delete_topic(name, author).await;
+        };
+        let owner = self.owner_of(&topic);
+        if !is_operator {
+            owner.check_deletion(&topic.name)?;
+        }
+        if owner.role.is_queue() && owner.phase == Phase::Live {
+            let queue = (topic.id, &QueueName::new(name, "")?.group);
+            let deleting =
+                services
+                    .queues
+                    .delete_queue(queue, DeletionScope::Topic, HashMap::new(), author);
+            deleting.await?;
+            // Another deletion of the queue, which leaves the topic, can have come first.
             services
-                .node
-                .controller()?
-                .delete_topic(name, self.session.author())
+                .queues
+                .delete_topic(&topic, Role::Log, author)
                 .await
-        })
+        } else if owner.rules().is_protected {
+            services
+                .queues
+                .delete_topic(&topic, Role::Log, author)
+                .await
+        } else {
+            controller.delete_topic(name, author).await
+        }
     }
 }

@@ -126,7 +126,12 @@ impl Probe {
             placement: Vec::new(),
             settings: HashMap::from_iter(settings.iter().map(|it| (it.0.into(), it.1.into()))),
         };
-        let topic = self.services.node.create_topic(new, None).await.unwrap();
+        let topic = self
+            .services
+            .node
+            .create_topic(new.into(), None)
+            .await
+            .unwrap();
         (0..partitions)
             .map(|it| topic.key(PartitionId::new(it)))
             .collect()

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use quipu_metadata::{
     BrokerError, ControllerChannel, NodeAddress, QuorumLost, Reason, unused_node_id,
 };
-use quipu_model::NodeId;
+use quipu_model::{NodeId, TopicId};
 use quipu_node::{Dialer, Node, NodeAddresses, PROPAGATION_TIMEOUT};
 use quipu_proto::{
     peer::v1::{
@@ -172,7 +172,11 @@ impl ControllerApi for ControllerService {
         &self,
         request: Request<WaitAppliedRequest>,
     ) -> Result<Response<WaitAppliedResponse>, Status> {
-        let WaitAppliedRequest { offset, reconciled } = request.into_inner();
+        let WaitAppliedRequest {
+            offset,
+            reconciled,
+            topic_id,
+        } = request.into_inner();
         let mut progress = if reconciled {
             self.node.controller()?.reconciled()
         } else {
@@ -183,7 +187,12 @@ impl ControllerApi for ControllerService {
             progress.wait_for(|it| it.get() >= offset),
         );
         let is_behind = !matches!(reached.await, Ok(Ok(_)));
-        Ok(Response::new(WaitAppliedResponse { is_behind }))
+        let topic = topic_id[..].try_into().map(TopicId::from_bytes);
+        let log_ends = topic.map(|it| self.node.table.log_ends(it));
+        Ok(Response::new(WaitAppliedResponse {
+            is_behind,
+            log_ends: log_ends.unwrap_or_default(),
+        }))
     }
 
     async fn change(

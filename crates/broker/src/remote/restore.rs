@@ -204,6 +204,11 @@ impl Tiering {
                         .collect();
                     records.push(Record::GroupConfigChanged(group));
                 }
+                Record::TopicRoleChanged(mut role) => {
+                    let id = plan.mask.apply(topic_id(&role.topic_id));
+                    role.topic_id = id.as_bytes().to_vec().into();
+                    records.push(Record::TopicRoleChanged(role));
+                }
                 Record::UserChanged(_)
                 | Record::AclsChanged(_)
                 | Record::UserQuotaChanged(_)

@@ -195,7 +195,8 @@ impl Queue {
             .map(drop)
     }
 
-    /// Deletes the queue. The topic and its records stay.
+    /// Deletes the queue. The topic and its records stay, unless SQS or AMQP has created the topic
+    /// for the queue.
     ///
     /// # Errors
     /// Returns an error if the queue is unknown or unavailable, or has dead letters that are not

@@ -5,7 +5,7 @@ use std::{
     sync::Arc,
 };
 
-use quipu_broker::api::{LABEL_PREFIX, QueueName, Session, Topic};
+use quipu_broker::api::{LABEL_PREFIX, QueueName, Role, Session, Topic};
 
 use crate::{
     error::{Code, Result, invalid},
@@ -17,8 +17,6 @@ use crate::{
 pub(crate) const ACCOUNT: &str = "123456789012";
 pub(crate) const FIFO_SUFFIX: &str = ".fifo";
 pub(crate) const ORDER: &str = "quipu.share.order";
-/// The label with the id of the topic, if `CreateQueue` has created the topic.
-pub(crate) const OWNED_TOPIC: &str = "topic";
 
 /// The sender of a request.
 #[derive(Clone, Debug)]
@@ -47,6 +45,7 @@ impl Caller {
             let (topic, _) = self.session.topics().describe_topic(name)?;
             Ok(Queue {
                 id,
+                owns_topic: self.session.topics().owner_of(&topic).is(Role::SqsQueue),
                 topic,
                 settings,
             })
@@ -97,6 +96,8 @@ impl Caller {
 pub(crate) struct Queue {
     pub(crate) id: QueueName,
     pub(crate) topic: Arc<Topic>,
+    /// Whether SQS requests may change and delete the topic.
+    pub(crate) owns_topic: bool,
     pub(crate) settings: HashMap<String, String>,
 }
 
@@ -127,11 +128,6 @@ impl Queue {
 
     pub(crate) fn is_fifo(&self) -> bool {
         self.name().ends_with(FIFO_SUFFIX) && self.setting(ORDER).is_some_and(|it| it != "none")
-    }
-
-    /// Returns whether SQS requests may change and delete the topic.
-    pub(crate) fn owns_topic(&self) -> bool {
-        self.label(OWNED_TOPIC) == Some(&self.topic.id.to_string())
     }
 }
 

@@ -38,7 +38,8 @@ pub struct Declaration {
     pub connection: u64,
 }
 
-pub(crate) type Authorize<'a> = &'a (dyn Fn(&Queue) -> Result<(), BrokerError> + Sync);
+/// Checks the creation of a queue. Returns whether the client may create its topic.
+pub(crate) type Authorize<'a> = &'a (dyn Fn(&Queue) -> Result<bool, BrokerError> + Sync);
 
 fn check_equivalent(new: &Queue, known: &Queue) -> Result<(), ExchangeError> {
     let subject = &known.to_string();
@@ -172,13 +173,16 @@ impl Exchanges {
             return self.volatile.insert(new);
         }
         for attempt in 0..MAX_ATTEMPTS {
-            let (known, new) = (
+            let (known, mut new) = (
                 self.look_up(vhost, name).await?,
                 self.new_queue(vhost, declaration, name.clone())?,
             );
             let expected = match known {
                 None => 0,
-                Some(known) if known.stored.state() == State::Deleting => {
+                Some(known)
+                    if known.stored.state() == State::Deleting
+                        || known.volatile_on().is_none() && self.is_closing(&known) =>
+                {
                     sleep(RETRY_BACKOFF).await;
                     continue;
                 }
@@ -199,7 +203,7 @@ impl Exchanges {
                 }
             };
             check_unreserved("queue", name)?;
-            authorize(&new)?;
+            let may_claim = authorize(&new)?;
             if let Some(topic) = new
                 .options
                 .shared_topic
@@ -209,11 +213,21 @@ impl Exchanges {
                 return Err(Refusal::NotFound
                     .error(format!("no topic '{topic}' for {new}: create it first")));
             }
+            new.stored.owns_topic |= may_claim && self.may_claim(&new);
             if let Some(queue) = self.create(new, expected, author).await? {
                 return Ok(queue);
             }
         }
         Err(ExchangeError::contended(name))
+    }
+
+    /// Returns whether a reader or a deleted queue has left the topic of a new queue.
+    fn may_claim(&self, new: &Queue) -> bool {
+        let image = self.node.metadata.image();
+        let topic = image.topic(&new.resource.topic);
+        new.volatile_on().is_none()
+            && new.options.shared_topic.is_none()
+            && topic.is_some_and(|it| image.may_claim(it, new.ownership().role))
     }
 
     /// Returns whether an entry has outlived its process or its topic.
@@ -228,7 +242,8 @@ impl Exchanges {
         }
         if queue.is_live() && !self.is_stored(queue) {
             self.node.controller()?.catch_up().await?;
-            return Ok(!self.is_stored(queue));
+            // The entry routes the dead letters that a deletion still forwards.
+            return Ok(!self.is_stored(queue) && !self.is_closing(queue));
         }
         Ok(false)
     }

@@ -1,13 +1,13 @@
 //! A queue, as its declaration describes it.
 
-use quipu_metadata::BrokerError;
+use quipu_metadata::{BrokerError, Ownership, Role};
 use quipu_model::NodeId;
 use quipu_proto::internal::v1::{AmqpQueue, amqp_queue::State};
 use quipu_queues::QueueName;
 
 use crate::{
     error::{ExchangeError, Refusal},
-    names::queue_resource,
+    names::{DEFAULT_VHOST, queue_resource},
     options::{Kind, Options},
     table::Table,
 };
@@ -74,6 +74,18 @@ impl Queue {
     /// Returns whether the deletion of the queue deletes its topic.
     pub fn owns_topic(&self) -> bool {
         self.stored.owns_topic
+    }
+
+    /// Returns the role that the queue gives its own topic.
+    pub(crate) fn ownership(&self) -> Ownership {
+        let role = match self.options.kind {
+            Kind::Stream => Role::AmqpStream,
+            _ => Role::AmqpQueue,
+        };
+        match self.vhost.as_str() {
+            DEFAULT_VHOST => Ownership::new(role, self.name()),
+            vhost => Ownership::new(role, format!("{vhost}/{}", self.name())),
+        }
     }
 
     pub(crate) fn is_live(&self) -> bool {

@@ -6,14 +6,12 @@
 use std::{collections::HashMap, sync::Arc};
 
 use quipu_metadata::{
-    AMQP_LENGTH_LABEL, AMQP_QUEUE_LABEL, AMQP_TTL_LABEL, Author, BrokerError, Reason,
+    AMQP_LENGTH_LABEL, AMQP_QUEUE_LABEL, AMQP_TTL_LABEL, Author, BrokerError, DeletionScope,
+    MetadataImage, Outcome, Ownership, Provision, Reason, Role,
 };
-
-use quipu_proto::{
-    internal::v1::amqp_queue::State,
-    peer::v1::{AlterGroup, DeleteTopicById, change_request::Change},
-};
-use quipu_queues::{AMQP_TOPIC_LABEL, NewQueue};
+use quipu_model::TopicName;
+use quipu_proto::internal::v1::{AmqpQueue, amqp_queue::State};
+use quipu_queues::NewQueue;
 
 use crate::{
     entries::{queue_key, remove},
@@ -50,14 +48,6 @@ fn group_settings(queue: &Queue) -> HashMap<String, String> {
         .map_or("", |_| "{topic}.{group}.dead");
     settings([
         (AMQP_QUEUE_LABEL, queue.id().to_string()),
-        (
-            AMQP_TOPIC_LABEL,
-            if queue.owns_topic() {
-                queue.resource.topic.to_string()
-            } else {
-                String::new()
-            },
-        ),
         (
             AMQP_TTL_LABEL,
             ttl.map(|it| it.as_millis().to_string()).unwrap_or_default(),
@@ -118,7 +108,51 @@ impl Exchanges {
         })
     }
 
-    /// Returns `None` if the queue was deleted meanwhile.
+    /// Returns whether the queue is being deleted through another protocol.
+    pub(crate) fn is_closing(&self, queue: &Queue) -> bool {
+        let (image, resource) = (self.node.metadata.image(), &queue.resource);
+        let topic = image.topic(&resource.topic);
+        topic.is_some_and(|it| {
+            image
+                .group_configs
+                .deletion(it.id, &resource.group)
+                .is_some()
+        })
+    }
+
+    /// Returns the owners of topics, as the entries name them.
+    ///
+    /// # Errors
+    /// Returns an error if the topology is unavailable.
+    pub async fn owners(&self) -> Result<HashMap<TopicName, Ownership>, BrokerError> {
+        self.topology.refresh().await?;
+        let topology = self.topology.read();
+        let owners = topology.by_group.values().filter(|it| it.owns_topic());
+        Ok(owners
+            .map(|it| (it.resource.topic.clone(), it.ownership()))
+            .collect())
+    }
+
+    /// Returns the metadata of a queue, with the label that a change must find. The entry still
+    /// exists after the image was read, so a node that pauses cannot change a successor.
+    async fn confirm(
+        &self,
+        queue: &Queue,
+    ) -> Result<Option<(Arc<MetadataImage>, HashMap<String, String>)>, BrokerError> {
+        self.node.controller()?.catch_up().await?;
+        let image = self.node.metadata.image();
+        self.topology.refresh().await?;
+        let current = self.topology.read().queue(&queue.vhost, queue.name());
+        let label = image
+            .group_configs
+            .setting(&queue.resource.group, AMQP_QUEUE_LABEL);
+        let expected = settings([(AMQP_QUEUE_LABEL, label.unwrap_or_default().to_owned())]);
+        let is_same =
+            |it: Arc<Queue>| (it.id(), it.stored.state) == (queue.id(), queue.stored.state);
+        Ok(current.is_some_and(is_same).then_some((image, expected)))
+    }
+
+    /// Returns `None` if the queue was deleted meanwhile, or if another node was faster.
     pub(crate) async fn complete_creation(
         &self,
         queue: Arc<Queue>,
@@ -127,49 +161,50 @@ impl Exchanges {
         if queue.is_live() {
             return Ok(Some(queue));
         }
-        let key = queue_key(&queue.vhost, queue.name());
-        if let Err(error) = self.store_settings(&queue, author).await {
-            if !error.reason.is_retryable() {
+        let Some((_, expected)) = self.confirm(&queue).await? else {
+            return Ok(None);
+        };
+        let (resource, owner) = (&queue.resource, queue.ownership());
+        let asked = Some(owner.clone()).filter(|_| queue.owns_topic());
+        let stored = if queue.options.kind == Kind::Stream {
+            let asked = asked.unwrap_or(Ownership::LOG);
+            let wanted = Provision::new(&resource.topic, Some(1), topic_settings(&queue), asked);
+            self.node.provide_topic(wanted, author).await
+        } else {
+            let new = NewQueue {
+                partitions: Some(1),
+                topic_settings: topic_settings(&queue),
+                settings: group_settings(&queue),
+                owner: asked,
+                expected,
+                ..NewQueue::default()
+            };
+            self.queues.create_queue(resource, new, author).await
+        };
+        let topic = match stored {
+            Ok(topic) => topic,
+            Err(error) if error.reason == Reason::UnknownGroup => return Ok(None),
+            Err(error) if error.reason.is_retryable() => return Err(error.into()),
+            Err(error) => {
+                let key = queue_key(&queue.vhost, queue.name());
                 self.topology
                     .change(remove(key, Some(queue.number)))
                     .await?;
+                return Err(error.into());
             }
-            return Err(error.into());
-        }
-        self.topology
-            .store_entry(&queue, |it| it.set_state(State::Live))
-            .await?;
+        };
+        let owns_topic = self.node.metadata.image().owner_of(&topic).is(owner.role);
+        let finish = |it: &mut AmqpQueue| {
+            it.set_state(State::Live);
+            it.owns_topic &= owns_topic;
+        };
+        self.topology.store_entry(&queue, finish).await?;
         self.topology.propagate().await;
         Ok(self
             .topology
             .read()
             .queue(&queue.vhost, queue.name())
             .filter(|it| it.id() == queue.id() && it.is_live()))
-    }
-
-    /// Creates the topic and the group.
-    async fn store_settings(&self, queue: &Queue, author: Author<'_>) -> Result<(), BrokerError> {
-        let (resource, topic_settings) = (&queue.resource, topic_settings(queue));
-        if queue.options.kind == Kind::Stream {
-            self.queues
-                .ensure_topic(&resource.topic, None, topic_settings, author)
-                .await?;
-        } else {
-            let new = NewQueue {
-                topic_settings,
-                settings: group_settings(queue),
-                ..NewQueue::default()
-            };
-            self.queues.create_queue(resource, new, author).await?;
-        }
-        // This changes nothing, but the other nodes then know the topic before its entry.
-        let unchanged = AlterGroup {
-            group: resource.group.to_string(),
-            ..AlterGroup::default()
-        };
-        self.node
-            .change_on_all_nodes(Change::AlterGroup(unchanged), author)
-            .await
     }
 
     /// Changes the settings that differ between two versions of a queue. An operator may have
@@ -197,14 +232,15 @@ impl Exchanges {
                 .await
                 .map(drop);
         }
-        let alter = AlterGroup {
-            group: resource.group.to_string(),
-            set: changed(group_settings),
-            reset: Vec::new(),
+        let new = NewQueue {
+            settings: changed(group_settings),
+            expected: settings([(AMQP_QUEUE_LABEL, after.id().to_string())]),
+            ..NewQueue::default()
         };
-        controller
-            .change_and_wait(Change::AlterGroup(alter), author)
+        self.queues
+            .create_queue(resource, new, author)
             .await
+            .map(drop)
     }
 
     pub(crate) async fn complete_deletion(
@@ -213,34 +249,32 @@ impl Exchanges {
         author: Author<'_>,
     ) -> Result<(), BrokerError> {
         self.topology.propagate().await;
-        let (controller, resource) = (self.node.controller()?, &queue.resource);
-        controller.catch_up().await?;
-        let image = self.node.metadata.image();
-        // The entry still exists after the image was read, so the topic is not that of a successor.
-        self.topology.refresh().await?;
-        if self
-            .topology
-            .read()
-            .queue(&queue.vhost, queue.name())
-            .is_none_or(|it| it.id() != queue.id())
-        {
+        let Some((image, expected)) = self.confirm(queue).await? else {
             return Ok(());
-        }
-        match self.queues.delete_queue(resource, author).await {
-            Err(error) if matches!(error.reason, Reason::UnknownGroup | Reason::UnknownTopic) => {}
+        };
+        let deleted = match (image.topic(&queue.resource.topic), queue.options.kind) {
+            (Some(topic), Kind::Stream) if queue.owns_topic() => {
+                self.queues
+                    .delete_topic(topic, Role::AmqpStream, author)
+                    .await
+            }
+            (None, _) | (_, Kind::Stream) => Ok(()),
+            (Some(topic), _) => {
+                let scope = match queue.owns_topic() {
+                    true => DeletionScope::Owned,
+                    false => DeletionScope::Group,
+                };
+                let name = (topic.id, &queue.resource.group);
+                self.queues
+                    .delete_queue(name, scope, expected, author)
+                    .await
+            }
+        };
+        match deleted {
+            Err(error)
+                if matches!(error.reason, Reason::UnknownGroup | Reason::UnknownTopic)
+                    && error.outcome == Outcome::Definite => {}
             deleted => deleted?,
-        }
-        if queue.owns_topic()
-            && image.cluster_config.may_delete_topics
-            && let Some(topic) = image.topic(&resource.topic)
-        {
-            let topic_id = topic.id.as_bytes().to_vec().into();
-            self.node
-                .change_on_all_nodes(
-                    Change::DeleteTopicById(DeleteTopicById { topic_id }),
-                    author,
-                )
-                .await?;
         }
         self.topology
             .change(remove(

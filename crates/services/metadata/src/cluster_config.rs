@@ -12,7 +12,10 @@ use std::{
 use quipu_model::{ConfigError, NodeId, RemoteConfig, SettingValues, TopicConfig, TopicName};
 use quipu_proto::v1::AlterClusterConfigRequest;
 
-use crate::error::{BrokerError, Reason};
+use crate::{
+    error::{BrokerError, Reason},
+    role::Role,
+};
 
 /// No transaction can begin before this topic exists.
 pub(crate) const TRANSACTIONS_TOPIC: &str = "__transaction_state";
@@ -295,6 +298,7 @@ impl ClusterConfig {
     pub(crate) fn topic_config(
         &self,
         name: &TopicName,
+        role: Option<Role>,
         settings: &HashMap<String, String>,
     ) -> Result<TopicConfig, ConfigError> {
         let holds_state = name.is_internal() || name.is_schedule_topic();
@@ -302,6 +306,9 @@ impl ClusterConfig {
             true => TopicConfig::default(),
             false => self.topic_defaults.clone(),
         };
+        for (name, value) in role.iter().flat_map(|it| it.rules().defaults) {
+            config.set(name, value)?;
+        }
         for name in TopicConfig::NAMES {
             if let Some(value) = settings.get(name) {
                 config.set(name, value.trim())?;
@@ -455,7 +462,8 @@ mod tests {
         ];
         let cluster = ClusterConfig::new(given(&settings)).unwrap();
         let retention = |own: &[_]| {
-            let config = cluster.topic_config(&TopicName::new("orders").unwrap(), &given(own));
+            let config =
+                cluster.topic_config(&TopicName::new("orders").unwrap(), None, &given(own));
             config.unwrap().remote.local_retention_ms
         };
         assert_eq!(retention(&[]), Some(5));

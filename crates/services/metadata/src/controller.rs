@@ -5,6 +5,7 @@
 //! changes to it.
 
 mod history;
+mod owners;
 
 use std::{collections::HashMap, ops::Range, sync::Arc, time::Duration};
 
@@ -13,8 +14,8 @@ use quipu_model::{LeaderEpoch, NodeId, Offset, ProducerId, TopicName, acl::Princ
 use quipu_proto::{
     internal::v1::metadata_record::Record,
     peer::v1::{
-        AddPartitions, AlterTopic, ChangeRequest, ChangeResponse, ConfirmMetadata, DeleteTopic,
-        ReserveProducerIds, change_request::Change,
+        AddPartitions, AlterTopic, ChangeRequest, ChangeResponse, ConfirmMetadata, CreateTopic,
+        DeleteTopic, ReserveProducerIds, change_request::Change,
     },
 };
 use quipu_replication::{Leadership, Partition};
@@ -24,13 +25,14 @@ use tokio::{
     time::{Instant, timeout_at},
 };
 
+pub use self::owners::{Claim, Provision};
 use crate::{
     Metadata, MetadataImage, Topic,
     decide::{decide_avoiding, find_mutable_topic},
     error::{BrokerError, NodeAddress, Outcome, Reason},
     features::REDIS_LEVEL,
     history::describe,
-    new_topic::{NewTopic, placement},
+    new_topic::placement,
     quorum::QuorumLost,
     quotas::{Quota, QuotaChange},
     records::{self, Author},
@@ -125,11 +127,11 @@ impl Controller {
     /// Creates a topic and waits until its partitions on this node have started.
     pub async fn create_topic(
         &self,
-        new: NewTopic,
+        new: CreateTopic,
         author: Author<'_>,
     ) -> Result<Arc<Topic>, BrokerError> {
         let name = TopicName::new(&new.name)?;
-        self.change_and_wait(Change::CreateTopic(new.into()), author)
+        self.change_and_wait(Change::CreateTopic(new), author)
             .await?;
         let topic = find_mutable_topic(&self.metadata.image(), name.as_str())?;
         tracing::info!(topic = %name, topic_id = %topic.id, partitions = topic.assignments.len(), "topic created");

@@ -1,8 +1,11 @@
 //! Validates changes of the metadata against the image and converts them to records.
 
 mod cluster_settings;
+mod deletion;
+mod guards;
 mod moves;
 mod nodes;
+mod provision;
 mod restore;
 
 use std::{collections::HashMap, sync::Arc};
@@ -22,6 +25,7 @@ use uuid::Uuid;
 
 use self::cluster_settings::alter_cluster_config;
 pub use self::cluster_settings::shortened_topics;
+pub(crate) use self::deletion::Removal;
 use self::moves::{begin_reassignment, finish_reassignment, release_placement};
 use self::nodes::{cancel_drain, declare_lost, drain_node, remove_node, set_maintenance};
 use crate::{
@@ -60,12 +64,14 @@ fn decide_change(image: &MetadataImage, change: Change, down: &[NodeId]) -> Deci
         Change::CreateTopic(new) => create_topic(image, new, TopicId::new(Uuid::new_v4()), down),
         Change::AlterTopic(alter) => alter_topic(image, alter),
         Change::DeleteTopic(delete) => delete_topic(image, delete.name),
-        Change::DeleteTopicById(delete) => {
-            let id = <[u8; 16]>::try_from(&delete.topic_id[..]).map(TopicId::from_bytes);
-            match id.ok().and_then(|id| image.topic_by_id(id)) {
-                Some(topic) => delete_topic(image, topic.name.to_string()),
-                None => Ok(Vec::new()),
-            }
+        Change::DeleteTopicById(delete) => match image.topic_by_id(parse_id(&delete.topic_id)) {
+            Some(topic) => delete_topic(image, topic.name.to_string()),
+            None => Ok(Vec::new()),
+        },
+        Change::ProvideTopic(wanted) => provision::provide_topic(image, wanted, down),
+        Change::CloseUnclaimed(close) => Ok(provision::close_unclaimed(image, &close)),
+        Change::BeginDeletion(_) | Change::EndDeletion(_) | Change::DeleteOwnedTopic(_) => {
+            Removal::of(image, &change)?.into_records(image)
         }
         Change::RegisterNode(node) => register_node(image, &node, down),
         Change::ReserveProducerIds(wanted) => Ok(vec![reserve_producer_ids(image, &wanted)]),
@@ -127,13 +133,18 @@ fn decide_change(image: &MetadataImage, change: Change, down: &[NodeId]) -> Deci
         Change::SetMaintenance(request) => set_maintenance(image, request),
         Change::DeclareLost(lost) => declare_lost(image, &node_ids(&lost.nodes)),
         Change::RestoreTopics(restore) => restore::restore_topics(image, restore, down),
-        Change::AlterGroup(alter) => Ok(image.group_configs.decide(alter)?.into_iter().collect()),
+        Change::AlterGroup(alter) => {
+            guards::check_group(image, &alter)?;
+            Ok(image.group_configs.decide(alter)?.into_iter().collect())
+        }
     }
 }
 
 fn delete_topic(image: &MetadataImage, name: String) -> Decided {
-    let topic_id = id_of(&*find_mutable_topic(image, &name)?);
+    let topic = find_mutable_topic(image, &name)?;
     image.cluster_config.check_deletion(&name)?;
+    guards::check_deletion(image, &topic)?;
+    let topic_id = id_of(&topic);
     Ok(vec![Record::TopicDeleted(TopicDeleted { topic_id, name })])
 }
 
@@ -151,6 +162,11 @@ fn refused(reason: Reason, message: String) -> BrokerError {
 
 fn id_of(topic: &Topic) -> bytes::Bytes {
     topic.id.as_bytes().to_vec().into()
+}
+
+/// No topic has the id that malformed bytes give.
+fn parse_id(bytes: &[u8]) -> TopicId {
+    TopicId::from_bytes(bytes.try_into().unwrap_or_default())
 }
 
 /// Returns a topic that clients may change.
@@ -185,6 +201,18 @@ fn create_topic(image: &MetadataImage, new: CreateTopic, id: TopicId, down: &[No
             format!("topic {name} already exists"),
         ));
     }
+    let role = guards::role_by_settings(image, (id, &name), &new.config);
+    let created = Record::TopicCreated(new_topic(image, new, id, down)?);
+    Ok([created].into_iter().chain(role).collect())
+}
+
+fn new_topic(
+    image: &MetadataImage,
+    new: CreateTopic,
+    id: TopicId,
+    down: &[NodeId],
+) -> Result<TopicCreated, BrokerError> {
+    let name = TopicName::new(&new.name)?;
     let partitions = match new.placement.is_empty() {
         true => assign_replicas(image, &name, &new, down)?,
         false => check_placement(image, &new.placement)?,
@@ -193,13 +221,14 @@ fn create_topic(image: &MetadataImage, new: CreateTopic, id: TopicId, down: &[No
     check_min_insync_replicas(&new.config, replicas)?;
     check_tiered(image, &name, &new.config)?;
     let settings = StoredSettings::new(new.config)?;
-    Ok(vec![Record::TopicCreated(TopicCreated {
+    Ok(TopicCreated {
         name: new.name,
         topic_id: id.as_bytes().to_vec().into(),
         partitions,
         config: settings.config,
         as_given: settings.as_given,
-    })])
+        is_automatic: new.is_automatic,
+    })
 }
 
 /// Compaction needs all records on the disk.
@@ -211,7 +240,7 @@ fn check_tiered(
     let config = &image.cluster_config;
     if config.bucket.url.is_some()
         && RemoteConfig::is_enabled(settings)
-        && config.topic_config(name, settings)?.cleanup.compact
+        && config.topic_config(name, None, settings)?.cleanup.compact
     {
         return Err(refused(
             Reason::InvalidConfig,
@@ -316,7 +345,7 @@ fn create_coordinator_topic(
         topic_id: id.as_bytes().to_vec().into(),
         partitions: place(&mut placement, partitions, factor),
         config: HashMap::from(config.map(|(name, value)| (name.to_owned(), value.to_owned()))),
-        as_given: HashMap::new(),
+        ..TopicCreated::default()
     })])
 }
 
@@ -377,21 +406,28 @@ fn numbers(nodes: &[NodeId]) -> Vec<u64> {
 fn alter_topic(image: &MetadataImage, alter: AlterTopic) -> Decided {
     let topic = find_mutable_topic(image, &alter.name)?;
     check_min_insync_replicas(&alter.set, topic.replication_factor())?;
-    let mut settings = HashMap::clone(&topic.settings);
-    for name in &alter.reset {
-        settings.remove(name);
-    }
-    settings.extend(alter.set);
+    let settings = guards::altered_settings(image, &topic, alter)?;
+    let role = guards::role_by_settings(image, (topic.id, &topic.name), &settings);
+    let changed = settings_record(image, &topic, settings)?;
+    Ok(changed.into_iter().chain(role).collect())
+}
+
+/// Returns `None` if the topic has these settings.
+fn settings_record(
+    image: &MetadataImage,
+    topic: &Topic,
+    settings: HashMap<String, String>,
+) -> Result<Option<Record>, BrokerError> {
     if settings == *topic.settings {
-        return Ok(Vec::new());
+        return Ok(None);
     }
     check_tiered(image, &topic.name, &settings)?;
     let settings = StoredSettings::new(settings)?;
-    Ok(vec![Record::TopicConfigChanged(TopicConfigChanged {
-        topic_id: id_of(&topic),
+    Ok(Some(Record::TopicConfigChanged(TopicConfigChanged {
+        topic_id: id_of(topic),
         config: settings.config,
         as_given: settings.as_given,
-    })])
+    })))
 }
 
 fn reserve_producer_ids(image: &MetadataImage, wanted: &ReserveProducerIds) -> Record {
@@ -414,6 +450,7 @@ fn add_partitions(image: &MetadataImage, add: &AddPartitions, down: &[NodeId]) -
             ),
         ));
     }
+    guards::check_growth(image, &topic)?;
     let factor = topic.replication_factor();
     let partitions = if add.placement.is_empty() {
         let mut placement = Placement::new(image, down);

@@ -18,6 +18,8 @@ pub const FEATURE_LEVEL: u32 = 10;
 /// The level of batches of dead letters with different targets. An older node would repeat such a
 /// batch to the targets of its first letter.
 pub const MIXED_LETTERS_LEVEL: u32 = 10;
+/// The level of the roles of topics, and of the changes that create and delete queues.
+pub const ROLES_LEVEL: u32 = 10;
 /// The level of cancelled drains, returning nodes, pinned placements and Kafka's stored settings.
 pub const LIFECYCLE_LEVEL: u32 = 9;
 /// The level of the state of Redis streams, and of the key store.
@@ -62,6 +64,7 @@ pub fn level_of(record: &Record) -> u32 {
         {
             REDIS_LEVEL
         }
+        Record::TopicRoleChanged(_) => ROLES_LEVEL,
         Record::NodeReinstated(_) => LIFECYCLE_LEVEL,
         Record::TopicRestoreChanged(_) => BUCKET_LEVEL,
         Record::Node(_)

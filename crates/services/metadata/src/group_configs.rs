@@ -1,6 +1,7 @@
 //! The settings of groups in the metadata.
 
 mod config;
+mod deletion;
 mod filter;
 mod push;
 
@@ -17,14 +18,17 @@ use quipu_proto::{
     peer::v1::AlterGroup,
 };
 
+pub use self::config::default_dead_letter_topic;
 pub use self::config::{
     AMQP_LENGTH_LABEL, AMQP_QUEUE_LABEL, AMQP_TTL_LABEL, GroupConfig, LABEL_PREFIX, OffsetReset,
 };
+pub(crate) use self::config::{AMQP_TOPIC_LABEL, SQS_TOPIC_LABEL};
 pub use self::config::{BACKOFF, DeadLetterTarget, DeliveryOrder, SCHEDULER_GROUP};
 use self::config::{TOPIC_PREFIX, invalid};
+pub use self::deletion::{Deletion, DeletionScope};
 pub(crate) use self::push::is_secret_setting;
 pub use self::push::{PushTarget, is_push_setting};
-use crate::error::BrokerError;
+use crate::error::{BrokerError, Reason};
 
 /// The maximum number of groups with their own settings.
 const MAX_GROUPS: usize = 10_000;
@@ -57,6 +61,7 @@ pub struct GroupConfigs {
     by_group: BTreeMap<GroupId, OwnConfig>,
     queues: Arc<QueueSettings>,
     subscriptions: HashMap<(TopicId, GroupId), Arc<PushTarget>>,
+    deletions: BTreeMap<(TopicId, GroupId), Deletion>,
 }
 
 /// Returns the name of the setting that makes a group a queue of a topic.
@@ -71,6 +76,16 @@ pub fn queue_topics(given: &HashMap<String, String>) -> impl Iterator<Item = Top
         .filter_map(|name| TopicId::parse(name.strip_prefix(TOPIC_PREFIX)?))
 }
 
+/// Returns whether a label describes an SQS or an AMQP queue, and ends with it.
+pub(crate) fn is_owner_label(name: &str) -> bool {
+    name.starts_with("quipu.label.sqs.") || name.starts_with("quipu.label.amqp.")
+}
+
+/// Returns whether only the creation and the deletion of a queue may change a label.
+pub fn is_reserved_label(name: &str) -> bool {
+    name.starts_with("quipu.label.amqp.") || name == SQS_TOPIC_LABEL || Deletion::is_label(name)
+}
+
 impl Default for GroupConfigs {
     fn default() -> Self {
         let mut configs = Self {
@@ -78,6 +93,7 @@ impl Default for GroupConfigs {
             by_group: BTreeMap::new(),
             queues: Arc::default(),
             subscriptions: HashMap::new(),
+            deletions: BTreeMap::new(),
         };
         let config = GroupConfig::QUEUE_DEFAULTS
             .map(|(name, value)| (name.to_owned(), value.to_owned()))
@@ -100,6 +116,50 @@ impl GroupConfigs {
         self.by_topic
             .get(&topic)
             .is_some_and(|groups| groups.contains(group))
+    }
+
+    /// Returns the deletion of a queue that is in progress.
+    pub fn deletion(&self, topic: TopicId, group: &GroupId) -> Option<Deletion> {
+        self.deletions.get(&(topic, group.clone())).copied()
+    }
+
+    /// Returns all deletions that are in progress.
+    pub fn deletions(&self) -> impl Iterator<Item = (TopicId, &GroupId, Deletion)> {
+        let all = self.deletions.iter();
+        all.map(|((topic, group), deletion)| (*topic, group, *deletion))
+    }
+
+    /// Returns the topics of a group's queues, including those that are being deleted.
+    pub(crate) fn topics_of(&self, group: &GroupId) -> impl Iterator<Item = TopicId> {
+        let own = self.by_group.get(group).into_iter();
+        let deleted = self.deletions().filter(move |it| it.1 == group);
+        own.flat_map(|own| queue_topics(&own.given))
+            .chain(deleted.map(|it| it.0))
+    }
+
+    /// Returns the value that a client gave a setting of a group.
+    pub fn setting(&self, group: &GroupId, name: &str) -> Option<&str> {
+        self.by_group
+            .get(group)?
+            .given
+            .get(name)
+            .map(String::as_str)
+    }
+
+    /// Checks that a request is meant for the present queue of a group, not for an earlier one.
+    pub(crate) fn check_expected(
+        &self,
+        group: &GroupId,
+        expected: &HashMap<String, String>,
+    ) -> Result<(), BrokerError> {
+        let mut all = expected.iter();
+        match all.all(|(name, value)| self.setting(group, name).unwrap_or_default() == value) {
+            true => Ok(()),
+            false => Err(BrokerError::new(
+                Reason::UnknownGroup,
+                format!("another request has created or deleted the queue of group {group}"),
+            )),
+        }
     }
 
     /// Returns whether a group is a queue of this topic, or may be a share group that reads it.
@@ -176,29 +236,36 @@ impl GroupConfigs {
             .unwrap_or_default()
     }
 
-    /// Adds the defaults of a queue to the settings that a client requests, unless the group has
-    /// its own values for them.
+    /// Returns the change that gives a group the requested settings, and the defaults of a queue
+    /// unless it has its own values. `exists` says whether there is a topic with an id.
     ///
     /// # Errors
     /// Returns an error if the resulting settings are invalid for the topic.
-    pub fn settings_for_queue(
+    pub fn change_for_queue(
         &self,
-        topic: &TopicName,
-        group: &GroupId,
-        mut requested: HashMap<String, String>,
-    ) -> Result<HashMap<String, String>, BrokerError> {
+        (topic, group): (&TopicName, &GroupId),
+        mut set: HashMap<String, String>,
+        exists: impl Fn(TopicId) -> bool,
+    ) -> Result<AlterGroup, BrokerError> {
         let mut all = self.given(group);
-        for (name, value) in GroupConfig::QUEUE_DEFAULTS
-            .into_iter()
-            .filter(|(name, _)| !all.contains_key(*name))
-        {
-            requested
-                .entry(name.to_owned())
-                .or_insert_with(|| value.to_owned());
+        let gone = self.topics_of(group).filter(|it| !exists(*it));
+        let mut reset: Vec<_> = gone
+            .flat_map(|it| [queue_setting(it), Deletion::label(it)])
+            .collect();
+        // The queues of deleted topics leave no labels to their successor.
+        if !reset.is_empty() && !self.topics_of(group).any(exists) {
+            reset.extend(all.keys().filter(|it| is_owner_label(it)).cloned());
         }
-        all.extend(requested.clone());
+        for (name, value) in GroupConfig::QUEUE_DEFAULTS {
+            if !all.contains_key(name) {
+                set.entry(name.to_owned())
+                    .or_insert_with(|| value.to_owned());
+            }
+        }
+        all.extend(set.clone());
         GroupConfig::checked(&all)?.dead_letter_topic(topic, group)?;
-        Ok(requested)
+        let group = group.as_str().to_owned();
+        Ok(AlterGroup { group, set, reset })
     }
 
     /// Returns the settings of all queue groups.
@@ -284,6 +351,15 @@ impl GroupConfigs {
             !groups.is_empty()
         });
         self.subscriptions.retain(|(_, it), _| *it != group);
+        self.deletions.retain(|(_, it), _| *it != group);
+        for (name, value) in &changed.config {
+            // A node without roles creates a queue without a look at the mark of an earlier one.
+            if let Some((topic, deletion)) = Deletion::parse(name, value)
+                && !changed.config.contains_key(&queue_setting(topic))
+            {
+                self.deletions.insert((topic, group.clone()), deletion);
+            }
+        }
         for topic in queue_topics(&changed.config) {
             if let Some(target) = PushTarget::stored(topic, &changed.config) {
                 self.subscriptions

@@ -9,7 +9,12 @@ use quipu_proto::{
     v1,
 };
 
-use crate::{MetadataImage, access::decode_acl, group_configs::is_secret_setting};
+use crate::{
+    MetadataImage,
+    access::decode_acl,
+    group_configs::is_secret_setting,
+    role::{Ownership, Phase},
+};
 
 /// A change of the cluster metadata.
 #[derive(Clone, Debug)]
@@ -60,6 +65,16 @@ pub(crate) fn describe(record: &Record, image: &MetadataImage) -> Vec<String> {
             topic(&it.topic_id),
             topic_settings(&it.config, &it.as_given)
         ),
+        Record::TopicRoleChanged(it) => {
+            let name = topic(&it.topic_id);
+            match it.role.clone().map(Ownership::from) {
+                None => format!("opened topic {name} again"),
+                Some(owner) if matches!(owner.phase, Phase::Closed(_)) => {
+                    format!("closed topic {name} for writes")
+                }
+                Some(owner) => format!("gave topic {name} its role: {owner}"),
+            }
+        }
         Record::TopicDeleted(it) if it.name.is_empty() => {
             format!("deleted topic {}", topic(&it.topic_id))
         }

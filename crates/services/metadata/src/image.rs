@@ -3,6 +3,7 @@
 mod error;
 mod nodes;
 mod restore;
+mod roles;
 mod snapshot;
 
 use std::{
@@ -23,7 +24,8 @@ use quipu_proto::internal::v1::{
 use uuid::Uuid;
 
 pub(crate) use self::error::ImageError;
-pub use self::nodes::RegisteredNode;
+pub(crate) use self::roles::{enables_stream, resembles_amqp, role_record};
+pub use self::{nodes::RegisteredNode, roles::redis_stream};
 use crate::{
     access,
     assignment::{self, Assignment},
@@ -32,6 +34,7 @@ use crate::{
     features,
     group_configs::{GroupConfigs, PushTarget},
     quotas::ClientQuotas,
+    role::{Ownership, Role},
     settings::StoredSettings,
 };
 
@@ -48,6 +51,10 @@ pub struct Topic {
     pub config: TopicConfig,
     /// Set until all partitions have the records of their restore point.
     pub restore: Option<Arc<TopicRestore>>,
+    /// Whether a request for its metadata has created the topic, and no request has changed it.
+    pub is_automatic: bool,
+    /// [`MetadataImage::owner_of`] also knows the roles that no record has stored.
+    owner: Option<Arc<Ownership>>,
 }
 
 impl Topic {
@@ -65,12 +72,19 @@ impl Topic {
             settings: Arc::default(),
             config,
             restore: None,
+            is_automatic: false,
+            owner: None,
         }
     }
 
     pub fn key(&self, partition: PartitionId) -> PartitionKey {
         let topic = self.id;
         PartitionKey { topic, partition }
+    }
+
+    /// Returns the role that takes part in the effective configuration.
+    pub(crate) fn stored_role(&self) -> Option<Role> {
+        self.owner.as_ref().map(|it| it.role)
     }
 
     /// Returns whether this is the metadata topic. Every node has a replica of it; those that are
@@ -229,6 +243,7 @@ impl MetadataImage {
             Record::Node(node) => self.register_node(&node),
             Record::TopicCreated(topic) => self.create_topic(topic),
             Record::TopicConfigChanged(change) => self.change_config(change),
+            Record::TopicRoleChanged(changed) => self.change_role(changed),
             Record::TopicDeleted(topic) => self.delete_topic(&topic),
             Record::ProducerIdsReserved(block) => self.reserve_producer_ids(&block),
             Record::ClusterFormed(cluster) => self.form_cluster(&cluster),
@@ -282,7 +297,8 @@ impl MetadataImage {
         let config = ClusterConfig::new(changed.config)?;
         let mut altered = Vec::new();
         for topic in self.topics().filter(|topic| !topic.is_cluster_metadata()) {
-            let effective = config.topic_config(&topic.name, &topic.settings)?;
+            let effective =
+                config.topic_config(&topic.name, topic.stored_role(), &topic.settings)?;
             if effective != topic.config {
                 altered.push(Topic {
                     config: effective,
@@ -307,7 +323,10 @@ impl MetadataImage {
             assignment.recover(survivors, new_replica, removed);
             assignment.recovered_end = recovered.end.map(assignment::recovered_end);
             true
-        })
+        })?;
+        let end = recovered.end.map_or(0, |it| it.offset);
+        self.limit_queue_start(id, recovered.partition, end);
+        Ok(())
     }
 
     fn add_partitions(&mut self, added: &PartitionsAdded) -> Result<(), ImageError> {
@@ -316,6 +335,7 @@ impl MetadataImage {
         let new = added.partitions.iter().map(Assignment::from);
         let topic = Topic {
             assignments: old.assignments.iter().cloned().chain(new).collect(),
+            is_automatic: false,
             ..Topic::clone(old)
         };
         self.put(topic);
@@ -378,11 +398,13 @@ impl MetadataImage {
         }
         let settings = original_settings(created.config, created.as_given)?;
         let topic = Topic {
-            config: self.cluster_config.topic_config(&name, &settings)?,
+            config: self.cluster_config.topic_config(&name, None, &settings)?,
             settings,
             name,
             id,
             restore: None,
+            is_automatic: created.is_automatic,
+            owner: None,
             assignments: created.partitions.iter().map(Assignment::from).collect(),
         };
         self.put(topic);
@@ -394,8 +416,11 @@ impl MetadataImage {
         let old = self.by_id.get(&id).ok_or(ImageError::NoSuchTopic { id })?;
         let settings = original_settings(change.config, change.as_given)?;
         let topic = Topic {
-            config: self.cluster_config.topic_config(&old.name, &settings)?,
+            config: self
+                .cluster_config
+                .topic_config(&old.name, old.stored_role(), &settings)?,
             settings,
+            is_automatic: false,
             ..Topic::clone(old)
         };
         self.put(topic);

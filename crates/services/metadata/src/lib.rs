@@ -18,6 +18,7 @@ mod group_configs;
 mod history;
 mod image;
 mod image_file;
+mod migration;
 mod new_topic;
 mod node_state;
 mod placement;
@@ -28,8 +29,10 @@ mod recovery;
 mod registration;
 mod replayer;
 mod resilience;
+mod role;
 mod settings;
 mod state_topics;
+pub mod stream_names;
 mod upkeep;
 mod voters;
 
@@ -37,22 +40,24 @@ pub use access::{decode_acl, derive_credentials, encode_acl, encode_credential};
 pub use assignment::Assignment;
 pub use balance::{Move, plan_moves};
 pub use cluster_config::{BucketConfig, ClusterConfig, ClusterSetting};
-pub use controller::{Controller, ControllerChannel};
+pub use controller::{Claim, Controller, ControllerChannel, Provision};
 pub use decide::{
     default_replication_factor, internal_topic_error, shortened_topics, validate_change,
 };
 pub use error::{BrokerError, GroupRequestError, NodeAddress, Outcome, Reason};
 pub use features::{
     AMQP_LEVEL, FEATURE_LEVEL, LIFECYCLE_LEVEL, MIXED_LETTERS_LEVEL, OPERATIONS_LEVEL, REDIS_LEVEL,
-    TRANSACTIONS_LEVEL, USAGE_QUOTAS_LEVEL, level_of,
+    ROLES_LEVEL, TRANSACTIONS_LEVEL, USAGE_QUOTAS_LEVEL, level_of,
 };
 pub use group_configs::{
-    AMQP_LENGTH_LABEL, AMQP_QUEUE_LABEL, AMQP_TTL_LABEL, BACKOFF, DeadLetterTarget, DeliveryOrder,
-    GroupConfig, GroupConfigs, GroupSetting, LABEL_PREFIX, OffsetReset, PushTarget,
-    SCHEDULER_GROUP, is_push_setting, queue_setting, queue_topics,
+    AMQP_LENGTH_LABEL, AMQP_QUEUE_LABEL, AMQP_TTL_LABEL, BACKOFF, DeadLetterTarget, Deletion,
+    DeletionScope, DeliveryOrder, GroupConfig, GroupConfigs, GroupSetting, LABEL_PREFIX,
+    OffsetReset, PushTarget, SCHEDULER_GROUP, default_dead_letter_topic, is_push_setting,
+    is_reserved_label, queue_setting, queue_topics,
 };
 pub use history::{HistoryEntry, HistoryPage};
-pub use image::{METADATA_KEY, MetadataImage, RegisteredNode, Topic};
+pub use image::{METADATA_KEY, MetadataImage, RegisteredNode, Topic, redis_stream};
+pub use migration::{ambiguity_note, lacks_role, plan_roles};
 pub use new_topic::NewTopic;
 pub use node_state::NodeState;
 pub use quorum::QuorumLost;
@@ -62,6 +67,7 @@ pub use recovery::{LostPartition, lost_partitions};
 pub use registration::{REJOIN_STEP, directory_mismatch_error, node_removed_error, unused_node_id};
 pub use replayer::{Metadata, ReplayError, Replayer, read_addresses, read_image};
 pub use resilience::{GroupProgress, NodeVerdict, Progress, Resilience, Survives, assess};
+pub use role::{Ownership, Phase, Retention, Role, Rules, Trim};
 pub use settings::{MIN_INSYNC_REPLICAS, check_setting_name, majority};
 pub use state_topics::{
     queue_data_key, queue_state_key, state_data_key, stream_data_key, stream_state_key,

@@ -27,6 +27,7 @@ impl From<NewTopic> for CreateTopic {
             replication_factor: new.replication_factor.unwrap_or_default(),
             config: new.settings,
             placement: new.placement.iter().map(|nodes| placement(nodes)).collect(),
+            is_automatic: false,
         }
     }
 }

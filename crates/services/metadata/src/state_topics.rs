@@ -34,6 +34,35 @@ pub(crate) enum StateKind {
     Stream,
 }
 
+impl StateKind {
+    fn id_of(self, topic: TopicId) -> TopicId {
+        match self {
+            Self::Queues => with_version(topic, CUSTOM),
+            Self::Stream => with_version(topic, STREAM),
+        }
+    }
+
+    fn created(self, topic: TopicId, partitions: Vec<PartitionAssignment>) -> Record {
+        let prefix = match self {
+            Self::Queues => TopicName::QUEUE_STATE_PREFIX,
+            Self::Stream => TopicName::STREAM_STATE_PREFIX,
+        };
+        let config = SELF_TRIMMED.map(|(name, value)| (name.to_owned(), value.to_owned()));
+        Record::TopicCreated(TopicCreated {
+            name: format!("{prefix}{topic}"),
+            topic_id: self.id_of(topic).as_bytes().to_vec().into(),
+            partitions,
+            config: HashMap::from(config),
+            ..TopicCreated::default()
+        })
+    }
+}
+
+/// Creates a state topic together with its topic.
+pub(crate) fn state_of_new(kind: StateKind, id: TopicId, created: &TopicCreated) -> Record {
+    kind.created(id, created.partitions.clone())
+}
+
 /// The settings of a topic whose coordinator deletes the records that it no longer needs. Small
 /// segments free the space early.
 pub(crate) const SELF_TRIMMED: [(&str, &str); 2] =
@@ -114,11 +143,7 @@ pub(crate) fn create_state(
             "queue groups can read only existing topics",
         )
     })?;
-    let (version, prefix) = match kind {
-        StateKind::Queues => (CUSTOM, TopicName::QUEUE_STATE_PREFIX),
-        StateKind::Stream => (STREAM, TopicName::STREAM_STATE_PREFIX),
-    };
-    let state = with_version(topic.id, version);
+    let state = kind.id_of(topic.id);
     if image.topic_by_id(state).is_some() {
         return Ok(Vec::new());
     }
@@ -132,14 +157,7 @@ pub(crate) fn create_state(
             replicas: replicas.map(|node| node.get()).collect(),
         }
     });
-    let config = SELF_TRIMMED.map(|(name, value)| (name.to_owned(), value.to_owned()));
-    let mut records = vec![Record::TopicCreated(TopicCreated {
-        name: format!("{prefix}{}", topic.id),
-        topic_id: topic_id(),
-        partitions: partitions.collect(),
-        config: HashMap::from(config),
-        as_given: HashMap::new(),
-    })];
+    let mut records = vec![kind.created(topic.id, partitions.collect())];
     for (partition, assignment) in (0..).zip(topic.assignments.iter()) {
         if !assignment.leaving.is_empty() {
             records.push(Record::ReassignmentBegun(ReassignmentBegun {

@@ -322,6 +322,15 @@ impl PartitionTable {
         Some(location.running()?.partition.clone())
     }
 
+    /// Returns the end of each running replica of a topic, with its uncommitted records.
+    pub fn log_ends(&self, topic: TopicId) -> HashMap<u32, u64> {
+        let topics = self.snapshot();
+        let running = topics.get(topic).into_iter().flat_map(|it| it.running());
+        let logs = running.map(|it| &it.partition);
+        logs.map(|it| (it.key().partition.get(), it.end_offset().get()))
+            .collect()
+    }
+
     /// Replaces the topics in the table by `wanted`. Replicas that are in both stay.
     pub fn replace(&self, wanted: impl Iterator<Item = Arc<Topic>>) -> TableChanges {
         let _guard = self.replace_lock.lock();

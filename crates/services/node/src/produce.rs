@@ -3,9 +3,9 @@
 use std::{sync::Arc, time::Duration};
 
 use bytes::Bytes;
-use futures::FutureExt;
+use futures::{FutureExt, future::BoxFuture};
 use quipu_coordinator::transaction::TransactionVersion;
-use quipu_metadata::{BrokerError, Reason, internal_topic_error};
+use quipu_metadata::{BrokerError, Outcome, Reason, Topic, internal_topic_error};
 use quipu_model::{
     Offset, PartitionId, PartitionKey, RecordBatch, TimestampMs, TimestampType, TopicConfig,
     TopicName, TransactionalId,
@@ -83,6 +83,9 @@ pub trait Admission: Sync {
     /// # Errors
     /// Returns the error for the producer.
     fn admit(&self, topic: &TopicName, partition: &Partition) -> Result<(), BrokerError>;
+
+    /// Returns the first offset for which one of the readers waits.
+    fn first_unfinished(&self, key: PartitionKey) -> BoxFuture<'_, Option<Offset>>;
 }
 
 /// Appends the batches of producers to the partitions that a node leads.
@@ -154,6 +157,10 @@ impl Appender {
         if topic.name.is_internal() {
             return Err(internal_topic_error(&topic.name));
         }
+        // Queues that are being deleted can owe each other dead letters.
+        if topic.closed_by().is_some() && !matches!(request.payload, Payload::Forwarded(_)) {
+            return Err(closed_error(topic));
+        }
         let size = request.payload.size();
         let max_bytes = match request.payload {
             Payload::Forwarded(_) => TopicConfig::MAX_MESSAGE_BYTES_LIMIT,
@@ -193,6 +200,33 @@ pub fn received_batch(bytes: Bytes) -> Result<RecordBatch, BrokerError> {
     let batch = RecordBatch::from_bytes(bytes)?;
     batch.validate_records()?;
     Ok(batch)
+}
+
+fn closed_error(topic: &Topic) -> BrokerError {
+    let message = format!(
+        "topic {} takes no records while its queue is deleted, or while a queue or a stream claims it: retry shortly",
+        topic.name
+    );
+    BrokerError::new(Reason::NotLeader, message)
+}
+
+/// A claim replaces a closed topic if its replicas are empty. They may have said so before this
+/// append, unless the topic is still open after it.
+fn check_unclaimed(node: &Node, topic: &Topic) -> Result<(), BrokerError> {
+    let is_open = |it: &Arc<Topic>| it.closed_by().is_none();
+    match !topic.is_automatic
+        || node
+            .metadata
+            .image()
+            .topic_by_id(topic.id)
+            .is_some_and(is_open)
+    {
+        true => Ok(()),
+        false => Err(BrokerError {
+            outcome: Outcome::Indefinite,
+            ..closed_error(topic)
+        }),
+    }
 }
 
 fn check_size(size: usize, max_bytes: u32, topic: &TopicName) -> Result<(), BrokerError> {
@@ -343,7 +377,9 @@ impl Prepared {
                     .await
             }
         };
-        match result.unwrap_or_else(|error| Err(self.appender.node.append_error(key, error))) {
+        let node = &self.appender.node;
+        let result = result.unwrap_or_else(|error| Err(node.append_error(key, error)));
+        match result.and_then(|it| check_unclaimed(node, &self.found.topic.topic).map(|()| it)) {
             Ok(appended) => {
                 metrics.appended(self.acks, self.started.elapsed(), bytes, records);
                 partition.count_served(bytes);

@@ -383,7 +383,9 @@ impl LedQueue<'_> {
         let (log_start, end) = (self.data.start_offset(), self.readable_end(group));
         let start = match (start, reset) {
             (Some(start), _) => start.max(log_start).min(self.high_watermark()),
-            (None, OffsetReset::Earliest) => log_start,
+            (None, OffsetReset::Earliest) => {
+                log_start.max(self.topic.queue_start(group, self.data.key().partition))
+            }
             (None, OffsetReset::Latest) => end,
             (None, OffsetReset::MaxAge(age)) => {
                 let age = i64::try_from(age.as_millis()).unwrap_or(i64::MAX);

@@ -106,6 +106,14 @@ impl Queues {
         if !has_state && !matches!(action, QueueAction::Reset(_)) {
             return Ok(None);
         }
+        let image = self.node.metadata.image();
+        // The queue would return at its first record, and repeat its finished messages.
+        if let (QueueAction::Delete, Some(topic)) = (action, image.topic_by_id(key.topic))
+            && topic.is_named_like(group)
+            && image.owner_of(topic).role.is_queue()
+        {
+            image.owner_of(topic).check_deletion(&topic.name)?;
+        }
         let queue = self.queue(key).await?;
         let queue = queue.ok_or_else(|| {
             BrokerError::new(

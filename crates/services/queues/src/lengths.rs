@@ -12,36 +12,16 @@ use quipu_model::{Offset, TimestampMs};
 use crate::{led::LedQueue, messages::QueueLength};
 
 impl LedQueue<'_> {
-    /// Finishes the messages of a group. A deletion fails until the group has forwarded its dead
-    /// letters, including the messages whose time has passed.
-    pub(crate) async fn purge(&self, group: GroupId, deletes: bool) -> Result<(), BrokerError> {
-        let (data, config) = (self.data.clone(), self.queues.group_config(&group));
-        let (is_amqp, may_owe) = (
-            config.queue.follows_amqp,
-            deletes && config.queue.has_dead_letters,
-        );
-        // Other queues expire only what they have scanned, and may read a log of any length.
-        let owed_end = if is_amqp {
-            self.readable_end(&group)
-        } else {
-            Offset::ZERO
-        };
-        if may_owe && !self.catch_up(&group).await? && is_amqp {
-            return Err(QueueError::DeadLettersPending(group).into());
-        }
+    /// Finishes the messages of a group.
+    pub(crate) async fn purge(&self, group: GroupId) -> Result<(), BrokerError> {
+        let is_amqp = self.queues.group_config(&group).queue.follows_amqp;
+        let data = self.data.clone();
         let purging = self.queue.call(move |queues, now, effects| {
             let end = *data.high_watermark().borrow();
-            if is_amqp && !deletes {
-                return queues.purge_waiting(now, &group, end, effects);
+            match is_amqp {
+                true => queues.purge_waiting(now, &group, end, effects),
+                false => queues.purge(now, &group, OffsetRange::new(Offset::ZERO, end), effects),
             }
-            if may_owe && !queues.wind_up(now, &group, owed_end, effects)? {
-                return Err(QueueError::DeadLettersPending(group));
-            }
-            queues.purge(now, &group, OffsetRange::new(Offset::ZERO, end), effects)?;
-            if deletes {
-                queues.delete(now, &group, effects)?;
-            }
-            Ok(())
         });
         match purging.await? {
             Err(QueueError::UnknownGroup(_)) => Ok(()),
@@ -49,17 +29,61 @@ impl LedQueue<'_> {
         }
     }
 
+    /// Deletes a group whose queue is being deleted, and returns the end of its messages. Fails
+    /// until it has forwarded its dead letters, including the messages whose time has passed.
+    pub(crate) async fn delete(&self, group: GroupId) -> Result<Offset, BrokerError> {
+        let (data, config) = (self.data.clone(), self.queues.group_config(&group));
+        let may_owe = config.queue.has_dead_letters;
+        // The reader of a log expires only what it has scanned, because the log has any length.
+        let is_owner = self
+            .topic
+            .stored_owner()
+            .is_some_and(|it| it.role.is_queue());
+        let owns = config.queue.scans && is_owner && self.topic.is_named_like(&group);
+        let owed_end = match config.queue.follows_amqp || owns {
+            true => self.readable_end(&group),
+            false => Offset::ZERO,
+        };
+        if may_owe && !self.catch_up(&group).await? && owed_end > Offset::ZERO {
+            return Err(QueueError::DeadLettersPending(group).into());
+        }
+        let metadata = Arc::clone(&self.queues.node.metadata);
+        let deleting = self.queue.call(move |queues, now, effects| {
+            // The sender can have paused, so that the name belongs to a new queue.
+            if metadata
+                .image()
+                .group_configs
+                .is_queue(data.key().topic, &group)
+            {
+                return Err(QueueError::UnknownGroup(group));
+            }
+            let end = *data.high_watermark().borrow();
+            if queues.describe(&group).is_ok() {
+                if may_owe && !queues.wind_up(now, &group, owed_end, effects)? {
+                    return Err(QueueError::DeadLettersPending(group));
+                }
+                queues.purge(now, &group, OffsetRange::new(Offset::ZERO, end), effects)?;
+                queues.delete(now, &group, effects)?;
+            }
+            Ok(end)
+        });
+        Ok(deleting.await??)
+    }
+
     /// Returns the groups of the partition. If the partition was added to a topic with queues,
     /// creates their groups first.
     pub(crate) async fn groups(&self) -> Result<Vec<GroupId>, BrokerError> {
-        let (metadata, topic, start) = (
+        let (metadata, key, start) = (
             Arc::clone(&self.queues.node.metadata),
-            self.topic.id,
+            self.data.key(),
             self.data.start_offset(),
         );
         let listing = self.queue.prepare(move |queues, now, effects| {
-            for group in metadata.image().group_configs.queues_of(topic) {
-                queues.create(now, group, start, effects)?;
+            let image = metadata.image();
+            for group in image.group_configs.queues_of(key.topic) {
+                let topic = image.topic_by_id(key.topic);
+                let first = topic.map_or(start, |it| it.queue_start(group, key.partition));
+                queues.create(now, group, start.max(first), effects)?;
             }
             Ok(queues.groups().map(|(id, _)| id.clone()).collect())
         });

@@ -14,6 +14,7 @@ mod admin;
 mod batches;
 mod consumers;
 mod dead_letter;
+mod deletion;
 mod forward;
 mod gaps;
 mod inspect;
@@ -53,8 +54,7 @@ pub use messages::{
     Cron, ManagedOffsets, PublishTime, QueueAction, QueueLength, QueueMember, QueueMessage,
     QueueName, QueueOffsets, QueueProgress, QueueRequestError, Receive, Received,
 };
-
-pub use observe::{AMQP_TOPIC_LABEL, QueueFigures};
+pub use observe::{QueueFigures, Spared};
 pub use pages::record_bytes;
 pub use peer::QueuesService;
 pub use queues::Queues;

@@ -1,24 +1,20 @@
-//! Creates, describes, purges and deletes queues.
+//! Creates, describes and purges queues.
 
 use std::{
     collections::{BTreeMap, HashMap},
     sync::Arc,
-    time::Duration,
 };
 
 use futures::{StreamExt, TryStreamExt, future::BoxFuture, stream};
-use quipu_coordinator::{group::GroupId, queue::QueueError};
 use quipu_metadata::{
-    Author, BrokerError, NewTopic, Reason, Topic, internal_topic_error, queue_setting,
-    queue_state_key, queue_topics, validate_change,
+    Author, BrokerError, MetadataImage, Ownership, Provision, Reason, Topic, queue_setting,
+    queue_state_key,
 };
-use quipu_model::{Offset, PartitionId, PartitionKey, TopicName};
-use quipu_proto::peer::v1::{AlterGroup, change_request::Change};
-use tokio::time::{Instant, sleep};
+use quipu_model::{Offset, PartitionId, PartitionKey, TopicId};
 
 use crate::{
     messages::{QueueLength, QueueName},
-    operations::{Delete, Describe, Open, Purge},
+    operations::{Describe, Open, Purge},
     peer::Remote,
     queues::Queues,
     scheduled,
@@ -26,9 +22,13 @@ use crate::{
 
 /// The maximum number of partitions that one request addresses at the same time.
 const MAX_CONCURRENT_PARTITIONS: usize = 64;
-/// How long a deletion waits for the dead letters of its queue.
-const DELETION_TIMEOUT: Duration = Duration::from_secs(10);
-const DELETION_POLL_INTERVAL: Duration = Duration::from_millis(20);
+const OFFSET_RESET: &str = "share.auto.offset.reset";
+
+type Settings = HashMap<String, String>;
+
+/// Returns further settings of a queue, whose names have the id of its topic, and one to reset.
+pub(crate) type ByTopic<'a> =
+    &'a (dyn Fn(TopicId) -> Result<(Settings, String), BrokerError> + Sync);
 
 /// The parameters of a new queue.
 #[derive(Clone, Debug, Default)]
@@ -43,6 +43,10 @@ pub struct NewQueue {
     pub keep_existing_settings: bool,
     /// The first offsets. In other partitions, `share.auto.offset.reset` applies.
     pub start_offsets: HashMap<PartitionId, Offset>,
+    /// The owner of a topic that is created or claimed, if it has the name of the group.
+    pub owner: Option<Ownership>,
+    /// Settings that the group must have before the change. An empty value means none.
+    pub expected: HashMap<String, String>,
 }
 
 impl Queues {
@@ -68,126 +72,113 @@ impl Queues {
         }
     }
 
-    /// Returns a topic. Creates it if it does not exist.
-    pub fn ensure_topic<'a>(
-        &'a self,
-        name: &'a TopicName,
-        partitions: Option<u32>,
-        settings: HashMap<String, String>,
-        author: Author<'a>,
-    ) -> BoxFuture<'a, Result<Arc<Topic>, BrokerError>> {
-        Box::pin(async move {
-            if name.is_internal() {
-                return Err(internal_topic_error(name));
-            }
-            if let Ok(known) = self.node.topic(name.as_str()) {
-                return Ok(Arc::clone(&known.topic));
-            }
-            let new = NewTopic {
-                name: name.to_string(),
-                partitions,
-                replication_factor: None,
-                placement: Vec::new(),
-                settings,
-            };
-            match self.node.create_topic(new, author).await {
-                Err(error) if error.reason == Reason::TopicAlreadyExists => {
-                    let known = self.node.metadata.image().topic(name).cloned();
-                    known.ok_or_else(|| {
-                        BrokerError::new(
-                            Reason::CoordinatorLoading,
-                            format!("topic {name} is being created: retry shortly"),
-                        )
-                    })
-                }
-                created => created,
-            }
-        })
-    }
-
     /// Creates a queue and its topic. If the queue exists, only changes its settings.
     ///
     /// # Errors
     /// Returns an error if a setting is invalid, or if the cluster cannot store the queue now.
-    pub async fn create_queue(
-        self: &Arc<Self>,
-        name: &QueueName,
-        new: NewQueue,
-        author: Author<'_>,
-    ) -> Result<(), BrokerError> {
-        let topic = self.open_queue(name, new, author).await?;
-        // This comes last, so that no member receives messages before the start offsets are stored.
-        let set = HashMap::from([(queue_setting(topic.id), topic.name.to_string())]);
-        self.node
-            .controller()?
-            .change_and_wait(alter_group(name, set, Vec::new()), author)
-            .await
-    }
-
-    /// Stores the topic, the settings and the start offsets of a queue. Returns the topic.
-    pub(crate) fn open_queue<'a>(
+    pub fn create_queue<'a>(
         self: &'a Arc<Self>,
         name: &'a QueueName,
-        mut new: NewQueue,
+        new: NewQueue,
         author: Author<'a>,
     ) -> BoxFuture<'a, Result<Arc<Topic>, BrokerError>> {
-        Box::pin(async move {
-            self.node.check_ready()?;
-            let image = self.node.metadata.image();
-            let given = image.group_configs.given(&name.group);
-            new.settings
-                .retain(|setting, _| !(new.keep_existing_settings && given.contains_key(setting)));
-            let set =
-                image
-                    .group_configs
-                    .settings_for_queue(&name.topic, &name.group, new.settings)?;
-            let deleted = queue_topics(&given)
-                .filter(|id| image.topic_by_id(*id).is_none())
-                .map(queue_setting)
-                .collect();
-            let alter = alter_group(name, set, deleted);
-            validate_change(&image, alter.clone())?;
-            let topic = self
-                .ensure_topic(&name.topic, new.partitions, new.topic_settings, author)
-                .await?;
-            self.node
-                .controller()?
-                .change_and_wait(alter, author)
-                .await?;
-            self.create_queue_state(topic.id).await?;
-
-            let open = |partition| Open {
-                group: &name.group,
-                start: new.start_offsets.get(&partition).copied(),
-            };
-            self.in_all_partitions(name, &open).await?;
-            Ok(topic)
-        })
+        Box::pin(self.create_with(name, new, None, author))
     }
 
-    async fn in_all_partitions<O: Remote>(
+    pub(crate) async fn create_with(
         self: &Arc<Self>,
         name: &QueueName,
+        mut new: NewQueue,
+        by_topic: Option<ByTopic<'_>>,
+        author: Author<'_>,
+    ) -> Result<Arc<Topic>, BrokerError> {
+        self.node.check_ready()?;
+        let (image, group) = (self.node.metadata.image(), &name.group);
+        let given = |setting: &str| image.group_configs.setting(group, setting);
+        new.settings
+            .retain(|setting, _| !new.keep_existing_settings || given(setting).is_none());
+        let alter = |image: &MetadataImage, topic, is_queue: bool| {
+            let exists = |id| image.topic_by_id(id).is_some();
+            let configs = &image.group_configs;
+            let mut alter =
+                configs.change_for_queue((&name.topic, group), new.settings.clone(), exists)?;
+            if is_queue {
+                alter
+                    .set
+                    .insert(queue_setting(topic), name.topic.to_string());
+            }
+            if let Some((set, reset)) = by_topic.map(|it| it(topic)).transpose()? {
+                alter.set.extend(set);
+                alter.reset.push(reset);
+            }
+            Ok(alter)
+        };
+        let requested = new.settings.get(OFFSET_RESET).map(|it| it.trim());
+        // Without this request, a queue starts after the messages of an earlier one with its name.
+        let first = (requested == Some("earliest")).then_some(Offset::ZERO);
+        let open = |partition| Open {
+            group,
+            start: new.start_offsets.get(&partition).copied().or(first),
+        };
+        let mut wanted = Provision::new(
+            &name.topic,
+            new.partitions,
+            new.topic_settings.clone(),
+            Ownership::LOG,
+        );
+        // A leader starts a queue at the first record. Any other start must be stored before.
+        let starts_elsewhere = requested.is_some()
+            || given(OFFSET_RESET).is_some_and(|it| it.trim() != "earliest")
+            || !new.start_offsets.is_empty();
+        let known = image.topic(&name.topic);
+        if starts_elsewhere && known.is_some_and(|it| !image.group_configs.is_queue(it.id, group)) {
+            let prepare = |image: &MetadataImage, topic| alter(image, topic, false);
+            let prepared = Provision {
+                group: Some(&prepare),
+                ..wanted.clone()
+            };
+            let topic = self.node.provide_topic(prepared, author).await?;
+            self.in_all_partitions(&topic, &open).await?;
+        }
+        let create = |image: &MetadataImage, topic| alter(image, topic, true);
+        let owner = new
+            .owner
+            .clone()
+            .filter(|_| group.as_str() == name.topic.as_str());
+        wanted.owner = owner.unwrap_or(Ownership::LOG);
+        wanted.group = Some(&create);
+        wanted.expected.clone_from(&new.expected);
+        let topic = self.node.provide_topic(wanted, author).await?;
+        self.in_all_partitions(&topic, &open).await?;
+        Ok(topic)
+    }
+
+    /// Returns the replies in the order of the partitions.
+    pub(crate) async fn in_all_partitions<O: Remote>(
+        self: &Arc<Self>,
+        topic: &Topic,
         operation: &(dyn Fn(PartitionId) -> O + Sync),
     ) -> Result<Vec<O::Reply>, BrokerError> {
-        let topic = self.queue_topic(name)?;
         let partitions = (0..topic.assignments.len() as u32).map(PartitionId::new);
         let calls = partitions.map(|it| self.on_leader(topic.key(it), operation(it)));
         let calls: Vec<_> = calls.collect();
         stream::iter(calls)
-            .buffer_unordered(MAX_CONCURRENT_PARTITIONS)
+            .buffered(MAX_CONCURRENT_PARTITIONS)
             .try_collect()
             .await
     }
 
     /// Returns the length of one queue of a topic, or of all its queues.
-    async fn lengths(
+    pub(crate) async fn lengths(
         self: &Arc<Self>,
         name: &QueueName,
         all: bool,
     ) -> Result<BTreeMap<QueueName, QueueLength>, BrokerError> {
         let only = Some(&name.group).filter(|_| !all);
-        let replies = self.in_all_partitions(name, &|_| Describe { only }).await?;
+        let topic = self.queue_topic(name)?;
+        let replies = self
+            .in_all_partitions(&topic, &|_| Describe { only })
+            .await?;
         let mut lengths = BTreeMap::<_, QueueLength>::new();
         for (group, length) in replies.into_iter().flatten() {
             let topic = name.topic.clone();
@@ -232,83 +223,11 @@ impl Queues {
         Ok(queues)
     }
 
-    /// Returns whether a group was created as a queue of any existing topic.
-    pub fn has_queues(&self, group: &GroupId) -> bool {
-        let image = self.node.metadata.image();
-        queue_topics(&image.group_configs.given(group))
-            .any(|topic| image.topic_by_id(topic).is_some())
-    }
-
     pub async fn purge_queue(self: &Arc<Self>, name: &QueueName) -> Result<(), BrokerError> {
         self.queue_length(name).await?;
-        self.in_all_partitions(name, &|_| Purge { group: &name.group })
+        let topic = self.queue_topic(name)?;
+        self.in_all_partitions(&topic, &|_| Purge { group: &name.group })
             .await
             .map(drop)
     }
-
-    /// Deletes a queue and the settings of its group. The settings stay if
-    /// the group has other queues.
-    pub async fn delete_queue(
-        self: &Arc<Self>,
-        name: &QueueName,
-        author: Author<'_>,
-    ) -> Result<(), BrokerError> {
-        let topic = self.queue_topic(name)?.id;
-        // Only the deletion of an AMQP queue resumes by itself. Others must fail without an effect.
-        let resumes = self.group_config(&name.group).queue.follows_amqp;
-        if self.queue_length(name).await?.dead > 0 && !resumes {
-            return Err(QueueError::DeadLettersPending(name.group.clone()).into());
-        }
-        // This comes first, so that the leaders do not create the group again.
-        let reset = vec![queue_setting(topic)];
-        self.node
-            .controller()?
-            .change_and_wait(alter_group(name, HashMap::new(), reset), author)
-            .await?;
-        let deadline = Instant::now() + DELETION_TIMEOUT;
-        while let Err(error) = self
-            .in_all_partitions(name, &|_| Delete { group: &name.group })
-            .await
-        {
-            if error.reason != Reason::GroupNotEmpty || Instant::now() >= deadline {
-                return Err(error);
-            }
-            sleep(DELETION_POLL_INTERVAL).await;
-            // Another node can have completed the deletion, and the name can belong to a new queue.
-            self.node.controller()?.catch_up().await?;
-            if self.queue_topic(name)?.id != topic
-                || self
-                    .node
-                    .metadata
-                    .image()
-                    .group_configs
-                    .is_queue(topic, &name.group)
-            {
-                return Err(name.unknown_error());
-            }
-        }
-        if self.has_queues(&name.group) {
-            return Ok(());
-        }
-        let given = self.node.metadata.image().group_configs.given(&name.group);
-        self.node
-            .controller()?
-            .change_and_wait(
-                alter_group(name, HashMap::new(), given.into_keys().collect()),
-                author,
-            )
-            .await
-    }
-}
-
-pub(crate) fn alter_group(
-    name: &QueueName,
-    set: HashMap<String, String>,
-    reset: Vec<String>,
-) -> Change {
-    Change::AlterGroup(AlterGroup {
-        group: name.group.as_str().to_owned(),
-        set,
-        reset,
-    })
 }

@@ -2,7 +2,7 @@
 
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
-use futures::future::join_all;
+use futures::future::{BoxFuture, join_all};
 use quipu_coordinator::{group::GroupId, queue::Outcomes};
 use quipu_metadata::{BrokerError, Reason, queue_state_key};
 use quipu_model::{Offset, PartitionKey, TopicName};
@@ -19,8 +19,16 @@ use crate::{
 /// How long retention and metrics wait for a coordinator.
 const TIMEOUT: Duration = Duration::from_secs(2);
 
-/// The label of an AMQP queue with the name of the topic that was created for it.
-pub const AMQP_TOPIC_LABEL: &str = "quipu.label.amqp.topic";
+/// The groups whose unfinished messages a deletion of records spares. It always spares the dead
+/// letters that are not forwarded yet.
+#[derive(Clone, Copy, Debug)]
+pub enum Spared {
+    /// Those with `quipu.share.retain.unfinished`.
+    Retaining,
+    /// The retention period of an SQS queue applies to its own messages.
+    AllButSqs,
+    All,
+}
 
 /// The figures of a queue in one partition.
 #[derive(Clone, Debug)]
@@ -46,11 +54,15 @@ impl Admission for Queues {
             _ => Ok(()),
         }
     }
+
+    fn first_unfinished(&self, key: PartitionKey) -> BoxFuture<'_, Option<Offset>> {
+        Box::pin(self.first_needed(key, Spared::All))
+    }
 }
 
 impl Queues {
-    /// Returns the first offset that queues need to keep, however old its record is.
-    pub async fn retained_by_queues(&self, key: PartitionKey) -> Option<Offset> {
+    /// Returns the first offset that queues need to keep.
+    pub async fn first_needed(&self, key: PartitionKey, spared: Spared) -> Option<Offset> {
         let image = self.node.metadata.image();
         image.assignment(queue_state_key(key))?;
         // If the state is unavailable, any record may be needed.
@@ -58,28 +70,26 @@ impl Queues {
             return Some(Offset::ZERO);
         };
         let asking = queue.call(move |queues, _, _| {
-            let needed = queues.groups().filter_map(|(group, view)| {
-                match image.group_configs.config(group).retains_unfinished {
+            let configs = &image.group_configs;
+            let is_spared = |group| match (spared, configs.config(group)) {
+                (Spared::Retaining, config) => config.retains_unfinished,
+                (Spared::AllButSqs, config) => config.retains_unfinished || !config.is_sqs_queue,
+                (Spared::All, _) => true,
+            };
+            let needed = queues
+                .groups()
+                .filter_map(|(group, view)| match is_spared(group) {
                     true => Some(view.start),
                     false => view.first_dead,
-                }
-            });
-            needed.min()
+                });
+            let mut new = configs.queues_of(key.topic).filter(|it| is_spared(it));
+            let has_unopened = new.any(|it| queues.describe(it).is_err());
+            needed.chain(has_unopened.then_some(Offset::ZERO)).min()
         });
         match timeout(TIMEOUT, asking).await {
             Ok(Ok(first)) => first,
             _ => Some(Offset::ZERO),
         }
-    }
-
-    /// Returns whether limits on size and number must also spare what the queues need.
-    pub fn is_owned_by_queue(&self, key: PartitionKey) -> bool {
-        let image = self.node.metadata.image();
-        image.topic_by_id(key.topic).is_some_and(|topic| {
-            let name = topic.name.as_str();
-            let given = GroupId::new(name).map(|it| image.group_configs.given(&it));
-            given.is_ok_and(|it| it.get(AMQP_TOPIC_LABEL).is_some_and(|it| it == name))
-        })
     }
 
     /// Returns the figures of each queue in each partition that this node leads. The outcomes are

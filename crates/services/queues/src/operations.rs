@@ -60,8 +60,11 @@ impl Operation for Open<'_> {
     type Reply = ();
 
     async fn perform(&self, led: &LedQueue<'_>) -> Result<Self::Reply, BrokerError> {
-        let image = led.queues.node.metadata.image();
-        led.check_metadata(image.group_configs.contains(self.group))?;
+        let configs = Arc::clone(&led.queues.node.metadata.image().group_configs);
+        // The settings of a deleted queue with this name show that this node is behind.
+        let is_deleted =
+            configs.deletion(led.topic.id, self.group).is_some() || led.topic.closed_by().is_some();
+        led.check_metadata(configs.contains(self.group) && !is_deleted)?;
         led.open(self.group, self.start).await
     }
 }
@@ -213,21 +216,22 @@ impl Operation for Purge<'_> {
     const IS_IDEMPOTENT: bool = false;
 
     async fn perform(&self, led: &LedQueue<'_>) -> Result<Self::Reply, BrokerError> {
-        led.purge(self.group.clone(), false).await
+        led.purge(self.group.clone()).await
     }
 }
 
-/// Finishes all messages, and deletes the group.
+/// Finishes all messages, and deletes the group. The reply is the end of these messages.
 pub(crate) struct Delete<'a> {
     pub group: &'a GroupId,
 }
 
 impl Operation for Delete<'_> {
-    type Reply = ();
+    type Reply = Offset;
 
     async fn perform(&self, led: &LedQueue<'_>) -> Result<Self::Reply, BrokerError> {
-        led.check_metadata(!led.has_queue(self.group))?;
-        led.purge(self.group.clone(), true).await
+        // The sender can have paused, and a new leader can lack the next queue with this name.
+        led.queues.node.controller()?.catch_up().await?;
+        led.delete(self.group.clone()).await
     }
 }
 

@@ -17,6 +17,7 @@ use quipu_coordinator::{
 };
 use quipu_metadata::{BrokerError, PushTarget, Topic};
 use quipu_model::PartitionId;
+use quipu_proto::peer::v1::{AlterGroup, change_request::Change};
 use quipu_transport::tls::HttpEndpoint;
 use tokio::{
     sync::{OwnedSemaphorePermit, Semaphore},
@@ -25,7 +26,6 @@ use tokio::{
 use tokio_util::sync::{CancellationToken, DropGuard};
 
 use crate::{
-    lifecycle::alter_group,
     messages::{QueueMember, QueueMessage, QueueName, QueueProgress},
     push_pause::{MAX_RETRY_AFTER, Pause},
     queues::Queues,
@@ -265,7 +265,11 @@ impl Pusher {
         }
         let (topic, group) = (&self.queue.topic, self.queue.group.as_str());
         tracing::warn!(%topic, group, "a push subscription is disabled, because its endpoint responded with HTTP status 410: enable it with `quipu push create`, or delete it");
-        let change = alter_group(&self.queue, self.target.disabled(self.topic.id), Vec::new());
+        let change = Change::AlterGroup(AlterGroup {
+            group: self.queue.group.to_string(),
+            set: self.target.disabled(self.topic.id),
+            reset: Vec::new(),
+        });
         if let Ok(controller) = self.queues.node.controller() {
             // After an error, the next response with this status repeats the change.
             let _ = controller.change(change).await;

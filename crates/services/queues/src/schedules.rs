@@ -1,12 +1,9 @@
 //! Creates, lists and deletes the schedules of a topic.
 
-use std::{
-    collections::{BTreeMap, HashMap},
-    sync::Arc,
-};
+use std::{collections::BTreeMap, sync::Arc};
 
 use quipu_coordinator::group::GroupId;
-use quipu_metadata::{BrokerError, Reason, internal_topic_error};
+use quipu_metadata::{BrokerError, Ownership, Provision, Reason, internal_topic_error};
 use quipu_model::{
     batch::{BatchBuilder, Compression, Record},
     headers,
@@ -81,9 +78,8 @@ impl Queues {
         if self.queue_topic(&queue).is_err() {
             // Retention keeps unpublished records, so this time applies only to published ones.
             let retention = ("retention.ms".to_owned(), "3600000".to_owned());
-            let created = self
-                .ensure_topic(&queue.topic, Some(2), HashMap::from([retention]), None)
-                .await?;
+            let wanted = Provision::new(&queue.topic, Some(2), [retention].into(), Ownership::LOG);
+            let created = self.node.provide_topic(wanted, None).await?;
             self.create_queue_state(created.id).await?;
         }
         let key = self

@@ -8,7 +8,10 @@ use std::{
 use futures::future::BoxFuture;
 use parking_lot::Mutex;
 use quipu_coordinator::{group::GroupId, queue::Outgoing};
-use quipu_metadata::{BrokerError, MIXED_LETTERS_LEVEL, Reason, Topic};
+use quipu_metadata::{
+    BrokerError, MIXED_LETTERS_LEVEL, Ownership, Provision, Reason, Role, Topic,
+    default_dead_letter_topic,
+};
 use quipu_model::{
     Offset, PartitionId, PartitionKey, TimestampMs, batch::Record, headers, partition_for_key,
 };
@@ -209,24 +212,31 @@ impl LedQueue<'_> {
         let Some(name) = config.dead_letter_topic(&self.topic.name, group)? else {
             return Ok(None);
         };
+        let image = self.queues.node.metadata.image();
+        if let Some(known) = image.topic(&name).filter(|it| !image.is_unclaimed(it)) {
+            return Ok(Some(Arc::clone(known)));
+        }
         // A topic that is created here would prevent the creation of the queue with its attributes.
-        if config.is_sqs_queue && self.queues.node.metadata.image().topic(&name).is_none() {
+        if config.is_sqs_queue {
             return Err(BrokerError::new(
                 Reason::UnknownTopic,
                 format!("dead-letter queue {name} does not exist: create it again"),
             ));
         }
         // RabbitMQ drops unroutable dead letters, so programs do not expect them to fill a disk.
-        let retention = if config.queue.follows_amqp {
-            "604800000"
-        } else {
-            "-1"
+        let (role, retention) = match config.queue.follows_amqp {
+            true if default_dead_letter_topic(&self.topic.name, group).as_ref() == Some(&name) => {
+                (Role::AmqpDeadLetters, "604800000")
+            }
+            _ => (Role::DeadLetters, "-1"),
+        };
+        let queue = match self.topic.stored_owner() {
+            Some(owner) if owner.role.is_queue() && self.topic.is_named_like(group) => &owner.name,
+            _ => group.as_str(),
         };
         let settings = HashMap::from([("retention.ms".to_owned(), retention.to_owned())]);
-        self.queues
-            .ensure_topic(&name, None, settings, None)
-            .await
-            .map(Some)
+        let wanted = Provision::new(&name, None, settings, Ownership::new(role, queue));
+        self.queues.node.provide_topic(wanted, None).await.map(Some)
     }
 
     /// Builds the records for the target topic. A batch that is sent again keeps all its records.

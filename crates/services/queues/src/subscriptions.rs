@@ -4,17 +4,12 @@ use std::{collections::HashMap, sync::Arc, time::Duration};
 
 use quipu_auth::SecretString;
 use quipu_coordinator::group::GroupId;
-use quipu_metadata::{Author, BACKOFF, BrokerError, PushTarget, queue_setting, validate_change};
+use quipu_metadata::{Author, BACKOFF, BrokerError, PushTarget};
 use quipu_model::{PartitionId, TopicId};
 use tokio::time::timeout;
 use tokio_util::sync::DropGuard;
 
-use crate::{
-    lifecycle::{NewQueue, alter_group},
-    messages::QueueName,
-    push::Pusher,
-    queues::Queues,
-};
+use crate::{lifecycle::NewQueue, messages::QueueName, push::Pusher, queues::Queues};
 
 /// With the default limit of five failures, an endpoint may be down for more than an hour.
 const DEFAULT_BACKOFF_MS: &str = "5000,60000,600000,3600000";
@@ -47,25 +42,16 @@ impl Queues {
     ) -> Result<(), BrokerError> {
         self.node.check_ready()?;
         let subscribe = |topic| {
-            let mut set = PushTarget::settings(topic, &new.url, new.secret.as_ref())?;
-            set.insert(queue_setting(topic), name.topic.to_string());
-            let reset = vec![PushTarget::disabling_setting(topic)];
-            Ok::<_, BrokerError>(alter_group(name, set, reset))
+            let set = PushTarget::settings(topic, &new.url, new.secret.as_ref())?;
+            Ok((set, PushTarget::disabling_setting(topic)))
         };
-        // A refused subscription must not leave a queue behind, which would hold back retention.
         let image = self.node.metadata.image();
-        let known = image.topic(&name.topic);
-        let id = known.map_or_else(|| TopicId::from_bytes([0; 16]), |topic| topic.id);
-        validate_change(&image, subscribe(id)?)?;
         if !image.group_configs.given(&name.group).contains_key(BACKOFF) {
             let backoff = new.queue.settings.entry(BACKOFF.to_owned());
             backoff.or_insert_with(|| DEFAULT_BACKOFF_MS.to_owned());
         }
-        let topic = self.open_queue(name, new.queue, author).await?;
-        self.node
-            .controller()?
-            .change_and_wait(subscribe(topic.id)?, author)
-            .await
+        let creating = self.create_with(name, new.queue.clone(), Some(&subscribe), author);
+        creating.await.map(drop)
     }
 
     /// Delivers the messages of all subscriptions until the future is dropped.

@@ -3,7 +3,7 @@
 use std::{sync::Arc, time::Duration};
 
 use quipu_coordinator::RecoveredEnd;
-use quipu_metadata::{BrokerError, Reason, Topic, stream_state_key};
+use quipu_metadata::{BrokerError, Reason, Role, Topic, stream_state_key};
 use quipu_model::{LeaderEpoch, Offset, PartitionId, TimestampMs, TimestampType, TopicId};
 use quipu_proto::{
     internal::v1::EntryId,
@@ -154,8 +154,8 @@ impl Led {
         Ok(())
     }
 
-    /// Deletes the records of trimmed entries.
-    pub(crate) async fn trim_log(&self) -> Result<(), BrokerError> {
+    /// Deletes the records of trimmed entries, except those for which a queue waits.
+    pub(crate) async fn trim_log(&self, streams: &Streams) -> Result<(), BrokerError> {
         let start = self.call(|it, _, _| it.head().start).await?;
         if start <= self.log.start() {
             return Ok(());
@@ -165,7 +165,30 @@ impl Led {
             self.call(move |it, _, effects| it.keep_last_time(ms, effects))
                 .await?;
         }
-        self.log.partition.delete_before(Offset::new(start)).await?;
+        self.delete_before(streams, start).await
+    }
+
+    /// Fails if records must stay, so that the caller tries again.
+    pub(crate) async fn delete_before(
+        &self,
+        streams: &Streams,
+        start: u64,
+    ) -> Result<(), BrokerError> {
+        let (log, start) = (&self.log.partition, Offset::new(start));
+        let role = streams.node.metadata.image().owner_of(&self.topic).role;
+        let needed = match role {
+            Role::RedisStream => streams.admission.first_unfinished(log.key()).await,
+            _ => Some(Offset::ZERO),
+        };
+        log.delete_before(start.min(needed.unwrap_or(start)))
+            .await?;
+        if log.start_offset() < start {
+            let message = format!(
+                "the trimmed records of {} stay, because a queue waits for them",
+                self.topic.name
+            );
+            return Err(BrokerError::new(Reason::QueueFull, message));
+        }
         Ok(())
     }
 }

@@ -15,13 +15,14 @@ mod keys;
 mod led;
 mod ledger;
 mod log;
-mod names;
 mod operations;
 mod page;
 mod peer;
 mod rewrite;
 mod streams;
 mod upkeep;
+
+pub use quipu_metadata::stream_names::{escape, key_of, topic_of};
 
 pub use self::{
     fields::NewEntries,
@@ -33,7 +34,6 @@ pub use self::{
     key_operations::{ReadKeys, RemoveKeys},
     keys::{MAX_KEY_BYTES, MAX_VALUE_BYTES, scan_position},
     log::no_times_error,
-    names::{escape, key_of, topic_of},
     operations::{DeleteEntries, Described, Length, Operation, Page, Subject, WaitForEnd},
     page::page_bytes,
     peer::{Remote, StreamsService},

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use quipu_metadata::{BrokerError, Reason};
-use quipu_model::{Offset, RecordBatch, TopicId};
+use quipu_model::{RecordBatch, TopicId};
 use quipu_node::Payload;
 use quipu_proto::{
     internal::v1::EntryId,
@@ -183,7 +183,7 @@ impl Operation for TrimStream {
         }
         // The log takes a trim even on a full disk, and the ledger follows its start.
         let (start, removed) = led.answer(move |it, _, _| it.plan_trim(trim)).await?;
-        led.log.partition.delete_before(Offset::new(start)).await?;
+        led.delete_before(at.streams, start).await?;
         Ok(removed)
     }
 }

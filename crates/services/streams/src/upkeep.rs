@@ -4,14 +4,16 @@ use std::{sync::Arc, time::Duration};
 
 use parking_lot::Mutex;
 use quipu_coordinator::StateMachine;
-use quipu_metadata::{BrokerError, MetadataImage, stream_data_key};
-use quipu_model::{PartitionKey, TopicId};
+use quipu_metadata::{
+    BrokerError, MetadataImage, stream_data_key, stream_names::escape, stream_state_key,
+};
+use quipu_model::{Offset, PartitionKey, TopicId};
 use quipu_node::{LeadershipFollower, RunningReplica};
 
 use crate::{
+    id::IdExt,
     keys::KeyStore,
     ledger::Ledger,
-    names::escape,
     rewrite::{Rewritten, shorten_log},
     streams::{GroupFigures, KEYS, KeyFigures, Machine, StreamState, Streams, partition_of},
 };
@@ -134,7 +136,29 @@ impl Streams {
         let led = measured
             .await
             .inspect_err(|_| state.figures.lock().1.clear())?;
-        led.trim_log().await?;
-        shorten_log(&state.ledger.handle, &state.ledger.running.partition).await
+        shorten_log(&state.ledger.handle, &state.ledger.running.partition).await?;
+        led.trim_log(self).await
+    }
+
+    /// Returns the first offset that the groups of a stream have not finished.
+    pub async fn first_needed(&self, key: PartitionKey) -> Option<Offset> {
+        let state = stream_state_key(key);
+        if key != partition_of(key.topic) || self.node.metadata.image().assignment(state).is_none()
+        {
+            return None;
+        }
+        let asking = async {
+            let led = self.led(key.topic).await?;
+            led.call(|it, _, _| it.describe_groups(0, None)).await
+        };
+        // If the state is unavailable, any record may be needed.
+        let Ok(Ok(groups)) = tokio::time::timeout(2 * INTERVAL, asking).await else {
+            return Some(Offset::ZERO);
+        };
+        let firsts = groups.iter().flat_map(|it| {
+            let pending = it.first_pending.map(IdExt::offset);
+            it.position.map(|it| it.next).into_iter().chain(pending)
+        });
+        firsts.min().map(Offset::new)
     }
 }

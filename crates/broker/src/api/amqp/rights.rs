@@ -106,7 +106,8 @@ impl AmqpCalls<'_> {
             .try_for_each(|name| self.check_target(name, None))
     }
 
-    pub(super) fn check_new_queue(self, new: &Queue) -> Result<(), BrokerError> {
+    /// Returns whether the client may create the topic of the queue.
+    pub(super) fn check_new_queue(self, new: &Queue) -> Result<bool, BrokerError> {
         self.check_topics(new)?;
         self.check_group(Operation::AlterConfigs, new)?;
         if !is_server_named(new.name())
@@ -122,7 +123,8 @@ impl AmqpCalls<'_> {
         );
         exchange
             .iter()
-            .try_for_each(|it| self.check_target(it, key.as_deref()))
+            .try_for_each(|it| self.check_target(it, key.as_deref()))?;
+        Ok(self.session.may_create_topic(new.resource.topic.as_str()))
     }
 
     pub(super) fn check_publisher(self, message: &Message) -> Result<(), ExchangeError> {

@@ -3,17 +3,15 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
-use quipu_metadata::{BrokerError, MetadataImage, Topic};
+use quipu_metadata::{BrokerError, MetadataImage, Role, Topic};
 use quipu_model::acl::Operation as Right;
-use quipu_proto::peer::v1::{CreateKeysTopic, DeleteTopicById, change_request::Change};
+use quipu_proto::peer::v1::{CreateKeysTopic, change_request::Change};
 use quipu_streams::{
     MAX_KEY_BYTES, MAX_VALUE_BYTES, ReadKeys, Remote, RemoveKeys, ScanKeys, Subject, key_of,
     scan_position, topic_of,
 };
 
-use super::{
-    ExpireKey, KeyItem, RedisCalls, Reply, SetKey, StreamError, check_enabled, invalid, is_enabled,
-};
+use super::{ExpireKey, KeyItem, RedisCalls, Reply, SetKey, StreamError, invalid};
 use crate::api::Resource;
 
 /// Returns the topic resource whose ACLs apply to a value. No topic has a colon in its name.
@@ -23,7 +21,13 @@ fn resource_of(key: &[u8]) -> String {
 
 impl<'a> RedisCalls<'a> {
     fn stream_of(self, key: &[u8]) -> Option<Arc<Topic>> {
-        self.known_topic(&topic_of(key).ok()?)
+        let topic = self.known_topic(&topic_of(key).ok()?)?;
+        // A reader has created the topic, and the replicas on this node have no record.
+        let is_empty = || {
+            let ends = self.services().node.table.log_ends(topic.id);
+            ends.values().max() == Some(&0)
+        };
+        (!(self.is_unclaimed(&topic) && is_empty())).then_some(topic)
     }
 
     /// Returns whether a key is a stream. The creation of a stream waits for the reachable nodes,
@@ -60,12 +64,11 @@ impl<'a> RedisCalls<'a> {
             let services = self
                 .session
                 .authorize(Right::Delete, Resource::Topic(topic.name.as_str()))?;
-            check_enabled(&topic)?;
-            let topic_id = topic.id.as_bytes().to_vec().into();
-            let delete = Change::DeleteTopicById(DeleteTopicById { topic_id });
+            self.check_enabled(&topic)?;
+            let author = self.session.author();
             Ok(services
-                .node
-                .change_on_all_nodes(delete, self.session.author())
+                .queues
+                .delete_topic(&topic, Role::RedisStream, author)
                 .await?)
         })
     }
@@ -217,7 +220,7 @@ impl<'a> RedisCalls<'a> {
                 self.services().node.metadata.image(),
                 if next == 0 { u64::MAX } else { next },
             );
-            let streams = image.topics().filter(|it| is_enabled(it));
+            let streams = image.topics().filter(|it| it.enables_stream());
             let streams =
                 streams.filter(|it| self.session.may_describe(Resource::Topic(it.name.as_str())));
             let streams = streams.filter_map(|it| key_of(&it.name));

@@ -175,7 +175,7 @@ pub struct AmqpPolicy {
 pub struct MetadataRecord {
     #[prost(
         oneof = "metadata_record::Record",
-        tags = "1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15, 16, 17, 18, 19, 20, 21, 22, 23"
+        tags = "1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15, 16, 17, 18, 19, 20, 21, 22, 23, 24"
     )]
     pub record: ::core::option::Option<metadata_record::Record>,
 }
@@ -231,6 +231,8 @@ pub mod metadata_record {
         TopicRestoreChanged(super::TopicRestoreChanged),
         #[prost(message, tag = "23")]
         NodeReinstated(super::NodeReinstated),
+        #[prost(message, tag = "24")]
+        TopicRoleChanged(super::TopicRoleChanged),
     }
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
@@ -291,6 +293,94 @@ pub struct TopicCreated {
         ::prost::alloc::string::String,
         ::prost::alloc::string::String,
     >,
+    /// Whether a request for the topic's metadata has created it.
+    #[prost(bool, tag = "6")]
+    pub is_automatic: bool,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct TopicRoleChanged {
+    #[prost(bytes = "bytes", tag = "1")]
+    pub topic_id: ::prost::bytes::Bytes,
+    /// Unset if the name and the settings of the topic decide.
+    #[prost(message, optional, tag = "2")]
+    pub role: ::core::option::Option<TopicRole>,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct TopicRole {
+    #[prost(enumeration = "topic_role::Kind", tag = "1")]
+    pub kind: i32,
+    /// The name that the user gave the queue or the stream.
+    #[prost(string, tag = "2")]
+    pub owner: ::prost::alloc::string::String,
+    /// The token of the deletion or the claim that has stopped the intake, or 0.
+    #[prost(fixed64, tag = "3")]
+    pub closed_by: u64,
+    /// Whether the owner was deleted.
+    #[prost(bool, tag = "4")]
+    pub is_vacant: bool,
+    /// For each partition, the offset below which the records belong to deleted queues.
+    #[prost(uint64, repeated, tag = "5")]
+    pub starts: ::prost::alloc::vec::Vec<u64>,
+}
+/// Nested message and enum types in `TopicRole`.
+pub mod topic_role {
+    #[derive(
+        Clone,
+        Copy,
+        Debug,
+        PartialEq,
+        Eq,
+        Hash,
+        PartialOrd,
+        Ord,
+        ::prost::Enumeration
+    )]
+    #[repr(i32)]
+    pub enum Kind {
+        Log = 0,
+        Unclaimed = 1,
+        Queue = 2,
+        SqsQueue = 3,
+        AmqpQueue = 4,
+        AmqpStream = 5,
+        RedisStream = 6,
+        DeadLetters = 7,
+        AmqpDeadLetters = 8,
+    }
+    impl Kind {
+        /// String value of the enum field names used in the ProtoBuf definition.
+        ///
+        /// The values are not transformed in any way and thus are considered stable
+        /// (if the ProtoBuf definition does not change) and safe for programmatic use.
+        pub fn as_str_name(&self) -> &'static str {
+            match self {
+                Self::Log => "KIND_LOG",
+                Self::Unclaimed => "KIND_UNCLAIMED",
+                Self::Queue => "KIND_QUEUE",
+                Self::SqsQueue => "KIND_SQS_QUEUE",
+                Self::AmqpQueue => "KIND_AMQP_QUEUE",
+                Self::AmqpStream => "KIND_AMQP_STREAM",
+                Self::RedisStream => "KIND_REDIS_STREAM",
+                Self::DeadLetters => "KIND_DEAD_LETTERS",
+                Self::AmqpDeadLetters => "KIND_AMQP_DEAD_LETTERS",
+            }
+        }
+        /// Creates an enum from field names used in the ProtoBuf definition.
+        pub fn from_str_name(value: &str) -> ::core::option::Option<Self> {
+            match value {
+                "KIND_LOG" => Some(Self::Log),
+                "KIND_UNCLAIMED" => Some(Self::Unclaimed),
+                "KIND_QUEUE" => Some(Self::Queue),
+                "KIND_SQS_QUEUE" => Some(Self::SqsQueue),
+                "KIND_AMQP_QUEUE" => Some(Self::AmqpQueue),
+                "KIND_AMQP_STREAM" => Some(Self::AmqpStream),
+                "KIND_REDIS_STREAM" => Some(Self::RedisStream),
+                "KIND_DEAD_LETTERS" => Some(Self::DeadLetters),
+                "KIND_AMQP_DEAD_LETTERS" => Some(Self::AmqpDeadLetters),
+                _ => None,
+            }
+        }
+    }
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct PartitionAssignment {

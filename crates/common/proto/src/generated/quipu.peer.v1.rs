@@ -818,19 +818,25 @@ pub struct FindNodeIdResponse {
     #[prost(uint64, tag = "2")]
     pub replaces: u64,
 }
-#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct WaitAppliedRequest {
     #[prost(uint64, tag = "1")]
     pub offset: u64,
     /// Whether the node must also have started and removed its replicas accordingly.
     #[prost(bool, tag = "2")]
     pub reconciled: bool,
+    /// The id of a topic whose replicas the response describes. 16 bytes, or empty.
+    #[prost(bytes = "bytes", tag = "3")]
+    pub topic_id: ::prost::bytes::Bytes,
 }
-#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Clone, PartialEq, ::prost::Message)]
 pub struct WaitAppliedResponse {
     /// Whether the node has not reached the offset in time.
     #[prost(bool, tag = "1")]
     pub is_behind: bool,
+    /// The end of the log of each running replica of the topic, by partition number.
+    #[prost(map = "uint32, uint64", tag = "2")]
+    pub log_ends: ::std::collections::HashMap<u32, u64>,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct ChangeRequest {
@@ -847,7 +853,7 @@ pub struct ChangeRequest {
     pub principal: ::prost::alloc::string::String,
     #[prost(
         oneof = "change_request::Change",
-        tags = "3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15, 16, 18, 19, 20, 21, 22, 23, 24, 25, 26, 27, 28, 29, 30, 31, 32, 33, 34, 35"
+        tags = "3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15, 16, 18, 19, 20, 21, 22, 23, 24, 25, 26, 27, 28, 29, 30, 31, 32, 33, 34, 35, 36, 37, 38, 39, 50"
     )]
     pub change: ::core::option::Option<change_request::Change>,
 }
@@ -920,6 +926,16 @@ pub mod change_request {
         CancelDrain(super::super::super::v1::CancelDrainRequest),
         #[prost(message, tag = "35")]
         ReleasePlacement(super::super::super::v1::ReleasePlacementRequest),
+        #[prost(message, tag = "36")]
+        ProvideTopic(super::ProvideTopic),
+        #[prost(message, tag = "37")]
+        CloseUnclaimed(super::CloseUnclaimed),
+        #[prost(message, tag = "38")]
+        BeginDeletion(super::BeginDeletion),
+        #[prost(message, tag = "39")]
+        EndDeletion(super::EndDeletion),
+        #[prost(message, tag = "50")]
+        DeleteOwnedTopic(super::DeleteOwnedTopic),
     }
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -953,6 +969,94 @@ pub struct CreateTopic {
     /// `replication_factor` are ignored. If it is empty, the controller places the replicas.
     #[prost(message, repeated, tag = "5")]
     pub placement: ::prost::alloc::vec::Vec<PartitionPlacement>,
+    /// Whether a request for the topic's metadata creates it.
+    #[prost(bool, tag = "6")]
+    pub is_automatic: bool,
+}
+/// Creates or claims the topic of a queue or a stream if necessary. For a queue, it also creates the
+/// state topic and changes the group.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct ProvideTopic {
+    #[prost(message, optional, tag = "1")]
+    pub topic: ::core::option::Option<CreateTopic>,
+    /// The id that the topic has, or that it gets if `is_new` is set. 16 bytes.
+    #[prost(bytes = "bytes", tag = "2")]
+    pub topic_id: ::prost::bytes::Bytes,
+    #[prost(bool, tag = "3")]
+    pub is_new: bool,
+    /// The role of the topic if it is created or claimed.
+    #[prost(message, optional, tag = "4")]
+    pub role: ::core::option::Option<super::super::internal::v1::TopicRole>,
+    #[prost(message, optional, tag = "5")]
+    pub group: ::core::option::Option<AlterGroup>,
+    /// Settings that the group must have before the change. An empty value means none.
+    #[prost(map = "string, string", tag = "6")]
+    pub expected: ::std::collections::HashMap<
+        ::prost::alloc::string::String,
+        ::prost::alloc::string::String,
+    >,
+    /// An unclaimed topic whose replicas have no records, and the token under which it was closed
+    /// before they said so. Only a closed topic can be replaced.
+    #[prost(bytes = "bytes", tag = "7")]
+    pub empty_topic_id: ::prost::bytes::Bytes,
+    #[prost(fixed64, tag = "8")]
+    pub token: u64,
+}
+/// Stops or resumes the intake of an unclaimed topic.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct CloseUnclaimed {
+    #[prost(bytes = "bytes", tag = "1")]
+    pub topic_id: ::prost::bytes::Bytes,
+    #[prost(fixed64, tag = "2")]
+    pub token: u64,
+    #[prost(bool, tag = "3")]
+    pub reopens: bool,
+}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct BeginDeletion {
+    #[prost(bytes = "bytes", tag = "1")]
+    pub topic_id: ::prost::bytes::Bytes,
+    #[prost(string, tag = "2")]
+    pub group: ::prost::alloc::string::String,
+    /// Random, and not 0.
+    #[prost(fixed64, tag = "3")]
+    pub token: u64,
+    #[prost(enumeration = "DeletionScope", tag = "4")]
+    pub scope: i32,
+    /// As in ProvideTopic.
+    #[prost(map = "string, string", tag = "5")]
+    pub expected: ::std::collections::HashMap<
+        ::prost::alloc::string::String,
+        ::prost::alloc::string::String,
+    >,
+}
+/// Has no effect unless the deletion with this token is in progress.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct EndDeletion {
+    #[prost(bytes = "bytes", tag = "1")]
+    pub topic_id: ::prost::bytes::Bytes,
+    #[prost(string, tag = "2")]
+    pub group: ::prost::alloc::string::String,
+    #[prost(fixed64, tag = "3")]
+    pub token: u64,
+    /// The end of each partition when its leader deleted the group.
+    #[prost(uint64, repeated, tag = "4")]
+    pub ends: ::prost::alloc::vec::Vec<u64>,
+    /// Whether a share group waits for records of the topic.
+    #[prost(bool, tag = "5")]
+    pub has_readers: bool,
+}
+/// Deletes the topic of a stream, unless it is gone.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct DeleteOwnedTopic {
+    #[prost(bytes = "bytes", tag = "1")]
+    pub topic_id: ::prost::bytes::Bytes,
+    /// The kind of stream whose client asks. KIND_LOG means an operator, and deletes any topic.
+    #[prost(enumeration = "super::super::internal::v1::topic_role::Kind", tag = "2")]
+    pub by: i32,
+    /// A share group that waits for records of the topic, or empty.
+    #[prost(string, tag = "3")]
+    pub reader: ::prost::alloc::string::String,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct PartitionPlacement {
@@ -1172,6 +1276,39 @@ pub struct RestoredTopic {
     pub replication_factor: u32,
     #[prost(message, optional, tag = "5")]
     pub restore: ::core::option::Option<super::super::internal::v1::TopicRestore>,
+}
+/// What the deletion of a queue removes beside its group.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
+#[repr(i32)]
+pub enum DeletionScope {
+    /// No topic with messages.
+    Group = 0,
+    /// The topic, if it ends with its owner and no other front needs it.
+    Owned = 1,
+    /// The topic in any case.
+    Topic = 2,
+}
+impl DeletionScope {
+    /// String value of the enum field names used in the ProtoBuf definition.
+    ///
+    /// The values are not transformed in any way and thus are considered stable
+    /// (if the ProtoBuf definition does not change) and safe for programmatic use.
+    pub fn as_str_name(&self) -> &'static str {
+        match self {
+            Self::Group => "GROUP",
+            Self::Owned => "OWNED",
+            Self::Topic => "TOPIC",
+        }
+    }
+    /// Creates an enum from field names used in the ProtoBuf definition.
+    pub fn from_str_name(value: &str) -> ::core::option::Option<Self> {
+        match value {
+            "GROUP" => Some(Self::Group),
+            "OWNED" => Some(Self::Owned),
+            "TOPIC" => Some(Self::Topic),
+            _ => None,
+        }
+    }
 }
 /// Generated client implementations.
 pub mod controller_client {
@@ -3714,6 +3851,7 @@ pub struct QueueReply {
         ::prost::alloc::string::String,
         super::super::v1::QueueLength,
     >,
+    /// After the deletion of a group, the end of its messages.
     #[prost(uint64, tag = "7")]
     pub base_offset: u64,
     #[prost(message, repeated, tag = "8")]

@@ -2085,7 +2085,7 @@ pub mod admin_client {
                 .insert(GrpcMethod::new("quipu.v1.Admin", "AlterTopicConfig"));
             self.inner.unary(req, path, codec).await
         }
-        /// Deletes a topic with all of its records.
+        /// Deletes a topic with all of its records, and the queue or the stream that owns it.
         pub async fn delete_topic(
             &mut self,
             request: impl tonic::IntoRequest<super::DeleteTopicRequest>,
@@ -2436,7 +2436,7 @@ pub mod admin_server {
             tonic::Response<super::AlterTopicConfigResponse>,
             tonic::Status,
         >;
-        /// Deletes a topic with all of its records.
+        /// Deletes a topic with all of its records, and the queue or the stream that owns it.
         async fn delete_topic(
             &self,
             request: tonic::Request<super::DeleteTopicRequest>,
@@ -9311,7 +9311,8 @@ pub mod queue_client {
             req.extensions_mut().insert(GrpcMethod::new("quipu.v1.Queue", "PurgeQueue"));
             self.inner.unary(req, path, codec).await
         }
-        /// Deletes a queue. The topic and its records stay.
+        /// Deletes a queue. The topic and its records stay, unless SQS or AMQP has created the topic for
+        /// the queue.
         pub async fn delete_queue(
             &mut self,
             request: impl tonic::IntoRequest<super::QueueName>,
@@ -9618,7 +9619,8 @@ pub mod queue_server {
             tonic::Response<super::PurgeQueueResponse>,
             tonic::Status,
         >;
-        /// Deletes a queue. The topic and its records stay.
+        /// Deletes a queue. The topic and its records stay, unless SQS or AMQP has created the topic for
+        /// the queue.
         async fn delete_queue(
             &self,
             request: tonic::Request<super::QueueName>,

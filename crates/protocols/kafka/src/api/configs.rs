@@ -274,10 +274,12 @@ async fn replace(
     validate_only: bool,
 ) -> Result<(), ApiError> {
     let topic = topic(client, Operation::AlterConfigs, name)?;
+    // A tool that replaces all settings does not know those of the topic's owner.
+    let role = client.session.topics().owner_of(&topic).role;
     let reset = topic
         .settings
         .keys()
-        .filter(|name| !set.contains_key(*name));
+        .filter(|name| !set.contains_key(*name) && !role.manages(name));
     let reset: Vec<String> = reset.cloned().collect();
     change(client, &topic, set, reset, validate_only).await
 }

@@ -1,10 +1,10 @@
 //! Metadata.
 
-use std::{collections::HashMap, sync::Arc};
+use std::sync::Arc;
 
 use quipu_broker::{
     Reason,
-    api::{ClusterDescription, NewTopic, NodeDescription, PartitionDescription},
+    api::{ClusterDescription, NodeDescription, PartitionDescription},
 };
 use quipu_model::{NodeId, TopicName, acl::Operation};
 
@@ -158,14 +158,7 @@ async fn named_topic(
     if let Err((error, _)) = check_new_name(&client.session, &name) {
         return topic_response(Some(name), error);
     }
-    let new = NewTopic {
-        name: name.to_string(),
-        partitions: None,
-        replication_factor: None,
-        placement: Vec::new(),
-        settings: HashMap::new(),
-    };
-    match client.session.topics().create_topic(new).await {
+    match client.session.topics().create_automatically(&name).await {
         Ok(_) => describe(client, name),
         // Another request has created the topic in the meantime.
         Err(error) if error.reason == Reason::TopicAlreadyExists => describe(client, name),

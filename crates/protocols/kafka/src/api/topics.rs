@@ -315,7 +315,7 @@ async fn delete(client: &Arc<Client>, topic: DeleteTopicState) -> DeletableTopic
 
 async fn delete_by_name(client: &Client, name: &str) -> Result<(), BrokerError> {
     let session = &client.session;
-    let deleted = session.topics().delete_topic(name).await;
+    let deleted = session.topics().delete_log(name).await;
     // As in Kafka, a client that may only describe the topic learns that it does not exist.
     if deleted
         .as_ref()

@@ -1,11 +1,6 @@
 //! `CreateQueue`, `PurgeQueue` and `DeleteQueue`.
 
-use std::collections::HashMap;
-
-use quipu_broker::{
-    Reason,
-    api::{NewQueue, NewTopic, QueueName},
-};
+use quipu_broker::api::{NewQueue, Ownership, QueueName, Role};
 use serde_json::{Value, json};
 
 use super::tags;
@@ -13,7 +8,7 @@ use crate::{
     attributes::Changes,
     error::{Code, Result, invalid},
     params::{IDENTIFIER_RULE, Params, is_identifier},
-    queue::{Caller, FIFO_SUFFIX, OWNED_TOPIC, Queue, label},
+    queue::{Caller, FIFO_SUFFIX, Queue},
     rights::Rights,
 };
 
@@ -34,7 +29,10 @@ pub(super) async fn create(caller: &Caller, params: Params<'_>) -> Result<Value>
     match found {
         Some(queue) => check_same(caller, &queue, is_fifo, &requested)?,
         None => {
-            if let Ok((topic, _)) = caller.session.topics().describe_topic(name) {
+            let topics = caller.session.topics();
+            if let Ok((topic, _)) = topics.describe_topic(name)
+                && !topics.may_claim(&topic, Role::SqsQueue)
+            {
                 requested.check_foreign_topic(&topic)?;
             }
             let mut changes = Changes::for_new_queue(caller, is_fifo, given)?;
@@ -80,47 +78,16 @@ fn check_same(caller: &Caller, queue: &Queue, is_fifo: bool, requested: &Changes
 async fn create_new(caller: &Caller, name: &str, changes: Changes) -> Result<()> {
     let (session, id) = (&caller.session, QueueName::new(name, "")?);
     Rights::CONFIGURE.check(session, &id)?;
-    let mut settings = changes.group;
-    // Invalid settings must not leave a topic behind.
-    session
-        .share_groups()
-        .alter_group(&id.group, settings.clone(), Vec::new(), true)
-        .await?;
-    let topic = NewTopic {
-        name: name.to_owned(),
+    session.topics().check_create(name)?;
+    let new = NewQueue {
         // Deduplication works within a partition, so `num.partitions` must not apply.
         partitions: Some(1),
-        replication_factor: None,
-        placement: Vec::new(),
-        settings: changes.topic,
+        topic_settings: changes.topic,
+        settings: changes.group,
+        owner: Some(Ownership::new(Role::SqsQueue, name)),
+        ..NewQueue::default()
     };
-    let created = match session.topics().create_topic(topic).await {
-        Err(error) if error.reason == Reason::TopicAlreadyExists => None,
-        created => Some(created?.id),
-    };
-    settings.extend(created.map(|topic| (label(OWNED_TOPIC), topic.to_string())));
-    session
-        .queues()
-        .create_queue(
-            &id,
-            NewQueue {
-                settings: settings.clone(),
-                ..NewQueue::default()
-            },
-        )
-        .await?;
-    // The labels of an earlier queue remain if its topic was deleted through another protocol.
-    let queue = caller.queue_named(name, Rights::FIND)?;
-    let stale: Vec<_> = queue
-        .labels("")
-        .into_keys()
-        .map(label)
-        .filter(|it| !settings.contains_key(it))
-        .collect();
-    if created.is_some() && !stale.is_empty() {
-        caller.alter(&queue, HashMap::new(), stale).await?;
-    }
-    Ok(())
+    Ok(session.queues().create_queue(&id, new).await?)
 }
 
 pub(super) async fn purge(caller: &Caller, params: Params<'_>) -> Result<Value> {
@@ -134,18 +101,9 @@ pub(super) async fn purge(caller: &Caller, params: Params<'_>) -> Result<Value> 
 
 pub(super) async fn delete(caller: &Caller, params: Params<'_>) -> Result<Value> {
     let (session, queue) = (&caller.session, caller.queue(params, Rights::DELETE)?);
-    if !queue.owns_topic() {
-        session.queues().delete_queue(&queue.id).await?;
-        return Ok(Value::Null);
+    if queue.owns_topic {
+        Rights::DELETE_TOPIC.check(session, &queue.id)?;
     }
-    Rights::DELETE_TOPIC.check(session, &queue.id)?;
-    // The topic goes first. If it survived a failure, a new queue would deliver its records again.
-    session.topics().delete_topic(queue.name()).await?;
-    let is_group_shared = session.queues().has_queues(&queue.id.group);
-    // The broker marks a queue with a setting whose name ends in the id of the topic.
-    let (prefix, topic) = (label(""), queue.topic.id.to_string());
-    let mut obsolete: Vec<_> = queue.settings.keys().cloned().collect();
-    obsolete.retain(|it| !is_group_shared || it.starts_with(&prefix) || it.ends_with(&topic));
-    caller.alter(&queue, HashMap::new(), obsolete).await?;
+    session.queues().delete_queue(&queue.id).await?;
     Ok(Value::Null)
 }

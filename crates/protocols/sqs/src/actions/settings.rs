@@ -57,7 +57,7 @@ pub(super) async fn change(
     given: BTreeMap<&str, &str>,
 ) -> Result<Value> {
     let changes = Changes::parse(caller, queue.is_fifo(), &given)?;
-    if !queue.owns_topic() {
+    if !queue.owns_topic {
         changes.check_foreign_topic(&queue.topic)?;
     } else if !changes.topic.is_empty() {
         Rights::CONFIGURE_TOPIC.check(&caller.session, &queue.id)?;
@@ -75,7 +75,7 @@ pub(super) async fn change(
             },
         )
         .await?;
-    if queue.owns_topic() && !changes.topic.is_empty() {
+    if queue.owns_topic && !changes.topic.is_empty() {
         caller
             .session
             .topics()

@@ -34,7 +34,8 @@ pub fn shortened_topics(
     };
     let mut names = Vec::new();
     for topic in image.topics().filter(|topic| !topic.is_hidden()) {
-        let after = limits(&altered.topic_config(&topic.name, &topic.settings)?);
+        let after =
+            limits(&altered.topic_config(&topic.name, topic.stored_role(), &topic.settings)?);
         if after
             .iter()
             .zip(limits(&topic.config))

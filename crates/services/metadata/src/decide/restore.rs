@@ -4,8 +4,8 @@ use std::collections::HashMap;
 
 use quipu_model::{NodeId, PartitionId, PartitionKey, TopicId, TopicName};
 use quipu_proto::{
-    internal::v1::{TopicCreated, TopicRestoreChanged, metadata_record::Record},
-    peer::v1::RestoreTopics,
+    internal::v1::{TopicCreated, TopicRestoreChanged, metadata_record::Record, topic_role::Kind},
+    peer::v1::{RestoreTopics, RestoredTopic},
 };
 
 use super::{Decided, check_formed, check_partitions, place, refused};
@@ -25,6 +25,7 @@ pub(super) fn restore_topics(
         check_empty(image)?;
         records.extend(settings.records.into_iter().filter_map(|it| it.record));
     }
+    let roles = take_roles(&mut records, &restore.topics);
     let (mut placement, mut placed) = (Placement::new(image, down), HashMap::new());
     for topic in restore.topics {
         let name = TopicName::new(&topic.name)?;
@@ -54,12 +55,14 @@ pub(super) fn restore_topics(
             partitions,
             config,
             as_given,
+            is_automatic: false,
         }));
         records.push(Record::TopicRestoreChanged(TopicRestoreChanged {
             topic_id,
             restore: topic.restore,
         }));
     }
+    records.extend(roles);
     // The records come from a bucket. One that no node can apply would stop them all.
     let mut after = image.clone();
     for record in &records {
@@ -74,6 +77,32 @@ pub(super) fn restore_topics(
         })?;
     }
     Ok(records)
+}
+
+/// Removes the roles from the settings of a point, because they must follow their topics.
+fn take_roles(settings: &mut Vec<Record>, topics: &[RestoredTopic]) -> Vec<Record> {
+    let ends: HashMap<_, _> = topics
+        .iter()
+        .filter_map(|it| Some((&it.topic_id, &it.restore.as_ref()?.ends)))
+        .collect();
+    let mut roles: Vec<_> = settings
+        .extract_if(.., |it| matches!(it, Record::TopicRoleChanged(_)))
+        .collect();
+    roles.retain_mut(|record| {
+        let Record::TopicRoleChanged(changed) = record else {
+            return false;
+        };
+        let (Some(ends), Some(role)) = (ends.get(&changed.topic_id), &mut changed.role) else {
+            return false;
+        };
+        // New records reuse the offsets after the point.
+        for (start, end) in role.starts.iter_mut().zip(*ends) {
+            *start = (*start).min(*end);
+        }
+        // A claim does not outlive its cluster.
+        role.kind() != Kind::Unclaimed
+    });
+    roles
 }
 
 fn check_empty(image: &MetadataImage) -> Result<(), BrokerError> {

@@ -20,6 +20,10 @@ pub const LABEL_PREFIX: &str = "quipu.label.";
 const SQS_QUEUE_LABEL: &str = "quipu.label.sqs.CreatedTimestamp";
 /// The label of a group that follows the rules of AMQP. Its value identifies the declaration.
 pub const AMQP_QUEUE_LABEL: &str = "quipu.label.amqp.queue";
+/// The label with the id of an SQS queue's own topic. Only releases without roles need it.
+pub(crate) const SQS_TOPIC_LABEL: &str = "quipu.label.sqs.topic";
+/// The same for the name of an AMQP queue's own topic.
+pub(crate) const AMQP_TOPIC_LABEL: &str = "quipu.label.amqp.topic";
 /// The label with the milliseconds after which the messages of an AMQP queue expire.
 pub const AMQP_TTL_LABEL: &str = "quipu.label.amqp.ttl.ms";
 /// The label with the number of waiting messages beyond which an AMQP queue gives up the oldest.
@@ -90,6 +94,11 @@ const RENEWAL: &str = "share.renew.acknowledge.enable";
 const SESSION_TIMEOUT: &str = "share.session.timeout.ms";
 
 const DEFAULT_DEAD_LETTER_TEMPLATE: &str = "{topic}.{group}.dead";
+
+/// Returns the dead-letter topic of a queue that names none.
+pub fn default_dead_letter_topic(topic: &TopicName, group: &GroupId) -> Option<TopicName> {
+    expand(DEFAULT_DEAD_LETTER_TEMPLATE, topic.as_str(), group.as_str()).ok()?
+}
 
 /// The topics to which new settings direct the dead letters of a group.
 #[derive(Debug)]

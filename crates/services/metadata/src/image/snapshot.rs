@@ -10,7 +10,7 @@ use quipu_proto::internal::v1::{
 };
 use quipu_replication::ForcedVoters;
 
-use super::{ImageError, MetadataImage, RegisteredNode, Topic, id_bytes, topic_id};
+use super::{ImageError, MetadataImage, RegisteredNode, Topic, id_bytes, role_record, topic_id};
 use crate::{
     access,
     assignment::{self, Assignment, node_ids},
@@ -51,6 +51,10 @@ impl MetadataImage {
         records.extend(nodes.iter().flat_map(|(id, node)| node_records(*id, node)));
         let topics = by_id.values().filter(|it| !it.is_cluster_metadata());
         records.extend(topics.clone().map(|topic| topic_record(topic)));
+        records.extend(topics.clone().filter_map(|topic| {
+            let owner = topic.stored_owner()?;
+            Some(role_record(topic.id, Some(owner.clone())))
+        }));
         records.extend(topics.filter(|it| it.restore.is_some()).map(|topic| {
             Record::TopicRestoreChanged(TopicRestoreChanged {
                 topic_id: topic.id.as_bytes().to_vec().into(),
@@ -160,6 +164,7 @@ fn topic_record(topic: &Topic) -> Record {
         partitions: partitions.collect(),
         config: HashMap::new(),
         as_given: HashMap::clone(&topic.settings),
+        is_automatic: topic.is_automatic,
     })
 }
 

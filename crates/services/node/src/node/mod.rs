@@ -1,6 +1,7 @@
 //! A node's view of its cluster: the partitions that exist, those that run here, and the leaders of
 //! the others.
 
+mod claims;
 mod coordinators;
 mod lag;
 mod leader;

@@ -1,7 +1,9 @@
 //! Looks up offsets by position, time or leader epoch.
 
-use quipu_metadata::{BrokerError, Reason, internal_topic_error};
-use quipu_model::{Isolation, LeaderEpoch, Offset, PartitionId, TimestampMs};
+use std::sync::Arc;
+
+use quipu_metadata::{BrokerError, Reason, Topic, internal_topic_error};
+use quipu_model::{Isolation, LeaderEpoch, Offset, PartitionId, PartitionKey, TimestampMs};
 
 use super::Node;
 use crate::isolation::LogEnds;
@@ -49,12 +51,13 @@ impl Node {
     ///
     /// # Errors
     /// Returns an error if this node does not lead the partition, or if the offset is past the high
-    /// watermark.
-    pub async fn delete_records(
+    /// watermark. Also returns the error of `check`, which gets the offset.
+    pub async fn delete_records<F: Future<Output = Result<(), BrokerError>>>(
         &self,
         topic: &str,
         partition: PartitionId,
         before: Option<Offset>,
+        check: impl FnOnce(Arc<Topic>, PartitionKey, Offset) -> F,
     ) -> Result<Offset, BrokerError> {
         let found = self.find(topic, partition)?;
         let topic = &found.topic.topic;
@@ -78,6 +81,7 @@ impl Node {
                 ),
             ));
         }
+        check(Arc::clone(topic), partition.key(), before).await?;
         let deleting = partition.delete_before(before);
         deleting
             .await

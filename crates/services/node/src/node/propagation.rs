@@ -1,12 +1,13 @@
 //! Waits until other nodes have applied the metadata that this node has.
 
-use std::time::Duration;
+use std::{collections::HashMap, time::Duration};
 
 use futures::future::join_all;
 use quipu_metadata::{Author, BrokerError};
-use quipu_model::NodeId;
+use quipu_model::{NodeId, TopicId};
 use quipu_proto::peer::v1::{
-    WaitAppliedRequest, change_request::Change, controller_client::ControllerClient,
+    WaitAppliedRequest, WaitAppliedResponse, change_request::Change,
+    controller_client::ControllerClient,
 };
 use tokio::time::{Instant, timeout_at};
 
@@ -18,25 +19,56 @@ pub const PROPAGATION_TIMEOUT: Duration = Duration::from_secs(5);
 const RECONCILE_TIMEOUT: Duration = Duration::from_secs(1);
 
 impl Node {
+    /// Returns `None` unless another node has applied this node's metadata in time.
+    async fn wait_applied(
+        &self,
+        node: NodeId,
+        mut request: WaitAppliedRequest,
+    ) -> Option<WaitAppliedResponse> {
+        request.offset = self.metadata.applied().borrow().get();
+        let deadline = Instant::now()
+            + match request.reconciled {
+                true => RECONCILE_TIMEOUT,
+                false => PROPAGATION_TIMEOUT,
+            };
+        let address = self.node_addresses.address_of(node)?.address;
+        let asking = async {
+            self.node_addresses.is_reachable(node).then_some(())?;
+            let channel = self.peers.connect(&address, deadline).await.ok()?;
+            let response = ControllerClient::new(channel).wait_applied(request).await;
+            Some(response.ok()?.into_inner()).filter(|it| !it.is_behind)
+        };
+        timeout_at(deadline, asking).await.ok()?
+    }
+
     /// Returns whether another node has started and removed its replicas according to this node's
     /// metadata.
     pub async fn has_reconciled(&self, node: NodeId) -> bool {
-        let offset = self.metadata.applied().borrow().get();
-        let deadline = Instant::now() + RECONCILE_TIMEOUT;
-        let asking = async {
-            let address = self.node_addresses.address_of(node)?.address;
-            let channel = self.peers.connect(&address, deadline).await.ok()?;
-            let request = WaitAppliedRequest {
-                offset,
-                reconciled: true,
-            };
-            ControllerClient::new(channel)
-                .wait_applied(request)
-                .await
-                .ok()
+        let request = WaitAppliedRequest {
+            reconciled: true,
+            ..WaitAppliedRequest::default()
         };
-        self.node_addresses.is_reachable(node)
-            && matches!(timeout_at(deadline, asking).await, Ok(Some(it)) if !it.get_ref().is_behind)
+        self.wait_applied(node, request).await.is_some()
+    }
+
+    /// Returns the ends of a node's replicas of a topic, or none if the node does not answer.
+    pub(super) async fn log_ends_on(&self, node: NodeId, topic: TopicId) -> HashMap<u32, u64> {
+        if node == self.id {
+            return self.table.log_ends(topic);
+        }
+        let request = WaitAppliedRequest {
+            reconciled: true,
+            topic_id: topic.as_bytes().to_vec().into(),
+            ..WaitAppliedRequest::default()
+        };
+        let response = self.wait_applied(node, request).await;
+        response.unwrap_or_default().log_ends
+    }
+
+    /// Waits until the reachable nodes have applied the metadata that this node has.
+    pub async fn propagate(&self) {
+        let others = self.node_addresses.others().into_keys();
+        join_all(others.map(|node| self.wait_applied(node, WaitAppliedRequest::default()))).await;
     }
 
     /// Makes a change and waits until the reachable nodes have applied it. Clients do not retry
@@ -47,22 +79,7 @@ impl Node {
         author: Author<'_>,
     ) -> Result<(), BrokerError> {
         self.controller()?.change_and_wait(change, author).await?;
-        let offset = self.metadata.applied().borrow().get();
-        let deadline = Instant::now() + PROPAGATION_TIMEOUT;
-        let mut others = self.node_addresses.others();
-        others.retain(|node, _| self.node_addresses.is_reachable(*node));
-        let waiting = others.into_values().map(|address| async move {
-            let mut client =
-                ControllerClient::new(self.peers.connect(&address, deadline).await.ok()?);
-            client
-                .wait_applied(WaitAppliedRequest {
-                    offset,
-                    reconciled: false,
-                })
-                .await
-                .ok()
-        });
-        let _ = timeout_at(deadline, join_all(waiting)).await;
+        self.propagate().await;
         Ok(())
     }
 }

@@ -3,10 +3,11 @@
 use std::{collections::HashMap, sync::Arc, time::Duration};
 
 use quipu_metadata::{
-    Assignment, Author, BrokerError, METADATA_KEY, NewTopic, NodeAddress, Reason, RegisteredNode,
-    Topic, queue_state_key, stream_state_key,
+    Assignment, Author, BrokerError, METADATA_KEY, NodeAddress, Reason, RegisteredNode, Topic,
+    queue_state_key, stream_state_key,
 };
 use quipu_model::{LeaderEpoch, NodeId, Offset, PartitionId, PartitionKey, TopicId, TopicName};
+use quipu_proto::peer::v1::CreateTopic;
 use quipu_replication::AppendError;
 use tokio::time::Instant;
 
@@ -132,7 +133,7 @@ impl Node {
     /// now.
     pub async fn create_topic(
         &self,
-        new: NewTopic,
+        new: CreateTopic,
         author: Author<'_>,
     ) -> Result<Arc<Topic>, BrokerError> {
         let topic = self.controller()?.create_topic(new, author).await?;
@@ -163,7 +164,7 @@ impl Node {
 
     /// Waits a limited time until all partitions have leaders. Some clients treat a missing leader
     /// as a permanent error instead of retrying.
-    async fn wait_for_leaders(&self, topic: &Topic) {
+    pub(super) async fn wait_for_leaders(&self, topic: &Topic) {
         let mut deadline = Instant::now() + ELECTION_TIMEOUT;
         // The partitions up to this number had leaders. They are not checked again, because a topic
         // can have thousands of partitions.

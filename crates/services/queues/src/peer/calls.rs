@@ -223,6 +223,16 @@ impl WireReply for () {
     }
 }
 
+impl WireReply for Offset {
+    fn encode(self, reply: &mut QueueReply) {
+        reply.base_offset = self.get();
+    }
+
+    fn decode(reply: QueueReply, _: usize) -> Result<Self, BrokerError> {
+        Ok(Self::new(reply.base_offset))
+    }
+}
+
 impl WireReply for Delivery {
     fn encode(self, reply: &mut QueueReply) {
         reply.messages = self.messages.into_iter().map(Into::into).collect();

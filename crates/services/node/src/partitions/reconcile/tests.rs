@@ -39,6 +39,7 @@ fn image() -> MetadataImage {
         ],
         config: HashMap::new(),
         as_given: HashMap::new(),
+        is_automatic: false,
     };
     let record = Some(Record::TopicCreated(created));
     image.apply(MetadataRecord { record }).unwrap();

@@ -1,12 +1,13 @@
-//! The topics of keys.
+//! The topics of the keys of Redis streams.
 //!
 //! A byte that a topic's name cannot contain becomes `_.` and two hexadecimal digits, and a colon
 //! becomes `_._`. `SCAN` reverses this, and the prefix of a key is a prefix of its topic for ACLs.
 
 use std::fmt::Write;
 
-use quipu_metadata::{BrokerError, Reason};
 use quipu_model::TopicName;
+
+use crate::error::{BrokerError, Reason};
 
 const MARK: &str = "_.";
 
