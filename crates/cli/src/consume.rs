@@ -95,7 +95,7 @@ pub(crate) async fn run(args: ConsumeArgs) -> Result<()> {
     let printer = args.printer()?.ok_or_else(exporter::execute)?;
     let mut decoding = Decoding::new(&args.decode, printer.format)?;
     let ConsumeArgs {
-        read: args,
+        read: mut args,
         group,
         last,
         ..

@@ -106,7 +106,7 @@ impl Source {
     /// # Errors
     /// Returns an error if the given topic does not exist, or has neither a queue nor dead letters.
     async fn resolve(&self, client: &Client) -> Result<(String, Option<QueueName>)> {
-        let topic = self.topic.clone();
+        let topic = client.operations().resolve_topic(&self.topic).await?;
         client.admin().describe_topic(&topic).await?;
         let first = match self.group {
             None => first_record(client, &topic).await?,

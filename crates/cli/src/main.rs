@@ -20,6 +20,7 @@ mod logging;
 mod node;
 mod open_files;
 mod output;
+mod owner_column;
 mod password;
 mod produce;
 mod progress;

@@ -57,9 +57,12 @@ struct Target {
 }
 
 impl Target {
-    fn names(&self) -> (&str, &str) {
-        let group = self.group.as_deref().filter(|group| !group.is_empty());
-        (&self.topic, group.unwrap_or(&self.topic))
+    /// Connects, and returns the topic and the group too.
+    async fn open(&self) -> Result<(Subscriptions, String, String)> {
+        let (client, topic) = self.connect.connect_to(&self.topic).await?;
+        let group = self.group.clone().filter(|group| !group.is_empty());
+        let group = group.unwrap_or_else(|| topic.clone());
+        Ok((Subscriptions::new(&client), topic, group))
     }
 }
 
@@ -95,10 +98,9 @@ pub(crate) async fn run(args: PushArgs) -> Result<()> {
             print(subscriptions.list().await?, &disabled, json)
         }
         PushCommand::Delete { target, confirm } => {
-            let (topic, group) = target.names();
+            let (subscriptions, topic, group) = target.open().await?;
             confirm.ask(&format!("Delete subscription {topic} of group {group}?"))?;
-            let subscriptions = Subscriptions::new(&target.connect.connect().await?);
-            subscriptions.delete(topic, group).await?;
+            subscriptions.delete(&topic, &group).await?;
             Ok(writeln!(
                 stdout(),
                 "deleted subscription {topic} of group {group}"
@@ -108,9 +110,8 @@ pub(crate) async fn run(args: PushArgs) -> Result<()> {
 }
 
 async fn create(args: CreateArgs) -> Result<()> {
-    let (topic, group) = args.target.names();
     let given = args.secret_file.as_deref().map(read_secret).transpose()?;
-    let subscriptions = Subscriptions::new(&args.target.connect.connect().await?);
+    let (subscriptions, topic, group) = args.target.open().await?;
     let mut known = subscriptions
         .list()
         .await?
@@ -123,7 +124,7 @@ async fn create(args: CreateArgs) -> Result<()> {
         secret: given.or_else(|| generated.clone()),
         queue: args.queue.into_config()?,
     };
-    subscriptions.create(topic, group, config).await?;
+    subscriptions.create(&topic, &group, config).await?;
 
     let (url, secret) = (
         args.url,

@@ -91,7 +91,8 @@ pub(crate) async fn run(args: ScheduleArgs) -> Result<()> {
             json,
             connect,
         } => {
-            let scheduler = Scheduler::new(&connect.connect().await?);
+            let (client, topic) = connect.connect_to(&topic).await?;
+            let scheduler = Scheduler::new(&client);
             print(scheduler.list(&topic).await?, json)
         }
         ScheduleCommand::Delete {
@@ -99,7 +100,8 @@ pub(crate) async fn run(args: ScheduleArgs) -> Result<()> {
             name,
             connect,
         } => {
-            let scheduler = Scheduler::new(&connect.connect().await?);
+            let (client, topic) = connect.connect_to(&topic).await?;
+            let scheduler = Scheduler::new(&client);
             ensure!(
                 scheduler.delete(&topic, &name).await?,
                 "topic {topic} has no schedule {name:?}: quipu schedule list shows its schedules"
@@ -110,13 +112,14 @@ pub(crate) async fn run(args: ScheduleArgs) -> Result<()> {
 }
 
 async fn create(args: CreateArgs) -> Result<()> {
-    let scheduler = Scheduler::new(&args.connect.connect().await?);
+    let (client, topic) = args.connect.connect_to(&args.topic).await?;
+    let scheduler = Scheduler::new(&client);
     let headers: Vec<_> = args
         .header
         .iter()
         .map(|(name, value)| (name.as_str(), Some(value.as_bytes())))
         .collect();
-    let mut record = Record::new(&args.topic).value(args.value).headers(&headers);
+    let mut record = Record::new(&topic).value(args.value).headers(&headers);
     if let Some(key) = args.key {
         record = record.key(key);
     }
@@ -129,7 +132,11 @@ async fn create(args: CreateArgs) -> Result<()> {
                 .await?
         }
     }
-    Ok(writeln!(stdout(), "scheduled a record for {}", args.topic)?)
+    Ok(writeln!(
+        stdout(),
+        "scheduled a record for {}",
+        table::escape(&args.topic)
+    )?)
 }
 
 fn print(schedules: Vec<Cron>, json: bool) -> Result<()> {

@@ -7,13 +7,15 @@ use std::{
 
 use anyhow::{Context, Result};
 use clap::{Args, Subcommand};
-use quipu_client::{Admin, NewTopic, PartitionDescription, Topic, TopicDescription};
+use quipu_client::{NewTopic, PartitionDescription, Topic, TopicDescription};
+use quipu_console::Owners;
 use quipu_model::{IgnoredSetting, Offset};
 use serde_json::{Value, json};
 
 use crate::{
     confirm::ConfirmArgs,
     connect::ConnectArgs,
+    owner_column::OwnerColumn,
     table,
     values::{parse_setting, to_map},
 };
@@ -65,7 +67,7 @@ Examples:
 Examples:
   quipu topic describe orders")]
     Describe {
-        /// The topic's name
+        /// The topic's name, or that of its queue or stream
         name: String,
         #[command(flatten)]
         shared: Shared,
@@ -77,7 +79,7 @@ Examples:
   quipu topic alter orders --reset retention.ms
   quipu topic alter orders --partitions 12")]
     Alter {
-        /// The topic's name
+        /// The topic's name, or that of its queue or stream
         name: String,
         /// The new number of partitions, which can only grow. New records of a key may go to
         /// another partition than its old ones
@@ -98,7 +100,7 @@ Examples:
   quipu topic delete-records orders --partition 1 --before 1000
   quipu topic delete-records orders --partition 1 --before latest")]
     DeleteRecords {
-        /// The topic's name
+        /// The topic's name, or that of its queue or stream
         name: String,
         /// The partition
         #[arg(long, value_name = "P")]
@@ -111,13 +113,13 @@ Examples:
         #[command(flatten)]
         connect: ConnectArgs,
     },
-    /// Delete a topic and all its records
+    /// Delete a topic and all its records, with the queue or the stream that owns it
     #[command(after_help = "\
 Examples:
   quipu topic delete orders
   quipu topic delete orders --yes")]
     Delete {
-        /// The topic's name
+        /// The topic's name, or that of its queue or stream
         name: String,
         #[command(flatten)]
         confirm: ConfirmArgs,
@@ -153,17 +155,13 @@ struct Shared {
 }
 
 impl Shared {
-    async fn admin(&self) -> Result<Admin> {
-        Ok(self.connect.connect().await?.admin())
-    }
-
-    fn print(&self, topic: &Topic, done: &str) -> Result<()> {
+    fn print(&self, topic: &Topic, owners: &Owners, done: &str) -> Result<()> {
         for name in IgnoredSetting::among(&topic.config) {
             eprintln!("warning: {name} is stored for Kafka's tools, but has no effect in Quipu");
         }
         let mut out = stdout().lock();
         if self.json {
-            writeln!(out, "{}", topic_json(topic))?;
+            writeln!(out, "{}", topic_json(topic, owners))?;
         } else {
             writeln!(
                 out,
@@ -191,16 +189,19 @@ pub(crate) async fn run(args: TopicArgs) -> Result<()> {
                 replication_factor,
                 config: to_map(config),
             };
-            let topic = shared.admin().await?.create_topic(topic).await?;
-            shared.print(&topic, "created")
+            let client = shared.connect.connect().await?;
+            let topic = client.admin().create_topic(topic).await?;
+            shared.print(&topic, &Owners::default(), "created")
         }
         TopicCommand::List { internal, shared } => {
-            let topics = shared.admin().await?.list_topics(internal).await?;
-            list(&topics, shared.json)
+            let client = shared.connect.connect().await?;
+            let topics = client.admin().list_topics(internal).await?;
+            list(&topics, &Owners::read(&client).await?, shared.json)
         }
         TopicCommand::Describe { name, shared } => {
-            let description = shared.admin().await?.describe_topic(&name).await?;
-            describe(&description, shared.json)
+            let (client, name) = shared.connect.connect_to(&name).await?;
+            let description = client.admin().describe_topic(&name).await?;
+            describe(&description, &Owners::read(&client).await?, shared.json)
         }
         TopicCommand::Alter {
             name,
@@ -210,7 +211,8 @@ pub(crate) async fn run(args: TopicArgs) -> Result<()> {
             shared,
         } => {
             let settings = !config.is_empty() || !reset.is_empty();
-            let admin = shared.admin().await?;
+            let (client, name) = shared.connect.connect_to(&name).await?;
+            let (admin, owners) = (client.admin(), Owners::read(&client).await?);
             let mut altered = None;
             if settings {
                 let altering = admin.alter_topic_config(&name, to_map(config), reset);
@@ -222,7 +224,7 @@ pub(crate) async fn run(args: TopicArgs) -> Result<()> {
             let altered = altered.context(
                 "nothing to change: use --config NAME=VALUE, --reset NAME or --partitions N",
             )?;
-            shared.print(&altered, "altered")
+            shared.print(&altered, &owners, "altered")
         }
         TopicCommand::DeleteRecords {
             name,
@@ -231,7 +233,8 @@ pub(crate) async fn run(args: TopicArgs) -> Result<()> {
             confirm,
             connect,
         } => {
-            let admin = connect.connect().await?.admin();
+            let (client, name) = connect.connect_to(&name).await?;
+            let admin = client.admin();
             confirm.ask(&format!(
                 "Delete records of partition {partition} of topic {name}?"
             ))?;
@@ -251,15 +254,23 @@ pub(crate) async fn run(args: TopicArgs) -> Result<()> {
             confirm,
             connect,
         } => {
-            let admin = connect.connect().await?.admin();
+            let (client, name) = connect.connect_to(&name).await?;
+            let admin = client.admin();
             let partitions = admin.describe_topic(&name).await?.partitions;
             let bytes: u64 = partitions
                 .iter()
                 .map(|partition| partition.size_bytes)
                 .sum();
             let partitions = partitions.len();
+            let owner = match Owners::read(&client).await?.get(&name) {
+                Some(it) if it.has_messages && it.state != "deleted" => {
+                    format!(" This deletes the {} too.", it.description)
+                }
+                Some(it) => format!(" Its owner: {}.", it.description),
+                None => String::new(),
+            };
             confirm.ask(&format!(
-                "Delete topic {name} with {partitions} partition(s) and {bytes} bytes of records?"
+                "Delete topic {name} with {partitions} partition(s) and {bytes} bytes of records?{}", table::escape(&owner)
             ))?;
             admin.delete_topic(&name).await?;
             writeln!(stdout(), "deleted topic {name}")?;
@@ -268,31 +279,34 @@ pub(crate) async fn run(args: TopicArgs) -> Result<()> {
     }
 }
 
-fn list(topics: &[Topic], json: bool) -> Result<()> {
+fn list(topics: &[Topic], owners: &Owners, json: bool) -> Result<()> {
     let mut out = stdout().lock();
     if json {
-        let topics: Vec<Value> = topics.iter().map(topic_json).collect();
+        let topics: Vec<Value> = topics.iter().map(|it| topic_json(it, owners)).collect();
         writeln!(out, "{}", Value::from(topics))?;
         return Ok(());
     }
+    let owner = OwnerColumn::new(owners, topics.iter().map(|it| it.name.as_str()));
     let row = |topic: &Topic| {
         [
             topic.name.clone(),
             topic.partitions.to_string(),
             topic.replication_factor.to_string(),
             topic.id.clone(),
+            owner.cell(&topic.name),
         ]
     };
     let rows: Vec<_> = topics.iter().map(row).collect();
-    table::write(&mut out, ["NAME", "PARTITIONS", "REPLICAS", "ID"], &rows)?;
+    let headings = ["NAME", "PARTITIONS", "REPLICAS", "ID", owner.heading()];
+    table::write(&mut out, headings, &rows)?;
     Ok(())
 }
 
-fn describe(description: &TopicDescription, json: bool) -> Result<()> {
+fn describe(description: &TopicDescription, owners: &Owners, json: bool) -> Result<()> {
     let mut out = stdout().lock();
     let topic = description.topic.clone().unwrap_or_default();
     if json {
-        let mut object = topic_json(&topic);
+        let mut object = topic_json(&topic, owners);
         let partitions = description.partitions.iter().map(partition_json);
         object["partition_states"] = partitions.collect::<Vec<_>>().into();
         writeln!(out, "{object}")?;
@@ -303,6 +317,9 @@ fn describe(description: &TopicDescription, json: bool) -> Result<()> {
         "topic {} ({}): partitions {}, replicas {}",
         topic.name, topic.id, topic.partitions, topic.replication_factor
     )?;
+    if let Some(owner) = owners.get(&topic.name) {
+        writeln!(out, "owner: {}", table::escape(&owner.description))?;
+    }
     let ignored = IgnoredSetting::among(&topic.config);
     for (name, value) in topic.config.iter().collect::<BTreeMap<_, _>>() {
         let note = match ignored.contains(&name.as_str()) {
@@ -354,16 +371,17 @@ fn partition_row(partition: &PartitionDescription) -> [String; 8] {
     ]
 }
 
-fn topic_json(topic: &Topic) -> Value {
+fn topic_json(topic: &Topic, owners: &Owners) -> Value {
     let config: BTreeMap<_, _> = topic.config.iter().collect();
-    json!({
+    let object = json!({
         "name": topic.name,
         "id": topic.id,
         "partitions": topic.partitions,
         "replication_factor": topic.replication_factor,
         "internal": topic.internal,
         "config": config,
-    })
+    });
+    owners.add_to(&topic.name, object)
 }
 
 fn partition_json(partition: &PartitionDescription) -> Value {

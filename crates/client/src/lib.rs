@@ -188,7 +188,7 @@ pub use groups::{
     GroupPositions, MemberDescription, RebalanceListener, TopicPartition, TopicPartitions,
 };
 pub use monitor::Monitor;
-pub use operations::Operations;
+pub use operations::{Operations, TopicOwner};
 pub use producer::{
     Acks, DeliveryFuture, Payload, Producer, ProducerConfig, Record, RecordMetadata,
     SequencedProducer, murmur2, partition_for_key,

@@ -1,5 +1,6 @@
 //! The settings of a cluster, its own activity, and its recovery.
 
+mod owners;
 mod resilience;
 
 use std::sync::Arc;
@@ -19,7 +20,10 @@ use quipu_proto::v1::{
     SetMaintenanceRequest,
 };
 
-pub use self::resilience::{NodeVerdict, Resilience, Survives};
+pub use self::{
+    owners::TopicOwner,
+    resilience::{NodeVerdict, Resilience, Survives},
+};
 use crate::{
     cluster::Cluster,
     error::Result,

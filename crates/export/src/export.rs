@@ -17,7 +17,7 @@ use quipu_options::{ExportArgs, select_partitions};
 use tokio::{
     runtime::Handle,
     task::spawn_blocking,
-    time::{MissedTickBehavior, interval},
+    time::{MissedTickBehavior, interval, sleep},
 };
 
 use crate::{
@@ -43,8 +43,9 @@ const MAX_DEFAULT_JOBS: usize = 8;
 /// Returns an error if the options do not match the topic or the existing files, or if records were
 /// deleted before they were exported. An outage of the source, the store or the registry is an
 /// error only without `follow`.
-pub async fn export(args: ExportArgs) -> Result<()> {
+pub async fn export(mut args: ExportArgs) -> Result<()> {
     let values = Values::new(&args.decode)?;
+    args.topic = resolve_topic(&args).await?;
     let Some(out) = &args.out else {
         return print_schema(&args, values).await;
     };
@@ -68,6 +69,27 @@ pub async fn export(args: ExportArgs) -> Result<()> {
             Err(error) if is_transient(&error) => eprintln!("warning: {error:#}; retrying"),
             result => result?,
         }
+    }
+}
+
+/// Returns the name of the topic, which the paths and the manifest have.
+async fn resolve_topic(args: &ExportArgs) -> Result<String> {
+    match TopicName::new(&args.topic) {
+        Ok(_) => return Ok(args.topic.clone()),
+        Err(error) => ensure!(
+            args.from_bucket.is_none(),
+            "--from-bucket needs the topic of a queue or a stream, which `quipu topic list` shows; {error}"
+        ),
+    }
+    loop {
+        match args.connect.connect_to(&args.topic).await {
+            Ok((_, topic)) => return Ok(topic),
+            Err(error) if args.follow && is_transient(&error) => {
+                eprintln!("warning: {error:#}; retrying");
+            }
+            Err(error) => return Err(error),
+        }
+        sleep(args.interval).await;
     }
 }
 

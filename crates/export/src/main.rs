@@ -47,9 +47,9 @@ fn start(cli: Cli) -> Result<()> {
     let runtime = tokio::runtime::Runtime::new()?;
     let result = match cli.command {
         Command::Export(args) => runtime.block_on(quipu_export::export(args)),
-        Command::Consume { read, decode, .. } => {
-            runtime.block_on(quipu_export::stream(&read, &decode))
-        }
+        Command::Consume {
+            mut read, decode, ..
+        } => runtime.block_on(quipu_export::stream(&mut read, &decode)),
     };
     runtime.shutdown_background();
     result

@@ -35,7 +35,7 @@ const BROKEN_MESSAGE: [u8; 8] = [0xff, 0xff, 0xff, 0xff, 8, 0, 0, 0];
 /// # Errors
 /// Returns an error if the options are invalid, or if the range cannot be read completely. A stream
 /// that has begun then ends with a broken message, so that its reader fails too.
-pub async fn stream(args: &ReadArgs, decode: &DecodeArgs) -> Result<()> {
+pub async fn stream(args: &mut ReadArgs, decode: &DecodeArgs) -> Result<()> {
     ensure!(
         !stdout().is_terminal(),
         "--format arrow is binary: redirect standard output to a file or a program"

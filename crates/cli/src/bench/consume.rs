@@ -31,9 +31,11 @@ pub(crate) struct BenchConsumeArgs {
     connect: ConnectArgs,
 }
 
-pub(crate) async fn run(args: BenchConsumeArgs) -> Result<()> {
+pub(crate) async fn run(mut args: BenchConsumeArgs) -> Result<()> {
     ensure!(args.consumers > 0, "--consumers is 0: use at least 1");
-    let admin = args.connect.connect().await?.admin();
+    let client = args.connect.connect().await?;
+    args.topic = client.operations().resolve_topic(&args.topic).await?;
+    let admin = client.admin();
     let partitions = admin.describe_topic(&args.topic).await?.partitions.len();
     let started = Instant::now();
     let tasks: Vec<_> = (0..args.consumers)

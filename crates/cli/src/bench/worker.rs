@@ -56,8 +56,9 @@ struct Count {
     reached: Notify,
 }
 
-pub(crate) async fn run(args: BenchWorkerArgs) -> Result<()> {
+pub(crate) async fn run(mut args: BenchWorkerArgs) -> Result<()> {
     let client = args.connect.connect().await?;
+    args.topic = client.operations().resolve_topic(&args.topic).await?;
     let admin = client.admin();
     let partitions = admin.describe_topic(&args.topic).await?.partitions.len();
     // Offsets do not give the number of records, because markers and aborted records have them too.

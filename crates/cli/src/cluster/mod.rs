@@ -168,7 +168,8 @@ pub(crate) async fn run(args: ClusterArgs) -> Result<()> {
             no_wait,
             connect,
         } => {
-            let admin = admin(&connect).await?;
+            let (client, topic) = connect.connect_to(&topic).await?;
+            let admin = client.admin();
             admin
                 .reassign_partition(&topic, partition, replicas.clone())
                 .await?;
@@ -183,7 +184,8 @@ pub(crate) async fn run(args: ClusterArgs) -> Result<()> {
             partition,
             connect,
         } => {
-            let operations = connect.connect().await?.operations();
+            let (client, topic) = connect.connect_to(&topic).await?;
+            let operations = client.operations();
             operations.release_placement(&topic, partition).await?;
             let part = partition.map_or_else(String::new, |it| format!("partition {it} of "));
             Ok(writeln!(
@@ -203,7 +205,8 @@ pub(crate) async fn run(args: ClusterArgs) -> Result<()> {
             to,
             connect,
         } => {
-            let admin = admin(&connect).await?;
+            let (client, topic) = connect.connect_to(&topic).await?;
+            let admin = client.admin();
             admin.transfer_leader(&topic, partition, to).await?;
             writeln!(
                 stdout(),

@@ -60,8 +60,11 @@ pub(super) struct ResetArgs {
     connect: ConnectArgs,
 }
 
-pub(super) async fn run(args: ResetArgs) -> Result<()> {
+pub(super) async fn run(mut args: ResetArgs) -> Result<()> {
     let client = args.connect.connect().await?;
+    for topic in &mut args.topic {
+        *topic = client.operations().resolve_topic(topic).await?;
+    }
     let admin = client.admin();
     if let Some(path) = &args.to_file {
         return save(&admin, &args, path).await;

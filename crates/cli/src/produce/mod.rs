@@ -69,7 +69,7 @@ enum InputFormat {
 #[derive(Debug, Args)]
 #[command(after_help = EXAMPLES)]
 pub(crate) struct ProduceArgs {
-    /// The topic to write to
+    /// The topic to write to, or the name of a queue or a stream
     topic: String,
     /// How to read the input
     #[arg(long, value_enum, default_value = "text")]
@@ -144,8 +144,9 @@ pub(crate) async fn run(args: ProduceArgs) -> Result<()> {
     signals::finish_on_signal(|stop| produce(args, input, stop)).await
 }
 
-async fn produce(args: ProduceArgs, input: Input, mut stop: Stop) -> Result<()> {
+async fn produce(mut args: ProduceArgs, input: Input, mut stop: Stop) -> Result<()> {
     let client = args.connect.connect_as(&args.client_id).await?;
+    args.topic = client.operations().resolve_topic(&args.topic).await?;
     // Fails before the input is read if the topic does not exist.
     let topic = client.admin().describe_topic(&args.topic).await?;
     // Warn now, because records for an unavailable partition fail only after the delivery timeout,

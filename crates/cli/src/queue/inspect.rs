@@ -7,10 +7,11 @@ use clap::Args;
 use quipu_client::{
     Client, Offset, PendingRange, PendingState, Queue, QueueDescription, TimestampMs,
 };
+use quipu_console::Owners;
 use serde_json::{Value, json};
 
 use super::Target;
-use crate::{dlq::printable, table};
+use crate::{dlq::printable, owner_column::OwnerColumn, table};
 
 #[derive(Debug, Args)]
 #[command(after_help = "Examples:\n  quipu queue pending jobs --partition 0")]
@@ -30,25 +31,33 @@ pub(super) struct PendingArgs {
 
 pub(super) async fn list(client: &Client, json: bool) -> Result<()> {
     let queues = Queue::list(client).await?;
+    let owners = Owners::read(client).await?;
     match json {
         true => writeln!(
             stdout(),
             "{}",
-            queues.iter().map(queue_json).collect::<Value>()
+            queues
+                .iter()
+                .map(|it| queue_json(it, &owners))
+                .collect::<Value>()
         )?,
-        false => write_lengths(&queues)?,
+        false => write_lengths(&queues, &owners)?,
     }
     Ok(())
 }
 
-pub(super) async fn describe(queue: &Queue, json: bool) -> Result<()> {
+pub(super) async fn describe(client: &Client, queue: &Queue, json: bool) -> Result<()> {
     let queue = queue.describe().await?;
+    let owners = Owners::read(client).await?;
     if json {
-        let mut object = queue_json(&queue);
+        let mut object = queue_json(&queue, &owners);
         object["settings"] = json!(queue.settings);
         return Ok(writeln!(stdout(), "{object}")?);
     }
-    write_lengths(std::slice::from_ref(&queue))?;
+    write_lengths(std::slice::from_ref(&queue), &Owners::default())?;
+    if let Some(label) = owners.label(topic_of(&queue)) {
+        writeln!(stdout(), "\nowner: {}", table::escape(label))?;
+    }
     let mut settings: Vec<[String; 2]> = queue.settings.into_iter().map(Into::into).collect();
     settings.sort();
     writeln!(stdout())?;
@@ -59,7 +68,12 @@ pub(super) async fn describe(queue: &Queue, json: bool) -> Result<()> {
     )?)
 }
 
-fn write_lengths(queues: &[QueueDescription]) -> io::Result<()> {
+fn topic_of(queue: &QueueDescription) -> &str {
+    queue.queue.as_ref().map_or("", |name| name.topic.as_str())
+}
+
+fn write_lengths(queues: &[QueueDescription], owners: &Owners) -> io::Result<()> {
+    let owner = OwnerColumn::new(owners, queues.iter().map(topic_of));
     let row = |queue: &QueueDescription| {
         let name = queue.queue.clone().unwrap_or_default();
         let length = queue.length.unwrap_or_default();
@@ -71,6 +85,7 @@ fn write_lengths(queues: &[QueueDescription]) -> io::Result<()> {
             length.delayed.to_string(),
             length.dead.to_string(),
             time(length.oldest_timestamp_ms),
+            owner.cell(topic_of(queue)),
         ]
     };
     let headings = [
@@ -81,6 +96,7 @@ fn write_lengths(queues: &[QueueDescription]) -> io::Result<()> {
         "DELAYED",
         "UNSTORED-DEAD",
         "OLDEST",
+        owner.heading(),
     ];
     table::write(
         &mut stdout(),
@@ -94,10 +110,10 @@ fn time(ms: Option<i64>) -> String {
         .unwrap_or_else(|| "-".to_owned())
 }
 
-fn queue_json(queue: &QueueDescription) -> Value {
+fn queue_json(queue: &QueueDescription, owners: &Owners) -> Value {
     let name = queue.queue.clone().unwrap_or_default();
     let length = queue.length.unwrap_or_default();
-    json!({
+    let object = json!({
         "topic": name.topic,
         "group": name.group,
         "waiting": length.waiting,
@@ -105,18 +121,18 @@ fn queue_json(queue: &QueueDescription) -> Value {
         "delayed": length.delayed,
         "unstored_dead": length.dead,
         "oldest_timestamp": length.oldest_timestamp_ms,
-    })
+    });
+    owners.add_to(topic_of(queue), object)
 }
 
 pub(super) async fn pending(args: PendingArgs) -> Result<()> {
-    let client = args.target.connect.connect().await?;
-    let queue = args.target.queue(&client);
+    let (client, queue) = args.target.connect().await?;
     // A misspelled group would otherwise appear to have no pending messages.
-    queue.describe().await?;
+    let described = queue.describe().await?;
     let partitions = match args.partition {
         Some(partition) => vec![partition],
         None => {
-            let topic = client.admin().describe_topic(&args.target.topic).await?;
+            let topic = client.admin().describe_topic(topic_of(&described)).await?;
             topic.partitions.iter().map(|it| it.partition).collect()
         }
     };

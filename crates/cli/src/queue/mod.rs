@@ -15,7 +15,7 @@ use clap::{Args, Subcommand};
 use quipu_client::{Client, Queue};
 
 pub(crate) use self::create::QueueOptions;
-use crate::{confirm::ConfirmArgs, connect::ConnectArgs};
+use crate::{confirm::ConfirmArgs, connect::ConnectArgs, table};
 
 #[derive(Debug, Args)]
 pub(crate) struct QueueArgs {
@@ -61,7 +61,10 @@ enum QueueCommand {
         #[command(flatten)]
         confirm: ConfirmArgs,
     },
-    /// Delete a queue. The topic and its records stay
+    /// Delete a queue
+    ///
+    /// The topic of a queue of `quipu queue create` stays, and a new queue with the same name
+    /// starts after its records. The topic of an SQS or AMQP queue is deleted with the queue.
     #[command(after_help = "Examples:\n  quipu queue delete jobs --yes")]
     Delete {
         #[command(flatten)]
@@ -73,7 +76,7 @@ enum QueueCommand {
 
 #[derive(Debug, Args)]
 struct Target {
-    /// The topic of the queue
+    /// The topic of the queue, or the name of an SQS or AMQP queue
     topic: String,
     /// The group of the queue [default: the name of the topic]
     #[arg(long, short, value_name = "GROUP")]
@@ -83,24 +86,23 @@ struct Target {
 }
 
 impl Target {
-    fn queue(&self, client: &Client) -> Queue {
-        Queue::with_group(
-            client,
-            &self.topic,
-            self.group.as_ref().unwrap_or(&self.topic),
-        )
+    async fn connect(&self) -> Result<(Client, Queue)> {
+        let (client, topic) = self.connect.connect_to(&self.topic).await?;
+        let queue = Queue::with_group(&client, &topic, self.group.as_ref().unwrap_or(&topic));
+        Ok((client, queue))
     }
 
     async fn open(&self) -> Result<Queue> {
-        Ok(self.queue(&self.connect.connect().await?))
+        Ok(self.connect().await?.1)
     }
 }
 
 impl fmt::Display for Target {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let name = table::escape(&self.topic);
         match &self.group {
-            Some(group) => write!(f, "queue {} of group {group}", self.topic),
-            None => write!(f, "queue {}", self.topic),
+            Some(group) => write!(f, "queue {name} of group {group}"),
+            None => write!(f, "queue {name}"),
         }
     }
 }
@@ -112,7 +114,8 @@ pub(crate) async fn run(args: QueueArgs) -> Result<()> {
             inspect::list(&connect.connect().await?, json).await
         }
         QueueCommand::Describe { target, json } => {
-            inspect::describe(&target.open().await?, json).await
+            let (client, queue) = target.connect().await?;
+            inspect::describe(&client, &queue, json).await
         }
         QueueCommand::Send(args) => send::run(args).await,
         QueueCommand::Receive(args) => receive::run(args).await,

@@ -74,9 +74,10 @@ impl SendArgs {
     }
 }
 
-pub(super) async fn run(args: SendArgs) -> Result<()> {
+pub(super) async fn run(mut args: SendArgs) -> Result<()> {
     let input = args.input.open()?;
     let client = args.connect.connect().await?;
+    args.topic = client.operations().resolve_topic(&args.topic).await?;
     client.admin().describe_topic(&args.topic).await?;
     let mut config = ProducerConfig::default();
     config.delivery_timeout = args.connect.timeout.unwrap_or(config.delivery_timeout);

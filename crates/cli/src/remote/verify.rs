@@ -32,6 +32,7 @@ pub(super) async fn run(args: VerifyArgs) -> Result<()> {
         "the cluster has no bucket: run `quipu cluster config --set quipu.bucket.url=URL`"
     );
     if let Some(name) = &args.topic {
+        let name = &operations.resolve_topic(name).await?;
         status.topics.retain(|it| it.topic == *name);
         ensure!(
             !status.topics.is_empty(),

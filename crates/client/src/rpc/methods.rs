@@ -97,6 +97,7 @@ services! {
         CREATE_RESTORE_POINT = "CreateRestorePoint"(CreateRestorePointRequest) -> RestorePointSummary;
         VERIFY_BUCKET = "VerifyBucket"(VerifyBucketRequest) -> VerifyBucketResponse;
         RESTORE = "Restore"(RestoreRequest) -> RestoreResponse;
+        LIST_TOPIC_OWNERS = "ListTopicOwners"(ListTopicOwnersRequest) -> ListTopicOwnersResponse;
     }
     queue = "Queue" {
         CREATE_QUEUE = "CreateQueue"(CreateQueueRequest) -> CreateQueueResponse;

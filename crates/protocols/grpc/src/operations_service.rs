@@ -1,17 +1,18 @@
 //! The gRPC service `quipu.v1.Operations`.
 
-use quipu_broker::api::Survives;
+use quipu_broker::api::{Phase, Survives};
 use quipu_model::{NodeId, PartitionId};
 use quipu_proto::v1::{
     AlterClusterConfigRequest, AlterClusterConfigResponse, AlterUsageQuotaResponse, BucketStatus,
     CancelDrainRequest, CancelDrainResponse, ClusterSetting, ConnectionQuota,
     CreateRestorePointRequest, DescribeActivityRequest, DescribeActivityResponse,
     DescribeBucketRequest, DescribeClusterConfigRequest, DescribeClusterConfigResponse,
-    DescribeResilienceRequest, ListUsageQuotasRequest, LostPartition, MoveProgress, NodeVerdict,
-    RecoverPartitionsRequest, RecoverPartitionsResponse, ReleasePlacementRequest,
-    ReleasePlacementResponse, RequestQuota, Resilience, RestorePointSummary, RestoreRequest,
-    RestoreResponse, SetMaintenanceRequest, SetMaintenanceResponse, UsageQuotas,
-    VerifyBucketRequest, VerifyBucketResponse, operations_server::Operations,
+    DescribeResilienceRequest, ListTopicOwnersRequest, ListTopicOwnersResponse,
+    ListUsageQuotasRequest, LostPartition, MoveProgress, NodeVerdict, RecoverPartitionsRequest,
+    RecoverPartitionsResponse, ReleasePlacementRequest, ReleasePlacementResponse, RequestQuota,
+    Resilience, RestorePointSummary, RestoreRequest, RestoreResponse, SetMaintenanceRequest,
+    SetMaintenanceResponse, TopicOwner, UsageQuotas, VerifyBucketRequest, VerifyBucketResponse,
+    operations_server::Operations,
 };
 use tonic::{Request, Response, Status};
 
@@ -201,6 +202,32 @@ impl Operations for OperationsService {
     ) -> Result<Response<RestoreResponse>, Status> {
         let (session, request) = accept(request)?;
         Ok(Response::new(session.bucket().restore(request).await?))
+    }
+
+    async fn list_topic_owners(
+        &self,
+        request: Request<ListTopicOwnersRequest>,
+    ) -> Result<Response<ListTopicOwnersResponse>, Status> {
+        let (session, _) = accept(request)?;
+        let owners = session.topics().owners()?.into_iter();
+        let owners = owners.map(|(topic, owner)| {
+            let state = match owner.phase {
+                Phase::Live => "live",
+                Phase::Closed(_) => "deleting",
+                Phase::Vacant => "deleted",
+            };
+            TopicOwner {
+                topic: topic.to_string(),
+                role: owner.role.as_str().to_owned(),
+                has_messages: owner.role.has_messages(),
+                state: state.to_owned(),
+                description: owner.to_string(),
+                name: owner.name,
+            }
+        });
+        Ok(Response::new(ListTopicOwnersResponse {
+            owners: owners.collect(),
+        }))
     }
 
     async fn list_usage_quotas(

@@ -15,11 +15,13 @@ mod error;
 mod guard;
 mod listing;
 mod offsets;
+mod owners;
 mod pages;
 mod params;
 pub mod record_json;
 mod records;
 mod subscriptions;
+mod topic_path;
 mod views;
 mod visit;
 
@@ -28,6 +30,7 @@ use std::sync::Arc;
 use axum::{Router, middleware};
 pub use config::{ConsoleConfig, Mode};
 pub use offsets::time_of_reset;
+pub use owners::Owners;
 
 use self::visit::Console;
 

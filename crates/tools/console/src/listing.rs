@@ -38,9 +38,20 @@ pub(crate) struct Listing<T> {
 
 impl<T: Row> Listing<T> {
     /// Applies the fields `q`, `sort` and `page`.
-    pub(crate) fn new(mut rows: Vec<T>, missing_nodes: &[u64], params: &Params) -> Result<Self> {
+    pub(crate) fn new(rows: Vec<T>, missing_nodes: &[u64], params: &Params) -> Result<Self> {
+        Self::with_aliases(rows, missing_nodes, params, |_| None)
+    }
+
+    /// Like [`Self::new`]. The filter also finds a row by its second name.
+    pub(crate) fn with_aliases<'a>(
+        mut rows: Vec<T>,
+        missing_nodes: &[u64],
+        params: &Params,
+        alias: impl Fn(&T) -> Option<&'a str>,
+    ) -> Result<Self> {
         if let Some(filter) = params.get("q").map(str::to_lowercase) {
-            rows.retain(|row| row.name().to_lowercase().contains(&filter));
+            let is_found = |name: &str| name.to_lowercase().contains(&filter);
+            rows.retain(|row| is_found(row.name()) || alias(row).is_some_and(is_found));
         }
         let sort = params.get("sort").unwrap_or(T::DEFAULT_SORT);
         let column = sort.trim_start_matches('-');

@@ -12,12 +12,15 @@ use tokio::try_join;
 use crate::{
     error::Result,
     listing::{Listing, Row, SortKey},
+    owners::Owners,
     visit::Visit,
 };
 
 #[derive(Debug, Default, Serialize)]
 pub(crate) struct TopicRow {
     pub(crate) name: String,
+    pub(crate) role: Option<String>,
+    pub(crate) owner: Option<String>,
     pub(crate) partitions: u32,
     pub(crate) replication_factor: u32,
     pub(crate) records: u64,
@@ -45,11 +48,16 @@ impl Row for TopicRow {
     }
 }
 
-pub(crate) async fn topics(visit: &Visit) -> Result<Listing<TopicRow>> {
+pub(crate) async fn topics(visit: &Visit, owners: &Owners) -> Result<Listing<TopicRow>> {
     let names = async { Ok(visit.admin().list_topics(false).await?) };
     let (topics, statistics) = try_join!(names, visit.statistics("", ""))?;
-    let rows = topic_rows(&topics, &statistics);
-    Listing::new(rows, &statistics.missing_nodes, &visit.params)
+    let mut rows = topic_rows(&topics, &statistics);
+    for row in &mut rows {
+        row.role = owners.role(&row.name).map(str::to_owned);
+        row.owner = owners.name(&row.name).map(str::to_owned);
+    }
+    let owner = |row: &TopicRow| owners.name(&row.name);
+    Listing::with_aliases(rows, &statistics.missing_nodes, &visit.params, owner)
 }
 
 pub(crate) fn topic_rows(topics: &[Topic], statistics: &Statistics) -> Vec<TopicRow> {
@@ -206,11 +214,12 @@ pub(crate) async fn groups(visit: &Visit) -> Result<Listing<GroupRow>> {
     Listing::new(rows, &statistics.missing_nodes, &visit.params)
 }
 
-pub(crate) async fn queues(visit: &Visit) -> Result<Listing<GroupRow>> {
+pub(crate) async fn queues(visit: &Visit, owners: &Owners) -> Result<Listing<GroupRow>> {
     let statistics = visit.statistics("", "").await?;
     let mut rows = group_rows(&statistics);
     rows.retain(|row| row.is_queue);
-    Listing::new(rows, &statistics.missing_nodes, &visit.params)
+    let owner = |row: &GroupRow| owners.name(&row.topic);
+    Listing::with_aliases(rows, &statistics.missing_nodes, &visit.params, owner)
 }
 
 /// Returns the figures and the settings of a queue.

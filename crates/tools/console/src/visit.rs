@@ -15,6 +15,7 @@ use crate::{
     config::{ConsoleConfig, Mode},
     connections::{Connection, Connections},
     error::{Error, Result},
+    owners::Owners,
     params::Params,
 };
 
@@ -75,6 +76,10 @@ impl Visit {
 
     pub(crate) fn admin(&self) -> Admin {
         self.client().admin()
+    }
+
+    pub(crate) async fn owners(&self) -> Result<Owners> {
+        Ok(Owners::read(self.client()).await?)
     }
 
     pub(crate) fn allows(&self, mode: Mode) -> bool {

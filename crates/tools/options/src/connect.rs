@@ -38,6 +38,15 @@ impl ConnectArgs {
         Box::pin(async move { self.connect_as("").await })
     }
 
+    /// Connects, and returns the topic that has the name, or whose queue or stream has it.
+    pub fn connect_to<'a>(&'a self, name: &'a str) -> BoxFuture<'a, Result<(Client, String)>> {
+        Box::pin(async move {
+            let client = self.connect().await?;
+            let topic = client.operations().resolve_topic(name).await?;
+            Ok((client, topic))
+        })
+    }
+
     /// Connects with a client id, which quotas apply to.
     pub fn connect_as<'a>(&'a self, client_id: &'a str) -> BoxFuture<'a, Result<Client>> {
         Box::pin(async move {

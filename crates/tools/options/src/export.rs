@@ -29,7 +29,7 @@ pub struct ExportArgs {
     // This must be the first field, because each field removes its option from the matches.
     #[command(flatten)]
     _one_source: OneSource,
-    /// The topic to export
+    /// The topic to export, or the name of a queue or a stream
     pub topic: String,
     /// A directory or s3://BUCKET/PREFIX. The files are OUT/TOPIC/partition=P/OFFSET.parquet. If
     /// files exist, the export continues after them

@@ -12,7 +12,7 @@ use crate::connect::ConnectArgs;
 
 #[derive(Debug, Args)]
 pub struct ReadArgs {
-    /// The topic to read
+    /// The topic to read, or the name of a queue or a stream
     pub topic: String,
     /// Read only this partition. Can be repeated
     #[arg(long, value_name = "P")]
@@ -57,10 +57,12 @@ enum IsolationArg {
 }
 
 impl ReadArgs {
-    pub fn connect(&self) -> BoxFuture<'_, Result<Client>> {
+    /// Connects, and replaces the name of a queue or a stream by the name of its topic.
+    pub fn connect(&mut self) -> BoxFuture<'_, Result<Client>> {
         Box::pin(async move {
             let client = self.connect.connect_as(&self.client_id).await?;
             client.set_rack(self.client_rack.as_deref().unwrap_or_default());
+            self.topic = client.operations().resolve_topic(&self.topic).await?;
             Ok(client)
         })
     }

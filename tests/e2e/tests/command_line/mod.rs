@@ -1,6 +1,7 @@
 //! Tests interrupted commands, and the backup and restoration of a topic with the command line.
 
 mod input;
+mod names;
 mod redrive;
 mod transactions;
 

@@ -7361,6 +7361,34 @@ pub struct RestoreResponse {
     #[prost(string, repeated, tag = "5")]
     pub notes: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
 }
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ListTopicOwnersRequest {}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct ListTopicOwnersResponse {
+    /// Sorted by topic.
+    #[prost(message, repeated, tag = "1")]
+    pub owners: ::prost::alloc::vec::Vec<TopicOwner>,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct TopicOwner {
+    #[prost(string, tag = "1")]
+    pub topic: ::prost::alloc::string::String,
+    /// The role of the topic, such as "queue", "amqp-queue", "redis-stream" or "dead-letters".
+    #[prost(string, tag = "2")]
+    pub role: ::prost::alloc::string::String,
+    /// The name that the user gave the queue or the stream. Empty if the role has no owner.
+    #[prost(string, tag = "3")]
+    pub name: ::prost::alloc::string::String,
+    /// Whether the topic has the messages of this name, rather than its dead letters or its state.
+    #[prost(bool, tag = "4")]
+    pub has_messages: bool,
+    /// "live", "deleting", or "deleted" if the topic has outlasted its owner.
+    #[prost(string, tag = "5")]
+    pub state: ::prost::alloc::string::String,
+    /// A text for people, such as: AMQP queue "billing:invoices"
+    #[prost(string, tag = "6")]
+    pub description: ::prost::alloc::string::String,
+}
 /// Generated client implementations.
 pub mod operations_client {
     #![allow(
@@ -7827,6 +7855,32 @@ pub mod operations_client {
                 .insert(GrpcMethod::new("quipu.v1.Operations", "Restore"));
             self.inner.unary(req, path, codec).await
         }
+        /// Returns the owners of the topics that the client may describe. Plain logs and internal topics
+        /// are left out.
+        pub async fn list_topic_owners(
+            &mut self,
+            request: impl tonic::IntoRequest<super::ListTopicOwnersRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::ListTopicOwnersResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/quipu.v1.Operations/ListTopicOwners",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("quipu.v1.Operations", "ListTopicOwners"));
+            self.inner.unary(req, path, codec).await
+        }
     }
 }
 /// Generated server implementations.
@@ -7957,6 +8011,15 @@ pub mod operations_server {
             &self,
             request: tonic::Request<super::RestoreRequest>,
         ) -> std::result::Result<tonic::Response<super::RestoreResponse>, tonic::Status>;
+        /// Returns the owners of the topics that the client may describe. Plain logs and internal topics
+        /// are left out.
+        async fn list_topic_owners(
+            &self,
+            request: tonic::Request<super::ListTopicOwnersRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::ListTopicOwnersResponse>,
+            tonic::Status,
+        >;
     }
     /// Operates a cluster. Any broker accepts these calls. Changes fail with UPGRADE_REQUIRED while a
     /// node runs a version without them.
@@ -8700,6 +8763,51 @@ pub mod operations_server {
                     let inner = self.inner.clone();
                     let fut = async move {
                         let method = RestoreSvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/quipu.v1.Operations/ListTopicOwners" => {
+                    #[allow(non_camel_case_types)]
+                    struct ListTopicOwnersSvc<T: Operations>(pub Arc<T>);
+                    impl<
+                        T: Operations,
+                    > tonic::server::UnaryService<super::ListTopicOwnersRequest>
+                    for ListTopicOwnersSvc<T> {
+                        type Response = super::ListTopicOwnersResponse;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::ListTopicOwnersRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as Operations>::list_topic_owners(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = ListTopicOwnersSvc(inner);
                         let codec = tonic_prost::ProstCodec::default();
                         let mut grpc = tonic::server::Grpc::new(codec)
                             .apply_compression_config(

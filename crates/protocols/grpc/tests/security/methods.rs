@@ -151,6 +151,7 @@ fn admin_methods() -> Vec<Method> {
         ),
         method("Operations/DescribeActivity", &[cluster(Describe)], ()),
         method("Operations/RecoverPartitions", &[cluster(Alter)], ()),
+        method("Operations/ListTopicOwners", &[], ()),
         method("Amqp/DescribeAmqp", &[], ()),
         method("Amqp/ImportAmqp", &[cluster(AlterConfigs)], ()),
     ]

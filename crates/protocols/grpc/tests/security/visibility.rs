@@ -53,6 +53,21 @@ async fn lists_omit_foreign_resources() {
 }
 
 #[tokio::test]
+async fn owners_omit_foreign_topics() {
+    let secure = SecureNode::start().await;
+    for name in ["own", "payroll"] {
+        let queue = Queue::new(&secure.admin, name);
+        queue.create(QueueConfig::default()).await.unwrap();
+    }
+    let all = secure.admin.operations().topic_owners().await.unwrap();
+    assert!(all.iter().any(|it| it.topic == "payroll"), "{all:?}");
+    let client = secure.user("ada", &[(Describe, Topic, "own")]).await;
+    let seen = client.operations().topic_owners().await.unwrap();
+    assert!(seen.iter().map(|it| &it.topic).eq(["own"]), "{seen:?}");
+    secure.stop().await;
+}
+
+#[tokio::test]
 async fn monitor_omits_foreign_resources() {
     let secure = SecureNode::start().await;
     for (topic, group) in [("payroll", GROUP), (TOPIC, "audit")] {

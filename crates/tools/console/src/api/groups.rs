@@ -12,6 +12,7 @@ use crate::{
     error::{Error, Result},
     offsets,
     records::Cursor,
+    topic_path::TopicPath,
     views,
     visit::Visit,
 };
@@ -29,7 +30,7 @@ pub(super) async fn list(visit: Visit) -> Result<Response> {
 }
 
 pub(super) async fn queues(visit: Visit) -> Result<Response> {
-    reply(views::queues(&visit).await?)
+    reply(views::queues(&visit, &visit.owners().await?).await?)
 }
 
 pub(super) async fn describe(visit: Visit, Path(group): Path<String>) -> Result<Response> {
@@ -71,6 +72,7 @@ pub(super) async fn set_offsets(
     visit.params.accept_only(&["dry_run"])?;
     let is_applied = !visit.params.flag("dry_run")?;
     let SetOffsets { topic, to, cursor } = parse_body(&body)?;
+    let topic = visit.client().operations().resolve_topic(&topic).await?;
     let targets: Cursor = match (to, cursor) {
         (Some(to), None) => offsets::resolve(&visit, &topic, to.parse()?).await?,
         (None, Some(cursor)) => cursor.parse().map_err(Error::invalid)?,
@@ -94,7 +96,7 @@ pub(super) async fn subscriptions(visit: Visit) -> Result<Response> {
 
 pub(super) async fn dead_letters(
     visit: Visit,
-    Path((topic, group)): Path<(String, String)>,
+    TopicPath((topic, group)): TopicPath<(String, String)>,
 ) -> Result<Response> {
     let letters = dead_letters::list(&visit, &QueueName { topic, group }).await?;
     let items = letters.items.iter().map(|letter| {
@@ -115,7 +117,7 @@ pub(super) async fn dead_letters(
 
 pub(super) async fn redrive(
     visit: Visit,
-    Path((topic, group)): Path<(String, String)>,
+    TopicPath((topic, group)): TopicPath<(String, String)>,
 ) -> Result<Response> {
     let selection = selection(&visit)?;
     let summary = dead_letters::redrive(&visit, &QueueName { topic, group }, &selection).await?;
@@ -124,7 +126,7 @@ pub(super) async fn redrive(
 
 pub(super) async fn discard(
     visit: Visit,
-    Path((topic, group)): Path<(String, String)>,
+    TopicPath((topic, group)): TopicPath<(String, String)>,
 ) -> Result<Response> {
     let selection = selection(&visit)?;
     let count = dead_letters::discard(&visit, &QueueName { topic, group }, &selection).await?;

@@ -1,9 +1,6 @@
 //! The routes that read and write records.
 
-use axum::{
-    extract::Path,
-    response::{IntoResponse, Response},
-};
+use axum::response::{IntoResponse, Response};
 use bytes::Bytes;
 use http::{HeaderMap, header};
 use quipu_client::{Offset, RecordMetadata};
@@ -14,18 +11,19 @@ use crate::{
     error::{Error, Result},
     record_json::ParsedRecord,
     records,
+    topic_path::TopicPath,
     visit::Visit,
 };
 
 /// The headers of a request that become headers of its record. Others may contain credentials.
 const KEPT_HEADERS: [&str; 3] = ["content-type", "traceparent", "tracestate"];
 
-pub(super) async fn consume(visit: Visit, Path(topic): Path<String>) -> Result<Response> {
+pub(super) async fn consume(visit: Visit, TopicPath(topic): TopicPath<String>) -> Result<Response> {
     let (records, cursor) = records::consume(&visit, &topic).await?;
     reply(json!({ "records": records, "cursor": cursor.to_string() }))
 }
 
-pub(super) async fn search(visit: Visit, Path(topic): Path<String>) -> Result<Response> {
+pub(super) async fn search(visit: Visit, TopicPath(topic): TopicPath<String>) -> Result<Response> {
     let step = records::search(&visit, &topic).await?;
     let found = step.found.iter();
     let found = found.map(|found| found.preview.to_json(&topic, found.partition));
@@ -39,7 +37,7 @@ pub(super) async fn search(visit: Visit, Path(topic): Path<String>) -> Result<Re
 
 pub(super) async fn download(
     visit: Visit,
-    Path((topic, partition, offset)): Path<(String, u32, u64)>,
+    TopicPath((topic, partition, offset)): TopicPath<(String, u32, u64)>,
 ) -> Result<Response> {
     let record = records::record_at(&visit, &topic, partition, offset).await?;
     let value = record.value.filter(|_| record.offset.get() == offset);
@@ -55,7 +53,7 @@ pub(super) async fn download(
 /// The body is an array or a sequence of objects. Nothing is stored if one of them is malformed.
 pub(super) async fn produce(
     visit: Visit,
-    Path(topic): Path<String>,
+    TopicPath(topic): TopicPath<String>,
     body: Bytes,
 ) -> Result<Response> {
     visit.params.accept_only(&[])?;
@@ -71,7 +69,7 @@ pub(super) async fn produce(
 /// Stores the body as the value of one record, for senders that cannot choose their format.
 pub(super) async fn produce_body(
     visit: Visit,
-    Path(topic): Path<String>,
+    TopicPath(topic): TopicPath<String>,
     headers: HeaderMap,
     body: Bytes,
 ) -> Result<Response> {

@@ -2,7 +2,7 @@
 
 use std::collections::HashMap;
 
-use axum::{extract::Path, response::Response};
+use axum::response::Response;
 use bytes::Bytes;
 use quipu_client::{NewTopic, Topic};
 use quipu_model::{IgnoredSetting, units::parse_setting_value};
@@ -12,6 +12,8 @@ use serde_json::{Value, json};
 use super::{parse_body, reply};
 use crate::{
     error::{Error, Result},
+    owners::Owners,
+    topic_path::TopicPath,
     views,
     visit::Visit,
 };
@@ -34,12 +36,15 @@ struct Alter {
 }
 
 pub(super) async fn list(visit: Visit) -> Result<Response> {
-    reply(views::topics(&visit).await?)
+    reply(views::topics(&visit, &visit.owners().await?).await?)
 }
 
-pub(super) async fn describe(visit: Visit, Path(topic): Path<String>) -> Result<Response> {
+pub(super) async fn describe(
+    visit: Visit,
+    TopicPath(topic): TopicPath<String>,
+) -> Result<Response> {
     let view = views::topic(&visit, &topic).await?;
-    let mut object = topic_json(&view.topic);
+    let mut object = topic_json(&view.topic, &visit.owners().await?);
     object["partition_states"] = json!(view.partitions);
     object["groups"] = json!(views::group_rows(&view.statistics));
     object["missing_nodes"] = json!(view.statistics.missing_nodes);
@@ -55,12 +60,13 @@ pub(super) async fn create(visit: Visit, body: Bytes) -> Result<Response> {
         replication_factor: request.replication_factor,
         config: settings(request.config)?,
     };
-    reply(topic_json(&visit.admin().create_topic(topic).await?))
+    let created = visit.admin().create_topic(topic).await?;
+    reply(topic_json(&created, &Owners::default()))
 }
 
 pub(super) async fn alter(
     visit: Visit,
-    Path(topic): Path<String>,
+    TopicPath(topic): TopicPath<String>,
     body: Bytes,
 ) -> Result<Response> {
     visit.params.accept_only(&[])?;
@@ -68,11 +74,12 @@ pub(super) async fn alter(
     let reset = config.extract_if(|_, value| value.is_null());
     let reset: Vec<_> = reset.map(|(name, _)| name).collect();
     let set = settings(config)?;
+    let owners = visit.owners().await?;
     let altered = visit.admin().alter_topic_config(&topic, set, reset).await?;
-    reply(topic_json(&altered))
+    reply(topic_json(&altered, &owners))
 }
 
-pub(super) async fn delete(visit: Visit, Path(topic): Path<String>) -> Result<Response> {
+pub(super) async fn delete(visit: Visit, TopicPath(topic): TopicPath<String>) -> Result<Response> {
     visit.params.accept_only(&[])?;
     visit.admin().delete_topic(&topic).await?;
     reply(json!({}))
@@ -104,12 +111,13 @@ fn scalar_text(value: &Value) -> Option<String> {
     }
 }
 
-fn topic_json(topic: &Topic) -> Value {
-    json!({
+fn topic_json(topic: &Topic, owners: &Owners) -> Value {
+    let object = json!({
         "name": topic.name,
         "partitions": topic.partitions,
         "replication_factor": topic.replication_factor,
         "config": topic.config,
         "ignored_config": IgnoredSetting::among(&topic.config),
-    })
+    });
+    owners.add_to(&topic.name, object)
 }

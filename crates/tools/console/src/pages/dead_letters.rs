@@ -1,6 +1,5 @@
 //! Dead letters, with their causes.
 
-use axum::extract::Path;
 use maud::{Markup, html};
 use quipu_client::QueueName;
 
@@ -14,6 +13,7 @@ use crate::{
     config::Mode,
     dead_letters::{self, Letter, Letters},
     listing::Listing,
+    topic_path::TopicPath,
     views::{self, GroupRow},
     visit::Visit,
 };
@@ -40,7 +40,10 @@ pub(super) async fn list(visit: Visit) -> Page {
     layout::page(&visit, "/dead-letters", "Dead letters", content)
 }
 
-pub(super) async fn page(visit: Visit, Path((topic, group)): Path<(String, String)>) -> Page {
+pub(super) async fn page(
+    visit: Visit,
+    TopicPath((topic, group)): TopicPath<(String, String)>,
+) -> Page {
     let queue = QueueName { topic, group };
     let letters = dead_letters::list(&visit, &queue).await?;
     let filter = visit.params.get("q");

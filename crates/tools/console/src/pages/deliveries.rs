@@ -1,6 +1,5 @@
 //! The deliveries that the brokers make by themselves: push subscriptions and schedules.
 
-use axum::extract::Path;
 use maud::html;
 use quipu_client::Scheduler;
 
@@ -13,6 +12,7 @@ use super::{
 };
 use crate::{
     subscriptions::{self, SubscriptionRow},
+    topic_path::TopicPath,
     visit::Visit,
 };
 
@@ -45,7 +45,7 @@ pub(super) async fn subscriptions(visit: Visit) -> Page {
     layout::page(&visit, "/subscriptions", "Push subscriptions", content)
 }
 
-pub(super) async fn schedules(visit: Visit, Path(topic): Path<String>) -> Page {
+pub(super) async fn schedules(visit: Visit, TopicPath(topic): TopicPath<String>) -> Page {
     let schedules = Scheduler::new(visit.client()).list(&topic).await?;
     let rows = schedules
         .iter()

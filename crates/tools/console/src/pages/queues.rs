@@ -2,7 +2,6 @@
 
 use std::collections::BTreeMap;
 
-use axum::extract::Path;
 use maud::{Markup, html};
 use tokio::join;
 
@@ -14,12 +13,14 @@ use super::{
     table::{self, number, text},
 };
 use crate::{
+    topic_path::TopicPath,
     views::{self, GroupRow},
     visit::Visit,
 };
 
 pub(super) async fn list(visit: Visit) -> Page {
-    let listing = views::queues(&visit).await?;
+    let owners = visit.owners().await?;
+    let listing = views::queues(&visit, &owners).await?;
     let columns = [
         text("Queue").by("name"),
         text("Topic"),
@@ -33,7 +34,10 @@ pub(super) async fn list(visit: Visit) -> Page {
     let row = |queue: &GroupRow| {
         html! {
             td { a href=(links::queue(&queue.topic, &queue.group)) { (queue.group) } }
-            td { a href=(links::topic(&queue.topic)) { (queue.topic) } }
+            td {
+                a href=(links::topic(&queue.topic)) { (queue.topic) }
+                @if let Some(label) = owners.label(&queue.topic) { " " span.muted { (label) } }
+            }
             td.number { (format::seconds(queue.lag_seconds)) }
             td.number { (format::count(queue.lag)) }
             td.number { (format::count(queue.in_flight)) }
@@ -48,7 +52,10 @@ pub(super) async fn list(visit: Visit) -> Page {
     layout::page(&visit, "/queues", "Queues", content)
 }
 
-pub(super) async fn page(visit: Visit, Path((topic, group)): Path<(String, String)>) -> Page {
+pub(super) async fn page(
+    visit: Visit,
+    TopicPath((topic, group)): TopicPath<(String, String)>,
+) -> Page {
     let subject = Subject {
         node: None,
         topic: &topic,

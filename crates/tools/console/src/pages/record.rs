@@ -1,6 +1,5 @@
 //! One record.
 
-use axum::extract::Path;
 use maud::{Markup, html};
 use quipu_client::{FailureMetadata, RecordHeader, StartOffset};
 use quipu_model::headers;
@@ -11,7 +10,7 @@ use super::{
     links,
     table::{table, text},
 };
-use crate::{params::Params, records, visit::Visit};
+use crate::{params::Params, records, topic_path::TopicPath, visit::Visit};
 
 /// Browsers need seconds to lay out a megabyte of text.
 const MAX_VALUE_BYTES: usize = 64 << 10;
@@ -20,7 +19,7 @@ const MAX_HEADERS: usize = 100;
 
 pub(super) async fn page(
     visit: Visit,
-    Path((topic, partition, requested)): Path<(String, u32, u64)>,
+    TopicPath((topic, partition, requested)): TopicPath<(String, u32, u64)>,
 ) -> Page {
     let mut record = records::record_at(&visit, &topic, partition, requested).await?;
     let stored = record.value.clone();

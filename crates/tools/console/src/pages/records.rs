@@ -3,7 +3,6 @@
 //! The page shows one step of a search. `records.js` requests the following steps, and moves their
 //! rows into the first page.
 
-use axum::extract::Path;
 use maud::{Markup, html};
 
 use super::{
@@ -16,10 +15,11 @@ use super::{
 use crate::{
     params::Params,
     records::{self, Found, SearchStep},
+    topic_path::TopicPath,
     visit::Visit,
 };
 
-pub(super) async fn page(visit: Visit, Path(topic): Path<String>) -> Page {
+pub(super) async fn page(visit: Visit, TopicPath(topic): TopicPath<String>) -> Page {
     // The visitor needs the form to correct a condition.
     let results = match records::search(&visit, &topic).await {
         Ok(step) => results(&visit.params, &topic, &step),

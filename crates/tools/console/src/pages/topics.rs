@@ -2,7 +2,6 @@
 
 use std::{collections::BTreeMap, slice};
 
-use axum::extract::Path;
 use maud::{Markup, html};
 use quipu_client::monitor::Series;
 use quipu_model::TopicConfig;
@@ -17,6 +16,7 @@ use super::{
 };
 use crate::{
     config::Mode,
+    topic_path::TopicPath,
     views::{self, PartitionRow, TopicRow},
     visit::Visit,
 };
@@ -30,7 +30,8 @@ const SERIES: [Series; 4] = [
 const MAX_GROUPS: usize = 100;
 
 pub(super) async fn list(visit: Visit) -> Page {
-    let listing = views::topics(&visit).await?;
+    let owners = visit.owners().await?;
+    let listing = views::topics(&visit, &owners).await?;
     let columns = [
         text("Topic").by("name"),
         number("Partitions").by("partitions"),
@@ -43,7 +44,10 @@ pub(super) async fn list(visit: Visit) -> Page {
     ];
     let row = |topic: &TopicRow| {
         html! {
-            td { a href=(links::topic(&topic.name)) { (topic.name) } }
+            td {
+                a href=(links::topic(&topic.name)) { (topic.name) }
+                @if let Some(label) = owners.label(&topic.name) { " " span.muted { (label) } }
+            }
             td.number { (topic.partitions) }
             td.number { (format::count(topic.records)) }
             td.number { (format::size(topic.size_bytes)) }
@@ -84,7 +88,7 @@ pub(super) fn with_tabs(visit: &Visit, topic: &str, tab: &str, content: Markup) 
     layout::page(visit, "/topics", &format!("Topic {topic}"), content)
 }
 
-pub(super) async fn summary(visit: Visit, Path(topic): Path<String>) -> Page {
+pub(super) async fn summary(visit: Visit, TopicPath(topic): TopicPath<String>) -> Page {
     let subject = Subject {
         topic: &topic,
         ..Subject::default()
@@ -94,6 +98,7 @@ pub(super) async fn summary(visit: Visit, Path(topic): Path<String>) -> Page {
         charts(&visit, subject, &SERIES)
     );
     let view = view?;
+    let owners = visit.owners().await?;
     let row = views::topic_rows(slice::from_ref(&view.topic), &view.statistics).pop();
     let row = row.unwrap_or_default();
     let mut readers = views::group_rows(&view.statistics);
@@ -101,6 +106,7 @@ pub(super) async fn summary(visit: Visit, Path(topic): Path<String>) -> Page {
     readers.truncate(MAX_GROUPS);
     let content = html! {
         (layout::missing_nodes(&view.statistics.missing_nodes))
+        @if let Some(owner) = owners.get(&topic) { p { "Owner: " (owner.description) } }
         (layout::figures(&[
             ("Records", format::count(row.records)),
             ("Size, one replica", format::size(row.size_bytes)),
@@ -119,7 +125,7 @@ pub(super) async fn summary(visit: Visit, Path(topic): Path<String>) -> Page {
     with_tabs(&visit, &topic, "", layout::live("summary", content))
 }
 
-pub(super) async fn partitions(visit: Visit, Path(topic): Path<String>) -> Page {
+pub(super) async fn partitions(visit: Visit, TopicPath(topic): TopicPath<String>) -> Page {
     let view = views::topic(&visit, &topic).await?;
     let largest = view
         .partitions
@@ -171,7 +177,7 @@ pub(super) async fn partitions(visit: Visit, Path(topic): Path<String>) -> Page 
     with_tabs(&visit, &topic, "/partitions", content)
 }
 
-pub(super) async fn settings(visit: Visit, Path(topic): Path<String>) -> Page {
+pub(super) async fn settings(visit: Visit, TopicPath(topic): TopicPath<String>) -> Page {
     let described = visit.admin().describe_topic(&topic).await?;
     let settings: BTreeMap<_, _> = described
         .topic

@@ -1,0 +1,25 @@
+//! The last column of the lists of topics and queues.
+
+use quipu_console::Owners;
+
+/// The column is blank, and therefore invisible, unless an owner adds to the name of its topic.
+pub(crate) struct OwnerColumn<'a>(Option<&'a Owners>);
+
+impl<'a> OwnerColumn<'a> {
+    pub(crate) fn new<'t>(owners: &'a Owners, mut topics: impl Iterator<Item = &'t str>) -> Self {
+        let is_shown = topics.any(|topic| owners.label(topic).is_some());
+        Self(is_shown.then_some(owners))
+    }
+
+    pub(crate) fn heading(&self) -> &'static str {
+        self.0.map_or("", |_| "OWNER")
+    }
+
+    pub(crate) fn cell(&self, topic: &str) -> String {
+        let Some(owners) = self.0 else {
+            return String::new();
+        };
+        let owner = owners.get(topic);
+        owner.map_or("-", |it| it.description.as_str()).to_owned()
+    }
+}

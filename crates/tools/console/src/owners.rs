@@ -1,0 +1,67 @@
+//! The owners of topics, as the console, the API and the command line show them.
+
+use std::collections::HashMap;
+
+use quipu_client::{Client, Error, ErrorKind, TopicOwner};
+use quipu_model::TopicName;
+use serde_json::{Value, json};
+
+/// The owners of all topics that a client may describe. By default, every topic is a plain log.
+#[derive(Debug, Default)]
+pub struct Owners {
+    by_topic: HashMap<String, TopicOwner>,
+    is_broker_too_old: bool,
+}
+
+impl Owners {
+    /// Asks a broker. One that is too old to know owners gives none.
+    ///
+    /// # Errors
+    /// Returns an error if no broker responds.
+    pub async fn read(client: &Client) -> Result<Self, Error> {
+        let mut owners = Self::default();
+        match client.operations().topic_owners().await {
+            Ok(listed) => {
+                let listed = listed.into_iter().map(|it| (it.topic.clone(), it));
+                owners.by_topic.extend(listed);
+            }
+            Err(error) if error.kind() == ErrorKind::Malformed => owners.is_broker_too_old = true,
+            Err(error) => return Err(error),
+        }
+        Ok(owners)
+    }
+
+    /// Returns the owner of a topic. An unclaimed topic has none.
+    pub fn get(&self, topic: &str) -> Option<&TopicOwner> {
+        self.by_topic.get(topic).filter(|it| it.role != "unclaimed")
+    }
+
+    /// Returns the description of the owner, unless that is a native queue with the topic's name.
+    pub fn label(&self, topic: &str) -> Option<&str> {
+        let owner = self.get(topic)?;
+        (owner.role != "queue" || owner.name != topic).then_some(owner.description.as_str())
+    }
+
+    /// Returns the name that the user gave the owner.
+    pub(crate) fn name(&self, topic: &str) -> Option<&str> {
+        let name = self.get(topic).map(|it| it.name.as_str());
+        name.filter(|name| !name.is_empty())
+    }
+
+    /// Returns `None` if the broker does not report the role.
+    pub(crate) fn role(&self, topic: &str) -> Option<&str> {
+        let is_internal = TopicName::new(topic).is_ok_and(|it| it.is_internal());
+        let role = self
+            .by_topic
+            .get(topic)
+            .map_or("log", |it| it.role.as_str());
+        (!is_internal && !self.is_broker_too_old).then_some(role)
+    }
+
+    /// Adds the fields `role` and `owner` to the JSON object of a topic or a queue.
+    pub fn add_to(&self, topic: &str, mut object: Value) -> Value {
+        object["role"] = json!(self.role(topic));
+        object["owner"] = json!(self.name(topic));
+        object
+    }
+}
