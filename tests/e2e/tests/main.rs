@@ -35,6 +35,7 @@ mod quorum_loss;
 mod quotas;
 mod readme;
 mod rebalance;
+mod roles;
 mod security;
 mod source_rules;
 mod worker;

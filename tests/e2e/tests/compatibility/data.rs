@@ -282,10 +282,28 @@ fn data_directories(checks: &Checks) -> impl Iterator<Item = &str> {
     further.map(|it| it[1].as_str()).chain(["data"])
 }
 
+/// Waits until the topics of AMQP and Redis Streams have their roles and their users' names.
+fn has_roles(target: &Target<'_>) -> Result<()> {
+    let words = |line: &str| line.split(' ').map(str::to_owned).collect::<Vec<_>>();
+    let topics = target.quipu(&words("topic list"), "")?;
+    let owners = [
+        ("vh-shop.billing", "shop/billing:invoices", "amqp-queue"),
+        ("journal", "journal", "amqp-stream"),
+        ("orders_._new", "orders:new", "redis-stream"),
+    ];
+    let stored = owners.iter().filter(|it| topics.contains(it.0));
+    let steps = stored.map(|(_, name, role)| Step::Json {
+        arguments: words(&format!("topic describe {name} --json")),
+        output: vec![serde_json::json!({"role": role, "owner": name})],
+    });
+    target.read(&steps.collect::<Vec<_>>())
+}
+
 fn passes(dir: &Path, checks: &Checks) -> Result<()> {
     let target = Target::start(dir, &checks.options, |launch| launch)?;
     target.write(&checks.setup)?;
     target.read(&checks.stored).context("after the upgrade")?;
+    has_roles(&target)?;
     target.write(&checks.writes)?;
     target.read(&checks.written).context("after the writes")?;
     target.broker.kill()?;
