@@ -238,7 +238,7 @@ impl Tiering {
         Ok(())
     }
 
-    /// Returns a point without topics. Nodes and producer ids belong to this cluster alone.
+    /// Returns a point without topics. Nodes, claims and producer ids belong to this cluster alone.
     pub(super) fn settings_point(&self, image: &MetadataImage) -> RestorePoint {
         let mut records = image.to_snapshot().records;
         records.retain(|it| {
@@ -246,6 +246,7 @@ impl Tiering {
                 it.record,
                 Some(
                     Record::ClusterFormed(_)
+                        | Record::BucketClaimed(_)
                         | Record::ProducerIdsReserved(_)
                         | Record::Node(_)
                         | Record::NodeStateChanged(_)

@@ -60,6 +60,7 @@ impl Tiering {
         NodeTiers {
             partitions,
             problems: self.problems(),
+            ..NodeTiers::default()
         }
     }
 
@@ -104,6 +105,7 @@ impl Tiering {
             let NodeTiers {
                 partitions,
                 problems,
+                ..
             } = answer.unwrap_or_else(silent);
             reports
                 .problems
@@ -137,6 +139,7 @@ impl Tiering {
         let mut client = self.connect(node).await?;
         let asking = client.report_tiers(ReportTiersRequest {
             upload: scope.into(),
+            ..ReportTiersRequest::default()
         });
         let response = timeout_at(Instant::now() + uploads + CALL_TIMEOUT, asking).await;
         Some(response.ok()?.ok()?.into_inner())

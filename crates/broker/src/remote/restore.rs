@@ -330,6 +330,7 @@ impl Plan {
                 copies,
                 ends: lists.iter().map(|it| it.end().get()).collect(),
                 time_ms: self.now.get(),
+                ..TopicRestore::default()
             }),
         });
         Ok(())

@@ -133,6 +133,7 @@ fn decide_change(image: &MetadataImage, change: Change, down: &[NodeId]) -> Deci
         Change::SetMaintenance(request) => set_maintenance(image, request),
         Change::DeclareLost(lost) => declare_lost(image, &node_ids(&lost.nodes)),
         Change::RestoreTopics(restore) => restore::restore_topics(image, restore, down),
+        Change::ClaimBucket(claim) => Ok(restore::claim_bucket(image, claim)),
         Change::AlterGroup(alter) => {
             guards::check_group(image, &alter)?;
             Ok(image.group_configs.decide(alter)?.into_iter().collect())

@@ -20,6 +20,8 @@ pub const FEATURE_LEVEL: u32 = 10;
 pub const MIXED_LETTERS_LEVEL: u32 = 10;
 /// The level of the roles of topics, and of the changes that create and delete queues.
 pub const ROLES_LEVEL: u32 = 10;
+/// The level of claims on the bucket, and of restores that lack nodes or objects.
+pub const CLAIMS_LEVEL: u32 = 10;
 /// The level of cancelled drains, returning nodes, pinned placements and Kafka's stored settings.
 pub const LIFECYCLE_LEVEL: u32 = 9;
 /// The level of the state of Redis streams, and of the key store.
@@ -66,6 +68,7 @@ pub fn level_of(record: &Record) -> u32 {
         }
         Record::TopicRoleChanged(_) => ROLES_LEVEL,
         Record::NodeReinstated(_) => LIFECYCLE_LEVEL,
+        Record::BucketClaimed(_) => CLAIMS_LEVEL,
         Record::TopicRestoreChanged(_) => BUCKET_LEVEL,
         Record::Node(_)
         | Record::TopicCreated(_)

@@ -42,7 +42,7 @@ pub(crate) fn describe(record: &Record, image: &MetadataImage) -> Vec<String> {
         known.map_or_else(|| id(bytes).to_string(), |topic| topic.name.to_string())
     };
     vec![match record {
-        Record::ProducerIdsReserved(_) => return Vec::new(),
+        Record::ProducerIdsReserved(_) | Record::BucketClaimed(_) => return Vec::new(),
         Record::AclsChanged(it) => {
             return acls("created", &it.created)
                 .chain(acls("deleted", &it.deleted))

@@ -17,9 +17,9 @@ use quipu_model::{
     ConfigError, NodeId, PartitionId, PartitionKey, TopicConfig, TopicId, TopicName,
 };
 use quipu_proto::internal::v1::{
-    ClusterConfigChanged, ClusterFormed, MetadataRecord, PartitionRecovered, PartitionsAdded,
-    ProducerIdsReserved, ReassignmentBegun, ReassignmentDone, TopicConfigChanged, TopicCreated,
-    TopicDeleted, TopicRestore, metadata_record::Record,
+    BucketClaimed, ClusterConfigChanged, ClusterFormed, MetadataRecord, PartitionRecovered,
+    PartitionsAdded, ProducerIdsReserved, ReassignmentBegun, ReassignmentDone, TopicConfigChanged,
+    TopicCreated, TopicDeleted, TopicRestore, metadata_record::Record,
 };
 use uuid::Uuid;
 
@@ -112,6 +112,8 @@ pub struct MetadataImage {
     /// because its disk has all votes that it gave.
     pub(crate) returnable_nodes: HashMap<NodeId, [u8; 16]>,
     pub cluster_config: Arc<ClusterConfig>,
+    /// Its number is 0 before the first claim.
+    pub bucket_claim: BucketClaimed,
     /// The first producer id that is not reserved yet.
     pub next_producer_id: i64,
     pub quotas: Arc<ClientQuotas>,
@@ -164,6 +166,7 @@ impl MetadataImage {
             removed_nodes: BTreeSet::new(),
             returnable_nodes: HashMap::new(),
             cluster_config: Arc::default(),
+            bucket_claim: BucketClaimed::default(),
             next_producer_id: 0,
             quotas: Arc::default(),
             connection_quotas: Arc::default(),
@@ -257,6 +260,10 @@ impl MetadataImage {
             Record::NodeStateChanged(changed) => self.change_node_state(changed),
             Record::PartitionRecovered(recovered) => self.recover_partition(&recovered),
             Record::TopicRestoreChanged(changed) => self.change_restore(changed),
+            Record::BucketClaimed(claim) => {
+                self.bucket_claim = claim;
+                Ok(())
+            }
             Record::UserQuotaChanged(quota) => {
                 Arc::make_mut(&mut self.quotas).set(quota);
                 Ok(())

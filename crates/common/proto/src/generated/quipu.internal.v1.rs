@@ -175,7 +175,7 @@ pub struct AmqpPolicy {
 pub struct MetadataRecord {
     #[prost(
         oneof = "metadata_record::Record",
-        tags = "1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15, 16, 17, 18, 19, 20, 21, 22, 23, 24"
+        tags = "1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15, 16, 17, 18, 19, 20, 21, 22, 23, 24, 40"
     )]
     pub record: ::core::option::Option<metadata_record::Record>,
 }
@@ -233,6 +233,8 @@ pub mod metadata_record {
         NodeReinstated(super::NodeReinstated),
         #[prost(message, tag = "24")]
         TopicRoleChanged(super::TopicRoleChanged),
+        #[prost(message, tag = "40")]
+        BucketClaimed(super::BucketClaimed),
     }
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
@@ -686,6 +688,19 @@ pub struct TopicRestore {
     /// The time of the restore, in milliseconds since the Unix epoch.
     #[prost(int64, tag = "5")]
     pub time_ms: i64,
+    /// The number of replicas that the topic should have, if the cluster has too few nodes for it.
+    #[prost(uint32, tag = "40")]
+    pub replication_factor: u32,
+}
+/// The newest claim of the cluster on its bucket. A copy of the cluster lacks the later ones.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct BucketClaimed {
+    /// One more than that of the previous claim. The first claim has the number 1.
+    #[prost(uint64, tag = "1")]
+    pub number: u64,
+    /// Random bytes, which are also the content of the claim's object.
+    #[prost(bytes = "bytes", tag = "2")]
+    pub token: ::prost::bytes::Bytes,
 }
 /// The content of a restore point, followed by its CRC-32 in little-endian order.
 #[derive(Clone, PartialEq, ::prost::Message)]
@@ -711,6 +726,30 @@ pub struct RestorePoint {
         ::prost::alloc::string::String,
         i64,
     >,
+    /// Set if `topics` lacks records on which the newest positions can depend.
+    #[prost(message, optional, tag = "7")]
+    pub waiting: ::core::option::Option<WaitingPositions>,
+}
+/// Committed offsets and the state of queues and streams that wait for an open transaction. A later
+/// point uses them once it has the records. A restore ignores them.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct WaitingPositions {
+    /// The time of the point that collected them, in milliseconds since the Unix epoch.
+    #[prost(int64, tag = "1")]
+    pub time_ms: i64,
+    #[prost(message, repeated, tag = "2")]
+    pub topics: ::prost::alloc::vec::Vec<TopicPoint>,
+    #[prost(message, repeated, tag = "3")]
+    pub needs: ::prost::alloc::vec::Vec<NeededEnd>,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct NeededEnd {
+    #[prost(bytes = "bytes", tag = "1")]
+    pub topic_id: ::prost::bytes::Bytes,
+    #[prost(uint32, tag = "2")]
+    pub partition: u32,
+    #[prost(uint64, tag = "3")]
+    pub offset: u64,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct Records {

@@ -853,7 +853,7 @@ pub struct ChangeRequest {
     pub principal: ::prost::alloc::string::String,
     #[prost(
         oneof = "change_request::Change",
-        tags = "3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15, 16, 18, 19, 20, 21, 22, 23, 24, 25, 26, 27, 28, 29, 30, 31, 32, 33, 34, 35, 36, 37, 38, 39, 50"
+        tags = "3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15, 16, 18, 19, 20, 21, 22, 23, 24, 25, 26, 27, 28, 29, 30, 31, 32, 33, 34, 35, 36, 37, 38, 39, 50, 40"
     )]
     pub change: ::core::option::Option<change_request::Change>,
 }
@@ -936,6 +936,9 @@ pub mod change_request {
         EndDeletion(super::EndDeletion),
         #[prost(message, tag = "50")]
         DeleteOwnedTopic(super::DeleteOwnedTopic),
+        /// It has no effect unless its number follows that of the newest claim.
+        #[prost(message, tag = "40")]
+        ClaimBucket(super::super::super::internal::v1::BucketClaimed),
     }
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -2624,6 +2627,9 @@ pub struct VoterSet {
 pub struct ReportTiersRequest {
     #[prost(enumeration = "UploadScope", tag = "1")]
     pub upload: i32,
+    /// Whether the leaders look for missing objects before they upload.
+    #[prost(bool, tag = "2")]
+    pub checks_objects: bool,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct NodeTiers {
@@ -2631,6 +2637,9 @@ pub struct NodeTiers {
     pub partitions: ::prost::alloc::vec::Vec<PartitionTiers>,
     #[prost(string, repeated, tag = "2")]
     pub problems: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// Identifies the bucket key of the node. Empty if it has none, and unset before feature level 10.
+    #[prost(bytes = "bytes", optional, tag = "3")]
+    pub key_fingerprint: ::core::option::Option<::prost::bytes::Bytes>,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct PartitionTiers {
@@ -2653,6 +2662,10 @@ pub struct PartitionTiers {
     pub is_behind: bool,
     #[prost(bool, tag = "7")]
     pub is_restoring: bool,
+    /// The end of the log when the upload was requested. The list ends before it if a transaction is
+    /// still open.
+    #[prost(uint64, tag = "8")]
+    pub log_end: u64,
 }
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
 #[repr(i32)]

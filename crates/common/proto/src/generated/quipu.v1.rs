@@ -7280,6 +7280,8 @@ pub struct RestorePointSummary {
 pub struct CreateRestorePointRequest {}
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct VerifyBucketRequest {
+    /// If it is empty, the call checks the restore points, and that their objects exist. The offsets
+    /// are then the times of points.
     #[prost(string, tag = "1")]
     pub topic: ::prost::alloc::string::String,
     #[prost(uint32, tag = "2")]

@@ -1,10 +1,12 @@
-//! Decides the restore of a topic or of a whole cluster.
+//! Decides the restore of a topic or of a whole cluster, and the claims on the bucket.
 
 use std::collections::HashMap;
 
 use quipu_model::{NodeId, PartitionId, PartitionKey, TopicId, TopicName};
 use quipu_proto::{
-    internal::v1::{TopicCreated, TopicRestoreChanged, metadata_record::Record, topic_role::Kind},
+    internal::v1::{
+        BucketClaimed, TopicCreated, TopicRestoreChanged, metadata_record::Record, topic_role::Kind,
+    },
     peer::v1::{RestoreTopics, RestoredTopic},
 };
 
@@ -103,6 +105,12 @@ fn take_roles(settings: &mut Vec<Record>, topics: &[RestoredTopic]) -> Vec<Recor
         role.kind() != Kind::Unclaimed
     });
     roles
+}
+
+/// Of concurrent claims, only the first takes effect. Its object can be in the bucket already.
+pub(super) fn claim_bucket(image: &MetadataImage, claim: BucketClaimed) -> Vec<Record> {
+    let is_next = claim.number == image.bucket_claim.number + 1;
+    Vec::from_iter(is_next.then_some(Record::BucketClaimed(claim)))
 }
 
 fn check_empty(image: &MetadataImage) -> Result<(), BrokerError> {

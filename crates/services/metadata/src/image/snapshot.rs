@@ -27,6 +27,7 @@ impl MetadataImage {
             removed_nodes,
             returnable_nodes,
             cluster_config,
+            bucket_claim,
             next_producer_id,
             quotas,
             connection_quotas,
@@ -43,6 +44,8 @@ impl MetadataImage {
         records.push(Record::ClusterConfigChanged(ClusterConfigChanged {
             config: cluster_config.given.clone(),
         }));
+        let claim = (bucket_claim.number > 0).then(|| bucket_claim.clone());
+        records.extend(claim.map(Record::BucketClaimed));
         let reserved = ProducerIdsReserved {
             node_id: 0,
             next_id: *next_producer_id,
