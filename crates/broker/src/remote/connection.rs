@@ -2,25 +2,29 @@
 
 use std::{sync::Arc, time::Duration};
 
-use quipu_bucket::{PointName, check_writable, list_points, read_owner, write_owner};
+use quipu_bucket::{PointName, check_writable, create_owner, list_points, read_owner};
 use quipu_metadata::{BrokerError, BucketConfig, Reason, validate_change};
 use quipu_proto::{peer::v1::change_request::Change, v1::AlterClusterConfigRequest};
 use quipu_remote::{Bucket, BucketError, BucketErrorKind};
 use tokio::time::{Instant, sleep, timeout};
 use uuid::Uuid;
 
-use super::{Tiering, broker_error, refused};
+use super::{Tiering, broker_error, claim::Proof, refused};
 
 /// A cluster that another one has taken over stops writing within this time.
 const OWNER_INTERVAL: Duration = Duration::from_secs(10);
+/// A node that cannot repeat its check stops writing after this time.
+const PROOF_TIMEOUT: Duration = Duration::from_secs(30);
 const RETRY_INTERVAL: Duration = Duration::from_secs(1);
 
 #[derive(Debug, Default)]
 pub(super) struct Connection {
     /// The URL with its bucket.
     opened: Option<(String, Arc<dyn Bucket>)>,
-    /// Whether the bucket named this cluster as its owner when it last answered.
-    is_owner: bool,
+    /// When the bucket last confirmed this cluster as its writer. `None` requires a new claim.
+    pub(super) proven_at: Option<Instant>,
+    /// Whether the store has conditional writes, once a claim has shown that.
+    pub(super) is_conditional: Option<bool>,
     /// The restore points at the last listing, the oldest first.
     pub(super) points: Vec<PointName>,
     listed_at: Option<Instant>,
@@ -36,17 +40,20 @@ impl Tiering {
         let mut applied = self.node.metadata.applied();
         loop {
             let config = Arc::clone(&self.node.metadata.image().cluster_config);
-            let problem = self
-                .check_bucket(&config.bucket)
+            let error = self
+                .check_bucket(&config.bucket, Proof::Routine)
                 .await
-                .err()
-                .map(|it| it.message);
-            let pause = if problem.is_some() {
+                .err();
+            let pause = if error.is_some() {
                 RETRY_INTERVAL
             } else {
                 OWNER_INTERVAL
             };
-            self.set_problem(problem);
+            // The health checks of the metadata report why it takes no claim.
+            let is_of_bucket = |it: &BrokerError| {
+                matches!(it.reason, Reason::InvalidConfig | Reason::InvalidRequest)
+            };
+            self.set_problem(error.filter(is_of_bucket).map(|it| it.message));
             let is_same = || Arc::ptr_eq(&config, &self.node.metadata.image().cluster_config);
             let changed = async { while is_same() && applied.changed().await.is_ok() {} };
             let _ = timeout(pause.min(config.bucket.point_interval), changed).await;
@@ -84,19 +91,31 @@ impl Tiering {
         }
     }
 
-    async fn check_bucket(&self, config: &BucketConfig) -> Result<(), BrokerError> {
+    async fn check_bucket(&self, config: &BucketConfig, proof: Proof) -> Result<(), BrokerError> {
         let bucket = self.bucket()?;
         let owner = read_owner(&*bucket).await.map_err(broker_error)?;
         let is_owner = owner == Some(self.cluster_id()?);
-        let is_due = {
+        let (is_due, has_claimed) = {
             let mut connection = self.connection.lock();
-            connection.is_owner = is_owner;
-            connection
+            if !is_owner || config.is_read_only {
+                connection.proven_at = None;
+            }
+            let is_due = connection
                 .listed_at
-                .is_none_or(|it| it.elapsed() >= config.point_interval / 5)
+                .is_none_or(|it| it.elapsed() >= config.point_interval / 5);
+            (is_due, connection.proven_at.is_some())
         };
         if !is_owner && (owner.is_none() || !config.is_read_only) {
             return Err(not_owner(config.url.as_deref().unwrap_or_default(), owner));
+        }
+        if !config.is_read_only {
+            let proof = if has_claimed { proof } else { Proof::NewClaim };
+            self.prove_claim(&*bucket, proof).await?;
+            let mut connection = self.connection.lock();
+            let opened = connection.opened.as_ref();
+            if opened.is_some_and(|it| Arc::ptr_eq(&it.1, &bucket)) {
+                connection.proven_at = Some(Instant::now());
+            }
         }
         if is_due {
             self.refresh_points(&*bucket).await.map_err(broker_error)?;
@@ -153,21 +172,21 @@ impl Tiering {
         Ok(bucket)
     }
 
-    /// Returns whether this node may write and delete objects.
+    /// Returns whether this node may write objects.
     pub(super) fn may_write(&self) -> bool {
-        self.node
-            .metadata
-            .image()
-            .cluster_config
-            .bucket
-            .is_written()
-            && self.connection.lock().is_owner
+        let proven_at = self.connection.lock().proven_at;
+        let image = self.node.metadata.image();
+        image.cluster_config.bucket.is_written()
+            && proven_at.is_some_and(|it| it.elapsed() < PROOF_TIMEOUT)
     }
 
     /// Returns the bucket after a new check that the cluster may write to it.
-    pub(super) async fn writable_bucket(&self) -> Result<Arc<dyn Bucket>, BrokerError> {
+    pub(super) async fn writable_bucket(
+        &self,
+        proof: Proof,
+    ) -> Result<Arc<dyn Bucket>, BrokerError> {
         let config = Arc::clone(&self.node.metadata.image().cluster_config);
-        self.check_bucket(&config.bucket).await?;
+        self.check_bucket(&config.bucket, proof).await?;
         match self.may_write() {
             true => self.bucket(),
             false => Err(refused(format!(
@@ -223,9 +242,11 @@ impl Tiering {
                 }
                 None => check_writable(&*bucket).await?,
             }
-            match alter.validate_only {
+            match alter.validate_only || create_owner(&*bucket, cluster).await? {
                 true => Ok(()),
-                false => write_owner(&*bucket, cluster).await,
+                false => refuse(format!(
+                    "another cluster has just become the owner of {url}: use another prefix"
+                )),
             }
         };
         claiming

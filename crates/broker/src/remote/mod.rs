@@ -4,6 +4,7 @@
 //! controller takes the restore points (`points`). A restore is one change of the metadata
 //! (`restore`), after which each new leader fills its partition (`fill`).
 
+mod claim;
 mod connection;
 mod fill;
 mod metrics;

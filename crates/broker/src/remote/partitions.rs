@@ -10,7 +10,7 @@ use quipu_storage::{DiskPressure, io::Clock as _};
 use rustix::fs::statvfs;
 use tokio::time::{Instant, MissedTickBehavior, interval, sleep};
 
-use super::{Tiering, Work};
+use super::{Tiering, Work, claim::Proof};
 
 const TICK: Duration = Duration::from_millis(250);
 const RETRY_BACKOFF: Duration = Duration::from_secs(1);
@@ -146,7 +146,8 @@ impl Tiering {
             {
                 sleep(RETRY_BACKOFF).await;
             }
-            let Some(plan) = self.sweep_plan() else {
+            let is_proven = self.may_write() && self.writable_bucket(Proof::Thorough).await.is_ok();
+            let Some(plan) = self.sweep_plan().filter(|_| is_proven) else {
                 continue;
             };
             let sweep = |(topic, partition): (Arc<Topic>, Partition)| async move {

@@ -24,7 +24,9 @@ use quipu_storage::io::Clock as _;
 use tokio::time::{Instant, sleep};
 use uuid::Uuid;
 
-use super::{Tiering, Work, broker_error, refused, report::Reports, summary, topic_id};
+use super::{
+    Tiering, Work, broker_error, claim::Proof, refused, report::Reports, summary, topic_id,
+};
 
 const TICK: Duration = Duration::from_millis(500);
 const RETRY_BACKOFF: Duration = Duration::from_secs(5);
@@ -143,7 +145,7 @@ impl Tiering {
     /// Collects the state of the coordinators before the records, so that no committed offset is
     /// ahead of its partition.
     async fn take_point(&self) -> Result<(PointName, RestorePoint), BrokerError> {
-        let bucket = self.writable_bucket().await?;
+        let bucket = self.writable_bucket(Proof::Routine).await?;
         // A point from the future would stay the newest one.
         let time = self.node.clock.confirmed().ok_or_else(|| {
             refused("no majority of the nodes confirms the time: synchronize their clocks")
@@ -189,7 +191,7 @@ impl Tiering {
         };
         point.unused_since_ms =
             unused(directories, &name, &point, &image, &previous).map_err(broker_error)?;
-        self.writable_bucket().await?;
+        self.writable_bucket(Proof::NewClaim).await?;
         name.write(&*bucket, &point).await.map_err(broker_error)?;
         self.connection.lock().points.push(name);
         Ok((name, point))
@@ -216,7 +218,7 @@ impl Tiering {
     }
 
     /// Waits until this node's image has all earlier changes. The controller needs no write.
-    async fn confirm_image(&self) -> Result<(), BrokerError> {
+    pub(super) async fn confirm_image(&self) -> Result<(), BrokerError> {
         let Some(metadata) = self
             .node
             .table

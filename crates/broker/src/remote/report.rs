@@ -16,7 +16,7 @@ use quipu_remote::partition_directory;
 use quipu_replication::{Partition, RemoteError};
 use tokio::time::{Instant, timeout_at};
 
-use super::{Tiering, Work, broker_error, refused, topic_id};
+use super::{Tiering, Work, broker_error, claim::Proof, refused, topic_id};
 
 /// After this time, a restore point takes the records that are uploaded so far.
 const UPLOAD_TIMEOUT: Duration = Duration::from_secs(60);
@@ -44,7 +44,7 @@ impl Tiering {
         });
         if scope != UploadScope::Nothing && !self.may_write() {
             // The bucket may have been set a moment ago. A failure shows in the lists.
-            drop(self.writable_bucket().await);
+            drop(self.writable_bucket(Proof::Routine).await);
         }
         let deadline = Instant::now() + UPLOAD_TIMEOUT;
         let reports = stream::iter(led).map(|(topic, partition)| async move {

@@ -19,7 +19,7 @@ use quipu_proto::{
 use quipu_remote::Bucket;
 use uuid::Uuid;
 
-use super::{Tiering, broker_error, refused, status::PAUSED_NOTE, summary, topic_id};
+use super::{Tiering, broker_error, claim::Proof, refused, status::PAUSED_NOTE, summary, topic_id};
 
 /// Maps the ids of topics between a restore point and the restored cluster, in both directions.
 /// New ids show an exporter or a client that offsets after the point have other records.
@@ -133,7 +133,7 @@ impl Tiering {
                 "topic {name} is internal: only the restore of a cluster has it"
             )));
         }
-        let bucket = self.writable_bucket().await?;
+        let bucket = self.writable_bucket(Proof::Routine).await?;
         for name in points_until(&*bucket, at).await?.into_iter().rev() {
             let point = read_point(&*bucket, &name).await?;
             if let Some(topic) = point.topics.iter().find(|it| it.name == scope.name) {

@@ -108,6 +108,9 @@ impl Tiering {
         {
             notes.push("restore points have no users and no push subscriptions: give all nodes a --bucket-key-file to store them encrypted".to_owned());
         }
+        if self.connection.lock().is_conditional == Some(false) {
+            notes.push("the store lacks conditional writes, so two copies of the cluster that start in the same moment can both write to it".to_owned());
+        }
         BucketStatus {
             url,
             read_only: image.cluster_config.bucket.is_read_only,

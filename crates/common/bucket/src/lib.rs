@@ -2,12 +2,14 @@
 //!
 //! ```text
 //! PREFIX/owner                                   the id of the only cluster that may write
+//! PREFIX/claims/<cluster id>_<number>            shows which copy of that cluster may write
 //! PREFIX/points/<time>_<partitions behind>_<cluster id>_<needs objects since>
 //! PREFIX/<cluster id>/<topic id>/<partition>/<base>-<next>-<epoch>-<random>
 //! ```
 
 #![forbid(unsafe_code)]
 
+mod claims;
 mod errors;
 mod location;
 mod owner;
@@ -15,8 +17,9 @@ mod points;
 mod secrets;
 mod store;
 
+pub use claims::Claims;
 pub use errors::is_refusal;
 pub use location::{BucketOpener, ObjectStores};
-pub use owner::{check_writable, read_owner, write_owner};
+pub use owner::{check_writable, create_owner, read_owner, write_owner};
 pub use points::{PointName, list_points, list_topic_directories, partition_lists};
 pub use secrets::SecretsKey;

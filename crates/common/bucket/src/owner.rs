@@ -22,6 +22,12 @@ pub async fn write_owner(bucket: &dyn Bucket, cluster: Uuid) -> Result<(), Bucke
     bucket.put(OWNER, vec![format!("{cluster}\n").into()]).await
 }
 
+/// Makes a cluster the owner of a prefix that has none. Returns whether it is the owner.
+pub async fn create_owner(bucket: &dyn Bucket, cluster: Uuid) -> Result<bool, BucketError> {
+    let is_created = bucket.create(OWNER, format!("{cluster}\n").into()).await?;
+    Ok(is_created || read_owner(bucket).await? == Some(cluster))
+}
+
 /// Checks that the credentials allow writing, reading and deleting.
 pub async fn check_writable(bucket: &dyn Bucket) -> Result<(), BucketError> {
     bucket

@@ -4,7 +4,9 @@ use std::{ops::Range, path::PathBuf, time::Duration};
 
 use bytes::Bytes;
 use futures::TryStreamExt;
-use object_store::{GetOptions, ObjectStore, ObjectStoreExt, PutPayload, path::Path};
+use object_store::{
+    Error, GetOptions, ObjectStore, ObjectStoreExt, PutMode, PutPayload, path::Path,
+};
 use quipu_remote::{Bucket, BucketError, BucketErrorKind, BucketFuture, Listing, Parts};
 
 use crate::errors::classify;
@@ -32,6 +34,16 @@ impl std::fmt::Debug for Store {
 }
 
 impl Store {
+    #[cfg(test)]
+    pub(crate) fn in_memory() -> Self {
+        Self {
+            store: Box::new(object_store::memory::InMemory::new()),
+            prefix: Path::default(),
+            url: "memory".to_owned(),
+            directory: None,
+        }
+    }
+
     fn key(&self, path: &str) -> object_store::Result<Path> {
         Ok(self
             .prefix
@@ -76,6 +88,31 @@ impl Bucket for Store {
         let limit = READ_TIMEOUT + Duration::from_secs(seconds as u64);
         self.run(("write", path), limit, async move {
             self.store.put(&self.key(path)?, payload).await.map(drop)
+        })
+    }
+
+    fn create<'a>(&'a self, path: &'a str, bytes: Bytes) -> BucketFuture<'a, bool> {
+        Box::pin(async move {
+            let creating = self.run(("write", path), READ_TIMEOUT, async {
+                let (key, payload) = (self.key(path)?, PutPayload::from(bytes.clone()));
+                match self
+                    .store
+                    .put_opts(&key, payload, PutMode::Create.into())
+                    .await
+                {
+                    Err(Error::AlreadyExists { .. } | Error::Precondition { .. }) => Ok(false),
+                    result => result.map(|_| true),
+                }
+            });
+            match creating.await {
+                // Some stores refuse the condition, and some file systems lack hard links.
+                Err(error)
+                    if error.kind == BucketErrorKind::Refused || self.directory.is_some() =>
+                {
+                    self.put(path, vec![bytes]).await.map(|()| true)
+                }
+                result => result,
+            }
         })
     }
 
@@ -140,7 +177,7 @@ impl Bucket for Store {
     fn delete<'a>(&'a self, path: &'a str) -> BucketFuture<'a, ()> {
         self.run(("delete", path), READ_TIMEOUT, async move {
             match self.store.delete(&self.key(path)?).await {
-                Err(object_store::Error::NotFound { .. }) => Ok(()),
+                Err(Error::NotFound { .. }) => Ok(()),
                 result => result,
             }
         })

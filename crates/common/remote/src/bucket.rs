@@ -14,6 +14,12 @@ pub trait Bucket: fmt::Debug + Send + Sync + 'static {
     /// Stores the concatenation of `parts` atomically and durably.
     fn put<'a>(&'a self, path: &'a str, parts: Vec<Bytes>) -> BucketFuture<'a, ()>;
 
+    /// Stores an object unless its path is taken, and returns whether it did. A store without
+    /// conditional writes always stores it.
+    fn create<'a>(&'a self, path: &'a str, bytes: Bytes) -> BucketFuture<'a, bool> {
+        Box::pin(async move { self.put(path, vec![bytes]).await.map(|()| true) })
+    }
+
     /// Returns a range of an object, or all of it.
     fn get<'a>(&'a self, path: &'a str, range: Option<Range<u64>>) -> BucketFuture<'a, Bytes>;
 

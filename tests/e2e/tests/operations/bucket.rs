@@ -237,6 +237,37 @@ fn a_lost_object_is_uploaded_again_while_the_disk_has_its_records() {
 }
 
 #[test]
+fn a_copy_of_a_node_changes_no_object_until_the_claims_are_deleted() {
+    let dir = scratch().unwrap();
+    let (original, bucket) = dev_with_bucket(dir.path(), "");
+    run(&original, "topic create orders");
+    produce(&original, "orders", &lines(0..10));
+    run(&original, "remote save");
+    assert!(original.terminate().unwrap().success());
+    let mut copying = Command::new("cp");
+    copying.current_dir(dir.path()).args(["-a", "old", "copy"]);
+    assert!(copying.status().unwrap().success());
+
+    let original = dev(dir.path(), "old", "");
+    produce(&original, "orders", &lines(10..20));
+    run(&original, "remote save");
+    original.kill().unwrap();
+    let stored = files(&bucket);
+    let copy = dev(dir.path(), "copy", "");
+    produce(&copy, "orders", &lines(20..30));
+    assert_refused(copy.client(&words("remote save"), b""), "a newer claim");
+    eventually("a problem", || {
+        status(&copy)["problems"]
+            .to_string()
+            .contains("a newer claim")
+    });
+    assert_eq!(files(&bucket), stored);
+
+    fs::remove_dir_all(bucket.join("claims")).unwrap();
+    run(&copy, "remote save");
+}
+
+#[test]
 fn a_bucket_that_cannot_be_used_is_refused_with_the_cause() {
     let dir = scratch().unwrap();
     let (owner, bucket) = dev_with_bucket(dir.path(), "");

@@ -18,6 +18,8 @@ use super::{POINT_INTERVAL_MS, RESTORE_WINDOW_MS, store::MAX_LISTING_DELAY_MS};
 use crate::invariants::{Check, Invariants, violated};
 
 const OWNER: &str = "owner";
+/// The nodes keep four claims, and delete the fifth right after a new one.
+const MAX_CLAIMS: usize = 5;
 const CHECKSUM_BYTES: usize = 4;
 
 #[derive(Debug)]
@@ -235,7 +237,10 @@ impl Contents {
 
     /// Returns an expired point, or an object that neither a point nor one of `used` needs.
     pub(super) fn find_garbage(&self, used: &BTreeSet<String>, now: TimestampMs) -> Option<&str> {
+        let claims = self.list("claims", Duration::ZERO).objects.len();
+        let own_claim = format!("claims/{}_", self.owner().unwrap_or_default());
         let is_needed = |path: &String| match PointName::parse(path) {
+            None if path.starts_with(&own_claim) => claims <= MAX_CLAIMS,
             Some(name) => {
                 (now.get() - name.time.get()).abs() < RESTORE_WINDOW_MS + 3 * POINT_INTERVAL_MS
             }

@@ -176,10 +176,10 @@ impl Access {
     }
 
     /// The effect does not depend on the caller, which can crash or give up.
-    async fn write(
+    async fn write<T: Send + 'static>(
         &self,
-        effect: impl FnOnce(&Self) -> Result<(), BucketError> + Send + 'static,
-    ) -> Result<(), BucketError> {
+        effect: impl FnOnce(&Self) -> Result<T, BucketError> + Send + 'static,
+    ) -> Result<T, BucketError> {
         self.admit().await?;
         let is_late = self.suffers(Fault::LateWrites);
         let delay = match is_late {
@@ -270,6 +270,17 @@ impl Bucket for Access {
         Box::pin(self.write(move |access| {
             access.store(&path, bytes);
             Ok(())
+        }))
+    }
+
+    fn create<'a>(&'a self, path: &'a str, bytes: Bytes) -> BucketFuture<'a, bool> {
+        let path = path.to_owned();
+        Box::pin(self.write(move |access| {
+            let is_free = access.contents().get(&path).is_none();
+            if is_free {
+                access.store(&path, bytes);
+            }
+            Ok(is_free)
         }))
     }
 

@@ -1,0 +1,132 @@
+//! The objects that decide which of several copies of a cluster may write.
+//!
+//! A cluster commits each claim in its metadata, and then creates the object with that number. Two
+//! copies commit different tokens for the next number, and the store accepts only one of them.
+
+use bytes::Bytes;
+use quipu_proto::internal::v1::BucketClaimed;
+use quipu_remote::{Bucket, BucketError, BucketErrorKind};
+use uuid::Uuid;
+
+const DIRECTORY: &str = "claims";
+/// A listing that misses the last changes still shows one of the kept claims.
+const KEPT_CLAIMS: u64 = 4;
+
+/// The claims of one cluster.
+#[derive(Clone, Copy, Debug)]
+pub struct Claims<'a> {
+    pub bucket: &'a dyn Bucket,
+    pub cluster: Uuid,
+}
+
+impl Claims<'_> {
+    /// Returns whether the bucket has no rival of a claim and no later one. Stores the claim if
+    /// the bucket lacks it.
+    ///
+    /// A check that `lists` also finds later claims whose predecessors are deleted.
+    pub async fn is_newest(&self, claim: &BucketClaimed, lists: bool) -> Result<bool, BucketError> {
+        let stored = match claim.number {
+            0 => Some(claim.token.clone()),
+            number => self.read(number).await?,
+        };
+        if stored.as_ref().is_some_and(|it| *it != claim.token)
+            || self.read(claim.number + 1).await?.is_some()
+        {
+            return Ok(false);
+        }
+        if lists || stored.is_none() {
+            let all = self.list().await?;
+            if all
+                .iter()
+                .any(|it| it.0 == self.cluster && it.1 > claim.number)
+            {
+                return Ok(false);
+            }
+        }
+        let own = path(self.cluster, claim.number);
+        Ok(stored.is_some()
+            || self.bucket.create(&own, claim.token.clone()).await?
+            || self.bucket.get(&own, None).await? == claim.token)
+    }
+
+    /// Returns whether the store refuses to create a stored claim a second time.
+    pub async fn is_conditional(&self, claim: &BucketClaimed) -> Result<bool, BucketError> {
+        let own = path(self.cluster, claim.number);
+        Ok(!self.bucket.create(&own, claim.token.clone()).await?)
+    }
+
+    /// Deletes the old claims, and those of earlier owners.
+    pub async fn prune(&self, newest: &BucketClaimed) -> Result<(), BucketError> {
+        for (cluster, number) in self.list().await? {
+            if cluster != self.cluster || number <= newest.number.saturating_sub(KEPT_CLAIMS) {
+                self.bucket.delete(&path(cluster, number)).await?;
+            }
+        }
+        Ok(())
+    }
+
+    async fn read(&self, number: u64) -> Result<Option<Bytes>, BucketError> {
+        match self.bucket.get(&path(self.cluster, number), None).await {
+            Err(error) if error.kind == BucketErrorKind::Missing => Ok(None),
+            result => result.map(Some),
+        }
+    }
+
+    /// Returns the claims of all clusters, the oldest first.
+    async fn list(&self) -> Result<Vec<(Uuid, u64)>, BucketError> {
+        let names = self.bucket.list(DIRECTORY).await?.objects;
+        let mut all: Vec<_> = names.iter().filter_map(|it| parse(it)).collect();
+        all.sort_unstable();
+        Ok(all)
+    }
+}
+
+fn path(cluster: Uuid, number: u64) -> String {
+    format!("{DIRECTORY}/{cluster}_{number}")
+}
+
+fn parse(name: &str) -> Option<(Uuid, u64)> {
+    let (cluster, number) = name.split_once('_')?;
+    Some((cluster.parse().ok()?, number.parse().ok()?))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::store::Store;
+
+    fn claim(number: u64, token: &'static str) -> BucketClaimed {
+        let token = Bytes::from(token);
+        BucketClaimed { number, token }
+    }
+
+    #[tokio::test]
+    async fn a_copy_stays_superseded_after_its_claim_is_deleted() {
+        let store = Store::in_memory();
+        let (bucket, cluster) = (&store, Uuid::from_u128(1));
+        let claims = Claims { bucket, cluster };
+        for number in 1..=20 {
+            let own = claim(number, "original");
+            assert!(claims.is_newest(&own, true).await.unwrap());
+            claims.prune(&own).await.unwrap();
+            assert!(claims.is_conditional(&own).await.unwrap());
+            for older in 1..number {
+                let copy = claim(older, "original");
+                assert!(!claims.is_newest(&copy, false).await.unwrap());
+            }
+            for copy in [claim(0, ""), claim(number, "copy")] {
+                assert!(!claims.is_newest(&copy, true).await.unwrap());
+            }
+        }
+        assert_eq!(claims.list().await.unwrap().len() as u64, KEPT_CLAIMS);
+    }
+
+    #[tokio::test]
+    async fn only_the_first_of_two_clusters_becomes_the_owner() {
+        let store = Store::in_memory();
+        for (cluster, expected) in [(1, true), (2, false), (1, true)] {
+            let owns = crate::create_owner(&store, Uuid::from_u128(cluster)).await;
+            assert_eq!(owns.unwrap(), expected);
+        }
+    }
+}
