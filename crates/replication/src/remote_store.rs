@@ -59,6 +59,8 @@ pub(crate) struct Uploads {
     /// Whether the disk is nearly full, and uploads can free it.
     pub(crate) is_paced: AtomicBool,
     pub(crate) swept_at: Mutex<Option<Instant>>,
+    /// When this replica last looked for missing objects.
+    pub(crate) checked_at: Mutex<Option<Instant>>,
     /// The named objects that were found missing or corrupt, with the errors.
     pub(crate) damaged: Mutex<Vec<(Object, BucketError)>>,
 }

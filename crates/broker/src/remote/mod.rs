@@ -1,11 +1,12 @@
 //! The node's work in the bucket of its cluster.
 //!
-//! Each leader uploads its partition, and each replica evicts its own segments (`partitions`). The
-//! controller takes the restore points (`points`). A restore is one change of the metadata
-//! (`restore`), after which each new leader fills its partition (`fill`).
+//! Each leader uploads its partition (`partitions`), and each replica evicts its own segments
+//! (`eviction`). The controller takes the restore points (`points`). A restore is one change of the
+//! metadata (`restore`), after which each new leader fills its partition (`fill`).
 
 mod claim;
 mod connection;
+mod eviction;
 mod fill;
 mod metrics;
 mod partitions;
@@ -51,6 +52,7 @@ pub(crate) struct Tiering {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 enum Work {
     Point,
+    Eviction,
     /// The upload or the restore of a partition.
     Partition(PartitionKey),
     Sweep(PartitionKey),
@@ -83,6 +85,7 @@ impl Tiering {
         tokio::join!(
             self.follow_bucket(),
             self.tend_partitions(),
+            self.evict_segments(),
             self.sweep_partitions(),
             self.take_points()
         );

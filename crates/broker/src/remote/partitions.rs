@@ -1,46 +1,43 @@
-//! Starts the uploads, restores, evictions and sweeps of this node's partitions.
+//! Starts the uploads, restores and sweeps of this node's partitions.
 
-use std::{collections::BTreeSet, path::Path, sync::Arc, time::Duration};
+use std::{collections::BTreeSet, sync::Arc, time::Duration};
 
 use futures::{StreamExt, stream, stream::FuturesUnordered};
 use quipu_metadata::Topic;
 use quipu_model::{PartitionKey, TimestampMs};
 use quipu_replication::{Partition, RemoteError, SweepPlan};
-use quipu_storage::{DiskPressure, io::Clock as _};
-use rustix::fs::statvfs;
+use quipu_storage::io::Clock as _;
 use tokio::time::{Instant, MissedTickBehavior, interval, sleep};
 
 use super::{Tiering, Work, claim::Proof};
 
 const TICK: Duration = Duration::from_millis(250);
 const RETRY_BACKOFF: Duration = Duration::from_secs(1);
-/// The shares of a disk from which replicas evict regardless of `local.retention.*`. The first is
-/// below the default limit from which the cluster moves replicas away.
-const HIGH_PERCENT: u64 = 75;
-const CRITICAL_PERCENT: u64 = 90;
-/// A tenth of a small disk does not hold the segment and the write-ahead log of one more tick.
-const CRITICAL_FREE_BYTES: u64 = 256 << 20;
 const MAX_CONCURRENT_RESTORES: usize = 32;
 const MAX_CONCURRENT_SWEEPS: usize = 8;
 /// Exceeds the difference between the confirmed clocks of two nodes.
 const CLOCK_MARGIN: Duration = Duration::from_secs(30);
 
 impl Tiering {
+    /// Returns the selected replicas that run on this node, in the order of their keys.
+    pub(super) fn replicas(
+        &self,
+        is_wanted: impl Fn(&Topic, &Partition) -> bool,
+    ) -> Vec<(Arc<Topic>, Partition)> {
+        let (topics, mut found) = (self.node.table.snapshot(), Vec::new());
+        for entry in topics.values().filter(|it| !it.topic.is_cluster_metadata()) {
+            let running = entry
+                .running()
+                .filter(|it| is_wanted(&entry.topic, &it.partition));
+            found.extend(running.map(|it| (Arc::clone(&entry.topic), it.partition.clone())));
+        }
+        found.sort_unstable_by_key(|it| it.1.key());
+        found
+    }
+
     /// Returns the replicas on this node whose Raft instance leads.
     pub(super) fn led(&self) -> Vec<(Arc<Topic>, Partition)> {
-        let mut led = Vec::new();
-        for entry in self
-            .node
-            .table
-            .snapshot()
-            .values()
-            .filter(|it| !it.topic.is_cluster_metadata())
-        {
-            let running = entry.running().filter(|it| it.partition.is_leader());
-            led.extend(running.map(|it| (Arc::clone(&entry.topic), it.partition.clone())));
-        }
-        led.sort_unstable_by_key(|it| it.1.key());
-        led
+        self.replicas(|_, partition| partition.is_leader())
     }
 
     pub(super) async fn tend_partitions(&self) {
@@ -52,7 +49,7 @@ impl Tiering {
             tokio::select! {
                 Some(key) = jobs.next() => drop(busy.remove(&key)),
                 _ = ticks.tick() => {
-                    self.evict();
+                    self.pace_producers();
                     waiting = self.led();
 
                     self.keep_due(&mut waiting);
@@ -75,7 +72,7 @@ impl Tiering {
         let is_led = |key: &PartitionKey| led.binary_search_by_key(key, |it| it.1.key()).is_ok();
         failures.retain(|work, _| match work {
             Work::Partition(key) | Work::Sweep(key) => is_led(key),
-            Work::Point => true,
+            Work::Point | Work::Eviction => true,
         });
         led.retain(|(topic, partition)| {
             let work = Work::Partition(partition.key());
@@ -110,26 +107,6 @@ impl Tiering {
         }
     }
 
-    fn evict(&self) {
-        let pressure = match self.replicator.disk_full_error() {
-            Some(_) => Some(DiskPressure::Critical),
-            None => self.data_dirs.iter().filter_map(|it| pressure_on(it)).max(),
-        };
-        let pressure = pressure.unwrap_or(DiskPressure::None);
-        let paces = pressure == DiskPressure::Critical && self.may_write();
-        let (topics, now) = (self.node.table.snapshot(), self.node.now());
-        let tiered = topics
-            .values()
-            .filter(|it| it.topic.config.remote.is_tiered);
-        for running in tiered.flat_map(|it| it.running()) {
-            let work = Work::Partition(running.partition.key());
-            // Producers do not wait for a bucket that fails.
-            let is_paced = paces && !self.failures.lock().contains_key(&work);
-            running.partition.set_paced(is_paced);
-            running.partition.evict(pressure, now);
-        }
-    }
-
     pub(super) async fn sweep_partitions(&self) {
         self.wait_for_bucket().await;
         loop {
@@ -147,24 +124,37 @@ impl Tiering {
                 sleep(RETRY_BACKOFF).await;
             }
             let is_proven = self.may_write() && self.writable_bucket(Proof::Thorough).await.is_ok();
-            let Some(plan) = self.sweep_plan().filter(|_| is_proven) else {
-                continue;
-            };
-            let sweep = |(topic, partition): (Arc<Topic>, Partition)| async move {
-                let key = partition.key();
-                // Restore points from before a loss of records name objects that the list lacks.
-                let lost = topic
-                    .assignments
-                    .get(key.partition.get() as usize)
-                    .and_then(|it| it.recovered_end);
-                if self.may_write() && lost.is_none_or(|it| it.at < plan.before) {
-                    self.note_partition(Work::Sweep(key), partition.sweep(plan).await);
-                }
-            };
-            stream::iter(self.led())
+            let plan = self.sweep_plan().filter(|_| is_proven);
+            let sweep = |(topic, partition)| self.sweep(topic, partition, plan);
+            stream::iter(self.replicas(|_, _| true))
                 .for_each_concurrent(MAX_CONCURRENT_SWEEPS, sweep)
                 .await;
         }
+    }
+
+    async fn sweep(&self, topic: Arc<Topic>, partition: Partition, plan: Option<SweepPlan>) {
+        let key = partition.key();
+        let window = self
+            .node
+            .metadata
+            .image()
+            .cluster_config
+            .bucket
+            .restore_window;
+        let checked = partition.find_missing_objects(window).await;
+        if !partition.is_leader() {
+            return;
+        }
+        // Restore points from before a loss of records name objects that the list lacks.
+        let lost = topic
+            .assignments
+            .get(key.partition.get() as usize)
+            .and_then(|it| it.recovered_end);
+        let swept = match plan.filter(|plan| lost.is_none_or(|it| it.at < plan.before)) {
+            Some(plan) if self.may_write() => partition.sweep(plan).await,
+            _ => Ok(()),
+        };
+        self.note_partition(Work::Sweep(key), swept.and(checked.map_err(Into::into)));
     }
 
     /// The restore points in the bucket decide which retired objects can go.
@@ -190,18 +180,4 @@ impl Tiering {
             interval,
         })
     }
-}
-
-fn pressure_on(dir: &Path) -> Option<DiskPressure> {
-    let disk = statvfs(dir).ok()?;
-    let used = disk.f_blocks.saturating_sub(disk.f_bfree);
-    let percent = (used * 100).checked_div(used + disk.f_bavail)?;
-    Some(match percent {
-        CRITICAL_PERCENT.. => DiskPressure::Critical,
-        50.. if disk.f_bavail.saturating_mul(disk.f_frsize) < CRITICAL_FREE_BYTES => {
-            DiskPressure::Critical
-        }
-        HIGH_PERCENT.. => DiskPressure::High,
-        _ => DiskPressure::None,
-    })
 }

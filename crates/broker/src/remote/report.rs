@@ -78,7 +78,7 @@ impl Tiering {
             let result = uploaded.map(|uploaded| list = Some(uploaded));
             self.note_partition(Work::Partition(partition.key()), result);
         }
-        let is_behind = is_uploaded && list.is_none();
+        let is_behind = is_uploaded && (list.is_none() || !partition.missing_objects().is_empty());
         let list = list.unwrap_or_else(|| partition.tiers().remote);
         let cluster = self.cluster_id().unwrap_or_default().to_string();
         let list = list

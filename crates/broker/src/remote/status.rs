@@ -42,11 +42,15 @@ impl Tiering {
                     .take(MAX_PROBLEMS)
                     .map(|(work, (_, error))| match work {
                         Work::Point => format!("the restore point has failed: {error}"),
+                        Work::Eviction => format!("no records leave the disk: {error}"),
                         Work::Partition(key) => {
                             format!("the upload or restore of {} fails: {error}", self.name(key))
                         }
                         Work::Sweep(key) => {
-                            format!("old objects of {} are not deleted: {error}", self.name(key))
+                            format!(
+                                "the sweep of the objects of {} fails: {error}",
+                                self.name(key)
+                            )
                         }
                     }),
             );

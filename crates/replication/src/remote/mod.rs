@@ -4,6 +4,7 @@
 //! correct, whichever leader wrote it. An entry of the Raft log then names the object. Replicas
 //! evict only what an applied entry names, and the leader deletes only what no entry names.
 
+mod eviction;
 mod lookup;
 mod pacing;
 mod read;
@@ -15,12 +16,12 @@ mod verify;
 
 use std::{sync::Arc, time::Duration};
 
-use quipu_model::{Offset, Term, TimestampMs};
+use quipu_model::{Offset, Term};
 use quipu_remote::{BucketError, BucketErrorKind, Change, partition_directory};
-use quipu_storage::{DiskPressure, ReadError, Tiers};
+use quipu_storage::{ReadError, Tiers};
 use tokio::time::Instant;
 
-pub use self::{restore::RestoreMethod, sweep::SweepPlan, verify::Verified};
+pub use self::{eviction::Eviction, restore::RestoreMethod, sweep::SweepPlan, verify::Verified};
 use crate::{
     AppendError, Partition, raft_handle::RaftHandle, remote_store::Place, type_config::Proposal,
 };
@@ -52,16 +53,6 @@ impl Partition {
     /// Returns whether the partition waits for [`Partition::restore`].
     pub fn is_restoring(&self) -> bool {
         self.inner().replica.is_restoring()
-    }
-
-    /// Starts to remove the uploaded segments that this replica need not keep from its disk.
-    pub fn evict(&self, pressure: DiskPressure, now: TimestampMs) {
-        let replica = &self.inner().replica;
-        // A list from a snapshot can be ahead of the applied entries.
-        let point = self.log().eviction_point(pressure, now);
-        if let Some(point) = point.filter(|it| *it <= replica.high_watermark()) {
-            replica.request_trim(point);
-        }
     }
 
     fn place(&self) -> Result<Place, BucketError> {

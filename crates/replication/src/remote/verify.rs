@@ -1,10 +1,10 @@
 //! Finds and remembers named objects that are missing or corrupt.
 
-use std::time::Duration;
+use std::{collections::HashSet, time::Duration};
 
 use futures::future::BoxFuture;
 use quipu_model::Offset;
-use quipu_remote::{BucketError, Footer, Object};
+use quipu_remote::{BucketError, BucketErrorKind, Footer, Object, RemoteLog};
 use tokio::time::Instant;
 
 use super::{Place, RemoteError};
@@ -40,20 +40,9 @@ impl Partition {
             let (list, place, started) = (self.log().remote(), self.place()?, Instant::now());
             let mut verified = Verified::default();
             for object in list.objects_from(from) {
-                match check(
-                    &place,
-                    &list.path(&place.directory, object),
-                    object,
-                    reads_all,
-                )
-                .await
-                {
-                    Ok(()) if reads_all => self.forget_damage(|it| it.0 == *object),
-                    Ok(()) => self.forget_damage(|it| {
-                        it.0 == *object && it.1.kind == quipu_remote::BucketErrorKind::Missing
-                    }),
+                match self.check_object(&place, &list, object, reads_all).await {
+                    Ok(()) => {}
                     Err(error) if error.is_damage() => {
-                        self.note_damage(object, &error);
                         verified.problems.push(self.describe_damage(object, &error));
                     }
                     Err(error) => return Err(error.into()),
@@ -69,6 +58,72 @@ impl Partition {
         })
     }
 
+    /// Looks again for the objects that were missing. A leader also compares its list with the
+    /// bucket, unless it has done so within `interval`.
+    ///
+    /// # Errors
+    /// Returns an error if the bucket does not answer.
+    pub fn find_missing_objects(
+        &self,
+        interval: Duration,
+    ) -> BoxFuture<'_, Result<(), BucketError>> {
+        Box::pin(async move {
+            let (list, checked_at) = (self.log().remote(), &self.inner().uploads.checked_at);
+            if list.objects().is_empty() {
+                return Ok(());
+            }
+            let (place, mut suspects) = (self.place()?, self.missing_objects());
+            let is_due = checked_at.lock().is_none_or(|it| it.elapsed() >= interval);
+            let compares = is_due && self.is_leader();
+            if compares {
+                suspects.extend(unlisted(&place, &list).await?);
+            }
+            // A listing can miss a new object, so only a read proves that it is gone.
+            for object in suspects {
+                if self.can_remember(&object)
+                    && let Err(error) = self.check_object(&place, &list, &object, false).await
+                    && !error.is_damage()
+                {
+                    return Err(error);
+                }
+            }
+            if compares {
+                *checked_at.lock() = Some(Instant::now());
+            }
+            Ok(())
+        })
+    }
+
+    /// Returns the named objects that this replica has found missing.
+    pub fn missing_objects(&self) -> Vec<Object> {
+        let damaged = self.damaged_objects().into_iter();
+        let missing = damaged.filter(|it| it.1.kind == BucketErrorKind::Missing);
+        missing.map(|it| it.0).collect()
+    }
+
+    /// Checks the footer of an object, or all of its bytes, and remembers the result.
+    pub(super) async fn check_object(
+        &self,
+        place: &Place,
+        list: &RemoteLog,
+        object: &Object,
+        reads_all: bool,
+    ) -> Result<(), BucketError> {
+        let path = list.path(&place.directory, object);
+        let checked = check(place, &path, object, reads_all).await;
+        checked.inspect_err(|error| self.note_damage(object, error))?;
+        self.forget_damage(|it| {
+            it.0 == *object && (reads_all || it.1.kind == BucketErrorKind::Missing)
+        });
+        Ok(())
+    }
+
+    pub(super) fn is_corrupt(&self, object: &Object) -> bool {
+        let damaged = self.inner().uploads.damaged.lock();
+        let mut own = damaged.iter().filter(|it| it.0 == *object);
+        own.any(|it| it.1.kind == BucketErrorKind::Corrupt)
+    }
+
     /// Describes the first named object that this replica has found missing or corrupt.
     pub fn object_damage(&self) -> Option<String> {
         self.damaged_objects()
@@ -78,7 +133,8 @@ impl Partition {
 
     fn describe_damage(&self, object: &Object, error: &BucketError) -> String {
         let remedy = match self.is_on_disk(object) {
-            true => "the leader uploads them again".to_owned(),
+            true if self.is_leader() => "the leader uploads them again".to_owned(),
+            true => "this replica has them: if the problem stays, let it lead with `quipu cluster transfer-leader`".to_owned(),
             false => format!(
                 "put the object back and run `quipu remote verify --all-bytes`, or delete the records before offset {}",
                 object.next
@@ -92,13 +148,20 @@ impl Partition {
     }
 
     pub(super) fn note_damage(&self, object: &Object, error: &BucketError) {
-        let mut damaged = self.inner().uploads.damaged.lock();
-        if error.is_damage()
-            && damaged.len() < MAX_REMEMBERED
-            && damaged.iter().all(|it| it.0 != *object)
-        {
-            damaged.push((*object, error.clone()));
+        if error.is_damage() && self.can_remember(object) {
+            let mut damaged = self.inner().uploads.damaged.lock();
+            if damaged.iter().all(|it| it.0 != *object) {
+                damaged.push((*object, error.clone()));
+            }
         }
+    }
+
+    /// Objects that are lost for good must not hide one that the disk can replace.
+    fn can_remember(&self, object: &Object) -> bool {
+        let damaged = self.damaged_objects();
+        damaged.len() < MAX_REMEMBERED
+            || damaged.iter().any(|it| it.0 == *object)
+            || (self.is_on_disk(object) && self.replaceable_damage().is_none())
     }
 
     /// Returns the offset from which an upload replaces the damaged objects that the disk can
@@ -129,6 +192,19 @@ impl Partition {
             .lock()
             .retain(|it| !is_over(it));
     }
+}
+
+/// Returns the objects of a list that the listings of its directories lack.
+async fn unlisted(place: &Place, list: &RemoteLog) -> Result<Vec<Object>, BucketError> {
+    let mut stored = HashSet::new();
+    for directory in list.origins().chain([&*place.directory]) {
+        let names = place.bucket.list(directory).await?.objects;
+        stored.extend(names.iter().map(|name| format!("{directory}/{name}")));
+    }
+    let objects = list.objects().iter().copied();
+    Ok(objects
+        .filter(|it| !stored.contains(&list.path(&place.directory, it)))
+        .collect())
 }
 
 async fn check(

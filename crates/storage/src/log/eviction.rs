@@ -4,6 +4,9 @@ use quipu_model::{Offset, TimestampMs};
 
 use super::{PartitionLog, RetentionPolicy, core::LogCore, segment::Segment};
 
+/// An eviction waits for the check of its objects, so a large backlog leaves the disk in steps.
+const MAX_EVICTED_SEGMENTS: usize = 256;
+
 /// How urgently a disk needs space.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum DiskPressure {
@@ -37,7 +40,8 @@ impl PartitionLog {
             DiskPressure::Critical => uploaded,
         };
         let (mut bytes, mut point) = (core.size_bytes(), None);
-        for (at, closed) in core.closed[..uploaded].iter().enumerate() {
+        let candidates = &core.closed[..uploaded.min(MAX_EVICTED_SEGMENTS)];
+        for (at, closed) in candidates.iter().enumerate() {
             let next = closed.segment.next_offset();
             bytes -= closed.segment.len();
             let is_due = is_older(

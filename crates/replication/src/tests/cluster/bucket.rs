@@ -92,7 +92,9 @@ async fn upload(cluster: &Cluster) {
 async fn evict(partition: &Partition, beyond: u64) {
     let evicting = async {
         while partition.tiers().local_start.get() <= beyond {
-            partition.evict(DiskPressure::Critical, NOW);
+            if let Some(point) = partition.eviction_point(DiskPressure::Critical, NOW) {
+                partition.prepare_eviction(point).await.unwrap().start();
+            }
             tokio::time::sleep(Duration::from_millis(10)).await;
         }
     };
@@ -211,6 +213,39 @@ async fn retention_counts_each_record_once_and_a_sweep_deletes_only_garbage() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn a_missing_object_prevents_its_eviction_and_is_uploaded_again() {
+    let (cluster, bucket) = start().await;
+    for end in [200, 400] {
+        cluster.fill(end - 200, end).await;
+        upload(&cluster).await;
+    }
+    let (_, leader) = cluster.leader().await;
+    let records = bytes_from(leader, 0).await;
+    let (path, bytes) = bucket.objects.lock().pop_first().unwrap();
+    let point = leader.eviction_point(DiskPressure::Critical, NOW).unwrap();
+    assert!(
+        leader
+            .prepare_eviction(point)
+            .await
+            .unwrap_err()
+            .is_damage()
+    );
+    assert!(leader.object_damage().unwrap().contains(&path));
+
+    bucket.objects.lock().insert(path.clone(), bytes);
+    leader.find_missing_objects(Duration::MAX).await.unwrap();
+    assert_eq!(leader.object_damage(), None);
+
+    bucket.objects.lock().remove(&path);
+    leader.find_missing_objects(Duration::ZERO).await.unwrap();
+    assert!(leader.is_upload_due());
+    upload(&cluster).await;
+    evict(leader, 300).await;
+    assert!(bytes_from(leader, 0).await == records);
+    cluster.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn a_paced_partition_takes_the_next_batch_after_an_eviction() {
     let (cluster, _bucket) = start().await;
     cluster.fill(0, 400).await;
@@ -242,6 +277,8 @@ async fn start_with_blocks() -> (Cluster, Arc<MemoryBucket>, Vec<u8>) {
     upload(&cluster).await;
     let log = bytes_from(leader, 0).await;
     evict(leader, BLOCKS - 1).await;
+    // The eviction has read the footer of the object.
+    bucket.reads.lock().clear();
     for member in cluster.members.values() {
         let remote = member.replicator.remote();
         remote.attach(bucket.clone(), "cluster", 64 << 20);
