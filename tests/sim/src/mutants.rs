@@ -168,6 +168,8 @@ pub(crate) enum Mutant {
     CountsBothTiers,
     /// A restore point has the contents of an earlier one.
     RepeatsPoints,
+    /// A restore point takes the newest positions although a transaction holds records back.
+    IgnoresOpenTransactions,
     /// A node that replaces another is ready before it has any replica.
     ReadyWhileEmpty,
     /// Links use only the addresses from the settings and from the applied metadata.
@@ -231,6 +233,7 @@ impl Mutant {
                 | Self::ForgetsEvictedProducers
                 | Self::CountsBothTiers
                 | Self::RepeatsPoints
+                | Self::IgnoresOpenTransactions
         )
     }
 
@@ -421,6 +424,7 @@ impl Mutant {
             Self::ForgetsEvictedProducers => &["duplicate"],
             Self::CountsBothTiers => &["retained", "in-range", "restored", "lookup"],
             Self::RepeatsPoints => &["point", "named"],
+            Self::IgnoresOpenTransactions => &["cut"],
             Self::ReadyWhileEmpty => &["kept"],
             Self::ForgetsAddresses | Self::SkipsDrainingLostNodes | Self::KeepsDraining => {
                 &["healthy"]

@@ -6,6 +6,7 @@
 
 mod claim;
 mod connection;
+mod cut;
 mod eviction;
 mod fill;
 mod metrics;
@@ -139,6 +140,17 @@ fn refused(message: impl Into<String>) -> BrokerError {
 
 fn topic_id(bytes: &[u8]) -> TopicId {
     TopicId::from_bytes(bytes.try_into().unwrap_or_default())
+}
+
+/// Describes the positions of a complete point, if they are older than its records.
+fn positions_note(point: &PointName) -> Option<String> {
+    (point.partitions_behind == 0 && point.needs_since < point.time).then(|| {
+        format!(
+            "a transaction stayed open during the restore point of {}, so its committed offsets, queues and streams are those of {}",
+            point.time.to_rfc3339().unwrap_or_default(),
+            point.needs_since.to_rfc3339().unwrap_or_default()
+        )
+    })
 }
 
 fn summary(point: &PointName) -> RestorePointSummary {

@@ -2,6 +2,7 @@
 
 use std::{
     collections::{BTreeSet, HashMap},
+    sync::Arc,
     time::Duration,
 };
 
@@ -11,12 +12,10 @@ use quipu_bucket::{PointName, list_topic_directories, partition_lists};
 use quipu_metadata::{
     BrokerError, METADATA_KEY, MetadataImage, REDIS_LEVEL, contains_credentials, level_of,
 };
-use quipu_model::{PartitionId, PartitionKey, TimestampMs};
+use quipu_model::TimestampMs;
 use quipu_proto::{
-    internal::v1::{
-        Records, RestorePoint, TopicPoint, TopicRestoreChanged, metadata_record::Record,
-    },
-    peer::v1::UploadScope,
+    internal::v1::{Records, RestorePoint, TopicRestoreChanged, metadata_record::Record},
+    peer::v1::{PartitionTiers, UploadScope},
     v1::RestorePointSummary,
 };
 use quipu_remote::{Bucket, BucketError, Object, RemoteLog, topic_directory};
@@ -25,7 +24,7 @@ use tokio::time::{Instant, sleep};
 use uuid::Uuid;
 
 use super::{
-    Tiering, Work, broker_error, claim::Proof, refused, report::Reports, summary, topic_id,
+    Tiering, Work, broker_error, claim::Proof, cut::Cut, refused, report::Reports, summary,
 };
 
 const TICK: Duration = Duration::from_millis(500);
@@ -142,59 +141,78 @@ impl Tiering {
         cleaning.await.unwrap_or(Ok(())).map_err(broker_error)
     }
 
-    /// Collects the state of the coordinators before the records, so that no committed offset is
-    /// ahead of its partition.
     async fn take_point(&self) -> Result<(PointName, RestorePoint), BrokerError> {
         let bucket = self.writable_bucket(Proof::Routine).await?;
         // A point from the future would stay the newest one.
         let time = self.node.clock.confirmed().ok_or_else(|| {
             refused("no majority of the nodes confirms the time: synchronize their clocks")
         })?;
+        let cluster = self.cluster_id()?;
+        let points = self.refresh_points(&*bucket).await.map_err(broker_error)?;
+        let previous = newest_intact(&*bucket, &points, cluster).await;
+        let previous = previous.map_err(broker_error)?;
         let directories = list_topic_directories(&*bucket)
             .await
             .map_err(broker_error)?;
-        // The image then has each topic that has a directory, unless that topic is deleted.
+        // The image has each topic that has a directory, unless that topic is deleted.
+        let (image, reports) = self.upload_cluster().await?;
+        let cut = Cut::new(&image, &reports, time, previous.as_ref());
+        let name = PointName {
+            time,
+            partitions_behind: cut.partitions_behind,
+            cluster,
+            needs_since: cut.needs_since,
+        };
+        let mut point = RestorePoint {
+            topics: cut.topics,
+            waiting: cut.waiting,
+            ..self.settings_point(&image)
+        };
+        let (previous_name, previous) = previous.unwrap_or((name, RestorePoint::default()));
+        point.unused_since_ms =
+            unused(directories, &name, &point, &image, &previous).map_err(broker_error)?;
+        self.writable_bucket(Proof::NewClaim).await?;
+        // Until this point is stored, only the previous one protects the lists that it repeats.
+        if name.needs_since < time {
+            let points = self.refresh_points(&*bucket).await.map_err(broker_error)?;
+            if !points.contains(&previous_name) {
+                return Err(refused(
+                    "the previous restore point has expired meanwhile: retry",
+                ));
+            }
+        }
+        name.write(&*bucket, &point).await.map_err(broker_error)?;
+        self.connection.lock().points.push(name);
+        Ok((name, point))
+    }
+
+    /// Uploads the state of the coordinators before the records on which it can depend. Returns the
+    /// reports with an image that has the topics of these records.
+    async fn upload_cluster(&self) -> Result<(Arc<MetadataImage>, Reports), BrokerError> {
         self.confirm_image().await?;
-        let image = self.node.metadata.image();
-        if is_restoring_cluster(&image) {
+        let before = self.node.metadata.image();
+        if is_restoring_cluster(&before) {
             return Err(refused(
                 "the cluster is being restored: wait until that is complete",
             ));
         }
-        let cluster = self.cluster_id()?;
-        let points = self.refresh_points(&*bucket).await.map_err(broker_error)?;
-        let previous = newest_intact(&*bucket, &points, cluster).await;
-        let (previous_since, previous) = previous
-            .map_err(broker_error)?
-            .unwrap_or((time, RestorePoint::default()));
-        let mut reports = self.upload_all(&image, UploadScope::State).await;
-        reports.partitions.append(
-            &mut self
-                .upload_all(&image, UploadScope::Records)
-                .await
-                .partitions,
-        );
-        let (topics, partitions_behind, repeats) = topic_points(&image, &reports, &previous);
-        let name = PointName {
-            time,
-            partitions_behind,
-            cluster,
-            needs_since: if repeats {
-                previous_since.min(time)
-            } else {
-                time
-            },
-        };
-        let mut point = RestorePoint {
-            topics,
-            ..self.settings_point(&image)
-        };
-        point.unused_since_ms =
-            unused(directories, &name, &point, &image, &previous).map_err(broker_error)?;
-        self.writable_bucket(Proof::NewClaim).await?;
-        name.write(&*bucket, &point).await.map_err(broker_error)?;
-        self.connection.lock().points.push(name);
-        Ok((name, point))
+        let mut state = self
+            .upload_all(&before, UploadScope::State)
+            .await
+            .partitions;
+        self.confirm_image().await?;
+        let image = self.node.metadata.image();
+        for (topic, key, _) in image.partitions() {
+            if topic.name.is_internal() && before.assignment(key).is_none() {
+                state.entry(key).or_insert_with(|| PartitionTiers {
+                    list: RemoteLog::default().encode(),
+                    ..PartitionTiers::default()
+                });
+            }
+        }
+        let mut reports = self.upload_all(&image, UploadScope::Records).await;
+        reports.partitions.append(&mut state);
+        Ok((image, reports))
     }
 
     /// Asks the leaders a second time if that may help, because an election would otherwise cost
@@ -327,29 +345,16 @@ impl Tiering {
     }
 }
 
-impl Reports {
-    /// Returns the partitions that are not known to have the records of their restore point.
-    pub(super) fn restoring(&self, image: &MetadataImage) -> impl Iterator<Item = PartitionKey> {
-        let restored = image
-            .partitions()
-            .filter(|(topic, key, _)| topic.restores(key.partition));
-        restored
-            .map(|it| it.1)
-            .filter(|key| self.partitions.get(key).is_none_or(|it| it.is_restoring))
-    }
-}
-
-/// Returns the newest point of a cluster that can be read, with the time since which it needs
-/// objects.
+/// Returns the newest point of a cluster that can be read.
 async fn newest_intact(
     bucket: &dyn Bucket,
     points: &[PointName],
     cluster: Uuid,
-) -> Result<Option<(TimestampMs, RestorePoint)>, BucketError> {
+) -> Result<Option<(PointName, RestorePoint)>, BucketError> {
     for name in points.iter().rev().filter(|it| it.cluster == cluster) {
         match name.read(bucket).await {
             Err(error) if error.is_damage() => tracing::warn!(%error, "skipped a restore point"),
-            read => return Ok(Some((name.needs_since, read?))),
+            read => return Ok(Some((*name, read?))),
         }
     }
     Ok(None)
@@ -361,72 +366,6 @@ fn is_restoring_cluster(image: &MetadataImage) -> bool {
         .topics()
         .filter_map(|it| it.restore.as_ref())
         .any(|it| !it.copies)
-}
-
-/// Returns the topics, the number of partitions that have only older records, and whether a list
-/// comes from the previous point.
-fn topic_points(
-    image: &MetadataImage,
-    reports: &Reports,
-    previous: &RestorePoint,
-) -> (Vec<TopicPoint>, u32, bool) {
-    let before: HashMap<_, _> = previous
-        .topics
-        .iter()
-        .map(|it| (topic_id(&it.topic_id), it))
-        .collect();
-    let restoring: Vec<_> = reports.restoring(image).map(|it| it.topic).collect();
-    let mut topics: Vec<_> = image
-        .topics()
-        .filter(|it| {
-            !it.is_cluster_metadata()
-                && it.id != MetadataImage::TRANSACTIONS_TOPIC_ID
-                && !restoring.contains(&it.id)
-        })
-        .collect();
-    topics.sort_unstable_by_key(|it| (it.is_state_topic(), &it.name));
-    let (mut behind, mut repeats) = (restoring.len() as u32, false);
-    let points = topics.into_iter().map(|topic| {
-        let lists = (0..topic.assignments.len()).map(|number| {
-            let key = PartitionKey {
-                topic: topic.id,
-                partition: PartitionId::new(number as u32),
-            };
-            let report = reports.partitions.get(&key);
-            behind += u32::from(report.is_none_or(|it| it.is_behind));
-            // An incomplete upload of a coordinator's log can lack the state that replaces the
-            // deleted records. A new leader can have an older list than the previous point.
-            let older = before
-                .get(&topic.id)
-                .and_then(|it| it.partitions.get(number));
-            let end = |list: &[u8]| {
-                RemoteLog::decode(list)
-                    .map(|it| it.end())
-                    .unwrap_or_default()
-            };
-            let is_newer = |list: &[u8]| {
-                !topic.name.is_internal() && older.is_none_or(|it| end(it) <= end(list))
-            };
-            let usable = report.filter(|it| !it.is_behind || is_newer(&it.list));
-            repeats |= usable.is_none() && older.is_some();
-            usable
-                .map(|it| &it.list)
-                .or(older)
-                .cloned()
-                .unwrap_or_else(|| RemoteLog::default().encode())
-        });
-        TopicPoint {
-            name: topic.name.to_string(),
-            topic_id: topic.id.as_bytes().to_vec().into(),
-            settings: HashMap::clone(&topic.settings),
-            replication_factor: topic
-                .assignments
-                .first()
-                .map_or(1, |it| it.replication_factor as u32),
-            partitions: lists.collect(),
-        }
-    });
-    (points.collect(), behind, repeats)
 }
 
 /// Returns the directories of deleted topics and of earlier clusters, with the time since which no

@@ -1,9 +1,9 @@
 //! The reports of the leaders about their objects.
 
-use std::{collections::BTreeMap, time::Duration};
+use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
-use futures::{StreamExt, future::join_all, stream};
-use quipu_metadata::{BrokerError, Topic};
+use futures::future::join_all;
+use quipu_metadata::{BrokerError, MetadataImage, Topic};
 use quipu_model::{NodeId, Offset, PartitionId, PartitionKey};
 use quipu_node::{LeaderCall, PeerChannel, PeerReply};
 use quipu_proto::{
@@ -12,14 +12,19 @@ use quipu_proto::{
     },
     v1::{TopicTiers, VerifyBucketRequest, VerifyBucketResponse},
 };
-use quipu_remote::partition_directory;
+use quipu_remote::{RemoteLog, partition_directory};
 use quipu_replication::{Partition, RemoteError};
-use tokio::time::{Instant, timeout_at};
+use tokio::{
+    sync::Semaphore,
+    time::{Instant, timeout_at},
+};
 
 use super::{Tiering, Work, broker_error, claim::Proof, refused, topic_id};
 
 /// After this time, a restore point takes the records that are uploaded so far.
 const UPLOAD_TIMEOUT: Duration = Duration::from_secs(60);
+/// The time for which a restore point waits for the transactions that are open at its start.
+const TRANSACTION_TIMEOUT: Duration = Duration::from_secs(10);
 const CALL_TIMEOUT: Duration = Duration::from_secs(3);
 const VERIFY_TIMEOUT: Duration = Duration::from_secs(25);
 const MAX_CONCURRENT_UPLOADS: usize = 64;
@@ -31,6 +36,18 @@ const MAX_REPORT_BYTES: usize = 1 << 30;
 pub(super) struct Reports {
     pub(super) partitions: BTreeMap<PartitionKey, PartitionTiers>,
     pub(super) problems: Vec<String>,
+}
+
+impl Reports {
+    /// Returns the partitions that are not known to have the records of their restore point.
+    pub(super) fn restoring(&self, image: &MetadataImage) -> impl Iterator<Item = PartitionKey> {
+        let restored = image
+            .partitions()
+            .filter(|(topic, key, _)| topic.restores(key.partition));
+        restored
+            .map(|it| it.1)
+            .filter(|key| self.partitions.get(key).is_none_or(|it| it.is_restoring))
+    }
 }
 
 impl Tiering {
@@ -47,16 +64,17 @@ impl Tiering {
             drop(self.writable_bucket(Proof::Routine).await);
         }
         let deadline = Instant::now() + UPLOAD_TIMEOUT;
-        let reports = stream::iter(led).map(|(topic, partition)| async move {
-            match scope {
-                UploadScope::Nothing => describe(&partition),
-                _ => self.upload_for_point(&topic, &partition, deadline).await,
+        let turns = Semaphore::new(MAX_CONCURRENT_UPLOADS);
+        let partitions = match scope {
+            UploadScope::Nothing => led.iter().map(|it| describe(&it.1)).collect(),
+            _ => {
+                let mut uploads = Vec::new();
+                for (topic, partition) in &led {
+                    uploads.push(self.report_upload(topic, partition, &turns, deadline));
+                }
+                join_all(uploads).await
             }
-        });
-        let partitions = reports
-            .buffer_unordered(MAX_CONCURRENT_UPLOADS)
-            .collect()
-            .await;
+        };
         NodeTiers {
             partitions,
             problems: self.problems(),
@@ -64,22 +82,24 @@ impl Tiering {
         }
     }
 
-    async fn upload_for_point(
+    async fn report_upload(
         &self,
         topic: &Topic,
         partition: &Partition,
+        turns: &Semaphore,
         deadline: Instant,
     ) -> PartitionTiers {
-        let (is_uploaded, mut list) = (topic.config.remote.is_uploaded, None);
+        let (is_uploaded, mut uploaded) = (topic.config.remote.is_uploaded, None);
         if is_uploaded
             && self.may_write()
-            && let Ok(uploaded) = timeout_at(deadline, partition.upload()).await
+            && let Ok(result) = timeout_at(deadline, upload_to_end(partition, turns)).await
         {
-            let result = uploaded.map(|uploaded| list = Some(uploaded));
+            let result = result.map(|it| uploaded = Some(it));
             self.note_partition(Work::Partition(partition.key()), result);
         }
-        let is_behind = is_uploaded && (list.is_none() || !partition.missing_objects().is_empty());
-        let list = list.unwrap_or_else(|| partition.tiers().remote);
+        let is_behind =
+            is_uploaded && (uploaded.is_none() || !partition.missing_objects().is_empty());
+        let (list, log_end) = uploaded.unwrap_or_else(|| (partition.tiers().remote, Offset::ZERO));
         let cluster = self.cluster_id().unwrap_or_default().to_string();
         let list = list
             .for_restore(&partition_directory(&cluster, partition.key()))
@@ -87,6 +107,7 @@ impl Tiering {
         PartitionTiers {
             list,
             is_behind,
+            log_end: log_end.get(),
             ..describe(partition)
         }
     }
@@ -215,6 +236,22 @@ impl LeaderCall for Verify<'_> {
             response => Ok(Ok(response?.into_inner())),
         }
     }
+}
+
+/// Uploads the records that the log has at present, unless a transaction among them stays open.
+/// Returns the list and the end of these records.
+async fn upload_to_end(
+    partition: &Partition,
+    turns: &Semaphore,
+) -> Result<(Arc<RemoteLog>, Offset), RemoteError> {
+    let turn = turns.acquire().await;
+    // A deposed leader would lack records. The end includes those acknowledged with `acks=1`.
+    partition.confirmed_high_watermark().await?;
+    let end = partition.end_offset();
+    drop(turn);
+    partition.wait_until_stable(end, TRANSACTION_TIMEOUT).await;
+    let _turn = turns.acquire().await;
+    Ok((partition.upload().await?, end))
 }
 
 fn describe(partition: &Partition) -> PartitionTiers {

@@ -19,7 +19,10 @@ use quipu_proto::{
 use quipu_remote::Bucket;
 use uuid::Uuid;
 
-use super::{Tiering, broker_error, claim::Proof, refused, status::PAUSED_NOTE, summary, topic_id};
+use super::{
+    Tiering, broker_error, claim::Proof, positions_note, refused, status::PAUSED_NOTE, summary,
+    topic_id,
+};
 
 /// Maps the ids of topics between a restore point and the restored cluster, in both directions.
 /// New ids show an exporter or a client that offsets after the point have other records.
@@ -167,6 +170,8 @@ impl Tiering {
         let name = points[points.len() - 1];
         let point = read_point(bucket, &name).await?;
         let mut plan = Plan::new(name, self.node.now());
+        plan.response.notes.extend(positions_note(&name));
+        plan.response.notes.extend(skipping_note(&points));
         let mut has_deliveries = false;
         for topic in &point.topics {
             let name = TopicName::new(&topic.name)?;
@@ -335,6 +340,19 @@ impl Plan {
         });
         Ok(())
     }
+}
+
+/// Warns if the last of the points is not complete.
+fn skipping_note(points: &[PointName]) -> Option<String> {
+    points.last().filter(|it| it.partitions_behind > 0)?;
+    let complete = points.iter().rfind(|it| it.partitions_behind == 0);
+    let advice = complete.and_then(|it| it.time.to_rfc3339()).map_or_else(
+        || "no earlier point is complete".to_owned(),
+        |time| format!("--at {time} selects the last complete point"),
+    );
+    Some(format!(
+        "groups and queues can skip work whose output these partitions lack: {advice}"
+    ))
 }
 
 fn has_user(image: &MetadataImage, name: &str) -> bool {

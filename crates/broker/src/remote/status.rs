@@ -9,7 +9,7 @@ use quipu_proto::{
     v1::{BucketStatus, TopicTiers},
 };
 
-use super::{Tiering, Work, summary};
+use super::{Tiering, Work, positions_note, summary};
 
 /// A failure that a retry ends within this time is not a problem.
 const GRACE_PERIOD: Duration = Duration::from_secs(5);
@@ -106,6 +106,13 @@ impl Tiering {
             sum.evicted_records += report.evicted_records;
         }
         let mut notes = Vec::from_iter(delivery_note(&image));
+        notes.extend(
+            self.connection
+                .lock()
+                .points
+                .last()
+                .and_then(positions_note),
+        );
         if self.key.is_none()
             && image.cluster_config.bucket.is_written()
             && self.settings_point(&image).lacks_secrets

@@ -1,6 +1,9 @@
 //! Uploads the stable records of a partition.
 
-use std::sync::{Arc, atomic::Ordering::Relaxed};
+use std::{
+    sync::{Arc, atomic::Ordering::Relaxed},
+    time::Duration,
+};
 
 use futures::future::BoxFuture;
 use quipu_model::{Offset, Term};
@@ -23,6 +26,17 @@ impl Partition {
     /// Returns whether [`Partition::upload`] should run before the next restore point.
     pub fn is_upload_due(&self) -> bool {
         self.log().is_upload_due(self.last_stable_offset()) || self.replaceable_damage().is_some()
+    }
+
+    /// Waits until the records before `end` are stable, but no longer than `limit`.
+    pub fn wait_until_stable(&self, end: Offset, limit: Duration) -> BoxFuture<'_, ()> {
+        Box::pin(async move {
+            let mut committed = self.high_watermark();
+            let waiting = async {
+                while self.last_stable_offset() < end && committed.changed().await.is_ok() {}
+            };
+            let _may_stay_open = tokio::time::timeout(limit, waiting).await;
+        })
     }
 
     /// Uploads all records that are stable at the time of the call. Returns a list that has them.

@@ -4,7 +4,7 @@ use bytes::{BufMut, Bytes};
 use prost::Message;
 use quipu_model::{ProducerEpoch, RecordBatch};
 use quipu_proto::peer::v1::{
-    ChangeRequest, ChangeResponse, NodeUsage, QueueCall, QueueReply, WriteMarkerRequest,
+    ChangeRequest, ChangeResponse, NodeTiers, NodeUsage, QueueCall, QueueReply, WriteMarkerRequest,
     WriteMarkerResponse, change_request::Change, queue_call::Operation,
 };
 use tonic::Status;
@@ -43,6 +43,11 @@ pub(super) async fn serve(
                 }
             }
             Ok(encode(&usage))
+        }
+        (Some(Mutant::IgnoresOpenTransactions), "Health/ReportTiers") => {
+            let mut tiers: NodeTiers = decode(&server.serve(request).await?)?;
+            tiers.partitions.iter_mut().for_each(|it| it.log_end = 0);
+            Ok(encode(&tiers))
         }
         (Some(mutant), "Queues/Call") => queue_call(mutant, &server, request).await,
         (Some(mutant), "Controller/Change") => change(mutant, &server, request).await,

@@ -9,12 +9,12 @@ use std::{
 use bytes::Bytes;
 use prost::Message;
 use quipu_bucket::{PointName, partition_lists};
-use quipu_model::{Offset, PartitionKey, TimestampMs};
+use quipu_model::{Offset, PartitionKey, TimestampMs, TopicName};
 use quipu_proto::internal::v1::RestorePoint;
 use quipu_remote::Listing;
 use tokio::time::Instant;
 
-use super::{POINT_INTERVAL_MS, RESTORE_WINDOW_MS, store::MAX_LISTING_DELAY_MS};
+use super::{Log, POINT_INTERVAL_MS, RESTORE_WINDOW_MS, store::MAX_LISTING_DELAY_MS};
 use crate::invariants::{Check, Invariants, violated};
 
 const OWNER: &str = "owner";
@@ -31,6 +31,8 @@ pub(super) struct Contents {
     named: BTreeMap<PartitionKey, BTreeSet<String>>,
     /// Includes the deleted points.
     points: BTreeMap<PointName, Point>,
+    /// The offset after each acknowledged batch, with the time of the response.
+    acknowledged: Vec<(Instant, Log, Offset)>,
 }
 
 #[derive(Debug)]
@@ -59,6 +61,7 @@ impl Contents {
             objects: BTreeMap::new(),
             named: BTreeMap::new(),
             points: BTreeMap::new(),
+            acknowledged: Vec::new(),
         }
     }
 
@@ -138,6 +141,15 @@ impl Contents {
         }
     }
 
+    pub(super) fn note_acknowledged(&mut self, log: Log, end: Offset) {
+        self.acknowledged.push((Instant::now(), log, end));
+    }
+
+    /// A forced recovery may lose the records that were acknowledged so far.
+    pub(super) fn forget_acknowledged(&mut self) {
+        self.acknowledged.clear();
+    }
+
     /// Notes that a download had a flipped bit.
     pub(super) fn note_garbled(&mut self, path: &str) {
         if let Some(point) = PointName::parse(path).and_then(|it| self.points.get_mut(&it)) {
@@ -191,6 +203,7 @@ impl Contents {
             offsets: BTreeMap::new(),
             paths: BTreeSet::new(),
         };
+        let mut positions_at = None;
         for topic in &decoded.topics {
             let Ok(lists) = partition_lists(&name, topic) else {
                 return invalid();
@@ -198,6 +211,11 @@ impl Contents {
             for list in &lists {
                 let paths = list.objects().iter().map(|it| list.path("", it));
                 point.paths.extend(paths);
+                if TopicName::new(&topic.name).is_ok_and(|it| it.is_state_topic()) {
+                    let last = list.objects().last().map(|it| list.path("", it));
+                    let stored = last.and_then(|it| self.objects.get(&it));
+                    positions_at = positions_at.max(stored.map(|it| it.created));
+                }
             }
             let offsets = lists.iter().map(|it| it.start()..it.end());
             point.offsets.insert(topic.name.clone(), offsets.collect());
@@ -205,8 +223,26 @@ impl Contents {
         if point.is_valid {
             self.check_stored(&point.paths, &name.path())?;
             self.check_progress(&name, &point)?;
+            if let Some(at) = positions_at.filter(|_| name.partitions_behind == 0) {
+                self.check_cut(&name, &point, at)?;
+            }
         }
         self.points.insert(name, point);
+        Ok(())
+    }
+
+    /// A position can depend on each record that was acknowledged before it.
+    fn check_cut(&self, name: &PointName, point: &Point, positions_at: Instant) -> Check {
+        for (_, log, needed) in self.acknowledged.iter().filter(|it| it.0 < positions_at) {
+            let partitions = point.offsets.get(log.topic);
+            let offsets = partitions.and_then(|it| it.get(log.partition.get() as usize));
+            if offsets.is_none_or(|it| it.end < *needed) {
+                let name = name.path();
+                let detail =
+                    format!("{name} has {offsets:?} of {log}, its positions need {needed}");
+                return violated("cut", detail);
+            }
+        }
         Ok(())
     }
 
@@ -225,6 +261,11 @@ impl Contents {
             return Ok(());
         };
         for (topic, offsets) in &point.offsets {
+            // Positions wait for open transactions, while an incomplete point takes the newest.
+            let has_positions = TopicName::new(topic).is_ok_and(|it| it.is_internal());
+            if has_positions && name.needs_since < name.time && name.partitions_behind == 0 {
+                continue;
+            }
             let before = earlier.offsets.get(topic).into_iter().flatten();
             if let Some((new, old)) = offsets.iter().zip(before).find(|it| it.0.end < it.1.end) {
                 let (name, earlier_name) = (name.path(), earlier_name.path());

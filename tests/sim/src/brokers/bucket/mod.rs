@@ -16,6 +16,7 @@
 //! | `lists` | Replicas have equal lists at equal entries, and reach the same entry |
 //! | `garbage` | After the faults, the bucket has only what lists and current points need |
 //! | `point` | A point has the records that were stable before it, or at least those of the last |
+//! | `cut` | A complete point has each record that was acknowledged before its positions were stored |
 //! | `restored` | A restore ends, with the offsets of its point |
 
 mod contents;
@@ -198,6 +199,7 @@ impl BucketLoad {
         // A partition can lose entries from now on, with their nodes.
         self.watcher.shutdown().await;
         client.cluster.bucket.contents().release(|_| true);
+        client.cluster.bucket.contents().forget_acknowledged();
         self.workload.lists = Lists::default();
         Ok(())
     }

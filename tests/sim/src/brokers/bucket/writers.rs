@@ -74,15 +74,23 @@ impl Workload {
     ) -> Offset {
         loop {
             match append(client, log, batch.clone(), None).await {
-                Ok(appended) => return self.acknowledge(client, numbers.clone(), appended),
+                Ok(appended) => return self.acknowledge(client, log, numbers.clone(), appended),
                 Err(error) => note!(client.cluster.trace, "producer of {log}: {error}"),
             }
             client.pause(50..500).await;
         }
     }
 
-    fn acknowledge(&self, client: &Client, numbers: Range<usize>, appended: Appended) -> Offset {
+    fn acknowledge(
+        &self,
+        client: &Client,
+        log: Log,
+        numbers: Range<usize>,
+        appended: Appended,
+    ) -> Offset {
         let base = appended.base_offset.unwrap_or_default();
+        let end = base.plus(numbers.len() as u64);
+        client.cluster.bucket.contents().note_acknowledged(log, end);
         let check = self.history().acknowledge(numbers, base);
         client.cluster.invariants.note(check);
         base
@@ -138,9 +146,13 @@ impl Workload {
                 batch.set_transactional();
                 sequences[at] += numbers.len() as i32;
                 let appended = append(client, log, batch.build()?, Some(producer.clone())).await?;
-                self.acknowledge(client, numbers, appended);
+                self.acknowledge(client, log, numbers, appended);
                 let most = if client.rng.per_mille(100) { 5000 } else { 500 };
                 client.pause(10..most).await;
+                // A restore point does not wait that long.
+                if client.rng.per_mille(30) {
+                    client.pause(11_000..14_000).await;
+                }
             }
             let node = coordinator(client, producer.id.clone()).await?;
             let commits = client.rng.per_mille(600);
