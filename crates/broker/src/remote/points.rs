@@ -1,14 +1,9 @@
-//! Takes restore points, and removes the expired ones with the objects that only they needed.
+//! Takes restore points.
 
-use std::{
-    collections::{BTreeSet, HashMap},
-    sync::Arc,
-    time::Duration,
-};
+use std::{collections::BTreeSet, sync::Arc, time::Duration};
 
-use futures::{StreamExt, TryStreamExt, stream};
 use prost::Message;
-use quipu_bucket::{PointName, list_topic_directories, partition_lists};
+use quipu_bucket::{PointName, list_topic_directories};
 use quipu_metadata::{
     BrokerError, METADATA_KEY, MetadataImage, REDIS_LEVEL, contains_credentials, level_of,
 };
@@ -18,20 +13,20 @@ use quipu_proto::{
     peer::v1::{PartitionTiers, UploadScope},
     v1::RestorePointSummary,
 };
-use quipu_remote::{Bucket, BucketError, Object, RemoteLog, topic_directory};
+use quipu_remote::{Bucket, BucketError, RemoteLog};
 use quipu_storage::io::Clock as _;
 use tokio::time::{Instant, sleep};
 use uuid::Uuid;
 
 use super::{
-    Tiering, Work, broker_error, claim::Proof, cut::Cut, refused, report::Reports, summary,
+    Tiering, Work, broker_error, claim::Proof, cut::Cut, expiry::unused, refused, report::Reports,
+    summary,
 };
 
 const TICK: Duration = Duration::from_millis(500);
 const RETRY_BACKOFF: Duration = Duration::from_secs(5);
 const ELECTION_PAUSE: Duration = Duration::from_secs(3);
 const REPEAT_WITHIN: Duration = Duration::from_secs(20);
-const MAX_CONCURRENT_DELETES: usize = 16;
 /// The time that a round may spend on deletions. The next round continues them.
 const CLEANUP_TIMEOUT: Duration = Duration::from_secs(120);
 
@@ -136,8 +131,10 @@ impl Tiering {
             .time
             .min(TimestampMs::new(now.get() - window.as_millis() as i64));
         let bucket = self.bucket()?;
-        let cleaning =
-            tokio::time::timeout(CLEANUP_TIMEOUT, self.clean_up(&*bucket, &point, expiry));
+        let cleaning = tokio::time::timeout(
+            CLEANUP_TIMEOUT,
+            self.clean_up(&*bucket, &point, name.cluster, expiry),
+        );
         cleaning.await.unwrap_or(Ok(())).map_err(broker_error)
     }
 
@@ -309,40 +306,6 @@ impl Tiering {
             ..RestorePoint::default()
         }
     }
-
-    /// A point goes before the objects that it needs.
-    async fn clean_up(
-        &self,
-        bucket: &dyn Bucket,
-        newest: &RestorePoint,
-        expiry: TimestampMs,
-    ) -> Result<(), BucketError> {
-        let points = self.connection.lock().points.clone();
-        for point in points.iter().filter(|it| it.time < expiry) {
-            bucket.delete(&point.path()).await?;
-            self.connection.lock().points.retain(|it| it != point);
-        }
-        let kept = points.iter().filter(|it| it.time >= expiry);
-        let oldest = kept.map(|it| it.time).min().unwrap_or(expiry);
-        let unused = newest
-            .unused_since_ms
-            .iter()
-            .filter(|it| *it.1 < oldest.get());
-        for topic in unused.map(|it| it.0).collect::<BTreeSet<_>>() {
-            for partition in bucket.list(topic).await?.directories {
-                let directory = format!("{topic}/{partition}");
-                let mut names = bucket.list(&directory).await?.objects;
-                names.retain(|it| Object::epoch_in(it).is_some());
-                let paths = stream::iter(names).map(|name| Ok(format!("{directory}/{name}")));
-                paths
-                    .try_for_each_concurrent(MAX_CONCURRENT_DELETES, |path| async move {
-                        bucket.delete(&path).await
-                    })
-                    .await?;
-            }
-        }
-        Ok(())
-    }
 }
 
 /// Returns the newest point of a cluster that can be read.
@@ -366,38 +329,4 @@ fn is_restoring_cluster(image: &MetadataImage) -> bool {
         .topics()
         .filter_map(|it| it.restore.as_ref())
         .any(|it| !it.copies)
-}
-
-/// Returns the directories of deleted topics and of earlier clusters, with the time since which no
-/// point has needed them.
-fn unused(
-    directories: Vec<String>,
-    name: &PointName,
-    point: &RestorePoint,
-    image: &MetadataImage,
-    previous: &RestorePoint,
-) -> Result<HashMap<String, i64>, BucketError> {
-    let cluster = name.cluster.to_string();
-    let mut used: BTreeSet<_> = image
-        .topics()
-        .map(|it| topic_directory(&cluster, it.id))
-        .collect();
-    for topic in &point.topics {
-        for list in partition_lists(name, topic)? {
-            used.extend(
-                list.origins()
-                    .filter_map(|it| Some(it.rsplit_once('/')?.0.to_owned())),
-            );
-        }
-    }
-    // A partition that has never reported can have objects in any directory of an earlier cluster.
-    let is_known =
-        |directory: &String| name.partitions_behind == 0 || directory.starts_with(&cluster);
-    let unused = directories
-        .into_iter()
-        .filter(|it| !used.contains(it) && is_known(it));
-    let since = |directory: &String| previous.unused_since_ms.get(directory).copied();
-    Ok(unused
-        .map(|it| (it.clone(), since(&it).unwrap_or(name.time.get())))
-        .collect())
 }

@@ -20,8 +20,8 @@ use quipu_remote::Bucket;
 use uuid::Uuid;
 
 use super::{
-    Tiering, broker_error, claim::Proof, positions_note, refused, status::PAUSED_NOTE, summary,
-    topic_id,
+    Tiering, broker_error, claim::Proof, losses::recoverable_topics, positions_note, refused,
+    status::PAUSED_NOTE, summary, topic_id,
 };
 
 /// Maps the ids of topics between a restore point and the restored cluster, in both directions.
@@ -137,7 +137,8 @@ impl Tiering {
             )));
         }
         let bucket = self.writable_bucket(Proof::Routine).await?;
-        for name in points_until(&*bucket, at).await?.into_iter().rev() {
+        let points = points_until(&*bucket, at).await?;
+        for &name in points.iter().rev() {
             let point = read_point(&*bucket, &name).await?;
             if let Some(topic) = point.topics.iter().find(|it| it.name == scope.name) {
                 let mut plan = Plan::new(name, self.node.now());
@@ -145,6 +146,13 @@ impl Tiering {
                 plan.response
                     .notes
                     .push("the topic has no committed offsets, queues or schedules".to_owned());
+                if at.is_none() {
+                    let image = self.node.metadata.image();
+                    let recoverable = recoverable_topics(&image, &*bucket, &points).await;
+                    plan.response
+                        .notes
+                        .extend(recoverable.unwrap_or_default().remove(&scope.name));
+                }
                 return Ok(plan);
             }
         }

@@ -9,7 +9,7 @@ use quipu_proto::{
     v1::{BucketStatus, TopicTiers},
 };
 
-use super::{Tiering, Work, positions_note, summary};
+use super::{Tiering, Work, losses::recoverable_topics, positions_note, summary};
 
 /// A failure that a retry ends within this time is not a problem.
 const GRACE_PERIOD: Duration = Duration::from_secs(5);
@@ -85,11 +85,12 @@ impl Tiering {
             };
         };
         // During an outage, the last listing remains.
-
         let listing = tokio::time::timeout(LIST_TIMEOUT, async {
-            self.refresh_points(&*self.bucket().ok()?).await.ok()
+            let bucket = self.bucket().ok()?;
+            let points = self.refresh_points(&*bucket).await.ok()?;
+            recoverable_topics(&image, &*bucket, &points).await.ok()
         });
-        let (reports, _) = tokio::join!(self.collect(UploadScope::Nothing), listing);
+        let (reports, recoverable) = tokio::join!(self.collect(UploadScope::Nothing), listing);
         let mut topics = BTreeMap::new();
         for (topic, key, _) in image.partitions() {
             let sum: &mut TopicTiers = topics.entry(topic.name.to_string()).or_default();
@@ -106,6 +107,7 @@ impl Tiering {
             sum.evicted_records += report.evicted_records;
         }
         let mut notes = Vec::from_iter(delivery_note(&image));
+        notes.extend(recoverable.ok().flatten().unwrap_or_default().into_values());
         notes.extend(
             self.connection
                 .lock()

@@ -168,9 +168,13 @@ fn print_plan(partitions: &[LostPartition], only_known: Option<u64>) -> Result<(
         "{} partition(s) have lost their quorum, and can lose acknowledged records:",
         rows.len()
     )?;
-    Ok(table::write(
+    table::write(
         &mut out,
         ["TOPIC", "PARTITION", "SURVIVORS", "LOST RECORDS"],
         &rows,
+    )?;
+    Ok(writeln!(
+        out,
+        "If the cluster has a bucket, `quipu remote status` afterwards shows how to restore the lost records that it has."
     )?)
 }

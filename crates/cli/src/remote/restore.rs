@@ -111,7 +111,7 @@ async fn restore(scope: RestoreScope, args: &Shared) -> Result<()> {
     plan.notes.iter().for_each(|note| eprintln!("note: {note}"));
     if takes_over {
         eprintln!(
-            "note: the old cluster loses the bucket, and later records in it are deleted after the restore window"
+            "note: the old cluster loses the bucket, and later records in it are deleted one restore window after the take-over"
         );
     }
     if args.approve.dry_run {

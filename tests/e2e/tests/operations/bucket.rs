@@ -435,6 +435,41 @@ fn a_drill_restores_records_groups_queues_and_settings_and_changes_no_object() {
 }
 
 #[test]
+fn the_status_names_the_point_with_the_records_that_a_recovery_gave_up() {
+    let dir = scratch().unwrap();
+    let bucket = dir.path().join("bucket");
+    fs::create_dir(&bucket).unwrap();
+    let mut cluster = Cluster::start(dir.path().to_owned()).unwrap();
+    cluster.turn_balance_off().unwrap();
+    ok(
+        &cluster,
+        &format!("cluster config --set quipu.bucket.url={}", bucket.display()),
+    );
+    ok(&cluster, "topic create orders --replication-factor 1");
+    ok(
+        &cluster,
+        "cluster reassign orders --partition 0 --replicas 3",
+    );
+    cluster
+        .client_ok(&words("produce orders"), lines(0..10).as_bytes())
+        .unwrap();
+    let succeeds = |cluster: &Cluster, line| cluster.client_ok(&words(line), b"").is_ok();
+    eventually("a point", || succeeds(&cluster, "remote save"));
+    cluster.take(3).unwrap().kill().unwrap();
+    eventually("a plan", || {
+        succeeds(&cluster, "cluster recover --lost 3 --dry-run")
+    });
+    ok(&cluster, "cluster recover --lost 3 --yes");
+    eventually("a point", || succeeds(&cluster, "remote save"));
+
+    let notes = json(&cluster, "remote status")["notes"].to_string();
+    assert!(notes.contains("10 record(s) of topic orders"), "{notes}");
+    let command = notes.split('`').nth(1).unwrap();
+    ok(&cluster, command.strip_prefix("quipu ").unwrap());
+    assert_eq!(values(&ok(&cluster, "consume NAME")), lines(0..10));
+}
+
+#[test]
 fn a_cluster_takes_over_the_bucket_and_a_new_replica_copies_only_the_tail() {
     let dir = scratch().unwrap();
     let (old, bucket) = dev_with_bucket(dir.path(), "");

@@ -1,0 +1,117 @@
+//! Removes the expired restore points, with the directories that only they needed.
+
+use std::collections::{BTreeSet, HashMap};
+
+use futures::{StreamExt, TryStreamExt, stream};
+use quipu_bucket::{PointName, partition_lists};
+use quipu_metadata::MetadataImage;
+use quipu_model::TimestampMs;
+use quipu_proto::internal::v1::RestorePoint;
+use quipu_remote::{Bucket, BucketError, Object, topic_directory};
+use uuid::Uuid;
+
+use super::Tiering;
+
+const MAX_CONCURRENT_DELETES: usize = 16;
+
+impl Tiering {
+    /// A point goes before the objects that it needs.
+    pub(super) async fn clean_up(
+        &self,
+        bucket: &dyn Bucket,
+        newest: &RestorePoint,
+        cluster: Uuid,
+        expiry: TimestampMs,
+    ) -> Result<(), BucketError> {
+        let mut points = self.connection.lock().points.clone();
+        points.sort_unstable();
+        let Some(oldest) = oldest_kept(&points, cluster, expiry) else {
+            return Ok(());
+        };
+        for point in points.iter().filter(|it| it.time < oldest) {
+            bucket.delete(&point.path()).await?;
+            self.connection.lock().points.retain(|it| it != point);
+        }
+        let unused = newest
+            .unused_since_ms
+            .iter()
+            .filter(|it| *it.1 < oldest.get());
+        for topic in unused.map(|it| it.0).collect::<BTreeSet<_>>() {
+            for partition in bucket.list(topic).await?.directories {
+                let directory = format!("{topic}/{partition}");
+                let mut names = bucket.list(&directory).await?.objects;
+                names.retain(|it| Object::epoch_in(it).is_some());
+                let paths = stream::iter(names).map(|name| Ok(format!("{directory}/{name}")));
+                paths
+                    .try_for_each_concurrent(MAX_CONCURRENT_DELETES, |path| async move {
+                        bucket.delete(&path).await
+                    })
+                    .await?;
+            }
+        }
+        Ok(())
+    }
+}
+
+/// Returns the time of the cluster's last point before `expiry`. That point has the state at the
+/// start of the window, and replaces all earlier ones. The window of the points before a take-over
+/// or an outage thus starts with the first point after it.
+fn oldest_kept(points: &[PointName], cluster: Uuid, expiry: TimestampMs) -> Option<TimestampMs> {
+    let last = points
+        .iter()
+        .rfind(|it| it.cluster == cluster && it.time < expiry);
+    last.map(|it| it.time)
+}
+
+/// Returns the directories of deleted topics and of earlier clusters, with the time since which no
+/// point has needed them.
+pub(super) fn unused(
+    directories: Vec<String>,
+    name: &PointName,
+    point: &RestorePoint,
+    image: &MetadataImage,
+    previous: &RestorePoint,
+) -> Result<HashMap<String, i64>, BucketError> {
+    let cluster = name.cluster.to_string();
+    let mut used: BTreeSet<_> = image
+        .topics()
+        .map(|it| topic_directory(&cluster, it.id))
+        .collect();
+    for topic in &point.topics {
+        for list in partition_lists(name, topic)? {
+            used.extend(
+                list.origins()
+                    .filter_map(|it| Some(it.rsplit_once('/')?.0.to_owned())),
+            );
+        }
+    }
+    // A partition that has never reported can have objects in any directory of an earlier cluster.
+    let is_known =
+        |directory: &String| name.partitions_behind == 0 || directory.starts_with(&cluster);
+    let unused = directories
+        .into_iter()
+        .filter(|it| !used.contains(it) && is_known(it));
+    let since = |directory: &String| previous.unused_since_ms.get(directory).copied();
+    Ok(unused
+        .map(|it| (it.clone(), since(&it).unwrap_or(name.time.get())))
+        .collect())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_points_of_an_earlier_cluster_stay_for_a_window_after_the_take_over() {
+        let points = [(10, 1), (20, 1), (500, 2), (510, 2)].map(|(time, cluster)| PointName {
+            time: TimestampMs::new(time),
+            partitions_behind: 0,
+            cluster: Uuid::from_u128(cluster),
+            needs_since: TimestampMs::new(time),
+        });
+        for (expiry, expected) in [(400, None), (500, None), (501, Some(500)), (511, Some(510))] {
+            let oldest = oldest_kept(&points, Uuid::from_u128(2), TimestampMs::new(expiry));
+            assert_eq!(oldest.map(TimestampMs::get), expected);
+        }
+    }
+}

@@ -1,0 +1,77 @@
+//! Finds the records that a forced recovery has given up, and that a restore point still has.
+
+use std::collections::BTreeMap;
+
+use quipu_bucket::{PointName, partition_lists};
+use quipu_metadata::MetadataImage;
+use quipu_model::TimestampMs;
+use quipu_remote::{Bucket, BucketError};
+
+use super::topic_id;
+
+/// The last point that began before a recovery can have the lists from after it.
+const COMPARED_POINTS: usize = 2;
+
+/// Returns one line for each such topic, by its name. `points` has the oldest first.
+pub(super) async fn recoverable_topics(
+    image: &MetadataImage,
+    bucket: &dyn Bucket,
+    points: &[PointName],
+) -> Result<BTreeMap<String, String>, BucketError> {
+    let mut notes = BTreeMap::new();
+    for name in points_before_recoveries(image, points) {
+        for saved in name.read(bucket).await?.topics {
+            let topic = image.topic_by_id(topic_id(&saved.topic_id));
+            let Some(topic) = topic.filter(|it| !it.name.is_internal()) else {
+                continue;
+            };
+            let lists = partition_lists(&name, &saved)?;
+            let lost = lists
+                .iter()
+                .zip(&*topic.assignments)
+                .map(|(list, assignment)| {
+                    let kept = assignment.recovered_end.filter(|it| name.time < it.at);
+                    kept.map_or(0, |it| {
+                        list.end()
+                            .get()
+                            .saturating_sub(it.offset.max(list.start()).get())
+                    })
+                });
+            if let lost @ 1.. = lost.sum::<u64>() {
+                let (topic, time) = (saved.name, name.time.to_rfc3339().unwrap_or_default());
+                let note = format!(
+                    "the bucket has {lost} record(s) of topic {topic} that a recovery gave up: run `quipu topic restore {topic} --as NAME --at {time}` before that point expires"
+                );
+                notes.insert(topic, note);
+            }
+        }
+    }
+    Ok(notes)
+}
+
+/// Returns the oldest first.
+fn points_before_recoveries(image: &MetadataImage, points: &[PointName]) -> Vec<PointName> {
+    // A restore sets these ends too, but only a recovery removes nodes.
+    if image.removed_nodes.is_empty() {
+        return Vec::new();
+    }
+    let ends = image.partitions().filter_map(|it| it.2.recovered_end);
+    let mut times: Vec<TimestampMs> = ends.map(|it| it.at).collect();
+    times.sort_unstable();
+    times.dedup();
+    let mut found = Vec::new();
+    for time in times {
+        let own = points
+            .iter()
+            .filter(|it| Some(it.cluster) == image.cluster_id);
+        found.extend(
+            own.filter(|it| it.time < time)
+                .rev()
+                .take(COMPARED_POINTS)
+                .copied(),
+        );
+    }
+    found.sort_unstable();
+    found.dedup();
+    found
+}
