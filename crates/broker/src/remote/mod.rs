@@ -4,6 +4,7 @@
 //! (`eviction`). The controller takes the restore points (`points`). A restore is one change of the
 //! metadata (`restore`), after which each new leader fills its partition (`fill`).
 
+mod audit;
 mod claim;
 mod connection;
 mod cut;

@@ -19,7 +19,7 @@ use tokio::{
     time::{Instant, timeout_at},
 };
 
-use super::{Tiering, Work, broker_error, claim::Proof, refused, topic_id};
+use super::{Tiering, Work, audit::verify_points, broker_error, claim::Proof, refused, topic_id};
 
 /// After this time, a restore point takes the records that are uploaded so far.
 const UPLOAD_TIMEOUT: Duration = Duration::from_secs(60);
@@ -185,7 +185,12 @@ impl Tiering {
         &self,
         request: VerifyBucketRequest,
     ) -> Result<VerifyBucketResponse, BrokerError> {
-        self.bucket()?;
+        let bucket = self.bucket()?;
+        if request.topic.is_empty() {
+            return verify_points(&*bucket, request.from_offset)
+                .await
+                .map_err(broker_error);
+        }
         let key = self.node.partition_key(&request.topic, request.partition)?;
         self.node.try_on_leader(key, Verify(self, request)).await
     }

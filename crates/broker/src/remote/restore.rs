@@ -20,8 +20,8 @@ use quipu_remote::Bucket;
 use uuid::Uuid;
 
 use super::{
-    Tiering, broker_error, claim::Proof, losses::recoverable_topics, positions_note, refused,
-    status::PAUSED_NOTE, summary, topic_id,
+    Tiering, audit::lacking_notes, broker_error, claim::Proof, losses::recoverable_topics,
+    positions_note, refused, status::PAUSED_NOTE, summary, topic_id,
 };
 
 /// Maps the ids of topics between a restore point and the restored cluster, in both directions.
@@ -69,6 +69,8 @@ struct Plan {
     mask: IdMask,
     now: TimestampMs,
     change: RestoreTopics,
+    /// The topics as the point has them.
+    sources: Vec<TopicPoint>,
     response: RestoreResponse,
 }
 
@@ -79,23 +81,22 @@ impl Tiering {
         author: Author<'_>,
     ) -> Result<RestoreResponse, BrokerError> {
         let at = request.at_ms.map(TimestampMs::new);
-        let (plan, taken_over) = match &request.scope {
+        let (mut plan, bucket) = match &request.scope {
             Some(Scope::Cluster(scope)) => {
                 let bucket = self.buckets.open(&scope.url).map_err(broker_error)?;
-                (
-                    self.plan_cluster(&*bucket, scope, at).await?,
-                    scope.take_over.then_some(bucket),
-                )
+                (self.plan_cluster(&*bucket, scope, at).await?, bucket)
             }
-            Some(Scope::Topic(scope)) => (self.plan_topic(scope, at).await?, None),
+            Some(Scope::Topic(scope)) => (self.plan_topic(scope, at).await?, self.bucket()?),
             None => return Err(refused("the request names neither a cluster nor a topic")),
         };
         let change = Change::RestoreTopics(plan.change);
         validate_change(&self.node.metadata.image(), change.clone())?;
         if request.dry_run {
+            let lacking = lacking_notes(&*bucket, &plan.point, &plan.sources).await;
+            plan.response.notes.extend(lacking);
             return Ok(plan.response);
         }
-        if let Some(bucket) = taken_over {
+        if matches!(&request.scope, Some(Scope::Cluster(it)) if it.take_over) {
             check_writable(&*bucket).await.map_err(broker_error)?;
             write_owner(&*bucket, self.cluster_id()?)
                 .await
@@ -310,6 +311,7 @@ impl Plan {
             mask: IdMask::random(),
             now,
             change: RestoreTopics::default(),
+            sources: Vec::new(),
             response,
         }
     }
@@ -325,6 +327,7 @@ impl Plan {
                 topic.name
             ));
         }
+        self.sources.push(topic.clone());
         self.response.partitions += lists.len() as u32;
         self.response.bytes += lists.iter().map(|it| it.data_bytes()).sum::<u64>();
         self.change.topics.push(RestoredTopic {

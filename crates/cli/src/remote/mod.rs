@@ -40,7 +40,7 @@ Examples:
         #[command(flatten)]
         connect: ConnectArgs,
     },
-    /// Check that the bucket has every object that the partitions name
+    /// Check that the bucket has every object that the partitions and the restore points name
     Verify(verify::VerifyArgs),
 }
 

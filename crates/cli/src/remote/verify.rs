@@ -4,7 +4,10 @@ use std::io::{Write, stdout};
 
 use anyhow::{Context, Result, ensure};
 use clap::Args;
-use quipu_client::operations::VerifyBucketRequest;
+use quipu_client::{
+    ErrorReason,
+    operations::{Operations, VerifyBucketRequest},
+};
 use quipu_model::units::format_bytes;
 
 use crate::{connect::ConnectArgs, progress, table};
@@ -15,7 +18,7 @@ Examples:
   quipu remote verify
   quipu remote verify orders --all-bytes")]
 pub(super) struct VerifyArgs {
-    /// Check only this topic
+    /// Check only this topic, and no restore points
     topic: Option<String>,
     /// Download the objects completely and check all records, instead of only the footers
     #[arg(long)]
@@ -72,9 +75,14 @@ pub(super) async fn run(args: VerifyArgs) -> Result<()> {
             next = verified.next_offset;
         }
     }
+    let are_points_whole = args.topic.is_some() || verify_points(&operations).await?;
     ensure!(
         problems == 0,
         "{problems} of {objects} object(s) are missing or corrupt"
+    );
+    ensure!(
+        are_points_whole,
+        "the partitions have their objects, but restore points need objects that are missing or corrupt: put them back, or run `quipu remote save` and let these points expire"
     );
     let checked = if args.all_bytes {
         "are intact"
@@ -86,4 +94,32 @@ pub(super) async fn run(args: VerifyArgs) -> Result<()> {
         "all {objects} object(s) with {} {checked}",
         format_bytes(bytes as f64)
     )?)
+}
+
+/// Prints the problems of the restore points. Returns whether there are none.
+async fn verify_points(operations: &Operations) -> Result<bool> {
+    let (mut next, mut are_whole) = (Some(0), true);
+    while let Some(from_offset) = next {
+        progress::show("checking the restore points")?;
+        let request = VerifyBucketRequest {
+            from_offset,
+            ..VerifyBucketRequest::default()
+        };
+        let verified = operations.verify_bucket(&request).await;
+        progress::show("")?;
+        if verified
+            .as_ref()
+            .is_err_and(|it| it.is(ErrorReason::InvalidTopicName))
+        {
+            eprintln!("note: the node runs an older version, which cannot check restore points");
+            break;
+        }
+        let verified = verified.context("cannot check the restore points")?;
+        for problem in &verified.problems {
+            writeln!(stdout(), "{}", table::escape(problem))?;
+        }
+        are_whole &= verified.problems.is_empty();
+        next = verified.next_offset;
+    }
+    Ok(are_whole)
 }

@@ -9,6 +9,7 @@
 
 #![forbid(unsafe_code)]
 
+mod audit;
 mod claims;
 mod errors;
 mod location;
@@ -17,6 +18,7 @@ mod points;
 mod secrets;
 mod store;
 
+pub use audit::find_lacking_partitions;
 pub use claims::Claims;
 pub use errors::is_refusal;
 pub use location::{BucketOpener, ObjectStores};

@@ -231,9 +231,22 @@ fn a_lost_object_is_uploaded_again_while_the_disk_has_its_records() {
     );
     eventually("a new object", || {
         broker
-            .client_ok(&words("remote verify --all-bytes"), b"")
+            .client_ok(&words("remote verify orders --all-bytes"), b"")
             .is_ok()
     });
+    // The restore point still names the old object.
+    assert_refused(
+        broker.client(&words("remote verify"), b""),
+        "restore points need objects",
+    );
+    let plan = broker
+        .client(&words("topic restore orders --as copy --dry-run"), b"")
+        .unwrap();
+    let notes = String::from_utf8_lossy(&plan.stderr);
+    assert!(
+        notes.contains("partition 0 of orders: the object"),
+        "{notes}"
+    );
 }
 
 #[test]
