@@ -73,7 +73,7 @@ pub use messages::{
     TransferResponse, VoteRequest, VoteResponse,
 };
 pub use partition::Partition;
-pub use remote::{Eviction, RemoteError, RestoreMethod, SweepPlan, Verified};
+pub use remote::{Eviction, OnDamage, RemoteError, RestoreMethod, SweepPlan, Verified};
 pub use remote_store::RemoteStore;
 pub use replicator::{Replicator, StartMode};
 pub use tasks::{TaskFailure, TaskOwner};

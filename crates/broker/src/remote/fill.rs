@@ -1,13 +1,13 @@
 //! Fills a partition of a restored topic.
 
 use quipu_coordinator::{StoredRecord, group::GroupRecord};
-use quipu_metadata::{MetadataImage, Topic};
+use quipu_metadata::{BucketConfig, MetadataImage, Topic};
 use quipu_model::{
     RecordBatch, TimestampMs,
     batch::{BatchBuilder, Compression},
 };
 use quipu_remote::{BucketError, BucketErrorKind, RemoteLog};
-use quipu_replication::{Partition, RemoteError, RestoreMethod};
+use quipu_replication::{OnDamage, Partition, RemoteError, RestoreMethod};
 
 use super::{Tiering, restore::IdMask, topic_id};
 
@@ -37,16 +37,40 @@ impl Tiering {
         let offsets =
             |batch: RecordBatch| rewrite_offsets(&batch, mask, now).map_err(|it| it.to_string());
         let unchanged = |batch: RecordBatch| Ok(Some(batch));
+        let on_damage = match self
+            .node
+            .metadata
+            .image()
+            .cluster_config
+            .bucket
+            .skips_missing
+        {
+            true => OnDamage::Skip,
+            false => OnDamage::Fail,
+        };
         // Compaction and the coordinators need their records on the disks.
         let method = match () {
-            () if topic.id == MetadataImage::OFFSETS_TOPIC_ID => RestoreMethod::Download(&offsets),
-            () if topic.config.cleanup.compact || topic.name.is_internal() => {
-                RestoreMethod::Download(&unchanged)
+            () if topic.id == MetadataImage::OFFSETS_TOPIC_ID => {
+                RestoreMethod::Download(&offsets, on_damage)
             }
+            () if topic.config.cleanup.compact => RestoreMethod::Download(&unchanged, on_damage),
+            () if topic.name.is_internal() => RestoreMethod::DownloadWhole(on_damage),
             () if restore.copies => RestoreMethod::Copy,
             () => RestoreMethod::Adopt,
         };
-        partition.restore(&list, method).await
+        let mut restored = partition.restore(&list, method).await;
+        if let Err(RemoteError::Bucket(error)) = &mut restored
+            && error.is_damage()
+        {
+            error.message += &match method {
+                RestoreMethod::Copy => ": put it back, or delete the topic".to_owned(),
+                _ => format!(
+                    ": put it back, or give it up with `quipu cluster config --set {}=true`",
+                    BucketConfig::SKIP_MISSING
+                ),
+            };
+        }
+        restored
     }
 }
 

@@ -383,6 +383,7 @@ fn cluster_config(
             .is_ok_and(|it: usize| it <= image.nodes.len())
     };
     config.retain(|name, value| name != "default.replication.factor" || fits(value));
+    config.remove(BucketConfig::SKIP_MISSING);
     config.extend(image.cluster_config.given().clone());
     config.insert(BucketConfig::URL.to_owned(), scope.url.clone());
     for (name, is_on) in [

@@ -2,7 +2,7 @@
 
 use std::{collections::BTreeMap, time::Duration};
 
-use quipu_metadata::MetadataImage;
+use quipu_metadata::{BucketConfig, MetadataImage};
 use quipu_model::PartitionKey;
 use quipu_proto::{
     peer::v1::UploadScope,
@@ -115,6 +115,12 @@ impl Tiering {
                 .last()
                 .and_then(positions_note),
         );
+        if image.cluster_config.bucket.skips_missing {
+            notes.push(format!(
+                "restores leave out missing objects: reset {} once the restore is complete",
+                BucketConfig::SKIP_MISSING
+            ));
+        }
         if self.key.is_none()
             && image.cluster_config.bucket.is_written()
             && self.settings_point(&image).lacks_secrets

@@ -21,7 +21,12 @@ use quipu_remote::{BucketError, BucketErrorKind, Change, partition_directory};
 use quipu_storage::{ReadError, Tiers};
 use tokio::time::Instant;
 
-pub use self::{eviction::Eviction, restore::RestoreMethod, sweep::SweepPlan, verify::Verified};
+pub use self::{
+    eviction::Eviction,
+    restore::{OnDamage, RestoreMethod},
+    sweep::SweepPlan,
+    verify::Verified,
+};
 use crate::{
     AppendError, Partition, raft_handle::RaftHandle, remote_store::Place, type_config::Proposal,
 };

@@ -12,7 +12,7 @@ use quipu_model::{
 };
 use quipu_remote::{BucketError, Change, Footer, Object, RemoteLog};
 
-use super::{Place, RemoteError};
+use super::{Place, RemoteError, verify::check};
 use crate::{AppendError, Partition, raft_handle::RaftHandle, type_config::Proposal};
 
 type Rewrite<'a> = &'a (dyn Fn(RecordBatch) -> Result<Option<RecordBatch>, String> + Sync);
@@ -25,7 +25,29 @@ pub enum RestoreMethod<'a> {
     /// The objects are copied within the bucket, because their owner will delete them.
     Copy,
     /// The committed records are written to the disks. The function can leave records out.
-    Download(Rewrite<'a>),
+    Download(Rewrite<'a>, OnDamage),
+    /// Like `Download`, for a log of changes, which is wrong if any part is left out.
+    DownloadWhole(OnDamage),
+}
+
+/// The reaction of a download to a missing or corrupt object.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum OnDamage {
+    Fail,
+    Skip,
+}
+
+impl OnDamage {
+    /// Returns `None` if the restore goes on without the bytes.
+    fn apply<T>(self, read: Result<T, BucketError>) -> Result<Option<T>, BucketError> {
+        match read {
+            Err(error) if error.is_damage() && self == Self::Skip => {
+                tracing::warn!(%error, "a restore leaves out records");
+                Ok(None)
+            }
+            read => read.map(Some),
+        }
+    }
 }
 
 impl std::fmt::Debug for RestoreMethod<'_> {
@@ -73,8 +95,20 @@ impl Partition {
                     self.inner().uploads.has_garbage.store(true, Relaxed);
                     copy_objects(&place, source, leading.1.leader_epoch()).await?
                 }
-                RestoreMethod::Download(rewrite) => {
-                    filler.download(&place, source, rewrite).await?;
+                RestoreMethod::Download(rewrite, on_damage) => {
+                    filler.download(&place, source, rewrite, on_damage).await?;
+                    RemoteLog::starting_at(source.start())
+                }
+                RestoreMethod::DownloadWhole(on_damage) => {
+                    // The first record is written only once all are known to be there.
+                    if filler.end > Offset::ZERO
+                        || on_damage.apply(check_all(&place, source).await)?.is_some()
+                    {
+                        let unchanged = |batch: RecordBatch| Ok(Some(batch));
+                        filler
+                            .download(&place, source, &unchanged, OnDamage::Fail)
+                            .await?;
+                    }
                     RemoteLog::starting_at(source.start())
                 }
             };
@@ -83,6 +117,13 @@ impl Partition {
             Ok(self.change_list(&leading, &Change::Restored(list)).await?)
         })
     }
+}
+
+async fn check_all(place: &Place, source: &RemoteLog) -> Result<(), BucketError> {
+    for object in source.objects() {
+        check(place, &source.path(&place.directory, object), object, true).await?;
+    }
+    Ok(())
 }
 
 async fn copy_objects(
@@ -115,12 +156,19 @@ impl Filler<'_> {
         place: &Place,
         source: &RemoteLog,
         rewrite: Rewrite<'_>,
+        on_damage: OnDamage,
     ) -> Result<(), RemoteError> {
         for object in source.objects_from(self.end) {
             let path = source.path(&place.directory, object);
-            let footer = Footer::read(&*place.bucket, &path, object).await?;
+            let footer = Footer::read(&*place.bucket, &path, object).await;
+            let Some(footer) = on_damage.apply(footer)? else {
+                continue;
+            };
             for block in &footer.blocks[footer.block_of(self.end)..] {
-                for batch in split_batches(block.read(&*place.bucket, &path).await?) {
+                let Some(bytes) = on_damage.apply(block.read(&*place.bucket, &path).await)? else {
+                    continue;
+                };
+                for batch in split_batches(bytes) {
                     let batch = batch.map_err(|it: BatchError| BucketError::corrupt(&path, it))?;
                     let header = *batch.header();
                     if header.base_offset < self.end

@@ -207,7 +207,7 @@ async fn unlisted(place: &Place, list: &RemoteLog) -> Result<Vec<Object>, Bucket
         .collect())
 }
 
-async fn check(
+pub(super) async fn check(
     place: &Place,
     path: &str,
     object: &Object,

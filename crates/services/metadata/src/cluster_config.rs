@@ -54,7 +54,7 @@ const TOPIC_DEFAULTS: [(&str, &str); 15] = [
     ("message.max.bytes", "max.message.bytes"),
 ];
 /// The other settings with their defaults. An empty one depends on the node or on the cluster.
-const DEFAULTS: [(&str, &str); 15] = [
+const DEFAULTS: [(&str, &str); 16] = [
     ("auto.create.topics.enable", ""),
     ("default.replication.factor", ""),
     ("delete.topic.enable", "true"),
@@ -69,6 +69,7 @@ const DEFAULTS: [(&str, &str); 15] = [
     (BucketConfig::READ_ONLY, "false"),
     (BucketConfig::POINT_INTERVAL, "300000"),
     (BucketConfig::RESTORE_WINDOW, "86400000"),
+    (BucketConfig::SKIP_MISSING, "false"),
     (BucketConfig::DELIVERY_PAUSED, "false"),
 ];
 const MAX_DELAY_MS: u64 = 365 * 24 * 3600 * 1000;
@@ -123,6 +124,8 @@ pub struct BucketConfig {
     pub point_interval: Duration,
     /// The time for which a restore point stays, with the objects that it needs.
     pub restore_window: Duration,
+    /// Whether a restore goes on without the missing or corrupt objects that it has to download.
+    pub skips_missing: bool,
     /// Whether schedules and push subscriptions wait. A restored cluster would repeat their work.
     pub is_delivery_paused: bool,
 }
@@ -132,6 +135,7 @@ impl BucketConfig {
     pub const READ_ONLY: &'static str = "quipu.bucket.read.only";
     const POINT_INTERVAL: &'static str = "quipu.restore.interval.ms";
     const RESTORE_WINDOW: &'static str = "quipu.restore.window.ms";
+    pub const SKIP_MISSING: &'static str = "quipu.restore.skip.missing.enable";
     pub const DELIVERY_PAUSED: &'static str = "quipu.delivery.paused";
 
     pub(crate) fn knows(name: &str) -> bool {
@@ -154,6 +158,7 @@ impl BucketConfig {
             is_read_only: values.switch(Self::READ_ONLY)? == Some(true),
             point_interval: values.delay(Self::POINT_INTERVAL)?,
             restore_window: values.delay(Self::RESTORE_WINDOW)?,
+            skips_missing: values.switch(Self::SKIP_MISSING)? == Some(true),
             is_delivery_paused: values.switch(Self::DELIVERY_PAUSED)? == Some(true),
         })
     }

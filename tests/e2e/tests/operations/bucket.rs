@@ -448,6 +448,41 @@ fn a_drill_restores_records_groups_queues_and_settings_and_changes_no_object() {
 }
 
 #[test]
+fn a_restore_can_give_up_the_missing_state_of_groups_and_queues() {
+    let dir = scratch().unwrap();
+    let (old, bucket) = dev_with_bucket(dir.path(), "");
+    run(&old, "topic create orders");
+    produce(&old, "orders", &lines(0..10));
+    run(&old, "remote save");
+    let records = objects(&bucket);
+    run(&old, "consume orders --group billing --count 5");
+    run(&old, "queue create orders --from earliest");
+    assert_eq!(run(&old, "queue receive orders --count 3"), lines(0..3));
+    run(&old, "remote save");
+    old.kill().unwrap();
+    for state in objects(&bucket).iter().filter(|it| !records.contains(it)) {
+        fs::remove_file(state).unwrap();
+    }
+
+    let new = dev(dir.path(), "new", "");
+    run(
+        &new,
+        "cluster config --set quipu.restore.skip.missing.enable=true",
+    );
+    run(
+        &new,
+        &format!(
+            "cluster restore --from {} --take-over --yes",
+            bucket.display()
+        ),
+    );
+    assert_eq!(run(&new, "consume orders --group billing"), lines(0..10));
+    run(&new, "queue list");
+    assert_eq!(run(&new, "queue receive orders --count 10"), lines(0..10));
+    run(&new, "remote save");
+}
+
+#[test]
 fn the_status_names_the_point_with_the_records_that_a_recovery_gave_up() {
     let dir = scratch().unwrap();
     let bucket = dir.path().join("bucket");
