@@ -33,10 +33,7 @@ impl HealthApi for HealthService {
         request: Request<ReportTiersRequest>,
     ) -> Result<Response<NodeTiers>, Status> {
         Ok(Response::new(
-            self.checker
-                .tiering
-                .report(request.get_ref().upload())
-                .await,
+            self.checker.tiering.report(request.into_inner()).await,
         ))
     }
 

@@ -2,10 +2,10 @@
 
 use std::{sync::Arc, time::Duration};
 
-use quipu_bucket::{PointName, check_writable, create_owner, list_points, read_owner};
-use quipu_metadata::{BrokerError, BucketConfig, Reason, validate_change};
+use quipu_bucket::{PointName, list_points, read_owner};
+use quipu_metadata::{BrokerError, BucketConfig, Reason};
 use quipu_proto::{peer::v1::change_request::Change, v1::AlterClusterConfigRequest};
-use quipu_remote::{Bucket, BucketError, BucketErrorKind};
+use quipu_remote::{Bucket, BucketError};
 use tokio::time::{Instant, sleep, timeout};
 use uuid::Uuid;
 
@@ -195,64 +195,6 @@ impl Tiering {
             ))),
         }
     }
-
-    /// Checks the bucket that a change of the settings names, and makes the cluster its owner.
-    pub(crate) async fn prepare_change(
-        &self,
-        alter: &AlterClusterConfigRequest,
-    ) -> Result<(), BrokerError> {
-        let image = self.node.metadata.image();
-        let current = image.cluster_config.bucket.url.as_deref();
-        let url = alter.set.get(BucketConfig::URL).map(|it| it.trim());
-        let Some(url) = url.filter(|it| !it.is_empty() && Some(*it) != current) else {
-            return Ok(());
-        };
-        let confirmed = AlterClusterConfigRequest {
-            confirm_deletion: true,
-            ..alter.clone()
-        };
-        validate_change(&image, Change::AlterClusterConfig(confirmed))?;
-        if current.is_some() && !image.cluster_config.bucket.is_read_only {
-            let message = format!(
-                "a copy of the bucket would lack the newest objects: set {}=true, copy the objects, and then change the URL",
-                BucketConfig::READ_ONLY
-            );
-            return Err(BrokerError::new(Reason::InvalidConfig, message));
-        }
-        let cluster = self.cluster_id()?;
-        let claiming = async {
-            let bucket = self.buckets.open(url)?;
-            let refuse = |message| Err(BucketError::new(BucketErrorKind::Refused, message));
-            match read_owner(&*bucket).await? {
-                Some(owner) if owner == cluster => return check_writable(&*bucket).await,
-                Some(owner) => {
-                    return refuse(format!(
-                        "{url} belongs to the cluster {owner}: use another prefix, or `quipu cluster restore --from {url}`"
-                    ));
-                }
-                None if current.is_some() => {
-                    return refuse(format!(
-                        "{url} lacks the objects of this cluster: copy all objects of the current bucket there first"
-                    ));
-                }
-                None if !list_points(&*bucket).await?.is_empty() => {
-                    return refuse(format!(
-                        "{url} has the restore points of another cluster: use another prefix"
-                    ));
-                }
-                None => check_writable(&*bucket).await?,
-            }
-            match alter.validate_only || create_owner(&*bucket, cluster).await? {
-                true => Ok(()),
-                false => refuse(format!(
-                    "another cluster has just become the owner of {url}: use another prefix"
-                )),
-            }
-        };
-        claiming
-            .await
-            .map_err(|error| BrokerError::new(Reason::InvalidConfig, error.message))
-    }
 }
 
 fn not_owner(url: &str, owner: Option<Uuid>) -> BrokerError {
@@ -261,7 +203,7 @@ fn not_owner(url: &str, owner: Option<Uuid>) -> BrokerError {
             "the bucket {url} belongs to the cluster {owner}, so this cluster uploads nothing: only a new cluster can take a bucket over, with `quipu cluster restore --take-over`"
         ),
         None => format!(
-            "the bucket {url} lacks the object `owner`, so this node uploads nothing: check that all nodes see the same bucket"
+            "the bucket {url} lacks the object `owner`, so this node uploads nothing: check that all nodes see the same bucket; if it is lost, set an empty one as quipu.bucket.url"
         ),
     })
 }

@@ -15,6 +15,7 @@ mod losses;
 mod metrics;
 mod partitions;
 mod points;
+mod relocation;
 mod report;
 mod restore;
 mod status;

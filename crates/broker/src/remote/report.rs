@@ -3,6 +3,7 @@
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
 use futures::future::join_all;
+use quipu_bucket::PointName;
 use quipu_metadata::{BrokerError, MetadataImage, Topic};
 use quipu_model::{NodeId, Offset, PartitionId, PartitionKey};
 use quipu_node::{LeaderCall, PeerChannel, PeerReply};
@@ -52,7 +53,8 @@ impl Reports {
 
 impl Tiering {
     /// Describes the partitions that this node leads, after it has uploaded those of a scope.
-    pub(crate) async fn report(&self, scope: UploadScope) -> NodeTiers {
+    pub(crate) async fn report(&self, request: ReportTiersRequest) -> NodeTiers {
+        let scope = request.upload();
         let mut led = self.led();
         led.retain(|(topic, _)| match scope {
             UploadScope::Nothing => true,
@@ -70,7 +72,13 @@ impl Tiering {
             _ => {
                 let mut uploads = Vec::new();
                 for (topic, partition) in &led {
-                    uploads.push(self.report_upload(topic, partition, &turns, deadline));
+                    uploads.push(self.report_upload(
+                        topic,
+                        partition,
+                        request.checks_objects,
+                        &turns,
+                        deadline,
+                    ));
                 }
                 join_all(uploads).await
             }
@@ -86,13 +94,15 @@ impl Tiering {
         &self,
         topic: &Topic,
         partition: &Partition,
+        checks_objects: bool,
         turns: &Semaphore,
         deadline: Instant,
     ) -> PartitionTiers {
         let (is_uploaded, mut uploaded) = (topic.config.remote.is_uploaded, None);
         if is_uploaded
             && self.may_write()
-            && let Ok(result) = timeout_at(deadline, upload_to_end(partition, turns)).await
+            && let Ok(result) =
+                timeout_at(deadline, upload_to_end(partition, checks_objects, turns)).await
         {
             let result = result.map(|it| uploaded = Some(it));
             self.note_partition(Work::Partition(partition.key()), result);
@@ -114,9 +124,16 @@ impl Tiering {
 
     /// Asks all nodes for their reports.
     pub(super) async fn collect(&self, scope: UploadScope) -> Reports {
+        // A bucket without a complete point of this cluster can be the replacement of a lost one.
+        let cluster = self.node.metadata.image().cluster_id;
+        let is_complete = |it: &PointName| Some(it.cluster) == cluster && it.partitions_behind == 0;
+        let request = ReportTiersRequest {
+            upload: scope.into(),
+            checks_objects: !self.connection.lock().points.iter().any(is_complete),
+        };
         let mut nodes: Vec<_> = self.node.metadata.image().nodes.keys().copied().collect();
         nodes.sort_unstable();
-        let answers = join_all(nodes.iter().map(|node| self.ask(*node, scope))).await;
+        let answers = join_all(nodes.iter().map(|node| self.ask(*node, request))).await;
         let mut reports = Reports::default();
         for (node, answer) in nodes.into_iter().zip(answers) {
             let silent = || NodeTiers {
@@ -148,20 +165,17 @@ impl Tiering {
         reports
     }
 
-    async fn ask(&self, node: NodeId, scope: UploadScope) -> Option<NodeTiers> {
+    async fn ask(&self, node: NodeId, request: ReportTiersRequest) -> Option<NodeTiers> {
         if node == self.node.id {
-            return Some(self.report(scope).await);
+            return Some(self.report(request).await);
         }
-        let uploads = if scope == UploadScope::Nothing {
+        let uploads = if request.upload() == UploadScope::Nothing {
             Duration::ZERO
         } else {
             UPLOAD_TIMEOUT
         };
         let mut client = self.connect(node).await?;
-        let asking = client.report_tiers(ReportTiersRequest {
-            upload: scope.into(),
-            ..ReportTiersRequest::default()
-        });
+        let asking = client.report_tiers(request);
         let response = timeout_at(Instant::now() + uploads + CALL_TIMEOUT, asking).await;
         Some(response.ok()?.ok()?.into_inner())
     }
@@ -247,11 +261,15 @@ impl LeaderCall for Verify<'_> {
 /// Returns the list and the end of these records.
 async fn upload_to_end(
     partition: &Partition,
+    checks_objects: bool,
     turns: &Semaphore,
 ) -> Result<(Arc<RemoteLog>, Offset), RemoteError> {
     let turn = turns.acquire().await;
     // A deposed leader would lack records. The end includes those acknowledged with `acks=1`.
     partition.confirmed_high_watermark().await?;
+    if checks_objects {
+        partition.find_missing_objects(Duration::ZERO).await?;
+    }
     let end = partition.end_offset();
     drop(turn);
     partition.wait_until_stable(end, TRANSACTION_TIMEOUT).await;

@@ -281,6 +281,34 @@ fn a_copy_of_a_node_changes_no_object_until_the_claims_are_deleted() {
 }
 
 #[test]
+fn an_empty_bucket_replaces_a_lost_one_once_the_disks_have_all_records() {
+    let dir = scratch().unwrap();
+    let (broker, bucket) = dev_with_bucket(dir.path(), "");
+    fill_and_evict(&broker);
+    run(&broker, "topic create plain");
+    produce(&broker, "plain", &lines(0..10));
+    run(&broker, "remote save");
+    fs::remove_dir_all(&bucket).unwrap();
+    let empty = dir.path().join("empty");
+    fs::create_dir(&empty).unwrap();
+    let replace = format!("cluster config --set quipu.bucket.url={}", empty.display());
+    assert_refused(
+        broker.client(&words(&replace), b""),
+        "only in the current one",
+    );
+    run(
+        &broker,
+        "topic delete-records orders --partition 0 --before latest",
+    );
+    eventually("the new bucket", || {
+        broker.client_ok(&words(&replace), b"").is_ok()
+    });
+    run(&broker, "remote save");
+    run(&broker, "topic restore plain --as copy");
+    assert_eq!(run(&broker, "consume copy"), lines(0..10));
+}
+
+#[test]
 fn a_bucket_that_cannot_be_used_is_refused_with_the_cause() {
     let dir = scratch().unwrap();
     let (owner, bucket) = dev_with_bucket(dir.path(), "");
