@@ -1,7 +1,9 @@
 //! The metrics of the two tiers.
 
-use prometheus_client::{metrics::gauge::Gauge, registry::Registry};
+use std::sync::atomic::Ordering::Relaxed;
 
+use prometheus_client::{metrics::gauge::Gauge, registry::Registry};
+use quipu_bucket::PointName;
 use quipu_replication::Partition;
 
 use super::Tiering;
@@ -43,7 +45,7 @@ impl TierMetrics {
             ),
             (
                 "restore_point_age_seconds",
-                "Age of the newest restore point, or the uptime if there is none. 0 unless this node is the controller and the cluster writes to a bucket",
+                "Age of the newest restore point, or the uptime if there is none. 0 unless this node is the controller and the cluster has a bucket",
                 &metrics.point_age,
             ),
             (
@@ -67,21 +69,27 @@ impl Tiering {
     /// Updates the gauges. `/metrics` calls it.
     pub(crate) fn update_metrics(&self) {
         let (metrics, image) = (&self.metrics, self.node.metadata.image());
-        metrics.problems.set(self.problems().len() as i64);
+        // The controller compares the keys for each restore point.
+        let keys_differ = self.is_controller() && self.have_keys_differed.load(Relaxed);
+        metrics
+            .problems
+            .set(self.problems().len() as i64 + i64::from(keys_differ));
         if image.cluster_config.bucket.url.is_none() {
             return;
         }
         let led = self.led();
         let sum =
             |bytes: fn(&Partition) -> u64| led.iter().map(|it| bytes(&it.1)).sum::<u64>() as i64;
-        metrics.pending.set(sum(Partition::pending_upload_bytes));
+        let lags = led.iter().map(|it| self.upload_lag(&it.0, &it.1));
+        metrics.pending.set(lags.sum::<u64>() as i64);
         metrics.stored.set(sum(|it| it.tiers().remote.data_bytes()));
         metrics.local.set(sum(Partition::size_bytes));
         metrics
             .cached
             .set(self.replicator.remote().cached_bytes() as i64);
-        let is_responsible = self.is_controller() && image.cluster_config.bucket.is_written();
-        let newest = self.connection.lock().points.last().copied();
+        let is_responsible = self.is_controller();
+        let is_own = |it: &&PointName| Some(it.cluster) == image.cluster_id;
+        let newest = self.connection.lock().points.iter().rfind(is_own).copied();
         let uptime = self.node.started.elapsed().as_secs() as i64;
         let age = newest.map_or(uptime, |it| (self.node.now().get() - it.time.get()) / 1000);
         metrics.point_age.set(if is_responsible { age } else { 0 });

@@ -20,7 +20,11 @@ mod report;
 mod restore;
 mod status;
 
-use std::{collections::BTreeMap, path::PathBuf, sync::Arc};
+use std::{
+    collections::BTreeMap,
+    path::PathBuf,
+    sync::{Arc, atomic::AtomicBool},
+};
 
 use parking_lot::Mutex;
 use prometheus_client::registry::Registry;
@@ -44,6 +48,9 @@ pub(crate) struct Tiering {
     buckets: Arc<dyn BucketOpener>,
     first_bucket: Option<String>,
     key: Option<SecretsKey>,
+    /// The result of the last comparison. It does not affect the health, because a new key needs a
+    /// rolling restart, whose steps wait for a healthy cluster.
+    have_keys_differed: AtomicBool,
     cache_bytes: usize,
     data_dirs: Vec<PathBuf>,
     metrics: TierMetrics,
@@ -76,6 +83,7 @@ impl Tiering {
             buckets,
             first_bucket: config.first_bucket.clone(),
             key: config.bucket_key.clone(),
+            have_keys_differed: AtomicBool::default(),
             cache_bytes: config.memory_bytes / 4,
             data_dirs: config.data_dirs().cloned().collect(),
             metrics: TierMetrics::new(registry),

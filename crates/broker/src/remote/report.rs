@@ -1,11 +1,15 @@
 //! The reports of the leaders about their objects.
 
-use std::{collections::BTreeMap, sync::Arc, time::Duration};
+use std::{
+    collections::BTreeMap,
+    sync::{Arc, atomic::Ordering::Relaxed},
+    time::Duration,
+};
 
 use futures::future::join_all;
-use quipu_bucket::PointName;
+use quipu_bucket::{PointName, SecretsKey};
 use quipu_metadata::{BrokerError, MetadataImage, Topic};
-use quipu_model::{NodeId, Offset, PartitionId, PartitionKey};
+use quipu_model::{NodeId, Offset, PartitionId, PartitionKey, RemoteConfig};
 use quipu_node::{LeaderCall, PeerChannel, PeerReply};
 use quipu_proto::{
     peer::v1::{
@@ -68,7 +72,7 @@ impl Tiering {
         let deadline = Instant::now() + UPLOAD_TIMEOUT;
         let turns = Semaphore::new(MAX_CONCURRENT_UPLOADS);
         let partitions = match scope {
-            UploadScope::Nothing => led.iter().map(|it| describe(&it.1)).collect(),
+            UploadScope::Nothing => led.iter().map(|it| self.describe(&it.0, &it.1)).collect(),
             _ => {
                 let mut uploads = Vec::new();
                 for (topic, partition) in &led {
@@ -83,10 +87,11 @@ impl Tiering {
                 join_all(uploads).await
             }
         };
+        let fingerprint = self.key.as_ref().map(SecretsKey::fingerprint);
         NodeTiers {
             partitions,
             problems: self.problems(),
-            ..NodeTiers::default()
+            key_fingerprint: Some(fingerprint.unwrap_or_default().into()),
         }
     }
 
@@ -118,7 +123,45 @@ impl Tiering {
             list,
             is_behind,
             log_end: log_end.get(),
-            ..describe(partition)
+            ..self.describe(topic, partition)
+        }
+    }
+
+    fn describe(&self, topic: &Topic, partition: &Partition) -> PartitionTiers {
+        let (key, tiers) = (partition.key(), partition.tiers());
+        PartitionTiers {
+            topic_id: key.topic.as_bytes().to_vec().into(),
+            partition: key.partition.get(),
+            index: tiers.remote.index().get(),
+            figures: Some(TopicTiers {
+                local_bytes: partition.size_bytes(),
+                bucket_bytes: tiers.remote.data_bytes(),
+                objects: tiers.remote.objects().len() as u64,
+                pending_bytes: self.upload_lag(topic, partition),
+                evicted_records: tiers.local_start.since(tiers.log_start),
+                ..TopicTiers::default()
+            }),
+            is_restoring: partition.is_restoring(),
+            ..PartitionTiers::default()
+        }
+    }
+
+    /// Returns the bytes that should have a backup and have none, also if the bucket is read-only.
+    pub(super) fn upload_lag(&self, topic: &Topic, partition: &Partition) -> u64 {
+        let is_read_only = self
+            .node
+            .metadata
+            .image()
+            .cluster_config
+            .bucket
+            .is_read_only;
+        let would_upload = || {
+            topic.id != MetadataImage::TRANSACTIONS_TOPIC_ID
+                && RemoteConfig::new(&topic.settings, false).is_uploaded
+        };
+        match topic.config.remote.is_uploaded || (is_read_only && would_upload()) {
+            true => partition.pending_upload_bytes(),
+            false => 0,
         }
     }
 
@@ -134,7 +177,7 @@ impl Tiering {
         let mut nodes: Vec<_> = self.node.metadata.image().nodes.keys().copied().collect();
         nodes.sort_unstable();
         let answers = join_all(nodes.iter().map(|node| self.ask(*node, request))).await;
-        let mut reports = Reports::default();
+        let (mut reports, mut by_key) = (Reports::default(), BTreeMap::<_, Vec<u64>>::new());
         for (node, answer) in nodes.into_iter().zip(answers) {
             let silent = || NodeTiers {
                 problems: vec!["it does not answer".to_owned()],
@@ -143,8 +186,11 @@ impl Tiering {
             let NodeTiers {
                 partitions,
                 problems,
-                ..
+                key_fingerprint,
             } = answer.unwrap_or_else(silent);
+            if let Some(fingerprint) = key_fingerprint {
+                by_key.entry(fingerprint).or_default().push(node.get());
+            }
             reports
                 .problems
                 .extend(problems.iter().map(|it| format!("node {node}: {it}")));
@@ -161,6 +207,13 @@ impl Tiering {
                     reports.partitions.insert(key, report);
                 }
             }
+        }
+        self.have_keys_differed.store(by_key.len() > 1, Relaxed);
+        if by_key.len() > 1 {
+            let groups: Vec<_> = by_key.into_values().collect();
+            reports.problems.push(format!(
+                "the groups of nodes {groups:?} have different bucket keys, or one has none, so no key opens the users in all restore points: give all nodes the same --bucket-key-file"
+            ));
         }
         reports
     }
@@ -275,23 +328,4 @@ async fn upload_to_end(
     partition.wait_until_stable(end, TRANSACTION_TIMEOUT).await;
     let _turn = turns.acquire().await;
     Ok((partition.upload().await?, end))
-}
-
-fn describe(partition: &Partition) -> PartitionTiers {
-    let (key, tiers) = (partition.key(), partition.tiers());
-    PartitionTiers {
-        topic_id: key.topic.as_bytes().to_vec().into(),
-        partition: key.partition.get(),
-        index: tiers.remote.index().get(),
-        figures: Some(TopicTiers {
-            local_bytes: partition.size_bytes(),
-            bucket_bytes: tiers.remote.data_bytes(),
-            objects: tiers.remote.objects().len() as u64,
-            pending_bytes: partition.pending_upload_bytes(),
-            evicted_records: tiers.local_start.since(tiers.log_start),
-            ..TopicTiers::default()
-        }),
-        is_restoring: partition.is_restoring(),
-        ..PartitionTiers::default()
-    }
 }

@@ -121,6 +121,7 @@ impl Tiering {
                 BucketConfig::SKIP_MISSING
             ));
         }
+        notes.extend(ineffective_settings(&image, &topics));
         if self.key.is_none()
             && image.cluster_config.bucket.is_written()
             && self.settings_point(&image).lacks_secrets
@@ -145,4 +146,29 @@ impl Tiering {
             notes,
         }
     }
+}
+
+/// Describes the topics whose settings cannot take effect.
+fn ineffective_settings(
+    image: &MetadataImage,
+    tiers: &BTreeMap<String, TopicTiers>,
+) -> Vec<String> {
+    let mut notes = Vec::new();
+    for topic in image.topics() {
+        let (name, remote) = (topic.name.as_str(), topic.config.remote);
+        if remote.is_tiered && !remote.is_uploaded {
+            notes.push(format!(
+                "topic {name} is tiered, but remote.log.copy.disable keeps its new records on the disks"
+            ));
+        }
+        if topic.config.cleanup.compact && tiers.get(name).is_some_and(|it| it.evicted_records > 0)
+        {
+            notes.push(format!(
+                "topic {name} is not compacted while it has records that are only in the bucket: copy it to a new compacted topic"
+            ));
+        }
+    }
+    notes.sort_unstable();
+    notes.truncate(MAX_PROBLEMS);
+    notes
 }

@@ -87,6 +87,12 @@ fn print(status: &BucketStatus, lists_points: bool) -> Result<()> {
             )?;
         }
     }
+    if status.read_only {
+        writeln!(
+            out,
+            "note: new records have no backup, because quipu.bucket.read.only is set"
+        )?;
+    }
     if status.restoring_partitions > 0 {
         writeln!(
             out,

@@ -28,6 +28,12 @@ impl SecretsKey {
         (text.len() >= Self::MIN_CHARS).then(|| Self(hmac::sign(&salt, text.as_bytes())))
     }
 
+    /// Returns bytes that identify the key without revealing it.
+    pub fn fingerprint(&self) -> Vec<u8> {
+        let key = hmac::Key::new(hmac::HMAC_SHA256, self.0.as_ref());
+        hmac::sign(&key, b"fingerprint").as_ref()[..8].to_vec()
+    }
+
     fn cipher(&self) -> Option<RandomizedNonceKey> {
         RandomizedNonceKey::new(&AES_256_GCM, self.0.as_ref()).ok()
     }

@@ -163,11 +163,7 @@ impl LogCore {
             let share = u128::from(segment.len()) * u128::from(records);
             share.div_ceil(u128::from(segment.records().max(1))) as u64
         });
-        if self.config.remote.is_uploaded {
-            bytes.sum()
-        } else {
-            0
-        }
+        bytes.sum()
     }
 
     /// Returns the time from which the age of the record before `next` counts. The times of a

@@ -309,6 +309,22 @@ fn an_empty_bucket_replaces_a_lost_one_once_the_disks_have_all_records() {
 }
 
 #[test]
+fn records_count_as_not_uploaded_while_the_bucket_is_read_only() {
+    let dir = scratch().unwrap();
+    let (broker, _) = dev_with_bucket(dir.path(), "");
+    run(&broker, "cluster config --set quipu.bucket.read.only=true");
+    run(&broker, "topic create orders");
+    run(
+        &broker,
+        "topic create scratch --config remote.log.copy.disable=true",
+    );
+    produce(&broker, "orders", &lines(0..100));
+    produce(&broker, "scratch", &lines(0..100));
+    assert!(figure(&status(&broker), "orders", "pending_bytes") > 8000);
+    assert_eq!(figure(&status(&broker), "scratch", "pending_bytes"), 0);
+}
+
+#[test]
 fn a_bucket_that_cannot_be_used_is_refused_with_the_cause() {
     let dir = scratch().unwrap();
     let (owner, bucket) = dev_with_bucket(dir.path(), "");
