@@ -72,6 +72,14 @@ pub fn level_of(record: &Record) -> u32 {
         Record::TopicRoleChanged(_) => ROLES_LEVEL,
         Record::NodeReinstated(_) => LIFECYCLE_LEVEL,
         Record::BucketClaimed(_) => CLAIMS_LEVEL,
+        Record::TopicRestoreChanged(it)
+            if it
+                .restore
+                .as_ref()
+                .is_some_and(|it| it.replication_factor > 0) =>
+        {
+            CLAIMS_LEVEL
+        }
         Record::TopicRestoreChanged(_) => BUCKET_LEVEL,
         Record::Node(_)
         | Record::TopicCreated(_)

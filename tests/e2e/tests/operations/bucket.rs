@@ -562,6 +562,45 @@ fn the_status_names_the_point_with_the_records_that_a_recovery_gave_up() {
 }
 
 #[test]
+fn the_number_of_replicas_survives_a_restore_onto_one_node() {
+    let dir = scratch().unwrap();
+    let bucket = dir.path().join("bucket");
+    fs::create_dir(&bucket).unwrap();
+    let restore = format!(
+        "cluster restore --from {} --take-over --yes",
+        bucket.display()
+    );
+    let (first, last) = (scratch().unwrap(), scratch().unwrap());
+    let first = Cluster::start(first.path().to_owned()).unwrap();
+    ok(
+        &first,
+        &format!("cluster config --set quipu.bucket.url={}", bucket.display()),
+    );
+    ok(&first, "topic create orders");
+    eventually("a point", || {
+        first.client_ok(&words("remote save"), b"").is_ok()
+    });
+    drop(first);
+
+    let single = dev(dir.path(), "single", "");
+    run(&single, &restore);
+    run(&single, "cluster status --wait 60s");
+    run(&single, "remote save");
+    single.kill().unwrap();
+
+    let last = Cluster::start(last.path().to_owned()).unwrap();
+    ok(&last, &restore);
+    let topic = json(&last, "topic describe orders");
+    assert_eq!(
+        topic["partition_states"][0]["replicas"]
+            .as_array()
+            .unwrap()
+            .len(),
+        3
+    );
+}
+
+#[test]
 fn a_cluster_takes_over_the_bucket_and_a_new_replica_copies_only_the_tail() {
     let dir = scratch().unwrap();
     let (old, bucket) = dev_with_bucket(dir.path(), "");

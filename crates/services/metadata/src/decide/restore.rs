@@ -12,8 +12,8 @@ use quipu_proto::{
 
 use super::{Decided, check_formed, check_partitions, place, refused};
 use crate::{
-    BrokerError, MetadataImage, Reason, placement::Placement, settings::StoredSettings,
-    state_data_key,
+    BrokerError, CLAIMS_LEVEL, MetadataImage, Reason, placement::Placement,
+    settings::StoredSettings, state_data_key,
 };
 
 pub(super) fn restore_topics(
@@ -29,7 +29,7 @@ pub(super) fn restore_topics(
     }
     let roles = take_roles(&mut records, &restore.topics);
     let (mut placement, mut placed) = (Placement::new(image, down), HashMap::new());
-    for topic in restore.topics {
+    for mut topic in restore.topics {
         let name = TopicName::new(&topic.name)?;
         if image.topic(&name).is_some() {
             let message =
@@ -41,6 +41,11 @@ pub(super) fn restore_topics(
         let factor = (topic.replication_factor as usize)
             .min(placement.node_count())
             .max(1);
+        // Healing adds the other replicas when the cluster grows.
+        let is_short = factor < topic.replication_factor as usize && image.supports(CLAIMS_LEVEL);
+        if let Some(restore) = topic.restore.as_mut().filter(|_| is_short) {
+            restore.replication_factor = topic.replication_factor;
+        }
         // The state of a queue is on the nodes of its partition.
         let data = state_data_key(PartitionKey {
             topic: id,

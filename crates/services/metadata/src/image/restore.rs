@@ -30,6 +30,8 @@ impl MetadataImage {
             for (assignment, end) in assignments.iter_mut().zip(&restore.ends) {
                 let (offset, at) = (Offset::new(*end), TimestampMs::new(restore.time_ms));
                 assignment.recovered_end = Some(RecoveredEnd { offset, at });
+                let intended = restore.replication_factor as usize;
+                assignment.replication_factor = assignment.replication_factor.max(intended);
             }
         }
         self.put(Topic {
