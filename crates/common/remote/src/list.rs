@@ -3,7 +3,7 @@
 mod change;
 
 use bytes::Bytes;
-use quipu_model::{LeaderEpoch, Offset, RaftIndex, TimestampMs};
+use quipu_model::{LeaderEpoch, Offset, RaftIndex, TimestampMs, TopicId};
 
 pub use self::change::Change;
 use crate::{
@@ -148,6 +148,12 @@ impl RemoteLog {
             origin.map_or(own, |it| &it.directory),
             object.name()
         )
+    }
+
+    /// Returns the id that the topic had when it stored a record, if a restore has adopted it.
+    pub fn original_topic(&self, offset: Offset) -> Option<TopicId> {
+        let origin = self.origins.iter().find(|it| offset < it.until)?;
+        TopicId::parse(origin.directory.split('/').nth(1)?)
     }
 
     /// Returns the newest known epoch up to `epoch` and its end, if a later epoch is uploaded.
@@ -389,6 +395,20 @@ mod tests {
         upload(&mut list, 20, 30);
         let directories = list.objects().iter().map(|it| list.path("c", it).remove(0));
         assert_eq!(directories.collect::<String>(), "abc");
+    }
+
+    #[test]
+    fn records_keep_their_topic_through_two_restores() {
+        let ids = [1, 2].map(|it| TopicId::from_bytes([it; 16]));
+        let mut list = RemoteLog::default();
+        for (id, base) in ids.into_iter().zip([0, 10]) {
+            upload(&mut list, base, base + 10);
+            let restored = Change::Restored(list.for_restore(&format!("cluster/{id}/0")));
+            list = RemoteLog::default();
+            apply(&mut list, restored);
+        }
+        let topics = [9, 10, 20].map(|it| list.original_topic(Offset::new(it)));
+        assert_eq!(topics, [Some(ids[0]), Some(ids[1]), None]);
     }
 
     #[test]

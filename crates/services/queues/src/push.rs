@@ -217,7 +217,17 @@ impl Pusher {
     /// readers of dead letters may have no right to them.
     async fn post(&self, message: &QueueMessage, limit: Duration) -> SettleAction {
         let now = self.queues.node.now();
-        let headers = webhook_headers(&self.topic, message, &self.target.secret, now);
+        let data = self.queues.node.table.replica(quipu_model::PartitionKey {
+            topic: self.topic.id,
+            partition: message.receipt.partition,
+        });
+        let headers = webhook_headers(
+            &self.topic,
+            data.as_ref(),
+            message,
+            &self.target.secret,
+            now,
+        );
         let body = message.record.value.clone().unwrap_or_default();
         let now = UNIX_EPOCH + Duration::from_millis(now.get().unsigned_abs());
         let posted = self.endpoint.post(&headers, &body, limit, now).await;

@@ -6,6 +6,7 @@ use quipu_auth::SigningSecret;
 use quipu_coordinator::queue::Receipt;
 use quipu_metadata::Topic;
 use quipu_model::{TimestampMs, TraceContext, headers};
+use quipu_replication::Partition;
 
 use crate::messages::QueueMessage;
 
@@ -13,9 +14,10 @@ use crate::messages::QueueMessage;
 const MAX_FIELD_BYTES: usize = 1024;
 
 /// Returns the headers of a request whose body is the value of the record. A record never chooses
-/// the name of a header.
+/// the name of a header. `data` is this node's replica of the record's partition.
 pub(crate) fn webhook_headers(
     topic: &Topic,
+    data: Option<&Partition>,
     message: &QueueMessage,
     secret: &SigningSecret,
     now: TimestampMs,
@@ -26,8 +28,10 @@ pub(crate) fn webhook_headers(
             partition, offset, ..
         },
     ) = (&message.record, message.receipt);
+    // A restore changes the id of the topic, and its new records reuse the offsets of lost ones.
+    let original = data.and_then(|it| it.tiers().remote.original_topic(offset));
     let (id, seconds) = (
-        format!("{}_{partition}_{offset}", topic.id),
+        format!("{}_{partition}_{offset}", original.unwrap_or(topic.id)),
         now.get() / 1000,
     );
     let body = record.value.as_deref().unwrap_or_default();
