@@ -1,15 +1,18 @@
 //! Lists, measures and purges the groups of a partition that this node leads.
 
-use std::sync::Arc;
+use std::{sync::Arc, time::Duration};
 
 use quipu_coordinator::{
     group::GroupId,
     queue::{OffsetRange, QueueError},
 };
-use quipu_metadata::BrokerError;
+use quipu_metadata::{BrokerError, Reason};
 use quipu_model::{Offset, TimestampMs};
 
 use crate::{led::LedQueue, messages::QueueLength};
+
+/// The time for which a measurement waits for the records of one group in the bucket.
+const BUCKET_TIMEOUT: Duration = Duration::from_secs(3);
 
 impl LedQueue<'_> {
     /// Finishes the messages of a group.
@@ -100,10 +103,12 @@ impl LedQueue<'_> {
             if only.is_some_and(|only| *only != group) {
                 continue;
             }
-            self.catch_up(&group).await?;
-            self.queues
-                .skip_gaps(&self.data, &self.queue, &group)
-                .await?;
+            let scanning = Box::pin(async {
+                self.catch_up(&group).await?;
+                self.queues.skip_gaps(&self.data, &self.queue, &group).await
+            });
+            // Records that are not scanned count as waiting.
+            let is_readable = self.unless_bucket_fails(scanning).await?.is_some();
             let own = group.clone();
             let expires = self.queues.group_config(&group).queue.follows_amqp;
             let Ok(view) = self
@@ -124,13 +129,15 @@ impl LedQueue<'_> {
                 view.oldest.max(self.data.start_offset()),
                 end,
             )];
-            let oldest = self
+            let reading = self
                 .queues
                 .pages
-                .read(&self.data, self.isolation(&group), &rest, 0)
-                .await?
-                .records
-                .pop();
+                .read(&self.data, self.isolation(&group), &rest, 0);
+            let read = match is_readable {
+                true => self.unless_bucket_fails(Box::pin(reading)).await?,
+                false => None,
+            };
+            let oldest = read.and_then(|mut it| it.records.pop());
             let oldest = oldest
                 .map(|record| record.timestamp)
                 .filter(|it| *it != TimestampMs::NONE);
@@ -143,5 +150,28 @@ impl LedQueue<'_> {
             ));
         }
         Ok(lengths)
+    }
+
+    /// Returns `None` if a read may need the bucket, and fails or takes too long. Declarations and
+    /// listings need a length, and must work during an outage.
+    async fn unless_bucket_fails<T>(
+        &self,
+        reading: impl Future<Output = Result<T, BrokerError>>,
+    ) -> Result<Option<T>, BrokerError> {
+        if !self.data.is_evicted(self.data.start_offset()) {
+            return reading.await.map(Some);
+        }
+        match tokio::time::timeout(BUCKET_TIMEOUT, reading).await {
+            Ok(Err(error))
+                if matches!(
+                    error.reason,
+                    Reason::StorageFailed | Reason::PartitionDamaged
+                ) =>
+            {
+                Ok(None)
+            }
+            Ok(read) => read.map(Some),
+            Err(_) => Ok(None),
+        }
     }
 }

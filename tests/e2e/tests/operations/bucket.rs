@@ -176,6 +176,16 @@ fn a_reader_says_that_the_bucket_is_gone_and_continues_when_it_returns() {
 }
 
 #[test]
+fn a_queue_with_evicted_messages_is_listed_while_the_bucket_is_gone() {
+    let dir = scratch().unwrap();
+    let (broker, bucket) = dev_with_bucket(dir.path(), "");
+    fill_and_evict(&broker);
+    fs::rename(&bucket, dir.path().join("away")).unwrap();
+    run(&broker, "queue create orders --from earliest");
+    assert!(run(&broker, "queue list --json").contains("2000"));
+}
+
+#[test]
 fn a_missing_object_is_reported_and_never_skipped() {
     let dir = scratch().unwrap();
     let (broker, bucket) = dev_with_bucket(dir.path(), "");
