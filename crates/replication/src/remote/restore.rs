@@ -3,7 +3,7 @@
 //! The log skips missing offsets with batches that have no records. Each step is an ordinary entry,
 //! so a new leader continues where its predecessor stopped.
 
-use std::sync::atomic::Ordering::Relaxed;
+use std::{collections::HashSet, sync::atomic::Ordering::Relaxed};
 
 use futures::future::BoxFuture;
 use quipu_model::{
@@ -126,23 +126,22 @@ async fn check_all(place: &Place, source: &RemoteLog) -> Result<(), BucketError>
     Ok(())
 }
 
+/// The names of the copies are the same in all attempts of a leader, so each continues the last.
 async fn copy_objects(
     place: &Place,
     source: &RemoteLog,
     epoch: LeaderEpoch,
 ) -> Result<RemoteLog, BucketError> {
+    let stored = place.bucket.list(&place.directory).await?.objects;
+    let stored: HashSet<_> = stored.into_iter().collect();
     let mut copies = Vec::with_capacity(source.objects().len());
     for object in source.objects() {
-        let copy = Object {
-            epoch,
-            random: rand::random(),
-            ..*object
-        };
-        let to = format!("{}/{}", place.directory, copy.name());
-        place
-            .bucket
-            .copy(&source.path(&place.directory, object), &to)
-            .await?;
+        let copy = Object { epoch, ..*object };
+        if !stored.contains(&copy.name()) {
+            let from = source.path(&place.directory, object);
+            let to = format!("{}/{}", place.directory, copy.name());
+            place.bucket.copy(&from, &to).await?;
+        }
         copies.push(copy);
     }
     Ok(source.with_copies(copies))

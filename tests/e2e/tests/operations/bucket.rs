@@ -402,6 +402,33 @@ fn a_deleted_topic_comes_back_with_its_offsets_and_its_own_objects() {
 }
 
 #[test]
+fn a_topic_restore_that_waits_for_an_object_copies_the_others_once() {
+    let dir = scratch().unwrap();
+    let (broker, bucket) = dev_with_bucket(dir.path(), "");
+    run(&broker, "topic create orders");
+    for first in [0, 10] {
+        produce(&broker, "orders", &lines(first..first + 10));
+        run(&broker, "remote save");
+    }
+    let (last, away) = (objects(&bucket).pop().unwrap(), dir.path().join("away"));
+    fs::rename(&last, &away).unwrap();
+    let mut restore = Command::new(quipu())
+        .args(words("topic restore orders --as copy --broker"))
+        .arg(broker.grpc())
+        .stdout(Stdio::null())
+        .stderr(Stdio::piped())
+        .spawn()
+        .unwrap();
+    // The warning follows several attempts.
+    let mut printed = BufReader::new(restore.stderr.take().unwrap()).lines();
+    assert!(printed.any(|it| it.unwrap().contains("keeps trying")));
+    assert_eq!(objects(&bucket).len(), 2);
+    fs::rename(&away, &last).unwrap();
+    assert!(restore.wait().unwrap().success());
+    assert_eq!(run(&broker, "consume copy"), lines(0..20));
+}
+
+#[test]
 fn a_drill_restores_records_groups_queues_and_settings_and_changes_no_object() {
     let dir = scratch().unwrap();
     let key = dir.path().join("key");
