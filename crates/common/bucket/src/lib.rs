@@ -11,6 +11,7 @@
 
 mod audit;
 mod claims;
+mod environment;
 mod errors;
 mod location;
 mod owner;
@@ -20,6 +21,7 @@ mod store;
 
 pub use audit::find_lacking_partitions;
 pub use claims::Claims;
+pub use environment::s3_from_env;
 pub use errors::is_refusal;
 pub use location::{BucketOpener, ObjectStores};
 pub use owner::{check_writable, create_owner, read_owner, write_owner};

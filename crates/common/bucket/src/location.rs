@@ -5,14 +5,17 @@ use std::{fmt, sync::Arc, time::Duration};
 use object_store::{
     BackoffConfig, ClientConfigKey, ObjectStore, RetryConfig,
     aws::{AmazonS3Builder, AmazonS3ConfigKey, Checksum},
-    azure::{AzureConfigKey, MicrosoftAzureBuilder},
-    gcp::{GoogleCloudStorageBuilder, GoogleConfigKey},
+    azure::AzureConfigKey,
+    gcp::GoogleConfigKey,
     local::LocalFileSystem,
     path::Path,
 };
 use quipu_remote::{Bucket, BucketError, BucketErrorKind};
 
-use crate::store::Store;
+use crate::{
+    environment::{azure_from_env, google_from_env, s3_from_env},
+    store::Store,
+};
 
 /// [`Store`] sets the time limit of each request, which depends on its size.
 const CLIENT_TIMEOUT: &str = "15m";
@@ -27,7 +30,7 @@ pub trait BucketOpener: fmt::Debug + Send + Sync + 'static {
 }
 
 /// Opens directories and the stores of S3, Google Cloud and Azure. The endpoint, the region and the
-/// credentials come from the environment, as for each cloud's own tools.
+/// credentials come from the environment or from the machine's identity.
 #[derive(Clone, Copy, Debug)]
 pub struct ObjectStores;
 
@@ -75,12 +78,12 @@ fn open(url: &str) -> Opened {
         "s3" if has_name => Box::new(s3()?.with_bucket_name(name).with_retry(retry).build()?),
         "gs" if has_name => {
             let timeout = GoogleConfigKey::Client(ClientConfigKey::Timeout);
-            let builder = GoogleCloudStorageBuilder::from_env().with_config(timeout, CLIENT_TIMEOUT);
+            let builder = google_from_env()?.with_config(timeout, CLIENT_TIMEOUT);
             Box::new(builder.with_bucket_name(name).with_retry(retry).build()?)
         }
         "az" if has_name => {
             let timeout = AzureConfigKey::Client(ClientConfigKey::Timeout);
-            let builder = MicrosoftAzureBuilder::from_env().with_config(timeout, CLIENT_TIMEOUT);
+            let builder = azure_from_env()?.with_config(timeout, CLIENT_TIMEOUT);
             Box::new(builder.with_container_name(name).with_retry(retry).build()?)
         }
         _ => return Err("use s3://BUCKET/PREFIX, gs://BUCKET/PREFIX, az://CONTAINER/PREFIX or the absolute path of a directory".into()),
@@ -88,8 +91,8 @@ fn open(url: &str) -> Opened {
     Ok((store, Path::parse(prefix)?))
 }
 
-fn s3() -> Result<AmazonS3Builder, &'static str> {
-    let builder = AmazonS3Builder::from_env();
+fn s3() -> Result<AmazonS3Builder, String> {
+    let builder = s3_from_env()?;
     for key in [AmazonS3ConfigKey::Endpoint, AmazonS3ConfigKey::S3Endpoint] {
         // The library panics on its first request to such an endpoint.
         let is_valid = |url: String| {
@@ -97,7 +100,9 @@ fn s3() -> Result<AmazonS3Builder, &'static str> {
                 .is_ok_and(|it| it.scheme().is_some())
         };
         if !builder.get_config_value(&key).is_none_or(is_valid) {
-            return Err("AWS_ENDPOINT_URL is not a URL: use https://HOST or http://HOST:PORT");
+            return Err(
+                "AWS_ENDPOINT_URL is not a URL: use https://HOST or http://HOST:PORT".into(),
+            );
         }
     }
     let timeout = AmazonS3ConfigKey::Client(ClientConfigKey::Timeout);

@@ -7,10 +7,10 @@ use bytes::Bytes;
 use futures::TryStreamExt;
 use object_store::{
     ClientConfigKey, Error, GetOptions, GetRange, ObjectStore, PutMode, RetryConfig, UpdateVersion,
-    aws::{AmazonS3, AmazonS3Builder, AmazonS3ConfigKey},
+    aws::{AmazonS3, AmazonS3ConfigKey},
     path::Path,
 };
-use quipu_bucket::is_refusal;
+use quipu_bucket::{is_refusal, s3_from_env};
 use reqwest::Url;
 
 use super::{Object, Write};
@@ -31,7 +31,7 @@ impl Bucket {
     /// Takes the endpoint, the region and the credentials from the `AWS_…` variables.
     pub(super) fn new(bucket: &str, prefix: &str) -> Result<Self> {
         let timeout = AmazonS3ConfigKey::Client(ClientConfigKey::Timeout);
-        let builder = AmazonS3Builder::from_env();
+        let builder = s3_from_env().map_err(anyhow::Error::msg)?;
         for key in [AmazonS3ConfigKey::Endpoint, AmazonS3ConfigKey::S3Endpoint] {
             // The library panics on its first request to such an endpoint.
             let is_valid = |url: String| Url::parse(&url).is_ok_and(|url| url.has_host());
