@@ -7,7 +7,7 @@ use quipu_bucket::{PointName, partition_lists};
 use quipu_metadata::MetadataImage;
 use quipu_model::TimestampMs;
 use quipu_proto::internal::v1::RestorePoint;
-use quipu_remote::{Bucket, BucketError, Object, topic_directory};
+use quipu_remote::{Bucket, BucketError, Object, RemoteLog, topic_directory};
 use uuid::Uuid;
 
 use super::Tiering;
@@ -61,6 +61,18 @@ fn oldest_kept(points: &[PointName], cluster: Uuid, expiry: TimestampMs) -> Opti
         .iter()
         .rfind(|it| it.cluster == cluster && it.time < expiry);
     last.map(|it| it.time)
+}
+
+/// Returns the clusters whose directories a point uses or waits to delete.
+pub(super) fn clusters_in(point: &RestorePoint) -> BTreeSet<Uuid> {
+    let cluster_of = |directory: &str| Uuid::try_parse(directory.split('/').next()?).ok();
+    let unused = point.unused_since_ms.keys();
+    let mut clusters: BTreeSet<_> = unused.filter_map(|it| cluster_of(it)).collect();
+    let lists = point.topics.iter().flat_map(|it| &it.partitions);
+    for list in lists.filter_map(|it| RemoteLog::decode(it).ok()) {
+        clusters.extend(list.origins().filter_map(cluster_of));
+    }
+    clusters
 }
 
 /// Returns the directories of deleted topics and of earlier clusters, with the time since which no

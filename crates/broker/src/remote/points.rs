@@ -19,7 +19,12 @@ use tokio::time::{Instant, sleep};
 use uuid::Uuid;
 
 use super::{
-    Tiering, Work, broker_error, claim::Proof, cut::Cut, expiry::unused, refused, report::Reports,
+    Tiering, Work, broker_error,
+    claim::Proof,
+    cut::Cut,
+    expiry::{clusters_in, unused},
+    refused,
+    report::Reports,
     summary,
 };
 
@@ -148,7 +153,12 @@ impl Tiering {
         let points = self.refresh_points(&*bucket).await.map_err(broker_error)?;
         let previous = newest_intact(&*bucket, &points, cluster).await;
         let previous = previous.map_err(broker_error)?;
-        let directories = list_topic_directories(&*bucket)
+        let mut known = previous
+            .as_ref()
+            .map(|it| clusters_in(&it.1))
+            .unwrap_or_default();
+        known.extend(points.iter().map(|it| it.cluster).chain([cluster]));
+        let directories = list_topic_directories(&*bucket, known)
             .await
             .map_err(broker_error)?;
         // The image has each topic that has a directory, unless that topic is deleted.

@@ -1,9 +1,11 @@
 //! Names, lists, reads and writes restore points.
 
+use std::collections::BTreeSet;
+
 use prost::Message;
 use quipu_model::{TimestampMs, TopicId};
 use quipu_proto::internal::v1::{RestorePoint, TopicPoint};
-use quipu_remote::{Bucket, BucketError, RemoteLog};
+use quipu_remote::{Bucket, BucketError, BucketErrorKind, RemoteLog};
 use uuid::Uuid;
 
 const DIRECTORY: &str = "points";
@@ -82,9 +84,22 @@ pub async fn list_points(bucket: &dyn Bucket) -> Result<Vec<PointName>, BucketEr
 }
 
 /// Returns the directories of the topics of all clusters. Other directories are not Quipu's.
-pub async fn list_topic_directories(bucket: &dyn Bucket) -> Result<Vec<String>, BucketError> {
+///
+/// One foreign key such as `PREFIX//note` makes the library refuse the listing of the prefix. The
+/// result then covers only the `known` clusters.
+pub async fn list_topic_directories(
+    bucket: &dyn Bucket,
+    known: BTreeSet<Uuid>,
+) -> Result<Vec<String>, BucketError> {
+    let clusters = match bucket.list("").await {
+        Ok(listing) => listing.directories,
+        Err(error) if error.kind == BucketErrorKind::Refused => {
+            known.iter().map(Uuid::to_string).collect()
+        }
+        Err(error) => return Err(error),
+    };
     let mut found = Vec::new();
-    for cluster in bucket.list("").await?.directories {
+    for cluster in clusters {
         if Uuid::try_parse(&cluster).is_ok() {
             let topics = bucket.list(&cluster).await?.directories.into_iter();
             found.extend(

@@ -35,10 +35,12 @@ enum Fault {
     LateWrites,
     BitFlips,
     LateListings,
+    /// A key that Quipu has not written fails the listing of the prefix.
+    ForeignKey,
 }
 
 /// Each fault with the share of the requests that it affects, per thousand.
-const FAULTS: [(Fault, u64); 8] = [
+const FAULTS: [(Fault, u64); 9] = [
     (Fault::Outage, 1000),
     (Fault::Silence, 500),
     (Fault::Slowness, 1000),
@@ -47,6 +49,7 @@ const FAULTS: [(Fault, u64); 8] = [
     (Fault::LateWrites, 400),
     (Fault::BitFlips, 200),
     (Fault::LateListings, 1000),
+    (Fault::ForeignKey, 1000),
 ];
 
 /// Clones share their state.
@@ -304,6 +307,10 @@ impl Bucket for Access {
         Box::pin(async move {
             self.admit().await?;
             sleep(self.latency()).await;
+            if directory.is_empty() && self.suffers(Fault::ForeignKey) {
+                let cause = "a key in the listing is invalid";
+                return Err(BucketError::new(BucketErrorKind::Refused, cause));
+            }
             let delay = match self.suffers(Fault::LateListings) {
                 true => Duration::from_millis(self.random(0..MAX_LISTING_DELAY_MS)),
                 false => Duration::ZERO,
