@@ -21,7 +21,7 @@ mod restore;
 mod status;
 
 use std::{
-    collections::BTreeMap,
+    collections::{BTreeMap, BTreeSet},
     path::PathBuf,
     sync::{Arc, atomic::AtomicBool},
 };
@@ -57,6 +57,8 @@ pub(crate) struct Tiering {
     connection: Mutex<Connection>,
     /// The work that keeps failing: since when, and why.
     failures: Mutex<BTreeMap<Work, (Instant, String)>>,
+    /// The partitions whose upload took too long for a restore point. It goes on without the point.
+    overdue: Mutex<BTreeSet<PartitionKey>>,
     /// The restore point from which partitions are filled. They share one download.
     source: tokio::sync::Mutex<Option<(PointName, Arc<RestorePoint>)>>,
 }
@@ -89,6 +91,7 @@ impl Tiering {
             metrics: TierMetrics::new(registry),
             connection: Mutex::default(),
             failures: Mutex::default(),
+            overdue: Mutex::default(),
             source: tokio::sync::Mutex::default(),
         }
     }

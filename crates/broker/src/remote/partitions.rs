@@ -74,6 +74,8 @@ impl Tiering {
             Work::Partition(key) | Work::Sweep(key) => is_led(key),
             Work::Point | Work::Eviction => true,
         });
+        let mut overdue = self.overdue.lock();
+        overdue.retain(is_led);
         led.retain(|(topic, partition)| {
             let work = Work::Partition(partition.key());
             let is_uploaded = may_write && topic.config.remote.is_uploaded;
@@ -81,12 +83,16 @@ impl Tiering {
                 failures.remove(&work);
                 return false;
             }
-            partition.is_restoring() || partition.is_upload_due() || failures.contains_key(&work)
+            partition.is_restoring()
+                || partition.is_upload_due()
+                || failures.contains_key(&work)
+                || overdue.contains(&partition.key())
         });
         led.sort_by_key(|it| !it.1.is_restoring());
     }
 
     async fn tend(&self, topic: Arc<Topic>, partition: Partition) -> PartitionKey {
+        self.overdue.lock().remove(&partition.key());
         let result = match partition.is_restoring() {
             true => self.fill(&topic, &partition).await,
             false => partition.upload().await.map(drop),

@@ -112,6 +112,9 @@ impl Tiering {
             let result = result.map(|it| uploaded = Some(it));
             self.note_partition(Work::Partition(partition.key()), result);
         }
+        if is_uploaded && uploaded.is_none() && Instant::now() >= deadline {
+            self.overdue.lock().insert(partition.key());
+        }
         let is_behind =
             is_uploaded && (uploaded.is_none() || !partition.missing_objects().is_empty());
         let (list, log_end) = uploaded.unwrap_or_else(|| (partition.tiers().remote, Offset::ZERO));

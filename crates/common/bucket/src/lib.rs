@@ -13,6 +13,7 @@ mod audit;
 mod claims;
 mod environment;
 mod errors;
+mod link;
 mod location;
 mod owner;
 mod points;

@@ -14,6 +14,7 @@ use quipu_remote::{Bucket, BucketError, BucketErrorKind};
 
 use crate::{
     environment::{azure_from_env, google_from_env, s3_from_env},
+    link::Link,
     store::Store,
 };
 
@@ -50,6 +51,7 @@ impl BucketOpener for ObjectStores {
             prefix,
             url,
             directory,
+            link: Link::default(),
         }))
     }
 }

@@ -9,14 +9,13 @@ use object_store::{
 };
 use quipu_remote::{Bucket, BucketError, BucketErrorKind, BucketFuture, Listing, Parts};
 
-use crate::errors::classify;
+use crate::{errors::classify, link::Link};
 
-/// A reader gets an error before the usual time limit of its own request.
+/// The longest silence of the store. A reader gets an error before the usual time limit of its own
+/// request.
 const READ_TIMEOUT: Duration = Duration::from_secs(20);
 /// For requests that move a whole object, or list a large directory.
 const LONG_TIMEOUT: Duration = Duration::from_secs(300);
-/// A write gets a second for this many bytes, beyond [`READ_TIMEOUT`].
-const MIN_BYTES_PER_SECOND: usize = 512 << 10;
 
 pub(crate) struct Store {
     pub(crate) store: Box<dyn ObjectStore>,
@@ -24,6 +23,7 @@ pub(crate) struct Store {
     pub(crate) url: String,
     /// The root of a store in the file system.
     pub(crate) directory: Option<PathBuf>,
+    pub(crate) link: Link,
 }
 
 /// The store would show its credentials.
@@ -41,6 +41,7 @@ impl Store {
             prefix: Path::default(),
             url: "memory".to_owned(),
             directory: None,
+            link: Link::default(),
         }
     }
 
@@ -52,6 +53,26 @@ impl Store {
             .collect())
     }
 
+    /// Passes the bytes of an object to `receive`, for as long as they keep arriving.
+    async fn download(
+        &self,
+        path: &str,
+        range: Option<Range<u64>>,
+        mut receive: impl FnMut(Bytes),
+    ) -> object_store::Result<()> {
+        let (key, options) = (self.key(path)?, GetOptions::default().with_range(range));
+        let answer = unless_silent(self.store.get_opts(&key, options)).await?;
+        // The stream of a file would switch threads for each 8 KiB.
+        if self.directory.is_some() {
+            return unless_silent(answer.bytes()).await.map(receive);
+        }
+        let mut body = answer.into_stream();
+        while let Some(chunk) = unless_silent(body.try_next()).await? {
+            receive(chunk);
+        }
+        Ok(())
+    }
+
     fn run<'a, T>(
         &'a self,
         (verb, path): (&'static str, &'a str),
@@ -61,7 +82,10 @@ impl Store {
         Box::pin(async move {
             // The library would report missing objects, and create the directory again.
             if let Some(directory) = &self.directory
-                && !tokio::fs::try_exists(directory).await.unwrap_or(false)
+                && !matches!(
+                    tokio::time::timeout(READ_TIMEOUT, tokio::fs::try_exists(directory)).await,
+                    Ok(Ok(true))
+                )
             {
                 let message = format!(
                     "the directory {} is gone: mount it, or put it back",
@@ -81,13 +105,27 @@ impl Store {
     }
 }
 
+async fn unless_silent<T>(
+    step: impl Future<Output = object_store::Result<T>>,
+) -> object_store::Result<T> {
+    let answered = tokio::time::timeout(READ_TIMEOUT, step).await;
+    answered.map_err(|_| Error::Generic {
+        store: "bucket",
+        source: format!("the store did not answer within {READ_TIMEOUT:?}").into(),
+    })?
+}
+
 impl Bucket for Store {
     fn put<'a>(&'a self, path: &'a str, parts: Vec<Bytes>) -> BucketFuture<'a, ()> {
         let payload = PutPayload::from_iter(parts);
-        let seconds = payload.content_length() / MIN_BYTES_PER_SECOND;
-        let limit = READ_TIMEOUT + Duration::from_secs(seconds as u64);
-        self.run(("write", path), limit, async move {
-            self.store.put(&self.key(path)?, payload).await.map(drop)
+        Box::pin(async move {
+            let transfer = self.link.admit(payload.content_length()).await;
+            let writing = self.run(("write", path), transfer.limit, async move {
+                self.store.put(&self.key(path)?, payload).await.map(drop)
+            });
+            let written = writing.await;
+            transfer.finish(written.is_ok());
+            written
         })
     }
 
@@ -117,13 +155,14 @@ impl Bucket for Store {
     }
 
     fn get<'a>(&'a self, path: &'a str, range: Option<Range<u64>>) -> BucketFuture<'a, Bytes> {
-        self.run(("read", path), READ_TIMEOUT, async move {
-            let options = GetOptions::default().with_range(range);
-            self.store
-                .get_opts(&self.key(path)?, options)
-                .await?
-                .bytes()
-                .await
+        self.run(("read", path), LONG_TIMEOUT, async move {
+            let mut chunks = Vec::new();
+            self.download(path, range, |chunk| chunks.push(chunk))
+                .await?;
+            Ok(match &chunks[..] {
+                [only] if self.directory.is_some() => only.clone(),
+                _ => chunks.concat().into(),
+            })
         })
     }
 
@@ -133,19 +172,11 @@ impl Bucket for Store {
         start: u64,
         sizes: &'a [usize],
     ) -> BucketFuture<'a, Vec<Bytes>> {
-        self.run(("read", path), READ_TIMEOUT, async move {
+        self.run(("read", path), LONG_TIMEOUT, async move {
             let mut parts = Parts::new(sizes);
-            let options = GetOptions::default().with_range(Some(parts.range_from(start)));
-            let answer = self.store.get_opts(&self.key(path)?, options).await?;
-            // The stream of a file would switch threads for each 8 KiB.
-            if self.directory.is_some() {
-                parts.extend(&answer.bytes().await?);
-                return Ok(parts.finish());
-            }
-            let mut body = answer.into_stream();
-            while let Some(chunk) = body.try_next().await? {
-                parts.extend(&chunk);
-            }
+            let range = Some(parts.range_from(start));
+            self.download(path, range, |chunk| parts.extend(&chunk))
+                .await?;
             Ok(parts.finish())
         })
     }
