@@ -14,7 +14,10 @@ const MAX_OBJECT_BYTES: u32 = 128 << 20;
 /// A smaller object is a *tail*. A later upload replaces the tails at the end of the list with one
 /// object, so that frequent restore points do not lengthen the list.
 const TAIL_BYTES: u64 = 32 << 20;
-const MAX_TAILS: usize = 32;
+const MAX_TAILS: usize = 128;
+/// A merge replaces at least this many tails, and its result is that many times as large as the
+/// oldest of them. Each byte is thus uploaded again only a few times.
+const MERGE_FACTOR: usize = 32;
 const BLOCK_BYTES: usize = 2 << 20;
 
 impl PartitionLog {
@@ -69,9 +72,8 @@ impl PartitionLog {
             })
             .take(MAX_TAILS)
             .collect();
-        let bytes: u64 = tails.iter().map(|it| u64::from(it.data_bytes)).sum();
-        let merges = tails.len() == MAX_TAILS || bytes + core.pending_bytes(stable) >= TAIL_BYTES;
-        let first = tails.last().filter(|_| merges);
+        let sizes: Vec<_> = tails.iter().map(|it| u64::from(it.data_bytes)).collect();
+        let first = tails[..merged_tails(&sizes, core.pending_bytes(stable))].last();
         first.map_or(list.end(), |it| it.base).max(start)
     }
 
@@ -175,6 +177,47 @@ impl LogCore {
         match last < self.closed.len() {
             true => TimestampMs::new(self.max_timestamp_ms(last, now)),
             false => now,
+        }
+    }
+}
+
+/// Returns the number of tails that the next upload replaces. `sizes` has the newest first.
+fn merged_tails(sizes: &[u64], pending: u64) -> usize {
+    let (mut total, mut merged) = (pending, 0);
+    for (size, count) in sizes.iter().zip(1..) {
+        total += size;
+        // The result of a larger merge would soon be merged again.
+        if count >= MERGE_FACTOR && (size * MERGE_FACTOR as u64..TAIL_BYTES / 2).contains(&total) {
+            merged = count;
+        }
+    }
+    match total >= TAIL_BYTES || sizes.len() == MAX_TAILS {
+        true => sizes.len(),
+        false => merged,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_slow_partition_uploads_each_byte_at_most_four_times() {
+        // The bytes of a restore point are even, or vary by a factor of 100.
+        let even = |_: u64| 30_000_u64;
+        let uneven = |point: u64| 600 * (1 + point * 7919 % 100);
+        for bytes_of in [even as fn(u64) -> u64, uneven] {
+            let (mut tails, mut written, mut uploaded) = (Vec::new(), 0, 0);
+            for pending in (0..5000).map(bytes_of) {
+                let merged = merged_tails(&tails, pending);
+                let object = pending + tails.drain(..merged).sum::<u64>();
+                if object < TAIL_BYTES {
+                    tails.insert(0, object);
+                }
+                (written, uploaded) = (written + pending, uploaded + object);
+                assert!(uploaded <= 4 * written, "{uploaded} for {written} bytes");
+                assert!(tails.len() < MAX_TAILS);
+            }
         }
     }
 }
