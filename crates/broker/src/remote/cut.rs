@@ -28,11 +28,13 @@ pub(super) struct Cut {
 type Previous<'a> = Option<&'a (PointName, RestorePoint)>;
 
 impl Cut {
+    /// `complete` is the newest complete point, which is usually the `previous` one.
     pub(super) fn new(
         image: &MetadataImage,
         reports: &Reports,
         time: TimestampMs,
         previous: Previous<'_>,
+        complete: Previous<'_>,
     ) -> Self {
         let before = previous.map_or(&[][..], |it| &it.1.topics);
         let (topics, partitions_behind, repeats) = topic_points(image, reports, before);
@@ -44,20 +46,27 @@ impl Cut {
             waiting: None,
         };
         if partitions_behind == 0 {
-            cut.hold_positions(reports, previous);
+            cut.hold_positions(reports, previous, complete);
         }
         cut
     }
 
     /// Replaces the positions with the newest ones whose records are all in this cut.
-    fn hold_positions(&mut self, reports: &Reports, previous: Previous<'_>) {
+    fn hold_positions(
+        &mut self,
+        reports: &Reports,
+        previous: Previous<'_>,
+        complete: Previous<'_>,
+    ) {
         let positions = self.topics.iter().filter(|it| has_positions(it));
         let own = WaitingPositions {
             time_ms: self.needs_since.get(),
             topics: positions.cloned().collect(),
             needs: unreached_ends(reports),
         };
-        if own.needs.is_empty() || own.topics.is_empty() {
+        let is_empty =
+            |topic: &TopicPoint| topic.partitions.iter().all(|it| end(it) == Offset::ZERO);
+        if own.needs.is_empty() || own.topics.iter().all(is_empty) {
             return;
         }
         let waiting = previous.and_then(|it| it.1.waiting.as_ref());
@@ -66,7 +75,7 @@ impl Cut {
             self.waiting = Some(own);
             return;
         }
-        match previous.filter(|it| it.0.partitions_behind == 0) {
+        match complete {
             Some((name, point)) => self.take_positions(&point.topics, name.needs_since),
             None => self.partitions_behind = own.needs.len() as u32,
         }
@@ -218,7 +227,8 @@ mod tests {
             needs_since: time,
             waiting: None,
         };
-        cut.hold_positions(&reports, previous);
+        let complete = previous.filter(|it| it.0.partitions_behind == 0);
+        cut.hold_positions(&reports, previous, complete);
         let name = PointName {
             time,
             partitions_behind: cut.partitions_behind,

@@ -153,6 +153,17 @@ impl Tiering {
         let points = self.refresh_points(&*bucket).await.map_err(broker_error)?;
         let previous = newest_intact(&*bucket, &points, cluster).await;
         let previous = previous.map_err(broker_error)?;
+        let mut older = None;
+        if previous
+            .as_ref()
+            .is_some_and(|it| it.0.partitions_behind > 0)
+        {
+            let mut complete = points.clone();
+            complete.retain(|it| it.partitions_behind == 0);
+            older = newest_intact(&*bucket, &complete, cluster)
+                .await
+                .map_err(broker_error)?;
+        }
         let mut known = previous
             .as_ref()
             .map(|it| clusters_in(&it.1))
@@ -163,7 +174,11 @@ impl Tiering {
             .map_err(broker_error)?;
         // The image has each topic that has a directory, unless that topic is deleted.
         let (image, reports) = self.upload_cluster().await?;
-        let cut = Cut::new(&image, &reports, time, previous.as_ref());
+        let sources = || previous.iter().chain(&older);
+        let complete = sources().find(|it| it.0.partitions_behind == 0);
+        let cut = Cut::new(&image, &reports, time, previous.as_ref(), complete);
+        let mut repeated: Vec<_> = sources().map(|it| it.0).collect();
+        repeated.retain(|it| cut.needs_since < time && cut.needs_since <= it.time);
         let name = PointName {
             time,
             partitions_behind: cut.partitions_behind,
@@ -175,16 +190,16 @@ impl Tiering {
             waiting: cut.waiting,
             ..self.settings_point(&image)
         };
-        let (previous_name, previous) = previous.unwrap_or((name, RestorePoint::default()));
+        let previous = previous.map(|it| it.1).unwrap_or_default();
         point.unused_since_ms =
             unused(directories, &name, &point, &image, &previous).map_err(broker_error)?;
         self.writable_bucket(Proof::NewClaim).await?;
-        // Until this point is stored, only the previous one protects the lists that it repeats.
-        if name.needs_since < time {
+        // Until this point is stored, only the earlier ones protect the lists that it repeats.
+        if !repeated.is_empty() {
             let points = self.refresh_points(&*bucket).await.map_err(broker_error)?;
-            if !points.contains(&previous_name) {
+            if !repeated.iter().all(|it| points.contains(it)) {
                 return Err(refused(
-                    "the previous restore point has expired meanwhile: retry",
+                    "an earlier restore point has expired meanwhile: retry",
                 ));
             }
         }
