@@ -1,0 +1,192 @@
+//! Copies of nodes, and the loss of nodes, objects, keys or the whole bucket.
+
+use super::*;
+
+#[test]
+fn a_copy_of_a_node_changes_no_object_until_the_claims_are_deleted() {
+    let dir = scratch().unwrap();
+    let (original, bucket) = dev_with_bucket(dir.path(), "");
+    run(&original, "topic create orders");
+    produce(&original, "orders", &lines(0..10));
+    run(&original, "remote save");
+    assert!(original.terminate().unwrap().success());
+    let mut copying = Command::new("cp");
+    copying.current_dir(dir.path()).args(["-a", "old", "copy"]);
+    assert!(copying.status().unwrap().success());
+
+    let original = dev(dir.path(), "old", "");
+    produce(&original, "orders", &lines(10..20));
+    run(&original, "remote save");
+    original.kill().unwrap();
+    let stored = files(&bucket);
+    let copy = dev(dir.path(), "copy", "");
+    produce(&copy, "orders", &lines(20..30));
+    assert_refused(copy.client(&words("remote save"), b""), "a newer claim");
+    eventually("a problem", || {
+        status(&copy)["problems"]
+            .to_string()
+            .contains("a newer claim")
+    });
+    assert_eq!(files(&bucket), stored);
+
+    fs::remove_dir_all(bucket.join("claims")).unwrap();
+    run(&copy, "remote save");
+}
+
+#[test]
+fn an_empty_bucket_replaces_a_lost_one_once_the_disks_have_all_records() {
+    let dir = scratch().unwrap();
+    let (broker, bucket) = dev_with_bucket(dir.path(), "");
+    fill_and_evict(&broker);
+    run(&broker, "topic create plain");
+    produce(&broker, "plain", &lines(0..10));
+    run(&broker, "remote save");
+    fs::remove_dir_all(&bucket).unwrap();
+    let empty = dir.path().join("empty");
+    fs::create_dir(&empty).unwrap();
+    let replace = format!("cluster config --set quipu.bucket.url={}", empty.display());
+    assert_refused(
+        broker.client(&words(&replace), b""),
+        "only in the current one",
+    );
+    run(
+        &broker,
+        "topic delete-records orders --partition 0 --before latest",
+    );
+    eventually("the new bucket", || {
+        broker.client_ok(&words(&replace), b"").is_ok()
+    });
+    run(&broker, "remote save");
+    run(&broker, "topic restore plain --as copy");
+    assert_eq!(run(&broker, "consume copy"), lines(0..10));
+}
+
+#[test]
+fn a_restore_can_give_up_the_missing_state_of_groups_and_queues() {
+    let dir = scratch().unwrap();
+    let (old, bucket) = dev_with_bucket(dir.path(), "");
+    run(&old, "topic create orders");
+    produce(&old, "orders", &lines(0..10));
+    run(&old, "remote save");
+    let records = objects(&bucket);
+    run(&old, "consume orders --group billing --count 5");
+    run(&old, "queue create orders --from earliest");
+    assert_eq!(run(&old, "queue receive orders --count 3"), lines(0..3));
+    run(&old, "remote save");
+    old.kill().unwrap();
+    for state in objects(&bucket).iter().filter(|it| !records.contains(it)) {
+        fs::remove_file(state).unwrap();
+    }
+
+    let new = dev(dir.path(), "new", "");
+    run(
+        &new,
+        "cluster config --set quipu.restore.skip.missing.enable=true",
+    );
+    run(
+        &new,
+        &format!(
+            "cluster restore --from {} --take-over --yes",
+            bucket.display()
+        ),
+    );
+    assert_eq!(run(&new, "consume orders --group billing"), lines(0..10));
+    run(&new, "queue list");
+    assert_eq!(run(&new, "queue receive orders --count 10"), lines(0..10));
+    run(&new, "remote save");
+}
+
+#[test]
+fn the_status_names_the_point_with_the_records_that_a_recovery_gave_up() {
+    let dir = scratch().unwrap();
+    let bucket = dir.path().join("bucket");
+    fs::create_dir(&bucket).unwrap();
+    let mut cluster = Cluster::start(dir.path().to_owned()).unwrap();
+    cluster.turn_balance_off().unwrap();
+    ok(
+        &cluster,
+        &format!("cluster config --set quipu.bucket.url={}", bucket.display()),
+    );
+    ok(&cluster, "topic create orders --replication-factor 1");
+    ok(
+        &cluster,
+        "cluster reassign orders --partition 0 --replicas 3",
+    );
+    cluster
+        .client_ok(&words("produce orders"), lines(0..10).as_bytes())
+        .unwrap();
+    let succeeds = |cluster: &Cluster, line| cluster.client_ok(&words(line), b"").is_ok();
+    eventually("a point", || succeeds(&cluster, "remote save"));
+    cluster.take(3).unwrap().kill().unwrap();
+    eventually("a plan", || {
+        succeeds(&cluster, "cluster recover --lost 3 --dry-run")
+    });
+    ok(&cluster, "cluster recover --lost 3 --yes");
+    eventually("a point", || succeeds(&cluster, "remote save"));
+
+    let notes = json(&cluster, "remote status")["notes"].to_string();
+    assert!(notes.contains("10 record(s) of topic orders"), "{notes}");
+    let command = notes.split('`').nth(1).unwrap();
+    ok(&cluster, command.strip_prefix("quipu ").unwrap());
+    assert_eq!(values(&ok(&cluster, "consume NAME")), lines(0..10));
+}
+
+#[test]
+fn the_number_of_replicas_survives_a_restore_onto_one_node() {
+    let dir = scratch().unwrap();
+    let bucket = dir.path().join("bucket");
+    fs::create_dir(&bucket).unwrap();
+    let restore = format!(
+        "cluster restore --from {} --take-over --yes",
+        bucket.display()
+    );
+    let (first, last) = (scratch().unwrap(), scratch().unwrap());
+    let first = Cluster::start(first.path().to_owned()).unwrap();
+    ok(
+        &first,
+        &format!("cluster config --set quipu.bucket.url={}", bucket.display()),
+    );
+    ok(&first, "topic create orders");
+    eventually("a point", || {
+        first.client_ok(&words("remote save"), b"").is_ok()
+    });
+    drop(first);
+
+    let single = dev(dir.path(), "single", "");
+    run(&single, &restore);
+    run(&single, "cluster status --wait 60s");
+    run(&single, "remote save");
+    single.kill().unwrap();
+
+    let last = Cluster::start(last.path().to_owned()).unwrap();
+    ok(&last, &restore);
+    let topic = json(&last, "topic describe orders");
+    assert_eq!(
+        topic["partition_states"][0]["replicas"]
+            .as_array()
+            .unwrap()
+            .len(),
+        3
+    );
+}
+
+#[test]
+fn a_node_with_another_key_is_a_problem_of_the_bucket_but_not_of_the_cluster() {
+    let dir = scratch().unwrap();
+    let (bucket, key) = (dir.path().join("bucket"), dir.path().join("key"));
+    fs::create_dir(&bucket).unwrap();
+    fs::write(&key, KEY).unwrap();
+    let mut cluster = Cluster::start(dir.path().to_owned()).unwrap();
+    ok(
+        &cluster,
+        &format!("cluster config --set quipu.bucket.url={}", bucket.display()),
+    );
+    cluster.take(3).unwrap().kill().unwrap();
+    let key = format!("--bucket-key-file {}", key.display());
+    cluster.spawn_with(3, |it| with(it, &key)).unwrap();
+    ok(&cluster, "cluster status --wait 60s");
+    eventually("a report of the keys", || {
+        let status = cluster.client(&words("remote status"), b"").unwrap();
+        String::from_utf8_lossy(&status.stdout).contains("[[1, 2], [3]] have different bucket keys")
+    });
+}
