@@ -41,7 +41,7 @@ impl Collector for VolatileUsage {
             ),
             (
                 "amqp_volatile_bytes",
-                "Memory of those queues. They refuse messages from an eighth of --memory on",
+                "Memory of those queues. Together, they have at most an eighth of --memory",
                 bytes,
             ),
         ] {

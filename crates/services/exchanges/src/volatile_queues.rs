@@ -104,6 +104,7 @@ impl All {
         let slot = self.slots.get_mut(&id)?;
         let (before, was_empty) = (slot.state.bytes, slot.state.is_empty());
         let result = event(&mut slot.state);
+        slot.state.assert_counts();
         self.bytes = self.bytes + slot.state.bytes - before;
         self.letters.append(&mut slot.state.letters);
         if slot.state.has_ended(now) {

@@ -20,7 +20,9 @@ use crate::{
 
 /// The time for which a lock or a consumer lasts without a renewal.
 pub(crate) const LEASE: Duration = Duration::from_secs(30);
-pub(super) const MAX_QUEUE_BYTES: usize = 64 << 20;
+/// A queue may have this multiple of the memory that it leaves free. Full queues therefore leave
+/// room for shorter ones.
+const MAX_SHARE: usize = 3;
 const OVERHEAD_BYTES: usize = 2048;
 const MAX_TAKE_BYTES: usize = 1 << 20;
 /// The interval at which a queue looks for leases that have ended.
@@ -104,6 +106,19 @@ impl State {
         }
     }
 
+    /// Checks the sums against the lists.
+    pub(super) fn assert_counts(&self) {
+        assert!(!self.waiting.is_empty() || self.waiting_bytes == 0);
+        assert_eq!(
+            self.messages() == 0,
+            self.bytes == OVERHEAD_BYTES + self.queue.stored.arguments.len()
+        );
+    }
+
+    pub(super) fn messages(&self) -> usize {
+        self.waiting.len() + self.delayed.len() + self.locked.len()
+    }
+
     pub(super) fn touch(&mut self, now: Instant) {
         self.used_at = now;
     }
@@ -123,7 +138,8 @@ impl State {
         let due = now + Duration::from_millis(given.delay_ms);
         let (message, queue) = (message_of(given).detached(), Arc::clone(&self.queue));
         let options = &queue.options;
-        if message.size() > room.min(MAX_QUEUE_BYTES.saturating_sub(self.bytes)) {
+        let size = message.size();
+        if self.bytes + size > room.saturating_sub(size).saturating_mul(MAX_SHARE) {
             return false;
         }
         if options.overflow != Overflow::DropHead
@@ -142,7 +158,7 @@ impl State {
             expires_at: ttl.map(|it| due + it.max(MIN_TTL)),
             message,
         };
-        self.bytes += held.message.size();
+        self.bytes += size;
         self.last_id += 1;
         match due > now {
             true => drop(self.delayed.insert((due, self.last_id), held)),
@@ -383,10 +399,13 @@ mod tests {
     }
 
     #[test]
-    fn a_queue_refuses_what_exceeds_the_memory_of_its_node() {
-        let now = Instant::now();
-        let mut state = State::new(Arc::new(Queue::example("q", &[])), now);
-        assert!(!state.publish(VolatileMessage::default(), 1, now));
-        assert!(state.is_empty());
+    fn full_queues_leave_room_for_another() {
+        let (now, mut room) = (Instant::now(), 1 << 20);
+        for least in [700 << 10, 170 << 10, 40 << 10] {
+            let mut state = State::new(Arc::new(Queue::example("q", &[])), now);
+            while state.publish(VolatileMessage::default(), room - state.bytes, now) {}
+            assert!((least..room).contains(&state.bytes));
+            room -= state.bytes;
+        }
     }
 }
