@@ -192,3 +192,37 @@ def test_a_full_disk_blocks_publishers_until_there_is_space(tmp_path):
         client.wait(lambda: events[-1] == "unblocked", "the publisher stays blocked", 60)
         assert "low on disk" in events
         client.wait_for_count("jobs", len(published))
+
+
+def discarded(node):
+    found = re.findall(r'^quipu_amqp_discarded_messages_total\{reason="(\w+)"} (\d+)', read(node, "/metrics"), re.MULTILINE)
+    return {reason: int(count) for reason, count in found if count != "0"}
+
+
+@pytest.mark.parametrize("volatile", [False, True], ids=["replicated", "volatile"])
+def test_each_discarded_message_is_counted_with_its_reason(tmp_path, volatile):
+    with started(tmp_path) as (node, port), Client(port, volatile) as client:
+        client.publish("nowhere", "lost")
+        client.publish("nowhere", "returned", mandatory=True)
+        client.publish(client.queue(message_ttl=50), *range(2))
+        client.publish(client.queue(max_length=1), *range(4))
+        client.publish(client.queue(max_length=1, overflow="reject-publish"), *range(5))
+        client.publish(client.queue("circle", message_ttl=50, dead_letter_exchange=""), *range(7))
+        client.channel.basic_reject(client.get(client.filled(1), auto_ack=False).method.delivery_tag, requeue=False)
+        client.channel.queue_purge(client.filled(5))
+        client.channel.queue_delete(client.filled(6))
+        expected = {"unroutable": 1, "expired": 2, "maxlen": 3, "refused": 4, "cycle": 7, "rejected": 1, "purged": 5, "deleted": 6}
+        client.wait(lambda: discarded(node) == expected, lambda: discarded(node))
+        assert (tmp_path / "log").read_text().count("AMQP messages are discarded") == len(expected)
+
+
+def test_a_full_volatile_queue_leaves_room_for_replies(tmp_path):
+    with started(tmp_path, "--memory", "128MiB") as (node, port), Client(port) as client:
+        full = client.temporary()
+        client.publish(full, *["x" * 100_000] * 200, *["x"] * 500)
+        reply = client.temporary()
+        client.publish(reply, "r" * 100_000)
+        assert len(client.get(reply).body) == 100_000
+        assert discarded(node)["memory"] == 700 - client.status(full).message_count > 0
+        log = (tmp_path / "log").read_text()
+        assert log.count("AMQP messages are lost") == 1 and full not in log

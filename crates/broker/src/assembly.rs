@@ -345,6 +345,7 @@ fn services(
         &writer,
         config.memory_bytes,
     );
+    let discards = Arc::clone(exchanges.discards());
     Services {
         node: node(),
         amqp_metrics: AmqpMetrics::new(&exchanges, registry),
@@ -383,6 +384,7 @@ fn services(
             store: Arc::clone(environment.stores.first()),
             groups: Arc::clone(&groups),
             queues: Arc::clone(&queues),
+            discards,
             metrics,
             statistics: Statistics::new(
                 config.directories().cloned().collect(),

@@ -13,9 +13,9 @@ use std::sync::Arc;
 use futures::future::BoxFuture;
 use quipu_exchanges::Exchanges;
 pub use quipu_exchanges::{
-    Confirm, ConsumerEnd, Counts, DEFAULT_VHOST, Declaration, Delivery, ExchangeError, Malformed,
-    Message, NewConsumer, Properties, Property, Queue, REPLY_TO, Refusal, Registration, Routed,
-    Table, TableWriter, Ticket, Value,
+    Confirm, ConsumerEnd, Counts, DEFAULT_VHOST, Declaration, Delivery, Discard, Discards,
+    ExchangeError, Malformed, Message, NewConsumer, Properties, Property, Queue, REPLY_TO, Refusal,
+    Registration, Routed, Table, TableWriter, Ticket, Value,
 };
 use quipu_model::acl::Operation;
 use quipu_node::MemoryPermit;
@@ -52,6 +52,10 @@ impl<'a> AmqpCalls<'a> {
 
     pub fn metrics(self) -> &'a AmqpMetrics {
         &self.session.unrestricted().amqp_metrics
+    }
+
+    pub fn discards(self) -> &'a Discards {
+        self.exchanges().discards()
     }
 
     fn audit(self, verb: &str, kind: &str, name: &str) {
@@ -190,6 +194,9 @@ impl<'a> AmqpCalls<'a> {
         Box::pin(async move {
             self.check_reader(queue)?;
             let purged = self.exchanges().purge_queue(queue).await?;
+            if queue.volatile_on().is_none() {
+                self.discards().note(Discard::Purged, queue.name(), purged);
+            }
             self.audit("purged", "queue", queue.name());
             Ok(purged)
         })

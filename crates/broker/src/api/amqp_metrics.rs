@@ -6,7 +6,8 @@ use prometheus_client::{
     collector::Collector,
     encoding::{DescriptorEncoder, EncodeMetric},
     metrics::{
-        counter::Counter,
+        MetricType,
+        counter::{ConstCounter, Counter},
         gauge::{ConstGauge, Gauge},
     },
     registry::Registry,
@@ -24,15 +25,14 @@ pub struct AmqpMetrics {
 }
 
 #[derive(Debug)]
-struct VolatileUsage(Weak<Exchanges>);
+struct Figures(Weak<Exchanges>);
 
-impl Collector for VolatileUsage {
+impl Collector for Figures {
     fn encode(&self, mut encoder: DescriptorEncoder<'_>) -> std::fmt::Result {
-        let (queues, bytes) = self
-            .0
-            .upgrade()
-            .map(|it| it.volatile_usage())
-            .unwrap_or_default();
+        let Some(exchanges) = self.0.upgrade() else {
+            return Ok(());
+        };
+        let (queues, bytes) = exchanges.volatile_usage();
         for (name, help, value) in [
             (
                 "amqp_volatile_queues",
@@ -48,7 +48,20 @@ impl Collector for VolatileUsage {
             let gauge = ConstGauge::new(value as i64);
             gauge.encode(encoder.encode_descriptor(name, help, None, gauge.metric_type())?)?;
         }
-        Ok(())
+        let help =
+            "AMQP messages that ended without an acknowledgement or a dead letter, by reason";
+        let mut family = encoder.encode_descriptor(
+            "amqp_discarded_messages",
+            help,
+            None,
+            MetricType::Counter,
+        )?;
+        exchanges
+            .discards()
+            .totals()
+            .try_for_each(|(reason, total)| {
+                ConstCounter::new(total).encode(family.encode_family(&[("reason", reason)])?)
+            })
     }
 }
 
@@ -93,7 +106,7 @@ impl AmqpMetrics {
         ] {
             registry.register(name, help, counter.clone());
         }
-        registry.register_collector(Box::new(VolatileUsage(Arc::downgrade(exchanges))));
+        registry.register_collector(Box::new(Figures(Arc::downgrade(exchanges))));
         metrics
     }
 

@@ -7,6 +7,7 @@ mod backlog;
 mod consumers;
 mod dead_letters;
 mod peers;
+mod queues;
 mod redrives;
 mod service;
 
@@ -16,6 +17,7 @@ use std::{
 };
 
 use futures::future::BoxFuture;
+use quipu_exchanges::Discards;
 use quipu_model::TimestampMs;
 use quipu_node::{Groups, Metrics, Node, TopicPartitions, Transferred};
 use quipu_queues::{Queues, scheduled};
@@ -40,6 +42,7 @@ pub(crate) struct Sampler {
     pub(crate) store: Arc<Store>,
     pub(crate) groups: Arc<Groups>,
     pub(crate) queues: Arc<Queues>,
+    pub(crate) discards: Arc<Discards>,
     pub(crate) metrics: Arc<Metrics>,
     pub(crate) statistics: Statistics,
 }
@@ -95,17 +98,10 @@ async fn measure(sampler: &Arc<Sampler>, dead_letters: &mut DeadLetterCounts) ->
     let previous = Arc::clone(&sampler.statistics.lags.borrow());
     let (mut lags, queues, dead_letters) = tokio::join!(
         consumers::measure(sampler, &previous),
-        sampler.queues.measure_queues(),
+        queues::measure(sampler),
         dead_letters.update(sampler),
     );
     for (name, lag) in queues {
-        let lag = GroupLag {
-            is_queue: true,
-            length: lag.length,
-            retention_ratio: lag.retention_ratio,
-            outcomes: lag.outcomes,
-            ..GroupLag::default()
-        };
         lags.groups.entry(name).or_default().add(&lag);
     }
     for (name, dead_letters) in dead_letters {

@@ -5,6 +5,7 @@ use quipu_coordinator::queue::{EXPIRED, TOO_LONG};
 use quipu_model::TimestampMs;
 
 use crate::{
+    discards::Discard,
     message::{DELIVERY_HEADERS, Message},
     properties::Property,
     queue::Queue,
@@ -32,6 +33,16 @@ impl Death {
             TOO_LONG => Self::TooLong,
             Queue::REJECTED => Self::Rejected,
             _ => Self::DeliveryLimit,
+        }
+    }
+
+    /// Returns the reason of a message whose queue has no dead-letter exchange.
+    pub(crate) fn discard(self) -> Discard {
+        match self {
+            Self::Rejected => Discard::Rejected,
+            Self::Expired => Discard::Expired,
+            Self::TooLong => Discard::MaxLength,
+            Self::DeliveryLimit => Discard::DeliveryLimit,
         }
     }
 

@@ -8,8 +8,8 @@ use quipu_proto::v1::{self, DescribeAmqpResponse};
 use tokio::time::timeout;
 
 use crate::{
-    error::ExchangeError, exchanges::Exchanges, json, names::DEFAULT_VHOST, queue::Queue,
-    table::Table, topology::Vhost,
+    discards::Discards, error::ExchangeError, exchanges::Exchanges, json, names::DEFAULT_VHOST,
+    queue::Queue, table::Table, topology::Vhost,
 };
 
 /// The time after which a queue is listed without its counts.
@@ -110,6 +110,10 @@ impl Exchanges {
     /// Returns the number of this node's volatile queues, and their approximate memory in bytes.
     pub fn volatile_usage(&self) -> (usize, usize) {
         self.volatile.usage()
+    }
+
+    pub fn discards(&self) -> &Arc<Discards> {
+        &self.volatile.discards
     }
 }
 

@@ -7,9 +7,11 @@ use quipu_coordinator::{group::GroupId, queue::Outgoing};
 use quipu_metadata::BrokerError;
 use quipu_model::batch::Record;
 use quipu_queues::{Grouping, LetterRouter, RoutedLetters};
+use tokio::sync::oneshot;
 
 use crate::{
     death::Death,
+    discards::Discard,
     message::Message,
     parcel::Parcel,
     router::{Router, Target},
@@ -58,6 +60,13 @@ impl LetterRouter for DeadLetters {
                     Grouping::Repeated => (routed.targets, is_unroutable) = first.clone(),
                 }
                 all.count += 1;
+                if routed.targets.is_empty() && !is_unroutable {
+                    router
+                        .owners
+                        .local
+                        .discards
+                        .note(Discard::Cycle, queue.name(), 1);
+                }
                 all.unroutable.extend(is_unroutable.then_some(index));
                 for Target { queue, key } in &routed.targets {
                     let parcel = Parcel::new(&routed, queue);
@@ -77,10 +86,17 @@ impl LetterRouter for DeadLetters {
             let owners = Arc::clone(&router.owners);
             all.others = Some(Box::pin(async move {
                 for (node, parcels) in nodes {
-                    // The queues of an unreachable node are lost.
-                    let delivered = parcels
-                        .iter()
-                        .map(|it| owners.call_in_order(node, it.to_call()));
+                    let delivered = parcels.into_iter().map(|parcel| {
+                        let (sender, ended) = oneshot::channel::<()>();
+                        let discards = Arc::clone(&owners.local.discards);
+                        owners.enqueue(node, parcel.to_call(), move |reply| {
+                            // The queues of an unreachable node are lost.
+                            let lost = reply.is_err().into();
+                            discards.note(Discard::Unreachable, parcel.queue.name(), lost);
+                            drop(sender);
+                        });
+                        ended
+                    });
                     join_all(Vec::from_iter(delivered)).await;
                 }
             }));

@@ -10,6 +10,7 @@ mod coordinator;
 mod death;
 mod definitions;
 mod describe;
+mod discards;
 mod entries;
 mod error;
 mod exchanges;
@@ -43,6 +44,7 @@ mod volatile_queues;
 
 pub use consumers::{ConsumerEnd, Consumers, NewConsumer, Registration};
 pub use definitions::{Definition, Definitions};
+pub use discards::{Discard, Discards};
 pub use error::{ExchangeError, Refusal};
 pub use exchanges::Exchanges;
 pub use lifecycle::Declaration;

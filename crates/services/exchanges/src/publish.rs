@@ -14,6 +14,7 @@ use tokio::{
 
 use crate::{
     death::Death,
+    discards::Discard,
     error::{ExchangeError, Refusal},
     message::Message,
     options::Overflow,
@@ -76,12 +77,18 @@ impl Publisher {
 
     /// Publishes a dead letter that is not stored anywhere, at most once.
     fn publish_dead_letter(self: &Arc<Self>, queue: &Queue, message: &Message, death: Death) {
-        if queue.options.dead_letter_exchange.is_some()
-            && let Ok(memory) = self.memory.take(message.size())
-        {
-            let routed = self.router.route_unstored_letter(queue, message, death);
-            self.publish(routed, Ticket::unconfirmed(memory));
+        if queue.options.dead_letter_exchange.is_none() {
+            return;
         }
+        let routed = self.router.route_unstored_letter(queue, message, death);
+        let reason = match (routed, self.memory.take(message.size())) {
+            ((_, true), _) => Discard::Unroutable,
+            ((routed, _), _) if routed.targets.is_empty() => Discard::Cycle,
+            ((routed, _), Ok(memory)) => return self.publish(routed, Ticket::unconfirmed(memory)),
+            (_, Err(_)) => Discard::Memory,
+        };
+        let discards = &self.router.owners.local.discards;
+        discards.note(reason, queue.name(), 1);
     }
 
     /// Applies the timeouts of the volatile queues, and publishes their dead letters.

@@ -137,9 +137,11 @@ impl Router {
         queue: &Queue,
         message: &Message,
         death: Death,
-    ) -> Routed {
+    ) -> (Routed, bool) {
         let letter = message.died(queue, death, self.topology.node.now());
-        self.reach(&queue.vhost, &letter).with_letter(letter)
+        let reach = self.reach(&queue.vhost, &letter);
+        let is_unroutable = reach.targets.is_empty();
+        (reach.with_letter(letter), is_unroutable)
     }
 
     async fn confirmed_reach(&self, vhost: &str, message: &Message) -> Result<Reach, BrokerError> {

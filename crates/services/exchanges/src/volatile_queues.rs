@@ -18,6 +18,7 @@ use tokio::{
 pub(crate) use self::state::{LEASE, message_of};
 use self::state::{Letter, State};
 use crate::{
+    discards::{Discard, Discards},
     entries::queue_key,
     error::{ExchangeError, Refusal},
     queue::Queue,
@@ -50,6 +51,7 @@ pub(crate) struct VolatileQueues {
     all: Mutex<All>,
     max_bytes: usize,
     needs_tick: Notify,
+    pub(crate) discards: Arc<Discards>,
 }
 
 /// A named queue whose entry is not stored yet. It is deleted unless it is finished.
@@ -90,6 +92,7 @@ impl All {
             let queue = &slot.state.queue;
             self.by_key.remove(&queue_key(&queue.vhost, queue.name()));
             self.bytes -= slot.state.bytes;
+            slot.state.discard(Discard::Deleted, slot.state.messages());
             slot.due.map(|due| self.deadlines.remove(&(due, id)));
         }
     }
@@ -135,12 +138,13 @@ impl VolatileQueues {
             all: Mutex::default(),
             max_bytes,
             needs_tick: Notify::new(),
+            discards: Arc::default(),
         }
     }
 
     pub(crate) fn insert(&self, queue: Queue) -> Result<Arc<Queue>, ExchangeError> {
         let (queue, now, mut all) = (Arc::new(queue), Instant::now(), self.all.lock());
-        let state = State::new(Arc::clone(&queue), now);
+        let state = State::new(Arc::clone(&queue), Arc::clone(&self.discards), now);
         if all.bytes + state.bytes > self.max_bytes {
             return Err(Refusal::Precondition.error(format!("the temporary queues of this node use their {} bytes: delete some, or give the broker more --memory", self.max_bytes)));
         }

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use quipu_broker::api::{
     MemoryPermit,
-    amqp::{ExchangeError, Message, Property, REPLY_TO, Refusal, Routed},
+    amqp::{Discard, Message, Property, REPLY_TO, Refusal, Routed},
 };
 
 use super::{Channel, Confirms, Publish};
@@ -85,6 +85,10 @@ impl Channel {
                 });
                 put_content(out, self.number, &routed.message, link.terms.frame_max);
             });
+        } else if !routed.has_queues() {
+            link.calls()
+                .discards()
+                .note(Discard::Unroutable, &routed.message.exchange, 1);
         }
         link.calls().publish(routed, self.confirms.ticket(memory));
     }
@@ -111,15 +115,18 @@ impl Channel {
                     return Err(Code::PreconditionFailed
                         .error(format!("partial tx completion: {}", error.message)));
                 }
-                (
-                    _,
-                    Ok(())
-                    | Err(ExchangeError {
-                        refusal: Refusal::Full | Refusal::NotFound,
-                        ..
-                    }),
-                ) => {}
-                (Mode::Plain, Err(error)) => return Err(Error::from(error).during(PUBLISH)),
+                (_, Ok(())) => {}
+                (Mode::Plain, Err(error)) => {
+                    let reason = match error.refusal {
+                        Refusal::Full => Discard::Refused,
+                        Refusal::NotFound => Discard::Unreachable,
+                        _ => return Err(Error::from(error).during(PUBLISH)),
+                    };
+                    self.link
+                        .calls()
+                        .discards()
+                        .note(reason, &self.link.terms.vhost, 1);
+                }
             }
         }
         Ok(())

@@ -8,6 +8,7 @@ use super::{
     change::{Change, Forwarding},
     coordinator::{Effects, QueueCoordinator, QueueNotification},
     error::QueueError,
+    group::DropReason,
     range::{OffsetRange, push_range},
     scan::MAX_WAITING_RECORDS,
     settings::Overflow,
@@ -185,7 +186,7 @@ impl QueueCoordinator {
                 }
                 match follows_amqp {
                     true => settlement.push_out(run.take(excess)),
-                    false => settlement.discard(run.take(excess)),
+                    false => settlement.discard(run.take(excess), DropReason::TooLong),
                 }
                 excess = excess.saturating_sub(run.len());
             }

@@ -21,6 +21,15 @@ use crate::group::MemberId;
 /// The maximum length of the cause of a dead letter, in bytes.
 pub(super) const MAX_CAUSE_BYTES: usize = 1024;
 
+/// The reason why a record is neither processed nor a dead letter.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum DropReason {
+    Expired,
+    TooLong,
+    Rejected,
+    DeliveryLimit,
+}
+
 /// The numbers of records with each outcome. They are not stored.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Outcomes {
@@ -32,6 +41,8 @@ pub struct Outcomes {
     /// Records that exceeded the maximum length, and dead letters of a group without a dead-letter
     /// topic.
     pub dropped: u64,
+    /// The parts of `dropped` whose reason is known, in the order of [`DropReason`].
+    pub dropped_for: [u64; 4],
     /// Unfinished records that retention has deleted.
     pub lost: u64,
 }

@@ -58,7 +58,7 @@ pub use self::{
     coordinator::{Effects, QueueCoordinator, QueueNotification},
     error::QueueError,
     forward::{Outbox, Outgoing},
-    group::Outcomes,
+    group::{DropReason, Outcomes},
     message_ids::MessageId,
     order::{Attributes, KeyHash},
     range::{OffsetRange, push_range},

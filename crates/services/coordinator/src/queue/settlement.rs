@@ -6,7 +6,7 @@ use quipu_model::Offset;
 
 use super::{
     change::Change,
-    group::{Group, MAX_CAUSE_BYTES, Outcomes},
+    group::{DropReason, Group, MAX_CAUSE_BYTES, Outcomes},
     locks::Tenths,
     range::{OffsetRange, push_range},
     settings::GroupSettings,
@@ -62,7 +62,8 @@ impl<'a> Settling<'a> {
     }
 
     /// Finishes records that were not processed.
-    pub(super) fn discard(&mut self, range: OffsetRange) {
+    pub(super) fn discard(&mut self, range: OffsetRange, reason: DropReason) {
+        self.outcomes.dropped_for[reason as usize] += range.len();
         self.outcomes.dropped += range.len();
         self.skip(range);
     }
@@ -101,7 +102,8 @@ impl<'a> Settling<'a> {
                 .is_some_and(|max| failures >= max);
             if is_last && !self.settings.defers_dead_letters {
                 self.note_skipped(run, cause);
-                self.reject(run, cause);
+                self.outcomes.failed += run.len();
+                self.make_dead(run, true, cause, DropReason::DeliveryLimit);
                 continue;
             }
             let delay = delay.unwrap_or_else(|| self.backoff(run.first, failures));
@@ -149,24 +151,24 @@ impl<'a> Settling<'a> {
     /// Counts a failure of locked records, and makes them dead letters.
     pub(super) fn reject(&mut self, range: OffsetRange, cause: &str) {
         self.outcomes.failed += range.len();
-        self.make_dead(range, true, cause);
+        self.make_dead(range, true, cause, DropReason::Rejected);
     }
 
     /// Makes a waiting record a dead letter.
     pub(super) fn expire(&mut self, offset: Offset) {
-        self.make_dead(offset.into(), false, EXPIRED);
+        self.make_dead(offset.into(), false, EXPIRED, DropReason::Expired);
     }
 
     /// Makes waiting records dead letters, because the group is too long.
     pub(super) fn push_out(&mut self, range: OffsetRange) {
-        self.make_dead(range, false, TOO_LONG);
+        self.make_dead(range, false, TOO_LONG, DropReason::TooLong);
     }
 
     /// Makes waiting records that have used all their attempts dead letters.
     pub(super) fn give_up(&mut self, range: OffsetRange) {
         let cause = "the message reached the maximum number of deliveries";
         self.note_skipped(range, cause);
-        self.make_dead(range, false, cause);
+        self.make_dead(range, false, cause, DropReason::DeliveryLimit);
     }
 
     /// Notes records that have used all their attempts, if no dead letter will show them.
@@ -176,9 +178,9 @@ impl<'a> Settling<'a> {
         }
     }
 
-    fn make_dead(&mut self, range: OffsetRange, failed: bool, cause: &str) {
+    fn make_dead(&mut self, range: OffsetRange, failed: bool, cause: &str, reason: DropReason) {
         if !self.settings.has_dead_letters || range.is_empty() {
-            return self.discard(range);
+            return self.discard(range, reason);
         }
         match self.changes.last_mut() {
             Some(Change::Dead {

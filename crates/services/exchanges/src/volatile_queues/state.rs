@@ -12,6 +12,7 @@ use tokio::time::Instant;
 
 use crate::{
     death::Death,
+    discards::{Discard, Discards},
     message::Message,
     options::{MIN_TTL, Overflow},
     properties::Properties,
@@ -56,6 +57,7 @@ pub(super) struct State {
     pub(super) bytes: usize,
     /// The dead letters that the owner has not taken yet.
     pub(super) letters: Vec<Letter>,
+    discards: Arc<Discards>,
 }
 
 pub(crate) fn message_of(message: VolatileMessage) -> Message {
@@ -75,7 +77,7 @@ pub(crate) fn message_of(message: VolatileMessage) -> Message {
 }
 
 impl State {
-    pub(super) fn new(queue: Arc<Queue>, now: Instant) -> Self {
+    pub(super) fn new(queue: Arc<Queue>, discards: Arc<Discards>, now: Instant) -> Self {
         Self {
             bytes: OVERHEAD_BYTES + queue.stored.arguments.len(),
             queue,
@@ -89,6 +91,7 @@ impl State {
             checked_at: now,
             last_id: 0,
             letters: Vec::new(),
+            discards,
         }
     }
 
@@ -119,6 +122,11 @@ impl State {
         self.waiting.len() + self.delayed.len() + self.locked.len()
     }
 
+    pub(super) fn discard(&self, reason: Discard, messages: usize) {
+        self.discards
+            .note(reason, self.queue.name(), messages as u64);
+    }
+
     pub(super) fn touch(&mut self, now: Instant) {
         self.used_at = now;
     }
@@ -140,6 +148,7 @@ impl State {
         let options = &queue.options;
         let size = message.size();
         if self.bytes + size > room.saturating_sub(size).saturating_mul(MAX_SHARE) {
+            self.discard(Discard::Memory, 1);
             return false;
         }
         if options.overflow != Overflow::DropHead
@@ -184,9 +193,13 @@ impl State {
 
     fn finish(&mut self, held: Held, death: Option<Death>) {
         self.bytes -= held.message.size();
-        if let Some(death) = death.filter(|_| self.queue.options.dead_letter_exchange.is_some()) {
-            self.letters
-                .push((Arc::clone(&self.queue), held.message, death));
+        match (death, &self.queue.options.dead_letter_exchange) {
+            (None, _) => {}
+            (Some(death), None) => self.discard(death.discard(), 1),
+            (Some(death), Some(_)) => {
+                self.letters
+                    .push((Arc::clone(&self.queue), held.message, death))
+            }
         }
     }
 
@@ -267,6 +280,7 @@ impl State {
     }
 
     pub(super) fn purge(&mut self) {
+        self.discard(Discard::Purged, self.waiting.len());
         while let Some((_, held)) = self.dequeue() {
             self.finish(held, None);
         }
@@ -381,7 +395,11 @@ mod tests {
             ("x-dead-letter-exchange", Value::text("dead")),
         ];
         let now = Instant::now();
-        let mut state = State::new(Arc::new(Queue::example("q", &arguments)), now);
+        let mut state = State::new(
+            Arc::new(Queue::example("q", &arguments)),
+            Arc::default(),
+            now,
+        );
         let empty = state.bytes;
         assert!(publish(&mut state, "a", now));
         assert_eq!(state.take(9, now)[0].deliveries, 1);
@@ -402,7 +420,7 @@ mod tests {
     fn full_queues_leave_room_for_another() {
         let (now, mut room) = (Instant::now(), 1 << 20);
         for least in [700 << 10, 170 << 10, 40 << 10] {
-            let mut state = State::new(Arc::new(Queue::example("q", &[])), now);
+            let mut state = State::new(Arc::new(Queue::example("q", &[])), Arc::default(), now);
             while state.publish(VolatileMessage::default(), room - state.bytes, now) {}
             assert!((least..room).contains(&state.bytes));
             room -= state.bytes;
