@@ -273,3 +273,22 @@ def test_a_consumer_timeout_closes_the_channel_and_returns_the_message(client):
         client.get(queue, auto_ack=False)
         client.wait(lambda: False, "the channel stays open")
     assert client.get(queue).properties.headers["x-delivery-count"] == 1
+
+
+def test_normal_messages_of_a_quorum_queue_do_not_starve(client):
+    queue = client.queue(queue_type="quorum")
+    client.publish(queue, "normal")
+    client.publish(queue, *["high"] * 20, priority=9)
+    client.wait_for_count(queue, 21)
+    assert 0 < client.drain(queue).index("normal") < 10
+
+
+def test_last_attempts_keep_their_place_at_a_single_active_consumer(client):
+    queue = client.filled(10, queue_type="quorum", single_active_consumer=True, delivery_limit=3)
+    client.channel.basic_qos(prefetch_count=5)
+    for _ in range(3):
+        inbox = client.receive(client.consume(queue), 5)
+        client.channel.basic_cancel(inbox.tag)
+        client.channel.basic_nack(inbox[-1].method.delivery_tag, multiple=True)
+        client.wait_for_count(queue, 10)
+    assert bodies(client.receive(client.consume(queue), 5)) == list("01234")

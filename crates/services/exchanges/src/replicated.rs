@@ -6,8 +6,8 @@
 use std::{collections::HashMap, sync::Arc};
 
 use quipu_metadata::{
-    AMQP_LENGTH_LABEL, AMQP_QUEUE_LABEL, AMQP_TTL_LABEL, Author, BrokerError, DeletionScope,
-    MetadataImage, Outcome, Ownership, Provision, Reason, Role,
+    AMQP_LENGTH_LABEL, AMQP_QUEUE_LABEL, AMQP_QUORUM_LABEL, AMQP_SINGLE_LABEL, AMQP_TTL_LABEL,
+    Author, BrokerError, DeletionScope, MetadataImage, Outcome, Ownership, Provision, Reason, Role,
 };
 use quipu_model::TopicName;
 use quipu_proto::internal::v1::{AmqpQueue, amqp_queue::State};
@@ -48,6 +48,14 @@ fn group_settings(queue: &Queue) -> HashMap<String, String> {
         .map_or("", |_| "{topic}.{group}.dead");
     settings([
         (AMQP_QUEUE_LABEL, queue.id().to_string()),
+        (
+            AMQP_SINGLE_LABEL,
+            queue.options.has_single_consumer.to_string(),
+        ),
+        (
+            AMQP_QUORUM_LABEL,
+            (queue.options.kind == Kind::Quorum).to_string(),
+        ),
         (
             AMQP_TTL_LABEL,
             ttl.map(|it| it.as_millis().to_string()).unwrap_or_default(),

@@ -50,10 +50,10 @@ pub use features::{
     OPERATIONS_LEVEL, REDIS_LEVEL, ROLES_LEVEL, TRANSACTIONS_LEVEL, USAGE_QUOTAS_LEVEL, level_of,
 };
 pub use group_configs::{
-    AMQP_LENGTH_LABEL, AMQP_QUEUE_LABEL, AMQP_TTL_LABEL, BACKOFF, DeadLetterTarget, Deletion,
-    DeletionScope, DeliveryOrder, GroupConfig, GroupConfigs, GroupSetting, LABEL_PREFIX,
-    OffsetReset, PushTarget, SCHEDULER_GROUP, default_dead_letter_topic, is_push_setting,
-    is_reserved_label, queue_setting, queue_topics,
+    AMQP_LENGTH_LABEL, AMQP_QUEUE_LABEL, AMQP_QUORUM_LABEL, AMQP_SINGLE_LABEL, AMQP_TTL_LABEL,
+    BACKOFF, DeadLetterTarget, Deletion, DeletionScope, DeliveryOrder, GroupConfig, GroupConfigs,
+    GroupSetting, LABEL_PREFIX, OffsetReset, PushTarget, SCHEDULER_GROUP,
+    default_dead_letter_topic, is_push_setting, is_reserved_label, queue_setting, queue_topics,
 };
 pub use history::{HistoryEntry, HistoryPage};
 pub use image::{METADATA_KEY, MetadataImage, RegisteredNode, Topic, redis_stream};

@@ -119,7 +119,7 @@ impl QueueCoordinator {
         };
         let mut ranges = known.order.select(
             max_records,
-            Some(known.delivered).filter(|_| !settings.follows_amqp),
+            Some(known.delivered).filter(|_| !settings.has_strict_priorities),
             first_usable,
         );
         if request.mode == AcquireMode::KeyBatches {

@@ -49,6 +49,7 @@ impl Group {
     /// Returns the maximum number of failures of the records that a request may receive.
     pub(super) fn admitted_failures(&self, request: &Acquire<'_>, settings: &GroupSettings) -> u16 {
         match (request.retries, settings.max_failures) {
+            _ if settings.keeps_order => u16::MAX,
             (Retries::Together, _) => u16::MAX,
             (Retries::Withheld, _) => 0,
             _ if self.holds_last_attempt(request.member) => 0,
@@ -74,7 +75,10 @@ impl Group {
         request: &Acquire<'_>,
         settings: &GroupSettings,
     ) -> Vec<OffsetRange> {
-        if request.retries == Retries::Together || self.waiting.records() == 0 {
+        if request.retries == Retries::Together
+            || settings.keeps_order
+            || self.waiting.records() == 0
+        {
             return ranges;
         }
         let runs = ranges.into_iter().flat_map(|range| {

@@ -38,9 +38,13 @@ pub struct GroupSettings {
     /// and waiting ones for [`Overflow::DropOldest`].
     pub max_length: Option<u64>,
     pub overflow: Overflow,
-    /// Whether priorities are strict, records beyond the maximum length become dead letters, and a
-    /// purge spares locked records.
+    /// Whether records beyond the maximum length become dead letters, and a purge spares locked
+    /// records.
     pub follows_amqp: bool,
+    /// Whether low priorities may starve.
+    pub has_strict_priorities: bool,
+    /// Whether failed records are delivered like new ones, which would otherwise overtake them.
+    pub keeps_order: bool,
 }
 
 /// The behavior of a group at its maximum length.
@@ -68,6 +72,8 @@ impl Default for GroupSettings {
             max_length: None,
             overflow: Overflow::Reject,
             follows_amqp: false,
+            has_strict_priorities: false,
+            keeps_order: false,
         }
     }
 }

@@ -28,6 +28,10 @@ pub(crate) const AMQP_TOPIC_LABEL: &str = "quipu.label.amqp.topic";
 pub const AMQP_TTL_LABEL: &str = "quipu.label.amqp.ttl.ms";
 /// The label with the number of waiting messages beyond which an AMQP queue gives up the oldest.
 pub const AMQP_LENGTH_LABEL: &str = "quipu.label.amqp.max.length";
+/// `true` for an AMQP queue with a single active consumer.
+pub const AMQP_SINGLE_LABEL: &str = "quipu.label.amqp.single.consumer";
+/// `true` for a quorum queue.
+pub const AMQP_QUORUM_LABEL: &str = "quipu.label.amqp.quorum";
 /// The prefix of the settings that name the topics of a group's queues. The topic id follows it.
 pub(super) const TOPIC_PREFIX: &str = "quipu.queue.";
 /// The prefix of the settings that store push subscriptions.
@@ -255,7 +259,10 @@ impl GroupConfig {
         config.queue.defers_dead_letters = config.is_sqs_queue;
         if given.contains_key(AMQP_QUEUE_LABEL) {
             let number = |label| given.get(label).and_then(|it| it.parse().ok());
+            let is_set = |label| given.get(label).is_some_and(|it| it == "true");
             config.queue.follows_amqp = true;
+            config.queue.keeps_order = is_set(AMQP_SINGLE_LABEL);
+            config.queue.has_strict_priorities = !is_set(AMQP_QUORUM_LABEL);
             config.ttl = number(AMQP_TTL_LABEL).map(Duration::from_millis);
             if let Some(max) = number(AMQP_LENGTH_LABEL) {
                 (config.queue.max_length, config.queue.overflow) =

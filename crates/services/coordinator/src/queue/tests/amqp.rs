@@ -13,6 +13,7 @@ use crate::queue::{EXPIRED, GroupSettings, Overflow, TOO_LONG};
 fn queue(max_length: Option<u64>, records: usize) -> Queue {
     let mut queue = Queue::new(GroupSettings {
         follows_amqp: true,
+        has_strict_priorities: true,
         max_length,
         overflow: Overflow::DropOldest,
         ..settings()
