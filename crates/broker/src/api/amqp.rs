@@ -5,7 +5,7 @@
 
 mod admin;
 mod consume;
-
+mod order;
 mod rights;
 
 use std::sync::Arc;

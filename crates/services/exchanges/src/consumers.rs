@@ -4,6 +4,7 @@ use std::{collections::HashSet, sync::Arc, time::Duration};
 
 use parking_lot::Mutex;
 
+use quipu_metadata::queue_state_key;
 use quipu_proto::{
     internal::v1::{AmqpConsumer, AmqpOwner, amqp_entry::Kind},
     peer::v1::{VolatileConsumer, VolatileReply, volatile_call::Operation},
@@ -23,7 +24,7 @@ use crate::{
 
 /// The interval at which a consumer checks a condition that has no notification.
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
-/// The locks of a consumer whose node has failed end within this time.
+/// The locks of a consumer whose node has failed end within this time after a change of leader.
 const MAX_HANDOVER: Duration = Duration::from_secs(35);
 
 #[derive(Clone, Debug, Default)]
@@ -230,9 +231,23 @@ impl Registration {
                 let _ = changes.changed().await;
             }
         }
-        let deadline = Instant::now() + MAX_HANDOVER;
-        while Instant::now() < deadline && self.consumers.count_locked(&self.queue).await != Some(0)
-        {
+        let node = &self.consumers.topology.node;
+        let leaders = || {
+            let key = node
+                .partition_key(self.queue.resource.topic.as_str(), 0)
+                .ok()?;
+            Some([key, queue_state_key(key)].map(|it| node.leader_hint(it)))
+        };
+        let (mut known, mut deadline) = (leaders(), Instant::now() + MAX_HANDOVER);
+        loop {
+            match (self.consumers.count_locked(&self.queue).await, leaders()) {
+                (Some(0), _) => return,
+                // The predecessor is alive, and renews its locks.
+                (Some(_), current) if current == known && Instant::now() >= deadline => return,
+                (Some(_), current) if current == known => {}
+                // Each new leader restarts the locks.
+                (_, current) => (known, deadline) = (current, Instant::now() + MAX_HANDOVER),
+            }
             sleep(POLL_INTERVAL).await;
         }
     }

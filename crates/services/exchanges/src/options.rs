@@ -67,7 +67,7 @@ pub struct Options {
     pub(crate) max_priority: u8,
     /// Negative for no limit.
     delivery_limit: Option<i64>,
-    pub(crate) has_single_consumer: bool,
+    pub has_single_consumer: bool,
     /// The time in which a consumer must settle a delivery.
     pub consumer_timeout: Option<Duration>,
     /// The topic of a queue that only reads, and to which no exchange routes.

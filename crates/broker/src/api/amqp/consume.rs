@@ -10,7 +10,7 @@ use quipu_node::MemoryPermit;
 use quipu_queues::QueueMember;
 use tokio::time::Instant;
 
-use super::{AmqpCalls, Reply};
+use super::{AmqpCalls, Reply, order::Order};
 use crate::api::{QueueReceiver, Session};
 
 /// The duration of a lock, whatever the settings of its group are.
@@ -24,6 +24,8 @@ pub struct Receiver {
     queue: Arc<Queue>,
     /// `None` for a volatile queue.
     replicated: Option<Box<QueueReceiver>>,
+    /// Set for a single active consumer.
+    order: Option<Order>,
 }
 
 #[derive(Debug)]
@@ -56,7 +58,14 @@ impl Receiver {
             session: Arc::clone(session),
             queue: Arc::clone(queue),
             replicated: replicated.transpose().map_err(|it| queue.explain(it))?,
+            order: None,
         })
+    }
+
+    /// Lets no message overtake one whose delivery was lost between the nodes. The member must have
+    /// no other receiver.
+    pub fn keep_order(&mut self, member: &MemberId) {
+        self.order = Some(Order::new(member.clone()));
     }
 
     /// Returns the time until the client's quota allows the next [`Receiver::take`].
@@ -86,10 +95,16 @@ impl Receiver {
             let (calls, queue) = (self.session.amqp(&self.queue.vhost), &*self.queue);
             let taken = match &mut self.replicated {
                 Some(receiver) => {
-                    let taken = receiver
+                    if let Some(order) = &mut self.order {
+                        Box::pin(order.return_strays(calls, queue)).await?;
+                    }
+                    let mut taken = receiver
                         .take(max_messages)
                         .await
                         .map_err(|it| queue.explain(it))?;
+                    if let Some(order) = &mut self.order {
+                        Box::pin(order.admit(calls, queue, &mut taken.messages)).await;
+                    }
                     let messages = taken.messages.into_iter().map(|it| Delivery::of(it, queue));
                     Deliveries {
                         messages: messages.collect(),

@@ -99,7 +99,10 @@ impl Channel {
             Arc::clone(&queue),
             (!request.no_ack).then(|| (own, Arc::clone(&self.credit))),
         );
-        let receiver = Receiver::new(&self.link.session, &queue, &holder.member)?;
+        let mut receiver = Receiver::new(&self.link.session, &queue, &holder.member)?;
+        if queue.options.has_single_consumer {
+            receiver.keep_order(&holder.member);
+        }
         let new = NewConsumer {
             tag: tag.to_string(),
             exclusive: request.exclusive || request.queue == REPLY_TO,
