@@ -292,3 +292,12 @@ def test_last_attempts_keep_their_place_at_a_single_active_consumer(client):
         client.channel.basic_nack(inbox[-1].method.delivery_tag, multiple=True)
         client.wait_for_count(queue, 10)
     assert bodies(client.receive(client.consume(queue), 5)) == list("01234")
+
+
+def test_idle_consumers_share_a_burst(each):
+    queue = each.queue()
+    inboxes = [each.consume(queue, each.connection.channel()) for _ in range(4)]
+    each.quiet()
+    each.publish(queue, *range(40))
+    each.wait(lambda: sum(map(len, inboxes)) == 40, "messages are missing")
+    assert all(6 <= len(inbox) <= 14 for inbox in inboxes), [len(inbox) for inbox in inboxes]

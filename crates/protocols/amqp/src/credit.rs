@@ -28,6 +28,10 @@ impl Credit {
         self.0.send_modify(|it| it.limit = limit.into());
     }
 
+    pub(crate) fn has_free(&self) -> bool {
+        self.0.borrow().free() > 0
+    }
+
     pub(crate) async fn is_free(&self) {
         // The sender is `self`.
         drop(self.0.subscribe().wait_for(|it| it.free() > 0).await);

@@ -14,6 +14,7 @@ mod link;
 mod outbox;
 mod pump;
 mod server;
+mod turns;
 pub mod wire;
 
 pub use server::AmqpListener;

@@ -17,13 +17,10 @@ use quipu_transport::ConnectionSlots;
 use tokio::sync::Semaphore;
 use tokio_util::sync::CancellationToken;
 
-use crate::{error::Error, outbox::Outbox};
+use crate::{error::Error, outbox::Outbox, turns::Turns};
 
 /// The memory of the open transactions of all connections.
 pub(crate) const MAX_TRANSACTION_BYTES: usize = 64 << 20;
-
-/// The idle consumers of a queue wait here in turn, so that they receive its messages in turn.
-pub(crate) type Turns = tokio::sync::Mutex<()>;
 
 #[derive(Debug)]
 pub(crate) struct Shared {

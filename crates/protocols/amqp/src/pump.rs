@@ -11,15 +11,16 @@ use quipu_broker::api::{
     amqp::{ConsumerEnd, Deliveries, ExchangeError, Queue, Receiver, Refusal, Registration},
 };
 use tokio::{
-    sync::{OwnedMutexGuard, mpsc, oneshot},
-    time::sleep,
+    sync::{mpsc, oneshot},
+    time::{Instant, sleep},
 };
 use tokio_util::sync::CancellationToken;
 
 use crate::{
     credit::Credit,
     error::{Code, Error},
-    link::{Link, Turns},
+    link::Link,
+    turns::{Turn, Turns},
 };
 
 const MAX_MESSAGES: u32 = 1024;
@@ -44,6 +45,11 @@ impl Holder {
             credits,
             requests: AtomicUsize::new(0),
         })
+    }
+
+    fn has_credit(&self) -> bool {
+        let credits = self.credits.as_ref();
+        credits.is_none_or(|(own, channel)| own.has_free() && channel.has_free())
     }
 
     fn take_credit(&self, most: u32) -> u32 {
@@ -119,17 +125,22 @@ impl Pump {
         self.stop
             .run_until_cancelled(Box::pin(self.registration.activated()))
             .await?;
-        // A consumer with rivals starts with one message and doubles that while the queue has more,
-        // so that it does not take a short backlog alone.
-        let (mut share, turns) = (None, self.link.shared.turns_of(&self.holder.queue));
+        let turns = self.link.shared.turns_of(&self.holder.queue);
+        // A consumer with a share leaves the line, and doubles its share while the queue has more.
+        let (mut share, mut turn) = (None, None);
         loop {
-            let waiting = self.wait(&mut receiver, &turns, share);
-            let (turn, granted) = self.stop.run_until_cancelled(waiting).await?;
+            let waiting = self.wait(&mut receiver, (&turns, &mut turn), share);
+            let granted = self.stop.run_until_cancelled(waiting).await?;
             let result = receiver.take(granted).await;
-            drop(turn);
             let count = result.as_ref().map_or(0, |it| it.messages.len() as u32);
+            turns.taken(count);
+            // A consumer that has found nothing keeps its place.
+            turn.take_if(|_| count > 0 || result.is_err());
             self.holder.give_credit(granted - count);
-            share = (count == granted).then(|| (2 * count).min(MAX_MESSAGES));
+            // A prefetch that is used up already keeps a consumer from taking too much.
+            let leaves_line = count == granted
+                && (turns.has_backlog() || !self.holder.has_credit() || !self.has_rivals());
+            share = leaves_line.then(|| (2 * count).min(MAX_MESSAGES));
             match result {
                 Ok(_) if count == 0 => {}
                 Ok(taken) => {
@@ -145,44 +156,58 @@ impl Pump {
         }
     }
 
+    fn has_rivals(&self) -> bool {
+        !self.holder.queue.options.has_single_consumer && self.registration.has_rivals()
+    }
+
     /// Waits until the client can take messages and the queue may have some. Returns the credit.
-    async fn wait(
+    async fn wait<'a>(
         &self,
         receiver: &mut Receiver,
-        turns: &Arc<Turns>,
+        (turns, turn): (&'a Turns, &mut Option<Turn<'a>>),
         share: Option<u32>,
-    ) -> (Option<OwnedMutexGuard<()>>, u32) {
+    ) -> u32 {
         loop {
-            if let Some((own, channel)) = &self.holder.credits {
-                own.is_free().await;
-                channel.is_free().await;
+            // A consumer that waited for its client during its turn would delay its rivals.
+            turn.take_if(|_| {
+                !self.holder.has_credit()
+                    || self.link.outbox.has_room().now_or_never().is_none()
+                    || !receiver.throttle_time().is_zero()
+            });
+            if turn.is_none() {
+                self.wait_for_client(receiver).await;
             }
-            self.link.outbox.has_room().await;
-            // A consumer that slept during its turn would delay its rivals.
-            let throttle = receiver.throttle_time();
-            if !throttle.is_zero() {
-                sleep(throttle).await;
-            }
-            // A consumer that may have found a backlog tries again at once. All others wait in
-            // line, so that they do not race for a single message.
-            let turn = if share.is_some() {
+            if share.is_some() {
                 // This adds the partitions that have received messages meanwhile.
                 receiver.ready().now_or_never();
-                None
             } else {
-                let turn = Arc::clone(turns).lock_owned().await;
+                if turn.is_none() {
+                    *turn = Some(turns.wait().await);
+                }
+                let started = Instant::now();
                 receiver.ready().await;
-                Some(turn)
-            };
-            let most = if self.registration.has_rivals() {
-                share.unwrap_or(1)
-            } else {
-                MAX_MESSAGES
+                turns.waited(started.elapsed());
+            }
+            let most = match self.has_rivals() {
+                true => share.unwrap_or_else(|| turns.share()),
+                false => MAX_MESSAGES,
             };
             match self.holder.take_credit(most) {
                 0 => {}
-                granted => return (turn, granted),
+                granted => return granted,
             }
+        }
+    }
+
+    async fn wait_for_client(&self, receiver: &mut Receiver) {
+        if let Some((own, channel)) = &self.holder.credits {
+            own.is_free().await;
+            channel.is_free().await;
+        }
+        self.link.outbox.has_room().await;
+        let throttle = receiver.throttle_time();
+        if !throttle.is_zero() {
+            sleep(throttle).await;
         }
     }
 }
