@@ -219,3 +219,19 @@ groups:
         labels: {severity: page}
         annotations:
           summary: "retention will delete records of {{ $labels.topic }} that {{ $labels.group }} has not processed"
+      - alert: QuipuRecordsLost
+        expr: sum by (topic, group) (increase(quipu_messages_lost_total[10m])) > 0
+        labels: {severity: ticket}
+        annotations:
+          summary: "retention or a trim has deleted records of {{ $labels.topic }} that {{ $labels.group }} had not processed"
+      - alert: QuipuDeadLettersWait
+        expr: sum by (topic, group) (quipu_dead_letters_pending) > 0
+        for: 5m
+        labels: {severity: ticket}
+        annotations:
+          summary: "dead letters of {{ $labels.group }} do not reach their target: the log of the leader of {{ $labels.topic }} has the cause"
+      - alert: QuipuAmqpMessagesLost
+        expr: sum by (reason) (increase(quipu_amqp_discarded_messages_total{reason=~"memory|unreachable"}[10m])) > 0
+        labels: {severity: ticket}
+        annotations:
+          summary: "volatile AMQP queues have lost messages ({{ $labels.reason }}): use publisher confirms or replicated queues"

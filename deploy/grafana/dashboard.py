@@ -64,6 +64,11 @@ CHARTS = {
         ("Retention used", "percentunit", by_group("max", "quipu_queue_retention_ratio")),
         ("Dead letters", "short", by_group("sum", "quipu_dlq_length")),
     ],
+    "Losses": [
+        ("Records deleted before their group had processed them", "cps", by_group("sum", rate("quipu_messages_lost_total"))),
+        ("Dead letters that wait for their target", "short", by_group("sum", "quipu_dead_letters_pending")),
+        ("Discarded AMQP messages", "cps", {"{{reason}}": f"sum by (reason) ({rate('quipu_amqp_discarded_messages_total')})"}),
+    ],
     "The bucket": [
         ("Upload lag", "bytes", by_node("quipu_bucket_pending_bytes")),
         ("Age of the last restore point", "s", {"age": "max(quipu_restore_point_age_seconds)"}),

@@ -66,6 +66,30 @@ tests:
         exp_alerts:
           - exp_labels: *slow
             exp_annotations: {summary: "slow has dropped messages of t: give it a dead-letter topic, or raise its length limit"}
+  - interval: 1m
+    input_series:
+      - {series: 'quipu_messages_lost_total{instance="a",topic="t",group="slow"}', values: 0 0 1x8}
+      - {series: 'quipu_messages_lost_total{instance="a",topic="t",group="fine"}', values: 7x10}
+      - {series: 'quipu_dead_letters_pending{instance="a",topic="t",group="slow"}', values: 3x10}
+      - {series: 'quipu_dead_letters_pending{instance="a",topic="t",group="fine"}', values: 3 3 3 3 0 3x5}
+      - {series: 'quipu_amqp_discarded_messages_total{instance="a",reason="memory"}', values: 0+1x10}
+      - {series: 'quipu_amqp_discarded_messages_total{instance="a",reason="expired"}', values: 0+1x10}
+    alert_rule_test:
+      - alertname: QuipuRecordsLost
+        eval_time: 7m
+        exp_alerts:
+          - exp_labels: *slow
+            exp_annotations: {summary: "retention or a trim has deleted records of t that slow had not processed"}
+      - alertname: QuipuDeadLettersWait
+        eval_time: 7m
+        exp_alerts:
+          - exp_labels: *slow
+            exp_annotations: {summary: "dead letters of slow do not reach their target: the log of the leader of t has the cause"}
+      - alertname: QuipuAmqpMessagesLost
+        eval_time: 7m
+        exp_alerts:
+          - exp_labels: {severity: ticket, reason: memory}
+            exp_annotations: {summary: "volatile AMQP queues have lost messages (memory): use publisher confirms or replicated queues"}
   # The node "a" is the controller until minute 17, and "b" afterwards. Neither takes a point.
   - interval: 1m
     input_series:

@@ -287,3 +287,25 @@ def test_full_disk_refuses_writes_and_serves_reads_and_trims(tmp_path, connect):
             assert next(it for it in attempts if isinstance(it, Error)).text.startswith("OOM")
         assert wire.pipeline([("XLEN", "s"), ("GET", "kept"), ("XTRIM", "s", "MAXLEN", 1), ("XLEN", "s")]) == [stored, b"1", stored - 1, 1]
         eventually(lambda: not isinstance(wire.call(*add), Error), "the trim frees no space", 60)
+
+
+def test_a_stuck_group_has_a_lag_wherever_other_groups_have_one(node, connect):
+    wire = connect(node.port)
+    wire.call("XGROUP", "CREATE", "jobs:new", "g", 0, "MKSTREAM")
+    wire.pipeline([("XADD", "jobs:new", "*", "n", number) for number in range(50)])
+    held = [it for it, _ in wire.call("XREADGROUP", "GROUP", "g", "c", "COUNT", 5, "STREAMS", "jobs:new", ">")[0][1]]
+    wire.call("XACK", "jobs:new", "g", *held[:2])
+    wire.call("XTRIM", "jobs:new", "MAXLEN", 30)
+
+    def read(path):
+        return urllib.request.urlopen(f"http://127.0.0.1:{node.http}{path}").read().decode()
+
+    figures = dict(re.findall(r'^quipu_(\w+){topic="jobs_._new",group="jobs_._new.g"} (\S+)$', read("/metrics"), re.MULTILINE))
+    assert [figures[name] for name in ["queue_length", "messages_consumed_total", "messages_lost_total"]] == ["30", "2", "15"]
+    assert float(figures["queue_age_seconds"]) > 0
+    [listed] = json.loads(command(node, "group", "list", "--json"))
+    assert (listed["group"], listed["kind"], listed["lag"]) == ("jobs_._new.g", "stream", 30)
+    assert "jobs_._new.g" in command(node, "top", "--once")
+    [row] = json.loads(read("/api/v1/groups"))["items"]
+    assert (row["lag"], row["in_flight"]) == (30, 3)
+    assert "Pending" in read("/groups/jobs_._new.g")

@@ -351,7 +351,7 @@ fn services(
         amqp_metrics: AmqpMetrics::new(&exchanges, registry),
         exchanges,
         redis_metrics: RedisMetrics::new(&streams, registry),
-        streams,
+        streams: Arc::clone(&streams),
         client_shares: ClientShares::new(&produce_memory, &fetch_memory),
         access: config.security.clone().map(|security| {
             let clock = Arc::clone(&environment.clock);
@@ -384,6 +384,7 @@ fn services(
             store: Arc::clone(environment.stores.first()),
             groups: Arc::clone(&groups),
             queues: Arc::clone(&queues),
+            streams,
             discards,
             metrics,
             statistics: Statistics::new(

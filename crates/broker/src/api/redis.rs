@@ -10,7 +10,6 @@ use std::{collections::HashMap, sync::Arc, time::Duration};
 
 use bytes::Bytes;
 use futures::future::BoxFuture;
-use quipu_coordinator::group::GroupId;
 use quipu_metadata::{BrokerError, Provision, REDIS_LEVEL, Reason, Topic, Traffic, redis_stream};
 use quipu_model::{REDIS_STREAM, TimestampType, TopicName, acl::Operation as Right};
 use quipu_node::Records;
@@ -22,7 +21,7 @@ pub use quipu_streams::{
     StreamGroupSummary, StreamPlace, TRIM_STEP, Threshold, Timed, TrimStream, WaitForEnd,
     WaitForNew, page_bytes,
 };
-use quipu_streams::{Subject, escape, no_times_error, topic_of};
+use quipu_streams::{Subject, group_resource, no_times_error, topic_of};
 
 pub use self::requests::StreamRequest;
 pub use super::redis_metrics::RedisMetrics;
@@ -92,12 +91,6 @@ impl Session {
 
 fn invalid(message: String) -> StreamError {
     StreamError::Failed(BrokerError::new(Reason::InvalidRequest, message))
-}
-
-/// Returns the name whose ACLs apply to a group. Redis has separate groups for each stream.
-fn group_resource(topic: &TopicName, group: &[u8]) -> Result<GroupId, BrokerError> {
-    let name = format!("{topic}.{}", escape(group));
-    Ok(GroupId::new(&name[..name.len().min(MAX_NAME_BYTES)])?)
 }
 
 impl<'a> RedisCalls<'a> {

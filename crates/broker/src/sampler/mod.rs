@@ -6,6 +6,7 @@
 mod backlog;
 mod consumers;
 mod dead_letters;
+mod kinds;
 mod peers;
 mod queues;
 mod redrives;
@@ -16,18 +17,19 @@ use std::{
     time::Duration,
 };
 
-use futures::future::BoxFuture;
+use futures::future::{BoxFuture, join_all};
 use quipu_exchanges::Discards;
 use quipu_model::TimestampMs;
 use quipu_node::{Groups, Metrics, Node, TopicPartitions, Transferred};
 use quipu_queues::{Queues, scheduled};
 use quipu_storage::Store;
+use quipu_streams::Streams;
 use tokio::time::{Instant, sleep_until, timeout};
 
-use self::dead_letters::DeadLetterCounts;
+use self::kinds::GroupKind;
 use crate::statistics::{
-    GroupLag, Lags, MachineUsage, NodeStatistics, PartitionSample, SAMPLE_INTERVAL_MS, Sample,
-    Selection, Statistics, TopicSample,
+    Lags, MachineUsage, NodeStatistics, PartitionSample, SAMPLE_INTERVAL_MS, Sample, Selection,
+    Statistics, TopicSample,
 };
 
 pub(crate) use self::service::LagService;
@@ -42,6 +44,7 @@ pub(crate) struct Sampler {
     pub(crate) store: Arc<Store>,
     pub(crate) groups: Arc<Groups>,
     pub(crate) queues: Arc<Queues>,
+    pub(crate) streams: Arc<Streams>,
     pub(crate) discards: Arc<Discards>,
     pub(crate) metrics: Arc<Metrics>,
     pub(crate) statistics: Statistics,
@@ -61,7 +64,7 @@ pub(crate) fn run(sampler: Arc<Sampler>) -> BoxFuture<'static, Option<()>> {
 
 async fn sample_periodically(sampler: Arc<Sampler>) {
     let statistics = &sampler.statistics;
-    let mut dead_letters = DeadLetterCounts::default();
+    let mut kinds = kinds::all();
     let mut earlier = Arc::new(take_sample(&sampler));
     loop {
         statistics.push(Arc::clone(&earlier));
@@ -71,7 +74,7 @@ async fn sample_periodically(sampler: Arc<Sampler>) {
                 () = sleep_until(due) => {}
                 () = statistics.lags_wanted.notified() => {}
             }
-            let lags = measure(&sampler, &mut dead_letters).await;
+            let lags = measure(&sampler, &mut kinds).await;
             statistics.lags.send_replace(Arc::new(lags));
             if Instant::now() >= due {
                 break;
@@ -93,23 +96,16 @@ fn next_sample(now: TimestampMs) -> (TimestampMs, Instant) {
     (time, Instant::now() + time.since(now))
 }
 
-async fn measure(sampler: &Arc<Sampler>, dead_letters: &mut DeadLetterCounts) -> Lags {
-    let started = Some(Instant::now());
+async fn measure(sampler: &Sampler, kinds: &mut [Box<dyn GroupKind>]) -> Lags {
+    let (started, mut lags) = (Some(Instant::now()), Lags::default());
     let previous = Arc::clone(&sampler.statistics.lags.borrow());
-    let (mut lags, queues, dead_letters) = tokio::join!(
-        consumers::measure(sampler, &previous),
-        queues::measure(sampler),
-        dead_letters.update(sampler),
-    );
-    for (name, lag) in queues {
-        lags.groups.entry(name).or_default().add(&lag);
+    let mut measuring = Vec::new();
+    for kind in kinds {
+        measuring.push(kind.measure(sampler, &previous));
     }
-    for (name, dead_letters) in dead_letters {
-        lags.groups.entry(name).or_default().add(&GroupLag {
-            is_queue: true,
-            dead_letters,
-            ..GroupLag::default()
-        });
+    for measured in join_all(measuring).await {
+        lags.extend(measured.groups);
+        lags.end_to_end.extend(measured.end_to_end);
     }
     for (name, lag) in &mut lags.groups {
         if let Some(before) = previous.groups.get(name) {

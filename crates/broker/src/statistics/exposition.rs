@@ -107,7 +107,7 @@ const TOPIC_METRICS: [Definition<TopicValue>; 4] = [
     ),
 ];
 
-/// The metrics of both consumer groups and queues.
+/// The metrics of each kind of group.
 const GROUP_METRICS: [Definition<GroupValue>; 5] = [
     (
         "quipu_queue_length",

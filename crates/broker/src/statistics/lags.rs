@@ -1,6 +1,6 @@
-//! One measurement of the consumer groups and queues of a node.
+//! One measurement of the groups of a node.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, btree_map::Entry};
 
 use prometheus_client::metrics::histogram::Histogram;
 use quipu_coordinator::{group::GroupId, queue::Outcomes};
@@ -13,10 +13,30 @@ use tokio::time::Instant;
 pub(crate) struct Lags {
     /// The start of the measurement. `None` before the first one.
     pub(crate) started: Option<Instant>,
-    /// One entry for each topic of a consumer group, and for each queue.
+    /// One entry for each topic of a consumer group, each queue, and each group of a stream.
     pub(crate) groups: BTreeMap<QueueName, GroupLag>,
     /// The seconds from the timestamp of a record to its commit, for each consumer group.
     pub(crate) end_to_end: BTreeMap<GroupId, Histogram>,
+}
+
+/// Adds up the entries with the same name. The first one keeps its partitions.
+impl Extend<(QueueName, GroupLag)> for Lags {
+    fn extend<I: IntoIterator<Item = (QueueName, GroupLag)>>(&mut self, lags: I) {
+        for (name, lag) in lags {
+            match self.groups.entry(name) {
+                Entry::Vacant(place) => _ = place.insert(lag),
+                Entry::Occupied(mut known) => known.get_mut().add(&lag),
+            }
+        }
+    }
+}
+
+impl FromIterator<(QueueName, GroupLag)> for Lags {
+    fn from_iter<I: IntoIterator<Item = (QueueName, GroupLag)>>(lags: I) -> Self {
+        let mut all = Self::default();
+        all.extend(lags);
+        all
+    }
 }
 
 /// The progress of a group in one topic.

@@ -1,5 +1,6 @@
 //! `quipu group`.
 
+mod list;
 mod reset;
 
 use std::{
@@ -25,7 +26,7 @@ pub(crate) struct GroupArgs {
 
 #[derive(Debug, Subcommand)]
 enum GroupCommand {
-    /// List consumer groups
+    /// List consumer groups, queues and the groups of Redis streams, with their lags
     #[command(after_help = "\
 Examples:
   quipu group list")]
@@ -71,14 +72,7 @@ struct Shared {
 pub(crate) async fn run(args: GroupArgs) -> Result<()> {
     match args.command {
         GroupCommand::List { shared } => {
-            let groups = shared
-                .connect
-                .connect()
-                .await?
-                .admin()
-                .list_groups()
-                .await?;
-            list(&groups, shared.json)
+            list::run(&shared.connect.connect().await?, shared.json).await
         }
         GroupCommand::Describe { name, shared } => {
             let client = shared.connect.connect().await?;
@@ -100,26 +94,6 @@ pub(crate) async fn run(args: GroupArgs) -> Result<()> {
             Ok(())
         }
     }
-}
-
-fn list(groups: &[GroupListing], json: bool) -> Result<()> {
-    let mut out = stdout().lock();
-    if json {
-        let groups: Vec<Value> = groups.iter().map(listing_json).collect();
-        writeln!(out, "{}", Value::from(groups))?;
-        return Ok(());
-    }
-    let row = |group: &GroupListing| {
-        [
-            group.group.clone(),
-            kind(group).to_owned(),
-            group.state.clone(),
-            group.members.to_string(),
-        ]
-    };
-    let rows: Vec<_> = groups.iter().map(row).collect();
-    table::write(&mut out, ["GROUP", "KIND", "STATE", "MEMBERS"], &rows)?;
-    Ok(())
 }
 
 fn kind(group: &GroupListing) -> &'static str {

@@ -5,11 +5,13 @@
 
 use std::fmt::Write;
 
+use quipu_coordinator::group::GroupId;
 use quipu_model::TopicName;
 
 use crate::error::{BrokerError, Reason};
 
 const MARK: &str = "_.";
+const MAX_RESOURCE_BYTES: usize = 255;
 
 /// Returns a name that has only the characters of topics.
 pub fn escape(name: &[u8]) -> String {
@@ -45,6 +47,15 @@ pub fn topic_of(key: &[u8]) -> Result<TopicName, BrokerError> {
         );
         BrokerError::new(Reason::InvalidTopicName, message)
     })
+}
+
+/// Returns the name whose ACLs apply to a group. Redis has separate groups for each stream.
+///
+/// # Errors
+/// Does not fail for any name; the type of groups has no other constructor.
+pub fn group_resource(topic: &TopicName, group: &[u8]) -> Result<GroupId, BrokerError> {
+    let name = format!("{topic}.{}", escape(group));
+    Ok(GroupId::new(&name[..name.len().min(MAX_RESOURCE_BYTES)])?)
 }
 
 /// Returns the key of a topic, if it has one.

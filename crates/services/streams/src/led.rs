@@ -121,7 +121,7 @@ impl Led {
     /// Reads state that may not be stored yet.
     pub(crate) async fn peek<T: Send + 'static>(
         &self,
-        read: impl FnOnce(&Ledger) -> T + Send + 'static,
+        read: impl FnOnce(&mut Ledger) -> T + Send + 'static,
     ) -> Result<T, BrokerError> {
         let (start, recovered) = (self.log.start(), self.recovered);
         let reading = self

@@ -5,6 +5,7 @@ mod deliveries;
 mod group;
 mod membership;
 mod memory;
+mod progress;
 mod summaries;
 #[cfg(test)]
 mod tests;
@@ -31,7 +32,7 @@ pub(crate) use self::{
     deliveries::{Delivery, Plan, Reader},
     memory::LedgerMemory,
 };
-use self::{group::Group, memory::Share};
+use self::{group::Group, memory::Share, progress::Tally};
 use crate::{
     extent::Extent,
     id::{IdExt, TRIM_STEP},
@@ -91,6 +92,7 @@ pub(crate) struct Ledger {
     extent: Arc<Extent>,
     groups: BTreeMap<Bytes, Group>,
     group_bytes: usize,
+    tallies: BTreeMap<Bytes, Tally>,
     /// The tokens and the offsets of the last deliveries. The record of a consumer has only its own
     /// last one, but several connections can use its name.
     recent: VecDeque<(u64, Range<u64>)>,
@@ -109,6 +111,7 @@ impl Ledger {
             extent: Arc::default(),
             groups: BTreeMap::new(),
             group_bytes: 0,
+            tallies: BTreeMap::new(),
             recent: VecDeque::new(),
             memory: Share::new(memory),
             logged_bytes: 0,
@@ -151,6 +154,7 @@ impl Ledger {
             }
             Change::Group(change) => self.change_group(change),
             Change::RemovedGroup(name) => {
+                self.tallies.remove(name);
                 self.group_bytes -= self.groups.remove(name).map_or(0, |it| it.bytes());
             }
             Change::RewoundTo(end) => {

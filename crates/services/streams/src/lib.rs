@@ -12,6 +12,7 @@ mod groups;
 mod id;
 mod key_operations;
 mod keys;
+mod lag;
 mod led;
 mod ledger;
 mod log;
@@ -22,7 +23,7 @@ mod rewrite;
 mod streams;
 mod upkeep;
 
-pub use quipu_metadata::stream_names::{escape, key_of, topic_of};
+pub use quipu_metadata::stream_names::{escape, group_resource, key_of, topic_of};
 
 pub use self::{
     fields::NewEntries,
@@ -33,6 +34,7 @@ pub use self::{
     id::{IdExt, MAX_ID, TRIM_STEP},
     key_operations::{ReadKeys, RemoveKeys},
     keys::{MAX_KEY_BYTES, MAX_VALUE_BYTES, scan_position},
+    lag::StreamLag,
     log::no_times_error,
     operations::{DeleteEntries, Described, Length, Operation, Page, Subject, WaitForEnd},
     page::page_bytes,

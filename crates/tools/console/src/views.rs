@@ -194,6 +194,12 @@ pub(crate) fn group_rows(statistics: &Statistics) -> Vec<GroupRow> {
     statistics.groups.iter().map(row).collect()
 }
 
+/// Returns whether figures are those of a Redis group. `error` is that of its description, because
+/// no coordinator of consumer groups knows it.
+pub(crate) fn is_of_stream(error: &quipu_client::Error, group: &GroupStatistics) -> bool {
+    error.is(ErrorReason::UnknownGroup) && !group.queue && group.partitions.is_empty()
+}
+
 pub(crate) async fn groups(visit: &Visit) -> Result<Listing<GroupRow>> {
     let listed = async { Ok(visit.admin().list_groups().await?) };
     let (mut listed, statistics) = try_join!(listed, visit.statistics("", ""))?;

@@ -210,6 +210,7 @@ impl Ledger {
             let seen = self.seen(reader, now_ms)?;
             (change.consumer, change.removed_consumer) = (seen.consumer, seen.removed_consumer);
         }
+        self.tally(&reader.group).outcomes.lost += claimed.removed.len() as u64;
         if change != change_of(&reader.group) {
             self.write(Change::Group(change), effects);
         }

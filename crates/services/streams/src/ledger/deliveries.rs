@@ -131,6 +131,8 @@ impl Ledger {
             ..
         } = delivery;
         assert!(next > from.next, "a delivery must advance its group");
+        let outcomes = &mut self.tally(&reader.group).outcomes;
+        outcomes.accepted += if is_finished { entries.len() as u64 } else { 0 };
         let mut change = change_of(&reader.group);
         if let Some((first, _)) = entries.first() {
             change = self.seen(reader, now_ms)?;
@@ -165,6 +167,7 @@ impl Ledger {
         finished.dedup();
         let count = finished.len() as u64;
         if count > 0 {
+            self.tally(name).outcomes.accepted += count;
             let change = StreamGroupChange {
                 finished,
                 ..change_of(name)

@@ -49,7 +49,12 @@ impl Ledger {
             position: Some(position),
             ..change_of(name)
         };
+        if self.groups.contains_key(name) {
+            // A group that moves back has not lost the entries before the start.
+            self.tally(name);
+        }
         self.write(Change::Group(change), effects);
+        self.tally(name);
     }
 
     pub(crate) fn destroy_group(

@@ -64,6 +64,32 @@ fn replayed(records: &[Stored]) -> Ledger {
     ledger
 }
 
+#[test]
+fn a_group_loses_the_entries_that_a_trim_removes_before_their_delivery() {
+    let (mut ledger, mut effects) = with_group(LedgerMemory::new(usize::MAX));
+    let ids = read(&mut ledger, &reader(0, 0, 1), 4, &mut effects).unwrap();
+    let name = reader(0, 0, 0).group;
+    ledger
+        .acknowledge(&name, ids[..3].into(), &mut effects)
+        .unwrap();
+    let measure = |ledger: &mut Ledger| {
+        let it = ledger.measure(20).pop().unwrap();
+        (
+            it.lag,
+            it.first_pending,
+            it.outcomes.accepted,
+            it.outcomes.lost,
+        )
+    };
+    assert_eq!(measure(&mut ledger), (16, Some(ids[3]), 3, 0));
+    ledger.follow_log(10, None, &mut effects);
+    assert_eq!(measure(&mut ledger), (10, None, 0, 6));
+    assert_eq!(measure(&mut ledger), (10, None, 0, 0));
+    let start = StreamPosition::default();
+    ledger.move_group(&name, start, &mut effects).unwrap();
+    assert_eq!(measure(&mut ledger), (10, None, 0, 0));
+}
+
 fn random_event(ledger: &mut Ledger, random: &mut SmallRng, effects: &mut Effects) {
     let reader = reader(
         random.random_range(0..3),

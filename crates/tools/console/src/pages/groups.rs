@@ -103,7 +103,13 @@ pub(super) async fn page(visit: Visit, Path(group): Path<String>) -> Page {
         visit.statistics("", &group),
         charts(&visit, subject, &SERIES),
     );
-    let (described, statistics) = (described?, statistics?);
+    let statistics = statistics?;
+    let described = match (described, &statistics.groups[..]) {
+        (Err(error), [stream]) if views::is_of_stream(&error, stream) => {
+            return stream_page(&visit, stream, charts);
+        }
+        (described, _) => described?,
+    };
     let topics = || statistics.groups.iter();
     let maximum = |part: fn(&GroupStatistics) -> f64| topics().map(part).fold(0.0, f64::max);
     let state = match described.group.unwrap_or_default().state.as_str() {
@@ -137,6 +143,23 @@ pub(super) async fn page(visit: Visit, Path(group): Path<String>) -> Page {
         }))
     };
     layout::page(&visit, "/groups", &format!("Group {group}"), content)
+}
+
+fn stream_page(visit: &Visit, group: &GroupStatistics, charts: Markup) -> Page {
+    let content = html! {
+        p.controls { a.button href=(links::topic(&group.topic)) { "Redis stream " (group.topic) } }
+        (layout::live("progress", html! {
+            (layout::figures(&[
+                ("Lag in time", format::seconds(group.lag_seconds)),
+                ("Lag in records", format::count(group.lag)),
+                ("Pending", format::count(group.in_flight)),
+                ("Consumed", format::rate(group.consumed_per_second)),
+                ("Retention used", format::percent(group.retention_ratio)),
+            ]))
+            (charts)
+        }))
+    };
+    layout::page(visit, "/groups", &format!("Group {}", group.group), content)
 }
 
 fn offsets(visit: &Visit, topics: &[GroupStatistics]) -> Markup {

@@ -1,0 +1,86 @@
+//! The kinds of groups. The statistics, the history and the metrics know only their lags.
+
+use std::time::Duration;
+
+use futures::future::BoxFuture;
+use quipu_queues::{QueueLength, QueueName};
+use tokio::time::Instant;
+
+use super::{Sampler, consumers, dead_letters::DeadLetterCounts, queues};
+use crate::statistics::{GroupLag, Lags};
+
+/// How long a measurement waits for a stream.
+const STREAM_TIMEOUT: Duration = Duration::from_secs(2);
+
+pub(super) trait GroupKind: Send {
+    /// Returns the groups that count on this node, with their outcomes since `previous`.
+    fn measure<'a>(&'a mut self, sampler: &'a Sampler, previous: &'a Lags) -> BoxFuture<'a, Lags>;
+}
+
+pub(super) fn all() -> [Box<dyn GroupKind>; 4] {
+    [
+        Box::new(ConsumerGroups),
+        Box::new(Queues),
+        Box::new(DeadLetterCounts::default()),
+        Box::new(StreamGroups),
+    ]
+}
+
+struct ConsumerGroups;
+
+impl GroupKind for ConsumerGroups {
+    fn measure<'a>(&'a mut self, sampler: &'a Sampler, previous: &'a Lags) -> BoxFuture<'a, Lags> {
+        Box::pin(consumers::measure(sampler, previous))
+    }
+}
+
+/// The queues of all protocols, and Kafka's share groups.
+struct Queues;
+
+impl GroupKind for Queues {
+    fn measure<'a>(&'a mut self, sampler: &'a Sampler, _: &'a Lags) -> BoxFuture<'a, Lags> {
+        Box::pin(async { queues::measure(sampler).await.into_iter().collect() })
+    }
+}
+
+impl GroupKind for DeadLetterCounts {
+    fn measure<'a>(&'a mut self, sampler: &'a Sampler, _: &'a Lags) -> BoxFuture<'a, Lags> {
+        let lag = |dead_letters| GroupLag {
+            is_queue: true,
+            dead_letters,
+            ..GroupLag::default()
+        };
+        Box::pin(async move {
+            let counts = self.update(sampler).await.into_iter();
+            counts.map(|(name, count)| (name, lag(count))).collect()
+        })
+    }
+}
+
+struct StreamGroups;
+
+impl GroupKind for StreamGroups {
+    fn measure<'a>(&'a mut self, sampler: &'a Sampler, _: &'a Lags) -> BoxFuture<'a, Lags> {
+        Box::pin(async {
+            let measuring = sampler
+                .streams
+                .measure_groups(Instant::now() + STREAM_TIMEOUT);
+            let lags = measuring.await.into_iter().map(|it| {
+                let lag = GroupLag {
+                    length: QueueLength {
+                        waiting: it.undelivered,
+                        locked: it.pending,
+                        oldest: it.oldest,
+                        ..QueueLength::default()
+                    },
+                    retention_ratio: it.retention_ratio,
+                    outcomes: it.outcomes,
+                    ..GroupLag::default()
+                };
+                let (topic, group) = (it.topic, it.group);
+                (QueueName { topic, group }, lag)
+            });
+            lags.collect()
+        })
+    }
+}

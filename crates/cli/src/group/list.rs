@@ -1,0 +1,96 @@
+//! `quipu group list`.
+
+use std::{
+    collections::BTreeMap,
+    io::{Write, stdout},
+};
+
+use anyhow::Result;
+use quipu_client::{
+    Client, GroupListing,
+    monitor::{GroupStatistics, StatisticsQuery},
+};
+use serde_json::{Value, json};
+
+use super::{kind, listing_json};
+use crate::{table, units::format_seconds};
+
+#[derive(Default)]
+struct Row<'a> {
+    /// `None` for a queue and for the group of a stream, which have no coordinator of groups.
+    listing: Option<&'a GroupListing>,
+    /// One entry for each topic.
+    figures: Vec<&'a GroupStatistics>,
+}
+
+impl Row<'_> {
+    fn kind(&self) -> &'static str {
+        match self.listing {
+            Some(listing) => kind(listing),
+            None if self.figures.iter().any(|it| it.queue) => "queue",
+            None => "stream",
+        }
+    }
+
+    /// Returns the lag in records and in seconds, if the group is measured.
+    fn lag(&self) -> Option<(u64, f64)> {
+        let lags = self.figures.iter().map(|it| (it.lag, it.lag_seconds));
+        lags.reduce(|a, b| (a.0 + b.0, a.1.max(b.1)))
+    }
+
+    fn json(&self, name: &str) -> Value {
+        let unlisted =
+            || json!({"group": name, "kind": self.kind(), "state": null, "members": null});
+        let mut object = self.listing.map_or_else(unlisted, listing_json);
+        object["lag"] = json!(self.lag().map(|it| it.0));
+        object["lag_seconds"] = json!(self.lag().map(|it| it.1));
+        object
+    }
+
+    fn cells(&self, name: &str) -> [String; 6] {
+        [
+            Some(name.to_owned()),
+            Some(self.kind().to_owned()),
+            self.listing.map(|it| it.state.clone()),
+            self.listing.map(|it| it.members.to_string()),
+            self.lag().map(|it| it.0.to_string()),
+            self.lag().map(|it| format_seconds(it.1)),
+        ]
+        .map(|it| it.unwrap_or_else(|| "-".to_owned()))
+    }
+}
+
+pub(super) async fn run(client: &Client, json: bool) -> Result<()> {
+    let listed = client.admin().list_groups().await?;
+    // A broker of the first release has no statistics.
+    let statistics = client
+        .monitor()
+        .statistics(&StatisticsQuery::default())
+        .await;
+    let (measured, mut rows) = (statistics.unwrap_or_default(), BTreeMap::<&str, Row>::new());
+    for listing in &listed {
+        rows.entry(&listing.group).or_default().listing = Some(listing);
+    }
+    for figures in &measured.groups {
+        // The name of a stream's group starts with its topic. The figures of another group can be a
+        // second older than its deletion.
+        let rest = figures.group.strip_prefix(&figures.topic);
+        let is_of_stream = rest.is_some_and(|it| it.starts_with('.'));
+        if figures.queue || is_of_stream || rows.contains_key(&*figures.group) {
+            rows.entry(&figures.group)
+                .or_default()
+                .figures
+                .push(figures);
+        }
+    }
+    let mut out = stdout().lock();
+    if json {
+        let groups: Value = rows.iter().map(|(name, row)| row.json(name)).collect();
+        writeln!(out, "{groups}")?;
+    } else {
+        let rows: Vec<_> = rows.iter().map(|(name, row)| row.cells(name)).collect();
+        let columns = ["GROUP", "KIND", "STATE", "MEMBERS", "LAG", "AGE"];
+        table::write(&mut out, columns, &rows)?;
+    }
+    Ok(())
+}
