@@ -148,6 +148,19 @@ def exchange(wire, commands, is_transaction):
     return wire.pipeline([("MULTI",), *commands, ("EXEC",)])[-1] if is_transaction else wire.pipeline(commands)
 
 
+def exchange_as_since_7_2(redis, commands, replies, is_transaction):
+    """A read creates its consumer even without entries, which the reference does not do itself."""
+    extended, places = [], []
+    for command, reply in zip(commands, replies, strict=True):
+        places.append(len(extended))
+        extended.append(command)
+        if command[0] == "XREADGROUP" and not isinstance(reply, Error):
+            sources = command[command.index("STREAMS") + 1 :]
+            extended += [("XGROUP", "CREATECONSUMER", key, *command[2:4]) for key in sources[: len(sources) // 2]]
+    answers = exchange(redis, extended, is_transaction)
+    return [answers[place] for place in places]
+
+
 def check_lags(quipu, redis, key):
     groups = quipu.call("XINFO", "GROUPS", key)
     for group in [] if isinstance(groups, Error) else groups:
@@ -168,7 +181,8 @@ def test_random_commands_get_the_same_replies(server, reference, seed):
                 mapped.append([reply if is_added and word == "*" else word for word in command])
                 if is_added:
                     commands.ids[command[1]].append(reply)
-            for command, found, expected in zip(pipeline, replies, exchange(redis, mapped, is_transaction), strict=True):
+            references = exchange_as_since_7_2(redis, mapped, replies, is_transaction)
+            for command, found, expected in zip(pipeline, replies, references, strict=True):
                 assert comparable(command, found) == comparable(command, expected), f"step {step}: {command} in {mapped}"
         for key in commands.streams:
             check_lags(quipu, redis, key)

@@ -332,7 +332,12 @@ impl Led {
                 .await?;
             match cursor.position() == first {
                 true if is_assumed => continue,
-                true => return Ok(entries),
+                true => {
+                    drop(held);
+                    self.call(move |it, now_ms, effects| it.note_poll(&reader, now_ms, effects))
+                        .await?;
+                    return Ok(entries);
+                }
                 false => {}
             }
 

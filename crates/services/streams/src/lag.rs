@@ -3,11 +3,12 @@
 use futures::future::{BoxFuture, join_all};
 use quipu_coordinator::{group::GroupId, queue::Outcomes};
 use quipu_metadata::BrokerError;
+use quipu_metadata::stream_names::group_resource;
 use quipu_model::{Offset, TimestampMs, TopicId, TopicName};
 use quipu_node::retention_ratio;
 use tokio::time::{Instant, timeout_at};
 
-use crate::{id::IdExt, names::group_resource, streams::Streams};
+use crate::{id::IdExt, streams::Streams};
 
 #[derive(Clone, Debug)]
 pub struct StreamLag {

@@ -85,6 +85,16 @@ impl Ledger {
         Ok(is_new)
     }
 
+    /// Notes a read that has found no entry. Only a new consumer is stored, so that idle groups
+    /// write nothing. Such a read succeeds even if there is no room for its consumer.
+    pub(crate) fn note_poll(&mut self, reader: &Reader, now_ms: i64, effects: &mut Effects) {
+        let group = self.groups.get_mut(&reader.group);
+        match group.and_then(|it| it.consumers.get_mut(&reader.consumer)) {
+            Some(consumer) => consumer.stored.seen_ms = now_ms,
+            None => drop(self.add_consumer(reader, now_ms, effects)),
+        }
+    }
+
     /// Returns the number of entries that were pending for the consumer.
     pub(crate) fn remove_consumer(
         &mut self,
