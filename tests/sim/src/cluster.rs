@@ -102,6 +102,8 @@ pub(crate) struct Cluster {
     pub(crate) uses_bucket: bool,
     /// The notes of a forced recovery, for the brokers that start.
     pub(crate) notes: Arc<Mutex<Option<quipu_broker::assembly::DirectoryNotes>>>,
+    /// Whether faults may set clocks wrong.
+    pub(crate) steps_clocks: Arc<AtomicBool>,
     /// Whether all producers are paused.
     pub(crate) quiet: Arc<AtomicBool>,
     states: Arc<Mutex<BTreeMap<NodeId, Node>>>,
@@ -218,6 +220,7 @@ impl Cluster {
             producer_clock: Arc::new(NodeClock::new(start)),
             runs_brokers: config.brokers,
             notes: Arc::default(),
+            steps_clocks: Arc::new(AtomicBool::new(true)),
             quiet: Arc::default(),
             keys,
             nodes,

@@ -180,6 +180,7 @@ async fn inject(
             cluster.network.delay(0);
         }
         Fault::Corruption => corruption::inject_corruption(cluster, node, duration, number).await,
+        Fault::ClockStep if !cluster.steps_clocks.load(Ordering::Relaxed) => {}
         Fault::ClockStep => {
             let hour = 60 * 60 * 1000;
             cluster.set_clock_skew(node, (number % (2 * hour)) as i64 - hour as i64);

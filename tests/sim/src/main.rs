@@ -47,7 +47,7 @@ use std::{process::ExitCode, time::Duration};
 
 use clap::Parser;
 
-use crate::{mutants::Mutant, run::Plan};
+use crate::{brokers::fronts::Front, mutants::Mutant, run::Plan};
 
 /// The number of additional nodes to which partitions can move.
 const SPARE_NODES: u64 = 2;
@@ -104,6 +104,10 @@ struct Options {
     /// mutants of the bucket instead of the others.
     #[arg(long, requires = "brokers")]
     bucket: bool,
+    /// Give the brokers the clients of this front. With `--mutants`, run its mutants instead of the
+    /// others.
+    #[arg(long, value_enum, requires = "brokers", conflicts_with = "bucket")]
+    front: Option<Front>,
     /// Run a random operator that replaces, drains and recovers machines. With `--mutants`, run the
     /// mutants of these operations instead of the others.
     #[arg(long, conflicts_with_all = ["brokers", "queues", "transactions", "clocks", "rollbacks", "corrupts"])]
@@ -157,6 +161,7 @@ impl Options {
             brokers,
             operator: self.operator || self.mutant.is_some_and(Mutant::needs_operator),
             bucket: self.bucket || self.mutant.is_some_and(Mutant::needs_bucket),
+            front: self.front.or(self.mutant.and_then(Mutant::front)),
             queues,
             transactions,
             print: self.print,

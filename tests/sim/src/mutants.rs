@@ -8,6 +8,8 @@ pub(crate) use self::messages::{
     alter_batches, alter_lists, answer_before_flush, claim_match, drop_key, skip_joint_consensus,
 };
 
+use crate::brokers::fronts::Front;
+
 /// The defect of a run.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
 pub(crate) enum Mutant {
@@ -142,6 +144,22 @@ pub(crate) enum Mutant {
     ForgetsSurvivors,
     /// A forced recovery assumes that no record is lost.
     OverstatesEnds,
+    /// Routed dead letters for another node count as stored without being sent.
+    DropsRoutedLetters,
+    /// Routed dead letters for another node are sent twice, with different producer ids.
+    RepeatsRoutedLetters,
+    /// The leader of a queue on another node confirms a deletion at once, whatever the queue owes.
+    DeletesOwedLetters,
+    /// Some requests for messages lose their reply, and no node finds their locks.
+    HidesLostDeliveries,
+    /// A change of the topology does not wait for the other nodes, which receive it late.
+    DelaysBindings,
+    /// The repetition of a request for a stream or a key on another node is not recognized.
+    ForgetsTokens,
+    /// An `XACK` for another node is confirmed without being sent.
+    DropsStreamAcknowledgements,
+    /// A trim on another node removes all entries.
+    TrimsEverything,
     /// The bucket confirms some objects without storing them.
     DropsUploads,
     /// An upload counts as complete before it ends.
@@ -215,6 +233,21 @@ impl Mutant {
                 | Self::ForgetsSurvivors
                 | Self::OverstatesEnds
         ) || self.needs_bucket()
+            || self.front().is_some()
+    }
+
+    pub(crate) fn front(self) -> Option<Front> {
+        match self {
+            Self::DropsRoutedLetters
+            | Self::RepeatsRoutedLetters
+            | Self::DeletesOwedLetters
+            | Self::HidesLostDeliveries
+            | Self::DelaysBindings => Some(Front::Amqp),
+            Self::ForgetsTokens | Self::DropsStreamAcknowledgements | Self::TrimsEverything => {
+                Some(Front::Streams)
+            }
+            _ => None,
+        }
     }
 
     pub(crate) fn needs_bucket(self) -> bool {
@@ -407,6 +440,14 @@ impl Mutant {
             Self::DropsSettlements => &["settled", "dead"],
             Self::DropsForwardedBatches => &["dead", "kept"],
             Self::RepeatsForwardedBatches => &["dead"],
+            Self::DropsRoutedLetters | Self::DeletesOwedLetters | Self::TrimsEverything => {
+                &["kept"]
+            }
+            Self::RepeatsRoutedLetters => &["no-duplicates"],
+            Self::HidesLostDeliveries => &["ordered"],
+            Self::DelaysBindings => &["routed"],
+            Self::ForgetsTokens => &["keys"],
+            Self::DropsStreamAcknowledgements => &["settled"],
             Self::DropsFinishedMoves | Self::MovesByOldMetadata => &["assignment"],
             Self::HidesUsage => &["healed"],
             // A partition that starts empty repeats its terms.

@@ -21,7 +21,8 @@ use tokio::{
 };
 
 use crate::{
-    blocking, brokers,
+    blocking,
+    brokers::{self, fronts::Front},
     capture::{capture_logs, panicked},
     cluster::{Cluster, ClusterConfig},
     compaction, corruption, entropy, faults,
@@ -76,6 +77,8 @@ pub(crate) struct Plan {
     pub(crate) operator: bool,
     /// Whether the brokers have a bucket.
     pub(crate) bucket: bool,
+    /// The front whose clients run on the brokers instead of the others.
+    pub(crate) front: Option<Front>,
     /// Whether the trace is printed to standard error.
     pub(crate) print: bool,
 }
@@ -208,6 +211,10 @@ impl Simulation {
 
     async fn run_brokers(&self) -> Check {
         let (cluster, seed) = (&self.cluster, self.plan.seed);
+        if let Some(front) = self.plan.front {
+            let faults = self.disturb_brokers(3, self.plan.fault_duration);
+            return brokers::fronts::run(cluster, seed, front, faults).await;
+        }
         let mut load = brokers::Load::new(cluster, seed);
         load.start().await?;
         self.disturb_brokers(3, self.plan.fault_duration).await;

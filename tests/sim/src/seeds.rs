@@ -116,6 +116,8 @@ fn arguments(options: &Options, seed: u64, mutant: Option<Mutant>) -> Vec<String
     arguments.extend(options.brokers.then(|| "--brokers".to_owned()));
     arguments.extend(options.bucket.then(|| "--bucket".to_owned()));
     arguments.extend(options.operator.then(|| "--operator".to_owned()));
+    let front = options.front.and_then(|front| front.to_possible_value());
+    arguments.extend(front.map(|name| format!("--front={}", name.get_name())));
     let name = mutant.and_then(|mutant| mutant.to_possible_value());
     arguments.extend(name.map(|name| format!("--mutant={}", name.get_name())));
     arguments
@@ -220,6 +222,7 @@ pub(crate) fn mutants(options: &Options) -> anyhow::Result<bool> {
             || mutant.needs_brokers() != options.brokers
             || mutant.needs_operator() != options.operator
             || mutant.needs_bucket() != options.bucket
+            || mutant.front() != options.front
             || mutant.needs_queues() != options.queues
             || mutant.needs_transactions() != options.transactions
         {

@@ -185,6 +185,9 @@ impl Ledger {
                 .or_default(),
         };
         group.apply(change);
+        if cfg!(debug_assertions) && group.consumers.len() < 100 {
+            group.assert_counts();
+        }
         self.group_bytes += group.bytes();
     }
 
@@ -230,6 +233,10 @@ impl Ledger {
     pub(crate) fn trim(&mut self, trim: Trim, effects: &mut Effects) -> u64 {
         let (start, removed) = self.plan_trim(trim);
         if removed > 0 {
+            assert!(
+                self.extent.start() < start && start <= trim.end,
+                "a trim moves the start to {start}"
+            );
             self.write(Change::Head(StreamHead { start, ..self.head }), effects);
         }
         removed

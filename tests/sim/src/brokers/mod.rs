@@ -19,11 +19,12 @@
 //! | `rewound` | No group or queue skips the records that reuse the offsets of lost ones |
 //! | `fenced` | A lost node that returns serves no client |
 //!
-//! [`bucket`] lists the checks that a bucket adds.
+//! [`bucket`] lists the checks that a bucket adds. [`fronts`] has other clients instead of these.
 
 pub(crate) mod bucket;
 pub(crate) mod calls;
 mod client;
+pub(crate) mod fronts;
 mod healing;
 mod links;
 mod mutants;

@@ -1,11 +1,15 @@
 //! Breaks the calls between brokers in the ways in which their code could be wrong.
 
+use std::time::Duration;
+
 use bytes::{BufMut, Bytes};
 use prost::Message;
 use quipu_model::{ProducerEpoch, RecordBatch};
 use quipu_proto::peer::v1::{
-    ChangeRequest, ChangeResponse, NodeTiers, NodeUsage, QueueCall, QueueReply, WriteMarkerRequest,
-    WriteMarkerResponse, change_request::Change, queue_call::Operation,
+    ChangeRequest, ChangeResponse, NodeTiers, NodeUsage, QueueCall, QueueReply, RefreshResponse,
+    StreamCall, StreamReply, TopologyRequest, WriteMarkerRequest, WriteMarkerResponse,
+    change_request::Change, queue_call::Operation, stream_call, stream_group_call::Action,
+    trim_stream::Threshold,
 };
 use tonic::Status;
 
@@ -49,6 +53,16 @@ pub(super) async fn serve(
             tiers.partitions.iter_mut().for_each(|it| it.log_end = 0);
             Ok(encode(&tiers))
         }
+        (Some(Mutant::DelaysBindings), "Exchanges/Refresh") => {
+            Ok(encode(&RefreshResponse::default()))
+        }
+        (Some(Mutant::DelaysBindings), "Exchanges/Topology") => {
+            if decode::<TopologyRequest>(&request)?.waits {
+                tokio::time::sleep(Duration::from_secs(1)).await;
+            }
+            server.serve(request).await
+        }
+        (Some(mutant), "Streams/Perform") => stream_call(mutant, &server, request).await,
         (Some(mutant), "Queues/Call") => queue_call(mutant, &server, request).await,
         (Some(mutant), "Controller/Change") => change(mutant, &server, request).await,
         _ => server.serve(request).await,
@@ -58,15 +72,23 @@ pub(super) async fn serve(
 async fn queue_call(mutant: Mutant, server: &Server, request: Bytes) -> Result<Bytes, Status> {
     let mut call: QueueCall = decode(&request)?;
     match (mutant, &mut call.operation) {
-        (Mutant::DropsSettlements, Some(Operation::Settle(_))) => {
+        (Mutant::DropsSettlements, Some(Operation::Settle(_)))
+        | (Mutant::DeletesOwedLetters, Some(Operation::Purge(true)))
+        | (Mutant::HidesLostDeliveries, Some(Operation::ListPending(_))) => {
             Ok(encode(&QueueReply::default()))
         }
-        (Mutant::DropsForwardedBatches, Some(Operation::Append(append))) if append.is_forwarded => {
-            Ok(encode(&QueueReply::default()))
+        (Mutant::HidesLostDeliveries, Some(Operation::Take(take))) if take.max_messages == 7 => {
+            server.serve(request).await?;
+            Err(Status::unavailable("the reply is lost"))
         }
-        (Mutant::RepeatsForwardedBatches, Some(Operation::Append(append)))
-            if append.is_forwarded =>
-        {
+        (
+            Mutant::DropsForwardedBatches | Mutant::DropsRoutedLetters,
+            Some(Operation::Append(append)),
+        ) if append.is_forwarded => Ok(encode(&QueueReply::default())),
+        (
+            Mutant::RepeatsForwardedBatches | Mutant::RepeatsRoutedLetters,
+            Some(Operation::Append(append)),
+        ) if append.is_forwarded => {
             server.serve(request).await?;
             let batch = RecordBatch::from_bytes(append.batch.clone());
             let batch = batch.map_err(|error| Status::internal(error.to_string()))?;
@@ -81,6 +103,26 @@ async fn queue_call(mutant: Mutant, server: &Server, request: Bytes) -> Result<B
         }
         _ => server.serve(request).await,
     }
+}
+
+async fn stream_call(mutant: Mutant, server: &Server, request: Bytes) -> Result<Bytes, Status> {
+    let mut call: StreamCall = decode(&request)?;
+    match (mutant, &mut call.operation) {
+        (Mutant::ForgetsTokens, Some(stream_call::Operation::Keys(_))) => {
+            server.serve(request).await?;
+            call.token ^= 2;
+        }
+        (Mutant::DropsStreamAcknowledgements, Some(stream_call::Operation::Group(it)))
+            if matches!(it.action, Some(Action::Acknowledge(_))) =>
+        {
+            return Ok(encode(&StreamReply::default()));
+        }
+        (Mutant::TrimsEverything, Some(stream_call::Operation::Trim(trim))) => {
+            trim.threshold = Some(Threshold::MaxLength(0));
+        }
+        _ => {}
+    }
+    server.serve(encode(&call)).await
 }
 
 async fn change(mutant: Mutant, server: &Server, request: Bytes) -> Result<Bytes, Status> {

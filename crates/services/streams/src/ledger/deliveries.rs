@@ -131,6 +131,12 @@ impl Ledger {
             ..
         } = delivery;
         assert!(next > from.next, "a delivery must advance its group");
+        debug_assert!(entries.is_sorted_by(|a, b| a.0.sequence < b.0.sequence));
+        debug_assert!(
+            entries
+                .iter()
+                .all(|it| (from.next..next).contains(&it.0.offset()))
+        );
         let outcomes = &mut self.tally(&reader.group).outcomes;
         outcomes.accepted += if is_finished { entries.len() as u64 } else { 0 };
         let mut change = change_of(&reader.group);

@@ -85,6 +85,16 @@ impl Group {
         }
     }
 
+    /// Checks that each pending entry has one consumer.
+    pub(super) fn assert_counts(&self) {
+        let listed: usize = self.consumers.values().map(|it| it.pending.len()).sum();
+        assert_eq!(
+            listed,
+            self.pending.len(),
+            "the consumers list other entries than their group"
+        );
+    }
+
     fn finish(&mut self, id: EntryId) {
         if let Some(pending) = self.pending.remove(&id) {
             let owner = self.consumers.get_mut(&pending.consumer);

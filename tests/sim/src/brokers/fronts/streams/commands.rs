@@ -1,0 +1,206 @@
+//! The commands of Redis, as calls of `api::Session`. Only this file knows the types of that API.
+
+use bytes::Bytes;
+use quipu_broker::{
+    BrokerError, Reason,
+    api::{
+        Session,
+        redis::{
+            Acknowledge, ClaimIdle, ClaimTerms, CreateGroup, DeleteEntries, EntryId, KeyExpiry,
+            Length, MAX_ID, NewEntries, PageSize, ReadNew, ReadRange, SetKey, StreamEntry,
+            StreamError, StreamPlace, StreamRequest, Threshold, TrimStream,
+        },
+    },
+};
+
+use crate::brokers::client::Result;
+
+/// Longer than any run, and than any error of a clock.
+const EXPIRY_MS: i64 = 86_400_000;
+
+/// The time and the sequence number of an entry.
+pub(super) type Id = (u64, u64);
+/// An entry with the number that it contains.
+pub(super) type Entry = (Id, usize);
+
+/// The stream, the group and the consumer.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Reader<'a>(pub(super) &'a str, pub(super) &'a str, pub(super) &'a str);
+
+#[derive(Clone, Copy, Debug)]
+pub(super) enum Removal {
+    MaxLength(u64),
+    MinId(Id),
+    Entry(Id),
+}
+
+fn failure(error: StreamError) -> BrokerError {
+    match error {
+        StreamError::Failed(error) => error,
+        StreamError::NoStream => BrokerError::new(Reason::UnknownTopic, "no such stream"),
+        other => BrokerError::new(Reason::UnknownGroup, format!("{other:?}")),
+    }
+}
+
+fn entry_id((ms, sequence): Id) -> EntryId {
+    EntryId { ms, sequence }
+}
+
+fn number(text: &[u8]) -> Option<usize> {
+    str::from_utf8(text).ok()?.parse().ok()
+}
+
+/// Leaves out the entries that were removed.
+fn entries(entries: Vec<StreamEntry>) -> Vec<Entry> {
+    let entry = |it: StreamEntry| Some(((it.id?.ms, it.id?.sequence), number(it.fields.get(1)?)?));
+    entries.into_iter().filter_map(entry).collect()
+}
+
+fn page(count: u64) -> Option<PageSize> {
+    let bytes = 1 << 20;
+    Some(PageSize { count, bytes })
+}
+
+async fn call<O: StreamRequest>(session: Session, key: &str, operation: O) -> Result<O::Reply> {
+    let calling = session.redis().call(key.as_bytes(), operation);
+    calling.await.map_err(failure)
+}
+
+async fn in_group<O: StreamRequest>(
+    session: Session,
+    Reader(key, group, consumer): Reader<'_>,
+    operation: O,
+    creates: bool,
+) -> Result<O::Reply> {
+    let names = (group.to_owned().into(), consumer.to_owned().into());
+    let calls = session.redis();
+    let calling = calls.call_in_group(key.as_bytes(), names, operation, creates);
+    calling.await.map_err(failure)
+}
+
+/// `XADD` for each number, in one transaction. Returns the first id.
+pub(super) async fn add(session: Session, key: &str, numbers: &[usize]) -> Result<Id> {
+    let calls = session.redis();
+    let opening = calls.open(key.as_bytes(), true, false);
+    let (stream, mut new) = (opening.await.map_err(failure)?, NewEntries::default());
+    for text in numbers.iter().map(usize::to_string) {
+        new.push([&b"n"[..], text.as_bytes()].into_iter(), stream.max_bytes());
+    }
+    let id = calls.add(&stream, new).await.map_err(failure)?;
+    Ok((id.ms, id.sequence))
+}
+
+/// `XGROUP CREATE key group 0 MKSTREAM`. An existing group is no error.
+pub(super) async fn create_group(session: Session, reader: Reader<'_>) -> Result<()> {
+    let place = StreamPlace {
+        last_id: Some(EntryId::default()),
+        entries_read: None,
+    };
+    let creating = in_group(session, reader, CreateGroup(place), true);
+    creating.await.map(drop)
+}
+
+/// `XREADGROUP` with the id `>`.
+pub(super) async fn read_new(
+    session: Session,
+    reader: Reader<'_>,
+    count: u64,
+) -> Result<Vec<Entry>> {
+    let read = ReadNew {
+        page: page(count),
+        is_finished: false,
+    };
+    in_group(session, reader, read, false).await.map(entries)
+}
+
+/// `XAUTOCLAIM` from the start.
+pub(super) async fn claim(
+    session: Session,
+    reader: Reader<'_>,
+    idle_ms: i64,
+) -> Result<Vec<Entry>> {
+    let terms = ClaimTerms {
+        min_idle_ms: idle_ms,
+        page: page(100),
+        ..ClaimTerms::default()
+    };
+    let claim = ClaimIdle {
+        terms: Some(terms),
+        first: None,
+    };
+    Ok(entries(
+        in_group(session, reader, claim, false).await?.entries,
+    ))
+}
+
+/// `XACK`
+pub(super) async fn acknowledge(session: Session, reader: Reader<'_>, ids: &[Id]) -> Result<()> {
+    let ids = ids.iter().copied().map(entry_id).collect();
+    in_group(session, reader, Acknowledge(ids), false)
+        .await
+        .map(drop)
+}
+
+/// `XTRIM` or `XDEL`
+pub(super) async fn remove(session: Session, key: &str, removal: Removal) -> Result<()> {
+    let threshold = Some(match removal {
+        Removal::MaxLength(count) => Threshold::MaxLength(count),
+        Removal::MinId(id) => Threshold::MinId(entry_id(id)),
+        Removal::Entry(id) => {
+            let delete = DeleteEntries(vec![entry_id(id)]);
+            return call(session, key, delete).await.map(drop);
+        }
+    });
+    let trim = TrimStream {
+        threshold,
+        ..TrimStream::default()
+    };
+    call(session, key, trim).await.map(drop)
+}
+
+/// `XRANGE key first + COUNT 500`
+pub(super) async fn range(session: Session, key: &str, first: Id) -> Result<Vec<Entry>> {
+    let range = ReadRange {
+        first: Some(entry_id(first)),
+        last: Some(MAX_ID),
+        is_reversed: false,
+        page: page(500),
+    };
+    Ok(entries(call(session, key, range).await?.entries))
+}
+
+/// `DEL` of a stream. It succeeds if the stream is gone.
+pub(super) async fn delete_stream(session: Session, key: &str) -> Result<()> {
+    let calls = session.redis();
+    // `DEL` itself does not ask other nodes whether the stream exists.
+    match calls.call(key.as_bytes(), Length).await {
+        Err(StreamError::NoStream) => Ok(()),
+        Err(error) => Err(failure(error)),
+        Ok(_) => calls.delete_stream(key.as_bytes()).await.map_err(failure),
+    }
+}
+
+/// `SET`, with `NX` if `is_new`. Returns whether it has set the value.
+pub(super) async fn set(session: Session, key: &str, value: usize, is_new: bool) -> Result<bool> {
+    let set = SetKey {
+        value: value.to_string().into(),
+        expiry: Some(KeyExpiry {
+            ms: EXPIRY_MS,
+            is_absolute: false,
+        }),
+        if_exists: is_new.then_some(false),
+        returns_value: false,
+    };
+    let setting = session.redis().set_value(key.to_owned().into(), set);
+    Ok(setting.await.map_err(failure)?.0)
+}
+
+/// `GET`
+pub(super) async fn get(session: Session, key: &str) -> Result<Option<usize>> {
+    let keys = vec![Bytes::from(key.to_owned())];
+    let items = session.redis().read_values(keys, true).await;
+    Ok(items
+        .map_err(failure)?
+        .first()
+        .and_then(|it| number(&it.value)))
+}
