@@ -1,12 +1,14 @@
 //! Reads the definitions that RabbitMQ exports.
 
+use std::collections::BTreeMap;
+
 use bytes::Bytes;
 use quipu_proto::internal::v1::{AmqpBinding, AmqpExchange, AmqpPolicy};
-use serde_json::{Map, Value as Json};
+use serde_json::{Map, Value as Json, value::RawValue};
 
 use crate::{
     error::{ExchangeError, Refusal},
-    json,
+    json::{self, members},
     lifecycle::Declaration,
     names::predefined,
     options::{CONSUMER_TIMEOUT, KNOWN_ARGUMENTS, SHARED_TOPIC},
@@ -16,6 +18,12 @@ use crate::{
 
 /// The lists that become entries, in the order in which they depend on each other.
 const SECTIONS: [&str; 5] = ["vhosts", "policies", "exchanges", "queues", "bindings"];
+/// The tree of a whole file can be 90 times its size, so only one entry at a time becomes a tree.
+const MAX_ENTRY_BYTES: usize = 256 << 10;
+/// The topology has no room for more.
+const MAX_ENTRIES: usize = 1 << 18;
+const MAX_SECTIONS: usize = 1000;
+const MAX_SKIPPED: usize = 10_000;
 const UNUSED_SECTIONS: [(&str, &str); 5] = [
     (
         "users",
@@ -59,8 +67,8 @@ fn invalid(message: String) -> ExchangeError {
 
 /// Exports have many fields that Quipu does not need. Only one that resembles a missing field is
 /// therefore an error.
-fn check_spelling(
-    object: &Map<String, Json>,
+fn check_spelling<'a>(
+    mut keys: impl Iterator<Item = &'a String> + Clone,
     name: &str,
     place: &str,
 ) -> Result<(), ExchangeError> {
@@ -70,8 +78,8 @@ fn check_spelling(
             && *key != "vhost"
             && strsim::osa_distance(&key.to_lowercase(), name) <= name.len() / 4
     };
-    match object.keys().find(resembles) {
-        Some(key) if !object.contains_key(name) => Err(invalid(format!(
+    match keys.clone().find(resembles) {
+        Some(key) if keys.all(|it| it != name) => Err(invalid(format!(
             "{place} has the unknown field {key:?}: write {name:?}"
         ))),
         _ => Ok(()),
@@ -86,7 +94,7 @@ impl Fields<'_> {
         expected: &str,
         read: impl Fn(&Json) -> Option<T>,
     ) -> Result<T, ExchangeError> {
-        check_spelling(self.object, name, &self.place)?;
+        check_spelling(self.object.keys(), name, &self.place)?;
         let value = match self.object.get(name) {
             None | Some(Json::Null) => default,
             Some(given) => read(given),
@@ -134,7 +142,10 @@ impl Fields<'_> {
     }
 
     fn arguments(&self) -> Result<Bytes, ExchangeError> {
-        Ok(self.table(&self.object("arguments")?)?.bytes().clone())
+        let mut arguments = self.object("arguments")?;
+        // RabbitMQ exports this type for the queues of a vhost without a default one.
+        arguments.retain(|name, value| name != "x-queue-type" || value != "undefined");
+        Ok(self.table(&arguments)?.bytes().clone())
     }
 }
 
@@ -144,37 +155,60 @@ impl Definitions {
     /// # Errors
     /// Returns an error if the text is not a definitions file.
     pub fn parse(text: &str, vhost: &str) -> Result<Self, ExchangeError> {
-        let file: Json = serde_json::from_str(text.trim_start_matches('\u{feff}'))
+        let file: &RawValue = serde_json::from_str(text.trim_start_matches('\u{feff}'))
             .map_err(|error| invalid(format!("the definitions are not JSON: {error}")))?;
-        let file = file
-            .as_object()
-            .filter(|file| SECTIONS.iter().any(|it| file.contains_key(*it)));
-        let file = file.ok_or_else(|| invalid(format!("the definitions have none of the lists {}: export them with `rabbitmqctl export_definitions`", SECTIONS.join(", "))))?;
+        let file: BTreeMap<_, _> = members(file, MAX_SECTIONS).into_iter().collect();
+        if !SECTIONS.iter().any(|it| file.contains_key(*it)) {
+            return Err(invalid(format!(
+                "the definitions have none of the lists {}: export them with `rabbitmqctl export_definitions`",
+                SECTIONS.join(", ")
+            )));
+        }
+        if file.len() > MAX_SECTIONS {
+            return Err(invalid(format!(
+                "the definitions have more than {MAX_SECTIONS} fields: export them with `rabbitmqctl export_definitions`"
+            )));
+        }
         let mut all = Self::default();
         for section in SECTIONS {
-            check_spelling(file, section, "the file")?;
-            let Some(list) = file.get(section).filter(|it| !it.is_null()) else {
+            check_spelling(file.keys(), section, "the file")?;
+            let Some(list) = file.get(section).filter(|it| it.get() != "null") else {
                 continue;
             };
-            let list = list
-                .as_array()
-                .ok_or_else(|| invalid(format!("\"{section}\" is not a list")))?;
-            for (index, item) in list.iter().enumerate() {
+            if !list.get().starts_with('[') {
+                return Err(invalid(format!("\"{section}\" is not a list")));
+            }
+            let room = MAX_ENTRIES - all.entries.len();
+            let list = members(list, room);
+            if list.len() > room {
+                return Err(invalid(format!(
+                    "the definitions have more than {MAX_ENTRIES} entries, which the topology cannot hold: import fewer vhosts"
+                )));
+            }
+            for (index, (_, item)) in list.into_iter().enumerate() {
                 let place = format!("entry {} of \"{section}\"", index + 1);
-                let object = item
-                    .as_object()
-                    .ok_or_else(|| invalid(format!("{place} is not an object")))?;
+                if item.get().len() > MAX_ENTRY_BYTES {
+                    return Err(invalid(format!(
+                        "{place} has more than {MAX_ENTRY_BYTES} bytes: give it fewer arguments"
+                    )));
+                }
+                let object = &serde_json::from_str(item.get())
+                    .map_err(|_| invalid(format!("{place} is not an object")))?;
                 all.add(section, &Fields { object, place }, vhost)?;
+                all.skipped.truncate(MAX_SKIPPED);
             }
         }
+        if all.skipped.len() == MAX_SKIPPED {
+            all.skipped.push(format!(
+                "any further parts: only the first {MAX_SKIPPED} are listed"
+            ));
+        }
         for (section, reason) in UNUSED_SECTIONS {
-            if let Some(list) = file
-                .get(section)
-                .and_then(Json::as_array)
-                .filter(|it| !it.is_empty())
-            {
+            let list = file.get(section).filter(|it| it.get().starts_with('['));
+            let count = list.map_or(0, |it| members(it, MAX_ENTRIES).len());
+            if count > 0 {
                 all.skipped
-                    .push(format!("\"{section}\" ({}): {reason}", list.len()));
+                    .push(format!("\"{section}\" ({count}): {reason}"));
             }
         }
         Ok(all)
@@ -279,6 +313,11 @@ impl Definitions {
                 )),
             }
         }
+        if !arguments.contains_key("x-dead-letter-exchange")
+            && arguments.remove("x-dead-letter-routing-key").is_some()
+        {
+            self.skipped.push(format!("\"dead-letter-routing-key\" in policy {name:?}: it applies only together with \"dead-letter-exchange\" in the same policy"));
+        }
         const TARGETS: [&str; 6] = [
             "all",
             "exchanges",
@@ -299,5 +338,48 @@ impl Definitions {
             priority: fields.get("priority", Some(0), "an integer", Json::as_i64)?,
             arguments: fields.table(&arguments)?.bytes().clone(),
         })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_undefined_type_and_a_lone_dead_letter_key_are_no_errors() {
+        let text = r#"{
+            "queues": [{"name": "q", "arguments": {"x-queue-type": "undefined"}}],
+            "policies": [{"name": "p", "pattern": "", "definition": {"dead-letter-routing-key": "k"}}]
+        }"#;
+        let Definitions { entries, skipped } = Definitions::parse(text, "/").unwrap();
+        let [
+            (_, Definition::Policy(policy)),
+            (_, Definition::Queue(queue)),
+        ] = &entries[..]
+        else {
+            panic!("{entries:?}");
+        };
+        assert!(policy.arguments.is_empty() && queue.arguments.bytes().is_empty());
+        assert!(matches!(&skipped[..], [only] if only.contains("dead-letter-routing-key")));
+    }
+
+    #[test]
+    fn only_the_parts_that_become_entries_have_limits() {
+        let zeros = "0,".repeat(MAX_ENTRIES) + "0";
+        let parse = |text: String| {
+            Definitions::parse(&text, "/")
+                .map(drop)
+                .map_err(|it| it.message)
+        };
+        assert_eq!(
+            parse(format!(r#"{{"queues": [], "notes": [{zeros}]}}"#)),
+            Ok(())
+        );
+        let error = parse(format!(r#"{{"queues": [{zeros}]}}"#)).unwrap_err();
+        assert!(error.contains("more than 262144 entries"), "{error}");
+        let error = parse(format!(
+            r#"{{"queues": [{{"name": "q", "x": [{zeros}]}}]}}"#
+        ));
+        assert!(error.unwrap_err().contains("entry 1 of"));
     }
 }

@@ -1,6 +1,7 @@
-//! Converts tables from and to JSON.
+//! Converts tables from and to JSON, and splits JSON without building its tree.
 
-use serde_json::{Map, Value as Json};
+use serde::de::{Deserializer, MapAccess, SeqAccess, Visitor};
+use serde_json::{Map, Value as Json, value::RawValue};
 
 use crate::table::{Table, TableWriter, Value};
 
@@ -43,5 +44,38 @@ fn to_value(json: &Json) -> Value {
         Json::String(it) => Value::text(it.clone()),
         Json::Array(all) => Value::array(all.iter().map(to_value)),
         Json::Object(fields) => Value::table(to_table(fields)),
+    }
+}
+
+/// Returns the members of an object or a list, up to one more than `max`. Those of a list have no
+/// names. Any other value has no members.
+pub(crate) fn members(json: &RawValue, max: usize) -> Vec<(String, &RawValue)> {
+    let mut reader = serde_json::Deserializer::from_str(json.get());
+    reader.deserialize_any(Members(max)).unwrap_or_default()
+}
+
+struct Members(usize);
+
+impl<'de> Visitor<'de> for Members {
+    type Value = Vec<(String, &'de RawValue)>;
+
+    fn expecting(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.write_str("an object or a list")
+    }
+
+    fn visit_seq<A: SeqAccess<'de>>(self, mut list: A) -> Result<Self::Value, A::Error> {
+        let mut all = Vec::new();
+        while let Some(member) = list.next_element()? {
+            all.extend((all.len() <= self.0).then(|| (String::new(), member)));
+        }
+        Ok(all)
+    }
+
+    fn visit_map<A: MapAccess<'de>>(self, mut object: A) -> Result<Self::Value, A::Error> {
+        let mut all = Vec::new();
+        while let Some(member) = object.next_entry()? {
+            all.extend((all.len() <= self.0).then_some(member));
+        }
+        Ok(all)
     }
 }
