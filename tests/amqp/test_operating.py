@@ -226,3 +226,26 @@ def test_a_full_volatile_queue_leaves_room_for_replies(tmp_path):
         assert discarded(node)["memory"] == 700 - client.status(full).message_count > 0
         log = (tmp_path / "log").read_text()
         assert log.count("AMQP messages are lost") == 1 and full not in log
+
+
+def test_the_management_routes_have_rabbitmqs_form(tmp_path):
+    with started(tmp_path) as (node, port), Client(port) as client:
+        declare(client)
+
+        def fields(path, *names):
+            answer = json.loads(read(node, f"/api/{path}"))
+            return [tuple(it[name] for name in names) for it in (answer if isinstance(answer, list) else [answer])]
+
+        totals = {"messages": 3, "messages_ready": 3, "messages_unacknowledged": 0}
+        assert fields("overview", "product_name", "queue_totals") == [("Quipu", totals)]
+        assert fields("vhosts", "name") == [("/",)]
+        assert fields("queues", "name", "type", "durable", "arguments") == [("jobs", "classic", True, {"x-message-ttl": 600_000})]
+        for path in ["exchanges", "exchanges/%2F", "exchanges/%2F/%3Corders%3E"]:
+            assert ("<orders>", "topic") in fields(path, "name", "type")
+        assert fields("exchanges/%2F/amq.default", "name") == [("",)]
+        for path in ["bindings", "bindings/%2F", "queues/%2F/jobs/bindings"]:
+            assert fields(path, "source", "routing_key", "destination") == [("", "jobs", "jobs"), ("<orders>", "eu.#", "jobs")]
+        assert fields("health/checks/alarms", "status") == [("ok",)]
+        for path in ["exchanges/%2F/missing", "queues/%2F/missing/bindings", "bindings/missing"]:
+            with pytest.raises(urllib.error.HTTPError, match="404"):
+                read(node, f"/api/{path}")

@@ -18,6 +18,7 @@ use quipu_model::text;
 use serde::{Serialize, de::DeserializeOwned};
 use serde_json::json;
 
+pub(crate) use self::management::routes as management_routes;
 use crate::{
     error::{Error, Result},
     visit::Console,
@@ -64,13 +65,6 @@ pub(crate) fn routes() -> Router<Arc<Console>> {
             post(groups::discard),
         )
         .fallback(async || Error::not_found("the API has no such path: see docs/http-api.md"))
-}
-
-/// Returns the routes that have RabbitMQ's paths.
-pub(crate) fn management_routes() -> Router<Arc<Console>> {
-    Router::new()
-        .route("/api/queues/{vhost}", get(management::queues))
-        .route("/api/queues/{vhost}/{name}", get(management::queue))
 }
 
 fn reply(body: impl Serialize) -> Result<Response> {
