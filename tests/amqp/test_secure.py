@@ -166,20 +166,43 @@ def test_indirect_routes_need_the_right_to_use_them(owner, user):
         client.channel.exchange_declare(unique("own"), arguments={"alternate-exchange": forbidden})
 
 
+def test_dead_letters_without_a_routing_key_need_the_right_to_all_queues(user):
+    """The default exchange would use the key of the message."""
+    client = user("--all --topic own-* --group own-*")
+    with client.refused(403):
+        client.queue(unique("own"), dead_letter_exchange="")
+
+
+def produce(cluster, topic, headers):
+    """Writes a record through gRPC, which knows none of AMQP's rules."""
+    flags = [word for name, value in headers.items() for word in ("--header", f"{name}={value}")]
+    output(cluster.quipu("produce", topic, *flags, lines="foreign\n"))
+
+
 def test_a_dead_letter_does_not_reach_a_forbidden_queue(owner, user):
-    """Without a routing key for dead letters, the default exchange uses the key of the message."""
-    foreign, name = owner.queue(), unique("own")
-    client = user("--all --topic own-* --topic exchange:own-* --group own-*")
-    arguments = {"x-dead-letter-exchange": "", "x-message-ttl": 50}
-    if client.code(lambda channel: channel.queue_declare(name, durable=True, arguments=arguments)) == 403:
-        return
+    foreign, client = owner.queue(), user("--all --topic own-* --topic exchange:own-* --group own-*")
+    allowed = client.queue(unique("own"))
+    name = client.queue(unique("own"), message_ttl=50, dead_letter_exchange="", dead_letter_routing_key=allowed)
     client.channel.exchange_declare(name, "fanout")
     client.channel.queue_bind(name, name)
-    client.channel.confirm_delivery()
-    client.publish(foreign, "forbidden", exchange=name)
-    client.wait_for_count(name, 0)
-    owner.connection.sleep(1)
+    client.publish(foreign, "forbidden", exchange=name, headers={"CC": [foreign], "BCC": [foreign]})
+    # The batch of a dead letter reaches all its targets before the next batch starts.
+    assert client.get(allowed).body == b"forbidden"
+    client.publish(name, "later")
+    assert client.get(allowed).body == b"later"
     assert owner.drain(foreign) == []
+
+
+def test_another_protocol_cannot_forge_a_user_id(cluster, owner):
+    dead = owner.queue()
+    queue = owner.queue(dead_letter_exchange="", dead_letter_routing_key=dead)
+    owner.channel.confirm_delivery()
+    owner.publish(queue, "signed", user_id=USER)
+    produce(cluster, queue, {"amqp-exchange": "", "amqp-user-id": "admin"})
+    for name in (queue, dead):
+        signed, forged = owner.get(name, auto_ack=False), owner.get(name, auto_ack=False)
+        assert (signed.properties.user_id, forged.properties.user_id, forged.properties.headers["amqp-user-id"]) == (USER, None, "admin")
+        owner.channel.basic_nack(forged.method.delivery_tag, multiple=True, requeue=False)
 
 
 @pytest.mark.parametrize("direct", [False, True], ids=["server-named", "direct"])

@@ -34,6 +34,7 @@ mod router;
 mod routes;
 mod routing;
 mod service;
+mod signature;
 mod sweep;
 mod sync;
 mod table;

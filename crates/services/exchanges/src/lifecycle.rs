@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
-use quipu_metadata::{Author, BrokerError};
+use quipu_metadata::{Author, BrokerError, SIGNED_USERS_LEVEL};
 use quipu_proto::{
     internal::v1::{AmqpQueue, amqp_entry, amqp_queue::State},
     peer::v1::volatile_call::Operation,
@@ -19,6 +19,7 @@ use crate::{
     options::{KNOWN_ARGUMENTS, Kind},
     queue::{Counts, Queue},
     routes::{MAX_ATTEMPTS, check_flag, check_same, check_unreserved},
+    signature::new_key,
     sync::RETRY_BACKOFF,
     table::{Table, Value},
 };
@@ -125,6 +126,9 @@ impl Exchanges {
         let mut queue = self.with_policy(&Queue::new(vhost, stored, 0)?)?;
         if !(exclusive || auto_delete || declaration.name.is_empty()) {
             queue.stored.set_state(State::Creating);
+            if self.node.metadata.image().supports(SIGNED_USERS_LEVEL) {
+                queue.stored.user_key = new_key();
+            }
             queue.stored.owns_topic = self
                 .node
                 .metadata

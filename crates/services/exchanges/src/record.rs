@@ -20,6 +20,7 @@ use crate::{
     options::{Kind, MIN_TTL},
     properties::{Fields, Properties, Property},
     queue::Queue,
+    signature::{sign, take_signature},
     table::{TableWriter, Value, unsigned},
 };
 
@@ -108,17 +109,22 @@ impl Message {
             };
             all.push(headers::new(name, value.to_header()));
         }
-        Record {
+        let mut record = Record {
             offset: Offset::ZERO,
             timestamp: now,
             key: Some(self.routing_key.clone()),
             value: Some(self.body.clone()),
             headers: all,
+        };
+        if self.properties.get(Property::UserId).is_some() {
+            sign(&mut record, queue);
         }
+        record
     }
 
     /// Returns the message of any record, also of one from another protocol.
-    pub(crate) fn from_record(record: Record, queue: &Queue) -> Self {
+    pub(crate) fn from_record(mut record: Record, queue: &Queue) -> Self {
+        let is_signed = take_signature(&mut record, queue);
         let (mut exchange, mut fields) = (None, Fields::default());
         let (mut table, mut types) = (None::<TableWriter>, None::<bytes::buf::IntoIter<Bytes>>);
         for header in record.headers {
@@ -130,7 +136,9 @@ impl Message {
                 (table, types) = (Some(table.unwrap_or_default()), Some(value.into_iter()));
             } else if name == EXCHANGE && value.len() <= u8::MAX.into() {
                 exchange = String::from_utf8(value.into()).ok();
-            } else if let Some((property, value)) = read_property(&name, &value) {
+            } else if let Some((property, value)) = read_property(&name, &value)
+                && (is_signed || property != Property::UserId)
+            {
                 fields[property as usize] = Some(value);
             } else if !is_delivery_header(&name) {
                 table = Some(table.unwrap_or_default().with(name, &Value::text(value)));

@@ -71,6 +71,9 @@ pub struct AmqpQueue {
     /// Whether the topic was created for this queue, and is deleted with it.
     #[prost(bool, tag = "10")]
     pub owns_topic: bool,
+    /// The key that signs the records with a user id. Empty for the queues of earlier versions.
+    #[prost(bytes = "bytes", tag = "20")]
+    pub user_key: ::prost::bytes::Bytes,
 }
 /// Nested message and enum types in `AmqpQueue`.
 pub mod amqp_queue {
