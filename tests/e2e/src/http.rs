@@ -4,16 +4,13 @@ use std::{
     io::{Read, Write},
     net::TcpStream,
     path::Path,
-    sync::Arc,
     time::Duration,
 };
 
 use anyhow::Result;
 use base64::{Engine, prelude::BASE64_STANDARD};
-use rustls::{
-    ClientConfig, ClientConnection, RootCertStore, StreamOwned,
-    pki_types::{CertificateDer, pem::PemObject},
-};
+
+use crate::tls::encrypt;
 
 /// Returns the response with its headers. With `ca`, the request uses TLS.
 pub(crate) fn get(
@@ -33,17 +30,7 @@ pub(crate) fn get(
     let Some(ca) = ca else {
         return exchange(stream, &head);
     };
-    let mut roots = RootCertStore::empty();
-    for certificate in CertificateDer::pem_file_iter(ca)? {
-        roots.add(certificate?)?;
-    }
-    let provider = Arc::new(rustls::crypto::aws_lc_rs::default_provider());
-    let config = ClientConfig::builder_with_provider(provider)
-        .with_safe_default_protocol_versions()?
-        .with_root_certificates(roots)
-        .with_no_client_auth();
-    let connection = ClientConnection::new(Arc::new(config), "localhost".try_into()?)?;
-    exchange(StreamOwned::new(connection, stream), &head)
+    exchange(encrypt(stream, ca)?, &head)
 }
 
 fn exchange(mut stream: impl Read + Write, request: &str) -> Result<String> {

@@ -10,10 +10,12 @@ pub mod compatibility;
 mod http;
 mod ports;
 mod slots;
+mod tls;
 
 pub use broker::{Broker, Launch};
 pub use cluster::Cluster;
 pub use ports::free_address;
+pub use tls::encrypt;
 
 use std::{
     env,

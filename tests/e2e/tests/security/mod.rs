@@ -2,6 +2,7 @@
 
 mod access;
 mod certificates;
+mod fronts;
 mod load;
 mod migration;
 mod single_node;

@@ -1,0 +1,117 @@
+//! Each command of Redis, with the rights of `docs/redis.md`.
+
+use std::io::{BufRead, BufReader, Read, Write};
+
+use anyhow::{Result, ensure};
+
+use super::{Front, Row, USER};
+
+const READ: &str = "--read --topic s";
+const WRITE: &str = "--write --topic s";
+const DELETE: &str = "--delete --topic s";
+const DESCRIBE: &str = "--describe --topic s";
+const READ_KEY: &str = "--read --topic key:k";
+const WRITE_KEY: &str = "--write --topic key:k";
+
+/// Each row leaves the state that the next ones need.
+const ROWS: [Row<&str>; 15] = [
+    (&["--create --topic s", WRITE], "XADD s * a b"),
+    (&[WRITE], "XADD s * a b"),
+    (
+        &[WRITE, DELETE],
+        "XADD s MAXLEN 9 * a b; XADD s MINID 1 * a b",
+    ),
+    (&[DELETE], "XTRIM s MAXLEN 9; XDEL s 1-1"),
+    (
+        &[DESCRIBE],
+        "XLEN s; XINFO GROUPS s; EXISTS s; TYPE s; TTL s",
+    ),
+    (
+        &[READ],
+        "XREAD STREAMS s 0; XRANGE s - +; XREVRANGE s + -; XINFO STREAM s",
+    ),
+    (
+        &[READ, "--read --group s.g"],
+        "XGROUP CREATE s g 0; XGROUP SETID s g 0; XGROUP CREATECONSUMER s g c; \
+         XREADGROUP GROUP g c STREAMS s >; XREADGROUP GROUP g c STREAMS s 0; XCLAIM s g c 0 1-1; \
+         XAUTOCLAIM s g c 0 0; XACK s g 1-1; XGROUP DELCONSUMER s g c",
+    ),
+    (
+        &[DESCRIBE, "--describe --group s.g"],
+        "XPENDING s g; XPENDING s g - + 9; XINFO CONSUMERS s g",
+    ),
+    (&[READ, "--delete --group s.g"], "XGROUP DESTROY s g"),
+    (&[DELETE], "DEL s"),
+    (
+        &[WRITE_KEY],
+        "SET k v EX 99; SETEX k 99 v; PSETEX k 99000 v; EXPIRE k 99; PEXPIRE k 99000",
+    ),
+    (&[WRITE_KEY, READ_KEY], "SET k v EX 99 GET"),
+    (&[READ_KEY], "GET k; MGET k k"),
+    (
+        &["--describe --topic key:k"],
+        "EXISTS k; TYPE k; TTL k; PTTL k",
+    ),
+    (&[WRITE_KEY], "DEL k; UNLINK k"),
+];
+/// They name no key. `SCAN` and `KEYS` omit the keys that the user may not describe.
+const WITHOUT_RIGHTS: &str =
+    "SCAN KEYS MULTI EXEC DISCARD AUTH HELLO QUIT PING ECHO SELECT TIME CLIENT COMMAND INFO";
+
+/// Returns the simple parts of a reply. An error keeps its `-`.
+fn call(wire: &mut BufReader<impl Read + Write>, command: &str) -> Result<Vec<String>> {
+    wire.get_mut()
+        .write_all(format!("{command}\r\n").as_bytes())?;
+    let (mut parts, mut missing) = (Vec::new(), 1);
+    while missing > 0 {
+        let mut line = String::new();
+        ensure!(wire.read_line(&mut line)? > 0, "the connection has ended");
+        match line.trim_end().split_at(1) {
+            (_, "-1") => missing -= 1,
+            ("*", count) => missing += count.parse::<i64>()? - 1,
+            // No string of these tests has a line break.
+            ("$", _) => {}
+            _ => {
+                parts.push(line.trim_end().to_owned());
+                missing -= 1;
+            }
+        }
+    }
+    Ok(parts)
+}
+
+#[test]
+fn each_command_needs_exactly_its_rights() -> Result<()> {
+    let mut front = Front::start("--redis-listen")?;
+    let wire = &mut BufReader::new(front.connect()?);
+    assert!(call(wire, "XLEN s")?[0].starts_with("-NOAUTH"));
+    assert_eq!(
+        call(wire, &format!("AUTH {USER} {}", front.password))?,
+        ["+OK"]
+    );
+    for (rights, commands) in ROWS {
+        front.try_rights(rights, |is_allowed| {
+            commands.split("; ").try_for_each(|command| {
+                let reply = call(wire, command)?;
+                let error = reply.first().filter(|it| it.starts_with('-'));
+                let is_right =
+                    error.map_or(is_allowed, |it| !is_allowed && it.starts_with("-NOPERM"));
+                ensure!(is_right, "{command} gets {reply:?}");
+                Ok(())
+            })
+        })?;
+    }
+    assert_eq!(call(wire, "SET k v EX 99")?, ["+OK"]);
+    assert_eq!(call(wire, "KEYS *")?, ["k"]);
+    front.grant_only(Vec::new())?;
+    assert_eq!(call(wire, "KEYS *")?, [""; 0]);
+    assert_eq!(call(wire, "SCAN 0")?, ["0"]);
+
+    let commands = ROWS.iter().flat_map(|it| it.1.split("; "));
+    let mut tested: Vec<_> = commands.filter_map(|it| it.split(' ').next()).collect();
+    tested.extend(WITHOUT_RIGHTS.split(' '));
+    for name in call(wire, "COMMAND LIST")? {
+        assert!(tested.contains(&&*name.to_uppercase()), "{name} has no row");
+    }
+    Ok(())
+}
