@@ -8,6 +8,7 @@ use quipu_coordinator::{
 };
 use quipu_metadata::{BrokerError, Reason};
 use quipu_model::{Offset, TimestampMs};
+use quipu_node::LogEnds;
 
 use crate::{led::LedQueue, messages::QueueLength};
 
@@ -68,7 +69,8 @@ impl LedQueue<'_> {
                 queues.purge(now, &group, OffsetRange::new(Offset::ZERO, end), effects)?;
                 queues.delete(now, &group, effects)?;
             }
-            Ok(end)
+            // The next queue must get all of an open transaction, or it would deliver a part.
+            Ok(LogEnds::of(&data).readable(config.isolation))
         });
         Ok(deleting.await??)
     }
