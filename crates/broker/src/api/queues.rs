@@ -175,6 +175,18 @@ impl<'a> QueueCalls<'a> {
         })
     }
 
+    /// Waits until this node knows every queue that was created or deleted before the call.
+    ///
+    /// # Errors
+    /// Returns an error if the controller is unavailable.
+    pub fn catch_up(self) -> BoxFuture<'a, Result<(), BrokerError>> {
+        Box::pin(async move {
+            self.session.caller().check_authenticated()?;
+            let node = &self.session.unrestricted().node;
+            node.controller()?.catch_up().await
+        })
+    }
+
     /// Deletes a queue. Its topic stays, unless SQS or AMQP has created it for the queue.
     ///
     /// # Errors
@@ -185,6 +197,7 @@ impl<'a> QueueCalls<'a> {
                 .session
                 .authorize_queue(Operation::Delete, queue)?
                 .queues;
+            self.catch_up().await?;
             let name = (queues.queue_topic(queue)?.id, &queue.group);
             queues.check_deletable(queue).await?;
             let scope = self.session.deletion_scope(queue);

@@ -256,6 +256,10 @@ impl<'a> RedisCalls<'a> {
                 keys,
             };
             self.authorize(&name, &subject, right, O::ON_GROUP)?;
+            if creates {
+                // This node can still know a stream that was deleted.
+                Box::pin(self.services().node.controller()?.catch_up()).await?;
+            }
             let topic = self.find(key, &name, creates).await?;
             if right == Right::Delete {
                 self.check_enabled(&topic)?;

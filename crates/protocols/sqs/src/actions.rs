@@ -29,12 +29,29 @@ pub(crate) fn must_complete(action: &str) -> bool {
     )
 }
 
+fn changes_metadata(action: &str) -> bool {
+    matches!(
+        action,
+        "AddPermission"
+            | "CreateQueue"
+            | "DeleteQueue"
+            | "RemovePermission"
+            | "SetQueueAttributes"
+            | "TagQueue"
+            | "UntagQueue"
+    )
+}
+
 /// Returns the result of an action, and the memory of the messages in it.
 pub(crate) async fn perform(
     caller: &Caller,
     action: &str,
     params: Params<'_>,
 ) -> Result<(Value, Option<MemoryPermit>)> {
+    if changes_metadata(action) {
+        // A node that has paused would decide by a queue that is gone.
+        caller.session.queues().catch_up().await?;
+    }
     let result = match action {
         "AddPermission" => permissions::add(caller, params).await,
         "CancelMessageMoveTask" => moves::cancel(caller, params).await,

@@ -26,6 +26,9 @@ use crate::{
 
 /// The connection of an exclusive queue may be closing, if its client has just reconnected.
 const LOCKED_ATTEMPTS: usize = 8;
+/// A declaration waits this often for the deletion of its name, and then completes it.
+const DELETING_ATTEMPTS: usize = 40;
+
 /// The parameters of `queue.declare`.
 #[derive(Clone, Debug, Default)]
 pub struct Declaration {
@@ -183,6 +186,13 @@ impl Exchanges {
             );
             let expected = match known {
                 None => 0,
+                // The node that began the deletion can have failed.
+                Some(known)
+                    if known.stored.state() == State::Deleting && attempt >= DELETING_ATTEMPTS =>
+                {
+                    self.complete_deletion(&known, None).await?;
+                    continue;
+                }
                 Some(known)
                     if known.stored.state() == State::Deleting
                         || known.volatile_on().is_none() && self.is_closing(&known) =>
@@ -207,6 +217,11 @@ impl Exchanges {
                 }
             };
             check_unreserved("queue", name)?;
+            if new.volatile_on().is_none() {
+                // An old image can still have the topic of the previous queue with this name.
+                self.node.controller()?.catch_up().await?;
+                new = self.new_queue(vhost, declaration, name.clone())?;
+            }
             let may_claim = authorize(&new)?;
             if let Some(topic) = new
                 .options
