@@ -4,7 +4,7 @@ use std::{collections::HashMap, sync::Arc};
 
 use futures::future::BoxFuture;
 use quipu_metadata::{
-    BrokerError, DeletionScope, NewTopic, Ownership, Phase, Role, Topic,
+    BrokerError, DeletionScope, NewTopic, Outcome, Ownership, Phase, Reason, Role, Topic,
     default_replication_factor, validate_change,
 };
 use quipu_model::{NodeId, TopicId, TopicName, acl::Operation};
@@ -322,6 +322,8 @@ impl<'a> TopicCalls<'a> {
             .session
             .authorize(Operation::Delete, Resource::Topic(name))?;
         let (controller, author) = (services.node.controller()?, self.session.author());
+        // An old image can name another owner.
+        controller.catch_up().await?;
         let known = services
             .node
             .metadata
@@ -335,18 +337,35 @@ impl<'a> TopicCalls<'a> {
         if !is_operator {
             owner.check_deletion(&topic.name)?;
         }
-        if owner.role.is_queue() && owner.phase == Phase::Live {
-            let queue = (topic.id, &QueueName::new(name, "")?.group);
-            let deleting =
-                services
-                    .queues
-                    .delete_queue(queue, DeletionScope::Topic, HashMap::new(), author);
-            deleting.await?;
-            // Another deletion of the queue, which leaves the topic, can have come first.
-            services
-                .queues
-                .delete_topic(&topic, Role::Log, author)
-                .await
+        if owner.role.is_queue() && owner.phase != Phase::Vacant {
+            let (queues, queue) = (
+                &services.queues,
+                (topic.id, &QueueName::new(name, "")?.group),
+            );
+            let configs = Arc::clone(&services.node.metadata.image().group_configs);
+            let is_repeated = configs.deletion(queue.0, queue.1).is_some();
+            let deleting = queues.delete_queue(queue, DeletionScope::Topic, HashMap::new(), author);
+            match deleting.await {
+                Err(error) if error.outcome == Outcome::Definite => return Err(error),
+                // A client must not repeat this request by itself.
+                Err(error) if !is_repeated => {
+                    let message = format!(
+                        "{error}. A second deletion of topic {name} discards the dead letters that still wait"
+                    );
+                    let reason = Reason::GroupNotEmpty;
+                    return Err(BrokerError {
+                        reason,
+                        message,
+                        ..error
+                    });
+                }
+                Err(error) => {
+                    tracing::warn!(topic = name, %error, "a repeated deletion removes a topic with the dead letters that its queue still owes");
+                }
+                // Another deletion of the queue, which leaves the topic, can have come first.
+                Ok(()) => {}
+            }
+            queues.delete_topic(&topic, Role::Log, author).await
         } else if owner.rules().is_protected {
             services
                 .queues

@@ -20,8 +20,8 @@ use tokio::time::Instant;
 
 use crate::{messages::QueueName, operations::Delete, queues::Queues};
 
-/// How long a request waits for the dead letters of its queue.
-const TIMEOUT: Duration = Duration::from_secs(10);
+/// How long a request waits for the dead letters of its queue. The HTTP API waits for 10 s.
+const TIMEOUT: Duration = Duration::from_secs(7);
 /// Dead letters that wait for longer than this make a command fail before it begins.
 const STUCK_TIMEOUT: Duration = Duration::from_secs(2);
 
