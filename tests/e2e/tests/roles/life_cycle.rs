@@ -46,6 +46,36 @@ fn an_owner_claims_the_empty_topic_of_a_reader() -> Result<()> {
 }
 
 #[test]
+fn a_queue_of_any_kind_starts_empty_on_a_topic_that_stays() -> Result<()> {
+    let directory = scratch()?;
+    let fronts = Fronts::start(directory.path())?;
+    fronts.cli("cluster config --set delete.topic.enable=false")?;
+    for (first, next, role) in [
+        (Kind::Sqs, Kind::Amqp, "amqp-queue"),
+        (Kind::Amqp, Kind::Sqs, "sqs-queue"),
+        (Kind::Amqp, Kind::Queue, "queue"),
+        (Kind::Queue, Kind::Amqp, "queue"),
+    ] {
+        let first = Owner::filled(&fronts, first, &format!("{next:?}"))?;
+        first.delete(&fronts)?;
+        let next = Owner::named(next, &first.name);
+        next.create(&fronts)?;
+        next.fill(&fronts)?;
+        assert_eq!(fronts.topic(&next.topic)?["role"], role, "{next:?}");
+        next.assert_intact(&fronts);
+    }
+    let reader = Owner::named(Kind::Amqp, "log");
+    fronts.cli("topic create log --partitions 1")?;
+    for _ in 0..2 {
+        reader.create(&fronts)?;
+        reader.fill(&fronts)?;
+        reader.delete(&fronts)?;
+    }
+    assert!(!fronts.cli("topic list")?.contains("deleted"));
+    Ok(())
+}
+
+#[test]
 fn a_deletion_forwards_expired_messages_and_resumes_after_a_crash() -> Result<()> {
     let directory = scratch()?;
     let fronts = Fronts::start(directory.path())?;

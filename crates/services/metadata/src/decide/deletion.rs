@@ -128,10 +128,10 @@ fn end_deletion(image: &MetadataImage, end: &EndDeletion) -> Result<Removal, Bro
     };
     if is_removed {
         removal.topics.push(Arc::clone(topic));
-    } else if is_namesake && owner.role.is_queue() {
-        let mut vacant = owner.in_phase(Phase::Vacant);
-        vacant.starts.clone_from(&end.ends);
-        removal.owner = Some((id, vacant));
+    } else if is_namesake {
+        let starts = end.ends.clone();
+        let remaining = remaining_owner(image, &owner, &group);
+        removal.owner = remaining.map(|it| (id, Ownership { starts, ..it }));
     }
     let dead = default_dead_letter_topic(&topic.name, &group).and_then(|it| image.topic(&it));
     let is_own = |it: &&Arc<Topic>| {
@@ -139,6 +139,20 @@ fn end_deletion(image: &MetadataImage, end: &EndDeletion) -> Result<Removal, Bro
     };
     removal.topics.extend(dead.filter(is_own).cloned());
     Ok(removal)
+}
+
+/// Returns the owner of a topic after the deletion of the queue with its name, if the next such
+/// queue must start after the records of this one. A queue of gRPC or SQS reads a log again.
+fn remaining_owner(image: &MetadataImage, owner: &Ownership, group: &GroupId) -> Option<Ownership> {
+    let config = image.group_configs.config(group);
+    match owner.role {
+        role if role.is_queue() => Some(owner.in_phase(Phase::Vacant)),
+        _ if !config.queue.follows_amqp => None,
+        // No record can store these roles.
+        Role::Ambiguous | Role::Schedules | Role::State => None,
+        Role::Unclaimed => Some(Ownership::LOG),
+        _ => Some(owner.clone()),
+    }
 }
 
 /// Returns whether a topic ends with its owner, because the cluster allows that and no other front

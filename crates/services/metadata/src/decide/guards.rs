@@ -56,7 +56,7 @@ pub(super) fn role_by_settings(
     let known = image.topic_by_id(id);
     let before = known.map_or(Role::Log, |it| image.owner_of(it).role);
     let is_stored = known.is_some_and(|it| it.stored_owner().is_some());
-    let owner = match (before, enables_stream(settings)) {
+    let mut owner = match (before, enables_stream(settings)) {
         _ if !image.supports(ROLES_LEVEL) => return None,
         (Role::Ambiguous, _) | (Role::RedisStream, true) => return None,
         (_, true) => redis_stream(name),
@@ -67,6 +67,9 @@ pub(super) fn role_by_settings(
         }
         _ => return None,
     };
+    if let Some(stored) = known.and_then(|it| it.stored_owner()) {
+        owner.starts.clone_from(&stored.starts);
+    }
     Some(role_record(id, Some(owner)))
 }
 

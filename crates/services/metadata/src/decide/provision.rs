@@ -6,13 +6,14 @@ use quipu_coordinator::group::GroupId;
 use quipu_model::{NodeId, TopicName};
 use quipu_proto::{
     internal::v1::{TopicDeleted, metadata_record::Record},
-    peer::v1::{CloseUnclaimed, ProvideTopic},
+    peer::v1::{AlterGroup, CloseUnclaimed, ProvideTopic},
 };
 
 use super::{Decided, id_of, internal_topic_error, new_topic, parse_id, settings_record};
 use crate::{
     MetadataImage, Topic,
     error::{BrokerError, Reason},
+    group_configs::queue_setting,
     image::role_record,
     role::{Ownership, Phase, Role},
     state_topics::{StateKind, create_state, state_of_new},
@@ -66,6 +67,8 @@ pub(super) fn provide_topic(
             } else if owner.role != Role::Log && image.is_unclaimed(known) {
                 // The topic has records, so later requests need not ask its replicas again.
                 records.push(role_record(id, Some(Ownership::LOG)));
+            } else if let Some(alter) = &wanted.group {
+                records.extend(revive(known, alter));
             }
             if group.is_some() {
                 records.extend(create_state(image, StateKind::Queues, &wanted.topic_id)?);
@@ -106,12 +109,24 @@ fn take_over(
     mut owner: Ownership,
     set: HashMap<String, String>,
 ) -> Decided {
-    owner.starts.clone_from(&image.owner_of(topic).starts);
-    let mut settings = HashMap::clone(&topic.settings);
+    let (before, mut settings) = (image.owner_of(topic), HashMap::clone(&topic.settings));
+    owner.starts.clone_from(&before.starts);
+    if before.rules().ends_with_owner {
+        settings.retain(|name, _| !name.starts_with("retention."));
+    }
     settings.extend(set);
     let mut records = vec![role_record(topic.id, Some(owner))];
     records.extend(settings_record(image, topic, settings)?);
     Ok(records)
+}
+
+/// A queue that cannot claim the vacant topic with its name still needs the protection of the role.
+fn revive(topic: &Topic, alter: &AlterGroup) -> Option<Record> {
+    let is_namesake =
+        alter.group == topic.name.as_str() && alter.set.contains_key(&queue_setting(topic.id));
+    let owner = topic.stored_owner()?;
+    (is_namesake && owner.role.is_queue() && owner.phase == Phase::Vacant)
+        .then(|| role_record(topic.id, Some(owner.in_phase(Phase::Live))))
 }
 
 /// Deduplication works within a partition.

@@ -111,7 +111,14 @@ impl MetadataImage {
     /// Returns whether a new owner with this role takes over a topic, provided that an unclaimed
     /// one is empty.
     pub fn may_claim(&self, topic: &Topic, role: Role) -> bool {
-        let is_vacant = |it: &Ownership| it.phase == Phase::Vacant && it.role == role;
+        // A topic that ends with its owner has no other purpose, so any kind of owner gets it.
+        let fits = |old: Role| {
+            old == role
+                || old.rules().ends_with_owner
+                    && role.has_messages()
+                    && topic.assignments.len() == 1
+        };
+        let is_vacant = |it: &Ownership| it.phase == Phase::Vacant && fits(it.role);
         role != Role::Log && self.is_unclaimed(topic)
             || topic.stored_owner().is_some_and(is_vacant) && self.namesake(topic).is_none()
     }
