@@ -294,10 +294,10 @@ def test_last_attempts_keep_their_place_at_a_single_active_consumer(client):
     assert bodies(client.receive(client.consume(queue), 5)) == list("01234")
 
 
-def test_idle_consumers_share_a_burst(each):
-    queue = each.queue()
-    inboxes = [each.consume(queue, each.connection.channel()) for _ in range(4)]
-    each.quiet()
-    each.publish(queue, *range(40))
-    each.wait(lambda: sum(map(len, inboxes)) == 40, "messages are missing")
+def test_idle_consumers_share_a_burst(client):
+    queue = client.queue()
+    inboxes = [client.consume(queue, client.connection.channel()) for _ in range(4)]
+    client.quiet()
+    client.publish(queue, *range(40))
+    client.wait(lambda: sum(map(len, inboxes)) == 40, "messages are missing")
     assert all(6 <= len(inbox) <= 14 for inbox in inboxes), [len(inbox) for inbox in inboxes]

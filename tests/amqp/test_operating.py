@@ -201,7 +201,7 @@ def discarded(node):
 
 @pytest.mark.parametrize("volatile", [False, True], ids=["replicated", "volatile"])
 def test_each_discarded_message_is_counted_with_its_reason(tmp_path, volatile):
-    with started(tmp_path) as (node, port), Client(port, volatile) as client:
+    with started(tmp_path, "--log", "info") as (node, port), Client(port, volatile) as client:
         client.publish("nowhere", "lost")
         client.publish("nowhere", "returned", mandatory=True)
         client.publish(client.queue(message_ttl=50), *range(2))
