@@ -10,8 +10,10 @@ use std::{collections::HashMap, sync::Arc, time::Duration};
 
 use bytes::Bytes;
 use futures::future::BoxFuture;
-use quipu_metadata::{BrokerError, Provision, REDIS_LEVEL, Reason, Topic, Traffic, redis_stream};
-use quipu_model::{REDIS_STREAM, TimestampType, TopicName, acl::Operation as Right};
+use quipu_metadata::{
+    BrokerError, Outcome, Provision, REDIS_LEVEL, Reason, Topic, Traffic, redis_stream,
+};
+use quipu_model::{REDIS_STREAM, TimestampType, TopicId, TopicName, acl::Operation as Right};
 use quipu_node::Records;
 pub use quipu_streams::{
     Acknowledge, AddConsumer, ClaimEntries, ClaimIdle, ClaimTerms, CreateGroup, DeleteEntries,
@@ -87,6 +89,10 @@ impl Session {
     pub fn redis(&self) -> RedisCalls<'_> {
         RedisCalls { session: self }
     }
+}
+
+fn is_deleted(error: &BrokerError) -> bool {
+    error.reason == Reason::UnknownTopic && error.outcome == Outcome::Definite
 }
 
 fn invalid(message: String) -> StreamError {
@@ -269,11 +275,15 @@ impl<'a> RedisCalls<'a> {
             if right == Right::Read && !throttle.is_zero() {
                 tokio::time::sleep(throttle).await;
             }
-            let mut reply = self
-                .services()
-                .streams
-                .call(topic.id, subject, operation)
-                .await?;
+            let streams = &self.services().streams;
+            let calling = streams.call(topic.id, subject.clone(), operation.clone());
+            let mut reply = match calling.await {
+                Err(error) if !O::WAITS && is_deleted(&error) => {
+                    let successor = Box::pin(self.successor(key, &topic, right)).await?;
+                    Box::pin(streams.call(successor, subject, operation)).await?
+                }
+                reply => reply?,
+            };
             let entries = O::entries(&reply);
             if !entries.is_empty() {
                 records.charge_fetch(entries.iter().map(page_bytes).sum::<u64>() as usize);
@@ -286,6 +296,21 @@ impl<'a> RedisCalls<'a> {
             }
             Ok(reply)
         })
+    }
+
+    /// Returns the stream that has replaced a deleted one, which this node has still known.
+    async fn successor(
+        self,
+        key: &[u8],
+        old: &Topic,
+        right: Right,
+    ) -> Result<TopicId, StreamError> {
+        self.services().node.controller()?.catch_up().await?;
+        let topic = self.find(key, &old.name, false).await?;
+        if right == Right::Delete {
+            self.check_enabled(&topic)?;
+        }
+        Ok(topic.id)
     }
 
     fn authorize(

@@ -102,7 +102,11 @@ impl Exchanges {
             Some(known) => Some(known),
             None => self.look_up(vhost, name).await?.filter(|it| it.is_live()),
         };
-        found.ok_or_else(|| ExchangeError::missing("queue", vhost, name))
+        let found = found.ok_or_else(|| ExchangeError::missing("queue", vhost, name))?;
+        if self.is_ahead_of_metadata(&found) {
+            Box::pin(self.node.controller()?.catch_up()).await?;
+        }
+        Ok(found)
     }
 
     fn new_queue(

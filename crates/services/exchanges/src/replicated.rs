@@ -116,6 +116,17 @@ impl Exchanges {
         })
     }
 
+    /// Returns whether the metadata of this node lacks a queue, or has its predecessor.
+    pub(crate) fn is_ahead_of_metadata(&self, queue: &Queue) -> bool {
+        if queue.volatile_on().is_some() {
+            return false;
+        }
+        let (image, group) = (self.node.metadata.image(), &queue.resource.group);
+        let label = image.group_configs.setting(group, AMQP_QUEUE_LABEL);
+        let is_other = |it: &str| it.parse().ok() != Some(queue.id());
+        !self.is_stored(queue) || queue.owns_topic() && label.is_some_and(is_other)
+    }
+
     /// Returns whether the queue is being deleted through another protocol.
     pub(crate) fn is_closing(&self, queue: &Queue) -> bool {
         let (image, resource) = (self.node.metadata.image(), &queue.resource);

@@ -60,6 +60,8 @@ impl<'a> RedisCalls<'a> {
     /// Deletes a stream with its groups.
     pub fn delete_stream(self, key: &'a [u8]) -> Reply<'a, ()> {
         Box::pin(async move {
+            // This node can still know an earlier stream with this key.
+            self.services().node.controller()?.catch_up().await?;
             let topic = self.stream_of(key).ok_or(StreamError::NoStream)?;
             let services = self
                 .session

@@ -12,6 +12,8 @@ use quipu_streams::{
 pub trait StreamRequest: Remote + 'static {
     const ON_TOPIC: Right;
     const ON_GROUP: Option<Right> = None;
+    /// A wait refers to the offsets of one stream, so a successor with its key cannot continue it.
+    const WAITS: bool = false;
 
     /// Returns the entries that are charged to the client's quota.
     fn entries(_: &Self::Reply) -> &[StreamEntry] {
@@ -46,6 +48,7 @@ impl StreamRequest for ReadRange {
 
 impl StreamRequest for WaitForEnd {
     const ON_TOPIC: Right = Right::Read;
+    const WAITS: bool = true;
 }
 
 impl StreamRequest for TrimStream {
@@ -104,6 +107,7 @@ impl StreamRequest for FindGroup {
 impl StreamRequest for WaitForNew {
     const ON_TOPIC: Right = Right::Read;
     const ON_GROUP: Option<Right> = Some(Right::Read);
+    const WAITS: bool = true;
 }
 
 impl StreamRequest for ReadNew {
