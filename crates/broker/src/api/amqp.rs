@@ -17,6 +17,7 @@ pub use quipu_exchanges::{
     ExchangeError, Malformed, Message, NewConsumer, Properties, Property, Queue, REPLY_TO, Refusal,
     Registration, Routed, Table, TableWriter, Ticket, Value,
 };
+use quipu_metadata::Reason;
 use quipu_model::acl::Operation;
 use quipu_node::MemoryPermit;
 pub use quipu_proto::internal::v1::{AmqpBinding as Binding, AmqpExchange as Exchange};
@@ -208,6 +209,14 @@ impl<'a> AmqpCalls<'a> {
             // Only its own connection finds an exclusive queue, and must be able to end it.
             if !queue.is_exclusive() {
                 self.check_deletion(queue)?;
+            }
+            if queue.volatile_on().is_none() && !queue.owns_topic() {
+                let queues = &self.session.unrestricted().queues;
+                // A stream has no group, and the deletion itself handles a queue that is gone.
+                match queues.check_deletable(&queue.resource).await {
+                    Err(error) if error.reason == Reason::GroupNotEmpty => return Err(error.into()),
+                    _ => {}
+                }
             }
             self.exchanges()
                 .delete_queue(queue, self.session.author())
