@@ -440,9 +440,9 @@ impl Mutant {
             Self::DropsSettlements => &["settled", "dead"],
             Self::DropsForwardedBatches => &["dead", "kept"],
             Self::RepeatsForwardedBatches => &["dead"],
-            Self::DropsRoutedLetters | Self::DeletesOwedLetters | Self::TrimsEverything => {
-                &["kept"]
-            }
+            Self::DropsRoutedLetters | Self::TrimsEverything => &["kept"],
+            // Its reply lacks the end, so the next queue on a vacant topic gets the old messages.
+            Self::DeletesOwedLetters => &["kept", "deleted"],
             Self::RepeatsRoutedLetters => &["no-duplicates"],
             Self::HidesLostDeliveries => &["ordered"],
             Self::DelaysBindings => &["routed"],
