@@ -11,8 +11,6 @@ use quipu_coordinator::{
 use quipu_metadata::{BrokerError, GroupConfigs, Reason};
 use quipu_model::{Offset, PartitionKey, ProducerEpoch, Sequence, TimestampMs};
 use quipu_node::Sequenced;
-use quipu_storage::io::Clock as _;
-use quipu_transport::ClockProblem;
 use tokio::time::{Instant, sleep};
 
 use crate::{
@@ -194,13 +192,7 @@ impl LedQueue<'_> {
 
     /// Scans the records of a schedule topic. Returns whether none remain.
     async fn find_due(&self, group: &GroupId) -> Result<bool, BrokerError> {
-        let clock = &self.queues.node.clock;
-        // A node whose own clock differs uses the time of the majority.
-        if clock.confirmed().is_none() && !matches!(clock.problem(), Some(ClockProblem::Differs(_)))
-        {
-            let message = "no majority of the nodes agrees on the time: check their clocks";
-            return Err(BrokerError::new(Reason::CoordinatorLoading, message));
-        }
+        self.queues.node.agreed_time()?;
         match self.data.key().partition {
             // This completes the replacement of a schedule if its request was interrupted.
             scheduled::CRON_PARTITION => drop(self.update_schedules(group, None).await?),

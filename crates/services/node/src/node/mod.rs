@@ -24,7 +24,7 @@ use quipu_metadata::{BrokerError, Controller, Metadata, Reason};
 use quipu_model::{NodeId, PartitionId, PartitionKey, TimestampMs, TopicName};
 use quipu_replication::TaskOwner;
 use quipu_storage::io::Clock;
-use quipu_transport::ClusterClock;
+use quipu_transport::{ClockProblem, ClusterClock};
 use tokio::{sync::watch, time::Instant};
 use tokio_util::sync::CancellationToken;
 
@@ -80,6 +80,19 @@ impl Node {
     /// Returns the time for new records and metadata. See [`ClusterClock`].
     pub fn now(&self) -> TimestampMs {
         self.clock.now()
+    }
+
+    /// Returns a time on which a majority agrees. A node whose own clock differs uses theirs.
+    ///
+    /// # Errors
+    /// Returns a retryable error if there is no such time.
+    pub fn agreed_time(&self) -> Result<TimestampMs, BrokerError> {
+        let differs = || matches!(self.clock.problem(), Some(ClockProblem::Differs(_)));
+        if self.clock.confirmed().is_none() && !differs() {
+            let message = "no majority of the nodes agrees on the time: check their clocks";
+            return Err(BrokerError::new(Reason::CoordinatorLoading, message));
+        }
+        Ok(self.now())
     }
 
     /// Returns the id and the clock for a [`Runtime`](crate::Runtime).
