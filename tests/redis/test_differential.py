@@ -7,6 +7,7 @@ need no translation, and Redis checks that the ids increase. $REDIS_SEEDS select
 import contextlib
 import os
 import random
+import time
 
 import pytest
 
@@ -16,6 +17,7 @@ from raw import Error, Raw
 SEEDS = range(*map(int, os.environ.get("REDIS_SEEDS", "0:12").split(":")))
 STEPS = 400
 HOUR_MS = 3_600_000
+NOW = int(time.time())
 # Quipu's lag is exact where Redis has none, and its check is separate.
 UNCOMPARED = {b"radix-tree-keys", b"radix-tree-nodes", b"entries-read", b"lag", b"idle", b"seen-time"}
 INVALID = """
@@ -135,6 +137,8 @@ class Commands:
             ("SET", value, "kept", "XX", "KEEPTTL"),
             pick(("SETEX", value, seconds, "y"), ("PSETEX", value, 1000 * seconds, "z")),
             ("EXPIRE", value, pick(seconds, seconds, 0), *maybe(pick("NX", "XX", "GT", "LT"))),
+            ("EXPIRE", pick(*self.streams), pick(*[seconds] * 9, 0), *maybe(pick("NX", "XX", "GT", "LT"))),
+            pick(("PERSIST", pick(*self.streams)), ("EXPIREAT", any_key, NOW + seconds), ("PEXPIREAT", any_key, 1000 * (NOW + seconds))),
             (pick("GET", "TTL", "PTTL", "TYPE"), any_key),
             (pick("MGET", "EXISTS"), any_key, value, *maybe(value)),
             ("DEL", value, *maybe(any_key, chance=0.1)),

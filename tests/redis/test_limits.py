@@ -170,7 +170,6 @@ def test_client_that_reads_no_reply_does_not_stop_others(node, connect):
         (("SETEX", "k" * 1025, 1, 1), "at most 1024"),
         (("SETEX", "value", 1, b"x" * (2**20 + 1)), "at most 1048576"),
         (("SETEX", "KEY", 1, 1), "WRONGTYPE"),
-        (("EXPIRE", "KEY", 1), "a stream cannot expire"),
         (("SELECT", 1), "only database 0"),
         (("LPUSH", "list", 1), "Quipu serves streams and keys with an expiry"),
         (("a\r\n+OK",), "unknown command 'a  +OK'"),

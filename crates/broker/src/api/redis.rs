@@ -17,9 +17,9 @@ use quipu_model::{REDIS_STREAM, TimestampType, TopicId, TopicName, acl::Operatio
 use quipu_node::Records;
 pub use quipu_streams::{
     Acknowledge, AddConsumer, ClaimEntries, ClaimIdle, ClaimTerms, CreateGroup, DeleteEntries,
-    Delivered, DescribeGroup, DescribeStream, DestroyGroup, EntryId, ExpireKey, FindGroup, IdExt,
-    KeyExpiry, KeyItem, Length, ListPending, MAX_ID, MoveGroup, NewEntries, Page, PageSize,
-    PendingSummary, ReadNew, ReadPending, ReadRange, RemoveConsumer, SetKey, StreamEntry,
+    Delivered, DescribeGroup, DescribeStream, DestroyGroup, EntryId, ExpireKey, ExpireStream,
+    FindGroup, IdExt, KeyExpiry, KeyItem, Length, ListPending, MAX_ID, MoveGroup, NewEntries, Page,
+    PageSize, PendingSummary, ReadNew, ReadPending, ReadRange, RemoveConsumer, SetKey, StreamEntry,
     StreamGroupSummary, StreamPlace, TRIM_STEP, Threshold, Timed, TrimStream, WaitForEnd,
     WaitForNew, page_bytes,
 };
@@ -279,7 +279,7 @@ impl<'a> RedisCalls<'a> {
             let calling = streams.call(topic.id, subject.clone(), operation.clone());
             let mut reply = match calling.await {
                 Err(error) if !O::WAITS && is_deleted(&error) => {
-                    let successor = Box::pin(self.successor(key, &topic, right)).await?;
+                    let successor = Box::pin(self.successor(key, &topic, right, creates)).await?;
                     Box::pin(streams.call(successor, subject, operation)).await?
                 }
                 reply => reply?,
@@ -304,9 +304,10 @@ impl<'a> RedisCalls<'a> {
         key: &[u8],
         old: &Topic,
         right: Right,
+        creates: bool,
     ) -> Result<TopicId, StreamError> {
         self.services().node.controller()?.catch_up().await?;
-        let topic = self.find(key, &old.name, false).await?;
+        let topic = self.find(key, &old.name, creates).await?;
         if right == Right::Delete {
             self.check_enabled(&topic)?;
         }

@@ -6,7 +6,7 @@ mod entries;
 mod glob;
 mod group;
 mod inspect;
-mod keys;
+pub(crate) mod keys;
 pub(crate) mod login;
 mod read;
 pub(crate) mod server;

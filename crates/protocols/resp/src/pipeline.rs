@@ -176,6 +176,15 @@ impl Pipeline {
     async fn run_waiting(&mut self, is_transaction: bool) {
         let (mut commands, mut done) = (std::mem::take(&mut self.waiting), 0);
         let mut is_abandoned = false;
+        if is_transaction && let Some(user) = &self.client.user {
+            let context = Context {
+                client: &self.client,
+                user,
+                may_block: false,
+            };
+            let renewing = Box::pin(commands::keys::renew_early(context, &commands));
+            self.socket.beside(pin!(renewing)).await;
+        }
         while done < commands.len() {
             let run = &commands[done..][..run_length(&commands[done..])];
             done += run.len();

@@ -80,7 +80,7 @@ fn size(key: &[u8], item: Option<&StoredKey>) -> usize {
     item.map_or(0, |it| ITEM_BYTES + key.len() + it.value.len())
 }
 
-fn end_of(expiry: KeyExpiry, now: Now) -> i64 {
+pub(crate) fn end_of(expiry: KeyExpiry, now: Now) -> i64 {
     expiry.ms.saturating_add(if expiry.is_absolute {
         0
     } else {

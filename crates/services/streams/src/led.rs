@@ -67,9 +67,12 @@ impl Streams {
             epoch: leadership.epoch,
             state,
         };
-        if *led.state.ordered_in.lock() != Some(leadership.epoch) {
-            Box::pin(led.order_times()).await?;
-            *led.state.ordered_in.lock() = Some(leadership.epoch);
+        if *led.state.prepared_in.lock() != Some(leadership.epoch) {
+            Box::pin(led.prepare()).await?;
+            *led.state.prepared_in.lock() = Some(leadership.epoch);
+        }
+        if led.is_due(self) {
+            Box::pin(led.end_if_expired(self)).await?;
         }
         Ok(led)
     }
@@ -145,9 +148,11 @@ impl Led {
         Ok(EntryId { ms, ..logged })
     }
 
-    /// Keeps the ids in order if the clock of this node is behind that of the previous leader.
-    async fn order_times(&self) -> Result<(), BrokerError> {
+    /// Learns the expiry, which even new entries need. Keeps the ids in order if the clock of this
+    /// node is behind that of the previous leader.
+    async fn prepare(&self) -> Result<(), BrokerError> {
         self.state.ledger.running.partition.request_election();
+        self.state.ledger.handle.read(|_| ()).await?;
         let end = self.log.partition.high_watermark().borrow().get();
         let time = TimestampMs::new(self.last_id(end).await?.ms as i64);
         self.log.partition.keep_append_times_from(time);

@@ -3,6 +3,7 @@
 mod claims;
 mod deliveries;
 mod group;
+mod lifetime;
 mod membership;
 mod memory;
 mod progress;
@@ -30,6 +31,7 @@ use quipu_proto::internal::v1::{
 pub(crate) use self::{
     claims::Claim,
     deliveries::{Delivery, Plan, Reader},
+    lifetime::Deadline,
     memory::LedgerMemory,
 };
 use self::{group::Group, memory::Share, progress::Tally};
@@ -98,6 +100,8 @@ pub(crate) struct Ledger {
     recent: VecDeque<(u64, Range<u64>)>,
     memory: Share,
     logged_bytes: usize,
+    deadline: Deadline,
+    next_tick: Option<Duration>,
 }
 
 pub(crate) fn full(message: impl Into<String>) -> BrokerError {
@@ -115,6 +119,8 @@ impl Ledger {
             recent: VecDeque::new(),
             memory: Share::new(memory),
             logged_bytes: 0,
+            deadline: Deadline::default(),
+            next_tick: None,
         }
     }
 
@@ -286,24 +292,31 @@ impl Ledger {
 impl StateMachine for Ledger {
     type Record = Stored;
     type Reply = ();
-    /// The ledger was loaded, or a group was moved or removed.
+    /// The ledger was loaded, a group was moved or removed, or the time of the stream has passed.
     type Notification = ();
 
     fn replay(&mut self, record: Stored) {
         self.apply(&record.0);
     }
 
-    fn on_loaded(&mut self, _: Now, _: Arc<TopicsView>, effects: &mut Effects) {
+    fn on_loaded(&mut self, now: Now, _: Arc<TopicsView>, effects: &mut Effects) {
+        self.share_deadline();
+        self.schedule(now);
         effects.notifications.push(());
     }
 
     fn topics_changed(&mut self, _: Now, _: Arc<TopicsView>, _: &mut Effects) {}
 
     fn next_deadline(&self) -> Option<Duration> {
-        None
+        self.next_tick
     }
 
-    fn tick(&mut self, _: Now, _: &mut Effects) {}
+    fn tick(&mut self, now: Now, effects: &mut Effects) {
+        if self.is_due(now.wall.get()) {
+            effects.notifications.push(());
+        }
+        self.schedule(now);
+    }
 }
 
 impl Rewritten for Ledger {

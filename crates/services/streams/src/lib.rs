@@ -6,6 +6,7 @@
 
 mod add;
 mod cursor;
+mod expiry;
 mod extent;
 mod fields;
 mod groups;
@@ -26,6 +27,7 @@ mod upkeep;
 pub use quipu_metadata::stream_names::{escape, group_resource, key_of, topic_of};
 
 pub use self::{
+    expiry::TimeToLive,
     fields::NewEntries,
     groups::{
         Acknowledge, AddConsumer, Claimed, CreateGroup, DescribeGroup, DestroyGroup, FindGroup,
@@ -44,9 +46,9 @@ pub use self::{
 pub use quipu_proto::{
     internal::v1::EntryId,
     peer::v1::{
-        ClaimEntries, ClaimIdle, ClaimTerms, DescribeStream, ExpireKey, KeyExpiry, KeyItem,
-        ListPending, PageSize, PendingSummary, ReadNew, ReadPending, ReadRange, ScanKeys, SetKey,
-        StreamEntry, StreamGroupSummary, StreamPlace, TrimStream, claim_terms::Delivered,
+        ClaimEntries, ClaimIdle, ClaimTerms, DescribeStream, ExpireKey, ExpireStream, KeyExpiry,
+        KeyItem, ListPending, PageSize, PendingSummary, ReadNew, ReadPending, ReadRange, ScanKeys,
+        SetKey, StreamEntry, StreamGroupSummary, StreamPlace, TrimStream, claim_terms::Delivered,
         trim_stream::Threshold,
     },
 };

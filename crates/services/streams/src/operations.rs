@@ -64,7 +64,7 @@ impl Target<'_> {
         self.streams.led(self.topic).await
     }
 
-    async fn confirmed(self) -> Result<Led, BrokerError> {
+    pub(crate) async fn confirmed(self) -> Result<Led, BrokerError> {
         let led = self.led().await?;
         led.confirm_log().await?;
         Ok(led)

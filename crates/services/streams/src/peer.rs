@@ -11,10 +11,10 @@ use quipu_node::{LeaderCall, PeerChannel, PeerReply, received_batch};
 use quipu_proto::{
     internal::v1::EntryId,
     peer::v1::{
-        ClaimEntries, ClaimIdle, DescribeStream, EntryIds, ExpireKey, KeyCall, KeyItem,
-        ListPending, PendingSummary, ReadNew, ReadPending, ReadRange, ScanKeys, SetKey, StreamCall,
-        StreamEntry, StreamGroupCall, StreamGroupSummary, StreamReply, StreamSummary, TrimStream,
-        key_call::Action as OnKeys, stream_call::Operation as OnStream,
+        ClaimEntries, ClaimIdle, DescribeStream, EntryIds, ExpireKey, ExpireStream, KeyCall,
+        KeyItem, ListPending, PendingSummary, ReadNew, ReadPending, ReadRange, ScanKeys, SetKey,
+        StreamCall, StreamEntry, StreamGroupCall, StreamGroupSummary, StreamReply, StreamSummary,
+        TrimStream, key_call::Action as OnKeys, stream_call::Operation as OnStream,
         stream_group_call::Action as OnGroup, streams_client::StreamsClient, streams_server,
     },
 };
@@ -22,6 +22,7 @@ use tokio::time::Instant;
 use tonic::{Request, Response, Status};
 
 use crate::{
+    expiry::TimeToLive,
     groups::{
         Acknowledge, AddConsumer, Claimed, CreateGroup, DescribeGroup, DestroyGroup, FindGroup,
         MoveGroup, RemoveConsumer, Timed, WaitForNew,
@@ -77,6 +78,8 @@ requests! {
     DeleteEntries: [DeleteEntries(ids)] = [OnStream::Delete(EntryIds { ids })];
     DescribeStream: [it] = [OnStream::Describe(it)];
     WaitForEnd: [WaitForEnd(end)] = [OnStream::Wait(end)];
+    ExpireStream: [it] = [OnStream::Expire(it)];
+    TimeToLive: [TimeToLive] = [OnStream::TimeToLive(true)];
 }
 
 requests! {

@@ -18,7 +18,7 @@ use tokio::sync::watch;
 use crate::{
     cursor::Cursor,
     keys::KeyStore,
-    ledger::{Ledger, LedgerMemory, Plan},
+    ledger::{Deadline, Ledger, LedgerMemory, Plan},
 };
 
 pub(crate) const KEYS: PartitionKey = partition_of(MetadataImage::KEYS_TOPIC_ID);
@@ -62,8 +62,10 @@ pub(crate) struct Machine<S: StateMachine> {
 #[derive(Debug)]
 pub(crate) struct StreamState {
     pub(crate) ledger: Machine<Ledger>,
-    /// The epoch of the stream's leader for which the append times are ordered.
-    pub(crate) ordered_in: Mutex<Option<LeaderEpoch>>,
+    /// The epoch of the stream's leader for which the append times are ordered, and the deadline is
+    /// known.
+    pub(crate) prepared_in: Mutex<Option<LeaderEpoch>>,
+    pub(crate) deadline: Deadline,
     /// The consumers of a group read the log in turn. An entry ends with its last request.
     pub(crate) turns: Mutex<HashMap<Bytes, Weak<tokio::sync::Mutex<Turn>>>>,
     /// The end of the stream at the last measurement, and the figures of its groups.

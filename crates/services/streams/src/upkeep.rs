@@ -13,7 +13,7 @@ use quipu_node::{LeadershipFollower, RunningReplica};
 use crate::{
     id::IdExt,
     keys::KeyStore,
-    ledger::Ledger,
+    ledger::{Deadline, Ledger},
     rewrite::{Rewritten, shorten_log},
     streams::{GroupFigures, KEYS, KeyFigures, Machine, StreamState, Streams, partition_of},
 };
@@ -88,11 +88,13 @@ impl Streams {
 
     fn start_stream(self: &Arc<Self>, data: PartitionKey, running: &RunningReplica) {
         let (this, memory) = (Arc::clone(self), Arc::clone(&self.ledger_memory));
+        let deadline = Deadline::default();
         let state = Arc::new(StreamState {
+            deadline: deadline.clone(),
             ledger: self.start_machine("__stream_state", running, move || {
-                Ledger::new(Arc::clone(&memory))
+                Ledger::new(Arc::clone(&memory)).sharing(deadline.clone())
             }),
-            ordered_in: Mutex::default(),
+            prepared_in: Mutex::default(),
             turns: Mutex::default(),
             figures: Mutex::default(),
         });

@@ -118,8 +118,7 @@ impl Fronts {
         http(&self.sqs, "POST /", &headers, &body)
     }
 
-    /// Returns the bulk strings of the reply.
-    pub(super) fn redis(&self, command: &str) -> Result<Vec<String>> {
+    fn redis_reply(&self, command: &str) -> Result<String> {
         let words: Vec<_> = command
             .split(' ')
             .map(|it| format!("${}\r\n{it}\r\n", it.len()))
@@ -127,6 +126,21 @@ impl Fronts {
         let request = format!("*{}\r\n{}*1\r\n$4\r\nQUIT\r\n", words.len(), words.concat());
         let reply = exchange(&self.redis, &request)?;
         ensure!(!reply.starts_with('-'), "{command}: {reply}");
+        Ok(reply)
+    }
+
+    /// Returns the integer that a Redis command gives.
+    pub(super) fn count(&self, command: &str) -> Result<i64> {
+        let reply = self.redis_reply(command)?;
+        let line = reply.lines().next().and_then(|it| it.strip_prefix(':'));
+        Ok(line
+            .with_context(|| format!("{command}: {reply}"))?
+            .parse()?)
+    }
+
+    /// Returns the bulk strings of the reply.
+    pub(super) fn redis(&self, command: &str) -> Result<Vec<String>> {
+        let reply = self.redis_reply(command)?;
         let texts = reply
             .lines()
             .filter(|it| !it.starts_with(['$', '*', '+', ':']));

@@ -1,6 +1,7 @@
 //! Runs the table of roles against the operations of each API. Each cell is refused, keeps the
 //! unfinished messages, or is a rule that the user has chosen for this very topic.
 
+mod expiry;
 mod fronts;
 mod life_cycle;
 mod owners;

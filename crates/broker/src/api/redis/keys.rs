@@ -3,12 +3,14 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
-use quipu_metadata::{BrokerError, MetadataImage, Role, Topic};
-use quipu_model::acl::Operation as Right;
+use quipu_metadata::{
+    BrokerError, MetadataImage, Role, STREAM_EXPIRY_LEVEL, Topic, stream_state_key,
+};
+use quipu_model::{PartitionId, acl::Operation as Right};
 use quipu_proto::peer::v1::{CreateKeysTopic, change_request::Change};
 use quipu_streams::{
-    MAX_KEY_BYTES, MAX_VALUE_BYTES, ReadKeys, Remote, RemoveKeys, ScanKeys, Subject, key_of,
-    scan_position, topic_of,
+    MAX_KEY_BYTES, MAX_VALUE_BYTES, ReadKeys, Remote, RemoveKeys, ScanKeys, Subject, TimeToLive,
+    key_of, scan_position, topic_of,
 };
 
 use super::{ExpireKey, KeyItem, RedisCalls, Reply, SetKey, StreamError, invalid};
@@ -30,8 +32,8 @@ impl<'a> RedisCalls<'a> {
         (!(self.is_unclaimed(&topic) && is_empty())).then_some(topic)
     }
 
-    /// Returns whether a key is a stream. The creation of a stream waits for the reachable nodes,
-    /// so this asks no other node.
+    /// Returns whether this node knows a stream with a key. The creation of a stream waits for the
+    /// reachable nodes.
     ///
     /// # Errors
     /// Returns an error if the client is not authenticated any more.
@@ -40,6 +42,33 @@ impl<'a> RedisCalls<'a> {
         let may_know =
             |it: Arc<Topic>| self.session.may_describe(Resource::Topic(it.name.as_str()));
         Ok(self.stream_of(key).is_some_and(may_know))
+    }
+
+    /// Waits until this node knows the streams that were created while it was paused or cut off.
+    pub fn learn_streams(self) -> Reply<'a, ()> {
+        Box::pin(async move {
+            self.session.caller().check_authenticated()?;
+            Ok(self.services().node.controller()?.catch_up().await?)
+        })
+    }
+
+    /// Returns the milliseconds that a stream has left. It is missing once they have passed.
+    pub fn stream_ttl(self, key: &'a [u8]) -> Reply<'a, Option<i64>> {
+        Box::pin(async move {
+            let topic = self.stream_of(key).ok_or(StreamError::NoStream)?;
+            let image = self.services().node.metadata.image();
+            let has_ledger = image.assignment(stream_state_key(topic.key(PartitionId::new(0))));
+            if has_ledger.is_none()
+                || !topic.enables_stream()
+                || !image.supports(STREAM_EXPIRY_LEVEL)
+            {
+                return Ok(None);
+            }
+            match self.call(key, TimeToLive).await {
+                Err(StreamError::WrongType) => Err(StreamError::NoStream),
+                items => Ok(items?.pop().and_then(|it| it.ttl_ms)),
+            }
+        })
     }
 
     /// Returns whether the client may know a key only as a stream. If it is none, it is missing.

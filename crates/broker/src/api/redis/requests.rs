@@ -3,9 +3,9 @@
 use quipu_model::acl::Operation as Right;
 use quipu_streams::{
     Acknowledge, AddConsumer, ClaimEntries, ClaimIdle, CreateGroup, DeleteEntries, DescribeGroup,
-    DescribeStream, DestroyGroup, FindGroup, Length, ListPending, MoveGroup, ReadNew, ReadPending,
-    ReadRange, Remote, RemoveConsumer, StreamEntry, StreamGroupSummary, TrimStream, WaitForEnd,
-    WaitForNew,
+    DescribeStream, DestroyGroup, ExpireStream, FindGroup, Length, ListPending, MoveGroup, ReadNew,
+    ReadPending, ReadRange, Remote, RemoveConsumer, StreamEntry, StreamGroupSummary, TimeToLive,
+    TrimStream, WaitForEnd, WaitForNew,
 };
 
 /// An operation that a client may request.
@@ -57,6 +57,14 @@ impl StreamRequest for TrimStream {
 
 impl StreamRequest for DeleteEntries {
     const ON_TOPIC: Right = Right::Delete;
+}
+
+impl StreamRequest for ExpireStream {
+    const ON_TOPIC: Right = Right::Delete;
+}
+
+impl StreamRequest for TimeToLive {
+    const ON_TOPIC: Right = Right::Describe;
 }
 
 impl StreamRequest for DescribeGroup {

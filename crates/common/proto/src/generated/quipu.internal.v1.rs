@@ -821,6 +821,12 @@ pub struct StreamHead {
     /// The time of the last forced recovery that the state has followed.
     #[prost(int64, tag = "4")]
     pub recovered_at_ms: i64,
+    /// The time at which the stream expires.
+    #[prost(int64, optional, tag = "5")]
+    pub expires_ms: ::core::option::Option<i64>,
+    /// Whether it has expired. Nothing but the deletion of its topic follows.
+    #[prost(bool, tag = "6")]
+    pub has_expired: bool,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct DeletedEntries {

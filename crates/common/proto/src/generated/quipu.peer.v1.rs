@@ -4251,7 +4251,10 @@ pub struct StreamCall {
     /// The same in each attempt of a request.
     #[prost(fixed64, tag = "2")]
     pub token: u64,
-    #[prost(oneof = "stream_call::Operation", tags = "3, 4, 5, 6, 7, 8, 9, 10, 11")]
+    #[prost(
+        oneof = "stream_call::Operation",
+        tags = "3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13"
+    )]
     pub operation: ::core::option::Option<stream_call::Operation>,
 }
 /// Nested message and enum types in `StreamCall`.
@@ -4279,7 +4282,23 @@ pub mod stream_call {
         Group(super::StreamGroupCall),
         #[prost(message, tag = "11")]
         Keys(super::KeyCall),
+        #[prost(message, tag = "12")]
+        Expire(super::ExpireStream),
+        /// The reply has one key, with the time to live of the stream.
+        #[prost(bool, tag = "13")]
+        TimeToLive(bool),
     }
+}
+/// The reply counts 1 if the conditions hold. A stream without an expiry has the latest one.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ExpireStream {
+    /// The stream loses its expiry if this is unset.
+    #[prost(message, optional, tag = "1")]
+    pub expiry: ::core::option::Option<KeyExpiry>,
+    #[prost(bool, optional, tag = "2")]
+    pub if_later: ::core::option::Option<bool>,
+    #[prost(bool, optional, tag = "3")]
+    pub if_expiring: ::core::option::Option<bool>,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct EntryIds {

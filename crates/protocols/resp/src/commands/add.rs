@@ -145,13 +145,34 @@ async fn add_batch(
             && entries.push(it.request.words(it.first_field), stream.max_bytes())
     };
     let added = &all[..all.iter().take_while(fits).count()];
-    let first = calls.add(&stream, entries).await;
+    let mut first = calls.add(&stream, entries).await;
+    if matches!(first, Err(StreamError::NoStream)) {
+        first = Box::pin(add_to_successor(context, added, trims)).await;
+    }
     if let Ok(id) = first
         && trims
     {
         Box::pin(trim(context, added, id.sequence)).await;
     }
     (added.len(), first)
+}
+
+/// Stores entries again whose stream has expired or was deleted.
+async fn add_to_successor(
+    context: Context<'_>,
+    all: &[Addition<'_>],
+    trims: bool,
+) -> Result<EntryId, StreamError> {
+    let (calls, creates) = (context.calls(), all[0].creates);
+    calls.learn_streams().await?;
+    let stream = calls.open(all[0].request.word(1), creates, trims).await?;
+    let mut entries = NewEntries::default();
+    let fits =
+        |it: &Addition<'_>| entries.push(it.request.words(it.first_field), stream.max_bytes());
+    match all.iter().all(fits) {
+        true => calls.add(&stream, entries).await,
+        false => Err(StreamError::NoStream),
+    }
 }
 
 /// Performs the trims of stored entries. Of consecutive equal ones, only the last has an effect.

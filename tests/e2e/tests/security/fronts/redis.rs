@@ -21,7 +21,11 @@ const ROWS: [Row<&str>; 15] = [
         &[WRITE, DELETE],
         "XADD s MAXLEN 9 * a b; XADD s MINID 1 * a b",
     ),
-    (&[DELETE], "XTRIM s MAXLEN 9; XDEL s 1-1"),
+    (
+        &[DELETE],
+        "XTRIM s MAXLEN 9; XDEL s 1-1; EXPIRE s 999; PEXPIRE s 999000; EXPIREAT s 9999999999; \
+         PEXPIREAT s 9999999999000; PERSIST s",
+    ),
     (
         &[DESCRIBE],
         "XLEN s; XINFO GROUPS s; EXISTS s; TYPE s; TTL s",

@@ -1,0 +1,127 @@
+//! Lets streams expire.
+//!
+//! The first operation after the time of a stream ends it in the ledger, and deletes its topic. So
+//! does the upkeep. The operation then continues as if `DEL` had come before it.
+
+use quipu_metadata::{BrokerError, Outcome, Reason, STREAM_EXPIRY_LEVEL, validate_change};
+use quipu_proto::{
+    internal::v1::topic_role::Kind,
+    peer::v1::{DeleteOwnedTopic, ExpireStream, KeyItem, change_request::Change},
+};
+
+use crate::{
+    led::Led,
+    operations::{Operation, Target},
+    streams::Streams,
+};
+
+/// The reply is whether the conditions hold.
+impl Operation for ExpireStream {
+    type Reply = bool;
+
+    async fn perform(self, at: Target<'_>) -> Result<Self::Reply, BrokerError> {
+        let (led, streams) = (at.confirmed().await?, at.streams);
+        if !streams.node.metadata.image().supports(STREAM_EXPIRY_LEVEL) {
+            let message = "a node of the cluster runs a version in which streams cannot expire: upgrade all nodes first";
+            return Err(BrokerError::new(Reason::UpgradeRequired, message));
+        }
+        led.check_space()?;
+        streams.node.agreed_time()?;
+        if self.expiry.is_some() && led.state.deadline.get().is_none() {
+            validate_change(&streams.node.metadata.image(), led.deletion())?;
+        }
+        let handle = &led.state.ledger.handle;
+        let storing = handle.call_confirmed(move |it, now, effects| it.expire(self, now, effects));
+        let is_met = storing.await?.ok_or_else(|| led.expired_error())?;
+        if led.is_due(streams) {
+            // After a failure, the next operation or the upkeep continues.
+            let _ = led.end_if_expired(streams).await;
+        }
+        Ok(is_met)
+    }
+}
+
+/// The reply has one item, with the time to live if the stream has an expiry.
+#[derive(Clone, Debug)]
+pub struct TimeToLive;
+
+impl Operation for TimeToLive {
+    type Reply = Vec<KeyItem>;
+
+    async fn perform(self, at: Target<'_>) -> Result<Self::Reply, BrokerError> {
+        let led = at.led().await?;
+        let reading = led.answer(|it, now, _| KeyItem {
+            ttl_ms: it.head().expires_ms.map(|at| at.saturating_sub(now).max(0)),
+            ..KeyItem::default()
+        });
+        Ok(vec![reading.await?])
+    }
+}
+
+impl Led {
+    /// Returns whether the stream may have expired.
+    pub(crate) fn is_due(&self, streams: &Streams) -> bool {
+        let deadline = self.state.deadline.get();
+        deadline.is_some_and(|it| it <= streams.node.now().get())
+    }
+
+    fn deletion(&self) -> Change {
+        Change::DeleteOwnedTopic(DeleteOwnedTopic {
+            topic_id: self.topic.id.as_bytes().to_vec().into(),
+            by: Kind::RedisStream.into(),
+            reader: String::new(),
+        })
+    }
+
+    /// The next attempt of the operation finds that the topic is gone.
+    fn expired_error(&self) -> BrokerError {
+        let message = format!("stream {} has expired: retry shortly", self.topic.name);
+        BrokerError::new(Reason::CoordinatorLoading, message)
+    }
+
+    /// Returns the reason for which the topic must stay.
+    async fn objection(&self, streams: &Streams) -> Result<Option<String>, BrokerError> {
+        streams.node.controller()?.catch_up().await?;
+        if let Err(refusal) = validate_change(&streams.node.metadata.image(), self.deletion()) {
+            return Ok(Some(refusal.message));
+        }
+        let needed = streams.admission.first_unfinished(self.log.partition.key());
+        let waits = needed.await.is_some_and(|it| it.get() < self.log.end());
+        Ok(waits.then(|| "a share group may wait for its records".to_owned()))
+    }
+
+    /// Succeeds if the stream continues. An error means that the operation has not begun.
+    pub(crate) async fn end_if_expired(&self, streams: &Streams) -> Result<(), BrokerError> {
+        let ending = async {
+            let (node, topic) = (&streams.node, &self.topic.name);
+            let now = node.agreed_time()?.get();
+            if !self.peek(move |it| it.is_due(now)).await? {
+                return Ok(());
+            }
+            self.check_space()?;
+            let objection = self.objection(streams).await?;
+            let may_end = objection.is_none();
+            let deciding =
+                self.answer(move |it, _, effects| it.decide_expiry(now, may_end, effects));
+            match deciding.await? {
+                None => Ok(()),
+                Some(false) => {
+                    tracing::warn!(%topic, cause = ?objection.unwrap_or_default(), "a stream cannot be deleted at its time, so it stays without an expiry");
+                    Ok(())
+                }
+                Some(true) => {
+                    tracing::info!(%topic, "a stream is deleted, because its time has passed");
+                    node.controller()?
+                        .delete_owned(self.deletion(), None)
+                        .await?;
+                    node.propagate().await;
+                    Err(self.expired_error())
+                }
+            }
+        };
+        ending.await.map_err(|error| BrokerError {
+            outcome: Outcome::Definite,
+            ..error
+        })
+    }
+}
