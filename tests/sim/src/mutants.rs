@@ -160,6 +160,8 @@ pub(crate) enum Mutant {
     DropsStreamAcknowledgements,
     /// A trim on another node removes all entries.
     TrimsEverything,
+    /// A leader confirms that a stream does not expire, and lets it expire.
+    ForgetsRenewals,
     /// The bucket confirms some objects without storing them.
     DropsUploads,
     /// An upload counts as complete before it ends.
@@ -243,9 +245,10 @@ impl Mutant {
             | Self::DeletesOwedLetters
             | Self::HidesLostDeliveries
             | Self::DelaysBindings => Some(Front::Amqp),
-            Self::ForgetsTokens | Self::DropsStreamAcknowledgements | Self::TrimsEverything => {
-                Some(Front::Streams)
-            }
+            Self::ForgetsTokens
+            | Self::DropsStreamAcknowledgements
+            | Self::TrimsEverything
+            | Self::ForgetsRenewals => Some(Front::Streams),
             _ => None,
         }
     }
@@ -440,7 +443,7 @@ impl Mutant {
             Self::DropsSettlements => &["settled", "dead"],
             Self::DropsForwardedBatches => &["dead", "kept"],
             Self::RepeatsForwardedBatches => &["dead"],
-            Self::DropsRoutedLetters | Self::TrimsEverything => &["kept"],
+            Self::DropsRoutedLetters | Self::TrimsEverything | Self::ForgetsRenewals => &["kept"],
             // Its reply lacks the end, so the next queue on a vacant topic gets the old messages.
             Self::DeletesOwedLetters => &["kept", "deleted"],
             Self::RepeatsRoutedLetters => &["no-duplicates"],

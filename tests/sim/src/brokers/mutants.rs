@@ -117,6 +117,14 @@ async fn stream_call(mutant: Mutant, server: &Server, request: Bytes) -> Result<
         {
             return Ok(encode(&StreamReply::default()));
         }
+        (Mutant::ForgetsRenewals, Some(stream_call::Operation::Expire(it)))
+            if it.expiry.is_none() =>
+        {
+            return Ok(encode(&StreamReply {
+                count: 1,
+                ..StreamReply::default()
+            }));
+        }
         (Mutant::TrimsEverything, Some(stream_call::Operation::Trim(trim))) => {
             trim.threshold = Some(Threshold::MaxLength(0));
         }

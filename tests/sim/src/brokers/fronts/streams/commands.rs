@@ -6,8 +6,8 @@ use quipu_broker::{
     api::{
         Session,
         redis::{
-            Acknowledge, ClaimIdle, ClaimTerms, CreateGroup, DeleteEntries, EntryId, KeyExpiry,
-            Length, MAX_ID, NewEntries, PageSize, ReadNew, ReadRange, SetKey, StreamEntry,
+            Acknowledge, ClaimIdle, ClaimTerms, CreateGroup, DeleteEntries, EntryId, ExpireStream,
+            KeyExpiry, MAX_ID, NewEntries, PageSize, ReadNew, ReadRange, SetKey, StreamEntry,
             StreamError, StreamPlace, StreamRequest, Threshold, TrimStream,
         },
     },
@@ -81,13 +81,20 @@ async fn in_group<O: StreamRequest>(
 /// `XADD` for each number, in one transaction. Returns the first id.
 pub(super) async fn add(session: Session, key: &str, numbers: &[usize]) -> Result<Id> {
     let calls = session.redis();
-    let opening = calls.open(key.as_bytes(), true, false);
-    let (stream, mut new) = (opening.await.map_err(failure)?, NewEntries::default());
-    for text in numbers.iter().map(usize::to_string) {
-        new.push([&b"n"[..], text.as_bytes()].into_iter(), stream.max_bytes());
+    let attempt = || async {
+        let stream = calls.open(key.as_bytes(), true, false).await?;
+        let mut new = NewEntries::default();
+        for text in numbers.iter().map(usize::to_string) {
+            new.push([&b"n"[..], text.as_bytes()].into_iter(), stream.max_bytes());
+        }
+        calls.add(&stream, new).await
+    };
+    let mut added = attempt().await;
+    if matches!(added, Err(StreamError::NoStream)) {
+        calls.learn_streams().await.map_err(failure)?;
+        added = attempt().await;
     }
-    let id = calls.add(&stream, new).await.map_err(failure)?;
-    Ok((id.ms, id.sequence))
+    added.map(|id| (id.ms, id.sequence)).map_err(failure)
 }
 
 /// `XGROUP CREATE key group 0 MKSTREAM`. An existing group is no error.
@@ -158,25 +165,40 @@ pub(super) async fn remove(session: Session, key: &str, removal: Removal) -> Res
     call(session, key, trim).await.map(drop)
 }
 
-/// `XRANGE key first + COUNT 500`
-pub(super) async fn range(session: Session, key: &str, first: Id) -> Result<Vec<Entry>> {
+/// `XRANGE key first + COUNT 500`. A missing stream has no entries.
+pub(super) async fn range_if_any(session: Session, key: &str, first: Id) -> Result<Vec<Entry>> {
     let range = ReadRange {
         first: Some(entry_id(first)),
         last: Some(MAX_ID),
         is_reversed: false,
         page: page(500),
     };
-    Ok(entries(call(session, key, range).await?.entries))
+    match call(session, key, range).await {
+        Err(error) if error.reason == Reason::UnknownTopic => Ok(Vec::new()),
+        page => Ok(entries(page?.entries)),
+    }
+}
+
+/// `PEXPIRE`, or `PERSIST` without a time. Returns whether the stream exists.
+pub(super) async fn expire(session: Session, key: &str, ms: Option<u64>) -> Result<bool> {
+    let expire = ExpireStream {
+        expiry: ms.map(|ms| KeyExpiry {
+            ms: ms.cast_signed(),
+            is_absolute: false,
+        }),
+        ..ExpireStream::default()
+    };
+    match call(session, key, expire).await {
+        Err(error) if error.reason == Reason::UnknownTopic => Ok(false),
+        reply => reply,
+    }
 }
 
 /// `DEL` of a stream. It succeeds if the stream is gone.
 pub(super) async fn delete_stream(session: Session, key: &str) -> Result<()> {
-    let calls = session.redis();
-    // `DEL` itself does not ask other nodes whether the stream exists.
-    match calls.call(key.as_bytes(), Length).await {
+    match session.redis().delete_stream(key.as_bytes()).await {
         Err(StreamError::NoStream) => Ok(()),
-        Err(error) => Err(failure(error)),
-        Ok(_) => calls.delete_stream(key.as_bytes()).await.map_err(failure),
+        deleted => deleted.map_err(failure),
     }
 }
 

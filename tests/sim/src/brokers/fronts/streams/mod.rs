@@ -1,4 +1,4 @@
-//! The clients of Redis Streams: groups with claims, trims, deleted streams, and keys.
+//! The clients of Redis Streams: groups with claims, trims, streams that end, and keys.
 //!
 //! | Invariant | Promise |
 //! |---|---|
@@ -7,17 +7,18 @@
 //! | `definite` | An entry whose error was definite is not stored |
 //! | `once` | A group delivers an entry as a new one only once |
 //! | `settled` | An entry cannot be claimed after its acknowledgement was confirmed |
-//! | `removed` | An entry is gone after a trim, an `XDEL` or a `DEL` was confirmed |
+//! | `removed` | An entry is gone after a trim, an `XDEL` or a `DEL` was confirmed, and after its stream has expired |
 //! | `keys` | A read is not outdated, and `SET NX` has one winner, whose reply says so |
 
 mod account;
 mod commands;
+mod expiry;
 mod keys;
 
 use std::sync::Arc;
 
 use parking_lot::Mutex;
-use quipu_broker::{Outcome, Reason};
+use quipu_broker::Outcome;
 use tokio::{task::JoinSet, time::Instant};
 
 use self::{
@@ -77,6 +78,7 @@ pub(super) async fn run(client: &mut Client, faults: impl Future<Output = ()>) -
         sources.spawn(work.clone().trim(client.fork(), *upkeep));
     }
     sources.spawn(work("again").recreate(client.fork()));
+    sources.spawn(work("brief").expire(client.fork()));
     keys.start(client, &ending, &mut sources);
     faults.await;
     ending.begin(sources).await?;
@@ -195,12 +197,7 @@ impl Work {
         let mut all: Vec<Entry> = Vec::new();
         loop {
             let first = all.last().map_or((0, 0), |(id, _)| (id.0, id.1 + 1));
-            let range = |session| async move {
-                match commands::range(session, self.key, first).await {
-                    Err(error) if error.reason == Reason::UnknownTopic => Ok(Vec::new()),
-                    read => read,
-                }
-            };
+            let range = |session| commands::range_if_any(session, self.key, first);
             match insist(client, self.key, range).await.1 {
                 page if page.is_empty() => return all,
                 page => all.extend(page),
