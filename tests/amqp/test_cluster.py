@@ -76,11 +76,11 @@ def test_request_and_reply_across_nodes(on, kind):
         assert bodies(caller.receive(replies, 20)) == [str(number**2) for number in range(20)]
 
 
-@pytest.mark.parametrize("auto_delete", [False, True], ids=["replicated", "volatile"])
-def test_consumers_on_all_nodes_share_a_queue(on, auto_delete):
+@pytest.mark.parametrize(("durable", "auto_delete"), [(True, False), (True, True), (False, True)], ids=["replicated", "auto-delete", "volatile"])
+def test_consumers_on_all_nodes_share_a_queue(on, durable, auto_delete):
     clients, queue, cancelled = [on(number) for number in NODES], unique("queue"), []
     for client in clients:
-        client.channel.queue_declare(queue, durable=True, auto_delete=auto_delete)
+        client.channel.queue_declare(queue, durable=durable, auto_delete=auto_delete)
         client.channel.basic_qos(prefetch_count=2)
         client.channel.add_on_cancel_callback(cancelled.append)
     inboxes = [client.consume(queue) for client in clients]

@@ -132,8 +132,25 @@ def test_an_import_refuses_misspelled_fields_and_names_a_queue_that_is_not_durab
             done = imported(**definitions)
             assert done.returncode == 1 and f'write "{right}"' in done.stderr
         assert listed(node, "queues") == []
-        done = imported(rabbit_version="4.2.5", queues=[queue | {"durable": True, "auto_delete": True}])
+        done = imported(rabbit_version="4.2.5", queues=[queue | {"durable": True, "auto_delete": True, "arguments": {"x-max-length-bytes": 9}}])
         assert done.returncode == 0 and 'durable of queue "jobs"' in done.stderr
+
+
+def test_a_durable_auto_delete_queue_keeps_its_backlog_until_a_client_leaves(tmp_path):
+    with contextlib.ExitStack() as clients:
+        with started(tmp_path) as (node, port):
+            client = clients.enter_context(Client(port))
+            client.channel.queue_declare("events", durable=True, auto_delete=True)
+            client.channel.confirm_delivery()
+            client.channel.basic_qos(prefetch_count=1)
+            client.publish("events", *range(3))
+            client.receive(client.consume("events"), 1)
+        with started(tmp_path) as (node, port), Client(port) as client:
+            client.wait(lambda: client.status("events").consumer_count == 0, "the old consumer stays")
+            inbox = client.consume("events", auto_ack=True)
+            client.wait(lambda: {"1", "2"} <= set(bodies(inbox)), "the backlog is lost")
+            client.channel.basic_cancel(inbox.tag)
+            assert not client.has_queue("events") and "events" not in quipu(node, "topic", "list").stdout
 
 
 def test_a_request_quota_slows_a_client(tmp_path):

@@ -315,7 +315,8 @@ impl Channel {
                 Verdict::Requeue
             })
             .await;
-        futures::future::join_all(registrations.iter().map(|it| it.end())).await;
+        let calls = self.link.calls();
+        futures::future::join_all(registrations.iter().map(|it| calls.end_consumer(it))).await;
         // The channel ends in any case, so a failure has no further effect.
         let _ = self.finish_publishes().await;
     }

@@ -18,7 +18,7 @@ use quipu_proto::{
     peer::v1::{TopologyChange, TopologyResponse, TopologyVersion},
 };
 
-use crate::entries::{exchange_key, parents, remove};
+use crate::entries::{exchange_key, parents, put, remove};
 
 /// Every node keeps the whole topology in memory.
 const MAX_BYTES: usize = 64 << 20;
@@ -132,6 +132,7 @@ impl Catalog {
             key,
             expected,
             entry,
+            is_cancel,
         } = change;
         let before = self.entries.get(&key);
         let has_parents = |entry| {
@@ -145,7 +146,15 @@ impl Catalog {
             return Ok(false);
         }
         let Some(mut entry) = entry else {
+            let queues = before.filter(|_| is_cancel).map(parents);
             self.remove(vec![key], effects);
+            if let Some(deletion) = queues
+                .iter()
+                .flatten()
+                .find_map(|it| self.auto_deletion(it))
+            {
+                self.change(now, deletion, effects)?;
+            }
             return Ok(true);
         };
         if before.is_none() && self.bytes + size_of_entry(&entry) > MAX_BYTES {
@@ -161,6 +170,22 @@ impl Catalog {
         entry.number = (self.last_number + 1).max(now.wall.get().unsigned_abs() * NUMBERS_PER_MS);
         self.store(key, Some(entry), effects);
         Ok(true)
+    }
+
+    /// Returns the change that begins to delete an auto-delete queue without consumers.
+    fn auto_deletion(&self, key: &str) -> Option<TopologyChange> {
+        let entry = self.entries.get(key)?;
+        let Some(Kind::Queue(queue)) = &entry.kind else {
+            return None;
+        };
+        let kind_of = |key: &String| self.entries.get(key)?.kind.as_ref();
+        let mut children = self.children.get(key).into_iter().flatten().map(kind_of);
+        if !queue.auto_delete || children.any(|it| matches!(it, Some(Kind::Consumer(_)))) {
+            return None;
+        }
+        let mut queue = queue.clone();
+        queue.set_state(State::Deleting);
+        Some(put(&entry.vhost, Kind::Queue(queue), None))
     }
 
     fn children_of(&self, key: &str) -> Vec<String> {
@@ -254,10 +279,10 @@ impl Catalog {
 #[cfg(test)]
 mod tests {
     use quipu_model::TimestampMs;
-    use quipu_proto::internal::v1::{AmqpBinding, AmqpExchange, AmqpQueue};
+    use quipu_proto::internal::v1::{AmqpBinding, AmqpConsumer, AmqpExchange, AmqpQueue};
 
     use super::*;
-    use crate::entries::{put, queue_key};
+    use crate::entries::{cancel, consumer_key, queue_key};
 
     struct Logged(Catalog, Vec<Stored>);
 
@@ -349,6 +374,41 @@ mod tests {
             (log.0.entries, log.0.bytes)
         );
         assert!(replayed.children.is_empty());
+    }
+
+    #[test]
+    fn only_the_last_client_that_leaves_ends_an_auto_delete_queue() {
+        let mut log = Logged(Catalog::new(1), Vec::new());
+        let queue = AmqpQueue {
+            name: "q".to_owned(),
+            auto_delete: true,
+            ..AmqpQueue::default()
+        };
+        let consumer = |id| {
+            let consumer = AmqpConsumer {
+                queue: "q".to_owned(),
+                id,
+                ..AmqpConsumer::default()
+            };
+            put("/", Kind::Consumer(consumer), Some(0))
+        };
+        for change in [
+            put("/", Kind::Queue(queue), None),
+            binding("amq.topic", "q"),
+            consumer(1),
+            remove(consumer_key("/", 1), None),
+            consumer(2),
+            consumer(3),
+            cancel(consumer_key("/", 2), None),
+            cancel(consumer_key("/", 2), None),
+            consumer(4),
+            cancel(consumer_key("/", 4), None),
+            cancel(consumer_key("/", 3), None),
+        ] {
+            assert!(log.change(change));
+        }
+        assert!(!log.change(consumer(5)));
+        assert_eq!(Vec::from_iter(log.0.entries.values().map(identity)), [None]);
     }
 
     #[test]

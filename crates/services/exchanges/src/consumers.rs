@@ -13,7 +13,7 @@ use quipu_queues::Queues;
 use tokio::time::{Instant, sleep};
 
 use crate::{
-    entries::{consumer_key, new_id, put, remove},
+    entries::{cancel, consumer_key, new_id, put, remove},
     error::{ExchangeError, Refusal},
     names::is_reply_address,
     queue::Queue,
@@ -48,7 +48,7 @@ pub enum ConsumerEnd {
 #[derive(Debug)]
 pub struct Registration {
     consumers: Arc<Consumers>,
-    queue: Arc<Queue>,
+    pub(crate) queue: Arc<Queue>,
     id: u64,
 }
 
@@ -276,9 +276,9 @@ impl Registration {
         }
     }
 
-    /// Removes the consumer, and an auto-delete queue with its last one. After an error, the
+    /// Removes the consumer. An auto-delete queue ends with its last one. After an error, the
     /// cluster does that later.
-    pub async fn end(&self) {
+    pub(crate) async fn end(&self) {
         let (
             Consumers {
                 topology, owners, ..
@@ -288,9 +288,13 @@ impl Registration {
         if queue.volatile_on().is_none() {
             if self.position().is_ok() {
                 let _ = topology.touch(queue).await;
-                let _ = topology
-                    .change(remove(consumer_key(&queue.vhost, self.id), None))
-                    .await;
+                let key = consumer_key(&queue.vhost, self.id);
+                // The clients of a node that stops return through another one.
+                let removal = match topology.node.stop.is_cancelled() {
+                    true => remove(key, None),
+                    false => cancel(key, None),
+                };
+                let _ = topology.change(removal).await;
             }
         } else if owners
             .on_owner(queue, Operation::Cancel(self.id))

@@ -289,9 +289,10 @@ impl Definitions {
         if let Definition::Queue(it) = &definition
             && it.durable
             && it.auto_delete
+            && has_byte_limit(&it.arguments)
         {
             self.skipped.push(format!(
-                "durable of queue {:?}: an auto-delete queue ends with its node, so let its program declare it",
+                "durable of queue {:?}: an auto-delete queue with max-length-bytes ends with its node, so let its program declare it",
                 it.name
             ));
         }

@@ -100,6 +100,7 @@ pub(crate) fn put(vhost: &str, kind: Kind, expected: Option<u64>) -> TopologyCha
         key,
         expected,
         entry: Some(entry),
+        is_cancel: false,
     }
 }
 
@@ -108,5 +109,14 @@ pub(crate) fn remove(key: String, expected: Option<u64>) -> TopologyChange {
         key,
         expected,
         entry: None,
+        is_cancel: false,
+    }
+}
+
+/// Removes a consumer whose client has gone.
+pub(crate) fn cancel(key: String, expected: Option<u64>) -> TopologyChange {
+    TopologyChange {
+        is_cancel: true,
+        ..remove(key, expected)
     }
 }

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
-use quipu_metadata::{Author, BrokerError, SIGNED_USERS_LEVEL};
+use quipu_metadata::{AUTO_DELETE_LEVEL, Author, BrokerError, SIGNED_USERS_LEVEL};
 use quipu_proto::{
     internal::v1::{AmqpQueue, amqp_entry, amqp_queue::State},
     peer::v1::volatile_call::Operation,
@@ -12,6 +12,7 @@ use quipu_proto::{
 use tokio::time::sleep;
 
 use crate::{
+    consumers::Registration,
     entries::{new_id, put},
     error::{ExchangeError, Refusal},
     exchanges::Exchanges,
@@ -131,7 +132,14 @@ impl Exchanges {
             ..AmqpQueue::default()
         };
         let mut queue = self.with_policy(&Queue::new(vhost, stored, 0)?)?;
-        if !(exclusive || auto_delete || declaration.name.is_empty()) {
+        let is_plain = queue.options.kind == Kind::Classic && queue.options.shared_topic.is_none();
+        // A replicated queue would ignore a limit in bytes.
+        let may_replicate_auto_delete = durable
+            && is_plain
+            && queue.options.max_bytes.is_none()
+            && self.node.metadata.image().supports(AUTO_DELETE_LEVEL);
+        if !(exclusive || auto_delete && !may_replicate_auto_delete || declaration.name.is_empty())
+        {
             queue.stored.set_state(State::Creating);
             if self.node.metadata.image().supports(SIGNED_USERS_LEVEL) {
                 queue.stored.user_key = new_key();
@@ -142,7 +150,7 @@ impl Exchanges {
                 .image()
                 .topic(&queue.resource.topic)
                 .is_none();
-        } else if queue.options.kind == Kind::Classic && queue.options.shared_topic.is_none() {
+        } else if is_plain {
             queue.stored.owner = Some(self.owner);
         } else {
             return Err(Refusal::Precondition.error(format!("invalid property for {queue}: a quorum queue, a stream or a reader of a topic needs a name, and is neither exclusive nor auto-delete")));
@@ -352,6 +360,19 @@ impl Exchanges {
                 .purge_queue(&queue.resource)
                 .await
                 .map(|()| before.waiting)?),
+        }
+    }
+
+    /// Removes a consumer, and an auto-delete queue with its last one. After an error, the cluster
+    /// does that later.
+    pub async fn end_consumer(&self, consumer: &Registration) {
+        consumer.end().await;
+        let queue = &consumer.queue;
+        let current = self.topology.read().queue(&queue.vhost, queue.name());
+        let has_ended =
+            |it: &Arc<Queue>| it.stored.auto_delete && it.stored.state() == State::Deleting;
+        if let Some(ended) = current.filter(has_ended) {
+            let _ = self.complete_deletion(&ended, None).await;
         }
     }
 

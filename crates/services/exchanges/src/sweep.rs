@@ -10,7 +10,7 @@ use tokio::time::{Instant, sleep};
 
 use crate::{
     coordinator::TOPOLOGY_KEY,
-    entries::{owner_of, remove},
+    entries::{cancel, owner_of, remove},
     error::ExchangeError,
     exchanges::Exchanges,
     queue::Queue,
@@ -120,7 +120,13 @@ impl Exchanges {
         entry: AmqpEntry,
         was_missing: bool,
     ) -> Result<(), ExchangeError> {
-        let removal = remove(key, Some(entry.number));
+        let removal = match owner_of(&entry) {
+            // The consumers of another process have ended with their node.
+            Some((owner, _)) if owner == self.owner && !self.node.stop.is_cancelled() => {
+                cancel(key, Some(entry.number))
+            }
+            _ => remove(key, Some(entry.number)),
+        };
         let queue = match entry.kind {
             Some(Kind::Queue(it)) if it.owner.is_none() => {
                 Arc::new(Queue::new(&entry.vhost, it, entry.number)?)

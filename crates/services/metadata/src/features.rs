@@ -26,6 +26,8 @@ pub const CLAIMS_LEVEL: u32 = 10;
 pub const SIGNED_USERS_LEVEL: u32 = 10;
 /// The level of streams with an expiry. An older node would forget it.
 pub const STREAM_EXPIRY_LEVEL: u32 = 10;
+/// The level from which durable auto-delete queues are replicated. An older node would keep them.
+pub const AUTO_DELETE_LEVEL: u32 = 10;
 /// The level of cancelled drains, returning nodes, pinned placements and Kafka's stored settings.
 pub const LIFECYCLE_LEVEL: u32 = 9;
 /// The level of the state of Redis streams, and of the key store.

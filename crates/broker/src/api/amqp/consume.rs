@@ -151,6 +151,11 @@ impl<'a> AmqpCalls<'a> {
         })
     }
 
+    /// Removes a consumer, and an auto-delete queue with its last one.
+    pub fn end_consumer(self, consumer: &'a Registration) -> BoxFuture<'a, ()> {
+        Box::pin(self.exchanges().end_consumer(consumer))
+    }
+
     /// Stores the outcomes of deliveries. It retries for as long as their locks can last. A message
     /// whose outcome is not stored is delivered again. Returns whether there is no such message.
     pub fn settle(

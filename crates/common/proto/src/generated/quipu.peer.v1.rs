@@ -1952,6 +1952,10 @@ pub struct TopologyChange {
     /// Without an entry, the change deletes the key.
     #[prost(message, optional, tag = "3")]
     pub entry: ::core::option::Option<super::super::internal::v1::AmqpEntry>,
+    /// Whether a consumer is removed because its client has gone. The last one begins the deletion of
+    /// an auto-delete queue.
+    #[prost(bool, tag = "4")]
+    pub is_cancel: bool,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct TopologyResponse {

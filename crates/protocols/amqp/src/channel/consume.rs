@@ -152,7 +152,7 @@ impl Channel {
         let (queue, registration) = (Arc::clone(&consumer.holder.queue), consumer.stop().await);
         self.return_undelivered();
         self.deliveries.finish().await;
-        registration.end().await;
+        self.link.calls().end_consumer(&registration).await;
         self.forget_if_gone(&queue).await;
     }
 

@@ -2,17 +2,18 @@
 
 use std::{sync::Arc, time::Duration};
 
+use quipu_broker::Outcome;
 use quipu_broker::api::{
     MemberId, MemoryPermit, Session, SettleAction, Settlement,
     amqp::{
-        AmqpCalls, Binding, DEFAULT_VHOST, Declaration, Delivery, Exchange, Message, Properties,
-        Property, Queue, Receiver, Refusal, Ticket,
+        AmqpCalls, Binding, DEFAULT_VHOST, Declaration, Delivery, Exchange, Message, NewConsumer,
+        Properties, Property, Queue, Receiver, Refusal, Ticket,
     },
 };
 use tokio::{sync::mpsc, time::timeout};
 
 use super::{account::Published, topology::Rules};
-use crate::brokers::client::Result;
+use crate::brokers::client::{Result, error};
 
 /// All clients count as one connection, so any of them may use an exclusive queue.
 pub(super) const CONNECTION: u64 = 1;
@@ -42,7 +43,7 @@ pub(super) async fn declare(session: Session, rules: &Rules) -> Result<()> {
         name: rules.name.clone(),
         durable: !rules.is_volatile,
         exclusive: rules.is_volatile,
-        auto_delete: false,
+        auto_delete: rules.auto_delete,
         arguments: rules.arguments(),
         connection: CONNECTION,
     };
@@ -60,14 +61,21 @@ pub(super) async fn declare(session: Session, rules: &Rules) -> Result<()> {
     Ok(())
 }
 
-pub(super) async fn delete(session: Session, name: &str) -> Result<()> {
+/// An auto-delete queue gets a consumer that leaves at once.
+pub(super) async fn delete(session: Session, rules: &Rules) -> Result<()> {
     let calls = open(&session).await?;
-    let deleted = match calls.find_queue(name, CONNECTION, true).await {
-        Ok(queue) => calls.delete_queue(&queue).await,
-        Err(error) => Err(error),
+    let deleting = async {
+        let queue = calls.find_queue(&rules.name, CONNECTION, true).await?;
+        if !rules.auto_delete {
+            return calls.delete_queue(&queue).await.map(|()| true);
+        }
+        let consumer = calls.register(queue, NewConsumer::default()).await?;
+        calls.end_consumer(&consumer).await;
+        Ok(false)
     };
-    match deleted {
+    match deleting.await {
         Err(error) if error.refusal != Refusal::NotFound => Err(error.into()),
+        Ok(false) => Err(error(Outcome::Indefinite, "the queue may stay".to_owned())),
         _ => Ok(()),
     }
 }

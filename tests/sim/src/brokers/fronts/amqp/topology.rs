@@ -25,6 +25,7 @@ pub(super) struct Rules {
     pub(super) max_priority: Option<u64>,
     pub(super) has_single_consumer: bool,
     pub(super) is_volatile: bool,
+    pub(super) auto_delete: bool,
     /// Whether it has no consumer until the faults have ended.
     pub(super) is_neglected: bool,
 }

@@ -70,7 +70,10 @@ impl Work {
                         format!("volatile-{number}-{round}"),
                     )
                 },
-                false => self.transient(&mut client, format!("again-{number}")),
+                false => Rules {
+                    auto_delete: number == 1,
+                    ..self.transient(&mut client, format!("again-{number}"))
+                },
             };
             let queue = self.account.lock().add_queue(rules.clone());
             let subject = format!("declare {} as queue {queue}", rules.name);
@@ -87,10 +90,7 @@ impl Work {
                 message.ends_with_queue = event.or(message.is_in_doubt(queue).then_some("deleted"));
             }
             let subject = format!("delete {}", rules.name);
-            insist(&mut client, &subject, |it| {
-                requests::delete(it, &rules.name)
-            })
-            .await;
+            insist(&mut client, &subject, |it| requests::delete(it, rules)).await;
         }
     }
 
