@@ -65,3 +65,13 @@ def test_a_deleted_queue_forwards_expired_messages_behind_one_that_lives_on(clie
     publisher.channel.tx_commit()
     client.channel.queue_delete(queue)
     assert_arrived(client, inboxes, ["ab"] * 50)
+
+
+def test_a_waiting_consumer_gets_each_message_without_time_to_live(each, connect):
+    queue, publisher = each.queue(message_ttl=0), connect()
+    inbox = each.consume(queue, auto_ack=True)
+    each.wait(lambda: publisher.publish(queue, "first") or inbox, "the consumer does not wait")
+    # The sync and the delivery of these take longer than the shortest time to live.
+    publisher.publish(queue, *["x" * 100_000] * 200, "last")
+    each.wait(lambda: inbox[-1].body == b"last", "the last message has expired")
+    assert bodies(inbox).count("x" * 100_000) == 200

@@ -106,6 +106,9 @@ impl All {
     ) -> Option<T> {
         let slot = self.slots.get_mut(&id)?;
         let (before, was_empty) = (slot.state.bytes, slot.state.is_empty());
+        if slot.changes.receiver_count() > 0 {
+            slot.state.note_demand(now);
+        }
         let result = event(&mut slot.state);
         slot.state.assert_counts();
         self.bytes = self.bytes + slot.state.bytes - before;

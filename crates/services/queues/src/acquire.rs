@@ -5,8 +5,8 @@ use std::{cmp::Reverse, time::Duration};
 use quipu_coordinator::{
     group::{GroupId, MemberId},
     queue::{
-        Acquire, AcquireMode, Acquired, OffsetRange, QueueError, QueueNotification, ReadRange,
-        Receipt, Retries, ScanPlan, push_range,
+        Acquire, AcquireMode, Acquired, OffsetRange, QueueCoordinator, QueueError,
+        QueueNotification, ReadRange, Receipt, Retries, ScanPlan, push_range,
     },
 };
 use quipu_metadata::{BrokerError, DeliveryOrder, OffsetReset, Reason};
@@ -347,7 +347,14 @@ impl LedQueue<'_> {
             .records
             .iter()
             .filter_map(|record| inspect(record, queue, &config, plan.time));
-        let records: Vec<_> = records.collect();
+        let mut records: Vec<_> = records.collect();
+        if config.queue.follows_amqp && self.queue.demand.exists() {
+            let earliest = self.queues.node.now().plus(QueueCoordinator::TIME_TO_TAKE);
+            for record in &mut records {
+                let expires_at = &mut record.attributes.expires_at;
+                *expires_at = expires_at.map(|it| it.max(earliest));
+            }
+        }
         // Records that no member needs soon must not displace others from the cache.
         if let [range] = read.ranges[..]
             && records

@@ -15,6 +15,7 @@ mod batches;
 mod consumers;
 mod dead_letter;
 mod deletion;
+mod demand;
 mod forward;
 mod gaps;
 mod inspect;

@@ -98,6 +98,9 @@ impl Operation for Take<'_> {
             .await?;
         let progress = taken.is_some().then_some(before);
         let messages = taken.unwrap_or_default();
+        if (1..self.max_messages as usize).contains(&messages.len()) {
+            led.queue.demand.note();
+        }
         let may_hold = self.held_last_attempt || messages.iter().any(|it| it.failures > 0);
         // An error must not discard the messages, which are locked.
         let holds_last_attempt =
@@ -123,7 +126,8 @@ impl Operation for Wait {
     async fn perform(&self, led: &LedQueue<'_>) -> Result<Self::Reply, BrokerError> {
         let (topic, partition) = (led.topic.name.as_str(), led.data.key().partition);
         let changed = led.queues.queue_changed(topic, partition, Some(self.seen));
-        let _ = tokio::time::timeout(MAX_WAIT, changed).await;
+        let waiting = tokio::time::timeout(MAX_WAIT, changed);
+        led.queue.demand.during(waiting).await;
         Ok(())
     }
 }

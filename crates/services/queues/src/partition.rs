@@ -16,7 +16,10 @@ use tokio::{
     time::Instant,
 };
 
-use crate::turn::{Spare, Turn};
+use crate::{
+    demand::Demand,
+    turn::{Spare, Turn},
+};
 
 /// How long a leader waits for acknowledgements before a planned leadership transfer.
 const DRAIN_TIMEOUT: Duration = Duration::from_secs(2);
@@ -42,6 +45,7 @@ pub struct QueuePartition {
     /// requests would read the same records, and only one of them could acquire them.
     turns: Mutex<HashMap<GroupId, Arc<tokio::sync::Mutex<Spare>>>>,
     kafka: Mutex<KafkaDeliveries>,
+    pub(crate) demand: Demand,
 }
 
 impl QueuePartition {
@@ -64,6 +68,7 @@ impl QueuePartition {
             events,
             turns: Mutex::default(),
             kafka: Mutex::new(KafkaDeliveries::Never),
+            demand: Demand::default(),
         }
     }
 

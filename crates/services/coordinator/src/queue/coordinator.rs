@@ -124,6 +124,9 @@ impl QueueCoordinator {
     /// A record must be stored before it can be delivered, so a shorter time to live is raised to
     /// this one. A record that expires this soon may therefore be past its real time.
     pub const MIN_TTL: Duration = Duration::from_millis(50);
+    /// The time in which a waiting AMQP consumer can take a new record, whatever its time to live.
+    /// RabbitMQ would deliver it at once.
+    pub const TIME_TO_TAKE: Duration = Duration::from_millis(500);
     /// The maximum number of runs of expired locks that one tick releases in each group. If more
     /// have expired, the next tick is due at once.
     const MAX_EXPIRED_RUNS: usize = 10_000;

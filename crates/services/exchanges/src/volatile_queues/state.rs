@@ -24,6 +24,7 @@ pub(crate) const LEASE: Duration = Duration::from_secs(30);
 /// A queue may have this multiple of the memory that it leaves free. Full queues therefore leave
 /// room for shorter ones.
 const MAX_SHARE: usize = 3;
+const TIME_TO_TAKE: Duration = quipu_coordinator::queue::QueueCoordinator::TIME_TO_TAKE;
 const OVERHEAD_BYTES: usize = 2048;
 const MAX_TAKE_BYTES: usize = 1 << 20;
 /// The interval at which a queue looks for leases that have ended.
@@ -52,6 +53,8 @@ pub(super) struct State {
     has_had_consumer: bool,
     used_at: Instant,
     checked_at: Instant,
+    /// Until this time, a consumer waits for new messages or is about to ask for them.
+    wanted_until: Instant,
     last_id: u64,
     /// The approximate memory.
     pub(super) bytes: usize,
@@ -89,6 +92,7 @@ impl State {
             has_had_consumer: false,
             used_at: now,
             checked_at: now,
+            wanted_until: now,
             last_id: 0,
             letters: Vec::new(),
             discards,
@@ -131,6 +135,10 @@ impl State {
         self.used_at = now;
     }
 
+    pub(super) fn note_demand(&mut self, now: Instant) {
+        self.wanted_until = now + TIME_TO_TAKE;
+    }
+
     fn exceeds_limits(&self, messages: u64, bytes: u64) -> bool {
         let options = &self.queue.options;
         options
@@ -161,10 +169,14 @@ impl State {
             return false;
         }
         let ttl = message.expiration().into_iter().chain(options.ttl).min();
+        let min_ttl = match now < self.wanted_until {
+            true => TIME_TO_TAKE,
+            false => MIN_TTL,
+        };
         let held = Held {
             priority: options.priority_of(&message).unwrap_or(0),
             deliveries: 0,
-            expires_at: ttl.map(|it| due + it.max(MIN_TTL)),
+            expires_at: ttl.map(|it| due + it.max(min_ttl)),
             message,
         };
         self.bytes += size;
@@ -254,6 +266,9 @@ impl State {
                 delay_ms: 0,
             });
             self.locked.insert(id, (held, now + LEASE));
+        }
+        if (1..max as usize).contains(&taken.len()) {
+            self.note_demand(now);
         }
         taken
     }
@@ -413,6 +428,21 @@ mod tests {
         assert_eq!(
             (state.bytes, state.waiting_bytes, state.next_deadline(now)),
             (empty, 0, None)
+        );
+    }
+
+    #[test]
+    fn a_waiting_consumer_has_time_to_take_a_message_without_time_to_live() {
+        let arguments = [("x-message-ttl", Value::integer(0))];
+        let (queue, now) = (Arc::new(Queue::example("q", &arguments)), Instant::now());
+        let mut state = State::new(queue, Arc::default(), now);
+        publish(&mut state, "unwanted", now);
+        state.note_demand(now);
+        publish(&mut state, "wanted", now);
+        let taken = state.take(9, now + 4 * MIN_TTL);
+        assert_eq!(
+            Vec::from_iter(taken.into_iter().map(|it| it.body)),
+            ["wanted"]
         );
     }
 
