@@ -345,7 +345,6 @@ fn services(
         &writer,
         config.memory_bytes,
     );
-    let discards = Arc::clone(exchanges.discards());
     Services {
         node: node(),
         amqp_metrics: AmqpMetrics::new(&exchanges, registry),
@@ -385,7 +384,6 @@ fn services(
             groups: Arc::clone(&groups),
             queues: Arc::clone(&queues),
             streams,
-            discards,
             metrics,
             statistics: Statistics::new(
                 config.directories().cloned().collect(),

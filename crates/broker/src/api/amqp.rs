@@ -195,9 +195,6 @@ impl<'a> AmqpCalls<'a> {
         Box::pin(async move {
             self.check_reader(queue)?;
             let purged = self.exchanges().purge_queue(queue).await?;
-            if queue.volatile_on().is_none() {
-                self.discards().note(Discard::Purged, queue.name(), purged);
-            }
             self.audit("purged", "queue", queue.name());
             Ok(purged)
         })

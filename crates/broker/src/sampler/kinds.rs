@@ -3,10 +3,10 @@
 use std::time::Duration;
 
 use futures::future::BoxFuture;
-use quipu_queues::{QueueLength, QueueName};
+use quipu_queues::{QueueFigures, QueueLength, QueueName};
 use tokio::time::Instant;
 
-use super::{Sampler, consumers, dead_letters::DeadLetterCounts, queues};
+use super::{Sampler, consumers, dead_letters::DeadLetterCounts};
 use crate::statistics::{GroupLag, Lags};
 
 /// How long a measurement waits for a stream.
@@ -34,12 +34,24 @@ impl GroupKind for ConsumerGroups {
     }
 }
 
+fn of_queues(measured: Vec<(QueueName, QueueFigures)>) -> Lags {
+    let lag = |figures: QueueFigures| GroupLag {
+        is_queue: true,
+        length: figures.length,
+        retention_ratio: figures.retention_ratio,
+        outcomes: figures.outcomes,
+        ..GroupLag::default()
+    };
+    let lags = measured.into_iter();
+    lags.map(|(name, figures)| (name, lag(figures))).collect()
+}
+
 /// The queues of all protocols, and Kafka's share groups.
 struct Queues;
 
 impl GroupKind for Queues {
     fn measure<'a>(&'a mut self, sampler: &'a Sampler, _: &'a Lags) -> BoxFuture<'a, Lags> {
-        Box::pin(async { queues::measure(sampler).await.into_iter().collect() })
+        Box::pin(async { of_queues(sampler.queues.measure_queues().await) })
     }
 }
 

@@ -8,7 +8,6 @@ mod consumers;
 mod dead_letters;
 mod kinds;
 mod peers;
-mod queues;
 mod redrives;
 mod service;
 
@@ -18,7 +17,6 @@ use std::{
 };
 
 use futures::future::{BoxFuture, join_all};
-use quipu_exchanges::Discards;
 use quipu_model::TimestampMs;
 use quipu_node::{Groups, Metrics, Node, TopicPartitions, Transferred};
 use quipu_queues::{Queues, scheduled};
@@ -45,7 +43,6 @@ pub(crate) struct Sampler {
     pub(crate) groups: Arc<Groups>,
     pub(crate) queues: Arc<Queues>,
     pub(crate) streams: Arc<Streams>,
-    pub(crate) discards: Arc<Discards>,
     pub(crate) metrics: Arc<Metrics>,
     pub(crate) statistics: Statistics,
 }

@@ -3,10 +3,13 @@
 use std::{collections::BTreeMap, sync::Arc};
 
 use futures::future::{BoxFuture, join_all};
-use quipu_coordinator::{group::GroupId, queue::Outgoing};
+use quipu_coordinator::{
+    group::GroupId,
+    queue::{DropReason, Outgoing},
+};
 use quipu_metadata::BrokerError;
 use quipu_model::batch::Record;
-use quipu_queues::{Grouping, LetterRouter, RoutedLetters};
+use quipu_queues::{Discarded, Grouping, LetterRouter, RoutedLetters};
 use tokio::sync::oneshot;
 
 use crate::{
@@ -102,5 +105,26 @@ impl LetterRouter for DeadLetters {
             }));
             Ok(all)
         })
+    }
+
+    fn note(&self, group: &GroupId, discarded: Discarded) {
+        let discards = &self.0.owners.local.discards;
+        let note = |reason, messages| discards.note(reason, group.as_str(), messages);
+        let outcomes = match discarded {
+            Discarded::Purged(messages) => return note(Discard::Purged, messages),
+            Discarded::Deleted(messages) => return note(Discard::Deleted, messages),
+            Discarded::Dropped(outcomes) => outcomes,
+        };
+        for (reason, discard) in [
+            (DropReason::Expired, Discard::Expired),
+            (DropReason::TooLong, Discard::MaxLength),
+            (DropReason::Rejected, Discard::Rejected),
+            (DropReason::DeliveryLimit, Discard::DeliveryLimit),
+        ] {
+            note(discard, outcomes.dropped_for[reason as usize]);
+        }
+        // The others were dead letters when a policy took the exchange from their queue.
+        let known: u64 = outcomes.dropped_for.iter().sum();
+        note(Discard::Unroutable, outcomes.dropped - known);
     }
 }

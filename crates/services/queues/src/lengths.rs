@@ -1,35 +1,54 @@
 //! Lists, measures and purges the groups of a partition that this node leads.
 
-use std::{sync::Arc, time::Duration};
+use std::{
+    sync::{Arc, Weak},
+    time::Duration,
+};
 
 use quipu_coordinator::{
     group::GroupId,
-    queue::{OffsetRange, QueueError},
+    queue::{OffsetRange, QueueCoordinator, QueueError},
 };
 use quipu_metadata::{BrokerError, Reason};
 use quipu_model::{Offset, TimestampMs};
 use quipu_node::LogEnds;
 
-use crate::{led::LedQueue, messages::QueueLength};
+use crate::{led::LedQueue, messages::QueueLength, router::Discarded};
 
 /// The time for which a measurement waits for the records of one group in the bucket.
 const BUCKET_TIMEOUT: Duration = Duration::from_secs(3);
+
+fn unfinished(queues: &QueueCoordinator, group: &GroupId, end: Offset) -> u64 {
+    queues.describe(group).map_or(0, |it| it.lag(end))
+}
 
 impl LedQueue<'_> {
     /// Finishes the messages of a group.
     pub(crate) async fn purge(&self, group: GroupId) -> Result<(), BrokerError> {
         let is_amqp = self.queues.group_config(&group).queue.follows_amqp;
-        let data = self.data.clone();
+        let (data, own) = (self.data.clone(), group.clone());
         let purging = self.queue.call(move |queues, now, effects| {
             let end = *data.high_watermark().borrow();
+            let before = unfinished(queues, &own, end);
             match is_amqp {
-                true => queues.purge_waiting(now, &group, end, effects),
-                false => queues.purge(now, &group, OffsetRange::new(Offset::ZERO, end), effects),
+                true => queues.purge_waiting(now, &own, end, effects)?,
+                false => queues.purge(now, &own, OffsetRange::new(Offset::ZERO, end), effects)?,
             }
+            Ok(before.saturating_sub(unfinished(queues, &own, end)))
         });
         match purging.await? {
-            Err(QueueError::UnknownGroup(_)) => Ok(()),
-            purged => Ok(purged?),
+            Err(QueueError::UnknownGroup(_)) => {}
+            purged => self.note(&group, Discarded::Purged(purged?)),
+        }
+        Ok(())
+    }
+
+    /// Tells the exchanges about the messages that an AMQP queue has discarded.
+    pub(crate) fn note(&self, group: &GroupId, discarded: Discarded) {
+        if self.queues.group_config(group).queue.follows_amqp
+            && let Some(router) = self.queues.router.get().and_then(Weak::upgrade)
+        {
+            router.note(group, discarded);
         }
     }
 
@@ -51,28 +70,36 @@ impl LedQueue<'_> {
         if may_owe && !self.catch_up(&group).await? && owed_end > Offset::ZERO {
             return Err(QueueError::DeadLettersPending(group).into());
         }
-        let metadata = Arc::clone(&self.queues.node.metadata);
+        let (metadata, own) = (Arc::clone(&self.queues.node.metadata), group.clone());
         let deleting = self.queue.call(move |queues, now, effects| {
             // The sender can have paused, so that the name belongs to a new queue.
             if metadata
                 .image()
                 .group_configs
-                .is_queue(data.key().topic, &group)
+                .is_queue(data.key().topic, &own)
             {
-                return Err(QueueError::UnknownGroup(group));
+                return Err(QueueError::UnknownGroup(own));
             }
             let end = *data.high_watermark().borrow();
-            if queues.describe(&group).is_ok() {
-                if may_owe && !queues.wind_up(now, &group, owed_end, effects)? {
-                    return Err(QueueError::DeadLettersPending(group));
-                }
-                queues.purge(now, &group, OffsetRange::new(Offset::ZERO, end), effects)?;
-                queues.delete(now, &group, effects)?;
+            let (exists, before) = (queues.describe(&own).is_ok(), unfinished(queues, &own, end));
+            let owes = exists && may_owe && !queues.wind_up(now, &own, owed_end, effects)?;
+            let outcomes = queues.take_outcomes_of(&own);
+            if exists && !owes {
+                queues.purge(now, &own, OffsetRange::new(Offset::ZERO, end), effects)?;
+                queues.delete(now, &own, effects)?;
             }
             // The next queue must get all of an open transaction, or it would deliver a part.
-            Ok(LogEnds::of(&data).readable(config.isolation))
+            let next = (!owes).then(|| LogEnds::of(&data).readable(config.isolation));
+            Ok((
+                next,
+                before.saturating_sub(unfinished(queues, &own, end)),
+                outcomes,
+            ))
         });
-        Ok(deleting.await??)
+        let (next, deleted, outcomes) = deleting.await??;
+        self.note(&group, Discarded::Deleted(deleted));
+        self.note(&group, Discarded::Dropped(outcomes));
+        Ok(next.ok_or(QueueError::DeadLettersPending(group))?)
     }
 
     /// Returns the groups of the partition. If the partition was added to a topic with queues,

@@ -60,7 +60,7 @@ pub use pages::record_bytes;
 pub use peer::QueuesService;
 pub use queues::Queues;
 pub use receiver::{QueueReceiver, Taken};
-pub use router::{Grouping, LetterRouter, RoutedLetters};
+pub use router::{Discarded, Grouping, LetterRouter, RoutedLetters};
 pub use standalone::StandaloneQueues;
 pub use subscriptions::NewSubscription;
 pub use wire::{decode_record, decode_settlement, encode_pending, encode_record};

@@ -14,6 +14,7 @@ use crate::{
     led::LedQueue,
     messages::{QueueLength, QueueName},
     queues::Queues,
+    router::Discarded,
 };
 
 /// How long retention and metrics wait for a coordinator.
@@ -113,6 +114,9 @@ impl LedQueue<'_> {
             (views.collect::<BTreeMap<_, _>>(), queues.take_outcomes())
         });
         let (views, outcomes) = timeout_at(deadline, reading).await.ok()?.ok()?;
+        for (group, outcomes) in &outcomes {
+            self.note(group, Discarded::Dropped(*outcomes));
+        }
         let (image, end) = (self.queues.node.metadata.image(), self.high_watermark());
         let is_idle = views.values().all(|view| view.lag(end) == 0)
             && (image.group_configs.queues_of(self.topic.id)).all(|it| views.contains_key(it));

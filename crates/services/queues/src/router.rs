@@ -1,12 +1,15 @@
 //! The interface to the exchanges of AMQP, which are built on the queues.
 
 use futures::future::BoxFuture;
-use quipu_coordinator::{group::GroupId, queue::Outgoing};
+use quipu_coordinator::{
+    group::GroupId,
+    queue::{Outcomes, Outgoing},
+};
 use quipu_metadata::BrokerError;
 use quipu_model::{TopicId, batch::Record};
 use quipu_node::Records;
 
-/// Decides where the dead letters of AMQP queues go.
+/// Decides where the dead letters of AMQP queues go, and accounts for their other messages.
 pub trait LetterRouter: Send + Sync {
     fn route<'a>(
         &'a self,
@@ -14,6 +17,17 @@ pub trait LetterRouter: Send + Sync {
         letters: &'a [(Record, &'a Outgoing)],
         grouping: Grouping,
     ) -> BoxFuture<'a, Result<RoutedLetters, BrokerError>>;
+
+    /// Counts messages that have ended without an acknowledgement or a dead letter.
+    fn note(&self, group: &GroupId, discarded: Discarded);
+}
+
+#[derive(Clone, Copy, Debug)]
+pub enum Discarded {
+    Purged(u64),
+    Deleted(u64),
+    /// The messages that the limits of the queue have dropped.
+    Dropped(Outcomes),
 }
 
 /// The treatment of a letter whose targets differ from those of the first one.

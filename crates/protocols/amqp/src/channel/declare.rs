@@ -2,9 +2,7 @@
 
 use std::sync::Arc;
 
-use quipu_broker::api::amqp::{
-    Binding, Counts, Declaration, Discard, Exchange, Queue, REPLY_TO, Refusal,
-};
+use quipu_broker::api::amqp::{Binding, Counts, Declaration, Exchange, Queue, REPLY_TO, Refusal};
 
 use super::Channel;
 use crate::{
@@ -148,13 +146,6 @@ impl Channel {
                 return Err(Code::PreconditionFailed.error(format!("{queue} not empty")));
             }
             self.link.calls().delete_queue(&queue).await?;
-            if queue.volatile_on().is_none() {
-                let messages = counts.waiting + counts.locked;
-                self.link
-                    .calls()
-                    .discards()
-                    .note(Discard::Deleted, &name, messages);
-            }
             self.link.exclusive_queues.lock().remove(&queue.id());
             Ok(counts.waiting)
         };

@@ -87,6 +87,14 @@ impl QueueCoordinator {
         groups.map(|(id, group)| (id, group.into()))
     }
 
+    /// Returns the outcomes of a group since they were last taken.
+    pub fn take_outcomes_of(&mut self, group: &GroupId) -> Outcomes {
+        let known = self.groups.get_mut(group);
+        known
+            .map(|it| std::mem::take(&mut it.outcomes))
+            .unwrap_or_default()
+    }
+
     /// Returns the outcomes of each group since the last call.
     pub fn take_outcomes(&mut self) -> Vec<(GroupId, Outcomes)> {
         let groups = self.groups.iter_mut();
