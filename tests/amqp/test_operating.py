@@ -153,6 +153,38 @@ def test_a_durable_auto_delete_queue_keeps_its_backlog_until_a_client_leaves(tmp
             assert not client.has_queue("events") and "events" not in quipu(node, "topic", "list").stdout
 
 
+def test_volatile_queues_appear_beside_the_other_groups(tmp_path):
+    with started(tmp_path, "--memory", "64MiB") as (node, port), Client(port, volatile=True) as client:
+        secret, _ = client.temporary(), client.queue("idle")
+        client.publish(secret, *range(3))
+        client.publish(client.queue("full"), *["x" * 100_000] * 100)
+        kept = client.status("full").message_count
+        expected = [("amq.gen", 3, 0), ("full", kept, 100 - kept)]
+
+        def rows(found):
+            return sorted((it["group"], it["lag"], it["lost"]) for it in found)
+
+        client.wait(lambda: rows(json.loads(quipu(node, "group", "list", "--json").stdout)) == expected, "the list differs")
+        assert kept < 100 and rows(json.loads(read(node, "/api/v1/queues"))["items"]) == expected
+        assert "volatile" in read(node, "/queues") and "full" in quipu(node, "top", "--once").stdout
+        metrics = read(node, "/metrics")
+        assert f'quipu_messages_lost_total{{topic="full",group="full"}} {100 - kept}' in metrics and secret not in metrics
+
+
+def test_each_end_of_a_replicated_queue_counts_its_messages(tmp_path):
+    def has_counted(reason, count):
+        return f'quipu_amqp_discarded_messages_total{{reason="{reason}"}} {count}\n' in read(node, "/metrics")
+
+    with started(tmp_path) as (node, port), Client(port) as client:
+        client.channel.confirm_delivery()
+        assert quipu(node, "queue", "purge", client.filled(1), "--yes").returncode == 0
+        assert quipu(node, "queue", "delete", client.filled(2), "--yes").returncode == 0
+        client.channel.queue_delete(client.filled(4))
+        assert has_counted("purged", 1) and has_counted("deleted", 6)
+        client.filled(8, expires=3000)
+        client.wait(lambda: has_counted("deleted", 14), "x-expires counts nothing")
+
+
 def test_a_request_quota_slows_a_client(tmp_path):
     def is_throttled():
         return re.search(r'^quipu_throttled_seconds_total\{traffic="requests"\} [0.]*[1-9]', read(node, "/metrics"), re.MULTILINE)

@@ -303,8 +303,8 @@ def test_a_stuck_group_has_a_lag_wherever_other_groups_have_one(node, connect):
     assert [figures[name] for name in ["queue_length", "messages_consumed_total", "messages_lost_total"]] == ["30", "2", "15"]
     assert float(figures["queue_age_seconds"]) > 0
     [listed] = json.loads(command(node, "group", "list", "--json"))
-    assert (listed["group"], listed["kind"], listed["lag"]) == ("jobs_._new.g", "stream", 30)
+    assert (listed["group"], listed["kind"], listed["lag"], listed["lost"]) == ("jobs_._new.g", "stream", 30, 15)
     assert "jobs_._new.g" in command(node, "top", "--once")
     [row] = json.loads(read("/api/v1/groups"))["items"]
-    assert (row["lag"], row["in_flight"]) == (30, 3)
+    assert (row["lag"], row["in_flight"], row["lost"]) == (30, 3, 15)
     assert "Pending" in read("/groups/jobs_._new.g")

@@ -348,7 +348,7 @@ fn services(
     Services {
         node: node(),
         amqp_metrics: AmqpMetrics::new(&exchanges, registry),
-        exchanges,
+        exchanges: Arc::clone(&exchanges),
         redis_metrics: RedisMetrics::new(&streams, registry),
         streams: Arc::clone(&streams),
         client_shares: ClientShares::new(&produce_memory, &fetch_memory),
@@ -384,6 +384,7 @@ fn services(
             groups: Arc::clone(&groups),
             queues: Arc::clone(&queues),
             streams,
+            exchanges,
             metrics,
             statistics: Statistics::new(
                 config.directories().cloned().collect(),

@@ -8,7 +8,8 @@ use std::{
 use anyhow::Result;
 use clap::Args;
 use quipu_client::monitor::{
-    GroupStatistics, NodeUsage, Statistics, StatisticsQuery, Throughput, TopicStatistics,
+    GroupDetails, GroupStatistics, NodeUsage, Report, Statistics, StatisticsQuery, Throughput,
+    TopicStatistics,
 };
 
 use crate::{
@@ -43,10 +44,10 @@ pub(crate) async fn run(args: TopArgs) -> Result<()> {
     loop {
         // One write for the whole screen avoids flicker.
         let mut screen = Vec::new();
-        match monitor.statistics(&StatisticsQuery::default()).await {
+        match monitor.report(&StatisticsQuery::default()).await {
             Ok(current) => {
                 write_tables(&mut screen, &current, &previous, args.rows)?;
-                previous = current;
+                previous = current.statistics;
             }
             Err(error) if args.once => return Err(error.into()),
             Err(error) => writeln!(screen, "no node responds: {error}")?,
@@ -66,10 +67,11 @@ pub(crate) async fn run(args: TopArgs) -> Result<()> {
 
 fn write_tables(
     out: &mut impl Write,
-    current: &Statistics,
+    report: &Report,
     previous: &Statistics,
     max_rows: usize,
 ) -> io::Result<()> {
+    let current = &report.statistics;
     for node in &current.missing_nodes {
         writeln!(
             out,
@@ -109,7 +111,15 @@ fn write_tables(
     writeln!(out)?;
 
     let mut groups: Vec<_> = current.groups.iter().collect();
-    let backlog = |group: &GroupStatistics| (group.lag, group.dead_letters);
+    let backlog = |it: &GroupStatistics| {
+        let details = report.details(it);
+        (
+            it.lag,
+            details.unsent_dead_letters,
+            details.lost,
+            it.dead_letters,
+        )
+    };
     groups.sort_by(|a, b| {
         b.lag_seconds
             .total_cmp(&a.lag_seconds)
@@ -118,7 +128,7 @@ fn write_tables(
     let rows: Vec<_> = groups
         .iter()
         .take(max_rows)
-        .map(|it| group_row(it, previous))
+        .map(|it| group_row(it, report.details(it), previous))
         .collect();
     table::write(
         out,
@@ -130,6 +140,8 @@ fn write_tables(
             "CONSUMED/S",
             "DELAYED",
             "DEAD-LETTERS",
+            "UNSENT",
+            "LOST",
         ],
         &rows,
     )
@@ -167,7 +179,7 @@ fn topic_row(topic: &TopicStatistics) -> [String; 5] {
     [topic.topic.clone(), records, bytes_in, bytes_out, size]
 }
 
-fn group_row(group: &GroupStatistics, previous: &Statistics) -> [String; 7] {
+fn group_row(group: &GroupStatistics, details: GroupDetails, previous: &Statistics) -> [String; 9] {
     let mut known = previous.groups.iter();
     let before = known.find(|it| it.group == group.group && it.topic == group.topic);
     let trend = match before {
@@ -188,6 +200,8 @@ fn group_row(group: &GroupStatistics, previous: &Statistics) -> [String; 7] {
         format!("{:.0}", group.consumed_per_second),
         of_queue(group.delayed),
         of_queue(group.dead_letters),
+        of_queue(details.unsent_dead_letters),
+        details.lost.to_string(),
     ]
 }
 
@@ -214,16 +228,17 @@ mod tests {
             }
         };
         let previous = statistics(&[("a", 100, 1.0), ("b", 1, 88.0)]);
-        let current = statistics(&[("a", 50, 0.25), ("b", 2, 90.0), ("c", 0, 0.0)]);
+        let mut current = Report::default();
+        current.statistics = statistics(&[("a", 50, 0.25), ("b", 2, 90.0), ("c", 0, 0.0)]);
         let mut out = Vec::new();
         write_tables(&mut out, &current, &previous, 2).unwrap();
         let expected = "\
 node 2 does not respond or has an older version: its figures are missing
 TOPIC  RECORDS/S  IN/S  OUT/S  SIZE
 
-GROUP  TOPIC  LAG   AGE      CONSUMED/S  DELAYED  DEAD-LETTERS
-b      t      2 ↑   1.5m     0           -        -
-a      t      50 ↓  250.0ms  0           -        -
+GROUP  TOPIC  LAG   AGE      CONSUMED/S  DELAYED  DEAD-LETTERS  UNSENT  LOST
+b      t      2 ↑   1.5m     0           -        -             -       0
+a      t      50 ↓  250.0ms  0           -        -             -       0
 ";
         assert_eq!(String::from_utf8(out).unwrap(), expected);
     }

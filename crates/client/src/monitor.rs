@@ -4,7 +4,7 @@
 
 mod merge;
 
-use std::{sync::Arc, time::Duration};
+use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
 use futures::future::join_all;
 pub use quipu_proto::v1::QueueConsumer;
@@ -48,6 +48,38 @@ pub struct Statistics {
     pub clients: Vec<ClientStatistics>,
 }
 
+/// The [`Statistics`] of a cluster, with further figures of its groups.
+#[derive(Clone, Debug, Default, PartialEq)]
+#[non_exhaustive]
+pub struct Report {
+    /// The figures of the nodes, topics, groups and clients.
+    pub statistics: Statistics,
+    /// By group and topic.
+    details: BTreeMap<(String, String), GroupDetails>,
+}
+
+/// Further figures of a group in one topic. A node of an older release reports none.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct GroupDetails {
+    /// The records that were deleted before the group had processed them. For a volatile queue,
+    /// these are the messages for which it had no memory. The count starts again when the group
+    /// moves to another node, and after a restart.
+    pub lost: u64,
+    /// The dead letters that their target has not stored yet.
+    pub unsent_dead_letters: u64,
+    /// Whether the group is an AMQP queue in the memory of a node. Its topic does not exist.
+    pub is_volatile: bool,
+}
+
+impl Report {
+    /// Returns the further figures for an entry of [`Statistics::groups`].
+    pub fn details(&self, group: &GroupStatistics) -> GroupDetails {
+        let key = (group.group.clone(), group.topic.clone());
+        self.details.get(&key).copied().unwrap_or_default()
+    }
+}
+
 /// The values of some series over time.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct History {
@@ -77,9 +109,21 @@ impl Monitor {
     /// # Errors
     /// Returns an error if no node responds.
     pub async fn statistics(&self, query: &StatisticsQuery) -> Result<Statistics> {
+        Ok(self.report(query).await?.statistics)
+    }
+
+    /// Like [`Monitor::statistics`], but also returns the losses and the unsent dead letters of
+    /// the groups.
+    ///
+    /// # Errors
+    /// Returns an error if no node responds.
+    pub async fn report(&self, query: &StatisticsQuery) -> Result<Report> {
         let read = rpc::monitor::READ_STATISTICS.with(query);
         let Responses { received, missing } = self.ask(None, &read).await?;
-        Ok(merge::statistics(received, missing))
+        Ok(Report {
+            details: merge::details(&received),
+            statistics: merge::statistics(received, missing),
+        })
     }
 
     /// Returns the history of one node, or of the whole cluster if `node` is `None`.

@@ -17,10 +17,11 @@ pub(super) trait GroupKind: Send {
     fn measure<'a>(&'a mut self, sampler: &'a Sampler, previous: &'a Lags) -> BoxFuture<'a, Lags>;
 }
 
-pub(super) fn all() -> [Box<dyn GroupKind>; 4] {
+pub(super) fn all() -> [Box<dyn GroupKind>; 5] {
     [
         Box::new(ConsumerGroups),
         Box::new(Queues),
+        Box::new(VolatileQueues),
         Box::new(DeadLetterCounts::default()),
         Box::new(StreamGroups),
     ]
@@ -34,9 +35,10 @@ impl GroupKind for ConsumerGroups {
     }
 }
 
-fn of_queues(measured: Vec<(QueueName, QueueFigures)>) -> Lags {
+fn of_queues(measured: Vec<(QueueName, QueueFigures)>, is_volatile: bool) -> Lags {
     let lag = |figures: QueueFigures| GroupLag {
         is_queue: true,
+        is_volatile,
         length: figures.length,
         retention_ratio: figures.retention_ratio,
         outcomes: figures.outcomes,
@@ -51,7 +53,16 @@ struct Queues;
 
 impl GroupKind for Queues {
     fn measure<'a>(&'a mut self, sampler: &'a Sampler, _: &'a Lags) -> BoxFuture<'a, Lags> {
-        Box::pin(async { of_queues(sampler.queues.measure_queues().await) })
+        Box::pin(async { of_queues(sampler.queues.measure_queues().await, false) })
+    }
+}
+
+/// The AMQP queues in the memory of this node.
+struct VolatileQueues;
+
+impl GroupKind for VolatileQueues {
+    fn measure<'a>(&'a mut self, sampler: &'a Sampler, _: &'a Lags) -> BoxFuture<'a, Lags> {
+        Box::pin(async { of_queues(sampler.exchanges.measure_volatile(), true) })
     }
 }
 

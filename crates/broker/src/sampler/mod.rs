@@ -17,6 +17,7 @@ use std::{
 };
 
 use futures::future::{BoxFuture, join_all};
+use quipu_exchanges::Exchanges;
 use quipu_model::TimestampMs;
 use quipu_node::{Groups, Metrics, Node, TopicPartitions, Transferred};
 use quipu_queues::{Queues, scheduled};
@@ -43,6 +44,7 @@ pub(crate) struct Sampler {
     pub(crate) groups: Arc<Groups>,
     pub(crate) queues: Arc<Queues>,
     pub(crate) streams: Arc<Streams>,
+    pub(crate) exchanges: Arc<Exchanges>,
     pub(crate) metrics: Arc<Metrics>,
     pub(crate) statistics: Statistics,
 }

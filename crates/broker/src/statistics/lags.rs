@@ -43,6 +43,8 @@ impl FromIterator<(QueueName, GroupLag)> for Lags {
 #[derive(Clone, Debug, Default)]
 pub(crate) struct GroupLag {
     pub(crate) is_queue: bool,
+    /// Whether it is a queue without a topic.
+    pub(crate) is_volatile: bool,
     /// A consumer group has only waiting records.
     pub(crate) length: QueueLength,
     pub(crate) retention_ratio: f64,
@@ -75,6 +77,7 @@ impl GroupLag {
     /// Adds the figures of other partitions or groups, without their lists of partitions.
     pub(crate) fn add(&mut self, other: &Self) {
         self.is_queue |= other.is_queue;
+        self.is_volatile &= other.is_volatile;
         self.length.add(other.length);
         self.retention_ratio = self.retention_ratio.max(other.retention_ratio);
         self.dead_letters += other.dead_letters;

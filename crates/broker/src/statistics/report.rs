@@ -96,6 +96,9 @@ pub struct GroupStatistics {
     pub in_flight: u64,
     pub delayed: u64,
     pub dead_letters: u64,
+    pub unsent_dead_letters: u64,
+    pub lost: u64,
+    pub is_volatile: bool,
     pub partitions: Vec<PartitionLag>,
 }
 
@@ -232,6 +235,9 @@ impl Window<'_> {
             in_flight: lag.length.locked,
             delayed: lag.length.delayed,
             dead_letters: lag.dead_letters,
+            unsent_dead_letters: lag.length.dead,
+            lost: lag.outcomes.lost,
+            is_volatile: lag.is_volatile,
             partitions: partitions.collect(),
         }
     }

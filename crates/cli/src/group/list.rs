@@ -8,7 +8,7 @@ use std::{
 use anyhow::Result;
 use quipu_client::{
     Client, GroupListing,
-    monitor::{GroupStatistics, StatisticsQuery},
+    monitor::{GroupDetails, GroupStatistics, StatisticsQuery},
 };
 use serde_json::{Value, json};
 
@@ -20,22 +20,31 @@ struct Row<'a> {
     /// `None` for a queue and for the group of a stream, which have no coordinator of groups.
     listing: Option<&'a GroupListing>,
     /// One entry for each topic.
-    figures: Vec<&'a GroupStatistics>,
+    figures: Vec<(&'a GroupStatistics, GroupDetails)>,
 }
 
 impl Row<'_> {
     fn kind(&self) -> &'static str {
         match self.listing {
             Some(listing) => kind(listing),
-            None if self.figures.iter().any(|it| it.queue) => "queue",
+            None if self.figures.iter().any(|it| it.0.queue) => "queue",
             None => "stream",
         }
     }
 
     /// Returns the lag in records and in seconds, if the group is measured.
     fn lag(&self) -> Option<(u64, f64)> {
-        let lags = self.figures.iter().map(|it| (it.lag, it.lag_seconds));
+        let lags = self.figures.iter().map(|(it, _)| (it.lag, it.lag_seconds));
         lags.reduce(|a, b| (a.0 + b.0, a.1.max(b.1)))
+    }
+
+    /// Returns the numbers of unsent dead letters and of lost records, if the group is measured.
+    fn troubles(&self) -> Option<(u64, u64)> {
+        let counts = self
+            .figures
+            .iter()
+            .map(|(_, it)| (it.unsent_dead_letters, it.lost));
+        counts.reduce(|a, b| (a.0 + b.0, a.1 + b.1))
     }
 
     fn json(&self, name: &str) -> Value {
@@ -44,10 +53,12 @@ impl Row<'_> {
         let mut object = self.listing.map_or_else(unlisted, listing_json);
         object["lag"] = json!(self.lag().map(|it| it.0));
         object["lag_seconds"] = json!(self.lag().map(|it| it.1));
+        object["unsent_dead_letters"] = json!(self.troubles().map(|it| it.0));
+        object["lost"] = json!(self.troubles().map(|it| it.1));
         object
     }
 
-    fn cells(&self, name: &str) -> [String; 6] {
+    fn cells(&self, name: &str) -> [String; 8] {
         [
             Some(name.to_owned()),
             Some(self.kind().to_owned()),
@@ -55,6 +66,8 @@ impl Row<'_> {
             self.listing.map(|it| it.members.to_string()),
             self.lag().map(|it| it.0.to_string()),
             self.lag().map(|it| format_seconds(it.1)),
+            self.troubles().map(|it| it.0.to_string()),
+            self.troubles().map(|it| it.1.to_string()),
         ]
         .map(|it| it.unwrap_or_else(|| "-".to_owned()))
     }
@@ -63,15 +76,12 @@ impl Row<'_> {
 pub(super) async fn run(client: &Client, json: bool) -> Result<()> {
     let listed = client.admin().list_groups().await?;
     // A broker of the first release has no statistics.
-    let statistics = client
-        .monitor()
-        .statistics(&StatisticsQuery::default())
-        .await;
-    let (measured, mut rows) = (statistics.unwrap_or_default(), BTreeMap::<&str, Row>::new());
+    let report = client.monitor().report(&StatisticsQuery::default()).await;
+    let (report, mut rows) = (report.unwrap_or_default(), BTreeMap::<&str, Row>::new());
     for listing in &listed {
         rows.entry(&listing.group).or_default().listing = Some(listing);
     }
-    for figures in &measured.groups {
+    for figures in &report.statistics.groups {
         // The name of a stream's group starts with its topic. The figures of another group can be a
         // second older than its deletion.
         let rest = figures.group.strip_prefix(&figures.topic);
@@ -80,7 +90,7 @@ pub(super) async fn run(client: &Client, json: bool) -> Result<()> {
             rows.entry(&figures.group)
                 .or_default()
                 .figures
-                .push(figures);
+                .push((figures, report.details(figures)));
         }
     }
     let mut out = stdout().lock();
@@ -89,7 +99,9 @@ pub(super) async fn run(client: &Client, json: bool) -> Result<()> {
         writeln!(out, "{groups}")?;
     } else {
         let rows: Vec<_> = rows.iter().map(|(name, row)| row.cells(name)).collect();
-        let columns = ["GROUP", "KIND", "STATE", "MEMBERS", "LAG", "AGE"];
+        let columns = [
+            "GROUP", "KIND", "STATE", "MEMBERS", "LAG", "AGE", "UNSENT", "LOST",
+        ];
         table::write(&mut out, columns, &rows)?;
     }
     Ok(())

@@ -1,8 +1,10 @@
 //! Combines the responses of several nodes into the figures of a cluster.
 
+use std::collections::BTreeMap;
+
 use quipu_proto::v1::{NodeStatistics, QueueConsumer, ReadHistoryResponse};
 
-use super::{History, Series, Statistics, Throughput};
+use super::{GroupDetails, History, Series, Statistics, Throughput};
 
 pub(super) fn statistics(nodes: Vec<NodeStatistics>, missing_nodes: Vec<u64>) -> Statistics {
     let mut all = Statistics {
@@ -48,6 +50,19 @@ pub(super) fn statistics(nodes: Vec<NodeStatistics>, missing_nodes: Vec<u64>) ->
     );
     for topic in &mut all.topics {
         topic.partitions.sort_by_key(|found| found.partition);
+    }
+    all
+}
+
+pub(super) fn details(nodes: &[NodeStatistics]) -> BTreeMap<(String, String), GroupDetails> {
+    let mut all = BTreeMap::<_, GroupDetails>::new();
+    for part in nodes.iter().flat_map(|it| &it.group_details) {
+        let sum = all
+            .entry((part.group.clone(), part.topic.clone()))
+            .or_default();
+        sum.lost += part.lost;
+        sum.unsent_dead_letters += part.unsent_dead_letters;
+        sum.is_volatile |= part.volatile;
     }
     all
 }

@@ -31,6 +31,7 @@ impl Monitor for MonitorService {
             node_id: session.node().get(),
             usage: statistics.usage.map(usage),
             topics: statistics.topics.into_iter().map(topic).collect(),
+            group_details: statistics.groups.iter().filter_map(details).collect(),
             groups: statistics.groups.into_iter().map(group).collect(),
             clients: statistics.clients.into_iter().map(client).collect(),
         };
@@ -198,6 +199,17 @@ fn group(group: GroupStatistics) -> v1::GroupStatistics {
         dead_letters: group.dead_letters,
         partitions: partitions.collect(),
     }
+}
+
+fn details(group: &GroupStatistics) -> Option<v1::GroupDetails> {
+    let has_any = group.lost > 0 || group.unsent_dead_letters > 0 || group.is_volatile;
+    has_any.then(|| v1::GroupDetails {
+        group: group.group.to_string(),
+        topic: group.topic.to_string(),
+        lost: group.lost,
+        unsent_dead_letters: group.unsent_dead_letters,
+        volatile: group.is_volatile,
+    })
 }
 
 fn client(client: ClientStatistics) -> v1::ClientStatistics {

@@ -5,11 +5,18 @@ use std::{sync::Arc, time::Duration};
 use bytes::Bytes;
 use futures::{StreamExt, stream};
 use quipu_proto::v1::{self, DescribeAmqpResponse};
+use quipu_queues::{QueueFigures, QueueName};
 use tokio::time::timeout;
 
 use crate::{
-    discards::Discards, error::ExchangeError, exchanges::Exchanges, json, names::DEFAULT_VHOST,
-    queue::Queue, table::Table, topology::Vhost,
+    discards::Discards,
+    error::ExchangeError,
+    exchanges::Exchanges,
+    json,
+    names::{DEFAULT_VHOST, is_server_named, queue_resource},
+    queue::Queue,
+    table::Table,
+    topology::Vhost,
 };
 
 /// The time after which a queue is listed without its counts.
@@ -110,6 +117,18 @@ impl Exchanges {
     /// Returns the number of this node's volatile queues, and their approximate memory in bytes.
     pub fn volatile_usage(&self) -> (usize, usize) {
         self.volatile.usage()
+    }
+
+    /// Returns the figures of this node's volatile queues that have messages or have lost some. The
+    /// outcomes are those since the previous call.
+    pub fn measure_volatile(&self) -> Vec<(QueueName, QueueFigures)> {
+        let measured = self.volatile.measure(self.node.now()).into_iter();
+        let named = measured.filter_map(|(queue, figures)| match is_server_named(queue.name()) {
+            // The names of these queues are secrets, so they share one.
+            true => Some((queue_resource(&queue.vhost, "amq.gen").ok()?, figures)),
+            false => Some((queue.resource.clone(), figures)),
+        });
+        named.collect()
     }
 
     pub fn discards(&self) -> &Arc<Discards> {

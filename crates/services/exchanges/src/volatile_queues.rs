@@ -9,7 +9,9 @@ use std::{
 };
 
 use parking_lot::Mutex;
+use quipu_model::TimestampMs;
 use quipu_proto::peer::v1::{VolatileCall, VolatileReply, volatile_call::Operation};
+use quipu_queues::QueueFigures;
 use tokio::{
     sync::{Notify, watch},
     time::Instant,
@@ -252,6 +254,15 @@ impl VolatileQueues {
             std::mem::take(&mut all.letters),
             all.deadlines.first().map(|it| it.0 - now),
         )
+    }
+
+    /// Leaves out the queues without messages and losses, because programs have very many.
+    pub(crate) fn measure(&self, time: TimestampMs) -> Vec<(Arc<Queue>, QueueFigures)> {
+        let (now, mut all) = (Instant::now(), self.all.lock());
+        let states = all.slots.values_mut().map(|it| &mut it.state);
+        states
+            .filter_map(|it| Some((Arc::clone(&it.queue), it.measure(now, time)?)))
+            .collect()
     }
 
     /// Returns the number of queues and their approximate memory.

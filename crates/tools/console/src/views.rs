@@ -4,7 +4,7 @@ use std::collections::HashMap;
 
 use quipu_client::{
     ErrorReason, Queue, Topic, TransactionState,
-    monitor::{GroupStatistics, NodeUsage, Statistics},
+    monitor::{GroupStatistics, NodeUsage, Report, Statistics},
 };
 use serde::Serialize;
 use tokio::try_join;
@@ -102,12 +102,14 @@ pub(crate) struct PartitionRow {
 pub(crate) struct TopicView {
     pub(crate) topic: Topic,
     pub(crate) partitions: Vec<PartitionRow>,
+    pub(crate) groups: Vec<GroupRow>,
     pub(crate) statistics: Statistics,
 }
 
 pub(crate) async fn topic(visit: &Visit, name: &str) -> Result<TopicView> {
     let described = async { Ok(visit.admin().describe_topic(name).await?) };
-    let (described, statistics) = try_join!(described, visit.statistics(name, ""))?;
+    let (described, report) = try_join!(described, visit.report(name, ""))?;
+    let (groups, statistics) = (group_rows(&report), report.statistics);
     let figures = statistics.topics.iter().flat_map(|topic| &topic.partitions);
     let figures: HashMap<_, _> = figures.map(|it| (it.partition, *it)).collect();
     let partitions = described.partitions.into_iter().map(|partition| {
@@ -129,6 +131,7 @@ pub(crate) async fn topic(visit: &Visit, name: &str) -> Result<TopicView> {
     Ok(TopicView {
         topic: described.topic.unwrap_or_default(),
         partitions: partitions.collect(),
+        groups,
         statistics,
     })
 }
@@ -151,6 +154,10 @@ pub(crate) struct GroupRow {
     pub(crate) in_flight: u64,
     pub(crate) delayed: u64,
     pub(crate) dead_letters: u64,
+    pub(crate) unsent_dead_letters: u64,
+    pub(crate) lost: u64,
+    /// Whether it is an AMQP queue without a topic.
+    pub(crate) volatile: bool,
 }
 
 impl Row for GroupRow {
@@ -163,6 +170,8 @@ impl Row for GroupRow {
         ("in_flight", |row| row.in_flight as f64),
         ("delayed", |row| row.delayed as f64),
         ("dead_letters", |row| row.dead_letters as f64),
+        ("unsent_dead_letters", |row| row.unsent_dead_letters as f64),
+        ("lost", |row| row.lost as f64),
     ];
     const DEFAULT_SORT: &str = "-lag_seconds";
 
@@ -171,9 +180,9 @@ impl Row for GroupRow {
     }
 }
 
-pub(crate) fn group_rows(statistics: &Statistics) -> Vec<GroupRow> {
+pub(crate) fn group_rows(report: &Report) -> Vec<GroupRow> {
     let row = |group: &GroupStatistics| {
-        let topics = &statistics.topics;
+        let (topics, details) = (&report.statistics.topics, report.details(group));
         let topic = topics.binary_search_by_key(&&group.topic, |topic| &topic.topic);
         let throughput = topic.ok().and_then(|index| topics[index].throughput);
         GroupRow {
@@ -189,9 +198,12 @@ pub(crate) fn group_rows(statistics: &Statistics) -> Vec<GroupRow> {
             in_flight: group.in_flight,
             delayed: group.delayed,
             dead_letters: group.dead_letters,
+            unsent_dead_letters: details.unsent_dead_letters,
+            lost: details.lost,
+            volatile: details.is_volatile,
         }
     };
-    statistics.groups.iter().map(row).collect()
+    report.statistics.groups.iter().map(row).collect()
 }
 
 /// Returns whether figures are those of a Redis group. `error` is that of its description, because
@@ -202,8 +214,8 @@ pub(crate) fn is_of_stream(error: &quipu_client::Error, group: &GroupStatistics)
 
 pub(crate) async fn groups(visit: &Visit) -> Result<Listing<GroupRow>> {
     let listed = async { Ok(visit.admin().list_groups().await?) };
-    let (mut listed, statistics) = try_join!(listed, visit.statistics("", ""))?;
-    let mut rows = group_rows(&statistics);
+    let (mut listed, report) = try_join!(listed, visit.report("", ""))?;
+    let (mut rows, statistics) = (group_rows(&report), report.statistics);
     for row in &mut rows {
         let index = listed.binary_search_by_key(&&row.group, |it| &it.group);
         row.members = Some(index.map_or(0, |index| listed[index].members));
@@ -221,8 +233,8 @@ pub(crate) async fn groups(visit: &Visit) -> Result<Listing<GroupRow>> {
 }
 
 pub(crate) async fn queues(visit: &Visit, owners: &Owners) -> Result<Listing<GroupRow>> {
-    let statistics = visit.statistics("", "").await?;
-    let mut rows = group_rows(&statistics);
+    let report = visit.report("", "").await?;
+    let (mut rows, statistics) = (group_rows(&report), report.statistics);
     rows.retain(|row| row.is_queue);
     let owner = |row: &GroupRow| owners.name(&row.topic);
     Listing::with_aliases(rows, &statistics.missing_nodes, &visit.params, owner)
@@ -236,8 +248,8 @@ pub(crate) async fn queue(
 ) -> Result<(GroupRow, HashMap<String, String>)> {
     let queue = Queue::with_group(visit.client(), topic, group);
     let described = async { Ok(queue.describe().await?) };
-    let (described, statistics) = try_join!(described, visit.statistics(topic, ""))?;
-    let mut rows = group_rows(&statistics).into_iter();
+    let (described, report) = try_join!(described, visit.report(topic, ""))?;
+    let mut rows = group_rows(&report).into_iter();
     let row = rows.find(|row| row.group == group).unwrap_or_default();
     Ok((row, described.settings))
 }

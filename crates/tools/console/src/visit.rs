@@ -6,7 +6,7 @@ use axum::extract::FromRequestParts;
 use http::{header::AUTHORIZATION, request::Parts};
 use quipu_client::{
     Admin, Client,
-    monitor::{Statistics, StatisticsQuery},
+    monitor::{Report, Statistics, StatisticsQuery},
 };
 use quipu_model::acl::Principal;
 use tokio::sync::{Mutex, Semaphore, SemaphorePermit};
@@ -95,10 +95,14 @@ impl Visit {
 
     /// Returns the figures of the cluster. A name that is not empty selects one topic or group.
     pub(crate) async fn statistics(&self, topic: &str, group: &str) -> Result<Statistics> {
+        Ok(self.report(topic, group).await?.statistics)
+    }
+
+    pub(crate) async fn report(&self, topic: &str, group: &str) -> Result<Report> {
         let query = StatisticsQuery {
             topic: topic.to_owned(),
             group: group.to_owned(),
         };
-        Ok(self.client().monitor().statistics(&query).await?)
+        Ok(self.client().monitor().report(&query).await?)
     }
 }

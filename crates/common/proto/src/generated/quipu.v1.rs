@@ -6183,6 +6183,9 @@ pub struct NodeStatistics {
     /// The client ids that have recently transferred records.
     #[prost(message, repeated, tag = "5")]
     pub clients: ::prost::alloc::vec::Vec<ClientStatistics>,
+    /// Further figures for entries of `groups`. A group has none if all would be 0 or false.
+    #[prost(message, repeated, tag = "6")]
+    pub group_details: ::prost::alloc::vec::Vec<GroupDetails>,
 }
 /// Rates per second, averaged over about ten seconds.
 #[derive(Clone, Copy, PartialEq, ::prost::Message)]
@@ -6285,6 +6288,23 @@ pub struct GroupStatistics {
     /// Set only for consumer groups, and only if the request names the topic or the group.
     #[prost(message, repeated, tag = "11")]
     pub partitions: ::prost::alloc::vec::Vec<PartitionLag>,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct GroupDetails {
+    #[prost(string, tag = "1")]
+    pub group: ::prost::alloc::string::String,
+    #[prost(string, tag = "2")]
+    pub topic: ::prost::alloc::string::String,
+    /// The records that were deleted before the group had processed them, since the node first
+    /// measured the group. For a volatile queue: the messages for which it had no memory.
+    #[prost(uint64, tag = "3")]
+    pub lost: u64,
+    /// The dead letters that their target has not stored yet.
+    #[prost(uint64, tag = "4")]
+    pub unsent_dead_letters: u64,
+    /// Whether the group is an AMQP queue in the memory of the node. Its topic does not exist.
+    #[prost(bool, tag = "5")]
+    pub volatile: bool,
 }
 #[derive(Clone, Copy, PartialEq, ::prost::Message)]
 pub struct PartitionLag {

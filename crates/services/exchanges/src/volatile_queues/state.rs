@@ -7,7 +7,10 @@ use std::{
     time::Duration,
 };
 
+use quipu_coordinator::queue::{Outcomes, QueueCoordinator};
+use quipu_model::TimestampMs;
 use quipu_proto::peer::v1::{VolatileConsumer, VolatileMessage, VolatileReply, VolatileSettle};
+use quipu_queues::{QueueFigures, QueueLength};
 use tokio::time::Instant;
 
 use crate::{
@@ -24,7 +27,7 @@ pub(crate) const LEASE: Duration = Duration::from_secs(30);
 /// A queue may have this multiple of the memory that it leaves free. Full queues therefore leave
 /// room for shorter ones.
 const MAX_SHARE: usize = 3;
-const TIME_TO_TAKE: Duration = quipu_coordinator::queue::QueueCoordinator::TIME_TO_TAKE;
+const TIME_TO_TAKE: Duration = QueueCoordinator::TIME_TO_TAKE;
 const OVERHEAD_BYTES: usize = 2048;
 const MAX_TAKE_BYTES: usize = 1 << 20;
 /// The interval at which a queue looks for leases that have ended.
@@ -37,6 +40,7 @@ struct Held {
     message: Message,
     priority: u8,
     deliveries: u32,
+    due: Instant,
     expires_at: Option<Instant>,
 }
 
@@ -61,6 +65,10 @@ pub(super) struct State {
     /// The dead letters that the owner has not taken yet.
     pub(super) letters: Vec<Letter>,
     discards: Arc<Discards>,
+    /// Since the last measurement.
+    accepted: u64,
+    lost: u64,
+    has_lost: bool,
 }
 
 pub(crate) fn message_of(message: VolatileMessage) -> Message {
@@ -96,6 +104,9 @@ impl State {
             last_id: 0,
             letters: Vec::new(),
             discards,
+            accepted: 0,
+            lost: 0,
+            has_lost: false,
         }
     }
 
@@ -111,6 +122,34 @@ impl State {
             first_consumer: self.consumers.first().map_or(0, |it| it.0.id),
             ..VolatileReply::default()
         }
+    }
+
+    /// Returns `None` if the queue has no message and has lost none. `time` is the time of day.
+    pub(super) fn measure(&mut self, now: Instant, time: TimestampMs) -> Option<QueueFigures> {
+        let outcomes = Outcomes {
+            accepted: std::mem::take(&mut self.accepted),
+            lost: std::mem::take(&mut self.lost),
+            ..Outcomes::default()
+        };
+        // Each priority has its oldest message first.
+        let heads = std::iter::successors(self.waiting.first_key_value(), |(key, _)| {
+            self.waiting.range((key.0, u64::MAX)..).next()
+        });
+        let held = heads
+            .map(|it| it.1)
+            .chain(self.locked.values().map(|it| &it.0));
+        let age = held.map(|it| now.saturating_duration_since(it.due)).max();
+        (self.messages() > 0 || self.has_lost).then(|| QueueFigures {
+            length: QueueLength {
+                waiting: self.waiting.len() as u64,
+                locked: self.locked.len() as u64,
+                delayed: self.delayed.len() as u64,
+                dead: 0,
+                oldest: age.map(|it| TimestampMs::new(time.get() - it.as_millis() as i64)),
+            },
+            retention_ratio: 0.0,
+            outcomes,
+        })
     }
 
     /// Checks the sums against the lists.
@@ -157,6 +196,7 @@ impl State {
         let size = message.size();
         if self.bytes + size > room.saturating_sub(size).saturating_mul(MAX_SHARE) {
             self.discard(Discard::Memory, 1);
+            (self.lost, self.has_lost) = (self.lost + 1, true);
             return false;
         }
         if options.overflow != Overflow::DropHead
@@ -176,6 +216,7 @@ impl State {
         let held = Held {
             priority: options.priority_of(&message).unwrap_or(0),
             deliveries: 0,
+            due,
             expires_at: ttl.map(|it| due + it.max(min_ttl)),
             message,
         };
@@ -283,6 +324,7 @@ impl State {
         ] {
             for id in ids {
                 if let Some((held, _)) = self.locked.remove(id) {
+                    self.accepted += u64::from(death.is_none());
                     self.finish(held, death);
                 }
             }

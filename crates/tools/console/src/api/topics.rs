@@ -46,7 +46,7 @@ pub(super) async fn describe(
     let view = views::topic(&visit, &topic).await?;
     let mut object = topic_json(&view.topic, &visit.owners().await?);
     object["partition_states"] = json!(view.partitions);
-    object["groups"] = json!(views::group_rows(&view.statistics));
+    object["groups"] = json!(view.groups);
     object["missing_nodes"] = json!(view.statistics.missing_nodes);
     reply(object)
 }

@@ -19,8 +19,8 @@ use crate::{
 };
 
 pub(super) async fn list(visit: Visit) -> Page {
-    let statistics = visit.statistics("", "").await?;
-    let mut rows = views::group_rows(&statistics);
+    let report = visit.report("", "").await?;
+    let (mut rows, statistics) = (views::group_rows(&report), report.statistics);
     rows.retain(|row| row.dead_letters > 0);
     let listing = Listing::new(rows, &statistics.missing_nodes, &visit.params)?;
     let columns = [

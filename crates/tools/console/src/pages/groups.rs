@@ -35,6 +35,7 @@ pub(super) async fn list(visit: Visit) -> Page {
         text("Trend"),
         number("Consumed").by("consumed_per_second"),
         number("Retention used").by("retention_ratio"),
+        number("Lost").by("lost"),
         number("Members").by("members"),
     ];
     let row =
@@ -53,6 +54,7 @@ pub(super) fn short_table(label: &str, groups: &[GroupRow]) -> Markup {
         text("Trend"),
         number("Consumed"),
         number("Retention used"),
+        number("Lost"),
     ];
     table::table(
         label,
@@ -65,12 +67,12 @@ fn cells(row: &GroupRow) -> Markup {
     html! {
         td {
             @if row.is_queue {
-                a href=(links::queue(&row.topic, &row.group)) { (row.group) } " " span.badge { "queue" }
+                (queue_link(row)) " " span.badge { "queue" }
             } @else {
                 a href=(links::group(&row.group)) { (row.group) }
             }
         }
-        td { @if !row.topic.is_empty() { a href=(links::topic(&row.topic)) { (row.topic) } } }
+        td { @if !row.topic.is_empty() && !row.volatile { a href=(links::topic(&row.topic)) { (row.topic) } } }
         td.number { (format::seconds(row.lag_seconds)) }
         td.number { (format::count(row.lag)) }
         td.nowrap {
@@ -87,7 +89,21 @@ fn cells(row: &GroupRow) -> Markup {
             @if row.retention_ratio > RETENTION_WARNING { b.bad { "at risk: " } }
             (format::percent(row.retention_ratio))
         }
+        (trouble(row.lost))
     }
+}
+
+/// A volatile queue has no page of its own.
+pub(super) fn queue_link(row: &GroupRow) -> Markup {
+    html! {
+        @if row.volatile { a href="/amqp" { (row.group) } }
+        @else { a href=(links::queue(&row.topic, &row.group)) { (row.group) } }
+    }
+}
+
+/// Returns the cell for a count that should be 0.
+pub(super) fn trouble(count: u64) -> Markup {
+    html! { td.number { @if count > 0 { b.bad { (format::count(count)) } } @else { "0" } } }
 }
 
 pub(super) async fn page(visit: Visit, Path(group): Path<String>) -> Page {
@@ -98,15 +114,21 @@ pub(super) async fn page(visit: Visit, Path(group): Path<String>) -> Page {
             ..Subject::default()
         },
     );
-    let (described, statistics, charts) = join!(
+    let (described, report, charts) = join!(
         admin.describe_group(&group),
-        visit.statistics("", &group),
+        visit.report("", &group),
         charts(&visit, subject, &SERIES),
     );
-    let statistics = statistics?;
+    let report = report?;
+    let statistics = &report.statistics;
+    let lost = statistics
+        .groups
+        .iter()
+        .map(|it| report.details(it).lost)
+        .sum();
     let described = match (described, &statistics.groups[..]) {
         (Err(error), [stream]) if views::is_of_stream(&error, stream) => {
-            return stream_page(&visit, stream, charts);
+            return stream_page(&visit, stream, lost, charts);
         }
         (described, _) => described?,
     };
@@ -123,6 +145,7 @@ pub(super) async fn page(visit: Visit, Path(group): Path<String>) -> Page {
             ("Lag in records", format::count(topics().map(|it| it.lag).sum())),
             ("Consumed", format::rate(topics().map(|it| it.consumed_per_second).sum())),
             ("Retention used", format::percent(maximum(|it| it.retention_ratio))),
+            ("Lost", format::count(lost)),
             ("State", state),
         ]))
         (charts)
@@ -145,7 +168,7 @@ pub(super) async fn page(visit: Visit, Path(group): Path<String>) -> Page {
     layout::page(&visit, "/groups", &format!("Group {group}"), content)
 }
 
-fn stream_page(visit: &Visit, group: &GroupStatistics, charts: Markup) -> Page {
+fn stream_page(visit: &Visit, group: &GroupStatistics, lost: u64, charts: Markup) -> Page {
     let content = html! {
         p.controls { a.button href=(links::topic(&group.topic)) { "Redis stream " (group.topic) } }
         (layout::live("progress", html! {
@@ -155,6 +178,7 @@ fn stream_page(visit: &Visit, group: &GroupStatistics, charts: Markup) -> Page {
                 ("Pending", format::count(group.in_flight)),
                 ("Consumed", format::rate(group.consumed_per_second)),
                 ("Retention used", format::percent(group.retention_ratio)),
+                ("Lost", format::count(lost)),
             ]))
             (charts)
         }))

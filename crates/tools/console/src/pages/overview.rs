@@ -35,14 +35,14 @@ quipu consume hello --group readers";
 
 pub(super) async fn page(visit: Visit) -> Page {
     let admin = visit.admin();
-    let (health, statistics, charts, events) = join!(
+    let (health, report, charts, events) = join!(
         timeout(HEALTH_TIMEOUT, admin.check_health()),
-        visit.statistics("", ""),
+        visit.report("", ""),
         charts(&visit, Subject::default(), &SERIES),
         events(&visit, None, MAX_EVENTS),
     );
-    let statistics = statistics?;
-    let mut slowest = views::group_rows(&statistics);
+    let report = report?;
+    let (mut slowest, statistics) = (views::group_rows(&report), report.statistics);
     slowest.sort_by(|a, b| b.lag_seconds.total_cmp(&a.lag_seconds));
     let dead_letters: u64 = slowest.iter().map(|group| group.dead_letters).sum();
     slowest.truncate(MAX_GROUPS);

@@ -30,12 +30,15 @@ pub(super) async fn list(visit: Visit) -> Page {
         number("Delayed").by("delayed"),
         number("Finished").by("consumed_per_second"),
         number("Dead letters").by("dead_letters"),
+        number("Unsent").by("unsent_dead_letters"),
+        number("Lost").by("lost"),
     ];
     let row = |queue: &GroupRow| {
         html! {
-            td { a href=(links::queue(&queue.topic, &queue.group)) { (queue.group) } }
+            td { (groups::queue_link(queue)) }
             td {
-                a href=(links::topic(&queue.topic)) { (queue.topic) }
+                @if queue.volatile { span.muted { "volatile" } }
+                @else { a href=(links::topic(&queue.topic)) { (queue.topic) } }
                 @if let Some(label) = owners.label(&queue.topic) { " " span.muted { (label) } }
             }
             td.number { (format::seconds(queue.lag_seconds)) }
@@ -43,7 +46,9 @@ pub(super) async fn list(visit: Visit) -> Page {
             td.number { (format::count(queue.in_flight)) }
             td.number { (format::count(queue.delayed)) }
             td.number { (format::rate(queue.consumed_per_second)) }
-            td.number { a href=(links::dead_letters(&queue.topic, &queue.group)) { (format::count(queue.dead_letters)) } }
+            td.number { @if !queue.volatile { a href=(links::dead_letters(&queue.topic, &queue.group)) { (format::count(queue.dead_letters)) } } }
+            (groups::trouble(queue.unsent_dead_letters))
+            (groups::trouble(queue.lost))
         }
     };
     let empty =
@@ -85,6 +90,8 @@ pub(super) async fn page(
                 ("Sent", format::rate(queue.produced_per_second)),
                 ("Finished", format::rate(queue.consumed_per_second)),
                 ("Dead letters", format::count(queue.dead_letters)),
+                ("Unsent dead letters", format::count(queue.unsent_dead_letters)),
+                ("Lost", format::count(queue.lost)),
             ]))
             (charts)
             (consumers)

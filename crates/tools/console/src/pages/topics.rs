@@ -101,7 +101,7 @@ pub(super) async fn summary(visit: Visit, TopicPath(topic): TopicPath<String>) -
     let owners = visit.owners().await?;
     let row = views::topic_rows(slice::from_ref(&view.topic), &view.statistics).pop();
     let row = row.unwrap_or_default();
-    let mut readers = views::group_rows(&view.statistics);
+    let mut readers = view.groups;
     readers.sort_by(|a, b| b.lag_seconds.total_cmp(&a.lag_seconds));
     readers.truncate(MAX_GROUPS);
     let content = html! {
