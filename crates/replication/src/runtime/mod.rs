@@ -8,6 +8,7 @@
 //! for each replica, and every heartbeat would need its own message.
 
 mod mpsc;
+mod task;
 mod watch;
 
 use std::{
@@ -17,10 +18,7 @@ use std::{
 };
 
 use openraft::{AsyncRuntime, Instant as _, OptionalSend, impls::TokioRuntime};
-use tokio::{
-    task::coop::{Unconstrained, unconstrained},
-    time::Instant,
-};
+use tokio::time::Instant;
 
 /// The interval at which the timer of a replica fires.
 pub(crate) const TICK: Duration = Duration::from_millis(70);
@@ -44,9 +42,7 @@ fn next_tick(wanted: Duration, phase: u32) -> Duration {
 
 impl AsyncRuntime for Runtime {
     type JoinError = <TokioRuntime as AsyncRuntime>::JoinError;
-    /// A request to an ended instance joins its task, and must not be cancelled there. It therefore
-    /// does not yield to other tasks.
-    type JoinHandle<T: OptionalSend + 'static> = Unconstrained<tokio::task::JoinHandle<T>>;
+    type JoinHandle<T: OptionalSend + 'static> = task::JoinHandle<T>;
     type Sleep = tokio::time::Sleep;
     type Instant = <TokioRuntime as AsyncRuntime>::Instant;
     type TimeoutError = tokio::time::error::Elapsed;
@@ -75,7 +71,7 @@ impl AsyncRuntime for Runtime {
         T: Future + OptionalSend + 'static,
         T::Output: OptionalSend + 'static,
     {
-        unconstrained(TokioRuntime::spawn(future))
+        task::spawn(Box::pin(future))
     }
 
     fn sleep(duration: Duration) -> Self::Sleep {
