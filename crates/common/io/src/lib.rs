@@ -134,6 +134,8 @@ pub trait DiskFile: fmt::Debug + Send + Sync {
     /// an error here; an access through the map would raise a signal instead. Blocks until the disk
     /// has read the range.
     fn populate(&self, position: Position, len: usize) -> io::Result<()>;
+    /// Drops the memory map that reads have left, if there is one. A process has a limited number.
+    fn release_map(&self) {}
     /// Makes the bytes written so far, and the length, durable.
     fn sync(&self) -> io::Result<()>;
     /// Makes the file at least `len` bytes long, and allocates disk blocks for every byte up to

@@ -379,6 +379,10 @@ impl DiskFile for RealFile {
         self.load(&map, range)
     }
 
+    fn release_map(&self) {
+        self.map.lock().current = None;
+    }
+
     fn sync(&self) -> io::Result<()> {
         let mut has_failed = self.has_failed.lock();
         if *has_failed {

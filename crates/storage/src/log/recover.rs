@@ -586,6 +586,7 @@ impl RecoveringLog {
                     CoreError::Io(_, path, error) => (path, error.into()),
                 })
         });
+        self.core.segments().for_each(|it| it.file.release_map());
         match outcome {
             Ok(()) => Ok(()),
             Err((path, SegmentError::Corrupt { position, detail })) => {
