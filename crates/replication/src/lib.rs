@@ -12,6 +12,7 @@ mod batch_sequence;
 mod blocking;
 mod catch_up;
 mod catch_up_source;
+mod checkpoints;
 mod config;
 mod confirmed_end;
 mod conflicts;

@@ -12,7 +12,9 @@ use parking_lot::Mutex;
 use quipu_model::{NodeId, PartitionKey};
 use tokio::time::Instant;
 
-use crate::{node_status::NodeStatus, quiescence::Quiescence, tasks::TaskOwner};
+use crate::{
+    checkpoints::Checkpoints, node_status::NodeStatus, quiescence::Quiescence, tasks::TaskOwner,
+};
 
 /// The minimum time over which the groups of a lost node are woken, so that its followers do not
 /// all campaign at once.
@@ -42,6 +44,7 @@ pub(crate) struct NodeReplicas {
     /// The number of awake replicas, and the time at which they were counted.
     awake: Mutex<Option<(Instant, usize)>>,
     pub(crate) tasks: TaskOwner,
+    pub(crate) checkpoints: Checkpoints,
 }
 
 impl NodeReplicas {

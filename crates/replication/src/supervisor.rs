@@ -21,6 +21,7 @@ use crate::{
     partition::Inner,
     quiescence::wake_group,
     raft_handle::{QuiescePoint, Raft, RaftHandle},
+    replica::offset_after,
     type_config::to_raft_id,
 };
 
@@ -88,6 +89,8 @@ async fn event_loop(
     let mut quiesced = inner.quiescence.watch();
     let mut trimming: BackgroundTask = Fuse::terminated();
     let mut quiescing: BackgroundTask = Fuse::terminated();
+    // The files of trimmed segments stay until a checkpoint, which must not delay the next trim.
+    let (mut freeing, mut must_free): (BackgroundTask, _) = (Fuse::terminated(), false);
     let mut learner_wake = tokio::time::interval(LEARNER_WAKE_INTERVAL);
     learner_wake.set_missed_tick_behavior(MissedTickBehavior::Delay);
     // The state of the idle group, and the time at which it was first seen.
@@ -111,6 +114,9 @@ async fn event_loop(
         let abstains = !inner.replica.log.may_vote();
         inner.quiescence.update_ticks();
         inner.lifecycle.notify_watchers();
+        if must_free && freeing.is_terminated() {
+            (freeing, must_free) = (free_files(Arc::clone(inner)).boxed().fuse(), false);
+        }
         let may_quiesce =
             raft_handle.leads_others() && quiescing.is_terminated() && !*quiesced.borrow();
         tokio::select! {
@@ -174,7 +180,8 @@ async fn event_loop(
                 let (inner, raft) = (Arc::clone(inner), raft_handle.raft.clone());
                 trimming = async move { purge_or_warn(&inner, &raft, point).await }.boxed().fuse();
             }
-            () = &mut trimming, if !trimming.is_terminated() => {}
+            () = &mut trimming, if !trimming.is_terminated() => must_free = true,
+            () = &mut freeing, if !freeing.is_terminated() => {}
         }
     }
 }
@@ -183,6 +190,17 @@ async fn quiesce_group(inner: Arc<Inner>, point: QuiescePoint) {
     let quiescence = &inner.quiescence;
     let quiescing = quiescence.quiesce_group(&inner.network, &inner.append_lock, point);
     quiescing.await;
+}
+
+async fn free_files(inner: Arc<Inner>) {
+    if inner.replica.log.has_obsolete_files() {
+        // The store reports its own failure.
+        let _ = inner
+            .node_replicas
+            .checkpoints
+            .next(&inner.replica.store)
+            .await;
+    }
 }
 
 async fn trim_or_warn(inner: &Inner, raft: &Raft, before: Offset) {
@@ -317,16 +335,17 @@ async fn step_down(raft_handle: &RaftHandle) {
 
 /// Deletes the segments below an offset, and purges their entries from Raft's log.
 async fn trim(inner: &Inner, raft: &Raft, before: Offset) -> Result<(), String> {
-    let (store, log) = (
-        Arc::clone(&inner.replica.store),
-        Arc::clone(&inner.replica.log),
-    );
-    let trimming = blocking(&inner.replica.store, move || {
-        // The applied state, above all the membership, must be durable before its entries are
-        // deleted.
-        store.checkpoint().map_err(|e| e.to_string())?;
-        log.trim(before).map_err(|e| e.to_string())
+    let (store, log) = (&inner.replica.store, Arc::clone(&inner.replica.log));
+    // The applied state, above all the membership, must be durable before its entries are deleted.
+    let own = Arc::clone(&log);
+    let checking = blocking(store, move || {
+        let applied = own.checkpointed_applied()?;
+        offset_after(&own, Some(applied)).ok()
     });
+    if checking.await.map_err(|e| e.to_string())? < Some(before) {
+        inner.node_replicas.checkpoints.next(store).await?;
+    }
+    let trimming = blocking(store, move || log.trim(before).map_err(|e| e.to_string()));
     trimming.await.map_err(|e| e.to_string())??;
     // Report the trim only when it is durable. Otherwise, the log start offset could move back
     // after a crash, although clients have already seen it.

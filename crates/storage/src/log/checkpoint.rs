@@ -136,6 +136,16 @@ impl PartitionLog {
         }
     }
 
+    /// Returns the last entry that is applied according to the last checkpoint.
+    pub fn checkpointed_applied(&self) -> Option<LogId> {
+        self.inner.lock().checkpointed_applied
+    }
+
+    /// Returns whether a checkpoint would remove files.
+    pub fn has_obsolete_files(&self) -> bool {
+        !self.inner.lock().obsolete.is_empty()
+    }
+
     /// Discards the captured state, because its checkpoint has failed.
     pub(crate) fn discard_capture(&self) {
         self.inner.lock().captured = None;

@@ -124,7 +124,8 @@ impl PartitionLog {
 
     /// Sets the log start offset to `before`, and deletes the segments that are completely below
     /// it. If the active segment starts below `before`, closes it, so that this or a later trim can
-    /// delete it. A follower may have no other reason to close the segment.
+    /// delete it. A follower may have no other reason to close the segment. The files stay until
+    /// the next checkpoint.
     ///
     /// # Errors
     /// Returns an error if the partition or the store has failed.
@@ -167,12 +168,7 @@ impl PartitionLog {
             inner.core.start_offset,
             [Bytes::from_static(payload), Bytes::new()],
         );
-        self.submit_truncation(&mut inner, record, &removed)?;
-        drop(inner);
-        if !removed.is_empty() {
-            self.context.request_checkpoint();
-        }
-        Ok(())
+        self.submit_truncation(&mut inner, record, &removed)
     }
 
     /// Submits the record of a truncation. The next checkpoint removes the files, because a restart
