@@ -25,6 +25,7 @@ use openraft::{
 use parking_lot::Mutex;
 use quipu_model::{NodeId, RaftIndex, Term};
 use quipu_storage::{PartitionLog, Payload};
+use tokio::sync::watch;
 
 use crate::{
     config::APPEND_TIMEOUT,
@@ -42,6 +43,8 @@ use crate::{
 
 /// Smaller requests do not wait for the rate limit, so that they do not queue behind copies.
 const MIN_PACED_BYTES: usize = 32 << 10;
+/// A quiesced leader returns to openraft this often, which cannot end a stream that waits.
+const QUIESCED_RETRY_INTERVAL: Duration = Duration::from_secs(10);
 
 type RaftError = RPCError<TypeConfig>;
 type BoxResult<'a, T> = openraft::base::BoxFuture<'a, Result<T, RaftError>>;
@@ -58,6 +61,8 @@ pub(crate) struct Network {
     /// See [`crate::Replicator::announce_commits`].
     pub(crate) announces_commits: Arc<AtomicBool>,
     pub(crate) first_election: Arc<FirstElection>,
+    /// Only `Quiescence` changes it.
+    pub(crate) quiesced: watch::Sender<bool>,
 }
 
 impl Network {
@@ -241,6 +246,20 @@ impl RaftNetworkV2<TypeConfig> for Peer {
             let Some(first) = input.next().await else {
                 return Ok(stream::empty().boxed() as AppendResults<'s>);
             };
+            // Only a lost member lacks entries of a quiesced group. A retry would wake its replica
+            // before its turn, and with it the whole group.
+            if !peer.heartbeats && *network.quiesced.borrow() {
+                let mut quiesced = network.quiesced.subscribe();
+                let waking = async { drop(quiesced.wait_for(|it| !it).await) };
+                if tokio::time::timeout(QUIESCED_RETRY_INTERVAL, waking)
+                    .await
+                    .is_err()
+                {
+                    let reason = "its group has quiesced without it".to_owned();
+                    let node = target;
+                    return Err(unreachable(TransportError { node, reason }).into());
+                }
+            }
             let committed = RaftIndex::new(first.leader_commit.map_or(0, |id| id.index));
             // The reason why the requests ended early.
             let cut = Arc::new(OnceLock::new());

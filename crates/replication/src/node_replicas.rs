@@ -27,13 +27,13 @@ pub(crate) const IDLE_CHECK_INTERVAL: Duration = Duration::from_millis(250);
 /// If more replicas than this are awake on a node, groups quiesce after [`IDLE_CHECK_INTERVAL`].
 /// The heartbeats of thousands of awake groups need more than one processor.
 const MANY_AWAKE: usize = 200;
-/// How long the count of awake replicas is cached.
-const AWAKE_COUNT_INTERVAL: Duration = Duration::from_millis(50);
 /// While more replicas than this are awake, elections wait. Awake groups send heartbeats, and a
 /// group quiesces soon after its election.
 const MAX_AWAKE: usize = 400;
 /// The maximum time for which awake replicas delay an election. They may never become idle.
 const MAX_AWAKE_DELAY: Duration = Duration::from_secs(1);
+/// The groups of a returning node wake in turns of this size, also if a turn has waited in vain.
+const WAKES_PER_TURN: usize = 64;
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
 /// The replicas on this node, each represented by its [`Quiescence`].
@@ -41,8 +41,6 @@ const POLL_INTERVAL: Duration = Duration::from_millis(20);
 pub(crate) struct NodeReplicas {
     all: Mutex<HashMap<PartitionKey, Weak<Quiescence>>>,
     status: Arc<NodeStatus>,
-    /// The number of awake replicas, and the time at which they were counted.
-    awake: Mutex<Option<(Instant, usize)>>,
     pub(crate) tasks: TaskOwner,
     pub(crate) checkpoints: Checkpoints,
 }
@@ -86,7 +84,7 @@ impl NodeReplicas {
     /// Returns the time without traffic after which a group quiesces. `idle_timeout` is the time if
     /// few replicas are awake.
     pub(crate) fn idle_timeout(&self, idle_timeout: Duration) -> Duration {
-        match self.has_many_awake(MANY_AWAKE) {
+        match self.status.awake() > MANY_AWAKE {
             true => idle_timeout.min(IDLE_CHECK_INTERVAL),
             false => idle_timeout,
         }
@@ -94,22 +92,8 @@ impl NodeReplicas {
 
     pub(crate) async fn wait_until_few_awake(&self) {
         let deadline = Instant::now() + MAX_AWAKE_DELAY;
-        while self.has_many_awake(MAX_AWAKE) && Instant::now() < deadline {
+        while self.status.awake() > MAX_AWAKE && Instant::now() < deadline {
             tokio::time::sleep(POLL_INTERVAL).await;
-        }
-    }
-
-    /// Returns whether more than `limit` replicas are awake.
-    fn has_many_awake(&self, limit: usize) -> bool {
-        let mut counted = self.awake.lock();
-        match *counted {
-            Some((at, awake)) if at.elapsed() < AWAKE_COUNT_INTERVAL => awake > limit,
-            _ => {
-                let all = self.replicas();
-                let awake = all.iter().filter(|replica| !replica.is_quiesced()).count();
-                *counted = Some((Instant::now(), awake));
-                awake > limit
-            }
         }
     }
 
@@ -123,11 +107,11 @@ impl NodeReplicas {
     }
 
     async fn wake_groups_followed_by(self: Arc<Self>, node: NodeId) {
-        for replica in self.replicas() {
-            if replica.is_quiesced_without(node) {
-                self.wait_until_few_awake().await;
-                replica.wake();
-            }
+        let mut lagging = self.replicas();
+        lagging.retain(|replica| replica.is_quiesced_without(node));
+        for replicas in lagging.chunks(WAKES_PER_TURN) {
+            self.wait_until_few_awake().await;
+            replicas.iter().for_each(|replica| _ = replica.wake());
         }
     }
 

@@ -2,17 +2,19 @@
 
 use std::{
     collections::HashSet,
-    sync::atomic::{AtomicBool, Ordering},
+    sync::atomic::{AtomicBool, AtomicUsize, Ordering},
 };
 
 use parking_lot::Mutex;
 use quipu_model::NodeId;
 
-/// The nodes that are lost, and whether this node is about to stop.
+/// The nodes that are lost, whether this node is about to stop, and how busy its replicas are.
 #[derive(Debug, Default)]
 pub(crate) struct NodeStatus {
     lost: Mutex<HashSet<NodeId>>,
     draining: AtomicBool,
+    /// The number of replicas whose timer runs.
+    awake: AtomicUsize,
 }
 
 impl NodeStatus {
@@ -23,6 +25,18 @@ impl NodeStatus {
 
     pub(crate) fn is_draining(&self) -> bool {
         self.draining.load(Ordering::Acquire)
+    }
+
+    pub(crate) fn awake(&self) -> usize {
+        self.awake.load(Ordering::Relaxed)
+    }
+
+    /// Records that the timer of a replica has started or stopped.
+    pub(crate) fn count_timer(&self, runs: bool) {
+        match runs {
+            true => self.awake.fetch_add(1, Ordering::Relaxed),
+            false => self.awake.fetch_sub(1, Ordering::Relaxed),
+        };
     }
 
     pub(crate) fn is_lost(&self, node: NodeId) -> bool {

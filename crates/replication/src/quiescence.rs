@@ -20,8 +20,8 @@
 //! message from the leader.
 //!
 //! **A lost node does not keep groups awake.** The groups that it does not lead quiesce without it.
-//! When it is reachable again, the leaders of these groups wake and send it the entries that it
-//! lacks.
+//! When it is reachable again, the leaders of these groups wake, a limited number at a time, and
+//! send it the entries that it lacks. Until then, they send it nothing.
 //!
 //! **A quiesced group never changes its leader without a wake-up.** After a long time without
 //! heartbeats, the followers would vote for any candidate or campaign themselves. So a quiesced
@@ -39,12 +39,9 @@ use std::{
 };
 
 use futures::future::join_all;
-use parking_lot::RwLock;
+use parking_lot::{Mutex, RwLock};
 use quipu_model::{NodeId, PartitionKey, Term, Vote};
-use tokio::{
-    sync::{Mutex, watch},
-    time::Instant,
-};
+use tokio::{sync::watch, time::Instant};
 
 use crate::{
     config::LEASE,
@@ -70,6 +67,8 @@ pub(crate) struct Quiescence {
     node_status: Arc<NodeStatus>,
     /// Whether the group is quiesced, as far as this replica knows.
     quiesced: watch::Sender<bool>,
+    /// Whether the node counts the replica as awake.
+    is_counted: Mutex<bool>,
     /// The time of the last wake-up.
     woken_at: RwLock<Option<Instant>>,
     /// Whether a wake-up is scheduled.
@@ -79,11 +78,16 @@ pub(crate) struct Quiescence {
 }
 
 impl Quiescence {
-    pub(crate) fn new(lifecycle: Arc<Lifecycle>, node_status: Arc<NodeStatus>) -> Self {
+    pub(crate) fn new(
+        lifecycle: Arc<Lifecycle>,
+        node_status: Arc<NodeStatus>,
+        network: &Network,
+    ) -> Self {
         Self {
             lifecycle,
             node_status,
-            quiesced: watch::Sender::new(false),
+            quiesced: network.quiesced.clone(),
+            is_counted: Mutex::new(false),
             woken_at: RwLock::default(),
             wake_scheduled: AtomicBool::new(false),
             heard_from_leader: AtomicBool::new(false),
@@ -122,10 +126,17 @@ impl Quiescence {
     }
 
     fn update_ticks_for(&self, quiesced: bool) {
-        if let RunState::Running(raft_handle) = &*self.lifecycle.run_state() {
-            let may_campaign = !self.node_status.is_draining() || raft_handle.leading().is_ok();
-            raft_handle
-                .update_ticks(!quiesced && may_campaign && self.lifecycle.replica().log.may_vote());
+        let runs = match &*self.lifecycle.run_state() {
+            RunState::Running(raft_handle) => {
+                let may_campaign = !self.node_status.is_draining() || raft_handle.leading().is_ok();
+                let may_vote = self.lifecycle.replica().log.may_vote();
+                raft_handle.update_ticks(!quiesced && may_campaign && may_vote)
+            }
+            RunState::Failed(_) | RunState::Damaged { .. } | RunState::ShutDown => false,
+        };
+        let mut is_counted = self.is_counted.lock();
+        if std::mem::replace(&mut *is_counted, runs) != runs {
+            self.node_status.count_timer(runs);
         }
     }
 
@@ -303,7 +314,7 @@ impl Quiescence {
     pub(crate) async fn quiesce_group(
         &self,
         network: &Network,
-        append_lock: &Mutex<()>,
+        append_lock: &tokio::sync::Mutex<()>,
         point: QuiescePoint,
     ) {
         self.update_ticks_for(true);

@@ -257,7 +257,8 @@ impl RaftHandle {
 
     /// Enables openraft's timer if it is `wanted` and the replica needs it: a leader with other
     /// members needs it for heartbeats, and a voter that is not the leader needs it for elections.
-    pub(crate) fn update_ticks(&self, wanted: bool) {
+    /// Returns whether it runs.
+    pub(crate) fn update_ticks(&self, wanted: bool) -> bool {
         let needed = wanted && {
             let server = self.server.borrow_watched();
             let members = server.membership_config.membership();
@@ -270,6 +271,7 @@ impl RaftHandle {
             }
         };
         self.raft.runtime_config().tick(needed);
+        needed
     }
 }
 

@@ -245,6 +245,7 @@ impl Replicator {
         let factory = ReplicaFactory {
             network: Network {
                 transferred_term: Arc::default(),
+                quiesced: tokio::sync::watch::Sender::new(false),
                 first_election: Arc::new(FirstElection::new(log.state().last.is_some())),
                 announces_commits: Arc::new(self.announces_commits.into()),
                 log: Arc::clone(&log),
@@ -291,7 +292,11 @@ impl Replicator {
         initial_voters: &[NodeId],
     ) -> Arc<Inner> {
         let node_status = Arc::clone(self.node_replicas.status());
-        let quiescence = Arc::new(Quiescence::new(Arc::clone(&lifecycle), node_status));
+        let quiescence = Arc::new(Quiescence::new(
+            Arc::clone(&lifecycle),
+            node_status,
+            &network,
+        ));
         let repairer = Repairer::new(
             Arc::clone(&lifecycle),
             network.clone(),

@@ -66,6 +66,7 @@ pub(crate) async fn supervise(
         event_loop(&inner, &factory, raft_handle, options).await;
     }
     inner.lifecycle.notify_watchers();
+    inner.quiescence.update_ticks();
     inner.node_replicas.remove(&inner.quiescence);
 }
 

@@ -135,12 +135,36 @@ async fn group_quiesces_without_lost_member_until_its_return() {
         let waited = tokio::time::timeout(TEST_TIMEOUT, is_quiesced).await;
         drop(waited.unwrap().unwrap());
     }
+    let awake = |id: NodeId| cluster.partition(id).inner().node_replicas.status().awake();
+    assert_eq!([leading, other, lost].map(awake), [0, 0, 1]);
     cluster.heal();
     for id in [leading, other] {
         cluster.members[&id].replicator.node_found(lost);
     }
     cluster.assert_replicas_equal(&[1, 2, 3], 0, 20).await;
     cluster.wait_until_quiesced().await;
+    assert_eq!([leading, other, lost].map(awake), [0, 0, 0]);
+    cluster.stop().await;
+}
+
+#[tokio::test]
+async fn quiesced_leader_sends_a_lost_member_nothing() {
+    let mut cluster = Cluster::start_with_idle_timeout(IDLE_TIMEOUT).await;
+    cluster.fill(0, 2).await;
+    let [lost, _] = cluster.followers().await;
+    cluster.cut_off(lost);
+    let stopped = cluster.members.remove(&lost).unwrap();
+    stopped.partition.shutdown().await;
+    stopped.store.close().unwrap();
+    for member in cluster.members.values() {
+        member.replicator.node_lost(lost);
+    }
+    cluster.fill(2, 4).await;
+    cluster.wait_until_quiesced().await;
+    advance_time(Duration::from_secs(1)).await;
+    let before = cluster.sent();
+    advance_time(Duration::from_secs(60)).await;
+    assert_eq!(cluster.sent(), before);
     cluster.stop().await;
 }
 
