@@ -7,16 +7,27 @@ use openraft::{
     EmptyNode, StorageHelper,
     errors::{InitializeError, RaftError},
 };
+use quipu_model::NodeId;
+use tokio::time::{Instant, sleep};
 
 use crate::{
     config::config,
     log_store::LogStore,
     network::Network,
+    node_status::NodeStatus,
     raft_handle::{Raft, RaftHandle},
     replica::Replica,
     state_machine::StateMachine,
     type_config::Membership,
 };
+
+/// The delay between the attempts of two successive initial voters to form the group. It is longer
+/// than an election normally takes. The replica that forms the group also campaigns. If all did so
+/// at once, each would vote for itself.
+const BOOTSTRAP_INTERVAL: Duration = Duration::from_millis(150);
+/// The time that a preferred leader has to start its replica, unless its node is lost. Any other
+/// leader would hand the leadership over a few seconds later, when clients have begun to write.
+const PREFERRED_PATIENCE: Duration = Duration::from_secs(2);
 
 /// A Raft instance that was started.
 pub(crate) struct StartedRaft {
@@ -32,8 +43,9 @@ pub(crate) struct ReplicaFactory {
     pub(crate) network: Network,
     /// The initial voters with which to form the group. Empty if this replica does not form it.
     pub(crate) initial_voters: BTreeMap<u64, EmptyNode>,
-    /// The time that the other initial voters have to form the group first.
-    pub(crate) bootstrap_delay: Duration,
+    /// The initial voters that should form the group rather than this one.
+    pub(crate) preferred: Vec<NodeId>,
+    pub(crate) node_status: Arc<NodeStatus>,
 }
 
 impl ReplicaFactory {
@@ -70,16 +82,22 @@ impl ReplicaFactory {
                 let electing = raft.trigger().elect(false).await;
                 electing.map_err(|e| e.to_string())?;
             }
-            if must_bootstrap && self.bootstrap_delay.is_zero() {
+            if must_bootstrap && self.preferred.is_empty() {
                 bootstrap(&raft, self.initial_voters.clone()).await?;
             } else if must_bootstrap {
-                let (raft, initial_voters, bootstrap_delay) = (
-                    raft.clone(),
-                    self.initial_voters.clone(),
-                    self.bootstrap_delay,
-                );
+                let (raft, initial_voters) = (raft.clone(), self.initial_voters.clone());
+                let (preferred, status) = (self.preferred.clone(), Arc::clone(&self.node_status));
                 tokio::spawn(async move {
-                    tokio::time::sleep(bootstrap_delay).await;
+                    let handle = RaftHandle::new(raft.clone());
+                    let has_candidate = || handle.vote().leader_id().term > 0;
+                    let deadline = Instant::now() + PREFERRED_PATIENCE;
+                    while Instant::now() < deadline
+                        && !has_candidate()
+                        && !preferred.iter().all(|node| status.is_lost(*node))
+                    {
+                        sleep(BOOTSTRAP_INTERVAL).await;
+                    }
+                    sleep(BOOTSTRAP_INTERVAL * preferred.len() as u32).await;
                     // If the replica was shut down in the meantime, it does not form the group. If
                     // it failed, the supervisor restarts it.
                     drop(bootstrap(&raft, initial_voters).await);

@@ -43,6 +43,7 @@ use crate::{
 
 /// Smaller requests do not wait for the rate limit, so that they do not queue behind copies.
 const MIN_PACED_BYTES: usize = 32 << 10;
+const MIN_NEW_VOTER_PAUSE: Duration = Duration::from_millis(5);
 /// A quiesced leader returns to openraft this often, which cannot end a stream that waits.
 const QUIESCED_RETRY_INTERVAL: Duration = Duration::from_secs(10);
 
@@ -311,9 +312,23 @@ impl RaftNetworkV2<TypeConfig> for Peer {
         rpc: raft::VoteRequest<TypeConfig>,
         option: RPCOption,
     ) -> Result<raft::VoteResponse<TypeConfig>, RaftError> {
-        let request = Request::Vote(VoteRequest::from_raft(rpc));
-        let answer = self.network.call(self.target, request, option.hard_ttl());
-        Ok(VoteResponse::into_raft(answer.await.map_err(unreachable)?))
+        let request = VoteRequest::from_raft(rpc);
+        // The voters of a new group start within moments of each other. The next campaign would
+        // come much later.
+        let is_new = request.last.is_none_or(|last| last.index.get() == 0);
+        let mut pause = MIN_NEW_VOTER_PAUSE;
+        loop {
+            let asking = self
+                .network
+                .call(self.target, Request::Vote(request), option.hard_ttl());
+            match asking.await {
+                Err(_) if is_new && pause < option.hard_ttl() / 2 => {
+                    tokio::time::sleep(pause).await
+                }
+                answer => return Ok(VoteResponse::into_raft(answer.map_err(unreachable)?)),
+            }
+            pause += pause / 2;
+        }
     }
 
     async fn pre_vote(

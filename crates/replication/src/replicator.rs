@@ -51,11 +51,6 @@ const DEFAULT_CATCH_UP_THRESHOLD_BYTES: u64 = 64 << 20;
 /// any election.
 const DEFAULT_MAX_CONCURRENT_ELECTIONS: usize = 64;
 
-/// The delay between the attempts of two successive initial voters to form the group. It is longer
-/// than an election normally takes. The replica that forms the group also campaigns. If all did so
-/// at once, each would vote for itself.
-const BOOTSTRAP_INTERVAL: Duration = Duration::from_millis(150);
-
 /// Starts the replicas of partitions on this node.
 #[derive(Clone, Debug)]
 pub struct Replicator {
@@ -239,9 +234,9 @@ impl Replicator {
             // New groups elect leaders at once. Thousands of them would disturb each other.
             self.node_replicas.wait_until_few_awake().await;
         }
-        // The number of initial voters that are preferred to this one as the leader.
-        let rank = initial_voters.iter().take_while(|v| **v != self.node);
-        let rank = u32::try_from(rank.count()).unwrap_or_default();
+        let preferred = initial_voters.iter().take_while(|v| **v != self.node);
+        let preferred: Vec<_> = preferred.copied().collect();
+        let rank = u32::try_from(preferred.len()).unwrap_or_default();
         let factory = ReplicaFactory {
             network: Network {
                 transferred_term: Arc::default(),
@@ -255,7 +250,8 @@ impl Replicator {
                 .iter()
                 .map(|v| (v.get(), EmptyNode {}))
                 .collect(),
-            bootstrap_delay: BOOTSTRAP_INTERVAL * rank,
+            preferred,
+            node_status: Arc::clone(self.node_replicas.status()),
         };
         let (replica, raft_handle, must_campaign) = match self
             .start_unless_damaged(&factory, &store, &log)

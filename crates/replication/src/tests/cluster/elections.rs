@@ -131,3 +131,18 @@ async fn groups_elect_leaders_in_turns_after_all_nodes_restarted() {
         node.stop().await;
     }
 }
+
+#[tokio::test]
+async fn the_preferred_leader_wins_the_first_election_in_any_order_of_starts() {
+    let voters = [1, 2, 3].map(super::node);
+    for order in [[0, 1, 2], [1, 2, 0]] {
+        let mut cluster = super::Cluster::with_voters(&[]).await;
+        for index in order {
+            let mode = crate::StartMode::Bootstrap(&voters);
+            cluster.add(voters[index], mode).await;
+            tokio::time::sleep(std::time::Duration::from_millis(200)).await;
+        }
+        assert_eq!(cluster.leader().await.0, voters[0], "{order:?}");
+        cluster.stop().await;
+    }
+}
