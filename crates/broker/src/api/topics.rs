@@ -193,9 +193,8 @@ impl<'a> TopicCalls<'a> {
     /// that the client may not describe.
     pub fn colliding_topic(self, name: &TopicName) -> Option<TopicName> {
         let image = self.session.unrestricted().node.metadata.image();
-        let names = image.topics().map(|topic| &topic.name);
+        let mut names = image.colliding_topics(name);
         names
-            .filter(|other| other.collides_with(name))
             .find(|other| self.session.may_describe(Resource::Topic(other.as_str())))
             .cloned()
     }

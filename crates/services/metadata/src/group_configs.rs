@@ -17,6 +17,7 @@ use quipu_proto::{
     internal::v1::{GroupConfigChanged, metadata_record::Record},
     peer::v1::AlterGroup,
 };
+use rpds::{HashTrieMapSync, RedBlackTreeMapSync};
 
 pub use self::config::default_dead_letter_topic;
 pub use self::config::{
@@ -58,8 +59,8 @@ struct OwnConfig {
 #[derive(Clone, Debug)]
 pub struct GroupConfigs {
     /// The groups that were created as queues of each topic.
-    by_topic: HashMap<TopicId, BTreeSet<GroupId>>,
-    by_group: BTreeMap<GroupId, OwnConfig>,
+    by_topic: HashTrieMapSync<TopicId, BTreeSet<GroupId>>,
+    by_group: RedBlackTreeMapSync<GroupId, OwnConfig>,
     queues: Arc<QueueSettings>,
     subscriptions: HashMap<(TopicId, GroupId), Arc<PushTarget>>,
     deletions: BTreeMap<(TopicId, GroupId), Deletion>,
@@ -90,8 +91,8 @@ pub fn is_reserved_label(name: &str) -> bool {
 impl Default for GroupConfigs {
     fn default() -> Self {
         let mut configs = Self {
-            by_topic: HashMap::new(),
-            by_group: BTreeMap::new(),
+            by_topic: HashTrieMapSync::default(),
+            by_group: RedBlackTreeMapSync::default(),
             queues: Arc::default(),
             subscriptions: HashMap::new(),
             deletions: BTreeMap::new(),
@@ -305,7 +306,7 @@ impl GroupConfigs {
             return Ok(None);
         }
         GroupConfig::checked(&given)?;
-        if own.is_none() && self.by_group.len() >= MAX_GROUPS {
+        if own.is_none() && self.by_group.size() >= MAX_GROUPS {
             return Err(invalid(format!(
                 "the limit of {MAX_GROUPS} groups with settings is reached: reset some"
             )));
@@ -347,10 +348,13 @@ impl GroupConfigs {
             return;
         };
         let config = Arc::new(GroupConfig::stored(&group, &changed.config));
-        self.by_topic.retain(|_, groups| {
-            groups.remove(&group);
-            !groups.is_empty()
-        });
+        let before = self.by_group.get(&group).map(|own| Arc::clone(&own.given));
+        for topic in before.iter().flat_map(|given| queue_topics(given)) {
+            let groups = self.by_topic.get_mut(&topic);
+            if groups.is_some_and(|it| it.remove(&group) && it.is_empty()) {
+                self.by_topic.remove_mut(&topic);
+            }
+        }
         self.subscriptions.retain(|(_, it), _| *it != group);
         self.deletions.retain(|(_, it), _| *it != group);
         for (name, value) in &changed.config {
@@ -366,21 +370,22 @@ impl GroupConfigs {
                 self.subscriptions
                     .insert((topic, group.clone()), Arc::new(target));
             }
-            self.by_topic
-                .entry(topic)
-                .or_default()
-                .insert(group.clone());
+            let mut groups = self.by_topic.get(&topic).cloned().unwrap_or_default();
+            groups.insert(group.clone());
+            self.by_topic.insert_mut(topic, groups);
         }
         let queues = Arc::make_mut(&mut self.queues);
         if changed.config.is_empty() {
-            queues.groups.remove(&group);
-            self.by_group.remove(&group);
+            queues.groups.remove_mut(&group);
+            self.by_group.remove_mut(&group);
         } else {
-            queues.groups.insert(group.clone(), config.queue.clone());
+            queues
+                .groups
+                .insert_mut(group.clone(), config.queue.clone());
             let push = changed.config.extract_if(|name, _| is_push_setting(name));
             let push = Arc::new(push.map(|(name, value)| (name, value.into())).collect());
             let given = Arc::new(changed.config);
-            self.by_group.insert(
+            self.by_group.insert_mut(
                 group,
                 OwnConfig {
                     given,

@@ -5,6 +5,7 @@ mod nodes;
 mod restore;
 mod roles;
 mod snapshot;
+mod topics;
 
 use std::{
     collections::{BTreeSet, HashMap},
@@ -23,8 +24,9 @@ use quipu_proto::internal::v1::{
 };
 use uuid::Uuid;
 
-pub(crate) use self::error::ImageError;
 pub(crate) use self::roles::{enables_stream, resembles_amqp, role_record};
+use self::topics::Topics;
+pub(crate) use self::{error::ImageError, topics::Held};
 pub use self::{nodes::RegisteredNode, roles::redis_stream};
 use crate::{
     access,
@@ -122,8 +124,7 @@ pub struct MetadataImage {
     pub policy: Arc<Policy>,
     /// The lowest feature level that knows all applied records.
     pub used_feature_level: u32,
-    by_name: HashMap<TopicName, Arc<Topic>>,
-    by_id: HashMap<TopicId, Arc<Topic>>,
+    topics: Topics,
 }
 
 impl MetadataImage {
@@ -159,7 +160,8 @@ impl MetadataImage {
 
     /// Creates the image before the first record. It contains only the metadata topic.
     pub fn empty(metadata_voters: &[NodeId]) -> Self {
-        let topic = Arc::new(Topic::cluster_metadata(metadata_voters));
+        let mut topics = Topics::default();
+        topics.put(Topic::cluster_metadata(metadata_voters));
         Self {
             cluster_id: None,
             nodes: HashMap::new(),
@@ -173,21 +175,42 @@ impl MetadataImage {
             group_configs: Arc::default(),
             policy: Arc::default(),
             used_feature_level: 0,
-            by_name: HashMap::from([(topic.name.clone(), Arc::clone(&topic))]),
-            by_id: HashMap::from([(topic.id, topic)]),
+            topics,
         }
     }
 
     pub fn topic(&self, name: &TopicName) -> Option<&Arc<Topic>> {
-        self.by_name.get(name)
+        self.topics.named(name)
     }
 
     pub fn topics(&self) -> impl Iterator<Item = &Arc<Topic>> {
-        self.by_id.values()
+        self.topics.values()
     }
 
     pub fn topic_by_id(&self, id: TopicId) -> Option<&Arc<Topic>> {
-        self.by_id.get(&id)
+        self.topics.get(&id)
+    }
+
+    pub fn topic_count(&self) -> usize {
+        self.topics.len()
+    }
+
+    /// Returns the topics that were created, changed or deleted since an earlier image of this
+    /// node. The cost depends on their number, not on that of all topics.
+    pub fn changed_topics(&self, earlier: &Self) -> BTreeSet<TopicId> {
+        self.topics.changed_since(&earlier.topics)
+    }
+
+    /// Returns the topics whose names differ from a name only in `.` and `_`.
+    pub fn colliding_topics<'a>(
+        &'a self,
+        name: &'a TopicName,
+    ) -> impl Iterator<Item = &'a TopicName> {
+        self.topics.colliding_with(name)
+    }
+
+    pub(crate) fn held_by(&self, node: NodeId) -> Held {
+        self.topics.held_by(node)
     }
 
     /// Returns the push subscriptions, in no particular order. A target stays the same object until
@@ -224,7 +247,7 @@ impl MetadataImage {
 
     /// Returns the assignment of a partition.
     pub fn assignment(&self, key: PartitionKey) -> Option<&Assignment> {
-        let topic = self.by_id.get(&key.topic)?;
+        let topic = self.topics.get(&key.topic)?;
         topic.assignments.get(key.partition.get() as usize)
     }
 
@@ -338,7 +361,7 @@ impl MetadataImage {
 
     fn add_partitions(&mut self, added: &PartitionsAdded) -> Result<(), ImageError> {
         let id = topic_id(&added.topic_id, "PartitionsAdded")?;
-        let old = self.by_id.get(&id).ok_or(ImageError::NoSuchTopic { id })?;
+        let old = self.topics.get(&id).ok_or(ImageError::NoSuchTopic { id })?;
         let new = added.partitions.iter().map(Assignment::from);
         let topic = Topic {
             assignments: old.assignments.iter().cloned().chain(new).collect(),
@@ -373,7 +396,7 @@ impl MetadataImage {
         partition: u32,
         change: impl FnOnce(&mut Assignment, &BTreeSet<NodeId>) -> bool,
     ) -> Result<(), ImageError> {
-        let old = self.by_id.get(&id).ok_or(ImageError::NoSuchTopic { id })?;
+        let old = self.topics.get(&id).ok_or(ImageError::NoSuchTopic { id })?;
         let mut assignments = old.assignments.to_vec();
         let partition_id = PartitionId::new(partition);
         let assignment =
@@ -400,7 +423,7 @@ impl MetadataImage {
     fn create_topic(&mut self, created: TopicCreated) -> Result<(), ImageError> {
         let name = TopicName::new(&created.name)?;
         let id = topic_id(&created.topic_id, "TopicCreated")?;
-        if self.by_name.contains_key(&name) || self.by_id.contains_key(&id) {
+        if self.topic(&name).is_some() || self.topic_by_id(id).is_some() {
             return Err(ImageError::DuplicateTopic { name });
         }
         let settings = original_settings(created.config, created.as_given)?;
@@ -420,7 +443,7 @@ impl MetadataImage {
 
     fn change_config(&mut self, change: TopicConfigChanged) -> Result<(), ImageError> {
         let id = topic_id(&change.topic_id, "TopicConfigChanged")?;
-        let old = self.by_id.get(&id).ok_or(ImageError::NoSuchTopic { id })?;
+        let old = self.topics.get(&id).ok_or(ImageError::NoSuchTopic { id })?;
         let settings = original_settings(change.config, change.as_given)?;
         let topic = Topic {
             config: self
@@ -436,11 +459,9 @@ impl MetadataImage {
 
     fn delete_topic(&mut self, deleted: &TopicDeleted) -> Result<(), ImageError> {
         let id = topic_id(&deleted.topic_id, "TopicDeleted")?;
-        let topic = self
-            .by_id
-            .remove(&id)
-            .ok_or(ImageError::NoSuchTopic { id })?;
-        self.by_name.remove(&topic.name);
+        if !self.topics.remove(id) {
+            return Err(ImageError::NoSuchTopic { id });
+        }
         if self
             .group_configs
             .subscriptions()
@@ -464,9 +485,7 @@ impl MetadataImage {
     }
 
     fn put(&mut self, topic: Topic) {
-        let topic = Arc::new(topic);
-        self.by_name.insert(topic.name.clone(), Arc::clone(&topic));
-        self.by_id.insert(topic.id, topic);
+        self.topics.put(topic);
     }
 }
 

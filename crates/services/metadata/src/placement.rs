@@ -1,10 +1,8 @@
 //! Selects nodes for new replicas, spread over nodes and racks.
 
-use std::collections::HashMap;
-
 use quipu_model::NodeId;
 
-use crate::MetadataImage;
+use crate::{MetadataImage, image::Held};
 
 /// The load of each node that may receive replicas.
 #[derive(Debug)]
@@ -26,21 +24,12 @@ impl<'a> Placement<'a> {
     /// Creates the loads from the assignments of an image. Draining and replaced nodes are left
     /// out. Those in `down` or in maintenance get replicas only if there are too few others.
     pub(crate) fn new(image: &'a MetadataImage, down: &[NodeId]) -> Self {
-        let mut held: HashMap<NodeId, (usize, usize)> = HashMap::new();
-        let topics = image.topics().filter(|topic| !topic.is_hidden());
-        for assignment in topics.flat_map(|topic| topic.assignments.iter()) {
-            for (place, node) in assignment.replicas.iter().enumerate() {
-                let (replicas, leads) = held.entry(*node).or_default();
-                *replicas += 1;
-                *leads += usize::from(place == 0);
-            }
-        }
         let mut nodes: Vec<_> = image
             .nodes
             .iter()
             .filter(|(node, _)| image.stays(**node))
             .map(|(node, known)| {
-                let (replicas, leads) = held.get(node).copied().unwrap_or_default();
+                let Held { replicas, leads } = image.held_by(*node);
                 Load {
                     node: *node,
                     rack: &known.rack,

@@ -171,7 +171,8 @@ pub struct Replayer {
 impl Replayer {
     const READ_BYTES: usize = 1 << 20;
 
-    /// The number of records between two snapshots.
+    /// The minimum number of records between two snapshots. A larger image waits for as many
+    /// records as it has topics, so that each record bears the same part of the cost.
     const SNAPSHOT_RECORDS: u64 = 1000;
 
     /// Continues from the snapshot in the data directory, if there is one.
@@ -262,7 +263,8 @@ impl Replayer {
         };
         let replaying = async {
             loop {
-                if self.next.since(self.saved) >= Self::SNAPSHOT_RECORDS {
+                let interval = Self::SNAPSHOT_RECORDS.max(self.image.topic_count() as u64);
+                if self.next.since(self.saved) >= interval {
                     due.send_replace(Some(self.next_snapshot()));
                 }
                 if self.high_watermark.changed().await.is_err() {

@@ -83,7 +83,7 @@ fn settings() -> QueueSettings {
     };
     QueueSettings {
         default: plain,
-        groups: [(Queue::Ordered.group(), ordered)].into(),
+        groups: [(Queue::Ordered.group(), ordered)].into_iter().collect(),
     }
 }
 

@@ -1,10 +1,11 @@
 //! The settings and limits of queue groups.
 
 use std::{
-    collections::HashMap,
     sync::{Arc, atomic::AtomicUsize},
     time::Duration,
 };
+
+use rpds::HashTrieMapSync;
 
 use crate::group::GroupId;
 
@@ -83,7 +84,7 @@ impl Default for GroupSettings {
 pub struct QueueSettings {
     /// The settings of the groups that have none of their own.
     pub default: GroupSettings,
-    pub groups: HashMap<GroupId, GroupSettings>,
+    pub groups: HashTrieMapSync<GroupId, GroupSettings>,
 }
 
 impl QueueSettings {

@@ -137,7 +137,7 @@ impl MetadataImage {
         let known = self.nodes.get(&id);
         // Nodes that joined with an earlier release keep the replicas that they have.
         let joins_late =
-            || node.feature_level >= features::OPERATIONS_LEVEL && self.by_id.len() > 1;
+            || node.feature_level >= features::OPERATIONS_LEVEL && self.topics.len() > 1;
         let registered = RegisteredNode {
             address: node.address.clone(),
             kafka_address: node.kafka_address.clone(),

@@ -23,7 +23,7 @@ impl MetadataImage {
         changed: TopicRestoreChanged,
     ) -> Result<(), ImageError> {
         let id = topic_id(&changed.topic_id, "TopicRestoreChanged")?;
-        let old = self.by_id.get(&id).ok_or(ImageError::NoSuchTopic { id })?;
+        let old = self.topics.get(&id).ok_or(ImageError::NoSuchTopic { id })?;
         let mut assignments = old.assignments.to_vec();
         // New records reuse the offsets after the restore point, as after a forced recovery.
         if let Some(restore) = &changed.restore {

@@ -169,7 +169,7 @@ impl MetadataImage {
 
     pub(super) fn change_role(&mut self, changed: TopicRoleChanged) -> Result<(), ImageError> {
         let id = topic_id(&changed.topic_id, "TopicRoleChanged")?;
-        let old = self.by_id.get(&id).ok_or(ImageError::NoSuchTopic { id })?;
+        let old = self.topics.get(&id).ok_or(ImageError::NoSuchTopic { id })?;
         let owner = changed.role.map(Ownership::from);
         let role = owner.as_ref().map(|it| it.role);
         self.put(Topic {
@@ -186,7 +186,7 @@ impl MetadataImage {
     /// New records reuse the offsets after the end of a recovered partition. A later queue must
     /// not take them for those of a deleted one.
     pub(super) fn limit_queue_start(&mut self, id: TopicId, partition: u32, end: u64) {
-        let Some(old) = self.by_id.get(&id) else {
+        let Some(old) = self.topics.get(&id) else {
             return;
         };
         let mut topic = Topic::clone(old);

@@ -34,8 +34,7 @@ impl MetadataImage {
             group_configs,
             policy,
             used_feature_level,
-            by_name: _,
-            by_id,
+            topics,
         } = self;
         let formed = cluster_id.map(|id| ClusterFormed {
             cluster_id: id.as_bytes().to_vec().into(),
@@ -52,7 +51,8 @@ impl MetadataImage {
         };
         records.extend((reserved.next_id > 0).then_some(Record::ProducerIdsReserved(reserved)));
         records.extend(nodes.iter().flat_map(|(id, node)| node_records(*id, node)));
-        let topics = by_id.values().filter(|it| !it.is_cluster_metadata());
+        let topics = Vec::from_iter(topics.values().filter(|it| !it.is_cluster_metadata()));
+        let topics = topics.into_iter();
         records.extend(topics.clone().map(|topic| topic_record(topic)));
         records.extend(topics.clone().filter_map(|topic| {
             let owner = topic.stored_owner()?;
@@ -111,7 +111,7 @@ impl MetadataImage {
         let mut changed = HashMap::new();
         for stored in &snapshot.assignments {
             let id = topic_id(&stored.topic_id, "AssignmentSnapshot")?;
-            let topic = self.by_id.get(&id).ok_or(ImageError::NoSuchTopic { id })?;
+            let topic = self.topics.get(&id).ok_or(ImageError::NoSuchTopic { id })?;
             let (_, all) = changed
                 .entry(id)
                 .or_insert_with(|| (Arc::clone(topic), topic.assignments.to_vec()));
