@@ -113,7 +113,7 @@ impl ReassignmentController {
     async fn confirm_moves(&self, confirmed: &mut LedMoves) -> Result<(), BrokerError> {
         let table = self.node.table.snapshot();
         let led: LedMoves = table
-            .values()
+            .moving()
             .filter(|entry| !entry.topic.is_cluster_metadata())
             .flat_map(|entry| entry.assigned())
             .filter(|(assignment, running)| assignment.is_moving() && running.partition.is_leader())
@@ -132,7 +132,7 @@ impl ReassignmentController {
 
     async fn advance_reassignments(&self, confirmed: &LedMoves) {
         let mut reconciled = HashMap::new();
-        for entry in self.node.table.snapshot().values() {
+        for entry in self.node.table.snapshot().moving() {
             for (assignment, running) in entry.assigned() {
                 let partition = &running.partition;
                 if !assignment.is_moving()

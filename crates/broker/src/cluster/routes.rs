@@ -5,6 +5,7 @@
 
 use std::{collections::HashSet, sync::Arc, time::Duration};
 
+use quipu_model::{NodeId, PartitionId};
 use quipu_node::Node;
 
 use super::links::{Links, set_peers};
@@ -19,10 +20,18 @@ pub(crate) async fn follow_cluster_nodes(links: Arc<dyn Links>, node: Arc<Node>)
     while applied.changed().await.is_ok() {
         set_peers(&node, &*links);
         let image = node.metadata.image();
-        node.leaders.retain(|key, leader| {
-            let is_deleted = image.assignment(key).is_none() && before.assignment(key).is_some();
-            !is_deleted && !image.is_removed_for_good(leader)
-        });
+        let changed = image.changed_topics(&before).into_iter();
+        let deleted = changed.filter(|id| image.topic_by_id(*id).is_none());
+        for topic in deleted.filter_map(|id| before.topic_by_id(id)) {
+            let partitions = (0..topic.assignments.len() as u32).map(PartitionId::new);
+            node.leaders.remove(partitions.map(|it| topic.key(it)));
+        }
+        let is_newly_gone =
+            |id: &NodeId| image.is_removed_for_good(*id) && !before.is_removed_for_good(*id);
+        if image.removed_nodes.iter().any(is_newly_gone) {
+            node.leaders
+                .retain(|_, leader| !image.is_removed_for_good(leader));
+        }
         before = image;
     }
 }

@@ -1,13 +1,14 @@
 //! The coordinators' view of the topics.
 
 use std::{
-    collections::{BTreeMap, HashMap},
+    collections::{HashMap, HashSet},
     fmt::Debug,
     net::IpAddr,
     sync::Arc,
 };
 
 use quipu_model::{Offset, PartitionId, PartitionKey, TimestampMs, TopicId, acl::Principal};
+use rpds::{HashTrieMapSync, RedBlackTreeMapSync};
 
 /// A topic that members can subscribe to.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -50,41 +51,75 @@ pub trait TopicAcls: Debug + Send + Sync {
     fn visible_to(&self, subscriber: &Subscriber) -> Box<dyn Fn(&str) -> bool>;
 }
 
-/// A snapshot equals only itself.
-impl PartialEq for dyn TopicAcls {
-    fn eq(&self, other: &Self) -> bool {
-        std::ptr::addr_eq(self, other)
-    }
-}
-
-impl Eq for dyn TopicAcls {}
-
-/// A snapshot of all topics, except internal ones.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
+/// A snapshot of all topics, except internal ones. A copy shares nearly all of its memory.
+#[derive(Clone, Debug, Default)]
 pub struct TopicsView {
-    by_name: BTreeMap<Box<str>, TopicView>,
-    names: HashMap<TopicId, Box<str>>,
+    by_name: RedBlackTreeMapSync<Box<str>, TopicView>,
+    names: HashTrieMapSync<TopicId, Box<str>>,
+    /// The copies between which no topic was removed share this.
+    era: Arc<()>,
     /// `None` if all members may describe all topics.
     acls: Option<Arc<dyn TopicAcls>>,
-    pub(crate) recovered: HashMap<PartitionKey, RecoveredEnd>,
+    pub(crate) recovered: Arc<HashMap<PartitionKey, RecoveredEnd>>,
 }
 
 impl TopicsView {
     pub fn new(topics: impl IntoIterator<Item = (Box<str>, TopicView)>) -> Self {
-        let by_name: BTreeMap<_, _> = topics.into_iter().collect();
-        let names = by_name.iter();
-        let names = names.map(|(name, topic)| (topic.id, name.clone()));
-        Self {
-            names: names.collect(),
-            by_name,
-            acls: None,
-            recovered: HashMap::new(),
-        }
+        let mut view = Self::default();
+        topics
+            .into_iter()
+            .for_each(|(name, it)| _ = view.put(&name, it));
+        view
     }
 
-    #[must_use]
-    pub fn with_recovered(self, recovered: HashMap<PartitionKey, RecoveredEnd>) -> Self {
-        Self { recovered, ..self }
+    /// Adds or replaces a topic. Returns whether that is a change.
+    pub fn put(&mut self, name: &str, topic: TopicView) -> bool {
+        let is_change = self.get(name) != Some(&topic);
+        self.names.insert_mut(topic.id, name.into());
+        self.by_name.insert_mut(name.into(), topic);
+        is_change
+    }
+
+    /// Returns whether the view has had the topic.
+    pub fn remove(&mut self, id: TopicId) -> bool {
+        let Some(name) = self.names.get(&id).cloned() else {
+            return false;
+        };
+        self.era = Arc::default();
+        self.names.remove_mut(&id);
+        self.by_name.remove_mut(&name)
+    }
+
+    /// Replaces the recoveries of a topic's partitions. Returns whether that is a change.
+    pub fn set_recovered(
+        &mut self,
+        topic: TopicId,
+        ends: Vec<(PartitionKey, RecoveredEnd)>,
+    ) -> bool {
+        let known = self.recovered.keys().filter(|it| it.topic == topic).count();
+        let is_change = known != ends.len()
+            || ends
+                .iter()
+                .any(|(key, end)| self.recovered.get(key) != Some(end));
+        if is_change {
+            let recovered = Arc::make_mut(&mut self.recovered);
+            recovered.retain(|key, _| key.topic != topic);
+            recovered.extend(ends);
+        }
+        is_change
+    }
+
+    /// Returns the topics of an earlier view that this one lacks.
+    pub(crate) fn deleted_since(&self, earlier: &Self) -> HashSet<TopicId> {
+        if Arc::ptr_eq(&self.era, &earlier.era) {
+            return HashSet::new();
+        }
+        earlier
+            .names
+            .keys()
+            .copied()
+            .filter(|id| !self.exists(*id))
+            .collect()
     }
 
     /// Limits the topics that the patterns of members find.

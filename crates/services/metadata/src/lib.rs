@@ -31,6 +31,7 @@ mod replayer;
 mod resilience;
 mod role;
 mod settings;
+mod signals;
 mod state_topics;
 pub mod stream_names;
 mod upkeep;

@@ -7,6 +7,7 @@ use std::{
 
 use arc_swap::ArcSwap;
 use quipu_auth::Policy;
+use quipu_coordinator::group::GroupId;
 use quipu_model::{NodeId, Offset, TopicId, batch::split_batches};
 use quipu_proto::internal::v1::{MetadataRecord, metadata_record::Record};
 use quipu_replication::{Partition, blocking};
@@ -18,6 +19,7 @@ use crate::{
     image_file::Replayed,
     quotas::{Rate, Traffic},
     records::{self, DecodeError, StoredRecord},
+    signals::{Due, Signals},
 };
 
 /// The newest image, and the offset up to which records were applied. Readers load the image
@@ -26,6 +28,7 @@ use crate::{
 pub struct Metadata {
     image: ArcSwap<MetadataImage>,
     applied: watch::Sender<Offset>,
+    signals: Signals,
 }
 
 impl Metadata {
@@ -33,6 +36,7 @@ impl Metadata {
         Self {
             image: ArcSwap::from_pointee(MetadataImage::empty(metadata_voters)),
             applied: watch::Sender::new(Offset::ZERO),
+            signals: Signals::default(),
         }
     }
 
@@ -41,6 +45,7 @@ impl Metadata {
         Self {
             image: ArcSwap::from_pointee(image),
             applied: watch::Sender::new(Offset::ZERO),
+            signals: Signals::default(),
         }
     }
 
@@ -73,6 +78,16 @@ impl Metadata {
     /// offset.
     pub fn applied(&self) -> watch::Receiver<Offset> {
         self.applied.subscribe()
+    }
+
+    /// Resolves after the next deletion of a topic, creation of a queue on it, or change of the
+    /// settings of some groups. It can also resolve after other changes.
+    pub fn next_change(
+        &self,
+        topic: TopicId,
+        groups: &[GroupId],
+    ) -> impl Future<Output = ()> + use<'_> {
+        self.signals.next(topic, groups)
     }
 }
 
@@ -198,12 +213,13 @@ impl Replayer {
 
     /// Applies all records below the high watermark and publishes the image.
     pub async fn catch_up(&mut self) -> Result<(), ReplayError> {
-        let end = *self.high_watermark.borrow_and_update();
+        let (end, mut due) = (*self.high_watermark.borrow_and_update(), Due::default());
         while self.next < end {
             let read = self.read().await?;
             for batch in split_batches(read.bytes) {
                 let batch = batch.map_err(DecodeError::from)?;
                 for record in records::from_batch(&batch)? {
+                    record.message.record.iter().for_each(|it| due.add(it));
                     self.apply_record(record.offset, record.message)?;
                 }
             }
@@ -211,6 +227,7 @@ impl Replayer {
         }
         self.metadata.image.store(Arc::new(self.image.clone()));
         self.metadata.applied.send_replace(self.next);
+        self.metadata.signals.send(due);
         Ok(())
     }
 

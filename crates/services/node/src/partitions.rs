@@ -3,15 +3,18 @@
 mod reconcile;
 
 use std::{
-    collections::HashMap,
+    collections::{BTreeSet, HashMap},
     sync::{Arc, OnceLock},
 };
 
 use arc_swap::ArcSwap;
 use parking_lot::Mutex;
-use quipu_metadata::{Assignment, BrokerError, METADATA_KEY, Reason, Topic};
+use quipu_metadata::{
+    Assignment, BrokerError, METADATA_KEY, Metadata, MetadataImage, Reason, Topic,
+};
 use quipu_model::{NodeId, PartitionId, PartitionKey, TopicId};
 use quipu_replication::Partition;
+use rpds::{HashTrieMapSync, HashTrieSetSync};
 use tokio_util::sync::CancellationToken;
 
 use crate::{read_starts::ReadStarts, traffic::TrafficCounters};
@@ -238,10 +241,11 @@ pub struct RemovedReplica {
 }
 
 /// A snapshot of all topics.
-#[derive(Debug, Default)]
+#[derive(Clone, Debug, Default)]
 pub struct Topics {
-    by_name: HashMap<Box<str>, Arc<TopicPartitions>>,
-    by_id: HashMap<TopicId, Arc<TopicPartitions>>,
+    by_name: HashTrieMapSync<Box<str>, Arc<TopicPartitions>>,
+    by_id: HashTrieMapSync<TopicId, Arc<TopicPartitions>>,
+    moving: HashTrieSetSync<TopicId>,
 }
 
 impl Topics {
@@ -252,21 +256,30 @@ impl Topics {
     pub fn get(&self, topic: TopicId) -> Option<&Arc<TopicPartitions>> {
         self.by_id.get(&topic)
     }
-}
 
-impl FromIterator<Arc<TopicPartitions>> for Topics {
-    fn from_iter<I: IntoIterator<Item = Arc<TopicPartitions>>>(entries: I) -> Self {
-        let mut topics = Self::default();
-        for entry in entries {
-            let name = Box::from(entry.topic.name.as_str());
-            topics.by_name.insert(name, Arc::clone(&entry));
-            topics.by_id.insert(entry.topic.id, entry);
+    /// Returns the topics that have a moving partition.
+    pub fn moving(&self) -> impl Iterator<Item = &Arc<TopicPartitions>> {
+        self.moving.iter().filter_map(|id| self.get(*id))
+    }
+
+    fn insert(&mut self, entry: &Arc<TopicPartitions>) {
+        let topic = &entry.topic;
+        if topic.assignments.iter().any(Assignment::is_moving) {
+            self.moving.insert_mut(topic.id);
         }
-        topics
+        self.by_name
+            .insert_mut(topic.name.as_str().into(), Arc::clone(entry));
+        self.by_id.insert_mut(topic.id, Arc::clone(entry));
+    }
+
+    fn remove(&mut self, topic: &Topic) {
+        self.moving.remove_mut(&topic.id);
+        self.by_name.remove_mut(topic.name.as_str());
+        self.by_id.remove_mut(&topic.id);
     }
 }
 
-/// The changes that [`PartitionTable::replace`] made.
+/// The changes that [`PartitionTable::follow`] made.
 #[derive(Debug)]
 pub struct TableChanges {
     /// The replicas that were removed from the table.
@@ -280,7 +293,15 @@ pub struct TableChanges {
 pub struct PartitionTable {
     node: NodeId,
     topics: ArcSwap<Topics>,
-    replace_lock: Mutex<()>,
+    followed: Mutex<Followed>,
+}
+
+#[derive(Debug, Default)]
+struct Followed {
+    /// The image that the table has.
+    image: Option<Arc<MetadataImage>>,
+    /// The topics that may have a local replica that has not started.
+    starting: BTreeSet<TopicId>,
 }
 
 impl PartitionTable {
@@ -289,7 +310,7 @@ impl PartitionTable {
         Self {
             node,
             topics: ArcSwap::default(),
-            replace_lock: Mutex::new(()),
+            followed: Mutex::default(),
         }
     }
 
@@ -331,27 +352,49 @@ impl PartitionTable {
             .collect()
     }
 
-    /// Replaces the topics in the table by `wanted`. Replicas that are in both stay.
-    pub fn replace(&self, wanted: impl Iterator<Item = Arc<Topic>>) -> TableChanges {
-        let _guard = self.replace_lock.lock();
-        let before = self.topics.load_full();
-        let mut altered = Vec::new();
-        let after: Topics = wanted
-            .map(|topic| match before.by_id.get(&topic.id) {
-                Some(old) if Arc::ptr_eq(&old.topic, &topic) => Arc::clone(old),
-                Some(old) => {
-                    let entry = Arc::new(TopicPartitions::new(topic, Some(old), self.node));
-                    altered.push(Arc::clone(&entry));
-                    entry
-                }
-                None => Arc::new(TopicPartitions::new(topic, None, self.node)),
-            })
-            .collect();
-        let next = |old: &TopicPartitions| after.by_id.get(&old.topic.id).map(|next| &**next);
-        let removed = before
-            .values()
-            .flat_map(|old| old.removed(next(old)))
-            .collect();
+    /// Returns the topics with a local replica that has not started.
+    pub(crate) fn starting(&self) -> Vec<Arc<TopicPartitions>> {
+        let (mut followed, mut starting) = (self.followed.lock(), Vec::new());
+        let topics = self.topics.load();
+        followed.starting.retain(|id| {
+            let entry = topics.get(*id).filter(|it| it.unstarted().next().is_some());
+            starting.extend(entry.cloned());
+            entry.is_some()
+        });
+        starting
+    }
+
+    /// Takes over the topics that have changed in the newest image. Replicas that are in both stay.
+    pub fn follow(&self, metadata: &Metadata) -> TableChanges {
+        let mut followed = self.followed.lock();
+        let (image, before) = (metadata.image(), self.topics.load_full());
+        let changed = match followed.image.replace(Arc::clone(&image)) {
+            Some(earlier) => image.changed_topics(&earlier),
+            None => image.topics().map(|it| it.id).collect(),
+        };
+        let (mut after, mut removed, mut altered) =
+            (Topics::clone(&before), Vec::new(), Vec::new());
+        // A new topic can have the name of a deleted one, so all removals come first.
+        for old in changed.iter().filter_map(|id| before.get(*id)) {
+            after.remove(&old.topic);
+        }
+        for id in changed {
+            let old = before.get(id).map(|it| &**it);
+            let entry =
+                |topic: &Arc<Topic>| TopicPartitions::new(Arc::clone(topic), old, self.node);
+            let next = image.topic_by_id(id).map(entry).map(Arc::new);
+            removed.extend(old.into_iter().flat_map(|it| it.removed(next.as_deref())));
+            if let Some(next) = next {
+                after.insert(&next);
+                followed.starting.insert(id);
+                altered.extend(old.map(|_| next));
+            }
+        }
+        assert_eq!(
+            after.by_name.size(),
+            image.topic_count(),
+            "a change is missing"
+        );
         self.topics.store(Arc::new(after));
         TableChanges { removed, altered }
     }

@@ -176,8 +176,9 @@ impl LedQueue<'_> {
     async fn settings_changed(&self, mut before: Arc<GroupConfigs>, groups: &[GroupId]) {
         let (node, topic) = (&self.queues.node, self.topic.id);
         let target = scheduled::target_of(&self.topic.name);
-        let mut applied = node.metadata.applied();
         loop {
+            let own = node.metadata.next_change(topic, groups);
+            let of_target = node.metadata.next_change(target.unwrap_or(topic), &[]);
             let now = Arc::clone(&node.metadata.image().group_configs);
             if !now.is_same_for(&before, topic, groups)
                 || target.is_some_and(|target| node.topic_name(target).is_none())
@@ -185,8 +186,10 @@ impl LedQueue<'_> {
                 return;
             }
             before = now;
-            // The sender lives as long as the node.
-            let _ = applied.changed().await;
+            tokio::select! {
+                () = own => {}
+                () = of_target => {}
+            }
         }
     }
 

@@ -246,8 +246,7 @@ impl StateMachine for GroupCoordinator {
     fn topics_changed(&mut self, now: Now, topics: Arc<TopicsView>, effects: &mut Effects) {
         let before = std::mem::replace(&mut self.topics, topics);
         self.rewind_lost_offsets(effects);
-        let deleted = before.iter().map(|(_, topic)| topic.id);
-        let deleted: HashSet<TopicId> = deleted.filter(|id| !self.topics.exists(*id)).collect();
+        let deleted = self.topics.deleted_since(&before);
         for group in self.groups.keys().cloned().collect::<Vec<_>>() {
             let _ = self.consumer_event(now, &group, effects, |members, context| {
                 members.topics_changed(context, &deleted);

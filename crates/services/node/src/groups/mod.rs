@@ -125,25 +125,21 @@ impl Groups {
         metadata: Arc<Metadata>,
         rules: Option<PrincipalRules>,
     ) {
-        let mut acls = rules.map(|rules| Arc::new(PolicyAcls(metadata.policy(), rules)));
-        let mut applied = metadata.applied();
+        let (mut applied, mut view) = (metadata.applied(), TopicsView::default());
+        let mut before: Option<Arc<MetadataImage>> = None;
         loop {
             applied.mark_unchanged();
             let image = metadata.image();
-            let mut view = topics_view(&image);
-            if let Some(acls) = &mut acls {
-                if !Arc::ptr_eq(&acls.0, &image.policy) {
-                    *acls = Arc::new(PolicyAcls(Arc::clone(&image.policy), acls.1.clone()));
-                }
-                view = view.with_acls(Arc::clone(acls) as _);
+            let mut is_changed = update_view(&mut view, &image, before.as_deref());
+            let has_same_acls = before.is_some_and(|it| Arc::ptr_eq(&it.policy, &image.policy));
+            if let Some(rules) = rules.as_ref().filter(|_| !has_same_acls) {
+                let acls = PolicyAcls(Arc::clone(&image.policy), rules.clone());
+                (view, is_changed) = (view.with_acls(Arc::new(acls)), true);
             }
-            self.topics.send_if_modified(|known| {
-                let changed = **known != view;
-                if changed {
-                    *known = Arc::new(view);
-                }
-                changed
-            });
+            if is_changed {
+                self.topics.send_replace(Arc::new(view.clone()));
+            }
+            before = Some(image);
             if applied.changed().await.is_err() {
                 return;
             }
@@ -244,30 +240,45 @@ impl TopicAcls for PolicyAcls {
     }
 }
 
-/// Creates the coordinators' view of the topics in a metadata image.
-fn topics_view(image: &MetadataImage) -> TopicsView {
-    let mut racks = HashMap::<NodeId, Arc<str>>::new();
-    for (node, known) in &image.nodes {
-        if !known.rack.is_empty() {
-            racks.insert(*node, known.rack.as_str().into());
+/// Brings the coordinators' view from an earlier image to this one. Returns whether it has changed.
+fn update_view(
+    view: &mut TopicsView,
+    image: &MetadataImage,
+    before: Option<&MetadataImage>,
+) -> bool {
+    let racks_of = |image: &MetadataImage| -> HashMap<NodeId, Arc<str>> {
+        let known = image.nodes.iter().filter(|(_, it)| !it.rack.is_empty());
+        known
+            .map(|(node, it)| (*node, it.rack.as_str().into()))
+            .collect()
+    };
+    let (racks, mut is_changed) = (racks_of(image), false);
+    let mut changed = before
+        .map(|it| image.changed_topics(it))
+        .unwrap_or_default();
+    if before.is_none_or(|it| racks_of(it) != racks) {
+        changed.extend(image.topics().map(|it| it.id));
+    }
+    // A new topic can have the name of a deleted one, so all removals come first.
+    for id in changed
+        .iter()
+        .filter(|id| image.topic_by_id(**id).is_none())
+    {
+        is_changed |= view.remove(*id) | view.set_recovered(*id, Vec::new());
+    }
+    for topic in changed.iter().filter_map(|id| image.topic_by_id(*id)) {
+        let partitions = (0..).map(PartitionId::new).zip(&*topic.assignments);
+        let ends =
+            partitions.filter_map(|(number, it)| Some((topic.key(number), it.recovered_end?)));
+        is_changed |= view.set_recovered(topic.id, ends.collect());
+        if !topic.name.is_internal() {
+            let racks = topic.assignments.iter().map(|assignment| {
+                let nodes = assignment.replicas.iter();
+                nodes.filter_map(|node| racks.get(node).cloned()).collect()
+            });
+            let (id, racks) = (topic.id, racks.collect());
+            is_changed |= view.put(topic.name.as_str(), TopicView { id, racks });
         }
     }
-    let topics = image.topics().filter(|topic| !topic.name.is_internal());
-    let recovered = image
-        .partitions()
-        .filter_map(|(_, key, it)| Some((key, it.recovered_end?)));
-    TopicsView::new(topics.map(|topic| {
-        let assignments = topic.assignments.iter();
-        let view = TopicView {
-            id: topic.id,
-            racks: assignments
-                .map(|assignment| {
-                    let nodes = assignment.replicas.iter();
-                    nodes.filter_map(|node| racks.get(node).cloned()).collect()
-                })
-                .collect(),
-        };
-        (Box::from(topic.name.as_str()), view)
-    }))
-    .with_recovered(recovered.collect())
+    is_changed
 }

@@ -3,7 +3,7 @@
 use std::{collections::HashSet, fmt, sync::Arc, time::Duration};
 
 use futures::{StreamExt, stream};
-use quipu_metadata::{Assignment, BrokerError, METADATA_KEY, Metadata, Reason, Topic};
+use quipu_metadata::{Assignment, BrokerError, METADATA_KEY, Metadata, Reason};
 use quipu_model::{NodeId, Offset, PartitionKey, TopicId};
 use quipu_replication::{Partition, Replicator, StartMode, blocking};
 use quipu_storage::Stores;
@@ -49,7 +49,7 @@ impl Reconciler {
 
     /// Adds the running metadata partition to the table.
     pub fn insert_metadata_partition(&self, partition: Partition) {
-        self.table.replace(self.topics().into_iter());
+        self.table.follow(&self.metadata);
         for entry in self.table.snapshot().values() {
             if entry.topic.id == METADATA_KEY.topic {
                 entry.started(METADATA_KEY.partition, Ok(self.running(partition.clone())));
@@ -60,7 +60,7 @@ impl Reconciler {
     /// Starts and stops replicas to match the newest image.
     pub async fn reconcile(&self) {
         let upto = *self.metadata.applied().borrow();
-        let replaced = self.table.replace(self.topics().into_iter());
+        let replaced = self.table.follow(&self.metadata);
         for entry in replaced.altered {
             for running in entry.running() {
                 running.partition.set_config(entry.topic.config.clone());
@@ -86,7 +86,7 @@ impl Reconciler {
         // The image may have changed before this task started.
         applied.mark_changed();
         loop {
-            let failed = *self.caught_up.borrow() && self.has_unstarted();
+            let failed = *self.caught_up.borrow() && !self.table.starting().is_empty();
             if !failed {
                 backoff = Self::MIN_START_BACKOFF;
             }
@@ -101,13 +101,6 @@ impl Reconciler {
             }
             self.reconcile().await;
         }
-    }
-
-    fn has_unstarted(&self) -> bool {
-        let topics = self.table.snapshot();
-        topics
-            .values()
-            .any(|entry| entry.unstarted().next().is_some())
     }
 
     /// Removes files of deleted topics that remained after a crash.
@@ -145,22 +138,21 @@ impl Reconciler {
         }
     }
 
-    fn topics(&self) -> Vec<Arc<Topic>> {
-        self.metadata.image().topics().cloned().collect()
-    }
-
     async fn start_missing(&self) {
-        let snapshot = self.table.snapshot();
+        let starting = self.table.starting();
         let may_begin = *self.caught_up.borrow();
         let may_start = |key: &PartitionKey| may_begin || self.stores.partition(*key).is_some();
-        let mut missing: Vec<_> = snapshot
-            .values()
+        let mut missing: Vec<_> = starting
+            .iter()
             .flat_map(|entry| entry.unstarted().map(move |key| (entry, key)))
             .filter(|(_, key)| may_start(key))
             .collect();
         // Consumer groups need the internal topic first. The order is the same on all nodes, so
         // that the replicas of a new partition start at about the same time.
         missing.sort_by_key(|(entry, key)| (!entry.topic.name.is_internal(), *key));
+        if missing.is_empty() {
+            return;
+        }
         self.create_logs(&missing).await;
         stream::iter(missing)
             .for_each_concurrent(Self::MAX_CONCURRENT_STARTS, |(entry, key)| async move {

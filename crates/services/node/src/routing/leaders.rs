@@ -52,6 +52,11 @@ impl LeaderTable {
         self.leaders.read().keys().copied().collect()
     }
 
+    pub fn remove(&self, deleted: impl Iterator<Item = PartitionKey>) {
+        let mut leaders = self.leaders.write();
+        deleted.for_each(|key| _ = leaders.remove(&key));
+    }
+
     /// Removes the entries whose partition or leader no longer exists.
     pub fn retain(&self, exists: impl Fn(PartitionKey, NodeId) -> bool) {
         self.leaders
