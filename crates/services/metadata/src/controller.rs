@@ -1,9 +1,9 @@
 //! Changes the cluster metadata.
 //!
-//! The leader of the metadata partition makes one change at a time: it checks the change against
-//! the image, appends the records, and waits until the image contains them. Other nodes forward
-//! changes to it.
+//! The leader of the metadata partition checks each change against the image, appends the records,
+//! and waits until the image contains them. Other nodes forward changes to it.
 
+mod committer;
 mod history;
 mod owners;
 
@@ -25,17 +25,17 @@ use tokio::{
     time::{Instant, timeout_at},
 };
 
+use self::committer::{Committer, Plan};
 pub use self::owners::{Claim, Provision};
 use crate::{
     Metadata, MetadataImage, Topic,
     decide::{decide_avoiding, find_mutable_topic},
     error::{BrokerError, NodeAddress, Outcome, Reason},
     features::REDIS_LEVEL,
-    history::describe,
     new_topic::placement,
     quorum::QuorumLost,
     quotas::{Quota, QuotaChange},
-    records::{self, Author},
+    records::Author,
 };
 
 /// The result of a successful change.
@@ -76,10 +76,8 @@ pub struct Controller {
     partition: Partition,
     metadata: Arc<Metadata>,
     reconciled: watch::Receiver<Offset>,
-    clock: Arc<dyn Clock>,
     controller_channel: Arc<dyn ControllerChannel>,
-    /// Held from the check against the image until the image contains the change.
-    change_lock: Mutex<()>,
+    committer: Arc<Committer>,
     producer_ids: Mutex<Range<i64>>,
     started: Instant,
 }
@@ -97,8 +95,6 @@ impl Controller {
     const MAX_HOPS: u32 = 3;
     /// The delay before a change is forwarded again after the receiver could not make it.
     const FORWARD_BACKOFF: Duration = Duration::from_millis(50);
-    /// The maximum time to wait until earlier changes are committed.
-    const PENDING_CHANGE_TIMEOUT: Duration = Duration::from_secs(1);
     /// A larger change could not be forwarded.
     const MAX_CHANGE_BYTES: usize = 1_000_000;
     const PRODUCER_ID_BLOCK_SIZE: u32 = 1000;
@@ -112,13 +108,12 @@ impl Controller {
         controller_channel: Arc<dyn ControllerChannel>,
     ) -> Self {
         Self {
+            committer: Committer::new(&partition, &metadata, clock, &controller_channel),
             node,
             partition,
             metadata,
             reconciled,
-            clock,
             controller_channel,
-            change_lock: Mutex::new(()),
             producer_ids: Mutex::new(0..0),
             started: Instant::now(),
         }
@@ -407,33 +402,17 @@ impl Controller {
         if let Change::ConfirmMetadata(_) = change {
             let confirming = self.partition.confirm_leadership(epoch, Self::TIMEOUT);
             confirming.await.map_err(|_| no_leader_error())?;
+            let image = self.committer.complete_image().await?;
+            return Ok(Changed {
+                offset: *self.metadata.applied().borrow(),
+                first_producer_id: image.next_producer_id,
+            });
         }
-        let planned = match &change {
+        let plan = match &change {
             Change::DrainNode(_) => self.plan_early(change.clone()).await,
             _ => None,
         };
-        let removed = match &change {
-            Change::RemoveNode(it) => Some(NodeId::new(it.node_id)),
-            _ => None,
-        };
-        let _guard = self.change_lock.lock().await;
-        let image = self.complete_image().await?;
-        let records = match planned {
-            Some((planned_for, records)) if Arc::ptr_eq(&planned_for, &image) => records,
-            _ => decide_avoiding(&image, change, &self.controller_channel.unreachable_nodes())?,
-        };
-        // The other nodes refuse a removed node at once, so the quorum must not depend on it.
-        let votes = |node: &NodeId| {
-            image.nodes.contains_key(node)
-                && self.partition.members().borrow().voters.contains(node)
-        };
-        if let Some(node) = removed.filter(votes) {
-            let message = format!(
-                "node {node} still votes on the cluster metadata: start the nodes that are down, and repeat the command"
-            );
-            return Err(BrokerError::new(Reason::NotLeader, message));
-        }
-        self.append(epoch, &image, records, author).await
+        self.committer.change(epoch, (change, plan), author).await
     }
 
     /// Writes a plan if this node leads and `planned_for` is still the newest image. Returns
@@ -443,66 +422,14 @@ impl Controller {
         planned_for: &Arc<MetadataImage>,
         records: Vec<Record>,
     ) -> Result<bool, BrokerError> {
-        let leadership = *self.partition.leadership().borrow();
-        let _guard = self.change_lock.lock().await;
-        if !leadership.ready || !Arc::ptr_eq(planned_for, &self.complete_image().await?) {
-            return Ok(false);
-        }
-        self.append(leadership.epoch, planned_for, records, None)
-            .await?;
-        Ok(true)
+        self.committer
+            .commit_plan((Arc::clone(planned_for), records))
+            .await
     }
 
-    /// Returns the image with all records of the log. An earlier change whose caller timed out may
-    /// still be committed, and a new change must be checked against it.
-    async fn complete_image(&self) -> Result<Arc<MetadataImage>, BrokerError> {
-        let applying = wait_for(self.metadata.applied(), self.partition.end_offset());
-        let applied = tokio::time::timeout(Self::PENDING_CHANGE_TIMEOUT, applying).await;
-        applied.map_err(|_| no_leader_error())??;
-        Ok(self.metadata.image())
-    }
-
-    /// The caller holds `change_lock`.
-    async fn append(
-        &self,
-        epoch: LeaderEpoch,
-        image: &MetadataImage,
-        records: Vec<Record>,
-        author: Author<'_>,
-    ) -> Result<Changed, BrokerError> {
-        let first_producer_id = image.next_producer_id;
-        if records.is_empty() {
-            return Ok(Changed {
-                offset: *self.metadata.applied().borrow(),
-                first_producer_id,
-            });
-        }
-        // The line comes first, because the write may take effect although the request is dropped.
-        if let Some(principal) = author.map(Principal::as_str) {
-            for description in records.iter().flat_map(|record| describe(record, image)) {
-                tracing::info!(target: "quipu::audit", event = "changed", principal, "{description}");
-            }
-        }
-        let count = records.len() as u64;
-        let batch = records::to_batch(records, author, self.clock.now())?;
-        let appended = self
-            .partition
-            .append_in_epoch(epoch, batch, Self::TIMEOUT)
-            .await?;
-        let base = appended.base_offset.ok_or_else(|| {
-            BrokerError::indefinite(Reason::Internal, "a metadata write returned no offset")
-        })?;
-        let offset = base.plus(count);
-        wait_for(self.metadata.applied(), offset).await?;
-        Ok(Changed {
-            offset,
-            first_producer_id,
-        })
-    }
-
-    /// Plans a change that affects many partitions without holding `change_lock`, so that slow
-    /// planning does not block other changes. The plan is valid only for the returned image.
-    async fn plan_early(&self, change: Change) -> Option<(Arc<MetadataImage>, Vec<Record>)> {
+    /// Plans a change that affects many partitions before its turn, so that slow planning does not
+    /// block other changes.
+    async fn plan_early(&self, change: Change) -> Option<Plan> {
         let image = self.metadata.image();
         let down = self.controller_channel.unreachable_nodes();
         let planning = tokio::task::spawn_blocking(move || {

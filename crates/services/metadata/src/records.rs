@@ -41,13 +41,13 @@ pub enum DecodeError {
 
 /// Encodes `records` as one batch, so that they are stored atomically.
 pub(crate) fn to_batch(
-    records: Vec<Record>,
-    author: Author<'_>,
+    records: Vec<(Record, Option<Principal>)>,
     now: TimestampMs,
 ) -> Result<RecordBatch, BatchError> {
     let mut builder = BatchBuilder::new(Compression::None);
-    let headers = Vec::from_iter(author.map(|it| (PRINCIPAL_HEADER, Some(it.as_str().as_bytes()))));
-    for record in records {
+    for (record, author) in records {
+        let name = author.as_ref().map(|it| it.as_str().as_bytes());
+        let headers = Vec::from_iter(name.map(|it| (PRINCIPAL_HEADER, Some(it))));
         let message = MetadataRecord {
             record: Some(record),
         };
@@ -118,7 +118,11 @@ mod tests {
                 next_id,
             })
         };
-        let batch = to_batch(vec![block(1000), block(2000)], None, TimestampMs::new(5)).unwrap();
+        let batch = to_batch(
+            vec![(block(1000), None), (block(2000), None)],
+            TimestampMs::new(5),
+        )
+        .unwrap();
         let records = from_batch(&batch).unwrap();
         let offsets: Vec<_> = records.iter().map(|record| record.offset).collect();
         assert_eq!(offsets, [Offset::new(0), Offset::new(1)]);
