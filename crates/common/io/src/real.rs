@@ -118,6 +118,10 @@ fn create_dirs_durably(dir: &Path) -> io::Result<()> {
 
 impl Disk for RealDisk {
     fn open(&self, path: &Path, mode: OpenMode) -> io::Result<Arc<dyn DiskFile>> {
+        // The files that exist must open, or a node could not start again.
+        if mode == OpenMode::CreateNew {
+            self.files.check_room()?;
+        }
         let file = self.files.open(|| open(&self.root.join(path), mode))?;
         RealFile::open(file, self, None)
     }
