@@ -72,7 +72,7 @@ impl Drop for Creating<'_> {
     fn drop(&mut self) {
         let mut all = self.0.all.lock();
         if all.slots.get(&self.1).is_some_and(|it| !it.is_listed) {
-            all.remove(self.1);
+            all.remove(self.1, Discard::Deleted);
         }
     }
 }
@@ -89,12 +89,12 @@ impl All {
         }
     }
 
-    fn remove(&mut self, id: u64) {
+    fn remove(&mut self, id: u64, reason: Discard) {
         if let Some(slot) = self.slots.remove(&id) {
             let queue = &slot.state.queue;
             self.by_key.remove(&queue_key(&queue.vhost, queue.name()));
             self.bytes -= slot.state.bytes;
-            slot.state.discard(Discard::Deleted, slot.state.messages());
+            slot.state.discard(reason, slot.state.messages());
             slot.due.map(|due| self.deadlines.remove(&(due, id)));
         }
     }
@@ -116,7 +116,7 @@ impl All {
         self.bytes = self.bytes + slot.state.bytes - before;
         self.letters.append(&mut slot.state.letters);
         if slot.state.has_ended(now) {
-            self.remove(id);
+            self.remove(id, Discard::Deleted);
             return None;
         }
         if was_empty && !slot.state.is_empty() {
@@ -200,7 +200,8 @@ impl VolatileQueues {
             gone.extend((slot.is_listed && !has_entry).then_some(*id));
             slot.is_listed |= has_entry;
         }
-        gone.into_iter().for_each(|id| all.remove(id));
+        gone.into_iter()
+            .for_each(|id| all.remove(id, Discard::Unreachable));
     }
 
     pub(crate) fn watch_if_empty(&self, call: &VolatileCall) -> Option<watch::Receiver<()>> {
@@ -222,7 +223,7 @@ impl VolatileQueues {
         let deletes = matches!(call.operation, Some(Operation::Delete(_)));
         let reply = all.update(id, now, |state| perform(state, call.operation, room, now));
         if deletes {
-            all.remove(id);
+            all.remove(id, Discard::Deleted);
         }
         if !all.letters.is_empty()
             || all
