@@ -7,7 +7,7 @@ use std::{
 
 use anyhow::Result;
 use quipu_client::{
-    Client, GroupListing,
+    Client, Error, ErrorReason, GroupListing,
     monitor::{GroupDetails, GroupStatistics, StatisticsQuery},
 };
 use serde_json::{Value, json};
@@ -73,6 +73,32 @@ impl Row<'_> {
     }
 }
 
+/// Adds advice to the error for a queue or the group of a stream, which the list shows too.
+pub(super) async fn explain(client: &Client, name: &str, error: Error) -> anyhow::Error {
+    let query = StatisticsQuery {
+        group: name.to_owned(),
+        ..StatisticsQuery::default()
+    };
+    let report = match error.is(ErrorReason::UnknownGroup) {
+        true => client.monitor().report(&query).await.unwrap_or_default(),
+        false => return error.into(),
+    };
+    let advice = match report.statistics.groups.first() {
+        Some(it) if report.details(it).is_volatile => {
+            "a volatile AMQP queue: run `quipu amqp queues`".to_owned()
+        }
+        Some(it) if it.queue => format!(
+            "a queue: run `quipu queue describe {} --group` with its name",
+            it.topic
+        ),
+        Some(it) if it.partitions.is_empty() => {
+            "the group of a Redis stream: use XINFO CONSUMERS and XPENDING".to_owned()
+        }
+        _ => return error.into(),
+    };
+    anyhow::Error::from(error).context(format!("group {name:?} is no consumer group, but {advice}"))
+}
+
 pub(super) async fn run(client: &Client, json: bool) -> Result<()> {
     let listed = client.admin().list_groups().await?;
     // A broker of the first release has no statistics.
@@ -92,6 +118,11 @@ pub(super) async fn run(client: &Client, json: bool) -> Result<()> {
                 .figures
                 .push((figures, report.details(figures)));
         }
+    }
+    for node in &report.statistics.missing_nodes {
+        eprintln!(
+            "warning: node {node} does not respond or has an older version: its queues, its groups of streams and their figures are missing"
+        );
     }
     let mut out = stdout().lock();
     if json {

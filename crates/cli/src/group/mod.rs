@@ -76,7 +76,10 @@ pub(crate) async fn run(args: GroupArgs) -> Result<()> {
         }
         GroupCommand::Describe { name, shared } => {
             let client = shared.connect.connect().await?;
-            let group = client.admin().describe_group(&name).await?;
+            let group = match client.admin().describe_group(&name).await {
+                Ok(group) => group,
+                Err(error) => return Err(list::explain(&client, &name, error).await),
+            };
             let mut progress = progress(&client.admin(), &name, &group).await?;
             add_measurements(&client, name, &mut progress).await;
             describe(&group, &progress, shared.json)
