@@ -13,11 +13,14 @@ use quipu_coordinator::{DecodeError, EffectsOf, Now, StateMachine, StoredRecord,
 use quipu_metadata::{BrokerError, Reason};
 use quipu_proto::{
     internal::v1::StoredKey,
-    peer::v1::{ExpireKey, KeyExpiry, KeyItem, ScanKeys, SetKey},
+    peer::v1::{ExpireKey, KeyItem, ScanKeys, SetKey},
 };
 use twox_hash::XxHash3_64;
 
-use crate::{ledger::full, rewrite::Rewritten};
+use crate::{
+    ledger::{end_of, full},
+    rewrite::Rewritten,
+};
 
 pub const MAX_KEY_BYTES: usize = 1024;
 pub const MAX_VALUE_BYTES: usize = 1 << 20;
@@ -78,14 +81,6 @@ pub(crate) struct KeyStore {
 
 fn size(key: &[u8], item: Option<&StoredKey>) -> usize {
     item.map_or(0, |it| ITEM_BYTES + key.len() + it.value.len())
-}
-
-pub(crate) fn end_of(expiry: KeyExpiry, now: Now) -> i64 {
-    expiry.ms.saturating_add(if expiry.is_absolute {
-        0
-    } else {
-        now.wall.get()
-    })
 }
 
 fn invalid(message: &str) -> BrokerError {
@@ -335,6 +330,7 @@ impl Rewritten for KeyStore {
 #[cfg(test)]
 mod tests {
     use quipu_model::TimestampMs;
+    use quipu_proto::peer::v1::KeyExpiry;
 
     use super::*;
 

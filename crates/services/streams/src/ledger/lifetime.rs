@@ -11,16 +11,24 @@ use std::{
 use quipu_coordinator::Now;
 use quipu_proto::{
     internal::v1::{StreamHead, stream_record::Change},
-    peer::v1::ExpireStream,
+    peer::v1::{ExpireStream, KeyExpiry},
 };
 
 use super::{Effects, Ledger};
-use crate::keys::end_of;
 
 /// The time of day can jump, so a ledger looks at it at least this often.
 const MAX_WAIT_MS: i64 = 10_000;
 /// The interval of the reminders while the expiry is overdue.
 const OVERDUE_WAIT_MS: i64 = 5_000;
+
+/// Returns the time of day at which a key or a stream expires.
+pub(crate) fn end_of(expiry: KeyExpiry, now: Now) -> i64 {
+    expiry.ms.saturating_add(if expiry.is_absolute {
+        0
+    } else {
+        now.wall.get()
+    })
+}
 
 /// The time at which a stream expires, for the operations that do not pass through its ledger.
 #[derive(Clone, Debug)]
