@@ -43,7 +43,7 @@ impl LedQueue<'_> {
         Ok(())
     }
 
-    /// Tells the exchanges about the messages that an AMQP queue has discarded.
+    /// Notifies the exchanges of the messages that an AMQP queue has discarded.
     pub(crate) fn note(&self, group: &GroupId, discarded: Discarded) {
         if self.queues.group_config(group).queue.follows_amqp
             && let Some(router) = self.queues.router.get().and_then(Weak::upgrade)

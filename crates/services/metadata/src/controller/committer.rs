@@ -1,7 +1,7 @@
 //! Writes the changes of the leader. Those that wait share one batch, and thus one sync.
 //!
 //! Each change is decided against an image that has the earlier ones of its batch. The batch is
-//! stored whole or not at all, and nobody gets an answer before that, not even a refusal.
+//! stored whole or not at all, and no caller gets an answer before that, not even a refusal.
 
 use std::{collections::VecDeque, sync::Arc, time::Duration};
 
