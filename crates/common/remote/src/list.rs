@@ -87,6 +87,29 @@ impl RemoteLog {
         }
     }
 
+    /// Returns the list of consecutive objects that begin at `start`.
+    pub fn of_objects(start: Offset, objects: Vec<Object>) -> Self {
+        let list = Self {
+            end: objects.last().map_or(start, |it| it.next),
+            objects,
+            ..Self::starting_at(start)
+        };
+        assert!(list.is_chain(), "the objects from {start} on have a gap");
+        list
+    }
+
+    /// Joins two lists of a restore point.
+    pub fn followed_by(mut self, rest: Self) -> Result<Self, InvalidFormat> {
+        let continues = rest.start == self.end;
+        (self.end, self.adopted_end) = (rest.end, rest.adopted_end);
+        self.objects.extend(rest.objects);
+        self.origins.extend(rest.origins);
+        match continues && self.is_chain() {
+            true => Ok(self),
+            false => Err(InvalidFormat("its unstable objects do not continue a list")),
+        }
+    }
+
     pub fn index(&self) -> RaftIndex {
         self.index
     }
@@ -216,6 +239,12 @@ impl RemoteLog {
             } => {
                 self.advance_start(log_start);
                 self.add(objects, epochs);
+            }
+            Change::Retired { log_start, objects } => {
+                self.advance_start(log_start);
+                let at = TimestampMs::NONE;
+                self.retired
+                    .extend(objects.into_iter().map(|object| Retired { object, at }));
             }
             Change::Forget { .. } if !self.is_used() => return,
             Change::Forget { now, before } => self.forget(now, before),

@@ -24,6 +24,11 @@ pub enum Change {
     },
     /// The restore of the partition is complete, and this is its list.
     Restored(RemoteLog),
+    /// Objects that only a restore point names are in the bucket. They stay as retired objects do.
+    Retired {
+        log_start: Offset,
+        objects: Vec<Object>,
+    },
 }
 
 impl Change {
@@ -64,6 +69,11 @@ impl Field for Change {
                 out.push(3);
                 list.write(out);
             }
+            Self::Retired { log_start, objects } => {
+                out.push(4);
+                log_start.write(out);
+                objects.write(out);
+            }
         }
     }
 
@@ -79,6 +89,10 @@ impl Field for Change {
                 before: Field::read(input)?,
             },
             3 => Self::Restored(Field::read(input)?),
+            4 => Self::Retired {
+                log_start: Field::read(input)?,
+                objects: Field::read(input)?,
+            },
             _ => return Err(InvalidFormat("its kind is unknown: upgrade Quipu")),
         })
     }
