@@ -88,7 +88,9 @@ impl Partition {
         let (mut objects, mut epochs, mut next) = (Vec::new(), Vec::new(), first);
         let had_garbage = uploads.has_garbage.swap(true, Relaxed);
         while next < stable && (objects.is_empty() || next < uploaded) {
-            let built = self.put_object(place, (next, stable), leading.1).await?;
+            let built = self
+                .put_object(place, (next, stable), leading.1, false)
+                .await?;
             next = built.object.next;
             objects.push(built.object);
             epochs.extend(built.epochs);
@@ -117,7 +119,7 @@ impl Partition {
     }
 
     /// Returns the log start offset after all applied trims, which the disk may not show yet.
-    fn applied_start(&self) -> Offset {
+    pub(super) fn applied_start(&self) -> Offset {
         let list = self.log().remote();
         match list.is_used() {
             true => list.start(),
@@ -127,11 +129,12 @@ impl Partition {
         }
     }
 
-    async fn put_object(
+    pub(super) async fn put_object(
         &self,
         place: &Place,
         range: (Offset, Offset),
         term: Term,
+        aborts_open: bool,
     ) -> Result<BuiltObject, RemoteError> {
         let mib = (self.pending_upload_bytes() >> 20).clamp(MIN_UPLOAD_MIB, MAX_UPLOAD_MIB);
         let _permit = self
@@ -141,8 +144,8 @@ impl Partition {
             .acquire_many(mib as u32)
             .await;
         let random = rand::random();
-        let building =
-            self.blocking(move |log| log.build_object(range, term.leader_epoch(), random));
+        let building = self
+            .blocking(move |log| log.build_object(range, term.leader_epoch(), random, aborts_open));
         let built = building.await?;
         let mut built = built.ok_or_else(|| postponed("the next records are not stable yet"))?;
         let path = format!("{}/{}", place.directory, built.object.name());

@@ -87,13 +87,25 @@ impl PartitionLog {
         max_bytes: usize,
         stable: Offset,
     ) -> Result<(ReadBatches, Vec<AbortedTransaction>), ReadError> {
+        self.read_decided(from, max_bytes, stable, false)
+    }
+
+    /// Like [`Self::read_committed`] up to a committed offset. With `aborts_open`, a transaction
+    /// counts as aborted at `end` unless it has a marker before.
+    pub(super) fn read_decided(
+        &self,
+        from: Offset,
+        max_bytes: usize,
+        end: Offset,
+        aborts_open: bool,
+    ) -> Result<(ReadBatches, Vec<AbortedTransaction>), ReadError> {
         loop {
             self.check_undamaged()?;
-            let Some(segment) = self.segment_of(from, stable)? else {
+            let Some(segment) = self.segment_of(from, end)? else {
                 return Ok((ReadBatches::empty(from), Vec::new()));
             };
             self.prepare_index(&segment);
-            let read = read_batches(&segment, from, max_bytes, stable)
+            let read = read_batches(&segment, from, max_bytes, end)
                 .map_err(|error| self.read_error(&segment, error))?;
             if !read.has_transactions {
                 return Ok((read, Vec::new()));
@@ -101,7 +113,7 @@ impl PartitionLog {
             // If compaction has replaced the segment meanwhile, it may also have removed the
             // markers of these batches.
             if let Some(mut markers) = MarkerLookup::new(self, &segment) {
-                return markers.list_aborted(read, from);
+                return markers.list_aborted(read, from, aborts_open.then_some(end));
             }
         }
     }
@@ -156,6 +168,25 @@ impl<'a> MarkerLookup<'a> {
         Ok(None)
     }
 
+    /// Like [`Self::find`], as if the log ended at `cut` with an abort of each open transaction.
+    fn find_before(
+        &mut self,
+        batch: &BatchHeader,
+        cut: Option<Offset>,
+    ) -> Result<Option<IndexedMarker>, ReadError> {
+        let found = self.find(batch)?;
+        let Some(offset) = cut.filter(|cut| found.is_none_or(|it| it.offset >= *cut)) else {
+            return Ok(found);
+        };
+        let abort = IndexedMarker {
+            producer: batch.producer_id,
+            offset,
+            decision: Decision::Abort,
+        };
+        self.found.insert(abort.producer, abort);
+        Ok(Some(abort))
+    }
+
     fn cached(&self, batch: &BatchHeader) -> Option<IndexedMarker> {
         let found = self.found.get(&batch.producer_id).copied();
         found.filter(|marker| marker.offset > batch.base_offset)
@@ -167,12 +198,13 @@ impl<'a> MarkerLookup<'a> {
         &mut self,
         read: ReadBatches,
         from: Offset,
+        cut: Option<Offset>,
     ) -> Result<(ReadBatches, Vec<AbortedTransaction>), ReadError> {
         let (mut aborted, mut next_offset) = (Vec::new(), from);
         for (position, header) in headers(&read.bytes) {
             if needs_marker(&header) && self.cached(&header).is_none() {
                 let fits = aborted.len() < MAX_ABORTED_PER_READ;
-                let Some(marker) = self.find(&header)?.filter(|_| fits) else {
+                let Some(marker) = self.find_before(&header, cut)?.filter(|_| fits) else {
                     let bytes = read.bytes.slice(..position);
                     return Ok((
                         ReadBatches {

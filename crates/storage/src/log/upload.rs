@@ -87,6 +87,9 @@ impl PartitionLog {
     /// Builds an object from `from` on, up to a stable offset at most. Returns `None` if there is
     /// no batch. Blocks.
     ///
+    /// With `aborts_open`, the range can end at any committed offset, and the object shows the
+    /// transactions that are open there as aborted.
+    ///
     /// # Errors
     /// Returns the same errors as [`Self::read`].
     pub fn build_object(
@@ -94,6 +97,7 @@ impl PartitionLog {
         (from, stable): (Offset, Offset),
         epoch: LeaderEpoch,
         random: u32,
+        aborts_open: bool,
     ) -> Result<Option<BuiltObject>, ReadError> {
         let mut builder = ObjectBuilder::new(from, BLOCK_BYTES / 2);
         while builder.next() < stable && builder.data_bytes() < MAX_OBJECT_BYTES {
@@ -102,7 +106,7 @@ impl PartitionLog {
             let is_sealed = self
                 .segment_of(next, stable)?
                 .is_some_and(|it| it.is_sealed());
-            let (read, aborted) = self.read_committed(next, BLOCK_BYTES, stable)?;
+            let (read, aborted) = self.read_decided(next, BLOCK_BYTES, stable, aborts_open)?;
             if read.bytes.is_empty() {
                 break;
             }
