@@ -367,6 +367,7 @@ fn services(
             transport_security: environment.security.clone(),
             tiering: Arc::new(Tiering::new(
                 node(),
+                Arc::clone(&transactions),
                 config,
                 (
                     environment.replicator.clone(),

@@ -5,6 +5,7 @@ pub(crate) mod cache;
 use std::sync::{Arc, atomic::AtomicBool};
 
 use parking_lot::{Mutex, RwLock};
+use quipu_model::TimestampMs;
 use quipu_remote::{Bucket, BucketError, Object};
 use tokio::{sync::Semaphore, time::Instant};
 
@@ -18,6 +19,8 @@ const UPLOAD_MIB: usize = 512;
 pub struct RemoteStore {
     /// The bucket, with the directory of this cluster.
     pub(crate) attached: RwLock<Option<Place>>,
+    /// The restore point that defers deletions, and the end of its hold.
+    pub(crate) hold: Mutex<Option<(TimestampMs, Instant)>>,
     pub(crate) cache: Cache,
     pub(crate) upload_mib: Semaphore,
 }
@@ -26,6 +29,7 @@ impl Default for RemoteStore {
     fn default() -> Self {
         Self {
             attached: RwLock::default(),
+            hold: Mutex::default(),
             cache: Cache::default(),
             upload_mib: Semaphore::new(UPLOAD_MIB),
         }

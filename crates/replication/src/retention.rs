@@ -79,7 +79,7 @@ impl Partition {
                 Err(error) => return Err(AppendError::Fatal(error.to_string())),
             };
             let committed = self.inner().replica.high_watermark();
-            match point.filter(|point| *point <= committed) {
+            match point.filter(|point| *point <= committed && !self.is_deletion_held()) {
                 Some(before) => self.trim(&raft_handle, term, before).await,
                 None => Ok(self.start_offset()),
             }
@@ -114,8 +114,8 @@ impl Partition {
     ) -> Result<Offset, AppendError> {
         if before > self.start_offset() {
             let deadline = Instant::now() + TRIM_TIMEOUT;
+            let in_order = self.turn_to_delete().await;
             self.confirm_quorum(raft_handle, deadline).await?;
-            let in_order = self.inner().uploads.start_lock.lock().await;
             self.propose(raft_handle, term, Proposal::Trim(before))
                 .await?;
             drop(in_order);

@@ -7,6 +7,8 @@ use quipu_proto::{internal::v1::TopicPoint, v1::VerifyBucketResponse};
 use quipu_remote::{Bucket, BucketError};
 use tokio::time::{Instant, timeout};
 
+use super::read_whole;
+
 /// The time after which a check of all points reports its progress.
 const STEP: Duration = Duration::from_secs(2);
 const PLAN_TIMEOUT: Duration = Duration::from_secs(10);
@@ -20,7 +22,7 @@ pub(super) async fn verify_points(
     let (points, started) = (list_points(bucket).await?, Instant::now());
     let first = points.partition_point(|it| it.time.get().unsigned_abs() < from_ms);
     let mut checked = match points[..first].last() {
-        Some(name) => name.read(bucket).await.unwrap_or_default().topics,
+        Some(name) => read_whole(bucket, name).await.unwrap_or_default().topics,
         None => Vec::new(),
     };
     let (mut found, mut next_offset) = (Vec::new(), None);
@@ -29,7 +31,7 @@ pub(super) async fn verify_points(
             next_offset = Some(name.time.get().unsigned_abs());
             break;
         }
-        let lines = match name.read(bucket).await {
+        let lines = match read_whole(bucket, name).await {
             Ok(point) => {
                 let lines = find_lacking_partitions(bucket, name, &point.topics, &checked).await?;
                 checked = point.topics;

@@ -7,7 +7,7 @@ use quipu_metadata::MetadataImage;
 use quipu_model::TimestampMs;
 use quipu_remote::{Bucket, BucketError};
 
-use super::topic_id;
+use super::{read_whole, topic_id};
 
 /// The last point that began before a recovery can have the lists from after it.
 const COMPARED_POINTS: usize = 2;
@@ -20,7 +20,7 @@ pub(super) async fn recoverable_topics(
 ) -> Result<BTreeMap<String, String>, BucketError> {
     let mut notes = BTreeMap::new();
     for name in points_before_recoveries(image, points) {
-        for saved in name.read(bucket).await?.topics {
+        for saved in read_whole(bucket, &name).await?.topics {
             let topic = image.topic_by_id(topic_id(&saved.topic_id));
             let Some(topic) = topic.filter(|it| !it.name.is_internal()) else {
                 continue;

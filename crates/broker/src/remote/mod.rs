@@ -28,12 +28,12 @@ use std::{
 
 use parking_lot::Mutex;
 use prometheus_client::registry::Registry;
-use quipu_bucket::{BucketOpener, PointName, SecretsKey};
+use quipu_bucket::{BucketOpener, PointName, SecretsKey, append_unstable};
 use quipu_metadata::{BrokerError, Reason};
 use quipu_model::{PartitionKey, TopicId};
-use quipu_node::Node;
+use quipu_node::{Node, Transactions};
 use quipu_proto::{internal::v1::RestorePoint, v1::RestorePointSummary};
-use quipu_remote::{BucketError, BucketErrorKind};
+use quipu_remote::{Bucket, BucketError, BucketErrorKind};
 use quipu_replication::Replicator;
 use tokio::time::Instant;
 
@@ -44,6 +44,7 @@ use crate::config::BrokerConfig;
 #[derive(Debug)]
 pub(crate) struct Tiering {
     node: Arc<Node>,
+    transactions: Arc<Transactions>,
     replicator: Replicator,
     buckets: Arc<dyn BucketOpener>,
     first_bucket: Option<String>,
@@ -75,12 +76,14 @@ enum Work {
 impl Tiering {
     pub(crate) fn new(
         node: Arc<Node>,
+        transactions: Arc<Transactions>,
         config: &BrokerConfig,
         (replicator, buckets): (Replicator, Arc<dyn BucketOpener>),
         registry: &mut Registry,
     ) -> Self {
         Self {
             node,
+            transactions,
             replicator,
             buckets,
             first_bucket: config.first_bucket.clone(),
@@ -157,15 +160,11 @@ fn topic_id(bytes: &[u8]) -> TopicId {
     TopicId::from_bytes(bytes.try_into().unwrap_or_default())
 }
 
-/// Describes the positions of a complete point, if they are older than its records.
-fn positions_note(point: &PointName) -> Option<String> {
-    (point.partitions_behind == 0 && point.needs_since < point.time).then(|| {
-        format!(
-            "a transaction stayed open during the restore point of {}, so its committed offsets, queues and streams are those of {}",
-            point.time.to_rfc3339().unwrap_or_default(),
-            point.needs_since.to_rfc3339().unwrap_or_default()
-        )
-    })
+/// Reads a point with all the objects that a restore uses.
+async fn read_whole(bucket: &dyn Bucket, name: &PointName) -> Result<RestorePoint, BucketError> {
+    let mut point = name.read(bucket).await?;
+    append_unstable(name, &mut point)?;
+    Ok(point)
 }
 
 fn summary(point: &PointName) -> RestorePointSummary {

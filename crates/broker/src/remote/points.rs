@@ -1,21 +1,22 @@
 //! Takes restore points.
 
-use std::{collections::BTreeSet, sync::Arc, time::Duration};
+use std::{collections::BTreeSet, time::Duration};
 
 use prost::Message;
 use quipu_bucket::{PointName, list_topic_directories};
 use quipu_metadata::{
-    BrokerError, METADATA_KEY, MetadataImage, REDIS_LEVEL, contains_credentials, level_of,
+    BrokerError, CLAIMS_LEVEL, METADATA_KEY, MetadataImage, REDIS_LEVEL, contains_credentials,
+    level_of,
 };
 use quipu_model::TimestampMs;
 use quipu_proto::{
     internal::v1::{Records, RestorePoint, TopicRestoreChanged, metadata_record::Record},
-    peer::v1::{PartitionTiers, UploadScope},
+    peer::v1::UploadScope,
     v1::RestorePointSummary,
 };
-use quipu_remote::{Bucket, BucketError, RemoteLog};
+use quipu_remote::{Bucket, BucketError};
 use quipu_storage::io::Clock as _;
-use tokio::time::{Instant, sleep};
+use tokio::time::sleep;
 use uuid::Uuid;
 
 use super::{
@@ -23,15 +24,11 @@ use super::{
     claim::Proof,
     cut::Cut,
     expiry::{clusters_in, unused},
-    refused,
-    report::Reports,
-    summary,
+    refused, summary,
 };
 
 const TICK: Duration = Duration::from_millis(500);
 const RETRY_BACKOFF: Duration = Duration::from_secs(5);
-const ELECTION_PAUSE: Duration = Duration::from_secs(3);
-const REPEAT_WITHIN: Duration = Duration::from_secs(20);
 /// The time that a round may spend on deletions. The next round continues them.
 const CLEANUP_TIMEOUT: Duration = Duration::from_secs(120);
 
@@ -153,17 +150,6 @@ impl Tiering {
         let points = self.refresh_points(&*bucket).await.map_err(broker_error)?;
         let previous = newest_intact(&*bucket, &points, cluster).await;
         let previous = previous.map_err(broker_error)?;
-        let mut older = None;
-        if previous
-            .as_ref()
-            .is_some_and(|it| it.0.partitions_behind > 0)
-        {
-            let mut complete = points.clone();
-            complete.retain(|it| it.partitions_behind == 0);
-            older = newest_intact(&*bucket, &complete, cluster)
-                .await
-                .map_err(broker_error)?;
-        }
         let mut known = previous
             .as_ref()
             .map(|it| clusters_in(&it.1))
@@ -172,32 +158,39 @@ impl Tiering {
         let directories = list_topic_directories(&*bucket, known)
             .await
             .map_err(broker_error)?;
+        self.confirm_image().await?;
+        let before = self.node.metadata.image();
+        if is_restoring_cluster(&before) {
+            return Err(refused(
+                "the cluster is being restored: wait until that is complete",
+            ));
+        }
         // The image has each topic that has a directory, unless that topic is deleted.
-        let (image, reports) = self.upload_cluster().await?;
-        let sources = || previous.iter().chain(&older);
-        let complete = sources().find(|it| it.0.partitions_behind == 0);
-        let cut = Cut::new(&image, &reports, time, previous.as_ref(), complete);
-        let mut repeated: Vec<_> = sources().map(|it| it.0).collect();
-        repeated.retain(|it| cut.needs_since < time && cut.needs_since <= it.time);
+        let (image, reports) = self.upload_cluster(&before, time).await?;
+        let earlier = previous.as_ref().map_or(&[][..], |it| &it.1.topics);
+        let cut = Cut::new(&image, &reports, earlier);
+        let repeated = previous.as_ref().map(|it| it.0).filter(|_| cut.repeats);
         let name = PointName {
             time,
             partitions_behind: cut.partitions_behind,
             cluster,
-            needs_since: cut.needs_since,
+            needs_since: repeated.map_or(time, |it| it.needs_since.min(time)),
         };
         let mut point = RestorePoint {
             topics: cut.topics,
-            waiting: cut.waiting,
             ..self.settings_point(&image)
         };
+        if point.topics.iter().any(|it| !it.unstable.is_empty()) {
+            point.feature_level = point.feature_level.max(CLAIMS_LEVEL);
+        }
         let previous = previous.map(|it| it.1).unwrap_or_default();
         point.unused_since_ms =
             unused(directories, &name, &point, &image, &previous).map_err(broker_error)?;
         self.writable_bucket(Proof::NewClaim).await?;
-        // Until this point is stored, only the earlier ones protect the lists that it repeats.
-        if !repeated.is_empty() {
+        // Until this point is stored, only the previous one protects the lists that it repeats.
+        if let Some(repeated) = repeated {
             let points = self.refresh_points(&*bucket).await.map_err(broker_error)?;
-            if !repeated.iter().all(|it| points.contains(it)) {
+            if !points.contains(&repeated) {
                 return Err(refused(
                     "an earlier restore point has expired meanwhile: retry",
                 ));
@@ -206,55 +199,6 @@ impl Tiering {
         name.write(&*bucket, &point).await.map_err(broker_error)?;
         self.connection.lock().points.push(name);
         Ok((name, point))
-    }
-
-    /// Uploads the state of the coordinators before the records on which it can depend. Returns the
-    /// reports with an image that has the topics of these records.
-    async fn upload_cluster(&self) -> Result<(Arc<MetadataImage>, Reports), BrokerError> {
-        self.confirm_image().await?;
-        let before = self.node.metadata.image();
-        if is_restoring_cluster(&before) {
-            return Err(refused(
-                "the cluster is being restored: wait until that is complete",
-            ));
-        }
-        let mut state = self
-            .upload_all(&before, UploadScope::State)
-            .await
-            .partitions;
-        self.confirm_image().await?;
-        let image = self.node.metadata.image();
-        for (topic, key, _) in image.partitions() {
-            if topic.name.is_internal() && before.assignment(key).is_none() {
-                state.entry(key).or_insert_with(|| PartitionTiers {
-                    list: RemoteLog::default().encode(),
-                    ..PartitionTiers::default()
-                });
-            }
-        }
-        let mut reports = self.upload_all(&image, UploadScope::Records).await;
-        reports.partitions.append(&mut state);
-        Ok((image, reports))
-    }
-
-    /// Asks the leaders a second time if that may help, because an election would otherwise cost
-    /// its partition a whole interval.
-    async fn upload_all(&self, image: &MetadataImage, scope: UploadScope) -> Reports {
-        let started = Instant::now();
-        let mut reports = self.collect(scope).await;
-        let wanted = image
-            .partitions()
-            .filter(|it| it.0.name.is_internal() == (scope == UploadScope::State));
-        let is_behind = |key| reports.partitions.get(&key).is_none_or(|it| it.is_behind);
-        if wanted.map(|it| it.1).any(is_behind) && started.elapsed() < REPEAT_WITHIN {
-            sleep(ELECTION_PAUSE).await;
-            for (key, report) in self.collect(scope).await.partitions {
-                if !report.is_behind || !reports.partitions.contains_key(&key) {
-                    reports.partitions.insert(key, report);
-                }
-            }
-        }
-        reports
     }
 
     /// Waits until this node's image has all earlier changes. The controller needs no write.

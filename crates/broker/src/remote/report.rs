@@ -9,7 +9,7 @@ use std::{
 use futures::future::join_all;
 use quipu_bucket::{PointName, SecretsKey};
 use quipu_metadata::{BrokerError, MetadataImage, Topic};
-use quipu_model::{NodeId, Offset, PartitionId, PartitionKey, RemoteConfig};
+use quipu_model::{NodeId, Offset, PartitionId, PartitionKey, RemoteConfig, TimestampMs};
 use quipu_node::{LeaderCall, PeerChannel, PeerReply};
 use quipu_proto::{
     peer::v1::{
@@ -21,15 +21,16 @@ use quipu_remote::{RemoteLog, partition_directory};
 use quipu_replication::{Partition, RemoteError};
 use tokio::{
     sync::Semaphore,
-    time::{Instant, timeout_at},
+    time::{Instant, timeout, timeout_at},
 };
 
 use super::{Tiering, Work, audit::verify_points, broker_error, claim::Proof, refused, topic_id};
 
 /// After this time, a restore point takes the records that are uploaded so far.
 const UPLOAD_TIMEOUT: Duration = Duration::from_secs(60);
-/// The time for which a restore point waits for the transactions that are open at its start.
-const TRANSACTION_TIMEOUT: Duration = Duration::from_secs(10);
+/// The time for which a restore point waits for commits, and for the markers of transactions.
+const COMMIT_TIMEOUT: Duration = Duration::from_secs(10);
+const DELETION_TIMEOUT: Duration = Duration::from_secs(1);
 const CALL_TIMEOUT: Duration = Duration::from_secs(3);
 const VERIFY_TIMEOUT: Duration = Duration::from_secs(25);
 const MAX_CONCURRENT_UPLOADS: usize = 64;
@@ -55,38 +56,34 @@ impl Reports {
     }
 }
 
+/// Returns whether the leaders of a topic report for a scope.
+pub(super) fn is_in_scope(topic: &Topic, scope: UploadScope) -> bool {
+    match scope {
+        UploadScope::Nothing => true,
+        UploadScope::State => topic.name.is_internal(),
+        UploadScope::Markers => topic.id == MetadataImage::TRANSACTIONS_TOPIC_ID,
+        UploadScope::Hold | UploadScope::Records => !topic.name.is_internal(),
+    }
+}
+
 impl Tiering {
-    /// Describes the partitions that this node leads, after it has uploaded those of a scope.
+    /// Describes the partitions that this node leads, after it has taken a step of a restore point.
     pub(crate) async fn report(&self, request: ReportTiersRequest) -> NodeTiers {
-        let scope = request.upload();
+        let (scope, point) = (request.upload(), TimestampMs::new(request.point_ms));
         let mut led = self.led();
-        led.retain(|(topic, _)| match scope {
-            UploadScope::Nothing => true,
-            UploadScope::State => topic.name.is_internal(),
-            UploadScope::Records => !topic.name.is_internal(),
-        });
-        if scope != UploadScope::Nothing && !self.may_write() {
-            // The bucket may have been set a moment ago. A failure shows in the lists.
-            drop(self.writable_bucket(Proof::Routine).await);
-        }
-        let deadline = Instant::now() + UPLOAD_TIMEOUT;
-        let turns = Semaphore::new(MAX_CONCURRENT_UPLOADS);
+        led.retain(|it| is_in_scope(&it.0, scope));
         let partitions = match scope {
             UploadScope::Nothing => led.iter().map(|it| self.describe(&it.0, &it.1)).collect(),
-            _ => {
-                let mut uploads = Vec::new();
-                for (topic, partition) in &led {
-                    uploads.push(self.report_upload(
-                        topic,
-                        partition,
-                        request.checks_objects,
-                        &turns,
-                        deadline,
-                    ));
-                }
-                join_all(uploads).await
+            UploadScope::Hold => self.report_starts(point).await,
+            UploadScope::Markers => {
+                let keys = Vec::from_iter(led.iter().map(|it| it.1.key()));
+                join_all(keys.into_iter().map(|key| self.report_markers(key))).await
             }
+            UploadScope::State | UploadScope::Records => self.report_uploads(&led, request).await,
         };
+        if scope == UploadScope::Records {
+            self.replicator.remote().release_deletions(point);
+        }
         let fingerprint = self.key.as_ref().map(SecretsKey::fingerprint);
         NodeTiers {
             partitions,
@@ -95,19 +92,59 @@ impl Tiering {
         }
     }
 
+    /// Followers report too, because the partition can be between two leaders.
+    async fn report_starts(&self, point: TimestampMs) -> Vec<PartitionTiers> {
+        self.replicator.remote().hold_deletions(point);
+        let (deadline, mut starts) = (Instant::now() + DELETION_TIMEOUT, Vec::new());
+        let replicas = self.replicas(|topic, _| is_in_scope(topic, UploadScope::Hold));
+        for (_, partition) in replicas {
+            let log_start = partition.settled_start(deadline).await.get();
+            starts.push(PartitionTiers {
+                log_start,
+                ..report_of(partition.key())
+            });
+        }
+        starts
+    }
+
+    async fn report_markers(&self, key: PartitionKey) -> PartitionTiers {
+        let waiting = self.transactions.wait_for_markers(key.partition);
+        let is_behind = timeout(COMMIT_TIMEOUT, waiting).await.is_err();
+        PartitionTiers {
+            is_behind,
+            ..report_of(key)
+        }
+    }
+
+    async fn report_uploads(
+        &self,
+        led: &[(Arc<Topic>, Partition)],
+        request: ReportTiersRequest,
+    ) -> Vec<PartitionTiers> {
+        if !self.may_write() {
+            // The bucket may have been set a moment ago. A failure shows in the lists.
+            drop(self.writable_bucket(Proof::Routine).await);
+        }
+        let deadline = Instant::now() + UPLOAD_TIMEOUT;
+        let (turns, mut uploads) = (Semaphore::new(MAX_CONCURRENT_UPLOADS), Vec::new());
+        for (topic, partition) in led {
+            uploads.push(self.report_upload(topic, partition, request, &turns, deadline));
+        }
+        join_all(uploads).await
+    }
+
     async fn report_upload(
         &self,
         topic: &Topic,
         partition: &Partition,
-        checks_objects: bool,
+        request: ReportTiersRequest,
         turns: &Semaphore,
         deadline: Instant,
     ) -> PartitionTiers {
         let (is_uploaded, mut uploaded) = (topic.config.remote.is_uploaded, None);
         if is_uploaded
             && self.may_write()
-            && let Ok(result) =
-                timeout_at(deadline, upload_to_end(partition, checks_objects, turns)).await
+            && let Ok(result) = timeout_at(deadline, upload_to_end(partition, request, turns)).await
         {
             let result = result.map(|it| uploaded = Some(it));
             self.note_partition(Work::Partition(partition.key()), result);
@@ -115,26 +152,26 @@ impl Tiering {
         if is_uploaded && uploaded.is_none() && Instant::now() >= deadline {
             self.overdue.lock().insert(partition.key());
         }
-        let is_behind =
-            is_uploaded && (uploaded.is_none() || !partition.missing_objects().is_empty());
-        let (list, log_end) = uploaded.unwrap_or_else(|| (partition.tiers().remote, Offset::ZERO));
+        let uploaded = uploaded.unwrap_or_else(|| Uploaded {
+            list: partition.tiers().remote,
+            unstable: None,
+            reaches_end: false,
+        });
+        let is_whole = uploaded.reaches_end && partition.missing_objects().is_empty();
         let cluster = self.cluster_id().unwrap_or_default().to_string();
-        let list = list
-            .for_restore(&partition_directory(&cluster, partition.key()))
-            .encode();
+        let directory = partition_directory(&cluster, partition.key());
+        let encode = |list: &RemoteLog| list.for_restore(&directory).encode();
         PartitionTiers {
-            list,
-            is_behind,
-            log_end: log_end.get(),
+            list: encode(&uploaded.list),
+            unstable: uploaded.unstable.as_ref().map(encode).unwrap_or_default(),
+            is_behind: is_uploaded && !is_whole,
             ..self.describe(topic, partition)
         }
     }
 
     fn describe(&self, topic: &Topic, partition: &Partition) -> PartitionTiers {
-        let (key, tiers) = (partition.key(), partition.tiers());
+        let tiers = partition.tiers();
         PartitionTiers {
-            topic_id: key.topic.as_bytes().to_vec().into(),
-            partition: key.partition.get(),
             index: tiers.remote.index().get(),
             figures: Some(TopicTiers {
                 local_bytes: partition.size_bytes(),
@@ -145,7 +182,7 @@ impl Tiering {
                 ..TopicTiers::default()
             }),
             is_restoring: partition.is_restoring(),
-            ..PartitionTiers::default()
+            ..report_of(partition.key())
         }
     }
 
@@ -168,15 +205,23 @@ impl Tiering {
         }
     }
 
-    /// Asks all nodes for their reports.
     pub(super) async fn collect(&self, scope: UploadScope) -> Reports {
+        self.ask_all(self.request(scope)).await
+    }
+
+    pub(super) fn request(&self, scope: UploadScope) -> ReportTiersRequest {
         // A bucket without a complete point of this cluster can be the replacement of a lost one.
         let cluster = self.node.metadata.image().cluster_id;
         let is_complete = |it: &PointName| Some(it.cluster) == cluster && it.partitions_behind == 0;
-        let request = ReportTiersRequest {
+        ReportTiersRequest {
             upload: scope.into(),
             checks_objects: !self.connection.lock().points.iter().any(is_complete),
-        };
+            ..ReportTiersRequest::default()
+        }
+    }
+
+    /// Asks all nodes for their reports.
+    pub(super) async fn ask_all(&self, request: ReportTiersRequest) -> Reports {
         let mut nodes: Vec<_> = self.node.metadata.image().nodes.keys().copied().collect();
         nodes.sort_unstable();
         let answers = join_all(nodes.iter().map(|node| self.ask(*node, request))).await;
@@ -202,11 +247,9 @@ impl Tiering {
                     topic: topic_id(&report.topic_id),
                     partition: PartitionId::new(report.partition),
                 };
-                if reports
-                    .partitions
-                    .get(&key)
-                    .is_none_or(|it| (it.index, !it.is_behind) < (report.index, !report.is_behind))
-                {
+                let rank = |it: &PartitionTiers| (it.index, !it.is_behind, it.log_start);
+                let known = reports.partitions.get(&key);
+                if known.is_none_or(|it| rank(it) < rank(&report)) {
                     reports.partitions.insert(key, report);
                 }
             }
@@ -225,14 +268,15 @@ impl Tiering {
         if node == self.node.id {
             return Some(self.report(request).await);
         }
-        let uploads = if request.upload() == UploadScope::Nothing {
-            Duration::ZERO
-        } else {
-            UPLOAD_TIMEOUT
+        let work = match request.upload() {
+            UploadScope::Nothing => Duration::ZERO,
+            UploadScope::Hold => DELETION_TIMEOUT,
+            UploadScope::Markers => COMMIT_TIMEOUT,
+            UploadScope::State | UploadScope::Records => UPLOAD_TIMEOUT,
         };
         let mut client = self.connect(node).await?;
         let asking = client.report_tiers(request);
-        let response = timeout_at(Instant::now() + uploads + CALL_TIMEOUT, asking).await;
+        let response = timeout_at(Instant::now() + work + CALL_TIMEOUT, asking).await;
         Some(response.ok()?.ok()?.into_inner())
     }
 
@@ -313,22 +357,51 @@ impl LeaderCall for Verify<'_> {
     }
 }
 
-/// Uploads the records that the log has at present, unless a transaction among them stays open.
-/// Returns the list and the end of these records.
+fn report_of(key: PartitionKey) -> PartitionTiers {
+    PartitionTiers {
+        topic_id: key.topic.as_bytes().to_vec().into(),
+        partition: key.partition.get(),
+        ..PartitionTiers::default()
+    }
+}
+
+struct Uploaded {
+    list: Arc<RemoteLog>,
+    /// Continues the list beyond the start of an open transaction.
+    unstable: Option<RemoteLog>,
+    reaches_end: bool,
+}
+
+/// Uploads the records that the log has at present.
 async fn upload_to_end(
     partition: &Partition,
-    checks_objects: bool,
+    request: ReportTiersRequest,
     turns: &Semaphore,
-) -> Result<(Arc<RemoteLog>, Offset), RemoteError> {
+) -> Result<Uploaded, RemoteError> {
     let turn = turns.acquire().await;
     // A deposed leader would lack records. The end includes those acknowledged with `acks=1`.
     partition.confirmed_high_watermark().await?;
-    if checks_objects {
+    if request.checks_objects {
         partition.find_missing_objects(Duration::ZERO).await?;
     }
     let end = partition.end_offset();
     drop(turn);
-    partition.wait_until_stable(end, TRANSACTION_TIMEOUT).await;
+    if request.drops_open_transactions {
+        let mut committed = partition.high_watermark();
+        let waiting = committed.wait_for(|it| *it >= end);
+        drop(timeout(COMMIT_TIMEOUT, waiting).await);
+    } else {
+        partition.wait_until_stable(end, COMMIT_TIMEOUT).await;
+    }
     let _turn = turns.acquire().await;
-    Ok((partition.upload().await?, end))
+    let (mut list, mut unstable) = (partition.upload().await?, None);
+    if request.drops_open_transactions && list.end() < end {
+        let (stable, rest) = partition.upload_unstable().await?;
+        (list, unstable) = (stable, Some(rest));
+    }
+    Ok(Uploaded {
+        reaches_end: unstable.as_ref().map_or(list.end(), RemoteLog::end) >= end,
+        list,
+        unstable,
+    })
 }

@@ -21,7 +21,7 @@ use uuid::Uuid;
 
 use super::{
     Tiering, audit::lacking_notes, broker_error, claim::Proof, losses::recoverable_topics,
-    positions_note, refused, status::PAUSED_NOTE, summary, topic_id,
+    read_whole, refused, status::PAUSED_NOTE, summary, topic_id,
 };
 
 /// Maps the ids of topics between a restore point and the restored cluster, in both directions.
@@ -179,7 +179,6 @@ impl Tiering {
         let name = points[points.len() - 1];
         let point = read_point(bucket, &name).await?;
         let mut plan = Plan::new(name, self.node.now());
-        plan.response.notes.extend(positions_note(&name));
         plan.response.notes.extend(skipping_note(&points));
         let mut has_deliveries = false;
         for topic in &point.topics {
@@ -419,7 +418,7 @@ async fn points_until(
 
 async fn read_point(bucket: &dyn Bucket, name: &PointName) -> Result<RestorePoint, BrokerError> {
     let advise = |error| refused(format!("{error}; --at selects an earlier restore point"));
-    let point = name.read(bucket).await.map_err(advise)?;
+    let point = read_whole(bucket, name).await.map_err(advise)?;
     match point.feature_level <= FEATURE_LEVEL {
         true => Ok(point),
         false => Err(refused(format!(

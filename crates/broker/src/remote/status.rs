@@ -9,7 +9,7 @@ use quipu_proto::{
     v1::{BucketStatus, TopicTiers},
 };
 
-use super::{Tiering, Work, losses::recoverable_topics, positions_note, summary};
+use super::{Tiering, Work, losses::recoverable_topics, summary};
 
 /// A failure that a retry ends within this time is not a problem.
 const GRACE_PERIOD: Duration = Duration::from_secs(5);
@@ -108,13 +108,6 @@ impl Tiering {
         }
         let mut notes = Vec::from_iter(delivery_note(&image));
         notes.extend(recoverable.ok().flatten().unwrap_or_default().into_values());
-        notes.extend(
-            self.connection
-                .lock()
-                .points
-                .last()
-                .and_then(positions_note),
-        );
         if image.cluster_config.bucket.skips_missing {
             notes.push(format!(
                 "restores leave out missing objects: reset {} once the restore is complete",

@@ -26,5 +26,7 @@ pub use environment::s3_from_env;
 pub use errors::is_refusal;
 pub use location::{BucketOpener, ObjectStores};
 pub use owner::{check_writable, create_owner, read_owner, write_owner};
-pub use points::{PointName, list_points, list_topic_directories, partition_lists};
+pub use points::{
+    PointName, append_unstable, list_points, list_topic_directories, partition_lists,
+};
 pub use secrets::SecretsKey;

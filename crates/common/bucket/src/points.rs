@@ -123,3 +123,18 @@ pub fn partition_lists(
         .collect::<Result<_, _>>()
         .map_err(|error| BucketError::corrupt(&name.path(), error))
 }
+
+/// Appends the unstable objects to the lists of a point, as a restore needs them.
+pub fn append_unstable(name: &PointName, point: &mut RestorePoint) -> Result<(), BucketError> {
+    for topic in &mut point.topics {
+        for (list, number) in topic.partitions.iter_mut().zip(0..) {
+            if let Some(rest) = topic.unstable.remove(&number) {
+                let whole = RemoteLog::decode(list)
+                    .and_then(|it| it.followed_by(RemoteLog::decode(&rest)?))
+                    .map_err(|error| BucketError::corrupt(&name.path(), error))?;
+                *list = whole.encode();
+            }
+        }
+    }
+    Ok(())
+}

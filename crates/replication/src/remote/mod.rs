@@ -5,12 +5,14 @@
 //! evict only what an applied entry names, and the leader deletes only what no entry names.
 
 mod eviction;
+mod hold;
 mod lookup;
 mod pacing;
 mod read;
 mod restore;
 mod run;
 mod sweep;
+mod unstable;
 mod upload;
 mod verify;
 

@@ -729,30 +729,6 @@ pub struct RestorePoint {
         ::prost::alloc::string::String,
         i64,
     >,
-    /// Set if `topics` lacks records on which the newest positions can depend.
-    #[prost(message, optional, tag = "7")]
-    pub waiting: ::core::option::Option<WaitingPositions>,
-}
-/// Committed offsets and the state of queues and streams that wait for an open transaction. A later
-/// point uses them once it has the records. A restore ignores them.
-#[derive(Clone, PartialEq, ::prost::Message)]
-pub struct WaitingPositions {
-    /// The time of the point that collected them, in milliseconds since the Unix epoch.
-    #[prost(int64, tag = "1")]
-    pub time_ms: i64,
-    #[prost(message, repeated, tag = "2")]
-    pub topics: ::prost::alloc::vec::Vec<TopicPoint>,
-    #[prost(message, repeated, tag = "3")]
-    pub needs: ::prost::alloc::vec::Vec<NeededEnd>,
-}
-#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
-pub struct NeededEnd {
-    #[prost(bytes = "bytes", tag = "1")]
-    pub topic_id: ::prost::bytes::Bytes,
-    #[prost(uint32, tag = "2")]
-    pub partition: u32,
-    #[prost(uint64, tag = "3")]
-    pub offset: u64,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct Records {
@@ -775,6 +751,10 @@ pub struct TopicPoint {
     /// The list of objects of each partition, in the encoding of the crate `remote`.
     #[prost(bytes = "bytes", repeated, tag = "5")]
     pub partitions: ::prost::alloc::vec::Vec<::prost::bytes::Bytes>,
+    /// The lists that continue some partitions beyond the start of an open transaction. Their objects
+    /// show that transaction as aborted, although it can still commit. Only restores may use them.
+    #[prost(map = "uint32, bytes", tag = "6")]
+    pub unstable: ::std::collections::HashMap<u32, ::prost::bytes::Bytes>,
 }
 #[derive(PartialOrd, Ord)]
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]

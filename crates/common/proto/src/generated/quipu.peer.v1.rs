@@ -2634,6 +2634,12 @@ pub struct ReportTiersRequest {
     /// Whether the leaders look for missing objects before they upload.
     #[prost(bool, tag = "2")]
     pub checks_objects: bool,
+    /// The time of the restore point, in milliseconds since the Unix epoch. It identifies the hold.
+    #[prost(int64, tag = "3")]
+    pub point_ms: i64,
+    /// Whether the point may leave out the transactions that are open.
+    #[prost(bool, tag = "4")]
+    pub drops_open_transactions: bool,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct NodeTiers {
@@ -2666,10 +2672,12 @@ pub struct PartitionTiers {
     pub is_behind: bool,
     #[prost(bool, tag = "7")]
     pub is_restoring: bool,
-    /// The end of the log when the upload was requested. The list ends before it if a transaction is
-    /// still open.
+    /// Only for the scope `HOLD`.
     #[prost(uint64, tag = "8")]
-    pub log_end: u64,
+    pub log_start: u64,
+    /// Empty, or the continuation of `list`, as in `TopicPoint.unstable`.
+    #[prost(bytes = "bytes", tag = "9")]
+    pub unstable: ::prost::bytes::Bytes,
 }
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
 #[repr(i32)]
@@ -2680,6 +2688,12 @@ pub enum UploadScope {
     State = 1,
     /// All other partitions.
     Records = 2,
+    /// The node defers deletions of records until it has uploaded the scope `RECORDS`. The report has
+    /// the log start offset of each replica.
+    Hold = 3,
+    /// The coordinators of transactions wait for the markers of those that they have decided. The
+    /// report has their partitions.
+    Markers = 4,
 }
 impl UploadScope {
     /// String value of the enum field names used in the ProtoBuf definition.
@@ -2691,6 +2705,8 @@ impl UploadScope {
             Self::Nothing => "UPLOAD_SCOPE_NOTHING",
             Self::State => "UPLOAD_SCOPE_STATE",
             Self::Records => "UPLOAD_SCOPE_RECORDS",
+            Self::Hold => "UPLOAD_SCOPE_HOLD",
+            Self::Markers => "UPLOAD_SCOPE_MARKERS",
         }
     }
     /// Creates an enum from field names used in the ProtoBuf definition.
@@ -2699,6 +2715,8 @@ impl UploadScope {
             "UPLOAD_SCOPE_NOTHING" => Some(Self::Nothing),
             "UPLOAD_SCOPE_STATE" => Some(Self::State),
             "UPLOAD_SCOPE_RECORDS" => Some(Self::Records),
+            "UPLOAD_SCOPE_HOLD" => Some(Self::Hold),
+            "UPLOAD_SCOPE_MARKERS" => Some(Self::Markers),
             _ => None,
         }
     }

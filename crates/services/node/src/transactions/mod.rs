@@ -10,11 +10,11 @@ mod service;
 
 use std::{collections::HashMap, fmt, mem, sync::Arc, time::Duration};
 
-use futures::future::join_all;
+use futures::future::{BoxFuture, join_all};
 use parking_lot::{Mutex, RwLock};
 use prometheus_client::registry::Registry;
 use quipu_coordinator::transaction::{
-    MarkerOrder, TransactionCoordinator, TransactionVersion, TransactionView,
+    MarkerOrder, TransactionCoordinator, TransactionState, TransactionVersion, TransactionView,
 };
 use quipu_metadata::{BrokerError, MetadataImage, Reason};
 use quipu_model::{PartitionId, ProducerIdentity, TransactionalId};
@@ -166,6 +166,31 @@ impl Transactions {
         }
         views.sort_unstable_by(|a, b| a.id.cmp(&b.id));
         Ok(views)
+    }
+
+    /// Resolves when the transactions that a coordinator has decided so far have all their markers.
+    /// It stays pending while this node is not that coordinator.
+    pub fn wait_for_markers(&self, partition: PartitionId) -> BoxFuture<'_, ()> {
+        const POLL_INTERVAL: Duration = Duration::from_millis(20);
+        let list_ending = |coordinator: &TransactionCoordinator| {
+            let all = coordinator.list();
+            Vec::from_iter(all.filter(|it| matches!(it.state, TransactionState::Ending(_))))
+        };
+        Box::pin(async move {
+            let mut awaited = None::<Vec<_>>;
+            loop {
+                if let Ok(handle) = self.coordinator(partition)
+                    && let Ok(mut ending) = handle.read(list_ending).await
+                {
+                    ending.retain(|it| awaited.as_ref().is_none_or(|all| all.contains(it)));
+                    if ending.is_empty() {
+                        return;
+                    }
+                    awaited = Some(ending);
+                }
+                tokio::time::sleep(POLL_INTERVAL).await;
+            }
+        })
     }
 
     /// Updates the gauges. Those of the coordinators keep their values if one does not answer.

@@ -1,0 +1,128 @@
+//! The state that restore points bring back, beside the records.
+
+use std::{
+    io::{Read, Write},
+    net::TcpStream,
+    time::Duration,
+};
+
+use quipu_client::{Client, ClientConfig, Record, TransactionalProducerConfig};
+use quipu_tests::free_address;
+
+use super::*;
+
+/// The Redis port of a node.
+struct Redis(String);
+
+impl Redis {
+    fn new() -> Self {
+        Self(free_address().unwrap().to_string())
+    }
+
+    fn option(&self) -> String {
+        format!("--redis-listen={}", self.0)
+    }
+
+    /// Returns the lines of the reply.
+    #[track_caller]
+    fn call(&self, command: &str) -> Vec<String> {
+        let parts = words(command);
+        let mut request = format!("*{}\r\n", parts.len());
+        request.extend(parts.iter().map(|it| format!("${}\r\n{it}\r\n", it.len())));
+        request += "*1\r\n$4\r\nQUIT\r\n";
+        let (mut stream, mut reply) = (TcpStream::connect(&self.0).unwrap(), String::new());
+        stream.write_all(request.as_bytes()).unwrap();
+        stream.read_to_string(&mut reply).unwrap();
+        assert!(!reply.starts_with('-'), "{command}: {reply}");
+        reply.lines().map(str::to_owned).collect()
+    }
+
+    /// Adds an entry with one letter, and returns its id.
+    fn add(&self, letter: char) -> String {
+        self.call(&format!("XADD events * letter ={letter}"))
+            .remove(1)
+    }
+
+    /// Returns the letters of the entries in a reply.
+    #[track_caller]
+    fn letters(&self, command: &str) -> String {
+        let reply = self.call(command);
+        reply.iter().filter_map(|it| it.strip_prefix('=')).collect()
+    }
+
+    #[track_caller]
+    fn read(&self, group: &str) -> String {
+        self.letters(&format!("XREADGROUP GROUP {group} one STREAMS events >"))
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_point_with_an_open_transaction_has_the_newest_positions_and_their_output() {
+    let (dir, redis) = (scratch().unwrap(), Redis::new());
+    let (old, bucket) = dev_with_bucket(dir.path(), &redis.option());
+    run(&old, "topic create orders");
+    run(&old, "topic create invoices");
+    produce(&old, "orders", &lines(0..10));
+    let deleted = redis.add('a');
+    redis.add('b');
+    redis.call("XGROUP CREATE events replay $");
+    redis.call("XGROUP CREATE events gone 0");
+    run(&old, "remote save");
+
+    let client = Client::connect(ClientConfig::new(old.grpc()))
+        .await
+        .unwrap();
+    let producer = async |id: &str| {
+        let config = TransactionalProducerConfig {
+            transaction_timeout: Duration::from_mins(15),
+            ..TransactionalProducerConfig::default()
+        };
+        client.transactional_producer(id, config).await.unwrap()
+    };
+    let (mut slow, mut fast) = (producer("slow").await, producer("fast").await);
+    let invoice = |value: &'static str| Record::new("invoices").value(value);
+    let open = slow.begin().await.unwrap();
+    open.send(invoice("open")).await.unwrap();
+    let aborted = fast.begin().await.unwrap();
+    aborted.send(invoice("aborted")).await.unwrap();
+    aborted.abort().await.unwrap();
+    produce(&old, "invoices", "plain\n");
+    run(&old, "consume orders --group billing --count 7");
+    run(&old, "queue create orders --from latest");
+    produce(&old, "orders", &lines(10..12));
+    redis.call(&format!("XDEL events {deleted}"));
+    redis.call("XGROUP DESTROY events gone");
+    redis.call("XGROUP DESTROY events replay");
+    redis.call("XGROUP CREATE events replay 0");
+    redis.call("XGROUP CREATE events late $");
+    redis.add('c');
+    let committed = fast.begin().await.unwrap();
+    committed.send(invoice("committed")).await.unwrap();
+    committed.commit().await.unwrap();
+    run(&old, "remote save");
+    run(&old, "remote verify");
+
+    let redis = Redis::new();
+    let new = dev(dir.path(), "new", &redis.option());
+    run(
+        &new,
+        &format!("cluster restore --from {}", bucket.display()),
+    );
+    produce(&new, "invoices", "new\n");
+    assert_eq!(run(&new, "consume invoices"), "plain\ncommitted\nnew\n");
+    assert_eq!(run(&new, "consume orders --group billing"), lines(7..12));
+    assert_eq!(run(&new, "queue receive orders --count 2"), lines(10..12));
+    assert_eq!([redis.read("replay"), redis.read("late")], ["bc", "c"]);
+    assert!(
+        !redis
+            .call("XINFO GROUPS events")
+            .iter()
+            .any(|it| it == "gone")
+    );
+
+    // The transaction is aborted only in that point.
+    open.commit().await.unwrap();
+    run(&old, "remote save");
+    run(&old, "topic restore invoices --as copy");
+    assert_eq!(run(&old, "consume copy"), "open\nplain\ncommitted\n");
+}
