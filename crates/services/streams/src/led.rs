@@ -165,6 +165,10 @@ impl Led {
         if start <= self.log.start() {
             return Ok(());
         }
+        if self.log.partition.is_deletion_held() {
+            let message = "the trimmed records stay until the restore point is taken";
+            return Err(BrokerError::new(Reason::Overloaded, message));
+        }
         if start >= self.log.end() && self.check_space().is_ok() {
             let ms = self.last_id(start).await?.ms;
             self.call(move |it, _, effects| it.keep_last_time(ms, effects))
