@@ -475,6 +475,7 @@ impl Startup {
         let upkeep = Upkeep {
             observer: Arc::clone(&self.observer),
             host: Arc::clone(&self.host),
+            tiering: Arc::clone(&self.tiering),
         };
         self.spawn("healing and balance", upkeep.run().boxed());
         self.spawn("bucket", Arc::clone(&self.tiering).run().boxed());

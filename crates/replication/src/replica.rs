@@ -2,7 +2,7 @@
 
 use std::sync::{
     Arc,
-    atomic::{AtomicBool, Ordering::Relaxed},
+    atomic::{AtomicBool, AtomicU64, Ordering::Relaxed},
 };
 
 use parking_lot::Mutex;
@@ -72,6 +72,8 @@ pub(crate) struct Replica {
     pub(crate) forced_voters: watch::Sender<Option<Arc<ForcedVoters>>>,
     /// Whether the partition was created to receive the records of a restore point.
     pub(crate) awaits_restore: AtomicBool,
+    /// The offset up to which a recovered partition still takes records from the bucket, or 0.
+    pub(crate) refill_end: AtomicU64,
     high_watermark: watch::Sender<Offset>,
 }
 
@@ -156,6 +158,7 @@ impl Replica {
             applied_term: watch::Sender::new(Term::new(applied_term)),
             forced_voters: watch::Sender::default(),
             awaits_restore: AtomicBool::new(false),
+            refill_end: AtomicU64::new(0),
             high_watermark: watch::Sender::new(high_watermark),
         }
     }
@@ -221,7 +224,7 @@ impl Replica {
         self.trim_to_objects();
         if self.awaits_restore.load(Relaxed) {
             // The supervisor then reports the leader as ready.
-            self.awaits_restore.store(self.is_restoring(), Relaxed);
+            self.awaits_restore.store(self.lacks_list(), Relaxed);
             self.applied_term.send_modify(|_| ());
         }
     }
@@ -240,7 +243,19 @@ impl Replica {
 
     /// Returns whether the partition serves nothing, because its restore is not complete.
     pub(crate) fn is_restoring(&self) -> bool {
+        self.lacks_list() || self.refill_end.load(Relaxed) > 0
+    }
+
+    fn lacks_list(&self) -> bool {
         self.awaits_restore.load(Relaxed) && !self.log.remote().is_restored()
+    }
+
+    /// Lets the supervisor report the leader as ready if `committed` completes a refill.
+    pub(crate) fn end_refill_at(&self, committed: Offset) {
+        if (1..=committed.get()).contains(&self.refill_end.load(Relaxed)) {
+            self.refill_end.store(0, Relaxed);
+            self.applied_term.send_modify(|_| ());
+        }
     }
 
     /// Returns the members as of an applied entry, or `None` if they are no longer known.
@@ -294,6 +309,7 @@ impl Replica {
             }
             further
         });
+        self.end_refill_at(to);
         if cfg!(debug_assertions) {
             self.assert_positions();
         }

@@ -1,15 +1,51 @@
-//! Fills a partition of a restored topic.
+//! Fills a partition of a restored topic, or one that a forced recovery has left short.
+
+use std::sync::Arc;
 
 use quipu_coordinator::{StoredRecord, group::GroupRecord};
 use quipu_metadata::{BucketConfig, MetadataImage, Topic};
 use quipu_model::{
-    RecordBatch, TimestampMs,
+    Offset, PartitionKey, RecordBatch, TimestampMs, TopicId,
     batch::{BatchBuilder, Compression},
 };
+use quipu_proto::internal::v1::Refill;
 use quipu_remote::{BucketError, BucketErrorKind, RemoteLog};
 use quipu_replication::{OnDamage, Partition, RemoteError, RestoreMethod};
 
 use super::{Tiering, restore::IdMask, topic_id};
+
+/// The origin of the records of a partition.
+struct Source<'a> {
+    point: &'a str,
+    mask: IdMask,
+    /// The time of the restore or the recovery.
+    time: TimestampMs,
+    copies: bool,
+    refill: Option<&'a Refill>,
+}
+
+impl<'a> Source<'a> {
+    fn of(topic: &'a Topic, key: PartitionKey) -> Option<Self> {
+        if let Some(restore) = &topic.restore {
+            return Some(Self {
+                point: &restore.point,
+                mask: IdMask(topic_id(&restore.id_mask)),
+                time: TimestampMs::new(restore.time_ms),
+                copies: restore.copies,
+                refill: None,
+            });
+        }
+        let assignment = topic.assignments.get(key.partition.get() as usize)?;
+        let refill = assignment.refill.as_deref()?;
+        Some(Self {
+            point: &refill.point,
+            mask: IdMask(TopicId::from_bytes([0; 16])),
+            time: assignment.recovered_end?.at,
+            copies: false,
+            refill: Some(refill),
+        })
+    }
+}
 
 impl Tiering {
     pub(super) async fn fill(
@@ -18,44 +54,37 @@ impl Tiering {
         partition: &Partition,
     ) -> Result<(), RemoteError> {
         // The restore is complete, and this replica has yet to apply its last entry.
-        let Some(restore) = &topic.restore else {
+        let Some(source) = Source::of(topic, partition.key()) else {
             return Ok(());
         };
-        let failed = |error: quipu_metadata::BrokerError| {
-            BucketError::new(BucketErrorKind::Unavailable, error.message)
-        };
-        let (name, point) = self.source(restore).await.map_err(failed)?;
-        let mask = IdMask(topic_id(&restore.id_mask));
-        let old = point
-            .topics
-            .iter()
-            .find(|it| topic_id(&it.topic_id) == mask.apply(topic.id));
-        let list = old.and_then(|it| it.partitions.get(partition.key().partition.get() as usize));
-        let list = RemoteLog::decode(list.map_or(&[], |it| it))
-            .map_err(|it| BucketError::corrupt(&name.path(), it))?;
-        let now = TimestampMs::new(restore.time_ms);
-        let offsets =
-            |batch: RecordBatch| rewrite_offsets(&batch, mask, now).map_err(|it| it.to_string());
-        let unchanged = |batch: RecordBatch| Ok(Some(batch));
-        let on_damage = match self
-            .node
-            .metadata
-            .image()
-            .cluster_config
-            .bucket
-            .skips_missing
-        {
+        let config = Arc::clone(&self.node.metadata.image().cluster_config);
+        let on_damage = match config.bucket.skips_missing {
             true => OnDamage::Skip,
             false => OnDamage::Fail,
         };
+        let list = match (self.list_in(&source, partition.key()).await, source.refill) {
+            // The end of the partition is decided, and its topic has other partitions to keep.
+            (Err(error), Some(refill)) if on_damage == OnDamage::Skip => {
+                tracing::warn!(%error, "a recovery leaves out records");
+                RemoteLog::starting_at(Offset::new(refill.end))
+            }
+            (list, _) => list?,
+        };
+        let offsets = |batch: RecordBatch| {
+            rewrite_offsets(&batch, source.mask, source.time).map_err(|it| it.to_string())
+        };
+        let unchanged = |batch: RecordBatch| Ok(Some(batch));
         // Compaction and the coordinators need their records on the disks.
         let method = match () {
+            () if source.refill.is_some_and(|it| !it.is_whole) => {
+                RestoreMethod::Continue(on_damage)
+            }
             () if topic.id == MetadataImage::OFFSETS_TOPIC_ID => {
                 RestoreMethod::Download(&offsets, on_damage)
             }
             () if topic.config.cleanup.compact => RestoreMethod::Download(&unchanged, on_damage),
             () if topic.name.is_internal() => RestoreMethod::DownloadWhole(on_damage),
-            () if restore.copies => RestoreMethod::Copy,
+            () if source.copies => RestoreMethod::Copy,
             () => RestoreMethod::Adopt,
         };
         let mut restored = partition.restore(&list, method).await;
@@ -71,6 +100,24 @@ impl Tiering {
             };
         }
         restored
+    }
+
+    async fn list_in(
+        &self,
+        source: &Source<'_>,
+        key: PartitionKey,
+    ) -> Result<RemoteLog, BucketError> {
+        let failed = |error: quipu_metadata::BrokerError| {
+            BucketError::new(BucketErrorKind::Unavailable, error.message)
+        };
+        let (name, point) = self.source(source.point).await.map_err(failed)?;
+        let old = point
+            .topics
+            .iter()
+            .find(|it| topic_id(&it.topic_id) == source.mask.apply(key.topic));
+        let list = old.and_then(|it| it.partitions.get(key.partition.get() as usize));
+        RemoteLog::decode(list.map_or(&[], |it| it))
+            .map_err(|it| BucketError::corrupt(&name.path(), it))
     }
 }
 

@@ -2,7 +2,8 @@
 //!
 //! Each leader uploads its partition (`partitions`), and each replica evicts its own segments
 //! (`eviction`). The controller takes the restore points (`points`). A restore is one change of the
-//! metadata (`restore`), after which each new leader fills its partition (`fill`).
+//! metadata (`restore`), after which each new leader fills its partition (`fill`). A forced
+//! recovery fills partitions too (`refill`).
 
 mod audit;
 mod claim;
@@ -15,6 +16,7 @@ mod losses;
 mod metrics;
 mod partitions;
 mod points;
+mod refill;
 mod relocation;
 mod report;
 mod restore;
@@ -37,8 +39,8 @@ use quipu_remote::{Bucket, BucketError, BucketErrorKind};
 use quipu_replication::Replicator;
 use tokio::time::Instant;
 
-pub(crate) use self::status::delivery_note;
 use self::{connection::Connection, metrics::TierMetrics};
+pub(crate) use self::{refill::Backup, status::delivery_note};
 use crate::config::BrokerConfig;
 
 #[derive(Debug)]
@@ -68,6 +70,8 @@ pub(crate) struct Tiering {
 enum Work {
     Point,
     Eviction,
+    /// The search of the controller for the records that a forced recovery can take.
+    Recovery,
     /// The upload or the restore of a partition.
     Partition(PartitionKey),
     Sweep(PartitionKey),

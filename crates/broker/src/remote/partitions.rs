@@ -73,6 +73,7 @@ impl Tiering {
         failures.retain(|work, _| match work {
             Work::Partition(key) | Work::Sweep(key) => is_led(key),
             Work::Point | Work::Eviction => true,
+            Work::Recovery => self.is_controller(),
         });
         let mut overdue = self.overdue.lock();
         overdue.retain(is_led);

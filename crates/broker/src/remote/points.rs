@@ -278,7 +278,7 @@ impl Tiering {
 }
 
 /// Returns the newest point of a cluster that can be read.
-async fn newest_intact(
+pub(super) async fn newest_intact(
     bucket: &dyn Bucket,
     points: &[PointName],
     cluster: Uuid,

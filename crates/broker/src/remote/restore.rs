@@ -280,12 +280,12 @@ impl Tiering {
         })
     }
 
-    /// Returns the point from which a topic is restored.
+    /// Returns the point from which partitions are filled.
     pub(super) async fn source(
         &self,
-        restore: &TopicRestore,
+        path: &str,
     ) -> Result<(PointName, Arc<RestorePoint>), BrokerError> {
-        let name = PointName::parse(&restore.point)
+        let name = PointName::parse(path)
             .ok_or_else(|| refused("the name of the restore point is invalid"))?;
         let mut source = self.source.lock().await;
         if let Some(known) = source.as_ref().filter(|it| it.0 == name) {

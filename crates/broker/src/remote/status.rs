@@ -29,10 +29,10 @@ pub(crate) fn delivery_note(image: &MetadataImage) -> Option<String> {
 impl Tiering {
     /// Returns one line for each problem of this node. A bucket that is down counts once.
     pub(crate) fn problems(&self) -> Vec<String> {
-        if let Some(problem) = self.connection.lock().problem.clone() {
-            return vec![problem];
-        }
-        let failures = self.failures.lock().clone();
+        let mut failures = self.failures.lock().clone();
+        let outage = self.connection.lock().problem.clone();
+        // Only the failure of a recovery has another remedy than the end of the outage.
+        failures.retain(|work, _| outage.is_none() || *work == Work::Recovery);
         let lasting = failures
             .into_iter()
             .filter(|it| it.1.0.elapsed() >= GRACE_PERIOD);
@@ -43,6 +43,7 @@ impl Tiering {
                     .map(|(work, (_, error))| match work {
                         Work::Point => format!("the restore point has failed: {error}"),
                         Work::Eviction => format!("no records leave the disk: {error}"),
+                        Work::Recovery => format!("the recovery waits for the bucket: {error}"),
                         Work::Partition(key) => {
                             format!("the upload or restore of {} fails: {error}", self.name(key))
                         }
@@ -54,6 +55,10 @@ impl Tiering {
                         }
                     }),
             );
+        if let Some(outage) = outage {
+            problems.insert(0, outage);
+            return problems;
+        }
         let topics = self.node.table.snapshot();
         let replicas = topics
             .values()

@@ -10,7 +10,10 @@ use quipu_model::{NodeId, Offset, PartitionKey};
 use tokio::time::{Instant, sleep};
 
 pub(crate) use self::observer::Observer;
-use crate::cluster::NodeHost;
+use crate::{
+    cluster::NodeHost,
+    remote::{Backup, Tiering},
+};
 
 const TICK: Duration = Duration::from_secs(1);
 /// The controller plans for at most a fifth of the time.
@@ -22,6 +25,7 @@ const PAUSE_PER_ROUND: u32 = 4;
 pub(crate) struct Upkeep {
     pub(crate) observer: Arc<Observer>,
     pub(crate) host: Arc<NodeHost>,
+    pub(crate) tiering: Arc<Tiering>,
 }
 
 type ServedBytes = HashMap<(NodeId, PartitionKey), u64>;
@@ -34,6 +38,8 @@ struct Rounds {
     not_before: Option<Instant>,
     /// The start of the current interval of the balance, and the counters of all replicas then.
     served: Option<(Instant, ServedBytes)>,
+    /// Read for the recoveries of the next round.
+    backup: Option<Backup>,
 }
 
 impl Upkeep {
@@ -91,10 +97,19 @@ impl Upkeep {
         // Producers change the metadata all the time, so the plan needs the newest image.
         let (started, image) = (Instant::now(), node.metadata.image());
         let is_complete = seen.reports.len() == image.nodes.len();
-        let plan = self.observer.plan(Arc::clone(&image), seen).await;
+        let mut plan = self.observer.plan(Arc::clone(&image), seen).await;
         rounds.not_before = Some(Instant::now() + started.elapsed() * PAUSE_PER_ROUND);
         let is_idle = is_complete && plan.records.is_empty() && plan.notes.is_empty();
         rounds.idle_at = is_idle.then_some(applied);
+        let backup = rounds.backup.take();
+        if Backup::is_needed(&image, &plan.records) {
+            let Some(backup) = backup else {
+                // The plan would be outdated after the download.
+                rounds.backup = Some(self.tiering.read_backup().await?);
+                return Ok(());
+            };
+            backup.add_refills(&image, &mut plan.records);
+        }
         let changes = plan.records.len();
         if changes > 0 && node.controller()?.commit_plan(&image, plan.records).await? {
             tracing::info!(

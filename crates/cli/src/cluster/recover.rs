@@ -87,7 +87,7 @@ async fn wait_for_leaders(client: &Client, partitions: &[LostPartition]) -> Resu
             left if left < fewest => (fewest, deadline) = (left, Instant::now() + PROGRESS_TIMEOUT),
             left => ensure!(
                 Instant::now() < deadline,
-                "the nodes are removed, but {left} partition(s) have no leader yet: start all of their remaining nodes, or add those to --lost"
+                "the nodes are removed, but {left} partition(s) have no leader yet: start all of their remaining nodes, or add those to --lost; `quipu cluster status` shows if they wait for the bucket"
             ),
         }
         sleep(POLL_INTERVAL).await;
@@ -175,6 +175,6 @@ fn print_plan(partitions: &[LostPartition], only_known: Option<u64>) -> Result<(
     )?;
     Ok(writeln!(
         out,
-        "If the cluster has a bucket, `quipu remote status` afterwards shows how to restore the lost records that it has."
+        "If the cluster has a bucket, these partitions also take the later records of its newest restore point."
     )?)
 }

@@ -1,4 +1,4 @@
-//! Fills a new partition with the records of a restore point, at their original offsets.
+//! Fills a new or recovered partition with the records of a restore point, at their offsets.
 //!
 //! The log skips missing offsets with batches that have no records. Each step is an ordinary entry,
 //! so a new leader continues where its predecessor stopped.
@@ -28,6 +28,9 @@ pub enum RestoreMethod<'a> {
     Download(Rewrite<'a>, OnDamage),
     /// Like `Download`, for a log of changes, which is wrong if any part is left out.
     DownloadWhole(OnDamage),
+    /// The log gets the batches after its end as they are, with their producers and markers. It
+    /// leaves out all records after a damaged one, because they can depend on it.
+    Continue(OnDamage),
 }
 
 /// The reaction of a download to a missing or corrupt object.
@@ -66,6 +69,18 @@ struct Filler<'a> {
 }
 
 impl Partition {
+    /// Lets this replica serve nothing until the records before `end` are committed. Its leader
+    /// appends them with [`RestoreMethod::Continue`]. Call it again after each start.
+    pub fn await_refill(&self, end: Offset) {
+        let replica = &self.inner().replica;
+        let awaited = Some(end).filter(|it| replica.high_watermark() < *it);
+        let awaited = awaited.map_or(0, Offset::get);
+        if replica.refill_end.swap(awaited, Relaxed) != awaited {
+            replica.end_refill_at(replica.high_watermark());
+            self.inner().lifecycle.notify_watchers();
+        }
+    }
+
     /// Fills a partition that [awaits its restore](crate::Replicator::await_restore), and lets it
     /// serve. `source` is a list from a restore point.
     ///
@@ -96,7 +111,9 @@ impl Partition {
                     copy_objects(&place, source, leading.1.leader_epoch()).await?
                 }
                 RestoreMethod::Download(rewrite, on_damage) => {
-                    filler.download(&place, source, rewrite, on_damage).await?;
+                    filler
+                        .download(&place, source, Some(rewrite), on_damage)
+                        .await?;
                     RemoteLog::starting_at(source.start())
                 }
                 RestoreMethod::DownloadWhole(on_damage) => {
@@ -106,10 +123,20 @@ impl Partition {
                     {
                         let unchanged = |batch: RecordBatch| Ok(Some(batch));
                         filler
-                            .download(&place, source, &unchanged, OnDamage::Fail)
+                            .download(&place, source, Some(&unchanged), OnDamage::Fail)
                             .await?;
                     }
                     RemoteLog::starting_at(source.start())
+                }
+                RestoreMethod::Continue(on_damage) => {
+                    match filler.download(&place, source, None, OnDamage::Fail).await {
+                        Err(RemoteError::Bucket(error)) => {
+                            on_damage.apply(Err(error))?.unwrap_or(())
+                        }
+                        downloaded => downloaded?,
+                    }
+                    filler.skip_to(source.end());
+                    return Ok(filler.flush().await?);
                 }
             };
             filler.skip_to(source.end());
@@ -148,13 +175,13 @@ async fn copy_objects(
 }
 
 impl Filler<'_> {
-    /// Leaves out markers and aborted batches, and removes the producers from the others. The
-    /// markers of some transactions are beyond the restore point.
+    /// With `rewrite`, leaves out markers and aborted batches, and removes the producers from the
+    /// others. The markers of some transactions are beyond the restore point.
     async fn download(
         &mut self,
         place: &Place,
         source: &RemoteLog,
-        rewrite: Rewrite<'_>,
+        rewrite: Option<Rewrite<'_>>,
         on_damage: OnDamage,
     ) -> Result<(), RemoteError> {
         for object in source.objects_from(self.end) {
@@ -170,13 +197,14 @@ impl Filler<'_> {
                 for batch in split_batches(bytes) {
                     let batch = batch.map_err(|it: BatchError| BucketError::corrupt(&path, it))?;
                     let header = *batch.header();
-                    if header.base_offset < self.end
-                        || header.record_count == 0
-                        || block.hides(&header)
-                    {
+                    if header.base_offset < self.end || header.record_count == 0 {
                         continue;
                     }
-                    let kept = rewrite(batch.without_producer());
+                    let kept = match rewrite {
+                        Some(_) if block.hides(&header) => continue,
+                        Some(rewrite) => rewrite(batch.without_producer()),
+                        None => Ok(Some(batch)),
+                    };
                     if let Some(kept) = kept.map_err(|it| BucketError::corrupt(&path, it))? {
                         self.skip_to(header.base_offset);
                         self.push(kept.stamped(self.end, header.leader_epoch));

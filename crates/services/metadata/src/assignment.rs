@@ -4,7 +4,7 @@ use std::{collections::BTreeSet, sync::Arc};
 
 use quipu_coordinator::RecoveredEnd;
 use quipu_model::{NodeId, Offset, RaftIndex, Term, TimestampMs, Vote};
-use quipu_proto::internal::v1::{self as stored, PartitionAssignment, ReassignmentDone};
+use quipu_proto::internal::v1::{self as stored, PartitionAssignment, ReassignmentDone, Refill};
 use quipu_replication::{ForcedVoters, StableMembership};
 
 /// The assignment of a partition to nodes.
@@ -30,6 +30,8 @@ pub struct Assignment {
     pub forced_voters: Option<Arc<ForcedVoters>>,
     /// The end of the log at the last such loss.
     pub recovered_end: Option<RecoveredEnd>,
+    /// Set if the partition has taken records from the bucket at such a loss, or is taking them.
+    pub refill: Option<Arc<Refill>>,
     /// Whether an operator has chosen the replicas. They then move only if they must.
     pub is_pinned: bool,
 }
@@ -42,6 +44,7 @@ impl Assignment {
             replication_factor: replicas.len(),
             forced_voters: None,
             recovered_end: None,
+            refill: None,
             is_pinned: false,
             replicas,
             leaving: Box::default(),

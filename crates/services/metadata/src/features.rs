@@ -20,7 +20,8 @@ pub const FEATURE_LEVEL: u32 = 10;
 pub const MIXED_LETTERS_LEVEL: u32 = 10;
 /// The level of the roles of topics, and of the changes that create and delete queues.
 pub const ROLES_LEVEL: u32 = 10;
-/// The level of claims on the bucket, and of restores that lack nodes or objects.
+/// The level of claims on the bucket, of unstable objects, of recoveries from the bucket, and of
+/// restores that lack nodes or objects.
 pub const CLAIMS_LEVEL: u32 = 10;
 /// The level from which new AMQP queues sign the user ids of their messages.
 pub const SIGNED_USERS_LEVEL: u32 = 10;
@@ -78,6 +79,7 @@ pub fn level_of(record: &Record) -> u32 {
         Record::TopicRoleChanged(_) => ROLES_LEVEL,
         Record::NodeReinstated(_) => LIFECYCLE_LEVEL,
         Record::BucketClaimed(_) => CLAIMS_LEVEL,
+        Record::PartitionRecovered(it) if it.refill.is_some() => CLAIMS_LEVEL,
         Record::TopicRestoreChanged(it)
             if it
                 .restore

@@ -110,6 +110,12 @@ pub(crate) fn describe(record: &Record, image: &MetadataImage) -> Vec<String> {
             (None, Some(true)) => format!("started to replace the replicas of node {}", it.node_id),
             (None, _) => format!("gave node {} its share of the replicas", it.node_id),
         },
+        Record::PartitionRecovered(it) if it.refill.is_some() => format!(
+            "recovered partition {} of {} with the records in the bucket, up to offset {}",
+            it.partition,
+            topic(&it.topic_id),
+            it.end.map_or(0, |end| end.offset)
+        ),
         Record::PartitionRecovered(it) if it.survivors.is_empty() => format!(
             "started partition {} of {} empty, because all its replicas were lost",
             it.partition,

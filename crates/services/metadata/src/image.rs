@@ -352,6 +352,9 @@ impl MetadataImage {
         self.change_assignment(id, recovered.partition, |assignment, removed| {
             assignment.recover(survivors, new_replica, removed);
             assignment.recovered_end = recovered.end.map(assignment::recovered_end);
+            // A partition that has started without a survivor may still wait for its list.
+            let unfinished = assignment.refill.take().filter(|it| it.is_whole);
+            assignment.refill = recovered.refill.clone().map(Arc::new).or(unfinished);
             true
         })?;
         let end = recovered.end.map_or(0, |it| it.offset);

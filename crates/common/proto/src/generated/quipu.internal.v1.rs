@@ -591,6 +591,22 @@ pub struct PartitionRecovered {
     /// Groups and queues that were past the end at that time continue from the end.
     #[prost(message, optional, tag = "5")]
     pub end: ::core::option::Option<RecoveredEnd>,
+    /// Set if the bucket has more records than the survivors.
+    #[prost(message, optional, tag = "6")]
+    pub refill: ::core::option::Option<Refill>,
+}
+/// The records that a recovered partition takes from a restore point before it serves again.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct Refill {
+    /// The path of the restore point in the bucket.
+    #[prost(string, tag = "1")]
+    pub point: ::prost::alloc::string::String,
+    /// The end offset of the partition in the restore point.
+    #[prost(uint64, tag = "2")]
+    pub end: u64,
+    /// Whether the partition has started without a survivor.
+    #[prost(bool, tag = "3")]
+    pub is_whole: bool,
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct RecoveredEnd {
@@ -649,6 +665,8 @@ pub struct AssignmentSnapshot {
     pub recovered_end: ::core::option::Option<RecoveredEnd>,
     #[prost(bool, tag = "11")]
     pub pinned: bool,
+    #[prost(message, optional, tag = "12")]
+    pub refill: ::core::option::Option<Refill>,
 }
 /// The file `metadata-image` of a data directory, followed by its CRC-32.
 #[derive(Clone, PartialEq, ::prost::Message)]

@@ -177,6 +177,7 @@ fn encode_assignment(key: PartitionKey, assignment: &Assignment) -> AssignmentSn
         topic_id: key.topic.as_bytes().to_vec().into(),
         partition: key.partition.get(),
         pinned: assignment.is_pinned,
+        refill: assignment.refill.as_deref().cloned(),
         leaving: numbers(&assignment.leaving),
         joining: numbers(&assignment.joining),
         initial_voters: numbers(&assignment.initial_voters),
@@ -204,6 +205,7 @@ fn decode_assignment(replicas: Box<[NodeId]>, stored: &AssignmentSnapshot) -> As
     Assignment {
         replicas,
         is_pinned: stored.pinned,
+        refill: stored.refill.clone().map(Arc::new),
         leaving: node_ids(&stored.leaving),
         joining: node_ids(&stored.joining),
         initial_voters: node_ids(&stored.initial_voters),

@@ -51,6 +51,7 @@ pub(super) fn plan(image: &MetadataImage, seen: &Observations, plan: &mut Upkeep
                     offset: end.unwrap_or_default().get(),
                     time_ms: seen.now.get(),
                 }),
+                refill: None,
             }));
     }
     if waiting > 0 {

@@ -191,7 +191,9 @@ impl Reconciler {
         let assignment = entry.topic.assignments.get(key.partition.get() as usize);
         let assignment = assignment.cloned();
         let (node, replicator) = (self.node, self.replicator.clone());
-        let replicator = match entry.topic.restores(key.partition) {
+        let refill = assignment.as_ref().and_then(|it| it.refill.as_ref());
+        let is_refilled = refill.is_some_and(|it| it.is_whole);
+        let replicator = match entry.topic.restores(key.partition) || is_refilled {
             true => replicator.await_restore(),
             false => replicator,
         };
@@ -272,6 +274,9 @@ impl Reconciler {
 fn follow_assignment(partition: &Partition, assignment: &Assignment) {
     partition.set_replica_hints(&assignment.replicas);
     if let Some(forced) = &assignment.forced_voters {
+        // The survivors must not serve in between.
+        let refill = assignment.refill.as_ref().filter(|it| !it.is_whole);
+        partition.await_refill(Offset::new(refill.map_or(0, |it| it.end)));
         partition.force_voters(forced);
         if assignment.holders().any(|it| forced.lost.contains(&it)) {
             partition.vote_as_survivor();

@@ -96,33 +96,118 @@ fn a_restore_can_give_up_the_missing_state_of_groups_and_queues() {
     run(&new, "remote save");
 }
 
-#[test]
-fn the_status_names_the_point_with_the_records_that_a_recovery_gave_up() {
-    let dir = scratch().unwrap();
-    let bucket = dir.path().join("bucket");
-    fs::create_dir(&bucket).unwrap();
-    let mut cluster = Cluster::start(dir.path().to_owned()).unwrap();
-    cluster.turn_balance_off().unwrap();
-    ok(
-        &cluster,
-        &format!("cluster config --set quipu.bucket.url={}", bucket.display()),
-    );
+/// Starts three nodes with a bucket and the topic `orders`, whose only replica is on node 3.
+fn cluster_with_one_replica(dir: &Path) -> (Cluster, PathBuf) {
+    let (cluster, bucket) = cluster_with_bucket(dir);
     ok(&cluster, "topic create orders --replication-factor 1");
     ok(
         &cluster,
         "cluster reassign orders --partition 0 --replicas 3",
     );
-    cluster
-        .client_ok(&words("produce orders"), lines(0..10).as_bytes())
-        .unwrap();
-    let succeeds = |cluster: &Cluster, line| cluster.client_ok(&words(line), b"").is_ok();
-    eventually("a point", || succeeds(&cluster, "remote save"));
+    send(&cluster, 0..10);
+    (cluster, bucket)
+}
+
+fn cluster_with_bucket(dir: &Path) -> (Cluster, PathBuf) {
+    let bucket = dir.join("bucket");
+    fs::create_dir(&bucket).unwrap();
+    let cluster = Cluster::start(dir.to_owned()).unwrap();
+    cluster.turn_balance_off().unwrap();
+    let url = format!("cluster config --set quipu.bucket.url={}", bucket.display());
+    ok(&cluster, &url);
+    (cluster, bucket)
+}
+
+fn send(cluster: &Cluster, range: std::ops::Range<u32>) {
+    let sent = cluster.client_ok(&words("produce orders"), lines(range).as_bytes());
+    sent.unwrap();
+}
+
+#[track_caller]
+fn repeat_until_ok(cluster: &Cluster, line: &str) {
+    eventually(line, || cluster.client_ok(&words(line), b"").is_ok());
+}
+
+#[test]
+fn a_partition_without_a_survivor_continues_with_its_records_and_queues_in_the_bucket() {
+    let dir = scratch().unwrap();
+    let (mut cluster, _) = cluster_with_one_replica(dir.path());
+    let read = |cluster: &Cluster, line| values(&ok(cluster, line));
+    ok(&cluster, "queue create orders --from earliest");
+    assert_eq!(
+        read(&cluster, "queue receive orders --count 3"),
+        lines(0..3)
+    );
+    repeat_until_ok(&cluster, "remote save");
+    send(&cluster, 10..12);
     cluster.take(3).unwrap().kill().unwrap();
-    eventually("a plan", || {
-        succeeds(&cluster, "cluster recover --lost 3 --dry-run")
-    });
+    repeat_until_ok(&cluster, "cluster recover --lost 3 --dry-run");
     ok(&cluster, "cluster recover --lost 3 --yes");
-    eventually("a point", || succeeds(&cluster, "remote save"));
+
+    send(&cluster, 20..22);
+    let all = lines(0..10) + &lines(20..22);
+    assert_eq!(read(&cluster, "consume orders"), all);
+    assert_eq!(
+        read(&cluster, "queue receive orders --count 7"),
+        lines(3..10)
+    );
+    repeat_until_ok(&cluster, "remote save");
+    ok(&cluster, "topic restore orders --as copy");
+    assert_eq!(read(&cluster, "consume copy"), all);
+}
+
+#[test]
+fn a_survivor_that_was_behind_takes_the_later_records_and_offsets_from_the_bucket() {
+    let dir = scratch().unwrap();
+    let (mut cluster, _) = cluster_with_bucket(dir.path());
+    ok(&cluster, "topic create orders");
+    send(&cluster, 0..10);
+    ok(&cluster, "consume orders --group billing --count 5");
+    ok(&cluster, "cluster status --wait 60s");
+    assert!(cluster.take(1).unwrap().terminate().unwrap().success());
+    send(&cluster, 10..20);
+    ok(&cluster, "consume orders --group billing --count 10");
+    repeat_until_ok(&cluster, "remote save");
+    (2..=3).for_each(|node| cluster.take(node).unwrap().kill().unwrap());
+    let data = cluster.data(1);
+    let recover = format!(
+        "cluster recover --lost 2,3 --yes --data-dir {}",
+        data.display()
+    );
+    ok(&cluster, &recover);
+    cluster.start_node(1).unwrap();
+
+    send(&cluster, 20..22);
+    assert_eq!(values(&ok(&cluster, "consume orders")), lines(0..22));
+    let rest = ok(&cluster, "consume orders --group billing");
+    assert_eq!(values(&rest), lines(15..22));
+}
+
+#[test]
+fn a_recovery_waits_for_the_bucket_until_the_operator_gives_it_up() {
+    let dir = scratch().unwrap();
+    let (mut cluster, bucket) = cluster_with_one_replica(dir.path());
+    repeat_until_ok(&cluster, "remote save");
+    cluster.take(3).unwrap().kill().unwrap();
+    repeat_until_ok(&cluster, "cluster recover --lost 3 --dry-run");
+    let away = dir.path().join("away");
+    fs::rename(&bucket, &away).unwrap();
+    std::thread::scope(|scope| {
+        let recovering = scope.spawn(|| ok(&cluster, "cluster recover --lost 3 --yes"));
+        until(&cluster, "remote status", |it| {
+            it["problems"]
+                .to_string()
+                .contains("the recovery waits for the bucket")
+        });
+        ok(
+            &cluster,
+            "cluster config --set quipu.restore.skip.missing.enable=true",
+        );
+        recovering.join().unwrap();
+    });
+    assert_eq!(ok(&cluster, "consume orders"), "");
+    fs::rename(&away, &bucket).unwrap();
+    repeat_until_ok(&cluster, "remote save");
 
     let notes = json(&cluster, "remote status")["notes"].to_string();
     assert!(notes.contains("10 record(s) of topic orders"), "{notes}");
