@@ -162,7 +162,7 @@ fn ineffective_settings(
         if topic.config.cleanup.compact && tiers.get(name).is_some_and(|it| it.evicted_records > 0)
         {
             notes.push(format!(
-                "topic {name} is not compacted while it has records that are only in the bucket: copy it to a new compacted topic"
+                "compaction keeps the records of topic {name} that are only in the bucket, and all its tombstones: to remove them, copy it to a new compacted topic"
             ));
         }
     }

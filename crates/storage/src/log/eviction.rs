@@ -73,10 +73,18 @@ impl LogCore {
     }
 
     /// Returns whether compaction must leave a segment as it is. It could otherwise remove a
-    /// tombstone that the bucket lacks, or one whose key has an evicted record.
+    /// tombstone that the bucket lacks.
     pub(super) fn awaits_upload(&self, segment: &Segment) -> bool {
-        (self.config.remote.is_uploaded && segment.next_offset() > self.remote.end())
-            || self.log_start() < self.local_start()
+        self.config.remote.is_uploaded && segment.next_offset() > self.remote.end()
+    }
+
+    /// Returns how long compaction keeps a tombstone. Its key can have a record that is only in the
+    /// bucket, where compaction does not remove it.
+    pub(super) fn delete_retention_ms(&self) -> u64 {
+        match self.log_start() < self.local_start() {
+            true => u64::MAX,
+            false => self.config.delete_retention_ms,
+        }
     }
 
     /// Returns the offset up to which retention deletes evicted records, and whether that includes

@@ -56,9 +56,16 @@ impl PartitionLog {
             .rfind(|it| is_compacted && it.generation() > 0);
         let unchanged_from = rewritten.map_or(Offset::ZERO, |it| it.next_offset());
         let is_local = |base: Offset| (base >= start || has_all) && base >= unchanged_from;
-        let is_bloated = is_compacted && has_all && list.data_bytes() > 2 * core.size_bytes();
+        let on_disk = list
+            .objects()
+            .iter()
+            .filter(|it| has_all || it.base >= start);
+        let bytes = on_disk.clone().map(|it| u64::from(it.data_bytes));
+        let is_bloated = is_compacted && bytes.sum::<u64>() > 2 * core.size_bytes();
         match damaged {
-            _ if is_bloated => return start,
+            _ if is_bloated && has_all => return start,
+            // A log with evicted records has all its tombstones.
+            None if is_bloated => return on_disk.map(|it| it.base).min().unwrap_or(start),
             Some(base) if has_all && !is_local(base) => return start,
             Some(base) => return base.max(start),
             None => {}

@@ -64,7 +64,10 @@ impl PartitionLog {
             first_dirty_offset: core.compacted_to,
             install_count: core.install_count,
             now,
-            config: core.config.clone(),
+            config: TopicConfig {
+                delete_retention_ms: core.delete_retention_ms(),
+                ..core.config.clone()
+            },
         });
         CompactionStatus {
             dirty_ratio: sealed.dirty_ratio,
@@ -155,7 +158,7 @@ impl LogCore {
                 clean += segment.len();
             }
             is_overdue |= segment.compacted().is_some_and(|compacted| {
-                compacted.tombstones > 0 && age_ms(compacted.at.get()) >= config.delete_retention_ms
+                compacted.tombstones > 0 && age_ms(compacted.at.get()) >= self.delete_retention_ms()
             });
             segments += 1;
         }
