@@ -13,7 +13,7 @@
 use std::{collections::HashMap, sync::Arc, time::Duration};
 
 use bytes::Bytes;
-use quipu_metadata::{BrokerError, CLAIMS_LEVEL, MetadataImage, Topic};
+use quipu_metadata::{BrokerError, CLAIMS_LEVEL, MetadataImage, Topic, state_data_key};
 use quipu_model::{Offset, PartitionId, PartitionKey, TimestampMs};
 use quipu_proto::{
     internal::v1::TopicPoint,
@@ -142,6 +142,8 @@ impl Cut {
                 !it.is_cluster_metadata()
                     && it.id != MetadataImage::TRANSACTIONS_TOPIC_ID
                     && !restoring.contains(&it.id)
+                    && state_data_key(it.key(PartitionId::new(0)))
+                        .is_none_or(|data| !restoring.contains(&data.topic))
             })
             .collect();
         topics.sort_unstable_by_key(|it| (it.is_state_topic(), &it.name));

@@ -2,13 +2,14 @@
 
 use std::sync::Arc;
 
+use prost::Message;
 use quipu_coordinator::{StoredRecord, group::GroupRecord};
 use quipu_metadata::{BucketConfig, MetadataImage, Topic};
 use quipu_model::{
     Offset, PartitionKey, RecordBatch, TimestampMs, TopicId,
     batch::{BatchBuilder, Compression},
 };
-use quipu_proto::internal::v1::Refill;
+use quipu_proto::internal::v1::{Refill, StreamRecord, stream_record::Change};
 use quipu_remote::{BucketError, BucketErrorKind, RemoteLog};
 use quipu_replication::{OnDamage, Partition, RemoteError, RestoreMethod};
 
@@ -73,6 +74,7 @@ impl Tiering {
         let offsets = |batch: RecordBatch| {
             rewrite_offsets(&batch, source.mask, source.time).map_err(|it| it.to_string())
         };
+        let ledger = |batch: RecordBatch| without_groups(&batch).map_err(|it| it.to_string());
         let unchanged = |batch: RecordBatch| Ok(Some(batch));
         // Compaction and the coordinators need their records on the disks.
         let method = match () {
@@ -81,6 +83,9 @@ impl Tiering {
             }
             () if topic.id == MetadataImage::OFFSETS_TOPIC_ID => {
                 RestoreMethod::Download(&offsets, on_damage)
+            }
+            () if source.copies && topic.is_state_topic() => {
+                RestoreMethod::Download(&ledger, on_damage)
             }
             () if topic.config.cleanup.compact => RestoreMethod::Download(&unchanged, on_damage),
             () if topic.name.is_internal() => RestoreMethod::DownloadWhole(on_damage),
@@ -133,6 +138,20 @@ fn rewrite_offsets(
         if let Some(restored) = stored.and_then(|it| it.for_restore(|id| mask.apply(id), now)) {
             let (key, value) = restored.encode();
             builder.append(record.timestamp, Some(&key), value.as_deref(), &[]);
+        }
+    }
+    Ok((!builder.is_empty()).then(|| builder.build()).transpose()?)
+}
+
+/// Keeps the trims and the deletions in the state of a stream.
+fn without_groups(batch: &RecordBatch) -> Result<Option<RecordBatch>, Box<dyn std::error::Error>> {
+    let mut builder = BatchBuilder::new(Compression::None);
+    for record in batch.records()? {
+        let record = record?;
+        let (key, value) = (record.key.as_deref(), record.value.as_deref());
+        let change = StreamRecord::decode(value.unwrap_or_default())?.change;
+        if !matches!(change, Some(Change::Group(_) | Change::RemovedGroup(_))) {
+            builder.append(record.timestamp, key, value, &[]);
         }
     }
     Ok((!builder.is_empty()).then(|| builder.build()).transpose()?)

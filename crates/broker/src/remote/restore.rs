@@ -5,9 +5,11 @@ use std::{collections::HashMap, sync::Arc};
 use quipu_bucket::{PointName, check_writable, list_points, partition_lists, write_owner};
 use quipu_metadata::{
     Author, BrokerError, BucketConfig, FEATURE_LEVEL, MetadataImage, is_push_setting,
-    validate_change,
+    stream_state_key, validate_change,
 };
-use quipu_model::{RemoteConfig, TimestampMs, TopicId, TopicName, acl::Principal};
+use quipu_model::{
+    PartitionId, PartitionKey, RemoteConfig, TimestampMs, TopicId, TopicName, acl::Principal,
+};
 use quipu_proto::{
     internal::v1::{
         ClusterConfigChanged, MetadataRecord, Records, RestorePoint, TopicPoint, TopicRestore,
@@ -144,6 +146,9 @@ impl Tiering {
             if let Some(topic) = point.topics.iter().find(|it| it.name == scope.name) {
                 let mut plan = Plan::new(name, self.node.now());
                 plan.add(topic, new_name.to_string(), true)?;
+                if let Some(ledger) = ledger_of(topic, &point) {
+                    plan.add(ledger, plan.mask.apply_to_name(&ledger.name), true)?;
+                }
                 plan.response
                     .notes
                     .push("the topic has no committed offsets, queues or schedules".to_owned());
@@ -350,6 +355,16 @@ impl Plan {
         });
         Ok(())
     }
+}
+
+/// Returns the state of a Redis stream, which says which of its entries are deleted.
+fn ledger_of<'a>(topic: &TopicPoint, point: &'a RestorePoint) -> Option<&'a TopicPoint> {
+    let state = stream_state_key(PartitionKey {
+        topic: topic_id(&topic.topic_id),
+        partition: PartitionId::new(0),
+    });
+    let mut topics = point.topics.iter();
+    topics.find(|it| topic_id(&it.topic_id) == state.topic)
 }
 
 /// Warns if the last of the points is not complete.

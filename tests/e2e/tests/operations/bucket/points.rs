@@ -126,3 +126,21 @@ async fn a_point_with_an_open_transaction_has_the_newest_positions_and_their_out
     run(&old, "topic restore invoices --as copy");
     assert_eq!(run(&old, "consume copy"), "open\nplain\ncommitted\n");
 }
+
+#[test]
+fn a_restored_stream_lacks_its_deleted_entries_and_its_groups() {
+    let (dir, redis) = (scratch().unwrap(), Redis::new());
+    let (broker, _) = dev_with_bucket(dir.path(), &redis.option());
+    let ids = ['a', 'b', 'c', 'd'].map(|it| redis.add(it));
+    redis.call("XGROUP CREATE events workers 0");
+    redis.call("XTRIM events MAXLEN 3");
+    redis.call(&format!("XDEL events {}", ids[2]));
+    run(&broker, "remote save");
+    run(&broker, "topic restore events --as copy");
+    assert_eq!(redis.letters("XRANGE copy - +"), "bd");
+    assert_eq!(redis.call("XINFO GROUPS copy")[0], "*0");
+    redis.call("DEL events");
+    run(&broker, "topic restore events");
+    redis.add('e');
+    assert_eq!(redis.letters("XRANGE events - +"), "bde");
+}
