@@ -8,7 +8,7 @@ use std::{
 
 use bytes::Bytes;
 use prost::Message;
-use quipu_bucket::{PointName, partition_lists};
+use quipu_bucket::{PointName, append_unstable, partition_lists};
 use quipu_model::{Offset, PartitionKey, TimestampMs, TopicName};
 use quipu_proto::internal::v1::RestorePoint;
 use quipu_remote::Listing;
@@ -51,6 +51,8 @@ pub(super) struct Point {
     was_garbled: bool,
     /// The offsets of each partition, by the name of its topic.
     pub(super) offsets: BTreeMap<String, Vec<Range<Offset>>>,
+    /// The ends without the objects that show open transactions as aborted.
+    pub(super) stable_ends: BTreeMap<String, Vec<Offset>>,
     paths: BTreeSet<String>,
 }
 
@@ -191,9 +193,18 @@ impl Contents {
     fn add_point(&mut self, name: PointName, bytes: &[u8], now: TimestampMs) -> Check {
         let invalid = || violated("point", format!("{} is invalid", name.path()));
         let body = &bytes[..bytes.len().saturating_sub(CHECKSUM_BYTES)];
-        let Ok(decoded) = RestorePoint::decode(body) else {
+        let Ok(mut decoded) = RestorePoint::decode(body) else {
             return invalid();
         };
+        let mut stable_ends = BTreeMap::new();
+        for topic in &decoded.topics {
+            let lists = partition_lists(&name, topic).unwrap_or_default();
+            let ends: Vec<_> = lists.iter().map(|it| it.end()).collect();
+            stable_ends.insert(topic.name.clone(), ends);
+        }
+        if append_unstable(&name, &mut decoded).is_err() {
+            return invalid();
+        }
         let has_expired = now.get() - name.time.get() > RESTORE_WINDOW_MS
             && self.valid_points().any(|it| it.0.time > name.time);
         let mut point = Point {
@@ -201,6 +212,7 @@ impl Contents {
             is_valid: !has_expired,
             was_garbled: false,
             offsets: BTreeMap::new(),
+            stable_ends,
             paths: BTreeSet::new(),
         };
         let mut positions_at = None;
@@ -261,11 +273,6 @@ impl Contents {
             return Ok(());
         };
         for (topic, offsets) in &point.offsets {
-            // Positions wait for open transactions, while an incomplete point takes the newest.
-            let has_positions = TopicName::new(topic).is_ok_and(|it| it.is_internal());
-            if has_positions && name.needs_since < name.time && name.partitions_behind == 0 {
-                continue;
-            }
             let before = earlier.offsets.get(topic).into_iter().flatten();
             if let Some((new, old)) = offsets.iter().zip(before).find(|it| it.0.end < it.1.end) {
                 let (name, earlier_name) = (name.path(), earlier_name.path());

@@ -169,6 +169,7 @@ impl BucketLoad {
                 log,
                 topic: log.topic.to_owned(),
                 copied: None,
+                stable_end: history::END,
                 next: Offset::ZERO,
             };
             let read = async |it: &mut Client| load.scan(it, &mut scan).await;

@@ -30,6 +30,8 @@ pub(super) struct Scan {
     pub(super) topic: String,
     /// The offsets in the restore point, for a copy.
     pub(super) copied: Option<Range<Offset>>,
+    /// From here on, a copy can show a transaction as aborted that has committed after its point.
+    pub(super) stable_end: Offset,
     pub(super) next: Offset,
 }
 
@@ -243,7 +245,11 @@ impl Workload {
         let (log, topic, mut history) = (scan.log, &scan.topic, self.history());
         let (mut table, mut end) = (Table::new(), start);
         for (from, fetched) in responses {
-            history.check_fetch((log, *from, Isolation::ReadCommitted), fetched, &mut table)?;
+            let isolation = match fetched.next_offset <= scan.stable_end {
+                true => Isolation::ReadCommitted,
+                false => Isolation::ReadUncommitted,
+            };
+            history.check_fetch((log, *from, isolation), fetched, &mut table)?;
             end = fetched.next_offset;
         }
         let (least, most) = match &scan.copied {
@@ -270,7 +276,7 @@ impl Workload {
             _ => {}
         }
         match log {
-            Log::TABLE => history.check_table(&table, end),
+            Log::TABLE => history.check_table(&table, end.min(scan.stable_end)),
             _ => Ok(()),
         }
     }

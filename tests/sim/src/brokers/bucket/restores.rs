@@ -102,6 +102,7 @@ impl Workload {
                 log,
                 topic: name.clone(),
                 copied,
+                stable_end: stable_end_in(client, &point, log).unwrap_or(END),
                 next: Offset::ZERO,
             });
         }
@@ -198,4 +199,11 @@ fn offsets_in(
     let point = contents.point(point.time_ms, point.partitions_behind)?;
     let partitions = point.offsets.get(log.topic)?;
     partitions.get(log.partition.get() as usize).cloned()
+}
+
+fn stable_end_in(client: &Client, point: &RestorePointSummary, log: Log) -> Option<Offset> {
+    let contents = client.cluster.bucket.contents();
+    let point = contents.point(point.time_ms, point.partitions_behind)?;
+    let ends = point.stable_ends.get(log.topic)?;
+    ends.get(log.partition.get() as usize).copied()
 }
