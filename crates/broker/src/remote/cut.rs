@@ -201,3 +201,33 @@ fn end((list, unstable): (&Bytes, Option<&Bytes>)) -> Offset {
         .map(|it| it.end())
         .unwrap_or_default()
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_partition_is_behind_if_its_start_has_moved_since_the_hold() {
+        let key = PartitionKey {
+            topic: topic_id(&[7; 16]),
+            partition: PartitionId::new(0),
+        };
+        for (held, start, is_behind) in [
+            (Some(5), 5, false),
+            (Some(5), 6, true),
+            (None, 0, false),
+            (None, 5, true),
+        ] {
+            let (mut reports, mut starts) = (Reports::default(), Reports::default());
+            let report = |log_start| PartitionTiers {
+                list: RemoteLog::starting_at(Offset::new(start)).encode(),
+                log_start,
+                ..PartitionTiers::default()
+            };
+            reports.partitions.insert(key, report(0));
+            starts.partitions.extend(held.map(|it| (key, report(it))));
+            mark_deletions(&mut reports, &starts, |_| true);
+            assert_eq!(reports.partitions[&key].is_behind, is_behind);
+        }
+    }
+}

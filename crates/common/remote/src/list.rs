@@ -413,6 +413,22 @@ mod tests {
     }
 
     #[test]
+    fn unstable_objects_continue_a_point_but_not_the_list() {
+        let mut list = RemoteLog::default();
+        upload(&mut list, 0, 10);
+        let (log_start, objects) = (Offset::ZERO, vec![object(10, 15)]);
+        let rest = RemoteLog::of_objects(list.end(), objects.clone()).for_restore("a");
+        let retired = Change::Retired { log_start, objects };
+        assert_eq!(Change::decode(&retired.encode()).as_ref(), Ok(&retired));
+        apply(&mut list, retired);
+        assert_eq!((list.end().get(), list.named().count()), (10, 2));
+        let whole = list.for_restore("a").followed_by(rest.clone()).unwrap();
+        assert_eq!(whole.objects(), [object(0, 10), object(10, 15)]);
+        assert!(whole.path("b", &object(10, 15)).starts_with("a/"));
+        assert!(whole.followed_by(rest).is_err());
+    }
+
+    #[test]
     fn objects_keep_their_directories_through_two_restores() {
         let mut list = RemoteLog::default();
         for (own, base) in [("a", 0), ("b", 10)] {

@@ -6,8 +6,8 @@ use bytes::Bytes;
 use futures::future::ready;
 use parking_lot::Mutex;
 use quipu_model::{
-    LeaderEpoch, NodeId, Offset, RemoteConfig, TimestampMs, TopicConfig,
-    batch::{BatchBuilder, Compression},
+    CleanupPolicy, LeaderEpoch, NodeId, Offset, RemoteConfig, TimestampMs, TopicConfig,
+    batch::{BatchBuilder, Compression, split_batches},
 };
 use quipu_remote::{Bucket, BucketError, BucketFuture, Listing, Object, partition_directory};
 use quipu_storage::{DiskPressure, RetentionPolicy};
@@ -123,6 +123,35 @@ async fn a_follower_that_missed_the_uploads_gets_the_list_with_its_snapshot() {
     assert_eq!(cluster.append(398).await, at(398));
     cluster.assert_replicas_equal(&[1, 2, 3], 0, 400).await;
     assert_eq!(bytes_from(cluster.partition(behind), 0).await, before);
+    cluster.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn no_record_is_deleted_until_the_last_restore_point_has_ended_its_hold() {
+    let (cluster, _) = start().await;
+    cluster.fill(0, 400).await;
+    let (id, leader) = cluster.leader().await;
+    let store = cluster.members[&id].replicator.remote();
+    let points = [1, 2].map(TimestampMs::new);
+    points.into_iter().for_each(|it| store.hold_deletions(it));
+    let policy = RetentionPolicy {
+        max_bytes: Some(0),
+        ..RetentionPolicy::default()
+    };
+    let mut deleting = leader.delete_before(Offset::new(10));
+    for point in points {
+        assert!(futures::poll!(&mut deleting).is_pending());
+        // The upload would be behind a deletion that has begun.
+        leader.upload().await.unwrap();
+        let start = leader.enforce_retention(policy, NOW).await.unwrap();
+        assert_eq!(
+            (start, leader.tiers().remote.start()),
+            (Offset::ZERO, Offset::ZERO)
+        );
+        store.release_deletions(point);
+    }
+    assert_eq!(deleting.await.unwrap().get(), 10);
+    assert!(leader.enforce_retention(policy, NOW).await.unwrap().get() > 10);
     cluster.stop().await;
 }
 
@@ -260,6 +289,62 @@ async fn a_paced_partition_takes_the_next_batch_after_an_eviction() {
     assert_eq!(partition.end_offset(), Offset::new(400));
     evict(partition, 300).await;
     assert_eq!(append.await.unwrap().base_offset, at(400));
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn compaction_covers_the_disk_and_keeps_the_tombstones_of_evicted_records() {
+    let (cluster, _bucket) = start().await;
+    let (_, leader) = cluster.leader().await;
+    let write = async |key: &[u8], value: Option<&[u8]>, count: usize| {
+        for _ in 0..count {
+            let mut builder = BatchBuilder::new(Compression::None);
+            builder.append(NOW, Some(key), value, &[]);
+            let append = leader.append(builder.build().unwrap(), crate::Acks::All, TEST_TIMEOUT);
+            append.await.unwrap();
+        }
+        leader.upload().await.unwrap();
+    };
+    let value = [7; 1000];
+    write(b"gone", Some(&value), 1).await;
+    write(b"key", Some(&value), 10).await;
+    evict(leader, 0).await;
+    leader.set_config(TopicConfig {
+        segment_bytes: 4096,
+        cleanup: CleanupPolicy {
+            delete: false,
+            compact: true,
+        },
+        delete_retention_ms: 0,
+        remote: RemoteConfig {
+            is_uploaded: true,
+            ..RemoteConfig::default()
+        },
+        ..TopicConfig::default()
+    });
+    write(b"gone", None, 1).await;
+    // A later pass than the first would remove the tombstone.
+    for _ in 0..3 {
+        write(b"key", Some(&value), 50).await;
+        let compacting = async {
+            while leader.size_bytes() > 12 << 10 {
+                leader.prepare_compaction(NOW).await.unwrap();
+                tokio::time::sleep(Duration::from_millis(20)).await;
+            }
+        };
+        let compacted = tokio::time::timeout(TEST_TIMEOUT, compacting).await;
+        compacted.unwrap();
+    }
+    write(b"key", Some(&value), 1).await;
+    assert!(leader.tiers().remote.data_bytes() < 40 << 10);
+    let mut values = Vec::new();
+    for batch in split_batches(bytes_from(leader, 0).await.into()) {
+        let batch = batch.unwrap();
+        let records = batch.records().unwrap().map(Result::unwrap);
+        let gone = records.filter(|it| it.key.as_deref() == Some(&b"gone"[..]));
+        values.extend(gone.map(|it| it.value.is_some()));
+    }
+    assert_eq!(values, [true, false]);
+    cluster.stop().await;
 }
 
 const BLOCKS: u64 = 16;
