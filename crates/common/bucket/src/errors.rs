@@ -3,8 +3,15 @@
 use object_store::Error;
 use quipu_remote::{BucketError, BucketErrorKind};
 
-/// S3 sends these errors with the status 400, although the same request can succeed.
-const TRANSIENT_CODES: [&str; 4] = ["RequestTimeout<", "IncompleteBody", "BadDigest", "Throttl"];
+/// Stores send these errors with the status 400, although the same request can succeed.
+const TRANSIENT_CODES: [&str; 6] = [
+    "RequestTimeout<",
+    "IncompleteBody",
+    "BadDigest",
+    "CrcMismatch",
+    "Md5Mismatch",
+    "Throttl",
+];
 const MAX_DETAIL_CHARS: usize = 300;
 
 /// Returns whether the text of a generic error shows that a retry cannot succeed. The library keeps
@@ -80,6 +87,14 @@ fn detail(text: &str, root: &str) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn an_upload_that_the_network_has_changed_can_succeed_later() {
+        for code in ["BadDigest", "CrcMismatch", "Md5Mismatch"] {
+            let text = format!("non-2xx status code: 400 Bad Request: <Code>{code}</Code>");
+            assert!(!is_refusal(&text), "{code}");
+        }
+    }
 
     #[test]
     fn a_refusal_shows_its_cause_but_not_the_signed_request() {

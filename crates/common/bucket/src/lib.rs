@@ -17,6 +17,10 @@ mod link;
 mod location;
 mod owner;
 mod points;
+mod probe;
+mod requests;
+#[cfg(test)]
+mod scripted;
 mod secrets;
 mod store;
 
@@ -25,8 +29,9 @@ pub use claims::Claims;
 pub use environment::s3_from_env;
 pub use errors::is_refusal;
 pub use location::{BucketOpener, ObjectStores};
-pub use owner::{check_writable, create_owner, read_owner, write_owner};
+pub use owner::{create_owner, read_owner, write_owner};
 pub use points::{
     PointName, append_unstable, list_points, list_topic_directories, partition_lists,
 };
+pub use probe::check_writable;
 pub use secrets::SecretsKey;

@@ -6,15 +6,18 @@ use object_store::{
     BackoffConfig, ClientConfigKey, ObjectStore, RetryConfig,
     aws::{AmazonS3Builder, AmazonS3ConfigKey, Checksum},
     azure::AzureConfigKey,
+    client::ReqwestConnector,
     gcp::GoogleConfigKey,
     local::LocalFileSystem,
     path::Path,
 };
 use quipu_remote::{Bucket, BucketError, BucketErrorKind};
+use tokio::sync::Mutex;
 
 use crate::{
     environment::{azure_from_env, google_from_env, s3_from_env},
     link::Link,
+    requests::{build_azure, build_google},
     store::Store,
 };
 
@@ -52,6 +55,7 @@ impl BucketOpener for ObjectStores {
             url,
             directory,
             link: Link::default(),
+            copy_turn: Mutex::default(),
         }))
     }
 }
@@ -81,12 +85,14 @@ fn open(url: &str) -> Opened {
         "gs" if has_name => {
             let timeout = GoogleConfigKey::Client(ClientConfigKey::Timeout);
             let builder = google_from_env()?.with_config(timeout, CLIENT_TIMEOUT);
-            Box::new(builder.with_bucket_name(name).with_retry(retry).build()?)
+            let builder = builder.with_bucket_name(name).with_retry(retry);
+            Box::new(build_google(builder, ReqwestConnector::default())?)
         }
         "az" if has_name => {
             let timeout = AzureConfigKey::Client(ClientConfigKey::Timeout);
             let builder = azure_from_env()?.with_config(timeout, CLIENT_TIMEOUT);
-            Box::new(builder.with_container_name(name).with_retry(retry).build()?)
+            let builder = builder.with_container_name(name).with_retry(retry);
+            Box::new(build_azure(builder, ReqwestConnector::default())?)
         }
         _ => return Err("use s3://BUCKET/PREFIX, gs://BUCKET/PREFIX, az://CONTAINER/PREFIX or the absolute path of a directory".into()),
     };

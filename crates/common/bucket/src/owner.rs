@@ -1,11 +1,9 @@
 //! The object that names the one cluster that may write to a prefix.
 
-use bytes::Bytes;
 use quipu_remote::{Bucket, BucketError, BucketErrorKind};
 use uuid::Uuid;
 
 const OWNER: &str = "owner";
-const PROBE: &str = "probe";
 
 /// Returns `None` if the prefix has no owner.
 pub async fn read_owner(bucket: &dyn Bucket) -> Result<Option<Uuid>, BucketError> {
@@ -26,20 +24,4 @@ pub async fn write_owner(bucket: &dyn Bucket, cluster: Uuid) -> Result<(), Bucke
 pub async fn create_owner(bucket: &dyn Bucket, cluster: Uuid) -> Result<bool, BucketError> {
     let is_created = bucket.create(OWNER, format!("{cluster}\n").into()).await?;
     Ok(is_created || read_owner(bucket).await? == Some(cluster))
-}
-
-/// Checks that the credentials allow writing, reading and deleting.
-pub async fn check_writable(bucket: &dyn Bucket) -> Result<(), BucketError> {
-    bucket
-        .put(PROBE, vec![Bytes::from_static(b"quipu")])
-        .await?;
-    let read = bucket.get(PROBE, Some(1..3)).await?;
-    bucket.delete(PROBE).await?;
-    match &read[..] {
-        b"ui" => Ok(()),
-        _ => Err(BucketError::corrupt(
-            PROBE,
-            "the store returns another range than requested",
-        )),
-    }
 }

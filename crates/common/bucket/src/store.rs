@@ -3,19 +3,22 @@
 use std::{ops::Range, path::PathBuf, time::Duration};
 
 use bytes::Bytes;
-use futures::TryStreamExt;
+use futures::{FutureExt, StreamExt};
 use object_store::{
     Error, GetOptions, ObjectStore, ObjectStoreExt, PutMode, PutPayload, path::Path,
 };
 use quipu_remote::{Bucket, BucketError, BucketErrorKind, BucketFuture, Listing, Parts};
+use tokio::sync::Mutex;
 
 use crate::{errors::classify, link::Link};
 
 /// The longest silence of the store. A reader gets an error before the usual time limit of its own
 /// request.
 const READ_TIMEOUT: Duration = Duration::from_secs(20);
-/// For requests that move a whole object, or list a large directory.
+/// For requests that copy a whole object, or list a large directory.
 const LONG_TIMEOUT: Duration = Duration::from_secs(300);
+/// A download limits each of its steps instead.
+const NO_TIMEOUT: Duration = Duration::MAX;
 
 pub(crate) struct Store {
     pub(crate) store: Box<dyn ObjectStore>,
@@ -24,6 +27,8 @@ pub(crate) struct Store {
     /// The root of a store in the file system.
     pub(crate) directory: Option<PathBuf>,
     pub(crate) link: Link,
+    /// Held by a copy that passes its object through the memory.
+    pub(crate) copy_turn: Mutex<()>,
 }
 
 /// The store would show its credentials.
@@ -36,12 +41,18 @@ impl std::fmt::Debug for Store {
 impl Store {
     #[cfg(test)]
     pub(crate) fn in_memory() -> Self {
+        Self::over(object_store::memory::InMemory::new())
+    }
+
+    #[cfg(test)]
+    pub(crate) fn over(store: impl ObjectStore) -> Self {
         Self {
-            store: Box::new(object_store::memory::InMemory::new()),
+            store: Box::new(store),
             prefix: Path::default(),
             url: "memory".to_owned(),
             directory: None,
             link: Link::default(),
+            copy_turn: Mutex::default(),
         }
     }
 
@@ -53,24 +64,37 @@ impl Store {
             .collect())
     }
 
-    /// Passes the bytes of an object to `receive`, for as long as they keep arriving.
+    /// Passes the bytes of an object to `receive`, for as long as they keep arriving. If a
+    /// connection breaks after some of them, the next request asks for the rest.
     async fn download(
         &self,
         path: &str,
-        range: Option<Range<u64>>,
+        mut range: Option<Range<u64>>,
         mut receive: impl FnMut(Bytes),
     ) -> object_store::Result<()> {
-        let (key, options) = (self.key(path)?, GetOptions::default().with_range(range));
-        let answer = unless_silent(self.store.get_opts(&key, options)).await?;
-        // The stream of a file would switch threads for each 8 KiB.
-        if self.directory.is_some() {
-            return unless_silent(answer.bytes()).await.map(receive);
+        let key = self.key(path)?;
+        loop {
+            let options = GetOptions::default().with_range(range);
+            let answer = unless_silent(self.store.get_opts(&key, options)).await?;
+            // The stream of a file would switch threads for each 8 KiB.
+            if self.directory.is_some() {
+                return unless_silent(answer.bytes()).await.map(receive);
+            }
+            let (first, mut rest) = (answer.range.start, answer.range.clone());
+            let mut body = answer.into_stream();
+            loop {
+                match unless_silent(body.next().map(Ok)).await? {
+                    Some(Ok(chunk)) => {
+                        rest.start += chunk.len() as u64;
+                        receive(chunk);
+                    }
+                    Some(Err(error)) if rest.start == first => return Err(error),
+                    Some(Err(_)) if !rest.is_empty() => break,
+                    _ => return Ok(()),
+                }
+            }
+            range = Some(rest);
         }
-        let mut body = answer.into_stream();
-        while let Some(chunk) = unless_silent(body.try_next()).await? {
-            receive(chunk);
-        }
-        Ok(())
     }
 
     fn run<'a, T>(
@@ -155,7 +179,7 @@ impl Bucket for Store {
     }
 
     fn get<'a>(&'a self, path: &'a str, range: Option<Range<u64>>) -> BucketFuture<'a, Bytes> {
-        self.run(("read", path), LONG_TIMEOUT, async move {
+        self.run(("read", path), NO_TIMEOUT, async move {
             let mut chunks = Vec::new();
             self.download(path, range, |chunk| chunks.push(chunk))
                 .await?;
@@ -172,7 +196,7 @@ impl Bucket for Store {
         start: u64,
         sizes: &'a [usize],
     ) -> BucketFuture<'a, Vec<Bytes>> {
-        self.run(("read", path), LONG_TIMEOUT, async move {
+        self.run(("read", path), NO_TIMEOUT, async move {
             let mut parts = Parts::new(sizes);
             let range = Some(parts.range_from(start));
             self.download(path, range, |chunk| parts.extend(&chunk))
@@ -182,8 +206,19 @@ impl Bucket for Store {
     }
 
     fn copy<'a>(&'a self, from: &'a str, to: &'a str) -> BucketFuture<'a, ()> {
-        self.run(("copy", from), LONG_TIMEOUT, async move {
-            self.store.copy(&self.key(from)?, &self.key(to)?).await
+        Box::pin(async move {
+            let copying = self.run(("copy", from), LONG_TIMEOUT, async move {
+                self.store.copy(&self.key(from)?, &self.key(to)?).await
+            });
+            match copying.await {
+                // Some file systems lack hard links.
+                Err(error) if self.directory.is_some() && !error.is_damage() => {
+                    let _turn = self.copy_turn.lock().await;
+                    let bytes = self.get(from, None).await?;
+                    self.put(to, vec![bytes]).await
+                }
+                result => result,
+            }
         })
     }
 
@@ -212,5 +247,63 @@ impl Bucket for Store {
                 result => result,
             }
         })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use http_body::Frame;
+    use http_body_util::StreamBody;
+    use object_store::client::{HttpError, HttpErrorKind, HttpResponse, HttpResponseBody};
+
+    use super::*;
+    use crate::{
+        requests::build_google,
+        scripted::{Scripted, answer, google},
+    };
+
+    /// An answer with the bytes from `first` to 8 of an object, of which only `sent` arrive.
+    fn broken(first: u64, sent: &'static str) -> HttpResponse {
+        let reset = std::io::Error::from(std::io::ErrorKind::ConnectionReset);
+        let frames = [
+            Ok(Frame::data(Bytes::from(sent))),
+            Err(HttpError::new(HttpErrorKind::Interrupted, reset)),
+        ];
+        let body = HttpResponseBody::new(StreamBody::new(futures::stream::iter(frames)));
+        let range = format!("bytes {first}-8/10");
+        answer(206, &[("content-range", range.as_str())], "").map(|_| body)
+    }
+
+    #[tokio::test]
+    async fn a_download_continues_after_the_last_byte_while_it_makes_progress() {
+        let network = Scripted::new([
+            broken(1, "123"),
+            broken(4, "45"),
+            broken(6, "678"),
+            broken(1, "123"),
+            broken(4, ""),
+        ]);
+        let store = Store::over(build_google(google(), network.clone()).unwrap());
+        assert_eq!(store.get("a", Some(1..9)).await.unwrap(), "12345678");
+        let ranges = [0, 1, 2].map(|it| network.header(it, "range"));
+        assert_eq!(ranges, ["bytes=1-8", "bytes=4-8", "bytes=6-8"]);
+        let error = store.get("a", Some(1..9)).await.unwrap_err();
+        assert_eq!(error.kind, BucketErrorKind::Unavailable);
+    }
+
+    #[tokio::test]
+    async fn a_directory_that_refuses_a_link_gets_the_bytes_of_the_copy() {
+        let root = tempfile::tempdir().unwrap();
+        let network = Scripted::new([
+            answer(403, &[], ""),
+            answer(200, &[], "records"),
+            answer(200, &[], ""),
+        ]);
+        let store = Store {
+            directory: Some(root.path().to_owned()),
+            ..Store::over(build_google(google(), network.clone()).unwrap())
+        };
+        store.copy("a", "b").await.unwrap();
+        assert_eq!(network.header(2, "content-length"), "7");
     }
 }
