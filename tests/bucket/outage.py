@@ -50,7 +50,7 @@ def survive(stage, cluster, topic, start_outage, seconds):
 
 
 def run(stage):
-    cluster = stage.new_cluster("cluster", AWS_ENDPOINT_URL=stage.proxy.endpoint)
+    cluster = stage.new_cluster("cluster", **stage.through_proxy)
 
     def refuse_and_restart():
         stage.proxy.refuse()

@@ -1,11 +1,9 @@
 """A bucket that a cluster cannot use is refused with the cause, and without the credentials."""
 
-import s3
 from checks import check, require
-from stage import URL
+from stores import STORES
 
-WRONG_SECRET, TOKEN = "a-wrong-secret", "a-session-token"
-UNUSED = f"s3://{s3.BUCKET}/unused"
+SECRETS = [secret for store in STORES.values() for secret in store.secrets]
 
 
 def require_refusal(cluster, command, *causes):
@@ -13,7 +11,7 @@ def require_refusal(cluster, command, *causes):
     printed = done.stdout + done.stderr
     require(done.returncode != 0 and all(cause in printed for cause in causes), printed)
     shown = printed + (cluster.nodes[1].data / "log").read_text()
-    for secret in [s3.SECRET, WRONG_SECRET, TOKEN, "Signature="]:
+    for secret in SECRETS:
         require(secret not in shown, f"{secret} is in the message or in the log: {shown}")
     require(cluster.status()["url"] is None, "the cluster has taken the bucket")
 
@@ -27,29 +25,25 @@ def restoring(url):
 
 
 def run(stage):
-    owner = stage.new_cluster("owner")
-    for name, variables, cause in [
-        ("secret", {"AWS_SECRET_ACCESS_KEY": WRONG_SECRET}, "SignatureDoesNotMatch"),
-        ("key", {"AWS_ACCESS_KEY_ID": "stranger"}, "InvalidAccessKeyId"),
-        ("token", {"AWS_SECRET_ACCESS_KEY": WRONG_SECRET, "AWS_SESSION_TOKEN": TOKEN}, "InvalidAccessKeyId"),
-    ]:
+    owner, unused = stage.new_cluster("owner"), stage.url_of("unused")
+    for name, variables, cause in stage.store.wrong_credentials:
         with check(f"a wrong {name} is refused as a setting and for a restore"):
             cluster = stage.new_cluster(name, url=None, **variables)
-            require_refusal(cluster, setting(UNUSED), cause, "credentials")
-            require_refusal(cluster, restoring(URL), cause, "credentials")
+            require_refusal(cluster, setting(unused), cause, "credentials")
+            require_refusal(cluster, restoring(stage.url), cause, "credentials")
             cluster.kill_all()
 
-    cluster = stage.new_cluster("other", url=None, AWS_ENDPOINT_URL=stage.proxy.endpoint)
+    cluster = stage.new_cluster("other", url=None, **stage.through_proxy)
     with check("a missing bucket is refused"):
-        require_refusal(cluster, setting("s3://missing/cluster"), "NoSuchBucket", "create the bucket")
+        require_refusal(cluster, setting(stage.url_of("cluster", "missing")), stage.store.missing_bucket, "create the bucket")
     with check("a prefix without restore points cannot be restored"):
-        require_refusal(cluster, restoring(UNUSED), "no restore point")
+        require_refusal(cluster, restoring(unused), "no restore point")
     with check("the prefix of another cluster is refused, and that cluster keeps it"):
-        require_refusal(cluster, setting(URL), "belongs to the cluster")
+        require_refusal(cluster, setting(stage.url), "belongs to the cluster")
         owner.ok("remote", "save")
     with check("a store that is down is refused, and accepted when it is back"):
         stage.proxy.refuse()
-        require_refusal(cluster, setting(UNUSED), "Connection refused")
+        require_refusal(cluster, setting(unused), "Connection refused")
         stage.proxy.heal()
-        cluster.ok(*setting(UNUSED))
+        cluster.ok(*setting(unused))
         cluster.ok("remote", "save")

@@ -1,4 +1,4 @@
-"""An S3 server, a proxy in front of it, and the clusters that use them. All listen on loopback."""
+"""A store, a proxy in front of it, and the clusters that use them. All listen on loopback."""
 
 import contextlib
 import json
@@ -7,19 +7,16 @@ import pathlib
 import shutil
 import subprocess
 import tempfile
-import urllib.parse
 from unittest import mock
 
 import checks
-import installs
 import nodes
-import s3
 from checks import require
 from nodes import eventually, free_port
 from proxy import Proxy
+from stores import STORES
 from workspace import SPARK_SETTINGS, TIMEOUT, Workspace
 
-URL = f"s3://{s3.BUCKET}/cluster"
 WAIT = 90
 # A partition keeps about 128 KiB on each disk.
 TIERED = ["remote.storage.enable=true", "segment.bytes=65536", "local.retention.bytes=131072"]
@@ -28,24 +25,28 @@ TIERED = ["remote.storage.enable=true", "segment.bytes=65536", "local.retention.
 class Stage(Workspace):
     """Ends all its processes on exit. After a failure, it keeps the logs."""
 
-    def __init__(self, binary, parent=None):
+    def __init__(self, binary, parent=None, store="s3"):
         # A workspace would start a cluster before the store exists.
         contextlib.ExitStack.__init__(self)
         self.binary, self.processes = binary, {}
         self.directory = pathlib.Path(tempfile.mkdtemp(prefix="quipu-bucket-", dir=parent)).resolve()
         self.failures = len(failures())
         self.push(self.clean_up)
-        inherited = {name: value for name, value in os.environ.items() if not name.startswith(("AWS_", "QUIPU_"))}
+        inherited = {name: value for name, value in os.environ.items() if not name.startswith(("AWS_", "AZURE_", "QUIPU_"))}
         self.environment = inherited | SPARK_SETTINGS
         # PyArrow's client must not ask a cloud for its region.
         os.environ["AWS_EC2_METADATA_DISABLED"] = "true"
         try:
-            self.store = s3.start_store(self, installs.seaweedfs())
+            self.store = STORES[store](self)
         except BaseException:
             self.close()
             raise
-        self.proxy = Proxy(urllib.parse.urlsplit(self.environment["AWS_ENDPOINT_URL"]).port)
+        self.url, self.proxy = self.url_of("cluster"), Proxy(self.store.port)
+        self.through_proxy = {self.store.endpoint_variable: self.proxy.endpoint}
         self.callback(self.proxy.refuse)
+
+    def url_of(self, prefix, bucket=None):
+        return f"{self.store.scheme}://{bucket or self.store.bucket}/{prefix}"
 
     def clean_up(self, failure, *_):
         if not failure and len(failures()) == self.failures:
@@ -59,13 +60,13 @@ class Stage(Workspace):
         self.processes[name] = super().start(name, *command, **options)
         return self.processes[name]
 
-    def new_cluster(self, name, size=1, url=URL, **variables):
-        """Starts a cluster with the bucket `url`, if any. `variables` go into its environment."""
-        cluster = Cluster(self.binary, self.directory / name, size, self.environment | variables)
+    def new_cluster(self, name, size=1, url="", **variables):
+        """Starts a cluster with a bucket, unless `url` is None. `variables` are its environment."""
+        cluster = Cluster(self.binary, self.directory / name, size, self.environment | variables, url or self.url)
         self.callback(cluster.kill_all)
         cluster.start()
-        if url:
-            cluster.configure(f"quipu.bucket.url={url}")
+        if url is not None:
+            cluster.configure(f"quipu.bucket.url={cluster.url}")
             eventually(lambda: cluster.status().get("points"), "the cluster took no restore point", WAIT)
         return cluster
 
@@ -85,8 +86,8 @@ class Node(nodes.Node):
 class Cluster(nodes.Cluster):
     """A cluster with its own environment, and with its data in `directory/NODE/data`."""
 
-    def __init__(self, binary, directory, size, environment):
-        self.binary, self.directory, self.nodes = binary, directory, {}
+    def __init__(self, binary, directory, size, environment, url):
+        self.binary, self.directory, self.nodes, self.url = binary, directory, {}, url
         ports = {number: free_port() for number in range(1, size + 1)}
         voters = ",".join(f"{number}@127.0.0.1:{port}" for number, port in ports.items())
         for number, port in ports.items():
@@ -149,4 +150,4 @@ class Cluster(nodes.Cluster):
         eventually(lambda: self.quipu("remote", "save", "--timeout=50").returncode == 0, "no restore point is complete", WAIT, 1)
 
     def take_over(self):
-        return self.ok("cluster", "restore", "--from", URL, "--take-over", "--yes")
+        return self.ok("cluster", "restore", "--from", self.url, "--take-over", "--yes")
