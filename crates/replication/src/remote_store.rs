@@ -1,6 +1,7 @@
 //! The state that a node and its replicas keep for the bucket. `remote` has the operations.
 
 pub(crate) mod cache;
+pub(crate) mod draft;
 
 use std::sync::{Arc, atomic::AtomicBool};
 
@@ -9,7 +10,7 @@ use quipu_model::TimestampMs;
 use quipu_remote::{Bucket, BucketError, Object};
 use tokio::{sync::Semaphore, time::Instant};
 
-use self::cache::Cache;
+use self::{cache::Cache, draft::Draft};
 
 /// The mebibytes that the concurrent uploads of a node may map.
 const UPLOAD_MIB: usize = 512;
@@ -22,7 +23,7 @@ pub struct RemoteStore {
     /// The restore point that defers deletions, and the end of its hold.
     pub(crate) hold: Mutex<Option<(TimestampMs, Instant)>>,
     pub(crate) cache: Cache,
-    pub(crate) upload_mib: Semaphore,
+    pub(crate) upload_mib: Arc<Semaphore>,
 }
 
 impl Default for RemoteStore {
@@ -31,7 +32,7 @@ impl Default for RemoteStore {
             attached: RwLock::default(),
             hold: Mutex::default(),
             cache: Cache::default(),
-            upload_mib: Semaphore::new(UPLOAD_MIB),
+            upload_mib: Arc::new(Semaphore::new(UPLOAD_MIB)),
         }
     }
 }
@@ -55,7 +56,7 @@ impl RemoteStore {
 #[derive(Debug, Default)]
 pub(crate) struct Uploads {
     /// Held by an upload, a sweep or a restore. A sweep would delete the objects of the others.
-    pub(crate) turn: tokio::sync::Mutex<()>,
+    pub(crate) turn: tokio::sync::Mutex<Draft>,
     /// Orders trims and uploads, because the first upload states the log start offset.
     pub(crate) start_lock: tokio::sync::Mutex<()>,
     /// Whether an upload may have left an object that no entry names.

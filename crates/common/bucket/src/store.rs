@@ -143,7 +143,13 @@ impl Bucket for Store {
     fn put<'a>(&'a self, path: &'a str, parts: Vec<Bytes>) -> BucketFuture<'a, ()> {
         let payload = PutPayload::from_iter(parts);
         Box::pin(async move {
-            let transfer = self.link.admit(payload.content_length()).await;
+            let Some(transfer) = self.link.admit(payload.content_length()).await else {
+                let message = format!(
+                    "cannot write {}/{path}: uploads of this size have just failed: check the connection to the store",
+                    self.url
+                );
+                return Err(BucketError::new(BucketErrorKind::Unavailable, message));
+            };
             let writing = self.run(("write", path), transfer.limit, async move {
                 self.store.put(&self.key(path)?, payload).await.map(drop)
             });
@@ -151,6 +157,10 @@ impl Bucket for Store {
             transfer.finish(written.is_ok());
             written
         })
+    }
+
+    fn object_bytes(&self) -> usize {
+        self.link.object_bytes()
     }
 
     fn create<'a>(&'a self, path: &'a str, bytes: Bytes) -> BucketFuture<'a, bool> {

@@ -8,11 +8,19 @@ use crate::Parts;
 
 pub type BucketFuture<'a, T> = Pin<Box<dyn Future<Output = Result<T, BucketError>> + Send + 'a>>;
 
+/// The size at which an object ends, after its last whole batch.
+pub const MAX_OBJECT_BYTES: usize = 128 << 20;
+
 /// An object store. Paths are relative to the prefix of the cluster, with `/` between their parts.
 /// A write that fails can still take effect, even much later.
 pub trait Bucket: fmt::Debug + Send + Sync + 'static {
     /// Stores the concatenation of `parts` atomically and durably.
     fn put<'a>(&'a self, path: &'a str, parts: Vec<Bytes>) -> BucketFuture<'a, ()>;
+
+    /// Returns the size of objects that the link to the store carries at present.
+    fn object_bytes(&self) -> usize {
+        MAX_OBJECT_BYTES
+    }
 
     /// Stores an object unless its path is taken, and returns whether it did. A store without
     /// conditional writes always stores it.

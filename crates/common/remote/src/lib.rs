@@ -15,7 +15,7 @@ mod list;
 mod object;
 mod parts;
 
-pub use bucket::{Bucket, BucketError, BucketErrorKind, BucketFuture, Listing};
+pub use bucket::{Bucket, BucketError, BucketErrorKind, BucketFuture, Listing, MAX_OBJECT_BYTES};
 pub use builder::{BuiltObject, ObjectBuilder};
 
 pub use codec::InvalidFormat;

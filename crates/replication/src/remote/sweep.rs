@@ -29,7 +29,7 @@ impl Partition {
     pub fn sweep(&self, plan: SweepPlan) -> BoxFuture<'_, Result<(), RemoteError>> {
         Box::pin(async move {
             let uploads = &self.inner().uploads;
-            let _turn = uploads.turn.lock().await;
+            let mut draft = uploads.turn.lock().await;
             self.leading()?;
             let (leading, place) = (self.leading_with_list()?, self.place()?);
             let (SweepPlan { now, before, .. }, list) = (plan, self.log().remote());
@@ -46,10 +46,12 @@ impl Partition {
             if !deletes {
                 return Ok(());
             }
+            let spared = draft.spare();
             for directory in list.origins().chain([&*place.directory]) {
                 let is_own = directory == place.directory;
                 let stored = place.bucket.list(directory).await?.objects;
-                let named: HashSet<_> = self.log().remote().named().map(Object::name).collect();
+                let mut named: HashSet<_> = self.log().remote().named().map(Object::name).collect();
+                named.extend(spared.iter().cloned());
                 // Only an entry of an object's own epoch can name it, and this replica has applied
                 // all entries up to its epoch. Even a deposed leader thus deletes only garbage.
                 let is_decided = |epoch| !is_own || epoch <= leading.1.leader_epoch();
@@ -59,7 +61,7 @@ impl Partition {
                     }
                 }
             }
-            uploads.has_garbage.store(false, Relaxed);
+            uploads.has_garbage.store(!spared.is_empty(), Relaxed);
             *uploads.swept_at.lock() = Some(Instant::now());
             Ok(())
         })

@@ -9,7 +9,7 @@ use futures::future::BoxFuture;
 use quipu_remote::{Change, RemoteLog};
 
 use super::RemoteError;
-use crate::Partition;
+use crate::{Partition, remote_store::draft::Draft};
 
 impl Partition {
     /// Uploads the committed records that the list lacks. Returns the list and its continuation.
@@ -28,9 +28,11 @@ impl Partition {
             let (list, end) = (self.log().remote(), self.inner().replica.high_watermark());
             let (mut objects, mut next) = (Vec::new(), list.end());
             let had_garbage = uploads.has_garbage.swap(true, Relaxed);
+            // The next regular upload must not continue with these objects.
+            let mut draft = Draft::default();
             while next < end {
                 let built = self
-                    .put_object(&place, (next, end), leading.1, true)
+                    .put_object(&mut draft, &place, (next, end), leading.1, true)
                     .await?;
                 next = built.object.next;
                 objects.push(built.object);

@@ -1,21 +1,25 @@
 //! Uploads the stable records of a partition.
 
 use std::{
+    collections::{BTreeMap, HashSet},
     sync::{Arc, atomic::Ordering::Relaxed},
     time::Duration,
 };
 
-use futures::future::BoxFuture;
+use futures::{FutureExt, future::BoxFuture};
 use quipu_model::{Offset, Term};
 use quipu_remote::{BucketError, BucketErrorKind, BuiltObject, Change, RemoteLog};
-use quipu_storage::ReadError;
+use quipu_storage::{ReadError, UploadStart};
 
 use super::{Place, RemoteError};
-use crate::{Partition, raft_handle::RaftHandle};
+use crate::{
+    Partition,
+    raft_handle::RaftHandle,
+    remote_store::draft::{Draft, Piece},
+};
 
 /// An upload counts for this many mebibytes at least, which limits the number of requests.
 const MIN_UPLOAD_MIB: u64 = 16;
-const MAX_UPLOAD_MIB: u64 = 128;
 
 impl Partition {
     /// Returns an estimate of the stable bytes that are not in the bucket.
@@ -40,12 +44,13 @@ impl Partition {
     }
 
     /// Uploads all records that are stable at the time of the call. Returns a list that has them.
+    /// The next call continues one that fails or is cancelled.
     ///
     /// # Errors
     /// Returns an error if this replica does not lead, or if the log or the bucket fails.
     pub fn upload(&self) -> BoxFuture<'_, Result<Arc<RemoteLog>, RemoteError>> {
         Box::pin(async move {
-            let _turn = self.inner().uploads.turn.lock().await;
+            let mut draft = self.inner().uploads.turn.lock().await;
             self.leading()?;
             let (leading, place) = (self.leading_with_list()?, self.place()?);
             let mut goal = (self.start_offset(), self.last_stable_offset());
@@ -57,10 +62,11 @@ impl Partition {
                     goal = (list.start(), self.last_stable_offset());
                 }
                 if list.end() >= goal.1 && self.replaceable_damage().is_none() {
+                    draft.clear();
                     return Ok(list);
                 }
                 match self
-                    .upload_next(&leading, &place, goal.1.max(list.end()))
+                    .upload_next(&mut draft, &leading, &place, goal.1.max(list.end()))
                     .await
                 {
                     // A trim or an eviction has removed the start of the upload.
@@ -78,30 +84,42 @@ impl Partition {
     /// Writes objects until they reach the end of the list, and commits one entry for them.
     async fn upload_next(
         &self,
+        draft: &mut Draft,
         leading: &(RaftHandle, Term),
         place: &Place,
         stable: Offset,
     ) -> Result<(), RemoteError> {
         let (log, uploads) = (self.log(), &self.inner().uploads);
-        let (uploaded, mark) = (log.remote().end(), log.compaction_mark());
-        let first = log.upload_start(stable, self.replaceable_damage());
-        let (mut objects, mut epochs, mut next) = (Vec::new(), Vec::new(), first);
+        let mark = log.compaction_mark();
+        let sent = draft.resume(leading.1, mark).await;
+        let (uploaded, damaged) = (log.remote().end(), self.replaceable_damage());
+        let start = log.upload_start(stable, damaged, place.bucket.object_bytes());
+        let mut stored = self.reusable(place, start, sent).await?;
+        let (mut objects, mut epochs, mut next) = (Vec::new(), Vec::new(), start.offset);
         let had_garbage = uploads.has_garbage.swap(true, Relaxed);
-        while next < stable && (objects.is_empty() || next < uploaded) {
-            let built = self
-                .put_object(place, (next, stable), leading.1, false)
-                .await?;
-            next = built.object.next;
-            objects.push(built.object);
-            epochs.extend(built.epochs);
+        while next < stable && (objects.is_empty() || next < uploaded || stored.contains_key(&next))
+        {
+            let piece = match stored.remove(&next) {
+                Some(piece) => piece,
+                None => {
+                    let until = stored.range(next..).next().map_or(stable, |it| *it.0);
+                    let range = (next, until.min(stable));
+                    self.put_object(draft, place, range, leading.1, false)
+                        .await?
+                }
+            };
+            next = piece.object.next;
+            objects.push(piece.object);
+            epochs.extend(piece.epochs);
         }
+        draft.clear();
         // Objects from before and after a compaction could have a record without its tombstone.
-        if first < uploaded && log.compaction_mark() != mark {
+        if start.offset < uploaded && log.compaction_mark() != mark {
             return Err(postponed("compaction has changed the records of an upload").into());
         }
         let _in_order = uploads.start_lock.lock().await;
         let log_start = self.applied_start();
-        let last = objects.last().copied();
+        let first = objects.first().copied();
         self.change_list(
             leading,
             &Change::Uploaded {
@@ -111,11 +129,41 @@ impl Partition {
             },
         )
         .await?;
-        if last.is_some_and(|last| log.remote().named().all(|it| *it != last)) {
+        if first.is_some_and(|first| log.remote().named().all(|it| *it != first)) {
             return Err(postponed("a deletion of records has overtaken an upload").into());
         }
         uploads.has_garbage.store(had_garbage, Relaxed);
         Ok(())
+    }
+
+    /// Returns the objects that an upload need not write, by their base offsets. The bucket must
+    /// show them, because it can have been replaced since they were `sent`.
+    async fn reusable(
+        &self,
+        place: &Place,
+        start: UploadStart,
+        mut sent: Vec<Piece>,
+    ) -> Result<BTreeMap<Offset, Piece>, BucketError> {
+        if start.keeps_later {
+            let list = self.log().remote();
+            let later = list.objects_from(start.offset).iter().skip(1);
+            sent.extend(
+                later
+                    .filter(|it| !self.is_corrupt(it))
+                    .map(|&object| Piece {
+                        object,
+                        epochs: Vec::new(),
+                    }),
+            );
+            let missing = self.missing_objects();
+            sent.retain(|it| !missing.contains(&it.object));
+        }
+        if !sent.is_empty() {
+            let listed = place.bucket.list(&place.directory).await?.objects;
+            let listed: HashSet<_> = listed.into_iter().collect();
+            sent.retain(|it| listed.contains(&it.object.name()));
+        }
+        Ok(sent.into_iter().map(|it| (it.object.base, it)).collect())
     }
 
     /// Returns the log start offset after all applied trims, which the disk may not show yet.
@@ -131,29 +179,41 @@ impl Partition {
 
     pub(super) async fn put_object(
         &self,
+        draft: &mut Draft,
         place: &Place,
         range: (Offset, Offset),
         term: Term,
         aborts_open: bool,
-    ) -> Result<BuiltObject, RemoteError> {
-        let mib = (self.pending_upload_bytes() >> 20).clamp(MIN_UPLOAD_MIB, MAX_UPLOAD_MIB);
-        let _permit = self
-            .inner()
-            .remote
-            .upload_mib
-            .acquire_many(mib as u32)
-            .await;
-        let random = rand::random();
-        let building = self
-            .blocking(move |log| log.build_object(range, term.leader_epoch(), random, aborts_open));
+    ) -> Result<Piece, RemoteError> {
+        let bucket = Arc::clone(&place.bucket);
+        let expected = self
+            .pending_upload_bytes()
+            .min(bucket.object_bytes() as u64);
+        let mib = (expected >> 20).max(MIN_UPLOAD_MIB) as u32;
+        let permits = Arc::clone(&self.inner().remote.upload_mib);
+        let permit = permits.acquire_many_owned(mib).await;
+        let (max_bytes, random) = (bucket.object_bytes(), rand::random());
+        let building = self.blocking(move |log| {
+            log.build_object(range, max_bytes, term.leader_epoch(), random, aborts_open)
+        });
         let built = building.await?;
-        let mut built = built.ok_or_else(|| postponed("the next records are not stable yet"))?;
-        let path = format!("{}/{}", place.directory, built.object.name());
-        place
-            .bucket
-            .put(&path, std::mem::take(&mut built.parts))
-            .await?;
-        Ok(built)
+        let BuiltObject {
+            object,
+            parts,
+            epochs,
+        } = built.ok_or_else(|| postponed("the next records are not stable yet"))?;
+        let path = format!("{}/{}", place.directory, object.name());
+        let sending = async move {
+            let _permit = permit;
+            bucket.put(&path, parts).await
+        };
+        // A restore point stops waiting after a minute, which must not waste the bytes under way.
+        let (piece, sending) = (Piece { object, epochs }, sending.boxed().shared());
+        self.tasks()
+            .spawn("upload", sending.clone().map(drop).boxed());
+        draft.push(piece.clone(), sending.clone());
+        sending.await?;
+        Ok(piece)
     }
 }
 

@@ -94,6 +94,24 @@ impl Partition {
         })
     }
 
+    /// Checks that the bucket has the records of a tiered partition, before a move removes one of
+    /// its replicas. New replicas copy only the newest segments. Must be called on the leader.
+    ///
+    /// # Errors
+    /// Returns an error if the bucket does not answer, or lacks records that a disk can have.
+    pub fn confirm_objects(&self) -> BoxFuture<'_, Result<(), RemoteError>> {
+        Box::pin(async move {
+            self.leading_with_list()?;
+            self.find_missing_objects(Duration::ZERO).await?;
+            let adopted_end = self.log().remote().adopted_end();
+            let mut damaged = self.damaged_objects().into_iter();
+            match damaged.find(|it| it.0.base >= adopted_end) {
+                Some((_, error)) => Err(error.into()),
+                None => Ok(()),
+            }
+        })
+    }
+
     /// Returns the named objects that this replica has found missing.
     pub fn missing_objects(&self) -> Vec<Object> {
         let damaged = self.damaged_objects().into_iter();

@@ -84,6 +84,7 @@ pub use self::{
         AbortedTransaction, Control, ControlKind, EntryInfo, EntryKind, LogEntry, LogState,
         Payload, ProducerBatch, ProducerEntry, ReadBatches, RetentionPolicy, TimestampedOffset,
     },
+    upload::UploadStart,
 };
 pub(crate) use self::{
     checkpoint::CapturedPartition,

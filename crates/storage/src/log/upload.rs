@@ -10,7 +10,6 @@ use super::{
 
 /// The number of pending bytes that start an upload.
 const UPLOAD_BYTES: u64 = 64 << 20;
-const MAX_OBJECT_BYTES: u32 = 128 << 20;
 /// A smaller object is a *tail*. A later upload replaces the tails at the end of the list with one
 /// object, so that frequent restore points do not lengthen the list.
 const TAIL_BYTES: u64 = 32 << 20;
@@ -19,6 +18,15 @@ const MAX_TAILS: usize = 128;
 /// oldest of them. Each byte is thus uploaded again only a few times.
 const MERGE_FACTOR: usize = 32;
 const BLOCK_BYTES: usize = 2 << 20;
+
+/// The beginning of an upload.
+#[derive(Clone, Copy, Debug)]
+pub struct UploadStart {
+    /// It is below the end of the list if the upload replaces objects.
+    pub offset: Offset,
+    /// Whether the intact objects after the first one can stay in the list.
+    pub keeps_later: bool,
+}
 
 impl PartitionLog {
     /// Returns an estimate of the bytes below `stable` that are not uploaded.
@@ -42,9 +50,14 @@ impl PartitionLog {
             && ((waits && has_closed) || core.pending_bytes(stable) >= UPLOAD_BYTES)
     }
 
-    /// Returns the first offset of the next upload. It is below the end of the list if the upload
-    /// replaces objects, such as the `damaged` one.
-    pub fn upload_start(&self, stable: Offset, damaged: Option<Offset>) -> Offset {
+    /// Returns the beginning of the next upload. It replaces the `damaged` object, or merges tails
+    /// into an object of at most `max_bytes`.
+    pub fn upload_start(
+        &self,
+        stable: Offset,
+        damaged: Option<Offset>,
+        max_bytes: usize,
+    ) -> UploadStart {
         let core = &self.inner.lock().core;
         let (list, start) = (&core.remote, core.local_start());
         let has_all = core.log_start() == start;
@@ -62,12 +75,25 @@ impl PartitionLog {
             .filter(|it| has_all || it.base >= start);
         let bytes = on_disk.clone().map(|it| u64::from(it.data_bytes));
         let is_bloated = is_compacted && bytes.sum::<u64>() > 2 * core.size_bytes();
+        let replacing_all = |offset| UploadStart {
+            offset,
+            keeps_later: false,
+        };
         match damaged {
-            _ if is_bloated && has_all => return start,
+            _ if is_bloated && has_all => return replacing_all(start),
             // A log with evicted records has all its tombstones.
-            None if is_bloated => return on_disk.map(|it| it.base).min().unwrap_or(start),
-            Some(base) if has_all && !is_local(base) => return start,
-            Some(base) => return base.max(start),
+            None if is_bloated => {
+                return replacing_all(on_disk.map(|it| it.base).min().unwrap_or(start));
+            }
+            Some(base) if has_all && !is_local(base) => return replacing_all(start),
+            Some(base) => {
+                // In a rewritten segment, a batch can span the end of an object.
+                let mut later = core.segments().filter(|it| it.next_offset() > base);
+                return UploadStart {
+                    offset: base.max(start),
+                    keeps_later: later.all(|it| it.generation() == 0),
+                };
+            }
             None => {}
         }
         let newest_first = list.objects().iter().rev();
@@ -80,8 +106,9 @@ impl PartitionLog {
             .take(MAX_TAILS)
             .collect();
         let sizes: Vec<_> = tails.iter().map(|it| u64::from(it.data_bytes)).collect();
-        let first = tails[..merged_tails(&sizes, core.pending_bytes(stable))].last();
-        first.map_or(list.end(), |it| it.base).max(start)
+        let merged = merged_tails(&sizes, core.pending_bytes(stable), max_bytes as u64);
+        let first = tails[..merged].last();
+        replacing_all(first.map_or(list.end(), |it| it.base).max(start))
     }
 
     /// Returns a number that changes whenever compaction rewrites a segment.
@@ -91,8 +118,8 @@ impl PartitionLog {
         (core.newest_generation, compacted.map(|it| it.len()).sum())
     }
 
-    /// Builds an object from `from` on, up to a stable offset at most. Returns `None` if there is
-    /// no batch. Blocks.
+    /// Builds an object from `from` on, up to a stable offset at most. It ends with the batch that
+    /// reaches `max_bytes`. Returns `None` if there is no batch. Blocks.
     ///
     /// With `aborts_open`, the range can end at any committed offset, and the object shows the
     /// transactions that are open there as aborted.
@@ -102,18 +129,20 @@ impl PartitionLog {
     pub fn build_object(
         &self,
         (from, stable): (Offset, Offset),
+        max_bytes: usize,
         epoch: LeaderEpoch,
         random: u32,
         aborts_open: bool,
     ) -> Result<Option<BuiltObject>, ReadError> {
         let mut builder = ObjectBuilder::new(from, BLOCK_BYTES / 2);
-        while builder.next() < stable && builder.data_bytes() < MAX_OBJECT_BYTES {
+        while builder.next() < stable && (builder.data_bytes() as usize) < max_bytes {
             let next = builder.next();
-            self.populate(next, BLOCK_BYTES, stable)?;
+            let wanted = BLOCK_BYTES.min(max_bytes - builder.data_bytes() as usize);
+            self.populate(next, wanted, stable)?;
             let is_sealed = self
                 .segment_of(next, stable)?
                 .is_some_and(|it| it.is_sealed());
-            let (read, aborted) = self.read_decided(next, BLOCK_BYTES, stable, aborts_open)?;
+            let (read, aborted) = self.read_decided(next, wanted, stable, aborts_open)?;
             if read.bytes.is_empty() {
                 break;
             }
@@ -193,17 +222,21 @@ impl LogCore {
 }
 
 /// Returns the number of tails that the next upload replaces. `sizes` has the newest first.
-fn merged_tails(sizes: &[u64], pending: u64) -> usize {
-    let (mut total, mut merged) = (pending, 0);
-    for (size, count) in sizes.iter().zip(1..) {
-        total += size;
+fn merged_tails(sizes: &[u64], pending: u64, max_bytes: u64) -> usize {
+    let (mut total, mut fitting, mut merged) = (pending, 0, 0);
+    for size in sizes {
+        if total + size > max_bytes {
+            break;
+        }
+        (total, fitting) = (total + size, fitting + 1);
         // The result of a larger merge would soon be merged again.
-        if count >= MERGE_FACTOR && (size * MERGE_FACTOR as u64..TAIL_BYTES / 2).contains(&total) {
-            merged = count;
+        if fitting >= MERGE_FACTOR && (size * MERGE_FACTOR as u64..TAIL_BYTES / 2).contains(&total)
+        {
+            merged = fitting;
         }
     }
-    match total >= TAIL_BYTES || sizes.len() == MAX_TAILS {
-        true => sizes.len(),
+    match total >= TAIL_BYTES || fitting == MAX_TAILS {
+        true => fitting,
         false => merged,
     }
 }
@@ -213,6 +246,15 @@ mod tests {
     use super::*;
 
     #[test]
+    fn a_merge_fits_into_one_object() {
+        let tails = [1 << 20; 100];
+        assert_eq!(merged_tails(&tails, 500 << 20, 1 << 20), 0);
+        assert_eq!(merged_tails(&tails, 1 << 20, 8 << 20), 0);
+        assert_eq!(merged_tails(&tails, 1 << 20, 64 << 20), 63);
+        assert_eq!(merged_tails(&tails, 1 << 20, 128 << 20), 100);
+    }
+
+    #[test]
     fn a_slow_partition_uploads_each_byte_at_most_four_times() {
         // The bytes of a restore point are even, or vary by a factor of 100.
         let even = |_: u64| 30_000_u64;
@@ -220,7 +262,7 @@ mod tests {
         for bytes_of in [even as fn(u64) -> u64, uneven] {
             let (mut tails, mut written, mut uploaded) = (Vec::new(), 0, 0);
             for pending in (0..5000).map(bytes_of) {
-                let merged = merged_tails(&tails, pending);
+                let merged = merged_tails(&tails, pending, 128 << 20);
                 let object = pending + tails.drain(..merged).sum::<u64>();
                 if object < TAIL_BYTES {
                     tails.insert(0, object);

@@ -9,7 +9,10 @@ use quipu_model::{
     CleanupPolicy, LeaderEpoch, NodeId, Offset, RemoteConfig, TimestampMs, TopicConfig,
     batch::{BatchBuilder, Compression, split_batches},
 };
-use quipu_remote::{Bucket, BucketError, BucketFuture, Listing, Object, partition_directory};
+use quipu_remote::{
+    Bucket, BucketError, BucketErrorKind, BucketFuture, Listing, MAX_OBJECT_BYTES, Object,
+    partition_directory,
+};
 use quipu_storage::{DiskPressure, RetentionPolicy};
 
 use super::{Cluster, bytes_from, node};
@@ -22,14 +25,34 @@ use crate::{
 struct MemoryBucket {
     objects: Mutex<BTreeMap<String, Bytes>>,
     reads: Mutex<Vec<Range<u64>>>,
+    /// The paths of the writes that have succeeded.
+    written: Mutex<Vec<String>>,
+    /// The number of writes after which all further ones fail.
+    write_limit: Mutex<Option<usize>>,
+    /// Writes wait while a test holds this.
+    gate: tokio::sync::Mutex<()>,
+    write_started: tokio::sync::Notify,
+    object_bytes: Mutex<Option<usize>>,
 }
 
 impl Bucket for MemoryBucket {
     fn put<'a>(&'a self, path: &'a str, parts: Vec<Bytes>) -> BucketFuture<'a, ()> {
-        self.objects
-            .lock()
-            .insert(path.to_owned(), parts.concat().into());
-        Box::pin(ready(Ok(())))
+        Box::pin(async move {
+            self.write_started.notify_one();
+            let _open = self.gate.lock().await;
+            let mut written = self.written.lock();
+            if *self.write_limit.lock() == Some(written.len()) {
+                return Err(BucketError::new(BucketErrorKind::Unavailable, "down"));
+            }
+            written.push(path.to_owned());
+            let bytes = parts.concat().into();
+            self.objects.lock().insert(path.to_owned(), bytes);
+            Ok(())
+        })
+    }
+
+    fn object_bytes(&self) -> usize {
+        self.object_bytes.lock().unwrap_or(MAX_OBJECT_BYTES)
     }
 
     fn get<'a>(&'a self, path: &'a str, range: Option<Range<u64>>) -> BucketFuture<'a, Bytes> {
@@ -271,6 +294,90 @@ async fn a_missing_object_prevents_its_eviction_and_is_uploaded_again() {
     upload(&cluster).await;
     evict(leader, 300).await;
     assert!(bytes_from(leader, 0).await == records);
+    cluster.stop().await;
+}
+
+/// Uploads 400 records in objects of about 2,000 bytes.
+async fn start_with_small_objects() -> (Cluster, Arc<MemoryBucket>) {
+    let (cluster, bucket) = start().await;
+    *bucket.object_bytes.lock() = Some(2000);
+    cluster.fill(0, 400).await;
+    upload(&cluster).await;
+    bucket.written.lock().clear();
+    (cluster, bucket)
+}
+
+const SWEEP: SweepPlan = SweepPlan {
+    now: NOW,
+    before: NOW,
+    interval: Duration::ZERO,
+};
+
+#[tokio::test(flavor = "multi_thread")]
+async fn only_the_missing_objects_are_uploaded_again() {
+    let (cluster, bucket) = start_with_small_objects().await;
+    let (_, leader) = cluster.leader().await;
+    let (records, before) = (bytes_from(leader, 0).await, leader.tiers().remote);
+    assert!(before.objects().len() > 6);
+    assert!(before.objects().iter().all(|it| it.data_bytes < 2200));
+    for lost in [1, 4] {
+        let name = before.objects()[lost].name();
+        bucket
+            .objects
+            .lock()
+            .retain(|path, _| !path.ends_with(&name));
+    }
+    assert!(leader.confirm_objects().await.is_err());
+    let after = leader.upload().await.unwrap();
+    assert_eq!(bucket.written.lock().len(), 2);
+    leader.confirm_objects().await.unwrap();
+
+    // The entry has retired the objects that it names again.
+    for before in [NOW, TimestampMs::new(NOW.get() + 1)] {
+        leader.sweep(SweepPlan { before, ..SWEEP }).await.unwrap();
+    }
+    assert_eq!(bucket.objects.lock().len(), after.objects().len());
+    evict(leader, 300).await;
+    assert!(bytes_from(leader, 0).await == records);
+    cluster.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn an_upload_of_several_objects_continues_after_each_failure_and_sweep() {
+    let (cluster, bucket) = start_with_small_objects().await;
+    let (_, leader) = cluster.leader().await;
+    let records = bytes_from(leader, 0).await;
+    let count = std::mem::take(&mut *bucket.objects.lock()).len();
+    leader.find_missing_objects(Duration::ZERO).await.unwrap();
+    for limit in 1..count {
+        *bucket.write_limit.lock() = Some(limit);
+        leader.upload().await.unwrap_err();
+        leader.sweep(SWEEP).await.unwrap();
+        assert_eq!(bucket.objects.lock().len(), limit);
+    }
+    *bucket.write_limit.lock() = None;
+    bucket.objects.lock().pop_first();
+    assert_eq!(leader.upload().await.unwrap().objects().len(), count);
+    assert_eq!(bucket.written.lock().len(), count + 1);
+    evict(leader, 300).await;
+    assert!(bytes_from(leader, 0).await == records);
+    cluster.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn the_request_of_a_cancelled_upload_goes_on_and_is_used_by_the_next() {
+    let (cluster, bucket) = start().await;
+    cluster.fill(0, 100).await;
+    let (_, leader) = cluster.leader().await;
+    let closed = bucket.gate.lock().await;
+    tokio::select! {
+        result = leader.upload() => panic!("{result:?}"),
+        () = bucket.write_started.notified() => {}
+    }
+    drop(closed);
+    let list = leader.upload().await.unwrap();
+    assert_eq!((list.end().get(), list.objects().len()), (100, 1));
+    assert_eq!(bucket.written.lock().len(), 1);
     cluster.stop().await;
 }
 
