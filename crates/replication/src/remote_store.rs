@@ -2,15 +2,19 @@
 
 pub(crate) mod cache;
 pub(crate) mod draft;
+pub(crate) mod spill;
 
-use std::sync::{Arc, atomic::AtomicBool};
+use std::{
+    path::Path,
+    sync::{Arc, atomic::AtomicBool},
+};
 
 use parking_lot::{Mutex, RwLock};
 use quipu_model::TimestampMs;
 use quipu_remote::{Bucket, BucketError, Object};
 use tokio::{sync::Semaphore, time::Instant};
 
-use self::{cache::Cache, draft::Draft};
+use self::{cache::Cache, draft::Draft, spill::Spill};
 
 /// The mebibytes that the concurrent uploads of a node may map.
 const UPLOAD_MIB: usize = 512;
@@ -23,6 +27,7 @@ pub struct RemoteStore {
     /// The restore point that defers deletions, and the end of its hold.
     pub(crate) hold: Mutex<Option<(TimestampMs, Instant)>>,
     pub(crate) cache: Cache,
+    pub(crate) spill: Arc<Spill>,
     pub(crate) upload_mib: Arc<Semaphore>,
 }
 
@@ -32,6 +37,7 @@ impl Default for RemoteStore {
             attached: RwLock::default(),
             hold: Mutex::default(),
             cache: Cache::default(),
+            spill: Arc::default(),
             upload_mib: Arc::new(Semaphore::new(UPLOAD_MIB)),
         }
     }
@@ -50,6 +56,15 @@ impl RemoteStore {
     pub fn cached_bytes(&self) -> usize {
         self.cache.used_bytes()
     }
+
+    /// Lets scattered reads keep up to `capacity` bytes of their downloads in a directory.
+    pub fn set_spill_room(&self, directory: &Path, capacity: u64) {
+        self.spill.set_room(directory, capacity);
+    }
+
+    pub fn spilled_bytes(&self) -> u64 {
+        self.spill.used_bytes()
+    }
 }
 
 /// The state of one replica's work in the bucket.
@@ -63,6 +78,8 @@ pub(crate) struct Uploads {
     pub(crate) has_garbage: AtomicBool,
     /// Whether the disk is nearly full, and uploads can free it.
     pub(crate) is_paced: AtomicBool,
+    /// Whether a reader returns to evicted records in no order.
+    pub(crate) has_scattered_reads: AtomicBool,
     pub(crate) swept_at: Mutex<Option<Instant>>,
     /// When this replica last looked for missing objects.
     pub(crate) checked_at: Mutex<Option<Instant>>,

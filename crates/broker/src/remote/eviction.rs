@@ -24,6 +24,9 @@ const HIGH_PERCENT: u64 = 75;
 const CRITICAL_PERCENT: u64 = 90;
 /// A tenth of a small disk does not hold the segment and the write-ahead log of one more tick.
 const CRITICAL_FREE_BYTES: u64 = 256 << 20;
+/// The share of a disk up to which it takes downloaded blocks. They cause evictions, but no moves.
+const SPILL_PERCENT: u64 = 78;
+const MAX_SPILL_BYTES: u64 = 64 << 30;
 
 impl Tiering {
     pub(super) async fn evict_segments(&self) {
@@ -33,6 +36,7 @@ impl Tiering {
             sleep(TICK).await;
             damaged_at.retain(|_, at: &mut Instant| at.elapsed() < DAMAGE_BACKOFF);
             let pressure = self.disk_pressure();
+            self.size_spill(pressure);
             if pressure == DiskPressure::None
                 && claimed_at.is_some_and(|it| it.elapsed() < CLAIM_INTERVAL)
             {
@@ -108,6 +112,17 @@ impl Tiering {
         }
     }
 
+    fn size_spill(&self, pressure: DiskPressure) {
+        let (Some(dir), remote) = (self.data_dirs.first(), self.replicator.remote()) else {
+            return;
+        };
+        let usage = usage_of(dir).filter(|_| pressure != DiskPressure::Critical);
+        let room = usage.map_or(0, |(used, free)| {
+            spill_room(used, free, remote.spilled_bytes())
+        });
+        remote.set_spill_room(dir, room);
+    }
+
     fn disk_pressure(&self) -> DiskPressure {
         let pressure = match self.replicator.disk_full_error() {
             Some(_) => Some(DiskPressure::Critical),
@@ -117,16 +132,45 @@ impl Tiering {
     }
 }
 
-fn pressure_on(dir: &Path) -> Option<DiskPressure> {
+/// Returns the used and the available bytes of a directory's disk.
+fn usage_of(dir: &Path) -> Option<(u64, u64)> {
     let disk = statvfs(dir).ok()?;
+    let bytes = |blocks: u64| blocks.saturating_mul(disk.f_frsize);
     let used = disk.f_blocks.saturating_sub(disk.f_bfree);
-    let percent = (used * 100).checked_div(used + disk.f_bavail)?;
+    Some((bytes(used), bytes(disk.f_bavail)))
+}
+
+/// Returns the bytes that downloaded blocks may take on a disk. `used` includes the `spilled` ones.
+fn spill_room(used: u64, free: u64, spilled: u64) -> u64 {
+    let total = used.saturating_add(free);
+    let limit = (total / 100 * SPILL_PERCENT).min(total.saturating_sub(2 * CRITICAL_FREE_BYTES));
+    let room = limit.saturating_sub(used.saturating_sub(spilled));
+    room.min(total / 10).min(MAX_SPILL_BYTES)
+}
+
+fn pressure_on(dir: &Path) -> Option<DiskPressure> {
+    let (used, free) = usage_of(dir)?;
+    let percent = (u128::from(used) * 100).checked_div(u128::from(used) + u128::from(free))? as u64;
     Some(match percent {
         CRITICAL_PERCENT.. => DiskPressure::Critical,
-        50.. if disk.f_bavail.saturating_mul(disk.f_frsize) < CRITICAL_FREE_BYTES => {
-            DiskPressure::Critical
-        }
+        50.. if free < CRITICAL_FREE_BYTES => DiskPressure::Critical,
         HIGH_PERCENT.. => DiskPressure::High,
         _ => DiskPressure::None,
     })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::spill_room;
+
+    const GB: u64 = 1_000_000_000;
+
+    #[test]
+    fn downloaded_blocks_take_a_tenth_of_a_disk_and_yield_to_records() {
+        assert_eq!(spill_room(20 * GB, 80 * GB, 0), 10 * GB);
+        assert_eq!(spill_room(75 * GB, 25 * GB, 0), 3 * GB);
+        assert_eq!(spill_room(79 * GB, 21 * GB, 5 * GB), 4 * GB);
+        assert_eq!(spill_room(85 * GB, 15 * GB, 5 * GB), 0);
+        assert_eq!(spill_room(GB / 2, GB / 2, 0), 0);
+    }
 }

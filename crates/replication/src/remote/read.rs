@@ -1,6 +1,10 @@
 //! Reads evicted records from the bucket.
 
-use std::{cell::RefCell, ops::Range, sync::Arc};
+use std::{
+    cell::RefCell,
+    ops::Range,
+    sync::{Arc, atomic::Ordering::Relaxed},
+};
 
 use bytes::Bytes;
 use futures::{FutureExt, TryFutureExt, future::BoxFuture};
@@ -26,6 +30,7 @@ const MAX_AHEAD_BLOCKS: usize = 32;
 const AHEAD_FOOTERS: usize = 3;
 
 type Downloading = BoxFuture<'static, Result<Item, BucketError>>;
+type BlockDownload = BoxFuture<'static, Result<Bytes, BucketError>>;
 
 /// Reads the objects of one list through the cache.
 pub(super) struct ObjectReader<'a> {
@@ -35,6 +40,13 @@ pub(super) struct ObjectReader<'a> {
 }
 
 impl Partition {
+    /// Announces a reader that returns to records in no order. The node then also keeps this
+    /// replica's downloads on its disk, because they would displace each other from the memory.
+    pub fn expect_scattered_reads(&self) {
+        let flag = &self.inner().uploads.has_scattered_reads;
+        flag.store(true, Relaxed);
+    }
+
     /// Returns batches of one block, and the aborted transactions that have records in them.
     pub(crate) fn read_evicted(
         &self,
@@ -156,11 +168,15 @@ impl<'a> ObjectReader<'a> {
         let run = RefCell::new(Run::new(Arc::clone(&self.place.bucket), path));
         let has_room = numbers.all(|number| {
             let (block, before) = (&footer.blocks[number], run.borrow().len());
+            let key = self.key(object, Some(number));
             let wanted = Wanted {
-                key: self.key(object, Some(number)),
+                key,
                 bytes: block.bytes as usize,
                 is_ahead: true,
-                start: || self.prepare(object, run.borrow_mut().push(block)),
+                start: || match self.partition.inner().remote.spill.contains(key) {
+                    true => self.fetch_block(object, key, block),
+                    false => self.prepare(object, self.spill(key, run.borrow_mut().push(block))),
+                },
             };
             let has_room = cache.request(&wanted, tasks).is_ok();
             cache.set_streak(wanted.key, streak);
@@ -245,17 +261,44 @@ impl<'a> ObjectReader<'a> {
         number: usize,
         block: &Block,
     ) -> Wanted<impl Fn() -> Downloading> {
-        let start = move || {
-            let (block, bucket) = (block.clone(), Arc::clone(&self.place.bucket));
-            let path = self.list.path(&self.place.directory, object);
-            self.prepare(object, async move { block.read(&*bucket, &path).await })
-        };
+        let key = self.key(object, Some(number));
         Wanted {
-            key: self.key(object, Some(number)),
+            key,
             bytes: block.bytes as usize,
             is_ahead: false,
-            start,
+            start: move || self.fetch_block(object, key, block),
         }
+    }
+
+    /// Reads a block from the disk if that has it, and otherwise with a request of its own.
+    fn fetch_block(&self, object: &Object, key: Key, block: &Block) -> Downloading {
+        let (own, bucket) = (block.clone(), Arc::clone(&self.place.bucket));
+        let path = self.list.path(&self.place.directory, object);
+        let download = self.spill(key, async move { own.read(&*bucket, &path).await }.boxed());
+        let (block, spill) = (
+            block.clone(),
+            Arc::clone(&self.partition.inner().remote.spill),
+        );
+        self.prepare(object, async move {
+            match spill.read(key, block.bytes as usize).await {
+                Some(bytes) if block.matches(&bytes) => Ok(bytes),
+                _ => download.await,
+            }
+        })
+    }
+
+    /// Lets a download also write its block to the disk, if the reads are scattered.
+    fn spill(&self, key: Key, download: BlockDownload) -> BlockDownload {
+        let inner = self.partition.inner();
+        if !inner.uploads.has_scattered_reads.load(Relaxed) {
+            return download;
+        }
+        let spill = Arc::clone(&inner.remote.spill);
+        Box::pin(async move {
+            let bytes = download.await?;
+            spill.write(key, bytes.clone()).await;
+            Ok(bytes)
+        })
     }
 
     /// Turns the download of a block into its entry in the cache.

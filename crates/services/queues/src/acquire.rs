@@ -269,6 +269,9 @@ impl LedQueue<'_> {
     /// Returns `None` if the search is incomplete.
     async fn deliverable(&self, demand: &Demand) -> Result<Option<Vec<OffsetRange>>, BrokerError> {
         let (log_start, end) = (self.data.start_offset(), self.readable_end(&demand.group));
+        if self.queues.group_config(&demand.group).queue.scans {
+            self.data.expect_scattered_reads();
+        }
         for is_last in (0..=MAX_SCANS).map(|round| round == MAX_SCANS) {
             let own = demand.clone();
             let planning = self.queue.prepare(move |queues, now, effects| {
@@ -329,6 +332,7 @@ impl LedQueue<'_> {
     }
 
     async fn scan(&self, group: &GroupId, plan: ScanPlan) -> Result<(), BrokerError> {
+        self.data.expect_scattered_reads();
         let read = self
             .queues
             .pages

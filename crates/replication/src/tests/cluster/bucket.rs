@@ -490,6 +490,24 @@ async fn a_sequential_reader_downloads_each_byte_once_and_several_blocks_at_a_ti
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn scattered_reads_download_each_block_once_although_the_cache_is_small() {
+    let (cluster, bucket, log) = start_with_blocks().await;
+    let (_, leader) = cluster.leader().await;
+    let (remote, directory) = (&leader.inner().remote, tempfile::tempdir().unwrap());
+    remote.attach(bucket.clone(), "cluster", 4 << 20);
+    remote.set_spill_room(directory.path(), 64 << 20);
+    leader.expect_scattered_reads();
+    let blocks: Vec<_> = log.chunks(log.len() / (BLOCKS as usize + 1)).collect();
+    for n in (0..5 * BLOCKS).map(|it| it * 7 % BLOCKS) {
+        let read = leader.read(Offset::new(n), 1).await.unwrap();
+        assert!(read.bytes == blocks[n as usize], "block {n}");
+    }
+    let downloaded: u64 = bucket.reads.lock().iter().map(|it| it.end - it.start).sum();
+    assert!(downloaded < log.len() as u64 + (1 << 20), "{downloaded}");
+    cluster.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn a_corrupt_block_does_not_affect_the_others_of_its_request() {
     let (cluster, bucket, log) = start_with_blocks().await;
     let (block_bytes, corrupt) = (log.len() / (BLOCKS as usize + 1), 10);
