@@ -16,7 +16,8 @@ use crate::TaskOwner;
 
 /// The minimum size for which an entry counts. It limits the number of entries.
 const MIN_ENTRY_BYTES: usize = 64 << 10;
-/// The time after which a block that was not read to its end counts as abandoned.
+/// The time after which a block that was not read to its end counts as abandoned. The time does
+/// not pass while a download runs, because the reader may be waiting for that.
 const UNREAD_LIFETIME: Duration = Duration::from_secs(10);
 /// The time for which readers get the error of a download instead of a new attempt.
 const ERROR_LIFETIME: Duration = Duration::from_millis(500);
@@ -51,6 +52,7 @@ pub(crate) struct Wanted<F> {
 struct Entry {
     download: Download,
     bytes: usize,
+    started_at: Instant,
     used_at: Instant,
     /// Whether a reader has reached the end of the block.
     is_read: bool,
@@ -110,6 +112,7 @@ impl Cache {
         let entry = Entry {
             download: download.clone(),
             bytes,
+            started_at: now,
             used_at: now,
             is_read: false,
             streak: 0,
@@ -124,6 +127,7 @@ impl Cache {
         let mut state = self.0.lock();
         state.entries.get_mut(&key).map_or(0, |entry| {
             entry.is_read |= is_at_end;
+            entry.used_at = Instant::now();
             entry.streak
         })
     }
@@ -145,7 +149,10 @@ impl State {
     fn make_room(&mut self, bytes: usize, is_ahead: bool, now: Instant) -> bool {
         let limit = self.capacity - if is_ahead { self.capacity / 4 } else { 0 };
         while self.used + bytes > limit {
-            let is_awaited = |it: &Entry| !it.is_read && now - it.used_at < UNREAD_LIFETIME;
+            let entries = self.entries.values();
+            let running = entries.filter(|it| it.download.peek().is_none());
+            let waits_since = running.map(|it| it.started_at).min().unwrap_or(now);
+            let is_awaited = |it: &Entry| !it.is_read && waits_since < it.used_at + UNREAD_LIFETIME;
             let finished = self
                 .entries
                 .iter()
@@ -158,5 +165,59 @@ impl State {
             }
         }
         true
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use quipu_model::{PartitionId, TopicId};
+    use tokio::time::sleep;
+
+    use super::*;
+
+    fn key(block: usize) -> Key {
+        let partition = PartitionKey {
+            topic: TopicId::from_bytes([1; 16]),
+            partition: PartitionId::new(0),
+        };
+        Key {
+            partition,
+            object: (Offset::ZERO, 0),
+            block: Some(block),
+        }
+    }
+
+    /// Returns whether the cache has room to download a block ahead, which takes some `seconds`.
+    fn read_ahead(cache: &Cache, block: usize, seconds: u64) -> bool {
+        let start = move || {
+            let download = async move {
+                sleep(Duration::from_secs(seconds)).await;
+                Ok::<_, BucketError>(Item::Block(Bytes::new()))
+            };
+            download.boxed()
+        };
+        let wanted = Wanted {
+            key: key(block),
+            bytes: MIN_ENTRY_BYTES,
+            is_ahead: true,
+            start,
+        };
+        cache.request(&wanted, &TaskOwner::default()).is_ok()
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn blocks_stay_for_a_reader_that_waits_for_a_slow_download() {
+        let cache = Cache::default();
+        cache.set_capacity(4 * MIN_ENTRY_BYTES);
+        for (block, seconds) in [(0, 30), (1, 1), (2, 1)] {
+            assert!(read_ahead(&cache, block, seconds));
+        }
+        sleep(Duration::from_secs(29)).await;
+        assert!(!read_ahead(&cache, 3, 1));
+
+        sleep(Duration::from_secs(2)).await;
+        cache.note_read(key(0), false);
+        assert!(read_ahead(&cache, 3, 1) && read_ahead(&cache, 4, 1));
+        assert!(!read_ahead(&cache, 5, 1));
     }
 }
