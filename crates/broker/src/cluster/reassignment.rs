@@ -19,7 +19,7 @@ use tokio::{
     time::{Instant, MissedTickBehavior},
 };
 
-use super::{MetadataMembers, Verifications, links::Links};
+use super::{MetadataMembers, Verifications, links::Links, verification::Checks};
 
 /// Carries out the reassignments of the partitions that this node leads, and transfers leadership
 /// to preferred replicas or away from a full disk or a node in maintenance.
@@ -204,11 +204,21 @@ impl ReassignmentController {
             if is_cut_off || !target.iter().all(ready) || partition.leader().1 != epoch {
                 return Ok(false);
             }
-            if !target.contains(&self.node.id) {
-                self.transfer_before_removal(assignment, partition).await?;
+            let (stays, mut leaving) = (
+                target.contains(&self.node.id),
+                members.voters.difference(&target),
+            );
+            let checks = Checks {
+                log: stays && target.len() == 1,
+                // A leaving replica can have records that the others have only in the bucket.
+                objects: self.is_tiered(partition)
+                    && leaving.any(|it| self.node.node_addresses.is_reachable(*it)),
+            };
+            if !self.verifications.has_passed(partition, checks, &self.wake) {
                 return Ok(false);
             }
-            if target.len() == 1 && !self.verifications.has_passed(partition, &self.wake) {
+            if !stays {
+                self.transfer_before_removal(assignment, partition).await?;
                 return Ok(false);
             }
             partition
@@ -283,6 +293,12 @@ impl ReassignmentController {
         let mut follower = progress.iter().filter(|follower| follower.node == node);
         node == self.node.id
             || follower.any(|follower| is_nearly_caught_up(follower) && follower.matched >= needed)
+    }
+
+    fn is_tiered(&self, partition: &Partition) -> bool {
+        let image = self.node.metadata.image();
+        let topic = image.topic_by_id(partition.key().topic);
+        topic.is_some_and(|it| it.config.remote.is_tiered)
     }
 
     fn is_in_maintenance(&self, node: NodeId) -> bool {
