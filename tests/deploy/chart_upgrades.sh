@@ -10,6 +10,7 @@ check_upgrades() {
     --set 'nodeSelector.pool=brokers,tolerations[0].key=dedicated,hookResources=null'
   check "and is valid" quietly validate live
   check "it waits for a healthy cluster" field_is '["cluster", "status", "--broker", "live:9093", "--wait", "2m"]' live "$hook" spec containers status args
+  check "whose bucket may fail" field_is true live "$hook" spec containers status env QUIPU_IGNORE_BUCKET value
   check "in a hook before it" field_is pre-upgrade live "$hook" metadata annotations helm.sh/hook
   check "on the brokers' machines" field_is brokers live "$hook" spec nodeSelector pool
   check "whose taints it tolerates" field_is dedicated live "$hook" spec tolerations 0 key

@@ -51,6 +51,9 @@ Examples:
         /// as 5m
         #[arg(long, value_name = "TIME", value_parser = parse_timeout)]
         wait: Option<Duration>,
+        /// Only warn about problems with the bucket. They do not make a restart unsafe
+        #[arg(long, env = "QUIPU_IGNORE_BUCKET")]
+        ignore_bucket: bool,
         #[command(flatten)]
         connect: ConnectArgs,
         /// Print JSON
@@ -141,11 +144,12 @@ pub(crate) async fn run(args: ClusterArgs) -> Result<()> {
         ClusterCommand::Status {
             can_stop,
             wait,
+            ignore_bucket,
             connect,
             json,
         } => match can_stop {
             Some(node) => can_stop::run(&connect, node, wait.unwrap_or_default(), json).await,
-            None => status::run(&connect, wait, json).await,
+            None => status::run(&connect, wait, ignore_bucket, json).await,
         },
         ClusterCommand::Nodes { connect, json } => {
             let client = connect.connect().await?;

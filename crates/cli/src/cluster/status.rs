@@ -2,7 +2,7 @@
 
 use std::{
     collections::BTreeSet,
-    io::{Write, stdout},
+    io::{Write, stderr, stdout},
     time::Duration,
 };
 
@@ -27,20 +27,29 @@ const MAX_PROBLEMS: usize = 20;
 ///
 /// # Errors
 /// Returns an error if the cluster is not healthy or cannot be reached.
-pub(super) async fn run(connect: &ConnectArgs, wait: Option<Duration>, json: bool) -> Result<()> {
+pub(super) async fn run(
+    connect: &ConnectArgs,
+    wait: Option<Duration>,
+    ignores_bucket: bool,
+    json: bool,
+) -> Result<()> {
     let deadline = Instant::now() + wait.unwrap_or_default();
-    let health = loop {
-        let health = check(connect).await;
+    let (health, ignored) = loop {
+        let mut ignored = Vec::new();
+        let health = check(connect, ignores_bucket.then_some(&mut ignored)).await;
         let is_healthy = health
             .as_ref()
             .is_ok_and(|health| count_faults(health) == 0);
         if is_healthy || Instant::now() + CHECK_INTERVAL > deadline {
-            break health?;
+            break (health?, ignored);
         }
         progress::show("the cluster is not healthy yet")?;
         tokio::time::sleep(CHECK_INTERVAL).await;
     };
     progress::show("")?;
+    for problem in ignored.iter().take(MAX_PROBLEMS) {
+        writeln!(stderr(), "warning: {}", line(problem))?;
+    }
     // The health is worth printing without this, and older brokers do not have it.
     let (activity, resilience) = match connect.connect().await.map(|it| it.operations()) {
         Ok(operations) => {
@@ -82,13 +91,31 @@ fn count_faults(health: &ClusterHealth) -> usize {
         .count()
 }
 
-async fn check(connect: &ConnectArgs) -> Result<ClusterHealth> {
+/// Nodes send these problems without a kind. A kind that this version does not know has a number.
+fn take_bucket_problems(health: &mut ClusterHealth) -> Vec<HealthProblem> {
+    let is_of_bucket = |it: &mut HealthProblem| {
+        it.kind == i32::from(ProblemKind::Unspecified) && it.topic.is_empty()
+    };
+    health.problems.extract_if(.., is_of_bucket).collect()
+}
+
+/// Moves the problems with the bucket to `ignored`, if that is given.
+async fn check(
+    connect: &ConnectArgs,
+    ignored: Option<&mut Vec<HealthProblem>>,
+) -> Result<ClusterHealth> {
     let admin = admin(connect).await?;
     match admin.check_health().await {
         Err(error) if error.kind() == ErrorKind::Malformed => {
             older_nodes::check(connect, admin.describe_cluster().await?).await
         }
-        checked => Ok(checked?),
+        checked => {
+            let mut health = checked?;
+            if let Some(ignored) = ignored {
+                *ignored = take_bucket_problems(&mut health);
+            }
+            Ok(health)
+        }
     }
 }
 
@@ -325,6 +352,22 @@ mod tests {
             text.ends_with("node 1: expires soon\nthe cluster is healthy\n"),
             "{text}"
         );
+    }
+
+    #[test]
+    fn ignoring_the_bucket_keeps_all_other_problems() {
+        let problem = |kind| HealthProblem {
+            kind,
+            node: 1,
+            ..HealthProblem::default()
+        };
+        let full = ProblemKind::NodeDiskFull.into();
+        let mut health = ClusterHealth {
+            problems: [0, full, 999].map(problem).into(),
+            ..ClusterHealth::default()
+        };
+        assert_eq!(super::take_bucket_problems(&mut health), [problem(0)]);
+        assert_eq!(health.problems, [full, 999].map(problem));
     }
 
     #[test]

@@ -71,8 +71,15 @@ spec:
         readOnlyRootFilesystem: true
         capabilities:
           drop: [ALL]
-  {{- if $trust }}
+  {{- if or $trust (eq $hook "pre-upgrade") }}
       env:
+  {{- end }}
+  {{- if eq $hook "pre-upgrade" }}
+        {{- /* An older image would refuse the option, but ignores the variable. */}}
+        - name: QUIPU_IGNORE_BUCKET
+          value: "true"
+  {{- end }}
+  {{- if $trust }}
         - name: QUIPU_CERTS_DIR
           value: /etc/quipu/certs
       volumeMounts:
