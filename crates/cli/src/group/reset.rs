@@ -8,11 +8,15 @@ use std::{
 
 use anyhow::{Context, Result, bail, ensure};
 use clap::{ArgGroup, Args};
+use futures::future::join_all;
 use quipu_client::{Admin, GroupOffset, Offset, StartOffset};
 use quipu_options::files;
 use serde_json::{Value, json};
 
 use crate::{connect::ConnectArgs, dlq, table};
+
+/// A lookup by time can wait for the bucket.
+const MAX_CONCURRENT_LOOKUPS: usize = 32;
 
 #[derive(Debug, Args)]
 #[command(group = ArgGroup::new("position").required(true), after_help = "\
@@ -178,21 +182,45 @@ async fn new_offsets(
     stored: &[GroupOffset],
 ) -> Result<Vec<GroupOffset>> {
     let mut offsets = Vec::new();
-    for (topic, partition) in partitions(admin, args, stored).await? {
-        let offset = match (args.to, args.shift_by) {
-            (Some(StartOffset::Offset(offset)), _) => offset,
-            (Some(to), _) => admin.resolve_offset(&topic, partition, to).await?,
-            (None, Some(records)) => {
-                let Some(known) = find(stored, &topic, partition) else {
-                    continue;
-                };
-                Offset::new(known.offset.get().saturating_add_signed(records))
-            }
-            (None, None) => bail!("no position is given: use --to POSITION or --shift-by N"),
-        };
-        offsets.push(GroupOffset::new(topic, partition, offset));
+    for some in partitions(admin, args, stored)
+        .await?
+        .chunks(MAX_CONCURRENT_LOOKUPS)
+    {
+        let mut lookups = Vec::new();
+        for (topic, partition) in some {
+            lookups.push(new_offset(
+                admin,
+                args,
+                stored,
+                (topic.as_str(), *partition),
+            ));
+        }
+        for found in join_all(lookups).await {
+            offsets.extend(found?);
+        }
     }
     Ok(offsets)
+}
+
+/// Returns `None` if a shift has no offset to start from.
+async fn new_offset(
+    admin: &Admin,
+    args: &ResetArgs,
+    stored: &[GroupOffset],
+    (topic, partition): (&str, u32),
+) -> Result<Option<GroupOffset>> {
+    let offset = match (args.to, args.shift_by) {
+        (Some(StartOffset::Offset(offset)), _) => offset,
+        (Some(to), _) => admin.resolve_offset(topic, partition, to).await?,
+        (None, Some(records)) => {
+            let Some(known) = find(stored, topic, partition) else {
+                return Ok(None);
+            };
+            Offset::new(known.offset.get().saturating_add_signed(records))
+        }
+        (None, None) => bail!("no position is given: use --to POSITION or --shift-by N"),
+    };
+    Ok(Some(GroupOffset::new(topic, partition, offset)))
 }
 
 async fn save(admin: &Admin, args: &ResetArgs, path: &PathBuf) -> Result<()> {

@@ -9,6 +9,7 @@ mod fetcher;
 mod partition;
 
 use std::{
+    collections::HashSet,
     future::poll_fn,
     ops::Range,
     pin::Pin,
@@ -17,7 +18,10 @@ use std::{
 };
 
 use bytes::Bytes;
-use futures::{Stream, future::BoxFuture};
+use futures::{
+    Stream,
+    future::{BoxFuture, join_all},
+};
 use quipu_model::{
     Isolation, Offset, TimestampMs, TraceContext,
     batch::{Record as StoredRecord, RecordHeader},
@@ -35,6 +39,9 @@ use crate::{
     cluster::Cluster,
     error::Error,
 };
+
+/// A lookup by time can wait for the bucket.
+const MAX_CONCURRENT_LOOKUPS: usize = 32;
 
 /// A record that was read from a partition.
 ///
@@ -161,27 +168,23 @@ impl Consumer {
     fn assign_all(&mut self, assignments: Vec<Assignment>) -> BoxFuture<'_, Result<()>> {
         Box::pin(async move {
             self.config.check()?;
-            let mut partitions: Vec<AssignedPartition> = Vec::new();
-            for assignment in assignments {
-                let Assignment {
-                    topic, partition, ..
-                } = &assignment;
-                let same = |p: &AssignedPartition| *p.topic == **topic && p.partition == *partition;
-                if partitions.iter().any(same) {
+            let mut named = HashSet::new();
+            for Assignment {
+                topic, partition, ..
+            } in &assignments
+            {
+                if !named.insert((topic, partition)) {
                     return Err(Error::invalid(format_args!(
                         "{topic}/{partition} is assigned twice"
                     )));
                 }
-                let position = self
-                    .resolve_start(topic, *partition, assignment.start)
-                    .await?;
-                let end = self.resolve_end(&assignment).await?;
-                partitions.push(AssignedPartition::new(
-                    topic.as_ref().into(),
-                    *partition,
-                    position,
-                    end,
-                ));
+            }
+            let mut partitions = Vec::new();
+            for some in assignments.chunks(MAX_CONCURRENT_LOOKUPS) {
+                let lookups: Vec<_> = some.iter().map(|it| self.resolve(it)).collect();
+                for resolved in join_all(lookups).await {
+                    partitions.push(resolved?);
+                }
             }
             for partition in &mut partitions {
                 partition.fetch_task = self.spawn_fetch_task(partition);
@@ -404,6 +407,22 @@ impl Consumer {
         let (sender, messages) = mpsc::channel(self.config.prefetch);
         let task = tokio::spawn(fetcher.run(sender));
         Some(FetchTask { messages, task })
+    }
+
+    async fn resolve(&self, assignment: &Assignment) -> Result<AssignedPartition> {
+        let Assignment {
+            topic, partition, ..
+        } = assignment;
+        let position = self
+            .resolve_start(topic, *partition, assignment.start)
+            .await?;
+        let end = self.resolve_end(assignment).await?;
+        Ok(AssignedPartition::new(
+            topic.as_ref().into(),
+            *partition,
+            position,
+            end,
+        ))
     }
 
     async fn resolve_start(

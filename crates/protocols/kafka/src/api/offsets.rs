@@ -34,7 +34,7 @@ const LATEST_TIERED: i64 = -5;
 const EARLIEST_PENDING: i64 = -6;
 
 /// Each lookup can wait for a quorum or for the bucket.
-const MAX_CONCURRENT_LOOKUPS: usize = 16;
+const MAX_CONCURRENT_LOOKUPS: usize = 32;
 
 /// Performs lookups concurrently, and returns their results in order.
 async fn look_up_all<T: Copy, F: Future>(
