@@ -2,6 +2,7 @@
 
 mod disasters;
 mod points;
+mod transfers;
 
 use std::{
     fs,
