@@ -107,6 +107,8 @@ pub(crate) struct Cluster {
     /// Whether all producers are paused.
     pub(crate) quiet: Arc<AtomicBool>,
     states: Arc<Mutex<BTreeMap<NodeId, Node>>>,
+    /// The nodes that the end of a fault does not start.
+    switched_off: Arc<Mutex<BTreeSet<NodeId>>>,
     rng: Arc<Mutex<Rng>>,
 }
 
@@ -222,6 +224,7 @@ impl Cluster {
             notes: Arc::default(),
             steps_clocks: Arc::new(AtomicBool::new(true)),
             quiet: Arc::default(),
+            switched_off: Arc::default(),
             keys,
             nodes,
             network: Network::new(Rng::stream(seed, 1)),
@@ -231,6 +234,37 @@ impl Cluster {
             trace,
             mutant,
             rng: Arc::new(Mutex::new(Rng::stream(seed, 2))),
+        }
+    }
+
+    /// Returns stopped nodes with a snapshot of all disks. They share only the bucket with these.
+    pub(crate) fn copy(&self) -> Self {
+        let snapshot = |(node, state): (&NodeId, &Node)| {
+            let faulty_disk = state.faulty_disk.fork(self.random_u64());
+            faulty_disk.crash();
+            faulty_disk.set_capacity(u64::MAX);
+            let state = Node {
+                faulty_disk,
+                clock: Arc::clone(&self.producer_clock),
+                cluster_clock: None,
+                boot: state.boot,
+                status: NodeStatus::Down,
+            };
+            (*node, state)
+        };
+        let (states, trace) = (
+            self.states.lock().iter().map(snapshot).collect(),
+            Trace::new(false),
+        );
+        Self {
+            states: Arc::new(Mutex::new(states)),
+            switched_off: Arc::default(),
+            network: Network::new(Rng::new(self.random_u64())),
+            notes: Arc::new(Mutex::new(self.notes.lock().clone())),
+            bucket: self.bucket.for_copy(),
+            invariants: Invariants::new(trace.clone(), self.compacts),
+            trace,
+            ..self.clone()
         }
     }
 
@@ -407,7 +441,7 @@ impl Cluster {
     fn begin(&self, node: NodeId) -> Option<(u64, FaultyDisk, Arc<dyn Clock>)> {
         let mut states = self.states.lock();
         let state = states.get_mut(&node)?;
-        if !matches!(state.status, NodeStatus::Down) {
+        if !matches!(state.status, NodeStatus::Down) || self.switched_off.lock().contains(&node) {
             return None;
         }
         state.status = NodeStatus::Starting;

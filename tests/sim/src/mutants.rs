@@ -190,6 +190,16 @@ pub(crate) enum Mutant {
     RepeatsPoints,
     /// A restore point takes the newest positions although a transaction holds records back.
     IgnoresOpenTransactions,
+    /// A copy of the nodes does not see the claims of the original.
+    IgnoresClaims,
+    /// A cluster does not see that another one has taken over its bucket.
+    IgnoresOwner,
+    /// The check before an eviction passes although the object is missing.
+    EvictsUnconfirmed,
+    /// The sweep does not notice that an object is missing.
+    IgnoresMissingObjects,
+    /// The window of the points before a take-over starts at their own times.
+    DeletesFormerPoints,
     /// A node that replaces another is ready before it has any replica.
     ReadyWhileEmpty,
     /// Links use only the addresses from the settings and from the applied metadata.
@@ -270,7 +280,15 @@ impl Mutant {
                 | Self::CountsBothTiers
                 | Self::RepeatsPoints
                 | Self::IgnoresOpenTransactions
-        )
+                | Self::IgnoresClaims
+                | Self::EvictsUnconfirmed
+                | Self::IgnoresMissingObjects
+        ) || self.needs_restore()
+    }
+
+    /// Returns whether the mutant has an effect only if the cluster is restored.
+    pub(crate) fn needs_restore(self) -> bool {
+        matches!(self, Self::IgnoresOwner | Self::DeletesFormerPoints)
     }
 
     /// Returns whether the mutant has an effect only if disks are corrupted.
@@ -457,7 +475,8 @@ impl Mutant {
             Self::ForgetsSurvivors => &["recovered", "one-leader"],
             Self::OverstatesEnds => &["rewound"],
             Self::RepeatsProducerIds => &["metadata", "atomic", "dead", "kept"],
-            Self::DropsUploads | Self::ConfirmsWritesEarly | Self::DeletesOtherObject => &["named"],
+            Self::DropsUploads | Self::ConfirmsWritesEarly => &["named"],
+            Self::DeletesOtherObject => &["named", "window"],
             Self::IgnoresDeletions => &["garbage"],
             Self::ReturnsOtherObject => &["readable", "restored"],
             Self::CopiesOtherObject => &["restored"],
@@ -469,6 +488,10 @@ impl Mutant {
             Self::CountsBothTiers => &["retained", "in-range", "restored", "lookup"],
             Self::RepeatsPoints => &["point", "named"],
             Self::IgnoresOpenTransactions => &["cut"],
+            Self::IgnoresClaims | Self::IgnoresOwner => &["writer"],
+            Self::EvictsUnconfirmed => &["evicted"],
+            Self::IgnoresMissingObjects => &["replaced"],
+            Self::DeletesFormerPoints => &["window"],
             Self::ReadyWhileEmpty => &["kept"],
             Self::ForgetsAddresses | Self::SkipsDrainingLostNodes | Self::KeepsDraining => {
                 &["healthy"]

@@ -97,6 +97,9 @@ pub(crate) struct Outcome {
 /// The maximum real time without progress of the simulated time.
 const STALL_TIMEOUT: Duration = Duration::from_secs(120);
 
+/// A run with less time for faults has no further disaster.
+const MIN_TIME_FOR_DISASTER: Duration = Duration::from_secs(60);
+
 /// Runs a seed on a new thread, whose randomness the seed determines.
 pub(crate) fn run(plan: Plan) -> anyhow::Result<Outcome> {
     entropy::seed(plan.seed);
@@ -217,22 +220,50 @@ impl Simulation {
         }
         let mut load = brokers::Load::new(cluster, seed);
         load.start().await?;
+        let restores = self
+            .plan
+            .mutant
+            .map_or(!seed.is_multiple_of(3), Mutant::needs_restore);
+        if cluster.uses_bucket && restores {
+            let left = self.suffer_disasters(&mut load).await?;
+            self.disturb_brokers(3, left).await;
+            return load.finish().await;
+        }
         self.disturb_brokers(3, self.plan.fault_duration).await;
         load.finish().await?;
-        if !cluster.uses_bucket || seed.is_multiple_of(3) {
-            return load.recover().await;
+        load.recover().await
+    }
+
+    /// Injects faults with at least one disaster among them. Returns the time that is left.
+    async fn suffer_disasters(&self, load: &mut brokers::Load) -> Result<Duration, Violation> {
+        let (mut rng, mut left) = (Rng::stream(self.plan.seed, 6), self.plan.fault_duration);
+        loop {
+            let duration = rng.millis(20_000..90_000).min(left * 2 / 3);
+            self.inject_broker_faults(Rng::new(rng.next()), duration)
+                .await;
+            if self.plan.mutant.is_none() && rng.per_mille(200) {
+                self.heal().await;
+                load.lose_majority().await?;
+            } else {
+                load.lose_all().await?;
+            }
+            left -= duration;
+            if left < MIN_TIME_FOR_DISASTER {
+                return Ok(left);
+            }
         }
-        load.restore().await?;
-        self.disturb_brokers(4, self.plan.fault_duration / 2).await;
-        load.finish_restored().await
     }
 
     async fn disturb_brokers(&self, purpose: u64, duration: Duration) {
         let rng = Rng::stream(self.plan.seed, purpose);
+        self.inject_broker_faults(rng, duration).await;
+        self.heal().await;
+    }
+
+    async fn inject_broker_faults(&self, rng: Rng, duration: Duration) {
         let faults = tokio::spawn(faults::run(self.cluster.clone(), rng, false, 1));
         sleep(duration).await;
         faults.abort();
-        self.heal().await;
     }
 
     async fn run_transactions(&self) {

@@ -37,6 +37,7 @@ mod transactions;
 use std::time::Duration;
 
 use futures::future::join_all;
+use quipu_bucket::PointName;
 use tokio::task::JoinSet;
 
 use self::{
@@ -88,6 +89,12 @@ impl Load {
         if let Some(bucket) = &mut self.bucket {
             bucket.start(client).await?;
         }
+        self.spawn();
+        Ok(())
+    }
+
+    fn spawn(&mut self) {
+        let client = &mut self.client;
         self.sources.spawn(self.operator.clone().run(client.fork()));
         for number in 0..2 {
             self.sources.spawn(self.jobs.clone().send(client.fork()));
@@ -97,17 +104,22 @@ impl Load {
         for _ in 0..3 {
             self.consumers.spawn(self.jobs.clone().work(client.fork()));
         }
-        Ok(())
     }
 
-    /// Stops the clients that add work, and waits for their requests.
-    async fn stop(&mut self) -> Check {
+    /// Stops the clients that add work, and ends the faults that outlast the others.
+    async fn stop_sources(&mut self) {
         let cluster = self.client.cluster.clone();
         for node in &cluster.nodes {
             cluster.set_clock_skew(*node, 0);
         }
         self.sources.shutdown().await;
         cluster.network.withhold_metadata(&[]);
+    }
+
+    /// Stops the clients that add work, and waits for their requests.
+    async fn stop(&mut self) -> Check {
+        let cluster = self.client.cluster.clone();
+        self.stop_sources().await;
         if let Some(bucket) = &mut self.bucket {
             bucket.stop(&self.client).await?;
         }
@@ -125,10 +137,6 @@ impl Load {
         self.ledger.check(&mut self.client).await?;
         self.jobs.check(&mut self.client).await?;
         self.consumers.shutdown().await;
-        self.check_bucket().await
-    }
-
-    async fn check_bucket(&mut self) -> Check {
         match &mut self.bucket {
             Some(bucket) => bucket.check(&mut self.client).await,
             None => Ok(()),
@@ -140,21 +148,40 @@ impl Load {
         recovery::check(&mut self.client).await
     }
 
-    /// Loses all nodes of a finished cluster, and starts its restore and new clients.
-    pub(crate) async fn restore(&mut self) -> Check {
-        if let Some(bucket) = &mut self.bucket {
-            bucket.restore_cluster(&mut self.client).await?;
+    /// Loses all nodes under load, and restores the cluster if it has a complete point.
+    pub(crate) async fn lose_all(&mut self) -> Check {
+        let Some(bucket) = &self.bucket else {
+            return Ok(());
+        };
+        match bucket.lose_all(&mut self.client).await {
+            Some(point) => self.restore(point).await,
+            None => Ok(()),
         }
-        self.operator.forget_producer_ids();
-        self.sources
-            .spawn(self.operator.clone().run(self.client.fork()));
-        Ok(())
     }
 
-    /// Like [`Self::finish`], for the restored cluster.
-    pub(crate) async fn finish_restored(mut self) -> Check {
-        self.stop().await?;
-        self.ledger.check(&mut self.client).await?;
-        self.check_bucket().await
+    /// Loses the majority of some partitions of a cluster without faults, and forces its recovery.
+    /// The clients cannot account for the lost records, so they continue on a restored cluster.
+    pub(crate) async fn lose_majority(&mut self) -> Check {
+        self.stop_sources().await;
+        self.consumers.shutdown().await;
+        let Some(bucket) = &mut self.bucket else {
+            return Ok(());
+        };
+        let doom = bucket.prepare_loss(&mut self.client).await?;
+        bucket.recover(&mut self.client, &doom).await?;
+        self.restore(doom.point).await
+    }
+
+    async fn restore(&mut self, point: PointName) -> Check {
+        self.stop_sources().await;
+        self.consumers.shutdown().await;
+        if let Some(bucket) = &mut self.bucket {
+            let times = bucket.restore_cluster(&mut self.client, point).await?;
+            self.operator.rewind(times);
+            self.jobs.rewind(times);
+            self.ledger.rewind(times);
+        }
+        self.spawn();
+        Ok(())
     }
 }

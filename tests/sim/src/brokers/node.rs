@@ -78,10 +78,7 @@ impl Broker {
             own: own.clone(),
         };
         let environment = Environment {
-            buckets: Arc::new(Access {
-                cluster: cluster.clone(),
-                own: own.clone(),
-            }),
+            buckets: Arc::new(Access::new(cluster.clone(), own.clone())),
             notes: cluster.notes.lock().clone().unwrap_or_default(),
             advertised: address_of(node),
             stores: store.into(),

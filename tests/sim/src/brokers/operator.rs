@@ -11,8 +11,12 @@ use quipu_broker::{
     api::{NewTopic, Session},
 };
 use quipu_model::{NodeId, PartitionId, PartitionKey, ProducerId};
+use tokio::time::Instant;
 
-use super::client::{Client, Result, error};
+use super::{
+    bucket::PointTimes,
+    client::{Client, Result, error},
+};
 use crate::{
     invariants::{Check, violated},
     trace::note,
@@ -69,8 +73,9 @@ pub(super) struct Operator(Arc<Mutex<Confirmed>>);
 
 #[derive(Debug, Default)]
 struct Confirmed {
-    /// Whether each topic exists. A topic whose last change has an unknown outcome is missing.
-    topics: BTreeMap<String, bool>,
+    /// Whether each topic exists, and since when. A topic whose last change has an unknown outcome
+    /// is missing.
+    topics: BTreeMap<String, (bool, Instant)>,
     producer_ids: BTreeSet<ProducerId>,
     steps: u64,
 }
@@ -96,9 +101,12 @@ impl Operator {
         }
     }
 
-    /// A new cluster issues the same producer ids again.
-    pub(super) fn forget_producer_ids(&self) {
-        self.0.lock().producer_ids.clear();
+    /// Keeps only the facts that a restore point must have.
+    pub(super) fn rewind(&self, point: PointTimes) {
+        let mut confirmed = self.0.lock();
+        confirmed.topics.retain(|_, it| it.1 < point.began);
+        // A new cluster issues the same producer ids again.
+        confirmed.producer_ids.clear();
     }
 
     async fn create_and_delete(&self, client: &mut Client, name: String) -> Result<()> {
@@ -117,7 +125,7 @@ impl Operator {
                 })
                 .await?;
         }
-        self.0.lock().topics.insert(name, stays);
+        self.0.lock().topics.insert(name, (stays, Instant::now()));
         Ok(())
     }
 
@@ -149,7 +157,7 @@ impl Operator {
                 let is_known = |name: &str| known.iter().any(|topic| topic.name.as_str() == name);
                 if let Some(wrong) = topics
                     .iter()
-                    .find(|(name, exists)| is_known(name) != **exists)
+                    .find(|(name, (exists, _))| is_known(name) != *exists)
                 {
                     return Err(error(
                         Outcome::Definite,

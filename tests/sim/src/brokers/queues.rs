@@ -13,6 +13,7 @@ use quipu_model::{Offset, PartitionId, batch::Record};
 use tokio::time::{Instant, timeout};
 
 use super::{
+    bucket::PointTimes,
     client::{Client, Result, error, number},
     operator::{new_topic, small_segments},
 };
@@ -61,12 +62,14 @@ pub(super) struct Jobs(Arc<Mutex<Vec<Job>>>);
 
 #[derive(Clone, Debug, Default)]
 struct Job {
-    is_acknowledged: bool,
+    acknowledged_at: Option<Instant>,
     is_refused: bool,
     /// Whether a worker has tried to accept it.
     may_be_accepted: bool,
     is_rejected: bool,
     settled_at: Option<Instant>,
+    /// The number of restores that may have repeated its dead letter.
+    restores: usize,
 }
 
 impl Jobs {
@@ -89,7 +92,7 @@ impl Jobs {
             let results = client.on(node, send).await;
             let results = results.unwrap_or_else(|error| vec![Err(error); numbers.len()]);
             for (job, result) in self.0.lock()[numbers].iter_mut().zip(results) {
-                job.is_acknowledged = result.is_ok();
+                job.acknowledged_at = result.is_ok().then(Instant::now);
                 job.is_refused = result.is_err_and(|error| error.outcome == Outcome::Definite);
             }
         }
@@ -172,6 +175,16 @@ impl Jobs {
         Some((number, Settlement { receipt, action }))
     }
 
+    /// Keeps only the facts that a restore point must have.
+    pub(super) fn rewind(&self, point: PointTimes) {
+        for job in self.0.lock().iter_mut() {
+            job.acknowledged_at.take_if(|it| *it >= point.began);
+            job.settled_at.take_if(|it| *it >= point.positions);
+            job.is_rejected &= job.settled_at.is_some();
+            job.restores += 1;
+        }
+    }
+
     pub(super) async fn check(&self, client: &mut Client) -> Check {
         self.wait_until_empty(client).await?;
         let stored = count(client, TOPIC, PARTITIONS).await?;
@@ -183,19 +196,20 @@ impl Jobs {
             stored.len(),
             letters.len()
         );
-        client
-            .cluster
-            .invariants
-            .count_acknowledged(jobs.iter().filter(|job| job.is_acknowledged).count());
+        client.cluster.invariants.count_acknowledged(
+            jobs.iter()
+                .filter(|job| job.acknowledged_at.is_some())
+                .count(),
+        );
         for (number, job) in jobs.iter().enumerate() {
             let [stored, letters] =
                 [&stored, &letters].map(|it| it.get(&number).copied().unwrap_or(0));
             let invariant = match (stored, letters) {
                 (1.., _) if job.is_refused => "definite",
                 (2.., _) => "no-duplicates",
-                (_, 2..) => "dead",
+                _ if letters > 1 + job.restores => "dead",
                 (_, 0) if job.is_rejected => "dead",
-                (0, _) if job.is_acknowledged => "kept",
+                (0, _) if job.acknowledged_at.is_some() => "kept",
                 (1, 0) if !job.may_be_accepted => "kept",
                 _ => continue,
             };

@@ -250,7 +250,11 @@ async fn check_position(client: &mut Client, node: NodeId, first_new: Offset) ->
 }
 
 /// Does what an operator does, until the cluster has removed the lost nodes.
-async fn recover(client: &mut Client, node: NodeId, lost: &BTreeSet<NodeId>) -> Result<()> {
+pub(super) async fn recover(
+    client: &mut Client,
+    node: NodeId,
+    lost: &BTreeSet<NodeId>,
+) -> Result<()> {
     let (cluster, session) = (&client.cluster, client.session(node)?);
     let nodes = session.cluster().describe().nodes;
     let is_left = |id: &NodeId| !lost.contains(id);

@@ -11,8 +11,10 @@ use quipu_model::{
     Decision, NodeId, PartitionId, Sequence, TransactionalId,
     batch::{BatchBuilder, Compression},
 };
+use tokio::time::Instant;
 
 use super::{
+    bucket::PointTimes,
     client::{Client, Result, error},
     operator::new_topic,
     queues::count,
@@ -50,7 +52,9 @@ enum State {
     /// No commit was requested.
     Open,
     Committing,
-    Committed,
+    Committed(Instant),
+    /// A restore point can have any part of it.
+    Cut,
 }
 
 impl Ledger {
@@ -101,7 +105,18 @@ impl Ledger {
                 async move |it: Session| it.transactions().end_transaction(&ending, decision).await;
             producer.identity = client.on(node, end).await?;
             if commits {
-                self.0.lock()[number] = State::Committed;
+                self.0.lock()[number] = State::Committed(Instant::now());
+            }
+        }
+    }
+
+    /// Keeps only the facts that a restore point must have.
+    pub(super) fn rewind(&self, point: PointTimes) {
+        for state in self.0.lock().iter_mut() {
+            match state {
+                State::Open => {}
+                State::Committed(at) if *at < point.positions => {}
+                _ => *state = State::Cut,
             }
         }
     }
@@ -134,7 +149,8 @@ impl Ledger {
         for (number, state) in states.iter().enumerate() {
             match (state, read.get(&number).map_or(0, |count| *count as u32)) {
                 (State::Open | State::Committing, 0)
-                | (State::Committing | State::Committed, PARTITIONS) => {}
+                | (State::Committing | State::Committed(_), PARTITIONS)
+                | (State::Cut, ..=PARTITIONS) => {}
                 (_, count) => {
                     return violated(
                         "atomic",

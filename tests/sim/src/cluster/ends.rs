@@ -80,6 +80,17 @@ impl Cluster {
         });
     }
 
+    /// Crashes a node, which stays down until [`Self::switch_on`].
+    pub(crate) fn switch_off(&self, node: NodeId) {
+        self.switched_off.lock().insert(node);
+        self.crash(node, CrashKind::PowerLoss);
+    }
+
+    /// Allows a node to start.
+    pub(crate) fn switch_on(&self, node: NodeId) {
+        self.switched_off.lock().remove(&node);
+    }
+
     /// Crashes a node, and gives it an empty disk.
     pub(crate) fn erase(&self, node: NodeId) {
         self.crash(node, CrashKind::PowerLoss);

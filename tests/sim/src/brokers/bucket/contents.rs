@@ -14,10 +14,13 @@ use quipu_proto::internal::v1::RestorePoint;
 use quipu_remote::Listing;
 use tokio::time::Instant;
 
-use super::{Log, POINT_INTERVAL_MS, RESTORE_WINDOW_MS, store::MAX_LISTING_DELAY_MS};
+use super::{Log, POINT_INTERVAL_MS, PointTimes, RESTORE_WINDOW_MS, store::MAX_LISTING_DELAY_MS};
 use crate::invariants::{Check, Invariants, violated};
 
-const OWNER: &str = "owner";
+pub(super) const OWNER: &str = "owner";
+pub(super) const CLAIMS: &str = "claims";
+/// A check of the bucket that fails can leave this object.
+const PROBE: &str = "probe";
 /// The nodes keep four claims, and delete the fifth right after a new one.
 const MAX_CLAIMS: usize = 5;
 const CHECKSUM_BYTES: usize = 4;
@@ -33,13 +36,18 @@ pub(super) struct Contents {
     points: BTreeMap<PointName, Point>,
     /// The offset after each acknowledged batch, with the time of the response.
     acknowledged: Vec<(Instant, Log, Offset)>,
+    /// Whether a forced recovery may shorten the partitions.
+    expects_losses: bool,
 }
 
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 struct Stored {
     bytes: Bytes,
     created: Instant,
     deleted: Option<Instant>,
+    /// Whether the operator has removed it, and can put it back.
+    is_lost: bool,
+    was_read: bool,
 }
 
 #[derive(Debug)]
@@ -47,6 +55,10 @@ pub(super) struct Point {
     stored_at: TimestampMs,
     /// False if the point is deleted, or had expired when it arrived.
     pub(super) is_valid: bool,
+    /// Whether the cluster was restored from another point since.
+    pub(super) is_abandoned: bool,
+    /// `None` if the clock of the author was wrong.
+    pub(super) times: Option<PointTimes>,
     /// Whether a node may take the point for corrupt, and build on an older one.
     was_garbled: bool,
     /// The offsets of each partition, by the name of its topic.
@@ -54,6 +66,13 @@ pub(super) struct Point {
     /// The ends without the objects that show open transactions as aborted.
     pub(super) stable_ends: BTreeMap<String, Vec<Offset>>,
     paths: BTreeSet<String>,
+}
+
+impl Point {
+    pub(super) fn offsets_of(&self, log: Log) -> Option<Range<Offset>> {
+        let partitions = self.offsets.get(log.topic)?;
+        partitions.get(log.partition.get() as usize).cloned()
+    }
 }
 
 impl Contents {
@@ -64,9 +83,56 @@ impl Contents {
             named: BTreeMap::new(),
             points: BTreeMap::new(),
             acknowledged: Vec::new(),
+            expects_losses: false,
         }
     }
 
+    /// Returns a bucket with only the owner and the claims.
+    pub(super) fn fence(&self) -> Self {
+        let mut objects = self.objects.clone();
+        objects.retain(|path, _| path == OWNER || path.starts_with(CLAIMS));
+        Self {
+            objects,
+            ..Self::new(self.invariants.clone())
+        }
+    }
+
+    pub(super) fn newest_claim(&self) -> u64 {
+        let own = format!("{}_", self.owner().unwrap_or_default());
+        let names = self.list(CLAIMS, Duration::ZERO, false).objects;
+        let numbers = names
+            .iter()
+            .filter_map(|it| it.strip_prefix(&own)?.parse().ok());
+        numbers.max().unwrap_or_default()
+    }
+
+    pub(super) fn note_foreign_change(&self, path: &str) {
+        let detail = format!("a copy of the nodes changes {path}");
+        self.invariants.note(violated("writer", detail));
+    }
+
+    pub(super) fn is_unread(&self, path: &str) -> bool {
+        let stored = self.objects.get(path);
+        stored.is_some_and(|it| it.deleted.is_none() && !it.is_lost && !it.was_read)
+    }
+
+    pub(super) fn note_read(&mut self, path: &str) {
+        if let Some(stored) = self.objects.get_mut(path) {
+            stored.was_read = true;
+        }
+    }
+
+    pub(super) fn is_lost(&self, path: &str) -> bool {
+        self.objects.get(path).is_some_and(|it| it.is_lost)
+    }
+
+    pub(super) fn set_lost(&mut self, path: &str, is_lost: bool) {
+        if let Some(stored) = self.objects.get_mut(path) {
+            stored.is_lost = is_lost;
+        }
+    }
+
+    /// Returns an object that no node has deleted, even if it is lost.
     pub(super) fn get(&self, path: &str) -> Option<Bytes> {
         let stored = self.objects.get(path).filter(|it| it.deleted.is_none());
         stored.map(|it| it.bytes.clone())
@@ -89,7 +155,7 @@ impl Contents {
     }
 
     /// Lists a directory, without the changes of the last `delay`.
-    pub(super) fn list(&self, directory: &str, delay: Duration) -> Listing {
+    pub(super) fn list(&self, directory: &str, delay: Duration, shows_lost: bool) -> Listing {
         let prefix = match directory {
             "" => String::new(),
             _ => format!("{directory}/"),
@@ -100,7 +166,8 @@ impl Contents {
             let Some(name) = path.strip_prefix(&prefix) else {
                 break;
             };
-            if stored.deleted.is_some_and(is_seen) || !is_seen(stored.created) {
+            let is_gone = stored.deleted.is_some_and(is_seen) || (stored.is_lost && !shows_lost);
+            if is_gone || !is_seen(stored.created) {
                 continue;
             }
             match name.split_once('/') {
@@ -121,11 +188,16 @@ impl Contents {
             bytes,
             created: Instant::now(),
             deleted: None,
+            is_lost: false,
+            was_read: false,
         };
         self.objects.insert(path.to_owned(), stored);
     }
 
-    pub(super) fn delete(&mut self, path: &str) {
+    pub(super) fn delete(&mut self, path: &str, now: TimestampMs) {
+        if let Some(name) = PointName::parse(path).filter(|_| self.get(path).is_some()) {
+            self.invariants.note(self.check_window(&name, now));
+        }
         if let Some(point) = PointName::parse(path).and_then(|it| self.points.get_mut(&it)) {
             (point.is_valid, point.paths) = (false, BTreeSet::new());
         }
@@ -147,9 +219,36 @@ impl Contents {
         self.acknowledged.push((Instant::now(), log, end));
     }
 
-    /// A forced recovery may lose the records that were acknowledged so far.
-    pub(super) fn forget_acknowledged(&mut self) {
+    /// Forgets the lists and the acknowledged records, which a disaster may lose.
+    pub(super) fn expect_losses(&mut self) {
+        self.named.clear();
         self.acknowledged.clear();
+        self.expects_losses = true;
+    }
+
+    /// Notes that a new cluster continues the history of this point.
+    pub(super) fn continue_from(&mut self, restored: &PointName) {
+        self.expects_losses = false;
+        for (name, point) in &mut self.points {
+            point.is_abandoned = name != restored;
+        }
+    }
+
+    /// The window of a point starts with the next one that the owner of the bucket has taken.
+    fn check_window(&self, name: &PointName, now: TimestampMs) -> Check {
+        let owner = self.owner().unwrap_or_default();
+        let mut later = self.points.keys().filter(|it| it.time > name.time);
+        let next = later.find(|it| it.cluster.to_string() == owner);
+        match next.is_some_and(|it| now.get() - it.time.get() >= RESTORE_WINDOW_MS) {
+            true => Ok(()),
+            false => violated(
+                "window",
+                format!(
+                    "{} is deleted at {now}, and the next point is {next:?}",
+                    name.path()
+                ),
+            ),
+        }
     }
 
     /// Notes that a download had a flipped bit.
@@ -192,8 +291,7 @@ impl Contents {
 
     fn add_point(&mut self, name: PointName, bytes: &[u8], now: TimestampMs) -> Check {
         let invalid = || violated("point", format!("{} is invalid", name.path()));
-        let body = &bytes[..bytes.len().saturating_sub(CHECKSUM_BYTES)];
-        let Ok(mut decoded) = RestorePoint::decode(body) else {
+        let Some(mut decoded) = decode(bytes) else {
             return invalid();
         };
         let mut stable_ends = BTreeMap::new();
@@ -210,6 +308,8 @@ impl Contents {
         let mut point = Point {
             stored_at: now,
             is_valid: !has_expired,
+            is_abandoned: false,
+            times: times(&name, now),
             was_garbled: false,
             offsets: BTreeMap::new(),
             stable_ends,
@@ -246,9 +346,8 @@ impl Contents {
     /// A position can depend on each record that was acknowledged before it.
     fn check_cut(&self, name: &PointName, point: &Point, positions_at: Instant) -> Check {
         for (_, log, needed) in self.acknowledged.iter().filter(|it| it.0 < positions_at) {
-            let partitions = point.offsets.get(log.topic);
-            let offsets = partitions.and_then(|it| it.get(log.partition.get() as usize));
-            if offsets.is_none_or(|it| it.end < *needed) {
+            let offsets = point.offsets_of(*log);
+            if offsets.as_ref().is_none_or(|it| it.end < *needed) {
                 let name = name.path();
                 let detail =
                     format!("{name} has {offsets:?} of {log}, its positions need {needed}");
@@ -261,7 +360,7 @@ impl Contents {
     /// Compares a point with those that its author could see when it began.
     fn check_progress(&self, name: &PointName, point: &Point) -> Check {
         // A wrong clock hides when the author began.
-        if name.time > point.stored_at {
+        if name.time > point.stored_at || self.expects_losses {
             return Ok(());
         }
         let began = name.time.get() - MAX_LISTING_DELAY_MS as i64;
@@ -285,8 +384,9 @@ impl Contents {
 
     /// Returns an expired point, or an object that neither a point nor one of `used` needs.
     pub(super) fn find_garbage(&self, used: &BTreeSet<String>, now: TimestampMs) -> Option<&str> {
-        let claims = self.list("claims", Duration::ZERO).objects.len();
-        let own_claim = format!("claims/{}_", self.owner().unwrap_or_default());
+        let claims = self.list(CLAIMS, Duration::ZERO, false).objects.len();
+        let owner = self.owner().unwrap_or_default();
+        let own_claim = format!("claims/{owner}_");
         let is_needed = |path: &String| match PointName::parse(path) {
             None if path.starts_with(&own_claim) => claims <= MAX_CLAIMS,
             Some(name) => {
@@ -294,11 +394,42 @@ impl Contents {
             }
             None => {
                 path == OWNER
+                    || path.starts_with(PROBE)
                     || used.contains(path)
+                    || awaits_its_topic(path, &owner, used)
                     || self.valid_points().any(|it| it.1.paths.contains(path))
             }
         };
         let mut stored = self.objects.iter().filter(|it| it.1.deleted.is_none());
         Some(stored.find(|it| !is_needed(it.0))?.0)
     }
+}
+
+/// A known fault: the directory that an earlier cluster had for a partition stays until no
+/// partition of its topic reads objects of that cluster.
+fn awaits_its_topic(path: &str, owner: &str, used: &BTreeSet<String>) -> bool {
+    let is_used = |directory: &str| {
+        let prefix = format!("{directory}/");
+        used.iter().any(|it| it.starts_with(&prefix))
+    };
+    let partition = path.rsplit_once('/').unwrap_or_default().0;
+    let topic = partition.rsplit_once('/').unwrap_or_default().0;
+    !path.starts_with(owner) && !is_used(partition) && is_used(topic)
+}
+
+fn decode(point: &[u8]) -> Option<RestorePoint> {
+    RestorePoint::decode(&point[..point.len().checked_sub(CHECKSUM_BYTES)?]).ok()
+}
+
+fn times(name: &PointName, now: TimestampMs) -> Option<PointTimes> {
+    let stored = Instant::now();
+    let instant = |time: TimestampMs| {
+        let age = u64::try_from(now.get() - time.get()).ok()?;
+        stored.checked_sub(Duration::from_millis(age))
+    };
+    Some(PointTimes {
+        positions: instant(name.needs_since)?,
+        began: instant(name.time)?,
+        stored,
+    })
 }

@@ -2,6 +2,7 @@
 
 use std::{
     collections::{BTreeMap, BTreeSet},
+    mem::replace,
     ops::Range,
 };
 
@@ -12,7 +13,9 @@ use quipu_model::{
     batch::{BatchBuilder, Compression, Record, split_batches},
 };
 
-use super::{Log, RETENTION_BYTES};
+use tokio::time::Instant;
+
+use super::{Log, PointTimes, RETENTION_BYTES};
 use crate::{
     invariants::{Check, Violation, violated},
     rng::Rng,
@@ -40,6 +43,8 @@ struct Sent {
     /// The size of the batch that begins with this record, or 0.
     batch_bytes: u64,
     offset: Option<Offset>,
+    /// Whether its producer had no response when the cluster was lost.
+    is_orphan: bool,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -59,8 +64,17 @@ pub(super) struct Known {
     pub(super) deleting: Offset,
     /// The greatest offset that a deletion has confirmed.
     pub(super) deleted: Offset,
+    /// The confirmed deletions with their times.
+    deletions: Vec<(Instant, Offset)>,
     /// The greatest last stable offset in a response.
     pub(super) stable: Offset,
+}
+
+impl Known {
+    pub(super) fn note_deleted(&mut self, before: Offset) {
+        self.deleted = before;
+        self.deletions.push((Instant::now(), before));
+    }
 }
 
 /// The last record of each key that a reader has received.
@@ -98,6 +112,7 @@ impl History {
                 transaction,
                 batch_bytes: 0,
                 offset: None,
+                is_orphan: false,
             });
         }
         self.records[first].batch_bytes = batch.len_bytes() as u64;
@@ -126,7 +141,7 @@ impl History {
     }
 
     pub(super) fn decide(&mut self, number: usize, decision: Transaction) -> Check {
-        let known = std::mem::replace(&mut self.transactions[number], decision);
+        let known = replace(&mut self.transactions[number], decision);
         match known == decision || known == Transaction::Committing {
             true => Ok(()),
             false => violated(
@@ -150,8 +165,9 @@ impl History {
 
     /// Returns the offset from which a partition that ends at `end` must have all records.
     pub(super) fn retained_from(&self, log: Log, end: Offset) -> Offset {
+        let deleting = self.logs.get(&log).map_or(Offset::ZERO, |it| it.deleting);
         if log != Log::RECENT {
-            return self.logs.get(&log).map_or(Offset::ZERO, |it| it.deleting);
+            return deleting;
         }
         let mut bytes = 0;
         let newest_first = self.records.iter().rev();
@@ -161,7 +177,60 @@ impl History {
                 bytes += it.batch_bytes;
                 bytes >= RETENTION_BYTES
             });
-        first.and_then(|it| it.offset).unwrap_or_default()
+        first
+            .and_then(|it| it.offset)
+            .unwrap_or_default()
+            .max(deleting)
+    }
+
+    /// Makes the offsets of a restore point the whole history of a partition.
+    pub(super) fn rewind(&mut self, log: Log, kept: Range<Offset>, point: PointTimes) -> Check {
+        self.adopt_orphans(log, kept.end)?;
+        let retained = self.retained_from(log, END);
+        let known = self.logs.entry(log).or_default();
+        known.deletions.retain(|it| it.0 < point.began);
+        let deleted = known.deletions.last().map_or(Offset::ZERO, |it| it.1);
+        if !(deleted..=retained).contains(&kept.start) {
+            let detail = format!("a point has {kept:?} of {log}, not from {deleted} to {retained}");
+            return violated(
+                if kept.start < deleted {
+                    "revived"
+                } else {
+                    "retained"
+                },
+                detail,
+            );
+        }
+        for number in known.numbers.split_off(&kept.end).into_values() {
+            self.records[number].batch_bytes = 0;
+        }
+        (known.deleting, known.deleted, known.stable) = (kept.start, kept.start, kept.end);
+        // The records of a restore point get the first epoch.
+        known.epochs.clear();
+        Ok(())
+    }
+
+    /// Accounts for the batches whose producers were stopped before they had a response.
+    fn adopt_orphans(&mut self, log: Log, end: Offset) -> Check {
+        for number in 0..self.records.len() {
+            let sent = &mut self.records[number];
+            if sent.log != log || sent.offset.is_some() || replace(&mut sent.is_orphan, true) {
+                continue;
+            }
+            let (key, is_tombstone) = (sent.key.clone(), sent.value.is_none());
+            let numbers = &mut self.logs.entry(log).or_default().numbers;
+            let next = numbers
+                .last_key_value()
+                .map_or(Offset::ZERO, |it| it.0.plus(1));
+            match log {
+                // Retention counts the batch if it is stored. The only producer has no other.
+                Log::RECENT if next < end => self.place(number, next)?,
+                Log::RECENT => self.records[number].batch_bytes = 0,
+                Log::TABLE if is_tombstone => numbers.retain(|_, it| self.records[*it].key != key),
+                _ => {}
+            }
+        }
+        Ok(())
     }
 
     /// Returns the offset and the time of a retained record.

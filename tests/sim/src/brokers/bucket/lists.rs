@@ -33,13 +33,13 @@ struct State {
     released: BTreeSet<TopicId>,
 }
 
-/// Returns the partitions that a node knows, except for those that the operator deletes.
-fn partitions(client: &Client) -> BTreeSet<PartitionKey> {
+/// Returns the partitions that a node knows, except for the topics with one of these prefixes.
+pub(super) fn partitions(client: &Client, except: &[&str]) -> BTreeSet<PartitionKey> {
     let nodes = client.cluster.nodes.iter();
     let topics = nodes.filter_map(|it| client.session(*it).ok()?.topics().list().ok());
     let mut keys = BTreeSet::new();
     for topic in topics.flatten() {
-        if !topic.name.as_str().starts_with(EXTRA_PREFIX) {
+        if !except.iter().any(|it| topic.name.as_str().starts_with(it)) {
             keys.extend((0..topic.assignments.len() as u32).map(|it| PartitionKey {
                 topic: topic.id,
                 partition: PartitionId::new(it),
@@ -67,7 +67,7 @@ impl Lists {
     fn observe(&self, client: &Client) -> Check {
         let (cluster, state) = (&client.cluster, &mut *self.0.lock());
         let owner = cluster.bucket.contents().owner().unwrap_or_default();
-        let mut keys = partitions(client);
+        let mut keys = partitions(client, &[EXTRA_PREFIX]);
         keys.extend(state.versions.keys());
         keys.retain(|it| !state.released.contains(&it.topic));
         for key in keys {
@@ -114,7 +114,7 @@ pub(super) fn used_paths(client: &Client) -> Result<BTreeSet<String>> {
     let cluster = &client.cluster;
     let owner = cluster.bucket.contents().owner().unwrap_or_default();
     let mut paths = BTreeSet::new();
-    for key in partitions(client) {
+    for key in partitions(client, &[EXTRA_PREFIX]) {
         let nodes = cluster.nodes.iter();
         let replicas = nodes.filter_map(|it| cluster.network.partition(*it, key));
         let lists: Vec<_> = replicas.map(|it| it.tiers().remote).collect();

@@ -18,10 +18,19 @@
 //! | `point` | A point has the records that were stable before it, or at least those of the last |
 //! | `cut` | A complete point has each record that was acknowledged before its positions were stored |
 //! | `restored` | A restore ends, with the offsets of its point |
+//! | `revived` | No settlement, and no deletion of a group, a queue or a record is undone |
+//! | `window` | A point stays for a window after the next one of the owner |
+//! | `writer` | A copy of the nodes and a former owner change no object |
+//! | `evicted` | A disk keeps the records of a missing object |
+//! | `replaced` | The leader uploads the records of a missing object again |
+//! | `salvaged` | After a forced recovery, a partition has the records that the bucket had |
 
 mod contents;
+mod disasters;
 mod history;
 mod lists;
+mod losses;
+mod operator;
 mod readers;
 mod restores;
 mod store;
@@ -36,13 +45,16 @@ use std::{
 };
 
 use parking_lot::{Mutex, MutexGuard};
-use quipu_broker::{Outcome, api::AlterClusterConfigRequest};
+use quipu_broker::Outcome;
 use quipu_model::{Offset, PartitionId};
-use tokio::{task::JoinSet, time::timeout};
+use tokio::{
+    task::JoinSet,
+    time::{Instant, timeout},
+};
 
 pub(super) use self::store::Access;
 pub(crate) use self::store::FaultyBucket;
-use self::{history::History, lists::Lists, readers::Scan, restores::Restored};
+use self::{history::History, lists::Lists, losses::Losses, readers::Scan, restores::Restored};
 use super::{
     PROGRESS_TIMEOUT,
     client::{Client, Result, error},
@@ -54,7 +66,6 @@ use crate::{
     rng::Rng,
 };
 
-const URL: &str = "s3://simulated";
 const POINT_INTERVAL_MS: i64 = 4000;
 const RESTORE_WINDOW_MS: i64 = 20_000;
 /// The limit of [`Log::RECENT`].
@@ -92,6 +103,17 @@ impl fmt::Display for Log {
     }
 }
 
+/// The times that decide which changes a complete restore point has.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct PointTimes {
+    /// The point has the earlier commits and settlements, and the earlier transactions are whole.
+    pub(super) positions: Instant,
+    /// The point has the earlier topics and groups, and earlier records outside of transactions.
+    pub(super) began: Instant,
+    /// The point has no later change.
+    pub(super) stored: Instant,
+}
+
 fn pending<T>(message: String) -> Result<T> {
     Err(error(Outcome::Definite, message))
 }
@@ -101,6 +123,7 @@ fn pending<T>(message: String) -> Result<T> {
 struct Workload {
     history: Arc<Mutex<History>>,
     lists: Lists,
+    losses: Losses,
     restored: Arc<Mutex<Option<Restored>>>,
     stops_writers: Arc<AtomicBool>,
 }
@@ -115,23 +138,30 @@ impl Workload {
 #[derive(Default)]
 pub(super) struct BucketLoad {
     workload: Workload,
+    /// The time at which the clients of this cluster started.
+    since: Option<Instant>,
     /// These tasks end by themselves, so that the outcome of each batch is known.
     writers: JoinSet<()>,
     others: JoinSet<()>,
-    watcher: JoinSet<()>,
+    watchers: JoinSet<()>,
 }
 
 impl BucketLoad {
     pub(super) async fn start(&mut self, client: &mut Client) -> Check {
+        client.until("progress", operator::set_bucket).await?;
         client.until("progress", create).await?;
         self.spawn(client);
         Ok(())
     }
 
     fn spawn(&mut self, client: &mut Client) {
+        self.since = Some(Instant::now());
         let load = || self.workload.clone();
         load().stops_writers.store(false, Relaxed);
-        self.watcher.spawn(load().lists.watch(client.fork()));
+        self.watchers.spawn(load().lists.watch(client.fork()));
+        self.watchers
+            .spawn(load().losses.watch(client.cluster.clone()));
+        self.others.spawn(load().operate(client.fork()));
         for log in Log::ALL {
             self.writers
                 .spawn(load().produce(client.fork(), log, false));
@@ -164,6 +194,8 @@ impl BucketLoad {
     /// Checks a cluster without faults. Afterwards, the newest point has the whole history.
     pub(super) async fn check(&mut self, client: &mut Client) -> Check {
         let load = &self.workload;
+        client.until("progress", operator::reset_settings).await?;
+        load.losses.check(client).await?;
         for log in Log::ALL {
             let mut scan = Scan {
                 log,
@@ -198,17 +230,8 @@ impl BucketLoad {
         };
         client.until("garbage", is_clean).await?;
         // A partition can lose entries from now on, with their nodes.
-        self.watcher.shutdown().await;
-        client.cluster.bucket.contents().release(|_| true);
-        client.cluster.bucket.contents().forget_acknowledged();
-        self.workload.lists = Lists::default();
-        Ok(())
-    }
-
-    /// Replaces the cluster with a restored one, and starts the clients again.
-    pub(super) async fn restore_cluster(&mut self, client: &mut Client) -> Check {
-        self.workload.restore_cluster(client).await?;
-        self.spawn(client);
+        self.watchers.shutdown().await;
+        client.cluster.bucket.contents().expect_losses();
         Ok(())
     }
 }
@@ -217,17 +240,6 @@ async fn create(client: &mut Client) -> Result<()> {
     let owned = |(name, value): (&str, &str)| (name.to_owned(), value.to_owned());
     let node = client.any_node();
     let session = client.session(node)?;
-    let (interval, window) = (POINT_INTERVAL_MS.to_string(), RESTORE_WINDOW_MS.to_string());
-    let set = [
-        ("quipu.bucket.url", URL),
-        ("quipu.restore.interval.ms", &interval),
-        ("quipu.restore.window.ms", &window),
-    ];
-    let alter = AlterClusterConfigRequest {
-        set: set.map(owned).into(),
-        ..AlterClusterConfigRequest::default()
-    };
-    session.operations().alter_config(alter).await?;
     let retention = match client.cluster.mutant {
         Some(Mutant::CountsBothTiers) => RETENTION_BYTES / 2,
         _ => RETENTION_BYTES,

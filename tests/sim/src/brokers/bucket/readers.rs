@@ -35,7 +35,7 @@ pub(super) struct Scan {
     pub(super) next: Offset,
 }
 
-fn request(topic: &str, log: Log, offset: Offset, isolation: Isolation) -> Fetch<'_> {
+pub(super) fn request(topic: &str, log: Log, offset: Offset, isolation: Isolation) -> Fetch<'_> {
     Fetch {
         waits_for_bucket: true,
         rack: "",

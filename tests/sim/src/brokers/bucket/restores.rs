@@ -1,26 +1,17 @@
-//! Takes restore points, and restores topics and the whole cluster.
+//! Takes restore points, and restores topics.
 
-use std::time::Duration;
-
-use futures::future::join_all;
 use quipu_broker::api::Session;
 use quipu_model::Offset;
-use quipu_proto::v1::{
-    RestoreCluster, RestorePointSummary, RestoreRequest, RestoreTopic, restore_request::Scope,
-};
-use tokio::time::sleep;
+use quipu_proto::v1::{RestorePointSummary, RestoreRequest, RestoreTopic, restore_request::Scope};
 
-use super::{Log, URL, Workload, history::END, pending, readers::Scan, store::MAX_WRITE_DELAY_MS};
+use super::{Log, Workload, history::END, pending, readers::Scan};
 use crate::{
-    brokers::{
-        client::{Client, Result},
-        operator::wait_for_nodes,
-    },
-    invariants::{Check, violated},
+    brokers::client::{Client, Result},
+    invariants::violated,
     trace::note,
 };
 
-const COPY_PREFIX: &str = "copy-";
+pub(super) const COPY_PREFIX: &str = "copy-";
 
 /// A restored topic that has yet to be compared with the history.
 #[derive(Clone, Debug)]
@@ -75,7 +66,8 @@ impl Workload {
     ) -> Result<RestorePointSummary> {
         let times: Vec<_> = {
             let contents = client.cluster.bucket.contents();
-            let times = contents.valid_points().map(|it| Some(it.0.time.get()));
+            let points = contents.valid_points().filter(|it| !it.1.is_abandoned);
+            let times = points.map(|it| Some(it.0.time.get()));
             times.chain([None]).collect()
         };
         let name = format!("{COPY_PREFIX}{:08x}", client.rng.next() as u32);
@@ -90,6 +82,14 @@ impl Workload {
         let node = client.any_node();
         let restore = async move |it: Session| it.bucket().restore(request).await;
         let point = client.on(node, restore).await?.point.unwrap_or_default();
+        let is_abandoned = {
+            let contents = client.cluster.bucket.contents();
+            let found = contents.point(point.time_ms, point.partitions_behind);
+            found.is_some_and(|it| it.is_abandoned)
+        };
+        if is_abandoned {
+            return pending(format!("{point:?} has another history"));
+        }
         let mut scans = Vec::new();
         for log in Log::ALL.into_iter().filter(|it| it.topic == topic) {
             let copied = offsets_in(client, &point, log);
@@ -150,35 +150,6 @@ impl Workload {
         }
         Ok(())
     }
-
-    /// Erases all disks after a point with the whole history, and starts the restore.
-    pub(super) async fn restore_cluster(&self, client: &mut Client) -> Check {
-        let cluster = client.cluster.clone();
-        note!(cluster.trace, "all nodes lose their disks");
-        cluster.nodes.iter().for_each(|it| cluster.erase(*it));
-        // The messages and the writes of the old cluster are still under way.
-        sleep(Duration::from_millis(MAX_WRITE_DELAY_MS)).await;
-        cluster.invariants.forget_cluster();
-        // The records of a restore point get the first epoch.
-        for log in Log::ALL {
-            self.history().log(log).epochs.clear();
-        }
-        join_all(cluster.nodes.iter().map(|it| cluster.start(*it))).await;
-        wait_for_nodes(client).await?;
-        let restore = async |client: &mut Client| {
-            let request = RestoreRequest {
-                scope: Some(Scope::Cluster(RestoreCluster {
-                    url: URL.to_owned(),
-                    take_over: true,
-                    without_secrets: false,
-                })),
-                ..RestoreRequest::default()
-            };
-            let node = client.any_node();
-            client.session(node)?.bucket().restore(request).await
-        };
-        client.until("restored", restore).await.map(drop)
-    }
 }
 
 /// Returns whether all nodes take the restore of a topic for incomplete.
@@ -197,8 +168,7 @@ fn offsets_in(
 ) -> Option<std::ops::Range<Offset>> {
     let contents = client.cluster.bucket.contents();
     let point = contents.point(point.time_ms, point.partitions_behind)?;
-    let partitions = point.offsets.get(log.topic)?;
-    partitions.get(log.partition.get() as usize).cloned()
+    point.offsets_of(log)
 }
 
 fn stable_end_in(client: &Client, point: &RestorePointSummary, log: Log) -> Option<Offset> {

@@ -9,15 +9,16 @@ use quipu_model::NodeId;
 use quipu_remote::{Bucket, BucketError, BucketErrorKind, BucketFuture, Listing, Object};
 use tokio::{sync::Notify, time::sleep};
 
-use super::contents::Contents;
+use super::contents::{CLAIMS, Contents, OWNER};
 use crate::{
     cluster::Cluster, invariants::Invariants, mutants::Mutant, network::Link, rng::Rng, trace::note,
 };
 
+const URL_PREFIX: &str = "s3://simulated-";
 /// The time after which the real adapter gives up a request.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(20);
 /// The longest time from the failure of a write to its effect.
-pub(super) const MAX_WRITE_DELAY_MS: u64 = 40_000;
+const MAX_WRITE_DELAY_MS: u64 = 40_000;
 /// The longest time for which a listing misses a change.
 pub(super) const MAX_LISTING_DELAY_MS: u64 = 4000;
 
@@ -57,6 +58,10 @@ const FAULTS: [(Fault, u64); 9] = [
 pub(crate) struct FaultyBucket {
     contents: Arc<Mutex<Contents>>,
     faults: Arc<Mutex<Faults>>,
+    /// The URLs that have the objects, the oldest first.
+    urls: Arc<Mutex<Range<u32>>>,
+    /// If these nodes are a copy: the owner and the claims at its time, for the mutants.
+    copied: Option<Arc<Mutex<Contents>>>,
     /// Notified when a node sends a deletion.
     pub(super) deleting: Arc<Notify>,
 }
@@ -74,8 +79,34 @@ impl FaultyBucket {
         Self {
             contents: Arc::new(Mutex::new(Contents::new(invariants))),
             faults: Arc::new(Mutex::new(Faults { rng, active })),
+            urls: Arc::new(Mutex::new(0..1)),
+            copied: None,
             deleting: Arc::default(),
         }
+    }
+
+    /// Returns the same bucket for nodes that must not change it.
+    pub(crate) fn for_copy(&self) -> Self {
+        let copied = Some(Arc::new(Mutex::new(self.contents().fence())));
+        Self {
+            copied,
+            ..self.clone()
+        }
+    }
+
+    /// Returns the newest URL.
+    pub(super) fn url(&self) -> String {
+        format!("{URL_PREFIX}{}", self.urls.lock().end - 1)
+    }
+
+    pub(super) fn add_url(&self) -> String {
+        self.urls.lock().end += 1;
+        self.url()
+    }
+
+    pub(super) fn delete_old_urls(&self) {
+        let mut urls = self.urls.lock();
+        urls.start = urls.end - 1;
     }
 
     pub(super) fn contents(&self) -> MutexGuard<'_, Contents> {
@@ -107,8 +138,10 @@ impl FaultyBucket {
 /// The access of one boot of a node to the bucket.
 #[derive(Clone)]
 pub(in crate::brokers) struct Access {
-    pub(in crate::brokers) cluster: Cluster,
-    pub(in crate::brokers) own: Link,
+    cluster: Cluster,
+    own: Link,
+    /// The number of the URL.
+    url: u32,
 }
 
 /// The cluster contains the nodes, which contain this value.
@@ -119,8 +152,15 @@ impl std::fmt::Debug for Access {
 }
 
 impl BucketOpener for Access {
-    fn open(&self, _: &str) -> Result<Arc<dyn Bucket>, BucketError> {
-        Ok(Arc::new(self.clone()))
+    fn open(&self, url: &str) -> Result<Arc<dyn Bucket>, BucketError> {
+        let url = url
+            .trim_start_matches(URL_PREFIX)
+            .parse()
+            .unwrap_or(u32::MAX);
+        Ok(Arc::new(Self {
+            url,
+            ..self.clone()
+        }))
     }
 }
 
@@ -133,6 +173,11 @@ fn holds_records(path: &str) -> bool {
 }
 
 impl Access {
+    pub(in crate::brokers) fn new(cluster: Cluster, own: Link) -> Self {
+        let url = 0;
+        Self { cluster, own, url }
+    }
+
     fn suffers(&self, fault: Fault) -> bool {
         let Faults { rng, active } = &mut *self.cluster.bucket.faults.lock();
         [None, Some(self.own.from)]
@@ -162,6 +207,11 @@ impl Access {
         if !self.own.is_sender_up() || self.suffers(Fault::Outage) {
             sleep(self.latency()).await;
             return unavailable("the store refused the connection");
+        }
+        if !self.cluster.bucket.urls.lock().contains(&self.url) {
+            sleep(self.latency()).await;
+            let cause = "the bucket does not exist";
+            return Err(BucketError::new(BucketErrorKind::Refused, cause));
         }
         if self.suffers(Fault::Throttling) {
             sleep(self.latency()).await;
@@ -203,8 +253,23 @@ impl Access {
             .await
     }
 
-    fn contents(&self) -> MutexGuard<'_, Contents> {
-        self.cluster.bucket.contents()
+    /// Returns the objects among which this node finds a path.
+    fn contents(&self, path: &str) -> MutexGuard<'_, Contents> {
+        let is_private = match self.cluster.mutant {
+            Some(Mutant::IgnoresClaims) => path.starts_with(CLAIMS),
+            Some(Mutant::IgnoresOwner) => path == OWNER,
+            _ => false,
+        };
+        match &self.cluster.bucket.copied {
+            Some(copied) if is_private => copied.lock(),
+            _ => self.cluster.bucket.contents(),
+        }
+    }
+
+    fn check_writer(&self, path: &str) {
+        if self.cluster.bucket.copied.is_some() {
+            self.contents(path).note_foreign_change(path);
+        }
     }
 
     fn store(&self, path: &str, bytes: Bytes) {
@@ -212,7 +277,11 @@ impl Access {
         let is_dropped = self.cluster.mutant == Some(Mutant::DropsUploads)
             && holds_records(path)
             && self.random(0..20) == 0;
-        let mut contents = self.contents();
+        // A copy may complete a claim that it shares with the original.
+        if !path.starts_with(CLAIMS) {
+            self.check_writer(path);
+        }
+        let mut contents = self.contents(path);
         let repeats = self.cluster.mutant == Some(Mutant::RepeatsPoints);
         let earlier = contents.valid_points().last().map(|it| it.0.path());
         let earlier = earlier.filter(|_| repeats && PointName::parse(path).is_some());
@@ -220,22 +289,36 @@ impl Access {
         if !is_dropped {
             contents.put(path, bytes, self.cluster.true_time());
         }
+        let deletes = self.cluster.mutant == Some(Mutant::DeletesFormerPoints);
+        if let Some(name) = PointName::parse(path).filter(|_| deletes) {
+            let former = contents
+                .valid_points()
+                .find(|it| it.0.cluster != name.cluster);
+            if let Some(path) = former.map(|it| it.0.path()) {
+                contents.delete(&path, self.cluster.true_time());
+            }
+        }
     }
 
     fn remove(&self, path: &str) {
         note!(self.cluster.trace, "node {} DELETE {path}", self.own.from);
-        let mut contents = self.contents();
+        self.check_writer(path);
+        let mut contents = self.contents(path);
         let path = match self.cluster.mutant {
             Some(Mutant::IgnoresDeletions) if holds_records(path) => return,
             Some(Mutant::DeletesOtherObject) => contents.neighbor(path).to_owned(),
             _ => path.to_owned(),
         };
-        contents.delete(&path);
+        contents.delete(&path, self.cluster.true_time());
     }
 
     /// Returns the bytes of an object, or with the mutant those of another one.
     fn load(&self, path: &str, mutant: Mutant) -> Result<Bytes, BucketError> {
-        let contents = self.contents();
+        let mut contents = self.contents(path);
+        if contents.is_lost(path) && self.cluster.mutant != Some(Mutant::EvictsUnconfirmed) {
+            return Err(BucketError::missing(path));
+        }
+        contents.note_read(path);
         let found = match self.cluster.mutant == Some(mutant) && holds_records(path) {
             true => contents.get(contents.neighbor(path)),
             false => contents.get(path),
@@ -252,7 +335,7 @@ impl Access {
             return Ok(bytes);
         }
         note!(self.cluster.trace, "node {} FLIP {path}", self.own.from);
-        self.contents().note_garbled(path);
+        self.contents(path).note_garbled(path);
         let mut flipped = bytes.to_vec();
         flipped[self.random(0..bytes.len() as u64) as usize] ^= 1 << self.random(0..8);
         Ok(flipped.into())
@@ -279,7 +362,7 @@ impl Bucket for Access {
     fn create<'a>(&'a self, path: &'a str, bytes: Bytes) -> BucketFuture<'a, bool> {
         let path = path.to_owned();
         Box::pin(self.write(move |access| {
-            let is_free = access.contents().get(&path).is_none();
+            let is_free = access.contents(&path).get(&path).is_none();
             if is_free {
                 access.store(&path, bytes);
             }
@@ -315,7 +398,8 @@ impl Bucket for Access {
                 true => Duration::from_millis(self.random(0..MAX_LISTING_DELAY_MS)),
                 false => Duration::ZERO,
             };
-            let listing = self.contents().list(directory, delay);
+            let shows_lost = self.cluster.mutant == Some(Mutant::IgnoresMissingObjects);
+            let listing = self.contents(directory).list(directory, delay, shows_lost);
             self.respond(Ok(listing)).await
         })
     }

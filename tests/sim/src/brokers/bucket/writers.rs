@@ -194,13 +194,13 @@ impl Workload {
             let result = client.on(leader, delete).await;
             note!(client.cluster.trace, "TRIM {log} at {before}: {result:?}");
             if result.is_ok() {
-                self.history().log(log).deleted = before;
+                self.history().log(log).note_deleted(before);
             }
         }
     }
 }
 
-async fn append(
+pub(super) async fn append(
     client: &mut Client,
     log: Log,
     batch: RecordBatch,
