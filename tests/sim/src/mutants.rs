@@ -190,6 +190,10 @@ pub(crate) enum Mutant {
     RepeatsPoints,
     /// A restore point takes the newest positions although a transaction holds records back.
     IgnoresOpenTransactions,
+    /// A restore has the positions of its point, and the output topics of an earlier one.
+    RestoresOlderOutput,
+    /// A restore has the positions of an earlier point than its plan says.
+    RestoresOlderPositions,
     /// A copy of the nodes does not see the claims of the original.
     IgnoresClaims,
     /// A cluster does not see that another one has taken over its bucket.
@@ -288,7 +292,13 @@ impl Mutant {
 
     /// Returns whether the mutant has an effect only if the cluster is restored.
     pub(crate) fn needs_restore(self) -> bool {
-        matches!(self, Self::IgnoresOwner | Self::DeletesFormerPoints)
+        matches!(
+            self,
+            Self::RestoresOlderOutput
+                | Self::RestoresOlderPositions
+                | Self::IgnoresOwner
+                | Self::DeletesFormerPoints
+        )
     }
 
     /// Returns whether the mutant has an effect only if disks are corrupted.
@@ -488,6 +498,8 @@ impl Mutant {
             Self::CountsBothTiers => &["retained", "in-range", "restored", "lookup"],
             Self::RepeatsPoints => &["point", "named"],
             Self::IgnoresOpenTransactions => &["cut"],
+            Self::RestoresOlderOutput => &["continued"],
+            Self::RestoresOlderPositions => &["revived", "settled"],
             Self::IgnoresClaims | Self::IgnoresOwner => &["writer"],
             Self::EvictsUnconfirmed => &["evicted"],
             Self::IgnoresMissingObjects => &["replaced"],

@@ -234,6 +234,26 @@ impl Contents {
         }
     }
 
+    /// Gives some topics of a point their lists from the oldest complete point of its cluster.
+    pub(super) fn mix_points(&mut self, name: &PointName, is_older: fn(&str) -> bool) {
+        let read = |name: &PointName| decode(&self.get(&name.path())?);
+        let is_complete = |it: &&PointName| it.cluster == name.cluster && it.partitions_behind == 0;
+        let oldest = self.valid_points().map(|it| it.0).find(is_complete);
+        let Some((mut point, older)) = read(name).zip(oldest.and_then(read)) else {
+            return;
+        };
+        for older in older.topics.into_iter().filter(|it| is_older(&it.name)) {
+            if let Some(topic) = point.topics.iter_mut().find(|it| it.name == older.name) {
+                *topic = older;
+            }
+        }
+        let mut bytes = point.encode_to_vec();
+        bytes.extend(crc32fast::hash(&bytes).to_le_bytes());
+        if let Some(stored) = self.objects.get_mut(&name.path()) {
+            stored.bytes = bytes.into();
+        }
+    }
+
     /// The window of a point starts with the next one that the owner of the bucket has taken.
     fn check_window(&self, name: &PointName, now: TimestampMs) -> Check {
         let owner = self.owner().unwrap_or_default();

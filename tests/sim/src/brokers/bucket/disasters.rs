@@ -5,7 +5,7 @@ use std::{collections::BTreeSet, sync::atomic::Ordering::Relaxed, time::Duration
 use futures::future::join_all;
 use quipu_broker::api::{OffsetQuery, Session};
 use quipu_bucket::PointName;
-use quipu_model::{Isolation, NodeId, Offset};
+use quipu_model::{Isolation, NodeId, Offset, TopicName};
 use quipu_proto::v1::{RestoreCluster, RestoreRequest, restore_request::Scope};
 use tokio::time::{sleep, timeout};
 
@@ -16,6 +16,7 @@ use super::{
     operator::{WINDOW, configure, reset_settings, run_copy},
     pending,
     readers::request,
+    relay::OUTPUTS,
 };
 use crate::{
     brokers::{
@@ -97,6 +98,7 @@ impl BucketLoad {
     async fn abort(&mut self, cluster: &Cluster) {
         self.writers.shutdown().await;
         self.others.shutdown().await;
+        self.relays.shutdown().await;
         self.watchers.shutdown().await;
         self.workload.lists = Lists::default();
         *self.workload.restored.lock() = None;
@@ -130,12 +132,14 @@ impl BucketLoad {
         let cluster = client.cluster.clone();
         self.abort(&cluster).await;
         let times = self.rewind(&cluster, &name)?;
+        self.relay.rewind(times);
         note!(cluster.trace, "RESTORE of the cluster from {}", name.path());
         let former = cluster.copy();
         cluster.nodes.iter().for_each(|it| cluster.erase(*it));
         cluster.notes.lock().take();
         cluster.invariants.forget_cluster();
         cluster.bucket.contents().continue_from(&name);
+        falsify(&cluster, &name);
         switch_on(&cluster).await;
         wait_for_nodes(client).await?;
         let restore = async |client: &mut Client| {
@@ -272,4 +276,16 @@ async fn choose_nodes(client: &mut Client) -> Result<(BTreeSet<NodeId>, NodeId, 
     let count = 2 + usize::from(has_other_voter && client.rng.per_mille(400));
     let lost = nodes[..count].iter().copied().collect();
     Ok((lost, nodes[count], nodes[count + 1]))
+}
+
+/// Gives a point the lists of an earlier one for some topics, if the mutant does so.
+fn falsify(cluster: &Cluster, name: &PointName) {
+    let is_older: fn(&str) -> bool = match cluster.mutant {
+        Some(Mutant::RestoresOlderOutput) => |it| OUTPUTS.contains(&it),
+        Some(Mutant::RestoresOlderPositions) => {
+            |it| TopicName::new(it).is_ok_and(|it| it.is_internal())
+        }
+        _ => return,
+    };
+    cluster.bucket.contents().mix_points(name, is_older);
 }

@@ -18,6 +18,9 @@
 //! | `point` | A point has the records that were stable before it, or at least those of the last |
 //! | `cut` | A complete point has each record that was acknowledged before its positions were stored |
 //! | `restored` | A restore ends, with the offsets of its point |
+//! | `kept` | A restored topic or stream has the items that were acknowledged before its point |
+//! | `continued` | Each group, queue and stream group writes the output of each item of its input |
+//! | `once` | A transaction's output is repeated only if it ended after the positions of a point |
 //! | `revived` | No settlement, and no deletion of a group, a queue or a record is undone |
 //! | `window` | A point stays for a window after the next one of the owner |
 //! | `writer` | A copy of the nodes and a former owner change no object |
@@ -32,6 +35,7 @@ mod lists;
 mod losses;
 mod operator;
 mod readers;
+mod relay;
 mod restores;
 mod store;
 mod writers;
@@ -54,7 +58,9 @@ use tokio::{
 
 pub(super) use self::store::Access;
 pub(crate) use self::store::FaultyBucket;
-use self::{history::History, lists::Lists, losses::Losses, readers::Scan, restores::Restored};
+use self::{
+    history::History, lists::Lists, losses::Losses, readers::Scan, relay::Relay, restores::Restored,
+};
 use super::{
     PROGRESS_TIMEOUT,
     client::{Client, Result, error},
@@ -138,16 +144,19 @@ impl Workload {
 #[derive(Default)]
 pub(super) struct BucketLoad {
     workload: Workload,
+    relay: Relay,
     /// The time at which the clients of this cluster started.
     since: Option<Instant>,
     /// These tasks end by themselves, so that the outcome of each batch is known.
     writers: JoinSet<()>,
     others: JoinSet<()>,
+    relays: JoinSet<()>,
     watchers: JoinSet<()>,
 }
 
 impl BucketLoad {
     pub(super) async fn start(&mut self, client: &mut Client) -> Check {
+        self.relay.create(client).await?;
         client.until("progress", operator::set_bucket).await?;
         client.until("progress", create).await?;
         self.spawn(client);
@@ -156,6 +165,7 @@ impl BucketLoad {
 
     fn spawn(&mut self, client: &mut Client) {
         self.since = Some(Instant::now());
+        self.relay.spawn(client, &mut self.relays);
         let load = || self.workload.clone();
         load().stops_writers.store(false, Relaxed);
         self.watchers.spawn(load().lists.watch(client.fork()));
@@ -182,6 +192,7 @@ impl BucketLoad {
     /// Ends the faults of the bucket, and stops the clients.
     pub(super) async fn stop(&mut self, client: &Client) -> Check {
         self.workload.stops_writers.store(true, Relaxed);
+        self.relay.end();
         self.others.shutdown().await;
         client.cluster.bucket.end_faults();
         let writers = std::mem::take(&mut self.writers).join_all();
@@ -196,6 +207,8 @@ impl BucketLoad {
         let load = &self.workload;
         client.until("progress", operator::reset_settings).await?;
         load.losses.check(client).await?;
+        self.relay.check(client).await?;
+        self.relays.shutdown().await;
         for log in Log::ALL {
             let mut scan = Scan {
                 log,
