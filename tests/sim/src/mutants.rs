@@ -188,7 +188,7 @@ pub(crate) enum Mutant {
     CountsBothTiers,
     /// A restore point has the contents of an earlier one.
     RepeatsPoints,
-    /// A restore point takes the newest positions although a transaction holds records back.
+    /// A restore point leaves out the records after the start of an open transaction.
     IgnoresOpenTransactions,
     /// A restore has the positions of its point, and the output topics of an earlier one.
     RestoresOlderOutput,

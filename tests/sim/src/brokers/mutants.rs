@@ -50,7 +50,10 @@ pub(super) async fn serve(
         }
         (Some(Mutant::IgnoresOpenTransactions), "Health/ReportTiers") => {
             let mut tiers: NodeTiers = decode(&server.serve(request).await?)?;
-            tiers.partitions.iter_mut().for_each(|it| it.log_end = 0);
+            tiers
+                .partitions
+                .iter_mut()
+                .for_each(|it| it.unstable.clear());
             Ok(encode(&tiers))
         }
         (Some(Mutant::DelaysBindings), "Exchanges/Refresh") => {

@@ -62,9 +62,9 @@ pub(super) struct Point {
     /// Whether a node may take the point for corrupt, and build on an older one.
     was_garbled: bool,
     /// The offsets of each partition, by the name of its topic.
-    pub(super) offsets: BTreeMap<String, Vec<Range<Offset>>>,
+    offsets: BTreeMap<String, Vec<Range<Offset>>>,
     /// The ends without the objects that show open transactions as aborted.
-    pub(super) stable_ends: BTreeMap<String, Vec<Offset>>,
+    stable_ends: BTreeMap<String, Vec<Offset>>,
     paths: BTreeSet<String>,
 }
 
@@ -72,6 +72,11 @@ impl Point {
     pub(super) fn offsets_of(&self, log: Log) -> Option<Range<Offset>> {
         let partitions = self.offsets.get(log.topic)?;
         partitions.get(log.partition.get() as usize).cloned()
+    }
+
+    pub(super) fn stable_end_of(&self, log: Log) -> Option<Offset> {
+        let ends = self.stable_ends.get(log.topic)?;
+        ends.get(log.partition.get() as usize).copied()
     }
 }
 

@@ -115,10 +115,13 @@ impl BucketLoad {
             return violated("window", format!("{} has expired", name.path()));
         };
         for log in Log::ALL {
-            let Some(offsets) = point.offsets_of(log) else {
+            let Some((offsets, stable)) = point.offsets_of(log).zip(point.stable_end_of(log))
+            else {
                 return violated("point", format!("{} lacks {log}", name.path()));
             };
-            self.workload.history().rewind(log, offsets, times)?;
+            let mut history = self.workload.history();
+            history.rewind(log, offsets, times)?;
+            history.reopen_transactions(log, stable);
         }
         Ok(times)
     }

@@ -210,6 +210,25 @@ impl History {
         Ok(())
     }
 
+    /// A point shows a transaction as aborted in each partition in which it was still open.
+    pub(super) fn reopen_transactions(&mut self, log: Log, stable_end: Offset) {
+        let known = self.logs.entry(log).or_default();
+        let stable: BTreeSet<_> = known.numbers.range(..stable_end).map(|it| *it.1).collect();
+        let mut parts = BTreeMap::new();
+        for (number, sent) in self.records.iter_mut().enumerate() {
+            let is_unstable = sent.log == log && !stable.contains(&number);
+            let Some(transaction) = sent.transaction.as_mut().filter(|_| is_unstable) else {
+                continue;
+            };
+            if self.transactions[*transaction] != Transaction::Hidden {
+                *transaction = *parts.entry(*transaction).or_insert_with(|| {
+                    self.transactions.push(Transaction::Committing);
+                    self.transactions.len() - 1
+                });
+            }
+        }
+    }
+
     /// Accounts for the batches whose producers were stopped before they had a response.
     fn adopt_orphans(&mut self, log: Log, end: Offset) -> Check {
         for number in 0..self.records.len() {

@@ -174,6 +174,5 @@ fn offsets_in(
 fn stable_end_in(client: &Client, point: &RestorePointSummary, log: Log) -> Option<Offset> {
     let contents = client.cluster.bucket.contents();
     let point = contents.point(point.time_ms, point.partitions_behind)?;
-    let ends = point.stable_ends.get(log.topic)?;
-    ends.get(log.partition.get() as usize).copied()
+    point.stable_end_of(log)
 }

@@ -78,7 +78,7 @@ impl Worker {
             Isolation::ReadCommitted,
         );
         if consumer.input == Input::Drafts {
-            if client.rng.per_mille(300) {
+            if client.rng.per_mille(150) {
                 let delete = async move |it: Session| {
                     it.records()
                         .delete_records(log.topic, log.partition, Some(position))
@@ -131,7 +131,7 @@ impl Worker {
             batch.set_producer(identity.id, identity.epoch, Sequence::new(0));
             batch.set_transactional();
             append(client, log, batch.build()?, Some(producer.clone())).await?;
-            // A restore point does not wait for the longest of these pauses.
+            // The transaction can stay open across several restore points.
             match client.rng.within(0..100) {
                 0..2 => client.pause(11_000..14_000).await,
                 2..20 => client.pause(300..2000).await,
