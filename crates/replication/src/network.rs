@@ -58,7 +58,7 @@ pub(crate) struct Network {
     pub(crate) log: Arc<PartitionLog>,
     pub(crate) transport: Arc<dyn Transport>,
     /// The last term in which this replica has asked another one to take over its leadership.
-    pub(crate) transferred_term: Arc<Mutex<Term>>,
+    pub(crate) transferred_term: watch::Sender<Term>,
     /// See [`crate::Replicator::announce_commits`].
     pub(crate) announces_commits: Arc<AtomicBool>,
     pub(crate) first_election: Arc<FirstElection>,
@@ -364,7 +364,9 @@ impl RaftNetworkV2<TypeConfig> for Peer {
         option: RPCOption,
     ) -> Result<raft::TransferLeaderResponse<TypeConfig>, RaftError> {
         let request = TransferRequest::from_raft(req);
-        *self.network.transferred_term.lock() = request.leader.term;
+        self.network
+            .transferred_term
+            .send_replace(request.leader.term);
         let request = Request::Transfer(request);
         let answer = self.network.call(self.target, request, option.hard_ttl());
         Ok(TransferResponse::into_raft(

@@ -381,7 +381,7 @@ impl Partition {
             let deadline = Instant::now() + timeout;
             let (raft_handle, term) = self.leading_in_epoch(Some(epoch), deadline).await?;
             // A transfer ends the lease, so recent acknowledgements no longer prove the leadership.
-            let has_lease = *self.inner.network.transferred_term.lock() < term;
+            let has_lease = *self.inner.network.transferred_term.borrow() < term;
             let left = deadline.saturating_duration_since(Instant::now());
             match has_lease || raft_handle.heartbeat_quorum(left).await {
                 true => Ok(()),

@@ -17,7 +17,8 @@
 //! stay awake until they have another leader or the node is reachable again. A restarted member may
 //! not know all committed entries. If it is a voter, it sends pre-vote requests, at once or in its
 //! turn (see `elections`). If it is a learner, it wakes the voters repeatedly until it receives a
-//! message from the leader.
+//! message from the leader. So does a leader whose transfer has failed, because it neither accepts
+//! appends nor sends heartbeats.
 //!
 //! **A lost node does not keep groups awake.** The groups that it does not lead quiesce without it.
 //! When it is reachable again, the leaders of these groups wake, a limited number at a time, and
@@ -345,7 +346,7 @@ impl Quiescence {
 }
 
 /// Wakes the group by sending pre-vote requests whose responses are ignored. Runs on a replica
-/// whose own campaigns do not reach the leader.
+/// that needs a new leader or a message from it, but does not campaign.
 pub(crate) async fn wake_group(own: NodeId, voters: BTreeSet<NodeId>, network: Network) {
     let request = VoteRequest {
         candidate: Vote {

@@ -239,7 +239,7 @@ impl Replicator {
         let rank = u32::try_from(preferred.len()).unwrap_or_default();
         let factory = ReplicaFactory {
             network: Network {
-                transferred_term: Arc::default(),
+                transferred_term: tokio::sync::watch::Sender::default(),
                 quiesced: tokio::sync::watch::Sender::new(false),
                 first_election: Arc::new(FirstElection::new(log.state().last.is_some())),
                 announces_commits: Arc::new(self.announces_commits.into()),

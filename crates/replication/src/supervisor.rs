@@ -88,6 +88,7 @@ async fn event_loop(
     let mut applied_term = inner.replica.applied_term.subscribe();
     let mut forced_voters = inner.replica.forced_voters.subscribe();
     let mut quiesced = inner.quiescence.watch();
+    let mut transferred_term = inner.network.transferred_term.subscribe();
     let mut trimming: BackgroundTask = Fuse::terminated();
     let mut quiescing: BackgroundTask = Fuse::terminated();
     // The files of trimmed segments stay until a checkpoint, which must not delay the next trim.
@@ -138,6 +139,10 @@ async fn event_loop(
             // This task keeps the senders alive, so the result is never an error.
             _ = applied_term.changed() => {}
             _ = forced_voters.changed() => {}
+            _ = transferred_term.changed() => {
+                quiescing = Fuse::terminated();
+                inner.quiescence.wake();
+            }
             () = inner.began_abstention.notified() => {}
             () = tokio::time::sleep(ABSTENTION_CHECK_INTERVAL), if abstains => {}
             _ = quiesced.changed() => {
@@ -153,18 +158,21 @@ async fn event_loop(
                 });
                 if let Some((point, since)) = &idle
                     && now - *since >= inner.node_replicas.idle_timeout(idle_timeout)
-                    && raft_handle.are_responsive(&point.others)
-                    && !raft_handle.is_lease_expired()
                 {
-                    quiescing = quiesce_group(Arc::clone(inner), point.clone()).boxed().fuse();
+                    if point.leader.term <= *transferred_term.borrow() {
+                        wake_voters(inner, &raft_handle);
+                    } else if raft_handle.are_responsive(&point.others)
+                        && !raft_handle.is_lease_expired()
+                    {
+                        quiescing = quiesce_group(Arc::clone(inner), point.clone()).boxed().fuse();
+                    }
                 }
                 idle_timer.as_mut().reset(now + idle_check_interval);
             }
             () = &mut quiescing, if !quiescing.is_terminated() => {}
             _ = learner_wake.tick(),
                 if !inner.quiescence.has_heard_from_leader() && raft_handle.is_learner() => {
-                let voters = raft_handle.members().voters;
-                tokio::spawn(wake_group(raft_handle.node(), voters, inner.network.clone()));
+                wake_voters(inner, &raft_handle);
             }
             _ = requested_trim.changed(), if trimming.is_terminated() => {
                 let before = *requested_trim.borrow_and_update();
@@ -185,6 +193,15 @@ async fn event_loop(
             () = &mut freeing, if !freeing.is_terminated() => {}
         }
     }
+}
+
+fn wake_voters(inner: &Inner, raft_handle: &RaftHandle) {
+    let voters = raft_handle.members().voters;
+    tokio::spawn(wake_group(
+        raft_handle.node(),
+        voters,
+        inner.network.clone(),
+    ));
 }
 
 async fn quiesce_group(inner: Arc<Inner>, point: QuiescePoint) {

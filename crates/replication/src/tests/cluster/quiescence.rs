@@ -293,3 +293,27 @@ async fn end_of_a_quiesced_group_needs_a_quorum_but_no_wake_up() {
     assert!(leader.confirmed_high_watermark().await.is_err());
     cluster.stop().await;
 }
+
+/// A leader cannot cancel a transfer, so only an election lets the group accept appends again.
+#[tokio::test]
+async fn quiesced_followers_elect_a_leader_after_a_lost_transfer() {
+    let cluster = Cluster::start_with_idle_timeout(IDLE_TIMEOUT).await;
+    cluster.fill(0, 10).await;
+    let [target, _] = cluster.followers().await;
+    let (old, before) = ready_leader(&cluster).await;
+    cluster.wait_until_quiesced().await;
+
+    cluster.cut_off(old);
+    let (raft, sent) = (cluster.partition(old).raft().unwrap(), cluster.sent());
+    raft.trigger().transfer_leader(target.get()).await.unwrap();
+    while cluster.sent() < sent + 2 {
+        tokio::task::yield_now().await;
+    }
+    cluster.heal();
+
+    let is_new = |it: &Leadership| it.epoch > before.epoch && it.leader.is_some();
+    wait_for_leadership(cluster.partition(target), is_new).await;
+    cluster.fill(10, 20).await;
+    cluster.assert_replicas_equal(&[1, 2, 3], 0, 20).await;
+    cluster.stop().await;
+}
