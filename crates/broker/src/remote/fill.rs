@@ -74,7 +74,7 @@ impl Tiering {
         let offsets = |batch: RecordBatch| {
             rewrite_offsets(&batch, source.mask, source.time).map_err(|it| it.to_string())
         };
-        let ledger = |batch: RecordBatch| without_groups(&batch).map_err(|it| it.to_string());
+        let ledger = |batch: RecordBatch| only_removals(&batch).map_err(|it| it.to_string());
         let unchanged = |batch: RecordBatch| Ok(Some(batch));
         // Compaction and the coordinators need their records on the disks.
         let method = match () {
@@ -143,16 +143,20 @@ fn rewrite_offsets(
     Ok((!builder.is_empty()).then(|| builder.build()).transpose()?)
 }
 
-/// Keeps the trims and the deletions in the state of a stream.
-fn without_groups(batch: &RecordBatch) -> Result<Option<RecordBatch>, Box<dyn std::error::Error>> {
+/// Keeps the trims and the deletions in the state of a stream. With its expiry, the restored stream
+/// could be deleted at once.
+fn only_removals(batch: &RecordBatch) -> Result<Option<RecordBatch>, Box<dyn std::error::Error>> {
     let mut builder = BatchBuilder::new(Compression::None);
     for record in batch.records()? {
         let record = record?;
-        let (key, value) = (record.key.as_deref(), record.value.as_deref());
-        let change = StreamRecord::decode(value.unwrap_or_default())?.change;
-        if !matches!(change, Some(Change::Group(_) | Change::RemovedGroup(_))) {
-            builder.append(record.timestamp, key, value, &[]);
+        let mut kept = StreamRecord::decode(record.value.as_deref().unwrap_or_default())?;
+        match &mut kept.change {
+            Some(Change::Group(_) | Change::RemovedGroup(_)) => continue,
+            Some(Change::Head(head)) => (head.expires_ms, head.has_expired) = (None, false),
+            _ => {}
         }
+        let value = kept.encode_to_vec();
+        builder.append(record.timestamp, record.key.as_deref(), Some(&value), &[]);
     }
     Ok((!builder.is_empty()).then(|| builder.build()).transpose()?)
 }

@@ -128,15 +128,17 @@ async fn a_point_with_an_open_transaction_has_the_newest_positions_and_their_out
 }
 
 #[test]
-fn a_restored_stream_lacks_its_deleted_entries_and_its_groups() {
+fn a_restored_stream_lacks_its_deleted_entries_its_groups_and_its_expiry() {
     let (dir, redis) = (scratch().unwrap(), Redis::new());
     let (broker, _) = dev_with_bucket(dir.path(), &redis.option());
     let ids = ['a', 'b', 'c', 'd'].map(|it| redis.add(it));
     redis.call("XGROUP CREATE events workers 0");
     redis.call("XTRIM events MAXLEN 3");
     redis.call(&format!("XDEL events {}", ids[2]));
+    assert_eq!(redis.call("EXPIRE events 3600")[0], ":1");
     run(&broker, "remote save");
     run(&broker, "topic restore events --as copy");
+    assert_eq!(redis.call("TTL copy")[0], ":-1");
     assert_eq!(redis.letters("XRANGE copy - +"), "bd");
     assert_eq!(redis.call("XINFO GROUPS copy")[0], "*0");
     redis.call("DEL events");
