@@ -4,7 +4,7 @@ use std::{collections::HashMap, sync::Arc};
 
 use quipu_bucket::{PointName, check_writable, list_points, partition_lists, write_owner};
 use quipu_metadata::{
-    Author, BrokerError, BucketConfig, FEATURE_LEVEL, MetadataImage, is_push_setting,
+    Author, BrokerError, BucketConfig, FEATURE_LEVEL, MetadataImage, Role, is_push_setting,
     stream_state_key, validate_change,
 };
 use quipu_model::{
@@ -145,7 +145,7 @@ impl Tiering {
             let point = read_point(&*bucket, &name).await?;
             if let Some(topic) = point.topics.iter().find(|it| it.name == scope.name) {
                 let mut plan = Plan::new(name, self.node.now());
-                plan.add(topic, new_name.to_string(), true)?;
+                plan.add(&without_owner(topic, &point), new_name.to_string(), true)?;
                 if let Some(ledger) = ledger_of(topic, &point) {
                     plan.add(ledger, plan.mask.apply_to_name(&ledger.name), true)?;
                 }
@@ -355,6 +355,22 @@ impl Plan {
         });
         Ok(())
     }
+}
+
+/// Turns the limits that a topic's role has switched off into its settings. A restored topic has
+/// no owner, so the cluster's defaults would delete its records.
+fn without_owner(topic: &TopicPoint, point: &RestorePoint) -> TopicPoint {
+    let mut records = point.settings.iter().flat_map(|it| &it.records);
+    let role = records.find_map(|it| match &it.record {
+        Some(Record::TopicRoleChanged(it)) if it.topic_id == topic.topic_id => it.role.as_ref(),
+        _ => None,
+    });
+    let defaults = role.map_or(&[][..], |it| Role::of_kind(it.kind()).rules().defaults);
+    let mut topic = topic.clone();
+    for &(name, value) in defaults.iter().filter(|it| it.1 == "-1") {
+        topic.settings.entry(name.into()).or_insert(value.into());
+    }
+    topic
 }
 
 /// Returns the state of a Redis stream, which says which of its entries are deleted.

@@ -212,7 +212,7 @@ impl Role {
         stored.map_or(Kind::Log, |it| it.1)
     }
 
-    pub(crate) fn of_kind(kind: Kind) -> Self {
+    pub fn of_kind(kind: Kind) -> Self {
         let stored = STORED.iter().find(|it| it.1 == kind);
         stored.map_or(Self::Log, |it| it.0)
     }

@@ -146,3 +146,22 @@ fn a_restored_stream_lacks_its_deleted_entries_its_groups_and_its_expiry() {
     redis.add('e');
     assert_eq!(redis.letters("XRANGE events - +"), "bde");
 }
+
+#[test]
+fn the_cluster_defaults_do_not_limit_a_restored_queue() {
+    let dir = scratch().unwrap();
+    let (broker, _) = dev_with_bucket(dir.path(), "");
+    run(
+        &broker,
+        "cluster config --set log.retention.records=1 --yes",
+    );
+    run(&broker, "queue create jobs");
+    run(&broker, "topic create events");
+    run(&broker, "remote save");
+    for (topic, limit) in [("jobs", -1), ("events", 1)] {
+        run(&broker, &format!("topic restore {topic} --as {topic}2"));
+        let described = run(&broker, &format!("topic describe {topic}2"));
+        let expected = format!("retention.records={limit}\n");
+        assert!(described.contains(&expected), "{described}");
+    }
+}
