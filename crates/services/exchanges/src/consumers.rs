@@ -26,6 +26,8 @@ use crate::{
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// The locks of a consumer whose node has failed end within this time after a change of leader.
 const MAX_HANDOVER: Duration = Duration::from_secs(35);
+/// A slower count has waited for the queue's coordinator.
+const MAX_COUNT_TIME: Duration = Duration::from_secs(1);
 
 #[derive(Clone, Debug, Default)]
 pub struct NewConsumer {
@@ -240,12 +242,15 @@ impl Registration {
         };
         let (mut known, mut deadline) = (leaders(), Instant::now() + MAX_HANDOVER);
         loop {
-            match (self.consumers.count_locked(&self.queue).await, leaders()) {
+            let asked_at = Instant::now();
+            let locked = self.consumers.count_locked(&self.queue).await;
+            let was_available = asked_at.elapsed() < MAX_COUNT_TIME;
+            match (locked.filter(|it| *it == 0 || was_available), leaders()) {
                 (Some(0), _) => return,
                 // The predecessor is alive, and renews its locks.
                 (Some(_), current) if current == known && Instant::now() >= deadline => return,
                 (Some(_), current) if current == known => {}
-                // Each new leader restarts the locks.
+                // Each new leader restarts the locks, and so does one that loads its state again.
                 (_, current) => (known, deadline) = (current, Instant::now() + MAX_HANDOVER),
             }
             sleep(POLL_INTERVAL).await;
