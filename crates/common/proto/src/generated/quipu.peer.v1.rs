@@ -3894,6 +3894,9 @@ pub struct QueueReply {
     /// Whether the member that takes messages holds one on its last attempt.
     #[prost(bool, tag = "9")]
     pub holds_last_attempt: bool,
+    /// With `lengths`: the time since the coordinator has loaded its state, which restarts the locks.
+    #[prost(uint64, optional, tag = "10")]
+    pub loaded_for_ms: ::core::option::Option<u64>,
 }
 /// Generated client implementations.
 pub mod queues_client {
@@ -4275,7 +4278,7 @@ pub struct StreamCall {
     pub token: u64,
     #[prost(
         oneof = "stream_call::Operation",
-        tags = "3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13"
+        tags = "3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14"
     )]
     pub operation: ::core::option::Option<stream_call::Operation>,
 }
@@ -4309,6 +4312,9 @@ pub mod stream_call {
         /// The reply has one key, with the time to live of the stream.
         #[prost(bool, tag = "13")]
         TimeToLive(bool),
+        /// Makes the stream refuse all further operations, before its topic is deleted.
+        #[prost(bool, tag = "14")]
+        End(bool),
     }
 }
 /// The reply counts 1 if the conditions hold. A stream without an expiry has the latest one.
