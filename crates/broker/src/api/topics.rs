@@ -1,6 +1,6 @@
 //! Requests that describe, create, change and delete topics.
 
-use std::{collections::HashMap, sync::Arc};
+use std::{collections::HashMap, sync::Arc, time::Duration};
 
 use futures::future::BoxFuture;
 use quipu_metadata::{
@@ -15,6 +15,9 @@ use quipu_proto::peer::v1::{
 use quipu_queues::QueueName;
 
 use super::session::{Resource, Session};
+
+/// The time for which an operator's deletion waits for the leader of a stream.
+const MAX_WAIT_FOR_STREAM: Duration = Duration::from_secs(3);
 
 /// The requests of a session about topics.
 #[derive(Clone, Copy, Debug)]
@@ -365,6 +368,15 @@ impl<'a> TopicCalls<'a> {
                 Ok(()) => {}
             }
             queues.delete_topic(&topic, Role::Log, author).await
+        } else if owner.role == Role::RedisStream {
+            // An operator must be able to delete a stream that has no leader.
+            let ending = Box::pin(async {
+                let ending = services.streams.end_before_deletion(&topic);
+                let _ = tokio::time::timeout(MAX_WAIT_FOR_STREAM, ending).await;
+                Ok(())
+            });
+            let queues = &services.queues;
+            (queues.delete_topic_after((&topic, Role::Log), ending, author)).await
         } else if owner.rules().is_protected {
             services
                 .queues

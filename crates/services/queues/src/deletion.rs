@@ -10,6 +10,7 @@ use futures::future::BoxFuture;
 use quipu_coordinator::{group::GroupId, queue::QueueError};
 use quipu_metadata::{
     Author, BrokerError, Deletion, DeletionScope, Outcome, Ownership, Reason, Role, Topic,
+    validate_change,
 };
 use quipu_model::TopicId;
 use quipu_proto::{
@@ -176,18 +177,44 @@ impl Queues {
         author: Author<'a>,
     ) -> Deleting<'a> {
         Box::pin(async move {
-            let reader = match by {
-                Role::Log => None,
-                _ => self.waiting_reader(topic).await?,
-            };
-            let delete = Change::DeleteOwnedTopic(DeleteOwnedTopic {
-                topic_id: topic.id.as_bytes().to_vec().into(),
-                by: TopicRole::from(Ownership::new(by, "")).kind,
-                reader: reader.map(|it| it.to_string()).unwrap_or_default(),
-            });
-            self.node.controller()?.delete_owned(delete, author).await?;
-            self.node.propagate().await;
-            Ok(())
+            let delete = self.deletion_of(topic, by).await?;
+            self.carry_out(delete, author).await
         })
+    }
+
+    /// Like [`Self::delete_topic`], but first runs `first` if the deletion is allowed.
+    ///
+    /// # Errors
+    /// Also returns the error of `first`.
+    pub fn delete_topic_after<'a>(
+        self: &'a Arc<Self>,
+        (topic, by): (&'a Topic, Role),
+        first: Deleting<'a>,
+        author: Author<'a>,
+    ) -> Deleting<'a> {
+        Box::pin(async move {
+            let delete = self.deletion_of(topic, by).await?;
+            validate_change(&self.node.metadata.image(), delete.clone())?;
+            first.await?;
+            self.carry_out(delete, author).await
+        })
+    }
+
+    async fn deletion_of(self: &Arc<Self>, topic: &Topic, by: Role) -> Result<Change, BrokerError> {
+        let reader = match by {
+            Role::Log => None,
+            _ => self.waiting_reader(topic).await?,
+        };
+        Ok(Change::DeleteOwnedTopic(DeleteOwnedTopic {
+            topic_id: topic.id.as_bytes().to_vec().into(),
+            by: TopicRole::from(Ownership::new(by, "")).kind,
+            reader: reader.map(|it| it.to_string()).unwrap_or_default(),
+        }))
+    }
+
+    async fn carry_out(&self, delete: Change, author: Author<'_>) -> Result<(), BrokerError> {
+        self.node.controller()?.delete_owned(delete, author).await?;
+        self.node.propagate().await;
+        Ok(())
     }
 }

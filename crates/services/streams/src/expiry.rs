@@ -1,9 +1,9 @@
-//! Lets streams expire.
+//! Ends streams, at their time or before their deletion.
 //!
 //! The first operation after the time of a stream ends it in the ledger, and deletes its topic. So
 //! does the upkeep. The operation then continues as if `DEL` had come before it.
 
-use quipu_metadata::{BrokerError, Outcome, Reason, STREAM_EXPIRY_LEVEL, validate_change};
+use quipu_metadata::{BrokerError, Outcome, Reason, STREAM_EXPIRY_LEVEL, Topic, validate_change};
 use quipu_proto::{
     internal::v1::topic_role::Kind,
     peer::v1::{DeleteOwnedTopic, ExpireStream, KeyItem, change_request::Change},
@@ -11,7 +11,8 @@ use quipu_proto::{
 
 use crate::{
     led::Led,
-    operations::{Operation, Target},
+    ledger::Ledger,
+    operations::{Operation, Subject, Target},
     streams::Streams,
 };
 
@@ -58,6 +59,46 @@ impl Operation for TimeToLive {
     }
 }
 
+/// Makes a stream refuse all further operations. The caller then deletes its topic.
+///
+/// A leader that is cut off from the metadata does not learn of a deletion. Without this step, it
+/// would confirm entries that no client can read.
+#[derive(Clone, Debug)]
+pub(crate) struct End;
+
+impl Operation for End {
+    type Reply = ();
+
+    async fn perform(self, at: Target<'_>) -> Result<Self::Reply, BrokerError> {
+        let led = at.streams.led_even_if_due(at.topic).await?;
+        // A full disk takes no entries, and the deletion is the way to free it.
+        if led.check_space().is_ok() {
+            let handle = &led.state.ledger.handle;
+            handle.call_confirmed(Ledger::end).await?;
+        }
+        // Each later leader reads the ledger before its first entry.
+        led.confirm_log().await
+    }
+}
+
+impl Streams {
+    /// Ends a stream whose topic the caller is about to delete. If the caller fails, the leader
+    /// deletes the topic.
+    ///
+    /// # Errors
+    /// Returns an error if the stream has no leader for 15 seconds. It may have ended.
+    pub async fn end_before_deletion(&self, topic: &Topic) -> Result<(), BrokerError> {
+        let is_supported = self.node.metadata.image().supports(STREAM_EXPIRY_LEVEL);
+        if !is_supported || topic.assignments.len() != 1 {
+            return Ok(());
+        }
+        match self.call(topic.id, Subject::default(), End).await {
+            Err(error) if error.reason == Reason::UnknownTopic => Ok(()),
+            result => result,
+        }
+    }
+}
+
 impl Led {
     /// Returns whether the stream may have expired.
     pub(crate) fn is_due(&self, streams: &Streams) -> bool {
@@ -75,7 +116,7 @@ impl Led {
 
     /// The next attempt of the operation finds that the topic is gone.
     fn expired_error(&self) -> BrokerError {
-        let message = format!("stream {} has expired: retry shortly", self.topic.name);
+        let message = format!("stream {} is being deleted: retry shortly", self.topic.name);
         BrokerError::new(Reason::CoordinatorLoading, message)
     }
 
@@ -95,8 +136,11 @@ impl Led {
         let ending = async {
             let (node, topic) = (&streams.node, &self.topic.name);
             let now = node.agreed_time()?.get();
-            if !self.peek(move |it| it.is_due(now)).await? {
-                return Ok(());
+            let looking = self.peek(move |it| (it.is_due(now), it.awaits_deletion(now)));
+            match looking.await? {
+                (false, _) => return Ok(()),
+                (true, true) => return Err(self.expired_error()),
+                (true, false) => {}
             }
             self.check_space()?;
             let objection = self.objection(streams).await?;
@@ -110,7 +154,7 @@ impl Led {
                     Ok(())
                 }
                 Some(true) => {
-                    tracing::info!(%topic, "a stream is deleted, because its time has passed");
+                    tracing::info!(%topic, "a stream is deleted, because it has expired or a client has begun to delete it");
                     node.controller()?
                         .delete_owned(self.deletion(), None)
                         .await?;

@@ -31,6 +31,14 @@ pub(crate) struct Led {
 impl Streams {
     /// Returns a stream if this node leads it. Creates its state topic if necessary.
     pub(crate) async fn led(&self, id: TopicId) -> Result<Led, BrokerError> {
+        let led = self.led_even_if_due(id).await?;
+        if led.is_due(self) {
+            Box::pin(led.end_if_expired(self)).await?;
+        }
+        Ok(led)
+    }
+
+    pub(crate) async fn led_even_if_due(&self, id: TopicId) -> Result<Led, BrokerError> {
         let (image, key) = (self.node.metadata.image(), partition_of(id));
         let not_leader = || {
             self.node
@@ -70,9 +78,6 @@ impl Streams {
         if *led.state.prepared_in.lock() != Some(leadership.epoch) {
             Box::pin(led.prepare()).await?;
             *led.state.prepared_in.lock() = Some(leadership.epoch);
-        }
-        if led.is_due(self) {
-            Box::pin(led.end_if_expired(self)).await?;
         }
         Ok(led)
     }

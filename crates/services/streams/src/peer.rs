@@ -22,7 +22,7 @@ use tokio::time::Instant;
 use tonic::{Request, Response, Status};
 
 use crate::{
-    expiry::TimeToLive,
+    expiry::{End, TimeToLive},
     groups::{
         Acknowledge, AddConsumer, Claimed, CreateGroup, DescribeGroup, DestroyGroup, FindGroup,
         MoveGroup, RemoveConsumer, Timed, WaitForNew,
@@ -80,6 +80,7 @@ requests! {
     WaitForEnd: [WaitForEnd(end)] = [OnStream::Wait(end)];
     ExpireStream: [it] = [OnStream::Expire(it)];
     TimeToLive: [TimeToLive] = [OnStream::TimeToLive(true)];
+    End: [End] = [OnStream::End(true)];
 }
 
 requests! {

@@ -97,10 +97,10 @@ impl<'a> RedisCalls<'a> {
                 .authorize(Right::Delete, Resource::Topic(topic.name.as_str()))?;
             self.check_enabled(&topic)?;
             let author = self.session.author();
-            Ok(services
-                .queues
-                .delete_topic(&topic, Role::RedisStream, author)
-                .await?)
+            let ending = Box::pin(services.streams.end_before_deletion(&topic));
+            let stream = (&*topic, Role::RedisStream);
+            let deleting = services.queues.delete_topic_after(stream, ending, author);
+            Ok(deleting.await?)
         })
     }
 

@@ -20,6 +20,9 @@ use super::{Effects, Ledger};
 const MAX_WAIT_MS: i64 = 10_000;
 /// The interval of the reminders while the expiry is overdue.
 const OVERDUE_WAIT_MS: i64 = 5_000;
+/// The time that the node of a client has for the deletion of a stream that it has ended. Only that
+/// node can name the client in the audit log.
+const DELETION_MS: i64 = 5_000;
 
 /// Returns the time of day at which a key or a stream expires.
 pub(crate) fn end_of(expiry: KeyExpiry, now: Now) -> i64 {
@@ -71,6 +74,21 @@ impl Ledger {
             self.schedule(now);
         }
         Some(is_met)
+    }
+
+    /// Ends the stream for a client that deletes it.
+    pub(crate) fn end(&mut self, now: Now, effects: &mut Effects) {
+        if !self.head.has_expired {
+            let limit = now.wall.get().saturating_add(DELETION_MS);
+            self.store_expiry(Some(limit), true, effects);
+            self.schedule(now);
+        }
+    }
+
+    /// Returns whether the node that has ended the stream may still delete it.
+    pub(crate) fn awaits_deletion(&self, now_ms: i64) -> bool {
+        let left = self.head.expires_ms.map(|it| it.saturating_sub(now_ms));
+        self.head.has_expired && left.is_some_and(|it| (1..=DELETION_MS).contains(&it))
     }
 
     /// Returns whether the time of the stream has passed.
@@ -177,6 +195,19 @@ mod tests {
         }
         loaded.on_loaded(at(0), Arc::default(), &mut effects);
         assert_eq!(loaded.deadline.get(), Some(i64::MIN));
+    }
+
+    #[test]
+    fn a_stream_that_a_client_has_ended_is_deleted_even_if_that_client_fails() {
+        let (mut ledger, mut effects) = new_ledger();
+        ledger.end(at(100), &mut effects);
+        assert_eq!(ledger.deadline.get(), Some(i64::MIN));
+        assert_eq!(ledger.expire(after(9_000), at(101), &mut effects), None);
+        assert!(ledger.awaits_deletion(101));
+
+        assert_eq!(ledger.next_deadline(), Some(Duration::from_millis(5_100)));
+        assert!(!ledger.awaits_deletion(5_100));
+        assert_eq!(ledger.decide_expiry(5_100, false, &mut effects), Some(true));
     }
 
     #[test]
