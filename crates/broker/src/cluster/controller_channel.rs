@@ -67,7 +67,8 @@ impl ControllerChannel for GrpcControllerChannel {
             Ok(Err(status)) => Err(BrokerError::indefinite(
                 Reason::TimedOut,
                 format!(
-                    "{address} did not confirm the change, which may still take effect: {status}"
+                    "{address} did not confirm the change, which may still take effect: {}",
+                    status.message()
                 ),
             )),
             Err(_) => Err(BrokerError::indefinite(

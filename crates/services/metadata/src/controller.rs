@@ -9,7 +9,7 @@ mod owners;
 
 use std::{collections::HashMap, ops::Range, sync::Arc, time::Duration};
 
-use futures::future::BoxFuture;
+use futures::{FutureExt, future::BoxFuture};
 use quipu_model::{LeaderEpoch, NodeId, Offset, ProducerId, TopicName, acl::Principal};
 use quipu_proto::{
     internal::v1::metadata_record::Record,
@@ -301,6 +301,17 @@ impl Controller {
                     Leader::Local(epoch) => {
                         self.change_as_leader(epoch, change.clone(), author).await
                     }
+                    // A paused leader leaves the request unanswered. It may not forward the request
+                    // when it resumes, because later changes can have undone it by then.
+                    Leader::Remote(node) if hops == 0 && is_repeatable(&change) => {
+                        let last_hop = Self::MAX_HOPS - 1;
+                        let replaced =
+                            leadership.wait_for(|it| it.leader.is_some_and(|it| it != node.id));
+                        tokio::select! {
+                            tried = self.forward(&node, change.clone(), last_hop, deadline, author) => tried,
+                            true = replaced.map(|it| it.is_ok()) => continue,
+                        }
+                    }
                     Leader::Remote(node) if hops < Self::MAX_HOPS => {
                         self.forward(&node, change.clone(), hops, deadline, author)
                             .await
@@ -472,6 +483,23 @@ impl Controller {
             }),
         }
     }
+}
+
+/// Returns whether a change succeeds again, and does no harm, if it has already taken effect.
+fn is_repeatable(change: &Change) -> bool {
+    matches!(
+        change,
+        Change::ConfirmMetadata(_)
+            | Change::ProvideTopic(_)
+            | Change::DeleteOwnedTopic(_)
+            | Change::CreateQueueState(_)
+            | Change::CreateStreamState(_)
+            | Change::CreateOffsetsTopic(_)
+            | Change::CreateTransactionsTopic(_)
+            | Change::CreateAmqpTopic(_)
+            | Change::CreateKeysTopic(_)
+            | Change::ReserveProducerIds(_)
+    )
 }
 
 const MAX_MESSAGE_BYTES: &str = "max.message.bytes";
