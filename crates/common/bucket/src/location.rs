@@ -4,7 +4,7 @@ use std::{fmt, sync::Arc, time::Duration};
 
 use object_store::{
     BackoffConfig, ClientConfigKey, ObjectStore, RetryConfig,
-    aws::{AmazonS3Builder, AmazonS3ConfigKey, Checksum},
+    aws::{AmazonS3, AmazonS3Builder, AmazonS3ConfigKey, Checksum},
     azure::AzureConfigKey,
     client::ReqwestConnector,
     gcp::GoogleConfigKey,
@@ -17,7 +17,7 @@ use tokio::sync::Mutex;
 use crate::{
     environment::{azure_from_env, google_from_env, s3_from_env},
     link::Link,
-    requests::{build_azure, build_google},
+    requests::{build_azure, build_google, build_s3},
     store::Store,
 };
 
@@ -81,7 +81,7 @@ fn open(url: &str) -> Opened {
             let directory = LocalFileSystem::new_with_prefix(location)?;
             return Ok((Box::new(directory.with_fsync(true).with_automatic_cleanup(true)), Path::default()));
         }
-        "s3" if has_name => Box::new(s3()?.with_bucket_name(name).with_retry(retry).build()?),
+        "s3" if has_name => Box::new(with_checksum(s3()?.with_bucket_name(name).with_retry(retry))?),
         "gs" if has_name => {
             let timeout = GoogleConfigKey::Client(ClientConfigKey::Timeout);
             let builder = google_from_env()?.with_config(timeout, CLIENT_TIMEOUT);
@@ -99,6 +99,21 @@ fn open(url: &str) -> Opened {
     Ok((store, Path::parse(prefix)?))
 }
 
+/// Either checksum costs a fraction of the processor time of a signed payload. Other servers than
+/// those of AWS may ignore or refuse the CRC.
+fn with_checksum(builder: AmazonS3Builder) -> object_store::Result<AmazonS3> {
+    let value = |key| builder.get_config_value(&key);
+    let endpoint = value(AmazonS3ConfigKey::S3Endpoint).or(value(AmazonS3ConfigKey::Endpoint));
+    if value(AmazonS3ConfigKey::Checksum).is_some() {
+        builder.build()
+    } else if endpoint.is_some_and(|it| !it.contains(".amazonaws.com")) {
+        build_s3(builder, ReqwestConnector::default())
+    } else {
+        let builder = builder.with_checksum_algorithm(Checksum::CRC64NVME);
+        builder.with_unsigned_payload(true).build()
+    }
+}
+
 fn s3() -> Result<AmazonS3Builder, String> {
     let builder = s3_from_env()?;
     for key in [AmazonS3ConfigKey::Endpoint, AmazonS3ConfigKey::S3Endpoint] {
@@ -114,16 +129,6 @@ fn s3() -> Result<AmazonS3Builder, String> {
         }
     }
     let timeout = AmazonS3ConfigKey::Client(ClientConfigKey::Timeout);
-    let has_checksum = builder
-        .get_config_value(&AmazonS3ConfigKey::Checksum)
-        .is_some();
-    // A CRC protects the transfer for a fraction of the processor time of a signed payload.
-    let builder = match has_checksum {
-        true => builder,
-        false => builder
-            .with_checksum_algorithm(Checksum::CRC64NVME)
-            .with_unsigned_payload(true),
-    };
     Ok(builder
         .with_allow_http(true)
         .with_config(timeout, CLIENT_TIMEOUT))

@@ -1,6 +1,7 @@
-//! Adds what `object_store` omits in its requests to Google Cloud and Azure.
+//! Adds what `object_store` omits in its requests.
 //!
-//! The library sends a checksum only to S3, and takes a pending copy in Azure for a complete one.
+//! The library sends only the checksums of AWS, and takes a pending copy in Azure for a complete
+//! one.
 
 use std::{
     sync::{Arc, OnceLock, Weak},
@@ -19,6 +20,7 @@ use http_body_util::BodyExt;
 use md5::{Digest, Md5};
 use object_store::{
     ClientOptions, CredentialProvider,
+    aws::{AmazonS3, AmazonS3Builder, AwsAuthorizer, AwsCredential},
     azure::{AzureAuthorizer, AzureCredential, MicrosoftAzure, MicrosoftAzureBuilder},
     client::{
         HttpClient, HttpConnector, HttpError, HttpErrorKind, HttpRequest, HttpResponse, HttpService,
@@ -31,7 +33,23 @@ const COPY_SOURCE: &str = "x-ms-copy-source";
 const COPY_STATUS: &str = "x-ms-copy-status";
 
 /// The credentials exist only once the store is built. They can own one of its clients.
-type AzureCredentials = Arc<OnceLock<Weak<dyn CredentialProvider<Credential = AzureCredential>>>>;
+type Credentials<T> = Arc<OnceLock<Weak<dyn CredentialProvider<Credential = T>>>>;
+type AzureCredentials = Credentials<AzureCredential>;
+
+/// Builds a store for an S3 server whose uploads have an MD5.
+pub(crate) fn build_s3(
+    builder: AmazonS3Builder,
+    network: impl HttpConnector,
+) -> object_store::Result<AmazonS3> {
+    let credentials = Credentials::default();
+    let cloud = Cloud::S3(Arc::clone(&credentials));
+    let store = builder
+        .with_unsigned_payload(true)
+        .with_http_connector(Connector { network, cloud })
+        .build()?;
+    credentials.get_or_init(|| Arc::downgrade(store.credentials()));
+    Ok(store)
+}
 
 pub(crate) fn build_google(
     builder: GoogleCloudStorageBuilder,
@@ -58,6 +76,7 @@ pub(crate) fn build_azure(
 
 #[derive(Clone, Debug)]
 enum Cloud {
+    S3(Credentials<AwsCredential>),
     Google,
     Azure(AzureCredentials),
 }
@@ -88,6 +107,11 @@ impl HttpService for Service {
     async fn call(&self, mut request: HttpRequest) -> Result<HttpResponse, HttpError> {
         let is_upload = request.method() == Method::PUT && request.body().content_length() > 0;
         match &self.cloud {
+            Cloud::S3(credentials) if is_upload => {
+                let checksum = checksum(&request, md5_of).await?;
+                request.headers_mut().insert("content-md5", checksum);
+                sign_again_for_s3(&mut request, credentials).await?;
+            }
             Cloud::Google if is_upload => {
                 let checksum = checksum(&request, crc32c_of).await?;
                 request.headers_mut().insert("x-goog-hash", checksum);
@@ -162,13 +186,38 @@ async fn sign_again(
     let Some(account) = signing_account(request) else {
         return Ok(());
     };
-    let provider = credentials.get().and_then(Weak::upgrade);
-    let provider = provider.ok_or_else(|| failed("the store is closed"))?;
-    let credential = provider.get_credential().await.map_err(failed)?;
+    let credential = current(credentials).await?;
     request.headers_mut().remove(AUTHORIZATION);
     AzureAuthorizer::new(&credential, &account)
         .try_authorize(request)
         .map_err(failed)
+}
+
+async fn sign_again_for_s3(
+    request: &mut HttpRequest,
+    credentials: &Credentials<AwsCredential>,
+) -> Result<(), HttpError> {
+    let Some(region) = signing_region(request) else {
+        return Ok(());
+    };
+    let credential = current(credentials).await?;
+    request.headers_mut().remove(AUTHORIZATION);
+    AwsAuthorizer::new(&credential, "s3", &region)
+        .with_sign_payload(false)
+        .try_authorize(request, None)
+        .map_err(failed)
+}
+
+async fn current<T: 'static>(credentials: &Credentials<T>) -> Result<Arc<T>, HttpError> {
+    let provider = credentials.get().and_then(Weak::upgrade);
+    let provider = provider.ok_or_else(|| failed("the store is closed"))?;
+    provider.get_credential().await.map_err(failed)
+}
+
+fn signing_region(request: &HttpRequest) -> Option<String> {
+    let authorization = request.headers().get(AUTHORIZATION)?.to_str().ok()?;
+    let (scope, _) = authorization.split_once("/s3/aws4_request")?;
+    Some(scope.rsplit_once('/')?.1.to_owned())
 }
 
 fn signing_account(request: &HttpRequest) -> Option<String> {
@@ -187,10 +236,21 @@ mod tests {
     use object_store::{ObjectStoreExt, PutPayload, path::Path};
 
     use super::*;
-    use crate::scripted::{Scripted, answer, azure, google};
+    use crate::scripted::{Scripted, answer, azure, google, s3};
 
     fn digits() -> PutPayload {
         PutPayload::from_iter([Bytes::from("1234"), Bytes::from("56789")])
+    }
+
+    #[tokio::test]
+    async fn an_upload_to_an_s3_server_has_a_signed_md5() {
+        let network = Scripted::new([answer(200, &[], "")]);
+        let store = build_s3(s3().with_region("eu-3"), network.clone()).unwrap();
+        store.put(&Path::from("a"), digits()).await.unwrap();
+        assert_eq!(network.header(0, "content-md5"), "JfnnlDI7RTiF9RgfG2JNCw==");
+        let signature = network.header(0, "authorization");
+        let expected = "/eu-3/s3/aws4_request, SignedHeaders=content-md5;host;";
+        assert!(signature.contains(expected), "{signature}");
     }
 
     #[tokio::test]

@@ -9,6 +9,7 @@ use async_trait::async_trait;
 use http::Method;
 use object_store::{
     ClientOptions, RetryConfig,
+    aws::AmazonS3Builder,
     azure::MicrosoftAzureBuilder,
     client::{
         HttpClient, HttpConnector, HttpError, HttpRequest, HttpResponse, HttpResponseBody,
@@ -95,5 +96,14 @@ pub(crate) fn azure() -> MicrosoftAzureBuilder {
         .with_account("account")
         .with_container_name("container")
         .with_access_key("a2V5")
+        .with_retry(no_retries())
+}
+
+pub(crate) fn s3() -> AmazonS3Builder {
+    AmazonS3Builder::new()
+        .with_endpoint(ENDPOINT)
+        .with_bucket_name("bucket")
+        .with_access_key_id("id")
+        .with_secret_access_key("key")
         .with_retry(no_retries())
 }
