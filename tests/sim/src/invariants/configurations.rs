@@ -17,7 +17,15 @@ type Voters = BTreeSet<NodeId>;
 /// configuration has several voter sets.
 #[derive(Debug, Default)]
 pub(super) struct Configurations {
-    voter_sets: BTreeMap<(Term, RaftIndex), Vec<Voters>>,
+    voter_sets: BTreeMap<(Term, RaftIndex), Configuration>,
+}
+
+#[derive(Debug)]
+struct Configuration {
+    sets: Vec<Voters>,
+    /// The first index after it that was not observed. A leader can send a later part of its log
+    /// first, if the observation has begun in a running cluster.
+    unseen: u64,
 }
 
 /// A configuration that was observed for the first time.
@@ -33,24 +41,30 @@ impl Configurations {
         &mut self,
         entry: &LogEntry,
     ) -> Result<Option<NewConfiguration>, super::Violation> {
+        let LogId { term, index } = entry.id;
+        // Compare only configurations of the same term, because these are certainly in the same
+        // log.
+        let earlier = self.voter_sets.range_mut(..(term, index)).next_back();
+        let before = earlier.filter(|(at, it)| at.0 == term && it.unseen == index.get());
+        let before = before.map(|(_, it)| {
+            it.unseen += 1;
+            it.sets.clone()
+        });
         let Some(sets) = voters(entry) else {
             return Ok(None);
         };
-        let LogId { term, index } = entry.id;
         if self.voter_sets.contains_key(&(term, index)) {
             return Ok(None);
         }
-        // Compare only configurations of the same term, because these are certainly in the same
-        // log.
-        let earlier = self.voter_sets.range(..(term, index)).next_back();
-        let before = earlier.filter(|((before, _), _)| *before == term);
         let mut joining = Voters::new();
-        if let Some((_, before)) = before {
+        if let Some(before) = &before {
             check_overlap(entry.id, before, &sets)?;
             joining.extend(sets.iter().flatten());
             joining.retain(|node| !before.iter().any(|set| set.contains(node)));
         }
-        self.voter_sets.insert((term, index), sets);
+        let unseen = index.get() + 1;
+        self.voter_sets
+            .insert((term, index), Configuration { sets, unseen });
         Ok(Some(NewConfiguration {
             at: entry.id,
             joining,
