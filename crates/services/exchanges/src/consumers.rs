@@ -4,12 +4,11 @@ use std::{collections::HashSet, sync::Arc, time::Duration};
 
 use parking_lot::Mutex;
 
-use quipu_metadata::queue_state_key;
 use quipu_proto::{
     internal::v1::{AmqpConsumer, AmqpOwner, amqp_entry::Kind},
     peer::v1::{VolatileConsumer, VolatileReply, volatile_call::Operation},
 };
-use quipu_queues::Queues;
+use quipu_queues::{QueueLength, Queues};
 use tokio::time::{Instant, sleep};
 
 use crate::{
@@ -26,8 +25,6 @@ use crate::{
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// The locks of a consumer whose node has failed end within this time after a change of leader.
 const MAX_HANDOVER: Duration = Duration::from_secs(35);
-/// A slower count has waited for the queue's coordinator.
-const MAX_COUNT_TIME: Duration = Duration::from_secs(1);
 
 #[derive(Clone, Debug, Default)]
 pub struct NewConsumer {
@@ -86,16 +83,16 @@ impl Consumers {
     }
 
     /// Returns `None` if the queue is unavailable.
-    async fn count_locked(&self, queue: &Queue) -> Option<u64> {
-        Some(match queue.volatile_on() {
-            Some(_) => {
-                self.owners
-                    .count_volatile(queue, Operation::Describe(false))
-                    .await
-                    .ok()?
-                    .locked
-            }
-            None => self.queues.queue_length(&queue.resource).await.ok()?.locked,
+    async fn count_locked(&self, queue: &Queue) -> Option<QueueLength> {
+        if queue.volatile_on().is_none() {
+            return self.queues.queue_length(&queue.resource).await.ok();
+        }
+        let counting = self
+            .owners
+            .count_volatile(queue, Operation::Describe(false));
+        Some(QueueLength {
+            locked: counting.await.ok()?.locked,
+            ..QueueLength::default()
         })
     }
 
@@ -233,25 +230,15 @@ impl Registration {
                 let _ = changes.changed().await;
             }
         }
-        let node = &self.consumers.topology.node;
-        let leaders = || {
-            let key = node
-                .partition_key(self.queue.resource.topic.as_str(), 0)
-                .ok()?;
-            Some([key, queue_state_key(key)].map(|it| node.leader_hint(it)))
-        };
-        let (mut known, mut deadline) = (leaders(), Instant::now() + MAX_HANDOVER);
+        let start = Instant::now();
         loop {
-            let asked_at = Instant::now();
-            let locked = self.consumers.count_locked(&self.queue).await;
-            let was_available = asked_at.elapsed() < MAX_COUNT_TIME;
-            match (locked.filter(|it| *it == 0 || was_available), leaders()) {
-                (Some(0), _) => return,
-                // The predecessor is alive, and renews its locks.
-                (Some(_), current) if current == known && Instant::now() >= deadline => return,
-                (Some(_), current) if current == known => {}
-                // Each new leader restarts the locks, and so does one that loads its state again.
-                (_, current) => (known, deadline) = (current, Instant::now() + MAX_HANDOVER),
+            let waited = start.elapsed();
+            if let Some(length) = self.consumers.count_locked(&self.queue).await {
+                // Locks that last this long have a holder that is alive, and renews them.
+                let lasted = length.loaded_for.map_or(waited, |it| it.min(waited));
+                if length.locked == 0 || lasted >= MAX_HANDOVER {
+                    return;
+                }
             }
             sleep(POLL_INTERVAL).await;
         }

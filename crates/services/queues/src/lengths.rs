@@ -140,14 +140,14 @@ impl LedQueue<'_> {
             let is_readable = self.unless_bucket_fails(scanning).await?.is_some();
             let own = group.clone();
             let expires = self.queues.group_config(&group).queue.follows_amqp;
-            let Ok(view) = self
+            let Ok((view, loaded_for)) = self
                 .queue
                 .call(move |queues, now, effects| {
                     // The expiry of a queue waits for its expired messages.
                     if expires {
                         queues.expire_head(now, &own, effects)?;
                     }
-                    queues.describe(&own)
+                    queues.describe(&own).map(|it| (it, queues.elapsed(now)))
                 })
                 .await?
             else {
@@ -174,6 +174,7 @@ impl LedQueue<'_> {
                 group,
                 QueueLength {
                     oldest,
+                    loaded_for: Some(loaded_for),
                     ..QueueLength::of(&view, end)
                 },
             ));

@@ -100,6 +100,8 @@ pub struct QueueLength {
     pub dead: u64,
     /// The timestamp of the oldest waiting or locked message.
     pub oldest: Option<TimestampMs>,
+    /// The time since a coordinator of the queue has loaded its state, which restarts the locks.
+    pub loaded_for: Option<Duration>,
 }
 
 impl QueueLength {
@@ -111,6 +113,7 @@ impl QueueLength {
             delayed: view.delayed,
             dead: view.dead,
             oldest: None,
+            loaded_for: None,
         }
     }
 
@@ -120,6 +123,7 @@ impl QueueLength {
         self.delayed += other.delayed;
         self.dead += other.dead;
         self.oldest = self.oldest.into_iter().chain(other.oldest).min();
+        self.loaded_for = self.loaded_for.into_iter().chain(other.loaded_for).min();
     }
 }
 

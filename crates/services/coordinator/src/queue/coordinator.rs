@@ -367,7 +367,7 @@ impl QueueCoordinator {
     }
 
     /// Returns the time since the state was loaded.
-    pub(super) fn elapsed(&self, now: Now) -> Duration {
+    pub fn elapsed(&self, now: Now) -> Duration {
         now.elapsed.saturating_sub(self.loaded_at)
     }
 

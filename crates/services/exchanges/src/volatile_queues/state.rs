@@ -146,6 +146,7 @@ impl State {
                 delayed: self.delayed.len() as u64,
                 dead: 0,
                 oldest: age.map(|it| TimestampMs::new(time.get() - it.as_millis() as i64)),
+                loaded_for: None,
             },
             retention_ratio: 0.0,
             outcomes,

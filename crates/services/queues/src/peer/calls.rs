@@ -1,6 +1,6 @@
 //! The messages of operations and their replies.
 
-use std::sync::Arc;
+use std::{sync::Arc, time::Duration};
 
 use quipu_coordinator::{
     group::GroupId,
@@ -287,14 +287,20 @@ impl WireReply for Vec<PendingRecords> {
 
 impl WireReply for Vec<(GroupId, QueueLength)> {
     fn encode(self, reply: &mut QueueReply) {
+        let loaded_for = self.iter().filter_map(|it| it.1.loaded_for).min();
+        reply.loaded_for_ms = loaded_for.map(|it| it.as_millis() as u64);
         let lengths = self.into_iter().map(|it| (it.0.to_string(), it.1.into()));
         reply.lengths = lengths.collect();
     }
 
     fn decode(reply: QueueReply, _: usize) -> Result<Self, BrokerError> {
+        let decode = |length: v1::QueueLength| QueueLength {
+            loaded_for: reply.loaded_for_ms.map(Duration::from_millis),
+            ..length.into()
+        };
         let lengths = reply.lengths.into_iter();
         lengths
-            .map(|(group, length)| Ok((GroupId::new(&group)?, length.into())))
+            .map(|(group, length)| Ok((GroupId::new(&group)?, decode(length))))
             .collect()
     }
 }
