@@ -12,11 +12,18 @@ use quipu_coordinator::{
 use quipu_metadata::{BrokerError, Reason};
 use quipu_model::{Offset, TimestampMs};
 use quipu_node::LogEnds;
+use tokio::time::timeout;
 
-use crate::{led::LedQueue, messages::QueueLength, router::Discarded};
+use crate::{
+    led::{LedQueue, loading_error},
+    messages::QueueLength,
+    router::Discarded,
+};
 
 /// The time for which a measurement waits for the records of one group in the bucket.
 const BUCKET_TIMEOUT: Duration = Duration::from_secs(3);
+/// The time for which the creation of a queue's group waits for the current metadata.
+const METADATA_TIMEOUT: Duration = Duration::from_secs(3);
 
 fn unfinished(queues: &QueueCoordinator, group: &GroupId, end: Offset) -> u64 {
     queues.describe(group).map_or(0, |it| it.lag(end))
@@ -105,6 +112,22 @@ impl LedQueue<'_> {
     /// Returns the groups of the partition. If the partition was added to a topic with queues,
     /// creates their groups first.
     pub(crate) async fn groups(&self) -> Result<Vec<GroupId>, BrokerError> {
+        if let Some(groups) = self.list_groups(false).await? {
+            return Ok(groups);
+        }
+        // An earlier leader can have deleted a queue that the metadata of this node still has.
+        let confirming = self.queues.node.controller()?.catch_up();
+        if !matches!(
+            timeout(METADATA_TIMEOUT, Box::pin(confirming)).await,
+            Ok(Ok(()))
+        ) {
+            return Err(loading_error(&self.topic, self.data.key()));
+        }
+        Ok(self.list_groups(true).await?.unwrap_or_default())
+    }
+
+    /// Returns `None` if a queue of the metadata has no group, and may not get one.
+    async fn list_groups(&self, creates: bool) -> Result<Option<Vec<GroupId>>, BrokerError> {
         let (metadata, key, start) = (
             Arc::clone(&self.queues.node.metadata),
             self.data.key(),
@@ -113,11 +136,14 @@ impl LedQueue<'_> {
         let listing = self.queue.prepare(move |queues, now, effects| {
             let image = metadata.image();
             for group in image.group_configs.queues_of(key.topic) {
+                if !creates && queues.describe(group).is_err() {
+                    return Ok(None);
+                }
                 let topic = image.topic_by_id(key.topic);
                 let first = topic.map_or(start, |it| it.queue_start(group, key.partition));
                 queues.create(now, group, start.max(first), effects)?;
             }
-            Ok(queues.groups().map(|(id, _)| id.clone()).collect())
+            Ok(Some(queues.groups().map(|(id, _)| id.clone()).collect()))
         });
         listing.await?
     }
@@ -191,7 +217,7 @@ impl LedQueue<'_> {
         if !self.data.is_evicted(self.data.start_offset()) {
             return reading.await.map(Some);
         }
-        match tokio::time::timeout(BUCKET_TIMEOUT, reading).await {
+        match timeout(BUCKET_TIMEOUT, reading).await {
             Ok(Err(error))
                 if matches!(
                     error.reason,
