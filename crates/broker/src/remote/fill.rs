@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use prost::Message;
 use quipu_coordinator::{StoredRecord, group::GroupRecord};
-use quipu_metadata::{BucketConfig, MetadataImage, Topic};
+use quipu_metadata::{BrokerError, BucketConfig, MetadataImage, Topic};
 use quipu_model::{
     Offset, PartitionKey, RecordBatch, TimestampMs, TopicId,
     batch::{BatchBuilder, Compression},
@@ -13,7 +13,7 @@ use quipu_proto::internal::v1::{Refill, StreamRecord, stream_record::Change};
 use quipu_remote::{BucketError, BucketErrorKind, RemoteLog};
 use quipu_replication::{OnDamage, Partition, RemoteError, RestoreMethod};
 
-use super::{Tiering, restore::IdMask, topic_id};
+use super::{Tiering, claim::Proof, restore::IdMask, topic_id};
 
 /// The origin of the records of a partition.
 struct Source<'a> {
@@ -92,6 +92,12 @@ impl Tiering {
             () if source.copies => RestoreMethod::Copy,
             () => RestoreMethod::Adopt,
         };
+        if matches!(method, RestoreMethod::Copy) {
+            // A copy of the cluster would continue this restore too.
+            self.writable_bucket(Proof::Routine)
+                .await
+                .map_err(unavailable)?;
+        }
         let mut restored = partition.restore(&list, method).await;
         if let Err(RemoteError::Bucket(error)) = &mut restored
             && error.is_damage()
@@ -112,10 +118,7 @@ impl Tiering {
         source: &Source<'_>,
         key: PartitionKey,
     ) -> Result<RemoteLog, BucketError> {
-        let failed = |error: quipu_metadata::BrokerError| {
-            BucketError::new(BucketErrorKind::Unavailable, error.message)
-        };
-        let (name, point) = self.source(source.point).await.map_err(failed)?;
+        let (name, point) = self.source(source.point).await.map_err(unavailable)?;
         let old = point
             .topics
             .iter()
@@ -124,6 +127,10 @@ impl Tiering {
         RemoteLog::decode(list.map_or(&[], |it| it))
             .map_err(|it| BucketError::corrupt(&name.path(), it))
     }
+}
+
+fn unavailable(error: BrokerError) -> BucketError {
+    BucketError::new(BucketErrorKind::Unavailable, error.message)
 }
 
 fn rewrite_offsets(
