@@ -323,7 +323,14 @@ impl Partition {
                         let term = Term::new(u64::try_from(epoch.get()).unwrap_or(0));
                         Ok(Some(TermEnd { term, end }))
                     }
-                    _ => self.blocking(move |log| log.end_of_term(term, up_to)).await,
+                    _ => {
+                        // A restored log skips offsets with batches that are removed only later.
+                        let found = self.blocking(move |log| log.end_of_term(term, up_to));
+                        Ok(found.await?.map(|it| TermEnd {
+                            end: it.end.max(tiers.local_start),
+                            ..it
+                        }))
+                    }
                 }
             })
             .await
