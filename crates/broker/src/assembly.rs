@@ -6,15 +6,15 @@ use std::{
     time::Duration,
 };
 
-use futures::future::BoxFuture;
+use futures::{StreamExt, future::BoxFuture};
 use prometheus_client::registry::Registry;
 use quipu_coordinator::group::{Limits, MemberMemory};
 use quipu_exchanges::{Exchanges, ExchangesService};
 use quipu_metadata::Metadata;
 use quipu_node::{
     Appender, ClientShares, Fetcher, Groups, MemoryBudget, Metrics, Node, NodeAddresses,
-    PartitionTable, PeerConnections, Quotas, Transactions, TransactionsService, Writer,
-    stop_partitions,
+    PartitionTable, PeerConnections, Quotas, RunningReplica, Transactions, TransactionsService,
+    Writer, stop_partitions,
 };
 use quipu_proto::peer::v1::{
     controller_server::ControllerServer, exchanges_server::ExchangesServer,
@@ -420,17 +420,26 @@ fn group_limits(config: &BrokerConfig) -> Limits {
     }
 }
 
+/// The number of sleeping groups that a node wakes at a time, to give up their leadership.
+const MAX_WAKING_TRANSFERS: usize = 64;
+
 /// Transfers the leadership of all partitions that this node leads to other nodes.
 async fn step_down(node: &Node, queues: &Queues, timeout: Duration) {
     let topics = node.table.snapshot();
     let led = topics.values().flat_map(|topic| topic.running());
     let led = led.filter(|running| running.partition.is_leader());
-    let transfers = led.map(|running| async {
+    let (asleep, in_use): (Vec<_>, Vec<_>) = led.cloned().partition(|it| it.partition.is_asleep());
+    let transfer = |running: RunningReplica| async move {
         let partition = &running.partition;
         queues.drain(partition.key()).await;
         if let Err(error) = partition.step_down(timeout).await {
             tracing::info!(topic_id = %partition.key().topic, partition = %partition.key().partition, %error, "could not transfer leadership before the shutdown");
         }
-    });
-    futures::future::join_all(transfers).await;
+    };
+    let deadline = tokio::time::Instant::now() + timeout;
+    futures::future::join_all(in_use.into_iter().map(transfer)).await;
+    // The groups that remain elect their leaders in turns, when the node has stopped.
+    let transfers =
+        futures::stream::iter(asleep).for_each_concurrent(MAX_WAKING_TRANSFERS, transfer);
+    let _ = tokio::time::timeout_at(deadline, transfers).await;
 }

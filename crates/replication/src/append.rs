@@ -23,7 +23,8 @@ use crate::{
     error::{Acks, AppendError, Appended},
     partition::Partition,
     pending_append::{PendingAppend, ProposalFailure, ProposalResult},
-    raft_handle::{QUORUM_LOSS_TIMEOUT, RaftHandle},
+    raft_handle::RaftHandle,
+    raft_view::QUORUM_LOSS_TIMEOUT,
     sequencer::{SequenceCheck, SequenceError, Sequencer},
     type_config::{CallbackResponder, Proposal, WriteResult},
 };
@@ -58,10 +59,7 @@ impl Partition {
         acks: Acks,
         timeout: Duration,
     ) -> Result<Appended, AppendError> {
-        let alone = || {
-            self.raft_handle()
-                .is_ok_and(|raft_handle| raft_handle.is_sole_voter())
-        };
+        let alone = || self.view().is_ok_and(|it| it.is_sole_voter());
         let acks = match acks {
             // There is no other replica. A batch that is not written yet would be lost with the
             // process.
@@ -274,7 +272,7 @@ impl Partition {
         epoch: Option<LeaderEpoch>,
         deadline: Instant,
     ) -> Result<(RaftHandle, Term), AppendError> {
-        let (raft_handle, term) = self.leading()?;
+        let (raft_handle, term) = self.leading_instance().await?;
         if epoch.is_some_and(|epoch| epoch != term.leader_epoch()) {
             return Err(self.not_leader(Some(self.inner().replica.node)));
         }
@@ -439,10 +437,7 @@ impl Partition {
     /// same time without being the leader. Another replica may still know the result.
     pub(crate) fn quorum_lost(&self) -> BoxFuture<'_, ()> {
         Box::pin(async move {
-            if self
-                .raft_handle()
-                .is_ok_and(|raft_handle| raft_handle.is_sole_voter())
-            {
+            if self.view().is_ok_and(|it| it.is_sole_voter()) {
                 // The only voter waits only for its own disk.
                 return pending().await;
             }
@@ -450,12 +445,12 @@ impl Partition {
             let mut deposed_at = None;
             loop {
                 tokio::time::sleep(LEASE / 2).await;
-                match self.raft_handle() {
-                    Ok(raft_handle) if raft_handle.leading().is_ok() => {
+                match self.view() {
+                    Ok(view) if view.leading().is_ok() => {
                         deposed_at = None;
                         // After a wake-up, the last response is from before the group quiesced. So
                         // allow the full timeout for new responses.
-                        if began.elapsed() >= QUORUM_LOSS_TIMEOUT && raft_handle.has_lost_quorum() {
+                        if began.elapsed() >= QUORUM_LOSS_TIMEOUT && view.has_lost_quorum() {
                             return;
                         }
                     }

@@ -46,7 +46,7 @@ impl Partition {
         manifest: &Manifest,
     ) -> Result<(), AppendError> {
         let replica = &self.inner().replica;
-        self.raft_handle()?;
+        self.view()?;
         if replica.contains_entry(manifest.last) {
             return Ok(());
         }

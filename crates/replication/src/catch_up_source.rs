@@ -82,7 +82,7 @@ impl Partition {
         &self,
     ) -> BoxFuture<'_, Result<SnapshotRequest, AppendError>> {
         Box::pin(async move {
-            self.raft_handle()?;
+            self.view()?;
             let replica = Arc::clone(&self.inner().replica);
             let point = replica.applied_point().map_err(|error| failed(&error))?;
             let point =

@@ -31,7 +31,7 @@ pub(crate) const APPEND_TIMEOUT: Duration = Duration::from_secs(2);
 /// Returns the configuration of a group. Without `ticks`, a replica neither campaigns on its own
 /// nor sends heartbeats, and an idle group uses no CPU. This is sufficient for a group with one
 /// voter.
-pub(crate) fn config(ticks: bool) -> Result<Arc<Config>, ConfigError> {
+pub(crate) fn config(ticks: bool, continues_term: bool) -> Result<Arc<Config>, ConfigError> {
     let config = Config {
         cluster_name: "quipu".to_owned(),
         enable_tick: ticks,
@@ -46,8 +46,8 @@ pub(crate) fn config(ticks: bool) -> Result<Arc<Config>, ConfigError> {
         quorum_loss_probe_interval: None,
         // A restarted leader must not continue in its old term. It would reuse the (term, index)
         // pairs of entries that it had sent to followers but not flushed, and the logs would
-        // diverge without detection.
-        enable_leader_restore: Some(false),
+        // diverge without detection. Only a `Sleeper` proves that all entries are flushed.
+        enable_leader_restore: Some(continues_term),
         // openraft sees that a follower has lost entries only once that follower abstains from
         // votes. See `conflicts`.
         allow_log_reversion: Some(true),
@@ -71,7 +71,7 @@ mod tests {
     #[test]
     fn unsafe_openraft_settings_are_disabled() {
         for ticks in [true, false] {
-            let config = super::config(ticks).unwrap();
+            let config = super::config(ticks, false).unwrap();
             assert_eq!(config.enable_leader_restore, Some(false));
 
             assert_eq!(config.quorum_loss_probe_interval, None);
@@ -83,7 +83,7 @@ mod tests {
 
     #[test]
     fn heartbeats_keep_leadership_confirmed() {
-        let config = super::config(true).unwrap();
+        let config = super::config(true, false).unwrap();
         let gap = config.heartbeat_interval
             + crate::runtime::TICK.as_millis() as u64
             + config.heartbeat_min_interval.unwrap();

@@ -38,12 +38,12 @@ impl Partition {
     /// last entry. A heartbeat would prove the same, but a monitor that polls the ends of all
     /// partitions would then keep their groups awake.
     async fn is_quorum_quiesced(&self) -> bool {
-        let (true, Ok(raft_handle)) = (self.is_quiesced(), self.raft_handle()) else {
+        let (true, Ok(view)) = (self.is_quiesced(), self.view()) else {
             return false;
         };
-        let members = raft_handle.members();
-        let is_plain = !members.changing && members.voters.contains(&raft_handle.node());
-        let point = self.inner().quiescence.quiesce_point(&raft_handle);
+        let members = view.members();
+        let is_plain = !members.changing && members.voters.contains(&view.node());
+        let point = self.inner().quiescence.quiesce_point(&view);
         let Some(point) = point.filter(|_| is_plain) else {
             return false;
         };

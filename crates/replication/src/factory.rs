@@ -4,7 +4,7 @@ use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
 use futures::future::BoxFuture;
 use openraft::{
-    EmptyNode, StorageHelper,
+    Config, EmptyNode, StorageHelper,
     errors::{InitializeError, RaftError},
 };
 use quipu_model::NodeId;
@@ -17,6 +17,7 @@ use crate::{
     node_status::NodeStatus,
     raft_handle::{Raft, RaftHandle},
     replica::Replica,
+    sleeper::Sleeper,
     state_machine::StateMachine,
     type_config::Membership,
 };
@@ -49,6 +50,36 @@ pub(crate) struct ReplicaFactory {
 }
 
 impl ReplicaFactory {
+    /// Starts an instance that continues where a sleeper has stopped, with its timer off.
+    pub(crate) async fn resume(
+        &self,
+        replica: &Arc<Replica>,
+        sleeper: Sleeper,
+    ) -> Result<RaftHandle, String> {
+        let membership = newest_membership(replica).await?;
+        let config = config(false, sleeper.leads()).map_err(|e| e.to_string())?;
+        let raft_handle = RaftHandle::new(self.new_raft(replica, config, &membership).await?);
+        // Until then, the instance reports neither its vote nor its members.
+        raft_handle.settle().await;
+        Ok(raft_handle)
+    }
+
+    fn new_raft<'a>(
+        &self,
+        replica: &'a Arc<Replica>,
+        config: Arc<Config>,
+        membership: &Membership,
+    ) -> BoxFuture<'a, Result<Raft, String>> {
+        let starting = Raft::new(
+            replica.node.get(),
+            config,
+            self.network.clone(),
+            LogStore::new(Arc::clone(replica), membership),
+            StateMachine::new(Arc::clone(replica)),
+        );
+        Box::pin(async { starting.await.map_err(|e| e.to_string()) })
+    }
+
     pub(crate) fn start<'a>(
         &'a self,
         replica: &'a Arc<Replica>,
@@ -66,18 +97,11 @@ impl ReplicaFactory {
             let alone = voters == [own];
             let may_vote = replica.log.may_vote();
             let has_other_voters = !alone && voters.contains(&own) && may_vote;
-            let raft = Raft::new(
-                own,
-                // A replica without a vote needs no timer. Neither does a group with a single
-                // voter, because no other replica can be elected, and the voter requests its own
-                // election below.
-                config(has_other_voters).map_err(|e| e.to_string())?,
-                self.network.clone(),
-                LogStore::new(Arc::clone(replica), &membership),
-                StateMachine::new(Arc::clone(replica)),
-            )
-            .await
-            .map_err(|e| e.to_string())?;
+            // A replica without a vote needs no timer. Neither does a group with a single voter,
+            // because no other replica can be elected, and the voter requests its own election
+            // below.
+            let config = config(has_other_voters, false).map_err(|e| e.to_string())?;
+            let raft = self.new_raft(replica, config, &membership).await?;
             if is_bootstrapped && alone && may_vote {
                 let electing = raft.trigger().elect(false).await;
                 electing.map_err(|e| e.to_string())?;

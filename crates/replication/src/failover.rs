@@ -25,11 +25,12 @@ const MAX_NOTIFICATION_SKEW: Duration = Duration::from_millis(100);
 /// election.
 const CAMPAIGN_INTERVAL: Duration = Duration::from_millis(400);
 
-/// Replaces the leaders on a node whose process has exited.
+/// Replaces the leaders on a node whose process has exited. The sleeping groups come last.
 pub(crate) async fn replace_leaders_on(node_replicas: Arc<NodeReplicas>, node: NodeId) {
     let mut led: Vec<_> = node_replicas
         .replicas()
         .into_iter()
+        .filter(|replica| !replica.lifecycle().is_asleep())
         .filter(|replica| replica.lifecycle().current_leadership().leader == Some(node))
         .filter_map(|replica| election_rank(replica.lifecycle(), node).map(|rank| (rank, replica)))
         .collect();
@@ -50,6 +51,7 @@ pub(crate) async fn replace_leaders_on(node_replicas: Arc<NodeReplicas>, node: N
             tokio::time::sleep(Duration::from_secs(1) / MAX_WAKES_PER_SECOND).await;
         }
     }
+    node_replicas.wake_groups_led_by(node).await;
 }
 
 /// Returns the Raft handle if this replica is running and its leader is on `node`.
@@ -61,7 +63,7 @@ fn handle_if_led_by(lifecycle: &Lifecycle, node: NodeId) -> Option<RaftHandle> {
     }
     match &*lifecycle.run_state() {
         RunState::Running(raft_handle) => Some(raft_handle.clone()),
-        RunState::Failed(_) | RunState::Damaged { .. } | RunState::ShutDown => None,
+        _ => None,
     }
 }
 

@@ -5,19 +5,23 @@ use std::sync::{
     atomic::{AtomicBool, Ordering},
 };
 
+use futures::FutureExt;
 use parking_lot::{RwLock, RwLockReadGuard};
 use quipu_model::NodeId;
-use tokio::sync::watch;
+use tokio::sync::{Mutex, Notify, watch};
 
 use crate::{
     members::{Leadership, Members},
     raft_handle::RaftHandle,
+    raft_view::RaftView,
     replica::Replica,
 };
 
 #[derive(Debug)]
 pub(crate) enum RunState {
     Running(RaftHandle),
+    /// The replica has no instance until something needs one. See `sleep`.
+    Asleep(RaftView),
     /// The replica failed and will be restarted.
     Failed(String),
     /// The log is damaged and must be repaired before the replica restarts. `error` is the reason
@@ -29,6 +33,17 @@ pub(crate) enum RunState {
     ShutDown,
 }
 
+impl RunState {
+    /// Returns the state of Raft, unless the replica is out of service.
+    pub(crate) fn view(&self) -> Option<&RaftView> {
+        match self {
+            Self::Running(raft_handle) => Some(raft_handle),
+            Self::Asleep(view) => Some(view),
+            Self::Failed(_) | Self::Damaged { .. } | Self::ShutDown => None,
+        }
+    }
+}
+
 /// Owns the [`RunState`] of a replica. No transition leaves [`RunState::ShutDown`].
 #[derive(Debug)]
 pub(crate) struct Lifecycle {
@@ -38,6 +53,12 @@ pub(crate) struct Lifecycle {
     members: watch::Sender<Members>,
     /// Whether the replica was dormant and has had no leader since. See `elections`.
     awaits_leader: AtomicBool,
+    /// Asks the supervisor of a sleeping replica for an instance.
+    pub(crate) wanted: Notify,
+    /// Notifies the requests that wait for an instance.
+    changed: Notify,
+    /// Held while the instance of a sleeping replica ends or starts.
+    pub(crate) transition: Mutex<()>,
 }
 
 impl Lifecycle {
@@ -51,6 +72,9 @@ impl Lifecycle {
             leadership: watch::Sender::default(),
             members: watch::Sender::new(members),
             awaits_leader: AtomicBool::new(false),
+            wanted: Notify::new(),
+            changed: Notify::new(),
+            transition: Mutex::new(()),
         };
         lifecycle.notify_watchers();
         lifecycle
@@ -109,16 +133,15 @@ impl Lifecycle {
         // state.
         self.leadership
             .send_if_modified(|current| set_if_changed(current, self.current_leadership()));
-        self.members
-            .send_if_modified(|current| match &*self.run_state.read() {
-                RunState::Running(raft_handle) => set_if_changed(current, raft_handle.members()),
-                RunState::Failed(_) | RunState::Damaged { .. } | RunState::ShutDown => false,
-            });
+        self.members.send_if_modified(|current| {
+            let members = self.run_state().view().map(RaftView::members);
+            members.is_some_and(|members| set_if_changed(current, members))
+        });
     }
 
     pub(crate) fn current_leadership(&self) -> Leadership {
-        if let RunState::Running(raft_handle) = &*self.run_state.read() {
-            let now = raft_handle.leadership(*self.replica.applied_term.borrow());
+        if let Some(view) = self.run_state().view() {
+            let now = view.leadership(*self.replica.applied_term.borrow());
             // The vote in the log names the leader from before the restart. Clients must not be
             // sent there while this replica waits for its turn.
             let is_outdated =
@@ -134,6 +157,54 @@ impl Lifecycle {
             leader: None,
             epoch: term.unwrap_or_default().leader_epoch(),
             ready: false,
+        }
+    }
+
+    pub(crate) fn is_asleep(&self) -> bool {
+        matches!(*self.run_state(), RunState::Asleep(_))
+    }
+
+    /// Takes the instance away from new requests. Returns `false` if a request still uses it. The
+    /// caller has one handle.
+    pub(crate) fn begin_sleep(&self) -> bool {
+        let mut run_state = self.run_state.write();
+        match &*run_state {
+            RunState::Running(raft_handle) if Arc::strong_count(&raft_handle.raft) == 2 => {
+                // A request for the previous sleep can have come late.
+                self.wanted.notified().now_or_never();
+                *run_state = RunState::Asleep(raft_handle.view.clone());
+                true
+            }
+            _ => false,
+        }
+    }
+
+    /// Asks for an instance if the replica is asleep, and returns whether it is.
+    pub(crate) fn request_instance(&self) -> bool {
+        let is_asleep = self.is_asleep();
+        if is_asleep {
+            self.wanted.notify_one();
+        }
+        is_asleep
+    }
+
+    /// Returns the instance, for which a sleeping replica must first start one. Returns `None` if
+    /// the replica is out of service.
+    pub(crate) async fn instance(&self) -> Option<RaftHandle> {
+        loop {
+            match &*self.run_state() {
+                RunState::Running(raft_handle) => return Some(raft_handle.clone()),
+                RunState::Asleep(_) => {}
+                RunState::Failed(_) | RunState::Damaged { .. } | RunState::ShutDown => return None,
+            }
+            Box::pin(self.end_sleep()).await;
+        }
+    }
+
+    async fn end_sleep(&self) {
+        let changed = self.changed.notified();
+        if self.request_instance() {
+            changed.await;
         }
     }
 
@@ -158,7 +229,10 @@ impl Lifecycle {
 
     /// Enters the final state. Returns the previous one, whose Raft instance the caller must stop.
     pub(crate) fn shut_down(&self) -> RunState {
-        std::mem::replace(&mut *self.run_state.write(), RunState::ShutDown)
+        let previous = std::mem::replace(&mut *self.run_state.write(), RunState::ShutDown);
+        self.wanted.notify_one();
+        self.changed.notify_waiters();
+        previous
     }
 
     /// Changes the state. Returns `false` if the replica was shut down.
@@ -168,6 +242,8 @@ impl Lifecycle {
         if allowed {
             *run_state = next;
         }
+        drop(run_state);
+        self.changed.notify_waiters();
         allowed
     }
 }

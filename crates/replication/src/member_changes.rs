@@ -59,26 +59,21 @@ impl Partition {
         timeout: Duration,
     ) -> BoxFuture<'a, Result<Option<StableMembership>, AppendError>> {
         Box::pin(async move {
-            let (mut raft_handle, _) = self.leading()?;
+            self.leading()?;
+            let mut view = self.view()?;
             let settling = async {
-                while is_changing(&raft_handle.server.borrow_watched()) {
-                    if raft_handle.server.changed().await.is_err() {
+                while is_changing(&view.server.borrow_watched()) {
+                    if view.server.changed().await.is_err() {
                         return Err(self.proposal_error(ProposalFailure::Stopped));
                     }
                 }
-                let term = raft_handle
-                    .leading()
-                    .map_err(|other| self.not_leader(other))?;
+                let term = view.leading().map_err(|other| self.not_leader(other))?;
                 let leader = Vote {
                     term,
-                    node: raft_handle.node(),
+                    node: view.node(),
                     committed: true,
                 };
-                let stored = raft_handle
-                    .server
-                    .borrow_watched()
-                    .membership_config
-                    .clone();
+                let stored = view.server.borrow_watched().membership_config.clone();
                 let members = Members::from_membership(stored.membership());
                 let id = stored.log_id().as_ref();
                 let index = id.map_or(RaftIndex::default(), |id| RaftIndex::new(id.index));
@@ -93,10 +88,10 @@ impl Partition {
     /// Returns the sets of voters of which each decision needs a majority. During a change, the new
     /// voters are the last set. Empty if the replica does not run or has not joined its group.
     pub fn voter_sets(&self) -> Vec<BTreeSet<NodeId>> {
-        let Ok(raft_handle) = self.raft_handle() else {
+        let Ok(view) = self.view() else {
             return Vec::new();
         };
-        let server = raft_handle.server.borrow_watched();
+        let server = view.server.borrow_watched();
         let sets = server
             .membership_config
             .membership()
@@ -108,8 +103,8 @@ impl Partition {
 
     /// Returns the progress of the other members. Empty if this replica is not the leader.
     pub fn progress(&self) -> Vec<FollowerProgress> {
-        let leading = self.leading();
-        leading.map_or_else(|_| Vec::new(), |(raft_handle, _)| raft_handle.progress())
+        let view = self.leading().and_then(|_| self.view());
+        view.map_or_else(|_| Vec::new(), |it| it.progress())
     }
 
     /// Adds a node to the group as a learner, which receives all entries but does not vote. Must be
@@ -189,7 +184,7 @@ impl Partition {
         let deadline = Instant::now() + timeout;
         let changing = async {
             loop {
-                let (mut raft_handle, _) = self.leading()?;
+                let (mut raft_handle, _) = self.leading_instance().await?;
                 self.confirm_quorum(&raft_handle, deadline).await?;
                 let done = {
                     let server = raft_handle.server.borrow_watched();

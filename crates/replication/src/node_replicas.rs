@@ -34,6 +34,8 @@ const MAX_AWAKE: usize = 400;
 const MAX_AWAKE_DELAY: Duration = Duration::from_secs(1);
 /// The groups of a returning node wake in turns of this size, also if a turn has waited in vain.
 const WAKES_PER_TURN: usize = 64;
+/// A sleeping replica counts as awake only when its instance has started.
+const TURN_INTERVAL: Duration = Duration::from_millis(50);
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
 /// The replicas on this node, each represented by its [`Quiescence`].
@@ -112,15 +114,19 @@ impl NodeReplicas {
         for replicas in lagging.chunks(WAKES_PER_TURN) {
             self.wait_until_few_awake().await;
             replicas.iter().for_each(|replica| _ = replica.wake());
+            tokio::time::sleep(TURN_INTERVAL).await;
         }
     }
 
-    /// Wakes the quiesced groups that a lost node leads, in random order and spread over time.
+    /// Wakes the quiesced groups that a lost node leads, in random order and spread over time. The
+    /// sleeping ones follow in turns, because their elections would delay those of groups in use.
     pub(crate) async fn wake_groups_led_by(self: Arc<Self>, node: NodeId) {
         let mut led = self.replicas();
         led.retain(|replica| replica.is_quiesced_under(node));
         let random = std::hash::RandomState::new();
         led.sort_by_cached_key(|replica| random.hash_one(replica.key()));
+        let (asleep, led): (Vec<_>, Vec<_>) =
+            led.into_iter().partition(|it| it.lifecycle().is_asleep());
         let count = u32::try_from(led.len()).unwrap_or(u32::MAX).max(1);
         let spread = MIN_WAKE_SPREAD.max(Duration::from_secs(1) * count / MAX_WAKES_PER_SECOND);
         // Nodes that wake the same group should do so at different times.
@@ -129,6 +135,12 @@ impl NodeReplicas {
         for replica in led {
             replica.wake();
             tokio::time::sleep(spread / count).await;
+        }
+        for replicas in asleep.chunks(WAKES_PER_TURN) {
+            self.wait_until_few_awake().await;
+            let waiting = replicas.iter().filter(|it| it.is_quiesced_under(node));
+            waiting.for_each(|replica| _ = replica.wake());
+            tokio::time::sleep(TURN_INTERVAL).await;
         }
     }
 }

@@ -2,7 +2,10 @@
 
 use std::{
     collections::HashSet,
-    sync::atomic::{AtomicBool, AtomicUsize, Ordering},
+    sync::{
+        Arc,
+        atomic::{AtomicBool, AtomicUsize, Ordering},
+    },
 };
 
 use parking_lot::Mutex;
@@ -15,6 +18,8 @@ pub(crate) struct NodeStatus {
     draining: AtomicBool,
     /// The number of replicas whose timer runs.
     awake: AtomicUsize,
+    /// Has one reference for each replica that is not asleep.
+    instances: Arc<()>,
 }
 
 impl NodeStatus {
@@ -29,6 +34,15 @@ impl NodeStatus {
 
     pub(crate) fn awake(&self) -> usize {
         self.awake.load(Ordering::Relaxed)
+    }
+
+    /// Counts an instance of Raft until the result is dropped.
+    pub(crate) fn count_instance(&self) -> Arc<()> {
+        Arc::clone(&self.instances)
+    }
+
+    pub(crate) fn instances(&self) -> usize {
+        Arc::strong_count(&self.instances) - 1
     }
 
     /// Records that the timer of a replica has started or stopped.

@@ -33,7 +33,8 @@ use crate::{
     pending_append::ProposalFailure,
     producer_locks::ProducerLocks,
     quiescence::Quiescence,
-    raft_handle::{Raft, RaftHandle},
+    raft_handle::RaftHandle,
+    raft_view::RaftView,
     remote_store::{RemoteStore, Uploads},
     repair::Repairer,
     replica::{Replica, offset_after},
@@ -111,28 +112,53 @@ impl Partition {
         &self.inner.replica.store
     }
 
-    pub(crate) fn raft(&self) -> Result<Raft, AppendError> {
-        Ok(self.raft_handle()?.raft)
+    /// Returns the term in which this replica leads.
+    pub(crate) fn leading(&self) -> Result<Term, AppendError> {
+        self.term_of(&self.view()?)
     }
 
-    /// Returns the Raft handle and the term in which this replica leads.
-    pub(crate) fn leading(&self) -> Result<(RaftHandle, Term), AppendError> {
-        let raft_handle = self.raft_handle()?;
-        match raft_handle.leading() {
+    fn term_of(&self, view: &RaftView) -> Result<Term, AppendError> {
+        match view.leading() {
             Ok(_) if self.is_restoring() => Err(self.not_leader(None)),
-            Ok(term) => Ok((raft_handle, term)),
+            Ok(term) => Ok(term),
             Err(leader) => Err(self.not_leader(leader)),
         }
     }
 
-    pub(crate) fn raft_handle(&self) -> Result<RaftHandle, AppendError> {
-        if let Some(damage) = self.log().damage() {
-            return Err(self.damage_error(damage));
+    /// Returns the instance and the term in which this replica leads. Only a leader ends its sleep
+    /// for this.
+    pub(crate) async fn leading_instance(&self) -> Result<(RaftHandle, Term), AppendError> {
+        if self.is_asleep() {
+            self.leading()?;
         }
-        match &*self.inner.lifecycle.run_state() {
-            RunState::Running(raft_handle) => Ok(raft_handle.clone()),
-            RunState::Failed(_) | RunState::Damaged { .. } => Err(self.not_leader(None)),
-            RunState::ShutDown => Err(self.shutdown_error()),
+        let raft_handle = self.instance().await?;
+        let term = self.term_of(&raft_handle)?;
+        Ok((raft_handle, term))
+    }
+
+    /// Returns the state of Raft, also of a sleeping replica.
+    pub(crate) fn view(&self) -> Result<RaftView, AppendError> {
+        self.check_undamaged()?;
+        let view = self.inner.lifecycle.run_state().view().cloned();
+        view.ok_or_else(|| self.out_of_service_error())
+    }
+
+    /// Returns the instance of Raft. A sleeping replica starts one.
+    pub(crate) async fn instance(&self) -> Result<RaftHandle, AppendError> {
+        self.check_undamaged()?;
+        let instance = self.inner.lifecycle.instance().await;
+        instance.ok_or_else(|| self.out_of_service_error())
+    }
+
+    fn check_undamaged(&self) -> Result<(), AppendError> {
+        let damage = self.log().damage();
+        damage.map_or(Ok(()), |it| Err(self.damage_error(it)))
+    }
+
+    fn out_of_service_error(&self) -> AppendError {
+        match self.inner.lifecycle.is_shut_down() {
+            true => self.shutdown_error(),
+            false => self.not_leader(None),
         }
     }
 
@@ -343,18 +369,20 @@ impl Partition {
         (now.leader, now.epoch)
     }
 
-    /// Lets this replica campaign soon if it waits for its turn after a restart. The broker calls
-    /// this when a client needs the leader.
+    /// Lets this replica campaign soon if it waits for its turn, after a restart or after the loss
+    /// of its leader. The broker calls this when a client needs the leader.
     pub fn request_election(&self) {
-        self.inner.elections.advance_turn(&self.inner.quiescence);
+        let quiescence = &self.inner.quiescence;
+        self.inner.elections.advance_turn(quiescence);
+        if self.is_asleep() && quiescence.is_leader_lost() {
+            quiescence.wake();
+        }
     }
 
     /// Returns whether this replica is the leader, as far as it knows.
     pub fn is_leader(&self) -> bool {
-        match &*self.inner.lifecycle.run_state() {
-            RunState::Running(raft_handle) => raft_handle.leading().is_ok(),
-            RunState::Failed(_) | RunState::Damaged { .. } | RunState::ShutDown => false,
-        }
+        let run_state = self.inner.lifecycle.run_state();
+        run_state.view().is_some_and(|it| it.leading().is_ok())
     }
 
     /// Returns whether this replica is the only voter, so that no other replica can take its place.
@@ -369,9 +397,8 @@ impl Partition {
     /// replicas may already have another leader.
     pub fn has_quorum(&self) -> bool {
         let assume_quorum = self.is_quiesced() || self.inner.quiescence.woke_recently();
-        self.raft_handle().is_ok_and(|raft_handle| {
-            raft_handle.leading().is_ok() && (assume_quorum || !raft_handle.is_lease_expired())
-        })
+        self.view()
+            .is_ok_and(|it| it.leading().is_ok() && (assume_quorum || !it.is_lease_expired()))
     }
 
     /// Confirms that this replica leads in `epoch` and that a quorum still follows it. On success,
@@ -385,6 +412,10 @@ impl Partition {
         timeout: Duration,
     ) -> BoxFuture<'_, Result<(), AppendError>> {
         Box::pin(async move {
+            // No other replica can depose the only voter.
+            if self.is_asleep() && self.is_sole_voter() && self.leading()?.leader_epoch() == epoch {
+                return Ok(());
+            }
             let deadline = Instant::now() + timeout;
             let (raft_handle, term) = self.leading_in_epoch(Some(epoch), deadline).await?;
             // A transfer ends the lease, so recent acknowledgements no longer prove the leadership.
@@ -406,11 +437,11 @@ impl Partition {
 
     /// Returns whether this follower is in sync and has all records before `offset`.
     pub fn can_serve_as_follower(&self, offset: Offset) -> bool {
-        let Ok(raft_handle) = self.raft_handle() else {
+        let Ok(view) = self.view() else {
             return false;
         };
         let [applied, committed] = {
-            let data = raft_handle.data.borrow_watched();
+            let data = view.data.borrow_watched();
             [data.last_applied, data.cluster_committed].map(|id| id.map(|it| it.index))
         };
         let (replica, samples) = (&self.inner().replica, &self.inner().sync_samples);
@@ -424,11 +455,11 @@ impl Partition {
     /// Returns whether this leader knows that a follower is in sync and has all records before
     /// `offset`. In a busy partition, the proof can take two calls within two seconds.
     pub fn can_refer_to(&self, follower: NodeId, offset: Offset) -> bool {
-        let Ok(raft_handle) = self.raft_handle() else {
+        let Ok(view) = self.view() else {
             return false;
         };
         let (matched, committed) = {
-            let data = raft_handle.data.borrow_watched();
+            let data = view.data.borrow_watched();
             let matched = data
                 .replication
                 .as_ref()
@@ -450,11 +481,19 @@ impl Partition {
         self.inner.quiescence.is_quiesced()
     }
 
+    /// Returns whether the replica has been idle for so long that it holds no instance of Raft.
+    pub fn is_asleep(&self) -> bool {
+        self.inner.lifecycle.is_asleep()
+    }
+
     /// Waits until this replica is the leader and has applied an entry of its own term. From then
     /// on, its high watermark covers every record that was ever acknowledged.
     pub fn wait_leader(&self, timeout: Duration) -> BoxFuture<'_, Result<(), AppendError>> {
         Box::pin(async move {
-            let raft = self.raft()?;
+            if self.is_asleep() && self.inner.lifecycle.current_leadership().ready {
+                return Ok(());
+            }
+            let raft = self.instance().await?.raft;
             let wait = raft.wait(Some(timeout));
             let waiting = wait.metrics(
                 |metrics| {
@@ -512,8 +551,12 @@ impl Partition {
     /// rejected.
     pub fn shutdown(&self) -> BoxFuture<'_, ()> {
         Box::pin(async move {
-            if let Ok((raft_handle, _)) = self.leading()
+            // The followers of a sleeping leader learn from the links that its node has stopped.
+            let may_sleep_on = self.is_asleep() && self.inner.node_replicas.status().is_draining();
+            if !may_sleep_on
+                && self.leading().is_ok()
                 && self.inner.quiescence.wake()
+                && let Ok(raft_handle) = self.instance().await
             {
                 // Quiesced followers would otherwise wait for this leader forever.
                 raft_handle.heartbeat_quorum(SHUTDOWN_WAKE_TIMEOUT).await;
@@ -523,6 +566,7 @@ impl Partition {
             let run_state = self.inner.lifecycle.shut_down();
             self.inner.lifecycle.notify_watchers();
             self.inner.repairer.stop().await;
+            drop(self.inner.lifecycle.transition.lock().await);
             if let RunState::Running(raft_handle) = run_state
                 && let Err(error) = raft_handle.shut_down().await
             {

@@ -50,7 +50,7 @@ use crate::{
     messages::{QuiesceRequest, QuiesceResponse, Request, VoteRequest, VoteResponse},
     network::Network,
     node_status::NodeStatus,
-    raft_handle::{QuiescePoint, RaftHandle},
+    raft_view::{QuiescePoint, RaftView},
 };
 
 /// The time to wait for the last heartbeats to arrive. It is longer than the timeout of a
@@ -133,7 +133,7 @@ impl Quiescence {
                 let may_vote = self.lifecycle.replica().log.may_vote();
                 raft_handle.update_ticks(!quiesced && may_campaign && may_vote)
             }
-            RunState::Failed(_) | RunState::Damaged { .. } | RunState::ShutDown => false,
+            _ => false,
         };
         let mut is_counted = self.is_counted.lock();
         if std::mem::replace(&mut *is_counted, runs) != runs {
@@ -152,8 +152,15 @@ impl Quiescence {
                 *self.woken_at.write() = Some(Instant::now());
             }
             self.update_ticks_for(false);
+            if was {
+                self.lifecycle.request_instance();
+            }
             was
         })
+    }
+
+    pub(crate) fn woken_at(&self) -> Option<Instant> {
+        *self.woken_at.read()
     }
 
     /// Returns whether the replica woke so recently that the other members may not have responded
@@ -165,13 +172,10 @@ impl Quiescence {
     }
 
     /// Quiesces the replica if `may` returns `true`. Returns whether the replica is quiesced.
-    fn try_quiesce(&self, may: impl FnOnce(&RaftHandle) -> bool) -> bool {
+    fn try_quiesce(&self, may: impl FnOnce(&RaftView) -> bool) -> bool {
         let mut now_quiesced = false;
         self.quiesced.send_if_modified(|quiesced| {
-            now_quiesced = match &*self.lifecycle.run_state() {
-                RunState::Running(raft_handle) => may(raft_handle),
-                RunState::Failed(_) | RunState::Damaged { .. } | RunState::ShutDown => false,
-            };
+            now_quiesced = self.lifecycle.run_state().view().is_some_and(may);
             let changed = now_quiesced && !*quiesced;
             if changed {
                 *quiesced = true;
@@ -192,30 +196,30 @@ impl Quiescence {
         if !self.is_quiesced() {
             return false;
         }
-        let RunState::Running(raft_handle) = &*self.lifecycle.run_state() else {
-            return false;
-        };
-        let progress = raft_handle.progress();
-        let mut member = progress.iter().filter(|member| member.node == node);
+        let progress = self.lifecycle.run_state().view().map(RaftView::progress);
+        let mut member = progress
+            .iter()
+            .flatten()
+            .filter(|member| member.node == node);
         member.any(|member| member.matched != member.last)
     }
 
     /// Returns the state in which the group can quiesce, or `None` if it cannot.
-    pub(crate) fn quiesce_point(&self, raft_handle: &RaftHandle) -> Option<QuiescePoint> {
-        raft_handle.quiesce_point(|node| self.node_status.is_lost(node))
+    pub(crate) fn quiesce_point(&self, view: &RaftView) -> Option<QuiescePoint> {
+        view.quiesce_point(|node| self.node_status.is_lost(node))
     }
 
     /// Returns whether the last known leader is on a lost node.
-    fn is_leader_lost(&self) -> bool {
+    pub(crate) fn is_leader_lost(&self) -> bool {
         let leader = self.lifecycle.current_leadership().leader;
         leader.is_some_and(|leader| self.node_status.is_lost(leader))
     }
 
     /// Handles the leader's request to quiesce.
     pub(crate) fn handle_quiesce_request(&self, request: QuiesceRequest) -> QuiesceResponse {
-        let agreed = self.try_quiesce(|raft_handle| {
+        let agreed = self.try_quiesce(|view| {
             // A restarted replica must receive a message from its leader first.
-            raft_handle.can_quiesce_at(request)
+            view.can_quiesce_at(request)
                 && self.has_heard_from_leader()
                 && !self.node_status.is_lost(request.leader.node)
         });
@@ -246,12 +250,8 @@ impl Quiescence {
     /// Returns whether the replica runs and has neither received a message from a leader since its
     /// start nor become the leader.
     pub(crate) fn lacks_leader(&self) -> bool {
-        match &*self.lifecycle.run_state() {
-            RunState::Running(raft_handle) => {
-                !self.has_heard_from_leader() && raft_handle.leading().is_err()
-            }
-            RunState::Failed(_) | RunState::Damaged { .. } | RunState::ShutDown => false,
-        }
+        let run_state = self.lifecycle.run_state();
+        !self.has_heard_from_leader() && run_state.view().is_some_and(|it| it.leading().is_err())
     }
 
     /// Stops the replica's timer until its turn, unless it has a leader. Returns whether it is
@@ -280,10 +280,7 @@ impl Quiescence {
     /// Returns whether to reject a pre-vote request because this replica is quiesced and its leader
     /// is not known to be lost. A leader then wakes and sends heartbeats. A follower wakes later if
     /// it receives none.
-    pub(crate) async fn rejects_pre_vote_while_quiesced(
-        self: &Arc<Self>,
-        raft_handle: &RaftHandle,
-    ) -> bool {
+    pub(crate) async fn rejects_pre_vote_while_quiesced(self: &Arc<Self>, view: &RaftView) -> bool {
         if self.is_dormant() {
             return false;
         }
@@ -291,9 +288,11 @@ impl Quiescence {
             self.wake();
             return false;
         }
-        if raft_handle.leading().is_ok() {
+        if view.leading().is_ok() {
             self.wake();
-            raft_handle.heartbeat_quorum(RESPONSE_TIMEOUT).await;
+            if let Some(raft_handle) = self.lifecycle.instance().await {
+                raft_handle.heartbeat_quorum(RESPONSE_TIMEOUT).await;
+            }
         } else if !self.wake_scheduled.swap(true, Ordering::Relaxed) {
             tokio::spawn(Arc::clone(self).wake_if_heartbeat_overdue());
         }
@@ -336,9 +335,7 @@ impl Quiescence {
         let append_lock = append_lock.try_lock();
         let now_quiesced = all_agreed
             && append_lock.is_ok()
-            && self.try_quiesce(|raft_handle| {
-                self.quiesce_point(raft_handle).as_ref() == Some(&point)
-            });
+            && self.try_quiesce(|view| self.quiesce_point(view).as_ref() == Some(&point));
         if !now_quiesced {
             self.update_ticks();
         }

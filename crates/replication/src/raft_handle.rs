@@ -1,55 +1,34 @@
-//! The openraft instance that currently runs a replica, and the state that it reports.
+//! The openraft instance that currently runs a replica.
 
-use std::{fmt, time::Duration};
+use std::{
+    fmt,
+    ops::{Deref, DerefMut},
+    sync::Arc,
+    time::Duration,
+};
 
 use futures::FutureExt;
 use openraft::{
-    Instant, ServerState,
-    alias::{VoteOf, WatchReceiverOf},
-    async_runtime::watch::WatchReceiver as _,
-    metrics::{RaftDataMetrics, RaftServerMetrics},
+    ServerState, async_runtime::watch::WatchReceiver as _,
     raft::linearizable_read::LinearizerOption,
 };
-use quipu_model::{LogId, NodeId, RaftIndex, Term, Vote};
-use tokio::task::JoinError;
+use quipu_model::NodeId;
+use tokio::{task::JoinError, time::Instant};
 
 use crate::{
-    config::LEASE,
-    members::{FollowerProgress, Leadership, Members},
-    messages::{QuiesceRequest, VoteResponse},
+    raft_view::RaftView,
     state_machine::StateMachine,
-    type_config::{
-        Membership, TypeConfig, from_raft_id, from_raft_vote, is_sole_voter, to_raft_id,
-        to_raft_vote,
-    },
+    type_config::{Membership, TypeConfig},
 };
-
-/// If the last acknowledgement from a quorum is older than this, the leadership is confirmed before
-/// a proposal. While the leader sends heartbeats and reaches a quorum, acknowledgements never
-/// become this old.
-const MAX_ACK_AGE: Duration = Duration::from_millis(LEASE.as_millis() as u64 / 2);
-
-/// If no quorum has responded for this long, the leader assumes that it has been replaced.
-pub(crate) const QUORUM_LOSS_TIMEOUT: Duration =
-    Duration::from_millis(LEASE.as_millis() as u64 * 2);
 
 pub(crate) type Raft = openraft::Raft<TypeConfig, StateMachine>;
 
-/// The state in which a leader can quiesce its group: its vote, its last entry, and the other
-/// members that are not lost.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct QuiescePoint {
-    pub(crate) leader: Vote,
-    pub(crate) last: LogId,
-    pub(crate) others: Vec<NodeId>,
-}
-
-/// An openraft instance. Cheap to clone.
+/// An openraft instance. Cheap to clone. The replica does not fall asleep while a request holds a
+/// clone of `raft`.
 #[derive(Clone)]
 pub(crate) struct RaftHandle {
-    pub(crate) raft: Raft,
-    pub(crate) server: WatchReceiverOf<TypeConfig, RaftServerMetrics<TypeConfig>>,
-    pub(crate) data: WatchReceiverOf<TypeConfig, RaftDataMetrics<TypeConfig>>,
+    pub(crate) raft: Arc<Raft>,
+    pub(crate) view: RaftView,
 }
 
 impl fmt::Debug for RaftHandle {
@@ -58,10 +37,38 @@ impl fmt::Debug for RaftHandle {
     }
 }
 
+impl Deref for RaftHandle {
+    type Target = RaftView;
+
+    fn deref(&self) -> &RaftView {
+        &self.view
+    }
+}
+
+impl DerefMut for RaftHandle {
+    fn deref_mut(&mut self) -> &mut RaftView {
+        &mut self.view
+    }
+}
+
 impl RaftHandle {
     pub(crate) fn new(raft: Raft) -> Self {
-        let (server, data) = (raft.server_metrics(), raft.data_metrics());
-        Self { raft, server, data }
+        let view = RaftView {
+            server: raft.server_metrics(),
+            data: raft.data_metrics(),
+            started_at: Instant::now(),
+        };
+        let raft = Arc::new(raft);
+        Self { raft, view }
+    }
+
+    /// Waits until the instance has handled all earlier requests. Returns the index of its last
+    /// entry, or `None` if it has ended.
+    pub(crate) async fn settle(&self) -> Option<Option<u64>> {
+        let reading = self
+            .raft
+            .with_raft_state(|it| it.log_ids.last().map(|it| it.index));
+        reading.boxed().await.ok()
     }
 
     /// Stops the instance, even if the caller is cancelled. If the first wait for the end of an
@@ -69,67 +76,6 @@ impl RaftHandle {
     pub(crate) async fn shut_down(&self) -> Result<(), JoinError> {
         let raft = self.raft.clone();
         tokio::spawn(async move { raft.shutdown().await }).await?
-    }
-
-    /// Returns the term in which this replica leads.
-    ///
-    /// # Errors
-    /// Returns the current leader, if known, if this replica is not the leader.
-    pub(crate) fn leading(&self) -> Result<Term, Option<NodeId>> {
-        let server = self.server.borrow_watched();
-        if server.state == ServerState::Leader {
-            Ok(Term::new(server.vote.leader_id().term))
-        } else {
-            // A leader that has left the group continues to report itself as the leader.
-            let other = server.current_leader.filter(|leader| *leader != server.id);
-            Err(other.map(NodeId::new))
-        }
-    }
-
-    /// Returns the current leadership. `applied` is the term of the last applied entry.
-    pub(crate) fn leadership(&self, applied: Term) -> Leadership {
-        let server = self.server.borrow_watched();
-        let vote = server.vote.leader_id();
-        let leads = server.state == ServerState::Leader;
-        // openraft reports a leader before it has stored the vote for it, but the epoch returned
-        // here must be the leader's own. A leader that has left the group continues to report
-        // itself as the leader.
-        let stored = server.vote.is_committed();
-        let followed = server.current_leader.filter(|leader| {
-            leads || (stored && *leader == vote.voted_for && *leader != server.id)
-        });
-        Leadership {
-            leader: followed.map(NodeId::new),
-            epoch: Term::new(vote.term).leader_epoch(),
-            ready: leads && followed.is_some() && applied.get() == vote.term,
-        }
-    }
-
-    pub(crate) fn vote(&self) -> VoteOf<TypeConfig> {
-        self.server.borrow_watched().vote
-    }
-
-    pub(crate) fn members(&self) -> Members {
-        let server = self.server.borrow_watched();
-        Members::from_membership(server.membership_config.membership())
-    }
-
-    /// Returns the progress of the other members. Empty if this replica is not the leader.
-    pub(crate) fn progress(&self) -> Vec<FollowerProgress> {
-        let own = self.server.borrow_watched().id;
-        let data = self.data.borrow_watched();
-        let last = data.last_log.map(|id| RaftIndex::new(id.index));
-        let Some(replication) = &data.replication else {
-            return Vec::new();
-        };
-        let others = replication.iter().filter(|(node, _)| **node != own);
-        others
-            .map(|(&node, matched)| FollowerProgress {
-                node: NodeId::new(node),
-                matched: matched.map(|id| RaftIndex::new(id.index)),
-                last,
-            })
-            .collect()
     }
 
     /// Confirms that a quorum still follows this leader, unless recent acknowledgements prove it.
@@ -152,109 +98,6 @@ impl RaftHandle {
         self.raft.get_read_linearizer(option).boxed().await.is_ok()
     }
 
-    fn is_confirmed(&self) -> bool {
-        let answered = self.data.borrow_watched().last_quorum_acked;
-        answered.is_some_and(|at| is_recent(*at)) || self.is_sole_voter()
-    }
-
-    /// Returns whether this replica is the only voter.
-    pub(crate) fn is_sole_voter(&self) -> bool {
-        let server = self.server.borrow_watched();
-        is_sole_voter(server.id, server.membership_config.membership())
-    }
-
-    /// Returns whether this replica considers itself the leader, but has had no acknowledgements
-    /// from a quorum for so long that the others have replaced it.
-    pub(crate) fn has_lost_quorum(&self) -> bool {
-        self.leads_without_acks_for(QUORUM_LOSS_TIMEOUT)
-    }
-
-    /// Returns whether this replica considers itself the leader, but has had no acknowledgements
-    /// from a quorum for [`LEASE`]. From then on, the others may vote for another candidate.
-    pub(crate) fn is_lease_expired(&self) -> bool {
-        self.leads_without_acks_for(LEASE)
-    }
-
-    fn leads_without_acks_for(&self, time: Duration) -> bool {
-        let server = self.server.borrow_watched();
-        let answered = self.data.borrow_watched().last_quorum_acked;
-        server.state == ServerState::Leader
-            && answered.is_some_and(|at| at.elapsed() > time)
-            && !is_sole_voter(server.id, server.membership_config.membership())
-    }
-
-    pub(crate) fn node(&self) -> NodeId {
-        NodeId::new(self.server.borrow_watched().id)
-    }
-
-    pub(crate) fn leads_others(&self) -> bool {
-        let server = self.server.borrow_watched();
-        let mut members = server.membership_config.membership().nodes();
-        server.state == ServerState::Leader && members.any(|(node, _)| *node != server.id)
-    }
-
-    pub(crate) fn is_learner(&self) -> bool {
-        let server = self.server.borrow_watched();
-        let mut learners = server.membership_config.membership().learner_ids();
-        learners.any(|learner| learner == server.id)
-    }
-
-    /// Returns the state in which the group can quiesce, or `None` if it cannot. This replica must
-    /// be a leader with followers. Its last entry must be committed, applied, and replicated to
-    /// every reachable follower.
-    pub(crate) fn quiesce_point(&self, is_lost: impl Fn(NodeId) -> bool) -> Option<QuiescePoint> {
-        let mut progress = self.progress();
-        progress.retain(|other| !is_lost(other.node));
-        let server = self.server.borrow_watched();
-        let data = self.data.borrow_watched();
-        let last = data.last_log?;
-        let settled = server.state == ServerState::Leader
-            && server.vote.is_committed()
-            && server.membership_config.log_id() == server.committed_membership_config.log_id()
-            && data.cluster_committed == Some(last)
-            && data.last_applied == Some(last);
-        let all_there = progress
-            .iter()
-            .all(|other| other.matched.map(RaftIndex::get) == Some(last.index));
-        (settled && all_there && !progress.is_empty()).then(|| QuiescePoint {
-            leader: from_raft_vote(&server.vote),
-            last: from_raft_id(&last),
-            others: progress.iter().map(|other| other.node).collect(),
-        })
-    }
-
-    /// Returns whether all of these members have responded to this leader recently.
-    pub(crate) fn are_responsive(&self, members: &[NodeId]) -> bool {
-        let data = self.data.borrow_watched();
-        let answered = data.heartbeat.iter().flatten();
-        let mut answered = answered.filter(|(node, _)| members.contains(&NodeId::new(**node)));
-        answered.all(|(_, at)| at.as_ref().is_some_and(|at| is_recent(**at)))
-    }
-
-    /// Returns whether this replica follows the leader and has committed and applied the leader's
-    /// last entry.
-    pub(crate) fn can_quiesce_at(&self, point: QuiesceRequest) -> bool {
-        let server = self.server.borrow_watched();
-        let data = self.data.borrow_watched();
-        let last = Some(to_raft_id(point.last));
-        matches!(server.state, ServerState::Follower | ServerState::Learner)
-            && server.vote.is_committed()
-            && server.vote == to_raft_vote(point.leader)
-            && data.last_log == last
-            && data.local_committed == last
-            && data.last_applied == last
-    }
-
-    /// Returns a response that rejects a vote request. The state of this replica does not change.
-    pub(crate) fn vote_rejection(&self) -> VoteResponse {
-        let last = self.data.borrow_watched().last_log;
-        VoteResponse {
-            vote: from_raft_vote(&self.server.borrow_watched().vote),
-            granted: false,
-            last: last.as_ref().map(from_raft_id),
-        }
-    }
-
     /// Enables openraft's timer if it is `wanted` and the replica needs it: a leader with other
     /// members needs it for heartbeats, and a voter that is not the leader needs it for elections.
     /// Returns whether it runs.
@@ -273,8 +116,4 @@ impl RaftHandle {
         self.raft.runtime_config().tick(needed);
         needed
     }
-}
-
-fn is_recent(answered: impl Instant) -> bool {
-    answered.elapsed() < MAX_ACK_AGE
 }

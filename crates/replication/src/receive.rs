@@ -1,10 +1,10 @@
 //! Handles messages from the replicas on other nodes. This is the receiving side of
 //! [`crate::Transport`].
 
-use std::time::Duration;
+use std::{sync::Arc, time::Duration};
 
 use futures::{
-    StreamExt,
+    FutureExt, StreamExt,
     future::{BoxFuture, ready},
     stream::{self, BoxStream},
 };
@@ -20,6 +20,7 @@ use crate::{
         VoteRequest, VoteResponse,
     },
     partition::Partition,
+    raft_handle::Raft,
     type_config::{Proposal, RaftEntry, TypeConfig},
 };
 
@@ -62,10 +63,21 @@ impl Partition {
         &self,
         requests: BoxStream<'static, AppendRequest>,
     ) -> BoxStream<'static, Result<AppendResponse, AppendError>> {
-        let raft = match self.raft() {
-            Ok(raft) => raft,
-            Err(error) => return stream::once(ready(Err(error))).boxed(),
+        let partition = self.clone();
+        let starting = async move {
+            match partition.instance().await {
+                Ok(raft_handle) => partition.stream_to(raft_handle.raft, requests),
+                Err(error) => stream::once(ready(Err(error))).boxed(),
+            }
         };
+        starting.flatten_stream().boxed()
+    }
+
+    fn stream_to(
+        &self,
+        raft: Arc<Raft>,
+        requests: BoxStream<'static, AppendRequest>,
+    ) -> BoxStream<'static, Result<AppendResponse, AppendError>> {
         let (refuse, mut refused) = oneshot::channel();
         let start = (requests, self.clone(), refuse);
         let requests = stream::unfold(start, |(mut requests, partition, refuse)| async move {
@@ -87,7 +99,8 @@ impl Partition {
             answer.map(AppendResponse::from_raft).map_err(failed)
         });
         // The error that ended the requests follows the responses to earlier requests.
-        let refusal = stream::once(ready(())).filter_map(move |()| {
+        // The stream holds the instance, which keeps the replica from falling asleep.
+        let refusal = stream::once(ready(raft)).filter_map(move |_| {
             let refused = refused.try_recv();
             ready(refused.ok().map(Err))
         });
@@ -141,7 +154,7 @@ impl Partition {
             if !self.inner().quiescence.is_dormant() {
                 self.inner().quiescence.wake();
             }
-            let raft_handle = self.raft_handle()?;
+            let raft_handle = self.instance().await?;
             if !self.log().may_vote() {
                 return Ok(raft_handle.vote_rejection());
             }
@@ -156,15 +169,12 @@ impl Partition {
         request: VoteRequest,
     ) -> BoxFuture<'_, Result<VoteResponse, AppendError>> {
         Box::pin(async move {
-            let raft_handle = self.raft_handle()?;
+            let view = self.view()?;
             let quiescence = &self.inner().quiescence;
-            if !self.log().may_vote()
-                || quiescence
-                    .rejects_pre_vote_while_quiesced(&raft_handle)
-                    .await
-            {
-                return Ok(raft_handle.vote_rejection());
+            if !self.log().may_vote() || quiescence.rejects_pre_vote_while_quiesced(&view).await {
+                return Ok(view.vote_rejection());
             }
+            let raft_handle = self.instance().await?;
             let answer = raft_handle.raft.pre_vote(request.into_raft()).await;
             let mut answer = VoteResponse::from_raft(answer.map_err(failed)?);
             if answer.granted {
@@ -194,7 +204,8 @@ impl Partition {
             // Lost voters would make the supervisor restart Raft in the middle of the installation.
             let members = snapshot.meta.last_membership;
             snapshot.meta.last_membership = self.inner().replica.force_stored(members);
-            let answer = self.raft()?.install_full_snapshot(vote, snapshot).await;
+            let raft = self.instance().await?.raft;
+            let answer = raft.install_full_snapshot(vote, snapshot).await;
             answer.map(SnapshotResponse::from_raft).map_err(failed)
         })
     }
@@ -214,10 +225,8 @@ impl Partition {
                 "it restarted without its files and has not caught up enough to lead",
             ));
         }
-        let answer = self
-            .raft()?
-            .handle_transfer_leader(request.into_raft())
-            .await;
+        let raft = self.instance().await?.raft;
+        let answer = raft.handle_transfer_leader(request.into_raft()).await;
         answer.map(TransferResponse::from_raft).map_err(failed)
     }
 
@@ -226,7 +235,7 @@ impl Partition {
         &self,
         request: QuiesceRequest,
     ) -> Result<QuiesceResponse, AppendError> {
-        self.raft_handle()?;
+        self.view()?;
         Ok(self.inner().quiescence.handle_quiesce_request(request))
     }
 }

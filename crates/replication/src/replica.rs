@@ -8,7 +8,10 @@ use std::sync::{
 use parking_lot::Mutex;
 use quipu_model::{LogId, NodeId, Offset, RaftIndex, Term};
 use quipu_storage::{ControlKind, EntryKind, LogTransfer, PartitionLog, ReadError, Store};
-use tokio::{sync::watch, time::Instant};
+use tokio::{
+    sync::{oneshot, watch},
+    time::Instant,
+};
 
 use crate::{
     members::ForcedVoters,
@@ -207,6 +210,17 @@ impl Replica {
         }
         self.trim_to_objects();
         Ok(())
+    }
+
+    /// Waits until all changes of the log are durable.
+    pub(crate) async fn flush(&self) -> Result<(), String> {
+        let (tx, flushed) = oneshot::channel();
+        let barrier = Box::new(move |result| drop(tx.send(result)));
+        self.log
+            .append(Vec::new(), barrier)
+            .map_err(|e| e.to_string())?;
+        let result = flushed.await.map_err(|e| e.to_string())?;
+        result.map_err(|e| e.to_string())
     }
 
     /// Lets the supervisor remove the records below a committed offset from the disk.

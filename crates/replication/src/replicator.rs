@@ -34,6 +34,7 @@ use crate::{
     remote_store::{RemoteStore, Uploads},
     repair::Repairer,
     replica::Replica,
+    sleep::SleepOptions,
     supervisor::{ReplicaOptions, supervise},
     tasks::TaskOwner,
     transport::Transport,
@@ -43,6 +44,12 @@ use crate::{
 const DEFAULT_IDLE_TIMEOUT: Duration = Duration::from_secs(10);
 /// The maximum idle timeout. Timers do not support arbitrarily distant times.
 const MAX_IDLE_TIMEOUT: Duration = Duration::from_secs(365 * 24 * 3600);
+
+/// The defaults of [`Replicator::sleep_after`] and [`Replicator::max_instances`].
+const DEFAULT_SLEEP: SleepOptions = SleepOptions {
+    idle_timeout: Duration::from_secs(50),
+    max_instances: 512,
+};
 
 /// The default of [`Replicator::catch_up_threshold_bytes`].
 const DEFAULT_CATCH_UP_THRESHOLD_BYTES: u64 = 64 << 20;
@@ -82,6 +89,7 @@ impl Replicator {
             options: ReplicaOptions {
                 idle_timeout: DEFAULT_IDLE_TIMEOUT,
                 catch_up_threshold_bytes: DEFAULT_CATCH_UP_THRESHOLD_BYTES,
+                sleep: DEFAULT_SLEEP,
             },
             announces_commits: false,
             awaits_restore: false,
@@ -101,6 +109,20 @@ impl Replicator {
     /// responses from a quorum.
     pub fn quiesce_after(mut self, idle_timeout: Duration) -> Self {
         self.options.idle_timeout = idle_timeout.min(MAX_IDLE_TIMEOUT);
+        self
+    }
+
+    /// Sets the time after which a quiesced replica, or an idle one without followers, ends its
+    /// Raft instance. The default is 50 s, and it is at least two leases.
+    pub fn sleep_after(mut self, idle_timeout: Duration) -> Self {
+        self.options.sleep.idle_timeout = idle_timeout;
+        self
+    }
+
+    /// Sets the number of Raft instances above which idle replicas fall asleep within seconds. The
+    /// default is 512.
+    pub fn max_instances(mut self, instances: usize) -> Self {
+        self.options.sleep.max_instances = instances;
         self
     }
 

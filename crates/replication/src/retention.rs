@@ -51,7 +51,7 @@ impl Partition {
         (keep_from, keeps_all): (Option<Offset>, bool),
     ) -> BoxFuture<'_, Result<Offset, AppendError>> {
         Box::pin(async move {
-            let (raft_handle, term) = self.leading()?;
+            let term = self.leading()?;
             let log = Arc::clone(self.log());
             log.set_committed(self.inner().replica.high_watermark());
             let start = self.start_offset();
@@ -80,7 +80,7 @@ impl Partition {
             };
             let committed = self.inner().replica.high_watermark();
             match point.filter(|point| *point <= committed && !self.is_deletion_held()) {
-                Some(before) => self.trim(&raft_handle, term, before).await,
+                Some(before) => self.trim(term, before).await,
                 None => Ok(self.start_offset()),
             }
         })
@@ -94,7 +94,7 @@ impl Partition {
     /// other errors if this replica is not the leader, or the partition or the store has failed.
     pub fn delete_before(&self, before: Offset) -> BoxFuture<'_, Result<Offset, AppendError>> {
         Box::pin(async move {
-            let (raft_handle, term) = self.leading()?;
+            let term = self.leading()?;
             let end = self.inner().replica.high_watermark();
             if before > end {
                 return Err(AppendError::Refused {
@@ -102,21 +102,18 @@ impl Partition {
                     reason: format!("records can be deleted up to offset {end}, not {before}"),
                 });
             }
-            self.trim(&raft_handle, term, before).await
+            self.trim(term, before).await
         })
     }
 
-    async fn trim(
-        &self,
-        raft_handle: &RaftHandle,
-        term: Term,
-        before: Offset,
-    ) -> Result<Offset, AppendError> {
+    async fn trim(&self, term: Term, before: Offset) -> Result<Offset, AppendError> {
         if before > self.start_offset() {
             let deadline = Instant::now() + TRIM_TIMEOUT;
             let in_order = self.turn_to_delete().await;
-            self.confirm_quorum(raft_handle, deadline).await?;
-            self.propose(raft_handle, term, Proposal::Trim(before))
+            let (raft_handle, _) = self
+                .leading_in_epoch(Some(term.leader_epoch()), deadline)
+                .await?;
+            self.propose(&raft_handle, term, Proposal::Trim(before))
                 .await?;
             drop(in_order);
             let mut trimmed = self.inner().replica.trimmed.subscribe();

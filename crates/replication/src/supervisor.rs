@@ -9,27 +9,28 @@ use futures::{
 use openraft::async_runtime::watch::WatchReceiver as _;
 use quipu_model::{LogId, Offset};
 use tokio::{
-    sync::oneshot,
+    sync::watch,
     time::{Instant, MissedTickBehavior},
 };
 
 use crate::{
-    blocking::blocking,
     factory::{ReplicaFactory, StartedRaft},
     lifecycle::{Lifecycle, RunState},
+    members::ForcedVoters,
     node_replicas::IDLE_CHECK_INTERVAL,
     partition::Inner,
     quiescence::wake_group,
-    raft_handle::{QuiescePoint, Raft, RaftHandle},
-    replica::offset_after,
-    type_config::to_raft_id,
+    raft_handle::RaftHandle,
+    raft_view::QuiescePoint,
+    replica::Replica,
+    sleep::{self, Attempt, Drowsiness, SleepOptions},
+    sleeper::Sleeper,
+    trims::{free_files, purge_or_warn, trim_or_warn},
 };
 
 /// The delay before a failed replica is restarted. It doubles with each attempt up to the maximum.
 const MIN_BACKOFF: Duration = Duration::from_millis(100);
 const MAX_BACKOFF: Duration = Duration::from_secs(30);
-/// The timeout of a purge by openraft. If a purge times out, the next trim purges the entries.
-const PURGE_TIMEOUT: Duration = Duration::from_secs(60);
 /// The interval at which a restarted learner wakes its group until it receives a message from the
 /// leader.
 const LEARNER_WAKE_INTERVAL: Duration = Duration::from_secs(1);
@@ -45,48 +46,148 @@ pub(crate) struct ReplicaOptions {
     pub(crate) idle_timeout: Duration,
     /// The minimum number of bytes of entries that Raft's log keeps for followers.
     pub(crate) catch_up_threshold_bytes: u64,
+    pub(crate) sleep: SleepOptions,
 }
 
 type BackgroundTask = Fuse<BoxFuture<'static, ()>>;
 
+/// The requests for a supervisor. They also end a sleep.
+struct Requests {
+    trim: watch::Receiver<Offset>,
+    sealed: watch::Receiver<u64>,
+    purge: watch::Receiver<Option<(LogId, Offset)>>,
+    forced_voters: watch::Receiver<Option<Arc<ForcedVoters>>>,
+}
+
+impl Requests {
+    fn of(replica: &Replica) -> Self {
+        let (mut trim, mut sealed) = (
+            replica.requested_trim.subscribe(),
+            replica.sealed.subscribe(),
+        );
+        // Trims that were applied before this task started must be executed too.
+        trim.mark_changed();
+        sealed.mark_changed();
+        Self {
+            trim,
+            sealed,
+            purge: replica.requested_purge.subscribe(),
+            forced_voters: replica.forced_voters.subscribe(),
+        }
+    }
+
+    /// Waits until a sleeping replica needs an instance. The request stays unhandled.
+    async fn arrive(&mut self, inner: &Inner) {
+        loop {
+            // The replica has the senders, so the results are never errors.
+            tokio::select! {
+                () = inner.lifecycle.wanted.notified() => {}
+                _ = self.trim.changed() => self.trim.mark_changed(),
+                _ = self.sealed.changed() => self.sealed.mark_changed(),
+                _ = self.purge.changed() => self.purge.mark_changed(),
+                _ = self.forced_voters.changed() => {}
+                () = inner.repairer.notified() => if inner.replica.log.damage().is_none() {
+                    continue;
+                },
+            }
+            return;
+        }
+    }
+}
+
 /// Supervises a replica until it is shut down. Restarts it after a failure, enables and disables
 /// its timer, notifies the watchers of the leadership and the members, quiesces the group after
 /// `idle_timeout` without traffic, and executes the trims and purges that are requested.
+///
+/// Each step has its own box, so that the task of a sleeping replica is small.
 pub(crate) async fn supervise(
     inner: Arc<Inner>,
     factory: ReplicaFactory,
     raft_handle: Option<RaftHandle>,
     options: ReplicaOptions,
 ) {
-    let started = match raft_handle {
+    let (mut requests, mut drowsiness) =
+        (Requests::of(&inner.replica), Drowsiness::new(options.sleep));
+    let mut started = match raft_handle {
         Some(raft_handle) => Some(raft_handle),
-        None => restart(&inner, &factory, None).await,
+        None => Box::pin(restart(&inner, &factory, None)).await,
     };
-    if let Some(raft_handle) = started {
-        event_loop(&inner, &factory, raft_handle, options).await;
+    while let Some(raft_handle) = started.take() {
+        let state = (&mut requests, &mut drowsiness);
+        let mut sleeper = Box::pin(event_loop(&inner, &factory, raft_handle, state, options)).await;
+        sleeper.take_if(|it| !it.matches(&inner.replica));
+        if sleeper.is_some() && !inner.lifecycle.is_shut_down() {
+            let since = Instant::now();
+            requests.arrive(&inner).await;
+            drowsiness.note_sleep(since.elapsed());
+        }
+        if inner.lifecycle.is_asleep() {
+            started = Box::pin(end_sleep(&inner, &factory, sleeper)).await;
+        }
     }
     inner.lifecycle.notify_watchers();
     inner.quiescence.update_ticks();
     inner.node_replicas.remove(&inner.quiescence);
 }
 
+/// Starts the instance of a sleeping replica. Returns `None` if the replica must not run.
+async fn end_sleep(
+    inner: &Arc<Inner>,
+    factory: &ReplicaFactory,
+    sleeper: Option<Sleeper>,
+) -> Option<RaftHandle> {
+    let (replica, lifecycle) = (&inner.replica, &inner.lifecycle);
+    let (transition, leads) = (
+        lifecycle.transition.lock().await,
+        lifecycle.current_leadership().leader == Some(replica.node),
+    );
+    if lifecycle.is_shut_down() {
+        return None;
+    }
+    if let Some(sleeper) = sleeper.filter(|it| it.matches(replica)) {
+        // A leader learns the progress of its followers anew.
+        if leads {
+            inner.quiescence.wake();
+        }
+        if let Ok(raft_handle) = factory.resume(replica, sleeper).await {
+            return continue_with(inner, raft_handle).await;
+        }
+    }
+    if leads {
+        // Quiesced followers would otherwise wait for this leader forever.
+        let voters = lifecycle.members().voters.clone();
+        tokio::spawn(wake_group(replica.node, voters, inner.network.clone()));
+    }
+    if replica.log.damage().is_some() {
+        lifecycle.record_damage(None);
+        lifecycle.notify_watchers();
+    } else if let Ok(started) = factory.start(replica).await {
+        return resume(inner, started.raft_handle).await;
+    }
+    drop(transition);
+    restart(inner, factory, None).await
+}
+
+/// Runs until the replica is shut down, or until it has ended its instance to sleep.
 async fn event_loop(
     inner: &Arc<Inner>,
     factory: &ReplicaFactory,
     mut raft_handle: RaftHandle,
+    (requests, drowsiness): (&mut Requests, &mut Drowsiness),
     ReplicaOptions {
         idle_timeout,
         catch_up_threshold_bytes,
+        ..
     }: ReplicaOptions,
-) {
-    let mut requested_trim = inner.replica.requested_trim.subscribe();
-    // Trims that were applied before this task started must be executed too.
-    requested_trim.mark_changed();
-    let mut sealed = inner.replica.sealed.subscribe();
-    sealed.mark_changed();
-    let mut requested_purge = inner.replica.requested_purge.subscribe();
+) -> Option<Sleeper> {
+    let _counted = inner.node_replicas.status().count_instance();
+    let Requests {
+        trim: requested_trim,
+        sealed,
+        purge: requested_purge,
+        forced_voters,
+    } = requests;
     let mut applied_term = inner.replica.applied_term.subscribe();
-    let mut forced_voters = inner.replica.forced_voters.subscribe();
     let mut quiesced = inner.quiescence.watch();
     let mut transferred_term = inner.network.transferred_term.subscribe();
     let mut trimming: BackgroundTask = Fuse::terminated();
@@ -99,15 +200,13 @@ async fn event_loop(
     let mut idle: Option<(QuiescePoint, Instant)> = None;
     let idle_check_interval = idle_timeout.min(IDLE_CHECK_INTERVAL);
     let idle_timer = tokio::time::sleep(idle_check_interval);
-    tokio::pin!(idle_timer);
+    let sleep_timer = tokio::time::sleep(sleep::CHECK_INTERVAL);
+    tokio::pin!(idle_timer, sleep_timer);
     loop {
         let forced = forced_voters.borrow_and_update().clone();
         if forced.is_some_and(|forced| forced.replaces(&raft_handle.members().voters)) {
             (quiescing, trimming) = (Fuse::terminated(), Fuse::terminated());
-            match restart_with_survivors(inner, factory, &raft_handle).await {
-                Some(again) => raft_handle = again,
-                None => break,
-            }
+            raft_handle = Box::pin(restart_with_survivors(inner, factory, &raft_handle)).await?;
         }
         if raft_handle.leading().is_ok() {
             inner.quiescence.on_leader_found();
@@ -121,20 +220,18 @@ async fn event_loop(
         }
         let may_quiesce =
             raft_handle.leads_others() && quiescing.is_terminated() && !*quiesced.borrow();
+        let is_busy = must_free
+            || !(trimming.is_terminated() && freeing.is_terminated() && quiescing.is_terminated());
+        let may_sleep = !is_busy && sleep::is_quiet(inner, &raft_handle);
+        let is_learner = !inner.quiescence.has_heard_from_leader() && raft_handle.is_learner();
         tokio::select! {
             changed = raft_handle.server.changed() => if changed.is_err() {
                 quiescing = Fuse::terminated();
-                match restart(inner, factory, Some(&raft_handle)).await {
-                    Some(again) => raft_handle = again,
-                    None => break,
-                }
+                raft_handle = Box::pin(restart(inner, factory, Some(&raft_handle))).await?;
             },
             () = inner.repairer.notified() => if inner.replica.log.damage().is_some() {
                 (quiescing, trimming) = (Fuse::terminated(), Fuse::terminated());
-                match restart(inner, factory, Some(&raft_handle)).await {
-                    Some(again) => raft_handle = again,
-                    None => break,
-                }
+                raft_handle = Box::pin(restart(inner, factory, Some(&raft_handle))).await?;
             },
             // This task keeps the senders alive, so the result is never an error.
             _ = applied_term.changed() => {}
@@ -170,10 +267,15 @@ async fn event_loop(
                 idle_timer.as_mut().reset(now + idle_check_interval);
             }
             () = &mut quiescing, if !quiescing.is_terminated() => {}
-            _ = learner_wake.tick(),
-                if !inner.quiescence.has_heard_from_leader() && raft_handle.is_learner() => {
-                wake_voters(inner, &raft_handle);
+            () = &mut sleep_timer, if may_sleep => {
+                if drowsiness.is_due(inner, &raft_handle)
+                    && let Attempt::Ended(sleeper) = drowsiness.fall_asleep(inner, &raft_handle).await
+                {
+                    return sleeper;
+                }
+                sleep_timer.as_mut().reset(Instant::now() + sleep::CHECK_INTERVAL);
             }
+            _ = learner_wake.tick(), if is_learner => wake_voters(inner, &raft_handle),
             _ = requested_trim.changed(), if trimming.is_terminated() => {
                 let before = *requested_trim.borrow_and_update();
                 let (inner, raft) = (Arc::clone(inner), raft_handle.raft.clone());
@@ -210,27 +312,6 @@ async fn quiesce_group(inner: Arc<Inner>, point: QuiescePoint) {
     quiescing.await;
 }
 
-async fn free_files(inner: Arc<Inner>) {
-    if inner.replica.log.has_obsolete_files() {
-        // The store reports its own failure.
-        let _ = inner
-            .node_replicas
-            .checkpoints
-            .next(&inner.replica.store)
-            .await;
-    }
-}
-
-async fn trim_or_warn(inner: &Inner, raft: &Raft, before: Offset) {
-    let log = &inner.replica.log;
-    let wanted = before > log.state().start_offset;
-    if wanted && let Err(error) = trim(inner, raft, before).await {
-        let key = log.key();
-        tracing::warn!(topic_id = %key.topic, partition = %key.partition, %error, "retention did not finish; the next trim tries again");
-    }
-    inner.replica.trimmed.send_replace(before);
-}
-
 /// Restarts a replica whose Raft core has ended or whose log is damaged. Returns `None` if the
 /// replica must not be restarted.
 async fn restart(
@@ -244,7 +325,7 @@ async fn restart(
             Err(error) => error.to_string(),
             Ok(()) => "its Raft task stopped".to_owned(),
         },
-        None => "its log was damaged".to_owned(),
+        None => "its log could not be read".to_owned(),
     };
     loop {
         if inner.replica.log.damage().is_some() {
@@ -286,6 +367,10 @@ async fn restart_with_survivors(
 /// Continues with a new Raft instance. Stops it if the replica was shut down meanwhile.
 async fn resume(inner: &Inner, raft_handle: RaftHandle) -> Option<RaftHandle> {
     inner.quiescence.reset();
+    continue_with(inner, raft_handle).await
+}
+
+async fn continue_with(inner: &Inner, raft_handle: RaftHandle) -> Option<RaftHandle> {
     if inner.lifecycle.resume(raft_handle.clone()) {
         return Some(raft_handle);
     }
@@ -349,70 +434,4 @@ async fn step_down(raft_handle: &RaftHandle) {
         async { while raft_handle.leading().is_ok() && server.changed().await.is_ok() {} };
     // If no replica takes over in time, the others elect a leader after the election timeout.
     let _ = tokio::time::timeout(STEP_DOWN_TIMEOUT, transferring).await;
-}
-
-/// Deletes the segments below an offset, and purges their entries from Raft's log.
-async fn trim(inner: &Inner, raft: &Raft, before: Offset) -> Result<(), String> {
-    let (store, log) = (&inner.replica.store, Arc::clone(&inner.replica.log));
-    // The applied state, above all the membership, must be durable before its entries are deleted.
-    let own = Arc::clone(&log);
-    let checking = blocking(store, move || {
-        let applied = own.checkpointed_applied()?;
-        offset_after(&own, Some(applied)).ok()
-    });
-    if checking.await.map_err(|e| e.to_string())? < Some(before) {
-        inner.node_replicas.checkpoints.next(store).await?;
-    }
-    let trimming = blocking(store, move || log.trim(before).map_err(|e| e.to_string()));
-    trimming.await.map_err(|e| e.to_string())??;
-    // Report the trim only when it is durable. Otherwise, the log start offset could move back
-    // after a crash, although clients have already seen it.
-    let (tx, flushed) = oneshot::channel();
-    let barrier = Box::new(move |result| drop(tx.send(result)));
-    let log = &inner.replica.log;
-    log.append(Vec::new(), barrier).map_err(|e| e.to_string())?;
-    flushed
-        .await
-        .map_err(|e| e.to_string())?
-        .map_err(|e| e.to_string())?;
-    match inner.replica.log.purge_point() {
-        Some(point) => purge(inner, raft, point).await,
-        None => Ok(()),
-    }
-}
-
-/// Purges entries from Raft's log, so that followers copy their segments or compaction rewrites
-/// them.
-async fn purge_or_warn(inner: &Inner, raft: &Raft, point: Option<(LogId, Offset)>) {
-    if let Some(point) = point
-        && let Err(error) = purge(inner, raft, point).await
-    {
-        let key = inner.replica.log.key();
-        tracing::warn!(topic_id = %key.topic, partition = %key.partition, %error, "could not purge old entries from Raft's log; they remain until the next purge, and compaction may wait for them");
-    }
-}
-
-/// Creates a snapshot that ends with the entry `last`, and purges Raft's log up to that entry.
-/// `next_offset` is the offset of the first record after it.
-async fn purge(
-    inner: &Inner,
-    raft: &Raft,
-    (last, next_offset): (LogId, Offset),
-) -> Result<(), String> {
-    // Another request may already have purged more.
-    let purged = inner.replica.log.state().last_purged;
-    if purged >= Some(last) || !inner.replica.mark_snapshot(to_raft_id(last), next_offset) {
-        return Ok(());
-    }
-    let index = last.index.get();
-    let trigger = raft.trigger();
-    trigger.snapshot().await.map_err(|e| e.to_string())?;
-    raft.wait(Some(PURGE_TIMEOUT))
-        .metrics(
-            |metrics| metrics.snapshot.is_some_and(|id| id.index >= index),
-            "a snapshot of the entries to purge",
-        )
-        .await
-        .map_err(|e| e.to_string())?;
-    trigger.purge_log(index).await.map_err(|e| e.to_string())
 }

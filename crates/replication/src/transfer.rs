@@ -39,7 +39,7 @@ impl Partition {
     ) -> BoxFuture<'_, Result<(), AppendError>> {
         Box::pin(async move {
             let deadline = Instant::now() + timeout;
-            let (raft_handle, term) = self.leading()?;
+            let (raft_handle, term) = self.leading_instance().await?;
             if raft_handle.node() == to {
                 return Ok(());
             }
@@ -63,7 +63,10 @@ impl Partition {
     pub fn step_down(&self, timeout: Duration) -> BoxFuture<'_, Result<bool, AppendError>> {
         Box::pin(async move {
             let deadline = Instant::now() + timeout;
-            let (raft_handle, _) = self.leading()?;
+            if self.leading().is_ok() && self.is_sole_voter() {
+                return Ok(false);
+            }
+            let (raft_handle, _) = self.leading_instance().await?;
             if self.confirm_quorum(&raft_handle, deadline).await.is_err() {
                 return Ok(false);
             }

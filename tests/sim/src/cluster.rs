@@ -44,6 +44,11 @@ use crate::{
 /// The time without traffic after which a Raft group quiesces. It is short, so that groups quiesce
 /// between faults.
 pub(crate) const QUIESCE_AFTER: Duration = Duration::from_secs(2);
+
+/// Each start of a node has another delay, so that replicas fall asleep in any order.
+pub(crate) fn sleep_after(random: u64) -> Duration {
+    Duration::from_millis(random % 4000)
+}
 /// Smaller than the number of partitions, so that some replicas wait for their turn after a
 /// restart.
 const MAX_CONCURRENT_ELECTIONS: usize = 2;
@@ -393,6 +398,7 @@ impl Cluster {
             disk_latency,
             replicator: replicator
                 .quiesce_after(self.quiesce_after())
+                .sleep_after(sleep_after(self.random_u64()))
                 .max_concurrent_elections(MAX_CONCURRENT_ELECTIONS)
                 .catch_up_threshold_bytes(self.sizes.catch_up_threshold_bytes()),
             replicas: Replicas::default(),

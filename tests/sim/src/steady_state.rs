@@ -13,7 +13,7 @@ use crate::{
     invariants::{
         assignment::{self, NodeReplica, REASSIGNMENT_TIMEOUT},
         leadership_transfer,
-        quiescence::{SILENCE_DURATION, WAKE_TIMEOUT, check_silent, check_wakes},
+        quiescence::{SILENCE_DURATION, WAKE_TIMEOUT, check_asleep, check_silent, check_wakes},
     },
     mutants::Mutant,
     reassignments,
@@ -161,6 +161,13 @@ pub(crate) async fn quiesce_and_wake(cluster: &Cluster) -> Option<NodeId> {
     sleep(SILENCE_DURATION).await;
     let messages = cluster.network.messages() - before;
     cluster.invariants.note(check_silent(messages));
+    for key in &cluster.keys {
+        let replica = |node: &NodeId| cluster.network.partition(*node, *key);
+        let mut nodes = cluster.nodes.iter();
+        let awake =
+            nodes.find(|it| replica(it).is_some_and(|it| it.is_quiesced() && !it.is_asleep()));
+        cluster.invariants.note(check_asleep(*key, awake.copied()));
+    }
     let key = cluster.keys.first()?;
     let (lost, _) = cluster.leader(*key)?;
     cluster.crash(lost, CrashKind::Kill);

@@ -28,6 +28,7 @@ pub(crate) struct HealthMetrics {
     under_replicated: Gauge,
     corrupt: Gauge,
     quiesced: Gauge,
+    asleep: Gauge,
     unreachable: Gauge,
     disk_full: Gauge,
     disk_failed: Gauge,
@@ -70,6 +71,11 @@ impl HealthMetrics {
                 "replicas_quiesced",
                 "Replicas on this node whose Raft group is quiesced: without traffic, it sends no heartbeats. High values are normal",
                 &metrics.quiesced,
+            ),
+            (
+                "replicas_asleep",
+                "Replicas on this node that have ended their Raft instance, because they are idle. High values are normal",
+                &metrics.asleep,
             ),
             (
                 "nodes_unreachable",
@@ -174,17 +180,19 @@ impl HealthMetrics {
     }
 
     fn update_lag(&self, checker: &HealthChecker) {
-        let mut quiesced = 0;
+        let (mut quiesced, mut asleep) = (0, 0);
         let mut lags: BTreeMap<NodeId, u64> = BTreeMap::new();
         let topics = checker.node.table.snapshot();
         for running in topics.values().flat_map(|topic| topic.running()) {
             quiesced += i64::from(running.partition.is_quiesced());
+            asleep += i64::from(running.partition.is_asleep());
             for follower in running.partition.progress() {
                 let lag = lags.entry(follower.node).or_default();
                 *lag = entries_behind(&follower).max(*lag);
             }
         }
         self.quiesced.set(quiesced);
+        self.asleep.set(asleep);
         self.lag.clear();
         for (node, lag) in lags {
             let node = node.get();

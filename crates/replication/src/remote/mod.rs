@@ -29,9 +29,7 @@ pub use self::{
     sweep::SweepPlan,
     verify::Verified,
 };
-use crate::{
-    AppendError, Partition, raft_handle::RaftHandle, remote_store::Place, type_config::Proposal,
-};
+use crate::{AppendError, Partition, remote_store::Place, type_config::Proposal};
 
 const QUORUM_TIMEOUT: Duration = Duration::from_secs(10);
 
@@ -82,24 +80,18 @@ impl Partition {
 
     /// Like [`Partition::leading`], but requires that all entries of earlier terms are applied.
     /// It also succeeds during a restore.
-    fn leading_with_list(&self) -> Result<(RaftHandle, Term), AppendError> {
-        let raft_handle = self.raft_handle()?;
-        match raft_handle.leading() {
-            Ok(term) if *self.inner().replica.applied_term.borrow() == term => {
-                Ok((raft_handle, term))
-            }
+    fn leading_with_list(&self) -> Result<Term, AppendError> {
+        match self.view()?.leading() {
+            Ok(term) if *self.inner().replica.applied_term.borrow() == term => Ok(term),
             leader => Err(self.not_leader(leader.err().flatten())),
         }
     }
 
-    async fn change_list(
-        &self,
-        (raft_handle, term): &(RaftHandle, Term),
-        change: &Change,
-    ) -> Result<(), AppendError> {
-        self.confirm_quorum(raft_handle, Instant::now() + QUORUM_TIMEOUT)
+    async fn change_list(&self, term: Term, change: &Change) -> Result<(), AppendError> {
+        let raft_handle = self.instance().await?;
+        self.confirm_quorum(&raft_handle, Instant::now() + QUORUM_TIMEOUT)
             .await?;
-        self.propose(raft_handle, *term, Proposal::Remote(change.encode()))
+        self.propose(&raft_handle, term, Proposal::Remote(change.encode()))
             .await
     }
 }

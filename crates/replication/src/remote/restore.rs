@@ -13,7 +13,7 @@ use quipu_model::{
 use quipu_remote::{BucketError, Change, Footer, Object, RemoteLog};
 
 use super::{Place, RemoteError, verify::check};
-use crate::{AppendError, Partition, raft_handle::RaftHandle, type_config::Proposal};
+use crate::{AppendError, Partition, type_config::Proposal};
 
 type Rewrite<'a> = &'a (dyn Fn(RecordBatch) -> Result<Option<RecordBatch>, String> + Sync);
 
@@ -62,7 +62,7 @@ impl std::fmt::Debug for RestoreMethod<'_> {
 /// Appends batches at given offsets.
 struct Filler<'a> {
     partition: &'a Partition,
-    leading: &'a (RaftHandle, Term),
+    leading: Term,
     /// The offset after `batches`.
     end: Offset,
     batches: Vec<RecordBatch>,
@@ -94,13 +94,13 @@ impl Partition {
         Box::pin(async move {
             let _turn = self.inner().uploads.turn.lock().await;
             let (leading, place) = (self.leading_with_list()?, self.place()?);
-            self.change_list(&leading, &Change::BARRIER).await?;
+            self.change_list(leading, &Change::BARRIER).await?;
             if !self.is_restoring() {
                 return Ok(());
             }
             let mut filler = Filler {
                 partition: self,
-                leading: &leading,
+                leading,
                 end: self.end_offset(),
                 batches: Vec::new(),
             };
@@ -108,7 +108,7 @@ impl Partition {
                 RestoreMethod::Adopt => source.clone(),
                 RestoreMethod::Copy => {
                     self.inner().uploads.has_garbage.store(true, Relaxed);
-                    copy_objects(&place, source, leading.1.leader_epoch()).await?
+                    copy_objects(&place, source, leading.leader_epoch()).await?
                 }
                 RestoreMethod::Download(rewrite, on_damage) => {
                     filler
@@ -141,7 +141,7 @@ impl Partition {
             };
             filler.skip_to(source.end());
             filler.flush().await?;
-            Ok(self.change_list(&leading, &Change::Restored(list)).await?)
+            Ok(self.change_list(leading, &Change::Restored(list)).await?)
         })
     }
 }
@@ -228,15 +228,14 @@ impl Filler<'_> {
     }
 
     async fn flush(&mut self) -> Result<(), AppendError> {
-        let (partition, (raft_handle, term)) = (self.partition, self.leading);
+        let (partition, term) = (self.partition, self.leading);
         let bytes = self.batches.iter().map(|it| it.bytes().len() as u64).sum();
         let Some(last) = self.batches.pop() else {
             return Ok(());
         };
         // The download may have taken longer than the lease, and the group may have quiesced.
-        partition
-            .change_list(self.leading, &Change::BARRIER)
-            .await?;
+        let raft_handle = partition.instance().await?;
+        partition.change_list(term, &Change::BARRIER).await?;
         let reservation = Some(partition.log().reserve(bytes)?);
         let proposal = |batch, reservation| Proposal::Batch {
             batch,
@@ -249,7 +248,7 @@ impl Filler<'_> {
             drop(proposing.with_leader(term.get()).await);
         }
         partition
-            .propose(raft_handle, *term, proposal(last, reservation))
+            .propose(&raft_handle, term, proposal(last, reservation))
             .await
     }
 }

@@ -40,7 +40,7 @@ impl Partition {
             uploads.has_garbage.fetch_or(deletes, Relaxed);
             // After this entry, no earlier proposal of this term can still name an object.
             if deletes || list.has_newly_retired() {
-                self.change_list(&leading, &Change::Forget { now, before })
+                self.change_list(leading, &Change::Forget { now, before })
                     .await?;
             }
             if !deletes {
@@ -54,7 +54,7 @@ impl Partition {
                 named.extend(spared.iter().cloned());
                 // Only an entry of an object's own epoch can name it, and this replica has applied
                 // all entries up to its epoch. Even a deposed leader thus deletes only garbage.
-                let is_decided = |epoch| !is_own || epoch <= leading.1.leader_epoch();
+                let is_decided = |epoch| !is_own || epoch <= leading.leader_epoch();
                 for name in stored.iter().filter(|it| !named.contains(*it)) {
                     if Object::epoch_in(name).is_some_and(is_decided) {
                         place.bucket.delete(&format!("{directory}/{name}")).await?;

@@ -32,7 +32,7 @@ impl Partition {
             let mut draft = Draft::default();
             while next < end {
                 let built = self
-                    .put_object(&mut draft, &place, (next, end), leading.1, true)
+                    .put_object(&mut draft, &place, (next, end), leading, true)
                     .await?;
                 next = built.object.next;
                 objects.push(built.object);
@@ -40,7 +40,7 @@ impl Partition {
             let unstable = RemoteLog::of_objects(list.end(), objects.clone());
             let _in_order = uploads.start_lock.lock().await;
             let log_start = self.applied_start();
-            self.change_list(&leading, &Change::Retired { log_start, objects })
+            self.change_list(leading, &Change::Retired { log_start, objects })
                 .await?;
             uploads.has_garbage.store(had_garbage, Relaxed);
             Ok((list, unstable))

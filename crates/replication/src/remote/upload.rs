@@ -14,7 +14,6 @@ use quipu_storage::{ReadError, UploadStart};
 use super::{Place, RemoteError};
 use crate::{
     Partition,
-    raft_handle::RaftHandle,
     remote_store::draft::{Draft, Piece},
 };
 
@@ -66,7 +65,7 @@ impl Partition {
                     return Ok(list);
                 }
                 match self
-                    .upload_next(&mut draft, &leading, &place, goal.1.max(list.end()))
+                    .upload_next(&mut draft, leading, &place, goal.1.max(list.end()))
                     .await
                 {
                     // A trim or an eviction has removed the start of the upload.
@@ -85,13 +84,13 @@ impl Partition {
     async fn upload_next(
         &self,
         draft: &mut Draft,
-        leading: &(RaftHandle, Term),
+        leading: Term,
         place: &Place,
         stable: Offset,
     ) -> Result<(), RemoteError> {
         let (log, uploads) = (self.log(), &self.inner().uploads);
         let mark = log.compaction_mark();
-        let sent = draft.resume(leading.1, mark).await;
+        let sent = draft.resume(leading, mark).await;
         let (uploaded, damaged) = (log.remote().end(), self.replaceable_damage());
         let start = log.upload_start(stable, damaged, place.bucket.object_bytes());
         let mut stored = self.reusable(place, start, sent).await?;
@@ -104,8 +103,7 @@ impl Partition {
                 None => {
                     let until = stored.range(next..).next().map_or(stable, |it| *it.0);
                     let range = (next, until.min(stable));
-                    self.put_object(draft, place, range, leading.1, false)
-                        .await?
+                    self.put_object(draft, place, range, leading, false).await?
                 }
             };
             next = piece.object.next;

@@ -116,7 +116,7 @@ fn at(offset: u64) -> Option<Offset> {
 #[tokio::test]
 async fn a_request_after_a_cancelled_shutdown_gets_an_error() {
     let node = Node::start(Arc::new(FaultyDisk::new(42)), TopicConfig::default()).await;
-    let raft_handle = node.partition.raft_handle().unwrap();
+    let raft_handle = node.partition.instance().await.unwrap();
     assert!(futures::poll!(Box::pin(raft_handle.shut_down())).is_pending());
     while raft_handle.raft.with_raft_state(|_| ()).await.is_ok() {}
     node.stop().await;

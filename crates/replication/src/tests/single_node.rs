@@ -574,7 +574,7 @@ async fn crashed_replica_restarts_and_is_counted() {
         node.partition.append(batch, Acks::All, TEST_TIMEOUT).await
     };
     append(0).await.unwrap();
-    let raft = node.partition.raft().unwrap();
+    let raft = node.partition.instance().await.unwrap().raft;
     raft.external_request(|_| panic!("a broken invariant"))
         .await
         .unwrap();

@@ -20,6 +20,15 @@ pub(crate) fn check_silent(messages: u64) -> Check {
     violated("silent", detail)
 }
 
+pub(crate) fn check_asleep(key: PartitionKey, awake: Option<NodeId>) -> Check {
+    awake.map_or(Ok(()), |node| {
+        violated(
+            "asleep",
+            format!("the idle replica of {key} on node {node} keeps its instance"),
+        )
+    })
+}
+
 pub(crate) fn check_wakes(key: PartitionKey, lost: NodeId, leads: bool, state: &str) -> Check {
     if leads {
         return Ok(());

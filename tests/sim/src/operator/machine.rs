@@ -33,7 +33,7 @@ use crate::{
         calls::SimDialer,
         node::{Broker, address_of},
     },
-    cluster::{CrashKind, QUIESCE_AFTER},
+    cluster::{CrashKind, QUIESCE_AFTER, sleep_after},
     disk::NodeDisk,
     invariants::violated,
     mutants::Mutant,
@@ -271,6 +271,7 @@ impl Machine {
             Membership::Voters(voters) => voters.iter().map(|it| it.id).collect(),
             _ => BTreeSet::new(),
         };
+        let varied = own.boot % 4000 * 1777 + place.get() * 613;
         let links = MachineLinks::new(Arc::clone(site), own, voters);
         let transport = LinkTransport {
             site: Arc::clone(site),
@@ -281,6 +282,7 @@ impl Machine {
             advertised: address_of(place),
             replicator: Replicator::new(node, stores.clone(), Arc::new(transport))
                 .quiesce_after(QUIESCE_AFTER)
+                .sleep_after(sleep_after(varied))
                 .catch_up_threshold_bytes(Sizes::TINY.catch_up_threshold_bytes()),
             stores,
             notes,

@@ -133,7 +133,7 @@ async fn leader_that_misses_its_successor_after_a_transfer_is_not_confirmed() {
         .partitions
         .lock()
         .remove(&(old, leader.key()));
-    let raft = leader.raft().unwrap();
+    let raft = leader.instance().await.unwrap().raft;
     raft.trigger().transfer_leader(new.get()).await.unwrap();
     wait_for_leadership(cluster.partition(new), |l| {
         l.epoch > epoch && l.leader.is_some()
@@ -237,7 +237,7 @@ async fn crashed_leader_restarts_as_follower() {
     cluster.fill(0, 20).await;
     let (_, leader) = cluster.leader().await;
     let before = wait_for_leadership(leader, |l| l.ready).await;
-    let raft = leader.raft().unwrap();
+    let raft = leader.instance().await.unwrap().raft;
     raft.external_request(|_| panic!("a broken invariant"))
         .await
         .unwrap();

@@ -13,6 +13,7 @@ mod rejoin;
 mod repair;
 mod replication;
 mod shutdown;
+mod sleep;
 mod transactions;
 
 use std::{
@@ -179,6 +180,7 @@ struct Cluster {
     idle_timeout: Duration,
     /// The number of bytes that a follower may lack before it copies segments.
     catch_up_threshold_bytes: u64,
+    sleep_after: Duration,
 }
 
 fn node(id: u64) -> NodeId {
@@ -213,14 +215,18 @@ impl Cluster {
             members: BTreeMap::new(),
             idle_timeout,
             catch_up_threshold_bytes,
+            sleep_after: Duration::MAX,
         };
+        cluster.bootstrap(initial_voters).await;
+        cluster
+    }
+
+    async fn bootstrap(&mut self, initial_voters: &[u64]) {
         let initial_voters: Vec<NodeId> = initial_voters.iter().copied().map(node).collect();
         for voter in &initial_voters {
-            cluster
-                .add(*voter, StartMode::Bootstrap(&initial_voters))
+            self.add(*voter, StartMode::Bootstrap(&initial_voters))
                 .await;
         }
-        cluster
     }
 
     /// Starts a replica on a node that has none.
@@ -247,6 +253,7 @@ impl Cluster {
         };
         let replicator = Replicator::new(node, Arc::clone(&store), Arc::new(transport))
             .quiesce_after(self.idle_timeout)
+            .sleep_after(self.sleep_after)
             .catch_up_threshold_bytes(self.catch_up_threshold_bytes);
         let config = TopicConfig {
             segment_bytes: 4096,

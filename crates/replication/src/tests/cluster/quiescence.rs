@@ -245,7 +245,7 @@ async fn lagging_or_doubting_followers_refuse_to_quiesce() {
     cluster.heal();
     cluster.wait_until_quiesced().await;
 
-    let raft_handle = leader.raft_handle().unwrap();
+    let raft_handle = leader.instance().await.unwrap();
     let point = leader
         .inner()
         .quiescence
@@ -304,7 +304,10 @@ async fn quiesced_followers_elect_a_leader_after_a_lost_transfer() {
     cluster.wait_until_quiesced().await;
 
     cluster.cut_off(old);
-    let (raft, sent) = (cluster.partition(old).raft().unwrap(), cluster.sent());
+    let (raft, sent) = (
+        cluster.partition(old).instance().await.unwrap().raft,
+        cluster.sent(),
+    );
     raft.trigger().transfer_leader(target.get()).await.unwrap();
     while cluster.sent() < sent + 2 {
         tokio::task::yield_now().await;

@@ -1,0 +1,210 @@
+//! Tests of replicas that end their Raft instance while they are idle.
+
+use std::{
+    collections::BTreeMap,
+    sync::{Arc, atomic::Ordering},
+    time::Duration,
+};
+
+use quipu_model::{NodeId, Offset};
+use tokio::time::{Instant, sleep, timeout};
+
+use super::{
+    super::{TEST_TIMEOUT, at, idempotent_batch, plain_batch},
+    Cluster, node, wait_for_leadership,
+};
+use crate::{Acks, AppendError, Leadership, Partition, config::LEASE};
+
+const POLL_INTERVAL: Duration = Duration::from_millis(10);
+
+async fn until(holds: impl Fn() -> bool) {
+    let waiting = async {
+        while !holds() {
+            sleep(POLL_INTERVAL).await;
+        }
+    };
+    timeout(TEST_TIMEOUT, waiting).await.unwrap();
+}
+
+impl Cluster {
+    /// Starts a group with ten records, whose replicas fall asleep as soon as they may.
+    async fn drowsy(voters: &[u64]) -> Self {
+        let mut cluster = Self {
+            network: Arc::default(),
+            members: BTreeMap::new(),
+            idle_timeout: Duration::from_millis(200),
+            catch_up_threshold_bytes: u64::MAX,
+            sleep_after: Duration::ZERO,
+        };
+        cluster.bootstrap(voters).await;
+        cluster.fill(0, 10).await;
+        cluster
+    }
+
+    /// Waits until all replicas are asleep, and returns the leader.
+    async fn asleep(&self) -> (NodeId, Partition, Leadership) {
+        until(|| self.members.values().all(|it| it.partition.is_asleep())).await;
+        let (id, leader) = self.leader().await;
+        (id, leader.clone(), *leader.leadership().borrow())
+    }
+}
+
+#[tokio::test]
+async fn a_leader_continues_its_epoch_and_its_producers_after_a_sleep() {
+    for voters in [&[1][..], &[1, 2, 3]] {
+        let cluster = Cluster::drowsy(voters).await;
+        let (_, leader, _) = cluster.asleep().await;
+        let mut leadership = leader.leadership();
+        leadership.mark_unchanged();
+
+        let append =
+            |sequence| leader.append(idempotent_batch(5, 0, sequence, 2), Acks::All, TEST_TIMEOUT);
+        assert_eq!(append(10).await.unwrap().base_offset, at(10));
+        assert!(append(8).await.unwrap().duplicate);
+        cluster.assert_replicas_equal(voters, 0, 12).await;
+        assert!(!leadership.has_changed().unwrap());
+        cluster.stop().await;
+    }
+}
+
+#[tokio::test]
+async fn readers_and_monitors_wake_no_replica() {
+    for voters in [&[1][..], &[1, 2, 3]] {
+        let cluster = Cluster::drowsy(voters).await;
+        let (_, leader, _) = cluster.asleep().await;
+        assert_eq!(
+            leader.confirmed_high_watermark().await.unwrap(),
+            Offset::new(10)
+        );
+        assert!(leader.has_quorum());
+        assert!(leader.progress().iter().all(|it| it.matched == it.last));
+        cluster.assert_replicas_equal(voters, 0, 10).await;
+        for member in cluster.members.values() {
+            assert!(member.partition.is_asleep());
+            let status = member.partition.inner().node_replicas.status();
+            until(|| status.instances() == 0).await;
+        }
+        cluster.stop().await;
+    }
+}
+
+#[tokio::test]
+async fn a_follower_keeps_its_instance_while_its_lease_lasts() {
+    let cluster = Cluster::drowsy(&[1, 2, 3]).await;
+    let [follower, _] = cluster.followers().await;
+    let follower = cluster.partition(follower);
+    until(|| follower.is_quiesced()).await;
+    let quiesced_at = Instant::now();
+    until(|| follower.is_asleep()).await;
+    assert!(quiesced_at.elapsed() > LEASE);
+    cluster.stop().await;
+}
+
+#[tokio::test]
+async fn a_replica_does_not_fall_asleep_while_a_request_uses_its_instance() {
+    let cluster = Cluster::drowsy(&[1]).await;
+    let (_, leader) = cluster.leader().await;
+    let instance = leader.instance().await.unwrap();
+    assert!(!leader.inner().lifecycle.begin_sleep());
+    drop(instance);
+    cluster.asleep().await;
+    cluster.stop().await;
+}
+
+#[tokio::test]
+async fn a_leader_that_was_replaced_in_its_sleep_confirms_nothing() {
+    let cluster = Cluster::drowsy(&[1, 2, 3]).await;
+    let (old, leader, before) = cluster.asleep().await;
+    let others = cluster.followers().await;
+    cluster.cut_off(old);
+    for other in others {
+        cluster.members[&other].replicator.node_lost(old);
+    }
+    cluster.fill(10, 14).await;
+
+    assert!(leader.confirmed_high_watermark().await.is_err());
+    let refused = leader.append(plain_batch(1), Acks::All, TEST_TIMEOUT).await;
+    assert!(
+        matches!(refused, Err(AppendError::NotLeader { .. })),
+        "{refused:?}"
+    );
+    until(|| !leader.has_quorum()).await;
+
+    cluster.heal();
+    for other in others {
+        cluster.members[&other].replicator.node_found(old);
+    }
+    wait_for_leadership(&leader, |it| it.epoch > before.epoch).await;
+    cluster.assert_replicas_equal(&[1, 2, 3], 0, 14).await;
+    cluster.stop().await;
+}
+
+#[tokio::test]
+async fn a_leader_that_crashes_in_its_sleep_needs_an_election() {
+    let mut cluster = Cluster::drowsy(&[1, 2, 3]).await;
+    let (old, _, before) = cluster.asleep().await;
+    cluster.crash(old).await;
+    cluster.fill(10, 12).await;
+    assert!(cluster.leader().await.1.leader().1 > before.epoch);
+    cluster.assert_replicas_equal(&[1, 2, 3], 0, 12).await;
+    cluster.stop().await;
+}
+
+#[tokio::test]
+async fn a_leader_keeps_its_instance_after_it_has_offered_its_leadership() {
+    let cluster = Cluster::drowsy(&[1]).await;
+    let (_, leader) = cluster.leader().await;
+    let offered = &leader.inner().network.transferred_term;
+    offered.send_replace(leader.leading().unwrap());
+    tokio::time::pause();
+    sleep(Duration::from_secs(3600)).await;
+    tokio::time::resume();
+    assert!(!leader.is_asleep());
+    cluster.stop().await;
+}
+
+#[tokio::test]
+async fn a_leader_resumes_only_when_its_own_log_is_flushed() {
+    let cluster = Cluster::drowsy(&[1, 2, 3]).await;
+    let (id, leader) = cluster.leader().await;
+    let gate = &cluster.members[&id].gate;
+    gate.hold();
+    // The followers commit this batch without the leader's disk.
+    leader
+        .append(plain_batch(2), Acks::All, TEST_TIMEOUT)
+        .await
+        .unwrap();
+    until(|| leader.is_asleep()).await;
+
+    let sent = cluster.network.sent.load(Ordering::Relaxed);
+    assert!(timeout(LEASE, leader.instance()).await.is_err());
+    assert_eq!(cluster.network.sent.load(Ordering::Relaxed), sent);
+    gate.release();
+    leader
+        .append(plain_batch(2), Acks::All, TEST_TIMEOUT)
+        .await
+        .unwrap();
+    cluster.assert_replicas_equal(&[1, 2, 3], 0, 14).await;
+    cluster.stop().await;
+}
+
+#[tokio::test]
+async fn trims_transfers_and_new_members_wake_a_group() {
+    let mut cluster = Cluster::drowsy(&[1, 2, 3]).await;
+    let (_, leader, _) = cluster.asleep().await;
+    assert_eq!(
+        leader.delete_before(Offset::new(4)).await.unwrap(),
+        Offset::new(4)
+    );
+
+    let (_, leader, _) = cluster.asleep().await;
+    let [next, _] = cluster.followers().await;
+    leader.transfer_leader(next, TEST_TIMEOUT).await.unwrap();
+
+    let (id, leader, _) = cluster.asleep().await;
+    assert_eq!(id, next);
+    cluster.add(node(4), crate::StartMode::Join(None)).await;
+    leader.add_learner(node(4), TEST_TIMEOUT).await.unwrap();
+    cluster.assert_replicas_equal(&[1, 2, 3, 4], 4, 10).await;
+    cluster.stop().await;
+}
