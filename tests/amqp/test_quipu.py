@@ -1,10 +1,12 @@
 """Features that RabbitMQ lacks without plugins."""
 
+import concurrent.futures
 import json
 import os
 import subprocess
 import time
 
+import pika
 import pytest
 
 from client import TIMEOUT, bodies, unique
@@ -127,3 +129,26 @@ def test_imported_vhosts_are_separate(client, connect, tmp_path):
     other.channel.basic_reject(other.get(queue, auto_ack=False).method.delivery_tag, requeue=False)
     assert other.get("failed").body == b"order"
     assert client.drain(queue) == [] and not client.has_exchange("orders")
+
+
+def test_a_queue_with_a_delayed_message_is_not_empty(each):
+    exchange, queue = each.exchange("x-delayed-message", arguments={"x-delayed-type": "fanout"}), each.queue()
+    each.channel.queue_bind(queue, exchange)
+    each.publish("", "late", exchange=exchange, headers={"x-delay": 600_000})
+    with each.refused(406):
+        each.channel.queue_delete(queue, if_empty=True)
+
+
+def test_if_empty_deletes_no_confirmed_mandatory_message(client, connect):
+    """The outcome of each round depends on its timing, and each outcome must keep the promise."""
+    client.channel.confirm_delivery()
+    for number in range(40):
+        queue, deleter = client.queue(), connect()
+        with concurrent.futures.ThreadPoolExecutor() as pool:
+            deleting = pool.submit(deleter.channel.queue_delete, queue, if_empty=True)
+            time.sleep(number / 10_000)
+            try:
+                client.channel.basic_publish("", queue, "kept", mandatory=True)
+            except (pika.exceptions.UnroutableError, pika.exceptions.NackError):
+                continue
+            assert deleting.exception(TIMEOUT).reply_code == 406, number

@@ -202,6 +202,11 @@ impl<'a> AmqpCalls<'a> {
 
     /// Deletes a queue with its messages.
     pub fn delete_queue(self, queue: &'a Queue) -> Reply<'a, ()> {
+        self.delete_queue_if(queue, false)
+    }
+
+    /// With `if_empty`, fails if a message waits for a consumer or for its time.
+    pub fn delete_queue_if(self, queue: &'a Queue, if_empty: bool) -> Reply<'a, ()> {
         Box::pin(async move {
             // Only its own connection finds an exclusive queue, and must be able to end it.
             if !queue.is_exclusive() {
@@ -215,9 +220,11 @@ impl<'a> AmqpCalls<'a> {
                     _ => {}
                 }
             }
-            self.exchanges()
-                .delete_queue(queue, self.session.author())
-                .await
+            let (exchanges, author) = (self.exchanges(), self.session.author());
+            match if_empty {
+                true => exchanges.delete_empty_queue(queue, author).await,
+                false => exchanges.delete_queue(queue, author).await,
+            }
         })
     }
 

@@ -33,6 +33,7 @@ mod replicated;
 mod router;
 mod routes;
 mod routing;
+mod seal;
 mod service;
 mod signature;
 mod sweep;

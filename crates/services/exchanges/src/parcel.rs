@@ -6,12 +6,19 @@ use quipu_model::{TimestampMs, batch::BatchBuilder};
 use quipu_node::Records;
 use quipu_proto::peer::v1::{VolatileCall, VolatileMessage, volatile_call::Operation};
 
-use crate::{message::Message, queue::Queue, router::Routed, volatile::call_of};
+use crate::{
+    error::{ExchangeError, Refusal},
+    message::Message,
+    queue::Queue,
+    router::Routed,
+    volatile::call_of,
+};
 
 #[derive(Debug)]
 pub(crate) struct Parcel {
     pub(crate) message: Arc<Message>,
     pub(crate) queue: Arc<Queue>,
+    pub(crate) is_mandatory: bool,
     delay: Duration,
 }
 
@@ -20,7 +27,17 @@ impl Parcel {
         Self {
             message: Arc::clone(&routed.message),
             queue: Arc::clone(queue),
+            is_mandatory: routed.is_mandatory,
             delay: routed.delay,
+        }
+    }
+
+    /// Returns the outcome if the queue was deleted during the publish. The message then counts as
+    /// published after that. It is too late to return a mandatory one, so it is refused.
+    pub(crate) fn without_queue(&self) -> Result<(), ExchangeError> {
+        match self.is_mandatory {
+            true => Err(Refusal::Full.error(format!("{} was deleted", self.queue))),
+            false => Ok(()),
         }
     }
 

@@ -64,13 +64,13 @@ impl Publisher {
                         .enqueue(node, parcel.to_call(), move |reply| {
                             share.end(match reply {
                                 Ok(reply) if reply.is_refused => Err(full(&parcel.queue).into()),
+                                Ok(reply) if reply.is_missing => parcel.without_queue(),
                                 Ok(_) => Ok(()),
                                 Err(error) => Err(Refusal::NotFound.error(error.message)),
                             });
                         })
                 }
-                // A queue that is gone drops the message, as if it was deleted a moment later.
-                (None, None) => share.end(Ok(())),
+                (None, None) => share.end(parcel.without_queue()),
             }
         }
     }
@@ -205,11 +205,23 @@ impl Front for Publisher {
         {
             self.publish_dead_letter(&parcel.queue, &parcel.message, Death::TooLong);
         }
-        // A queue that is not found was deleted, with the message.
-        share.end(
-            failure
-                .filter(|it| it.refusal != Refusal::NotFound)
-                .map_or(Ok(()), Err),
-        );
+        let topology = &self.router.topology;
+        match failure {
+            Some(error) if error.refusal != Refusal::NotFound => share.end(Err(error)),
+            Some(_) => share.end(parcel.without_queue()),
+            None if !parcel.is_mandatory || topology.is_open(&parcel.queue) => share.end(Ok(())),
+            None => {
+                let topology = Arc::clone(topology);
+                let confirming = async move {
+                    share.end(match topology.stays(&parcel.queue).await {
+                        Ok(true) => Ok(()),
+                        Ok(false) => parcel.without_queue(),
+                        Err(error) => Err(error.into()),
+                    });
+                };
+                let tasks = &self.queues.node.tasks;
+                tasks.spawn("confirm of a message", Box::pin(confirming));
+            }
+        }
     }
 }

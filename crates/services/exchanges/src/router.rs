@@ -36,6 +36,8 @@ pub(crate) struct Target {
 #[derive(Clone, Debug)]
 pub struct Routed {
     pub message: Arc<Message>,
+    /// Whether the publisher must learn that no queue has the message.
+    pub is_mandatory: bool,
     pub(crate) targets: Vec<Target>,
     pub(crate) delay: Duration,
 }
@@ -64,6 +66,7 @@ impl Reach {
         message.hide_blind_copies();
         Routed {
             message: Arc::new(message),
+            is_mandatory: false,
             targets: self.targets,
             delay: self.delay,
         }

@@ -15,6 +15,7 @@ use crate::{
     exchanges::Exchanges,
     queue::Queue,
     queue_entries::TOUCHES_PER_EXPIRY,
+    seal::SEAL_TIMEOUT,
 };
 
 const INTERVAL: Duration = Duration::from_millis(500);
@@ -71,6 +72,7 @@ impl Exchanges {
                         .queue(&entry.vhost, &it.name)
                         .and_then(|queue| match () {
                             () if !queue.is_live() => Some(TAKEOVER_DELAY),
+                            () if queue.stored.is_sealed => Some(SEAL_TIMEOUT),
                             () if !self.is_stored(&queue) => {
                                 is_missing = true;
                                 Some(INTERVAL)
@@ -145,6 +147,10 @@ impl Exchanges {
         match queue.stored.state() {
             State::Creating => drop(self.complete_creation(queue, None).await?),
             State::Deleting => self.complete_deletion(&queue, None).await?,
+            State::Live if queue.stored.is_sealed => {
+                let opening = self.topology.store_entry(&queue, |it| it.is_sealed = false);
+                opening.await?;
+            }
             State::Live if was_missing => {
                 if self.is_abandoned(&queue).await? {
                     self.topology.change(removal).await?;

@@ -122,11 +122,14 @@ impl TopologyCopy {
 
     /// Returns at once if this node receives the changes of the topology.
     pub(crate) async fn ensure_current(&self) -> Result<(), BrokerError> {
-        let synced_at = *self.synced_at.lock();
-        match synced_at.is_some_and(|it| it.elapsed() < LEASE) {
+        match self.is_current() {
             true => Ok(()),
             false => self.refresh().await,
         }
+    }
+
+    pub(crate) fn is_current(&self) -> bool {
+        self.synced_at.lock().is_some_and(|it| it.elapsed() < LEASE)
     }
 
     /// Brings all changes that were complete before the call to this node.

@@ -222,7 +222,7 @@ impl VolatileQueues {
         );
         let deletes = matches!(call.operation, Some(Operation::Delete(_)));
         let reply = all.update(id, now, |state| perform(state, call.operation, room, now));
-        if deletes {
+        if deletes && reply.as_ref().is_some_and(|it| !it.is_refused) {
             all.remove(id, Discard::Deleted);
         }
         if !all.letters.is_empty()
@@ -299,7 +299,8 @@ fn perform(
             state.purge();
             return before;
         }
-        Some(Operation::Wait(_) | Operation::Delete(_)) => {}
+        Some(Operation::Delete(is_forced)) => is_accepted = is_forced || !state.has_unread(),
+        Some(Operation::Wait(_)) => {}
         None => is_accepted = false,
     }
     VolatileReply {

@@ -74,6 +74,10 @@ pub struct AmqpQueue {
     /// The key that signs the records with a user id. Empty for the queues of earlier versions.
     #[prost(bytes = "bytes", tag = "20")]
     pub user_key: ::prost::bytes::Bytes,
+    /// Set while a deletion checks that the queue is empty. Mandatory messages get their confirm only
+    /// when that is decided.
+    #[prost(bool, tag = "21")]
+    pub is_sealed: bool,
 }
 /// Nested message and enum types in `AmqpQueue`.
 pub mod amqp_queue {

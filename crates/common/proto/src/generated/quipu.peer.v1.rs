@@ -2014,6 +2014,7 @@ pub mod volatile_call {
         Settle(super::VolatileSettle),
         #[prost(bool, tag = "9")]
         Purge(bool),
+        /// If false, only an empty queue is deleted, and another one refuses.
         #[prost(bool, tag = "10")]
         Delete(bool),
         /// Adds a consumer, or renews its lease.

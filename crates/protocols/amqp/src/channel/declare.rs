@@ -142,10 +142,7 @@ impl Channel {
             if if_unused && counts.consumers > 0 {
                 return Err(Code::PreconditionFailed.error(format!("{queue} in use")));
             }
-            if if_empty && counts.waiting > 0 {
-                return Err(Code::PreconditionFailed.error(format!("{queue} not empty")));
-            }
-            self.link.calls().delete_queue(&queue).await?;
+            self.link.calls().delete_queue_if(&queue, if_empty).await?;
             self.link.exclusive_queues.lock().remove(&queue.id());
             Ok(counts.waiting)
         };

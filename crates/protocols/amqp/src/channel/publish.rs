@@ -76,7 +76,7 @@ impl Channel {
         Ok(())
     }
 
-    async fn send(&mut self, routed: Routed, mandatory: bool, memory: MemoryPermit) {
+    async fn send(&mut self, mut routed: Routed, mandatory: bool, memory: MemoryPermit) {
         let link = &*self.link;
         if mandatory && !link.calls().is_routable(&routed).await {
             link.outbox.add(None, |out| {
@@ -85,7 +85,9 @@ impl Channel {
                 });
                 put_content(out, self.number, &routed.message, link.terms.frame_max);
             });
-        } else if !routed.has_queues() {
+        } else if routed.has_queues() {
+            routed.is_mandatory = mandatory;
+        } else {
             link.calls()
                 .discards()
                 .note(Discard::Unroutable, &routed.message.exchange, 1);

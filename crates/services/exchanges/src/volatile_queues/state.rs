@@ -110,6 +110,10 @@ impl State {
         }
     }
 
+    pub(super) fn has_unread(&self) -> bool {
+        !self.is_empty() || !self.delayed.is_empty()
+    }
+
     pub(super) fn is_empty(&self) -> bool {
         self.waiting.is_empty()
     }

@@ -67,7 +67,10 @@ pub(super) async fn delete(session: Session, rules: &Rules) -> Result<()> {
     let deleting = async {
         let queue = calls.find_queue(&rules.name, CONNECTION, true).await?;
         if !rules.auto_delete {
-            return calls.delete_queue(&queue).await.map(|()| true);
+            return match calls.delete_queue_if(&queue, true).await {
+                Err(_) => calls.delete_queue(&queue).await.map(|()| true),
+                Ok(()) => Ok(true),
+            };
         }
         let consumer = calls.register(queue, NewConsumer::default()).await?;
         calls.end_consumer(&consumer).await;

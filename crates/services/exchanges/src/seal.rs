@@ -1,0 +1,132 @@
+//! Deletes a queue only if it is empty.
+//!
+//! The deletion seals the queue's entry, waits until each node knows that, and then counts. A node
+//! confirms a mandatory message only if the queue has no seal after it has stored the message. So
+//! the count includes each confirmed one.
+
+use std::time::Duration;
+
+use quipu_metadata::{AUTO_DELETE_LEVEL, Author, BrokerError, Reason};
+use quipu_proto::{internal::v1::amqp_queue::State, peer::v1::volatile_call::Operation};
+use tokio::time::timeout;
+
+use crate::{
+    coordinator::LEASE,
+    error::{ExchangeError, Refusal},
+    exchanges::Exchanges,
+    queue::Queue,
+    routes::MAX_ATTEMPTS,
+    sync::{TIMEOUT, TopologyCopy},
+};
+
+/// The sweep removes a seal after this time, because the node that has set it can fail.
+pub(crate) const SEAL_TIMEOUT: Duration = TIMEOUT;
+
+impl TopologyCopy {
+    /// Returns whether a queue continues, or `None` while it is sealed.
+    fn continues(&self, queue: &Queue) -> Option<bool> {
+        let current = self.read().queue(&queue.vhost, queue.name());
+        match current.filter(|it| it.id() == queue.id()) {
+            Some(it) if it.is_live() => (!it.stored.is_sealed).then_some(true),
+            Some(_) => Some(false),
+            // The queue of another protocol has no entry until it is changed.
+            None => Some(queue.number == 0),
+        }
+    }
+
+    /// Returns whether no deletion of a queue has begun to count.
+    pub(crate) fn is_open(&self, queue: &Queue) -> bool {
+        self.is_current() && self.continues(queue) == Some(true)
+    }
+
+    /// Waits until a queue has no seal, and returns whether it still exists.
+    pub(crate) async fn stays(&self, queue: &Queue) -> Result<bool, BrokerError> {
+        let waiting = async {
+            let mut changes = self.watch(queue);
+            loop {
+                self.ensure_current().await?;
+                if let Some(stays) = self.continues(queue) {
+                    return Ok(stays);
+                }
+                let _ = timeout(LEASE, changes.changed()).await;
+            }
+        };
+        timeout(2 * SEAL_TIMEOUT, waiting)
+            .await
+            .unwrap_or_else(|_| {
+                let message = format!("{queue} may be deleted: publish the message again");
+                Err(BrokerError::indefinite(Reason::TimedOut, message))
+            })
+    }
+}
+
+fn not_empty(queue: &Queue) -> ExchangeError {
+    Refusal::Precondition.error(format!("{queue} not empty"))
+}
+
+impl Exchanges {
+    /// Like [`Exchanges::delete_queue`], unless a message waits for a consumer or for its time.
+    ///
+    /// # Errors
+    /// Also returns an error if the queue is not empty.
+    pub async fn delete_empty_queue(
+        &self,
+        queue: &Queue,
+        author: Author<'_>,
+    ) -> Result<(), ExchangeError> {
+        if queue.volatile_on().is_some() {
+            let reply = self
+                .owners
+                .on_owner(queue, Operation::Delete(false))
+                .await?;
+            if reply.is_refused {
+                return Err(not_empty(queue));
+            }
+            return Ok(self.topology.remove_volatile_entry(queue).await?);
+        }
+        if self.has_unread(queue).await? {
+            return Err(not_empty(queue));
+        }
+        // An older node would drop the seal.
+        if !self.node.metadata.image().supports(AUTO_DELETE_LEVEL) {
+            return self.delete_queue(queue, author).await;
+        }
+        self.topology.ensure_entry(queue).await?;
+        for _ in 0..MAX_ATTEMPTS {
+            let current = self.topology.read().queue(&queue.vhost, queue.name());
+            let Some(current) = current.filter(|it| it.id() == queue.id() && it.is_live()) else {
+                return self.delete_queue(queue, author).await;
+            };
+            if !current.stored.is_sealed {
+                let sealing = self
+                    .topology
+                    .store_entry(&current, |it| it.is_sealed = true);
+                sealing.await?;
+                continue;
+            }
+            self.topology.propagate().await;
+            let has_unread = self.has_unread(queue).await;
+            let is_empty = matches!(has_unread, Ok(false));
+            let deciding = self.topology.store_entry(&current, |it| match is_empty {
+                true => it.set_state(State::Deleting),
+                false => it.is_sealed = false,
+            });
+            let is_decided = deciding.await?;
+            if has_unread? {
+                return Err(not_empty(queue));
+            } else if is_decided {
+                return self.delete_queue(queue, author).await;
+            }
+        }
+        Err(ExchangeError::contended(queue.name()))
+    }
+
+    async fn has_unread(&self, queue: &Queue) -> Result<bool, ExchangeError> {
+        if queue.check_readable().is_err() {
+            return Ok(false);
+        }
+        let length = self.queues.queue_length(&queue.resource).await;
+        let length = length.map_err(|error| queue.explain(error))?;
+        Ok(length.waiting + length.delayed > 0)
+    }
+}
