@@ -74,6 +74,11 @@ impl LedQueue<'_> {
             true => self.readable_end(&group),
             false => Offset::ZERO,
         };
+        // Messages can have expired behind an open transaction. The closed topic begins no other.
+        let is_closed = self.topic.closed_by().is_some() && self.topic.is_named_like(&group);
+        if may_owe && is_closed && config.queue.follows_amqp && owed_end < self.high_watermark() {
+            return Err(QueueError::DeadLettersPending(group).into());
+        }
         if may_owe && !self.catch_up(&group).await? && owed_end > Offset::ZERO {
             return Err(QueueError::DeadLettersPending(group).into());
         }
@@ -196,12 +201,15 @@ impl LedQueue<'_> {
             let oldest = oldest
                 .map(|record| record.timestamp)
                 .filter(|it| *it != TimestampMs::NONE);
+            // AMQP clients decide by the length whether they may delete a queue. Their confirmed
+            // messages can wait behind an open transaction.
+            let counted_end = if expires { self.high_watermark() } else { end };
             lengths.push((
                 group,
                 QueueLength {
                     oldest,
                     loaded_for: Some(loaded_for),
-                    ..QueueLength::of(&view, end)
+                    ..QueueLength::of(&view, counted_end)
                 },
             ));
         }
