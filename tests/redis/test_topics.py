@@ -80,3 +80,21 @@ def test_groups_move_with_their_stream(connect):
             command(server, "cluster", "reassign", "s", "--partition", "0", "--replicas", str(node))
             assert ids(wire.call("XREADGROUP", "GROUP", "g", "c", "COUNT", 1, "STREAMS", "s", ">")[0][1]) == [expected]
         assert ids(wire.call("XPENDING", "s", "g", "-", "+", 9)) == added
+
+
+def test_a_trim_keeps_as_many_entries_beside_markers_and_aborted_records(connect):
+    with servers.quipu(1) as server:
+        wire = connect(server.ports[1])
+        kept = [wire.call("XADD", "mixed", "*", "value", number) for number in range(5)][2:]
+        producer = confluent_kafka.Producer({"bootstrap.servers": server.cluster.bootstrap, "transactional.id": "t"})
+        producer.init_transactions()
+        for count, end in [(300, producer.abort_transaction), (2, producer.commit_transaction)]:
+            producer.begin_transaction()
+            for _ in range(count):
+                producer.produce("mixed", "kafka")
+            assert producer.flush(30) == 0
+            end()
+        eventually(lambda: len(wire.call("XRANGE", "mixed", "-", "+")) == 7, "the commit is not visible", 30)
+        last = wire.call("XADD", "mixed", "MAXLEN", 6, "*", "value", "last")
+        found = ids(wire.call("XRANGE", "mixed", "-", "+"))
+        assert (len(found), found[:3], found[-1]) == (6, kept, last)

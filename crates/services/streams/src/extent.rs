@@ -10,6 +10,14 @@ pub(crate) struct Extent {
     gaps: BTreeMap<u64, u64>,
 }
 
+/// The markers and aborted records that a leader has found. It inspects each record once.
+#[derive(Debug, Default)]
+pub(crate) struct Hidden {
+    /// Its gaps are the hidden offsets below `end`.
+    pub(crate) visible: Extent,
+    pub(crate) end: u64,
+}
+
 impl Extent {
     pub(crate) fn start(&self) -> u64 {
         self.start

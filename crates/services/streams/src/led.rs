@@ -158,6 +158,8 @@ impl Led {
     async fn prepare(&self) -> Result<(), BrokerError> {
         self.state.ledger.running.partition.request_election();
         self.state.ledger.handle.read(|_| ()).await?;
+        // A forced recovery can have given the offsets to other records.
+        *self.state.hidden.lock().await = Default::default();
         let end = self.log.partition.high_watermark().borrow().get();
         let time = TimestampMs::new(self.last_id(end).await?.ms as i64);
         self.log.partition.keep_append_times_from(time);

@@ -10,6 +10,7 @@ mod expiry;
 mod extent;
 mod fields;
 mod groups;
+mod hidden;
 mod id;
 mod key_operations;
 mod keys;

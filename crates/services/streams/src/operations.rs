@@ -162,7 +162,7 @@ impl Operation for TrimStream {
         let led = at.led().await?;
         let end = self.end.unwrap_or(u64::MAX).min(led.log.end());
         let kept = match self.threshold.ok_or_else(unknown_operation)? {
-            Threshold::MaxLength(count) => Kept::Last(count),
+            Threshold::MaxLength(count) => led.last_entries(count, end).await?,
             Threshold::MinId(id) => Kept::From(led.log.offset_from(id, end).await?),
         };
         let limit = if self.limit == 0 {

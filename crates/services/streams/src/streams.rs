@@ -17,6 +17,7 @@ use tokio::sync::watch;
 
 use crate::{
     cursor::Cursor,
+    extent::Hidden,
     keys::KeyStore,
     ledger::{Deadline, Ledger, LedgerMemory, Plan},
 };
@@ -66,6 +67,7 @@ pub(crate) struct StreamState {
     /// known.
     pub(crate) prepared_in: Mutex<Option<LeaderEpoch>>,
     pub(crate) deadline: Deadline,
+    pub(crate) hidden: tokio::sync::Mutex<Hidden>,
     /// The consumers of a group read the log in turn. An entry ends with its last request.
     pub(crate) turns: Mutex<HashMap<Bytes, Weak<tokio::sync::Mutex<Turn>>>>,
     /// The end of the stream at the last measurement, and the figures of its groups.

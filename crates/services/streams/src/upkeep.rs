@@ -95,6 +95,7 @@ impl Streams {
                 Ledger::new(Arc::clone(&memory)).sharing(deadline.clone())
             }),
             prepared_in: Mutex::default(),
+            hidden: Default::default(),
             turns: Mutex::default(),
             figures: Mutex::default(),
         });

@@ -1,0 +1,67 @@
+//! The offsets of markers and aborted records. A trim to a length must not count them as entries.
+
+use quipu_metadata::BrokerError;
+use quipu_model::{Offset, TransactionNumber, batch::split_batches};
+use quipu_node::visible_batches;
+
+use crate::{extent::Hidden, led::Led, ledger::Kept};
+
+const READ_BYTES: usize = 1 << 20;
+
+impl Led {
+    /// Returns the part of the stream that has its last `count` entries below `end`.
+    pub(crate) async fn last_entries(&self, count: u64, end: u64) -> Result<Kept, BrokerError> {
+        let mut hidden = self.state.hidden.lock().await;
+        hidden.visible.trim(self.log.start());
+        let producers = self.log.partition.producers();
+        let has_markers = producers
+            .iter()
+            .any(|it| it.1.last_ended != TransactionNumber::default());
+        if !has_markers && hidden.visible.gaps().len() == 0 {
+            return Ok(Kept::Last(count));
+        }
+        self.find_hidden(&mut hidden, end).await?;
+        let mut extent = self.peek(|it| it.extent()).await?.as_ref().clone();
+        extent.trim(hidden.visible.start());
+        hidden.visible.gaps().for_each(|it| extent.delete(it));
+        Ok(Kept::From(
+            match extent.count(0, end).saturating_sub(count) {
+                0 => 0,
+                excess => extent.after(excess),
+            },
+        ))
+    }
+
+    async fn find_hidden(&self, hidden: &mut Hidden, end: u64) -> Result<(), BrokerError> {
+        loop {
+            let mut next = hidden.end.max(self.log.start());
+            if next >= end {
+                return Ok(());
+            }
+            let (from, stable) = (Offset::new(next), Offset::new(self.log.end()));
+            let (read, aborted) = self
+                .log
+                .partition
+                .read_committed(from, READ_BYTES, stable)
+                .await?;
+            let visible = visible_batches(read, aborted);
+            let visible_end = visible.next_offset.get();
+            if visible_end <= next {
+                return Ok(());
+            }
+            let mut skip_to = |from: u64, to: u64| {
+                if from < to {
+                    hidden.visible.delete(from..to);
+                }
+            };
+            for batch in split_batches(visible.bytes) {
+                let header = *batch?.header();
+                skip_to(next, header.base_offset.get());
+                next = header.next_offset().get();
+            }
+            skip_to(next, visible_end);
+            hidden.end = visible_end;
+            tokio::task::consume_budget().await;
+        }
+    }
+}
