@@ -56,7 +56,7 @@ impl ReplicaFactory {
         replica: &Arc<Replica>,
         sleeper: Sleeper,
     ) -> Result<RaftHandle, String> {
-        let membership = newest_membership(replica).await?;
+        let membership = prepare(replica).await?;
         let config = config(false, sleeper.leads()).map_err(|e| e.to_string())?;
         let raft_handle = RaftHandle::new(self.new_raft(replica, config, &membership).await?);
         // Until then, the instance reports neither its vote nor its members.
@@ -85,7 +85,7 @@ impl ReplicaFactory {
         replica: &'a Arc<Replica>,
     ) -> BoxFuture<'a, Result<StartedRaft, String>> {
         Box::pin(async move {
-            let membership = newest_membership(replica).await?;
+            let membership = prepare(replica).await?;
             let own = replica.node.get();
             let is_bootstrapped = membership.voter_ids().next().is_some();
             let must_bootstrap = !is_bootstrapped && !self.initial_voters.is_empty();
@@ -144,7 +144,9 @@ async fn bootstrap(raft: &Raft, initial_voters: BTreeMap<u64, EmptyNode>) -> Res
     }
 }
 
-async fn newest_membership(replica: &Arc<Replica>) -> Result<Membership, String> {
+/// Prepares the log for an instance, and returns its newest membership.
+async fn prepare(replica: &Arc<Replica>) -> Result<Membership, String> {
+    replica.prepare_restart().map_err(|e| e.to_string())?;
     // The log store is only used for reading here, so it does not need the voters.
     let no_members = Membership::default();
     let mut log_store = LogStore::new(Arc::clone(replica), &no_members);

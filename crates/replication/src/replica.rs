@@ -166,6 +166,17 @@ impl Replica {
         }
     }
 
+    /// Prepares the log for another Raft instance. The previous one can have postponed a purge,
+    /// because it was sending those entries.
+    pub(crate) fn prepare_restart(&self) -> Result<(), LoadError> {
+        self.finish_purge()?;
+        let snapshot = self.snapshots.lock().current.as_ref().map(|it| it.last);
+        match snapshot < self.log.state().last_purged.map(to_raft_id) {
+            true => self.restore_snapshot(),
+            false => Ok(()),
+        }
+    }
+
     /// Completes a purge that a crash interrupted after the trim. Otherwise, openraft would look
     /// for entries whose segments were deleted. These entries are known to be applied, because the
     /// supervisor makes the applied state durable before it trims.
