@@ -96,8 +96,8 @@ impl Partition {
         let mut stored = self.reusable(place, start, sent).await?;
         let (mut objects, mut epochs, mut next) = (Vec::new(), Vec::new(), start.offset);
         let had_garbage = uploads.has_garbage.swap(true, Relaxed);
-        while next < stable && (objects.is_empty() || next < uploaded || stored.contains_key(&next))
-        {
+        let until = uploaded.max(start.until);
+        while next < stable && (objects.is_empty() || next < until || stored.contains_key(&next)) {
             let piece = match stored.remove(&next) {
                 Some(piece) => piece,
                 None => {

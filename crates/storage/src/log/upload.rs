@@ -26,6 +26,8 @@ pub struct UploadStart {
     pub offset: Offset,
     /// Whether the intact objects after the first one can stay in the list.
     pub keeps_later: bool,
+    /// The objects up to this offset must enter the list together.
+    pub until: Offset,
 }
 
 impl PartitionLog {
@@ -78,9 +80,12 @@ impl PartitionLog {
         let replacing_all = |offset| UploadStart {
             offset,
             keeps_later: false,
+            until: unchanged_from,
         };
+        // Compaction does not wait for uploads while they are switched off.
+        let has_passed_list = list.end() < unchanged_from;
         match damaged {
-            _ if is_bloated && has_all => return replacing_all(start),
+            _ if (is_bloated || has_passed_list) && has_all => return replacing_all(start),
             // A log with evicted records has all its tombstones.
             None if is_bloated => {
                 return replacing_all(on_disk.map(|it| it.base).min().unwrap_or(start));
@@ -92,6 +97,7 @@ impl PartitionLog {
                 return UploadStart {
                     offset: base.max(start),
                     keeps_later: later.all(|it| it.generation() == 0),
+                    until: Offset::ZERO,
                 };
             }
             None => {}
