@@ -70,8 +70,14 @@ impl Tiering {
     /// Describes the partitions that this node leads, after it has taken a step of a restore point.
     pub(crate) async fn report(&self, request: ReportTiersRequest) -> NodeTiers {
         let (scope, point) = (request.upload(), TimestampMs::new(request.point_ms));
+        // With old settings, a node would take a partition without uploads for complete.
+        let is_current = !matches!(scope, UploadScope::State | UploadScope::Records)
+            || matches!(
+                timeout(CALL_TIMEOUT, self.confirm_image()).await,
+                Ok(Ok(()))
+            );
         let mut led = self.led();
-        led.retain(|it| is_in_scope(&it.0, scope));
+        led.retain(|it| is_current && is_in_scope(&it.0, scope));
         let partitions = match scope {
             UploadScope::Nothing => led.iter().map(|it| self.describe(&it.0, &it.1)).collect(),
             UploadScope::Hold => self.report_starts(point).await,
@@ -164,7 +170,7 @@ impl Tiering {
         PartitionTiers {
             list: encode(&uploaded.list),
             unstable: uploaded.unstable.as_ref().map(encode).unwrap_or_default(),
-            is_behind: is_uploaded && !is_whole,
+            is_behind: would_upload(topic) && !is_whole,
             ..self.describe(topic, partition)
         }
     }
@@ -195,11 +201,7 @@ impl Tiering {
             .cluster_config
             .bucket
             .is_read_only;
-        let would_upload = || {
-            topic.id != MetadataImage::TRANSACTIONS_TOPIC_ID
-                && RemoteConfig::new(&topic.settings, false).is_uploaded
-        };
-        match topic.config.remote.is_uploaded || (is_read_only && would_upload()) {
+        match topic.config.remote.is_uploaded || (is_read_only && would_upload(topic)) {
             true => partition.pending_upload_bytes(),
             false => 0,
         }
@@ -373,6 +375,13 @@ struct Uploaded {
 }
 
 /// Uploads the records that the log has at present.
+/// Returns whether a topic is uploaded if the cluster writes to its bucket.
+fn would_upload(topic: &Topic) -> bool {
+    topic.config.remote.is_uploaded
+        || topic.id != MetadataImage::TRANSACTIONS_TOPIC_ID
+            && RemoteConfig::new(&topic.settings, false).is_uploaded
+}
+
 async fn upload_to_end(
     partition: &Partition,
     request: ReportTiersRequest,
