@@ -69,6 +69,8 @@ struct State {
     violation: Option<Violation>,
     /// The acknowledged records that a load has checked itself.
     checked_records: u64,
+    /// After a forced recovery, leaders send the survivors in place of old configurations.
+    has_forced_voters: bool,
 }
 
 /// The observed state of a partition.
@@ -160,6 +162,9 @@ impl Invariants {
         entries: &[LogEntry],
         last: impl Fn(NodeId) -> Option<u64>,
     ) {
+        if self.state.lock().has_forced_voters {
+            return;
+        }
         self.check(key, |partition| {
             for entry in entries {
                 if let Some(new) = partition.configurations.observe(entry)? {
@@ -287,6 +292,10 @@ impl Invariants {
             checked_records: state.checked_records,
             ..State::default()
         };
+    }
+
+    pub(crate) fn expect_forced_voters(&self) {
+        self.state.lock().has_forced_voters = true;
     }
 
     /// Returns the number of acknowledged records.

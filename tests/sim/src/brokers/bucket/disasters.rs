@@ -214,6 +214,7 @@ impl BucketLoad {
         lost.iter().for_each(|it| cluster.switch_off(*it));
         // A partition that starts empty repeats its terms.
         cluster.invariants.forget_cluster();
+        cluster.invariants.expect_forced_voters();
         for node in cluster.nodes.iter().filter(|it| !lost.contains(it)) {
             cluster.switch_on(*node);
             cluster.start(*node).await;
