@@ -1,14 +1,13 @@
 //! Proves that no copy of this cluster writes to the bucket.
 
-use quipu_bucket::Claims;
+use quipu_bucket::{Claims, next_claim};
 use quipu_metadata::{BrokerError, CLAIMS_LEVEL, Reason};
 use quipu_proto::{internal::v1::BucketClaimed, peer::v1::change_request::Change};
 use quipu_remote::Bucket;
-use uuid::Uuid;
 
 use super::{Tiering, broker_error, refused};
 
-const SUPERSEDED: &str = "the bucket has a newer claim of this cluster than its metadata, so this cluster uploads, evicts and deletes nothing: it runs on a copy or on an older state of its data; if the original is gone for good, delete the objects in claims/, which gives up the newer records in the bucket";
+const SUPERSEDED: &str = "the bucket has a newer claim of this cluster than its metadata, so this cluster uploads, evicts and deletes nothing: it runs on a copy or on an older state of its data; if the original is gone for good, delete the objects in claims/, and restore the topics that `quipu remote status` names before the restore window ends";
 
 /// How much a node proves before it goes on.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -35,9 +34,8 @@ impl Tiering {
         }
         // Each later claim is then newer than this call, even if another node makes it.
         self.confirm_image().await?;
-        let number = self.newest_claim(claims, true).await?.number + 1;
-        let token = Uuid::new_v4().to_string().into();
-        let change = Change::ClaimBucket(BucketClaimed { number, token });
+        let claim = next_claim(&self.newest_claim(claims, true).await?);
+        let (number, change) = (claim.number, Change::ClaimBucket(claim));
         self.node
             .controller()?
             .change_and_wait(change, None)

@@ -2,6 +2,9 @@
 //!
 //! A cluster commits each claim in its metadata, and then creates the object with that number. Two
 //! copies commit different tokens for the next number, and the store accepts only one of them.
+//!
+//! Each token ends with the beginning of its predecessor. If an operator has deleted the claims for
+//! the benefit of one copy, the other one therefore cannot continue them with a higher number.
 
 use bytes::Bytes;
 use quipu_proto::internal::v1::BucketClaimed;
@@ -17,6 +20,22 @@ const KEPT_CLAIMS: u64 = 4;
 pub struct Claims<'a> {
     pub bucket: &'a dyn Bucket,
     pub cluster: Uuid,
+}
+
+/// The length of the random beginning of a token, which is a UUID as text.
+const OWN_BYTES: usize = uuid::fmt::Hyphenated::LENGTH;
+
+fn own_part(token: &[u8]) -> &[u8] {
+    &token[..OWN_BYTES.min(token.len())]
+}
+
+/// Returns a new claim that follows another one.
+pub fn next_claim(previous: &BucketClaimed) -> BucketClaimed {
+    let own = Uuid::new_v4().to_string();
+    BucketClaimed {
+        number: previous.number + 1,
+        token: [own.as_bytes(), own_part(&previous.token)].concat().into(),
+    }
 }
 
 impl Claims<'_> {
@@ -42,11 +61,35 @@ impl Claims<'_> {
             {
                 return Ok(false);
             }
+            if stored.is_none() && !self.continues(claim, &all).await? {
+                return Ok(false);
+            }
         }
         let own = path(self.cluster, claim.number);
         Ok(stored.is_some()
             || self.bucket.create(&own, claim.token.clone()).await?
             || self.bucket.get(&own, None).await? == claim.token)
+    }
+
+    /// Returns whether a claim follows the earlier ones in the bucket, if there are any.
+    async fn continues(
+        &self,
+        claim: &BucketClaimed,
+        listed: &[(Uuid, u64)],
+    ) -> Result<bool, BucketError> {
+        if let Some(previous) = self.read(claim.number - 1).await? {
+            return Ok(claim.token.ends_with(own_part(&previous)));
+        }
+        // A listing can still show deleted claims.
+        for &(cluster, number) in listed {
+            if cluster == self.cluster
+                && number < claim.number
+                && self.read(number).await?.is_some()
+            {
+                return Ok(false);
+            }
+        }
+        Ok(true)
     }
 
     /// Returns whether the store refuses to create a stored claim a second time.
@@ -119,6 +162,22 @@ mod tests {
             }
         }
         assert_eq!(claims.list().await.unwrap().len() as u64, KEPT_CLAIMS);
+    }
+
+    #[tokio::test]
+    async fn a_cluster_that_was_given_up_does_not_continue_the_claims_of_its_successor() {
+        let chain =
+            |from: BucketClaimed| std::iter::successors(Some(from), |it| Some(next_claim(it)));
+        let shared = next_claim(&BucketClaimed::default());
+        let given_up = chain(shared.clone()).nth(10).unwrap();
+        let store = Store::in_memory();
+        let (bucket, cluster) = (&store, Uuid::from_u128(1));
+        let claims = Claims { bucket, cluster };
+        for own in chain(shared).take(20) {
+            assert!(claims.is_newest(&own, true).await.unwrap());
+            claims.prune(&own).await.unwrap();
+            assert!(!claims.is_newest(&given_up, true).await.unwrap(), "{own:?}");
+        }
     }
 
     #[tokio::test]

@@ -25,7 +25,7 @@ mod secrets;
 mod store;
 
 pub use audit::find_lacking_partitions;
-pub use claims::Claims;
+pub use claims::{Claims, next_claim};
 pub use environment::s3_from_env;
 pub use errors::is_refusal;
 pub use location::{BucketOpener, ObjectStores};
