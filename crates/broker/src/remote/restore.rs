@@ -4,8 +4,8 @@ use std::{collections::HashMap, sync::Arc};
 
 use quipu_bucket::{PointName, check_writable, list_points, partition_lists, write_owner};
 use quipu_metadata::{
-    Author, BrokerError, BucketConfig, FEATURE_LEVEL, MetadataImage, Role, is_push_setting,
-    stream_state_key, validate_change,
+    Author, BrokerError, BucketConfig, FEATURE_LEVEL, MetadataImage, Role, SQS_TOPIC_LABEL,
+    is_push_setting, stream_state_key, validate_change,
 };
 use quipu_model::{
     PartitionId, PartitionKey, RemoteConfig, TimestampMs, TopicId, TopicName, acl::Principal,
@@ -50,6 +50,14 @@ impl IdMask {
             false => TopicId::from_bytes(std::array::from_fn(|at| {
                 id.as_bytes()[at] ^ self.0.as_bytes()[at]
             })),
+        }
+    }
+
+    fn apply_to_setting(self, (name, value): (String, String)) -> (String, String) {
+        // Without a stored role, this label shows that SQS owns a topic.
+        match name == SQS_TOPIC_LABEL {
+            true => (name, self.apply_to_name(&value)),
+            false => (self.apply_to_name(&name), value),
         }
     }
 
@@ -218,7 +226,7 @@ impl Tiering {
                     group.config = group
                         .config
                         .into_iter()
-                        .map(|(name, value)| (plan.mask.apply_to_name(&name), value))
+                        .map(|setting| plan.mask.apply_to_setting(setting))
                         .collect();
                     records.push(Record::GroupConfigChanged(group));
                 }

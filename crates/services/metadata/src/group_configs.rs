@@ -19,12 +19,12 @@ use quipu_proto::{
 };
 use rpds::{HashTrieMapSync, RedBlackTreeMapSync};
 
+pub(crate) use self::config::AMQP_TOPIC_LABEL;
 pub use self::config::default_dead_letter_topic;
 pub use self::config::{
     AMQP_LENGTH_LABEL, AMQP_QUEUE_LABEL, AMQP_QUORUM_LABEL, AMQP_SINGLE_LABEL, AMQP_TTL_LABEL,
-    GroupConfig, LABEL_PREFIX, OffsetReset,
+    GroupConfig, LABEL_PREFIX, OffsetReset, SQS_TOPIC_LABEL,
 };
-pub(crate) use self::config::{AMQP_TOPIC_LABEL, SQS_TOPIC_LABEL};
 pub use self::config::{BACKOFF, DeadLetterTarget, DeliveryOrder, SCHEDULER_GROUP};
 use self::config::{TOPIC_PREFIX, invalid};
 pub use self::deletion::{Deletion, DeletionScope};

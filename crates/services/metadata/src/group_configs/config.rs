@@ -21,7 +21,8 @@ const SQS_QUEUE_LABEL: &str = "quipu.label.sqs.CreatedTimestamp";
 /// The label of a group that follows the rules of AMQP. Its value identifies the declaration.
 pub const AMQP_QUEUE_LABEL: &str = "quipu.label.amqp.queue";
 /// The label with the id of an SQS queue's own topic. Only releases without roles need it.
-pub(crate) const SQS_TOPIC_LABEL: &str = "quipu.label.sqs.topic";
+/// The id of the topic that SQS has created for a queue.
+pub const SQS_TOPIC_LABEL: &str = "quipu.label.sqs.topic";
 /// The same for the name of an AMQP queue's own topic.
 pub(crate) const AMQP_TOPIC_LABEL: &str = "quipu.label.amqp.topic";
 /// The label with the milliseconds after which the messages of an AMQP queue expire.
