@@ -4,8 +4,8 @@ use std::{collections::HashMap, sync::Arc};
 
 use quipu_bucket::{PointName, check_writable, list_points, partition_lists, write_owner};
 use quipu_metadata::{
-    Author, BrokerError, BucketConfig, FEATURE_LEVEL, MetadataImage, Role, SQS_TOPIC_LABEL,
-    is_push_setting, stream_state_key, validate_change,
+    Author, BrokerError, BucketConfig, ClusterConfig, FEATURE_LEVEL, MetadataImage, Role,
+    SQS_TOPIC_LABEL, is_push_setting, stream_state_key, validate_change,
 };
 use quipu_model::{
     PartitionId, PartitionKey, RemoteConfig, TimestampMs, TopicId, TopicName, acl::Principal,
@@ -248,7 +248,8 @@ impl Tiering {
                 }
             }
         }
-        let config = cluster_config(config, &image, scope, has_deliveries);
+        let own = settings_that_stay(&config, &image, &mut plan.response.notes);
+        let config = cluster_config(config, own, &image, scope, has_deliveries);
         records.insert(
             0,
             Record::ClusterConfigChanged(ClusterConfigChanged { config }),
@@ -408,9 +409,33 @@ fn has_user(image: &MetadataImage, name: &str) -> bool {
     Principal::user(name).is_ok_and(|it| image.policy.user(&it).is_some())
 }
 
-/// The settings of the new cluster have priority.
+/// Returns the settings of the new cluster, except those that would delete restored records.
+fn settings_that_stay(
+    saved: &HashMap<String, String>,
+    image: &MetadataImage,
+    notes: &mut Vec<String>,
+) -> HashMap<String, String> {
+    let limit = |value: &str| value.trim().parse().unwrap_or(u64::MAX);
+    let mut own = image.cluster_config.given().clone();
+    for default in ClusterConfig::default().list() {
+        let (name, before) = (
+            default.name,
+            saved.get(default.name).unwrap_or(&default.value),
+        );
+        if name.starts_with("log.retention.")
+            && own.get(name).is_some_and(|it| limit(it) < limit(before))
+        {
+            own.remove(name);
+            notes.push(format!("{name} becomes {before} as in the restore point, because the limit of this cluster would delete records"));
+        }
+    }
+    own
+}
+
+/// The `own` settings of the new cluster have priority.
 fn cluster_config(
     mut config: HashMap<String, String>,
+    own: HashMap<String, String>,
     image: &MetadataImage,
     scope: &RestoreCluster,
     has_deliveries: bool,
@@ -422,7 +447,7 @@ fn cluster_config(
     };
     config.retain(|name, value| name != "default.replication.factor" || fits(value));
     config.remove(BucketConfig::SKIP_MISSING);
-    config.extend(image.cluster_config.given().clone());
+    config.extend(own);
     config.insert(BucketConfig::URL.to_owned(), scope.url.clone());
     for (name, is_on) in [
         (BucketConfig::READ_ONLY, !scope.take_over),

@@ -165,3 +165,28 @@ fn the_cluster_defaults_do_not_limit_a_restored_queue() {
         assert!(described.contains(&expected), "{described}");
     }
 }
+
+#[test]
+fn a_restore_keeps_the_longer_of_two_retention_defaults() {
+    let dir = scratch().unwrap();
+    let (old, bucket) = dev_with_bucket(dir.path(), "");
+    run(
+        &old,
+        "cluster config --set log.retention.bytes=5000000 --yes",
+    );
+    run(&old, "topic create events");
+    run(&old, "remote save");
+    let new = dev(dir.path(), "new", "");
+    run(
+        &new,
+        "cluster config --set log.retention.records=1 --set log.retention.bytes=-1 --yes",
+    );
+    run(
+        &new,
+        &format!("cluster restore --from {} --yes", bucket.display()),
+    );
+    let described = run(&new, "topic describe events");
+    for expected in ["retention.records=-1\n", "retention.bytes=-1\n"] {
+        assert!(described.contains(expected), "{described}");
+    }
+}
