@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use quipu_bucket::{PointName, partition_lists};
 use quipu_metadata::MetadataImage;
-use quipu_model::TimestampMs;
+use quipu_model::{Offset, TimestampMs, TopicName};
 use quipu_remote::{Bucket, BucketError};
 
 use super::{read_whole, topic_id};
@@ -22,25 +22,26 @@ pub(super) async fn recoverable_topics(
     for name in points_before_recoveries(image, points) {
         for saved in read_whole(bucket, &name).await?.topics {
             let topic = image.topic_by_id(topic_id(&saved.topic_id));
-            let Some(topic) = topic.filter(|it| !it.name.is_internal()) else {
+            if TopicName::new(&saved.name).is_ok_and(|it| it.is_internal()) {
                 continue;
-            };
+            }
+            // The survivors can have missed the creation of a topic or of partitions.
+            let assignments = topic.map_or(&[][..], |it| &it.assignments);
             let lists = partition_lists(&name, &saved)?;
-            let lost = lists
-                .iter()
-                .zip(&*topic.assignments)
-                .map(|(list, assignment)| {
-                    let kept = assignment.recovered_end.filter(|it| name.time < it.at);
-                    kept.map_or(0, |it| {
-                        list.end()
-                            .get()
-                            .saturating_sub(it.offset.max(list.start()).get())
-                    })
-                });
+            let lost = lists.iter().enumerate().map(|(number, list)| {
+                let kept = match assignments.get(number) {
+                    Some(it) => it
+                        .recovered_end
+                        .filter(|it| name.time < it.at)
+                        .map(|it| it.offset),
+                    None => Some(Offset::ZERO),
+                };
+                kept.map_or(0, |it| list.end().since(it.max(list.start())))
+            });
             if let lost @ 1.. = lost.sum::<u64>() {
                 let (topic, time) = (saved.name, name.time.to_rfc3339().unwrap_or_default());
                 let note = format!(
-                    "the bucket has {lost} record(s) of topic {topic} that a recovery gave up: run `quipu topic restore {topic} --as NAME --at {time}` before that point expires"
+                    "the bucket has {lost} record(s) of topic {topic} that a recovery gave up, or that were deleted since: run `quipu topic restore {topic} --as NAME --at {time}` before that point expires"
                 );
                 notes.insert(topic, note);
             }
