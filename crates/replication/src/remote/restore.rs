@@ -136,7 +136,9 @@ impl Partition {
                         downloaded => downloaded?,
                     }
                     filler.skip_to(source.end());
-                    return Ok(filler.flush().await?);
+                    filler.flush().await?;
+                    // A batch can span the start, so the download must not begin there.
+                    return Ok(filler.delete_before(source.start()).await?);
                 }
             };
             filler.skip_to(source.end());
@@ -214,6 +216,19 @@ impl Filler<'_> {
             }
         }
         Ok(())
+    }
+
+    /// Repeats a deletion that the survivors have missed.
+    async fn delete_before(&self, start: Offset) -> Result<(), AppendError> {
+        let (partition, term) = (self.partition, self.leading);
+        if start <= partition.start_offset() {
+            return Ok(());
+        }
+        let raft_handle = partition.instance().await?;
+        partition.change_list(term, &Change::BARRIER).await?;
+        partition
+            .propose(&raft_handle, term, Proposal::Trim(start))
+            .await
     }
 
     fn push(&mut self, batch: RecordBatch) {

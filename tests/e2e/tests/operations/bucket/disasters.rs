@@ -167,6 +167,13 @@ fn a_survivor_that_was_behind_takes_the_later_records_and_offsets_from_the_bucke
     assert!(cluster.take(1).unwrap().terminate().unwrap().success());
     send(&cluster, 10..20);
     ok(&cluster, "consume orders --group billing --count 10");
+    ok(
+        &cluster,
+        "topic delete-records orders --partition 0 --before 12 --yes",
+    );
+    repeat_until_ok(&cluster, "topic create later --replication-factor 2");
+    let sent = cluster.client_ok(&words("produce later"), lines(0..3).as_bytes());
+    sent.unwrap();
     repeat_until_ok(&cluster, "remote save");
     (2..=3).for_each(|node| cluster.take(node).unwrap().kill().unwrap());
     let data = cluster.data(1);
@@ -178,7 +185,12 @@ fn a_survivor_that_was_behind_takes_the_later_records_and_offsets_from_the_bucke
     cluster.start_node(1).unwrap();
 
     send(&cluster, 20..22);
-    assert_eq!(values(&ok(&cluster, "consume orders")), lines(0..22));
+    eventually("the deletion", || {
+        values(&ok(&cluster, "consume orders")) == lines(12..22)
+    });
+    let status = cluster.client(&words("remote status"), b"").unwrap();
+    let status = [status.stdout, status.stderr].concat();
+    assert!(String::from_utf8_lossy(&status).contains("3 record(s) of topic later"));
     let rest = ok(&cluster, "consume orders --group billing");
     assert_eq!(values(&rest), lines(15..22));
 }
