@@ -1,4 +1,4 @@
-//! The limit of open files. A node needs one file for each segment and one for each connection.
+//! The limit of open files. A node needs one for each connection and each segment in use.
 
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 

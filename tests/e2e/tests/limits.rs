@@ -172,7 +172,7 @@ async fn too_small_file_size_limit_is_reported() -> Result<()> {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn open_file_limit_is_raised_and_reported() -> Result<()> {
+async fn a_node_has_more_partitions_than_descriptors() -> Result<()> {
     let dir = scratch()?;
     let data = dir.path().join("data");
     let launch = || Launch::dev(&data).prelude("ulimit -n 200 && ulimit -S -n 100");
@@ -183,26 +183,25 @@ async fn open_file_limit_is_raised_and_reported() -> Result<()> {
         .await?;
     let mut client = log(&broker).await?;
     append(&mut client, 0).await?;
-    let mut partition = 0;
-    let refusal = loop {
-        partition += 1;
-        let records = vec![PlainRecord::default()];
-        let request = ProduceRequest {
-            topic: "t".to_owned(),
-            partition,
-            acks: Acks::All.into(),
-            payload: Some(Payload::Records(PlainRecords { records })),
-            ..ProduceRequest::default()
-        };
-        if let Err(refusal) = client.produce(request).await {
-            break refusal;
-        }
+    let produce = |partition| ProduceRequest {
+        topic: "t".to_owned(),
+        partition,
+        acks: Acks::All.into(),
+        payload: Some(Payload::Records(PlainRecords {
+            records: vec![PlainRecord::default()],
+        })),
+        ..ProduceRequest::default()
     };
-    assert!(refusal.message().contains("open files (200)"), "{refusal}");
+    for partition in 1..200 {
+        client.produce(produce(partition)).await?;
+    }
+    assert_eq!(broker.metric("process_max_fds")?, 200.0);
     append(&mut client, 1).await?;
     broker.kill()?;
 
     let broker = launch().start()?;
     check(&mut log(&broker).await?, 2).await?;
+    let all = broker.client_ok(&["consume", "t"], b"")?;
+    assert_eq!(all.lines().count(), 201);
     no_panic(&broker)
 }

@@ -9,6 +9,8 @@ use super::mmap::Map;
 pub(super) trait Kernel: fmt::Debug + Send + Sync {
     /// Makes all files of the file system that contains `dir` durable.
     fn sync_file_system(&self, dir: &File) -> io::Result<()>;
+    /// Returns whether the system has such a sync, and whether it reports lost writes.
+    fn can_sync_file_system(&self) -> bool;
     /// Allocates the blocks of the first `len` bytes without writing them.
     fn allocate(&self, file: &File, len: u64) -> io::Result<()>;
     /// Reads a range of a map into memory without copying it. A bad sector causes an error.
@@ -34,6 +36,10 @@ pub(super) struct Portable;
 impl Kernel for Portable {
     fn sync_file_system(&self, _dir: &File) -> io::Result<()> {
         Err(io::ErrorKind::Unsupported.into())
+    }
+
+    fn can_sync_file_system(&self) -> bool {
+        false
     }
 
     fn allocate(&self, _file: &File, _len: u64) -> io::Result<()> {

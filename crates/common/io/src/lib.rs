@@ -3,7 +3,9 @@
 
 mod clock;
 mod concurrent;
+mod descriptors;
 mod faulty;
+mod file_system;
 mod kernel;
 #[cfg(target_os = "linux")]
 mod linux;

@@ -24,10 +24,14 @@ pub(super) struct Linux;
 
 impl Kernel for Linux {
     fn sync_file_system(&self, dir: &File) -> io::Result<()> {
-        if !syncfs_reports_errors(&uname().release().to_string_lossy()) {
+        if !self.can_sync_file_system() {
             return Err(io::ErrorKind::Unsupported.into());
         }
         Ok(syncfs(dir)?)
+    }
+
+    fn can_sync_file_system(&self) -> bool {
+        syncfs_reports_errors(&uname().release().to_string_lossy())
     }
 
     fn allocate(&self, file: &File, len: u64) -> io::Result<()> {

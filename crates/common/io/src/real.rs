@@ -19,7 +19,6 @@ use std::{
 };
 
 use bytes::Bytes;
-use parking_lot::Mutex;
 use quipu_model::{Position, TimestampMs};
 use rustix::{
     fs::statvfs,
@@ -27,11 +26,14 @@ use rustix::{
 };
 
 use super::{
-    Clock, Disk, DiskFile, OpenMode, is_unsupported,
+    Clock, Disk, DiskFile, OpenMode,
+    descriptors::{Descriptor, Descriptors, open_file},
+    file_system::{FileSystem, sync_error},
+    is_unsupported,
     kernel::{Kernel, Portable},
-    mmap::{Map, MapSlot},
+    mmap::Map,
     read_turns::ReadTurns,
-    reserved_fds::{Refill, ReservedFds},
+    reserved_fds::Refill,
 };
 
 /// The maximum number of slices in one `pwritev` call on Linux and macOS.
@@ -46,13 +48,10 @@ static ZEROS: [u8; 64 << 10] = [0; 64 << 10];
 #[derive(Debug)]
 pub struct RealDisk {
     root: PathBuf,
-    /// The root directory. It is opened before the first write, because the kernel reports failed
-    /// writes only to descriptors that were open when they failed.
-    root_dir: File,
-    files: Arc<ReservedFds>,
+    file_system: Arc<FileSystem>,
+    descriptors: Arc<Descriptors>,
     turns: Arc<ReadTurns>,
     clock: SystemClock,
-    kernel: &'static dyn Kernel,
 }
 
 impl RealDisk {
@@ -64,16 +63,18 @@ impl RealDisk {
     /// # Errors
     /// Returns an error if `root` cannot be created.
     pub fn new(root: &Path) -> io::Result<Self> {
+        Self::with_kernel(root, super::NATIVE_KERNEL)
+    }
+
+    fn with_kernel(root: &Path, kernel: &'static dyn Kernel) -> io::Result<Self> {
         ignore_file_size_signal()?;
         create_dirs_durably(root)?;
-        let root_dir = File::open(root)?;
         Ok(Self {
             root: root.to_path_buf(),
-            files: ReservedFds::new(root_dir.try_clone()?),
-            root_dir,
+            file_system: Arc::new(FileSystem::new(File::open(root)?, kernel)?),
+            descriptors: Descriptors::of_process(),
             turns: Arc::default(),
             clock: SystemClock::default(),
-            kernel: super::NATIVE_KERNEL,
         })
     }
 
@@ -83,10 +84,7 @@ impl RealDisk {
     /// # Errors
     /// Returns an error if `root` cannot be created.
     pub fn portable(root: &Path) -> io::Result<Self> {
-        Ok(Self {
-            kernel: &Portable,
-            ..Self::new(root)?
-        })
+        Self::with_kernel(root, &Portable)
     }
 }
 
@@ -118,23 +116,28 @@ fn create_dirs_durably(dir: &Path) -> io::Result<()> {
 
 impl Disk for RealDisk {
     fn open(&self, path: &Path, mode: OpenMode) -> io::Result<Arc<dyn DiskFile>> {
-        // The files that exist must open, or a node could not start again.
-        if mode == OpenMode::CreateNew {
-            self.files.check_room()?;
-        }
-        let file = self.files.open(|| open(&self.root.join(path), mode))?;
-        RealFile::open(file, self, None)
+        let descriptor = self
+            .descriptors
+            .open((&self.root.join(path), mode), &self.file_system)?;
+        RealFile::open(descriptor, self, None)
     }
 
     fn open_briefly(&self, path: &Path, mode: OpenMode) -> io::Result<Arc<dyn DiskFile>> {
         let path = self.root.join(path);
-        let file = self.files.open_briefly(|| open(&path, mode))?;
-        RealFile::open(file.opened, self, Some(file.refill))
+        let file = self
+            .file_system
+            .reserved
+            .open_briefly(|| open_file(&path, mode))?;
+        let descriptor = Descriptor::fixed(file.opened, &self.file_system, &self.descriptors)?;
+        RealFile::open(Arc::new(descriptor), self, Some(file.refill))
     }
 
     fn list(&self, dir: &Path) -> io::Result<Vec<String>> {
         let dir = self.root.join(dir);
-        let dir = self.files.open_briefly(|| fs::read_dir(&dir))?;
+        let dir = self
+            .file_system
+            .reserved
+            .open_briefly(|| fs::read_dir(&dir))?;
         let mut names = dir
             .opened
             .map(|entry| Ok(entry?.file_name().to_string_lossy().into_owned()))
@@ -148,24 +151,35 @@ impl Disk for RealDisk {
     }
 
     fn remove_file(&self, path: &Path) -> io::Result<()> {
-        fs::remove_file(self.root.join(path))
+        let path = self.root.join(path);
+        self.descriptors.detach(&path);
+        fs::remove_file(path)
     }
 
     fn remove_dir_all(&self, dir: &Path) -> io::Result<()> {
         let dir = self.root.join(dir);
-        match self.files.open_briefly(|| fs::remove_dir_all(&dir)) {
+        self.descriptors.detach(&dir);
+        match self
+            .file_system
+            .reserved
+            .open_briefly(|| fs::remove_dir_all(&dir))
+        {
             Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
             result => result.map(drop),
         }
     }
 
     fn rename(&self, from: &Path, to: &Path) -> io::Result<()> {
-        fs::rename(self.root.join(from), self.root.join(to))
+        self.descriptors
+            .rename(&self.root.join(from), &self.root.join(to))
     }
 
     fn sync_dir(&self, dir: &Path) -> io::Result<()> {
         let dir = self.root.join(dir);
-        let dir = self.files.open_briefly(|| File::open(&dir))?;
+        let dir = self
+            .file_system
+            .reserved
+            .open_briefly(|| File::open(&dir))?;
         dir.opened.sync_all().map_err(sync_error)
     }
 
@@ -174,10 +188,7 @@ impl Disk for RealDisk {
     }
 
     fn sync_all(&self) -> io::Result<()> {
-        match self.kernel.sync_file_system(&self.root_dir) {
-            Err(error) if !is_unsupported(&error) => Err(sync_error(error)),
-            result => result,
-        }
+        self.file_system.sync()
     }
 
     fn exists(&self, path: &Path) -> bool {
@@ -207,60 +218,44 @@ impl Disk for RealDisk {
     }
 }
 
-fn open(path: &Path, mode: OpenMode) -> io::Result<File> {
-    OpenOptions::new()
-        .read(true)
-        .write(mode != OpenMode::Read)
-        .create_new(mode == OpenMode::CreateNew)
-        .open(path)
-}
-
-/// Converts the error of a failed sync. A failed sync is never reported as
-/// [`is_disk_full`](super::is_disk_full), even if the disk is full: the written bytes are lost, and
-/// the next sync would succeed without them.
-fn sync_error(error: io::Error) -> io::Error {
-    io::Error::other(error)
-}
-
 struct RealFile {
-    file: File,
+    descriptor: Arc<Descriptor>,
     kernel: &'static dyn Kernel,
     turns: Arc<ReadTurns>,
     clock: SystemClock,
     /// A length that the file has certainly reached. It never decreases.
     len: AtomicU64,
-    map: Mutex<MapSlot>,
-    /// Whether a sync has failed. The kernel reports a lost write only once, so the sync of another
-    /// thread would succeed without the data. Each sync therefore holds this lock.
-    has_failed: Mutex<bool>,
-    /// Set if the file is open briefly. Declared after `file`, so that the file is closed first.
+    /// Set if the file is open briefly. It follows `descriptor`, so that the file is closed first.
     _refill: Option<Refill>,
 }
 
 impl fmt::Debug for RealFile {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        self.file.fmt(f)
+        f.write_str("RealFile")
     }
 }
 
 impl RealFile {
-    fn open(file: File, disk: &RealDisk, refill: Option<Refill>) -> io::Result<Arc<dyn DiskFile>> {
-        let len = AtomicU64::new(file.metadata()?.len());
+    fn open(
+        descriptor: Arc<Descriptor>,
+        disk: &RealDisk,
+        refill: Option<Refill>,
+    ) -> io::Result<Arc<dyn DiskFile>> {
+        let len = AtomicU64::new(descriptor.file()?.metadata()?.len());
         Ok(Arc::new(Self {
-            file,
-            kernel: disk.kernel,
+            descriptor,
+            kernel: disk.file_system.kernel,
             turns: Arc::clone(&disk.turns),
             clock: disk.clock,
             len,
-            map: Mutex::default(),
-            has_failed: Mutex::default(),
             _refill: refill,
         }))
     }
 
     /// Returns a map that covers at least `end` bytes. If the file has grown, it is mapped again.
     fn map_to(&self, end: u64) -> io::Result<Map> {
-        let mut slot = self.map.lock();
+        self.descriptor.note_use();
+        let mut slot = self.descriptor.map.lock();
         match &slot.current {
             Some(map) if map.bytes().len() as u64 >= end => Ok(map.clone()),
             _ => {
@@ -274,7 +269,7 @@ impl RealFile {
                     return Err(io::ErrorKind::UnexpectedEof.into());
                 }
                 let len = usize::try_from(len).map_err(|_| io::ErrorKind::FileTooLarge)?;
-                let map = Map::new(&self.file, len)?;
+                let map = Map::new(&*self.descriptor.file()?, len)?;
                 slot.current = Some(map.clone());
                 Ok(map)
             }
@@ -295,20 +290,22 @@ impl RealFile {
         let mut scratch = vec![0; ZEROS.len()];
         while position < end {
             let step = scratch.len().min((end - position) as usize);
-            self.file.read_exact_at(&mut scratch[..step], position)?;
+            self.descriptor
+                .file()?
+                .read_exact_at(&mut scratch[..step], position)?;
             position += step as u64;
         }
         Ok(())
     }
+}
 
-    fn fill_with_zeros(&self, mut position: u64, end: u64) -> io::Result<()> {
-        while position < end {
-            let step = ZEROS.len().min((end - position) as usize);
-            self.file.write_all_at(&ZEROS[..step], position)?;
-            position += step as u64;
-        }
-        Ok(())
+fn fill_with_zeros(file: &File, mut position: u64, end: u64) -> io::Result<()> {
+    while position < end {
+        let step = ZEROS.len().min((end - position) as usize);
+        file.write_all_at(&ZEROS[..step], position)?;
+        position += step as u64;
     }
+    Ok(())
 }
 
 /// Returns the start of a range as an index, and its exclusive end as a file position.
@@ -323,33 +320,35 @@ fn range(position: Position, len: usize) -> io::Result<(usize, u64)> {
 
 impl DiskFile for RealFile {
     fn len(&self) -> io::Result<u64> {
-        let len = self.file.metadata()?.len();
+        let len = self.descriptor.file()?.metadata()?.len();
         self.len.fetch_max(len, Ordering::Release);
         Ok(len)
     }
 
     fn write_at(&self, position: Position, slices: &[&[u8]]) -> io::Result<()> {
         let mut position = position.get();
-        for group in slices.chunks(MAX_SLICES) {
-            let mut slices: Vec<IoSlice<'_>> = group.iter().map(|s| IoSlice::new(s)).collect();
-            let mut rest = slices.as_mut_slice();
-            // Remove empty slices at the front. If only empty slices were left, `pwritev` would
-            // return 0, which looks like a failed write.
-            IoSlice::advance_slices(&mut rest, 0);
-            while !rest.is_empty() {
-                match pwritev(&self.file, rest, position) {
-                    Ok(0) => return Err(io::ErrorKind::WriteZero.into()),
-                    Ok(written) => {
-                        position += written as u64;
-                        IoSlice::advance_slices(&mut rest, written);
+        self.descriptor.change(|file| {
+            for group in slices.chunks(MAX_SLICES) {
+                let mut slices: Vec<IoSlice<'_>> = group.iter().map(|s| IoSlice::new(s)).collect();
+                let mut rest = slices.as_mut_slice();
+                // Remove empty slices at the front. If only empty slices were left, `pwritev` would
+                // return 0, which looks like a failed write.
+                IoSlice::advance_slices(&mut rest, 0);
+                while !rest.is_empty() {
+                    match pwritev(file, rest, position) {
+                        Ok(0) => return Err(io::ErrorKind::WriteZero.into()),
+                        Ok(written) => {
+                            position += written as u64;
+                            IoSlice::advance_slices(&mut rest, written);
+                        }
+                        Err(Errno::INTR) => {}
+                        Err(error) => return Err(error.into()),
                     }
-                    Err(Errno::INTR) => {}
-                    Err(error) => return Err(error.into()),
                 }
             }
-        }
-        self.len.fetch_max(position, Ordering::Release);
-        Ok(())
+            self.len.fetch_max(position, Ordering::Release);
+            Ok(())
+        })
     }
 
     fn read(&self, position: Position, len: usize) -> io::Result<Bytes> {
@@ -358,12 +357,14 @@ impl DiskFile for RealFile {
             return Ok(Bytes::new());
         }
         let bytes = self.map_to(end)?.bytes().slice(start..start + len);
-        self.map.lock().count_read(len);
+        self.descriptor.map.lock().count_read(len);
         Ok(bytes)
     }
 
     fn read_into(&self, position: Position, buffer: &mut [u8]) -> io::Result<()> {
-        self.file.read_exact_at(buffer, position.get())
+        self.descriptor
+            .file()?
+            .read_exact_at(buffer, position.get())
     }
 
     fn populate(&self, position: Position, len: usize) -> io::Result<()> {
@@ -376,7 +377,8 @@ impl DiskFile for RealFile {
             let is_cached = |piece| self.kernel.is_cached(&map, piece);
             self.turns.read(range.clone(), is_cached, |piece| {
                 // A page fault would read far ahead.
-                self.kernel.start_reading(&self.file, piece.clone());
+                self.kernel
+                    .start_reading(&*self.descriptor.file()?, piece.clone());
                 self.load(&map, piece)
             })?;
         }
@@ -384,54 +386,53 @@ impl DiskFile for RealFile {
     }
 
     fn release_map(&self) {
-        self.map.lock().current = None;
+        self.descriptor.map.lock().current = None;
     }
 
     fn sync(&self) -> io::Result<()> {
-        let mut has_failed = self.has_failed.lock();
-        if *has_failed {
-            return Err(io::Error::other("an earlier sync of the file has failed"));
-        }
         self.turns.note_sync(self.clock.monotonic());
-        let synced = self.file.sync_data();
-        *has_failed = synced.is_err();
-        synced.map_err(sync_error)
+        self.descriptor.sync()
     }
 
     fn allocate(&self, len: u64) -> io::Result<()> {
-        let current = self.file.metadata()?.len();
         if len == 0 {
             return Ok(());
         }
-        let result = match self.kernel.allocate(&self.file, len) {
-            Err(error) if is_unsupported(&error) => self.fill_with_zeros(current, len),
-            result => result,
-        };
-        if let Err(error) = result {
-            // Undo the partial allocation. The added range is not visible to anyone yet.
-            if let Err(trim) = self.file.set_len(current) {
+        self.descriptor.change(|file| {
+            let current = file.metadata()?.len();
+            let result = match self.kernel.allocate(file, len) {
+                Err(error) if is_unsupported(&error) => fill_with_zeros(file, current, len),
+                result => result,
+            };
+            // Undo a partial allocation. The added range is not visible to anyone yet.
+            if result.is_err()
+                && let Err(trim) = file.set_len(current)
+            {
                 tracing::warn!(error = %trim, "could not release the space of a failed allocation");
             }
-            return Err(error);
-        }
+            result
+        })?;
         self.len.fetch_max(len, Ordering::Release);
         Ok(())
     }
 
     fn start_writeback(&self, position: Position, len: u64) {
-        self.kernel.start_writeback(&self.file, position.get(), len);
+        if let Ok(file) = self.descriptor.file() {
+            self.kernel.start_writeback(&file, position.get(), len);
+        }
     }
 
     fn evict_from_cache(&self, position: Position, len: u64) {
-        self.kernel
-            .evict_from_cache(&self.file, position.get(), len);
+        if let Ok(file) = self.descriptor.file() {
+            self.kernel.evict_from_cache(&file, position.get(), len);
+        }
     }
 
     fn deallocate_from(&self, position: Position) {
-        if let Ok(len) = self.len()
+        if let (Ok(len), Ok(file)) = (self.len(), self.descriptor.file())
             && position.get() < len
         {
-            self.kernel.deallocate(&self.file, position.get()..len);
+            self.kernel.deallocate(&file, position.get()..len);
         }
     }
 }

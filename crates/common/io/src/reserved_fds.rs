@@ -1,7 +1,7 @@
 //! File descriptors reserved for the storage. A process that has reached its limit of open files
 //! must still be able to write a checkpoint.
 
-use std::{fs::File, io, os::fd::AsRawFd, sync::Arc};
+use std::{fs::File, io, sync::Arc};
 
 use parking_lot::Mutex;
 use rustix::{
@@ -12,9 +12,6 @@ use rustix::{
 /// The number of reserved descriptors. It exceeds the number of files that the threads of the
 /// storage open briefly at the same time.
 const RESERVED_FD_COUNT: usize = 32;
-/// New files leave an eighth of the limit to connections, but at most this many descriptors. An
-/// operator needs a connection to delete a topic.
-const MAX_LEFT_FOR_CONNECTIONS: u64 = 256;
 
 #[derive(Debug)]
 pub(super) struct ReservedFds {
@@ -49,22 +46,6 @@ impl ReservedFds {
         };
         reserved.refill();
         Arc::new(reserved)
-    }
-
-    /// Checks that a further file leaves descriptors for connections.
-    ///
-    /// # Errors
-    /// Returns `StorageFull` if it does not.
-    pub(super) fn check_room(&self) -> io::Result<()> {
-        let Some(limit) = getrlimit(Resource::Nofile).current else {
-            return Ok(());
-        };
-        // A new descriptor has the lowest free number, so at least that many are in use.
-        let used = self.open(|| self.template.try_clone())?.as_raw_fd();
-        match u64::from(used.unsigned_abs()) + MAX_LEFT_FOR_CONNECTIONS.min(limit / 8) < limit {
-            true => Ok(()),
-            false => Err(limit_reached()),
-        }
     }
 
     /// Opens a file that stays open.
@@ -163,11 +144,8 @@ mod tests {
         setrlimit(Resource::Nofile, limit).unwrap();
         let open = || File::open("/dev/null");
         let files = ReservedFds::new(open().unwrap());
-        let segments: Vec<_> =
-            std::iter::from_fn(|| files.check_room().ok().map(|()| open())).collect();
         // Simulate connections that use up all free descriptors.
         let mut others: Vec<File> = std::iter::from_fn(|| open().ok()).collect();
-        assert_eq!((segments.is_empty(), others.len()), (false, 12));
         for _ in 0..2 * RESERVED_FD_COUNT {
             let file = files.open_briefly(open).unwrap();
             others.extend(open());

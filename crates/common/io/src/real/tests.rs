@@ -84,12 +84,10 @@ fn reading_past_the_end_is_an_error() {
 fn failed_sync_is_remembered() {
     // The kernel cannot sync a pipe.
     let (_reader, writer) = io::pipe().unwrap();
-    let file = RealFile::open(
-        std::os::fd::OwnedFd::from(writer).into(),
-        &RealDisk::new(&std::env::temp_dir()).unwrap(),
-        None,
-    )
-    .unwrap();
+    let disk = RealDisk::new(&std::env::temp_dir()).unwrap();
+    let pipe = std::os::fd::OwnedFd::from(writer).into();
+    let descriptor = Descriptor::fixed(pipe, &disk.file_system, &disk.descriptors).unwrap();
+    let file = RealFile::open(Arc::new(descriptor), &disk, None).unwrap();
     let [first, second] = [(); 2].map(|()| file.sync().unwrap_err().to_string());
     assert!(!first.contains("earlier") && second.contains("earlier"));
 }
@@ -140,4 +138,76 @@ fn portable_disk_does_not_claim_to_have_synced_all_files() {
     let dir = tempfile::tempdir().unwrap();
     let disk = RealDisk::portable(dir.path()).unwrap();
     assert!(is_unsupported(&disk.sync_all().unwrap_err()));
+}
+
+/// Runs a test on disks that keep two files open.
+fn with_two_descriptors(test: impl Fn(&RealDisk, &dyn Fn(&str) -> Arc<dyn DiskFile>)) {
+    on_each_disk(|mut disk| {
+        disk.descriptors = Descriptors::with_capacity(2);
+        disk.create_dir_all(Path::new("d")).unwrap();
+        let create = |name: &str| {
+            let file = disk.open(Path::new(name), OpenMode::CreateNew).unwrap();
+            file.write_at(Position::new(0), &[name.as_bytes()]).unwrap();
+            file
+        };
+        test(&disk, &create);
+    });
+}
+
+fn content(file: &Arc<dyn DiskFile>) -> Bytes {
+    file.read(Position::new(0), file.len().unwrap() as usize)
+        .unwrap()
+}
+
+#[test]
+#[cfg(target_os = "linux")]
+fn many_files_share_few_descriptors_and_maps() {
+    with_two_descriptors(|disk, create| {
+        let files: Vec<_> = (10..60).map(|it| (it, create(&it.to_string()))).collect();
+        for (number, file) in &files {
+            file.write_at(Position::new(2), &[b"!"]).unwrap();
+            assert_eq!(content(file), format!("{number}!"));
+        }
+        files.iter().for_each(|it| it.1.sync().unwrap());
+        let root = disk.root.canonicalize().unwrap();
+        let targets = fs::read_dir("/proc/self/fd")
+            .unwrap()
+            .filter_map(|it| fs::read_link(it.ok()?.path()).ok());
+        assert_eq!(targets.filter(|it| it.parent() == Some(&root)).count(), 2);
+        let maps = fs::read_to_string("/proc/self/maps").unwrap();
+        assert!(maps.matches(root.to_str().unwrap()).count() <= 2);
+    });
+}
+
+#[test]
+fn a_closed_file_survives_renames_and_its_removal() {
+    with_two_descriptors(|disk, create| {
+        let names = ["d/moved", "renamed", "replaced", "removed"];
+        let files = names.map(create);
+        let crowd = |prefix| {
+            (0..8)
+                .map(|it| create(&format!("{prefix}{it}")))
+                .collect::<Vec<_>>()
+        };
+        let _others = crowd("a");
+        disk.rename(Path::new("d"), Path::new("e")).unwrap();
+        disk.rename(Path::new("renamed"), Path::new("replaced"))
+            .unwrap();
+        disk.remove_file(Path::new("removed")).unwrap();
+        let _others = (create("removed"), create("renamed"), crowd("b"));
+        assert_eq!(files.each_ref().map(content), names);
+    });
+}
+
+#[test]
+fn the_sync_of_a_file_that_was_closed_with_changes_asks_the_file_system() {
+    with_two_descriptors(|disk, create| {
+        let files: Vec<_> = (0..8).map(|it| create(&it.to_string())).collect();
+        let file_system = &disk.file_system;
+        files[0].sync().unwrap();
+        let expected = file_system.kernel.can_sync_file_system();
+        assert_eq!(file_system.has_synced(1), expected);
+        files.iter().for_each(|it| it.sync().unwrap());
+        assert!(!file_system.has_synced(2));
+    });
 }
