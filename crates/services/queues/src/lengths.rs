@@ -75,9 +75,12 @@ impl LedQueue<'_> {
             false => Offset::ZERO,
         };
         // Messages can have expired behind an open transaction. The closed topic begins no other.
-        let is_closed = self.topic.closed_by().is_some() && self.topic.is_named_like(&group);
-        if may_owe && is_closed && config.queue.follows_amqp && owed_end < self.high_watermark() {
-            return Err(QueueError::DeadLettersPending(group).into());
+        let is_closed = config.queue.follows_amqp && is_owner && self.topic.is_named_like(&group);
+        if may_owe && is_closed && owed_end < self.high_watermark() {
+            let message = format!(
+                "queue {group} forwards its expired messages when the open transaction in its topic has ended: see `quipu txn list`"
+            );
+            return Err(BrokerError::new(Reason::GroupNotEmpty, message));
         }
         if may_owe && !self.catch_up(&group).await? && owed_end > Offset::ZERO {
             return Err(QueueError::DeadLettersPending(group).into());
