@@ -1,19 +1,19 @@
 //! Fills a partition of a restored topic, or one that a forced recovery has left short.
 
-use std::sync::Arc;
+use std::{sync::Arc, time::Duration};
 
 use prost::Message;
 use quipu_coordinator::{StoredRecord, group::GroupRecord};
-use quipu_metadata::{BrokerError, BucketConfig, MetadataImage, Topic};
+use quipu_metadata::{BucketConfig, MetadataImage, Topic};
 use quipu_model::{
     Offset, PartitionKey, RecordBatch, TimestampMs, TopicId,
     batch::{BatchBuilder, Compression},
 };
 use quipu_proto::internal::v1::{Refill, StreamRecord, stream_record::Change};
-use quipu_remote::{BucketError, BucketErrorKind, RemoteLog};
+use quipu_remote::{BucketError, RemoteLog};
 use quipu_replication::{OnDamage, Partition, RemoteError, RestoreMethod};
 
-use super::{Tiering, claim::Proof, restore::IdMask, topic_id};
+use super::{Tiering, claim::Proof, restore::IdMask, topic_id, unavailable};
 
 /// The origin of the records of a partition.
 struct Source<'a> {
@@ -110,7 +110,12 @@ impl Tiering {
                 ),
             };
         }
-        restored
+        restored?;
+        if source.refill.is_some_and(|it| !it.is_whole) {
+            partition.find_missing_objects(Duration::ZERO).await?;
+            self.find_lost_objects(topic, partition).await?;
+        }
+        Ok(())
     }
 
     async fn list_in(
@@ -127,10 +132,6 @@ impl Tiering {
         RemoteLog::decode(list.map_or(&[], |it| it))
             .map_err(|it| BucketError::corrupt(&name.path(), it))
     }
-}
-
-fn unavailable(error: BrokerError) -> BucketError {
-    BucketError::new(BucketErrorKind::Unavailable, error.message)
 }
 
 fn rewrite_offsets(

@@ -3,14 +3,49 @@
 use std::collections::BTreeMap;
 
 use quipu_bucket::{PointName, partition_lists};
-use quipu_metadata::MetadataImage;
+use quipu_metadata::{MetadataImage, Topic};
 use quipu_model::{Offset, TimestampMs, TopicName};
 use quipu_remote::{Bucket, BucketError};
+use quipu_replication::{Partition, RemoteError};
 
-use super::{read_whole, topic_id};
+use super::{Tiering, read_whole, topic_id, unavailable};
 
 /// The last point that began before a recovery can have the lists from after it.
 const COMPARED_POINTS: usize = 2;
+
+impl Tiering {
+    /// Looks in the last points before a recovery for the objects that a partition has lost.
+    pub(super) async fn find_lost_objects(
+        &self,
+        topic: &Topic,
+        partition: &Partition,
+    ) -> Result<(), RemoteError> {
+        let number = partition.key().partition.get() as usize;
+        let recovered = topic
+            .assignments
+            .get(number)
+            .and_then(|it| it.recovered_end);
+        let Some(kept) = recovered.filter(|_| partition.first_lost_offset().is_some()) else {
+            return Ok(());
+        };
+        let bucket = self.bucket().map_err(unavailable)?;
+        let cluster = self.cluster_id().map_err(unavailable)?;
+        let mut points = self.refresh_points(&*bucket).await?;
+        points.retain(|it| it.cluster == cluster && it.time < kept.at);
+        for name in points.iter().rev().take(COMPARED_POINTS) {
+            let topics = name.read(&*bucket).await?.topics;
+            let Some(saved) = topics.iter().find(|it| topic_id(&it.topic_id) == topic.id) else {
+                continue;
+            };
+            if let Some(list) = partition_lists(name, saved)?.get(number) {
+                partition
+                    .adopt_objects(list, kept.offset, self.may_write())
+                    .await?;
+            }
+        }
+        Ok(())
+    }
+}
 
 /// Returns one line for each such topic, by its name. `points` has the oldest first.
 pub(super) async fn recoverable_topics(

@@ -147,6 +147,10 @@ impl Tiering {
     }
 }
 
+fn unavailable(error: BrokerError) -> BucketError {
+    BucketError::new(quipu_remote::BucketErrorKind::Unavailable, error.message)
+}
+
 fn broker_error(error: BucketError) -> BrokerError {
     // A client would retry until its time limit, and then hide the cause.
     let reason = match error.kind {

@@ -157,11 +157,18 @@ impl Tiering {
             .assignments
             .get(key.partition.get() as usize)
             .and_then(|it| it.recovered_end);
-        let swept = match plan.filter(|plan| lost.is_none_or(|it| it.at < plan.before)) {
+        let found = self.find_lost_objects(&topic, &partition).await;
+        // One of them can be the only copy of the records of a missing object.
+        let is_whole = checked.is_ok() && partition.first_lost_offset().is_none();
+        let swept = match plan.filter(|plan| lost.is_none_or(|it| it.at < plan.before && is_whole))
+        {
             Some(plan) if self.may_write() => partition.sweep(plan).await,
             _ => Ok(()),
         };
-        self.note_partition(Work::Sweep(key), swept.and(checked.map_err(Into::into)));
+        self.note_partition(
+            Work::Sweep(key),
+            swept.and(found).and(checked.map_err(Into::into)),
+        );
     }
 
     /// The restore points in the bucket decide which retired objects can go.

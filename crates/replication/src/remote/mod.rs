@@ -4,6 +4,7 @@
 //! correct, whichever leader wrote it. An entry of the Raft log then names the object. Replicas
 //! evict only what an applied entry names, and the leader deletes only what no entry names.
 
+mod adoption;
 mod eviction;
 mod hold;
 mod lookup;

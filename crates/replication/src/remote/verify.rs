@@ -192,7 +192,7 @@ impl Partition {
         local.map(|it| it.0.base).min()
     }
 
-    fn is_on_disk(&self, object: &Object) -> bool {
+    pub(super) fn is_on_disk(&self, object: &Object) -> bool {
         let tiers = self.tiers();
         object.base.max(tiers.log_start) >= tiers.local_start
             && object.base >= tiers.remote.adopted_end()

@@ -1,5 +1,7 @@
 //! Uploads, eviction and sweeps.
 
+mod lists;
+
 use std::{collections::BTreeMap, ops::Range, sync::Arc, time::Duration};
 
 use bytes::Bytes;
@@ -451,37 +453,6 @@ async fn compaction_covers_the_disk_and_keeps_the_tombstones_of_evicted_records(
         values.extend(gone.map(|it| it.value.is_some()));
     }
     assert_eq!(values, [true, false]);
-    cluster.stop().await;
-}
-
-#[tokio::test(flavor = "multi_thread")]
-async fn a_key_that_was_deleted_while_uploads_were_off_leaves_the_bucket() {
-    let (cluster, _bucket) = start().await;
-    let (_, leader) = cluster.leader().await;
-    let write = async |key: u32, value: Option<&[u8]>| {
-        let mut builder = BatchBuilder::new(Compression::None);
-        builder.append(NOW, Some(&key.to_be_bytes()), value, &[]);
-        let append = leader.append(builder.build().unwrap(), crate::Acks::All, TEST_TIMEOUT);
-        append.await.unwrap();
-    };
-    write(0, Some(b"gone")).await;
-    let before = leader.upload().await.unwrap().objects()[0];
-    leader.set_config(TopicConfig {
-        segment_bytes: 4096,
-        cleanup: CleanupPolicy {
-            delete: false,
-            compact: true,
-        },
-        delete_retention_ms: 0,
-        ..TopicConfig::default()
-    });
-    write(0, None).await;
-    while leader.log().compaction_mark().0 == 0 {
-        write(1, Some(&[7; 1000])).await;
-        leader.prepare_compaction(NOW).await.unwrap();
-    }
-    let list = leader.upload().await.unwrap();
-    assert!(!list.objects().contains(&before), "{list:?}");
     cluster.stop().await;
 }
 

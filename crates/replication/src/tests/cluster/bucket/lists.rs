@@ -1,0 +1,73 @@
+//! Lists that have fallen behind the log or the bucket.
+
+use quipu_remote::{Object, RemoteLog, partition_directory};
+
+use super::*;
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_key_that_was_deleted_while_uploads_were_off_leaves_the_bucket() {
+    let (cluster, _bucket) = start().await;
+    let (_, leader) = cluster.leader().await;
+    let write = async |key: u32, value: Option<&[u8]>| {
+        let mut builder = BatchBuilder::new(Compression::None);
+        builder.append(NOW, Some(&key.to_be_bytes()), value, &[]);
+        let append = leader.append(builder.build().unwrap(), crate::Acks::All, TEST_TIMEOUT);
+        append.await.unwrap();
+    };
+    write(0, Some(b"gone")).await;
+    let before = leader.upload().await.unwrap().objects()[0];
+    leader.set_config(TopicConfig {
+        segment_bytes: 4096,
+        cleanup: CleanupPolicy {
+            delete: false,
+            compact: true,
+        },
+        delete_retention_ms: 0,
+        ..TopicConfig::default()
+    });
+    write(0, None).await;
+    while leader.log().compaction_mark().1 == 0 {
+        write(1, Some(&[7; 1000])).await;
+        leader.prepare_compaction(NOW).await.unwrap();
+    }
+    let list = leader.upload().await.unwrap();
+    assert!(!list.objects().contains(&before), "{list:?}");
+    cluster.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_list_from_the_past_takes_the_merged_object_of_a_restore_point() {
+    let (cluster, bucket) = start().await;
+    let (_, leader) = cluster.leader().await;
+    cluster.fill(0, 200).await;
+    let old = leader.upload().await.unwrap().objects()[0];
+    cluster.fill(200, 210).await;
+    upload(&cluster).await;
+    let all = bytes_from(leader, 0).await;
+    evict(leader, 0).await;
+    let directory = partition_directory("cluster", leader.key());
+    let (merged, path) = (
+        Object {
+            random: !old.random,
+            ..old
+        },
+        |it: Object| format!("{directory}/{}", it.name()),
+    );
+    bucket.copy(&path(old), &path(merged)).await.unwrap();
+    bucket.delete(&path(old)).await.unwrap();
+    leader.find_missing_objects(Duration::ZERO).await.unwrap();
+    let saved = RemoteLog::of_objects(Offset::ZERO, vec![merged]);
+
+    leader
+        .adopt_objects(&saved, Offset::new(199), false)
+        .await
+        .unwrap();
+    assert_eq!(leader.first_lost_offset(), Some(Offset::ZERO));
+    leader
+        .adopt_objects(&saved, Offset::new(200), false)
+        .await
+        .unwrap();
+    assert_eq!(leader.first_lost_offset(), None);
+    assert_eq!(bytes_from(leader, 0).await, all);
+    cluster.stop().await;
+}
