@@ -10,6 +10,7 @@ mod owners;
 use std::{collections::HashMap, ops::Range, sync::Arc, time::Duration};
 
 use futures::{FutureExt, future::BoxFuture};
+use quipu_coordinator::transaction::RECOVERY_GAP;
 use quipu_model::{LeaderEpoch, NodeId, Offset, ProducerId, TopicName, acl::Principal};
 use quipu_proto::{
     internal::v1::metadata_record::Record,
@@ -206,7 +207,8 @@ impl Controller {
     /// Returns a producer id that was never used and will not be used again.
     pub async fn next_producer_id(&self) -> Result<ProducerId, BrokerError> {
         let mut ids = self.producer_ids.lock().await;
-        if ids.is_empty() {
+        // A transactional id must get a producer id from after a forced recovery.
+        if ids.is_empty() || self.metadata.image().next_producer_id - ids.start > RECOVERY_GAP {
             let reserve = ReserveProducerIds {
                 node_id: self.node.get(),
                 count: Self::PRODUCER_ID_BLOCK_SIZE,

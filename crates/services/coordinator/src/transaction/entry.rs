@@ -26,6 +26,10 @@ pub(super) struct Entry {
     pub(super) since: TimestampMs,
 }
 
+/// The producer ids that a forced recovery skips. The records that only lost nodes had can have
+/// reserved fewer.
+pub const RECOVERY_GAP: i64 = 1 << 32;
+
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub(super) enum Phase {
     /// Has the decision of the producer's last transaction.
@@ -86,6 +90,13 @@ impl Entry {
             self.phase = Phase::Idle(None);
         }
         self.replace_exhausted_id(spare_id);
+        // After a forced recovery, partitions can know later epochs and numbers of the old id.
+        if let Some(id) = spare_id.filter(|it| it.get() - self.producer.id.get() > RECOVERY_GAP) {
+            self.producer = ProducerIdentity {
+                id,
+                epoch: ProducerEpoch::new(0),
+            };
+        }
         self.timeout = timeout;
         Ok(())
     }

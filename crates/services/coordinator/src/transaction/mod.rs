@@ -14,6 +14,7 @@ mod request;
 
 pub use self::{
     coordinator::{Effects, Limits, TransactionCoordinator},
+    entry::RECOVERY_GAP,
     records::TransactionRecord,
     request::{
         Accepted, MAX_TRANSACTION_TIMEOUT, MarkerOrder, Reply, Request, TransactionError,

@@ -3,10 +3,10 @@
 use std::time::Duration;
 
 use quipu_coordinator::transaction::{
-    Limits, MAX_TRANSACTION_TIMEOUT, Request, TransactionError::*, TransactionState::*,
-    TransactionVersion::*,
+    Limits, MAX_TRANSACTION_TIMEOUT, RECOVERY_GAP, Request, TransactionError::*,
+    TransactionState::*, TransactionVersion::*,
 };
-use quipu_model::Decision::*;
+use quipu_model::{Decision::*, ProducerId};
 
 use crate::harness::*;
 
@@ -104,5 +104,21 @@ fn last_epoch_is_followed_by_a_new_producer_id() {
         if request != init(None) {
             assert_eq!(harness.ask(request), new);
         }
+    }
+}
+
+#[test]
+fn an_id_from_before_a_forced_recovery_is_replaced_after_its_abort() {
+    for (spare, expected) in [(1000, 1), (RECOVERY_GAP + 2, RECOVERY_GAP + 2)] {
+        let (mut harness, old) = Harness::ongoing(0);
+        let request = Request::Init {
+            timeout: TIMEOUT,
+            current: None,
+            spare_id: Some(ProducerId::new(spare)),
+        };
+        assert_eq!(harness.send(request), None);
+        assert_eq!(harness.orders[0].marker.producer.id, old.id);
+        let new = replies(&harness.write_markers()).pop().unwrap().unwrap();
+        assert_eq!(new.id.get(), expected);
     }
 }

@@ -1,5 +1,6 @@
 //! Decides the drain, the maintenance and the removal of nodes.
 
+use quipu_coordinator::transaction::RECOVERY_GAP;
 use quipu_model::NodeId;
 use quipu_proto::{
     internal::v1::{
@@ -19,9 +20,6 @@ use crate::{
     placement::Placement,
     registration::REJOIN_STEP,
 };
-
-/// More producer ids than the records that only lost nodes had can have reserved.
-const SKIPPED_PRODUCER_IDS: i64 = 1 << 32;
 
 /// Marks a node as draining and moves its replicas to other nodes.
 pub(super) fn drain_node(image: &MetadataImage, node: NodeId, down: &[NodeId]) -> Decided {
@@ -220,7 +218,7 @@ pub(super) fn declare_lost(image: &MetadataImage, lost: &[NodeId]) -> Decided {
     if lost.iter().any(is_new) {
         records.push(Record::ProducerIdsReserved(ProducerIdsReserved {
             node_id: 0,
-            next_id: image.next_producer_id + SKIPPED_PRODUCER_IDS,
+            next_id: image.next_producer_id + RECOVERY_GAP,
         }));
     }
     Ok(records)

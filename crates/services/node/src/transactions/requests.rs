@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use quipu_coordinator::transaction::{
-    Accepted, Reply, Request, TransactionError, TransactionVersion, TransactionView,
+    Accepted, RECOVERY_GAP, Reply, Request, TransactionError, TransactionVersion, TransactionView,
 };
 use quipu_metadata::{BrokerError, Controller, MetadataImage, Outcome, Reason};
 use quipu_model::{
@@ -36,6 +36,11 @@ impl Transactions {
             .coordinator_partition(Coordinated::Transaction(id))
             .await?;
         let redirect = |error| self.node.with_coordinator(error, key);
+        if let Request::Init { spare_id, .. } = &mut request
+            && self.node.metadata.image().next_producer_id > RECOVERY_GAP
+        {
+            *spare_id = Some(self.node.controller()?.next_producer_id().await?);
+        }
         let mut reply = self
             .ask_coordinator(key.partition, id, request.clone())
             .await
