@@ -56,10 +56,13 @@ impl BusyNode {
         }
     }
 
-    /// Returns the number of replicas that may campaign.
+    /// Returns the number of replicas that may campaign for their first leader. On a busy machine,
+    /// one that has won can lose its leadership again.
     fn electing(&self) -> usize {
         let electing = |partition: &&Partition| {
-            !partition.is_quiesced() && partition.inner().quiescence.lacks_leader()
+            let inner = partition.inner();
+            let is_first = !inner.network.first_election.is_over();
+            is_first && !partition.is_quiesced() && inner.quiescence.lacks_leader()
         };
         self.partitions.iter().filter(electing).count()
     }
