@@ -16,10 +16,13 @@ use super::{
     Consumer, Input, Kind, Relay,
     topics::{INVOICES, PAGE, item_of, output, send_receipt},
 };
-use crate::brokers::{
-    bucket::{pending, readers::request, writers::append},
-    client::{Client, Result, number},
-    transactions::coordinator,
+use crate::{
+    brokers::{
+        bucket::{pending, readers::request, writers::append},
+        client::{Client, Result, number},
+        transactions::coordinator,
+    },
+    trace::note,
 };
 
 const TRANSACTION_TIMEOUT: Duration = Duration::from_secs(20);
@@ -100,6 +103,11 @@ impl Worker {
             }
         }
         let items: Vec<_> = self.unsettled.iter().map(|it| it.1).collect();
+        let (name, end) = (consumer.name, fetched.next_offset);
+        note!(
+            client.cluster.trace,
+            "{name} reads {items:?} from {position} to {end}"
+        );
         self.receive(client, &items);
         Ok((fetched.next_offset > position).then_some((items, fetched.next_offset)))
     }
