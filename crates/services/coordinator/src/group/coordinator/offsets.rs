@@ -25,7 +25,7 @@ impl GroupCoordinator {
             let checked = checked.and_then(|()| self.check_owned(group, &committer, partition));
             match checked {
                 Ok(()) => {
-                    value.committed_at = now.wall;
+                    value.committed_at = self.commit_time(now, partition);
                     self.store_offset(group, partition, Some(value), effects);
                     self.delete_pending(group, partition, effects);
                 }
@@ -33,6 +33,12 @@ impl GroupCoordinator {
             }
         }
         Ok(refused)
+    }
+
+    /// A commit from a clock that is behind must not look older than a recovery that it follows.
+    pub(super) fn commit_time(&self, now: Now, partition: PartitionKey) -> TimestampMs {
+        let recovered = self.topics.recovered.get(&partition);
+        recovered.map_or(now.wall, |it| it.at.max(now.wall))
     }
 
     /// Checks that the sender may commit offsets, and extends its session.

@@ -66,7 +66,7 @@ impl GroupCoordinator {
             let checked = checked.and_then(|()| self.check_owned(group, &committer, partition));
             match checked.and_then(|()| self.check_pending_limit(producer)) {
                 Ok(()) => {
-                    offset.committed_at = now.wall;
+                    offset.committed_at = self.commit_time(now, partition);
                     let value = Some(PendingOffset { offset, number });
                     self.store_pending(group, partition, producer, value, effects);
                 }
