@@ -2,13 +2,13 @@
 
 use std::collections::HashMap;
 
-use quipu_bucket::{PointName, append_unstable};
+use quipu_bucket::{PointName, append_unstable, read_owner};
 use quipu_metadata::{Assignment, BrokerError, BucketConfig, CLAIMS_LEVEL, MetadataImage};
 use quipu_model::TopicId;
 use quipu_proto::internal::v1::{PartitionRecovered, Refill, TopicPoint, metadata_record::Record};
 use quipu_remote::RemoteLog;
 
-use super::{Tiering, Work, broker_error, points::newest_intact, topic_id};
+use super::{Tiering, Work, broker_error, points::newest_intact, refused, topic_id};
 
 /// The newest restore point of the cluster, if there is one.
 #[derive(Debug, Default)]
@@ -82,6 +82,10 @@ impl Tiering {
 
     async fn newest_backup(&self) -> Result<Backup, BrokerError> {
         let (bucket, cluster) = (self.bucket()?, self.cluster_id()?);
+        // A directory that is not mounted looks like a bucket without points.
+        if read_owner(&*bucket).await.map_err(broker_error)?.is_none() {
+            return Err(refused("the bucket lacks the object `owner`"));
+        }
         let points = self.refresh_points(&*bucket).await.map_err(broker_error)?;
         let newest = newest_intact(&*bucket, &points, cluster).await;
         let Some((name, mut point)) = newest.map_err(broker_error)? else {
