@@ -83,7 +83,7 @@ def test_groups_move_with_their_stream(connect):
 
 
 def test_a_trim_keeps_as_many_entries_beside_markers_and_aborted_records(connect):
-    with servers.quipu(1) as server:
+    with servers.quipu(3) as server:
         wire = connect(server.ports[1])
         kept = [wire.call("XADD", "mixed", "*", "value", number) for number in range(5)][2:]
         producer = confluent_kafka.Producer({"bootstrap.servers": server.cluster.bootstrap, "transactional.id": "t"})
