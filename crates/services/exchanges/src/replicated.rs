@@ -6,8 +6,9 @@
 use std::{collections::HashMap, sync::Arc};
 
 use quipu_metadata::{
-    AMQP_LENGTH_LABEL, AMQP_QUEUE_LABEL, AMQP_QUORUM_LABEL, AMQP_SINGLE_LABEL, AMQP_TTL_LABEL,
-    Author, BrokerError, DeletionScope, MetadataImage, Outcome, Ownership, Provision, Reason, Role,
+    AMQP_EXCHANGE_LABEL, AMQP_LENGTH_LABEL, AMQP_QUEUE_LABEL, AMQP_QUORUM_LABEL, AMQP_SINGLE_LABEL,
+    AMQP_TTL_LABEL, Author, BrokerError, DeletionScope, MetadataImage, Outcome, Ownership,
+    Provision, Reason, Role,
 };
 use quipu_model::TopicName;
 use quipu_proto::internal::v1::{AmqpQueue, amqp_queue::State};
@@ -67,6 +68,10 @@ fn group_settings(queue: &Queue) -> HashMap<String, String> {
         (
             "share.delivery.count.limit",
             max_failures.map_or("-1".to_owned(), |it| it.to_string()),
+        ),
+        (
+            AMQP_EXCHANGE_LABEL,
+            dead_letter_exchange.is_some().to_string(),
         ),
         ("errors.deadletterqueue.topic.name", dead_letters.to_owned()),
     ])

@@ -22,8 +22,8 @@ use rpds::{HashTrieMapSync, RedBlackTreeMapSync};
 pub(crate) use self::config::AMQP_TOPIC_LABEL;
 pub use self::config::default_dead_letter_topic;
 pub use self::config::{
-    AMQP_LENGTH_LABEL, AMQP_QUEUE_LABEL, AMQP_QUORUM_LABEL, AMQP_SINGLE_LABEL, AMQP_TTL_LABEL,
-    GroupConfig, LABEL_PREFIX, OffsetReset, SQS_TOPIC_LABEL,
+    AMQP_EXCHANGE_LABEL, AMQP_LENGTH_LABEL, AMQP_QUEUE_LABEL, AMQP_QUORUM_LABEL, AMQP_SINGLE_LABEL,
+    AMQP_TTL_LABEL, GroupConfig, LABEL_PREFIX, OffsetReset, SQS_TOPIC_LABEL,
 };
 pub use self::config::{BACKOFF, DeadLetterTarget, DeliveryOrder, SCHEDULER_GROUP};
 use self::config::{TOPIC_PREFIX, invalid};
@@ -301,6 +301,7 @@ impl GroupConfigs {
         let mut given = before.clone();
         given.retain(|name, _| !alter.reset.contains(name));
         given.extend(alter.set);
+        config::keep_exchange(&before, &mut given);
         let subscriptions = push::prune(&mut given)?;
         if given == before {
             return Ok(None);
@@ -471,6 +472,28 @@ mod tests {
         assert!(alter(&mut configs, &[], &set.map(|it| it.0)).unwrap());
         assert_eq!(*configs.config(&group()), GroupConfig::default());
         assert!(!configs.queues().groups.contains_key(&group()));
+    }
+
+    #[test]
+    fn only_amqp_switches_a_dead_letter_exchange_off() {
+        use super::{AMQP_EXCHANGE_LABEL as EXCHANGE, AMQP_QUEUE_LABEL as QUEUE};
+        const TOPIC: &str = "errors.deadletterqueue.topic.name";
+        let declared = [
+            (QUEUE, "1"),
+            (TOPIC, "{topic}.{group}.dead"),
+            (EXCHANGE, "true"),
+        ];
+        for declared in [&declared[..], &declared[..2]] {
+            let mut configs = GroupConfigs::default();
+            alter(&mut configs, declared, &[]).unwrap();
+            alter(&mut configs, &[(TOPIC, "other")], &[]).unwrap();
+            alter(&mut configs, &[(TOPIC, "")], &[]).unwrap();
+            assert!(configs.config(&group()).queue.has_dead_letters);
+            alter(&mut configs, &[], &[TOPIC]).unwrap();
+            assert!(configs.config(&group()).queue.has_dead_letters);
+            alter(&mut configs, &[(TOPIC, ""), (EXCHANGE, "false")], &[]).unwrap();
+            assert!(!configs.config(&group()).queue.has_dead_letters);
+        }
     }
 
     /// Stores a subscription of the group for a topic, or changes its URL.

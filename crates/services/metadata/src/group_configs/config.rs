@@ -33,6 +33,8 @@ pub const AMQP_LENGTH_LABEL: &str = "quipu.label.amqp.max.length";
 pub const AMQP_SINGLE_LABEL: &str = "quipu.label.amqp.single.consumer";
 /// `true` for a quorum queue.
 pub const AMQP_QUORUM_LABEL: &str = "quipu.label.amqp.quorum";
+/// `true` for an AMQP queue with a dead-letter exchange. No setting switches its dead letters off.
+pub const AMQP_EXCHANGE_LABEL: &str = "quipu.label.amqp.dead.letter.exchange";
 /// The prefix of the settings that name the topics of a group's queues. The topic id follows it.
 pub(super) const TOPIC_PREFIX: &str = "quipu.queue.";
 /// The prefix of the settings that store push subscriptions.
@@ -44,7 +46,8 @@ const MAX_SETTINGS_BYTES: usize = 64 << 10;
 /// headers that identify it.
 const COPY_RECORD: &str = "errors.deadletterqueue.copy.record.enable";
 /// `errors.deadletterqueue.topic.name`: the topic for dead letters. The name can contain `{topic}`
-/// and `{group}`. If it is empty, the group drops dead letters.
+/// and `{group}`. If it is empty, the group drops dead letters, unless AMQP has given it an
+/// exchange for them.
 const DEAD_LETTER_TOPIC: &str = "errors.deadletterqueue.topic.name";
 /// `quipu.share.backoff.ms`: the delays after failures, such as `1000,5000,60000`, each up to 366
 /// days. The last one repeats. Each gets up to 20 % of jitter.
@@ -103,6 +106,21 @@ const DEFAULT_DEAD_LETTER_TEMPLATE: &str = "{topic}.{group}.dead";
 /// Returns the dead-letter topic of a queue that names none.
 pub fn default_dead_letter_topic(topic: &TopicName, group: &GroupId) -> Option<TopicName> {
     expand(DEFAULT_DEAD_LETTER_TEMPLATE, topic.as_str(), group.as_str()).ok()?
+}
+
+/// Keeps a dead-letter exchange that only the topic in the settings `before` a change shows,
+/// because a release without its label has declared the queue.
+pub(super) fn keep_exchange(before: &HashMap<String, String>, after: &mut HashMap<String, String>) {
+    let has_default = |given: &HashMap<String, String>| {
+        given.get(DEAD_LETTER_TOPIC).map(String::as_str) == Some(DEFAULT_DEAD_LETTER_TEMPLATE)
+    };
+    let is_same_queue = before
+        .get(AMQP_QUEUE_LABEL)
+        .is_some_and(|it| after.get(AMQP_QUEUE_LABEL) == Some(it));
+    if is_same_queue && has_default(before) && !has_default(after) {
+        let label = after.entry(AMQP_EXCHANGE_LABEL.to_owned());
+        label.or_insert_with(|| true.to_string());
+    }
 }
 
 /// The topics to which new settings direct the dead letters of a group.
@@ -255,12 +273,15 @@ impl GroupConfig {
             // A setting of a later version has no effect here.
             let _ = config.set(name, value);
         }
+        let is_set = |label| given.get(label).is_some_and(|it| it == "true");
+        if is_set(AMQP_EXCHANGE_LABEL) && config.dead_letter_template.is_empty() {
+            DEFAULT_DEAD_LETTER_TEMPLATE.clone_into(&mut config.dead_letter_template);
+        }
         config.queue.has_dead_letters = !config.dead_letter_template.is_empty();
         config.is_sqs_queue = given.contains_key(SQS_QUEUE_LABEL);
         config.queue.defers_dead_letters = config.is_sqs_queue;
         if given.contains_key(AMQP_QUEUE_LABEL) {
             let number = |label| given.get(label).and_then(|it| it.parse().ok());
-            let is_set = |label| given.get(label).is_some_and(|it| it == "true");
             config.queue.follows_amqp = true;
             config.queue.keeps_order = is_set(AMQP_SINGLE_LABEL);
             config.queue.has_strict_priorities = !is_set(AMQP_QUORUM_LABEL);
