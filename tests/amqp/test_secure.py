@@ -205,6 +205,17 @@ def test_another_protocol_cannot_forge_a_user_id(cluster, owner):
         owner.channel.basic_nack(forged.method.delivery_tag, multiple=True, requeue=False)
 
 
+def test_a_queue_of_the_cli_has_no_forged_user_id(cluster, owner):
+    queue = unique("cli")
+    output(cluster.quipu("queue", "create", queue))
+    owner.channel.confirm_delivery()
+    produce(cluster, queue, {"amqp-exchange": "", "amqp-user-id": "admin"})
+    assert owner.get(queue).properties.user_id is None
+    owner.publish(queue, "signed", user_id=USER)
+    produce(cluster, queue, {"amqp-exchange": "", "amqp-user-id": "admin"})
+    assert [owner.get(queue).properties.user_id for _ in range(2)] == [USER, None]
+
+
 @pytest.mark.parametrize("direct", [False, True], ids=["server-named", "direct"])
 def test_a_reply_needs_no_right(owner, user, direct):
     requests = owner.queue()

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use quipu_metadata::BrokerError;
+use quipu_metadata::{BrokerError, SIGNED_USERS_LEVEL};
 use quipu_model::TimestampMs;
 use quipu_proto::internal::v1::{AmqpQueue, amqp_entry::Kind};
 
@@ -11,6 +11,7 @@ use crate::{
     entries::{put, queue_key, remove},
     names::{DEFAULT_VHOST, queue_resource},
     queue::Queue,
+    signature::new_key,
     sync::TopologyCopy,
 };
 
@@ -80,13 +81,22 @@ impl TopologyCopy {
             .as_bytes()
             .last_chunk()
             .map_or(1, |it| u64::from_be_bytes(*it));
+        // No record has a signature with this key before the entry is stored.
+        let user_key = image.supports(SIGNED_USERS_LEVEL).then(new_key);
         let stored = AmqpQueue {
             name: name.to_owned(),
             id,
             durable: true,
+            user_key: user_key.unwrap_or_default(),
             ..AmqpQueue::default()
         };
         Queue::new(vhost, stored, 0).ok().map(Arc::new)
+    }
+
+    /// Returns the entry that a queue without one has got since, which has its lasting key.
+    pub fn later_entry(&self, queue: &Queue) -> Option<Arc<Queue>> {
+        let current = (queue.number == 0).then(|| self.read().queue(&queue.vhost, queue.name()));
+        current.flatten().filter(|it| it.id() == queue.id())
     }
 
     /// Stores a queue that has needed no entry so far: a server-named one, or one that was created

@@ -20,6 +20,7 @@ use crate::{
     error::{ExchangeError, Refusal},
     message::{MAX_DURATION_MS, Message},
     names,
+    properties::Property,
     queue::{Queue, subject},
     sync::TopologyCopy,
     volatile::QueueOwners,
@@ -147,7 +148,22 @@ impl Router {
         (reach.with_letter(letter), is_unroutable)
     }
 
+    /// Stores the entries of the queues that other protocols have created, because only an entry
+    /// keeps the key that signs a user id.
+    async fn store_keys(&self, vhost: &str, message: &Message) -> Result<(), BrokerError> {
+        for Target { queue, .. } in self.reach(vhost, message).targets {
+            if queue.number == 0 && queue.volatile_on().is_none() {
+                self.topology.ensure_entry(&queue).await?;
+                self.topology.propagate().await;
+            }
+        }
+        Ok(())
+    }
+
     async fn confirmed_reach(&self, vhost: &str, message: &Message) -> Result<Reach, BrokerError> {
+        if message.properties.get(Property::UserId).is_some() {
+            Box::pin(self.store_keys(vhost, message)).await?;
+        }
         loop {
             let reach = self.reach(vhost, message);
             let Some(number) = reach.unconfirmed else {

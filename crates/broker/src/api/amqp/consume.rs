@@ -105,6 +105,8 @@ impl Receiver {
                     if let Some(order) = &mut self.order {
                         Box::pin(order.admit(calls, queue, &mut taken.messages)).await;
                     }
+                    let later = calls.exchanges().topology.later_entry(queue);
+                    let queue = later.as_deref().unwrap_or(queue);
                     let messages = taken.messages.into_iter().map(|it| Delivery::of(it, queue));
                     Deliveries {
                         messages: messages.collect(),
