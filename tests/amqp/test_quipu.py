@@ -139,6 +139,22 @@ def test_a_queue_with_a_delayed_message_is_not_empty(each):
         each.channel.queue_delete(queue, if_empty=True)
 
 
+def test_if_empty_deletes_no_record_that_another_protocol_has_stored(client):
+    """As below, each outcome of a round must keep the promise."""
+    for number in range(40):
+        queue = client.queue()
+        command = [os.environ["QUIPU"], "produce", queue, "--timeout", "1"]
+        with concurrent.futures.ThreadPoolExecutor() as pool:
+            producing = pool.submit(subprocess.run, command, input=b"kept\n", capture_output=True, timeout=TIMEOUT)
+            time.sleep(number / 1000)
+            try:
+                client.channel.queue_delete(queue, if_empty=True)
+            except pika.exceptions.ChannelClosedByBroker:
+                client.channel = client.connection.channel()
+                continue
+            assert producing.result().returncode != 0, number
+
+
 def test_if_empty_deletes_no_confirmed_mandatory_message(client, connect):
     """The outcome of each round depends on its timing, and each outcome must keep the promise."""
     client.channel.confirm_delivery()

@@ -322,6 +322,7 @@ fn services(
         transactions: Arc::clone(&transactions),
         produce_memory: produce_memory.clone(),
         metrics: Arc::clone(&metrics),
+        seals: std::sync::OnceLock::new(),
     });
     let fetcher = Arc::new(Fetcher {
         node: node(),

@@ -47,7 +47,10 @@ impl From<BrokerError> for StreamError {
     fn from(error: BrokerError) -> Self {
         match error.reason {
             Reason::UnknownTopic => Self::NoStream,
-            Reason::UnknownGroup => Self::NoGroup,
+            // An append can fail because the queue that owns its topic is gone.
+            Reason::UnknownGroup if error.outcome == quipu_metadata::Outcome::Definite => {
+                Self::NoGroup
+            }
             _ => Self::Failed(error),
         }
     }

@@ -2,11 +2,15 @@
 //!
 //! The deletion seals the queue's entry, waits until each node knows that, and then counts. A node
 //! confirms a mandatory message only if the queue has no seal after it has stored the message. So
-//! the count includes each confirmed one.
+//! the count includes each confirmed one. The leader of the queue's own topic does the same for the
+//! records of all protocols.
 
 use std::time::Duration;
 
-use quipu_metadata::{AUTO_DELETE_LEVEL, Author, BrokerError, Reason};
+use futures::future::BoxFuture;
+use quipu_coordinator::group::GroupId;
+use quipu_metadata::{AUTO_DELETE_LEVEL, Author, BrokerError, Reason, Topic};
+use quipu_node::Seals;
 use quipu_proto::{internal::v1::amqp_queue::State, peer::v1::volatile_call::Operation};
 use tokio::time::timeout;
 
@@ -57,6 +61,20 @@ impl TopologyCopy {
                 let message = format!("{queue} may be deleted: publish the message again");
                 Err(BrokerError::indefinite(Reason::TimedOut, message))
             })
+    }
+}
+
+impl Seals for TopologyCopy {
+    fn is_deleted<'a>(&'a self, topic: &'a Topic) -> BoxFuture<'a, Result<bool, BrokerError>> {
+        Box::pin(async move {
+            self.ensure_current().await?;
+            let group = GroupId::new(topic.name.as_str())?;
+            let queue = self.read().by_group.get(&group).cloned();
+            match queue.filter(|it| it.stored.state() != State::Creating) {
+                Some(queue) if !self.is_open(&queue) => Ok(!self.stays(&queue).await?),
+                _ => Ok(false),
+            }
+        })
     }
 }
 

@@ -41,7 +41,9 @@ pub use node::{
 pub use partitions::{
     PartitionTable, Reconciler, ReplicaListener, RunningReplica, TopicPartitions, stop_partitions,
 };
-pub use produce::{Admission, Appended, Appender, Payload, Prepared, Produce, received_batch};
+pub use produce::{
+    Admission, Appended, Appender, Payload, Prepared, Produce, Seals, received_batch,
+};
 
 pub use quotas::{QuotaClient, Quotas};
 pub use read_starts::{ReadStart, Reader};

@@ -1,11 +1,14 @@
 //! Checks and appends the record batches of producers.
 
-use std::{sync::Arc, time::Duration};
+use std::{
+    sync::{Arc, OnceLock, Weak},
+    time::Duration,
+};
 
 use bytes::Bytes;
 use futures::{FutureExt, future::BoxFuture};
 use quipu_coordinator::transaction::TransactionVersion;
-use quipu_metadata::{BrokerError, Outcome, Reason, Topic, internal_topic_error};
+use quipu_metadata::{BrokerError, Outcome, Reason, Role, Topic, internal_topic_error};
 use quipu_model::{
     Offset, PartitionId, PartitionKey, RecordBatch, TimestampMs, TimestampType, TopicConfig,
     TopicName, TransactionalId,
@@ -59,6 +62,8 @@ pub struct Prepared {
     found: RequestPartition,
     batch: RecordBatch,
     producer: Option<TransactionalProducer>,
+    /// Whether an AMQP queue owns the topic, and must still exist after the append.
+    needs_queue: bool,
     acks: Acks,
     timeout: Duration,
     started: Instant,
@@ -88,6 +93,12 @@ pub trait Admission: Sync {
     fn first_unfinished(&self, key: PartitionKey) -> BoxFuture<'_, Option<Offset>>;
 }
 
+/// The deletions of AMQP queues that count the messages before they begin.
+pub trait Seals: Send + Sync {
+    /// Waits until no deletion counts the queue that owns a topic. Returns whether it is deleted.
+    fn is_deleted<'a>(&'a self, topic: &'a Topic) -> BoxFuture<'a, Result<bool, BrokerError>>;
+}
+
 /// Appends the batches of producers to the partitions that a node leads.
 #[derive(Debug)]
 pub struct Appender {
@@ -96,6 +107,7 @@ pub struct Appender {
     /// Limits the memory of unanswered produce requests.
     pub produce_memory: MemoryBudget,
     pub metrics: Arc<Metrics>,
+    pub seals: OnceLock<Weak<dyn Seals>>,
 }
 
 impl Appender {
@@ -158,9 +170,14 @@ impl Appender {
             return Err(internal_topic_error(&topic.name));
         }
         // Queues that are being deleted can owe each other dead letters.
-        if topic.closed_by().is_some() && !matches!(request.payload, Payload::Forwarded(_)) {
+        let is_forwarded = matches!(request.payload, Payload::Forwarded(_));
+        if topic.closed_by().is_some() && !is_forwarded {
             return Err(closed_error(topic));
         }
+        let needs_queue = !is_forwarded
+            && topic
+                .stored_owner()
+                .is_some_and(|it| it.role == Role::AmqpQueue);
         let size = request.payload.size();
         let max_bytes = match request.payload {
             Payload::Forwarded(_) => TopicConfig::MAX_MESSAGE_BYTES_LIMIT,
@@ -184,10 +201,51 @@ impl Appender {
             producer: transactional_producer(&batch, transaction)?,
             batch,
             found,
+            needs_queue,
             acks: transaction.map_or(request.acks, |_| Acks::All),
             timeout: timeout.min(Produce::MAX_TIMEOUT),
             started,
             _memory: memory,
+        })
+    }
+
+    /// A deletion may have found the queue empty before this append. It has not if the queue has no
+    /// seal after the append, and still gets the records at `base`.
+    async fn check_queue(
+        &self,
+        topic: &Topic,
+        key: PartitionKey,
+        base: Option<Offset>,
+        is_repeated: bool,
+    ) -> Result<(), BrokerError> {
+        let is_deleted = match self.seals.get().and_then(Weak::upgrade) {
+            Some(seals) => seals.is_deleted(topic).await,
+            None => Ok(false),
+        };
+        let image = self.node.metadata.image();
+        let is_kept = image.topic_by_id(key.topic).is_some_and(|it| {
+            let start = it.stored_owner().map(|it| it.start(key.partition));
+            it.closed_by().is_none() && base.is_none_or(|base| start <= Some(base))
+        });
+        let error = match is_deleted {
+            Ok(false) if is_kept => return Ok(()),
+            Ok(_) => {
+                let message = format!(
+                    "the queue of topic {} was deleted during the write: declare it again, and repeat the write",
+                    topic.name
+                );
+                // A retry reaches the next topic with this name. In a topic that stays, it would
+                // find its first attempt again and again.
+                match is_repeated {
+                    true => BrokerError::new(Reason::UnknownGroup, message),
+                    false => BrokerError::new(Reason::UnknownTopic, message),
+                }
+            }
+            Err(error) => BrokerError::new(Reason::TimedOut, error.message),
+        };
+        Err(BrokerError {
+            outcome: Outcome::Indefinite,
+            ..error
         })
     }
 }
@@ -378,8 +436,17 @@ impl Prepared {
             }
         };
         let node = &self.appender.node;
-        let result = result.unwrap_or_else(|error| Err(node.append_error(key, error)));
-        match result.and_then(|it| check_unclaimed(node, &self.found.topic.topic).map(|()| it)) {
+        let mut result = result.unwrap_or_else(|error| Err(node.append_error(key, error)));
+        let topic = &self.found.topic.topic;
+        if self.needs_queue
+            && let Ok(appended) = &result
+        {
+            let checking =
+                self.appender
+                    .check_queue(topic, key, appended.base_offset, appended.duplicate);
+            result = checking.boxed().await.and(result);
+        }
+        match result.and_then(|it| check_unclaimed(node, topic).map(|()| it)) {
             Ok(appended) => {
                 metrics.appended(self.acks, self.started.elapsed(), bytes, records);
                 partition.count_served(bytes);

@@ -65,6 +65,15 @@ impl Queues {
     pub fn set_router(&self, router: Weak<dyn LetterRouter>) {
         assert!(self.router.set(router).is_ok(), "the queues have a router");
     }
+
+    /// # Panics
+    /// Panics if it is called twice.
+    pub fn set_seals(&self, seals: Weak<dyn quipu_node::Seals>) {
+        assert!(
+            self.appender.seals.set(seals).is_ok(),
+            "the queues have seals"
+        );
+    }
 }
 
 impl LedQueue<'_> {
