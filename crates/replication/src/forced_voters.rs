@@ -10,13 +10,14 @@
 use std::{collections::BTreeSet, sync::Arc};
 
 use openraft::EntryPayload;
-use quipu_model::NodeId;
+use quipu_model::{NodeId, RaftIndex};
+use quipu_storage::EntryKind;
 
 use crate::{
     members::{ForcedVoters, Members, stored_voters},
     partition::Partition,
-    replica::Replica,
-    type_config::{Membership, RaftEntry, StoredMembership},
+    replica::{LoadError, Replica},
+    type_config::{Membership, RaftEntry, StoredMembership, from_raft_id},
 };
 
 impl ForcedVoters {
@@ -43,6 +44,48 @@ impl Replica {
         let forced = self.forced_voters.borrow().clone()?;
         let voters = Members::from_membership(membership).voters;
         forced.replaces(&voters).then(|| forced.membership())
+    }
+
+    /// Truncates the records that a lost leader has replaced, as that leader would have done. The
+    /// next leader has a later term than all survivors, so this never affects its entries.
+    pub(crate) fn drop_replaced_records(&self) -> Result<(), LoadError> {
+        let state = self.log.state();
+        let Some(last) = state.last else {
+            return Ok(());
+        };
+        let replaced = self
+            .term_ends
+            .lock()
+            .iter()
+            .find(|it| it.0 == last.term)
+            .map(|it| it.1);
+        let end = replaced.map(|it| it.max(self.high_watermark()));
+        let Some(end) = end.filter(|it| *it < state.end_offset) else {
+            return Ok(());
+        };
+        let mut kept = self
+            .applied
+            .lock()
+            .last
+            .as_ref()
+            .map(from_raft_id)
+            .max(state.last_purged);
+        let first = kept.map_or(0, |it| it.index.get() + 1);
+        let (first, until) = (RaftIndex::new(first), RaftIndex::new(last.index.get() + 1));
+        for entry in self.log.entry_infos(first, until)? {
+            if matches!(entry.kind, EntryKind::Batch { next, .. } if next > end) {
+                break;
+            }
+            kept = Some(entry.id);
+        }
+        self.log.truncate_after(kept)?;
+        let (key, left) = (self.log.key(), self.log.state().end_offset);
+        assert!(
+            (self.high_watermark()..=end).contains(&left),
+            "{key} ends at {left} without the records from {end} on"
+        );
+        tracing::warn!(topic_id = %key.topic, partition = %key.partition, offset = %left, records = state.end_offset.since(left), "a survivor drops records that no majority has stored, because the restore point has others");
+        Ok(())
     }
 
     pub(crate) fn force_entry(&self, mut entry: RaftEntry) -> RaftEntry {

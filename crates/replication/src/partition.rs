@@ -281,6 +281,11 @@ impl Partition {
         self.log().state().end_offset
     }
 
+    /// Returns the term of this replica's last entry.
+    pub fn last_term(&self) -> Term {
+        self.log().state().last.map_or(Term::new(0), |it| it.term)
+    }
+
     /// Returns the size of this replica's batches in bytes.
     pub fn size_bytes(&self) -> u64 {
         self.log().state().size_bytes

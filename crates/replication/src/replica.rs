@@ -77,6 +77,8 @@ pub(crate) struct Replica {
     pub(crate) awaits_restore: AtomicBool,
     /// The offset up to which a recovered partition still takes records from the bucket, or 0.
     pub(crate) refill_end: AtomicU64,
+    /// The offset at which a recovered partition's records of a term end, if this log has more.
+    pub(crate) term_ends: Mutex<Box<[(Term, Offset)]>>,
     high_watermark: watch::Sender<Offset>,
 }
 
@@ -162,6 +164,7 @@ impl Replica {
             forced_voters: watch::Sender::default(),
             awaits_restore: AtomicBool::new(false),
             refill_end: AtomicU64::new(0),
+            term_ends: Mutex::default(),
             high_watermark: watch::Sender::new(high_watermark),
         }
     }
@@ -170,6 +173,7 @@ impl Replica {
     /// because it was sending those entries.
     pub(crate) fn prepare_restart(&self) -> Result<(), LoadError> {
         self.finish_purge()?;
+        self.drop_replaced_records()?;
         let snapshot = self.snapshots.lock().current.as_ref().map(|it| it.last);
         match snapshot < self.log.state().last_purged.map(to_raft_id) {
             true => self.restore_snapshot(),

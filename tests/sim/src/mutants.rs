@@ -190,6 +190,8 @@ pub(crate) enum Mutant {
     RepeatsPoints,
     /// A restore point leaves out the records after the start of an open transaction.
     IgnoresOpenTransactions,
+    /// A forced recovery trusts the records of a survivor that a later leader has replaced.
+    TrustsSurvivors,
     /// A restore has the positions of its point, and the output topics of an earlier one.
     RestoresOlderOutput,
     /// A restore has the positions of an earlier point than its plan says.
@@ -284,6 +286,7 @@ impl Mutant {
                 | Self::CountsBothTiers
                 | Self::RepeatsPoints
                 | Self::IgnoresOpenTransactions
+                | Self::TrustsSurvivors
                 | Self::IgnoresClaims
                 | Self::EvictsUnconfirmed
                 | Self::IgnoresMissingObjects
@@ -298,6 +301,7 @@ impl Mutant {
                 | Self::RestoresOlderPositions
                 | Self::IgnoresOwner
                 | Self::DeletesFormerPoints
+                | Self::TrustsSurvivors
         )
     }
 
@@ -498,6 +502,7 @@ impl Mutant {
             Self::CountsBothTiers => &["retained", "in-range", "restored", "lookup"],
             Self::RepeatsPoints => &["point", "named"],
             Self::IgnoresOpenTransactions => &["cut"],
+            Self::TrustsSurvivors => &["salvaged"],
             Self::RestoresOlderOutput => &["continued"],
             Self::RestoresOlderPositions => &["revived", "settled"],
             Self::IgnoresClaims | Self::IgnoresOwner => &["writer"],

@@ -241,7 +241,8 @@ impl Simulation {
             let duration = rng.millis(20_000..90_000).min(left * 2 / 3);
             self.inject_broker_faults(Rng::new(rng.next()), duration)
                 .await;
-            if self.plan.mutant.is_none() && rng.per_mille(200) {
+            let needs_survivors = self.plan.mutant == Some(Mutant::TrustsSurvivors);
+            if needs_survivors || self.plan.mutant.is_none() && rng.per_mille(200) {
                 self.heal().await;
                 load.lose_majority().await?;
             } else {

@@ -184,6 +184,11 @@ impl Cut {
             });
             self.partitions_behind += u32::from(is_behind);
             self.repeats |= usable.is_none() && older.is_some();
+            let epochs = match usable {
+                Some(_) => report.and_then(|it| it.epochs.as_ref()),
+                None => before.and_then(|it| it.epochs.get(&number)),
+            };
+            point.epochs.extend(epochs.map(|it| (number, it.clone())));
             let empty = RemoteLog::default().encode();
             let (list, unstable) = usable.or(older).unwrap_or((&empty, None));
             point.partitions.push(list.clone());

@@ -3,16 +3,21 @@
 use std::collections::HashMap;
 
 use quipu_bucket::{PointName, append_unstable, read_owner};
-use quipu_metadata::{Assignment, BrokerError, BucketConfig, CLAIMS_LEVEL, MetadataImage};
-use quipu_model::TopicId;
-use quipu_proto::internal::v1::{PartitionRecovered, Refill, TopicPoint, metadata_record::Record};
+use quipu_metadata::{
+    Assignment, BrokerError, BucketConfig, CLAIMS_LEVEL, MetadataImage, UpkeepPlan,
+};
+use quipu_model::{Offset, PartitionId, PartitionKey, Term, TopicId};
+use quipu_proto::internal::v1::{EpochStarts, Refill, TopicPoint, metadata_record::Record};
 use quipu_remote::RemoteLog;
 
 use super::{Tiering, Work, broker_error, points::newest_intact, refused, topic_id};
 
 /// The newest restore point of the cluster, if there is one.
 #[derive(Debug, Default)]
-pub(crate) struct Backup(Option<(PointName, HashMap<TopicId, TopicPoint>)>);
+pub(crate) struct Backup {
+    point: Option<PointName>,
+    topics: HashMap<TopicId, TopicPoint>,
+}
 
 impl Backup {
     /// Returns whether a plan has recoveries that can take records from a bucket.
@@ -23,33 +28,73 @@ impl Backup {
             && plan.iter().any(is_recovery)
     }
 
-    /// Moves the ends of the recovered partitions to those in the restore point.
-    pub(crate) fn add_refills(&self, image: &MetadataImage, plan: &mut [Record]) {
-        for record in plan {
+    /// Adds what the restore point has and the survivors lack.
+    pub(crate) fn complete(&self, image: &MetadataImage, plan: &mut UpkeepPlan) {
+        for record in &mut plan.records {
             if let Record::PartitionRecovered(recovered) = record {
-                recovered.refill = self.refill(image, recovered);
-                if let Some((end, refill)) = recovered.end.as_mut().zip(recovered.refill.as_ref()) {
-                    end.offset = refill.end;
+                let key = PartitionKey {
+                    topic: topic_id(&recovered.topic_id),
+                    partition: PartitionId::new(recovered.partition),
+                };
+                let logs = plan.survivors.get(&key).map_or(&[][..], Vec::as_slice);
+                if let Some((refill, end)) = self.refill(image, key, logs) {
+                    recovered.refill = Some(refill);
+                    recovered
+                        .end
+                        .iter_mut()
+                        .for_each(|it| it.offset = end.get());
                 }
             }
         }
     }
 
-    fn refill(&self, image: &MetadataImage, recovered: &PartitionRecovered) -> Option<Refill> {
-        let (name, topics) = self.0.as_ref()?;
-        let topic = image.topic_by_id(topic_id(&recovered.topic_id))?;
-        let number = recovered.partition as usize;
-        let list = RemoteLog::decode(topics.get(&topic.id)?.partitions.get(number)?).ok()?;
-        let (kept, is_whole) = (recovered.end?.offset, recovered.survivors.is_empty());
+    /// Returns the refill for the logs of some survivors, and the end of the partition after it.
+    fn refill(
+        &self,
+        image: &MetadataImage,
+        key: PartitionKey,
+        logs: &[(Term, Offset)],
+    ) -> Option<(Refill, Offset)> {
+        let Self { point, topics, .. } = self;
+        let (name, saved) = (point.as_ref()?, topics.get(&key.topic)?);
+        let (topic, number) = (image.topic_by_id(key.topic)?, key.partition.get());
+        let list = RemoteLog::decode(saved.partitions.get(number as usize)?).ok()?;
+        let assignment = image.assignment(key)?;
+        // The terms of a point from before an earlier recovery say nothing about these logs.
+        let is_comparable = assignment
+            .recovered_end
+            .is_none_or(|it| it.at < name.needs_since);
+        let epochs = saved.epochs.get(&number).filter(|_| is_comparable);
+        let (kept, term_ends) = compare(logs, epochs);
+        let is_whole = logs.is_empty();
         // The log of a coordinator is wrong if a part of it is missing.
-        let leaves_gap = !is_whole && topic.name.is_internal() && list.start().get() > kept;
-        let is_usable = is_current(name, &list, topic.assignments.get(number)?) && !leaves_gap;
-        (is_usable && list.end().get() > kept).then(|| Refill {
+        let leaves_gap = !is_whole && topic.name.is_internal() && list.start() > kept;
+        let is_usable = is_current(name, &list, assignment) && !leaves_gap;
+        let is_needed = list.end() > kept || !term_ends.is_empty();
+        let refill = Refill {
             point: name.path(),
             end: list.end().get(),
             is_whole,
-        })
+            term_ends,
+        };
+        (is_usable && is_needed).then(|| (refill, list.end().max(kept)))
     }
+}
+
+/// Returns the end of the log that the survivors will elect, and [`Refill::term_ends`].
+///
+/// A leader takes records only after it has committed an entry. So the records of a survivor are
+/// those of the point, up to the first offset that a leader after its last term has written.
+fn compare(logs: &[(Term, Offset)], epochs: Option<&EpochStarts>) -> (Offset, HashMap<u64, u64>) {
+    let mut term_ends = HashMap::new();
+    let kept = logs.iter().map(|&(term, end)| {
+        let starts = epochs.iter().flat_map(|it| &it.offsets);
+        let later = starts.filter(|it| *it.0 > term.get()).map(|it| *it.1).min();
+        let replaced = later.filter(|it| *it < end.get());
+        term_ends.extend(replaced.map(|it| (term.get(), it)));
+        (term, replaced.map_or(end, Offset::new))
+    });
+    (kept.max().map_or(Offset::ZERO, |it| it.1), term_ends)
 }
 
 /// After an earlier recovery, other records have the offsets of those that it gave up.
@@ -94,6 +139,35 @@ impl Tiering {
         append_unstable(&name, &mut point).map_err(broker_error)?;
         let topics = point.topics.into_iter();
         let topics = topics.map(|it| (topic_id(&it.topic_id), it)).collect();
-        Ok(Backup(Some((name, topics))))
+        Ok(Backup {
+            point: Some(name),
+            topics,
+        })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_survivor_keeps_its_records_up_to_those_of_a_later_leader() {
+        let epochs = EpochStarts {
+            offsets: [(1, 0), (3, 50), (6, 80)].into(),
+        };
+        for (logs, kept, term_ends) in [
+            (&[][..], 0, &[][..]),
+            (&[(1, 40)], 40, &[]),
+            (&[(1, 50)], 50, &[]),
+            (&[(1, 51)], 50, &[(1, 50)]),
+            (&[(2, 900)], 50, &[(2, 50)]),
+            (&[(1, 70), (3, 60)], 60, &[(1, 50)]),
+            (&[(3, 95), (6, 90)], 90, &[(3, 80)]),
+            (&[(7, 900)], 900, &[]),
+        ] {
+            let logs = Vec::from_iter(logs.iter().map(|it| (Term::new(it.0), Offset::new(it.1))));
+            let expected = (Offset::new(kept), term_ends.iter().copied().collect());
+            assert_eq!(compare(&logs, Some(&epochs)), expected, "{logs:?}");
+        }
     }
 }

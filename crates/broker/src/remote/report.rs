@@ -12,6 +12,7 @@ use quipu_metadata::{BrokerError, MetadataImage, Topic};
 use quipu_model::{NodeId, Offset, PartitionId, PartitionKey, RemoteConfig, TimestampMs};
 use quipu_node::{LeaderCall, PeerChannel, PeerReply};
 use quipu_proto::{
+    internal::v1::EpochStarts,
     peer::v1::{
         NodeTiers, PartitionTiers, ReportTiersRequest, UploadScope, health_client::HealthClient,
     },
@@ -170,6 +171,7 @@ impl Tiering {
         PartitionTiers {
             list: encode(&uploaded.list),
             unstable: uploaded.unstable.as_ref().map(encode).unwrap_or_default(),
+            epochs: Some(uploaded.epochs()),
             is_behind: would_upload(topic) && !is_whole,
             ..self.describe(topic, partition)
         }
@@ -374,7 +376,18 @@ struct Uploaded {
     reaches_end: bool,
 }
 
-/// Uploads the records that the log has at present.
+impl Uploaded {
+    fn epochs(&self) -> EpochStarts {
+        let unstable = self.unstable.iter().flat_map(RemoteLog::epochs);
+        let mut starts = EpochStarts::default();
+        for start in self.list.epochs().iter().chain(unstable) {
+            let epoch = u64::try_from(start.epoch.get()).unwrap_or(0);
+            starts.offsets.entry(epoch).or_insert(start.offset.get());
+        }
+        starts
+    }
+}
+
 /// Returns whether a topic is uploaded if the cluster writes to its bucket.
 fn would_upload(topic: &Topic) -> bool {
     topic.config.remote.is_uploaded
@@ -382,6 +395,7 @@ fn would_upload(topic: &Topic) -> bool {
             && RemoteConfig::new(&topic.settings, false).is_uploaded
 }
 
+/// Uploads the records that the log has at present.
 async fn upload_to_end(
     partition: &Partition,
     request: ReportTiersRequest,

@@ -108,7 +108,7 @@ impl Upkeep {
                 rounds.backup = Some(self.tiering.read_backup().await?);
                 return Ok(());
             };
-            backup.add_refills(&image, &mut plan.records);
+            backup.complete(&image, &mut plan);
         }
         let changes = plan.records.len();
         if changes > 0 && node.controller()?.commit_plan(&image, plan.records).await? {

@@ -3,7 +3,7 @@
 use std::{collections::HashMap, path::PathBuf};
 
 use quipu_metadata::{DiskReport, NodeReport, ReplicaReport};
-use quipu_model::{NodeId, Offset, PartitionId, PartitionKey, TopicId};
+use quipu_model::{NodeId, Offset, PartitionId, PartitionKey, Term, TopicId};
 use quipu_node::Node;
 use quipu_proto::peer::v1::{DiskUsage, NodeUsage, ReplicaUsage};
 use quipu_storage::Stores;
@@ -46,6 +46,7 @@ pub(super) fn measure(node: &Node, stores: &Stores, data_dirs: &[PathBuf]) -> No
             bytes: partition.received_bytes(),
             served_bytes: partition.served_bytes(),
             end_offset: partition.end_offset().get(),
+            last_term: partition.last_term().get(),
             can_vote: partition.can_vote(),
             leads: partition.has_quorum() && node.unreached_quorum(partition).is_none(),
             abstains_among: partition
@@ -74,6 +75,7 @@ pub(super) fn decode(usage: NodeUsage) -> NodeReport {
             bytes: it.bytes,
             served_bytes: it.served_bytes,
             end_offset: Offset::new(it.end_offset),
+            last_term: Term::new(it.last_term),
             can_vote: it.can_vote,
             leads: it.leads,
             abstains_among: it.abstains_among.into_iter().map(NodeId::new).collect(),

@@ -98,6 +98,15 @@ impl RemoteLog {
         list
     }
 
+    pub fn with_epochs(self, epochs: Vec<EpochStart>) -> Self {
+        Self { epochs, ..self }
+    }
+
+    /// Returns the starts of the epochs, the oldest first. The list of a restore point has none.
+    pub fn epochs(&self) -> &[EpochStart] {
+        &self.epochs
+    }
+
     /// Joins two lists of a restore point.
     pub fn followed_by(mut self, rest: Self) -> Result<Self, InvalidFormat> {
         let continues = rest.start == self.end;

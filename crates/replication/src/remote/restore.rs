@@ -71,8 +71,12 @@ struct Filler<'a> {
 impl Partition {
     /// Lets this replica serve nothing until the records before `end` are committed. Its leader
     /// appends them with [`RestoreMethod::Continue`]. Call it again after each start.
-    pub fn await_refill(&self, end: Offset) {
+    ///
+    /// If the log ends with one of the terms in `term_ends`, it loses its records from that offset
+    /// on when its [voters are forced](Self::force_voters).
+    pub fn await_refill(&self, end: Offset, term_ends: Box<[(Term, Offset)]>) {
         let replica = &self.inner().replica;
+        *replica.term_ends.lock() = term_ends;
         let awaited = Some(end).filter(|it| replica.high_watermark() < *it);
         let awaited = awaited.map_or(0, Offset::get);
         if replica.refill_end.swap(awaited, Relaxed) != awaited {

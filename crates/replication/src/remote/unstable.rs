@@ -26,7 +26,7 @@ impl Partition {
             let (leading, place) = (self.leading_with_list()?, self.place()?);
             // Each transaction that begins in the list has its marker before this end.
             let (list, end) = (self.log().remote(), self.inner().replica.high_watermark());
-            let (mut objects, mut next) = (Vec::new(), list.end());
+            let (mut objects, mut epochs, mut next) = (Vec::new(), Vec::new(), list.end());
             let had_garbage = uploads.has_garbage.swap(true, Relaxed);
             // The next regular upload must not continue with these objects.
             let mut draft = Draft::default();
@@ -36,8 +36,9 @@ impl Partition {
                     .await?;
                 next = built.object.next;
                 objects.push(built.object);
+                epochs.extend(built.epochs);
             }
-            let unstable = RemoteLog::of_objects(list.end(), objects.clone());
+            let unstable = RemoteLog::of_objects(list.end(), objects.clone()).with_epochs(epochs);
             let _in_order = uploads.start_lock.lock().await;
             let log_start = self.applied_start();
             self.change_list(leading, &Change::Retired { log_start, objects })

@@ -8,7 +8,7 @@ use quipu_proto::internal::v1::{self as stored, PartitionAssignment, Reassignmen
 use quipu_replication::{ForcedVoters, StableMembership};
 
 /// The assignment of a partition to nodes.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq)]
 pub struct Assignment {
     /// The assigned replicas. The first is the preferred leader.
     pub replicas: Box<[NodeId]>,
@@ -35,6 +35,9 @@ pub struct Assignment {
     /// Whether an operator has chosen the replicas. They then move only if they must.
     pub is_pinned: bool,
 }
+
+// prost does not derive this for a message with a map.
+impl Eq for Assignment {}
 
 impl Assignment {
     /// Creates the assignment of a new partition.

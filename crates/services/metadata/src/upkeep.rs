@@ -18,7 +18,7 @@ use std::{
     time::Duration,
 };
 
-use quipu_model::{NodeId, Offset, PartitionKey, TimestampMs};
+use quipu_model::{NodeId, Offset, PartitionKey, Term, TimestampMs};
 use quipu_proto::internal::v1::{NodeStateChanged, metadata_record::Record};
 
 use self::layout::Layout;
@@ -71,6 +71,7 @@ pub struct ReplicaReport {
     /// The bytes that clients have produced and fetched since the replica started.
     pub served_bytes: u64,
     pub end_offset: Offset,
+    pub last_term: Term,
     pub can_vote: bool,
     /// Whether the replica is a leader that reaches a quorum.
     pub leads: bool,
@@ -114,6 +115,8 @@ pub struct UpkeepPlan {
     pub records: Vec<Record>,
     /// One line for each thing that the cluster does or waits for.
     pub notes: Vec<String>,
+    /// The last term and the end of each survivor of the partitions that the records recover.
+    pub survivors: HashMap<PartitionKey, Vec<(Term, Offset)>>,
 }
 
 impl UpkeepPlan {

@@ -48,12 +48,17 @@ pub(super) async fn serve(
             }
             Ok(encode(&usage))
         }
-        (Some(Mutant::IgnoresOpenTransactions), "Health/ReportTiers") => {
+        (
+            Some(mutant @ (Mutant::IgnoresOpenTransactions | Mutant::TrustsSurvivors)),
+            "Health/ReportTiers",
+        ) => {
             let mut tiers: NodeTiers = decode(&server.serve(request).await?)?;
-            tiers
-                .partitions
-                .iter_mut()
-                .for_each(|it| it.unstable.clear());
+            for partition in &mut tiers.partitions {
+                match mutant {
+                    Mutant::TrustsSurvivors => partition.epochs = None,
+                    _ => partition.unstable.clear(),
+                }
+            }
             Ok(encode(&tiers))
         }
         (Some(Mutant::DelaysBindings), "Exchanges/Refresh") => {

@@ -580,7 +580,7 @@ pub struct NodeStateChanged {
     pub filling: ::core::option::Option<bool>,
 }
 /// The majority of a partition's replicas was on nodes that are removed.
-#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Clone, PartialEq, ::prost::Message)]
 pub struct PartitionRecovered {
     #[prost(bytes = "bytes", tag = "1")]
     pub topic_id: ::prost::bytes::Bytes,
@@ -600,7 +600,7 @@ pub struct PartitionRecovered {
     pub refill: ::core::option::Option<Refill>,
 }
 /// The records that a recovered partition takes from a restore point before it serves again.
-#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Clone, PartialEq, ::prost::Message)]
 pub struct Refill {
     /// The path of the restore point in the bucket.
     #[prost(string, tag = "1")]
@@ -611,6 +611,10 @@ pub struct Refill {
     /// Whether the partition has started without a survivor.
     #[prost(bool, tag = "3")]
     pub is_whole: bool,
+    /// Some survivors have records that the group has replaced. By the term of the last entry of such a
+    /// survivor, the offset at which the point continues with a later term.
+    #[prost(map = "uint64, uint64", tag = "4")]
+    pub term_ends: ::std::collections::HashMap<u64, u64>,
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct RecoveredEnd {
@@ -643,7 +647,7 @@ pub struct ImageSnapshot {
     #[prost(map = "uint64, bytes", tag = "7")]
     pub returnable_nodes: ::std::collections::HashMap<u64, ::prost::bytes::Bytes>,
 }
-#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Clone, PartialEq, ::prost::Message)]
 pub struct AssignmentSnapshot {
     #[prost(bytes = "bytes", tag = "1")]
     pub topic_id: ::prost::bytes::Bytes,
@@ -777,6 +781,15 @@ pub struct TopicPoint {
     /// show that transaction as aborted, although it can still commit. Only restores may use them.
     #[prost(map = "uint32, bytes", tag = "6")]
     pub unstable: ::std::collections::HashMap<u32, ::prost::bytes::Bytes>,
+    /// By partition. A forced recovery compares them with the logs of the survivors.
+    #[prost(map = "uint32, message", tag = "7")]
+    pub epochs: ::std::collections::HashMap<u32, EpochStarts>,
+}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct EpochStarts {
+    /// The first offset of each leader epoch in a list and in its unstable objects.
+    #[prost(map = "uint64, uint64", tag = "1")]
+    pub offsets: ::std::collections::HashMap<u64, u64>,
 }
 #[derive(PartialOrd, Ord)]
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]

@@ -2621,6 +2621,9 @@ pub struct ReplicaUsage {
     /// The index of its disk in NodeUsage.
     #[prost(uint32, tag = "10")]
     pub disk: u32,
+    /// The term of the last entry. 0 from a node below feature level 10.
+    #[prost(uint64, tag = "11")]
+    pub last_term: u64,
 }
 /// Each decision of a group needs a majority of each of its sets.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -2652,7 +2655,7 @@ pub struct NodeTiers {
     #[prost(bytes = "bytes", optional, tag = "3")]
     pub key_fingerprint: ::core::option::Option<::prost::bytes::Bytes>,
 }
-#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Clone, PartialEq, ::prost::Message)]
 pub struct PartitionTiers {
     /// 16 bytes.
     #[prost(bytes = "bytes", tag = "1")]
@@ -2679,6 +2682,8 @@ pub struct PartitionTiers {
     /// Empty, or the continuation of `list`, as in `TopicPoint.unstable`.
     #[prost(bytes = "bytes", tag = "9")]
     pub unstable: ::prost::bytes::Bytes,
+    #[prost(message, optional, tag = "10")]
+    pub epochs: ::core::option::Option<super::super::internal::v1::EpochStarts>,
 }
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
 #[repr(i32)]

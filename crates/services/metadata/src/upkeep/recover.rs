@@ -33,7 +33,12 @@ pub(super) fn plan(image: &MetadataImage, seen: &Observations, plan: &mut Upkeep
             continue;
         };
         let survivors = replicas.iter().filter(|it| survives(it));
-        let end = survivors.clone().map(|(_, it)| it.end_offset).max();
+        let logs = survivors
+            .clone()
+            .map(|(_, it)| (it.last_term, it.end_offset));
+        let logs: Vec<_> = logs.collect();
+        // The survivors elect the log with the latest term, which need not be the longest.
+        let end = logs.iter().max().map(|it| it.1);
         let survivors: Vec<_> = survivors.map(|(node, _)| node.get()).collect();
         let new_replica =
             new_replica(image, seen, key, assignment).filter(|_| survivors.is_empty());
@@ -41,6 +46,7 @@ pub(super) fn plan(image: &MetadataImage, seen: &Observations, plan: &mut Upkeep
             waiting += 1;
             continue;
         }
+        plan.survivors.insert(key, logs);
         plan.records
             .push(Record::PartitionRecovered(PartitionRecovered {
                 topic_id: key.topic.as_bytes().to_vec().into(),

@@ -4,7 +4,7 @@ use std::{collections::HashSet, fmt, sync::Arc, time::Duration};
 
 use futures::{StreamExt, stream};
 use quipu_metadata::{Assignment, BrokerError, METADATA_KEY, Metadata, Reason};
-use quipu_model::{NodeId, Offset, PartitionKey, TopicId};
+use quipu_model::{NodeId, Offset, PartitionKey, Term, TopicId};
 use quipu_replication::{Partition, Replicator, StartMode, blocking};
 use quipu_storage::Stores;
 use tokio::sync::watch;
@@ -276,7 +276,12 @@ fn follow_assignment(partition: &Partition, assignment: &Assignment) {
     if let Some(forced) = &assignment.forced_voters {
         // The survivors must not serve in between.
         let refill = assignment.refill.as_ref().filter(|it| !it.is_whole);
-        partition.await_refill(Offset::new(refill.map_or(0, |it| it.end)));
+        let term_ends = refill.iter().flat_map(|it| &it.term_ends);
+        let term_ends = term_ends.map(|(term, end)| (Term::new(*term), Offset::new(*end)));
+        partition.await_refill(
+            Offset::new(refill.map_or(0, |it| it.end)),
+            term_ends.collect(),
+        );
         partition.force_voters(forced);
         if assignment.holders().any(|it| forced.lost.contains(&it)) {
             partition.vote_as_survivor();

@@ -174,15 +174,7 @@ fn a_survivor_that_was_behind_takes_the_later_records_and_offsets_from_the_bucke
     repeat_until_ok(&cluster, "topic create later --replication-factor 2");
     let sent = cluster.client_ok(&words("produce later"), lines(0..3).as_bytes());
     sent.unwrap();
-    repeat_until_ok(&cluster, "remote save");
-    (2..=3).for_each(|node| cluster.take(node).unwrap().kill().unwrap());
-    let data = cluster.data(1);
-    let recover = format!(
-        "cluster recover --lost 2,3 --yes --data-dir {}",
-        data.display()
-    );
-    ok(&cluster, &recover);
-    cluster.start_node(1).unwrap();
+    recover_first_node(&mut cluster);
 
     send(&cluster, 20..22);
     eventually("the deletion", || {
@@ -193,6 +185,47 @@ fn a_survivor_that_was_behind_takes_the_later_records_and_offsets_from_the_bucke
     assert!(String::from_utf8_lossy(&status).contains("3 record(s) of topic later"));
     let rest = ok(&cluster, "consume orders --group billing");
     assert_eq!(values(&rest), lines(15..22));
+}
+
+/// Loses the nodes 2 and 3, and continues the cluster on the stopped node 1.
+fn recover_first_node(cluster: &mut Cluster) {
+    repeat_until_ok(cluster, "remote save");
+    (2..=3).for_each(|node| cluster.take(node).unwrap().kill().unwrap());
+    let data = cluster.data(1);
+    let recover = format!(
+        "cluster recover --lost 2,3 --yes --data-dir {}",
+        data.display()
+    );
+    ok(cluster, &recover);
+    cluster.start_node(1).unwrap();
+}
+
+#[test]
+fn the_records_of_a_point_replace_those_that_only_the_survivor_has_stored() {
+    for unreplicated in [100..101, 100..200] {
+        let dir = scratch().unwrap();
+        let (mut cluster, _) = cluster_with_bucket(dir.path());
+        ok(&cluster, "topic create orders");
+        ok(&cluster, "cluster status --wait 60s");
+        repeat_until_ok(
+            &cluster,
+            "cluster transfer-leader orders --partition 0 --to 1",
+        );
+        send(&cluster, 0..10);
+        (2..=3).for_each(|node| cluster.node(node).unwrap().signal("STOP").unwrap());
+        let produce = words("produce orders --acks leader");
+        let first = cluster.node(1).unwrap();
+        first
+            .client_ok(&produce, lines(unreplicated).as_bytes())
+            .unwrap();
+        (1..=3).for_each(|node| cluster.take(node).unwrap().kill().unwrap());
+        (2..=3).for_each(|node| cluster.spawn(node).unwrap());
+        (2..=3).for_each(|node| cluster.wait_ready(node).unwrap());
+        send(&cluster, 10..30);
+        recover_first_node(&mut cluster);
+        send(&cluster, 30..32);
+        assert_eq!(values(&ok(&cluster, "consume orders")), lines(0..32));
+    }
 }
 
 #[test]

@@ -192,7 +192,15 @@ impl BucketLoad {
         client.until("point", save).await?;
 
         let (lost, lagging, survivor) = client.until("assignment", choose_nodes).await?;
+        // A leader that is cut off takes records that its successor replaces.
+        for node in &cluster.nodes {
+            cluster.network.block(lagging, *node);
+        }
+        sleep(client.rng.millis(0..1500)).await;
         cluster.switch_off(lagging);
+        for node in &cluster.nodes {
+            cluster.network.unblock(lagging, *node);
+        }
         sleep(client.rng.millis(3000..8000)).await;
         let time = client.until("point", save).await?.time_ms;
         let mut points = self.complete_points(&cluster).into_iter();
@@ -273,7 +281,10 @@ async fn choose_nodes(client: &mut Client) -> Result<(BTreeSet<NodeId>, NodeId, 
         return pending("a partition is moving".to_owned());
     }
     let topic = session.topics().describe_topic(log.topic)?.0;
-    nodes.sort_by_key(|it| !topic.assignments[log.partition.get() as usize].holds(*it));
+    let leader = client.leader(log.topic, log.partition).await?;
+    let spares_leader = client.rng.per_mille(600);
+    let assignment = &topic.assignments[log.partition.get() as usize];
+    nodes.sort_by_key(|it| (!assignment.holds(*it), spares_leader && *it == leader));
     let members = session.cluster().describe().nodes;
     let mut voters = members.iter().filter(|it| it.voter);
     let has_other_voter = voters.any(|it| !nodes[..3].contains(&it.address.id));
