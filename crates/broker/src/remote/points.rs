@@ -187,6 +187,7 @@ impl Tiering {
         point.unused_since_ms =
             unused(directories, &name, &point, &image, &previous).map_err(broker_error)?;
         self.writable_bucket(Proof::NewClaim).await?;
+        point.claim = self.node.metadata.image().bucket_claim.number;
         // Until this point is stored, only the previous one protects the lists that it repeats.
         if let Some(repeated) = repeated {
             let points = self.refresh_points(&*bucket).await.map_err(broker_error)?;

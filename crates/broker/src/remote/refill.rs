@@ -1,13 +1,15 @@
-//! Lets a forced recovery take the records that a restore point has and the survivors lack.
+//! Lets a forced recovery take the records and settings that a restore point has and the survivors lack.
 
 use std::collections::HashMap;
 
 use quipu_bucket::{PointName, append_unstable, read_owner};
 use quipu_metadata::{
-    Assignment, BrokerError, BucketConfig, CLAIMS_LEVEL, MetadataImage, UpkeepPlan,
+    Assignment, BrokerError, BucketConfig, CLAIMS_LEVEL, MetadataImage, UpkeepPlan, saved_settings,
 };
 use quipu_model::{Offset, PartitionId, PartitionKey, Term, TopicId};
-use quipu_proto::internal::v1::{EpochStarts, Refill, TopicPoint, metadata_record::Record};
+use quipu_proto::internal::v1::{
+    EpochStarts, Refill, RestorePoint, TopicPoint, metadata_record::Record,
+};
 use quipu_remote::RemoteLog;
 
 use super::{Tiering, Work, broker_error, points::newest_intact, refused, topic_id};
@@ -17,6 +19,8 @@ use super::{Tiering, Work, broker_error, points::newest_intact, refused, topic_i
 pub(crate) struct Backup {
     point: Option<PointName>,
     topics: HashMap<TopicId, TopicPoint>,
+    /// The whole point, if the survivors of the metadata have missed it.
+    missed: Option<RestorePoint>,
 }
 
 impl Backup {
@@ -45,6 +49,9 @@ impl Backup {
                         .for_each(|it| it.offset = end.get());
                 }
             }
+        }
+        if let Some(point) = &self.missed {
+            plan.records.splice(..0, saved_settings(image, point));
         }
     }
 
@@ -137,11 +144,18 @@ impl Tiering {
             return Ok(Backup::default());
         };
         append_unstable(&name, &mut point).map_err(broker_error)?;
+        let image = self.node.metadata.image();
+        // After the first recovered partition, the operator may have changed settings.
+        let mut recoveries = image.partitions().filter_map(|it| it.2.recovered_end);
+        let is_missed =
+            image.bucket_claim.number < point.claim && recoveries.all(|it| it.at < name.time);
+        let missed = is_missed.then(|| point.clone());
         let topics = point.topics.into_iter();
         let topics = topics.map(|it| (topic_id(&it.topic_id), it)).collect();
         Ok(Backup {
             point: Some(name),
             topics,
+            missed,
         })
     }
 }

@@ -7,6 +7,7 @@ mod moves;
 mod nodes;
 mod provision;
 mod restore;
+mod saved_settings;
 
 use std::{collections::HashMap, sync::Arc};
 
@@ -28,6 +29,7 @@ pub use self::cluster_settings::shortened_topics;
 pub(crate) use self::deletion::Removal;
 use self::moves::{begin_reassignment, finish_reassignment, release_placement};
 use self::nodes::{cancel_drain, declare_lost, drain_node, remove_node, set_maintenance};
+pub use self::saved_settings::saved_settings;
 use crate::{
     MetadataImage, Topic, access,
     assignment::node_ids,

@@ -755,6 +755,9 @@ pub struct RestorePoint {
         ::prost::alloc::string::String,
         i64,
     >,
+    /// The number of the claim that followed the settings. Metadata with an earlier claim is older.
+    #[prost(uint64, tag = "8")]
+    pub claim: u64,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct Records {

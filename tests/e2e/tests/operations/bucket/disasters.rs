@@ -229,6 +229,39 @@ fn the_records_of_a_point_replace_those_that_only_the_survivor_has_stored() {
 }
 
 #[test]
+fn a_survivor_takes_the_settings_that_it_has_missed() {
+    let dir = scratch().unwrap();
+    let (mut cluster, _) = cluster_with_bucket(dir.path());
+    ok(&cluster, "cluster config --set log.retention.ms=1h --yes");
+    ok(
+        &cluster,
+        "topic create orders --config retention.bytes=1000",
+    );
+    ok(
+        &cluster,
+        "queue create orders --config quipu.share.max.length=1",
+    );
+    ok(&cluster, "cluster status --wait 60s");
+    assert!(cluster.take(1).unwrap().terminate().unwrap().success());
+    repeat_until_ok(&cluster, "cluster config --set log.retention.ms=-1");
+    repeat_until_ok(&cluster, "topic alter orders --config retention.bytes=-1");
+    repeat_until_ok(
+        &cluster,
+        "queue create orders --config quipu.share.max.length=-1",
+    );
+    send(&cluster, 0..10);
+    recover_first_node(&mut cluster);
+
+    send(&cluster, 10..12);
+    let received = ok(&cluster, "queue receive orders --count 12");
+    assert_eq!(values(&received), lines(0..12));
+    let settings = &json(&cluster, "topic describe orders")["config"];
+    for name in ["retention.ms", "retention.bytes"] {
+        assert_eq!(settings[name], "-1", "{settings}");
+    }
+}
+
+#[test]
 fn a_recovery_waits_for_the_bucket_until_the_operator_gives_it_up() {
     let dir = scratch().unwrap();
     let (mut cluster, bucket) = cluster_with_one_replica(dir.path());
