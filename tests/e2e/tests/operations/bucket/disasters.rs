@@ -270,6 +270,8 @@ fn a_recovery_waits_for_the_bucket_until_the_operator_gives_it_up() {
     repeat_until_ok(&cluster, "cluster recover --lost 3 --dry-run");
     let away = dir.path().join("away");
     fs::rename(&bucket, &away).unwrap();
+    // The mount point of a volume stays.
+    fs::create_dir(&bucket).unwrap();
     std::thread::scope(|scope| {
         let recovering = scope.spawn(|| ok(&cluster, "cluster recover --lost 3 --yes"));
         until(&cluster, "remote status", |it| {
@@ -284,6 +286,7 @@ fn a_recovery_waits_for_the_bucket_until_the_operator_gives_it_up() {
         recovering.join().unwrap();
     });
     assert_eq!(ok(&cluster, "consume orders"), "");
+    fs::remove_dir_all(&bucket).unwrap();
     fs::rename(&away, &bucket).unwrap();
     repeat_until_ok(&cluster, "remote save");
 
