@@ -422,7 +422,11 @@ fn settings_that_stay(
             default.name,
             saved.get(default.name).unwrap_or(&default.value),
         );
-        if name.starts_with("log.retention.")
+        let of_compaction = [
+            "log.cleaner.min.compaction.lag.ms",
+            "log.cleaner.delete.retention.ms",
+        ];
+        if (name.starts_with("log.retention.") || of_compaction.contains(&name))
             && own.get(name).is_some_and(|it| limit(it) < limit(before))
         {
             own.remove(name);
