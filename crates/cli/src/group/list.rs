@@ -103,17 +103,21 @@ pub(super) async fn run(client: &Client, json: bool) -> Result<()> {
     let listed = client.admin().list_groups().await?;
     // A broker of the first release has no statistics.
     let report = client.monitor().report(&StatisticsQuery::default()).await;
-    let (report, mut rows) = (report.unwrap_or_default(), BTreeMap::<&str, Row>::new());
+    let (report, mut rows) = (report.unwrap_or_default(), BTreeMap::<_, Row>::new());
     for listing in &listed {
-        rows.entry(&listing.group).or_default().listing = Some(listing);
+        rows.entry((&*listing.group, false)).or_default().listing = Some(listing);
     }
     for figures in &report.statistics.groups {
         // The name of a stream's group starts with its topic. The figures of another group can be a
         // second older than its deletion.
         let rest = figures.group.strip_prefix(&figures.topic);
         let is_of_stream = rest.is_some_and(|it| it.starts_with('.'));
-        if figures.queue || is_of_stream || rows.contains_key(&*figures.group) {
-            rows.entry(&figures.group)
+        let has_listing = rows
+            .get(&(&*figures.group, false))
+            .is_some_and(|it| it.listing.is_some());
+        if figures.queue || is_of_stream || has_listing {
+            // A queue `a.b` has the same name as the group `b` of a stream `a`.
+            rows.entry((&figures.group, !figures.queue && !has_listing))
                 .or_default()
                 .figures
                 .push((figures, report.details(figures)));
@@ -126,10 +130,10 @@ pub(super) async fn run(client: &Client, json: bool) -> Result<()> {
     }
     let mut out = stdout().lock();
     if json {
-        let groups: Value = rows.iter().map(|(name, row)| row.json(name)).collect();
+        let groups: Value = rows.iter().map(|(key, row)| row.json(key.0)).collect();
         writeln!(out, "{groups}")?;
     } else {
-        let rows: Vec<_> = rows.iter().map(|(name, row)| row.cells(name)).collect();
+        let rows: Vec<_> = rows.iter().map(|(key, row)| row.cells(key.0)).collect();
         let columns = [
             "GROUP", "KIND", "STATE", "MEMBERS", "LAG", "AGE", "UNSENT", "LOST",
         ];
