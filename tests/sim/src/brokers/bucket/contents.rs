@@ -398,7 +398,18 @@ impl Contents {
         };
         for (topic, offsets) in &point.offsets {
             let before = earlier.offsets.get(topic).into_iter().flatten();
-            if let Some((new, old)) = offsets.iter().zip(before).find(|it| it.0.end < it.1.end) {
+            // A point in between can have missed the earlier one, and passes its lists on.
+            let is_inherited = |number: usize| {
+                let mut between = self
+                    .valid_points()
+                    .filter(|it| earlier_name < it.0 && it.0 < name);
+                between.any(|it| {
+                    it.1.offsets.get(topic).and_then(|it| it.get(number)) == offsets.get(number)
+                })
+            };
+            let mut pairs = offsets.iter().zip(before).enumerate();
+            let shorter = pairs.find(|(number, it)| it.0.end < it.1.end && !is_inherited(*number));
+            if let Some((_, (new, old))) = shorter {
                 let (name, earlier_name) = (name.path(), earlier_name.path());
                 let detail = format!("{name} has {new:?} of {topic}, {earlier_name} had {old:?}");
                 return violated("point", detail);
