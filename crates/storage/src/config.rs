@@ -9,6 +9,9 @@ pub struct StoreConfig {
     pub wal_file_bytes: u64,
     /// A checkpoint starts when this many bytes of the write-ahead log wait for one.
     pub checkpoint_bytes: u64,
+    /// From this size of the states of all partitions on, a checkpoint writes only the changed
+    /// ones.
+    pub min_split_state_bytes: usize,
     /// Appends are delayed when this many bytes wait for a checkpoint.
     pub wal_max_bytes: u64,
     /// An append of at least this many bytes is written only to its segment. This saves a write and
@@ -35,6 +38,7 @@ impl Default for StoreConfig {
         Self {
             wal_file_bytes: 64 << 20,
             checkpoint_bytes: 256 << 20,
+            min_split_state_bytes: 256 << 10,
             wal_max_bytes: 1 << 30,
             min_referenced_bytes: 512 << 10,
             cached_bytes: 512 << 20,

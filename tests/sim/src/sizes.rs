@@ -20,6 +20,7 @@ impl Sizes {
         StoreConfig {
             wal_file_bytes: (64 << 10) / self.divisor,
             checkpoint_bytes: (160 << 10) / self.divisor,
+            min_split_state_bytes: 0,
             wal_max_bytes: 1 << 20,
             // Both ways to make a batch durable are common.
             min_referenced_bytes: 1024 / self.divisor,

@@ -12,7 +12,7 @@ use crate::{
         BatchReference, ENTRY_LEN, MarkerFile, PartitionState, ProducerTable, Seal,
         decode_index_entry,
     },
-    store::{RAFT_STATE_FILE, read_raft_state_at},
+    store::{CHANGES_FILE, RAFT_STATE_FILE, read_raft_state_at},
     wal::{FileItem, RecordKind, dump_file},
 };
 
@@ -28,7 +28,10 @@ pub fn dump(
     path: &Path,
     visit: &mut dyn FnMut(DumpItem),
 ) -> Result<(), OpenError> {
-    if path.file_name().is_some_and(|name| name == RAFT_STATE_FILE) {
+    if path
+        .file_name()
+        .is_some_and(|name| name == RAFT_STATE_FILE || name == CHANGES_FILE)
+    {
         return raft_state(disk, path, visit);
     }
     match path.extension().and_then(|extension| extension.to_str()) {

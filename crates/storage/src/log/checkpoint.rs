@@ -25,11 +25,20 @@ impl std::fmt::Debug for SealedHook {
     }
 }
 
+/// How the last captured state of a partition relates to the base of the checkpoints.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum InBase {
+    Absent,
+    Same,
+    Changed,
+}
+
 /// The state that a checkpoint captures from a partition.
 #[derive(Debug)]
 pub(crate) struct CapturedPartition {
     /// The encoded [`PartitionState`].
     pub(crate) state: Bytes,
+    pub(crate) in_base: InBase,
     /// The files to sync before the state is stored.
     pub(crate) unsynced: Vec<(PathBuf, Arc<dyn DiskFile>)>,
     /// The files to remove once the state is durable.
@@ -52,6 +61,7 @@ impl PartitionLog {
         if let Some(state) = inner.captured.clone() {
             return Some(CapturedPartition {
                 state,
+                in_base: inner.in_base,
                 unsynced: Vec::new(),
                 obsolete: Vec::new(),
                 truncated: Vec::new(),
@@ -64,6 +74,9 @@ impl PartitionLog {
         inner.partition_state(self.key).encode(&mut encoded);
         let state = Bytes::from(encoded);
         inner.captured = Some(state.clone());
+        if inner.in_base == InBase::Same {
+            inner.in_base = InBase::Changed;
+        }
         let unsealed = inner.core.segments().filter(|segment| !segment.is_sealed());
         let unsynced = unsealed
             .map(|segment| (segment.path.clone(), Arc::clone(&segment.file)))
@@ -78,12 +91,18 @@ impl PartitionLog {
         let sealed_to = sealed.map(|segment| segment.next_offset());
         Some(CapturedPartition {
             state,
+            in_base: inner.in_base,
             unsynced,
             obsolete,
             truncated,
             applied: inner.applied.0,
             sealed_to,
         })
+    }
+
+    /// Notes that a new base has the last captured state.
+    pub(crate) fn enter_base(&self) {
+        self.inner.lock().in_base = InBase::Same;
     }
 
     /// Removes the files that only earlier checkpoints refer to. Called once the checkpoint with

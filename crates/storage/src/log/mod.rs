@@ -87,7 +87,7 @@ pub use self::{
     upload::UploadStart,
 };
 pub(crate) use self::{
-    checkpoint::CapturedPartition,
+    checkpoint::{CapturedPartition, InBase},
     compact::{CompactionError, CompactionPass, CompactionPlan},
     corrupt_ranges::load_valid_index,
     damage::read_damage_marker,
@@ -139,6 +139,7 @@ struct Inner {
     checkpointed_sealed_to: Option<Offset>,
     /// The encoded state of the last checkpoint. `None` once something has changed.
     captured: Option<Bytes>,
+    in_base: InBase,
     removed_entries: RemovedEntries,
     /// The reason why the log accepts no more writes: the partition was removed, or the store was
     /// closed.

@@ -545,6 +545,7 @@ impl RecoveringLog {
             applied: self.applied,
             lsn: self.lsn,
             captured: None,
+            in_base: super::InBase::Absent,
             removed_entries: RemovedEntries::MayBeReplayed,
             stop_reason: None,
             removed: false,

@@ -17,7 +17,7 @@ const PARTS: u64 = 64;
 
 /// Repeats `write` with more of the file's space until it finds room. Appends can take any free
 /// space at once, so the file gives little at first.
-pub(super) fn lend(disk: &dyn Disk, write: impl Fn() -> io::Result<()>) -> io::Result<()> {
+pub(super) fn lend<T>(disk: &dyn Disk, write: impl Fn() -> io::Result<T>) -> io::Result<T> {
     let (path, mut parts) = (Path::new(FILE), 1);
     loop {
         let full = match write() {

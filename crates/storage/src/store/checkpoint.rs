@@ -8,20 +8,35 @@ use std::{
     sync::Arc,
 };
 
+use bytes::Bytes;
+
 use super::{Partitions, ballast, format};
 use crate::{
     PartitionLog,
-    context::Context,
+    context::{Base, Context},
     error::StorageFailure,
     io::{MAX_FILE_SYNCS, is_disk_full, is_unsupported},
-    log::CapturedPartition,
+    log::{CapturedPartition, InBase},
     wal::Lsn,
 };
 
+/// What a checkpoint may leave on the disk.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Layout {
+    /// One file, which earlier releases can read.
+    Whole,
+    /// A base and its changes, if the states are large.
+    Split,
+}
+
 /// Runs a checkpoint. A full disk is not a failure: no data is lost, and a later checkpoint may
 /// find space.
-pub(super) fn run(context: &Arc<Context>, partitions: &Partitions) -> Result<(), StorageFailure> {
-    let _running = context.checkpointing.lock();
+pub(super) fn run(
+    context: &Arc<Context>,
+    partitions: &Partitions,
+    layout: Layout,
+) -> Result<(), StorageFailure> {
+    let mut base = context.checkpointing.lock();
     // If a damaged partition could not replay all of its records, they exist only in the
     // write-ahead log. No part of the log may be recycled until this partition is removed.
     if partitions
@@ -32,7 +47,7 @@ pub(super) fn run(context: &Arc<Context>, partitions: &Partitions) -> Result<(),
         return Ok(());
     }
     let started = context.clock.monotonic();
-    let outcome = write(context, partitions);
+    let outcome = write(context, partitions, (&mut base, layout));
     ballast::reserve(&*context.disk);
     match outcome {
         Ok(()) => {
@@ -54,12 +69,14 @@ pub(super) fn run(context: &Arc<Context>, partitions: &Partitions) -> Result<(),
 
 type Step<T> = Result<T, (&'static str, PathBuf, io::Error)>;
 
-fn write(context: &Context, partitions: &Partitions) -> Step<()> {
+type Target<'a> = (&'a mut Option<Base>, Layout);
+
+fn write(context: &Context, partitions: &Partitions, target: Target<'_>) -> Step<()> {
     // The states captured below include every WAL record up to `reflected`. A partition that is
     // created after this line has no earlier records, so it does not matter whether it is captured.
     let reflected = context.wal.last_submitted();
     let logs: Vec<Arc<PartitionLog>> = partitions.read().values().cloned().collect();
-    let outcome = seal(&logs).and_then(|()| write_states(context, reflected, &logs));
+    let outcome = seal(&logs).and_then(|()| write_states(context, reflected, &logs, target));
     if outcome.is_err() {
         logs.iter().for_each(|log| log.discard_capture());
     }
@@ -80,7 +97,12 @@ fn seal(logs: &[Arc<PartitionLog>]) -> Step<()> {
     Ok(())
 }
 
-fn write_states(context: &Context, reflected: Lsn, logs: &[Arc<PartitionLog>]) -> Step<()> {
+fn write_states(
+    context: &Context,
+    reflected: Lsn,
+    logs: &[Arc<PartitionLog>],
+    target: Target<'_>,
+) -> Step<()> {
     let captured: Vec<_> = logs
         .iter()
         .filter_map(|log| Some((log, log.capture()?)))
@@ -95,18 +117,45 @@ fn write_states(context: &Context, reflected: Lsn, logs: &[Arc<PartitionLog>]) -
             io::Error::other(failure.error),
         )
     })?;
-    let states: Vec<_> = captured
-        .iter()
-        .map(|(_, captured)| captured.state.clone())
-        .collect();
-    let disk = &*context.disk;
-    ballast::lend(disk, || format::write_raft_state(disk, reflected, &states))
+    store(context, reflected, &captured, target)
         .map_err(|error| ("write", format::RAFT_STATE_FILE.into(), error))?;
     context.wal.recycle(reflected);
     context.forget_removed(reflected);
     captured
         .iter()
         .for_each(|(log, captured)| log.finish_checkpoint(captured));
+    Ok(())
+}
+
+/// Writes only the states that differ from the base, while they are few and none is removed.
+fn store(
+    context: &Context,
+    lsn: Lsn,
+    captured: &[(&Arc<PartitionLog>, CapturedPartition)],
+    (base, layout): Target<'_>,
+) -> io::Result<()> {
+    let (disk, all) = (&*context.disk, captured.iter().map(|it| &it.1));
+    let bytes: usize = all.clone().map(|it| it.state.len()).sum();
+    let is_split = layout == Layout::Split && bytes >= context.config.min_split_state_bytes;
+    let changed = all.clone().filter(|it| it.in_base != InBase::Same);
+    let changed: Vec<_> = changed.map(|it| it.state.clone()).collect();
+    let remaining = all
+        .clone()
+        .filter(|it| it.in_base != InBase::Absent)
+        .count();
+    let is_little = 2 * changed.iter().map(Bytes::len).sum::<usize>() <= bytes;
+    if let Some(base) = base.filter(|it| is_split && is_little && it.partitions == remaining) {
+        return ballast::lend(disk, || format::write_changes(disk, lsn, base.id, &changed));
+    }
+    let states: Vec<_> = all.map(|it| it.state.clone()).collect();
+    *base = None;
+    if !is_split {
+        return ballast::lend(disk, || format::write_raft_state(disk, lsn, &states));
+    }
+    let id = ballast::lend(disk, || format::write_base(disk, lsn, &states))?;
+    captured.iter().for_each(|(log, _)| log.enter_base());
+    let partitions = states.len();
+    *base = Some(Base { id, partitions });
     Ok(())
 }
 

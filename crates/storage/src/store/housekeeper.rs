@@ -111,7 +111,7 @@ fn run_task(task: Task, context: &Arc<Context>, partitions: &Partitions) {
     match task {
         Task::Checkpoint => {
             context.checkpoint_requested.store(false, Ordering::Release);
-            if let Err(failure) = checkpoint::run(context, partitions) {
+            if let Err(failure) = checkpoint::run(context, partitions, checkpoint::Layout::Split) {
                 tracing::error!(error = %failure, "a checkpoint failed");
             }
         }

@@ -28,7 +28,7 @@ use crate::{
 };
 
 pub(crate) use self::{
-    format::{RAFT_STATE_FILE, read_format, read_raft_state, read_raft_state_at},
+    format::{CHANGES_FILE, RAFT_STATE_FILE, read_format, read_raft_state, read_raft_state_at},
     open::LOCK_FILE,
     peers::read as read_peers,
     revisions::{REVISIONS_FILE, read as read_revisions},
@@ -141,7 +141,7 @@ impl Store {
     /// # Errors
     /// Returns an error if the store has failed.
     pub fn checkpoint(&self) -> Result<(), StorageFailure> {
-        checkpoint::run(&self.context, &self.partitions)
+        checkpoint::run(&self.context, &self.partitions, checkpoint::Layout::Split)
     }
 
     /// Runs a checkpoint, stops the threads, and unlocks the data directory. The store accepts no
@@ -151,7 +151,8 @@ impl Store {
     /// Returns an error if the store has failed.
     pub fn close(&self) -> Result<(), StorageFailure> {
         self.context.stop_workers();
-        let checkpointed = self.checkpoint();
+        let checkpointed =
+            checkpoint::run(&self.context, &self.partitions, checkpoint::Layout::Whole);
         self.stop_logs();
         let closed = self.context.wal.close();
         // Remaining handles cannot write any more, so another process can use the directory.

@@ -168,7 +168,7 @@ impl UnrecoveredStore {
             checkpoint_requested: AtomicBool::new(false),
             removed: Mutex::new(found.removed),
             left_topics: Mutex::default(),
-            checkpointing: Mutex::new(()),
+            checkpointing: Mutex::new(None),
         });
         context.forget_removed(after);
         let logs = finish(recovering, &context)?;

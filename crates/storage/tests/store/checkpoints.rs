@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use quipu_storage::{
-    RecoveryReport, Store, UnrecoveredStore,
+    RecoveryReport, Store, StoreConfig, UnrecoveredStore,
     io::{Disk, FaultyDisk, ManualClock, RealDisk},
 };
 
@@ -67,6 +67,93 @@ fn checkpointed_records_survive_a_crash_without_replay() {
             assert_whole(&recovered);
         }
     }
+}
+
+const CHANGES: &str = "raft-state.changes";
+
+/// Returns a store whose next checkpoint writes only its changes.
+fn store_with_base(disk: &FaultyDisk, partitions: u32) -> Store {
+    let config = StoreConfig {
+        min_split_state_bytes: 0,
+        ..small_store()
+    };
+    let clock = Arc::new(ManualClock::new(NOW));
+    let unrecovered = UnrecoveredStore::open(Arc::new(disk.clone()), clock, config).unwrap();
+    let (store, _) = unrecovered.recover().unwrap();
+    fill(&store);
+    let empty = (PARTITIONS..partitions).map(|it| (key(it), small_segments()));
+    store.create_partitions(&Vec::from_iter(empty)).unwrap();
+    store.checkpoint().unwrap();
+    store
+}
+
+fn append_to_new(store: &Store, partition: u32) {
+    let log = store.create_partition(key(partition), small_segments());
+    append(&log.unwrap(), 1, &value(0, VALUE_BYTES));
+}
+
+#[test]
+fn a_checkpoint_writes_the_same_beside_ten_times_the_partitions() {
+    let [few, many] = [20, 200].map(|partitions| {
+        let disk = FaultyDisk::new(1);
+        let store = store_with_base(&disk, partitions);
+        let base = disk.file_bytes("raft-state");
+        for partition in [PARTITIONS, partitions] {
+            append_to_new(&store, partition);
+            store.checkpoint().unwrap();
+        }
+        assert!(disk.file_bytes("raft-state") == base);
+        let (recovered, report) = try_open(&crashed(&disk, 1)).unwrap();
+        assert_no_batch_replayed(&report);
+        assert_whole(&recovered);
+        for partition in [PARTITIONS, partitions] {
+            let found = values(&recovered.partition(key(partition)).unwrap());
+            assert!(found.unwrap() == [value(0, VALUE_BYTES)]);
+        }
+        disk.file_bytes(CHANGES).unwrap().len()
+    });
+    assert_eq!(few, many);
+}
+
+#[test]
+fn failure_of_any_sync_between_changes_and_bases_loses_nothing() {
+    const REMOVED: u32 = PARTITIONS + 1;
+    let succeeds_despite = |failing| {
+        let disk = FaultyDisk::new(failing);
+        let store = store_with_base(&disk, 20);
+        append_to_new(&store, PARTITIONS);
+        append_to_new(&store, REMOVED);
+        store.checkpoint().unwrap();
+        store.remove_partition(key(REMOVED)).unwrap();
+        disk.fail_sync_at(failing);
+        let outcomes = [store.checkpoint(), store.checkpoint(), store.close()];
+        let recovered = open(&crashed(&disk, failing));
+        assert_whole(&recovered);
+        let found = values(&recovered.partition(key(PARTITIONS)).unwrap());
+        assert_eq!(found.unwrap().len(), 1);
+        assert!(recovered.partition(key(REMOVED)).is_none());
+        outcomes.iter().all(Result::is_ok)
+    };
+    let outcomes: Vec<bool> = (1..=25).map(succeeds_despite).collect();
+    assert!(outcomes.contains(&false));
+    assert_eq!(outcomes.last(), Some(&true));
+}
+
+#[test]
+fn a_base_needs_its_changes_and_a_closed_store_has_neither() {
+    let disk = FaultyDisk::new(1);
+    let store = store_with_base(&disk, PARTITIONS);
+    let lacking = crashed(&disk, 1);
+    lacking.remove_file(CHANGES.as_ref()).unwrap();
+    let error = try_open(&lacking).unwrap_err().to_string();
+    assert!(error.starts_with(CHANGES), "{error}");
+
+    store.close().unwrap();
+    assert_eq!(disk.file_bytes(CHANGES), None);
+    assert_eq!(
+        disk.file_bytes("raft-state").unwrap()[8..12],
+        5u32.to_le_bytes()
+    );
 }
 
 #[test]

@@ -231,6 +231,7 @@ impl Machine {
         let config = StoreConfig {
             wal_file_bytes: 64 << 10,
             checkpoint_bytes: site.checkpoint_bytes,
+            min_split_state_bytes: 0,
             ..StoreConfig::default()
         };
         let locked = UnrecoveredStore::open(Arc::new(disk), Arc::clone(&site.clock) as _, config)?;
