@@ -62,11 +62,16 @@ async fn enforce(readers: &Readers, topic: &TopicPartitions) {
         {
             tracing::warn!(topic = %topic.topic.name, partition = %partition.key().partition, %error, "could not start compaction");
         }
+        tokio::task::coop::consume_budget().await;
         if !partition.is_leader() {
             continue;
         }
-        let before = partition.start_offset();
         let (policy, now) = policy(config, &*node.clock);
+        // An idle partition must cost neither a blocking task nor a call of its queues.
+        if !partition.may_need_retention(policy, now) {
+            continue;
+        }
+        let before = partition.start_offset();
         let retained = readers.retained(&topic.topic, partition.key()).await;
         match partition
             .enforce_retention_keeping(policy, now, retained)

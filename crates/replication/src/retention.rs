@@ -21,6 +21,11 @@ use crate::{
 const TRIM_TIMEOUT: Duration = Duration::from_secs(60);
 
 impl Partition {
+    /// Returns `false` if [`Partition::enforce_retention`] has nothing to do. Does not block.
+    pub fn may_need_retention(&self, policy: RetentionPolicy, now: TimestampMs) -> bool {
+        self.log().may_need_retention(policy, now)
+    }
+
     /// Deletes the records that the retention policy no longer keeps. The deletion is a Raft entry,
     /// so all replicas start at the same offset. It stops at the last stable offset. Returns the
     /// log start offset after it.

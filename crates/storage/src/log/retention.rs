@@ -10,32 +10,16 @@ impl PartitionLog {
     /// Returns `None` if all segments must be retained.
     pub fn retention_point(&self, policy: RetentionPolicy, now: TimestampMs) -> Option<Offset> {
         let inner = self.inner.lock();
-        let mut bytes = inner.core.size_bytes();
-        let (mut point, is_past_objects) = inner.core.evicted_retention_point(policy, now);
-        if !is_past_objects {
-            return point;
-        }
         let unstable = inner.core.producers.unstable();
-        for (at, ClosedSegment { segment, .. }) in inner.core.closed.iter().enumerate() {
-            let age_ms = now
-                .get()
-                .saturating_sub(inner.core.max_timestamp_ms(at, now));
-            let too_old = policy
-                .max_age_ms
-                .is_some_and(|most| age_ms > 0 && age_ms as u64 > most);
-            let too_large = policy
-                .max_bytes
-                .is_some_and(|most| bytes - segment.len() >= most);
-            let too_many = policy
-                .max_records
-                .is_some_and(|most| inner.core.end_offset.since(segment.next_offset()) >= most);
-            if !(too_old || too_large || too_many) || unstable.any_below(segment.next_offset()) {
-                break;
-            }
-            bytes -= segment.len();
-            point = Some(segment.next_offset());
-        }
-        point
+        inner.retention_point(policy, now, |end| unstable.any_below(end))
+    }
+
+    /// Returns `false` if neither [`Self::roll_if_due`] nor [`Self::retention_point`] would have a
+    /// result. Does not block.
+    pub fn may_need_retention(&self, policy: RetentionPolicy, now: TimestampMs) -> bool {
+        self.inner.try_lock().is_none_or(|inner| {
+            inner.is_roll_due(now) || inner.retention_point(policy, now, |_| false).is_some()
+        })
     }
 
     /// Closes the active segment if it is old enough (`segment.ms`, `retention.ms`,
@@ -48,12 +32,7 @@ impl PartitionLog {
         self.check_undamaged()?;
         let mut inner = self.inner.lock();
         inner.check_writable()?;
-        let core = &inner.core;
-        let is_old = core.active.as_ref().is_some_and(|active| {
-            let age_ms = now.get().saturating_sub(active.segment.created.get());
-            age_ms > 0 && age_ms as u64 >= core.segment_lifetime_ms()
-        });
-        if is_old || core.active_exceeds_retention() {
+        if inner.is_roll_due(now) {
             self.close_active(&mut inner)?;
         }
         Ok(())
@@ -76,5 +55,48 @@ impl PartitionLog {
         inner.core.last_closed_at = base.map(|base| (base, self.context.clock.now()));
         inner.captured = None;
         Ok(())
+    }
+}
+
+impl Inner {
+    fn retention_point(
+        &self,
+        policy: RetentionPolicy,
+        now: TimestampMs,
+        is_unstable: impl Fn(Offset) -> bool,
+    ) -> Option<Offset> {
+        let mut bytes = self.core.size_bytes();
+        let (mut point, is_past_objects) = self.core.evicted_retention_point(policy, now);
+        if !is_past_objects {
+            return point;
+        }
+        for (at, ClosedSegment { segment, .. }) in self.core.closed.iter().enumerate() {
+            let age_ms = now
+                .get()
+                .saturating_sub(self.core.max_timestamp_ms(at, now));
+            let too_old = policy
+                .max_age_ms
+                .is_some_and(|most| age_ms > 0 && age_ms as u64 > most);
+            let too_large = policy
+                .max_bytes
+                .is_some_and(|most| bytes - segment.len() >= most);
+            let too_many = policy
+                .max_records
+                .is_some_and(|most| self.core.end_offset.since(segment.next_offset()) >= most);
+            if !(too_old || too_large || too_many) || is_unstable(segment.next_offset()) {
+                break;
+            }
+            bytes -= segment.len();
+            point = Some(segment.next_offset());
+        }
+        point
+    }
+
+    fn is_roll_due(&self, now: TimestampMs) -> bool {
+        let is_old = self.core.active.as_ref().is_some_and(|active| {
+            let age_ms = now.get().saturating_sub(active.segment.created.get());
+            age_ms > 0 && age_ms as u64 >= self.core.segment_lifetime_ms()
+        });
+        is_old || self.core.active_exceeds_retention()
     }
 }
