@@ -6,6 +6,7 @@ use std::{collections::HashMap, sync::Arc, time::Duration};
 use quipu_coordinator::queue::PendingState;
 use quipu_model::{NodeId, Offset, PartitionId};
 use quipu_proto::internal::v1::{AmqpEntry, amqp_entry::Kind, amqp_queue::State};
+use quipu_proto::peer::v1::TopologyVersion;
 use tokio::time::{Instant, sleep};
 
 use crate::{
@@ -25,12 +26,17 @@ const UNREACHABLE_TIMEOUT: Duration = Duration::from_secs(10);
 const TAKEOVER_DELAY: Duration = Duration::from_secs(30);
 
 /// The entries that need work if they stay as they are, with their numbers and the time since then.
-type Suspects = HashMap<String, (u64, Instant)>;
+#[derive(Default)]
+struct Suspects {
+    entries: HashMap<String, (u64, Instant)>,
+    /// The topology and the metadata in which this node has last checked all replicated queues.
+    checked: Option<(TopologyVersion, Offset)>,
+}
 
 impl Exchanges {
     pub(crate) async fn sweep(&self) {
         self.topology.topology_exists().await;
-        let mut suspects = Suspects::new();
+        let mut suspects = Suspects::default();
         loop {
             sleep(INTERVAL).await;
             self.volatile.remove_unlisted(&self.topology.read());
@@ -46,10 +52,12 @@ impl Exchanges {
     fn due_entries(&self, suspects: &mut Suspects) -> Vec<(String, AmqpEntry, bool)> {
         let coordinates = self.node.leader_of(TOPOLOGY_KEY) == Some(self.node.id);
         let (before, now, topology) = (
-            std::mem::take(suspects),
+            std::mem::take(&mut suspects.entries),
             Instant::now(),
             self.topology.read(),
         );
+        let state = coordinates.then(|| (topology.version, *self.node.metadata.applied().borrow()));
+        let is_checked = std::mem::replace(&mut suspects.checked, state) == state;
         let mut due = Vec::new();
         for (key, entry) in &topology.entries {
             let mut is_missing = false;
@@ -68,6 +76,7 @@ impl Exchanges {
                         .node_addresses
                         .is_reachable(NodeId::new(owner.node)))
                     .then_some(UNREACHABLE_TIMEOUT),
+                    (None, _) if is_checked && !before.contains_key(key) => None,
                     (None, Some(Kind::Queue(it))) => topology
                         .queue(&entry.vhost, &it.name)
                         .and_then(|queue| match () {
@@ -87,7 +96,7 @@ impl Exchanges {
                 .get(key)
                 .filter(|it| it.0 == entry.number)
                 .map_or(now, |it| it.1);
-            suspects.insert(key.clone(), (entry.number, since));
+            suspects.entries.insert(key.clone(), (entry.number, since));
             if now - since >= patience {
                 due.push((key.clone(), entry.clone(), is_missing));
             }
