@@ -53,7 +53,8 @@ pub enum QueueNotification {
 pub struct QueueCoordinator {
     pub(super) limits: QueueLimits,
     pub(super) settings: Arc<QueueSettings>,
-    pub(super) groups: BTreeMap<GroupId, Group>,
+    /// Boxed, because the map allocates room for eleven, and most partitions have one.
+    pub(super) groups: BTreeMap<GroupId, Box<Group>>,
     /// The approximate memory of all groups.
     bytes: usize,
     pub(super) loaded_at: Duration,
@@ -306,12 +307,12 @@ impl QueueCoordinator {
     }
 
     pub(super) fn find(&self, group: &GroupId) -> Result<&Group, QueueError> {
-        let known = self.groups.get(group);
+        let known = self.groups.get(group).map(Box::as_ref);
         known.ok_or_else(|| QueueError::UnknownGroup(group.clone()))
     }
 
     pub(super) fn find_mut(&mut self, group: &GroupId) -> Result<&mut Group, QueueError> {
-        let known = self.groups.get_mut(group);
+        let known = self.groups.get_mut(group).map(Box::as_mut);
         known.ok_or_else(|| QueueError::UnknownGroup(group.clone()))
     }
 
@@ -501,15 +502,20 @@ impl QueueCoordinator {
 
     fn apply(&mut self, id: &GroupId, change: &Change, time: Tenths) {
         let measure = |it: &Group| (it.memory_bytes(), it.next);
-        let (before, next_before) = self.groups.get(id).map(measure).unwrap_or_default();
+        let (before, next_before) = self
+            .groups
+            .get(id)
+            .map(|it| measure(it))
+            .unwrap_or_default();
         match change {
             Change::Delete => drop(self.groups.remove(id)),
             Change::Start(offset) => {
-                self.groups.insert(id.clone(), Group::new(*offset));
+                self.groups
+                    .insert(id.clone(), Box::new(Group::new(*offset)));
             }
             Change::Snapshot(chunk) if chunk.range.first == Offset::ZERO => {
                 let group = self.groups.entry(id.clone());
-                let group = group.or_insert_with(|| Group::new(chunk.next));
+                let group = group.or_insert_with(|| Box::new(Group::new(chunk.next)));
                 group.apply(change, time);
             }
             // A replay that begins with a snapshot may find changes of a group before its first
@@ -520,7 +526,11 @@ impl QueueCoordinator {
                 }
             }
         }
-        let (after, next) = self.groups.get(id).map(measure).unwrap_or_default();
+        let (after, next) = self
+            .groups
+            .get(id)
+            .map(|it| measure(it))
+            .unwrap_or_default();
         if next > next_before {
             self.advanced_at = self.last_time.1;
         }

@@ -91,7 +91,7 @@ impl Snapshots {
         }
     }
 
-    pub(super) fn advance(&mut self, groups: &BTreeMap<GroupId, Group>, now: Tenths) -> Step {
+    pub(super) fn advance(&mut self, groups: &BTreeMap<GroupId, Box<Group>>, now: Tenths) -> Step {
         let Some(progress) = &mut self.progress else {
             if self.changed_bytes <= self.min_changed_bytes.max(2 * self.last_bytes) {
                 return Step::None;
@@ -117,7 +117,7 @@ impl Progress {
     /// Returns the next chunk, or `None` if the snapshot is complete.
     fn next_chunk(
         &mut self,
-        groups: &BTreeMap<GroupId, Group>,
+        groups: &BTreeMap<GroupId, Box<Group>>,
         max_runs: usize,
         now: Tenths,
     ) -> Option<(GroupId, Chunk)> {

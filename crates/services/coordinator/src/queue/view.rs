@@ -84,7 +84,7 @@ impl QueueCoordinator {
     /// Returns all groups.
     pub fn groups(&self) -> impl Iterator<Item = (&GroupId, QueueView)> {
         let groups = self.groups.iter();
-        groups.map(|(id, group)| (id, group.into()))
+        groups.map(|(id, group)| (id, group.as_ref().into()))
     }
 
     /// Returns the outcomes of a group since they were last taken.
