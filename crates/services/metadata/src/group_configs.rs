@@ -33,7 +33,7 @@ pub use self::push::{PushTarget, is_push_setting};
 use crate::error::{BrokerError, Reason};
 
 /// The maximum number of groups with their own settings.
-const MAX_GROUPS: usize = 10_000;
+const MAX_GROUPS: usize = 100_000;
 /// The maximum number of push subscriptions. It bounds their connections and memory.
 const MAX_SUBSCRIPTIONS: usize = 256;
 
