@@ -27,6 +27,10 @@ pub(crate) const IDLE_CHECK_INTERVAL: Duration = Duration::from_millis(250);
 /// If more replicas than this are awake on a node, groups quiesce after [`IDLE_CHECK_INTERVAL`].
 /// The heartbeats of thousands of awake groups need more than one processor.
 const MANY_AWAKE: usize = 200;
+/// With more instances than this, a group with sparse traffic quiesces after each record.
+const MANY_INSTANCES: usize = 64;
+/// Over this time, the heartbeats of a group cost more than it does to quiesce and wake it.
+const SPARSE_INTERVAL: Duration = Duration::from_secs(2);
 /// While more replicas than this are awake, elections wait. Awake groups send heartbeats, and a
 /// group quiesces soon after its election.
 const MAX_AWAKE: usize = 400;
@@ -84,9 +88,10 @@ impl NodeReplicas {
     }
 
     /// Returns the time without traffic after which a group quiesces. `idle_timeout` is the time if
-    /// few replicas are awake.
-    pub(crate) fn idle_timeout(&self, idle_timeout: Duration) -> Duration {
-        match self.status.awake() > MANY_AWAKE {
+    /// few replicas are awake, and `pause` is the time between the last two entries of the group.
+    pub(crate) fn idle_timeout(&self, idle_timeout: Duration, pause: Duration) -> Duration {
+        let is_sparse = pause >= SPARSE_INTERVAL && self.status.instances() > MANY_INSTANCES;
+        match is_sparse || self.status.awake() > MANY_AWAKE {
             true => idle_timeout.min(IDLE_CHECK_INTERVAL),
             false => idle_timeout,
         }
@@ -142,5 +147,22 @@ impl NodeReplicas {
             waiting.for_each(|replica| _ = replica.wake());
             tokio::time::sleep(TURN_INTERVAL).await;
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_sparse_traffic_on_a_node_with_many_groups_quiesces_at_once() {
+        let (replicas, usual) = (NodeReplicas::default(), Duration::from_secs(10));
+        assert_eq!(replicas.idle_timeout(usual, SPARSE_INTERVAL), usual);
+        let _counted = vec![replicas.status.count_instance(); MANY_INSTANCES + 1];
+        assert_eq!(replicas.idle_timeout(usual, SPARSE_INTERVAL / 2), usual);
+        assert_eq!(
+            replicas.idle_timeout(usual, SPARSE_INTERVAL),
+            IDLE_CHECK_INTERVAL
+        );
     }
 }

@@ -198,6 +198,8 @@ async fn event_loop(
     learner_wake.set_missed_tick_behavior(MissedTickBehavior::Delay);
     // The state of the idle group, and the time at which it was first seen.
     let mut idle: Option<(QuiescePoint, Instant)> = None;
+    // The last entry that was seen, with its time and the time since the one before it.
+    let (mut last_entry, mut written_at, mut pause) = (None, Instant::now(), Duration::ZERO);
     let idle_check_interval = idle_timeout.min(IDLE_CHECK_INTERVAL);
     let idle_timer = tokio::time::sleep(idle_check_interval);
     let sleep_timer = tokio::time::sleep(sleep::CHECK_INTERVAL);
@@ -248,13 +250,17 @@ async fn event_loop(
             }
             () = &mut idle_timer, if may_quiesce => {
                 let now = Instant::now();
+                let last = inner.replica.log.state().last;
+                if std::mem::replace(&mut last_entry, last) != last {
+                    pause = now - std::mem::replace(&mut written_at, now);
+                }
                 let previous = idle.take();
                 idle = inner.quiescence.quiesce_point(&raft_handle).map(|point| match previous {
                     Some((seen, since)) if seen == point => (point, since),
                     _ => (point, now),
                 });
                 if let Some((point, since)) = &idle
-                    && now - *since >= inner.node_replicas.idle_timeout(idle_timeout)
+                    && now - *since >= inner.node_replicas.idle_timeout(idle_timeout, pause)
                 {
                     if point.leader.term <= *transferred_term.borrow() {
                         wake_voters(inner, &raft_handle);
