@@ -113,7 +113,9 @@ impl Broker {
                     config.node_id,
                     stores.clone(),
                     Arc::clone(&links) as _,
-                ),
+                )
+                // An instance grows to about a mebibyte.
+                .max_instances((config.memory_bytes >> 20).max(128)),
                 stores,
                 notes,
                 clock,

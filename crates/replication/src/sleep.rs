@@ -24,6 +24,8 @@ use crate::{
 pub(crate) const CHECK_INTERVAL: Duration = Duration::from_millis(500);
 /// The shortest idle time before a sleep. No lease outlasts it.
 const MIN_IDLE_TIME: Duration = LEASE.saturating_mul(2);
+/// Up to this number of instances, a replica whose sleeps are short may stay awake for longer.
+const MIN_CROWD: usize = 256;
 
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct SleepOptions {
@@ -100,9 +102,15 @@ impl Drowsiness {
             Some((before, since)) if before == seen => (seen, since),
             _ => (seen, now),
         });
-        let timeout = match inner.node_replicas.status().instances() > self.options.max_instances {
-            true => self.patience.min(self.options.idle_timeout),
-            false => self.options.idle_timeout,
+        let (instances, max) = (
+            inner.node_replicas.status().instances(),
+            self.options.max_instances,
+        );
+        let timeout = match instances {
+            // Patience must not let a scan of all partitions keep all their instances.
+            _ if instances > max.saturating_mul(2).max(MIN_CROWD) => MIN_IDLE_TIME,
+            _ if instances > max => self.patience.min(self.options.idle_timeout),
+            _ => self.options.idle_timeout,
         };
         self.idle
             .is_some_and(|(_, since)| now - since >= timeout.max(MIN_IDLE_TIME))
