@@ -17,6 +17,7 @@ mod format;
 mod group;
 mod log;
 mod logging;
+mod memory_limit;
 mod node;
 mod open_files;
 mod output;

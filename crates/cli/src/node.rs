@@ -224,7 +224,7 @@ fn broker_config(
         + settings.amqp_listen.iter().len()
         + settings.redis_listen.iter().len();
     config.max_connections = limit_connections(connections, ports as u64);
-    if let Some(memory) = memory {
+    if let Some(memory) = memory.or_else(crate::memory_limit::default_memory_bytes) {
         config.memory_bytes = memory;
     }
     if let Some(rate) = catch_up_rate {
