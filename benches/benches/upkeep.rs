@@ -41,6 +41,7 @@ fn cluster() -> MetadataImage {
     for topic in 1..=TOPICS {
         let partitions = (0..PARTITIONS).map(|it| PartitionAssignment {
             pinned: false,
+            replication_factor: 0,
             replicas: (0..3)
                 .map(|replica| (it + u64::from(topic) * 7 + replica) % old + 1)
                 .collect(),

@@ -57,6 +57,8 @@ pub struct Recovery {
     pub partitions: Vec<LostReplicas>,
     /// The nodes that continue the cluster. Each of them needs the recovery.
     pub survivors: Vec<NodeAddress>,
+    /// The URL of the bucket, as this node knows it.
+    pub bucket: Option<String>,
     lost: BTreeSet<NodeId>,
     data_dir: PathBuf,
     lost_addresses: Vec<NodeAddress>,
@@ -137,6 +139,7 @@ impl Recovery {
         };
         Ok(Self {
             node: known.node,
+            bucket: known.image.cluster_config.bucket.url.clone(),
             partitions: partitions.collect(),
             survivors: forced.survivors.iter().map(with_address).collect(),
             lost_addresses: loss.lost.iter().map(with_address).collect(),

@@ -1,10 +1,11 @@
-//! Lets a forced recovery take the records and settings that a restore point has and the survivors lack.
+//! Lets a forced recovery take the records and the metadata that a restore point has and the
+//! survivors lack.
 
 use std::collections::HashMap;
 
 use quipu_bucket::{PointName, append_unstable, read_owner};
 use quipu_metadata::{
-    Assignment, BrokerError, BucketConfig, CLAIMS_LEVEL, MetadataImage, UpkeepPlan, saved_settings,
+    Assignment, BrokerError, BucketConfig, CLAIMS_LEVEL, MetadataImage, UpkeepPlan, with_missed,
 };
 use quipu_model::{Offset, PartitionId, PartitionKey, Term, TopicId};
 use quipu_proto::internal::v1::{
@@ -51,7 +52,7 @@ impl Backup {
             }
         }
         if let Some(point) = &self.missed {
-            plan.records.splice(..0, saved_settings(image, point));
+            plan.records = with_missed(image, &plan.records, point);
         }
     }
 

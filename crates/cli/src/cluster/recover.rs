@@ -107,6 +107,14 @@ async fn recover_directory(args: RecoverArgs) -> Result<()> {
     // No node has the id 0, so the plan then refers to the other survivors.
     let node = recovery.node.map_or(0, NodeId::get);
     print_plan(&partitions.collect::<Vec<_>>(), Some(node))?;
+    writeln!(
+        stdout(),
+        "This node knows {}. If the bucket was set or moved while it was down, use `quipu cluster restore` instead.",
+        recovery
+            .bucket
+            .as_ref()
+            .map_or("no bucket".to_owned(), |url| format!("the bucket {url}"))
+    )?;
     if recovery.survivors.len() > 1 {
         writeln!(
             stdout(),

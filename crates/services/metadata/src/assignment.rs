@@ -166,6 +166,10 @@ impl From<&PartitionAssignment> for Assignment {
     fn from(assignment: &PartitionAssignment) -> Self {
         Self {
             is_pinned: assignment.pinned,
+            replication_factor: assignment
+                .replicas
+                .len()
+                .max(assignment.replication_factor as usize),
             ..Self::new(node_ids(&assignment.replicas))
         }
     }

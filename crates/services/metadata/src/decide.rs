@@ -3,11 +3,11 @@
 mod cluster_settings;
 mod deletion;
 mod guards;
+mod missed;
 mod moves;
 mod nodes;
 mod provision;
 mod restore;
-mod saved_settings;
 
 use std::{collections::HashMap, sync::Arc};
 
@@ -27,9 +27,9 @@ use uuid::Uuid;
 use self::cluster_settings::alter_cluster_config;
 pub use self::cluster_settings::shortened_topics;
 pub(crate) use self::deletion::Removal;
+pub use self::missed::with_missed;
 use self::moves::{begin_reassignment, finish_reassignment, release_placement};
 use self::nodes::{cancel_drain, declare_lost, drain_node, remove_node, set_maintenance};
-pub use self::saved_settings::saved_settings;
 use crate::{
     MetadataImage, Topic, access,
     assignment::node_ids,
@@ -316,6 +316,7 @@ fn check_placement(
         }
         Ok(PartitionAssignment {
             pinned: true,
+            replication_factor: 0,
             replicas: place.replicas.clone(),
         })
     });
@@ -335,6 +336,7 @@ fn create_coordinator_topic(
         return Ok(Vec::new());
     }
     check_formed(image, name, Reason::CoordinatorLoading)?;
+    missed::check_recovered(image)?;
     let mut placement = Placement::new(image, down);
     let factor = placement.node_count().clamp(1, DEFAULT_REPLICATION_FACTOR);
     let config = match id == MetadataImage::KEYS_TOPIC_ID {
@@ -395,6 +397,7 @@ fn check_factor(factor: usize, nodes: usize) -> Result<usize, BrokerError> {
 fn place(placement: &mut Placement<'_>, count: u32, factor: usize) -> Vec<PartitionAssignment> {
     let assignment = |nodes: Vec<NodeId>| PartitionAssignment {
         pinned: false,
+        replication_factor: 0,
         replicas: numbers(&nodes),
     };
     (0..count)

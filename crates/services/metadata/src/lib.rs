@@ -43,8 +43,8 @@ pub use balance::{Move, plan_moves};
 pub use cluster_config::{BucketConfig, ClusterConfig, ClusterSetting};
 pub use controller::{Claim, Controller, ControllerChannel, Provision};
 pub use decide::{
-    default_replication_factor, internal_topic_error, saved_settings, shortened_topics,
-    validate_change,
+    default_replication_factor, internal_topic_error, shortened_topics, validate_change,
+    with_missed,
 };
 pub use error::{BrokerError, GroupRequestError, NodeAddress, Outcome, Reason};
 pub use features::{

@@ -154,6 +154,7 @@ pub(crate) fn create_state(
         let replicas = assignment.replicas.iter().chain(&assignment.leaving);
         PartitionAssignment {
             pinned: false,
+            replication_factor: 0,
             replicas: replicas.map(|node| node.get()).collect(),
         }
     });

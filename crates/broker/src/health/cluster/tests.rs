@@ -37,6 +37,7 @@ fn image() -> MetadataImage {
         partitions: vec![
             PartitionAssignment {
                 pinned: false,
+                replication_factor: 0,
                 replicas
             };
             3

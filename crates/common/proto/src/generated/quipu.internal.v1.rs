@@ -399,6 +399,9 @@ pub struct PartitionAssignment {
     /// Whether an operator has chosen the replicas.
     #[prost(bool, tag = "2")]
     pub pinned: bool,
+    /// The number of replicas that the partition should have, if it is greater. From feature level 10.
+    #[prost(uint32, tag = "3")]
+    pub replication_factor: u32,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct TopicConfigChanged {
@@ -611,8 +614,8 @@ pub struct Refill {
     /// Whether the partition has started without a survivor.
     #[prost(bool, tag = "3")]
     pub is_whole: bool,
-    /// Some survivors have records that the group has replaced. By the term of the last entry of such a
-    /// survivor, the offset at which the point continues with a later term.
+    /// Some survivors have records that the group has replaced. By the term of the last entry of such
+    /// a survivor, the offset at which the point continues with a later term.
     #[prost(map = "uint64, uint64", tag = "4")]
     pub term_ends: ::std::collections::HashMap<u64, u64>,
 }

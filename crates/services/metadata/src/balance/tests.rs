@@ -41,6 +41,7 @@ fn image(racks: &[&str], topics: &[Vec<Vec<u64>>]) -> MetadataImage {
             partitions: partitions
                 .map(|replicas| PartitionAssignment {
                     pinned: false,
+                    replication_factor: 0,
                     replicas,
                 })
                 .collect(),

@@ -24,7 +24,7 @@ impl Deletion {
         format!("{PREFIX}{topic}")
     }
 
-    pub(crate) fn is_label(name: &str) -> bool {
+    pub(super) fn is_label(name: &str) -> bool {
         name.starts_with(PREFIX)
     }
 

@@ -159,6 +159,7 @@ fn node_records(id: NodeId, node: &RegisteredNode) -> impl Iterator<Item = Recor
 fn topic_record(topic: &Topic) -> Record {
     let partitions = topic.assignments.iter().map(|it| PartitionAssignment {
         pinned: false,
+        replication_factor: 0,
         replicas: numbers(&it.replicas),
     });
     Record::TopicCreated(TopicCreated {

@@ -26,6 +26,7 @@ fn created(name: &str, id: u8, settings: &[(&str, &str)]) -> MetadataRecord {
         partitions: vec![
             PartitionAssignment {
                 pinned: false,
+                replication_factor: 0,
                 replicas: vec![1]
             };
             3

@@ -34,6 +34,7 @@ impl World {
         let nodes = racks.len() as u64;
         let partitions = (0..bytes.len() as u64).map(|it| PartitionAssignment {
             pinned: false,
+            replication_factor: 0,
             replicas: (0..3).map(|replica| (it + replica) % nodes + 1).collect(),
         });
         let topic = TopicCreated {

@@ -180,9 +180,7 @@ fn a_survivor_that_was_behind_takes_the_later_records_and_offsets_from_the_bucke
     eventually("the deletion", || {
         values(&ok(&cluster, "consume orders")) == lines(12..22)
     });
-    let status = cluster.client(&words("remote status"), b"").unwrap();
-    let status = [status.stdout, status.stderr].concat();
-    assert!(String::from_utf8_lossy(&status).contains("3 record(s) of topic later"));
+    assert_eq!(values(&ok(&cluster, "consume later")), lines(0..3));
     let rest = ok(&cluster, "consume orders --group billing");
     assert_eq!(values(&rest), lines(15..22));
 }
@@ -198,6 +196,10 @@ fn recover_first_node(cluster: &mut Cluster) {
     );
     ok(cluster, &recover);
     cluster.start_node(1).unwrap();
+    eventually("the recovery", || {
+        let history = cluster.client_ok(&words("cluster history"), b"");
+        history.is_ok_and(|it| it.contains("recovered partition"))
+    });
 }
 
 #[test]
@@ -259,6 +261,37 @@ fn a_survivor_takes_the_settings_that_it_has_missed() {
     for name in ["retention.ms", "retention.bytes"] {
         assert_eq!(settings[name], "-1", "{settings}");
     }
+}
+
+#[test]
+fn a_survivor_takes_the_topics_partitions_groups_and_queues_that_it_has_missed() {
+    let dir = scratch().unwrap();
+    let (mut cluster, _) = cluster_with_bucket(dir.path());
+    let put = |cluster: &Cluster, line, range| {
+        cluster
+            .client_ok(&words(line), lines(range).as_bytes())
+            .unwrap();
+    };
+    for topic in ["orders", "renewed"] {
+        ok(&cluster, &format!("topic create {topic}"));
+    }
+    put(&cluster, "produce renewed", 0..5);
+    ok(&cluster, "cluster status --wait 60s");
+    assert!(cluster.take(1).unwrap().terminate().unwrap().success());
+    repeat_until_ok(&cluster, "topic alter orders --partitions 2");
+    put(&cluster, "produce orders --partition 1", 0..10);
+    ok(&cluster, "consume orders --group billing --count 4");
+    ok(&cluster, "topic delete renewed --yes");
+    ok(&cluster, "queue create renewed");
+    put(&cluster, "produce renewed", 5..10);
+    ok(&cluster, "queue receive renewed --count 2");
+    recover_first_node(&mut cluster);
+
+    put(&cluster, "produce orders --partition 1", 10..12);
+    let read = |line| values(&ok(&cluster, line));
+    assert_eq!(read("consume orders --group billing"), lines(4..12));
+    assert_eq!(read("consume renewed"), lines(5..10));
+    assert_eq!(read("queue receive renewed --count 3"), lines(7..10));
 }
 
 #[test]

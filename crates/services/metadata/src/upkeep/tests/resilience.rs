@@ -125,6 +125,7 @@ fn third_node_lacks_the_votes_and_the_group_offsets_of_a_single_one() {
         partitions: vec![PartitionAssignment {
             replicas: vec![1],
             pinned: false,
+            replication_factor: 0,
         }],
         ..TopicCreated::default()
     }));

@@ -33,6 +33,7 @@ fn image() -> MetadataImage {
         partitions: vec![
             PartitionAssignment {
                 pinned: false,
+                replication_factor: 0,
                 replicas: vec![1]
             };
             2
