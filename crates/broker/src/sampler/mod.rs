@@ -106,6 +106,10 @@ async fn measure(sampler: &Sampler, kinds: &mut [Box<dyn GroupKind>]) -> Lags {
         lags.extend(measured.groups);
         lags.end_to_end.extend(measured.end_to_end);
     }
+    let mut losers = lags.groups.iter().filter(|it| it.1.outcomes.lost > 0);
+    if let Some((name, lag)) = losers.next() {
+        tracing::warn!(topic = %name.topic, group = name.group.as_str(), records = lag.outcomes.lost, other_groups = losers.count(), "records were deleted before a group had finished them: raise the limits of the topic or the stream, or add consumers");
+    }
     for (name, lag) in &mut lags.groups {
         if let Some(before) = previous.groups.get(name) {
             lag.count(before.outcomes);
