@@ -62,10 +62,8 @@ pub(crate) struct Lifecycle {
 }
 
 impl Lifecycle {
-    /// Creates the lifecycle of a replica. Without a Raft instance, it starts as damaged.
-    pub(crate) fn new(replica: Arc<Replica>, raft_handle: Option<RaftHandle>) -> Self {
+    pub(crate) fn new(replica: Arc<Replica>, run_state: RunState) -> Self {
         let members = Members::from_membership(replica.applied.lock().membership.membership());
-        let run_state = raft_handle.map_or(RunState::Damaged { error: None }, RunState::Running);
         let lifecycle = Self {
             replica,
             run_state: RwLock::new(run_state),

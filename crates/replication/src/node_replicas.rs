@@ -56,6 +56,10 @@ impl NodeReplicas {
         &self.status
     }
 
+    pub(crate) fn count(&self) -> usize {
+        self.all.lock().len()
+    }
+
     pub(crate) fn add(&self, replica: &Arc<Quiescence>) {
         let key = replica.key();
         self.all.lock().insert(key, Arc::downgrade(replica));

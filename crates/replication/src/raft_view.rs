@@ -1,12 +1,13 @@
 //! The state that the openraft instance of a replica reports.
 
-use std::{fmt, time::Duration};
+use std::{fmt, sync::Arc, time::Duration};
 
 use openraft::{
     Instant, ServerState,
     alias::{VoteOf, WatchReceiverOf},
     async_runtime::watch::WatchReceiver as _,
     metrics::{RaftDataMetrics, RaftServerMetrics},
+    type_config::TypeConfigExt as _,
 };
 use quipu_model::{LogId, NodeId, RaftIndex, Term, Vote};
 
@@ -14,6 +15,7 @@ use crate::{
     config::LEASE,
     members::{FollowerProgress, Leadership, Members},
     messages::{QuiesceRequest, VoteResponse},
+    replica::Replica,
     type_config::{
         TypeConfig, from_raft_id, from_raft_vote, is_sole_voter, to_raft_id, to_raft_vote,
     },
@@ -52,6 +54,41 @@ impl fmt::Debug for RaftView {
 }
 
 impl RaftView {
+    /// Returns what the last instance has reported, if this replica was the only member, led, and
+    /// had applied all entries. No other replica can have changed that since.
+    pub(crate) fn of_sole_member(replica: &Replica) -> Option<Self> {
+        let (id, log, applied) = (replica.node.get(), &replica.log, replica.applied.lock());
+        let (vote, last) = (log.vote()?, log.state().last?);
+        let members = applied.membership.membership();
+        let is_alone = is_sole_voter(id, members) && members.nodes().count() == 1;
+        let has_led = vote.committed && (vote.node, vote.term) == (replica.node, last.term);
+        let last = Some(to_raft_id(last));
+        if !(is_alone && has_led && applied.last == last && log.may_vote()) {
+            return None;
+        }
+        let members = Arc::new(applied.membership.clone());
+        let server = RaftServerMetrics {
+            id,
+            vote: to_raft_vote(vote),
+            state: ServerState::Leader,
+            current_leader: Some(id),
+            membership_config: Arc::clone(&members),
+            committed_membership_config: members,
+        };
+        let data = RaftDataMetrics {
+            last_log: last,
+            local_committed: last,
+            cluster_committed: last,
+            last_applied: last,
+            ..RaftDataMetrics::default()
+        };
+        Some(Self {
+            server: TypeConfig::watch_channel(server).1,
+            data: TypeConfig::watch_channel(data).1,
+            started_at: tokio::time::Instant::now(),
+        })
+    }
+
     /// Returns the term in which this replica leads.
     ///
     /// # Errors

@@ -23,7 +23,7 @@ use crate::{
     failover::replace_leaders_on,
     first_election::FirstElection,
     in_sync::SyncSamples,
-    lifecycle::Lifecycle,
+    lifecycle::{Lifecycle, RunState},
     members::StableMembership,
     metrics::Metrics,
     network::Network,
@@ -31,6 +31,7 @@ use crate::{
     partition::{Inner, Partition},
     producer_locks::ProducerLocks,
     quiescence::Quiescence,
+    raft_view::RaftView,
     remote_store::{RemoteStore, Uploads},
     repair::Repairer,
     replica::Replica,
@@ -70,6 +71,7 @@ pub struct Replicator {
     options: ReplicaOptions,
     announces_commits: bool,
     awaits_restore: bool,
+    may_start_asleep: bool,
     remote: Arc<RemoteStore>,
 }
 
@@ -93,6 +95,7 @@ impl Replicator {
             },
             announces_commits: false,
             awaits_restore: false,
+            may_start_asleep: false,
             remote: Arc::default(),
         }
     }
@@ -145,6 +148,13 @@ impl Replicator {
     /// Makes new replicas serve nothing until [`Partition::restore`] has filled their partition.
     pub fn await_restore(mut self) -> Self {
         self.awaits_restore = true;
+        self
+    }
+
+    /// Lets a replica that is the only member of its group start without an instance, once the node
+    /// has [`Replicator::max_instances`] replicas. Its epoch then changes when it first needs one.
+    pub fn start_asleep(mut self) -> Self {
+        self.may_start_asleep = true;
         self
     }
 
@@ -275,21 +285,24 @@ impl Replicator {
             preferred,
             node_status: Arc::clone(self.node_replicas.status()),
         };
-        let (replica, raft_handle, must_campaign) = match self
-            .start_unless_damaged(&factory, &store, &log)
-            .await?
-        {
-            Some((replica, started)) => (replica, Some(started.raft_handle), started.must_campaign),
-            None => {
-                let replica = Replica::load_damaged(self.node, store, log);
-                (replica, None, false)
-            }
-        };
+        let (replica, run_state, must_campaign) =
+            match self.start_unless_damaged(&factory, &store, &log).await? {
+                Some(started) => started,
+                None => {
+                    let replica = Replica::load_damaged(self.node, store, log);
+                    (replica, RunState::Damaged { error: None }, false)
+                }
+            };
         replica
             .awaits_restore
             .store(self.awaits_restore, Ordering::Relaxed);
-        let lifecycle = Arc::new(Lifecycle::new(replica, raft_handle.clone()));
-        if raft_handle.is_none() {
+        let raft_handle = match &run_state {
+            RunState::Running(raft_handle) => Some(raft_handle.clone()),
+            _ => None,
+        };
+        let is_damaged = run_state.view().is_none();
+        let lifecycle = Arc::new(Lifecycle::new(replica, run_state));
+        if is_damaged {
             lifecycle.set_initial_voters(initial_voters);
         }
         let inner = self.assemble(lifecycle, factory.network.clone(), initial_voters);
@@ -344,21 +357,32 @@ impl Replicator {
     }
 
     /// Starts a replica from its log. Returns `None` if the log is damaged, which may be detected
-    /// only while the replica starts.
+    /// only while the replica starts. The last field says whether the replica must campaign.
     async fn start_unless_damaged(
         &self,
         factory: &ReplicaFactory,
         store: &Arc<Store>,
         log: &Arc<PartitionLog>,
-    ) -> Result<Option<(Arc<Replica>, StartedRaft)>, AppendError> {
+    ) -> Result<Option<(Arc<Replica>, RunState, bool)>, AppendError> {
         if log.damage().is_some() {
             return Ok(None);
         }
         let starting = async {
             let replica = Replica::load(self.node, Arc::clone(store), Arc::clone(log));
             let replica = replica.map_err(|error| error.to_string())?;
-            let started = factory.start(&replica).await?;
-            Ok((replica, started))
+            let is_crowded = self.node_replicas.count() >= self.options.sleep.max_instances;
+            if self.may_start_asleep
+                && is_crowded
+                && let Some(view) = RaftView::of_sole_member(&replica)
+            {
+                factory.network.first_election.end();
+                return Ok((replica, RunState::Asleep(view), false));
+            }
+            let StartedRaft {
+                raft_handle,
+                must_campaign,
+            } = factory.start(&replica).await?;
+            Ok((replica, RunState::Running(raft_handle), must_campaign))
         };
         match starting.await {
             Ok(started) => Ok(Some(started)),

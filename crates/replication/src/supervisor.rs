@@ -21,7 +21,7 @@ use crate::{
     partition::Inner,
     quiescence::wake_group,
     raft_handle::RaftHandle,
-    raft_view::QuiescePoint,
+    raft_view::{QuiescePoint, RaftView},
     replica::Replica,
     sleep::{self, Attempt, Drowsiness, SleepOptions},
     sleeper::Sleeper,
@@ -38,6 +38,8 @@ const LEARNER_WAKE_INTERVAL: Duration = Duration::from_secs(1);
 const ABSTENTION_CHECK_INTERVAL: Duration = Duration::from_millis(500);
 /// How long a leader with a damaged log waits for another replica to take over.
 const STEP_DOWN_TIMEOUT: Duration = Duration::from_secs(1);
+/// How long a woken replica without other voters may take to store its vote and its first entry.
+const SOLE_ELECTION_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// The options of a replica.
 #[derive(Clone, Copy, Debug)]
@@ -77,16 +79,30 @@ impl Requests {
     }
 
     /// Waits until a sleeping replica needs an instance. The request stays unhandled.
-    async fn arrive(&mut self, inner: &Inner) {
+    async fn arrive(&mut self, inner: &Inner, options: ReplicaOptions) {
+        let replica = &inner.replica;
         loop {
             // The replica has the senders, so the results are never errors.
             tokio::select! {
                 () = inner.lifecycle.wanted.notified() => {}
-                _ = self.trim.changed() => self.trim.mark_changed(),
-                _ = self.sealed.changed() => self.sealed.mark_changed(),
+                _ = self.trim.changed() => {
+                    let before = *self.trim.borrow();
+                    if before <= replica.log.state().start_offset {
+                        replica.trimmed.send_replace(before);
+                        continue;
+                    }
+                    self.trim.mark_changed();
+                }
+                _ = self.sealed.changed() => {
+                    let threshold = options.catch_up_threshold_bytes;
+                    if replica.log.transfer_purge_point(threshold).is_none() {
+                        continue;
+                    }
+                    self.sealed.mark_changed();
+                }
                 _ = self.purge.changed() => self.purge.mark_changed(),
                 _ = self.forced_voters.changed() => {}
-                () = inner.repairer.notified() => if inner.replica.log.damage().is_none() {
+                () = inner.repairer.notified() => if replica.log.damage().is_none() {
                     continue;
                 },
             }
@@ -110,6 +126,10 @@ pub(crate) async fn supervise(
         (Requests::of(&inner.replica), Drowsiness::new(options.sleep));
     let mut started = match raft_handle {
         Some(raft_handle) => Some(raft_handle),
+        None if inner.lifecycle.is_asleep() => {
+            requests.arrive(&inner, options).await;
+            Box::pin(end_sleep(&inner, &factory, None)).await
+        }
         None => Box::pin(restart(&inner, &factory, None)).await,
     };
     while let Some(raft_handle) = started.take() {
@@ -118,7 +138,7 @@ pub(crate) async fn supervise(
         sleeper.take_if(|it| !it.matches(&inner.replica));
         if sleeper.is_some() && !inner.lifecycle.is_shut_down() {
             let since = Instant::now();
-            requests.arrive(&inner).await;
+            requests.arrive(&inner, options).await;
             drowsiness.note_sleep(since.elapsed());
         }
         if inner.lifecycle.is_asleep() {
@@ -162,10 +182,28 @@ async fn end_sleep(
         lifecycle.record_damage(None);
         lifecycle.notify_watchers();
     } else if let Ok(started) = factory.start(replica).await {
+        if leads && lifecycle.members().voters.len() == 1 {
+            // The requests that wait for this instance must not find it without a leader.
+            let electing = await_leadership(replica, started.raft_handle.view.clone());
+            let _ = tokio::time::timeout(SOLE_ELECTION_TIMEOUT, electing).await;
+        }
         return resume(inner, started.raft_handle).await;
     }
     drop(transition);
     restart(inner, factory, None).await
+}
+
+/// Waits until an instance leads and has applied an entry of its term, or until it has ended.
+async fn await_leadership(replica: &Replica, mut view: RaftView) {
+    let mut applied = replica.applied_term.subscribe();
+    while !view.leadership(*applied.borrow_and_update()).ready {
+        tokio::select! {
+            _ = applied.changed() => {}
+            changed = view.server.changed() => if changed.is_err() {
+                return;
+            },
+        }
+    }
 }
 
 /// Runs until the replica is shut down, or until it has ended its instance to sleep.

@@ -49,6 +49,11 @@ pub(crate) const QUIESCE_AFTER: Duration = Duration::from_secs(2);
 pub(crate) fn sleep_after(random: u64) -> Duration {
     Duration::from_millis(random % 4000)
 }
+
+/// Some nodes behave as if they had thousands of replicas.
+pub(crate) fn max_instances(random: u64) -> usize {
+    [0, usize::MAX / 2][(random % 2) as usize]
+}
 /// Smaller than the number of partitions, so that some replicas wait for their turn after a
 /// restart.
 const MAX_CONCURRENT_ELECTIONS: usize = 2;
@@ -399,6 +404,7 @@ impl Cluster {
             replicator: replicator
                 .quiesce_after(self.quiesce_after())
                 .sleep_after(sleep_after(self.random_u64()))
+                .max_instances(max_instances(self.random_u64()))
                 .max_concurrent_elections(MAX_CONCURRENT_ELECTIONS)
                 .catch_up_threshold_bytes(self.sizes.catch_up_threshold_bytes()),
             replicas: Replicas::default(),

@@ -5,6 +5,7 @@ mod disk;
 mod raft_suite;
 mod single_node;
 mod snapshots;
+mod start_asleep;
 mod trims;
 
 use std::{sync::Arc, time::Duration};

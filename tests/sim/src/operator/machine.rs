@@ -33,7 +33,7 @@ use crate::{
         calls::SimDialer,
         node::{Broker, address_of},
     },
-    cluster::{CrashKind, QUIESCE_AFTER, sleep_after},
+    cluster::{CrashKind, QUIESCE_AFTER, max_instances, sleep_after},
     disk::NodeDisk,
     invariants::violated,
     mutants::Mutant,
@@ -284,6 +284,7 @@ impl Machine {
             replicator: Replicator::new(node, stores.clone(), Arc::new(transport))
                 .quiesce_after(QUIESCE_AFTER)
                 .sleep_after(sleep_after(varied))
+                .max_instances(max_instances(varied >> 8))
                 .catch_up_threshold_bytes(Sizes::TINY.catch_up_threshold_bytes()),
             stores,
             notes,
