@@ -191,11 +191,13 @@ impl Appender {
         };
         let timeout = request.timeout.unwrap_or(Produce::DEFAULT_TIMEOUT);
         let batch = request.payload.check(&topic.config, self.node.now())?;
-        let batch = match topic.config.compression {
-            None => batch,
-            Some(codec) => batch.with_compression(codec)?,
-        };
-        check_size(batch.bytes().len(), max_bytes, &topic.name)?;
+        let converted = topic
+            .config
+            .compression
+            .map(|it| batch.clone().with_compression(it));
+        // The limit is for the batch as it was sent, and consumers size their fetches by it.
+        let fits = |it: &RecordBatch| it.bytes().len() <= max_bytes as usize;
+        let batch = converted.transpose()?.filter(fits).unwrap_or(batch);
         Ok(Prepared {
             appender: Arc::clone(self),
             producer: transactional_producer(&batch, transaction)?,

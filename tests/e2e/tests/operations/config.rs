@@ -48,6 +48,20 @@ fn settings_of_the_cluster_apply_at_once_and_survive_a_restart() {
 }
 
 #[test]
+fn a_batch_keeps_its_codec_if_the_topics_would_make_it_too_large() {
+    let dir = scratch().unwrap();
+    let broker = Launch::dev(&dir.path().join("data")).start().unwrap();
+    let run = |command, input: &str| broker.client_ok(&words(command), input.as_bytes()).unwrap();
+    run(
+        "topic create t --config compression.type=uncompressed --config max.message.bytes=2000",
+        "",
+    );
+    let line = format!("{}\n", "knot ".repeat(2000));
+    run("produce t --compression zstd", &line);
+    assert_eq!(run("consume t --format raw", ""), line);
+}
+
+#[test]
 fn leader_compresses_with_the_codec_of_the_topic() {
     let dir = scratch().unwrap();
     let broker = Launch::dev(&dir.path().join("data")).start().unwrap();
