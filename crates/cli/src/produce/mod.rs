@@ -308,6 +308,7 @@ impl Sender<'_> {
             record = record.value(value);
         }
         if let Some(timestamp) = parsed.timestamp {
+            warn_if_implausible(timestamp);
             record = record.timestamp(timestamp);
         }
         let partition = match self.args.keep_partitions {
@@ -335,5 +336,16 @@ impl Sender<'_> {
         let delivery = self.producer.enqueue(record.headers(&headers)).await?;
         self.acknowledgements.add(delivery).await;
         Ok(())
+    }
+}
+
+/// Warns once about a time before 1973 or after 2099, which is often a number in another unit.
+fn warn_if_implausible(timestamp: quipu_model::TimestampMs) {
+    static WARNING: std::sync::Once = std::sync::Once::new();
+    let ms = timestamp.get();
+    if ms > 0 && !(94_694_400_000..4_102_444_800_000).contains(&ms) {
+        WARNING.call_once(|| {
+            eprintln!("warning: a record gets the timestamp {ms} in milliseconds since 1970: if it has another unit, write it in RFC 3339");
+        });
     }
 }

@@ -133,12 +133,14 @@ enum Time {
 }
 
 impl Time {
-    /// A record with an offset was read from a topic, so its timestamp is in milliseconds even if
-    /// it is small.
+    /// A number is in seconds only if that gives a date from 2001 to 2099. A record with an offset
+    /// was read from a topic, so its timestamp is in milliseconds.
     fn resolve(self, has_offset: bool) -> Result<TimestampMs, InvalidRecord> {
         match self {
-            Self::Number(milliseconds) if has_offset => Ok(TimestampMs::new(milliseconds)),
-            Self::Number(number) => units::parse_instant(&number.to_string()),
+            Self::Number(seconds @ 1_000_000_000..4_102_444_800) if !has_offset => {
+                Ok(TimestampMs::new(seconds * 1000))
+            }
+            Self::Number(milliseconds) => Ok(TimestampMs::new(milliseconds)),
             Self::Text(text) => units::parse_instant(&text),
         }
         .map_err(InvalidRecord::Timestamp)
@@ -333,7 +335,7 @@ mod tests {
             r#"{"value":"a","value_base64":"YQ=="}"#,
             r#"{"value_base64":"?"}"#,
             r#"[{"value":"a"}]"#,
-            r#"{"value":"a","timestamp":20261226}"#,
+            r#"{"value":"a","timestamp":"20261226"}"#,
             r#"{"value":"a"} {"value":"b"}"#,
         ] {
             assert!(ParsedRecord::parse(bad.as_bytes()).is_err(), "{bad}");
@@ -354,6 +356,15 @@ mod tests {
             let line = format!(r#"{{"value":"a","timestamp":{time}}}"#);
             let record = ParsedRecord::parse(line.as_bytes()).unwrap();
             assert_eq!(record.timestamp.unwrap().get(), 1_798_243_200_000, "{time}");
+        }
+    }
+
+    #[test]
+    fn a_number_that_is_no_plausible_second_is_in_milliseconds() {
+        for time in [-1, 0, 1000, 31_536_000_000, 1_798_243_200_000_000] {
+            let line = format!(r#"{{"value":"a","timestamp":{time}}}"#);
+            let record = ParsedRecord::parse(line.as_bytes()).unwrap();
+            assert_eq!(record.timestamp.unwrap().get(), time);
         }
     }
 
