@@ -35,12 +35,16 @@ impl Backup {
 
     /// Adds what the restore point has and the survivors lack.
     pub(crate) fn complete(&self, image: &MetadataImage, plan: &mut UpkeepPlan) {
+        let is_outdated = self.point.is_some_and(|it| precedes_recovery(&it, image));
         for record in &mut plan.records {
             if let Record::PartitionRecovered(recovered) = record {
                 let key = PartitionKey {
                     topic: topic_id(&recovered.topic_id),
                     partition: PartitionId::new(recovered.partition),
                 };
+                if is_outdated && may_be_new(image, key) {
+                    continue;
+                }
                 let logs = plan.survivors.get(&key).map_or(&[][..], Vec::as_slice);
                 if let Some((refill, end)) = self.refill(image, key, logs) {
                     recovered.refill = Some(refill);
@@ -103,6 +107,30 @@ fn compare(logs: &[(Term, Offset)], epochs: Option<&EpochStarts>) -> (Offset, Ha
         (term, replaced.map_or(end, Offset::new))
     });
     (kept.max().map_or(Offset::ZERO, |it| it.1), term_ends)
+}
+
+/// Returns whether the cluster has recovered from another loss of nodes since a point.
+fn precedes_recovery(name: &PointName, image: &MetadataImage) -> bool {
+    let lost = &image.removed_nodes;
+    image.partitions().any(|(_, _, it)| {
+        let has_other_loss = match &it.forced_voters {
+            Some(forced) => forced.lost != *lost,
+            None => it.holders().any(|it| lost.contains(&it)),
+        };
+        has_other_loss && it.recovered_end.is_some_and(|it| it.at >= name.time)
+    })
+}
+
+/// Returns whether a partition can have been created after a recovery, with the key of one that the
+/// recovery has given up. Only the first partition of a user's topic has a random key.
+fn may_be_new(image: &MetadataImage, key: PartitionKey) -> bool {
+    let is_internal = image
+        .topic_by_id(key.topic)
+        .is_some_and(|it| it.name.is_internal());
+    let is_recovered = image
+        .assignment(key)
+        .is_some_and(|it| it.recovered_end.is_some());
+    (is_internal || key.partition.get() > 0) && !is_recovered
 }
 
 /// After an earlier recovery, other records have the offsets of those that it gave up.
