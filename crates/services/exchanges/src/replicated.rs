@@ -6,9 +6,9 @@
 use std::{collections::HashMap, sync::Arc};
 
 use quipu_metadata::{
-    AMQP_EXCHANGE_LABEL, AMQP_LENGTH_LABEL, AMQP_QUEUE_LABEL, AMQP_QUORUM_LABEL, AMQP_SINGLE_LABEL,
-    AMQP_TTL_LABEL, Author, BrokerError, DeletionScope, MetadataImage, Outcome, Ownership,
-    Provision, Reason, Role,
+    AMQP_EARLIER_TTL_LABEL, AMQP_EXCHANGE_LABEL, AMQP_LENGTH_LABEL, AMQP_QUEUE_LABEL,
+    AMQP_QUORUM_LABEL, AMQP_SINGLE_LABEL, AMQP_TTL_LABEL, Author, BrokerError, DeletionScope,
+    MetadataImage, Outcome, Ownership, Provision, Reason, Role,
 };
 use quipu_model::TopicName;
 use quipu_proto::internal::v1::{AmqpQueue, amqp_queue::State};
@@ -25,6 +25,8 @@ use crate::{
 
 /// The maximum of `share.delivery.count.limit`.
 const MAX_FAILURES: u64 = 10_000;
+/// The number of changes of its time to live that a queue remembers.
+const MAX_TTL_CHANGES: usize = 16;
 
 fn settings<const N: usize>(pairs: [(&str, String); N]) -> HashMap<String, String> {
     pairs.map(|(name, value)| (name.to_owned(), value)).into()
@@ -256,8 +258,26 @@ impl Exchanges {
                 .await
                 .map(drop);
         }
+        let mut set = changed(group_settings);
+        if set.contains_key(AMQP_TTL_LABEL) {
+            // The queue gives a message its limit only when it scans the record.
+            let earlier = group_settings(before)
+                .remove(AMQP_TTL_LABEL)
+                .unwrap_or_default();
+            let (image, last) = (
+                self.node.metadata.image(),
+                format!("{} {earlier}", self.node.now().get()),
+            );
+            let known = image
+                .group_configs
+                .setting(&resource.group, AMQP_EARLIER_TTL_LABEL);
+            let mut changes: Vec<_> = known.into_iter().flat_map(|it| it.split(',')).collect();
+            changes.push(&last);
+            let kept = &changes[changes.len().saturating_sub(MAX_TTL_CHANGES)..];
+            set.insert(AMQP_EARLIER_TTL_LABEL.to_owned(), kept.join(","));
+        }
         let new = NewQueue {
-            settings: changed(group_settings),
+            settings: set,
             expected: settings([(AMQP_QUEUE_LABEL, after.id().to_string())]),
             ..NewQueue::default()
         };

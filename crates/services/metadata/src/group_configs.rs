@@ -22,8 +22,9 @@ use rpds::{HashTrieMapSync, RedBlackTreeMapSync};
 pub(crate) use self::config::AMQP_TOPIC_LABEL;
 pub use self::config::default_dead_letter_topic;
 pub use self::config::{
-    AMQP_EXCHANGE_LABEL, AMQP_LENGTH_LABEL, AMQP_QUEUE_LABEL, AMQP_QUORUM_LABEL, AMQP_SINGLE_LABEL,
-    AMQP_TTL_LABEL, GroupConfig, LABEL_PREFIX, OffsetReset, SQS_TOPIC_LABEL,
+    AMQP_EARLIER_TTL_LABEL, AMQP_EXCHANGE_LABEL, AMQP_LENGTH_LABEL, AMQP_QUEUE_LABEL,
+    AMQP_QUORUM_LABEL, AMQP_SINGLE_LABEL, AMQP_TTL_LABEL, GroupConfig, LABEL_PREFIX, OffsetReset,
+    SQS_TOPIC_LABEL,
 };
 pub use self::config::{BACKOFF, DeadLetterTarget, DeliveryOrder, SCHEDULER_GROUP};
 use self::config::{TOPIC_PREFIX, invalid};
@@ -493,6 +494,31 @@ mod tests {
             assert!(configs.config(&group()).queue.has_dead_letters);
             alter(&mut configs, &[(TOPIC, ""), (EXCHANGE, "false")], &[]).unwrap();
             assert!(!configs.config(&group()).queue.has_dead_letters);
+        }
+    }
+
+    #[test]
+    fn a_message_has_the_time_to_live_from_when_it_was_stored() {
+        use super::{AMQP_EARLIER_TTL_LABEL as EARLIER, AMQP_QUEUE_LABEL, AMQP_TTL_LABEL};
+        let mut configs = GroupConfigs::default();
+        for (earlier, expected) in [
+            ("100 ", None),
+            ("100 9", Some(9)),
+            ("50 1,100 ,100 9", None),
+        ] {
+            let set = [
+                (AMQP_QUEUE_LABEL, "1"),
+                (AMQP_TTL_LABEL, "5"),
+                (EARLIER, earlier),
+            ];
+            alter(&mut configs, &set, &[]).unwrap();
+            let config = configs.config(&group());
+            let ttl = |at| {
+                config
+                    .ttl_at(quipu_model::TimestampMs::new(at))
+                    .map(|it| it.as_millis())
+            };
+            assert_eq!((ttl(99), ttl(100)), (expected, Some(5)));
         }
     }
 

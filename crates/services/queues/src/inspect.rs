@@ -53,7 +53,9 @@ pub(crate) fn inspect(
     let waits_from = record
         .timestamp
         .max(time(headers::DELIVER_AT).unwrap_or(TimestampMs::NONE));
-    let end_of_ttl = config.ttl.map(|ttl| waits_from.plus(ttl));
+    let end_of_ttl = config
+        .ttl_at(record.timestamp)
+        .map(|ttl| waits_from.plus(ttl));
     let highest = if config.queue.follows_amqp {
         u8::MAX
     } else {

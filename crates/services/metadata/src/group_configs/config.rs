@@ -6,7 +6,7 @@ use quipu_coordinator::{
     group::GroupId,
     queue::{GroupSettings, Overflow},
 };
-use quipu_model::{Isolation, TopicName, escape_group};
+use quipu_model::{Isolation, TimestampMs, TopicName, escape_group};
 
 use super::filter::{Filter, Pattern};
 use crate::error::{BrokerError, Reason};
@@ -27,6 +27,9 @@ pub const SQS_TOPIC_LABEL: &str = "quipu.label.sqs.topic";
 pub(crate) const AMQP_TOPIC_LABEL: &str = "quipu.label.amqp.topic";
 /// The label with the milliseconds after which the messages of an AMQP queue expire.
 pub const AMQP_TTL_LABEL: &str = "quipu.label.amqp.ttl.ms";
+/// The label with the changes of that limit, the oldest first and separated by commas. Each has its
+/// time, a space, and the earlier value.
+pub const AMQP_EARLIER_TTL_LABEL: &str = "quipu.label.amqp.earlier.ttl";
 /// The label with the number of waiting messages beyond which an AMQP queue gives up the oldest.
 pub const AMQP_LENGTH_LABEL: &str = "quipu.label.amqp.max.length";
 /// `true` for an AMQP queue with a single active consumer.
@@ -181,7 +184,9 @@ pub struct GroupConfig {
     /// Whether dead letters follow the rules of SQS.
     pub is_sqs_queue: bool,
     /// The time for which a message may wait.
-    pub ttl: Option<Duration>,
+    ttl: Option<Duration>,
+    /// The same for the messages that were stored before a time, the oldest first.
+    earlier_ttls: Vec<(TimestampMs, Option<Duration>)>,
     /// The name of the dead-letter topic with placeholders. Empty if there is none.
     dead_letter_template: String,
 }
@@ -202,6 +207,7 @@ impl Default for GroupConfig {
             copies_dead_letters: false,
             is_sqs_queue: false,
             ttl: None,
+            earlier_ttls: Vec::new(),
             dead_letter_template: String::new(),
         }
     }
@@ -286,6 +292,13 @@ impl GroupConfig {
             config.queue.keeps_order = is_set(AMQP_SINGLE_LABEL);
             config.queue.has_strict_priorities = !is_set(AMQP_QUORUM_LABEL);
             config.ttl = number(AMQP_TTL_LABEL).map(Duration::from_millis);
+            let changes = given.get(AMQP_EARLIER_TTL_LABEL).into_iter();
+            let earlier = changes.flat_map(|it| it.split(',')).filter_map(|it| {
+                let (until, ttl) = it.split_once(' ')?;
+                let ttl = ttl.parse().ok().map(Duration::from_millis);
+                Some((TimestampMs::new(until.parse().ok()?), ttl))
+            });
+            config.earlier_ttls = earlier.collect();
             if let Some(max) = number(AMQP_LENGTH_LABEL) {
                 (config.queue.max_length, config.queue.overflow) =
                     (Some(max), Overflow::DropOldest);
@@ -298,6 +311,12 @@ impl GroupConfig {
             || config.filter != Filter::default()
             || !config.queue.dedup_window.is_zero();
         config
+    }
+
+    /// Returns the time for which a message with a timestamp may wait.
+    pub fn ttl_at(&self, stored: TimestampMs) -> Option<Duration> {
+        let earlier = self.earlier_ttls.iter().find(|it| stored < it.0);
+        earlier.map_or(self.ttl, |it| it.1)
     }
 
     /// Returns the topic for the dead letters from `topic`, if the group has one.
