@@ -61,6 +61,19 @@ enum Values {
     Struct(Columns),
 }
 
+impl Values {
+    fn reads_text(&self) -> bool {
+        matches!(
+            self,
+            Self::Boolean(_)
+                | Self::Integer(_)
+                | Self::Float(_)
+                | Self::Timestamp(_)
+                | Self::Date(_)
+        )
+    }
+}
+
 impl Column {
     fn new(column_type: &Type) -> Self {
         let values = match *column_type {
@@ -96,19 +109,15 @@ impl Column {
             self.push_null();
             return json.known_null().ok();
         }
+        if peek == Peek::String && self.values.reads_text() {
+            return self.push_text(json.known_str().ok()?, tally);
+        }
         match &mut self.values {
             Values::Boolean(values) => values.push(json.known_bool(peek).ok()?),
             Values::Integer(values) => values.push(scalar::integer(number(json, peek)?)?),
             Values::Float(values) => values.push(scalar::float(number(json, peek)?)?),
-            Values::Timestamp(values) => values.push(match peek {
-                Peek::String => {
-                    let (micros, is_exact) = scalar::timestamp(json.known_str().ok()?)?;
-                    tally.has_skipped |= !is_exact;
-                    micros
-                }
-                _ => scalar::integer(number(json, peek)?)?.checked_mul(1000)?,
-            }),
-            Values::Date(values) => values.push(scalar::date(json.next_str().ok()?)?),
+            Values::Timestamp(values) => values.push(scalar::epoch_time(number(json, peek)?)?),
+            Values::Date(_) => return None,
             Values::Decimal {
                 units,
                 precision,
@@ -140,6 +149,28 @@ impl Column {
                 ends.push(items.valid.len());
             }
             Values::Struct(columns) => columns.push_object(json, self.valid.len(), tally)?,
+        }
+        self.valid.append_non_null();
+        Some(())
+    }
+
+    /// Appends the value in a cell of a CSV row, or in a field of a stream's entry.
+    fn push_text(&mut self, text: &str, tally: &mut Tally) -> Option<()> {
+        match &mut self.values {
+            _ if text.is_empty() => {
+                self.push_null();
+                return Some(());
+            }
+            Values::Boolean(values) => values.push(scalar::boolean(text)?),
+            Values::Integer(values) => values.push(scalar::integer(scalar::number_in(text)?)?),
+            Values::Float(values) => values.push(scalar::float(scalar::number_in(text)?)?),
+            Values::Timestamp(values) => {
+                let (micros, is_exact) = scalar::timestamp(text)?;
+                tally.has_skipped |= !is_exact;
+                values.push(micros);
+            }
+            Values::Date(values) => values.push(scalar::date(text)?),
+            _ => return None,
         }
         self.valid.append_non_null();
         Some(())

@@ -38,9 +38,47 @@ pub(crate) fn decimal(number: &[u8], precision: u8, scale: u8) -> Option<i128> {
     (!whole.is_empty() && units < 10_i128.pow(precision.into())).then_some(sign * units)
 }
 
-/// Converts a time in RFC 3339 to microseconds since 1970, and returns whether that is exact.
+/// Returns a text if it is a number. With a leading zero or a plus sign, it is a code.
+pub(crate) fn number_in(text: &str) -> Option<&[u8]> {
+    let digits = text.strip_prefix('-').unwrap_or(text).as_bytes();
+    let is_number = match digits {
+        [b'0', b'0'..=b'9', ..] => false,
+        [first, ..] => first.is_ascii_digit(),
+        [] => false,
+    };
+    is_number.then_some(text.as_bytes())
+}
+
+pub(crate) fn boolean(text: &str) -> Option<bool> {
+    [false, true]
+        .into_iter()
+        .find(|it| text.eq_ignore_ascii_case(if *it { "true" } else { "false" }))
+}
+
+/// Converts a number to microseconds since 1970. It is in seconds if that gives a date from 2001 to
+/// 2099, and otherwise in milliseconds.
+pub(crate) fn epoch_time(number: &[u8]) -> Option<i64> {
+    match integer(number)? {
+        seconds @ 1_000_000_000..4_102_444_800 => Some(seconds * 1_000_000),
+        milliseconds => milliseconds.checked_mul(1000),
+    }
+}
+
+/// Converts a time with a zone, or a number, to microseconds since 1970. Also returns whether that
+/// is exact.
 pub(crate) fn timestamp(text: &str) -> Option<(i64, bool)> {
-    let time = DateTime::parse_from_rfc3339(text).ok()?;
+    let with_short_zone = || {
+        let formats = ["%Y-%m-%dT%H:%M:%S%.f%#z", "%Y-%m-%d %H:%M:%S%.f%#z"];
+        formats
+            .into_iter()
+            .find_map(|it| DateTime::parse_from_str(text, it).ok())
+    };
+    let Some(time) = DateTime::parse_from_rfc3339(text)
+        .ok()
+        .or_else(with_short_zone)
+    else {
+        return Some((epoch_time(number_in(text)?)?, true));
+    };
     let is_exact = time.timestamp_subsec_nanos().is_multiple_of(1000);
     Some((time.timestamp_micros(), is_exact))
 }

@@ -68,11 +68,28 @@ fn each_type_holds_its_values() {
 }
 
 #[test]
+fn text_fills_typed_columns_like_the_values_that_it_contains() {
+    let schema =
+        schema(r#"{"i":"integer","f":"float","b":"boolean","t":["timestamp"],"d":"date"}"#);
+    let rows = |value| convert(&Decoder::Json, &schema, &[value]);
+    let time = "1798243200000";
+    let typed = format!(r#"{{"i":-10,"f":0.5,"b":true,"t":[{time},{time},{time},{time}]}}"#);
+    let text = r#"{"i":"-10","f":"0.5","b":"TRUE","d":"",
+        "t":[1798243200,"1798243200","2026-12-26T00:00:00+0000","2026-12-26 01:00:00+01"]}"#;
+    assert_eq!(rows(text), rows(&typed));
+    assert_eq!(rows(text)[0]["i"], -10);
+}
+
+#[test]
 fn a_field_that_does_not_fit_is_kept_and_never_rounded() {
     for (column, field) in [
         (r#""integer""#, "1.5"),
         (r#""integer""#, "9223372036854775808"),
-        (r#""integer""#, r#""1""#),
+        (r#""integer""#, r#""007""#),
+        (r#""integer""#, r#""+49""#),
+        (r#""float""#, r#""1,5""#),
+        (r#""boolean""#, r#""maybe""#),
+        (r#""timestamp""#, r#""2026-01-01 10:00:00""#),
         (r#""float""#, "9007199254740993"),
         (r#""float""#, "1e999"),
         (r#""string""#, "1"),
@@ -81,7 +98,7 @@ fn a_field_that_does_not_fit_is_kept_and_never_rounded() {
         (r#""decimal(5,2)""#, "1.234"),
         (r#""decimal(5,2)""#, "1000"),
         (r#""decimal(5,2)""#, r#""""#),
-        (r#"["integer"]"#, r#"[1,2,"3"]"#),
+        (r#"["integer"]"#, r#"[1,2,"x"]"#),
         (r#"{"a":"string","b":"integer"}"#, r#"{"a":"x","b":[]}"#),
     ] {
         let schema = schema(&format!(r#"{{"x": {column}, "after": "integer"}}"#));
