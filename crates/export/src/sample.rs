@@ -126,7 +126,10 @@ impl Selection<'_> {
 
     /// Reads each window until it ends or has given its share of the sample's bytes.
     async fn read(&self, windows: &[Window], values: &mut Values) -> Result<Sample> {
-        let mut sample = Sample::default();
+        let mut sample = Sample {
+            inference: Inference::new(values.reads_text),
+            ..Sample::default()
+        };
         for (partition, window) in windows {
             let reader = self
                 .source

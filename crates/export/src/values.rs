@@ -38,6 +38,8 @@ pub(crate) struct Values {
     pub(crate) schema: Option<Schema>,
     /// Whether the options leave it open if the values are JSON or raw.
     pub(crate) may_be_raw: bool,
+    /// Whether the inference reads the values in texts.
+    pub(crate) reads_text: bool,
 }
 
 impl Values {
@@ -66,6 +68,7 @@ impl Values {
         Ok(Self {
             decoder,
             schema,
+            reads_text: args.infer_types,
             may_be_raw: !args.describes_values() && args.registry.is_none(),
         })
     }

@@ -24,9 +24,18 @@ pub struct Inference {
     /// The Avro schemas that `members` contains. A schema outside of a registry has no id.
     known_schemas: HashSet<Option<SchemaId>>,
     buffer: Vec<u8>,
+    reads_text: bool,
 }
 
 impl Inference {
+    /// With `reads_text`, JSON strings contribute the types of the values that they contain.
+    pub fn new(reads_text: bool) -> Self {
+        Self {
+            reads_text,
+            ..Self::default()
+        }
+    }
+
     /// Adds a value to the sample.
     ///
     /// # Errors
@@ -43,8 +52,13 @@ impl Inference {
                 avro::describe(schema, &mut self.members);
             }
             Some(_) => {}
-            None => observe_object(&mut self.members, &mut parser(&object.json), 0)
-                .map_err(syntax_error)?,
+            None => observe_object(
+                &mut self.members,
+                &mut parser(&object.json),
+                0,
+                self.reads_text,
+            )
+            .map_err(syntax_error)?,
         }
         Ok(())
     }
@@ -55,13 +69,18 @@ impl Inference {
     }
 }
 
-fn observe_object(members: &mut Members, json: &mut Jiter<'_>, depth: usize) -> JiterResult<()> {
+fn observe_object(
+    members: &mut Members,
+    json: &mut Jiter<'_>,
+    depth: usize,
+    reads_text: bool,
+) -> JiterResult<()> {
     let mut key = json.next_object()?;
     while let Some(name) = key {
         let shape = members.entry(name);
         let peek = json.peek()?;
         match shape {
-            Some(shape) => observe_value(shape, json, peek, depth)?,
+            Some(shape) => observe_value(shape, json, peek, depth, reads_text)?,
             None => json.known_skip(peek)?,
         }
         key = json.next_key()?;
@@ -74,21 +93,26 @@ fn observe_value(
     json: &mut Jiter<'_>,
     peek: Peek,
     depth: usize,
+    reads_text: bool,
 ) -> JiterResult<()> {
     match peek {
         Peek::Null => {}
         Peek::True | Peek::False => shape.add_scalar(Scalar::Boolean),
+        Peek::String if reads_text => {
+            shape.add_text(scalar::type_of(json.known_str()?));
+            return Ok(());
+        }
         Peek::String => shape.add_scalar(Scalar::String),
         Peek::Object => {
             if let Some(members) = shape.add_object(depth) {
-                return observe_object(members, json, depth + 1);
+                return observe_object(members, json, depth + 1, reads_text);
             }
         }
         Peek::Array => {
             if let Some(item) = shape.add_list(depth) {
                 let mut next = json.known_array()?;
                 while let Some(peek) = next {
-                    observe_value(item, json, peek, depth + 1)?;
+                    observe_value(item, json, peek, depth + 1, reads_text)?;
                     next = json.array_step()?;
                 }
                 return Ok(());

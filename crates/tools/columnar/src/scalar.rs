@@ -3,6 +3,8 @@
 
 use chrono::{DateTime, NaiveDate};
 
+use crate::schema::Scalar;
+
 /// A float holds every integer that has at most this many digits.
 const EXACT_FLOAT_DIGITS: usize = 15;
 
@@ -53,6 +55,21 @@ pub(crate) fn boolean(text: &str) -> Option<bool> {
     [false, true]
         .into_iter()
         .find(|it| text.eq_ignore_ascii_case(if *it { "true" } else { "false" }))
+}
+
+/// Returns the type of the value that a text contains, or `None` if it is empty.
+pub(crate) fn type_of(text: &str) -> Option<Scalar> {
+    // A text such as 12E3 is more often a code than a number.
+    let number = number_in(text).filter(|_| !text.contains(['e', 'E']));
+    Some(match number {
+        _ if text.is_empty() => return None,
+        Some(number) if integer(number).is_some() => Scalar::Integer,
+        Some(number) if text.contains('.') && float(number).is_some() => Scalar::Float,
+        _ if boolean(text).is_some() => Scalar::Boolean,
+        _ if text.len() == "YYYY-MM-DD".len() && date(text).is_some() => Scalar::Date,
+        _ if text.contains(':') && timestamp(text).is_some() => Scalar::Timestamp,
+        _ => Scalar::String,
+    })
 }
 
 /// Converts a number to microseconds since 1970. It is in seconds if that gives a date from 2001 to

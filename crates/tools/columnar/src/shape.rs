@@ -15,6 +15,8 @@ pub(crate) enum Shape {
     #[default]
     Unknown,
     Scalar(Scalar),
+    /// The field was always text. All texts that were not empty had values of this type.
+    Text(Option<Scalar>),
     List(Box<Shape>),
     Object(Members),
 }
@@ -31,6 +33,18 @@ impl Shape {
             (Self::Scalar(Scalar::String), Scalar::Bytes)
             | (Self::Scalar(Scalar::Bytes), Scalar::String) => Scalar::Bytes,
             _ => Scalar::Json,
+        });
+    }
+
+    /// Records that the field is a text with a value of this type. Contradictions stay text.
+    pub(crate) fn add_text(&mut self, scalar: Option<Scalar>) {
+        use Scalar::{Float, Integer};
+        *self = Self::Text(match (&*self, scalar) {
+            (Self::Unknown | Self::Text(None), _) => scalar,
+            (Self::Text(known), _) if scalar.is_none() || *known == scalar => *known,
+            (Self::Text(Some(Integer | Float)), Some(Integer | Float)) => Some(Float),
+            (Self::Text(_), _) => Some(Scalar::String),
+            _ => return self.add_scalar(Scalar::String),
         });
     }
 
@@ -67,6 +81,7 @@ impl Shape {
         match self {
             Self::Unknown => json,
             Self::Scalar(scalar) => Type::Scalar(scalar),
+            Self::Text(scalar) => Type::Scalar(scalar.unwrap_or(Scalar::String)),
             Self::List(item) => Type::List(Box::new(item.into_type())),
             Self::Object(members) if members.shapes.len() > MAX_NESTED_FIELDS => json,
             Self::Object(members) => match members.into_fields(Names::default()) {

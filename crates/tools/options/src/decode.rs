@@ -15,6 +15,9 @@ pub struct DecodeArgs {
     /// [default: infer the types from 10,000 records]
     #[arg(long, value_name = "FILE", help_heading = HEADING)]
     pub schema: Option<PathBuf>,
+    /// Infer numbers, Booleans and times from text, as CSV rows and stream entries have it
+    #[arg(long, conflicts_with = "schema", help_heading = HEADING)]
+    pub infer_types: bool,
     /// The schema registry for values in Confluent's wire format. The URL can contain a user and a
     /// password
     #[arg(long, env = "QUIPU_REGISTRY", value_name = "URL", hide_env_values = true, help_heading = HEADING)]
@@ -40,6 +43,9 @@ impl DecodeArgs {
     /// Returns whether an option is set. The registry does not count, because it can come from the
     /// environment.
     pub fn describes_values(&self) -> bool {
-        self.decode != Decode::Auto || self.schema.is_some() || self.avro_schema.is_some()
+        self.decode != Decode::Auto
+            || self.schema.is_some()
+            || self.infer_types
+            || self.avro_schema.is_some()
     }
 }

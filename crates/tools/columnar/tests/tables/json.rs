@@ -31,6 +31,25 @@ fn inference_keeps_the_order_of_fields_and_widens_their_types() {
 }
 
 #[test]
+fn text_has_the_type_of_its_values_unless_one_of_them_is_a_code() {
+    let mut inference = quipu_columnar::Inference::new(true);
+    for value in [
+        r#"{"i":"1","f":"2","zip":"10115","b":"True","d":"2026-01-01","t":"","e":"","x":"1","id":"1"}"#,
+        r#"{"i":"","f":"2.5","zip":"01067","b":"false","t":"2026-01-01T10:00:00Z","x":1,"id":"12E3"}"#,
+    ] {
+        inference.observe(&Decoder::Json, value.as_bytes()).unwrap();
+    }
+    let expected = concat!(
+        r#"{"i":"integer","f":"float","zip":"string","b":"boolean","d":"date","#,
+        r#""t":"timestamp","e":"string","x":"json","id":"string"}"#
+    );
+    assert_eq!(
+        serde_json::to_string(&inference.finish()).unwrap(),
+        expected
+    );
+}
+
+#[test]
 fn names_that_an_engine_would_confuse_stay_in_the_rest() {
     let values = [r#"{"id":1,"ID":2,"_Offset":3,"partition":4,"":5,"id":6}"#];
     assert_eq!(inferred(&values), r#"{"id":"integer"}"#);
