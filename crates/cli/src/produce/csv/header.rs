@@ -19,7 +19,9 @@ pub(super) struct Header {
 impl Header {
     pub(super) fn new(row: &Row, line: u64, key_column: Option<&str>) -> Result<Self> {
         let cells = &row.cells[..row.width()];
-        let names = cells.iter().map(|cell| text(cell, true));
+        let names = cells
+            .iter()
+            .map(|cell| Ok(text(cell, true)?.replace("\r\n", "\n")));
         let names = names.collect::<Result<Vec<_>>>()?;
         let mut seen = HashSet::new();
         if let Some(name) = names.iter().find(|it| !it.is_empty() && !seen.insert(*it)) {
@@ -53,6 +55,10 @@ impl Header {
         self.names.iter().find(is_number).map(String::as_str)
     }
 
+    pub(super) fn names(&self) -> &[String] {
+        &self.names
+    }
+
     /// Returns `None` for a repetition of the header, which files have if they were joined.
     pub(super) fn record(&self, row: &Row) -> Result<Option<ParsedRecord>> {
         let (columns, line) = (self.names.len(), self.line);
@@ -62,8 +68,12 @@ impl Header {
             row.cells.len()
         );
         let is_name = |(name, cell): (&String, &Vec<u8>)| {
-            let cell = cell.strip_prefix("\u{feff}".as_bytes()).unwrap_or(cell);
-            name.as_bytes() == cell.trim_ascii()
+            // The parser takes quotes after a byte order mark for a part of the text.
+            let marked = cell.strip_prefix("\u{feff}".as_bytes());
+            let quoted = marked.and_then(|it| it.strip_prefix(b"\"")?.strip_suffix(b"\""));
+            let cell = quoted.or(marked).unwrap_or(cell).trim_ascii();
+            let bytes = cell.iter().filter(|it| **it != b'\r');
+            name.as_bytes().iter().filter(|it| **it != b'\r').eq(bytes)
         };
         if columns > 1 && self.names.iter().zip(&row.cells).all(is_name) {
             return Ok(None);
@@ -100,9 +110,8 @@ impl Header {
 fn text(cell: &[u8], is_padded: bool) -> Result<String> {
     let text = str::from_utf8(cell).ok();
     let text = text.context("the row is not valid UTF-8: save the file as \"CSV UTF-8\"")?;
-    let text = text.replace("\r\n", "\n");
     if !is_padded {
-        return Ok(text);
+        return Ok(text.to_owned());
     }
     // The parser takes quotes after a space for a part of the text.
     let quoted = text

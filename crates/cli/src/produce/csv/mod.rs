@@ -113,13 +113,11 @@ impl CsvArgs {
                 "the header has the number {number} as a name: add a line with the names of the columns, or confirm this one with --header-line {line}"
             );
         }
+        let names = header.names();
         if title_rows > 0 {
-            let names: Vec<_> = row
-                .cells
-                .iter()
-                .map(|it| String::from_utf8_lossy(it))
-                .collect();
             eprintln!("The header is in line {line}: {names:?}. The lines above it are skipped.");
+        } else if self.header_line.is_none() && key_column.is_none() {
+            eprintln!("Line {line} is taken for the header: {names:?}");
         }
         Ok((rows, Some(header)))
     }

@@ -30,6 +30,7 @@ fn each_way_to_save_a_table_gives_the_same_records() {
         "name; city; sum\nada; \"Köln\"; 1,5\nbob; ; 007\n".as_bytes(),
         "Sales, March;;\n;;\nname;city;sum\n\nada;Köln;1,5\n;;\nbob;;007\n;;\n".as_bytes(),
         format!("Sales\nby city\nin EUR\n\n{clean}").as_bytes(),
+        "name,city,sum\nada,Köln,\"1,5\"\n\u{feff}\"name\",\"city\",\"sum\"\nbob,,007".as_bytes(),
         "name,city,sum\nada,Köln,\"1,5\"\n\u{feff}name,city,sum\n\"bob\",\"\",\"007\"".as_bytes(),
     ] {
         for (args, keys) in [(keyed(), ["ada", "bob"]), (CsvArgs::default(), ["-", "-"])] {
@@ -54,7 +55,7 @@ fn a_quoted_cell_keeps_its_quotes_and_lines() {
         &keyed(),
     );
     let expected = [
-        r#"2 ada {"name":"ada","note":"a \"b\"\nc"}"#,
+        r#"2 ada {"name":"ada","note":"a \"b\"\r\nc"}"#,
         r#"5 - {"name":"","note":"5\" nail"}"#,
     ];
     assert_eq!(found, expected);
