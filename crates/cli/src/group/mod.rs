@@ -82,7 +82,18 @@ pub(crate) async fn run(args: GroupArgs) -> Result<()> {
             };
             let mut progress = progress(&client.admin(), &name, &group).await?;
             add_measurements(&client, name, &mut progress).await;
-            describe(&group, &progress, shared.json)
+            describe(&group, &progress, shared.json)?;
+            for of_topic in progress.chunk_by(|a, b| a.topic == b.topic) {
+                let lagging = of_topic.iter().filter(|it| it.lag() > Some(0));
+                let partitions: Vec<_> = lagging.map(|it| it.partition).collect();
+                quipu_options::warn_of_open_transactions(
+                    &client.admin(),
+                    &of_topic[0].topic,
+                    &partitions,
+                )
+                .await;
+            }
+            Ok(())
         }
         GroupCommand::ResetOffsets(args) => reset::run(args).await,
         GroupCommand::Delete {

@@ -16,4 +16,4 @@ mod read;
 pub use decode::{Decode, DecodeArgs};
 pub use export::ExportArgs;
 pub use log::LogArgs;
-pub use read::{ReadArgs, select_partitions};
+pub use read::{ReadArgs, select_partitions, warn_of_open_transactions};

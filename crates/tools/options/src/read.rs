@@ -114,6 +114,17 @@ impl ReadArgs {
     ) -> BoxFuture<'a, Result<Vec<Assignment>>> {
         Box::pin(async move {
             let mut assignments = Vec::new();
+            let reads_to_end = matches!(
+                self.to,
+                None | Some(StartOffset::Latest | StartOffset::Timestamp(_))
+            );
+            if reads_to_end
+                && !self.follow
+                && self.count.is_none()
+                && matches!(self.isolation, IsolationArg::Committed)
+            {
+                warn_of_open_transactions(admin, &self.topic, partitions).await;
+            }
             for &partition in partitions {
                 if let (StartOffset::Offset(offset), false) = (self.from, self.follow) {
                     let nearest = admin
@@ -145,6 +156,53 @@ impl ReadArgs {
             Some(StartOffset::Earliest | StartOffset::FromEnd(_)) => bail!(INVALID_END),
         })
     }
+}
+
+/// Prints a warning if an open transaction holds back records in these partitions.
+pub fn warn_of_open_transactions<'a>(
+    admin: &'a Admin,
+    topic: &'a str,
+    partitions: &'a [u32],
+) -> BoxFuture<'a, ()> {
+    const MAX_CONCURRENT_LOOKUPS: usize = 32;
+    Box::pin(async move {
+        let (admin, mut held) = (&admin.allowing_stale_offsets(), Vec::new());
+        for some in partitions.chunks(MAX_CONCURRENT_LOOKUPS) {
+            let mut lookups = Vec::new();
+            for &partition in some {
+                lookups.push(held_back(admin, topic, partition));
+            }
+            held.extend(
+                futures::future::join_all(lookups)
+                    .await
+                    .into_iter()
+                    .flatten(),
+            );
+        }
+        if let Some((partition, offset, _)) = held.first() {
+            let offsets: u64 = held.iter().map(|it| it.2).sum();
+            eprintln!(
+                "warning: an open transaction holds back {offsets} offset(s) in {} partition(s) of topic {topic:?}, such as partition {partition} from offset {offset} on: see `quipu txn list`",
+                held.len()
+            );
+        }
+    })
+}
+
+/// Returns the partition, its last stable offset, and the number of offsets after it, unless that
+/// is 0. Other requests report a partition that does not answer.
+async fn held_back(admin: &Admin, topic: &str, partition: u32) -> Option<(u32, Offset, u64)> {
+    // In this order, a record that arrives in between does not count.
+    let end = admin
+        .list_offset(topic, partition, OffsetSpec::Latest)
+        .await
+        .ok()?;
+    let stable = admin
+        .list_offset(topic, partition, OffsetSpec::LastStable)
+        .await
+        .ok()?;
+    (stable.offset < end.offset)
+        .then(|| (partition, stable.offset, end.offset.since(stable.offset)))
 }
 
 pub(crate) const INVALID_END: &str = "--to takes an offset, latest or @TIME";

@@ -178,3 +178,27 @@ async fn markers_leave_no_gaps_between_redriven_dead_letters() -> Result<()> {
     assert_eq!(progress["partitions"][0]["metadata"], "");
     Ok(())
 }
+
+#[tokio::test]
+async fn a_read_and_a_group_name_the_transaction_that_holds_them_back() -> Result<()> {
+    let node = Node::start().await?;
+    node.broker.client_ok(&["produce", "t"], b"a\n")?;
+    node.run("consume t --group g")?;
+    let mut producer = node.producer("stalled").await?;
+    let transaction = write(&mut producer, "bc").await?;
+    let warns = |line: &[&str]| {
+        let errors = node.broker.client(line, b"")?.stderr;
+        anyhow::Ok(String::from_utf8(errors)?.contains("an open transaction holds back"))
+    };
+    while node.consume("--isolation uncommitted")? != "abc" {
+        sleep(Duration::from_millis(20)).await;
+    }
+    assert!(warns(&["consume", "t"])? && warns(&["group", "describe", "g"])?);
+    assert!(!warns(&["consume", "t", "--isolation", "uncommitted"])?);
+    transaction.commit().await?;
+    while node.consume("")? != "abc" {
+        sleep(Duration::from_millis(20)).await;
+    }
+    assert!(!warns(&["consume", "t"])?);
+    Ok(())
+}
