@@ -1,7 +1,7 @@
 //! `quipu group reset-offsets`.
 
 use std::{
-    collections::BTreeSet,
+    collections::{BTreeMap, BTreeSet},
     io::{Write, stdout},
     path::{Path, PathBuf},
 };
@@ -88,7 +88,7 @@ pub(super) async fn run(mut args: ResetArgs) -> Result<()> {
         );
     }
     let requested = match &args.from_file {
-        Some(path) => read(path)?,
+        Some(path) => read(&admin, path).await?,
         None => new_offsets(&admin, &args, &stored).await?,
     };
     ensure!(
@@ -228,9 +228,11 @@ async fn save(admin: &Admin, args: &ResetArgs, path: &PathBuf) -> Result<()> {
     if !args.topic.is_empty() {
         offsets.retain(|offset| args.topic.contains(&offset.topic));
     }
+    let ids = topic_ids(admin).await?;
     let offset = |offset: &GroupOffset| {
         json!({
             "topic": offset.topic,
+            "topic_id": ids.get(&offset.topic),
             "partition": offset.partition,
             "offset": offset.offset.get(),
             "metadata": offset.metadata,
@@ -248,8 +250,13 @@ async fn save(admin: &Admin, args: &ResetArgs, path: &PathBuf) -> Result<()> {
     Ok(())
 }
 
-fn read(path: &Path) -> Result<Vec<GroupOffset>> {
-    let text = files::read(path)?;
+async fn topic_ids(admin: &Admin) -> Result<BTreeMap<String, String>> {
+    let topics = admin.list_topics(false).await?.into_iter();
+    Ok(topics.map(|it| (it.name, it.id)).collect())
+}
+
+async fn read(admin: &Admin, path: &Path) -> Result<Vec<GroupOffset>> {
+    let (text, mut ids) = (files::read(path)?, topic_ids(admin).await?);
     let mut offsets = Vec::new();
     for (line, text) in (1..).zip(text.lines()) {
         if text.trim().is_empty() {
@@ -257,6 +264,16 @@ fn read(path: &Path) -> Result<Vec<GroupOffset>> {
         }
         let offset = read_line(text)
             .with_context(|| format!("line {line} of {} is not an offset", path.display()))?;
+        let saved: Value = serde_json::from_str(text)?;
+        let pair = saved["topic_id"].as_str().zip(ids.get(&offset.topic));
+        if pair.is_some_and(|(saved, current)| saved != current) {
+            ids.remove(&offset.topic);
+            eprintln!(
+                "warning: the offsets in {} belong to another topic with the name {:?}: they fit a restore, but in a copy the group can skip records",
+                path.display(),
+                offset.topic
+            );
+        }
         offsets.push(offset);
     }
     Ok(offsets)

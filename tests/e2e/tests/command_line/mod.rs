@@ -169,6 +169,27 @@ fn topic_is_restored_from_backup() -> Result<()> {
 }
 
 #[test]
+fn the_offsets_of_another_topic_with_the_same_name_get_a_warning() -> Result<()> {
+    let dir = scratch()?;
+    let broker = Launch::dev(&dir.path().join("data")).start()?;
+    let file = dir.path().join("offsets.json").display().to_string();
+    let reset = |option| {
+        let output = broker.client(&["group", "reset-offsets", "g", option, &file], b"")?;
+        ensure!(output.status.success(), "{output:?}");
+        Ok(String::from_utf8(output.stderr)?.contains("another topic"))
+    };
+    broker.client_ok(&["topic", "create", "t"], b"")?;
+    fill(&broker, "t", 3)?;
+    broker.client_ok(&["consume", "t", "--group", "g"], b"")?;
+    assert!(!reset("--to-file")? && !reset("--from-file")?);
+    broker.client_ok(&["topic", "delete", "t", "--yes"], b"")?;
+    broker.client_ok(&["topic", "create", "t"], b"")?;
+    fill(&broker, "t", 3)?;
+    assert!(reset("--from-file")?);
+    Ok(())
+}
+
+#[test]
 fn failed_produce_reports_line_number() -> Result<()> {
     let dir = scratch()?;
     let broker = Launch::dev(&dir.path().join("data")).start()?;
