@@ -62,6 +62,9 @@ impl Discovery {
     }
 
     async fn wake_unknown_leaders(&self) {
+        if self.node.node_addresses.others().is_empty() {
+            return;
+        }
         let topics = self.node.table.snapshot();
         let mut waking = Vec::new();
         for running in topics.values().flat_map(|topic| topic.running()) {
