@@ -131,6 +131,29 @@ def test_imported_vhosts_are_separate(client, connect, tmp_path):
     assert client.drain(queue) == [] and not client.has_exchange("orders")
 
 
+def test_a_policy_with_a_limit_and_an_exchange_forwards_the_backlog(client, tmp_path):
+    client.channel.confirm_delivery()
+    pairs = [(client.queue(), client.queue()) for _ in range(8)]
+    for queue, _ in pairs:
+        client.publish(queue, "a", "b", "c")
+    policies = [
+        {
+            "vhost": "/",
+            "name": queue,
+            "pattern": f"^{queue}$",
+            "apply-to": "queues",
+            "priority": 0,
+            "definition": {"max-length": 1, "dead-letter-exchange": "", "dead-letter-routing-key": dead},
+        }
+        for queue, dead in pairs
+    ]
+    file = tmp_path / "definitions.json"
+    file.write_text(json.dumps({"policies": policies}))
+    quipu("amqp", "import", file)
+    for _, dead in pairs:
+        assert [client.get(dead).body for _ in range(2)] == [b"a", b"b"]
+
+
 def test_a_queue_with_a_delayed_message_is_not_empty(each):
     exchange, queue = each.exchange("x-delayed-message", arguments={"x-delayed-type": "fanout"}), each.queue()
     each.channel.queue_bind(queue, exchange)

@@ -1,5 +1,7 @@
 //! Vhosts, and the policies that give arguments to queues by their names.
 
+use std::sync::Arc;
+
 use bytes::Bytes;
 use quipu_metadata::Author;
 use quipu_proto::internal::v1::{AmqpPolicy, AmqpQueue, AmqpVhost, amqp_entry};
@@ -90,15 +92,54 @@ impl Exchanges {
             .cloned()
             .collect();
         for queue in queues.iter().filter(|it| it.is_live() && it.owns_topic()) {
-            let changed = self.with_policy(queue)?;
-            if changed.stored.policy != queue.stored.policy {
-                self.change_settings(queue, &changed, author).await?;
-                if !self.topology.store_entry(&changed, |_| ()).await? {
-                    return Err(ExchangeError::contended(queue.name()));
-                }
+            let mut current = Arc::clone(queue);
+            if let Some(rerouted) = with_route_of(queue, &self.with_policy(queue)?)? {
+                current = self.change_policy(&current, rerouted, author).await?;
             }
+            self.change_policy(&current, self.with_policy(&current)?, author)
+                .await?;
         }
         self.topology.propagate().await;
         Ok(())
     }
+
+    /// Changes the settings first, so that another attempt finds the entry still to be changed.
+    async fn change_policy(
+        &self,
+        queue: &Arc<Queue>,
+        changed: Queue,
+        author: Author<'_>,
+    ) -> Result<Arc<Queue>, ExchangeError> {
+        if changed.stored.policy == queue.stored.policy {
+            return Ok(Arc::clone(queue));
+        }
+        self.change_settings(queue, &changed, author).await?;
+        let is_stored = self.topology.store_entry(&changed, |_| ()).await?;
+        let current = self.topology.read().queue(&queue.vhost, queue.name());
+        let current = current.filter(|it| is_stored && it.id() == queue.id());
+        current.ok_or_else(|| ExchangeError::contended(queue.name()))
+    }
+}
+
+/// Returns a queue with only the new dead-letter exchange of its next version, if it gets one. The
+/// limits of that version would otherwise drop the backlog before its letters have their route.
+fn with_route_of(queue: &Queue, next: &Queue) -> Result<Option<Queue>, ExchangeError> {
+    const ROUTE: [&str; 2] = ["x-dead-letter-exchange", "x-dead-letter-routing-key"];
+    let (old, new) = (&queue.options, &next.options);
+    let is_same = (&old.dead_letter_exchange, &old.dead_letter_key)
+        == (&new.dead_letter_exchange, &new.dead_letter_key);
+    if is_same || new.dead_letter_exchange.is_none() {
+        return Ok(None);
+    }
+    let mut policy = Table::stored(&queue.stored.policy).without(&ROUTE);
+    for name in ROUTE {
+        if let Some(value) = Table::stored(&next.stored.policy).get(name) {
+            policy = policy.with(name, &value);
+        }
+    }
+    let stored = AmqpQueue {
+        policy: policy.finish().bytes().clone(),
+        ..queue.stored.clone()
+    };
+    Queue::new(&queue.vhost, stored, queue.number).map(Some)
 }
