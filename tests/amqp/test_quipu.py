@@ -154,6 +154,26 @@ def test_a_policy_with_a_limit_and_an_exchange_forwards_the_backlog(client, tmp_
         assert [client.get(dead).body for _ in range(2)] == [b"a", b"b"]
 
 
+def test_an_import_applies_its_policies_when_all_its_entries_exist(client, tmp_path):
+    queue, exchange, dead = client.queue(), unique("exchange"), client.queue()
+    client.channel.confirm_delivery()
+    client.publish(queue, "a", "b", "c")
+    policy = {"vhost": "/", "pattern": f"^{queue}$", "apply-to": "queues"}
+    definitions = {
+        "policies": [
+            {**policy, "name": f"{queue}-low", "priority": 0, "definition": {"max-length": 1}},
+            {**policy, "name": f"{queue}-high", "priority": 1, "definition": {"max-length": 2, "dead-letter-exchange": exchange}},
+        ],
+        "exchanges": [{"vhost": "/", "name": exchange, "type": "fanout", "durable": True, "auto_delete": False, "internal": False, "arguments": {}}],
+        "bindings": [{"vhost": "/", "source": exchange, "destination": dead, "destination_type": "queue", "routing_key": "", "arguments": {}}],
+    }
+    file = tmp_path / "definitions.json"
+    file.write_text(json.dumps(definitions))
+    quipu("amqp", "import", file)
+    assert client.get(dead).body == b"a"
+    assert client.drain(queue) == ["b", "c"]
+
+
 def test_a_queue_with_a_delayed_message_is_not_empty(each):
     exchange, queue = each.exchange("x-delayed-message", arguments={"x-delayed-type": "fanout"}), each.queue()
     each.channel.queue_bind(queue, exchange)

@@ -53,16 +53,11 @@ impl Exchanges {
         Ok(())
     }
 
-    /// Creates or replaces a policy, and applies it to the replicated queues.
+    /// Creates or replaces a policy. Existing queues get it from [`Self::apply_policies`].
     ///
     /// # Errors
-    /// Returns an error if the policy is invalid, or if a queue is unavailable.
-    pub async fn set_policy(
-        &self,
-        vhost: &str,
-        policy: AmqpPolicy,
-        author: Author<'_>,
-    ) -> Result<(), ExchangeError> {
+    /// Returns an error if the policy is invalid, or if the topology is unavailable.
+    pub async fn set_policy(&self, vhost: &str, policy: AmqpPolicy) -> Result<(), ExchangeError> {
         let subject = subject("policy", vhost, &policy.name);
         Options::parse(
             &Table::default(),
@@ -83,6 +78,19 @@ impl Exchanges {
         {
             self.topology.change(put(vhost, kind, None)).await?;
         }
+        Ok(())
+    }
+
+    /// Gives each replicated queue of a vhost the policy that matches it best.
+    ///
+    /// # Errors
+    /// Returns an error if a queue is unavailable.
+    pub async fn apply_policies(
+        &self,
+        vhost: &str,
+        author: Author<'_>,
+    ) -> Result<(), ExchangeError> {
+        self.topology.refresh().await?;
         let queues: Vec<_> = self
             .topology
             .read()

@@ -76,7 +76,11 @@ impl<'a> AmqpCalls<'a> {
                 skipped,
                 ..ImportAmqpResponse::default()
             };
+            let mut with_policies = Vec::new();
             for (vhost, definition) in entries {
+                if matches!(definition, Definition::Policy(_)) && !with_policies.contains(&vhost) {
+                    with_policies.push(vhost.clone());
+                }
                 let count = match definition {
                     Definition::Vhost => &mut report.vhosts,
                     Definition::Policy(_) => &mut report.policies,
@@ -93,6 +97,21 @@ impl<'a> AmqpCalls<'a> {
                         .push(format!("{subject} {vhost:?}: {}", error.message)),
                 }
             }
+            // A limit drops messages at once. It must be that of the best policy of the whole file,
+            // and its dead letters need their exchanges and bindings.
+            for vhost in with_policies {
+                match self
+                    .exchanges()
+                    .apply_policies(&vhost, self.session.author())
+                    .await
+                {
+                    Ok(()) => {}
+                    Err(error) if error.refusal == Refusal::Unavailable => return Err(error.into()),
+                    Err(error) => report
+                        .errors
+                        .push(format!("policies of vhost {vhost:?}: {}", error.message)),
+                }
+            }
             self.session
                 .caller()
                 .audit_change("imported AMQP definitions");
@@ -106,11 +125,7 @@ impl<'a> AmqpCalls<'a> {
         }
         match definition {
             Definition::Vhost => self.exchanges().create_vhost(self.vhost).await,
-            Definition::Policy(policy) => {
-                self.exchanges()
-                    .set_policy(self.vhost, policy, self.session.author())
-                    .await
-            }
+            Definition::Policy(policy) => self.exchanges().set_policy(self.vhost, policy).await,
             Definition::Exchange(exchange) => self.declare_exchange(exchange).await,
             Definition::Queue(queue) => self.declare_queue(&queue).await.map(drop),
             Definition::Binding(binding) => self.bind(binding, true, 0).await,
