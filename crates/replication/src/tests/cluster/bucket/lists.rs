@@ -30,7 +30,9 @@ async fn a_key_that_was_deleted_while_uploads_were_off_leaves_the_bucket() {
         write(1, Some(&[7; 1000])).await;
         leader.prepare_compaction(NOW).await.unwrap();
     }
-    let list = leader.upload().await.unwrap();
+    // A pass that is still running postpones the upload.
+    upload(&cluster).await;
+    let list = leader.tiers().remote;
     assert!(!list.objects().contains(&before), "{list:?}");
     cluster.stop().await;
 }
