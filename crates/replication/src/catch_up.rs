@@ -31,7 +31,7 @@ const CHUNK_BYTES: u32 = 1 << 20;
 /// The timeout of a request. The source may serve other replicas first.
 const COPY_TIMEOUT: Duration = Duration::from_secs(30);
 
-type TransferGuard = tokio::sync::OwnedMutexGuard<Option<LogTransfer>>;
+type TransferGuard = tokio::sync::OwnedMutexGuard<Option<Box<LogTransfer>>>;
 
 impl Partition {
     /// Copies the data that this log lacks from another replica. The copy takes effect only when
@@ -54,7 +54,7 @@ impl Partition {
         // held if the caller is cancelled during a disk operation.
         let copying = Arc::clone(&replica.log_transfer).lock_owned().await;
         let mut copying = self.open(copying, manifest).await?;
-        while let Some((next, up_to)) = copying.as_ref().and_then(LogTransfer::next_range) {
+        while let Some((next, up_to)) = copying.as_deref().and_then(LogTransfer::next_range) {
             let request = CopyRequest {
                 from: next,
                 up_to,
@@ -84,7 +84,7 @@ impl Partition {
             self.inner().copied_bytes.fetch_add(len, Relaxed);
         }
         self.inner().copied_bytes.store(0, Relaxed);
-        if !copying.as_ref().is_some_and(LogTransfer::is_valid) {
+        if !copying.as_deref().is_some_and(LogTransfer::is_valid) {
             return Err(failed(
                 "the log was repaired during the copy: checking again which data is missing",
             ));
@@ -102,7 +102,7 @@ impl Partition {
             let stopped = !at.is_complete() && at.next_range().is_none();
             at.manifest() == manifest && !stopped && at.is_valid()
         };
-        if copying.as_ref().is_some_and(can_resume) {
+        if copying.as_deref().is_some_and(can_resume) {
             return Ok(copying);
         }
         let manifest = manifest.clone();
@@ -110,7 +110,7 @@ impl Partition {
             // Drop the old transfer first: the new one reuses its files.
             *incoming = None;
             let (log, key) = (Arc::clone(&replica.log), replica.log.key());
-            let opened = incoming.insert(LogTransfer::open(log, manifest)?);
+            let opened = incoming.insert(Box::new(LogTransfer::open(log, manifest)?));
             let manifest = opened.manifest();
             tracing::info!(topic_id = %key.topic, partition = %key.partition, last_log_id = %manifest.last, segments = manifest.segments.len(), "copying missing data from another replica");
             Ok(())
@@ -122,7 +122,7 @@ impl Partition {
     async fn update_blocking(
         &self,
         mut copying: TransferGuard,
-        work: impl FnOnce(&mut Option<LogTransfer>, &Replica) -> Result<(), LogTransferError>
+        work: impl FnOnce(&mut Option<Box<LogTransfer>>, &Replica) -> Result<(), LogTransferError>
         + Send
         + 'static,
     ) -> Result<TransferGuard, AppendError> {

@@ -25,7 +25,6 @@ use openraft::{
 use parking_lot::Mutex;
 use quipu_model::{NodeId, RaftIndex, Term};
 use quipu_storage::{PartitionLog, Payload};
-use tokio::sync::watch;
 
 use crate::{
     config::APPEND_TIMEOUT,
@@ -36,6 +35,7 @@ use crate::{
         AppendRequest, Request, Response, SnapshotRequest, SnapshotResponse, TransferRequest,
         TransferResponse, VoteRequest, VoteResponse,
     },
+    runtime::watch,
     state_machine::SnapshotContents,
     transport::{Transport, TransportError},
     type_config::TypeConfig,
@@ -251,7 +251,7 @@ impl RaftNetworkV2<TypeConfig> for Peer {
             // before its turn, and with it the whole group.
             if !peer.heartbeats && *network.quiesced.borrow() {
                 let mut quiesced = network.quiesced.subscribe();
-                let waking = async { drop(quiesced.wait_for(|it| !it).await) };
+                let waking = quiesced.wait_for(|it| !it);
                 if tokio::time::timeout(QUIESCED_RETRY_INTERVAL, waking)
                     .await
                     .is_err()
@@ -364,9 +364,7 @@ impl RaftNetworkV2<TypeConfig> for Peer {
         option: RPCOption,
     ) -> Result<raft::TransferLeaderResponse<TypeConfig>, RaftError> {
         let request = TransferRequest::from_raft(req);
-        self.network
-            .transferred_term
-            .send_replace(request.leader.term);
+        self.network.transferred_term.set(request.leader.term);
         let request = Request::Transfer(request);
         let answer = self.network.call(self.target, request, option.hard_ttl());
         Ok(TransferResponse::into_raft(

@@ -42,7 +42,7 @@ use std::{
 use futures::future::join_all;
 use parking_lot::{Mutex, RwLock};
 use quipu_model::{NodeId, PartitionKey, Term, Vote};
-use tokio::{sync::watch, time::Instant};
+use tokio::time::Instant;
 
 use crate::{
     config::LEASE,
@@ -51,6 +51,7 @@ use crate::{
     network::Network,
     node_status::NodeStatus,
     raft_view::{QuiescePoint, RaftView},
+    runtime::watch,
 };
 
 /// The time to wait for the last heartbeats to arrive. It is longer than the timeout of a
@@ -113,7 +114,7 @@ impl Quiescence {
 
     /// Prepares for a restarted Raft instance, which is awake and has to find its leader again.
     pub(crate) fn reset(&self) {
-        self.quiesced.send_replace(false);
+        self.quiesced.set(false);
         self.lifecycle.set_awaits_leader(false);
         self.heard_from_leader.store(false, Ordering::Relaxed);
     }

@@ -9,13 +9,14 @@ use parking_lot::Mutex;
 use quipu_model::{LogId, NodeId, Offset, RaftIndex, Term};
 use quipu_storage::{ControlKind, EntryKind, LogTransfer, PartitionLog, ReadError, Store};
 use tokio::{
-    sync::{oneshot, watch},
+    sync::{self, oneshot},
     time::Instant,
 };
 
 use crate::{
     members::ForcedVoters,
     pending_append::{PendingAppend, ProposalFailure},
+    runtime::watch,
     sequencer::Sequencer,
     type_config::{
         RaftLogId, StoredMembership, UnsupportedFormat, decode_membership, decode_trim,
@@ -55,9 +56,9 @@ pub(crate) struct Replica {
     pub(crate) store: Arc<Store>,
     pub(crate) log: Arc<PartitionLog>,
     /// An unfinished copy of another replica's log. See `catch_up`.
-    pub(crate) log_transfer: Arc<tokio::sync::Mutex<Option<LogTransfer>>>,
-    /// Counts the checkpoints that sealed segments.
-    pub(crate) sealed: watch::Sender<u64>,
+    pub(crate) log_transfer: Arc<sync::Mutex<Option<Box<LogTransfer>>>>,
+    /// Notified of each checkpoint that seals segments.
+    pub(crate) sealed: watch::Sender<()>,
     pub(crate) sequencer: Mutex<Sequencer<Arc<PendingAppend>>>,
     pub(crate) applied: Mutex<AppliedState>,
     pub(crate) snapshots: Mutex<Snapshots>,
@@ -79,7 +80,7 @@ pub(crate) struct Replica {
     pub(crate) refill_end: AtomicU64,
     /// The offset at which a recovered partition's records of a term end, if this log has more.
     pub(crate) term_ends: Mutex<Box<[(Term, Offset)]>>,
-    high_watermark: watch::Sender<Offset>,
+    high_watermark: sync::watch::Sender<Offset>,
 }
 
 /// The reason why a replica could not be loaded from its log.
@@ -130,7 +131,7 @@ impl Replica {
         let high_watermark = offset_after(&self.log, applied.last.as_ref().map(from_raft_id))?;
         let term = applied.last.map_or(0, |last| last.leader_id.term);
         *self.applied.lock() = applied;
-        self.applied_term.send_replace(Term::new(term));
+        self.applied_term.set(Term::new(term));
         self.advance_high_watermark(high_watermark);
         self.finish_purge()?;
         self.restore_snapshot()?;
@@ -147,7 +148,7 @@ impl Replica {
         let applied_term = applied.last.map_or(0, |last| last.leader_id.term);
         let sealed = watch::Sender::default();
         let sealed_tx = sealed.clone();
-        log.on_sealed(Box::new(move || sealed_tx.send_modify(|times| *times += 1)));
+        log.on_sealed(Box::new(move || sealed_tx.notify()));
         Self {
             node,
             store,
@@ -165,7 +166,7 @@ impl Replica {
             awaits_restore: AtomicBool::new(false),
             refill_end: AtomicU64::new(0),
             term_ends: Mutex::default(),
-            high_watermark: watch::Sender::new(high_watermark),
+            high_watermark: sync::watch::Sender::new(high_watermark),
         }
     }
 
@@ -254,7 +255,7 @@ impl Replica {
         if self.awaits_restore.load(Relaxed) {
             // The supervisor then reports the leader as ready.
             self.awaits_restore.store(self.lacks_list(), Relaxed);
-            self.applied_term.send_modify(|_| ());
+            self.applied_term.notify();
         }
     }
 
@@ -283,7 +284,7 @@ impl Replica {
     pub(crate) fn end_refill_at(&self, committed: Offset) {
         if (1..=committed.get()).contains(&self.refill_end.load(Relaxed)) {
             self.refill_end.store(0, Relaxed);
-            self.applied_term.send_modify(|_| ());
+            self.applied_term.notify();
         }
     }
 
@@ -321,7 +322,7 @@ impl Replica {
                 .is_some_and(|purged| id <= purged)
     }
 
-    pub(crate) fn watch_high_watermark(&self) -> watch::Receiver<Offset> {
+    pub(crate) fn watch_high_watermark(&self) -> sync::watch::Receiver<Offset> {
         self.high_watermark.subscribe()
     }
 

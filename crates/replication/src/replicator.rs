@@ -35,6 +35,7 @@ use crate::{
     remote_store::{RemoteStore, Uploads},
     repair::Repairer,
     replica::Replica,
+    runtime::watch,
     sleep::SleepOptions,
     supervisor::{ReplicaOptions, supervise},
     tasks::TaskOwner,
@@ -271,8 +272,8 @@ impl Replicator {
         let rank = u32::try_from(preferred.len()).unwrap_or_default();
         let factory = ReplicaFactory {
             network: Network {
-                transferred_term: tokio::sync::watch::Sender::default(),
-                quiesced: tokio::sync::watch::Sender::new(false),
+                transferred_term: watch::Sender::default(),
+                quiesced: watch::Sender::new(false),
                 first_election: Arc::new(FirstElection::new(log.state().last.is_some())),
                 announces_commits: Arc::new(self.announces_commits.into()),
                 log: Arc::clone(&log),

@@ -153,7 +153,7 @@ impl Partition {
             match asking.await {
                 Ok(Ok(None)) => Ok(()),
                 Ok(Ok(point)) => {
-                    self.inner().replica.requested_purge.send_replace(point);
+                    self.inner().replica.requested_purge.set(point);
                     Ok(())
                 }
                 Ok(Err(error)) => Err(self.log_error(error)),

@@ -77,7 +77,7 @@ impl StateMachine {
             return Ok(());
         }
         let is_here = |copied: &LogTransfer| copied.manifest().last == last && copied.is_complete();
-        if !copied.as_ref().is_some_and(is_here) {
+        if !copied.as_deref().is_some_and(is_here) {
             // Installing an incomplete copy would leave an undetected gap in the log.
             let lacking = format!("the copied log does not reach entry {last}");
             return Err(io::Error::other(lacking));

@@ -8,10 +8,7 @@ use futures::{
 };
 use openraft::async_runtime::watch::WatchReceiver as _;
 use quipu_model::{LogId, Offset};
-use tokio::{
-    sync::watch,
-    time::{Instant, MissedTickBehavior},
-};
+use tokio::time::{Instant, MissedTickBehavior};
 
 use crate::{
     factory::{ReplicaFactory, StartedRaft},
@@ -23,6 +20,7 @@ use crate::{
     raft_handle::RaftHandle,
     raft_view::{QuiescePoint, RaftView},
     replica::Replica,
+    runtime::watch,
     sleep::{self, Attempt, Drowsiness, SleepOptions},
     sleeper::Sleeper,
     trims::{free_files, purge_or_warn, trim_or_warn},
@@ -56,7 +54,7 @@ type BackgroundTask = Fuse<BoxFuture<'static, ()>>;
 /// The requests for a supervisor. They also end a sleep.
 struct Requests {
     trim: watch::Receiver<Offset>,
-    sealed: watch::Receiver<u64>,
+    sealed: watch::Receiver<()>,
     purge: watch::Receiver<Option<(LogId, Offset)>>,
     forced_voters: watch::Receiver<Option<Arc<ForcedVoters>>>,
 }
@@ -86,9 +84,9 @@ impl Requests {
             tokio::select! {
                 () = inner.lifecycle.wanted.notified() => {}
                 _ = self.trim.changed() => {
-                    let before = *self.trim.borrow();
+                    let before = *self.trim.borrow_watched();
                     if before <= replica.log.state().start_offset {
-                        replica.trimmed.send_replace(before);
+                        replica.trimmed.set(before);
                         continue;
                     }
                     self.trim.mark_changed();
@@ -259,7 +257,7 @@ async fn event_loop(
             (freeing, must_free) = (free_files(Arc::clone(inner)).boxed().fuse(), false);
         }
         let may_quiesce =
-            raft_handle.leads_others() && quiescing.is_terminated() && !*quiesced.borrow();
+            raft_handle.leads_others() && quiescing.is_terminated() && !*quiesced.borrow_watched();
         let is_busy = must_free
             || !(trimming.is_terminated() && freeing.is_terminated() && quiescing.is_terminated());
         let may_sleep = !is_busy && sleep::is_quiet(inner, &raft_handle);
@@ -300,7 +298,7 @@ async fn event_loop(
                 if let Some((point, since)) = &idle
                     && now - *since >= inner.node_replicas.idle_timeout(idle_timeout, pause)
                 {
-                    if point.leader.term <= *transferred_term.borrow() {
+                    if point.leader.term <= *transferred_term.borrow_watched() {
                         wake_voters(inner, &raft_handle);
                     } else if raft_handle.are_responsive(&point.others)
                         && !raft_handle.is_lease_expired()

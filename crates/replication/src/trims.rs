@@ -30,7 +30,7 @@ pub(crate) async fn trim_or_warn(inner: &Inner, raft: &Raft, before: Offset) {
         let key = log.key();
         tracing::warn!(topic_id = %key.topic, partition = %key.partition, %error, "retention did not finish; the next trim tries again");
     }
-    inner.replica.trimmed.send_replace(before);
+    inner.replica.trimmed.set(before);
 }
 
 /// Deletes the segments below an offset, and purges their entries from Raft's log.

@@ -9,7 +9,7 @@
 
 mod mpsc;
 mod task;
-mod watch;
+pub(crate) mod watch;
 
 use std::{
     hash::{BuildHasher, BuildHasherDefault, DefaultHasher},

@@ -1,6 +1,8 @@
-//! A value whose receivers wait for its changes.
+//! A value whose receivers wait for its changes. It takes a quarter of the memory of Tokio's
+//! channel, so the replicas use it for their own state too.
 
 use std::{
+    fmt,
     future::poll_fn,
     sync::{
         Arc,
@@ -49,15 +51,9 @@ impl Watch for Channel {
     type Ref<'a, T: Send + 'a> = RwLockReadGuard<'a, T>;
 
     fn channel<T: Send + Sync>(value: T) -> (Sender<T>, Receiver<T>) {
-        let shared = Arc::new(Shared {
-            value: RwLock::new(value),
-            version: AtomicU64::new(0),
-            senders: AtomicUsize::new(1),
-            receivers: AtomicUsize::new(0),
-            waiting: Mutex::default(),
-        });
-        let receiver = Receiver::new(&shared, 0);
-        (Sender(shared), receiver)
+        let sender = Sender::new(value);
+        let receiver = sender.subscribe();
+        (sender, receiver)
     }
 }
 
@@ -72,19 +68,27 @@ impl<T> Shared<T> {
     }
 }
 
-impl<T: Send + Sync> WatchSender<Channel, T> for Sender<T> {
-    fn send(&self, mut value: T) -> Result<(), SendError<T>> {
-        if self.0.receivers.load(Ordering::Acquire) == 0 {
-            return Err(SendError(value));
-        }
-        self.send_if_modified(|current| {
-            std::mem::swap(current, &mut value);
-            true
-        });
-        Ok(())
+impl<T> Sender<T> {
+    pub(crate) fn new(value: T) -> Self {
+        Self(Arc::new(Shared {
+            value: RwLock::new(value),
+            version: AtomicU64::new(0),
+            senders: AtomicUsize::new(1),
+            receivers: AtomicUsize::new(0),
+            waiting: Mutex::default(),
+        }))
     }
 
-    fn send_if_modified<F: FnOnce(&mut T) -> bool>(&self, modify: F) -> bool {
+    pub(crate) fn borrow(&self) -> RwLockReadGuard<'_, T> {
+        self.0.value.read()
+    }
+
+    pub(crate) fn subscribe(&self) -> Receiver<T> {
+        Receiver::new(&self.0, self.0.version())
+    }
+
+    /// Notifies the receivers if `modify` returns `true`.
+    pub(crate) fn send_if_modified(&self, modify: impl FnOnce(&mut T) -> bool) -> bool {
         let mut value = self.0.value.write();
         if !modify(&mut value) {
             return false;
@@ -95,12 +99,51 @@ impl<T: Send + Sync> WatchSender<Channel, T> for Sender<T> {
         true
     }
 
+    /// Replaces the value, also if there is no receiver.
+    pub(crate) fn set(&self, mut value: T) {
+        self.send_if_modified(|current| {
+            std::mem::swap(current, &mut value);
+            true
+        });
+    }
+
+    /// Notifies the receivers without a change.
+    pub(crate) fn notify(&self) {
+        self.send_if_modified(|_| true);
+    }
+}
+
+impl<T: Default> Default for Sender<T> {
+    fn default() -> Self {
+        Self::new(T::default())
+    }
+}
+
+impl<T> fmt::Debug for Sender<T> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("Sender")
+    }
+}
+
+impl<T: Send + Sync> WatchSender<Channel, T> for Sender<T> {
+    fn send(&self, value: T) -> Result<(), SendError<T>> {
+        if self.0.receivers.load(Ordering::Acquire) == 0 {
+            return Err(SendError(value));
+        }
+        self.set(value);
+        Ok(())
+    }
+
+    fn send_if_modified<F: FnOnce(&mut T) -> bool>(&self, modify: F) -> bool {
+        Self::send_if_modified(self, modify)
+    }
+
     fn borrow_watched(&self) -> RwLockReadGuard<'_, T> {
-        self.0.value.read()
+        self.borrow()
     }
 
     fn subscribe(&self) -> Receiver<T> {
-        Receiver::new(&self.0, self.0.version())
+        Self::subscribe(self)
     }
 }
 
@@ -129,6 +172,11 @@ impl<T> Receiver<T> {
         }
     }
 
+    /// Makes the next wait for a change return at once.
+    pub(crate) fn mark_changed(&mut self) {
+        self.seen = self.seen.wrapping_sub(1);
+    }
+
     fn poll_changed(&mut self, waker: &Waker) -> Poll<Result<(), RecvError>> {
         // A sender takes this lock after its change, so it finds the waker or the check finds the
         // change.
@@ -146,11 +194,22 @@ impl<T> Receiver<T> {
             waiting.last_id += 1;
             waiting.last_id
         });
+        // Most channels have one receiver that waits, and a push would allocate room for four.
+        if waiting.wakers.is_empty() {
+            waiting.wakers.reserve_exact(1);
+        }
         match waiting.wakers.iter_mut().find(|(owner, _)| *owner == id) {
             Some((_, known)) => known.clone_from(waker),
             None => waiting.wakers.push((id, waker.clone())),
         }
         Poll::Pending
+    }
+}
+
+impl<T: Send + Sync> Receiver<T> {
+    /// Waits until the value meets a condition, or has no sender.
+    pub(crate) async fn wait_for(&mut self, holds: impl Fn(&T) -> bool) {
+        while !holds(&self.borrow_and_update()) && self.changed().await.is_ok() {}
     }
 }
 

@@ -155,7 +155,7 @@ async fn a_leader_keeps_its_instance_after_it_has_offered_its_leadership() {
     let cluster = Cluster::drowsy(&[1]).await;
     let (_, leader) = cluster.leader().await;
     let offered = &leader.inner().network.transferred_term;
-    offered.send_replace(leader.leading().unwrap());
+    offered.set(leader.leading().unwrap());
     tokio::time::pause();
     sleep(Duration::from_secs(3600)).await;
     tokio::time::resume();
