@@ -152,6 +152,12 @@ impl<T: Clone> Sequencer<T> {
         self.producers.insert(producer, state);
     }
 
+    /// Forgets the producers without batches in flight, whose state is in the log.
+    pub(crate) fn shrink(&mut self) {
+        self.producers.retain(|_, it| !it.in_flight.is_empty());
+        self.producers.shrink_to_fit();
+    }
+
     fn evict_idle(&mut self) {
         if self.producers.len() < MAX_IDLE_PRODUCERS {
             return;

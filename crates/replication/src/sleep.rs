@@ -131,7 +131,11 @@ impl Drowsiness {
         if raft_handle.shut_down().await.is_err() {
             return Attempt::Ended(None);
         }
-        Attempt::Ended(Sleeper::flush(raft_handle.view.clone(), &inner.replica).await)
+        let replica = &inner.replica;
+        let sleeper = Sleeper::flush(raft_handle.view.clone(), replica).await;
+        replica.sequencer.lock().shrink();
+        replica.log.shrink();
+        Attempt::Ended(sleeper)
     }
 }
 

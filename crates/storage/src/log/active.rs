@@ -180,6 +180,10 @@ impl ActiveSegment {
         Ok(())
     }
 
+    pub(super) fn shrink(&mut self) {
+        self.pending.shrink_to_fit();
+    }
+
     /// Returns the reference to `batch`, which was pushed last, and the range that it occupies.
     pub(super) fn refer_to(&mut self, batch: &StampedBatch) -> (Bytes, ReferencedRange) {
         let segment = &self.segment;

@@ -209,7 +209,7 @@ impl Inner {
             min_vote_index: core.min_vote_index,
             membership: self.applied.1.clone(),
             terms: core.raft.terms().to_vec(),
-            controls: core.raft.controls().clone(),
+            controls: core.raft.controls().iter().cloned().collect(),
             segments,
             compacted_to: core.compacted_to,
             base_producer_snapshot: core.base_producer_snapshot.clone(),

@@ -1,6 +1,11 @@
 //! The state of a partition's log without the write-ahead log. Appends and replay both use it.
 
-use std::{collections::HashSet, io, path::PathBuf, sync::Arc};
+use std::{
+    collections::HashSet,
+    io,
+    path::PathBuf,
+    sync::{Arc, LazyLock},
+};
 
 use bytes::Bytes;
 use quipu_model::{
@@ -36,6 +41,9 @@ pub(super) struct SpareFile {
 /// space. Files grow only by writes, and the batches need no more space than they had before the
 /// crash.
 pub(super) const ASSUME_ALLOCATED: u64 = u64::MAX;
+
+/// The list that all logs without objects share.
+static NO_OBJECTS: LazyLock<Arc<RemoteLog>> = LazyLock::new(Arc::default);
 
 pub(super) const SPARE_FILE: &str = "next.log";
 
@@ -125,7 +133,7 @@ impl LogCore {
             vote: None,
             min_vote_index: RaftIndex::default(),
             raft: Arc::default(),
-            remote: Arc::default(),
+            remote: Arc::clone(&NO_OBJECTS),
             producers: ProducerTable::default(),
             base_producer_snapshot: Bytes::new(),
             compacted_to: Offset::ZERO,

@@ -205,6 +205,16 @@ impl PartitionLog {
         self.inner.lock().core.config = config;
     }
 
+    /// Releases the buffers that only a log with traffic needs.
+    pub fn shrink(&self) {
+        let inner = &mut *self.inner.lock();
+        inner.recent_entries.shrink_to_fit();
+        inner.core.active.iter_mut().for_each(|it| it.shrink());
+        if let Some(raft) = Arc::get_mut(&mut inner.core.raft) {
+            raft.shrink();
+        }
+    }
+
     /// Returns the newest entry of a kind at or before `index`, with its payload, or `None` if it
     /// is unknown. A purge keeps the membership that was in effect at the last purged index.
     pub fn newest_control(&self, kind: ControlKind, index: RaftIndex) -> Option<(LogId, Bytes)> {

@@ -15,7 +15,8 @@ use super::types::{Control, ControlKind};
 pub(super) struct RaftMetadata {
     /// The first index of each term, oldest first.
     terms: Vec<(Term, RaftIndex)>,
-    controls: BTreeMap<RaftIndex, Control>,
+    /// Sorted by index. Most logs have two, and a map would allocate room for eleven.
+    controls: Vec<(RaftIndex, Control)>,
     /// Control entries before this index may be missing, so entries can be counted only from here
     /// on.
     complete_from: RaftIndex,
@@ -28,9 +29,14 @@ impl RaftMetadata {
     ) -> Self {
         Self {
             terms,
-            controls,
+            controls: controls.into_iter().collect(),
             complete_from: RaftIndex::default(),
         }
+    }
+
+    pub(super) fn shrink(&mut self) {
+        self.terms.shrink_to_fit();
+        self.controls.shrink_to_fit();
     }
 
     /// Marks control entries before `index` as possibly incomplete.
@@ -48,8 +54,25 @@ impl RaftMetadata {
         &self.terms
     }
 
-    pub(super) fn controls(&self) -> &BTreeMap<RaftIndex, Control> {
+    pub(super) fn controls(&self) -> &[(RaftIndex, Control)] {
         &self.controls
+    }
+
+    /// Returns the control entries after `after`, up to and including `last`.
+    pub(super) fn controls_between(
+        &self,
+        after: RaftIndex,
+        last: RaftIndex,
+    ) -> &[(RaftIndex, Control)] {
+        &self.controls[self.count_through(after.min(last))..self.count_through(last)]
+    }
+
+    fn count_before(&self, index: RaftIndex) -> usize {
+        self.controls.partition_point(|it| it.0 < index)
+    }
+
+    fn count_through(&self, index: RaftIndex) -> usize {
+        self.controls.partition_point(|it| it.0 <= index)
     }
 
     pub(super) fn record_term(&mut self, id: LogId) {
@@ -59,11 +82,13 @@ impl RaftMetadata {
     }
 
     pub(super) fn add_control(&mut self, index: RaftIndex, control: Control) {
-        self.controls.insert(index, control);
+        let place = self.count_before(index)..self.count_through(index);
+        self.controls.splice(place, [(index, control)]);
     }
 
     pub(super) fn control(&self, index: RaftIndex) -> Option<&Control> {
-        self.controls.get(&index)
+        let found = self.controls.get(self.count_before(index));
+        found.filter(|it| it.0 == index).map(|it| &it.1)
     }
 
     /// Returns the term of an entry, or `None` if it is before the first known term.
@@ -74,7 +99,7 @@ impl RaftMetadata {
 
     /// Returns the first index from `index` on that belongs to a batch.
     pub(super) fn batch_index_from(&self, mut index: RaftIndex) -> RaftIndex {
-        while self.controls.contains_key(&index) {
+        while self.control(index).is_some() {
             index = index.next();
         }
         index
@@ -95,7 +120,7 @@ impl RaftMetadata {
     /// Removes everything from `index` on.
     pub(super) fn truncate_from(&mut self, index: RaftIndex) {
         self.terms.retain(|(_, first)| *first < index);
-        self.controls.split_off(&index);
+        self.controls.truncate(self.count_before(index));
     }
 
     /// Returns the newest entry of a kind at or before `index`.
@@ -104,7 +129,7 @@ impl RaftMetadata {
         kind: ControlKind,
         index: RaftIndex,
     ) -> Option<(LogId, Bytes)> {
-        let mut before = self.controls.range(..=index).rev();
+        let mut before = self.controls[..self.count_through(index)].iter().rev();
         let (index, control) = before.find(|(_, control)| control.kind == kind)?;
         let (term, index) = (self.term_of(*index)?, *index);
         Some((LogId { term, index }, control.bytes.clone()))
@@ -115,11 +140,11 @@ impl RaftMetadata {
     pub(super) fn prune_before(&mut self, index: RaftIndex) {
         let membership = self.newest_control(ControlKind::Membership, index);
         self.set_complete_from(index);
-        self.controls = self.controls.split_off(&index);
+        self.controls.drain(..self.count_before(index));
         let mut from = index;
         if let Some((id, bytes)) = membership {
             let kind = ControlKind::Membership;
-            self.controls.insert(id.index, Control { kind, bytes });
+            self.add_control(id.index, Control { kind, bytes });
             from = from.min(id.index);
         }
         let keep = self

@@ -3,7 +3,7 @@
 //! The *local start* is the first offset on this disk. The *log start* is the first offset that the
 //! partition retains in either tier.
 
-use std::{ops::Bound, sync::Arc};
+use std::sync::Arc;
 
 use quipu_model::{Offset, RaftIndex};
 use quipu_remote::{Change, RemoteLog};
@@ -42,8 +42,7 @@ impl LogCore {
         if last <= self.remote.index() {
             return;
         }
-        let range = (Bound::Excluded(self.remote.index()), Bound::Included(last));
-        for (index, control) in self.raft.controls().range(range) {
+        for (index, control) in self.raft.controls_between(self.remote.index(), last) {
             if control.kind == ControlKind::Remote
                 && let Ok(change) = Change::decode(&control.bytes)
             {
@@ -54,6 +53,13 @@ impl LogCore {
             {
                 Arc::make_mut(&mut self.remote).apply_trim(*index, Offset::new(before));
             }
+        }
+    }
+
+    /// Keeps an equal list, because logs without objects share theirs.
+    pub(super) fn load_remote(&mut self, stored: Arc<RemoteLog>) {
+        if *self.remote != *stored {
+            self.remote = stored;
         }
     }
 
