@@ -1,6 +1,6 @@
 //! The system calls that only Linux has.
 
-use std::{fs::File, io, num::NonZeroU64, ops::Range};
+use std::{fs::File, io, num::NonZeroU64, ops::Range, sync::OnceLock};
 
 use rustix::{
     fs::{Advice, FallocateFlags, fadvise, fallocate, syncfs},
@@ -31,7 +31,8 @@ impl Kernel for Linux {
     }
 
     fn can_sync_file_system(&self) -> bool {
-        syncfs_reports_errors(&uname().release().to_string_lossy())
+        static CAN_SYNC: OnceLock<bool> = OnceLock::new();
+        *CAN_SYNC.get_or_init(|| syncfs_reports_errors(&uname().release().to_string_lossy()))
     }
 
     fn allocate(&self, file: &File, len: u64) -> io::Result<()> {

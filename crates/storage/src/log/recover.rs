@@ -28,7 +28,7 @@ use super::{
     check::check_unsealed,
     contiguous::check_contiguous,
     core::{ASSUME_ALLOCATED, ClosedSegment, CoreError, LogCore, SPARE_FILE, first_known_index},
-    damage::{DamageLatch, read_damage_marker},
+    damage::{DAMAGE_MARKER_FILE, DamageLatch, read_damage_marker},
     raft_metadata::RaftMetadata,
     reference::{BatchReference, RemovedEntries},
     replay_reference::ReferencedSegments,
@@ -467,8 +467,7 @@ impl RecoveringLog {
         self.lsn = lsn;
     }
 
-    /// Returns the LSN of the partition's removal, if it was removed. Its directory must then be
-    /// removed, too.
+    /// Returns the LSN of the partition's removal, after which its directory must be removed too.
     pub(crate) fn removed_at(&self) -> Option<Lsn> {
         self.removed.then_some(self.lsn)
     }
@@ -476,8 +475,9 @@ impl RecoveringLog {
     /// Completes repairs that a crash has interrupted, and loads the recorded damage.
     pub(crate) fn complete_repairs(&mut self) -> io::Result<()> {
         let (disk, dir) = (&*self.core.disk, &self.core.dir);
-        segment_repair::complete_repairs(disk, dir)?;
-        self.marked_damage = read_damage_marker(disk, dir, self.core.key)?;
+        if segment_repair::complete_repairs(disk, dir)?.contains(&DAMAGE_MARKER_FILE.to_owned()) {
+            self.marked_damage = read_damage_marker(disk, dir, self.core.key)?;
+        }
         Ok(())
     }
 

@@ -365,11 +365,11 @@ pub(super) fn is_damaged_copy(path: &Path) -> bool {
 }
 
 /// Replaces damaged files with their repaired versions, and removes old damaged files above the
-/// limit.
+/// limit. Returns the names that the directory had before.
 ///
 /// # Errors
 /// Returns an error if the disk fails.
-pub(super) fn complete_repairs(disk: &dyn Disk, dir: &Path) -> io::Result<()> {
+pub(super) fn complete_repairs(disk: &dyn Disk, dir: &Path) -> io::Result<Vec<String>> {
     let names = disk.list(dir)?;
     let mut switched = false;
     for repaired in names.iter().map(|name| dir.join(name)) {
@@ -388,13 +388,13 @@ pub(super) fn complete_repairs(disk: &dyn Disk, dir: &Path) -> io::Result<()> {
         switched = true;
     }
     if !switched {
-        return Ok(());
+        return Ok(names);
     }
     disk.sync_dir(dir)?;
-    let names = disk.list(dir)?.into_iter().map(|name| dir.join(name));
-    let kept: Vec<_> = names.filter(|path| is_damaged_copy(path)).collect();
+    let paths = disk.list(dir)?.into_iter().map(|name| dir.join(name));
+    let kept: Vec<_> = paths.filter(|path| is_damaged_copy(path)).collect();
     for old in &kept[..kept.len().saturating_sub(MAX_DAMAGED_FILES)] {
         disk.remove_file(old)?;
     }
-    Ok(())
+    Ok(names)
 }
