@@ -35,6 +35,8 @@ const MIN_SAVED_BYTES: u64 = 8 << 10;
 
 #[derive(Debug)]
 pub(crate) struct Context {
+    /// The partitions of compacted topics. The compactor visits no others.
+    pub(crate) compacted: Mutex<BTreeSet<PartitionKey>>,
     pub(crate) disk: Arc<dyn Disk>,
     pub(crate) clock: Arc<dyn Clock>,
     pub(crate) wal: Wal,

@@ -202,7 +202,12 @@ impl PartitionLog {
 
     /// Changes the topic's settings. New segment settings apply from the next segment on.
     pub fn set_config(&self, config: TopicConfig) {
-        self.inner.lock().core.config = config;
+        let (mut inner, mut compacted) = (self.inner.lock(), self.context.compacted.lock());
+        match config.cleanup.compact {
+            true => compacted.insert(self.key),
+            false => compacted.remove(&self.key),
+        };
+        inner.core.config = config;
     }
 
     /// Releases the buffers that only a log with traffic needs.

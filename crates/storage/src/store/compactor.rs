@@ -112,7 +112,10 @@ impl Compactor {
         let Some(now) = self.context.clock.confirmed() else {
             return Schedule::After(POLL_INTERVAL);
         };
-        let logs: Vec<_> = self.partitions.read().values().cloned().collect();
+        let compacted = self.context.compacted.lock().clone();
+        let logs = compacted
+            .iter()
+            .filter_map(|key| self.partitions.read().get(key).cloned());
         let (mut dirtiest, mut is_unsealed) = (0.0_f64, false);
         let mut next: Option<(f64, Arc<PartitionLog>, CompactionPlan)> = None;
         let failed = self.failed.take();

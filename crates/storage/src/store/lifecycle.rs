@@ -92,10 +92,11 @@ impl Store {
         }
         let (disk, now) = (Arc::clone(&self.context.disk), self.context.clock.now());
         let dir = partition_dir(key);
-        let mut recovering = RecoveringLog::new(disk, dir.clone(), key, config, now);
+        let mut recovering = RecoveringLog::new(disk, dir.clone(), key, config.clone(), now);
         recovering.skip_records_through(self.context.wal.last_submitted());
         let log = recovering.finish(Arc::clone(&self.context));
         let log = log.map_err(|error| io_error("creating", &dir, error))?;
+        log.set_config(config);
         self.partitions.write().insert(key, Arc::clone(&log));
         Ok(log)
     }
@@ -110,6 +111,7 @@ impl Store {
         let Some(log) = self.partitions.write().remove(&key) else {
             return Ok(());
         };
+        self.context.compacted.lock().remove(&key);
         let (sender, flushed) = mpsc::sync_channel(1);
         let done = move |result| {
             let _ = sender.send(result);

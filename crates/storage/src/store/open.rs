@@ -165,6 +165,7 @@ impl UnrecoveredStore {
             metrics: self.metrics.1,
             tasks: OnceLock::new(),
             compactor: OnceLock::new(),
+            compacted: Mutex::default(),
             checkpoint_requested: AtomicBool::new(false),
             removed: Mutex::new(found.removed),
             left_topics: Mutex::default(),
