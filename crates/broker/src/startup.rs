@@ -367,7 +367,7 @@ impl Startup {
 
     fn reconciler(&self, wake: &Arc<Notify>) -> Arc<Reconciler> {
         let node = &self.node;
-        let replica_listener = LeadershipListener {
+        let replica_listener = Arc::new(LeadershipListener {
             node: node.id,
             links: Arc::clone(&self.links),
             leaders: Arc::clone(&node.leaders),
@@ -378,7 +378,12 @@ impl Startup {
             queues: Arc::clone(&self.queues),
             exchanges: Arc::clone(&self.exchanges),
             streams: Arc::clone(&self.streams),
-        };
+        });
+        let announcing = Arc::clone(&replica_listener).announce(self.replicator.clone());
+        // The leaderships change until the last one is handed over.
+        let announcing = self.serving.clone().run_until_cancelled_owned(announcing);
+        let tasks = self.replicator.tasks();
+        tasks.spawn("announcement of leaders", announcing.map(drop).boxed());
         Arc::new(Reconciler {
             node: node.id,
             stores: self.stores.clone(),
@@ -388,7 +393,7 @@ impl Startup {
             stop: self.serving.clone(),
             reconciled: watch::Sender::default(),
             caught_up: watch::Sender::new(false),
-            replica_listener: Arc::new(replica_listener),
+            replica_listener,
         })
     }
 

@@ -25,6 +25,7 @@ mod first_election;
 mod forced_voters;
 mod gaps;
 mod in_sync;
+mod leadership_changes;
 mod lifecycle;
 mod log_store;
 mod member_changes;
@@ -68,6 +69,7 @@ mod tests;
 
 pub use blocking::blocking;
 pub use error::{Acks, AppendError, Appended};
+pub use leadership_changes::LeadershipChanges;
 pub use members::{
     FollowerProgress, ForcedVoters, Leadership, Members, StableMembership, stored_voter_sets,
     stored_voters,

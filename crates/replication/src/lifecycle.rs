@@ -12,6 +12,7 @@ use tokio::sync::{Mutex, Notify, watch};
 
 use crate::{
     members::{Leadership, Members},
+    node_status::NodeStatus,
     raft_handle::RaftHandle,
     raft_view::RaftView,
     replica::Replica,
@@ -48,6 +49,7 @@ impl RunState {
 #[derive(Debug)]
 pub(crate) struct Lifecycle {
     replica: Arc<Replica>,
+    node_status: Arc<NodeStatus>,
     run_state: RwLock<RunState>,
     leadership: watch::Sender<Leadership>,
     members: watch::Sender<Members>,
@@ -62,10 +64,15 @@ pub(crate) struct Lifecycle {
 }
 
 impl Lifecycle {
-    pub(crate) fn new(replica: Arc<Replica>, run_state: RunState) -> Self {
+    pub(crate) fn new(
+        replica: Arc<Replica>,
+        node_status: Arc<NodeStatus>,
+        run_state: RunState,
+    ) -> Self {
         let members = Members::from_membership(replica.applied.lock().membership.membership());
         let lifecycle = Self {
             replica,
+            node_status,
             run_state: RwLock::new(run_state),
             leadership: watch::Sender::default(),
             members: watch::Sender::new(members),
@@ -129,8 +136,14 @@ impl Lifecycle {
     pub(crate) fn notify_watchers(&self) {
         // The state is read while the sender is locked, so the last notification has the latest
         // state.
-        self.leadership
-            .send_if_modified(|current| set_if_changed(current, self.current_leadership()));
+        self.leadership.send_if_modified(|current| {
+            let has_changed = set_if_changed(current, self.current_leadership());
+            if has_changed {
+                let key = self.replica.log.key();
+                self.node_status.leaderships.add(key, *current);
+            }
+            has_changed
+        });
         self.members.send_if_modified(|current| {
             let members = self.run_state().view().map(RaftView::members);
             members.is_some_and(|members| set_if_changed(current, members))

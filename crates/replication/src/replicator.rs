@@ -23,6 +23,7 @@ use crate::{
     failover::replace_leaders_on,
     first_election::FirstElection,
     in_sync::SyncSamples,
+    leadership_changes::LeadershipChanges,
     lifecycle::{Lifecycle, RunState},
     members::StableMembership,
     metrics::Metrics,
@@ -104,6 +105,11 @@ impl Replicator {
     /// Returns the owner of this node's background tasks.
     pub fn tasks(&self) -> &TaskOwner {
         &self.node_replicas.tasks
+    }
+
+    /// Returns the changes of leadership of all replicas.
+    pub fn leadership_changes(&self) -> &LeadershipChanges {
+        &self.node_replicas.status().leaderships
     }
 
     /// Sets the time without traffic after which a group quiesces. The default is 10 s, the maximum
@@ -302,7 +308,8 @@ impl Replicator {
             _ => None,
         };
         let is_damaged = run_state.view().is_none();
-        let lifecycle = Arc::new(Lifecycle::new(replica, run_state));
+        let node_status = Arc::clone(self.node_replicas.status());
+        let lifecycle = Arc::new(Lifecycle::new(replica, node_status, run_state));
         if is_damaged {
             lifecycle.set_initial_voters(initial_voters);
         }

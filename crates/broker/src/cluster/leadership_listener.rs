@@ -1,4 +1,4 @@
-//! Reacts when this node starts or stops leading a partition.
+//! Reacts when a replica starts, and when it learns of a leader.
 
 use std::sync::Arc;
 
@@ -7,6 +7,7 @@ use quipu_exchanges::Exchanges;
 use quipu_model::NodeId;
 use quipu_node::{Groups, LeaderTable, ReplicaListener, RunningReplica, Transactions};
 use quipu_queues::Queues;
+use quipu_replication::Replicator;
 use quipu_streams::Streams;
 use tokio::sync::Notify;
 
@@ -36,30 +37,27 @@ impl ReplicaListener for LeadershipListener {
         self.exchanges.on_replica_started(running);
         self.streams.on_replica_started(running);
         self.transactions.on_replica_started(running);
-        let node = self.node;
-        let (links, leaders) = (Arc::clone(&self.links), Arc::clone(&self.leaders));
-        let (reassignment, stopped) = (Arc::clone(&self.reassignment), running.stopped.clone());
-        let (key, leader_changes) = (running.partition.key(), self.leader_changes.clone());
-        let mut leadership = running.partition.leadership();
-        leadership.mark_changed();
-        let announcing = async move {
-            loop {
-                tokio::select! {
-                    () = stopped.cancelled() => return,
-                    changed = leadership.changed() => if changed.is_err() { return },
-                }
-                let now = *leadership.borrow_and_update();
+    }
+}
+
+impl LeadershipListener {
+    /// Runs until the future is dropped.
+    pub(crate) async fn announce(self: Arc<Self>, replicator: Replicator) {
+        loop {
+            let mut led = Vec::new();
+            for (key, now) in replicator.leadership_changes().next().await {
                 if let Some(leader) = now.leader {
-                    leaders.update(leader, &[(key, now.epoch)]);
+                    self.leaders.update(leader, &[(key, now.epoch)]);
                 }
-                if now.leader == Some(node) && now.ready {
-                    leader_changes.inc();
-                    links.announce(vec![(key, now.epoch)]);
-                    reassignment.notify_one();
+                if now.leader == Some(self.node) && now.ready {
+                    led.push((key, now.epoch));
                 }
             }
-        };
-        let tasks = running.partition.tasks();
-        tasks.spawn("announcement of leaders", Box::pin(announcing));
+            if !led.is_empty() {
+                self.leader_changes.inc_by(led.len() as u64);
+                self.links.announce(led);
+                self.reassignment.notify_one();
+            }
+        }
     }
 }
