@@ -2,15 +2,16 @@
 
 use std::time::Duration;
 
+use quipu_metadata::Topic;
 use quipu_model::{TimestampMs, TopicConfig};
-use quipu_node::TopicPartitions;
+use quipu_replication::{Agenda, Partition};
 use quipu_storage::{RetentionPolicy, io::Clock};
 
 use crate::readers::Readers;
 
 /// Enforces retention and prepares compaction periodically until the node stops. The interval
 /// varies randomly by up to 20%.
-pub(crate) async fn run(readers: Readers, interval: Duration) {
+pub(crate) async fn run(readers: Readers, agenda: Agenda, interval: Duration) {
     let node = &readers.node;
     loop {
         // The variation keeps nodes that started together from deleting at the same moment.
@@ -19,8 +20,14 @@ pub(crate) async fn run(readers: Readers, interval: Duration) {
             () = tokio::time::sleep(wait) => {}
             () = node.stop.cancelled() => return,
         }
-        for topic in node.table.snapshot().values() {
-            enforce(&readers, topic).await;
+        let due = agenda.next_round(node.clock.confirmed().unwrap_or_else(|| node.now()));
+        for (entry, partition) in node.table.snapshot().replicas(due) {
+            if node.stop.is_cancelled() {
+                return;
+            }
+            enforce(&readers, &entry.topic, partition).await;
+            plan_next_visit(&agenda, &entry.topic.config, partition, &*node.clock);
+            tokio::task::coop::consume_budget().await;
         }
     }
 }
@@ -46,44 +53,51 @@ pub fn policy(config: &TopicConfig, clock: &dyn Clock) -> (RetentionPolicy, Time
     (policy, confirmed.unwrap_or_else(|| clock.now()))
 }
 
-async fn enforce(readers: &Readers, topic: &TopicPartitions) {
-    let (node, config) = (&readers.node, &topic.topic.config);
-    for running in topic.running() {
-        let partition = &running.partition;
-        if node.stop.is_cancelled() {
-            return;
+/// A follower needs no deadline, because it wakes before it leads.
+fn plan_next_visit(
+    agenda: &Agenda,
+    config: &TopicConfig,
+    partition: &Partition,
+    clock: &dyn Clock,
+) {
+    let (key, (policy, now)) = (partition.key(), policy(config, clock));
+    let lacks_time = config.cleanup.delete && policy.max_age_ms != config.retention_ms;
+    // The passes of the compactor change a log while its replica sleeps.
+    if config.cleanup.compact || lacks_time || partition.is_restoring() {
+        agenda.keep(key);
+    } else if partition.is_leader() {
+        agenda.postpone(key, now, |at| partition.may_need_retention(policy, at));
+    }
+}
+
+async fn enforce(readers: &Readers, topic: &Topic, partition: &Partition) {
+    let (node, config, key) = (&readers.node, &topic.config, partition.key());
+    if partition.damage().is_some() || partition.is_restoring() {
+        return;
+    }
+    if config.cleanup.compact
+        && let Some(now) = node.clock.confirmed()
+        && let Err(error) = partition.prepare_compaction(now).await
+    {
+        tracing::warn!(topic = %topic.name, partition = %key.partition, %error, "could not start compaction");
+    }
+    let (policy, now) = policy(config, &*node.clock);
+    // An idle partition must cost neither a blocking task nor a call of its queues.
+    if !partition.is_leader() || !partition.may_need_retention(policy, now) {
+        return;
+    }
+    let before = partition.start_offset();
+    let retained = readers.retained(topic, key).await;
+    match partition
+        .enforce_retention_keeping(policy, now, retained)
+        .await
+    {
+        Ok(start) if start > before => {
+            tracing::info!(topic = %topic.name, partition = %key.partition, log_start_offset = %start, previous_log_start_offset = %before, "old records were deleted");
         }
-        if partition.damage().is_some() || partition.is_restoring() {
-            continue;
-        }
-        if config.cleanup.compact
-            && let Some(now) = node.clock.confirmed()
-            && let Err(error) = partition.prepare_compaction(now).await
-        {
-            tracing::warn!(topic = %topic.topic.name, partition = %partition.key().partition, %error, "could not start compaction");
-        }
-        tokio::task::coop::consume_budget().await;
-        if !partition.is_leader() {
-            continue;
-        }
-        let (policy, now) = policy(config, &*node.clock);
-        // An idle partition must cost neither a blocking task nor a call of its queues.
-        if !partition.may_need_retention(policy, now) {
-            continue;
-        }
-        let before = partition.start_offset();
-        let retained = readers.retained(&topic.topic, partition.key()).await;
-        match partition
-            .enforce_retention_keeping(policy, now, retained)
-            .await
-        {
-            Ok(start) if start > before => {
-                tracing::info!(topic = %topic.topic.name, partition = %partition.key().partition, log_start_offset = %start, previous_log_start_offset = %before, "old records were deleted");
-            }
-            Ok(_) => {}
-            Err(error) => {
-                tracing::warn!(topic = %topic.topic.name, partition = %partition.key().partition, %error, "could not enforce retention");
-            }
+        Ok(_) => {}
+        Err(error) => {
+            tracing::warn!(topic = %topic.name, partition = %key.partition, %error, "could not enforce retention");
         }
     }
 }

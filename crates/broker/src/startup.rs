@@ -418,7 +418,7 @@ impl Startup {
         };
         self.spawn(
             "retention",
-            retention::run(readers, self.retention_interval).boxed(),
+            retention::run(readers, self.replicator.agenda(), self.retention_interval).boxed(),
         );
         let owners = OwnerUpkeep {
             node: shared(),
@@ -458,6 +458,7 @@ impl Startup {
             stores: self.stores.clone(),
             links: links(),
             seeds: self.bootstrap.seeds.clone(),
+            agenda: self.replicator.agenda(),
         };
         self.spawn("addresses", discovery.run().boxed());
         let reassignment = ReassignmentController {

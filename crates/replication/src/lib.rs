@@ -7,6 +7,7 @@
 #![forbid(unsafe_code)]
 
 mod abstention;
+mod agenda;
 mod append;
 mod batch_sequence;
 mod blocking;
@@ -67,6 +68,7 @@ mod usage;
 #[cfg(test)]
 mod tests;
 
+pub use agenda::Agenda;
 pub use blocking::blocking;
 pub use error::{Acks, AppendError, Appended};
 pub use leadership_changes::LeadershipChanges;

@@ -2,7 +2,7 @@
 
 use std::sync::{
     Arc,
-    atomic::{AtomicBool, Ordering},
+    atomic::{AtomicBool, AtomicU64, Ordering},
 };
 
 use futures::FutureExt;
@@ -51,6 +51,8 @@ pub(crate) struct Lifecycle {
     replica: Arc<Replica>,
     node_status: Arc<NodeStatus>,
     run_state: RwLock<RunState>,
+    /// The number of states that the replica has entered, other than a sleep.
+    transitions: AtomicU64,
     leadership: watch::Sender<Leadership>,
     members: watch::Sender<Members>,
     /// Whether the replica was dormant and has had no leader since. See `elections`.
@@ -74,6 +76,7 @@ impl Lifecycle {
             replica,
             node_status,
             run_state: RwLock::new(run_state),
+            transitions: AtomicU64::new(0),
             leadership: watch::Sender::default(),
             members: watch::Sender::new(members),
             awaits_leader: AtomicBool::new(false),
@@ -175,6 +178,15 @@ impl Lifecycle {
         matches!(*self.run_state(), RunState::Asleep(_))
     }
 
+    pub(crate) fn sleep_number(&self) -> Option<u64> {
+        let run_state = self.run_state();
+        matches!(*run_state, RunState::Asleep(_)).then(|| self.transitions.load(Ordering::Relaxed))
+    }
+
+    pub(crate) fn stir(&self) {
+        self.node_status.agendas.stir(self.replica.log.key());
+    }
+
     /// Takes the instance away from new requests. Returns `false` if a request still uses it. The
     /// caller has one handle.
     pub(crate) fn begin_sleep(&self) -> bool {
@@ -252,8 +264,12 @@ impl Lifecycle {
         let allowed = !matches!(*run_state, RunState::ShutDown);
         if allowed {
             *run_state = next;
+            self.transitions.fetch_add(1, Ordering::Relaxed);
         }
         drop(run_state);
+        if allowed {
+            self.stir();
+        }
         self.changed.notify_waiters();
         allowed
     }

@@ -13,7 +13,11 @@ use quipu_model::{NodeId, PartitionKey};
 use tokio::time::Instant;
 
 use crate::{
-    checkpoints::Checkpoints, node_status::NodeStatus, quiescence::Quiescence, tasks::TaskOwner,
+    agenda::{Agenda, Sleepers},
+    checkpoints::Checkpoints,
+    node_status::NodeStatus,
+    quiescence::Quiescence,
+    tasks::TaskOwner,
 };
 
 /// The minimum time over which the groups of a lost node are woken, so that its followers do not
@@ -63,6 +67,14 @@ impl NodeReplicas {
     pub(crate) fn add(&self, replica: &Arc<Quiescence>) {
         let key = replica.key();
         self.all.lock().insert(key, Arc::downgrade(replica));
+        self.status.agendas.stir(key);
+    }
+
+    /// Returns an agenda whose first round has all replicas.
+    pub(crate) fn agenda(self: &Arc<Self>) -> Agenda {
+        let agenda = self.status.agendas.add(Arc::clone(self) as _);
+        self.all.lock().keys().for_each(|key| agenda.keep(*key));
+        agenda
     }
 
     pub(crate) fn remove(&self, replica: &Arc<Quiescence>) {
@@ -74,6 +86,7 @@ impl NodeReplicas {
             .is_some_and(|known| known.as_ptr() == Arc::as_ptr(replica))
         {
             all.remove(&key);
+            self.status.agendas.remove(key);
         }
     }
 
@@ -151,6 +164,13 @@ impl NodeReplicas {
             waiting.for_each(|replica| _ = replica.wake());
             tokio::time::sleep(TURN_INTERVAL).await;
         }
+    }
+}
+
+impl Sleepers for NodeReplicas {
+    fn is_asleep(&self, key: PartitionKey) -> Option<bool> {
+        let replica = self.all.lock().get(&key)?.upgrade()?;
+        Some(replica.lifecycle().is_asleep())
     }
 }
 

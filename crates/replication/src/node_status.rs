@@ -11,7 +11,7 @@ use std::{
 use parking_lot::Mutex;
 use quipu_model::NodeId;
 
-use crate::leadership_changes::LeadershipChanges;
+use crate::{agenda::Agendas, leadership_changes::LeadershipChanges};
 
 /// The nodes that are lost, whether this node is about to stop, and how busy its replicas are.
 #[derive(Debug, Default)]
@@ -22,6 +22,7 @@ pub(crate) struct NodeStatus {
     awake: AtomicUsize,
     /// Has one reference for each replica that is not asleep.
     instances: Arc<()>,
+    pub(crate) agendas: Agendas,
     pub(crate) leaderships: LeadershipChanges,
 }
 

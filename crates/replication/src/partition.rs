@@ -491,6 +491,16 @@ impl Partition {
         self.inner.lifecycle.is_asleep()
     }
 
+    /// Returns a number that stays the same during one sleep, or `None` if the replica is awake.
+    pub fn sleep_number(&self) -> Option<u64> {
+        self.inner.lifecycle.sleep_number()
+    }
+
+    /// Puts the replica on every [`crate::Agenda`], without waking it.
+    pub fn stir(&self) {
+        self.inner.lifecycle.stir();
+    }
+
     /// Waits until this replica is the leader and has applied an entry of its own term. From then
     /// on, its high watermark covers every record that was ever acknowledged.
     pub fn wait_leader(&self, timeout: Duration) -> BoxFuture<'_, Result<(), AppendError>> {

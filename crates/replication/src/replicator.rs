@@ -16,6 +16,7 @@ use quipu_storage::{OpenError, PartitionLog, Store, Stores};
 use tokio::sync::{Mutex, Notify, oneshot};
 
 use crate::{
+    agenda::Agenda,
     blocking::blocking,
     elections::Elections,
     error::AppendError,
@@ -105,6 +106,11 @@ impl Replicator {
     /// Returns the owner of this node's background tasks.
     pub fn tasks(&self) -> &TaskOwner {
         &self.node_replicas.tasks
+    }
+
+    /// Returns the agenda for a new periodic job.
+    pub fn agenda(&self) -> Agenda {
+        self.node_replicas.agenda()
     }
 
     /// Returns the changes of leadership of all replicas.
@@ -229,6 +235,11 @@ impl Replicator {
     /// Registers the metrics of all replicas on this node.
     pub fn register_metrics(&self, registry: &mut Registry) {
         self.metrics.register(registry);
+        registry.register(
+            "replica_visits",
+            "Visits of periodic jobs, such as retention, to the replicas on this node. Sleeping replicas add almost nothing",
+            self.node_replicas.status().agendas.visits.clone(),
+        );
     }
 
     /// Starts the replica of a partition, and creates its log if there is none. If the partition is

@@ -140,6 +140,13 @@ impl Partition {
         Box::pin(async move {
             let (store, log) = (Arc::clone(self.store()), Arc::clone(self.log()));
             let committed = self.inner().replica.high_watermark();
+            // No append holds the lock of a sleeping log, so these calls need no other thread.
+            if self.is_asleep()
+                && !log.may_need_retention(RetentionPolicy::default(), now)
+                && log.compaction_purge_point(committed, now).is_none()
+            {
+                return Ok(());
+            }
             let asking = blocking(self.store(), move || {
                 log.roll_if_due(now)?;
                 let point = log.compaction_purge_point(committed, now);

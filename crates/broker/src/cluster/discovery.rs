@@ -17,7 +17,7 @@ use quipu_node::Node;
 use quipu_proto::peer::v1::{
     ListMembersRequest, ListMembersResponse, controller_client::ControllerClient,
 };
-use quipu_replication::blocking;
+use quipu_replication::{Agenda, blocking};
 use quipu_storage::Stores;
 use tokio::time::{Instant, sleep, timeout_at};
 
@@ -35,6 +35,7 @@ pub(crate) struct Discovery {
     pub(crate) stores: Stores,
     pub(crate) links: Arc<dyn Links>,
     pub(crate) seeds: Vec<String>,
+    pub(crate) agenda: Agenda,
 }
 
 impl Discovery {
@@ -62,17 +63,12 @@ impl Discovery {
     }
 
     async fn wake_unknown_leaders(&self) {
-        if self.node.node_addresses.others().is_empty() {
-            return;
-        }
-        let topics = self.node.table.snapshot();
-        let mut waking = Vec::new();
-        for running in topics.values().flat_map(|topic| topic.running()) {
-            let replica = running.partition.clone();
-            if !replica.is_verified()
-                && let Some((leader, _)) = self.node.leaders.leader(replica.key())
-            {
-                waking.push(async move { replica.wake_unknown_leader(leader).await });
+        let due = self.agenda.next_round(self.node.now());
+        let (topics, mut waking) = (self.node.table.snapshot(), Vec::new());
+        for (_, replica) in topics.replicas(due).filter(|it| !it.1.is_verified()) {
+            self.agenda.keep(replica.key());
+            if let Some((leader, _)) = self.node.leaders.leader(replica.key()) {
+                waking.push(replica.wake_unknown_leader(leader));
             }
         }
         join_all(waking).await;

@@ -12,7 +12,7 @@ use quipu_node::{Node, is_nearly_caught_up};
 use quipu_proto::peer::v1::{FinishReassignment, change_request::Change};
 use quipu_queues::Queues;
 use quipu_replication::{
-    AppendError, FollowerProgress, Members, Partition, Replicator, StableMembership,
+    Agenda, AppendError, FollowerProgress, Members, Partition, Replicator, StableMembership,
 };
 use tokio::{
     sync::{Notify, watch},
@@ -73,7 +73,7 @@ impl ReassignmentController {
         let mut ticks = tokio::time::interval(Self::RECONCILE_INTERVAL);
         ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
         let mut preferred = Instant::now() + Self::PREFERRED_LEADER_INTERVAL;
-        let mut confirmed = LedMoves::new();
+        let (mut confirmed, agenda) = (LedMoves::new(), self.replicator.agenda());
         loop {
             tokio::select! {
                 () = self.node.stop.cancelled() => return,
@@ -100,7 +100,7 @@ impl ReassignmentController {
                 self.transfer_all_leaders(Unfit::Maintenance).await;
             } else if Instant::now() >= preferred {
                 preferred = Instant::now() + Self::PREFERRED_LEADER_INTERVAL;
-                self.elect_preferred_leaders().await;
+                self.elect_preferred_leaders(&agenda).await;
             }
         }
     }
@@ -348,32 +348,34 @@ impl ReassignmentController {
     }
 
     /// Transfers partitions to their preferred leaders.
-    async fn elect_preferred_leaders(&self) {
-        for entry in self.node.table.snapshot().values() {
-            for (assignment, running) in entry.assigned() {
-                let partition = &running.partition;
-                let Some(preferred) = assignment.replicas.first().copied() else {
-                    continue;
-                };
-                let here = preferred == self.node.id;
-                if here || assignment.is_moving() || !partition.is_leader() {
-                    continue;
-                }
-                let voter = partition.members().borrow().voters.contains(&preferred);
-                let up = self.connected_nodes.borrow().contains(&preferred);
-                let disk_full = self.disk_full.borrow().contains(&preferred);
-                if voter
-                    && up
-                    && !disk_full
-                    && !self.is_in_maintenance(preferred)
-                    && self.may_vote(assignment, partition, preferred)
-                    && !entry.topic.is_hidden()
-                {
-                    self.queues.drain(partition.key()).await;
-                    let result = partition.transfer_leader(preferred, Self::TIMEOUT).await;
-                    if let Err(error) = result {
-                        tracing::info!(topic = %entry.topic.name, partition = %partition.key().partition, node = %preferred, %error, "could not transfer leadership to the preferred leader yet");
-                    }
+    async fn elect_preferred_leaders(&self, agenda: &Agenda) {
+        let due = agenda.next_round(self.node.now());
+        for (entry, partition) in self.node.table.snapshot().replicas(due) {
+            let (topic, key) = (&entry.topic, partition.key());
+            let Some(assignment) = topic.assignments.get(key.partition.get() as usize) else {
+                continue;
+            };
+            let Some(preferred) = assignment.replicas.first().copied() else {
+                continue;
+            };
+            let here = preferred == self.node.id;
+            if here || assignment.is_moving() || !partition.is_leader() || topic.is_hidden() {
+                continue;
+            }
+            agenda.keep(key);
+            let voter = partition.members().borrow().voters.contains(&preferred);
+            let up = self.connected_nodes.borrow().contains(&preferred);
+            let disk_full = self.disk_full.borrow().contains(&preferred);
+            if voter
+                && up
+                && !disk_full
+                && !self.is_in_maintenance(preferred)
+                && self.may_vote(assignment, partition, preferred)
+            {
+                self.queues.drain(key).await;
+                let result = partition.transfer_leader(preferred, Self::TIMEOUT).await;
+                if let Err(error) = result {
+                    tracing::info!(topic = %topic.name, partition = %key.partition, node = %preferred, %error, "could not transfer leadership to the preferred leader yet");
                 }
             }
         }

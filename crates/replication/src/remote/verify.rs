@@ -170,6 +170,7 @@ impl Partition {
             let mut damaged = self.inner().uploads.damaged.lock();
             if damaged.iter().all(|it| it.0 != *object) {
                 damaged.push((*object, error.clone()));
+                self.stir();
             }
         }
     }

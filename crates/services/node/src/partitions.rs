@@ -160,8 +160,8 @@ impl TopicPartitions {
     pub fn started(&self, partition: PartitionId, result: Result<RunningReplica, BrokerError>) {
         if let Some(ReplicaLocation::Local(start)) = self.locations.get(partition.get() as usize) {
             match result {
-                // If a replica is already stored, keep it.
-                Ok(running) => drop(start.running.set(running)),
+                // Periodic jobs have skipped the replica while the table lacked it.
+                Ok(running) => start.running.get_or_init(|| running).partition.stir(),
                 Err(error) => *start.failure.lock() = Some(error),
             }
         }
@@ -255,6 +255,18 @@ impl Topics {
 
     pub fn get(&self, topic: TopicId) -> Option<&Arc<TopicPartitions>> {
         self.by_id.get(&topic)
+    }
+
+    /// Returns the running replicas among some partitions, each with its topic.
+    pub fn replicas(
+        &self,
+        keys: impl IntoIterator<Item = PartitionKey>,
+    ) -> impl Iterator<Item = (&Arc<TopicPartitions>, &Partition)> {
+        keys.into_iter().filter_map(|key| {
+            let entry = self.get(key.topic)?;
+            let location = entry.locations.get(key.partition.get() as usize)?;
+            Some((entry, &location.running()?.partition))
+        })
     }
 
     /// Returns the topics that have a moving partition.

@@ -67,6 +67,7 @@ impl Reconciler {
             }
             for (assignment, running) in entry.assigned() {
                 follow_assignment(&running.partition, assignment);
+                running.partition.stir();
             }
         }
         // The leader of a quiesced group waits for its followers before it stops.
