@@ -78,7 +78,10 @@ impl Partition {
                     .max(keep_from)
                     .filter(|point| *point > start))
             });
-            let point = match asking.await {
+            let asked = asking.await;
+            // The replica can sleep on, but other jobs must see a segment that was closed.
+            self.stir();
+            let point = match asked {
                 Ok(Ok(point)) => point,
                 Ok(Err(error)) => return Err(self.log_error(error)),
                 Err(error) => return Err(AppendError::Fatal(error.to_string())),
@@ -157,7 +160,9 @@ impl Partition {
                 }
                 Ok(point)
             });
-            match asking.await {
+            let asked = asking.await;
+            self.stir();
+            match asked {
                 Ok(Ok(None)) => Ok(()),
                 Ok(Ok(point)) => {
                     self.inner().replica.requested_purge.set(point);

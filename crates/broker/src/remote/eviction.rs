@@ -1,10 +1,11 @@
 //! Evicts the uploaded segments of this node's replicas, and paces producers if that is too slow.
 
-use std::{collections::BTreeMap, path::Path, time::Duration};
+use std::{collections::BTreeMap, path::Path, sync::Arc, time::Duration};
 
 use futures::{StreamExt, stream};
+use quipu_metadata::Topic;
 use quipu_model::{Offset, PartitionKey};
-use quipu_replication::Partition;
+use quipu_replication::{Agenda, Partition};
 use quipu_storage::DiskPressure;
 use rustix::fs::statvfs;
 use tokio::time::{Instant, sleep};
@@ -32,6 +33,7 @@ impl Tiering {
     pub(super) async fn evict_segments(&self) {
         self.wait_for_bucket().await;
         let (mut damaged_at, mut claimed_at) = (BTreeMap::new(), None::<Instant>);
+        let agenda = self.replicator.agenda();
         loop {
             sleep(TICK).await;
             damaged_at.retain(|_, at: &mut Instant| at.elapsed() < DAMAGE_BACKOFF);
@@ -42,7 +44,7 @@ impl Tiering {
             {
                 continue;
             }
-            let mut due = self.due_evictions(pressure);
+            let mut due = self.due_evictions(&agenda, pressure);
             due.retain(|it| !damaged_at.contains_key(&it.0.key()));
             // A snapshot of a running node is a valid backup only in a cluster of one node. Such a
             // copy would delete the later objects, so a claim excludes it before they are needed.
@@ -57,10 +59,19 @@ impl Tiering {
         }
     }
 
-    fn due_evictions(&self, pressure: DiskPressure) -> Vec<(Partition, Offset)> {
-        let (may_write, now) = (self.may_write(), self.node.now());
-        let tiered = self.replicas(|topic, _| may_write && topic.config.remote.is_tiered);
+    fn due_evictions(&self, agenda: &Agenda, pressure: DiskPressure) -> Vec<(Partition, Offset)> {
+        if !self.may_write() {
+            return Vec::new();
+        }
+        let now = self.node.now();
+        let mut tiered = match pressure {
+            DiskPressure::None => self.next_round(agenda),
+            _ => self.replicas(|topic, _| topic.config.remote.is_tiered),
+        };
+        tiered.retain(|it| it.0.config.remote.is_tiered);
         let due = tiered.into_iter().filter_map(|(_, partition)| {
+            let is_due_at = |at| partition.eviction_point(DiskPressure::None, at).is_some();
+            agenda.postpone(partition.key(), now, is_due_at);
             let point = partition.eviction_point(pressure, now)?;
             Some((partition, point))
         });
@@ -101,9 +112,12 @@ impl Tiering {
         result
     }
 
-    pub(super) fn pace_producers(&self) {
+    pub(super) fn pace_producers(&self, agenda: &Agenda, replicas: &[(Arc<Topic>, Partition)]) {
         let paces = self.disk_pressure() == DiskPressure::Critical && self.may_write();
-        for (_, partition) in self.replicas(|topic, _| topic.config.remote.is_tiered) {
+        for (_, partition) in replicas.iter().filter(|it| it.0.config.remote.is_tiered) {
+            if paces {
+                agenda.keep(partition.key());
+            }
             // Producers wait neither for a bucket that fails nor for a damaged object.
             let fails = [Work::Partition(partition.key()), Work::Eviction]
                 .iter()

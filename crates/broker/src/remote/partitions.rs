@@ -5,7 +5,7 @@ use std::{collections::BTreeSet, sync::Arc, time::Duration};
 use futures::{StreamExt, stream, stream::FuturesUnordered};
 use quipu_metadata::Topic;
 use quipu_model::{PartitionKey, TimestampMs};
-use quipu_replication::{Partition, RemoteError, SweepPlan};
+use quipu_replication::{Agenda, Partition, RemoteError, SweepPlan};
 use quipu_storage::io::Clock as _;
 use tokio::time::{Instant, MissedTickBehavior, interval, sleep};
 
@@ -35,6 +35,17 @@ impl Tiering {
         found
     }
 
+    /// Returns the running replicas of the next round of an agenda, in the order of their keys.
+    pub(super) fn next_round(&self, agenda: &Agenda) -> Vec<(Arc<Topic>, Partition)> {
+        let due = agenda.next_round(self.node.now());
+        let topics = self.node.table.snapshot();
+        let due = topics
+            .replicas(due)
+            .filter(|it| !it.0.topic.is_cluster_metadata());
+        due.map(|(entry, partition)| (Arc::clone(&entry.topic), partition.clone()))
+            .collect()
+    }
+
     /// Returns the replicas on this node whose Raft instance leads.
     pub(super) fn led(&self) -> Vec<(Arc<Topic>, Partition)> {
         self.replicas(|_, partition| partition.is_leader())
@@ -45,14 +56,16 @@ impl Tiering {
         let (mut busy, mut jobs) = (BTreeSet::new(), FuturesUnordered::new());
         let (mut ticks, mut waiting) = (interval(TICK), Vec::new());
         ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
+        let agenda = self.replicator.agenda();
         loop {
             tokio::select! {
                 Some(key) = jobs.next() => drop(busy.remove(&key)),
                 _ = ticks.tick() => {
-                    self.pace_producers();
-                    waiting = self.led();
-
-                    self.keep_due(&mut waiting);
+                    self.keep_unfinished(&agenda);
+                    waiting = self.next_round(&agenda);
+                    self.pace_producers(&agenda, &waiting);
+                    waiting.retain(|it| it.1.is_leader());
+                    self.keep_due(&agenda, &mut waiting);
                     waiting.retain(|it| !busy.contains(&it.1.key()));
                 }
             }
@@ -66,28 +79,41 @@ impl Tiering {
         }
     }
 
-    /// Keeps the partitions that need work. Those with an upload come last, and start first.
-    fn keep_due(&self, led: &mut Vec<(Arc<Topic>, Partition)>) {
-        let (may_write, mut failures) = (self.may_write(), self.failures.lock());
-        let is_led = |key: &PartitionKey| led.binary_search_by_key(key, |it| it.1.key()).is_ok();
+    /// Keeps the failed and the overdue partitions on the agenda while this node leads them.
+    fn keep_unfinished(&self, agenda: &Agenda) {
+        let (mut failures, mut overdue) = (self.failures.lock(), self.overdue.lock());
+        let keeps = |key: &PartitionKey| {
+            agenda.keep(*key);
+            self.node
+                .table
+                .replica(*key)
+                .is_some_and(|it| it.is_leader())
+        };
         failures.retain(|work, _| match work {
-            Work::Partition(key) | Work::Sweep(key) => is_led(key),
+            Work::Partition(key) | Work::Sweep(key) => keeps(key),
             Work::Point | Work::Eviction => true,
             Work::Recovery => self.is_controller(),
         });
-        let mut overdue = self.overdue.lock();
-        overdue.retain(is_led);
+        overdue.retain(keeps);
+    }
+
+    /// Keeps the partitions that need work. Those with an upload come last, and start first.
+    fn keep_due(&self, agenda: &Agenda, led: &mut Vec<(Arc<Topic>, Partition)>) {
+        let (may_write, mut failures) = (self.may_write(), self.failures.lock());
+        let overdue = self.overdue.lock();
         led.retain(|(topic, partition)| {
+            let is_due = partition.is_restoring()
+                || topic.config.remote.is_uploaded && partition.is_upload_due();
+            if is_due {
+                agenda.keep(partition.key());
+            }
             let work = Work::Partition(partition.key());
             let is_uploaded = may_write && topic.config.remote.is_uploaded;
             if !is_uploaded && !partition.is_restoring() {
                 failures.remove(&work);
                 return false;
             }
-            partition.is_restoring()
-                || partition.is_upload_due()
-                || failures.contains_key(&work)
-                || overdue.contains(&partition.key())
+            is_due || failures.contains_key(&work) || overdue.contains(&partition.key())
         });
         led.sort_by_key(|it| !it.1.is_restoring());
     }
