@@ -31,6 +31,8 @@ struct Suspects {
     entries: HashMap<String, (u64, Instant)>,
     /// The topology and the metadata in which this node has last checked all replicated queues.
     checked: Option<(TopologyVersion, Offset)>,
+    /// The topology of the last sweep, and those of its entries that have an owner or are suspect.
+    watched: (Option<TopologyVersion>, Vec<String>),
 }
 
 impl Exchanges {
@@ -58,8 +60,18 @@ impl Exchanges {
         );
         let state = coordinates.then(|| (topology.version, *self.node.metadata.applied().borrow()));
         let is_checked = std::mem::replace(&mut suspects.checked, state) == state;
+        let (version, watched) = std::mem::take(&mut suspects.watched);
+        suspects.watched.0 = Some(topology.version);
+        // Only a change of the topology or of the metadata makes another entry suspect.
+        let entries: Vec<_> = match is_checked && version == Some(topology.version) {
+            true => watched
+                .iter()
+                .filter_map(|key| topology.entries.get_key_value(key))
+                .collect(),
+            false => topology.entries.iter().collect(),
+        };
         let mut due = Vec::new();
-        for (key, entry) in &topology.entries {
+        for (key, entry) in entries {
             let mut is_missing = false;
             let patience =
                 match (owner_of(entry), &entry.kind) {
@@ -91,6 +103,9 @@ impl Exchanges {
                         }),
                     _ => None,
                 };
+            if patience.is_some() || owner_of(entry).is_some() {
+                suspects.watched.1.push(key.clone());
+            }
             let Some(patience) = patience else { continue };
             let since = before
                 .get(key)
