@@ -41,7 +41,7 @@ use crate::{
     failure::NodeFailure,
     health::{HealthChecker, HealthMetrics, HealthService},
     remote::Tiering,
-    sampler::{LagService, Sampler},
+    sampler::{LagService, Sampler, TopicSampler},
     startup::{BootstrapConfig, StartError},
     statistics::Statistics,
     upkeep::Observer,
@@ -388,6 +388,7 @@ fn services(
             streams,
             exchanges,
             metrics,
+            topics: TopicSampler::new(environment.replicator.agenda()),
             statistics: Statistics::new(
                 config.directories().cloned().collect(),
                 config.events.clone(),

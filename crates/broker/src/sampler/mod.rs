@@ -10,6 +10,7 @@ mod kinds;
 mod peers;
 mod redrives;
 mod service;
+mod topics;
 
 use std::{
     sync::{Arc, atomic::Ordering},
@@ -19,19 +20,18 @@ use std::{
 use futures::future::{BoxFuture, join_all};
 use quipu_exchanges::Exchanges;
 use quipu_model::TimestampMs;
-use quipu_node::{Groups, Metrics, Node, TopicPartitions, Transferred};
-use quipu_queues::{Queues, scheduled};
+use quipu_node::{Groups, Metrics, Node};
+use quipu_queues::Queues;
 use quipu_storage::Store;
 use quipu_streams::Streams;
 use tokio::time::{Instant, sleep_until, timeout};
 
 use self::kinds::GroupKind;
 use crate::statistics::{
-    Lags, MachineUsage, NodeStatistics, PartitionSample, SAMPLE_INTERVAL_MS, Sample, Selection,
-    Statistics, TopicSample,
+    Lags, MachineUsage, NodeStatistics, SAMPLE_INTERVAL_MS, Sample, Selection, Statistics,
 };
 
-pub(crate) use self::service::LagService;
+pub(crate) use self::{service::LagService, topics::TopicSampler};
 
 /// How long a scrape waits for a measurement. Prometheus waits ten seconds by default.
 const SCRAPE_TIMEOUT: Duration = Duration::from_secs(5);
@@ -46,6 +46,7 @@ pub(crate) struct Sampler {
     pub(crate) streams: Arc<Streams>,
     pub(crate) exchanges: Arc<Exchanges>,
     pub(crate) metrics: Arc<Metrics>,
+    pub(crate) topics: TopicSampler,
     pub(crate) statistics: Statistics,
 }
 
@@ -143,14 +144,7 @@ pub(crate) async fn scrape(sampler: &Sampler) -> Sample {
 }
 
 fn take_sample(sampler: &Sampler) -> Sample {
-    let (statistics, topics) = (&sampler.statistics, sampler.node.table.snapshot());
-    let topics = topics.values().filter_map(|entry| {
-        let name = &entry.topic.name;
-        if name.is_internal() || scheduled::target_of(name).is_some() {
-            return None;
-        }
-        Some((name.clone(), sample_topic(entry)?))
-    });
+    let statistics = &sampler.statistics;
     Sample {
         at: Instant::now(),
         now: sampler.node.now(),
@@ -159,23 +153,8 @@ fn take_sample(sampler: &Sampler) -> Sample {
         transferred: sampler.metrics.transferred(),
         produce_latencies: sampler.metrics.produce_latencies(),
         sync_latencies: sampler.store.sync_latencies(),
-        topics: topics.collect(),
+        topics: sampler.topics.sample(&sampler.node),
         clients: statistics.clients.read(),
         lags: Arc::clone(&statistics.lags.borrow()),
     }
-}
-
-fn sample_topic(entry: &TopicPartitions) -> Option<TopicSample> {
-    let led = entry.led().map(|partition| PartitionSample {
-        partition: partition.key().partition,
-        log_start: partition.start_offset(),
-        high_watermark: *partition.high_watermark().borrow(),
-        size_bytes: partition.size_bytes(),
-    });
-    let (partitions, transferred): (Vec<_>, _) = (led.collect(), entry.traffic.read());
-    // The counters of a former leader must stay, or their sum over all nodes would decrease.
-    (!partitions.is_empty() || transferred != Transferred::default()).then_some(TopicSample {
-        transferred,
-        partitions,
-    })
 }

@@ -333,7 +333,7 @@ mod tests {
                 records_in: 1,
                 ..Transferred::default()
             },
-            partitions: Vec::new(),
+            partitions: [].into(),
         };
         let latencies = LatencyHistogram::new(1.0, 1);
         let sample = Sample {

@@ -31,7 +31,7 @@ pub(crate) struct Sample {
 pub(crate) struct TopicSample {
     pub(crate) transferred: Transferred,
     /// The partitions that this node leads, in ascending order.
-    pub(crate) partitions: Vec<PartitionSample>,
+    pub(crate) partitions: Arc<[PartitionSample]>,
 }
 
 #[derive(Clone, Copy, Debug)]
