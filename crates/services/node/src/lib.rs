@@ -17,6 +17,7 @@ mod produce;
 
 mod quotas;
 mod read_starts;
+mod resting;
 mod retention_ratio;
 mod routing;
 mod state_follower;
@@ -47,6 +48,7 @@ pub use produce::{
 
 pub use quotas::{QuotaClient, Quotas};
 pub use read_starts::{ReadStart, Reader};
+pub use resting::{Rest, Resting};
 pub use retention_ratio::retention_ratio;
 pub use routing::{Dialer, LeaderTable, NodeAddresses, PeerChannel, PeerConnections};
 pub use state_follower::LeadershipFollower;

@@ -6,13 +6,14 @@ use futures::future::{BoxFuture, join_all};
 use quipu_coordinator::{group::GroupId, queue::Outcomes};
 use quipu_metadata::{BrokerError, Reason, queue_state_key};
 use quipu_model::{Offset, PartitionKey, TopicName};
-use quipu_node::{Admission, retention_ratio};
+use quipu_node::{Admission, Rest, retention_ratio};
 use quipu_replication::Partition;
 use tokio::time::{Instant, timeout, timeout_at};
 
 use crate::{
     led::LedQueue,
     messages::{QueueLength, QueueName},
+    partition::Measured,
     queues::Queues,
     router::Discarded,
 };
@@ -97,18 +98,54 @@ impl Queues {
     /// those since the previous call.
     pub async fn measure_queues(self: &Arc<Self>) -> Vec<(QueueName, QueueFigures)> {
         let deadline = Instant::now() + TIMEOUT;
-        let measuring = self.keys().into_iter().map(|key| async move {
-            let led = timeout_at(deadline, self.led_queue(key));
-            led.await.ok()?.ok()?.measure(deadline).await
-        });
-        let measured = join_all(measuring).await;
-        measured.into_iter().flatten().flatten().collect()
+        let (mut figures, mut measuring) = (Vec::new(), Vec::new());
+        for key in self.keys() {
+            tokio::task::coop::consume_budget().await;
+            if !self
+                .node
+                .table
+                .replica(key)
+                .is_some_and(|it| it.is_leader())
+            {
+                continue;
+            }
+            let Ok(Ok(led)) = timeout_at(deadline, self.led_queue(key)).await else {
+                continue;
+            };
+            let state = self.node.table.replica(queue_state_key(key));
+            let rest = state.and_then(|state| Rest::of(&led.data, &state));
+            match led.recall(rest) {
+                Some(known) => figures.extend(known),
+                None => measuring.push(async move { led.measure(rest, deadline).await }),
+            }
+        }
+        figures.extend(join_all(measuring).await.into_iter().flatten().flatten());
+        figures
     }
 }
 
 impl LedQueue<'_> {
-    async fn measure(&self, deadline: Instant) -> Option<Vec<(QueueName, QueueFigures)>> {
-        // An idle queue needs only this one event.
+    /// Returns the figures of a resting queue without an event in its coordinator.
+    fn recall(&self, rest: Option<Rest>) -> Option<Vec<(QueueName, QueueFigures)>> {
+        let configs = Arc::clone(&self.queues.node.metadata.image().group_configs);
+        let recalled = self.queue.measured.read(rest, |it| {
+            let is_same = configs.is_same_for(&it.configs, self.topic.id, &it.groups);
+            // An old version of the settings would keep its memory.
+            is_same.then(|| {
+                it.configs = configs;
+                self.figures(it, BTreeMap::new())
+            })
+        });
+        recalled.flatten()
+    }
+
+    async fn measure(
+        &self,
+        rest: Option<Rest>,
+        deadline: Instant,
+    ) -> Option<Vec<(QueueName, QueueFigures)>> {
+        let configs = Arc::clone(&self.queues.node.metadata.image().group_configs);
+        // An empty queue needs only this one event.
         let reading = self.queue.prepare(|queues, _, _| {
             let views = queues.groups().map(|(id, view)| (id.clone(), view));
             (views.collect::<BTreeMap<_, _>>(), queues.take_outcomes())
@@ -117,28 +154,49 @@ impl LedQueue<'_> {
         for (group, outcomes) in &outcomes {
             self.note(group, Discarded::Dropped(*outcomes));
         }
-        let (image, end) = (self.queues.node.metadata.image(), self.high_watermark());
-        let is_idle = views.values().all(|view| view.lag(end) == 0)
-            && (image.group_configs.queues_of(self.topic.id)).all(|it| views.contains_key(it));
+        let end = self.high_watermark();
+        let is_empty = views.values().all(|view| view.lag(end) == 0)
+            && (configs.queues_of(self.topic.id)).all(|it| views.contains_key(it));
         let mut lengths: BTreeMap<_, _> = views
             .iter()
             .map(|(group, view)| (group.clone(), QueueLength::of(view, end)))
             .collect();
-        if !is_idle && let Ok(Ok(exact)) = timeout_at(deadline, self.lengths(None)).await {
+        let mut is_exact = is_empty;
+        if !is_empty && let Ok(Ok(exact)) = timeout_at(deadline, Box::pin(self.lengths(None))).await
+        {
             lengths.extend(exact);
+            is_exact = true;
         }
-        let mut outcomes: BTreeMap<_, _> = outcomes.into_iter().collect();
-        let lags = lengths.into_iter().map(|(group, length)| {
-            let oldest = views.get(&group).map_or(Offset::ZERO, |view| view.oldest);
-            let lag = QueueFigures {
+        // Time alone ends a delay, and a bucket that fails hides the age of a message.
+        let lasts = |it: &QueueLength| it.delayed == 0 && (it.waiting == 0 || it.oldest.is_some());
+        let rest = rest.filter(|_| is_exact && lengths.values().all(lasts));
+        let oldest = |group| views.get(group).map_or(Offset::ZERO, |view| view.oldest);
+        let measured = Measured {
+            configs,
+            groups: lengths.keys().cloned().collect(),
+            lengths: lengths.iter().map(|(id, it)| (*it, oldest(id))).collect(),
+        };
+        let figures = self.figures(&measured, outcomes.into_iter().collect());
+        self.queue.measured.set(rest, || measured);
+        Some(figures)
+    }
+
+    fn figures(
+        &self,
+        measured: &Measured,
+        mut outcomes: BTreeMap<GroupId, Outcomes>,
+    ) -> Vec<(QueueName, QueueFigures)> {
+        let all = measured.groups.iter().zip(&measured.lengths);
+        let figures = all.map(|(group, &(length, oldest))| {
+            let figures = QueueFigures {
                 length,
-                retention_ratio: self.retention_ratio(&group, oldest, length),
-                outcomes: outcomes.remove(&group).unwrap_or_default(),
+                retention_ratio: self.retention_ratio(group, oldest, length),
+                outcomes: outcomes.remove(group).unwrap_or_default(),
             };
-            let topic = self.topic.name.clone();
-            (QueueName { topic, group }, lag)
+            let (topic, group) = (self.topic.name.clone(), group.clone());
+            (QueueName { topic, group }, figures)
         });
-        Some(lags.collect())
+        figures.collect()
     }
 
     fn retention_ratio(&self, group: &GroupId, oldest: Offset, length: QueueLength) -> f64 {

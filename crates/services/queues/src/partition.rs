@@ -8,9 +8,9 @@ use quipu_coordinator::{
     group::GroupId,
     queue::{Effects, QueueCoordinator, QueueNotification},
 };
-use quipu_metadata::{BrokerError, Metadata};
+use quipu_metadata::{BrokerError, GroupConfigs, Metadata};
 use quipu_model::{Offset, PartitionKey};
-use quipu_node::{CoordinatorHandle, NotificationHandler};
+use quipu_node::{CoordinatorHandle, NotificationHandler, Resting};
 use tokio::{
     sync::{Notify, mpsc, watch},
     time::Instant,
@@ -18,6 +18,7 @@ use tokio::{
 
 use crate::{
     demand::Demand,
+    messages::QueueLength,
     turn::{Spare, Turn},
 };
 
@@ -36,6 +37,15 @@ enum KafkaDeliveries {
     PausedUntil(Instant),
 }
 
+/// A measurement of the groups of a partition.
+#[derive(Debug)]
+pub(crate) struct Measured {
+    pub(crate) configs: Arc<GroupConfigs>,
+    pub(crate) groups: Box<[GroupId]>,
+    /// The length and the oldest unfinished offset of each group.
+    pub(crate) lengths: Box<[(QueueLength, Offset)]>,
+}
+
 /// The queue groups of one partition.
 #[derive(Debug)]
 pub struct QueuePartition {
@@ -46,6 +56,7 @@ pub struct QueuePartition {
     turns: Mutex<HashMap<GroupId, Arc<tokio::sync::Mutex<Spare>>>>,
     kafka: Mutex<KafkaDeliveries>,
     pub(crate) demand: Demand,
+    pub(crate) measured: Resting<Measured>,
 }
 
 impl QueuePartition {
@@ -69,6 +80,7 @@ impl QueuePartition {
             turns: Mutex::default(),
             kafka: Mutex::new(KafkaDeliveries::Never),
             demand: Demand::default(),
+            measured: Resting::default(),
         }
     }
 

@@ -1,28 +1,18 @@
 //! Measures the groups of the streams that this node leads.
 
 use futures::future::{BoxFuture, join_all};
-use quipu_coordinator::{group::GroupId, queue::Outcomes};
+use quipu_coordinator::queue::Outcomes;
 use quipu_metadata::BrokerError;
 use quipu_metadata::stream_names::group_resource;
-use quipu_model::{Offset, TimestampMs, TopicId, TopicName};
-use quipu_node::retention_ratio;
+use quipu_model::{Offset, TimestampMs, TopicId};
+use quipu_node::{Rest, retention_ratio};
 use tokio::time::{Instant, timeout_at};
 
-use crate::{id::IdExt, streams::Streams};
-
-#[derive(Clone, Debug)]
-pub struct StreamLag {
-    pub topic: TopicName,
-    /// The name whose ACLs apply to the group.
-    pub group: GroupId,
-    pub undelivered: u64,
-    pub pending: u64,
-    /// The time of the oldest entry that is undelivered or pending.
-    pub oldest: Option<TimestampMs>,
-    pub retention_ratio: f64,
-    /// The outcomes since the previous measurement.
-    pub outcomes: Outcomes,
-}
+use crate::{
+    id::IdExt,
+    led::Led,
+    streams::{StreamLag, Streams},
+};
 
 impl Streams {
     /// Leaves out the streams that do not answer before the deadline.
@@ -50,30 +40,59 @@ impl Streams {
         topic: TopicId,
         deadline: Instant,
     ) -> Result<Vec<StreamLag>, BrokerError> {
-        let (led, mut lags) = (self.led(topic).await?, Vec::new());
-        let (log, end) = (&led.log, led.log.end());
-        for it in led.peek(move |ledger| ledger.measure(end)).await? {
-            let first = it
-                .first_pending
-                .map_or(it.next, |id| id.offset().min(it.next));
-            // A slow bucket must not hide the lag. A topic without append times has the time 0.
-            let time = timeout_at(deadline, log.time_at(first)).await;
-            let time = time.ok().and_then(|it| it.ok()?).filter(|ms| *ms > 0);
-            let oldest = time.map(|ms| TimestampMs::new(ms.cast_signed()));
-            let (config, age) = (
-                &led.topic.config,
-                oldest.map(|at| self.node.now().since(at)),
-            );
-            lags.push(StreamLag {
-                topic: led.topic.name.clone(),
-                group: group_resource(&led.topic.name, &it.group)?,
-                undelivered: it.lag,
-                pending: it.pending,
-                oldest,
-                retention_ratio: retention_ratio(config, &log.partition, Offset::new(first), age),
-                outcomes: it.outcomes,
-            });
-        }
-        Ok(lags)
+        // The boxes keep the many futures of resting streams small.
+        let led = Box::pin(self.led(topic)).await?;
+        let (log, state) = (&led.log.partition, &led.state);
+        let rest = Rest::of(log, &state.ledger.running.partition);
+        let lags = match state.measured.read(rest, |it| it.to_vec()) {
+            Some(known) => known,
+            None => Box::pin(measure_anew(&led, rest, deadline)).await?,
+        };
+        let lags = lags.into_iter().map(|(lag, first)| {
+            let age = lag.oldest.map(|at| self.node.now().since(at));
+            let retention_ratio = retention_ratio(&led.topic.config, log, first, age);
+            StreamLag {
+                retention_ratio,
+                ..lag
+            }
+        });
+        Ok(lags.collect())
     }
+}
+
+/// Returns each group with its first unfinished offset, and without its retention ratio.
+async fn measure_anew(
+    led: &Led,
+    mut rest: Option<Rest>,
+    deadline: Instant,
+) -> Result<Vec<(StreamLag, Offset)>, BrokerError> {
+    let (log, end, mut lags) = (&led.log, led.log.end(), Vec::new());
+    for it in led.peek(move |ledger| ledger.measure(end)).await? {
+        let first = it
+            .first_pending
+            .map_or(it.next, |id| id.offset().min(it.next));
+        // A slow bucket must not hide the lag. A topic without append times has the time 0.
+        let time = timeout_at(deadline, log.time_at(first)).await;
+        let time = time.ok().and_then(Result::ok);
+        rest = rest.filter(|_| time.is_some());
+        let time = time.flatten().filter(|ms| *ms > 0);
+        let lag = StreamLag {
+            topic: led.topic.name.clone(),
+            group: group_resource(&led.topic.name, &it.group)?,
+            undelivered: it.lag,
+            pending: it.pending,
+            oldest: time.map(|ms| TimestampMs::new(ms.cast_signed())),
+            retention_ratio: 0.0,
+            outcomes: it.outcomes,
+        };
+        lags.push((lag, Offset::new(first)));
+    }
+    led.state.measured.set(rest, || {
+        let mut kept: Box<[_]> = lags.as_slice().into();
+        // An outcome counts once.
+        kept.iter_mut()
+            .for_each(|it| it.0.outcomes = Outcomes::default());
+        kept
+    });
+    Ok(lags)
 }

@@ -37,12 +37,11 @@ pub use self::{
     id::{IdExt, MAX_ID, TRIM_STEP},
     key_operations::{ReadKeys, RemoveKeys},
     keys::{MAX_KEY_BYTES, MAX_VALUE_BYTES, scan_position},
-    lag::StreamLag,
     log::no_times_error,
     operations::{DeleteEntries, Described, Length, Operation, Page, Subject, WaitForEnd},
     page::page_bytes,
     peer::{Remote, StreamsService},
-    streams::{GroupFigures, KeyFigures, Streams},
+    streams::{GroupFigures, KeyFigures, StreamLag, Streams},
 };
 pub use quipu_proto::{
     internal::v1::EntryId,

@@ -7,11 +7,13 @@ use std::{
 
 use bytes::Bytes;
 use parking_lot::{Mutex, RwLock};
-use quipu_coordinator::StateMachine;
+use quipu_coordinator::{StateMachine, group::GroupId, queue::Outcomes};
 use quipu_metadata::MetadataImage;
-use quipu_model::{LeaderEpoch, PartitionId, PartitionKey, TopicId, TopicName};
+use quipu_model::{
+    LeaderEpoch, Offset, PartitionId, PartitionKey, TimestampMs, TopicId, TopicName,
+};
 use quipu_node::{
-    Admission, Appender, CoordinatorHandle, Lanes, Node, RunningReplica, Runtime, Writer,
+    Admission, Appender, CoordinatorHandle, Lanes, Node, Resting, RunningReplica, Runtime, Writer,
 };
 use tokio::sync::watch;
 
@@ -60,6 +62,20 @@ pub(crate) struct Machine<S: StateMachine> {
     pub(crate) running: RunningReplica,
 }
 
+#[derive(Clone, Debug)]
+pub struct StreamLag {
+    pub topic: TopicName,
+    /// The name whose ACLs apply to the group.
+    pub group: GroupId,
+    pub undelivered: u64,
+    pub pending: u64,
+    /// The time of the oldest entry that is undelivered or pending.
+    pub oldest: Option<TimestampMs>,
+    pub retention_ratio: f64,
+    /// The outcomes since the previous measurement.
+    pub outcomes: Outcomes,
+}
+
 #[derive(Debug)]
 pub(crate) struct StreamState {
     pub(crate) ledger: Machine<Ledger>,
@@ -72,6 +88,8 @@ pub(crate) struct StreamState {
     pub(crate) turns: Mutex<HashMap<Bytes, Weak<tokio::sync::Mutex<Turn>>>>,
     /// The end of the stream at the last measurement, and the figures of its groups.
     pub(crate) figures: Mutex<(u64, Vec<GroupFigures>)>,
+    /// The lag of each group, with its first unfinished offset.
+    pub(crate) measured: Resting<Box<[(StreamLag, Offset)]>>,
 }
 
 /// The state that a consumer of a group passes to the next one.

@@ -98,6 +98,7 @@ impl Streams {
             hidden: Default::default(),
             turns: Mutex::default(),
             figures: Mutex::default(),
+            measured: Default::default(),
         });
         let mut states = self.states.write();
         if states.len() == states.capacity() {
