@@ -3,7 +3,10 @@
 
 use std::{collections::HashMap, sync::Arc, time::Duration};
 
-use futures::{FutureExt, future::join_all};
+use futures::{
+    FutureExt,
+    future::{OptionFuture, join_all},
+};
 use quipu_coordinator::{
     group::GroupId,
     queue::{Forwarding, Outbox, push_range},
@@ -11,7 +14,10 @@ use quipu_coordinator::{
 use quipu_metadata::{BrokerError, GroupConfigs, Reason};
 use quipu_model::{Offset, PartitionKey, ProducerEpoch, Sequence, TimestampMs};
 use quipu_node::Sequenced;
-use tokio::time::{Instant, sleep};
+use tokio::{
+    sync::watch,
+    time::{Instant, sleep},
+};
 
 use crate::{
     led::LedQueue,
@@ -34,16 +40,21 @@ impl Queues {
     pub async fn forward_queues(self: Arc<Self>) {
         loop {
             for (key, queue, stopped) in self.started_partitions().await {
-                let forwarding = Arc::clone(&self).forward_partition(key, queue);
-                let forwarding = stopped.run_until_cancelled_owned(forwarding);
+                let queues = Arc::clone(&self);
+                let forwarding = async move {
+                    tokio::select! {
+                        () = stopped.cancelled() => {}
+                        () = queues.forward_partition(key, &queue) => {}
+                    }
+                };
                 self.node
                     .tasks
-                    .spawn("forwarding of a queue", forwarding.map(drop).boxed());
+                    .spawn("forwarding of a queue", forwarding.boxed());
             }
         }
     }
 
-    async fn forward_partition(self: Arc<Self>, key: PartitionKey, queue: Arc<QueuePartition>) {
+    async fn forward_partition(self: &Arc<Self>, key: PartitionKey, queue: &QueuePartition) {
         let (mut backoff, mut settled) = (MIN_RETRY_BACKOFF, Offset::ZERO);
         let mut unsent = Unsent::new();
         while let Some(topic) = self.node.topic_name(key.topic) {
@@ -54,10 +65,12 @@ impl Queues {
                 continue;
             }
             let forwarding = async {
-                self.led_queue(key)
-                    .await?
-                    .forward_or_wait(&mut settled, &mut unsent)
-                    .await
+                let led = Box::pin(self.led_queue(key)).await?;
+                // The work has its own box, so that the task of an idle queue is small.
+                if let Some(idle) = Box::pin(led.forward(&mut settled, &mut unsent)).await? {
+                    led.wait(idle).await;
+                }
+                Ok::<_, BrokerError>(())
             };
             let Err(error) = Box::pin(forwarding).await else {
                 backoff = MIN_RETRY_BACKOFF;
@@ -78,14 +91,23 @@ impl Queues {
 const GRACE: Duration = Duration::from_millis(25);
 const PAUSE_POLL_INTERVAL: Duration = Duration::from_secs(1);
 
+/// What can give an idle partition records to forward.
+struct Idle {
+    appended: Option<watch::Receiver<Offset>>,
+    available: Option<watch::Receiver<u64>>,
+    due: Option<TimestampMs>,
+    configs: Arc<GroupConfigs>,
+    groups: Vec<GroupId>,
+}
+
 impl LedQueue<'_> {
-    /// Forwards one batch of each group. If no group has one, waits until that may have changed.
+    /// Forwards one batch of each group. If no group has one, returns what to wait for.
     /// New records count for the limits of AMQP queues once they are below `settled`.
-    async fn forward_or_wait(
+    async fn forward(
         &self,
         settled: &mut Offset,
         unsent: &mut Unsent,
-    ) -> Result<(), BrokerError> {
+    ) -> Result<Option<Idle>, BrokerError> {
         let mut appended = self.data.high_watermark();
         appended.mark_unchanged();
         let configs = Arc::clone(&self.queues.node.metadata.image().group_configs);
@@ -98,7 +120,8 @@ impl LedQueue<'_> {
                     .node
                     .controller()?
                     .delete_topic(self.topic.name.as_str(), None)
-                    .await;
+                    .await
+                    .map(|()| None);
             }
             if self
                 .queues
@@ -110,13 +133,13 @@ impl LedQueue<'_> {
                 .is_delivery_paused
             {
                 sleep(PAUSE_POLL_INTERVAL).await;
-                return Ok(());
+                return Ok(None);
             }
             is_busy = !self.find_due(&scheduled::queue_of(target)?.group).await?;
         }
         let groups = self.groups().await?;
         unsent.retain(|group, _| groups.contains(group));
-        let mut available = self.queue.available();
+        let available = self.queue.available();
         let is_amqp = |it: &&GroupId| configs.config(it).queue.follows_amqp;
         let (mut has_limits, mut due) = (false, None);
         for group in groups.iter().filter(is_amqp) {
@@ -135,21 +158,33 @@ impl LedQueue<'_> {
         if has_limits && *settled < self.high_watermark() {
             *settled = self.high_watermark();
             sleep(if is_busy { Duration::ZERO } else { GRACE }).await;
-            return failure;
+            return failure.map(|()| None);
         }
-        if !is_busy {
-            failure?;
-            let delay = due.map(|due| due.since(self.queues.node.now()));
-            tokio::select! {
-                () = sleep(delay.unwrap_or_default()), if delay.is_some() => {}
-                Ok(()) = available.changed(), if has_limits => sleep(GRACE).await,
-                () = self.queue.forwarding_due() => {}
-                Ok(()) = appended.changed(), if target.is_some() || has_limits => {}
-                // The next event also passes changed settings to the coordinator.
-                () = self.settings_changed(configs, &groups) => {}
+        if is_busy {
+            return Ok(None);
+        }
+        failure?;
+        Ok(Some(Idle {
+            appended: (target.is_some() || has_limits).then_some(appended),
+            available: has_limits.then_some(available),
+            due,
+            configs,
+            groups,
+        }))
+    }
+
+    async fn wait(&self, mut idle: Idle) {
+        let delay = idle.due.map(|due| due.since(self.queues.node.now()));
+        tokio::select! {
+            Some(()) = OptionFuture::from(delay.map(sleep)) => {}
+            Some(Ok(())) = OptionFuture::from(idle.available.as_mut().map(|it| it.changed())) => {
+                sleep(GRACE).await;
             }
+            () = self.queue.forwarding_due() => {}
+            Some(Ok(())) = OptionFuture::from(idle.appended.as_mut().map(|it| it.changed())) => {}
+            // The next event also passes changed settings to the coordinator.
+            () = self.settings_changed(idle.configs, &idle.groups) => {}
         }
-        Ok(())
     }
 
     /// Applies expiry, and the maximum length up to `end`. Returns the time of the next call.

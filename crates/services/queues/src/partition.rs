@@ -2,6 +2,7 @@
 
 use std::{collections::HashMap, sync::Arc, time::Duration};
 
+use futures::channel::mpsc;
 use parking_lot::Mutex;
 use quipu_coordinator::{
     Now,
@@ -12,7 +13,7 @@ use quipu_metadata::{BrokerError, GroupConfigs, Metadata};
 use quipu_model::{Offset, PartitionKey};
 use quipu_node::{CoordinatorHandle, NotificationHandler, Resting};
 use tokio::{
-    sync::{Notify, mpsc, watch},
+    sync::{Notify, watch},
     time::Instant,
 };
 
@@ -222,7 +223,7 @@ impl NotificationHandler<QueueNotification> for QueueEvents {
                 tracing::warn!(%topic, partition = %self.data.partition, offset = %range.first, records = range.len(), group = group.as_str(), error = &*cause, "a group skipped records that reached its delivery limit: give it a dead-letter topic to keep such records");
             }
             // Ignore send errors: the upkeep task ends only when the replica stops.
-            notification => drop(self.upkeep.send(notification)),
+            notification => drop(self.upkeep.unbounded_send(notification)),
         }
     }
 

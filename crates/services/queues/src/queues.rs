@@ -7,7 +7,10 @@ use std::{
     sync::{Arc, OnceLock, Weak},
 };
 
-use futures::future::{BoxFuture, WeakShared};
+use futures::{
+    channel::mpsc,
+    future::{BoxFuture, WeakShared},
+};
 use parking_lot::{Mutex, RwLock};
 use quipu_coordinator::queue::{QueueCoordinator, QueueLimits};
 use quipu_metadata::queue_data_key;
@@ -15,7 +18,7 @@ use quipu_model::PartitionKey;
 use quipu_node::{
     Appender, Fetcher, Lanes, LeadershipFollower, Node, RunningReplica, Runtime, Writer,
 };
-use tokio::sync::{Notify, mpsc};
+use tokio::sync::Notify;
 use tokio_util::{sync::CancellationToken, task::TaskTracker};
 
 use crate::{
@@ -99,7 +102,7 @@ impl Queues {
         let Some(data) = queue_data_key(state.key()) else {
             return;
         };
-        let (upkeep, requests) = mpsc::unbounded_channel();
+        let (upkeep, requests) = mpsc::unbounded();
         let partition = Arc::new(QueuePartition::new(
             data,
             Arc::clone(&self.node.metadata),

@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use futures::channel::mpsc;
 use quipu_coordinator::{
     Now,
     queue::{Effects, QueueCoordinator, QueueNotification},
@@ -11,7 +12,6 @@ use quipu_model::NodeId;
 use quipu_node::{CoordinatorHandle, NotificationHandler, RunningReplica, Runtime};
 use quipu_replication::Partition;
 use quipu_storage::io::Clock;
-use tokio::sync::mpsc;
 use tokio_util::sync::DropGuard;
 
 use crate::{queues::Queues, upkeep::Upkeep};
@@ -32,7 +32,7 @@ impl StandaloneQueues {
         clock: Arc<dyn Clock>,
         create: impl Fn() -> QueueCoordinator + Send + Sync + 'static,
     ) -> Self {
-        let (sender, requests) = mpsc::unbounded_channel();
+        let (sender, requests) = mpsc::unbounded();
         let coordinator = Arc::new(CoordinatorHandle::new(Arc::new(UpkeepSender(sender))));
         let replica = RunningReplica::new(state.clone());
         Runtime::new((node, clock), Queues::TOPIC, &replica, &coordinator, create).spawn();
@@ -82,7 +82,7 @@ struct UpkeepSender(mpsc::UnboundedSender<QueueNotification>);
 impl NotificationHandler<QueueNotification> for UpkeepSender {
     fn notify(&self, notification: QueueNotification) {
         // The upkeep task ends only when the coordinator stops.
-        drop(self.0.send(notification));
+        drop(self.0.unbounded_send(notification));
     }
 
     fn coordinator_stopped(&self) {}

@@ -2,10 +2,10 @@
 
 use std::sync::Arc;
 
+use futures::{StreamExt, channel::mpsc};
 use quipu_coordinator::queue::{QueueCoordinator, QueueNotification};
 use quipu_node::CoordinatorHandle;
 use quipu_replication::Partition;
-use tokio::sync::mpsc;
 
 /// Keeps a state partition small.
 pub(crate) struct Upkeep {
@@ -17,14 +17,14 @@ pub(crate) struct Upkeep {
 impl Upkeep {
     /// Runs until the replica stops.
     pub(crate) async fn run(mut self) {
-        while let Some(request) = self.requests.recv().await {
+        while let Some(request) = self.requests.next().await {
             let done = match request {
                 QueueNotification::SnapshotDue => {
                     let end = *self.state.high_watermark().borrow();
                     let beginning = self
                         .coordinator
                         .call(move |queues, _, _| queues.begin_snapshot(end));
-                    beginning.await.map_err(|error| error.to_string())
+                    Box::pin(beginning).await.map_err(|error| error.to_string())
                 }
                 QueueNotification::Superseded(offset) => {
                     let deleted = self.state.delete_before(offset).await;

@@ -29,7 +29,7 @@ impl<S: StateMachine> Machine<S> {
             loop {
                 changes.mark_unchanged();
                 written.mark_unchanged();
-                let failure = work().await.err();
+                let failure = Box::pin(work()).await.err();
                 let is_active = self.handle.while_active(|| ()).is_ok();
                 tokio::time::sleep(INTERVAL).await;
                 match failure {

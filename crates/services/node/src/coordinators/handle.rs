@@ -10,13 +10,14 @@ use std::{
     time::Duration,
 };
 
+use futures::channel::mpsc;
 use parking_lot::{Mutex, RwLock};
 use quipu_coordinator::{EffectsOf, Now, RequestId, StateMachine};
 use quipu_metadata::{BrokerError, Outcome, Reason};
 use quipu_model::LeaderEpoch;
 use quipu_replication::Partition;
 use tokio::{
-    sync::{mpsc, oneshot, watch},
+    sync::{oneshot, watch},
     time::Instant,
 };
 
@@ -37,7 +38,8 @@ pub(super) enum State<S: StateMachine> {
 
 /// The event queue of a running coordinator, with the partition and the epoch in which it leads.
 pub(super) struct Active<S: StateMachine> {
-    pub(super) events: mpsc::Sender<Operation<S>>,
+    /// Unlike Tokio's channel, this one keeps no block of slots while it is empty.
+    pub(super) events: mpsc::UnboundedSender<Operation<S>>,
     pub(super) partition: Partition,
     pub(super) epoch: LeaderEpoch,
 }
@@ -107,7 +109,7 @@ impl<S: StateMachine> fmt::Debug for CoordinatorHandle<S> {
 
 impl<S: StateMachine> CoordinatorHandle<S> {
     /// The maximum number of queued events. Further events fail with [`Reason::Overloaded`].
-    pub(super) const MAX_QUEUED_EVENTS: usize = 4096;
+    const MAX_QUEUED_EVENTS: usize = 4096;
     /// The time limit for a quorum to confirm the leadership of this node before a read.
     const CONFIRMATION_TIMEOUT: Duration = Duration::from_secs(1);
     const REFUSAL_LIFETIME: Duration = Duration::from_secs(2);
@@ -214,14 +216,15 @@ impl<S: StateMachine> CoordinatorHandle<S> {
     }
 
     fn enqueue(&self, operation: Operation<S>) -> Result<(), BrokerError> {
-        match self.active()?.events.try_send(operation) {
-            Ok(()) => Ok(()),
-            Err(mpsc::error::TrySendError::Full(_)) => Err(BrokerError::new(
+        let events = self.active()?.events;
+        if events.len() >= Self::MAX_QUEUED_EVENTS {
+            return Err(BrokerError::new(
                 Reason::Overloaded,
                 "the coordinator has too many requests waiting: retry shortly",
-            )),
-            Err(mpsc::error::TrySendError::Closed(_)) => Err(not_coordinator_error()),
+            ));
         }
+        let sent = events.unbounded_send(operation);
+        sent.map_err(|_| not_coordinator_error())
     }
 
     pub(super) fn notify(&self, notification: S::Notification) {

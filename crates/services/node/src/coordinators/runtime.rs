@@ -3,6 +3,7 @@
 
 use std::{sync::Arc, time::Duration};
 
+use futures::{StreamExt, channel::mpsc, future::OptionFuture};
 use quipu_coordinator::{
     DecodeError, Effects, EffectsOf, Now, StateMachine, StoredRecord, TopicsView,
 };
@@ -13,10 +14,7 @@ use quipu_model::{
 };
 use quipu_replication::{AppendError, Partition};
 use quipu_storage::{ReadError, ReserveError, io::Clock};
-use tokio::{
-    sync::{mpsc, watch},
-    time::Instant,
-};
+use tokio::{sync::watch, task::coop, time::Instant};
 use tokio_util::sync::CancellationToken;
 
 use super::{
@@ -57,7 +55,7 @@ pub struct Runtime<S: StateMachine> {
     clock: Arc<dyn Clock>,
     create: Box<dyn Fn() -> S + Send + Sync>,
     handle: Arc<CoordinatorHandle<S>>,
-    topics: watch::Receiver<Arc<TopicsView>>,
+    topics: Option<watch::Receiver<Arc<TopicsView>>>,
     /// The moment from which [`Now::elapsed`] counts.
     started: Instant,
 }
@@ -93,7 +91,7 @@ impl<S: StateMachine> Runtime<S> {
             clock,
             create: Box::new(create),
             handle: Arc::clone(handle),
-            topics: watch::Sender::default().subscribe(),
+            topics: None,
             started: Instant::now(),
         }
     }
@@ -101,6 +99,7 @@ impl<S: StateMachine> Runtime<S> {
     /// Sets the topics that the state machine sees. By default, it sees none.
     #[must_use]
     pub fn with_topics(self, topics: watch::Receiver<Arc<TopicsView>>) -> Self {
+        let topics = Some(topics);
         Self { topics, ..self }
     }
 
@@ -130,7 +129,8 @@ impl<S: StateMachine> Runtime<S> {
             };
             self.handle.set(State::Loading);
             let stopped = tokio::select! {
-                stopped = self.serve_epoch(epoch, needs_barrier) => stopped,
+                // The box keeps the task of a follower small.
+                stopped = Box::pin(self.serve_epoch(epoch, needs_barrier)) => stopped,
                 _ = leadership.wait_for(|now| now.epoch != epoch || !now.ready) => StopReason::Deposed,
             };
             self.handle.set(State::Inactive);
@@ -152,10 +152,10 @@ impl<S: StateMachine> Runtime<S> {
 
     /// Loads the state and serves it during one epoch.
     async fn serve_epoch(&self, epoch: LeaderEpoch, needs_barrier: bool) -> StopReason {
-        if needs_barrier && let Err(stopped) = self.append_barrier(epoch).await {
+        if needs_barrier && let Err(stopped) = Box::pin(self.append_barrier(epoch)).await {
             return stopped;
         }
-        let state_machine = match self.load().await {
+        let state_machine = match Box::pin(self.load()).await {
             Ok(state_machine) => state_machine,
             Err(stopped) => return stopped,
         };
@@ -230,14 +230,18 @@ impl<S: StateMachine> Runtime<S> {
         epoch: LeaderEpoch,
         writer: &mut Writer,
     ) -> Result<std::convert::Infallible, StopReason> {
-        let (sender, mut events) = mpsc::channel(CoordinatorHandle::<S>::MAX_QUEUED_EVENTS);
+        let (sender, mut events) = mpsc::unbounded();
         self.handle.set(State::Active(Active {
             events: sender,
             partition: self.partition.clone(),
             epoch,
         }));
         let mut topics = self.topics.clone();
-        let first = Arc::clone(&topics.borrow_and_update());
+        let view = |topics: &mut Option<watch::Receiver<Arc<TopicsView>>>| {
+            let topics = topics.as_mut();
+            topics.map_or_else(Arc::default, |it| Arc::clone(&it.borrow_and_update()))
+        };
+        let first = view(&mut topics);
         self.apply(writer, |now, effects| {
             state_machine.on_loaded(now, first, effects);
         });
@@ -251,13 +255,13 @@ impl<S: StateMachine> Runtime<S> {
                 () = reach(due), if writer.has_capacity() => {
                     self.apply(writer, |now, effects| state_machine.tick(now, effects));
                 }
-                Ok(()) = topics.changed() => {
-                    let view = Arc::clone(&topics.borrow_and_update());
+                Some(Ok(())) = OptionFuture::from(topics.as_mut().map(|it| it.changed())) => {
+                    let view = view(&mut topics);
                     self.apply(writer, |now, effects| {
                         state_machine.topics_changed(now, view, effects);
                     });
                 }
-                Some(first) = events.recv(), if writer.has_capacity() => {
+                Some(first) = coop::cooperative(events.next()), if writer.has_capacity() => {
                     let queued = std::iter::from_fn(|| events.try_recv().ok());
                     let operations = std::iter::once(first).chain(queued);
                     self.run_operations(&mut state_machine, operations, writer);
