@@ -249,7 +249,7 @@ impl History {
                 is_found = true;
                 has_dropped |= track.has_dropped_since(first * step);
                 for (index, sum) in (first..).zip(column) {
-                    *sum = series.combine(*sum, track.value(index, step));
+                    *sum = series.combine(*sum, track.value(index, step, self.newest));
                 }
             }
         }

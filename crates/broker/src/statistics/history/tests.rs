@@ -93,7 +93,7 @@ fn unchanged_series_need_no_rings_and_deleted_topics_disappear() {
 #[test]
 fn history_stays_within_16_mib() {
     let mut history = History::new(time(0));
-    for slot in 1..=3 {
+    for slot in 1..=5 {
         history.record(time(slot), &report(0..20_000, slot));
     }
     let tracks = history.subjects.values().flatten();
@@ -101,9 +101,9 @@ fn history_stays_within_16_mib() {
         + history.subjects.keys().map(Subject::bytes).sum::<usize>();
     assert!((15 << 20..=16 << 20).contains(&bytes), "{bytes}");
     for (topic, expected) in [
-        (None, (vec![1., 2., 3.], false)),
-        (Some("topic-000999"), (vec![1., 2., 3.], false)),
-        (Some("topic-002000"), (vec![-1., -1., 3.], true)),
+        (None, (vec![3., 4., 5.], false)),
+        (Some("topic-000999"), (vec![3., 4., 5.], false)),
+        (Some("topic-002000"), (vec![3., 4., 5.], true)),
         (Some("topic-019999"), (vec![-1., -1., -1.], true)),
     ] {
         assert_eq!(tail(&history, topic, HistoryRange::Hour), expected);
@@ -113,13 +113,30 @@ fn history_stays_within_16_mib() {
 #[test]
 fn quiet_topics_make_room_for_active_ones() {
     let mut history = History::new(time(0));
-    history.record(time(1), &report(0..1200, 1));
-    history.record(time(2), &report(0..1200, 2));
-    for slot in HOUR_VALUES + 2..HOUR_VALUES + 6 {
-        let mut quiet = report(0..1199, 2);
+    for slot in 1..=5 {
+        history.record(time(slot), &report(0..1200, slot));
+    }
+    for slot in HOUR_VALUES + 5..HOUR_VALUES + 12 {
+        let mut quiet = report(0..1199, 5);
         quiet.topics.extend(report(1199..1200, slot).topics);
         history.record(time(slot), &quiet);
     }
     let (values, _) = tail(&history, Some("topic-001199"), HistoryRange::Hour);
-    assert_eq!(values, [363., 364., 365.]);
+    assert_eq!(values, [369., 370., 371.]);
+    assert_eq!(rings(&history), History::NODE_RINGS + 4);
+}
+
+#[test]
+fn one_burst_needs_no_rings_and_survives_their_allocation() {
+    let (mut history, topic) = (History::new(time(0)), Some("topic-000000"));
+    for (slot, value) in (28..).zip([0, 6, 3, 0]) {
+        history.record(time(slot), &report(0..1, value));
+    }
+    assert_eq!(rings(&history), History::NODE_RINGS);
+    assert_eq!(tail(&history, topic, HistoryRange::Hour).0, [6., 3., 0.]);
+    assert_eq!(tail(&history, topic, HistoryRange::Day).0, [-1., 3., 1.5]);
+    history.record(time(32), &report(0..1, 9));
+    assert_eq!(rings(&history), History::NODE_RINGS + 4);
+    assert_eq!(tail(&history, topic, HistoryRange::Hour).0, [3., 0., 9.]);
+    assert_eq!(tail(&history, topic, HistoryRange::Day).0, [-1., 3., 4.]);
 }

@@ -9,15 +9,33 @@ pub(super) const DAY_VALUES: u64 = 288;
 pub(super) const SLOTS_PER_DAY_VALUE: u64 = 30;
 pub(super) const DAY_SLOTS: u64 = DAY_VALUES * SLOTS_PER_DAY_VALUE;
 
-/// A series. It needs no memory for its values as long as they are all the same.
+/// A series. It needs no memory for its values as long as they rarely change.
 #[derive(Debug)]
 pub(super) struct Track {
-    last: f32,
-    /// The first slot from which all values equal `last`.
-    unchanged_since: u64,
+    /// The last changes, the newest one last. The unused ones have the value NaN.
+    steps: [Step; 4],
     rings: Option<Box<Rings>>,
-    /// The newest slot whose value was dropped for lack of memory.
-    dropped: Option<u64>,
+    /// The first slot after those whose values were dropped for lack of memory.
+    complete_from: u32,
+}
+
+/// A value, and the slot from which it holds.
+#[derive(Clone, Copy, Debug)]
+struct Step {
+    since: u32,
+    value: f32,
+}
+
+impl Step {
+    const UNUSED: Self = Self {
+        since: 0,
+        value: f32::NAN,
+    };
+
+    fn new(slot: u64, value: f32) -> Self {
+        let since = u32::try_from(slot).unwrap_or(u32::MAX);
+        Self { since, value }
+    }
 }
 
 #[derive(Debug)]
@@ -29,24 +47,29 @@ pub(super) struct Rings {
 impl Track {
     pub(super) fn new(slot: u64, value: f32) -> Self {
         Self {
-            last: value,
-            unchanged_since: slot,
+            steps: only(Step::new(slot, value)),
             rings: None,
-            dropped: None,
+            complete_from: 0,
         }
     }
 
-    /// Adds the value of a slot after `previous`. A change takes one of the `spare_rings`. Without
-    /// one, the series forgets its earlier values.
+    fn last(&self) -> Step {
+        let [.., last] = self.steps;
+        last
+    }
+
+    /// Adds the value of a slot after `previous`. If the steps are used up, a change takes one of
+    /// the `spare_rings`. Without one, the series forgets its oldest step.
     pub(super) fn push(&mut self, previous: u64, slot: u64, value: f32, spare_rings: &mut usize) {
-        if value.to_bits() != self.last.to_bits() {
-            if !self.has_rings() && !self.last.is_nan() {
+        if value.to_bits() != self.last().value.to_bits() {
+            let [oldest, second, third, last] = self.steps;
+            if !self.has_rings() && !oldest.value.is_nan() {
                 match spare_rings.checked_sub(1) {
                     Some(left) => (self.rings, *spare_rings) = (Some(self.expand(previous)), left),
-                    None => self.dropped = Some(previous),
+                    None => self.complete_from = second.since,
                 }
             }
-            (self.last, self.unchanged_since) = (value, slot);
+            self.steps = [second, third, last, Step::new(slot, value)];
         }
         if let Some(rings) = &mut self.rings {
             for missed in (previous + 1).max(slot.saturating_sub(DAY_SLOTS))..slot {
@@ -66,21 +89,20 @@ impl Track {
             (&mut rings.day[..], SLOTS_PER_DAY_VALUE),
         ] {
             let length = ring.len();
-            for index in (self.unchanged_since / step..=newest / step)
-                .rev()
-                .take(length)
-            {
-                ring[index as usize % length] = self.last;
+            for index in (0..=newest / step).rev().take(length) {
+                ring[index as usize % length] = self.value(index, step, newest);
             }
         }
         rings
     }
 
-    /// Releases the memory of a series that has not changed after `slot`.
+    /// Forgets the earlier values of a series that has not changed after `slot`.
     pub(super) fn shrink(&mut self, slot: u64, spare_rings: &mut usize) {
-        if self.unchanged_since <= slot && self.rings.take().is_some() {
-            *spare_rings += 1;
-            self.dropped = self.unchanged_since.checked_sub(1);
+        let last = self.last();
+        let has_earlier = self.has_rings() || self.steps[..3].iter().any(|it| !it.value.is_nan());
+        if u64::from(last.since) <= slot && has_earlier {
+            *spare_rings += usize::from(self.rings.take().is_some());
+            (self.steps, self.complete_from) = (only(last), last.since);
         }
     }
 
@@ -89,24 +111,38 @@ impl Track {
     }
 
     pub(super) fn is_empty(&self) -> bool {
-        !self.has_rings() && self.last.is_nan()
+        !self.has_rings() && self.steps.iter().all(|it| it.value.is_nan())
     }
 
     /// Returns whether the series has dropped a value of this slot or a later one.
     pub(super) fn has_dropped_since(&self, slot: u64) -> bool {
-        self.dropped >= Some(slot)
+        u64::from(self.complete_from) > slot
     }
 
-    /// Returns the value of the `step` slots from `index * step` on. They must be within the last
-    /// hour if `step` is 1, and otherwise within the last day.
-    pub(super) fn value(&self, index: u64, step: u64) -> f32 {
+    /// Returns the value of the `step` slots from `index * step` on. They must be within the hour
+    /// before `newest` if `step` is 1, and otherwise within the day.
+    pub(super) fn value(&self, index: u64, step: u64, newest: u64) -> f32 {
+        let at = |slot| {
+            let step = self.steps.iter().rfind(|it| u64::from(it.since) <= slot);
+            step.map_or(f32::NAN, |it| it.value)
+        };
         match &self.rings {
             Some(rings) if step == 1 => rings.hour[(index % HOUR_VALUES) as usize],
             Some(rings) => rings.day[(index % DAY_VALUES) as usize],
-            None if index >= self.unchanged_since / step => self.last,
-            None => f32::NAN,
+            None => mean((index * step..=newest).take(step as usize).map(at)),
         }
     }
+}
+
+fn only(step: Step) -> [Step; 4] {
+    [Step::UNUSED, Step::UNUSED, Step::UNUSED, step]
+}
+
+/// Returns the mean of the known values, or NaN if there is none.
+fn mean(values: impl Iterator<Item = f32>) -> f32 {
+    let known = values.filter(|value| !value.is_nan()).map(f64::from);
+    let (sum, count) = known.fold((0.0, 0.0), |(sum, count), it| (sum + it, count + 1.0));
+    (sum / count) as f32
 }
 
 impl Rings {
@@ -114,9 +150,6 @@ impl Rings {
         self.hour[(slot % HOUR_VALUES) as usize] = value;
         let slots = slot - slot % SLOTS_PER_DAY_VALUE..=slot;
         let values = slots.map(|slot| self.hour[(slot % HOUR_VALUES) as usize]);
-        let known = values.filter(|value| !value.is_nan());
-        let (sum, count) = known.fold((0.0, 0.0), |(sum, count), it| (sum + it, count + 1.0));
-        // The mean of no values is NaN.
-        self.day[(slot / SLOTS_PER_DAY_VALUE % DAY_VALUES) as usize] = sum / count;
+        self.day[(slot / SLOTS_PER_DAY_VALUE % DAY_VALUES) as usize] = mean(values);
     }
 }
