@@ -3,7 +3,8 @@
 //! Each replica decides alone. To Raft, its sleep is a restart without a loss:
 //!
 //! - No request uses the instance, and it has handled all earlier ones.
-//! - The replica has been quiesced for longer than a lease, so the next instance forgets none.
+//! - A replica with other members has been quiesced for longer than a lease, so the next instance
+//!   forgets none.
 //! - The instance has ended and the log is flushed before the next instance starts.
 //!
 //! A sleeping replica reports the last state of its instance, and serves committed records. It
@@ -20,12 +21,17 @@ use crate::{
     sleeper::Sleeper, type_config::TypeConfig,
 };
 
-/// The interval at which an idle replica checks whether it can fall asleep.
-pub(crate) const CHECK_INTERVAL: Duration = Duration::from_millis(500);
+/// The longest interval at which an idle replica checks whether it can fall asleep.
+const CHECK_INTERVAL: Duration = Duration::from_millis(500);
 /// The shortest idle time before a sleep. No lease outlasts it.
 const MIN_IDLE_TIME: Duration = LEASE.saturating_mul(2);
 /// Up to this number of instances, a replica whose sleeps are short may stay awake for longer.
 const MIN_CROWD: usize = 256;
+/// The shortest idle time of a replica without other members, which has granted no lease. It keeps
+/// a burst over many partitions from having all their instances at once.
+const MIN_SOLE_IDLE_TIME: Duration = Duration::from_millis(20);
+/// Above this number of instances, such a replica does not wait for the usual idle time.
+const MIN_SOLE_CROWD: usize = 64;
 
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct SleepOptions {
@@ -76,6 +82,10 @@ pub(crate) struct Drowsiness {
     /// The idle time before a sleep on a crowded node. It grows if sleeps are short, so that slow
     /// traffic does not start an instance for each record.
     patience: Duration,
+    /// The duration of the last sleep.
+    slept: Option<Duration>,
+    /// The time until the next check. It grows while the replica stays awake.
+    interval: Duration,
 }
 
 impl Drowsiness {
@@ -83,16 +93,29 @@ impl Drowsiness {
         Self {
             options,
             idle: None,
-            patience: MIN_IDLE_TIME,
+            patience: Duration::ZERO,
+            slept: None,
+            interval: MIN_SOLE_IDLE_TIME / 2,
         }
     }
 
     pub(crate) fn note_sleep(&mut self, duration: Duration) {
-        self.idle = None;
-        self.patience = match duration < self.options.idle_timeout {
-            true => (self.patience + duration).saturating_mul(2),
-            false => MIN_IDLE_TIME,
+        // The first sleep ends with the first use, which says nothing about the next one.
+        let is_short = self.slept.is_some() && duration < self.options.idle_timeout;
+        *self = Self {
+            patience: match is_short {
+                true => (self.patience + duration).saturating_mul(2),
+                false => Duration::ZERO,
+            },
+            slept: Some(duration),
+            ..Self::new(self.options)
         };
+    }
+
+    /// Returns the time of the next call of [`Self::is_due`].
+    pub(crate) fn next_check(&mut self) -> Instant {
+        let next = CHECK_INTERVAL.min(self.interval * 2);
+        Instant::now() + std::mem::replace(&mut self.interval, next)
     }
 
     /// Returns whether the replica has been idle for long enough.
@@ -102,18 +125,32 @@ impl Drowsiness {
             Some((before, since)) if before == seen => (seen, since),
             _ => (seen, now),
         });
-        let (instances, max) = (
-            inner.node_replicas.status().instances(),
-            self.options.max_instances,
-        );
+        let is_sole = view.leading().is_ok() && !view.leads_others();
+        let timeout = self.timeout(inner.node_replicas.status().instances(), is_sole);
+        self.idle.is_some_and(|(_, since)| now - since >= timeout)
+    }
+
+    fn timeout(&self, instances: usize, is_sole: bool) -> Duration {
+        let SleepOptions {
+            idle_timeout,
+            max_instances,
+        } = self.options;
+        let (crowd, shortest) = match is_sole {
+            true => (max_instances.min(MIN_SOLE_CROWD), MIN_SOLE_IDLE_TIME),
+            false => (max_instances, MIN_IDLE_TIME),
+        };
         let timeout = match instances {
             // Patience must not let a scan of all partitions keep all their instances.
-            _ if instances > max.saturating_mul(2).max(MIN_CROWD) => MIN_IDLE_TIME,
-            _ if instances > max => self.patience.min(self.options.idle_timeout),
-            _ => self.options.idle_timeout,
+            _ if instances > max_instances.saturating_mul(2).max(MIN_CROWD) => {
+                match self.slept.is_some_and(|it| it < MIN_IDLE_TIME) {
+                    true => self.patience.min(MIN_IDLE_TIME),
+                    false => Duration::ZERO,
+                }
+            }
+            _ if instances > crowd => self.patience.min(idle_timeout),
+            _ => idle_timeout,
         };
-        self.idle
-            .is_some_and(|(_, since)| now - since >= timeout.max(MIN_IDLE_TIME))
+        timeout.max(shortest)
     }
 
     /// Ends the instance of a replica that is due, unless something happens meanwhile.
@@ -146,4 +183,36 @@ pub(crate) enum Attempt {
     Disturbed,
     /// Without a sleeper, the replica must restart at once.
     Ended(Option<Sleeper>),
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const OPTIONS: SleepOptions = SleepOptions {
+        idle_timeout: Duration::from_secs(50),
+        max_instances: 512,
+    };
+
+    #[test]
+    fn only_a_replica_without_other_members_sleeps_within_a_lease() {
+        let drowsiness = Drowsiness::new(OPTIONS);
+        assert_eq!(drowsiness.timeout(64, true), OPTIONS.idle_timeout);
+        assert_eq!(drowsiness.timeout(65, true), MIN_SOLE_IDLE_TIME);
+        assert_eq!(drowsiness.timeout(512, false), OPTIONS.idle_timeout);
+        for instances in [513, 100_000] {
+            assert_eq!(drowsiness.timeout(instances, false), MIN_IDLE_TIME);
+        }
+    }
+
+    #[test]
+    fn slow_traffic_keeps_its_instance_after_two_sleeps() {
+        let (mut drowsiness, pause) = (Drowsiness::new(OPTIONS), Duration::from_secs(5));
+        (0..2).for_each(|_| drowsiness.note_sleep(pause));
+        assert!(drowsiness.timeout(1024, true) > pause);
+        // On a node with twice its instances, only traffic with shorter pauses does.
+        assert_eq!(drowsiness.timeout(1025, true), MIN_SOLE_IDLE_TIME);
+        drowsiness.note_sleep(Duration::from_secs(1));
+        assert_eq!(drowsiness.timeout(1025, true), MIN_IDLE_TIME);
+    }
 }

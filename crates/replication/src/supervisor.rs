@@ -238,7 +238,7 @@ async fn event_loop(
     let (mut last_entry, mut written_at, mut pause) = (None, Instant::now(), Duration::ZERO);
     let idle_check_interval = idle_timeout.min(IDLE_CHECK_INTERVAL);
     let idle_timer = tokio::time::sleep(idle_check_interval);
-    let sleep_timer = tokio::time::sleep(sleep::CHECK_INTERVAL);
+    let sleep_timer = tokio::time::sleep_until(drowsiness.next_check());
     tokio::pin!(idle_timer, sleep_timer);
     loop {
         let forced = forced_voters.borrow_and_update().clone();
@@ -315,7 +315,7 @@ async fn event_loop(
                 {
                     return sleeper;
                 }
-                sleep_timer.as_mut().reset(Instant::now() + sleep::CHECK_INTERVAL);
+                sleep_timer.as_mut().reset(drowsiness.next_check());
             }
             _ = learner_wake.tick(), if is_learner => wake_voters(inner, &raft_handle),
             _ = requested_trim.changed(), if trimming.is_terminated() => {
