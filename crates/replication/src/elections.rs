@@ -53,7 +53,12 @@ impl Elections {
         let wait = || {
             quiescence.become_dormant();
         };
+        // Only the wake of a dormant replica starts the instance of one that has started asleep.
+        if quiescence.lifecycle().is_asleep() {
+            wait();
+        }
         if let Some(replica) = self.queue.begin_or_wait(turn, replica, wait) {
+            quiescence.wake();
             let turns = Arc::clone(self).execute_turns(turn, replica);
             self.node_replicas.tasks.spawn("elections", Box::pin(turns));
         }

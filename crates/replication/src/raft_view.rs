@@ -10,14 +10,16 @@ use openraft::{
     type_config::TypeConfigExt as _,
 };
 use quipu_model::{LogId, NodeId, RaftIndex, Term, Vote};
+use quipu_storage::ControlKind;
 
 use crate::{
     config::LEASE,
     members::{FollowerProgress, Leadership, Members},
     messages::{QuiesceRequest, VoteResponse},
-    replica::Replica,
+    replica::{AppliedState, Replica},
     type_config::{
-        TypeConfig, from_raft_id, from_raft_vote, is_sole_voter, to_raft_id, to_raft_vote,
+        RaftLogId, TypeConfig, from_raft_id, from_raft_vote, is_sole_voter, to_raft_id,
+        to_raft_vote,
     },
 };
 
@@ -66,27 +68,60 @@ impl RaftView {
         if !(is_alone && has_led && applied.last == last && log.may_vote()) {
             return None;
         }
+        Some(Self::stored(
+            id,
+            (vote, ServerState::Leader),
+            last,
+            &applied,
+        ))
+    }
+
+    /// Returns what a new instance would report before it finds a leader, if this replica is one of
+    /// several voters and has applied their membership.
+    pub(crate) fn of_restarted_voter(replica: &Replica) -> Option<Self> {
+        let (id, log, applied) = (replica.node.get(), &replica.log, replica.applied.lock());
+        let (vote, last) = (log.vote()?, log.state().last?);
+        let (newest, _) = log.newest_control(ControlKind::Membership, last.index)?;
+        let members = Members::from_membership(applied.membership.membership());
+        let is_applied = *applied.membership.log_id() == Some(to_raft_id(newest));
+        let has_others = members.voters.len() > 1 && members.voters.contains(&replica.node);
+        // A restarted leader has given up its leadership.
+        let vote = Vote {
+            committed: vote.committed && vote.node != replica.node,
+            ..vote
+        };
+        let role = (vote, ServerState::Follower);
+        (is_applied && has_others && !members.changing && log.may_vote())
+            .then(|| Self::stored(id, role, Some(to_raft_id(last)), &applied))
+    }
+
+    fn stored(
+        id: u64,
+        (vote, state): (Vote, ServerState),
+        last_log: Option<RaftLogId>,
+        applied: &AppliedState,
+    ) -> Self {
         let members = Arc::new(applied.membership.clone());
         let server = RaftServerMetrics {
             id,
             vote: to_raft_vote(vote),
-            state: ServerState::Leader,
-            current_leader: Some(id),
+            state,
+            current_leader: (state == ServerState::Leader).then_some(id),
             membership_config: Arc::clone(&members),
             committed_membership_config: members,
         };
         let data = RaftDataMetrics {
-            last_log: last,
-            local_committed: last,
-            cluster_committed: last,
-            last_applied: last,
+            last_log,
+            local_committed: applied.last,
+            cluster_committed: applied.last,
+            last_applied: applied.last,
             ..RaftDataMetrics::default()
         };
-        Some(Self {
+        Self {
             server: TypeConfig::watch_channel(server).1,
             data: TypeConfig::watch_channel(data).1,
             started_at: tokio::time::Instant::now(),
-        })
+        }
     }
 
     /// Returns the term in which this replica leads.

@@ -397,6 +397,10 @@ impl Replicator {
                 factory.network.first_election.end();
                 return Ok((replica, RunState::Asleep(view), false));
             }
+            // Such a replica waits for its turn in any case, and needs no instance until then.
+            if is_crowded && let Some(view) = RaftView::of_restarted_voter(&replica) {
+                return Ok((replica, RunState::Asleep(view), true));
+            }
             let StartedRaft {
                 raft_handle,
                 must_campaign,

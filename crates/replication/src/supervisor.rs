@@ -68,11 +68,15 @@ impl Requests {
         // Trims that were applied before this task started must be executed too.
         trim.mark_changed();
         sealed.mark_changed();
+        let mut forced_voters = replica.forced_voters.subscribe();
+        if forced_voters.borrow_watched().is_some() {
+            forced_voters.mark_changed();
+        }
         Self {
             trim,
             sealed,
             purge: replica.requested_purge.subscribe(),
-            forced_voters: replica.forced_voters.subscribe(),
+            forced_voters,
         }
     }
 
@@ -184,6 +188,10 @@ async fn end_sleep(
             // The requests that wait for this instance must not find it without a leader.
             let electing = await_leadership(replica, started.raft_handle.view.clone());
             let _ = tokio::time::timeout(SOLE_ELECTION_TIMEOUT, electing).await;
+        }
+        // A replica that has started asleep keeps its turn, and hides the leader from before.
+        if started.must_campaign && lifecycle.awaits_leader() {
+            return continue_with(inner, started.raft_handle).await;
         }
         return resume(inner, started.raft_handle).await;
     }

@@ -181,6 +181,7 @@ struct Cluster {
     /// The number of bytes that a follower may lack before it copies segments.
     catch_up_threshold_bytes: u64,
     sleep_after: Duration,
+    max_instances: usize,
 }
 
 fn node(id: u64) -> NodeId {
@@ -216,6 +217,7 @@ impl Cluster {
             idle_timeout,
             catch_up_threshold_bytes,
             sleep_after: Duration::MAX,
+            max_instances: usize::MAX,
         };
         cluster.bootstrap(initial_voters).await;
         cluster
@@ -254,6 +256,7 @@ impl Cluster {
         let replicator = Replicator::new(node, Arc::clone(&store), Arc::new(transport))
             .quiesce_after(self.idle_timeout)
             .sleep_after(self.sleep_after)
+            .max_instances(self.max_instances)
             .catch_up_threshold_bytes(self.catch_up_threshold_bytes);
         let config = TopicConfig {
             segment_bytes: 4096,

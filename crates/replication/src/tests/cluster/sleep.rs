@@ -13,7 +13,7 @@ use super::{
     super::{TEST_TIMEOUT, at, idempotent_batch, plain_batch},
     Cluster, node, wait_for_leadership,
 };
-use crate::{Acks, AppendError, Leadership, Partition, config::LEASE};
+use crate::{Acks, AppendError, Leadership, Partition, StartMode, config::LEASE};
 
 const POLL_INTERVAL: Duration = Duration::from_millis(10);
 
@@ -35,6 +35,7 @@ impl Cluster {
             idle_timeout: Duration::from_millis(200),
             catch_up_threshold_bytes: u64::MAX,
             sleep_after: Duration::ZERO,
+            max_instances: usize::MAX,
         };
         cluster.bootstrap(voters).await;
         cluster.fill(0, 10).await;
@@ -151,6 +152,29 @@ async fn a_leader_that_crashes_in_its_sleep_needs_an_election() {
 }
 
 #[tokio::test]
+async fn voters_that_start_asleep_name_no_leader_until_they_have_elected_one() {
+    let mut cluster = Cluster::drowsy(&[1, 2, 3]).await;
+    let (_, _, before) = cluster.asleep().await;
+    cluster.max_instances = 0;
+    let mut disks = Vec::new();
+    for (id, member) in std::mem::take(&mut cluster.members) {
+        member.partition.shutdown().await;
+        member.store.close().unwrap();
+        disks.push((id, member.disk));
+    }
+    let voters = [1, 2, 3].map(node);
+    for (id, disk) in disks {
+        let started = cluster.run(id, disk, StartMode::Bootstrap(&voters)).await;
+        assert!(started.is_asleep() && !started.is_verified());
+        assert_eq!(started.leader(), (None, before.epoch));
+    }
+    cluster.fill(10, 12).await;
+    assert!(cluster.leader().await.1.leader().1 > before.epoch);
+    cluster.assert_replicas_equal(&[1, 2, 3], 0, 12).await;
+    cluster.stop().await;
+}
+
+#[tokio::test]
 async fn a_leader_keeps_its_instance_after_it_has_offered_its_leadership() {
     let cluster = Cluster::drowsy(&[1]).await;
     let (_, leader) = cluster.leader().await;
@@ -203,7 +227,7 @@ async fn trims_transfers_and_new_members_wake_a_group() {
 
     let (id, leader, _) = cluster.asleep().await;
     assert_eq!(id, next);
-    cluster.add(node(4), crate::StartMode::Join(None)).await;
+    cluster.add(node(4), StartMode::Join(None)).await;
     leader.add_learner(node(4), TEST_TIMEOUT).await.unwrap();
     cluster.assert_replicas_equal(&[1, 2, 3, 4], 4, 10).await;
     cluster.stop().await;
