@@ -10,7 +10,7 @@ use quipu_model::{NodeId, Offset};
 use tokio::time::{Instant, sleep, timeout};
 
 use super::{
-    super::{TEST_TIMEOUT, at, idempotent_batch, plain_batch},
+    super::{NOW, TEST_TIMEOUT, at, idempotent_batch, plain_batch},
     Cluster, node, wait_for_leadership,
 };
 use crate::{Acks, AppendError, Leadership, Partition, StartMode, config::LEASE};
@@ -87,6 +87,22 @@ async fn readers_and_monitors_wake_no_replica() {
         }
         cluster.stop().await;
     }
+}
+
+#[tokio::test]
+async fn a_replica_returns_to_the_agenda_when_it_has_woken() {
+    let cluster = Cluster::drowsy(&[1]).await;
+    let (id, leader, _) = cluster.asleep().await;
+    let agenda = cluster.members[&id].replicator.agenda();
+    assert_eq!(agenda.next_round(NOW), [leader.key()]);
+    assert_eq!(agenda.next_round(NOW), []);
+    let sleep_number = leader.sleep_number();
+
+    cluster.fill(10, 12).await;
+    cluster.asleep().await;
+    assert_eq!(agenda.next_round(NOW), [leader.key()]);
+    assert!(leader.sleep_number() > sleep_number);
+    cluster.stop().await;
 }
 
 #[tokio::test]
