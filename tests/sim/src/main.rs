@@ -112,6 +112,9 @@ struct Options {
     /// mutants of these operations instead of the others.
     #[arg(long, conflicts_with_all = ["brokers", "queues", "transactions", "clocks", "rollbacks", "corrupts"])]
     operator: bool,
+    /// Give the operator many idle topics and queues, and count their work.
+    #[arg(long, requires = "operator", conflicts_with_all = ["mutant", "mutants"])]
+    crowd: bool,
     /// Run every mutant until an invariant detects it, for at most `--seeds` seeds each.
     #[arg(long)]
     mutants: bool,
@@ -160,6 +163,7 @@ impl Options {
             groups: groups && !brokers,
             brokers,
             operator: self.operator || self.mutant.is_some_and(Mutant::needs_operator),
+            crowd: self.crowd,
             bucket: self.bucket || self.mutant.is_some_and(Mutant::needs_bucket),
             front: self.front.or(self.mutant.and_then(Mutant::front)),
             queues,

@@ -9,7 +9,7 @@ use std::{
 };
 
 use parking_lot::Mutex;
-use prometheus_client::registry::Registry;
+use prometheus_client::{encoding::text::encode, registry::Registry};
 use quipu_broker::{
     BrokerConfig, ClusterClock, Membership, NodeFailure, StartError,
     assembly::{Environment, ObjectStores, Parts},
@@ -80,6 +80,7 @@ struct State {
     /// The disk as the current process sees it.
     mounted: Option<NodeDisk>,
     stores: Option<Stores>,
+    registry: Registry,
     /// The reason for the last exit since the operator has started the service.
     exit: String,
 }
@@ -99,6 +100,7 @@ impl Machine {
             service: None,
             mounted: None,
             stores: None,
+            registry: Registry::default(),
             exit: String::new(),
         };
         Arc::new(Self {
@@ -134,6 +136,18 @@ impl Machine {
             .parts
             .not_ready_reason()
             .filter(|it| !is_hasty || it.contains("removed"))
+    }
+
+    /// Returns the visits of periodic jobs in this process, and the writes and syncs of its disk.
+    pub(super) fn work(&self) -> Option<[u64; 2]> {
+        let (state, mut text) = (self.state.lock(), String::new());
+        encode(&mut text, &state.registry).ok()?;
+        let (_, rest) = text.split_once("replica_visits_total ")?;
+        let disk = &state.volume.disk;
+        Some([
+            rest.lines().next()?.parse().ok()?,
+            disk.writes() + disk.syncs(),
+        ])
     }
 
     /// Returns a snapshot of the volume.
@@ -294,7 +308,9 @@ impl Machine {
             buckets: Arc::new(ObjectStores),
             security: None,
         };
-        let (parts, startup) = Parts::new(&config, &environment, &mut Registry::default())?;
+        let mut registry = Registry::default();
+        let (parts, startup) = Parts::new(&config, &environment, &mut registry)?;
+        self.state.lock().registry = registry;
         site.network.serve_all(place, parts.host());
         links.start(parts.host());
         parts.connect();

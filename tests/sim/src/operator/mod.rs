@@ -14,6 +14,7 @@
 
 mod checks;
 mod commands;
+pub(crate) mod crowd;
 mod disks;
 mod fleet;
 mod links;
