@@ -78,3 +78,19 @@ ticks_of() {
 
 # seconds_since NANOSECONDS: prints the seconds since a time of `date +%s%N`.
 seconds_since() { awk -v since="$1" -v now="$(date +%s%N)" 'BEGIN { printf "%.2f", (now - since) / 1e9 }'; }
+
+# megabytes N FIELD: prints a figure of a broker's memory, such as RssAnon.
+megabytes() { awk -v name="$2:" '$1 == name { printf "%.0f", $2 * 1024 / 1e6 }' "/proc/${pids[$1]}/status"; }
+
+# instances_of N: prints the number of replicas of a broker that are not asleep.
+instances_of() {
+  curl --silent --fail --max-time 60 "http://$(http_address "$1")/metrics" |
+    awk '$1 == "quipu_replicas" { n += $2 } $1 == "quipu_replicas_asleep" { n -= $2; print n }'
+}
+
+# write TOPIC RECORDS OPTION...: writes each record to the next partition, and prints a report.
+write() { "$quipu" bench produce --topic "$1" --records "$2" --record-size 1024 --batch-bytes 1024 --json "${@:3}"; }
+write_singly() { write "$1" "$2" --outstanding 1 --linger-ms 0; }
+
+# latency NAME: prints a latency of a report, such as p50, in milliseconds.
+latency() { grep -o "\"$1\":[0-9.]*" | awk -F: '{ printf "%.2f", $2 }' || true; }
