@@ -1,4 +1,4 @@
-//! Tests of the public API. `tests/security/mutants` checks that they detect weakened code.
+//! Tests of the public API. `tests/mutants` checks that they detect weakened code.
 #![allow(clippy::unwrap_used, reason = "test helpers fail by panicking")]
 
 mod certificates;
