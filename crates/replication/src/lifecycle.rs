@@ -202,6 +202,13 @@ impl Lifecycle {
         }
     }
 
+    /// Replaces the view of a sleeping replica with one that reports the same.
+    pub(crate) fn keep_view(&self, view: &RaftView) {
+        if let RunState::Asleep(kept) = &mut *self.run_state.write() {
+            *kept = view.clone();
+        }
+    }
+
     /// Asks for an instance if the replica is asleep, and returns whether it is.
     pub(crate) fn request_instance(&self) -> bool {
         let is_asleep = self.is_asleep();

@@ -124,6 +124,23 @@ impl RaftView {
         }
     }
 
+    /// Returns a copy of the view of an instance that has ended, without the maps that only a
+    /// running one needs.
+    pub(crate) fn compact(&self) -> Self {
+        let mut server = self.server.borrow_watched().clone();
+        if server.membership_config == server.committed_membership_config {
+            server.committed_membership_config = Arc::clone(&server.membership_config);
+        }
+        let mut data = self.data.borrow_watched().clone();
+        data.heartbeat = None;
+        data.replication.take_if(|_| !self.leads_others());
+        Self {
+            server: TypeConfig::watch_channel(server).1,
+            data: TypeConfig::watch_channel(data).1,
+            started_at: self.started_at,
+        }
+    }
+
     /// Returns the term in which this replica leads.
     ///
     /// # Errors

@@ -330,7 +330,7 @@ impl Replicator {
             self.elections.schedule(&inner.quiescence, rank);
         }
         let supervising = supervise(Arc::clone(&inner), factory, raft_handle, self.options);
-        self.tasks().spawn("replica", Box::pin(supervising));
+        self.tasks().spawn("replica", supervising);
         Ok(Partition::new(inner))
     }
 

@@ -169,7 +169,9 @@ impl Drowsiness {
             return Attempt::Ended(None);
         }
         let replica = &inner.replica;
-        let sleeper = Sleeper::flush(raft_handle.view.clone(), replica).await;
+        let view = raft_handle.compact();
+        lifecycle.keep_view(&view);
+        let sleeper = Sleeper::flush(view, replica).await;
         replica.sequencer.lock().shrink();
         replica.log.shrink();
         Attempt::Ended(sleeper)

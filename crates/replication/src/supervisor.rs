@@ -81,7 +81,7 @@ impl Requests {
     }
 
     /// Waits until a sleeping replica needs an instance. The request stays unhandled.
-    async fn arrive(&mut self, inner: &Inner, options: ReplicaOptions) {
+    async fn arrive(&mut self, inner: &Inner, options: &ReplicaOptions) {
         let replica = &inner.replica;
         loop {
             // The replica has the senders, so the results are never errors.
@@ -117,39 +117,67 @@ impl Requests {
 /// its timer, notifies the watchers of the leadership and the members, quiesces the group after
 /// `idle_timeout` without traffic, and executes the trims and purges that are requested.
 ///
-/// Each step has its own box, so that the task of a sleeping replica is small.
-pub(crate) async fn supervise(
+/// The work of an awake replica has its own box, so that the task of a sleeping one is small.
+pub(crate) fn supervise(
     inner: Arc<Inner>,
     factory: ReplicaFactory,
     raft_handle: Option<RaftHandle>,
     options: ReplicaOptions,
-) {
+) -> BoxFuture<'static, ()> {
+    let mut next = Box::new(match raft_handle {
+        Some(raft_handle) => Next::Run(raft_handle),
+        None if inner.lifecycle.is_asleep() => Next::Wake(None),
+        None => Next::Restart,
+    });
     let (mut requests, mut drowsiness) =
         (Requests::of(&inner.replica), Drowsiness::new(options.sleep));
-    let mut started = match raft_handle {
-        Some(raft_handle) => Some(raft_handle),
-        None if inner.lifecycle.is_asleep() => {
-            requests.arrive(&inner, options).await;
-            Box::pin(end_sleep(&inner, &factory, None)).await
-        }
-        None => Box::pin(restart(&inner, &factory, None)).await,
-    };
-    while let Some(raft_handle) = started.take() {
-        let state = (&mut requests, &mut drowsiness);
-        let mut sleeper = Box::pin(event_loop(&inner, &factory, raft_handle, state, options)).await;
-        sleeper.take_if(|it| !it.matches(&inner.replica));
-        if sleeper.is_some() && !inner.lifecycle.is_shut_down() {
-            let since = Instant::now();
-            requests.arrive(&inner, options).await;
-            drowsiness.note_sleep(since.elapsed());
-        }
+    Box::pin(async move {
         if inner.lifecycle.is_asleep() {
-            started = Box::pin(end_sleep(&inner, &factory, sleeper)).await;
+            requests.arrive(&inner, &options).await;
         }
-    }
-    inner.lifecycle.notify_watchers();
-    inner.quiescence.update_ticks();
-    inner.node_replicas.remove(&inner.quiescence);
+        loop {
+            let state = (&mut requests, &mut drowsiness);
+            let running = Box::pin(run_instance(&inner, &factory, next, state, options));
+            let Some(following) = running.await else {
+                break;
+            };
+            next = following;
+            if matches!(*next, Next::Wake(Some(_))) && !inner.lifecycle.is_shut_down() {
+                let since = Instant::now();
+                requests.arrive(&inner, &options).await;
+                drowsiness.note_sleep(since.elapsed());
+            }
+        }
+        inner.lifecycle.notify_watchers();
+        inner.quiescence.update_ticks();
+        inner.node_replicas.remove(&inner.quiescence);
+    })
+}
+
+/// How a replica gets its next instance.
+enum Next {
+    Run(RaftHandle),
+    Wake(Option<Sleeper>),
+    Restart,
+}
+
+/// Runs one instance until it has ended to sleep. Returns `None` if the replica must not run.
+async fn run_instance(
+    inner: &Arc<Inner>,
+    factory: &ReplicaFactory,
+    next: Box<Next>,
+    state: (&mut Requests, &mut Drowsiness),
+    options: ReplicaOptions,
+) -> Option<Box<Next>> {
+    let raft_handle = match *next {
+        Next::Run(raft_handle) => raft_handle,
+        Next::Wake(sleeper) => Box::pin(end_sleep(inner, factory, sleeper)).await?,
+        Next::Restart => Box::pin(restart(inner, factory, None)).await?,
+    };
+    let mut sleeper = event_loop(inner, factory, raft_handle, state, options).await;
+    sleeper.take_if(|it| !it.matches(&inner.replica));
+    let is_asleep = inner.lifecycle.is_asleep();
+    is_asleep.then(|| Box::new(Next::Wake(sleeper)))
 }
 
 /// Starts the instance of a sleeping replica. Returns `None` if the replica must not run.

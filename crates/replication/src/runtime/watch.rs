@@ -246,6 +246,7 @@ impl<T> Drop for Receiver<T> {
         if let Some(id) = self.id {
             let mut waiting = self.shared.waiting.lock();
             waiting.wakers.retain(|(owner, _)| *owner != id);
+            waiting.wakers.shrink_to_fit();
         }
     }
 }
