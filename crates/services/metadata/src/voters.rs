@@ -28,6 +28,8 @@ pub fn target_voters(
         match image.node_state(node) {
             Some(NodeState::Lost | NodeState::Removed) => None,
             Some(NodeState::Draining) if image.count_replicas(node) == 0 => None,
+            // Its vote is worth more than that of a node that is gone.
+            Some(NodeState::Maintenance) if !votes => is_fit(node).then_some(Standing::Leaving),
             Some(state) if !votes => (state.takes_work() && is_fit(node)).then_some(Standing::Good),
             Some(NodeState::Draining) => Some(Standing::Leaving),
             // A silent node is joining again once its replicas are rebuilt elsewhere.

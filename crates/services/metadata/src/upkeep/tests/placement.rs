@@ -2,7 +2,7 @@ use quipu_model::NodeId;
 use quipu_proto::{
     internal::v1::metadata_record::Record,
     peer::v1::{DeclareLost, DrainNode, change_request::Change},
-    v1::ReleasePlacementRequest,
+    v1::{ReleasePlacementRequest, SetMaintenanceRequest},
 };
 
 use super::{DiskReport, GIB, World, nodes, plan_upkeep};
@@ -41,6 +41,20 @@ fn leaving_voter_is_replaced_within_its_rack_if_possible() {
         .change(Change::DeclareLost(DeclareLost { nodes: vec![3] }))
         .unwrap();
     assert_eq!(voters(&world, &[&[1, 2, 3]], &[4, 5, 6]), [1, 2]);
+}
+
+#[test]
+fn node_in_maintenance_takes_a_vote_that_no_other_can_take() {
+    let mut world = World::new(&["a", "b", "c", "a"], vec![GIB]);
+    let maintenance = SetMaintenanceRequest {
+        node_id: 4,
+        maintenance: true,
+    };
+    world.change(Change::SetMaintenance(maintenance)).unwrap();
+    assert_eq!(voters(&world, &[&[1, 2, 3]], &[3]), [1, 2, 3]);
+    world.register(1003, 3).unwrap();
+    assert_eq!(voters(&world, &[&[1, 2, 3]], &[3]), [1, 2, 1003]);
+    assert_eq!(voters(&world, &[&[1, 2, 3]], &[3, 1003]), [1, 2, 4]);
 }
 
 #[test]
