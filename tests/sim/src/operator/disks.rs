@@ -131,6 +131,8 @@ impl Operator {
     /// Takes the node on a machine out of service after its removal.
     pub(super) fn retire(&mut self, place: Place) {
         self.copies.remove(&place);
+        // A successor can leave before it has taken over from the node that it replaces.
+        self.is_whole &= self.fleet.gone().is_empty();
         if self.unmounted.as_ref().is_some_and(|it| it.0 == place) {
             self.remount();
         } else {
