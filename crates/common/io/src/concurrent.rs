@@ -1,4 +1,4 @@
-//! Syncs several files at the same time.
+//! Overlaps operations that wait for the disk.
 
 use std::{
     io,
@@ -25,12 +25,17 @@ pub(super) fn sync(files: &[&dyn DiskFile]) -> Result<(), (usize, io::Error)> {
             }
         }
     };
-    thread::scope(|scope| {
-        for _ in 1..files.len().min(MAX_THREADS) {
-            // If no thread can be started, the others do its part.
-            drop(thread::Builder::new().spawn_scoped(scope, sync_rest));
-        }
-        sync_rest();
-    });
+    overlap(files.len(), &sync_rest);
     failure.into_inner().map_or(Ok(()), Err)
+}
+
+/// See [`super::Disk::overlap`].
+pub(super) fn overlap(threads: usize, work: &(dyn Fn() + Sync)) {
+    thread::scope(|scope| {
+        for _ in 1..threads.min(MAX_THREADS) {
+            // If no thread can be started, the others do its part.
+            drop(thread::Builder::new().spawn_scoped(scope, work));
+        }
+        work();
+    });
 }

@@ -92,6 +92,10 @@ pub trait Disk: fmt::Debug + Send + Sync {
         let mut files = files.iter().enumerate();
         files.try_for_each(|(index, file)| file.sync().map_err(|error| (index, error)))
     }
+    /// Calls `work` on at least one and at most `threads` threads, and waits for all of them.
+    fn overlap(&self, _threads: usize, work: &(dyn Fn() + Sync)) {
+        work();
+    }
     /// Makes everything written so far durable: the contents and names of all files. This is
     /// cheaper than syncing many files one by one.
     ///

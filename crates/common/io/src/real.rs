@@ -187,6 +187,10 @@ impl Disk for RealDisk {
         super::concurrent::sync(files)
     }
 
+    fn overlap(&self, threads: usize, work: &(dyn Fn() + Sync)) {
+        super::concurrent::overlap(threads, work);
+    }
+
     fn sync_all(&self) -> io::Result<()> {
         self.file_system.sync()
     }

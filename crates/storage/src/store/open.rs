@@ -29,6 +29,8 @@ use crate::{
 pub(crate) const LOCK_FILE: &str = "LOCK";
 const TOPICS_DIR: &str = "topics";
 const WAL_DIR: &str = "wal";
+/// Fewer partitions than this are not worth another thread.
+const PARTITIONS_PER_THREAD: usize = 32;
 
 /// The result of a recovery.
 #[derive(Clone, Debug, Default)]
@@ -150,7 +152,7 @@ impl UnrecoveredStore {
             let log = recovering.entry(key).or_insert_with(|| {
                 let mut log = new_log(&self.disk, &*self.clock, key);
                 log.mark_missing();
-                log
+                Box::new(log)
             });
             log.replay(record)
                 .map_err(|error| io_error("replaying into", partition_dir(key), error))
@@ -227,7 +229,7 @@ impl UnrecoveredStore {
     fn load(
         &self,
         found: &FoundPartitions,
-    ) -> Result<(Lsn, HashMap<PartitionKey, RecoveringLog>), OpenError> {
+    ) -> Result<(Lsn, HashMap<PartitionKey, Box<RecoveringLog>>), OpenError> {
         let (after, states) = format::read_raft_state(&*self.disk)?;
         let mut states: HashMap<_, _> =
             states.into_iter().map(|state| (state.key, state)).collect();
@@ -236,25 +238,24 @@ impl UnrecoveredStore {
             let newest = removals.entry(removed.key).or_default();
             *newest = removed.lsn.max(*newest);
         }
-        let mut recovering = HashMap::new();
-        for key in found.keys.iter().copied() {
+        let stored = found.keys.iter().map(|key| (*key, states.remove(key)));
+        let mut recovering = in_parallel(&*self.disk, stored.collect(), |key, state| {
             let mut log = new_log(&self.disk, &*self.clock, key);
             log.complete_repairs()
                 .map_err(|error| io_error("completing a repair in", partition_dir(key), error))?;
             let removal = removals.get(&key).copied().unwrap_or_default();
             log.skip_records_through(removal);
-            let state = states.remove(&key);
             if let Some(state) = state.filter(|state| state.lsn >= removal) {
                 log.load(state).map_err(|error| {
                     io_error("opening the segments of", partition_dir(key), error)
                 })?;
             }
-            recovering.insert(key, log);
-        }
+            Ok(Box::new(log))
+        })?;
         for key in states.into_keys() {
             let mut log = new_log(&self.disk, &*self.clock, key);
             log.mark_missing();
-            recovering.insert(key, log);
+            recovering.insert(key, Box::new(log));
         }
         Ok((after, recovering))
     }
@@ -342,24 +343,49 @@ fn create(disk: &dyn Disk) -> Result<[u8; 16], OpenError> {
 
 /// Checks all partitions, and deletes those that were removed.
 fn finish(
-    recovering: HashMap<PartitionKey, RecoveringLog>,
+    recovering: HashMap<PartitionKey, Box<RecoveringLog>>,
     context: &Arc<Context>,
 ) -> Result<HashMap<PartitionKey, Arc<PartitionLog>>, OpenError> {
-    let mut logs = HashMap::new();
+    let mut kept = Vec::new();
     for (key, log) in recovering {
-        let dir = partition_dir(key);
-        if let Some(removal) = log.removed_at() {
-            let removed = context.rename_removed(key, removal);
-            let removed = removed.map_err(|error| io_error("removing", &dir, error))?;
-            if let Some(removed) = removed {
-                removed.empty(&*context.disk);
-            }
+        let Some(removal) = log.removed_at() else {
+            kept.push((key, log));
             continue;
+        };
+        let removed = context.rename_removed(key, removal);
+        let removed = removed.map_err(|error| io_error("removing", partition_dir(key), error))?;
+        if let Some(removed) = removed {
+            removed.empty(&*context.disk);
         }
-        let log = log
-            .finish(Arc::clone(context))
-            .map_err(|error| io_error("checking", &dir, error))?;
-        logs.insert(key, log);
     }
-    Ok(logs)
+    in_parallel(&*context.disk, kept, |key, log| {
+        let log = log.finish(Arc::clone(context));
+        log.map_err(|error| io_error("checking", partition_dir(key), error))
+    })
+}
+
+/// Does the same work for each partition, and returns the results or the first error. Each
+/// partition waits for a few small reads, which a disk serves best when they overlap.
+fn in_parallel<T: Send, R: Send>(
+    disk: &dyn Disk,
+    partitions: Vec<(PartitionKey, T)>,
+    work: impl Fn(PartitionKey, T) -> Result<R, OpenError> + Sync,
+) -> Result<HashMap<PartitionKey, R>, OpenError> {
+    let threads = partitions.len() / PARTITIONS_PER_THREAD;
+    let (rest, done) = (
+        Mutex::new(partitions.into_iter()),
+        Mutex::new(Ok(HashMap::new())),
+    );
+    let next = || rest.lock().next();
+    disk.overlap(threads, &|| {
+        while let Some((key, item)) = next() {
+            let result = work(key, item);
+            match (&mut *done.lock(), result) {
+                (Ok(done), Ok(result)) => drop(done.insert(key, result)),
+                (done @ Ok(_), Err(error)) => return *done = Err(error),
+                (Err(_), _) => return,
+            }
+        }
+    });
+    done.into_inner()
 }
