@@ -1,5 +1,7 @@
 //! Verification of a segment without a seal, based on the checksums and headers of its batches.
 
+use std::sync::atomic::Ordering;
+
 use bytes::Bytes;
 use quipu_model::{
     Position, RecordBatch, Term, TimestampMs,
@@ -15,6 +17,22 @@ use super::{
 
 /// The number of bytes that are checked at a time.
 const CHECK_CHUNK_BYTES: usize = 4 << 20;
+
+/// The size up to which recovery copies a segment instead of mapping it.
+const MAX_COPIED_BYTES: u64 = 64 << 10;
+
+impl Segment {
+    pub(super) fn begin_recovery(&self) {
+        let is_small = !self.is_sealed() && self.len() <= MAX_COPIED_BYTES;
+        self.copies_reads.store(is_small, Ordering::Relaxed);
+    }
+
+    /// A node can have more segments than it may have maps.
+    pub(super) fn end_recovery(&self) {
+        self.copies_reads.store(false, Ordering::Relaxed);
+        self.file.release_map();
+    }
+}
 
 /// Checks every batch of an unsealed segment, and returns an index that is built at the same time.
 /// Also sets the segment's marker index.

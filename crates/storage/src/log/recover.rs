@@ -562,6 +562,7 @@ impl RecoveringLog {
     fn check(&mut self) -> io::Result<()> {
         self.core.is_replaying = false;
         self.core.clear_producer_snapshots();
+        self.core.segments().for_each(|it| it.begin_recovery());
         let outcome = check_contiguous(&self.core).and_then(|()| {
             for at in 0..self.core.closed.len() {
                 let segment = Arc::clone(&self.core.closed[at].segment);
@@ -571,8 +572,7 @@ impl RecoveringLog {
                         .map_err(|error| (segment.path.clone(), error))?;
                 }
             }
-            // The active segment stays part of the log even if it is damaged, because checkpoints
-            // refer to it.
+            // Checkpoints refer to the active segment, so it stays even if it is damaged.
             if let Some(active) = &self.core.active {
                 let segment = Arc::clone(&active.segment);
                 check_unsealed(&segment, &self.core.raft)
@@ -587,7 +587,7 @@ impl RecoveringLog {
                     CoreError::Io(_, path, error) => (path, error.into()),
                 })
         });
-        self.core.segments().for_each(|it| it.file.release_map());
+        self.core.segments().for_each(|it| it.end_recovery());
         match outcome {
             Ok(()) => Ok(()),
             Err((path, SegmentError::Corrupt { position, detail })) => {

@@ -97,6 +97,8 @@ pub(crate) struct Segment {
     newly_truncated: AtomicBool,
     /// The last time when all blocks were checked against the seal, by the monotonic clock.
     scrubbed_at: Mutex<Option<Duration>>,
+    /// Set while recovery checks a small segment. A map would read all of its reserved space.
+    pub(super) copies_reads: AtomicBool,
 }
 
 impl Segment {
@@ -121,6 +123,7 @@ impl Segment {
             seal: OnceLock::new(),
             newly_truncated: AtomicBool::new(false),
             scrubbed_at: Mutex::new(None),
+            copies_reads: AtomicBool::new(false),
         }
     }
 
@@ -291,6 +294,11 @@ impl Segment {
         }
         let len = len.min(usize::try_from(here).unwrap_or(usize::MAX));
         let Some(seal) = self.seal.get() else {
+            if self.copies_reads.load(Ordering::Relaxed) {
+                let mut copy = vec![0; len];
+                self.file.read_into(position, &mut copy)?;
+                return Ok(copy.into());
+            }
             return Ok(self.file.read(position, len)?);
         };
         let range = seal.blocks_around(position, len);
@@ -305,6 +313,9 @@ impl Segment {
 
     /// Reads a range into memory. Blocks.
     pub(super) fn populate(&self, position: Position, len: usize) -> io::Result<()> {
+        if self.copies_reads.load(Ordering::Relaxed) {
+            return Ok(());
+        }
         let start = position.get() / BLOCK_BYTES * BLOCK_BYTES;
         let end = position
             .get()
