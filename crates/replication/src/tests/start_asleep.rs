@@ -3,17 +3,20 @@
 use std::sync::Arc;
 
 use openraft::async_runtime::watch::WatchReceiver as _;
-use quipu_model::{Offset, TopicConfig};
+use quipu_model::{LeaderEpoch, Offset, RecordBatch, TopicConfig};
 use quipu_storage::io::FaultyDisk;
 
 use super::{NODE, Node, TEST_TIMEOUT, at, idempotent_batch, key, open};
 use crate::{Acks, NoPeers, Replicator, StartMode};
 
-#[tokio::test]
-async fn a_sole_member_starts_asleep_and_appends_in_a_later_epoch() {
+fn batch(sequence: i32) -> RecordBatch {
+    idempotent_batch(1, 0, sequence, 2)
+}
+
+/// Returns a node that has started asleep with two records, and the epoch of these.
+async fn restarted() -> (Node, LeaderEpoch) {
     let disk = Arc::new(FaultyDisk::new(42));
     let node = Node::start(Arc::clone(&disk) as _, TopicConfig::default()).await;
-    let batch = |sequence| idempotent_batch(1, 0, sequence, 2);
     node.partition
         .append(batch(0), Acks::All, TEST_TIMEOUT)
         .await
@@ -35,6 +38,21 @@ async fn a_sole_member_starts_asleep_and_appends_in_a_later_epoch() {
         replicator,
         partition,
     };
+    (node, epoch)
+}
+
+#[tokio::test]
+async fn a_sole_member_that_starts_asleep_deletes_records_at_the_first_attempt() {
+    let (node, _) = restarted().await;
+    assert!(node.partition.is_asleep());
+    let start = node.partition.delete_before(Offset::new(1)).await;
+    assert_eq!(start.unwrap(), Offset::new(1));
+    node.stop().await;
+}
+
+#[tokio::test]
+async fn a_sole_member_starts_asleep_and_appends_in_a_later_epoch() {
+    let (node, epoch) = restarted().await;
     node.partition.wait_leader(TEST_TIMEOUT).await.unwrap();
     let read = node.partition.read(Offset::ZERO, 1 << 20).await.unwrap();
     assert_eq!(read.next_offset, Offset::new(2));
