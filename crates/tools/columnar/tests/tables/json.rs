@@ -217,7 +217,8 @@ fn objects() -> impl Strategy<Value = Vec<Value>> {
     let scalar = prop_oneof![
         any::<bool>().prop_map(Value::from),
         any::<i64>().prop_map(Value::from),
-        "[a\"ö]{0,3}".prop_map(Value::from),
+        // An empty text is null in a column of another type.
+        "[a\"ö]{1,3}".prop_map(Value::from),
     ];
     let value = scalar.prop_recursive(3, 16, 3, |inner| {
         let list = prop::collection::vec(inner.clone(), 0..3).prop_map(Value::from);
