@@ -104,6 +104,12 @@ async fn groups_elect_leaders_in_turns_after_all_nodes_restarted() {
     }
     wait_until_led(&nodes).await;
     append_to_all(&nodes).await;
+    // A replica that loses all of its entries starts as a new one, which needs no turn.
+    for partition in nodes.iter().flat_map(|node| &node.partitions) {
+        let mut committed = partition.high_watermark();
+        committed.wait_for(|it| it.get() > 0).await.unwrap();
+        partition.inner().replica.flush().await.unwrap();
+    }
 
     let mut restarted = Vec::new();
     for (id, before) in [1, 2, 3].map(node).into_iter().zip(&nodes) {
