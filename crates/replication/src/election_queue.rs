@@ -106,6 +106,10 @@ impl<T> ElectionQueue<T> {
         next
     }
 
+    pub(crate) fn has_advanced(&self) -> bool {
+        !self.state.lock().advanced.is_empty()
+    }
+
     pub(crate) fn is_empty(&self) -> bool {
         let state = self.state.lock();
         state.waiting.is_empty() && state.advanced.is_empty()

@@ -29,6 +29,7 @@ use crate::{
 /// The time that a group has to elect a leader before the next one gets its turn.
 const ELECTION_TIMEOUT: Duration = Duration::from_secs(2);
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
+const PERMIT_POLL_INTERVAL: Duration = Duration::from_millis(200);
 
 /// The restarted replicas on this node that have no leader yet.
 #[derive(Debug)]
@@ -81,15 +82,21 @@ impl Elections {
                 let next = Turn::new(turn.attempt.saturating_add(1), turn.rank);
                 self.queue.push(next, replica);
             }
+            let permits = &self.node_replicas.permits;
             self.node_replicas.wait_until_few_awake().await;
+            // A client that needs a leader does not wait for the groups that no client needs.
+            while !self.queue.has_advanced() && !self.queue.is_empty() && !permits.has_free() {
+                tokio::time::sleep(PERMIT_POLL_INTERVAL).await;
+            }
             loop {
                 let Some(next) = self.queue.next() else {
                     return;
                 };
                 (turn, replica) = next;
                 // A replica that is no longer dormant has a leader.
-                let woken =
-                    |quiescence: Arc<Quiescence>| quiescence.is_dormant() && quiescence.wake();
+                let woken = |quiescence: Arc<Quiescence>| {
+                    quiescence.is_dormant() && permits.wake(&quiescence)
+                };
                 if replica.upgrade().is_some_and(woken) {
                     break;
                 }

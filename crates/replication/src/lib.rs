@@ -64,6 +64,7 @@ mod transport;
 mod trims;
 mod type_config;
 mod usage;
+mod wake_permits;
 
 #[cfg(test)]
 mod tests;

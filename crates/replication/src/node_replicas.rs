@@ -18,6 +18,7 @@ use crate::{
     node_status::NodeStatus,
     quiescence::Quiescence,
     tasks::TaskOwner,
+    wake_permits::WakePermits,
 };
 
 /// The minimum time over which the groups of a lost node are woken, so that its followers do not
@@ -53,6 +54,7 @@ pub(crate) struct NodeReplicas {
     status: Arc<NodeStatus>,
     pub(crate) tasks: TaskOwner,
     pub(crate) checkpoints: Checkpoints,
+    pub(crate) permits: WakePermits,
 }
 
 impl NodeReplicas {
@@ -133,9 +135,16 @@ impl NodeReplicas {
     async fn wake_groups_followed_by(self: Arc<Self>, node: NodeId) {
         let mut lagging = self.replicas();
         lagging.retain(|replica| replica.is_quiesced_without(node));
-        for replicas in lagging.chunks(WAKES_PER_TURN) {
+        self.wake_in_turns(&lagging, |_| true).await;
+    }
+
+    async fn wake_in_turns(&self, all: &[Arc<Quiescence>], is_due: impl Fn(&Quiescence) -> bool) {
+        for replicas in all.chunks(WAKES_PER_TURN) {
             self.wait_until_few_awake().await;
-            replicas.iter().for_each(|replica| _ = replica.wake());
+            self.permits.wait().await;
+            for replica in replicas.iter().filter(|it| is_due(it)) {
+                self.permits.wake(replica);
+            }
             tokio::time::sleep(TURN_INTERVAL).await;
         }
     }
@@ -158,12 +167,8 @@ impl NodeReplicas {
             replica.wake();
             tokio::time::sleep(spread / count).await;
         }
-        for replicas in asleep.chunks(WAKES_PER_TURN) {
-            self.wait_until_few_awake().await;
-            let waiting = replicas.iter().filter(|it| it.is_quiesced_under(node));
-            waiting.for_each(|replica| _ = replica.wake());
-            tokio::time::sleep(TURN_INTERVAL).await;
-        }
+        self.wake_in_turns(&asleep, |it| it.is_quiesced_under(node))
+            .await;
     }
 }
 
