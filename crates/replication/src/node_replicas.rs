@@ -156,8 +156,10 @@ impl NodeReplicas {
         led.retain(|replica| replica.is_quiesced_under(node));
         let random = std::hash::RandomState::new();
         led.sort_by_cached_key(|replica| random.hash_one(replica.key()));
-        let (asleep, led): (Vec<_>, Vec<_>) =
+        let (mut asleep, led): (Vec<_>, Vec<_>) =
             led.into_iter().partition(|it| it.lifecycle().is_asleep());
+        // Clients request no elections for a large topic, so the groups last used come first.
+        asleep.sort_by_cached_key(|it| std::cmp::Reverse(it.woken_at()));
         let count = u32::try_from(led.len()).unwrap_or(u32::MAX).max(1);
         let spread = MIN_WAKE_SPREAD.max(Duration::from_secs(1) * count / MAX_WAKES_PER_SECOND);
         // Nodes that wake the same group should do so at different times.
