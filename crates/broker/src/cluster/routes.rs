@@ -3,9 +3,9 @@
 //! A leader announces itself once. The announcement can arrive before this node has replayed the
 //! topic, so an unknown topic is not a deleted one.
 
-use std::{collections::HashSet, sync::Arc, time::Duration};
+use std::{sync::Arc, time::Duration};
 
-use quipu_model::{NodeId, PartitionId};
+use quipu_model::PartitionId;
 use quipu_node::Node;
 
 use super::links::{Links, set_peers};
@@ -26,11 +26,9 @@ pub(crate) async fn follow_cluster_nodes(links: Arc<dyn Links>, node: Arc<Node>)
             let partitions = (0..topic.assignments.len() as u32).map(PartitionId::new);
             node.leaders.remove(partitions.map(|it| topic.key(it)));
         }
-        let is_newly_gone =
-            |id: &NodeId| image.is_removed_for_good(*id) && !before.is_removed_for_good(*id);
-        if image.removed_nodes.iter().any(is_newly_gone) {
-            node.leaders
-                .retain(|_, leader| !image.is_removed_for_good(leader));
+        let removed = image.removed_nodes.iter().copied();
+        for id in removed.filter(|id| image.is_removed_for_good(*id)) {
+            node.leaders.remove_node(id);
         }
         before = image;
     }
@@ -42,13 +40,13 @@ pub(crate) async fn forget_unknown_partitions(node: Arc<Node>) {
     loop {
         tokio::time::sleep(SWEEP_INTERVAL).await;
         let announced = node.leaders.partitions().into_iter();
-        let unknown: HashSet<_> = announced.filter(|key| is_unknown(*key)).collect();
+        let unknown: Vec<_> = announced.filter(|key| is_unknown(*key)).collect();
         if !unknown.is_empty()
             && let Ok(controller) = node.controller()
             && controller.catch_up().await.is_ok()
         {
-            node.leaders
-                .retain(|key, _| !(unknown.contains(&key) && is_unknown(key)));
+            let deleted = unknown.into_iter().filter(|key| is_unknown(*key));
+            node.leaders.remove(deleted);
         }
     }
 }

@@ -152,7 +152,8 @@ impl Operator {
         };
         for place in self.fleet.places() {
             for log in &self.records.logs {
-                until("leaders", async || knows(place, *log)).await?;
+                let knowing = until("leaders", async || knows(place, *log));
+                knowing.await.inspect_err(|_| self.trace_replicas())?;
             }
         }
         Ok(())

@@ -1,6 +1,6 @@
 //! The partition leaders that the nodes announce to each other.
 
-use std::collections::HashMap;
+use std::collections::{BTreeSet, HashMap};
 
 use parking_lot::RwLock;
 use quipu_model::{LeaderEpoch, NodeId, PartitionKey};
@@ -9,14 +9,25 @@ use quipu_replication::Partition;
 /// The newest announced leader of each partition. An entry is a hint: the leader may have been
 /// deposed since.
 #[derive(Debug, Default)]
-pub struct LeaderTable {
-    leaders: RwLock<HashMap<PartitionKey, (NodeId, LeaderEpoch)>>,
+pub struct LeaderTable(RwLock<Entries>);
+
+type Leaders = HashMap<PartitionKey, (NodeId, LeaderEpoch)>;
+
+/// A partition that has lost all replicas begins again with its first epoch. The entries of removed
+/// nodes must not hide its leaders.
+#[derive(Debug, Default)]
+struct Entries {
+    newest: Leaders,
+    /// Announcements that came after one with a higher epoch. A leader announces itself once,
+    /// possibly before this node learns that its predecessor was removed.
+    outranked: Leaders,
+    removed_nodes: BTreeSet<NodeId>,
 }
 
 impl LeaderTable {
     /// Returns the announced leader with the highest epoch.
     pub fn leader(&self, key: PartitionKey) -> Option<(NodeId, LeaderEpoch)> {
-        self.leaders.read().get(&key).copied()
+        self.0.read().newest.get(&key).copied()
     }
 
     /// Returns the leader with the highest epoch that the nodes have announced or the local replica
@@ -38,30 +49,46 @@ impl LeaderTable {
 
     /// Records the partitions that `node` announced to lead.
     pub fn update(&self, node: NodeId, led: &[(PartitionKey, LeaderEpoch)]) {
-        let mut leaders = self.leaders.write();
+        let entries = &mut *self.0.write();
+        if entries.removed_nodes.contains(&node) {
+            return;
+        }
         for (key, epoch) in led {
-            let known = leaders.get(key);
-            if known.is_none_or(|(_, newest)| epoch >= newest) {
-                leaders.insert(*key, (node, *epoch));
+            let is_newest = |it: &Leaders| it.get(key).is_none_or(|(_, known)| epoch >= known);
+            if is_newest(&entries.newest) {
+                entries.newest.insert(*key, (node, *epoch));
+                entries.outranked.remove(key);
+            } else {
+                entries.outranked.insert(*key, (node, *epoch));
             }
         }
     }
 
     /// Returns all partitions with a known leader.
     pub fn partitions(&self) -> Vec<PartitionKey> {
-        self.leaders.read().keys().copied().collect()
+        self.0.read().newest.keys().copied().collect()
     }
 
     pub fn remove(&self, deleted: impl Iterator<Item = PartitionKey>) {
-        let mut leaders = self.leaders.write();
-        deleted.for_each(|key| _ = leaders.remove(&key));
+        let mut entries = self.0.write();
+        for key in deleted {
+            entries.newest.remove(&key);
+            entries.outranked.remove(&key);
+        }
     }
 
-    /// Removes the entries whose partition or leader no longer exists.
-    pub fn retain(&self, exists: impl Fn(PartitionKey, NodeId) -> bool) {
-        self.leaders
-            .write()
-            .retain(|key, (leader, _)| exists(*key, *leader));
+    /// Forgets the leaderships of a node that never returns, and ignores further news of them. A
+    /// new replica can still find that node in its first vote.
+    pub fn remove_node(&self, node: NodeId) {
+        let entries = &mut *self.0.write();
+        if !entries.removed_nodes.insert(node) {
+            return;
+        }
+        entries.newest.retain(|_, (leader, _)| *leader != node);
+        entries.outranked.retain(|_, (leader, _)| *leader != node);
+        for (key, leader) in &entries.outranked {
+            entries.newest.entry(*key).or_insert(*leader);
+        }
     }
 }
 
@@ -71,12 +98,16 @@ mod tests {
 
     use super::LeaderTable;
 
-    #[test]
-    fn newest_leader_epoch_wins_in_any_order() {
-        let key = PartitionKey {
+    fn key() -> PartitionKey {
+        PartitionKey {
             topic: TopicId::from_bytes([7; 16]),
             partition: PartitionId::new(0),
-        };
+        }
+    }
+
+    #[test]
+    fn newest_leader_epoch_wins_in_any_order() {
+        let key = key();
         let table = LeaderTable::default();
         assert_eq!(table.leader(key), None);
         for (node, epoch) in [(1, 3), (2, 5), (1, 4)] {
@@ -86,7 +117,23 @@ mod tests {
             table.leader(key),
             Some((NodeId::new(2), LeaderEpoch::new(5)))
         );
-        table.retain(|_, _| false);
+        table.remove([key].into_iter());
         assert_eq!(table.leader(key), None);
+    }
+
+    #[test]
+    fn a_removed_node_hides_no_leader_with_a_lower_epoch() {
+        let (lost, successor) = (NodeId::new(1), NodeId::new(2));
+        // Each letter is a step: news of the lost node or of its successor, or the removal.
+        for order in ["lrs", "lsr", "rls", "rsl", "srl"] {
+            let table = LeaderTable::default();
+            order.chars().for_each(|step| match step {
+                'l' => table.update(lost, &[(key(), LeaderEpoch::new(9))]),
+                's' => table.update(successor, &[(key(), LeaderEpoch::new(1))]),
+                _ => table.remove_node(lost),
+            });
+            let expected = Some((successor, LeaderEpoch::new(1)));
+            assert_eq!(table.leader(key()), expected, "{order}");
+        }
     }
 }
