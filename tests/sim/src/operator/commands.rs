@@ -63,8 +63,17 @@ impl Operator {
         );
     }
 
+    async fn is_draining_another(&self) -> bool {
+        self.members().await.iter().any(|it| it.draining)
+    }
+
     pub(super) async fn decommission(&mut self, node: NodeId) {
-        if self.drain(node).await.is_err() {
+        if let Err(refusal) = self.drain(node).await {
+            // The operator can do without the decommission only if the machine still exists.
+            let is_gone = self.fleet.place_of(node).is_none();
+            if is_gone && refusal.contains("add a node first") && self.is_draining_another().await {
+                self.fleet.add(None);
+            }
             return;
         }
         for _ in 0..MAX_DECOMMISSION_POLLS {
