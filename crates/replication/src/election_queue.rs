@@ -1,22 +1,36 @@
-//! The order in which restarted replicas campaign. See `elections`.
+//! The order in which replicas without a leader campaign. See `elections`.
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::BTreeMap;
 
 use parking_lot::Mutex;
+use quipu_model::PartitionKey;
+
+/// Why a group needs a leader, the most urgent reason first.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum Need {
+    /// A client or a candidate waits for this group.
+    Requested,
+    /// The group had records lately, or a client has asked for the leaders of its topic.
+    Expected,
+    /// Deadlines need a leader too, and so do clients that come later.
+    Background,
+}
 
 /// A replica's position in the queue. After a failed election, a replica waits behind all replicas
 /// with fewer attempts.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct Turn {
+    pub(crate) need: Need,
     pub(crate) attempt: u32,
-    /// The number of replicas that come before this replica in the order of preferred leaders.
+    /// The number of the group's replicas that should campaign before this one.
     pub(crate) rank: u32,
     number: u64,
 }
 
 impl Turn {
-    pub(crate) fn new(attempt: u32, rank: u32) -> Self {
+    pub(crate) fn new(need: Need, attempt: u32, rank: u32) -> Self {
         Self {
+            need,
             attempt,
             rank,
             number: 0,
@@ -24,7 +38,17 @@ impl Turn {
     }
 }
 
-/// The replicas of a node that wait for their turn.
+/// The result of [`ElectionQueue::next`].
+#[derive(Debug, PartialEq, Eq)]
+pub(crate) enum Next<T> {
+    Turn(Turn, T),
+    /// Only less urgent replicas wait.
+    Later,
+    /// No replica waits, and the calling task must end.
+    End,
+}
+
+/// The replicas of a node that wait for their turn. Each has one place.
 #[derive(Debug)]
 pub(crate) struct ElectionQueue<T> {
     max_concurrent: usize,
@@ -33,20 +57,30 @@ pub(crate) struct ElectionQueue<T> {
 
 #[derive(Debug)]
 struct QueueState<T> {
-    waiting: BTreeMap<Turn, T>,
-    /// The replicas that were moved to the front of the queue. They are in `waiting` as well.
-    advanced: VecDeque<T>,
+    order: BTreeMap<Turn, PartitionKey>,
+    waiting: BTreeMap<PartitionKey, (Turn, T)>,
     added: u64,
     /// The number of tasks that run elections from this queue.
     running: usize,
 }
 
 impl<T> QueueState<T> {
-    /// Adds a replica behind those with the same attempt and rank.
-    fn push(&mut self, turn: Turn, replica: T) {
+    /// Adds a replica behind those with the same turn. It keeps a place that is at least as urgent.
+    fn push(&mut self, key: PartitionKey, mut turn: Turn, replica: T) {
         self.added += 1;
-        let number = self.added;
-        self.waiting.insert(Turn { number, ..turn }, replica);
+        turn.number = self.added;
+        if let Some((known, _)) = self.waiting.remove(&key) {
+            self.order.remove(&known);
+            turn = if known.need <= turn.need { known } else { turn };
+        }
+        self.order.insert(turn, key);
+        self.waiting.insert(key, (turn, replica));
+    }
+
+    fn add_task(&mut self, max_concurrent: usize) -> bool {
+        let has_room = self.running < max_concurrent;
+        self.running += usize::from(has_room);
+        has_room
     }
 }
 
@@ -54,8 +88,8 @@ impl<T> ElectionQueue<T> {
     /// Creates an empty queue. At most `max_concurrent` tasks run elections.
     pub(crate) fn new(max_concurrent: usize) -> Self {
         let state = QueueState {
+            order: BTreeMap::new(),
             waiting: BTreeMap::new(),
-            advanced: VecDeque::new(),
             added: 0,
             running: 0,
         };
@@ -67,80 +101,104 @@ impl<T> ElectionQueue<T> {
 
     /// Returns `replica` if it may campaign now. The caller must then start a task that runs
     /// elections. Otherwise, calls `wait` and adds the replica.
-    pub(crate) fn begin_or_wait(&self, turn: Turn, replica: T, wait: impl FnOnce()) -> Option<T> {
+    pub(crate) fn begin_or_wait(
+        &self,
+        (key, turn): (PartitionKey, Turn),
+        replica: T,
+        wait: impl FnOnce(),
+    ) -> Option<T> {
         let mut state = self.state.lock();
-        if state.running < self.max_concurrent {
-            state.running += 1;
+        if state.add_task(self.max_concurrent) {
             return Some(replica);
         }
         wait();
-        state.push(turn, replica);
+        state.push(key, turn, replica);
         None
     }
 
-    /// Adds a replica whose turn has ended without a leader. The caller is a task that runs
-    /// elections, so no new task is needed.
-    pub(crate) fn push(&self, turn: Turn, replica: T) {
-        self.state.lock().push(turn, replica);
+    /// Adds a replica, or moves it forward. Returns whether the caller must start another task that
+    /// runs elections.
+    ///
+    /// Requested groups wait for no permit, so only `max_concurrent` of them count as such.
+    #[must_use]
+    pub(crate) fn push(&self, key: PartitionKey, mut turn: Turn, replica: T) -> bool {
+        let mut state = self.state.lock();
+        if turn.need == Need::Requested
+            && let Some(last) = state.order.keys().nth(self.max_concurrent - 1)
+            && last.need == Need::Requested
+        {
+            turn.need = Need::Expected;
+        }
+        state.push(key, turn, replica);
+        state.add_task(self.max_concurrent)
     }
 
-    /// Moves a waiting replica to the front of the queue, unless `max_concurrent` moved replicas
-    /// are already waiting there.
-    pub(crate) fn advance(&self, replica: T) {
-        let mut state = self.state.lock();
-        if state.advanced.len() < self.max_concurrent {
-            state.advanced.push_back(replica);
-        }
-    }
-
-    /// Removes the next replica. Returns `None` if there is none, and the calling task must end.
-    pub(crate) fn next(&self) -> Option<(Turn, T)> {
-        let mut state = self.state.lock();
-        if let Some(replica) = state.advanced.pop_front() {
-            return Some((Turn::default(), replica));
-        }
-        let next = state.waiting.pop_first();
-        if next.is_none() {
+    /// Removes the next replica, if `may_begin` allows its need.
+    pub(crate) fn next(&self, may_begin: impl FnOnce(Need) -> bool) -> Next<T> {
+        let state = &mut *self.state.lock();
+        let Some(first) = state.order.first_entry() else {
             state.running -= 1;
+            return Next::End;
+        };
+        if !may_begin(first.key().need) {
+            return Next::Later;
         }
-        next
-    }
-
-    pub(crate) fn has_advanced(&self) -> bool {
-        !self.state.lock().advanced.is_empty()
+        let next = state.waiting.remove(&first.remove());
+        next.map_or(Next::Later, |(turn, replica)| Next::Turn(turn, replica))
     }
 
     pub(crate) fn is_empty(&self) -> bool {
-        let state = self.state.lock();
-        state.waiting.is_empty() && state.advanced.is_empty()
+        self.state.lock().order.is_empty()
     }
 }
 
 #[cfg(test)]
 mod tests {
-    use super::{ElectionQueue, Turn};
+    use quipu_model::{PartitionId, TopicId};
+
+    use super::{Need::*, *};
+
+    fn key(replica: char) -> PartitionKey {
+        PartitionKey {
+            topic: TopicId::from_bytes([7; 16]),
+            partition: PartitionId::new(replica.into()),
+        }
+    }
+
+    fn take_all(queue: &ElectionQueue<char>, least_urgent: Need) -> String {
+        let next = || match queue.next(|need| need <= least_urgent) {
+            Next::Turn(_, replica) => Some(replica),
+            Next::Later | Next::End => None,
+        };
+        std::iter::from_fn(next).collect()
+    }
 
     #[test]
     fn turns_begin_with_preferred_leaders_and_end_with_failed_attempts() {
         let queue = ElectionQueue::new(1);
-        assert_eq!(
-            queue.begin_or_wait(Turn::new(0, 2), "first", || ()),
-            Some("first")
-        );
-        for (rank, replica) in [(1, "b"), (0, "a"), (1, "c"), (2, "d")] {
-            assert_eq!(
-                queue.begin_or_wait(Turn::new(0, rank), replica, || ()),
-                None
-            );
+        let begin =
+            |rank, it| queue.begin_or_wait((key(it), Turn::new(Background, 0, rank)), it, || ());
+        assert_eq!(begin(2, 'f'), Some('f'));
+        for (rank, replica) in [(1, 'b'), (0, 'a'), (1, 'c'), (2, 'd')] {
+            assert_eq!(begin(rank, replica), None);
         }
-        queue.push(Turn::new(1, 0), "first");
-        queue.advance("d");
-        let next = || queue.next().map(|(_, replica)| replica);
-        let order: Vec<_> = std::iter::from_fn(next).collect();
-        assert_eq!(order, ["d", "a", "b", "c", "d", "first"]);
-        assert_eq!(
-            queue.begin_or_wait(Turn::new(0, 0), "new", || ()),
-            Some("new")
-        );
+        assert!(!queue.push(key('f'), Turn::new(Background, 1, 0), 'f'));
+        assert!(!queue.push(key('d'), Turn::new(Requested, 0, 0), 'd'));
+        assert_eq!(take_all(&queue, Background), "dabcf");
+        assert_eq!(begin(0, 'n'), Some('n'));
+    }
+
+    #[test]
+    fn a_replica_has_one_place_and_few_count_as_requested() {
+        let queue = ElectionQueue::new(2);
+        let push = |need, it| queue.push(key(it), Turn::new(need, 0, 0), it);
+        let tasks = "abcde".chars().filter(|it| push(Background, *it)).count();
+        assert_eq!(tasks, 2);
+        for need in [Requested, Requested, Background] {
+            assert!(!"edc".chars().any(|it| push(need, it)));
+        }
+        assert_eq!(take_all(&queue, Requested), "ed");
+        assert_eq!(take_all(&queue, Expected), "c");
+        assert_eq!(take_all(&queue, Background), "ab");
     }
 }

@@ -1,4 +1,4 @@
-//! Elections after a restart, a limited number at a time.
+//! The elections of idle groups, a limited number at a time.
 //!
 //! After all nodes were restarted, no group has a leader. If thousands of groups campaigned at
 //! once, their messages would be late, leases would expire, and the groups would campaign again. So
@@ -12,16 +12,19 @@
 //!
 //! Each node begins with the groups for which it is the preferred leader. So different nodes elect
 //! leaders for different groups, and most groups have a leader before their other replicas wake.
+//!
+//! A sleeping replica whose leader is lost waits in the same queue. See `failover`.
 
 use std::{
     sync::{Arc, Weak},
     time::Duration,
 };
 
-use tokio::time::Instant;
+use quipu_model::NodeId;
+use tokio::time::{Instant, sleep};
 
 use crate::{
-    election_queue::{ElectionQueue, Turn},
+    election_queue::{ElectionQueue, Need, Next, Turn},
     node_replicas::NodeReplicas,
     quiescence::Quiescence,
 };
@@ -29,12 +32,19 @@ use crate::{
 /// The time that a group has to elect a leader before the next one gets its turn.
 const ELECTION_TIMEOUT: Duration = Duration::from_secs(2);
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
-const PERMIT_POLL_INTERVAL: Duration = Duration::from_millis(200);
+const PERMIT_POLL_INTERVAL: Duration = Duration::from_millis(100);
 
-/// The restarted replicas on this node that have no leader yet.
+#[derive(Debug)]
+struct Candidate {
+    replica: Weak<Quiescence>,
+    /// `None` for a restarted replica.
+    lost_leader: Option<NodeId>,
+}
+
+/// The replicas on this node that wait for their turn to find or elect a leader.
 #[derive(Debug)]
 pub(crate) struct Elections {
-    queue: ElectionQueue<Weak<Quiescence>>,
+    queue: ElectionQueue<Candidate>,
     node_replicas: Arc<NodeReplicas>,
 }
 
@@ -50,83 +60,128 @@ impl Elections {
     /// Lets a restarted replica campaign, at once or when its turn comes. `rank` is the replica's
     /// position in the order of preferred leaders, starting at 0.
     pub(crate) fn schedule(self: &Arc<Self>, quiescence: &Arc<Quiescence>, rank: u32) {
-        let (turn, replica) = (Turn::new(0, rank), Arc::downgrade(quiescence));
+        let turn = Turn::new(Need::Background, 0, rank);
+        if quiescence.lifecycle().is_asleep() {
+            quiescence.become_dormant();
+            return self.push(quiescence, turn, None);
+        }
+        let candidate = Candidate {
+            replica: Arc::downgrade(quiescence),
+            lost_leader: None,
+        };
         let wait = || {
             quiescence.become_dormant();
         };
-        // Only the wake of a dormant replica starts the instance of one that has started asleep.
-        if quiescence.lifecycle().is_asleep() {
-            wait();
-        }
-        if let Some(replica) = self.queue.begin_or_wait(turn, replica, wait) {
-            quiescence.wake();
-            let turns = Arc::clone(self).execute_turns(turn, replica);
-            self.node_replicas.tasks.spawn("elections", Box::pin(turns));
+        let place = (quiescence.key(), turn);
+        if let Some(candidate) = self.queue.begin_or_wait(place, candidate, wait) {
+            self.spawn_turns(Some((turn, candidate)));
         }
     }
 
     /// Moves a dormant replica to the front of the queue, because a client needs the leader, or
     /// because this replica has entries that a candidate lacks.
-    pub(crate) fn advance_turn(&self, replica: &Arc<Quiescence>) {
-        // If the queue does not move the replica now, the client or the candidate asks again.
+    pub(crate) fn advance_turn(self: &Arc<Self>, replica: &Arc<Quiescence>) {
         if replica.is_dormant() {
-            self.queue.advance(Arc::downgrade(replica));
+            self.push(replica, Turn::new(Need::Requested, 0, 0), None);
         }
     }
 
-    /// Waits for the election of an awake replica, and then runs the elections of the queued
-    /// replicas until the queue is empty.
-    async fn execute_turns(self: Arc<Self>, mut turn: Turn, mut replica: Weak<Quiescence>) {
+    /// Gives a sleeping replica a turn to replace its leader, or moves that turn forward.
+    pub(crate) fn replace_leader(
+        self: &Arc<Self>,
+        replica: &Arc<Quiescence>,
+        leader: NodeId,
+        need: Need,
+    ) {
+        let rank = replica.lifecycle().election_rank(leader);
+        let turn = Turn::new(need, 0, rank.unwrap_or(u32::MAX));
+        self.push(replica, turn, Some(leader));
+    }
+
+    fn push(self: &Arc<Self>, replica: &Arc<Quiescence>, turn: Turn, lost_leader: Option<NodeId>) {
+        let candidate = Candidate {
+            replica: Arc::downgrade(replica),
+            lost_leader,
+        };
+        if self.queue.push(replica.key(), turn, candidate) {
+            self.spawn_turns(None);
+        }
+    }
+
+    fn spawn_turns(self: &Arc<Self>, begun: Option<(Turn, Candidate)>) {
+        let turns = Arc::clone(self).execute_turns(begun);
+        self.node_replicas.tasks.spawn("elections", Box::pin(turns));
+    }
+
+    /// Waits for the election that has begun, and then runs those of the queued replicas until the
+    /// queue is empty.
+    async fn execute_turns(self: Arc<Self>, begun: Option<(Turn, Candidate)>) {
+        if let Some((turn, candidate)) = begun {
+            self.wait_for_leader(turn, &candidate).await;
+        }
+        while let Some((turn, candidate)) = self.next_turn().await {
+            if self.begin(turn, &candidate).await {
+                self.wait_for_leader(turn, &candidate).await;
+            }
+        }
+    }
+
+    async fn next_turn(&self) -> Option<(Turn, Candidate)> {
+        let since = Instant::now();
         loop {
-            if self.wait_for_leader(&replica).await == ElectionOutcome::Postponed {
-                let next = Turn::new(turn.attempt.saturating_add(1), turn.rank);
-                self.queue.push(next, replica);
-            }
-            let permits = &self.node_replicas.permits;
-            self.node_replicas.wait_until_few_awake().await;
-            // A client that needs a leader does not wait for the groups that no client needs.
-            while !self.queue.has_advanced() && !self.queue.is_empty() && !permits.has_free() {
-                tokio::time::sleep(PERMIT_POLL_INTERVAL).await;
-            }
-            loop {
-                let Some(next) = self.queue.next() else {
-                    return;
-                };
-                (turn, replica) = next;
-                // A replica that is no longer dormant has a leader.
-                let woken = |quiescence: Arc<Quiescence>| {
-                    quiescence.is_dormant() && permits.wake(&quiescence)
-                };
-                if replica.upgrade().is_some_and(woken) {
-                    break;
-                }
+            let may_begin = |need| self.node_replicas.may_wake(need, since);
+            match self.queue.next(may_begin) {
+                Next::Turn(turn, candidate) => return Some((turn, candidate)),
+                Next::Later => sleep(PERMIT_POLL_INTERVAL).await,
+                Next::End => return None,
             }
         }
     }
 
-    /// Waits until a replica has a leader. If this takes long and others are waiting, the replica
-    /// becomes dormant again.
-    async fn wait_for_leader(&self, replica: &Weak<Quiescence>) -> ElectionOutcome {
+    /// Wakes a replica, unless it has a leader by now. Returns whether an election can follow.
+    async fn begin(&self, turn: Turn, candidate: &Candidate) -> bool {
+        let Some(replica) = candidate.replica.upgrade() else {
+            return false;
+        };
+        let lost_leader = candidate.lost_leader;
+        // A node that has returned may have restarted, and then leads nothing.
+        let is_orphaned = lost_leader.is_some_and(|it| replica.is_quiesced_under(it))
+            || replica.is_quiesced() && replica.is_leader_lost();
+        if !is_orphaned && !replica.is_dormant() {
+            return false;
+        }
+        self.node_replicas.permits.wake(&replica);
+        // The other followers wait for their election timeout, so that no vote is split.
+        if let Some(leader) = lost_leader.filter(|_| turn.rank == 0)
+            && !self.node_replicas.status().is_draining()
+        {
+            drop(replica.lifecycle().instance().await);
+            replica.lifecycle().campaign_after(leader).await;
+        }
+        true
+    }
+
+    /// Waits until a replica has a leader. If this takes long and others are waiting, a restarted
+    /// replica becomes dormant again. Any other one goes on with its timer.
+    async fn wait_for_leader(self: &Arc<Self>, turn: Turn, candidate: &Candidate) {
         let deadline = Instant::now() + ELECTION_TIMEOUT;
         loop {
-            tokio::time::sleep(POLL_INTERVAL).await;
-            let Some(quiescence) = replica.upgrade() else {
-                return ElectionOutcome::Finished;
+            sleep(POLL_INTERVAL).await;
+            let Some(replica) = candidate.replica.upgrade() else {
+                return;
             };
-            if !quiescence.lacks_leader() {
-                return ElectionOutcome::Finished;
-            }
-            if Instant::now() >= deadline && !self.queue.is_empty() && quiescence.become_dormant() {
-                return ElectionOutcome::Postponed;
+            let is_late = Instant::now() >= deadline;
+            if let Some(lost) = candidate.lost_leader {
+                let leader = replica.lifecycle().current_leadership().leader;
+                if is_late || replica.is_quiesced() || leader.is_some_and(|it| it != lost) {
+                    return;
+                }
+            } else if !replica.lacks_leader() {
+                return;
+            } else if is_late && !self.queue.is_empty() && replica.become_dormant() {
+                let next = Turn::new(Need::Background, turn.attempt.saturating_add(1), turn.rank);
+                return self.push(&replica, next, None);
             }
         }
     }
-}
-
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum ElectionOutcome {
-    /// The replica has a leader or was shut down.
-    Finished,
-    /// The replica is dormant again.
-    Postponed,
 }

@@ -1,20 +1,22 @@
-//! Immediate failover after the leader's process has exited.
+//! The replacement of the leaders on a lost node.
 //!
 //! A silent leader may only be slow, so its followers wait for the lease and an election timeout
 //! before they replace it. If its process is known to have exited, there is no reason to wait. Each
 //! follower that is notified of the exit releases its lease. Then these followers campaign one
 //! after another, so that they do not compete for votes. A follower that was not notified keeps its
 //! lease and rejects the vote request. So a single mistaken follower cannot depose a leader.
+//!
+//! Sleeping groups take turns, because their elections would delay those of groups in use. Those
+//! that had records lately come first. See `elections`.
 
-use std::{sync::Arc, time::Duration};
+use std::{hash::BuildHasher, sync::Arc, time::Duration};
 
-use openraft::raft::TransferLeaderRequest;
 use quipu_model::NodeId;
+use tokio::time::sleep;
 
 use crate::{
-    lifecycle::{Lifecycle, RunState},
-    node_replicas::{MAX_WAKES_PER_SECOND, NodeReplicas},
-    raft_handle::RaftHandle,
+    election_queue::Need, elections::Elections, node_replicas::NodeReplicas, partition::Partition,
+    quiescence::Quiescence,
 };
 
 /// The maximum time between the first and the last notification of the followers that their leader
@@ -25,80 +27,118 @@ const MAX_NOTIFICATION_SKEW: Duration = Duration::from_millis(100);
 /// election.
 const CAMPAIGN_INTERVAL: Duration = Duration::from_millis(400);
 
-/// Replaces the leaders on a node whose process has exited. The sleeping groups come last.
-pub(crate) async fn replace_leaders_on(node_replicas: Arc<NodeReplicas>, node: NodeId) {
-    let mut led: Vec<_> = node_replicas
-        .replicas()
-        .into_iter()
-        .filter(|replica| !replica.lifecycle().is_asleep())
-        .filter(|replica| replica.lifecycle().current_leadership().leader == Some(node))
-        .filter_map(|replica| election_rank(replica.lifecycle(), node).map(|rank| (rank, replica)))
-        .collect();
-    led.sort_by_key(|(rank, _)| *rank);
-    for (_, replica) in &led {
-        replica.wake();
-        release_lease(replica.lifecycle(), node).await;
-    }
-    tokio::time::sleep(MAX_NOTIFICATION_SKEW).await;
-    let mut current_rank = 0;
-    for (rank, replica) in led {
-        if rank > current_rank {
-            tokio::time::sleep(CAMPAIGN_INTERVAL * (rank - current_rank)).await;
-            current_rank = rank;
+/// The minimum time over which the groups of a lost node are woken, so that its followers do not
+/// all campaign at once.
+const MIN_WAKE_SPREAD: Duration = Duration::from_millis(500);
+/// The maximum number of groups of a lost node that are woken per second.
+const MAX_WAKES_PER_SECOND: u32 = 1000;
+/// For this time after it has fallen asleep with new records, a group counts as being in use.
+const RECENT_USE: Duration = Duration::from_secs(120);
+
+/// Replaces the leaders on one node.
+#[derive(Debug)]
+pub(crate) struct Failover {
+    pub(crate) node: NodeId,
+    pub(crate) node_replicas: Arc<NodeReplicas>,
+    pub(crate) elections: Arc<Elections>,
+}
+
+impl Failover {
+    /// Replaces the leaders of a process that has exited.
+    pub(crate) async fn after_exit(self) {
+        let (node, node_replicas) = (self.node, &self.node_replicas);
+        let mut led: Vec<_> = node_replicas
+            .replicas()
+            .into_iter()
+            .filter(|replica| !replica.lifecycle().is_asleep())
+            .filter(|replica| replica.lifecycle().current_leadership().leader == Some(node))
+            .filter_map(|replica| Some((replica.lifecycle().election_rank(node)?, replica)))
+            .collect();
+        led.sort_by_key(|(rank, _)| *rank);
+        for (_, replica) in &led {
+            replica.wake();
+            replica.lifecycle().release_lease(node).await;
         }
-        if !node_replicas.status().is_draining() && campaign_after(replica.lifecycle(), node).await
-        {
-            tokio::time::sleep(Duration::from_secs(1) / MAX_WAKES_PER_SECOND).await;
+        sleep(MAX_NOTIFICATION_SKEW).await;
+        self.queue_recently_used();
+        let mut current_rank = 0;
+        for (rank, replica) in led {
+            if rank > current_rank {
+                sleep(CAMPAIGN_INTERVAL * (rank - current_rank)).await;
+                current_rank = rank;
+            }
+            let may_campaign = !node_replicas.status().is_draining();
+            if may_campaign && replica.lifecycle().campaign_after(node).await {
+                sleep(Duration::from_secs(1) / MAX_WAKES_PER_SECOND).await;
+            }
+        }
+        self.wake_quiesced().await;
+    }
+
+    /// Replaces the leaders of a node that has become silent. Awake groups notice that themselves.
+    pub(crate) async fn after_silence(self) {
+        self.queue_recently_used();
+        self.wake_quiesced().await;
+    }
+
+    fn quiesced_groups(&self) -> Vec<Arc<Quiescence>> {
+        let mut led = self.node_replicas.replicas();
+        led.retain(|replica| replica.is_quiesced_under(self.node));
+        led
+    }
+
+    fn queue_recently_used(&self) {
+        let mut used = self.quiesced_groups();
+        used.retain(|it| {
+            it.lifecycle().is_asleep() && it.used_at().is_some_and(|at| at.elapsed() < RECENT_USE)
+        });
+        used.sort_by_cached_key(|it| (std::cmp::Reverse(it.used_at()), it.key()));
+        for replica in &used {
+            self.elections
+                .replace_leader(replica, self.node, Need::Expected);
         }
     }
-    node_replicas.wake_groups_led_by(node).await;
-}
 
-/// Returns the Raft handle if this replica is running and its leader is on `node`.
-fn handle_if_led_by(lifecycle: &Lifecycle, node: NodeId) -> Option<RaftHandle> {
-    // `current_leadership` locks `run_state` itself. Two nested read locks can deadlock if a
-    // writer waits between them.
-    if lifecycle.current_leadership().leader != Some(node) {
-        return None;
+    /// Wakes the quiesced groups in random order and spread over time, and queues the sleeping
+    /// ones.
+    async fn wake_quiesced(&self) {
+        let (mut led, random) = (self.quiesced_groups(), std::hash::RandomState::new());
+        led.sort_by_cached_key(|replica| random.hash_one(replica.key()));
+        let (asleep, led): (Vec<_>, Vec<_>) =
+            led.into_iter().partition(|it| it.lifecycle().is_asleep());
+        let count = u32::try_from(led.len()).unwrap_or(u32::MAX).max(1);
+        let spread = MIN_WAKE_SPREAD.max(Duration::from_secs(1) * count / MAX_WAKES_PER_SECOND);
+        // Nodes that wake the same group should do so at different times.
+        sleep(spread.mul_f64(random.hash_one(self.node) as f64 / u64::MAX as f64) / count).await;
+        for replica in led {
+            replica.wake();
+            sleep(spread / count).await;
+        }
+        for replica in &asleep {
+            self.elections
+                .replace_leader(replica, self.node, Need::Background);
+        }
     }
-    match &*lifecycle.run_state() {
-        RunState::Running(raft_handle) => Some(raft_handle.clone()),
-        _ => None,
+}
+
+impl Partition {
+    /// Lets this replica campaign soon if it waits for its turn, after a restart or after the loss
+    /// of its leader. The broker calls this when a client needs the leader.
+    pub fn request_election(&self) {
+        let inner = self.inner();
+        inner.elections.advance_turn(&inner.quiescence);
+        self.replace_lost_leader(Need::Requested);
     }
-}
 
-/// Returns the number of other voters that campaign before this replica, or `None` if this
-/// replica cannot vote. All replicas compute the same order. The first candidate depends on the
-/// partition, so that one node does not receive all leaderships.
-pub(crate) fn election_rank(lifecycle: &Lifecycle, node: NodeId) -> Option<u32> {
-    if !lifecycle.replica().log.may_vote() {
-        return None;
+    /// Lets this replica replace a lost leader before the groups that no client has asked for.
+    pub fn expect_use(&self) {
+        self.replace_lost_leader(Need::Expected);
     }
-    let members = lifecycle.members();
-    let others: Vec<_> = members.voters.iter().filter(|v| **v != node).collect();
-    let own = others
-        .iter()
-        .position(|voter| **voter == lifecycle.replica().node)?;
-    let first = lifecycle.replica().log.key().partition.get() as usize % others.len();
-    u32::try_from((own + others.len() - first) % others.len()).ok()
-}
 
-/// Releases the lease of the leader on `node`, so that this replica can vote for another
-/// candidate. openraft does this on every leadership transfer, regardless of its target.
-async fn release_lease(lifecycle: &Lifecycle, node: NodeId) {
-    let Some(raft_handle) = handle_if_led_by(lifecycle, node) else {
-        return;
-    };
-    let vote = raft_handle.vote();
-    let request = TransferLeaderRequest::new(vote, node.get(), None);
-    // If the Raft core has stopped, the supervisor restarts it without a lease.
-    drop(raft_handle.raft.handle_transfer_leader(request).await);
-}
-
-/// Campaigns if no other leader is known yet. Returns whether it did.
-async fn campaign_after(lifecycle: &Lifecycle, node: NodeId) -> bool {
-    let Some(raft_handle) = handle_if_led_by(lifecycle, node) else {
-        return false;
-    };
-    raft_handle.raft.trigger().elect(true).await.is_ok()
+    fn replace_lost_leader(&self, need: Need) {
+        let (replica, elections) = (&self.inner().quiescence, &self.inner().elections);
+        if let (true, Some(leader)) = (self.is_asleep(), replica.lost_leader()) {
+            elections.replace_leader(replica, leader, need);
+        }
+    }
 }

@@ -56,6 +56,7 @@ mod sequencer;
 mod sleep;
 mod sleeper;
 mod state_machine;
+mod succession;
 mod supervisor;
 mod tasks;
 mod transactions;

@@ -1,9 +1,8 @@
-//! The replicas on this node: counts those that are awake, and wakes groups when another node is
-//! lost or found. See `quiescence`.
+//! The replicas on this node: counts those that are awake, and wakes groups when a lost node
+//! returns. See `quiescence`.
 
 use std::{
     collections::HashMap,
-    hash::BuildHasher,
     sync::{Arc, Weak},
     time::Duration,
 };
@@ -15,17 +14,12 @@ use tokio::time::Instant;
 use crate::{
     agenda::{Agenda, Sleepers},
     checkpoints::Checkpoints,
+    election_queue::Need,
     node_status::NodeStatus,
     quiescence::Quiescence,
     tasks::TaskOwner,
     wake_permits::WakePermits,
 };
-
-/// The minimum time over which the groups of a lost node are woken, so that its followers do not
-/// all campaign at once.
-const MIN_WAKE_SPREAD: Duration = Duration::from_millis(500);
-/// The maximum number of groups of a lost node that are woken per second.
-pub(crate) const MAX_WAKES_PER_SECOND: u32 = 1000;
 
 /// The interval at which a leader checks whether its group can quiesce.
 pub(crate) const IDLE_CHECK_INTERVAL: Duration = Duration::from_millis(250);
@@ -117,10 +111,19 @@ impl NodeReplicas {
     }
 
     pub(crate) async fn wait_until_few_awake(&self) {
-        let deadline = Instant::now() + MAX_AWAKE_DELAY;
-        while self.status.awake() > MAX_AWAKE && Instant::now() < deadline {
+        let since = Instant::now();
+        while self.is_busy(since) {
             tokio::time::sleep(POLL_INTERVAL).await;
         }
+    }
+
+    fn is_busy(&self, waiting_since: Instant) -> bool {
+        self.status.awake() > MAX_AWAKE && waiting_since.elapsed() < MAX_AWAKE_DELAY
+    }
+
+    /// Returns whether a group may wake now.
+    pub(crate) fn may_wake(&self, need: Need, waiting_since: Instant) -> bool {
+        self.permits.has_free(need) && (need < Need::Background || !self.is_busy(waiting_since))
     }
 
     /// Records that a lost node is connected again. Wakes the quiesced groups that this node leads
@@ -135,42 +138,16 @@ impl NodeReplicas {
     async fn wake_groups_followed_by(self: Arc<Self>, node: NodeId) {
         let mut lagging = self.replicas();
         lagging.retain(|replica| replica.is_quiesced_without(node));
-        self.wake_in_turns(&lagging, |_| true).await;
-    }
-
-    async fn wake_in_turns(&self, all: &[Arc<Quiescence>], is_due: impl Fn(&Quiescence) -> bool) {
-        for replicas in all.chunks(WAKES_PER_TURN) {
-            self.wait_until_few_awake().await;
-            self.permits.wait().await;
-            for replica in replicas.iter().filter(|it| is_due(it)) {
+        for replicas in lagging.chunks(WAKES_PER_TURN) {
+            let since = Instant::now();
+            while !self.may_wake(Need::Background, since) {
+                tokio::time::sleep(TURN_INTERVAL).await;
+            }
+            for replica in replicas.iter().filter(|it| it.is_quiesced_without(node)) {
                 self.permits.wake(replica);
             }
             tokio::time::sleep(TURN_INTERVAL).await;
         }
-    }
-
-    /// Wakes the quiesced groups that a lost node leads, in random order and spread over time. The
-    /// sleeping ones follow in turns, because their elections would delay those of groups in use.
-    pub(crate) async fn wake_groups_led_by(self: Arc<Self>, node: NodeId) {
-        let mut led = self.replicas();
-        led.retain(|replica| replica.is_quiesced_under(node));
-        let random = std::hash::RandomState::new();
-        led.sort_by_cached_key(|replica| random.hash_one(replica.key()));
-        let (mut asleep, led): (Vec<_>, Vec<_>) =
-            led.into_iter().partition(|it| it.lifecycle().is_asleep());
-        // Clients request no elections for a large topic, so the groups last used come first.
-        asleep.sort_by_cached_key(|it| std::cmp::Reverse(it.woken_at()));
-        let count = u32::try_from(led.len()).unwrap_or(u32::MAX).max(1);
-        let spread = MIN_WAKE_SPREAD.max(Duration::from_secs(1) * count / MAX_WAKES_PER_SECOND);
-        // Nodes that wake the same group should do so at different times.
-        let first = spread.mul_f64(random.hash_one(node) as f64 / u64::MAX as f64) / count;
-        tokio::time::sleep(first).await;
-        for replica in led {
-            replica.wake();
-            tokio::time::sleep(spread / count).await;
-        }
-        self.wake_in_turns(&asleep, |it| it.is_quiesced_under(node))
-            .await;
     }
 }
 

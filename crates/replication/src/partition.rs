@@ -129,7 +129,7 @@ impl Partition {
     /// for this.
     pub(crate) async fn leading_instance(&self) -> Result<(RaftHandle, Term), AppendError> {
         if self.is_asleep() {
-            self.leading()?;
+            self.leading().inspect_err(|_| self.request_election())?;
         }
         let raft_handle = self.instance().await?;
         let term = self.term_of(&raft_handle)?;
@@ -372,16 +372,6 @@ impl Partition {
     pub fn leader(&self) -> (Option<NodeId>, LeaderEpoch) {
         let now = self.inner.lifecycle.current_leadership();
         (now.leader, now.epoch)
-    }
-
-    /// Lets this replica campaign soon if it waits for its turn, after a restart or after the loss
-    /// of its leader. The broker calls this when a client needs the leader.
-    pub fn request_election(&self) {
-        let quiescence = &self.inner.quiescence;
-        self.inner.elections.advance_turn(quiescence);
-        if self.is_asleep() && quiescence.is_leader_lost() {
-            quiescence.wake();
-        }
     }
 
     /// Returns whether this replica is the leader, as far as it knows.

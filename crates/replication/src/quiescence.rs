@@ -67,12 +67,14 @@ const LEADER_WAKE_TIMEOUT: Duration = Duration::from_secs(1);
 pub(crate) struct Quiescence {
     lifecycle: Arc<Lifecycle>,
     node_status: Arc<NodeStatus>,
-    /// Whether the group is quiesced, as far as this replica knows.
-    quiesced: watch::Sender<bool>,
+    /// Its `quiesced` says whether the group is quiesced, as far as this replica knows.
+    network: Network,
     /// Whether the node counts the replica as awake.
     is_counted: Mutex<bool>,
     /// The time of the last wake-up.
     woken_at: RwLock<Option<Instant>>,
+    /// The end of the last instance that has received records.
+    used_at: RwLock<Option<Instant>>,
     /// Whether a wake-up is scheduled.
     wake_scheduled: AtomicBool,
     /// Whether a leader has sent a message since the replica was started.
@@ -83,14 +85,15 @@ impl Quiescence {
     pub(crate) fn new(
         lifecycle: Arc<Lifecycle>,
         node_status: Arc<NodeStatus>,
-        network: &Network,
+        network: Network,
     ) -> Self {
         Self {
             lifecycle,
             node_status,
-            quiesced: network.quiesced.clone(),
+            network,
             is_counted: Mutex::new(false),
             woken_at: RwLock::default(),
+            used_at: RwLock::default(),
             wake_scheduled: AtomicBool::new(false),
             heard_from_leader: AtomicBool::new(false),
         }
@@ -105,23 +108,23 @@ impl Quiescence {
     }
 
     pub(crate) fn is_quiesced(&self) -> bool {
-        *self.quiesced.borrow()
+        *self.network.quiesced.borrow()
     }
 
     pub(crate) fn watch(&self) -> watch::Receiver<bool> {
-        self.quiesced.subscribe()
+        self.network.quiesced.subscribe()
     }
 
     /// Prepares for a restarted Raft instance, which is awake and has to find its leader again.
     pub(crate) fn reset(&self) {
-        self.quiesced.set(false);
+        self.network.quiesced.set(false);
         self.lifecycle.set_awaits_leader(false);
         self.heard_from_leader.store(false, Ordering::Relaxed);
     }
 
     /// Enables or disables the replica's timer, depending on its current state.
     pub(crate) fn update_ticks(&self) {
-        self.quiesced.send_if_modified(|quiesced| {
+        self.network.quiesced.send_if_modified(|quiesced| {
             self.update_ticks_for(*quiesced);
             false
         });
@@ -147,7 +150,7 @@ impl Quiescence {
         if !self.is_quiesced() {
             return false;
         }
-        self.quiesced.send_if_modified(|quiesced| {
+        self.network.quiesced.send_if_modified(|quiesced| {
             let was = std::mem::take(quiesced);
             if was {
                 *self.woken_at.write() = Some(Instant::now());
@@ -164,6 +167,14 @@ impl Quiescence {
         *self.woken_at.read()
     }
 
+    pub(crate) fn used_at(&self) -> Option<Instant> {
+        *self.used_at.read()
+    }
+
+    pub(crate) fn note_use(&self) {
+        *self.used_at.write() = Some(Instant::now());
+    }
+
     /// Returns whether the replica woke so recently that the other members may not have responded
     /// yet.
     pub(crate) fn woke_recently(&self) -> bool {
@@ -175,7 +186,7 @@ impl Quiescence {
     /// Quiesces the replica if `may` returns `true`. Returns whether the replica is quiesced.
     fn try_quiesce(&self, may: impl FnOnce(&RaftView) -> bool) -> bool {
         let mut now_quiesced = false;
-        self.quiesced.send_if_modified(|quiesced| {
+        self.network.quiesced.send_if_modified(|quiesced| {
             now_quiesced = self.lifecycle.run_state().view().is_some_and(may);
             let changed = now_quiesced && !*quiesced;
             if changed {
@@ -210,10 +221,14 @@ impl Quiescence {
         view.quiesce_point(|node| self.node_status.is_lost(node))
     }
 
-    /// Returns whether the last known leader is on a lost node.
-    pub(crate) fn is_leader_lost(&self) -> bool {
+    /// Returns the last known leader if it is on a lost node.
+    pub(crate) fn lost_leader(&self) -> Option<NodeId> {
         let leader = self.lifecycle.current_leadership().leader;
-        leader.is_some_and(|leader| self.node_status.is_lost(leader))
+        leader.filter(|leader| self.node_status.is_lost(*leader))
+    }
+
+    pub(crate) fn is_leader_lost(&self) -> bool {
+        self.lost_leader().is_some()
     }
 
     /// Handles the leader's request to quiesce.
@@ -258,7 +273,7 @@ impl Quiescence {
     /// Stops the replica's timer until its turn, unless it has a leader. Returns whether it is
     /// dormant.
     pub(crate) fn become_dormant(&self) -> bool {
-        self.quiesced.send_if_modified(|quiesced| {
+        self.network.quiesced.send_if_modified(|quiesced| {
             let changed = !*quiesced && self.lacks_leader();
             if changed {
                 self.lifecycle.set_awaits_leader(true);
@@ -314,7 +329,6 @@ impl Quiescence {
     /// the leader.
     pub(crate) async fn quiesce_group(
         &self,
-        network: &Network,
         append_lock: &tokio::sync::Mutex<()>,
         point: QuiescePoint,
     ) {
@@ -326,7 +340,7 @@ impl Quiescence {
         };
         let asking = point.others.iter().map(|other| async {
             let request = Request::Quiesce(request);
-            network.call(*other, request, RESPONSE_TIMEOUT).await
+            self.network.call(*other, request, RESPONSE_TIMEOUT).await
         });
         let answers = join_all(asking).await;
         let all_agreed = answers

@@ -21,7 +21,7 @@ use crate::{
     elections::Elections,
     error::AppendError,
     factory::{ReplicaFactory, StartedRaft},
-    failover::replace_leaders_on,
+    failover::Failover,
     first_election::FirstElection,
     in_sync::SyncSamples,
     leadership_changes::LeadershipChanges,
@@ -177,7 +177,8 @@ impl Replicator {
     }
 
     /// Sets the number of groups that may elect a leader at the same time after a restart of this
-    /// node. The others wait until it is their turn. The default is 64.
+    /// node, or wake for that after the loss of another. The others wait until it is their turn.
+    /// The default is 64.
     pub fn max_concurrent_elections(mut self, elections: usize) -> Self {
         self.elections = Arc::new(Elections::new(Arc::clone(&self.node_replicas), elections));
         self
@@ -189,9 +190,17 @@ impl Replicator {
     ///
     /// Must be called within a Tokio runtime.
     pub fn node_lost(&self, node: NodeId) {
+        let replacing = self.begin_failover(node).after_silence();
+        self.tasks().spawn("failover", Box::pin(replacing));
+    }
+
+    fn begin_failover(&self, node: NodeId) -> Failover {
         self.node_replicas.status().record_lost_node(node);
-        let waking = Arc::clone(&self.node_replicas).wake_groups_led_by(node);
-        self.tasks().spawn("waking of groups", Box::pin(waking));
+        Failover {
+            node,
+            node_replicas: Arc::clone(&self.node_replicas),
+            elections: Arc::clone(&self.elections),
+        }
     }
 
     /// Reports that a lost node is connected again. The broker must call this, because groups may
@@ -208,8 +217,7 @@ impl Replicator {
     ///
     /// Must be called within a Tokio runtime.
     pub fn node_exited(&self, node: NodeId) {
-        self.node_replicas.status().record_lost_node(node);
-        let replacing = replace_leaders_on(Arc::clone(&self.node_replicas), node);
+        let replacing = self.begin_failover(node).after_exit();
         self.tasks().spawn("failover", Box::pin(replacing));
     }
 
@@ -345,7 +353,7 @@ impl Replicator {
         let quiescence = Arc::new(Quiescence::new(
             Arc::clone(&lifecycle),
             node_status,
-            &network,
+            network.clone(),
         ));
         let repairer = Repairer::new(
             Arc::clone(&lifecycle),

@@ -169,12 +169,16 @@ async fn run_instance(
     state: (&mut Requests, &mut Drowsiness),
     options: ReplicaOptions,
 ) -> Option<Box<Next>> {
+    let end_offset = inner.replica.log.state().end_offset;
     let raft_handle = match *next {
         Next::Run(raft_handle) => raft_handle,
         Next::Wake(sleeper) => Box::pin(end_sleep(inner, factory, sleeper)).await?,
         Next::Restart => Box::pin(restart(inner, factory, None)).await?,
     };
     let mut sleeper = event_loop(inner, factory, raft_handle, state, options).await;
+    if inner.replica.log.state().end_offset != end_offset {
+        inner.quiescence.note_use();
+    }
     sleeper.take_if(|it| !it.matches(&inner.replica));
     let is_asleep = inner.lifecycle.is_asleep();
     is_asleep.then(|| Box::new(Next::Wake(sleeper)))
@@ -386,7 +390,7 @@ fn wake_voters(inner: &Inner, raft_handle: &RaftHandle) {
 
 async fn quiesce_group(inner: Arc<Inner>, point: QuiescePoint) {
     let quiescence = &inner.quiescence;
-    let quiescing = quiescence.quiesce_group(&inner.network, &inner.append_lock, point);
+    let quiescing = quiescence.quiesce_group(&inner.append_lock, point);
     quiescing.await;
 }
 

@@ -10,15 +10,17 @@ use std::{
 
 use parking_lot::Mutex;
 use quipu_model::Offset;
-use tokio::time::{Instant, sleep};
+use tokio::time::Instant;
 
-use crate::quiescence::Quiescence;
+use crate::{election_queue::Need, quiescence::Quiescence};
 
 /// With this many awake, groups quiesce within a second. See `node_replicas`.
 const PERMITS: usize = 256;
+/// Further permits for the groups that clients are about to use.
+const RESERVED_PERMITS: usize = 256;
 /// A group without a quorum never quiesces, and must not stop all others.
 const MAX_HOLD: Duration = Duration::from_secs(60);
-const POLL_INTERVAL: Duration = Duration::from_millis(50);
+const CHECK_INTERVAL: Duration = Duration::from_millis(50);
 
 #[derive(Debug)]
 struct Permit {
@@ -40,31 +42,41 @@ fn end_of(replica: &Quiescence) -> Offset {
 }
 
 #[derive(Debug, Default)]
-pub(crate) struct WakePermits(Mutex<Vec<Permit>>);
+pub(crate) struct WakePermits(Mutex<Held>);
+
+#[derive(Debug, Default)]
+struct Held {
+    permits: Vec<Permit>,
+    /// Many tasks ask for permits, and a check takes locks of each replica that holds one.
+    checked_at: Option<Instant>,
+}
 
 impl WakePermits {
-    /// Waits until a permit is free.
-    pub(crate) async fn wait(&self) {
-        while !self.has_free() {
-            sleep(POLL_INTERVAL).await;
-        }
-    }
-
-    pub(crate) fn has_free(&self) -> bool {
+    pub(crate) fn has_free(&self, need: Need) -> bool {
+        let limit = match need {
+            Need::Requested => usize::MAX,
+            Need::Expected => PERMITS + RESERVED_PERMITS,
+            Need::Background => PERMITS,
+        };
         let mut held = self.0.lock();
-        if held.len() >= PERMITS {
-            held.retain(Permit::is_held);
+        let is_due = held
+            .checked_at
+            .is_none_or(|it| it.elapsed() >= CHECK_INTERVAL);
+        if held.permits.len() >= PERMITS && is_due {
+            held.permits.retain(Permit::is_held);
+            held.checked_at = Some(Instant::now());
         }
-        held.len() < PERMITS
+        held.permits.len() < limit
     }
 
-    /// Wakes a replica, which then holds a permit. Returns whether it was quiesced.
-    pub(crate) fn wake(&self, replica: &Arc<Quiescence>) -> bool {
-        let permit = replica.wake().then(|| Permit {
+    /// Wakes a replica, which then holds a permit.
+    pub(crate) fn wake(&self, replica: &Arc<Quiescence>) {
+        replica.wake();
+        let permit = Permit {
             replica: Arc::downgrade(replica),
             end_offset: end_of(replica),
             since: Instant::now(),
-        });
-        permit.map(|it| self.0.lock().push(it)).is_some()
+        };
+        self.0.lock().permits.push(permit);
     }
 }

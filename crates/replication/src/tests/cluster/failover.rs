@@ -76,7 +76,7 @@ async fn draining_node_does_not_replace_exited_leader() {
     let others = cluster.followers().await;
     let campaigns_first = |node: &NodeId| {
         let inner = cluster.partition(*node).inner();
-        crate::failover::election_rank(&inner.lifecycle, old) == Some(0)
+        inner.lifecycle.election_rank(old) == Some(0)
     };
     let draining = others.into_iter().find(campaigns_first).unwrap();
     cluster.members[&draining].replicator.drain();

@@ -124,7 +124,7 @@ impl Node {
             leader => leader.and_then(|(leader, _)| self.node_addresses.address_of(leader)),
         };
         address.map(Some).ok_or_else(|| {
-            if let (None, Some(replica)) = (self.leader_of(key), self.table.replica(key)) {
+            if let Some(replica) = self.table.replica(key) {
                 replica.request_election();
             }
             self.append_error(key, AppendError::NotLeader { key, leader: None })

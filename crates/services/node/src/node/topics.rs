@@ -22,7 +22,7 @@ const TRANSFER_TIMEOUT: Duration = Duration::from_secs(10);
 const ELECTION_TIMEOUT: Duration = Duration::from_secs(2);
 const ELECTION_POLL_INTERVAL: Duration = Duration::from_millis(10);
 /// The maximum number of partitions that a topic may have for a describe request to prioritize
-/// their elections after a restart.
+/// their elections after a restart. This node would win most elections of a larger one.
 const MAX_PREFERRED_ELECTIONS: usize = 32;
 
 /// A partition, as seen by this node.
@@ -205,14 +205,12 @@ impl Node {
                 self.describe_partition(&entry, PartitionId::new(number), assignment)
             })
             .collect();
-        // Request elections now, because the client is waiting for the leaders. Skip topics with
-        // many partitions, because this node would win most of their elections.
-        if partitions.len() <= MAX_PREFERRED_ELECTIONS {
-            let leaderless = partitions
-                .iter()
-                .filter(|described| described.leader.is_none());
-            for running in leaderless.filter_map(|described| entry.find(described.partition).ok()) {
-                running.partition.request_election();
+        // A client of a topic with many partitions may need only some of their leaders.
+        let leaderless = partitions.iter().filter(|it| it.leader.is_none());
+        for running in leaderless.filter_map(|it| entry.find(it.partition).ok()) {
+            match partitions.len() <= MAX_PREFERRED_ELECTIONS {
+                true => running.partition.request_election(),
+                false => running.partition.expect_use(),
             }
         }
         Ok((Arc::clone(&entry.topic), partitions))
