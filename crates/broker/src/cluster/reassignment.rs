@@ -65,6 +65,9 @@ impl ReassignmentController {
     const MOVE_INTERVAL: Duration = Duration::from_millis(250);
     /// The interval at which leadership returns to preferred replicas.
     const PREFERRED_LEADER_INTERVAL: Duration = Duration::from_secs(10);
+    /// The part of that interval in which idle groups wake for it. Thousands can wait, and would
+    /// delay the reassignments.
+    const IDLE_TRANSFER_TIME: Duration = Duration::from_secs(3);
     const TIMEOUT: Duration = Duration::from_secs(10);
 
     /// Runs until the node stops.
@@ -349,7 +352,7 @@ impl ReassignmentController {
 
     /// Transfers partitions to their preferred leaders.
     async fn elect_preferred_leaders(&self, agenda: &Agenda) {
-        let due = agenda.next_round(self.node.now());
+        let (due, began) = (agenda.next_round(self.node.now()), Instant::now());
         for (entry, partition) in self.node.table.snapshot().replicas(due) {
             let (topic, key) = (&entry.topic, partition.key());
             let Some(assignment) = topic.assignments.get(key.partition.get() as usize) else {
@@ -371,6 +374,8 @@ impl ReassignmentController {
                 && !disk_full
                 && !self.is_in_maintenance(preferred)
                 && self.may_vote(assignment, partition, preferred)
+                && (!partition.is_quiesced()
+                    || began.elapsed() < Self::IDLE_TRANSFER_TIME && partition.wake_with_permit())
             {
                 self.queues.drain(key).await;
                 let result = partition.transfer_leader(preferred, Self::TIMEOUT).await;
