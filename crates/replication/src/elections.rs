@@ -147,7 +147,7 @@ impl Elections {
         // A node that has returned may have restarted, and then leads nothing.
         let is_orphaned = lost_leader.is_some_and(|it| replica.is_quiesced_under(it))
             || replica.is_quiesced() && replica.is_leader_lost();
-        if !is_orphaned && !replica.is_dormant() {
+        if !is_orphaned && (!replica.is_dormant() || replica.rejoin_asleep().await) {
             return false;
         }
         self.node_replicas.permits.wake(&replica);

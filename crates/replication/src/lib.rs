@@ -45,6 +45,7 @@ mod raft_messages;
 mod raft_view;
 mod read_committed;
 mod receive;
+mod rejoin;
 mod remote;
 mod remote_store;
 mod repair;

@@ -12,6 +12,7 @@ use tokio::sync::{Mutex, Notify, watch};
 
 use crate::{
     members::{Leadership, Members},
+    messages::QuiesceRequest,
     node_status::NodeStatus,
     raft_handle::RaftHandle,
     raft_view::RaftView,
@@ -206,6 +207,18 @@ impl Lifecycle {
     pub(crate) fn keep_view(&self, view: &RaftView) {
         if let RunState::Asleep(kept) = &mut *self.run_state.write() {
             *kept = view.clone();
+        }
+    }
+
+    /// Ends the wait for a leader, if the replica sleeps and has exactly the leader's entries.
+    pub(crate) fn follow_asleep(&self, request: QuiesceRequest) -> bool {
+        match &mut *self.run_state.write() {
+            RunState::Asleep(view) if view.can_quiesce_at(request) => {
+                *view = view.following(request.leader.node);
+                self.set_awaits_leader(false);
+                true
+            }
+            _ => false,
         }
     }
 

@@ -58,7 +58,7 @@ use crate::{
 /// heartbeat.
 const HEARTBEAT_DRAIN_DELAY: Duration = Duration::from_millis(600);
 /// The timeout for responses of other members.
-const RESPONSE_TIMEOUT: Duration = Duration::from_millis(500);
+pub(crate) const RESPONSE_TIMEOUT: Duration = Duration::from_millis(500);
 /// How long a quiesced follower waits for a heartbeat after it has rejected a pre-vote request.
 const LEADER_WAKE_TIMEOUT: Duration = Duration::from_secs(1);
 
@@ -101,6 +101,10 @@ impl Quiescence {
 
     pub(crate) fn lifecycle(&self) -> &Lifecycle {
         &self.lifecycle
+    }
+
+    pub(crate) fn network(&self) -> &Network {
+        &self.network
     }
 
     pub(crate) fn key(&self) -> PartitionKey {
@@ -231,8 +235,29 @@ impl Quiescence {
         self.lost_leader().is_some()
     }
 
+    /// Lets a dormant replica that sleeps follow a leader with the same vote and last entry.
+    fn follow_asleep(&self, request: QuiesceRequest) {
+        let mut follows = false;
+        // The lock orders this with a wake, and with the search for the groups of a lost node.
+        self.network.quiesced.send_if_modified(|quiesced| {
+            follows = *quiesced
+                && !self.node_status.is_lost(request.leader.node)
+                && self.lifecycle.follow_asleep(request);
+            self.heard_from_leader.fetch_or(follows, Ordering::Relaxed);
+            false
+        });
+        if follows {
+            self.network.first_election.end();
+            self.lifecycle.notify_watchers();
+            self.lifecycle.stir();
+        }
+    }
+
     /// Handles the leader's request to quiesce.
     pub(crate) fn handle_quiesce_request(&self, request: QuiesceRequest) -> QuiesceResponse {
+        if self.is_dormant() {
+            self.follow_asleep(request);
+        }
         let agreed = self.try_quiesce(|view| {
             // A restarted replica must receive a message from its leader first.
             view.can_quiesce_at(request)

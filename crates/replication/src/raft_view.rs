@@ -141,6 +141,16 @@ impl RaftView {
         }
     }
 
+    /// Returns a copy that names the leader of this replica's vote.
+    pub(crate) fn following(&self, leader: NodeId) -> Self {
+        let mut server = self.server.borrow_watched().clone();
+        server.current_leader = Some(leader.get());
+        Self {
+            server: TypeConfig::watch_channel(server).1,
+            ..self.clone()
+        }
+    }
+
     /// Returns the term in which this replica leads.
     ///
     /// # Errors

@@ -171,7 +171,10 @@ impl Partition {
         Box::pin(async move {
             let view = self.view()?;
             let quiescence = &self.inner().quiescence;
-            if !self.log().may_vote() || quiescence.rejects_pre_vote_while_quiesced(&view).await {
+            if !self.log().may_vote()
+                || quiescence.readmit_asleep(request, &view).await
+                || quiescence.rejects_pre_vote_while_quiesced(&view).await
+            {
                 return Ok(view.vote_rejection());
             }
             let raft_handle = self.instance().await?;

@@ -5,6 +5,7 @@
 //! | `asleep` | All idle replicas fall asleep, also after a failover and a restart |
 //! | `cheap` | An idle minute and a new topic take the same work beside ten times the topics |
 //! | `deadline` | Retention reaches a sleeping partition on time, also after a failover without clients |
+//! | `rejoin` | A restart of one machine wakes hardly any group that another one leads |
 //! | `kept` | A returning machine gets all records, and a power cut loses none |
 
 use std::time::Duration;
@@ -47,6 +48,7 @@ pub(crate) async fn run(cluster: &Cluster, seed: u64) -> Check {
     };
     crowd.check_work().await?;
     crowd.check_deadlines().await?;
+    crowd.check_rejoin().await?;
     crowd.check_restarts().await
 }
 
@@ -140,6 +142,41 @@ impl Crowd {
                 "deadline",
                 format!("{key} starts at {starts:?}, not {expected}"),
             ),
+        }
+    }
+
+    async fn check_rejoin(&mut self) -> Check {
+        let [first, _, restarted] = self.operator.fleet.places()[..] else {
+            return Ok(());
+        };
+        self.until_asleep().await?;
+        let (fleet, site) = (&self.operator.fleet, &self.operator.site);
+        let replicas = self
+            .keys
+            .iter()
+            .filter_map(|it| site.network.partition(first, *it));
+        let followed: Vec<_> = replicas
+            .filter(|it| it.leader().0.and_then(|it| fleet.place_of(it)) != Some(restarted))
+            .map(|it| (it.sleep_number(), it))
+            .collect();
+        *site.is_crowded.lock() = true;
+        self.operator
+            .fleet
+            .interrupt(&[restarted], Outage::Shutdown)
+            .await;
+        self.operator.fleet.resume_all();
+        self.until_ready().await?;
+        sleep(MINUTE).await;
+        self.until_asleep().await?;
+        *self.operator.site.is_crowded.lock() = false;
+        let woken = followed.iter().filter(|it| it.0 != it.1.sleep_number());
+        let (woken, all) = (woken.count(), followed.len());
+        let line = format!("the restart has woken {woken} of {all} unchanged groups");
+        note!(self.operator.site.trace, "{line}");
+        // The first turns come before the links.
+        match woken < all / 10 {
+            true => Ok(()),
+            false => violated("rejoin", line),
         }
     }
 

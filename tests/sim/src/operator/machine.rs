@@ -293,13 +293,17 @@ impl Machine {
             links: Arc::clone(&links),
             paced_until: Mutex::new(Instant::now()),
         };
+        let replicator = Replicator::new(node, stores.clone(), Arc::new(transport))
+            .quiesce_after(QUIESCE_AFTER)
+            .sleep_after(sleep_after(varied))
+            .catch_up_threshold_bytes(Sizes::TINY.catch_up_threshold_bytes());
+        let replicator = match *site.is_crowded.lock() {
+            true => replicator.max_instances(0).max_concurrent_elections(2),
+            false => replicator.max_instances(max_instances(varied >> 8)),
+        };
         let environment = Environment {
             advertised: address_of(place),
-            replicator: Replicator::new(node, stores.clone(), Arc::new(transport))
-                .quiesce_after(QUIESCE_AFTER)
-                .sleep_after(sleep_after(varied))
-                .max_instances(max_instances(varied >> 8))
-                .catch_up_threshold_bytes(Sizes::TINY.catch_up_threshold_bytes()),
+            replicator,
             stores,
             notes,
             clock: Arc::new(ClusterClock::new(Arc::clone(&site.clock) as _)),

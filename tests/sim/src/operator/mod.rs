@@ -112,6 +112,7 @@ impl Operator {
             catch_up_rate: *rng.pick(&[8 << 10, 100 << 20]),
             // Without a checkpoint, a node applies no metadata after a crash until it has a leader.
             checkpoint_bytes: *rng.pick(&[64 << 10, 16 << 20]),
+            is_crowded: Mutex::new(false),
         });
         let mut logs = vec![(BUSY, 0), (IDLE, 0), (IDLE, 1)];
         logs.extend(rng.per_mille(150).then_some((SINGLE, 0)));

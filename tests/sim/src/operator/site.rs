@@ -41,6 +41,8 @@ pub(super) struct Site {
     /// The bytes per second at which a node sends older records.
     pub(super) catch_up_rate: u64,
     pub(super) checkpoint_bytes: u64,
+    /// Whether each node that starts behaves as if it had thousands of replicas.
+    pub(super) is_crowded: Mutex<bool>,
 }
 
 impl Servers for Site {
