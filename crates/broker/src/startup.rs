@@ -229,6 +229,7 @@ impl Startup {
         let reconciler = self.reconciler(&wake);
         reconciler.remove_deleted(replayer.deleted()).await;
         reconciler.insert_metadata_partition(partition.clone());
+        self.connect_to_members();
         reconciler.reconcile().await;
         let controller_channel: Arc<dyn ControllerChannel> = Arc::new(GrpcControllerChannel {
             dialer: Arc::clone(&node.peers.dialer),
@@ -278,6 +279,19 @@ impl Startup {
         let catching_up = async move { wait_until_caught_up(&health).await };
         self.spawn_finite("check of the replicas", Box::pin(catching_up));
         Ok(())
+    }
+
+    /// A restarted replica asks the other voters before it supports a candidate, and waits only a
+    /// second for a missing link. So the links must not wait for the start of all replicas.
+    fn connect_to_members(&self) {
+        let discovery = Discovery {
+            node: Arc::clone(&self.node),
+            stores: self.stores.clone(),
+            links: Arc::clone(&self.links),
+            seeds: self.bootstrap.seeds.clone(),
+            agenda: self.replicator.agenda(),
+        };
+        self.spawn("addresses", discovery.run().boxed());
     }
 
     /// Spawns a task that must run until the node stops or is removed from the cluster.
@@ -453,14 +467,6 @@ impl Startup {
         );
         self.spawn("nodes", follow_cluster_nodes(links(), shared()).boxed());
         self.spawn("leaders", forget_unknown_partitions(shared()).boxed());
-        let discovery = Discovery {
-            node: shared(),
-            stores: self.stores.clone(),
-            links: links(),
-            seeds: self.bootstrap.seeds.clone(),
-            agenda: self.replicator.agenda(),
-        };
-        self.spawn("addresses", discovery.run().boxed());
         let reassignment = ReassignmentController {
             members: MetadataMembers {
                 node: node.id,

@@ -5,7 +5,7 @@ use std::{collections::HashSet, fmt, sync::Arc, time::Duration};
 use futures::{StreamExt, stream};
 use quipu_metadata::{Assignment, BrokerError, METADATA_KEY, Metadata, Reason};
 use quipu_model::{NodeId, Offset, PartitionKey, Term, TopicId};
-use quipu_replication::{Partition, Replicator, StartMode, blocking};
+use quipu_replication::{Partition, Replicator, StartMode, blocking, stored_voter_sets};
 use quipu_storage::Stores;
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
@@ -201,6 +201,9 @@ impl Reconciler {
             false => replicator.start_asleep(),
         };
         let config = entry.topic.config.clone();
+        // After a crash, the image can be older than the members in the log.
+        let stored = self.stores.partition(key).map(|it| stored_voter_sets(&it));
+        let has_other_voters = stored.iter().flatten().flatten().any(|it| *it != node);
         // Start each replica in its own task, to use all cores.
         let started = tokio::spawn(async move {
             let mode = match &assignment {
@@ -216,7 +219,7 @@ impl Reconciler {
             }
             if let Some(damage) = partition.damage() {
                 tracing::error!(topic_id = %key.topic, partition = %key.partition, error = %damage, "a damaged partition is not served");
-            } else if matches!(mode, StartMode::Bootstrap([_])) {
+            } else if matches!(mode, StartMode::Bootstrap([_])) && !has_other_voters {
                 // The replica runs even without a leader. It becomes leader when its vote is
                 // stored.
                 if let Err(error) = partition.wait_leader(Self::LEADER_TIMEOUT).await {
