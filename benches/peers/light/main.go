@@ -1,0 +1,99 @@
+// The parts of benches/peers/run that must cost little processor time: a Kafka client, and a
+// network with a delay. Usage: light FLAG... create|produce|count|delete|link
+package main
+
+import (
+	"context"
+	"encoding/json"
+	"flag"
+	"fmt"
+	"log"
+	"os"
+	"time"
+
+	"github.com/twmb/franz-go/pkg/kadm"
+	"github.com/twmb/franz-go/pkg/kgo"
+)
+
+const timeout = 2 * time.Minute
+
+var (
+	broker     = flag.String("broker", "", "the address of a broker")
+	topic      = flag.String("topic", "", "the topic")
+	partitions = flag.Int("partitions", 1, "the partitions of the topic")
+	replicas   = flag.Int("replicas", 1, "the replicas of each partition")
+	ctx        = context.Background()
+)
+
+func check(err error) {
+	if err != nil {
+		log.Fatal(err)
+	}
+}
+
+func must[T any](value T, err error) T {
+	check(err)
+	return value
+}
+
+func eventually[T any](attempt func() (T, error)) T {
+	for end := time.Now().Add(timeout); ; time.Sleep(100 * time.Millisecond) {
+		if value, err := attempt(); err == nil || time.Now().After(end) {
+			return must(value, err)
+		}
+	}
+}
+
+// placement returns the partitions of each leader. It fails while a leadership is likely to move.
+func placement(admin *kadm.Client) (map[int32][]int32, error) {
+	metadata, err := admin.Metadata(ctx, *topic)
+	found := metadata.Topics[*topic].Partitions
+	if err != nil || len(found) != *partitions {
+		return nil, fmt.Errorf("topic %s has %d partitions: %v", *topic, len(found), err)
+	}
+	led := map[int32][]int32{}
+	for _, it := range found.Sorted() {
+		if len(it.ISR) < *replicas || it.Leader != it.Replicas[0] {
+			return nil, fmt.Errorf("a partition lacks its preferred leader or a replica: %+v", it)
+		}
+		led[it.Leader] = append(led[it.Leader], it.Partition)
+	}
+	return led, nil
+}
+
+// count returns the sum of the end offsets. It waits until all leaders answer.
+func count(admin *kadm.Client) (records int64) {
+	eventually(func() (kadm.ListedOffsets, error) {
+		ends, err := admin.ListEndOffsets(ctx, *topic)
+		if err != nil {
+			return nil, err
+		}
+		return ends, ends.Error()
+	}).Each(func(end kadm.ListedOffset) { records += end.Offset })
+	return records
+}
+
+func main() {
+	flag.Parse()
+	if flag.Arg(0) == "link" {
+		link()
+	}
+	client := must(kgo.NewClient(kgo.SeedBrokers(*broker), kgo.MetadataMinAge(50*time.Millisecond)))
+	admin := kadm.NewClient(client)
+	admin.SetTimeoutMillis(int32(timeout.Milliseconds()))
+	settled := func() (map[int32][]int32, error) { return placement(admin) }
+	switch flag.Arg(0) {
+	case "create":
+		must(admin.CreateTopic(ctx, int32(*partitions), int16(*replicas), nil, *topic))
+		eventually(settled)
+		count(admin)
+	case "produce":
+		check(json.NewEncoder(os.Stdout).Encode(produce(client, eventually(settled))))
+	case "count":
+		fmt.Printf("{\"records\": %d}\n", count(admin))
+	case "delete":
+		must(admin.DeleteTopic(ctx, *topic))
+	default:
+		log.Fatalf("unknown command %q: use create, produce, count, delete or link", flag.Arg(0))
+	}
+}

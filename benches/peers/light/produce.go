@@ -1,0 +1,172 @@
+package main
+
+import (
+	"bufio"
+	"cmp"
+	"crypto/rand"
+	"encoding/binary"
+	"flag"
+	"fmt"
+	"hash/crc32"
+	"io"
+	"log"
+	"net"
+	"slices"
+	"time"
+
+	"github.com/twmb/franz-go/pkg/kadm"
+	"github.com/twmb/franz-go/pkg/kerr"
+	"github.com/twmb/franz-go/pkg/kgo"
+	"github.com/twmb/franz-go/pkg/kmsg"
+)
+
+const (
+	// The limit of an idempotent producer.
+	maxInFlight = 5
+	// The last version whose response has only the correlation id as its header.
+	produceVersion = 8
+	// Positions in the header of a batch.
+	lengthAt, epochAt, crcAt, attributesAt, sequenceAt = 8, 12, 17, 21, 53
+)
+
+var (
+	producers    = flag.Int("producers", 1, "the producers, each with a connection to each leader")
+	size         = flag.Int("size", 1024, "the bytes of a value")
+	batchRecords = flag.Int("batch", 1, "the records of a batch")
+	maxBatches   = flag.Int("request", 1, "the batches of a request, each for another partition")
+	duration     = flag.Duration("duration", time.Second, "the time in which requests are sent")
+)
+
+// stream is the connection of one producer to one leader.
+type stream struct {
+	socket     net.Conn
+	partitions []int32
+	request    kmsg.ProduceRequest
+	// The results.
+	records      int
+	milliseconds []float64
+}
+
+func encodeBatch(producer int64) []byte {
+	now, records := time.Now().UnixMilli(), int32(*batchRecords)
+	batch := kmsg.RecordBatch{
+		PartitionLeaderEpoch: -1, Magic: 2, ProducerID: producer,
+		FirstTimestamp: now, MaxTimestamp: now, NumRecords: records, LastOffsetDelta: records - 1,
+	}
+	for delta := range records {
+		record := kmsg.Record{OffsetDelta: delta, Value: make([]byte, *size)}
+		must(rand.Read(record.Value))
+		// The length excludes its own field, which takes one byte while it is 0.
+		record.Length = int32(len(record.AppendTo(nil)) - 1)
+		batch.Records = record.AppendTo(batch.Records)
+	}
+	encoded := batch.AppendTo(nil)
+	binary.BigEndian.PutUint32(encoded[lengthAt:], uint32(len(encoded)-epochAt))
+	return encoded
+}
+
+func open(address string, producer int64, partitions []int32) *stream {
+	batches := make([]kmsg.ProduceRequestTopicPartition, min(*maxBatches, len(partitions)))
+	for index := range batches {
+		batches[index].Records = encodeBatch(producer)
+	}
+	// Producers start at different partitions.
+	first := int(producer) * len(batches) % len(partitions)
+	return &stream{
+		socket:     must(net.Dial("tcp", address)),
+		partitions: slices.Concat(partitions[first:], partitions[:first]),
+		request: kmsg.ProduceRequest{
+			Version: produceVersion, Acks: -1, TimeoutMillis: int32(timeout.Milliseconds()),
+			Topics: []kmsg.ProduceRequestTopic{{Topic: *topic, Partitions: batches}},
+		},
+	}
+}
+
+// advance turns the request into the one with this number. The batches visit the partitions in
+// turn, so only their sequence numbers and checksums change.
+func (s *stream) advance(number int) {
+	batches, table := s.request.Topics[0].Partitions, crc32.MakeTable(crc32.Castagnoli)
+	for index := range batches {
+		visit, encoded := number*len(batches)+index, batches[index].Records
+		batches[index].Partition = s.partitions[visit%len(s.partitions)]
+		sequence := visit / len(s.partitions) * *batchRecords
+		binary.BigEndian.PutUint32(encoded[sequenceAt:], uint32(sequence))
+		binary.BigEndian.PutUint32(encoded[crcAt:], crc32.Checksum(encoded[attributesAt:], table))
+	}
+}
+
+func (s *stream) awaitResponse(input *bufio.Reader) {
+	var header [8]byte
+	must(io.ReadFull(input, header[:]))
+	body := make([]byte, binary.BigEndian.Uint32(header[:])-4)
+	must(io.ReadFull(input, body))
+	response := kmsg.ProduceResponse{Version: produceVersion}
+	check(response.ReadFrom(body))
+	for _, it := range response.Topics[0].Partitions {
+		if it.ErrorCode != 0 {
+			detail := *cmp.Or(it.ErrorMessage, new(string))
+			log.Fatalf("partition %d: %v %s", it.Partition, kerr.ErrorForCode(it.ErrorCode), detail)
+		}
+		s.records += *batchRecords
+	}
+}
+
+func (s *stream) run(end time.Time) {
+	check(s.socket.SetDeadline(end.Add(timeout)))
+	input, formatter := bufio.NewReader(s.socket), kmsg.NewRequestFormatter(kmsg.FormatterClientID("light"))
+	var frame []byte
+	var sentAt [maxInFlight]time.Time
+	for sent := 0; ; {
+		now, answered := time.Now(), len(s.milliseconds)
+		switch {
+		case sent-answered < maxInFlight && (sent == 0 || now.Before(end)):
+			s.advance(sent)
+			frame = formatter.AppendRequest(frame[:0], &s.request, int32(sent))
+			must(s.socket.Write(frame))
+			sentAt[sent%maxInFlight] = now
+			sent++
+		case answered < sent:
+			s.awaitResponse(input)
+			s.milliseconds = append(s.milliseconds, time.Since(sentAt[answered%maxInFlight]).Seconds()*1e3)
+		default:
+			return
+		}
+	}
+}
+
+// produce sends prepared batches as idempotent producers with acks=all, and returns the figures.
+func produce(client *kgo.Client, led map[int32][]int32) map[string]float64 {
+	var streams []*stream
+	brokers := must(kadm.NewClient(client).ListBrokers(ctx))
+	for range *producers {
+		id := eventually(func() (int64, error) {
+			response, err := kmsg.NewPtrInitProducerIDRequest().RequestWith(ctx, client)
+			if err != nil {
+				return 0, err
+			}
+			return response.ProducerID, kerr.ErrorForCode(response.ErrorCode)
+		})
+		for _, it := range brokers {
+			if len(led[it.NodeID]) > 0 {
+				address := net.JoinHostPort(it.Host, fmt.Sprint(it.Port))
+				streams = append(streams, open(address, id, led[it.NodeID]))
+			}
+		}
+	}
+	start, finished := time.Now(), make(chan *stream)
+	for _, s := range streams {
+		go func() { s.run(start.Add(*duration)); finished <- s }()
+	}
+	var records float64
+	var times []float64
+	for range streams {
+		s := <-finished
+		records, times = records+float64(s.records), append(times, s.milliseconds...)
+	}
+	rate := records / time.Since(start).Seconds()
+	slices.Sort(times)
+	return map[string]float64{
+		"records": records, "records/s": rate,
+		"p50 ms": times[len(times)/2], "p99 ms": times[len(times)*99/100],
+	}
+}
