@@ -23,6 +23,8 @@
 enum { CONCURRENT_SYNCS = 32, SECTOR_BYTES = 512 };
 // An idle disk saves up bandwidth for at most this long.
 static const double BURST_SECONDS = 0.05;
+// After this long without a sync, the new bytes of the device are those of another peer's turn.
+static const double PAUSE_SECONDS = 1;
 
 static struct {
   int notifications;
@@ -57,6 +59,7 @@ static double delay(void) {
   if (disk.bandwidth == 0) return disk.latency;
   pthread_mutex_lock(&disk.lock);
   double written = written_bytes(), time = now();
+  if (disk.paid_at < time - PAUSE_SECONDS) disk.charged = written;
   if (disk.paid_at < time - BURST_SECONDS) disk.paid_at = time - BURST_SECONDS;
   disk.paid_at += (written - disk.charged) / disk.bandwidth;
   disk.charged = written;
