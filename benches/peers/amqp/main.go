@@ -1,12 +1,13 @@
 // Measures a quorum queue of RabbitMQ in the scenarios one-by-one and latency of the program
-// `queues`. Prints rows of a Markdown table.
+// `queues`. Prints the figures as JSON.
 package main
 
 import (
+	"encoding/json"
 	"flag"
-	"fmt"
 	"log"
 	"math"
+	"os"
 	"slices"
 	"sync/atomic"
 	"time"
@@ -126,10 +127,16 @@ func latency(queue string) []float64 {
 
 func main() {
 	flag.Parse()
-	fmt.Printf("| measurement | RabbitMQ %s, quorum queue |\n|---|---|\n", connect().Properties["version"])
+	defer func() {
+		for _, queue := range []string{"latency", "separate", "shared"} {
+			must(must(connect().Channel()).QueueDelete(queue, false, false, false))
+		}
+	}()
 	times := latency("latency")
-	p50, p99 := times[len(times)/2], times[len(times)*99/100]
-	fmt.Printf("| produced → delivered, one at a time, p50 / p99 | %.2f / %.2f ms |\n", p50, p99)
-	fmt.Printf("| 256 consumers, a channel each with prefetch 1 | %.0f msg/s |\n", drain("separate", 256, 1))
-	fmt.Printf("| one channel with prefetch 256 | %.0f msg/s |\n", drain("shared", 1, 256))
+	check(json.NewEncoder(os.Stdout).Encode(map[string]float64{
+		"p50 ms": times[len(times)/2],
+		"p99 ms": times[len(times)*99/100],
+		"256 channels with prefetch 1, messages/s":  drain("separate", 256, 1),
+		"one channel with prefetch 256, messages/s": drain("shared", 1, 256),
+	}))
 }

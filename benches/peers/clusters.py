@@ -1,0 +1,201 @@
+"""Starts the peers on loopback, and ends them however the harness ends."""
+
+import contextlib
+import functools
+import itertools
+import os
+import pathlib
+import socket
+import subprocess
+import tempfile
+import time
+from collections.abc import Iterator
+from typing import NamedTuple
+
+import machine
+import tools
+
+HERE = pathlib.Path(__file__).resolve().parent
+CACHE = HERE.parent.parent / "target/peers"
+START_TIMEOUT = 180
+# The options of Kafka's start script.
+BROKER_JVM = [
+    "-Xms1G", "-Xmx1G", "-XX:+UseG1GC", "-XX:MaxGCPauseMillis=20",
+    "-XX:InitiatingHeapOccupancyPercent=35", "-XX:+ExplicitGCInvokesConcurrent",
+]  # fmt: skip
+KAFKA_SETTINGS = """process.roles=broker,controller
+controller.listener.names=CONTROLLER
+# With buffers of a fixed size, replication stalls on loopback. -1 leaves their size to the kernel.
+socket.send.buffer.bytes=-1
+socket.receive.buffer.bytes=-1
+replica.socket.receive.buffer.bytes=-1
+# These waits are not measured: for the members of a new group, and for the removal of files.
+group.initial.rebalance.delay.ms=0
+group.share.min.heartbeat.interval.ms=500
+group.share.heartbeat.interval.ms=500
+log.initial.task.delay.ms=100
+log.segment.delete.delay.ms=100
+"""
+
+
+class Setup(NamedTuple):
+    nodes: int
+    sync_ms: float
+    disk_mb_s: float
+    rtt_ms: float
+    kafka_syncs: int
+
+
+@functools.cache
+def program(name: str) -> pathlib.Path:
+    """Builds a helper from its C file or its directory of Go."""
+    CACHE.mkdir(parents=True, exist_ok=True)
+    if (HERE / name).is_dir():
+        tools.sh("go", "build", "-buildvcs=false", "-o", CACHE / name, ".", cwd=HERE / name)
+    else:
+        tools.sh("cc", "-O2", "-pthread", "-o", CACHE / name, HERE / f"{name}.c")
+    return CACHE / name
+
+
+def java(*arguments: object) -> list[object]:
+    return ["java", "-cp", tools.jars(CACHE), *arguments]
+
+
+def free_addresses(first_port: int) -> Iterator[str]:
+    """Counts upwards. A port that the kernel picks could go to an outgoing connection meanwhile."""
+    for port in itertools.count(first_port):
+        with contextlib.suppress(OSError):
+            socket.create_server(("127.0.0.1", port)).close()
+            yield f"127.0.0.1:{port}"
+
+
+class Cluster:
+    """The processes of one peer, with its clients. They share the process group of a guard, which
+    kills the group when its input closes. The kernel closes it even after `kill -9` of the harness."""
+
+    def __init__(self, stack: contextlib.ExitStack, name: str, setup: Setup, data: pathlib.Path, addresses: Iterator[str]) -> None:
+        self.name, self.setup, self.addresses = name, setup, addresses
+        self.folder = pathlib.Path(stack.enter_context(tempfile.TemporaryDirectory(prefix="peers-", dir=data)))
+        self.guard = subprocess.Popen(["sh", "-c", "read -r _; kill -KILL 0"], stdin=subprocess.PIPE, process_group=0)
+        self.processes: list[subprocess.Popen[bytes]] = []
+        self.brokers: list[int] = []
+        stack.callback(self.stop)
+        # `inner` has Quipu's gRPC ports or Kafka's controllers.
+        self.clients, self.inner, self.http = ([next(addresses) for _ in range(setup.nodes)] for _ in range(3))
+        self.loaded_seconds, self.repeated_turns = 0.0, 0
+
+    def stop(self) -> None:
+        self.guard.communicate()
+        for process in self.processes:
+            process.wait()
+
+    def run(self, *command: object, timeout: float = 900, check: bool = True) -> str:
+        """Runs a client, and returns its output."""
+        done = subprocess.run(
+            list(map(str, command)), stdin=subprocess.DEVNULL, stdout=subprocess.PIPE, stderr=subprocess.STDOUT,
+            text=True, timeout=timeout, process_group=self.guard.pid,
+        )  # fmt: skip
+        if check and done.returncode:
+            raise self.failure(f"{' '.join(done.args)} failed:\n{done.stdout[-2000:]}")
+        return done.stdout
+
+    def failure(self, text: str) -> RuntimeError:
+        log = (self.folder / "log").read_text(errors="replace") if self.processes else ""
+        return RuntimeError(f"{self.name}: {text}\nThe end of the brokers' log:\n{log[-2000:]}")
+
+    def spawn(self, *command: object) -> int:
+        with open(self.folder / "log", "a") as log:
+            words = list(map(str, command))
+            self.processes.append(subprocess.Popen(words, stdin=subprocess.DEVNULL, stdout=log, stderr=log, process_group=self.guard.pid))
+        return self.processes[-1].pid
+
+    def start(self, commands: list[list[object]]) -> None:
+        disk: list[object] = []
+        if self.setup.sync_ms or self.setup.disk_mb_s:
+            disk = [program("slow_disk"), self.setup.sync_ms * 1e3, self.setup.disk_mb_s * 1e6, machine.device_counters(self.folder)]
+        self.brokers = [self.spawn(*disk, *command) for command in commands]
+        for address in self.clients:
+            self.await_port(address)
+        if disk:
+            self.brokers = [int(pathlib.Path(f"/proc/{it}/task/{it}/children").read_text()) for it in self.brokers]
+
+    def await_port(self, address: str) -> None:
+        end = time.monotonic() + START_TIMEOUT
+        while time.monotonic() < end and all(it.poll() is None for it in self.processes):
+            with contextlib.suppress(OSError), socket.create_connection(("127.0.0.1", port_of(address))):
+                return
+            time.sleep(0.1)
+        raise self.failure(f"no broker listens at {address}")
+
+    def behind_link(self, address: str) -> str:
+        """Returns the address to advertise for a listener."""
+        if not self.setup.rtt_ms:
+            return address
+        near = next(self.addresses)
+        self.spawn(program("light"), f"-listen={near}", f"-broker={address}", f"-round-trip={self.setup.rtt_ms}ms", "link")
+        return near
+
+    def processor_seconds(self) -> float:
+        return sum(map(machine.process_seconds, self.brokers))
+
+    def settle(self) -> None:
+        """Waits until the brokers use under a fifth of a core, so that they do not disturb the next turn."""
+        for _ in range(100):
+            before = self.processor_seconds()
+            time.sleep(0.3)
+            if self.processor_seconds() - before < 0.3 / 5:
+                return
+
+    def start_quipu(self, binary: pathlib.Path) -> None:
+        advertised = [self.behind_link(it) for it in self.inner]
+        self.start([
+            [
+                binary, "server", f"--node-id={index + 1}", f"--voters={voters(advertised)}", f"--data-dir={self.folder}/{index}",
+                f"--grpc-listen={self.inner[index]}", f"--advertised-grpc={advertised[index]}",
+                f"--kafka-listen={address}", f"--kafka-advertise={self.behind_link(address)}",
+                f"--http-listen={self.http[index]}", "--console=full",
+            ]
+            for index, address in enumerate(self.clients)
+        ])  # fmt: skip
+        self.run(binary, "cluster", "status", "--wait=1m", "--broker", ",".join(self.inner))
+
+    def start_kafka(self) -> None:
+        nodes, majority = self.setup.nodes, self.setup.nodes // 2 + 1
+        files = [self.folder / f"{index}.properties" for index in range(nodes)]
+        for index, file in enumerate(files):
+            lines = [
+                f"node.id={index + 1}", f"controller.quorum.voters={voters(self.inner)}", f"log.dirs={self.folder}/{index}",
+                f"listeners=PLAINTEXT://{self.clients[index]},CONTROLLER://{self.inner[index]}",
+                f"advertised.listeners=PLAINTEXT://{self.behind_link(self.clients[index])}",
+                f"min.insync.replicas={majority}", f"offsets.topic.replication.factor={nodes}",
+                "log.flush.interval.messages=1" if self.setup.kafka_syncs else "",
+            ]  # fmt: skip
+            for state in ("transaction.state.log", "share.coordinator.state.topic"):
+                lines += [f"{state}.replication.factor={nodes}", f"{state}.min.isr={majority}"]
+            file.write_text(KAFKA_SETTINGS + "\n".join(lines))
+            self.run(*java("-XX:TieredStopAtLevel=1", "kafka.tools.StorageTool", "format", "-t", "cXVpcHUtYmVuY2gtY2xvdQ", "-c", file))
+        self.start([java(*BROKER_JVM, "kafka.Kafka", file) for file in files])
+
+    def start_rabbitmq(self, script: pathlib.Path) -> None:
+        # RabbitMQ would otherwise start a port mapper that outlives it.
+        mapper = next(self.addresses)
+        self.spawn("epmd", "-address", "127.0.0.1", "-port", port_of(mapper))
+        self.await_port(mapper)
+        (self.folder / "rabbitmq.conf").write_text(f"listeners.tcp.1 = {self.clients[0]}\n")
+        self.start([[
+            "env", "-i", f"PATH={os.environ['PATH']}", "LANG=C.UTF-8", f"HOME={self.folder}", f"ERL_EPMD_PORT={port_of(mapper)}",
+            "RABBITMQ_NODENAME=bench@localhost", f"RABBITMQ_DIST_PORT={port_of(self.inner[0])}",
+            f"RABBITMQ_CONFIG_FILE={self.folder}/rabbitmq.conf", f"RABBITMQ_ENABLED_PLUGINS_FILE={self.folder}/plugins",
+            f"RABBITMQ_MNESIA_BASE={self.folder}/data", f"RABBITMQ_LOG_BASE={self.folder}",
+            "RABBITMQ_SERVER_ADDITIONAL_ERL_ARGS=-kernel inet_dist_use_interface {127,0,0,1}",
+            # With this variable, the script replaces itself with the broker instead of forking.
+            "RUNNING_UNDER_SYSTEMD=true", script,
+        ]])  # fmt: skip
+
+
+def port_of(address: str) -> int:
+    return int(address.rpartition(":")[2])
+
+
+def voters(addresses: list[str]) -> str:
+    return ",".join(f"{node}@{address}" for node, address in enumerate(addresses, 1))

@@ -1,0 +1,55 @@
+"""Reads the kernel's counters, and measures the bare disk."""
+
+import os
+import pathlib
+import statistics
+import tempfile
+import time
+
+Figures = dict[str, float]
+SECTOR_BYTES = 512
+TICKS = os.sysconf("SC_CLK_TCK")
+
+
+def device_counters(folder: pathlib.Path) -> pathlib.Path:
+    device = folder.stat().st_dev
+    return pathlib.Path(f"/sys/dev/block/{os.major(device)}:{os.minor(device)}/stat")
+
+
+def written_bytes(folder: pathlib.Path) -> int:
+    """Writes back all dirty pages first, so that a peer that does not sync is charged for them."""
+    os.sync()
+    return int(device_counters(folder).read_text().split()[6]) * SECTOR_BYTES
+
+
+def process_seconds(pid: int) -> float:
+    fields = pathlib.Path(f"/proc/{pid}/stat").read_text().rpartition(")")[2].split()
+    return (int(fields[11]) + int(fields[12])) / TICKS
+
+
+def client_seconds() -> float:
+    """Returns the processor time of the children that have ended. Those are the clients."""
+    return os.times().children_user + os.times().children_system
+
+
+def busy_seconds() -> float:
+    """Returns the time of all cores in programs and in the kernel."""
+    user, nice, system, _idle, _wait, *interrupts = pathlib.Path("/proc/stat").read_text().split()[1:8]
+    return sum(map(int, [user, nice, system, *interrupts])) / TICKS
+
+
+def bare_disk(folder: pathlib.Path, seconds: float) -> Figures:
+    """Appends to a new file with a sync after each write: large writes, and then single pages."""
+
+    def times(size: int) -> list[float]:
+        block, taken, end = os.urandom(size), list[float](), time.monotonic() + seconds
+        with tempfile.TemporaryFile(dir=folder, buffering=0) as file:
+            while (start := time.monotonic()) < end or not taken:
+                file.write(block)
+                os.fdatasync(file)
+                taken.append(time.monotonic() - start)
+        return taken
+
+    os.sync()
+    large = 8 << 20
+    return {"MB/s": large / 1e6 / statistics.mean(times(large)), "sync ms": statistics.median(times(4096)) * 1e3}
