@@ -2,7 +2,7 @@
 
 use std::sync::{
     Arc,
-    atomic::{AtomicBool, Ordering},
+    atomic::{AtomicBool, AtomicUsize, Ordering},
 };
 
 use arrow_array::{Array, cast::AsArray};
@@ -94,7 +94,11 @@ fn registry(is_up: Arc<AtomicBool>) -> String {
                 StatusCode::OK,
                 json!({"schema": r#"["Count"]"#, "references": [reference]}),
             ),
-            "/subjects/a%2Fb/versions/3" => (StatusCode::OK, json!({"schema": count.to_string()})),
+            // This version was deleted softly.
+            "/subjects/a%2Fb/versions/3" => match uri.query() {
+                Some("deleted=true") => (StatusCode::OK, json!({"schema": count.to_string()})),
+                _ => (StatusCode::NOT_FOUND, json!({"error_code": 40402})),
+            },
             "/schemas/ids/3" => (
                 StatusCode::OK,
                 json!({"schema": "", "references": [{"subject": "gone", "version": 1}]}),
@@ -190,6 +194,33 @@ fn consume_decodes_avro_unless_only_a_variable_asks_for_it() {
         &format!("consume t --registry {url}/wrong"),
         "check the URL",
     );
+}
+
+#[test]
+fn keys_that_are_numbers_cause_few_requests() {
+    let fixture = Fixture::new(1);
+    let requests = Arc::new(AtomicUsize::new(0));
+    let url = serve(Router::new().fallback({
+        let requests = Arc::clone(&requests);
+        move |uri: Uri| async move {
+            requests.fetch_add(1, Ordering::SeqCst);
+            match uri.path() {
+                "/schemas/ids/1" => (StatusCode::OK, r#"{"schema":"\"long\""}"#),
+                _ => (StatusCode::NOT_FOUND, r#"{"error_code":40403}"#),
+            }
+        }
+    }));
+    let mut lines: String = (100..1100).map(|n| format!("\0{n:04}key:v\n")).collect();
+    lines.insert_str(0, "\0\0\0\0\x01\x0e:first\n");
+    lines.push_str("\0\0\0\0\x01\x10:last\n");
+    let produce = ["produce", "t", "--key-separator", ":"];
+    fixture
+        .broker
+        .client_ok(&produce, lines.as_bytes())
+        .unwrap();
+    let printed = fixture.ok(&format!("consume t --registry {url}")).stdout;
+    assert!(printed.starts_with(b"0\t0\t7\tfirst\n") && printed.ends_with(b"\t8\tlast\n"));
+    assert!(requests.load(Ordering::SeqCst) < 100, "{requests:?}");
 }
 
 #[test]

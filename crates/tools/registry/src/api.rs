@@ -43,6 +43,14 @@ const UNUSABLE_LIFETIME: Duration = Duration::from_secs(1);
 #[error("{0}")]
 pub struct Unavailable(String);
 
+/// The part of a record that names a schema.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Part {
+    /// A key often only looks as if it named a schema, so no reader waits for one.
+    Key,
+    Value,
+}
+
 /// A schema registry.
 pub struct Registry {
     http: reqwest::Client,
@@ -106,7 +114,7 @@ impl Registry {
 
     /// Fails if the registry does not respond. Otherwise, an outage of the registry would leave
     /// undecoded records in files that never change.
-    pub(crate) async fn schema(&self, id: SchemaId) -> Result<RegisteredSchema> {
+    pub(crate) async fn schema(&self, id: SchemaId, part: Part) -> Result<RegisteredSchema> {
         let mut cache = self.cache.lock().await;
         if let Some((schema, received)) = cache.schemas.get(&id)
             && (schema.is_usable() || received.elapsed() < UNUSABLE_LIFETIME)
@@ -115,9 +123,8 @@ impl Registry {
         }
         let failed = || format!("cannot read schema {id} from the registry {}", self.name);
         let mut schema = self.fetch(id).await.with_context(failed)?;
-        let may_pause = cache
-            .paused_at
-            .is_none_or(|at| at.elapsed() > PAUSE_INTERVAL);
+        let is_due = |at: Instant| at.elapsed() > PAUSE_INTERVAL;
+        let may_pause = part == Part::Value && cache.paused_at.is_none_or(is_due);
         for pause in PAUSES {
             if schema.is_some() || !may_pause {
                 break;
@@ -139,7 +146,7 @@ impl Registry {
         let unusable = |reason: String| RegisteredSchema::Unusable(reason.into());
         // Registries take signed ids, and refuse the path of a larger one.
         let entry = match i32::try_from(id.get()) {
-            Ok(id) => self.get(&["schemas", "ids", &id.to_string()]).await?,
+            Ok(id) => self.get(&["schemas", "ids", &id.to_string()], None).await?,
             Err(_) => None,
         };
         let Some(entry) = entry else {
@@ -176,9 +183,10 @@ impl Registry {
                 continue;
             }
             let (subject, version) = (reference.subject, reference.version.to_string());
-            let entry = self
-                .get(&["subjects", &subject, "versions", &version])
-                .await?;
+            // Old records still need a version that was deleted softly.
+            let query = Some("deleted=true");
+            let location = ["subjects", &subject, "versions", &version];
+            let entry = self.get(&location, query).await?;
             let Some(entry) = entry.filter(|_| seen.len() <= MAX_REFERENCES) else {
                 return Ok(None);
             };
@@ -187,8 +195,14 @@ impl Registry {
         Ok(Some(ordered))
     }
 
-    async fn get(&self, path: &[&str]) -> Result<Option<Entry>> {
+    async fn get(&self, path: &[&str], query: Option<&str>) -> Result<Option<Entry>> {
         let mut url = self.url.clone();
+        let parameters: Vec<_> = self.url.query().into_iter().chain(query).collect();
+        url.set_query(
+            (!parameters.is_empty())
+                .then(|| parameters.join("&"))
+                .as_deref(),
+        );
         if let Ok(mut segments) = url.path_segments_mut() {
             segments.pop_if_empty().extend(path);
         }
