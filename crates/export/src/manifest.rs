@@ -31,6 +31,9 @@ pub(crate) struct Manifest {
     encoding: Encoding,
     /// The schema of the record values. It is unknown until the topic has a record with a value.
     pub(crate) schema: Option<Schema>,
+    /// Whether `schema` was inferred with `--infer-types`.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    reads_text: bool,
 }
 
 impl Manifest {
@@ -42,6 +45,7 @@ impl Manifest {
             starts: BTreeMap::new(),
             encoding: Encoding::Raw,
             schema: None,
+            reads_text: false,
         }
     }
 
@@ -85,6 +89,7 @@ impl Manifest {
     pub(crate) fn set_schema(&mut self, schema: Option<Schema>, values: &Values) {
         self.schema = schema;
         self.encoding = values.encoding();
+        self.reads_text = values.reads_text;
     }
 
     /// Makes the options and the manifest agree. `--schema` can add columns.
@@ -98,6 +103,10 @@ impl Manifest {
                 "the export in {store} uses {stored}, not {given}: use the same option, or another --out"
             ),
         }
+        ensure!(
+            self.reads_text || !values.reads_text,
+            "the export in {store} has its columns already, and --infer-types cannot change them: use another --out"
+        );
         if let (Some(given), Some(stored)) = (&values.schema, &mut self.schema) {
             given.check_extends(stored).with_context(|| {
                 format!("--schema does not match the export in {store} (use another --out)")

@@ -25,8 +25,8 @@ impl Decoding {
         let is_wanted = has_flag || args.decode == Decode::Avro || format == Format::Text;
         let registry = args.registry.as_ref().filter(|_| is_wanted);
         let decoder = match (args.decode, &args.avro_schema, registry) {
-            _ if args.schema.is_some() || args.decode == Decode::Json => {
-                bail!("--schema and --decode json work only with --format arrow")
+            _ if args.schema.is_some() || args.infer_types || args.decode == Decode::Json => {
+                bail!("--schema, --infer-types and --decode json work only with --format arrow")
             }
             (Decode::Raw, None, _) if !has_flag => None,
             (Decode::Raw, ..) => bail!("--decode raw uses no schema: remove one of the options"),

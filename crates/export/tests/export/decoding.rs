@@ -58,6 +58,19 @@ fn a_schema_file_can_add_columns_but_not_change_them() {
 }
 
 #[test]
+fn types_are_inferred_from_text_only_in_the_first_export() {
+    let fixture = Fixture::new(1);
+    fixture.produce_lines(0, br#"{"n": "7"}"#);
+    fixture.ok("export t --out text");
+    fixture.fails("export t --out text --infer-types", "another --out");
+    fixture.fails("consume t --infer-types", "--format arrow");
+    for options in ["--infer-types", "--infer-types", ""] {
+        fixture.ok(&format!("export t --out out {options}"));
+        assert_eq!(fixture.numbers(0), [7]);
+    }
+}
+
+#[test]
 fn a_bad_record_is_exported_with_a_warning() {
     let fixture = Fixture::new(1);
     fixture.produce_lines(0, b"{\"n\": 0}\n{broken\n{\"n\": 2}\n");

@@ -59,12 +59,16 @@ pub(crate) fn boolean(text: &str) -> Option<bool> {
 
 /// Returns the type of the value that a text contains, or `None` if it is empty.
 pub(crate) fn type_of(text: &str) -> Option<Scalar> {
-    // A text such as 12E3 is more often a code than a number.
-    let number = number_in(text).filter(|_| !text.contains(['e', 'E']));
+    let number = number_in(text);
+    // A text such as 12E3 is more often a code than a number, but 1e-05 is how programs print one.
+    let is_float = |number| {
+        (text.contains('.') || text.contains("e-") || text.contains("e+"))
+            && float(number).is_some()
+    };
     Some(match number {
         _ if text.is_empty() => return None,
         Some(number) if integer(number).is_some() => Scalar::Integer,
-        Some(number) if text.contains('.') && float(number).is_some() => Scalar::Float,
+        Some(number) if is_float(number) => Scalar::Float,
         _ if boolean(text).is_some() => Scalar::Boolean,
         _ if text.len() == "YYYY-MM-DD".len() && date(text).is_some() => Scalar::Date,
         _ if text.contains(':') && timestamp(text).is_some() => Scalar::Timestamp,
@@ -72,12 +76,13 @@ pub(crate) fn type_of(text: &str) -> Option<Scalar> {
     })
 }
 
-/// Converts a number to microseconds since 1970. It is in seconds if that gives a date from 2001 to
-/// 2099, and otherwise in milliseconds.
+/// Converts a number to microseconds since 1970. It is in seconds if that gives a date from 1971 to
+/// 2099, and otherwise in milliseconds. A date after the year 9999 points to a smaller unit.
 pub(crate) fn epoch_time(number: &[u8]) -> Option<i64> {
     match integer(number)? {
-        seconds @ 1_000_000_000..4_102_444_800 => Some(seconds * 1_000_000),
-        milliseconds => milliseconds.checked_mul(1000),
+        seconds @ 31_536_000..4_102_444_800 => Some(seconds * 1_000_000),
+        milliseconds @ ..253_402_300_800_000 => milliseconds.checked_mul(1000),
+        _ => None,
     }
 }
 

@@ -31,6 +31,24 @@ fn inference_keeps_the_order_of_fields_and_widens_their_types() {
 }
 
 #[test]
+fn floats_with_an_exponent_are_no_codes() {
+    let mut inference = quipu_columnar::Inference::new(true);
+    let value = br#"{"a":"1e-05","b":"1.5E+10","c":"12e3","d":"1e-x"}"#;
+    inference.observe(&Decoder::Json, value).unwrap();
+    let expected = schema(r#"{"a":"float","b":"float","c":"string","d":"string"}"#);
+    assert_eq!(inference.finish(), expected);
+}
+
+#[test]
+fn seconds_of_the_last_century_do_not_land_in_1970() {
+    let schema = schema(r#"{"t":"timestamp"}"#);
+    let rows = |value| convert(&Decoder::Json, &schema, &[value]);
+    let expected = rows(r#"{"t":"1999-01-01T00:00:00Z"}"#);
+    assert_eq!(rows(r#"{"t":915148800}"#), expected);
+    assert_eq!(rows(r#"{"t":"915148800000"}"#), expected);
+}
+
+#[test]
 fn text_has_the_type_of_its_values_unless_one_of_them_is_a_code() {
     let mut inference = quipu_columnar::Inference::new(true);
     for value in [
@@ -114,6 +132,7 @@ fn a_field_that_does_not_fit_is_kept_and_never_rounded() {
         (r#""string""#, "1"),
         (r#""date""#, r#""2026-02-30""#),
         (r#""timestamp""#, "9223372036854775807"),
+        (r#""timestamp""#, "1798243200000000"),
         (r#""decimal(5,2)""#, "1.234"),
         (r#""decimal(5,2)""#, "1000"),
         (r#""decimal(5,2)""#, r#""""#),
