@@ -1,9 +1,9 @@
 //! Chooses and prepares the decoder for the values of a topic.
 
-use std::{fmt, sync::Arc};
+use std::{fmt, path::Path, sync::Arc};
 
-use anyhow::{Context, Result, bail, ensure};
-use quipu_columnar::{AvroSchema, Decoder, Schema};
+use anyhow::{Context, Result, ensure};
+use quipu_columnar::{AvroSchema, Decoder, ProtobufMessage, Schema};
 use quipu_options::{Decode, DecodeArgs, files};
 use quipu_registry::{Registry, ValueDecoder};
 use serde::{Deserialize, Serialize};
@@ -15,6 +15,7 @@ pub(crate) enum Encoding {
     Raw,
     Json,
     Avro,
+    Protobuf,
     Confluent,
 }
 
@@ -25,6 +26,7 @@ impl fmt::Display for Encoding {
             Self::Raw => "--decode raw",
             Self::Json => "--decode json",
             Self::Avro => "--avro-schema",
+            Self::Protobuf => "--protobuf-schema",
             Self::Confluent => "--registry",
         })
     }
@@ -53,17 +55,26 @@ impl Values {
             args.decode != Decode::Raw || schema.is_none(),
             "--decode raw has no columns for fields: remove --schema"
         );
-        let decoder = match (args.decode, &args.avro_schema, &args.registry) {
-            (Decode::Raw | Decode::Json, Some(_), _) => bail!("--avro-schema needs --decode avro"),
-            (Decode::Raw, None, _) => Decoder::Raw.into(),
-            (Decode::Json, None, _) | (Decode::Auto, None, None) => Decoder::Json.into(),
-            (_, Some(path), _) => {
-                let schema = AvroSchema::parse(&files::read(path)?, &[])
-                    .with_context(|| format!("cannot use {}", path.display()))?;
-                Decoder::Avro(Arc::new(schema)).into()
+        args.check()?;
+        let cannot_use = |path: &Path| format!("cannot use {}", path.display());
+        let decoder = match (
+            args.decode,
+            &args.avro_schema,
+            &args.protobuf_schema,
+            &args.registry,
+        ) {
+            (_, Some(path), ..) => {
+                let schema = AvroSchema::parse(&files::read(path)?, &[]);
+                Decoder::Avro(Arc::new(schema.with_context(|| cannot_use(path))?)).into()
             }
-            (_, None, Some(url)) => Arc::new(Registry::new(url)?).into(),
-            (Decode::Avro, None, None) => bail!("--decode avro needs --registry or --avro-schema"),
+            (_, _, Some(path), _) => {
+                let name = args.protobuf_message.as_deref();
+                let message = ProtobufMessage::find(&files::read_bytes(path)?, name);
+                Decoder::Protobuf(message.with_context(|| cannot_use(path))?).into()
+            }
+            (Decode::Raw, ..) => Decoder::Raw.into(),
+            (Decode::Json, ..) | (.., None) => Decoder::Json.into(),
+            (.., Some(url)) => Arc::new(Registry::new(url)?).into(),
         };
         Ok(Self {
             decoder,
@@ -78,6 +89,7 @@ impl Values {
             Decoder::Raw => Encoding::Raw,
             Decoder::Json => Encoding::Json,
             Decoder::Avro(_) => Encoding::Avro,
+            Decoder::Protobuf(_) => Encoding::Protobuf,
             Decoder::Confluent(_) => Encoding::Confluent,
         }
     }

@@ -1,10 +1,10 @@
-//! Decodes Avro before `quipu consume` prints it.
+//! Decodes Avro and Protobuf before `quipu consume` prints them.
 
-use std::{env, sync::Arc};
+use std::{env, path::Path, sync::Arc};
 
-use anyhow::{Context, Result, bail};
+use anyhow::{Context, Result, bail, ensure};
 use quipu_client::ConsumerBatch;
-use quipu_decode::{AvroSchema, Decoder};
+use quipu_decode::{AvroSchema, Decoder, ProtobufMessage};
 use quipu_options::{Decode, DecodeArgs, files};
 use quipu_registry::{Registry, ValueDecoder};
 
@@ -22,22 +22,35 @@ impl Decoding {
         let is_flag = |arg: &str| arg == "--registry" || arg.starts_with("--registry=");
         let has_flag = env::args_os().any(|arg| arg.to_str().is_some_and(is_flag));
         // A variable must not change the bytes that scripts copy with the other formats.
-        let is_wanted = has_flag || args.decode == Decode::Avro || format == Format::Text;
+        let is_named = matches!(args.decode, Decode::Avro | Decode::Protobuf);
+        let is_wanted = has_flag || is_named || format == Format::Text;
         let registry = args.registry.as_ref().filter(|_| is_wanted);
-        let decoder = match (args.decode, &args.avro_schema, registry) {
-            _ if args.schema.is_some() || args.infer_types || args.decode == Decode::Json => {
-                bail!("--schema, --infer-types and --decode json work only with --format arrow")
+        ensure!(
+            args.schema.is_none() && !args.infer_types && args.decode != Decode::Json,
+            "--schema, --infer-types and --decode json work only with --format arrow"
+        );
+        args.check()?;
+        let cannot_use = |path: &Path| format!("cannot use {}", path.display());
+        let decoder = match (
+            args.decode,
+            &args.avro_schema,
+            &args.protobuf_schema,
+            registry,
+        ) {
+            (_, Some(path), ..) => {
+                let schema = AvroSchema::parse(&files::read(path)?, &[]);
+                Some(Decoder::Avro(Arc::new(schema.with_context(|| cannot_use(path))?)).into())
             }
-            (Decode::Raw, None, _) if !has_flag => None,
-            (Decode::Raw, ..) => bail!("--decode raw uses no schema: remove one of the options"),
-            (_, Some(path), _) => {
-                let schema = AvroSchema::parse(&files::read(path)?, &[])
-                    .with_context(|| format!("cannot use {}", path.display()))?;
-                Some(Decoder::Avro(Arc::new(schema)).into())
+            (_, _, Some(path), _) => {
+                let name = args.protobuf_message.as_deref();
+                let message = ProtobufMessage::find(&files::read_bytes(path)?, name);
+                Some(Decoder::Protobuf(message.with_context(|| cannot_use(path))?).into())
             }
-            (_, None, Some(url)) => Some(Arc::new(Registry::new(url)?).into()),
-            (Decode::Avro, None, None) => bail!("--decode avro needs --registry or --avro-schema"),
-            (_, None, None) => None,
+            (Decode::Raw, ..) if has_flag => {
+                bail!("--decode raw uses no schema: remove one of the options")
+            }
+            (Decode::Raw, ..) | (.., None) => None,
+            (.., Some(url)) => Some(Arc::new(Registry::new(url)?).into()),
         };
         Ok(Self {
             decoder,
@@ -45,7 +58,7 @@ impl Decoding {
         })
     }
 
-    /// Replaces Avro with JSON in the first `count` records.
+    /// Replaces Avro and Protobuf with JSON in the first `count` records.
     pub(super) async fn apply(&mut self, batch: &mut ConsumerBatch, count: usize) -> Result<()> {
         let Some(decoder) = &mut self.decoder else {
             return Ok(());

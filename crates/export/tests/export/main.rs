@@ -10,4 +10,5 @@ mod exactly_once;
 mod fixture;
 mod from_bucket;
 mod older_release;
+mod protobuf;
 mod stream;

@@ -6,11 +6,8 @@ use quipu_decode::{AvroSchema, definition};
 use crate::{
     object::VALUE_FIELD,
     schema::Scalar,
-    shape::{Members, Shape},
+    shape::{MAX_EXPANDED_FIELDS, Members, Shape},
 };
-
-/// A short schema can use its named types so often that it expands to billions of fields.
-const MAX_EXPANDED_FIELDS: usize = 10_000;
 
 /// Adds the fields of a schema's records to the members of a table.
 pub(crate) fn describe(schema: &AvroSchema, members: &mut Members) {

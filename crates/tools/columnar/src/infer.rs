@@ -3,26 +3,27 @@
 use std::collections::HashSet;
 
 use jiter::{Jiter, JiterResult, Peek};
-use quipu_decode::{DecodeError, Decoder, Expected, SchemaId};
+use quipu_decode::{DecodeError, Decoder, Expected, SchemaId, Writer};
 
 use crate::{
     avro,
     object::{Object, parser, syntax_error},
-    scalar,
+    protobuf, scalar,
     schema::{Scalar, Schema},
     shape::{Members, Shape},
 };
 
 /// Collects the types of the fields in a sample of values.
 ///
-/// Avro values contribute the types of their writer's schema. JSON values contribute the types that
-/// they have: integers widen to floats, and other contradictions become JSON text. The memory grows
-/// with the number of different fields, so the caller must limit the size of the sample.
+/// Avro and Protobuf contribute the types of their writer's schema. JSON values contribute the
+/// types that they have: integers widen to floats, and other contradictions become JSON text. The
+/// memory grows with the number of different fields, so the caller must limit the sample.
 #[derive(Debug, Default)]
 pub struct Inference {
     members: Members,
-    /// The Avro schemas that `members` contains. A schema outside of a registry has no id.
-    known_schemas: HashSet<Option<SchemaId>>,
+    /// The schemas that `members` contains, with the name of the message for Protobuf. A schema
+    /// outside of a registry has no id.
+    known_schemas: HashSet<(Option<SchemaId>, String)>,
     buffer: Vec<u8>,
     reads_text: bool,
 }
@@ -47,9 +48,11 @@ impl Inference {
         let mut json = parser(&object.json);
         json.next_skip().map_err(syntax_error)?;
         json.finish().map_err(syntax_error)?;
-        match object.avro {
-            Some((id, schema)) if self.known_schemas.insert(id) => {
-                avro::describe(schema, &mut self.members);
+        let mut is_new = |name: &str| self.known_schemas.insert((object.id, name.to_owned()));
+        match &object.writer {
+            Some(Writer::Avro(schema)) if is_new("") => avro::describe(schema, &mut self.members),
+            Some(Writer::Protobuf(message)) if is_new(message.descriptor().full_name()) => {
+                protobuf::describe(message, &mut self.members);
             }
             Some(_) => {}
             None => observe_object(

@@ -21,12 +21,15 @@ mod avro;
 mod column;
 mod infer;
 mod object;
+mod protobuf;
 mod scalar;
 mod schema;
 mod shape;
 mod table;
 
 pub use infer::Inference;
-pub use quipu_decode::{AvroSchema, DecodeError, Decoder, RegisteredSchema, SchemaId};
+pub use quipu_decode::{
+    AvroSchema, DecodeError, Decoder, ProtobufMessage, RegisteredSchema, SchemaId,
+};
 pub use schema::{IncompatibleSchema, Schema};
 pub use table::TableBuilder;

@@ -3,7 +3,7 @@
 use std::borrow::Cow;
 
 use jiter::{Jiter, JiterError, Peek};
-use quipu_decode::{AvroSchema, DecodeError, Decoder, Expected, SchemaId};
+use quipu_decode::{DecodeError, Decoded, Decoder, Expected, SchemaId, Writer};
 
 use crate::schema::{Fields, Scalar, Type};
 
@@ -14,35 +14,33 @@ pub(crate) const VALUE_FIELD: &str = "value";
 pub(crate) struct Object<'a> {
     /// Text that begins as a JSON object. The rest of its syntax is not checked.
     pub(crate) json: Cow<'a, str>,
-    /// The writer's schema, if the value was Avro.
-    pub(crate) avro: Option<(Option<SchemaId>, &'a AvroSchema)>,
+    pub(crate) id: Option<SchemaId>,
+    /// The writer's schema, unless the value was JSON.
+    pub(crate) writer: Option<Writer<'a>>,
 }
 
 impl<'a> Object<'a> {
-    /// Returns `None` for [`Decoder::Raw`]. Avro is converted to JSON in `buffer`.
+    /// Returns `None` for [`Decoder::Raw`]. Avro and Protobuf are converted to JSON in `buffer`.
     pub(crate) fn decode(
         decoder: &'a Decoder,
         value: &'a [u8],
         columns: &Expected,
         buffer: &'a mut Vec<u8>,
     ) -> Result<Option<Self>, DecodeError> {
-        let expected = |schema: &AvroSchema| match schema.has_records() {
+        let expected = |writer: &Writer<'_>| match writer.has_fields() {
             true => columns,
             false => columns.field(VALUE_FIELD),
         };
-        let Some(decoded) = decoder.decode(value, expected, buffer)? else {
+        let Some(Decoded { json, id, writer }) = decoder.decode(value, expected, buffer)? else {
             return Ok(None);
         };
-        let text = str::from_utf8(decoded.json).map_err(|_| DecodeError::NotAnObject)?;
-        let avro = decoded.avro;
-        let json = match avro {
-            Some((_, schema)) if !schema.has_records() => {
-                format!("{{\"{VALUE_FIELD}\":{text}}}").into()
-            }
+        let text = str::from_utf8(json).map_err(|_| DecodeError::NotAnObject)?;
+        let json = match &writer {
+            Some(writer) if !writer.has_fields() => format!("{{\"{VALUE_FIELD}\":{text}}}").into(),
             _ if matches!(parser(text).peek(), Ok(Peek::Object)) => text.into(),
             _ => return Err(DecodeError::NotAnObject),
         };
-        Ok(Some(Self { json, avro }))
+        Ok(Some(Self { json, id, writer }))
     }
 }
 

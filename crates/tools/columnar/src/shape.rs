@@ -6,6 +6,8 @@ use crate::schema::{Fields, MAX_COLUMNS, Names, Scalar, Schema, Type};
 
 /// Objects and arrays below this depth stay JSON text.
 pub(crate) const MAX_DEPTH: usize = 8;
+/// A short schema can use its named types so often that it expands to billions of fields.
+pub(crate) const MAX_EXPANDED_FIELDS: usize = 10_000;
 /// A nested object with more fields than this is probably a map with data in its keys.
 const MAX_NESTED_FIELDS: usize = 100;
 

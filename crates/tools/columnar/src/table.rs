@@ -46,7 +46,7 @@ pub struct TableBuilder {
     errors: StringBuilder,
     tombstones: BooleanBuilder,
     expected: Expected,
-    /// The JSON of an Avro record.
+    /// The JSON of a value in Avro or Protobuf.
     buffer: Vec<u8>,
     /// The number of columns.
     width: usize,

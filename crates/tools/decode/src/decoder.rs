@@ -2,7 +2,11 @@
 
 use std::{collections::HashMap, fmt, sync::Arc};
 
-use crate::{avro::AvroSchema, expected::Expected};
+use crate::{
+    avro::AvroSchema,
+    expected::Expected,
+    protobuf::{ProtobufMessage, ProtobufSchema},
+};
 
 /// The id of a schema in a registry.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
@@ -33,6 +37,8 @@ impl fmt::Display for SchemaId {
 pub enum RegisteredSchema {
     /// The data is Avro that was written with this schema.
     Avro(Arc<AvroSchema>),
+    /// The data is the path to a message of this schema, and then such a message.
+    Protobuf(ProtobufSchema),
     /// The data is JSON.
     Json,
     /// The data cannot be decoded, for this reason.
@@ -55,6 +61,9 @@ pub enum Decoder {
     Json,
     /// Each value is in Avro, without a header.
     Avro(Arc<AvroSchema>),
+    /// Each value is such a message, with or without Confluent's header. No message begins with a
+    /// zero byte.
+    Protobuf(ProtobufMessage),
     /// A value names its schema, as described at [`SchemaId::split`], or is a JSON object. The
     /// caller adds the schemas before it decodes the values that name them.
     Confluent(HashMap<SchemaId, RegisteredSchema>),
@@ -72,6 +81,9 @@ pub enum DecodeError {
     /// The value does not match its Avro schema.
     #[error("the value is not valid Avro: {0}")]
     Avro(String),
+    /// The value does not match its Protobuf schema.
+    #[error("the value is not valid Protobuf: {0}")]
+    Protobuf(String),
     /// The value names a schema, but the decoder does not use a registry.
     #[error("the value refers to schema {0} of a schema registry")]
     NeedsRegistry(SchemaId),
@@ -83,45 +95,91 @@ pub enum DecodeError {
 /// A decoded value.
 #[derive(Debug)]
 pub struct Decoded<'a> {
-    /// Data that was not Avro is unchanged, and its syntax is not checked.
+    /// Data that was JSON is unchanged, and its syntax is not checked.
     pub json: &'a [u8],
-    /// The writer's schema, if the value was Avro.
-    pub avro: Option<(Option<SchemaId>, &'a AvroSchema)>,
+    /// The id in the header of the value, if the decoder has used it.
+    pub id: Option<SchemaId>,
+    /// The writer's schema, unless the value was JSON.
+    pub writer: Option<Writer<'a>>,
+}
+
+/// The schema with which a value was written.
+#[derive(Debug)]
+pub enum Writer<'a> {
+    /// The value was Avro.
+    Avro(&'a AvroSchema),
+    /// The value was Protobuf.
+    Protobuf(ProtobufMessage),
+}
+
+impl Writer<'_> {
+    /// Returns whether values with this schema have fields.
+    pub fn has_fields(&self) -> bool {
+        match self {
+            Self::Avro(schema) => schema.has_records(),
+            Self::Protobuf(_) => true,
+        }
+    }
 }
 
 impl Decoder {
-    /// Returns `None` for [`Decoder::Raw`]. Avro is converted to JSON in `buffer`. `expected`
-    /// returns the reader's types for a writer's schema.
+    /// Returns `None` for [`Decoder::Raw`]. Avro and Protobuf are converted to JSON in `buffer`.
+    /// `expected` returns the reader's types for a writer's schema.
     ///
     /// # Errors
     /// Returns an error if the value does not match its schema, or if the schema is not known.
     pub fn decode<'a, 'e>(
         &'a self,
         value: &'a [u8],
-        expected: impl FnOnce(&AvroSchema) -> &'e Expected,
+        expected: impl FnOnce(&Writer<'_>) -> &'e Expected,
         buffer: &'a mut Vec<u8>,
     ) -> Result<Option<Decoded<'a>>, DecodeError> {
-        let (data, avro) = match (self, SchemaId::split(value)) {
+        let (data, id, writer) = match (self, SchemaId::split(value)) {
             (Self::Raw, _) => return Ok(None),
-            (Self::Avro(schema), _) => (value, Some((None, &**schema))),
-            (Self::Json | Self::Confluent(_), None) => (value, None),
+            (Self::Avro(schema), _) => (value, None, Some(Writer::Avro(schema))),
+            (Self::Protobuf(message), header) => {
+                let data = header.map_or(Ok(value), |(_, data)| message.strip_path(data));
+                let writer = Writer::Protobuf(message.clone());
+                (data.map_err(DecodeError::Protobuf)?, None, Some(writer))
+            }
+            (Self::Json | Self::Confluent(_), None) => (value, None, None),
             (Self::Json, Some((id, _))) => return Err(DecodeError::NeedsRegistry(id)),
             (Self::Confluent(schemas), Some((id, data))) => match schemas.get(&id) {
-                Some(RegisteredSchema::Avro(schema)) => (data, Some((Some(id), &**schema))),
-                Some(RegisteredSchema::Json) => (data, None),
+                Some(RegisteredSchema::Avro(schema)) => {
+                    (data, Some(id), Some(Writer::Avro(schema)))
+                }
+                Some(RegisteredSchema::Protobuf(schema)) => {
+                    let (message, data) = schema.select(data).map_err(DecodeError::Protobuf)?;
+                    (data, Some(id), Some(Writer::Protobuf(message)))
+                }
+                Some(RegisteredSchema::Json) => (data, Some(id), None),
                 Some(RegisteredSchema::Unusable(reason)) => {
                     return Err(DecodeError::UnusableSchema(id, Arc::clone(reason)));
                 }
                 None => return Err(DecodeError::NeedsRegistry(id)),
             },
         };
-        let Some((id, schema)) = avro else {
-            return Ok(Some(Decoded { json: data, avro }));
-        };
         buffer.clear();
-        let converted = schema.to_json(data, id.is_some(), expected(schema), buffer);
-        converted.map_err(|error| DecodeError::Avro(error.to_string()))?;
-        Ok(Some(Decoded { json: buffer, avro }))
+        match writer.as_ref().map(|writer| (writer, expected(writer))) {
+            None => {
+                return Ok(Some(Decoded {
+                    json: data,
+                    id,
+                    writer,
+                }));
+            }
+            Some((Writer::Avro(schema), expected)) => schema
+                .to_json(data, id.is_some(), expected, buffer)
+                .map_err(|error| DecodeError::Avro(error.to_string()))?,
+            Some((Writer::Protobuf(message), expected)) => message
+                .to_json(data, expected, buffer)
+                .map_err(|error| DecodeError::Protobuf(error.to_string()))?,
+        }
+        Ok(Some(Decoded {
+            json: buffer,
+            id,
+            writer,
+        }))
     }
 
     /// Returns a value as JSON, or `None` if it needs no decoding.
@@ -131,7 +189,7 @@ impl Decoder {
     pub fn to_json(&self, value: &[u8]) -> Result<Option<Vec<u8>>, DecodeError> {
         let mut buffer = Vec::new();
         let decoded = self.decode(value, |_| &Expected::Any, &mut buffer)?;
-        let changed = decoded.filter(|it| it.avro.is_some() || it.json.len() < value.len());
+        let changed = decoded.filter(|it| it.writer.is_some() || it.json.len() < value.len());
         Ok(changed.map(|decoded| decoded.json.to_vec()))
     }
 }

@@ -91,7 +91,11 @@ fn write_object<'a>(
     Ok(())
 }
 
-fn write_bytes(out: &mut Vec<u8>, bytes: &[u8], expected: &Expected) -> Result<(), Box<dyn Error>> {
+pub(crate) fn write_bytes(
+    out: &mut Vec<u8>,
+    bytes: &[u8],
+    expected: &Expected,
+) -> Result<(), Box<dyn Error>> {
     match (expected, str::from_utf8(bytes)) {
         (Expected::Text, Ok(text)) => write(out, &text),
         // The reader must not take the Base64 for the value.
@@ -144,11 +148,11 @@ fn write_scalar(out: &mut Vec<u8>, value: Value) -> Result<(), Box<dyn Error>> {
     }
 }
 
-fn write(out: &mut Vec<u8>, value: &impl Serialize) -> Result<(), Box<dyn Error>> {
+pub(crate) fn write(out: &mut Vec<u8>, value: &impl Serialize) -> Result<(), Box<dyn Error>> {
     Ok(serde_json::to_writer(out, value)?)
 }
 
-fn write_float(out: &mut Vec<u8>, number: f64) -> Result<(), Box<dyn Error>> {
+pub(crate) fn write_float(out: &mut Vec<u8>, number: f64) -> Result<(), Box<dyn Error>> {
     match number {
         f64::INFINITY => Ok(write!(out, "Infinity")?),
         f64::NEG_INFINITY => Ok(write!(out, "-Infinity")?),
@@ -169,7 +173,7 @@ fn write_time(
     }
 }
 
-fn printable(number: BigDecimal) -> Result<BigDecimal, String> {
+pub(crate) fn printable(number: BigDecimal) -> Result<BigDecimal, String> {
     match number.as_bigint_and_scale().0.bits() <= MAX_DECIMAL_BITS {
         true => Ok(number),
         false => Err(format!("a decimal has more than {MAX_DECIMAL_BITS} bits")),

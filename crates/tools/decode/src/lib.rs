@@ -7,8 +7,12 @@ mod decoder;
 mod expected;
 mod json;
 mod lenient;
+mod protobuf;
 
 pub use avro::{AvroSchema, InvalidAvroSchema};
-pub use decoder::{DecodeError, Decoded, Decoder, RegisteredSchema, SchemaId};
+pub use decoder::{DecodeError, Decoded, Decoder, RegisteredSchema, SchemaId, Writer};
 pub use expected::Expected;
 pub use json::definition;
+pub use protobuf::{
+    InvalidProtobufSchema, ProtobufFile, ProtobufMessage, ProtobufSchema, WellKnown,
+};

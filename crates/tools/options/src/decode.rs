@@ -2,6 +2,7 @@
 
 use std::path::PathBuf;
 
+use anyhow::{Result, ensure};
 use clap::{Args, ValueEnum};
 
 const HEADING: &str = "Decoding options";
@@ -25,21 +26,47 @@ pub struct DecodeArgs {
     /// The Avro schema of values that have no header
     #[arg(long, value_name = "FILE", help_heading = HEADING)]
     pub avro_schema: Option<PathBuf>,
+    /// The Protobuf schema of the values, from `protoc --include_imports --descriptor_set_out=FILE`
+    #[arg(long, value_name = "FILE", conflicts_with = "avro_schema", help_heading = HEADING)]
+    pub protobuf_schema: Option<PathBuf>,
+    /// The message of the values, such as shop.Order [default: the only one in --protobuf-schema]
+    #[arg(long, value_name = "NAME", requires = "protobuf_schema", help_heading = HEADING)]
+    pub protobuf_message: Option<String>,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
 pub enum Decode {
-    /// Follow --registry or --avro-schema. Otherwise JSON, or raw if the sample has no JSON
+    /// Follow --registry or a schema file. Otherwise JSON, or raw if the sample has no JSON
     Auto,
     /// JSON objects
     Json,
     /// Avro records, with --registry or --avro-schema
     Avro,
+    /// Protobuf messages, with --registry or --protobuf-schema
+    Protobuf,
     /// Do not decode: put the bytes in the column _value
     Raw,
 }
 
 impl DecodeArgs {
+    /// Fails if `--decode` contradicts a schema file, or lacks its schema.
+    pub fn check(&self) -> Result<()> {
+        for (encoding, name, file) in [
+            (Decode::Avro, "avro", &self.avro_schema),
+            (Decode::Protobuf, "protobuf", &self.protobuf_schema),
+        ] {
+            ensure!(
+                file.is_none() || [Decode::Auto, encoding].contains(&self.decode),
+                "--{name}-schema needs --decode {name}"
+            );
+            ensure!(
+                self.decode != encoding || file.is_some() || self.registry.is_some(),
+                "--decode {name} needs --registry or --{name}-schema"
+            );
+        }
+        Ok(())
+    }
+
     /// Returns whether an option is set. The registry does not count, because it can come from the
     /// environment.
     pub fn describes_values(&self) -> bool {
@@ -47,5 +74,6 @@ impl DecodeArgs {
             || self.schema.is_some()
             || self.infer_types
             || self.avro_schema.is_some()
+            || self.protobuf_schema.is_some()
     }
 }

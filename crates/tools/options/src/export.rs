@@ -21,7 +21,8 @@ Examples:
   quipu export orders --from-bucket s3://backups/orders --out lake
   quipu export orders --print-schema > orders.schema.json
   quipu export orders --out lake --schema orders.schema.json
-  quipu export payments --out lake --registry http://localhost:8081";
+  quipu export payments --out lake --registry http://localhost:8081
+  quipu export payments --out lake --protobuf-schema shop.binpb --protobuf-message shop.Payment";
 
 #[derive(Clone, Debug, Parser)]
 #[command(after_help = EXAMPLES)]

@@ -25,6 +25,11 @@ pub enum Readers {
 
 /// Reads a text file of at most 16 MiB, in UTF-8 or UTF-16.
 pub fn read(path: &Path) -> Result<String> {
+    text::decode(&read_bytes(path)?).with_context(|| format!("cannot read {}", path.display()))
+}
+
+/// Reads a file of at most 16 MiB.
+pub fn read_bytes(path: &Path) -> Result<Vec<u8>> {
     let cannot_read = || format!("cannot read {}", path.display());
     let mut bytes = Vec::new();
     File::open(path)
@@ -35,7 +40,7 @@ pub fn read(path: &Path) -> Result<String> {
         "{} is larger than 16 MiB: check the path",
         path.display()
     );
-    text::decode(&bytes).with_context(cannot_read)
+    Ok(bytes)
 }
 
 /// Reads a password. A line break at the end of the file is not part of it.

@@ -9,7 +9,7 @@ use std::{
 };
 
 use anyhow::{Context, Result, bail, ensure};
-use quipu_decode::{AvroSchema, RegisteredSchema, SchemaId};
+use quipu_decode::{AvroSchema, ProtobufFile, ProtobufSchema, RegisteredSchema, SchemaId};
 use reqwest::{StatusCode, Url};
 use serde::Deserialize;
 use tokio::{
@@ -37,6 +37,15 @@ const PAUSES: [Duration; 3] = [
 const PAUSE_INTERVAL: Duration = Duration::from_secs(10);
 /// The time for which the cache remembers that a schema cannot be used.
 const UNUSABLE_LIFETIME: Duration = Duration::from_secs(1);
+
+/// Old records still need a version that was deleted softly.
+const WITH_DELETED: &str = "deleted=true";
+/// Asks for the Base64 of a compiled Protobuf file instead of its source. Some registries refuse
+/// this for other types of schemas.
+const COMPILED: &str = "format=serialized";
+
+const MISSING_REFERENCES: &str = "whose references are missing or too many";
+const NOT_COMPILED: &str = "which the registry returns only as source: use --protobuf-schema";
 
 /// The error of a request that can succeed later.
 #[derive(Debug, thiserror::Error)]
@@ -76,14 +85,19 @@ struct Cache {
 #[derive(Debug, Deserialize)]
 #[serde(rename_all = "camelCase")]
 struct Entry {
+    /// Set in the response for a version of a subject.
+    id: Option<i32>,
     schema: String,
     /// Absent for Avro.
     schema_type: Option<String>,
     references: Option<Vec<Reference>>,
 }
 
-#[derive(Clone, Debug, PartialEq, Eq, Hash, Deserialize)]
+#[derive(Debug, Deserialize)]
 struct Reference {
+    /// For Protobuf, the path in the `import` statement.
+    #[serde(default)]
+    name: String,
     subject: String,
     version: i32,
 }
@@ -133,7 +147,7 @@ impl Registry {
             sleep(pause).await;
             schema = self.fetch(id).await.with_context(failed)?;
         }
-        let missing = || RegisteredSchema::Unusable("which the registry does not have".into());
+        let missing = || unusable("which the registry does not have");
         let schema = schema.unwrap_or_else(missing);
         if cache.schemas.len() >= MAX_CACHED_SCHEMAS {
             cache.schemas.clear();
@@ -143,33 +157,77 @@ impl Registry {
     }
 
     async fn fetch(&self, id: SchemaId) -> Result<Option<RegisteredSchema>> {
-        let unusable = |reason: String| RegisteredSchema::Unusable(reason.into());
         // Registries take signed ids, and refuse the path of a larger one.
-        let entry = match i32::try_from(id.get()) {
-            Ok(id) => self.get(&["schemas", "ids", &id.to_string()], None).await?,
-            Err(_) => None,
+        let Ok(id) = i32::try_from(id.get()) else {
+            return Ok(None);
         };
-        let Some(entry) = entry else {
+        let Some(entry) = self.by_id(id, &[]).await? else {
             return Ok(None);
         };
         Ok(Some(match entry.schema_type.as_deref() {
-            None | Some("AVRO") => {
-                let references = self.references(entry.references.unwrap_or_default());
-                let references = references.await?;
-                match references.map(|texts| AvroSchema::parse(&entry.schema, &texts)) {
-                    Some(Ok(schema)) => RegisteredSchema::Avro(Arc::new(schema)),
-                    Some(Err(error)) => unusable(format!("which is {error}")),
-                    None => unusable("whose references are missing or too many".into()),
-                }
-            }
+            None | Some("AVRO") => self.avro(entry).await?,
+            Some("PROTOBUF") => self.protobuf(id, entry).await?,
             Some("JSON") => RegisteredSchema::Json,
-            Some(other) => unusable(format!("which has the unsupported type {other}")),
+            Some(other) => unusable(format_args!("which has the unsupported type {other}")),
         }))
     }
 
-    /// Returns the schemas that a schema uses, each after the schemas that it uses itself. Returns
-    /// `None` if one is missing, or if there are too many.
-    async fn references(&self, direct: Vec<Reference>) -> Result<Option<Vec<String>>> {
+    async fn avro(&self, entry: Entry) -> Result<RegisteredSchema> {
+        let direct = entry.references.unwrap_or_default();
+        let Some(references) = self.references(direct, &[WITH_DELETED]).await? else {
+            return Ok(unusable(MISSING_REFERENCES));
+        };
+        let texts: Vec<_> = references.into_iter().map(|(_, it)| it.schema).collect();
+        Ok(match AvroSchema::parse(&entry.schema, &texts) {
+            Ok(schema) => RegisteredSchema::Avro(Arc::new(schema)),
+            Err(error) => unusable(format_args!("which is {error}")),
+        })
+    }
+
+    async fn protobuf(&self, id: i32, entry: Entry) -> Result<RegisteredSchema> {
+        let Some(root) = self.compiled(Some(id), &entry.schema).await? else {
+            return Ok(unusable(NOT_COMPILED));
+        };
+        let direct = entry.references.unwrap_or_default();
+        let Some(references) = self.references(direct, &[WITH_DELETED, COMPILED]).await? else {
+            return Ok(unusable(MISSING_REFERENCES));
+        };
+        let mut imports = Vec::new();
+        for (name, entry) in references {
+            match self.compiled(entry.id, &entry.schema).await? {
+                Some(file) => imports.push((name, file)),
+                None => return Ok(unusable(NOT_COMPILED)),
+            }
+        }
+        Ok(match ProtobufSchema::new(root, imports) {
+            Ok(schema) => RegisteredSchema::Protobuf(schema),
+            Err(error) => unusable(format_args!("which cannot be used: {error}")),
+        })
+    }
+
+    /// Returns the compiled form of a Protobuf schema. If `text` is its source, this requests the
+    /// schema by its id, because some registries compile only for that request.
+    async fn compiled(&self, id: Option<i32>, text: &str) -> Result<Option<ProtobufFile>> {
+        Ok(match (ProtobufFile::from_base64(text), id) {
+            (None, Some(id)) => {
+                let entry = self.by_id(id, &[COMPILED]).await?;
+                entry.and_then(|entry| ProtobufFile::from_base64(&entry.schema))
+            }
+            (file, _) => file,
+        })
+    }
+
+    async fn by_id(&self, id: i32, query: &[&str]) -> Result<Option<Entry>> {
+        self.get(&["schemas", "ids", &id.to_string()], query).await
+    }
+
+    /// Returns the schemas that a schema uses with their names, each after the schemas that it uses
+    /// itself. Returns `None` if one is missing, or if there are too many.
+    async fn references(
+        &self,
+        direct: Vec<Reference>,
+        query: &[&str],
+    ) -> Result<Option<Vec<(String, Entry)>>> {
         let mut seen = HashSet::new();
         let mut ordered = Vec::new();
         let mut path = vec![(None, direct)];
@@ -179,25 +237,29 @@ impl Registry {
                 continue;
             };
             path.push((schema, pending));
-            if !seen.insert(reference.clone()) {
+            if !seen.insert((reference.subject.clone(), reference.version)) {
                 continue;
             }
             let (subject, version) = (reference.subject, reference.version.to_string());
-            // Old records still need a version that was deleted softly.
-            let query = Some("deleted=true");
             let location = ["subjects", &subject, "versions", &version];
             let entry = self.get(&location, query).await?;
-            let Some(entry) = entry.filter(|_| seen.len() <= MAX_REFERENCES) else {
+            let Some(mut entry) = entry.filter(|_| seen.len() <= MAX_REFERENCES) else {
                 return Ok(None);
             };
-            path.push((Some(entry.schema), entry.references.unwrap_or_default()));
+            let further = entry.references.take().unwrap_or_default();
+            path.push((Some((reference.name, entry)), further));
         }
         Ok(Some(ordered))
     }
 
-    async fn get(&self, path: &[&str], query: Option<&str>) -> Result<Option<Entry>> {
+    async fn get(&self, path: &[&str], query: &[&str]) -> Result<Option<Entry>> {
         let mut url = self.url.clone();
-        let parameters: Vec<_> = self.url.query().into_iter().chain(query).collect();
+        let parameters: Vec<_> = self
+            .url
+            .query()
+            .into_iter()
+            .chain(query.iter().copied())
+            .collect();
         url.set_query(
             (!parameters.is_empty())
                 .then(|| parameters.join("&"))
@@ -231,4 +293,8 @@ impl Registry {
             status => bail!("it responded with {status}: check the URL and the credentials"),
         }
     }
+}
+
+fn unusable(reason: impl fmt::Display) -> RegisteredSchema {
+    RegisteredSchema::Unusable(reason.to_string().into())
 }

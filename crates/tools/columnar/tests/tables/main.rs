@@ -2,6 +2,7 @@
 
 mod avro;
 mod json;
+mod protobuf;
 
 use arrow_array::{
     Array, RecordBatch,

@@ -21,7 +21,7 @@ impl Decoding {
         }
     }
 
-    /// Replaces Avro with JSON. Returns the reason if the value cannot be decoded.
+    /// Replaces Avro and Protobuf with JSON. Returns the reason if the value cannot be decoded.
     pub(crate) async fn apply(&mut self, record: &mut StoredRecord) -> Option<String> {
         match self.decoder.as_mut()?.convert(record).await {
             Ok(problem) => problem.map(|error| error.to_string()),

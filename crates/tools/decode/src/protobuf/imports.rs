@@ -1,0 +1,189 @@
+//! Resolves the imports of compiled files.
+
+use std::collections::{BTreeSet, HashMap, HashSet};
+
+use prost_reflect::{
+    DescriptorPool, Kind, MessageDescriptor,
+    prost_types::{
+        DescriptorProto, FieldDescriptorProto, FileDescriptorProto,
+        field_descriptor_proto::Type::{self, Bytes, Double, Int32, Int64, Uint32},
+    },
+};
+
+use super::InvalidProtobufSchema;
+
+/// A file, its message, and the fields of that message from number 1 on.
+type CommonType = (&'static str, &'static str, &'static [(&'static str, Type)]);
+
+/// Types that Confluent's registry has built in, so that schemas use them without a reference. The
+/// library has those of `google/protobuf`.
+const COMMON_TYPES: [CommonType; 6] = [
+    (
+        "confluent/type/decimal.proto",
+        "Decimal",
+        &[("value", Bytes), ("precision", Uint32), ("scale", Int32)],
+    ),
+    (
+        "google/type/date.proto",
+        "Date",
+        &[("year", Int32), ("month", Int32), ("day", Int32)],
+    ),
+    (
+        "google/type/decimal.proto",
+        "Decimal",
+        &[("value", Type::String)],
+    ),
+    (
+        "google/type/latlng.proto",
+        "LatLng",
+        &[("latitude", Double), ("longitude", Double)],
+    ),
+    (
+        "google/type/money.proto",
+        "Money",
+        &[
+            ("currency_code", Type::String),
+            ("units", Int64),
+            ("nanos", Int32),
+        ],
+    ),
+    (
+        "google/type/timeofday.proto",
+        "TimeOfDay",
+        &[
+            ("hours", Int32),
+            ("minutes", Int32),
+            ("seconds", Int32),
+            ("nanos", Int32),
+        ],
+    ),
+];
+
+/// Returns the file to which the header of a value refers. A file without messages can pass on
+/// those of its only public import.
+pub(super) fn file_with_messages<'a>(
+    files: &'a [FileDescriptorProto],
+    mut name: &'a str,
+) -> &'a str {
+    for _ in files {
+        let file = files.iter().find(|it| it.name() == name);
+        let file = file.filter(|it| it.message_type.is_empty() && it.public_dependency.len() == 1);
+        match file.and_then(|file| public_imports(file).next()) {
+            Some(import) => name = import,
+            None => break,
+        }
+    }
+    name
+}
+
+/// Resolves the names of types. An import can be missing if no field needs it, as is usual for the
+/// files that define options.
+pub(super) fn link(
+    mut files: Vec<FileDescriptorProto>,
+) -> Result<DescriptorPool, InvalidProtobufSchema> {
+    let mut names = HashSet::new();
+    files.retain(|file| names.insert(file.name().to_owned()));
+    let (mut missing, mut next) = (Vec::new(), 0);
+    while let Some(file) = files.get_mut(next) {
+        next += 1;
+        file.syntax.take_if(|syntax| syntax.is_empty());
+        if !matches!(file.syntax.as_deref(), None | Some("proto2" | "proto3")) {
+            return Err(InvalidProtobufSchema(format!(
+                "{} has the syntax {:?}, but only proto2 and proto3 are supported",
+                file.name(),
+                file.syntax()
+            )));
+        }
+        for import in file.dependency.clone() {
+            if names.insert(import.clone()) {
+                match built_in(&import) {
+                    Some(file) => files.push(file),
+                    None => missing.push(import),
+                }
+            }
+        }
+    }
+    flatten_imports(&mut files);
+    let mut pool = DescriptorPool::new();
+    pool.add_file_descriptor_protos(files).map_err(|error| {
+        InvalidProtobufSchema(match missing.is_empty() {
+            true => error.to_string(),
+            false => format!("{error}, and the imports {missing:?} are missing"),
+        })
+    })?;
+    let broken = pool.all_messages().find(is_broken_map);
+    match broken {
+        None => Ok(pool),
+        Some(entry) => Err(InvalidProtobufSchema(format!(
+            "the map {} is invalid",
+            entry.full_name()
+        ))),
+    }
+}
+
+/// Replaces the imports of each file by the existing files that it can see. The library follows
+/// only one level of public imports, and does not end in a cycle of them.
+fn flatten_imports(files: &mut [FileDescriptorProto]) {
+    let public = |file| public_imports(file).map(str::to_owned).collect::<Vec<_>>();
+    let exports: HashMap<_, _> = files
+        .iter()
+        .map(|it| (it.name().to_owned(), public(it)))
+        .collect();
+    for file in files {
+        let (mut pending, mut visible) = (std::mem::take(&mut file.dependency), BTreeSet::new());
+        while let Some(import) = pending.pop() {
+            if let Some(further) = exports.get(&import)
+                && visible.insert(import)
+            {
+                pending.extend_from_slice(further);
+            }
+        }
+        file.dependency = visible.into_iter().collect();
+        file.public_dependency.clear();
+        file.weak_dependency.clear();
+    }
+}
+
+fn public_imports(file: &FileDescriptorProto) -> impl Iterator<Item = &str> {
+    let positions = file.public_dependency.iter();
+    positions.filter_map(|at| Some(file.dependency.get(usize::try_from(*at).ok()?)?.as_str()))
+}
+
+fn built_in(name: &str) -> Option<FileDescriptorProto> {
+    if let Some(file) = DescriptorPool::global().get_file_by_name(name) {
+        return Some(file.file_descriptor_proto().clone());
+    }
+    let (_, message, fields) = COMMON_TYPES.iter().find(|it| it.0 == name)?;
+    let fields = fields
+        .iter()
+        .zip(1..)
+        .map(|((name, kind), number)| FieldDescriptorProto {
+            name: Some((*name).to_owned()),
+            number: Some(number),
+            r#type: Some((*kind).into()),
+            ..FieldDescriptorProto::default()
+        });
+    Some(FileDescriptorProto {
+        name: Some(name.to_owned()),
+        package: Some(name.rsplit_once('/')?.0.replace('/', ".")),
+        syntax: Some("proto3".to_owned()),
+        message_type: vec![DescriptorProto {
+            name: Some((*message).to_owned()),
+            field: fields.collect(),
+            ..DescriptorProto::default()
+        }],
+        ..FileDescriptorProto::default()
+    })
+}
+
+/// The library accepts such a type, and panics when it decodes a value of it.
+fn is_broken_map(entry: &MessageDescriptor) -> bool {
+    let is_key = |kind| {
+        !matches!(
+            kind,
+            Kind::Double | Kind::Float | Kind::Bytes | Kind::Message(_) | Kind::Enum(_)
+        )
+    };
+    let has_key = entry.get_field(1).is_some_and(|key| is_key(key.kind()));
+    entry.is_map_entry() && !(has_key && entry.get_field(2).is_some())
+}
