@@ -8,8 +8,11 @@ use std::pin::pin;
 
 use anyhow::{Result, ensure};
 use clap::{Args, ValueEnum};
-use futures::FutureExt;
-use quipu_client::{Assignment, Client, StartOffset};
+use futures::{
+    FutureExt, StreamExt,
+    stream::{self, BoxStream},
+};
+use quipu_client::{Assignment, ConsumerBatch, StartOffset};
 use quipu_options::{DecodeArgs, ReadArgs};
 
 use self::decoding::Decoding;
@@ -25,6 +28,7 @@ Examples:
   quipu consume orders
   quipu consume orders --last 10 --follow
   quipu consume orders --from @-1h --timestamps
+  quipu consume orders --from @-3h --to @-2h --exact-times --merge-by-time
   quipu consume orders --partition 5 --from 100 --to 200
   quipu consume orders --group billing --follow
   quipu consume orders --isolation uncommitted
@@ -38,12 +42,12 @@ pub(crate) struct ConsumeArgs {
     #[command(flatten)]
     read: ReadArgs,
     /// Print the last N records of all partitions together, in the order of their timestamps
-    #[arg(long, value_name = "N", conflicts_with_all = ["from", "to", "count", "group"])]
+    #[arg(long, value_name = "N", conflicts_with_all = ["from", "to", "count", "group", "exact_times", "merge_by_time"])]
     last: Option<usize>,
     /// Read as a member of this consumer group. The group's members share the partitions, and the
     /// group continues after the last record that it has read; --from applies only to partitions
     /// without a stored offset
-    #[arg(long, value_name = "GROUP", conflicts_with_all = ["partition", "to"])]
+    #[arg(long, value_name = "GROUP", conflicts_with_all = ["partition", "to", "exact_times", "merge_by_time"])]
     group: Option<String>,
     /// How to print a record
     #[arg(long, value_enum, default_value = "text")]
@@ -109,57 +113,50 @@ pub(crate) async fn run(args: ConsumeArgs) -> Result<()> {
     }
     let admin = client.admin();
     let partitions = args.partitions(&admin).await?;
-    let assignments = match last {
-        Some(count) => {
-            let ends =
-                last::print(&args, &client, &partitions, count, printer, &mut decoding).await?;
-            if !args.follow {
-                return Ok(());
-            }
-            let rest = ends.into_iter();
-            rest.map(|(partition, end)| {
-                Assignment::new(&args.topic, partition, StartOffset::Offset(end))
-            })
-            .collect()
-        }
-        None => args.assignments(&admin, &partitions).await?,
+    let out = Output::new(printer);
+    let Some(count) = last else {
+        return print_records(args.read(&client, &partitions).await?, out, decoding).await;
     };
-    print_records(&args, &client, assignments, Output::new(printer), decoding).await
+    let ends = last::print(&args, &client, &partitions, count, printer, &mut decoding).await?;
+    if !args.follow {
+        return Ok(());
+    }
+    let mut consumer = client.consumer(args.consumer_config());
+    let rest = ends.into_iter();
+    let rest = rest
+        .map(|(partition, end)| Assignment::new(&args.topic, partition, StartOffset::Offset(end)));
+    consumer.assign(rest.collect::<Vec<_>>()).await?;
+    let batches = stream::try_unfold(consumer, |mut consumer| async move {
+        let batch = consumer.next_batch().await.transpose()?;
+        Ok(batch.map(|batch| (batch, consumer)))
+    });
+    print_records(batches.boxed(), out, decoding).await
 }
 
 /// Prints records until the end. No signal handler is installed, so SIGINT and SIGTERM end the
 /// process immediately.
 async fn print_records(
-    args: &ReadArgs,
-    client: &Client,
-    assignments: Vec<Assignment>,
+    mut batches: BoxStream<'_, Result<ConsumerBatch>>,
     mut out: Output,
     mut decoding: Decoding,
 ) -> Result<()> {
-    let mut consumer = client.consumer(args.consumer_config());
-    consumer.assign(assignments).await?;
     let mut closed = pin!(output::closed());
-    let mut left = args.count.unwrap_or(u64::MAX);
-    while left > 0 {
-        let chunk = match consumer.next_batch().now_or_never() {
+    loop {
+        let chunk = match batches.next().now_or_never() {
             Some(chunk) => chunk,
             None => {
                 // Prints the available records before waiting for more.
                 out.flush()?;
                 tokio::select! {
-                    chunk = consumer.next_batch() => chunk,
+                    chunk = batches.next() => chunk,
                     () = &mut closed => return Ok(()),
                 }
             }
         };
         let Some(mut chunk) = chunk.transpose()? else {
-            break;
+            return Ok(out.flush()?);
         };
-        let count = usize::try_from(left).unwrap_or(usize::MAX);
-        decoding.apply(&mut chunk, count).await?;
-        out.print(&chunk, count)?;
-        left = left.saturating_sub(chunk.records.len() as u64);
+        decoding.apply(&mut chunk, usize::MAX).await?;
+        out.print(&chunk, usize::MAX)?;
     }
-    out.flush()?;
-    Ok(())
 }

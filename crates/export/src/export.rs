@@ -45,6 +45,7 @@ const MAX_DEFAULT_JOBS: usize = 8;
 /// error only without `follow`.
 pub async fn export(mut args: ExportArgs) -> Result<()> {
     let values = Values::new(&args.decode)?;
+    args.times().check()?;
     args.topic = resolve_topic(&args).await?;
     let Some(out) = &args.out else {
         return print_schema(&args, values).await;
@@ -162,6 +163,9 @@ impl Export {
             }
             _ => self.prepare(&source, &topic, &numbers).await?,
         }
+        if let Some(admin) = source.admin().filter(|_| !self.args.follow) {
+            self.args.warn_of_open_transactions(&admin, &numbers).await;
+        }
         let (report, result) = self.run_jobs(&source).await;
         if report.files > 0 || (result.is_ok() && !self.args.follow) {
             eprintln!(
@@ -213,10 +217,15 @@ impl Export {
             values: self.values.clone(),
             schema,
             topic_id: topic.id.clone(),
+            partitions: numbers.len(),
         });
         let partitions = numbers.iter().filter_map(|&number| {
             let start = manifest.start(number)?;
-            Some(Partition::new(Arc::clone(&shared), number, start))
+            let from = self
+                .wanted_starts
+                .get(&number)
+                .map_or(start, |it| it.offset);
+            Some(Partition::new(Arc::clone(&shared), number, start, from))
         });
         self.partitions = partitions.collect();
         self.manifest = Some(manifest);
@@ -232,9 +241,10 @@ impl Export {
     ) -> Result<Manifest> {
         loop {
             let (stored, object) = self.read_manifest(topic).await?.unzip();
-            let new = || Manifest::new(&topic.id, topic.partitions);
+            let new = || Manifest::new(topic, &self.args);
             let mut manifest = stored.clone().unwrap_or_else(new);
             manifest.check_topic(&self.store, topic)?;
+            manifest.check_times(&self.store, &self.args)?;
             for &partition in numbers {
                 self.add_start(&mut manifest, partition)?;
             }

@@ -3,8 +3,9 @@
 use std::collections::BTreeMap;
 
 use anyhow::{Context, Result, bail, ensure};
-use quipu_client::Offset;
+use quipu_client::{Offset, TimestampMs};
 use quipu_columnar::Schema;
+use quipu_options::ExportArgs;
 use serde::{Deserialize, Serialize};
 
 use crate::{
@@ -16,6 +17,8 @@ use crate::{
 /// Query engines skip a name that begins with an underscore.
 pub(crate) const PATH: &str = "_export.json";
 const VERSION: u32 = 1;
+/// An exporter that does not know [`Manifest::times`] must not add rows.
+const VERSION_WITH_TIMES: u32 = 2;
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Manifest {
@@ -27,6 +30,10 @@ pub(crate) struct Manifest {
     /// The offset at which the first file of a partition starts. Two exporters would otherwise
     /// resolve a position such as `@-1h` differently, and write chains that overlap.
     starts: BTreeMap<u32, u64>,
+    /// The range of `--exact-times`. The files pass over the offsets of other records, so an export
+    /// with another range would lack those.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    times: Option<Times>,
     /// The encoding of the record values. It has no effect while `schema` is `None`.
     encoding: Encoding,
     /// The schema of the record values. It is unknown until the topic has a record with a value.
@@ -36,12 +43,41 @@ pub(crate) struct Manifest {
     reads_text: bool,
 }
 
+/// In milliseconds since 1970.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+struct Times {
+    from: Option<i64>,
+    to: Option<i64>,
+}
+
+impl Times {
+    fn of(args: &ExportArgs) -> Option<Self> {
+        let times = args.times();
+        times.is_exact.then(|| Self {
+            from: times.from.map(TimestampMs::get),
+            to: times.to.map(TimestampMs::get),
+        })
+    }
+
+    fn options(self) -> String {
+        let mut options = "--exact-times".to_owned();
+        for (name, time) in [("from", self.from), ("to", self.to)] {
+            if let Some(time) = time.and_then(|it| TimestampMs::new(it).to_rfc3339()) {
+                options += &format!(" --{name} @{time}");
+            }
+        }
+        options
+    }
+}
+
 impl Manifest {
-    pub(crate) fn new(topic_id: &str, partitions: u32) -> Self {
+    pub(crate) fn new(topic: &Topic, args: &ExportArgs) -> Self {
+        let times = Times::of(args);
         Self {
-            version: VERSION,
-            topic_id: topic_id.to_owned(),
-            partitions,
+            version: times.map_or(VERSION, |_| VERSION_WITH_TIMES),
+            topic_id: topic.id.clone(),
+            partitions: topic.partitions,
+            times,
             starts: BTreeMap::new(),
             encoding: Encoding::Raw,
             schema: None,
@@ -60,7 +96,7 @@ impl Manifest {
         let corrupt = || format!("{store}/{PATH} is corrupt (restore it, or use another --out)");
         let Header { version } = serde_json::from_slice(&object.bytes).with_context(corrupt)?;
         ensure!(
-            version == VERSION,
+            matches!(version, VERSION | VERSION_WITH_TIMES),
             "{store}/{PATH} has version {version}: use a newer quipu-export"
         );
         let manifest = serde_json::from_slice(&object.bytes).with_context(corrupt)?;
@@ -83,6 +119,17 @@ impl Manifest {
             "{store} contains the export of another topic with this name, which was deleted or is in another cluster: use another --out{wait}"
         );
         Ok(())
+    }
+
+    pub(crate) fn check_times(&self, store: &Store, args: &ExportArgs) -> Result<()> {
+        match self.times {
+            stored if stored == Times::of(args) => Ok(()),
+            Some(stored) => bail!(
+                "the export in {store} has only the records of {}: use these options, or another --out",
+                stored.options()
+            ),
+            None => bail!("the export in {store} began without --exact-times: use another --out"),
+        }
     }
 
     /// Takes the schema and the encoding from a sample.

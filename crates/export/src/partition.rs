@@ -34,6 +34,8 @@ pub(crate) struct Shared {
     pub(crate) values: Values,
     pub(crate) schema: Schema,
     pub(crate) topic_id: String,
+    /// The number of partitions to export.
+    pub(crate) partitions: usize,
 }
 
 /// The end of a chain.
@@ -64,6 +66,8 @@ impl Tail {
 pub(crate) struct Partition {
     shared: Arc<Shared>,
     pub(crate) number: u32,
+    /// The offset of `--from`. The chain of an earlier export can end before it.
+    from: Offset,
     /// The end of the chain when this exporter last saw it.
     tail: Tail,
     /// The files that this exporter has written since the report was last taken.
@@ -71,10 +75,11 @@ pub(crate) struct Partition {
 }
 
 impl Partition {
-    pub(crate) fn new(shared: Arc<Shared>, number: u32, start: Offset) -> Self {
+    pub(crate) fn new(shared: Arc<Shared>, number: u32, start: Offset, from: Offset) -> Self {
         Self {
             shared,
             number,
+            from,
             tail: Tail::at(start),
             report: Report::default(),
         }
@@ -83,6 +88,19 @@ impl Partition {
     /// Extends the chain to `--to`, or to the end of the source if that is earlier.
     pub(crate) async fn export(&mut self, source: &Source) -> Result<()> {
         let end = self.end(source).await?;
+        self.extend_to(source, end).await?;
+        if self.shared.args.times().may_miss()
+            && let Err(error) = self.look_for_missing(source).await
+        {
+            eprintln!(
+                "warning: cannot check whether records of the range follow its end in partition {}: {error:#}",
+                self.number
+            );
+        }
+        Ok(())
+    }
+
+    async fn extend_to(&mut self, source: &Source, end: Offset) -> Result<()> {
         if self.tail.end >= end {
             return Ok(());
         }
@@ -105,11 +123,34 @@ impl Partition {
     async fn end(&self, source: &Source) -> Result<Offset> {
         let resolve = |position| source.resolve_bound(self.number, position);
         let latest = resolve(StartOffset::Latest).await?;
-        Ok(match self.shared.args.to {
+        let args = &self.shared.args;
+        Ok(match args.times().end(args.to) {
             StartOffset::Latest => latest,
             StartOffset::Offset(offset) => latest.min(offset),
             time => latest.min(resolve(time).await?),
         })
+    }
+
+    /// Warns if records from before `--to` follow the end of the chain.
+    async fn look_for_missing(&self, source: &Source) -> Result<()> {
+        let times = self.shared.args.times();
+        let latest = source
+            .resolve_bound(self.number, StartOffset::Latest)
+            .await?;
+        for probe in times.probes(self.tail.end..latest) {
+            let mut reader = source.read(self.number, probe, Purpose::Sample).await?;
+            let mut bytes = 0;
+            while bytes <= times.probe_bytes(self.shared.partitions)
+                && let Some(Part::Records(records)) = reader.next().await?
+            {
+                if times.warn_of_missing(self.number, &records) {
+                    return Ok(());
+                }
+                let values = records.iter().filter_map(|it| it.value.as_ref());
+                bytes += values.map(|value| value.len()).sum::<usize>();
+            }
+        }
+        Ok(())
     }
 
     /// Follows the chain from the last listed file, because a listing can be outdated.
@@ -211,13 +252,17 @@ impl Partition {
             writer.write(&batch).map(|()| writer.size())
         };
         while let Some(part) = reader.next().await? {
-            let records = match part {
+            let mut records = match part {
                 Part::Records(records) => records,
                 Part::Deleted(offsets) => {
                     self.skip(offsets)?;
                     continue;
                 }
             };
+            args.times().filter(&mut records);
+            let earlier = records.partition_point(|it| it.offset < self.from);
+            args.times()
+                .warn_of_surplus(self.number, &records[earlier..]);
             for record in &records {
                 let decoder = values.decoder_for(record.value.as_deref()).await?;
                 table.push(decoder, self.number, record);

@@ -9,7 +9,8 @@ use std::{
 
 use anyhow::{Result, ensure};
 use arrow_ipc::writer::StreamWriter;
-use quipu_client::{Consumer, StartOffset};
+use futures::{TryStreamExt, stream::BoxStream};
+use quipu_client::{ConsumerBatch, StartOffset};
 use quipu_columnar::TableBuilder;
 use quipu_options::{DecodeArgs, ReadArgs};
 use tokio::time::{Instant, sleep, timeout_at};
@@ -18,7 +19,7 @@ use crate::{
     report::Report,
     sample::{Selection, find_schema},
     source::Source,
-    transient::next_batch,
+    transient::in_time,
     values::Values,
 };
 
@@ -45,10 +46,7 @@ pub async fn stream(args: &mut ReadArgs, decode: &DecodeArgs) -> Result<()> {
     let admin = client.admin();
     let partitions = args.partitions(&admin).await?;
     // Fixes positions such as `latest` before the sample takes time.
-    let mut consumer = client.consumer(args.consumer_config());
-    consumer
-        .assign(args.assignments(&admin, &partitions).await?)
-        .await?;
+    let batches = args.read(&client, &partitions).await?;
     let source = Source::cluster(client.clone(), &args.topic, args.connect.timeout);
     let selection = Selection {
         source: &source,
@@ -65,40 +63,38 @@ pub async fn stream(args: &mut ReadArgs, decode: &DecodeArgs) -> Result<()> {
     };
 
     let mut output = Output::new(TableBuilder::new(&schema))?;
-    let copied = copy(args, &mut consumer, &mut values, &mut output).await;
+    let copied = copy(args, batches, &mut values, &mut output).await;
     output.finish(copied)
 }
 
 async fn copy(
     args: &ReadArgs,
-    consumer: &mut Consumer,
+    mut batches: BoxStream<'_, Result<ConsumerBatch>>,
     values: &mut Values,
     output: &mut Output,
 ) -> Result<()> {
-    let mut left = args.count.map_or(usize::MAX, |count| count as usize);
     let mut deadline = Instant::now();
-    while left > 0 {
+    loop {
         let batch = if !args.follow {
-            next_batch(consumer, args.connect.timeout).await?
+            in_time(batches.try_next(), args.connect.timeout).await??
         } else if output.table.is_empty() {
-            let batch = consumer.next_batch().await;
+            let batch = batches.try_next().await;
             deadline = Instant::now() + LINGER;
-            batch.transpose()?
-        } else if let Ok(batch) = timeout_at(deadline, consumer.next_batch()).await {
-            batch.transpose()?
+            batch?
+        } else if let Ok(batch) = timeout_at(deadline, batches.try_next()).await {
+            batch?
         } else {
             output.flush()?;
             continue;
         };
         let Some(batch) = batch else { break };
-        for record in batch.records.iter().take(left) {
+        for record in &batch.records {
             let decoder = values.decoder_for(record.value.as_deref()).await?;
             output.table.push(decoder, batch.partition, record);
             if output.table.is_full() {
                 output.flush()?;
             }
         }
-        left = left.saturating_sub(batch.records.len());
     }
     output.flush()
 }

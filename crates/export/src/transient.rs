@@ -2,8 +2,7 @@
 
 use std::time::Duration;
 
-use anyhow::Result;
-use quipu_client::{Consumer, ConsumerBatch, ErrorKind};
+use quipu_client::ErrorKind;
 use quipu_remote::{BucketError, BucketErrorKind};
 use tokio::time::timeout;
 
@@ -29,17 +28,16 @@ pub(crate) fn is_transient(error: &anyhow::Error) -> bool {
     })
 }
 
-/// Returns the next batch of a range that exists. Without a time limit, a consumer would wait
+/// Waits for the next batch of a range that exists. Without a time limit, a consumer would wait
 /// forever for a cluster that is down.
-pub(crate) async fn next_batch(
-    consumer: &mut Consumer,
+pub(crate) async fn in_time<T>(
+    batch: impl Future<Output = T>,
     limit: Option<Duration>,
-) -> Result<Option<ConsumerBatch>> {
+) -> Result<T, Transient> {
     let limit = limit.unwrap_or(DEFAULT_TIMEOUT);
-    let batch = timeout(limit, consumer.next_batch()).await.map_err(|_| {
+    timeout(limit, batch).await.map_err(|_| {
         Transient(format!(
             "no records arrived for {limit:?}: check `quipu cluster status`, or raise --timeout"
         ))
-    })?;
-    Ok(batch.transpose()?)
+    })
 }

@@ -79,6 +79,9 @@ async fn read(
     (mut out, mut decoding): (Output, Decoding),
     mut stop: Stop,
 ) -> Result<()> {
+    let mut partitions: Vec<_> = ends.iter().flat_map(HashMap::keys).copied().collect();
+    partitions.sort_unstable();
+    let held_back = args.transaction_warning(&client.admin(), &partitions).await;
     let mut closed = pin!(output::closed());
     let mut left = args.count.unwrap_or(u64::MAX);
     while left > 0 && !stop.is_requested() {
@@ -88,6 +91,9 @@ async fn read(
                 chunk = consumer.next_batch() => chunk,
                 () = tokio::time::sleep(IDLE_CHECK_INTERVAL), if ends.is_some() => {
                     if has_reached_end(client, group, consumer, ends.as_ref()).await? {
+                        if let Some(warning) = &held_back {
+                            eprintln!("{warning}");
+                        }
                         break;
                     }
                     continue;

@@ -110,6 +110,7 @@ pub(super) async fn print(
     decoding: &mut Decoding,
 ) -> Result<Vec<(u32, Offset)>> {
     let admin = client.admin();
+    let held_back = args.transaction_warning(&admin, partitions).await;
     let (mut ends, mut searches) = (Vec::new(), BTreeMap::new());
     for partition in partitions {
         let earliest = admin.list_offset(&args.topic, *partition, OffsetSpec::Earliest);
@@ -133,5 +134,8 @@ pub(super) async fn print(
         out.write_all(&line.text)?;
     }
     out.flush()?;
+    if let Some(warning) = held_back {
+        eprintln!("{warning}");
+    }
     Ok(ends)
 }

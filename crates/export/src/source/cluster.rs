@@ -9,7 +9,7 @@ use quipu_client::{
 };
 
 use super::{Part, Purpose, Topic};
-use crate::transient::next_batch;
+use crate::transient::in_time;
 
 /// Small fetches keep the broker from sending much more than the sample.
 const SAMPLE_FETCH_BYTES: u32 = 64 << 10;
@@ -85,8 +85,9 @@ impl ClusterReader {
     pub(super) async fn next(&mut self) -> Result<Option<Part>> {
         let (topic, partition) = (&self.cluster.topic, self.partition);
         let consumer = &mut self.consumer;
-        let error = match next_batch(consumer, self.cluster.timeout).await {
-            Err(error) if is_out_of_range(&error) => error,
+        let batch = in_time(consumer.next_batch(), self.cluster.timeout).await?;
+        let error = match batch.transpose() {
+            Err(error) if error.is(ErrorReason::OffsetOutOfRange) => error,
             batch => return Ok(batch?.map(|batch| Part::Records(batch.records))),
         };
         let from = consumer.position(topic, partition);
@@ -97,9 +98,4 @@ impl ClusterReader {
         let (from, to) = gap.filter(|(from, to)| from < to).ok_or(error)?;
         Ok(Some(Part::Deleted(from..to)))
     }
-}
-
-fn is_out_of_range(error: &anyhow::Error) -> bool {
-    let cause = error.downcast_ref::<quipu_client::Error>();
-    cause.is_some_and(|cause| cause.is(ErrorReason::OffsetOutOfRange))
 }

@@ -7,7 +7,7 @@ mod point;
 use std::{ops::Range, sync::Arc, time::Duration};
 
 use anyhow::Result;
-use quipu_client::{Client, Offset, StartOffset, StoredRecord};
+use quipu_client::{Admin, Client, Offset, StartOffset, StoredRecord};
 use quipu_options::ExportArgs;
 
 use self::{
@@ -76,6 +76,14 @@ impl Source {
             Backend::Cluster(_) => self.clone(),
             Backend::Bucket(point) => Self(Backend::Bucket(point.refreshed().await?)),
         })
+    }
+
+    /// Returns `None` for a bucket.
+    pub(crate) fn admin(&self) -> Option<Admin> {
+        match &self.0 {
+            Backend::Cluster(cluster) => Some(cluster.client.admin()),
+            Backend::Bucket(_) => None,
+        }
     }
 
     pub(crate) async fn describe(&self) -> Result<Topic> {

@@ -12,3 +12,4 @@ mod from_bucket;
 mod older_release;
 mod protobuf;
 mod stream;
+mod times;

@@ -5,10 +5,15 @@ use std::{num::NonZeroUsize, time::Duration};
 use clap::{
     ArgMatches, Args, Command, FromArgMatches, Parser, error::ErrorKind, parser::ValueSource,
 };
-use quipu_client::StartOffset;
+use futures::future::BoxFuture;
+use quipu_client::{Admin, StartOffset};
 use quipu_model::units::{parse_bytes, parse_timeout};
 
-use crate::{connect::ConnectArgs, decode::DecodeArgs, read::INVALID_END};
+use crate::{
+    connect::ConnectArgs,
+    decode::DecodeArgs,
+    read::{INVALID_END, times::TimeRange, transactions},
+};
 
 /// The exporter builds each file in memory.
 const MAX_FILE_BYTES: usize = 1 << 30;
@@ -51,6 +56,10 @@ pub struct ExportArgs {
     /// Stop before: an offset, latest (the current end) or @TIME
     #[arg(long, value_name = "POSITION", value_parser = parse_end, default_value = "latest", conflicts_with = "follow")]
     pub to: StartOffset,
+    /// Select each record by its timestamp, which is exact even if timestamps are out of order.
+    /// This reads from --from to the end of each partition
+    #[arg(long)]
+    pub exact_times: bool,
     /// Export new records until the process is stopped
     #[arg(long, short)]
     pub follow: bool,
@@ -81,6 +90,23 @@ pub struct ExportArgs {
     pub decode: DecodeArgs,
     #[command(flatten)]
     pub connect: ConnectArgs,
+}
+
+impl ExportArgs {
+    /// Returns the times in `--from` and `--to`.
+    pub fn times(&self) -> TimeRange {
+        let from = self.from.unwrap_or(StartOffset::Earliest);
+        TimeRange::new(from, self.to, self.exact_times)
+    }
+
+    /// Prints a warning if an open transaction ends the export early.
+    pub fn warn_of_open_transactions<'a>(
+        &'a self,
+        admin: &'a Admin,
+        partitions: &'a [u32],
+    ) -> BoxFuture<'a, ()> {
+        transactions::warn_before(admin, &self.topic, partitions, self.times().end(self.to))
+    }
 }
 
 /// Refuses `--from-bucket` with an option of [`ConnectArgs`]. A conflict in clap would also refuse

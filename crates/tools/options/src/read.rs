@@ -1,6 +1,12 @@
 //! The records that `quipu consume` reads.
 
-use anyhow::{Result, bail, ensure};
+mod batches;
+mod merge;
+pub(crate) mod times;
+pub(crate) mod transactions;
+mod windows;
+
+use anyhow::{Result, ensure};
 use clap::{Args, ValueEnum};
 use futures::future::BoxFuture;
 use quipu_client::{
@@ -8,7 +14,11 @@ use quipu_client::{
     StartOffset,
 };
 
+use self::times::TimeRange;
+pub use self::transactions::warn_of_open_transactions;
 use crate::connect::ConnectArgs;
+
+const MAX_CONCURRENT_LOOKUPS: usize = 32;
 
 #[derive(Debug, Args)]
 pub struct ReadArgs {
@@ -29,6 +39,13 @@ pub struct ReadArgs {
     /// Stop before: an offset, latest (the current end) or @TIME
     #[arg(long, value_name = "POSITION")]
     pub to: Option<StartOffset>,
+    /// Select each record by its timestamp, which is exact even if timestamps are out of order.
+    /// This reads from --from to the end of each partition
+    #[arg(long)]
+    exact_times: bool,
+    /// Merge the partitions by timestamp. Each partition keeps its order
+    #[arg(long, conflicts_with = "follow")]
+    merge_by_time: bool,
     /// Stop after N records
     #[arg(long, value_name = "N")]
     pub count: Option<u64>,
@@ -106,103 +123,75 @@ impl ReadArgs {
         })
     }
 
-    /// Returns the range to read in each of the partitions.
-    pub fn assignments<'a>(
+    /// Returns a warning if an open transaction would end this read early.
+    pub fn transaction_warning<'a>(
         &'a self,
         admin: &'a Admin,
         partitions: &'a [u32],
-    ) -> BoxFuture<'a, Result<Vec<Assignment>>> {
+    ) -> BoxFuture<'a, Option<String>> {
         Box::pin(async move {
-            let mut assignments = Vec::new();
-            let reads_to_end = matches!(
+            let waits = self.follow && matches!(self.to, None | Some(StartOffset::Offset(_)));
+            if waits || matches!(self.isolation, IsolationArg::Uncommitted) {
+                return None;
+            }
+            transactions::warning(admin, &self.topic, partitions, self.end()).await
+        })
+    }
+
+    fn times(&self) -> TimeRange {
+        let to = self.to.unwrap_or(StartOffset::Latest);
+        TimeRange::new(self.from, to, self.exact_times)
+    }
+
+    /// Returns the position at which reading stops, unless `--follow` waits for more.
+    fn end(&self) -> StartOffset {
+        self.times().end(self.to.unwrap_or(StartOffset::Latest))
+    }
+
+    /// Fails if the options describe no range of these partitions.
+    async fn check(&self, admin: &Admin, partitions: &[u32]) -> Result<()> {
+        self.times().check()?;
+        ensure!(
+            !matches!(
                 self.to,
-                None | Some(StartOffset::Latest | StartOffset::Timestamp(_))
+                Some(StartOffset::Earliest | StartOffset::FromEnd(_))
+            ),
+            INVALID_END
+        );
+        let (StartOffset::Offset(offset), false) = (self.from, self.follow) else {
+            return Ok(());
+        };
+        for &partition in partitions {
+            let nearest = admin
+                .resolve_offset(&self.topic, partition, self.from)
+                .await?;
+            ensure!(
+                offset <= nearest,
+                "--from {offset} is past the end of partition {partition} of topic {:?}, which is {nearest}: use a smaller offset, or --follow to wait",
+                self.topic
             );
-            if reads_to_end
-                && !self.follow
-                && self.count.is_none()
-                && matches!(self.isolation, IsolationArg::Committed)
-            {
-                warn_of_open_transactions(admin, &self.topic, partitions).await;
-            }
-            for &partition in partitions {
-                if let (StartOffset::Offset(offset), false) = (self.from, self.follow) {
-                    let nearest = admin
-                        .resolve_offset(&self.topic, partition, self.from)
-                        .await?;
-                    ensure!(
-                        offset <= nearest,
-                        "--from {offset} is past the end of partition {partition} of topic {:?}, which is {nearest}: use a smaller offset, or --follow to wait",
-                        self.topic
-                    );
+        }
+        Ok(())
+    }
+
+    /// Returns the range to read in each of the partitions.
+    async fn assignments(&self, admin: &Admin, partitions: &[u32]) -> Result<Vec<Assignment>> {
+        let mut assignments = Vec::new();
+        for &partition in partitions {
+            let end = match self.end() {
+                _ if self.follow && self.to.is_none() => EndOffset::Never,
+                StartOffset::Timestamp(time) => EndOffset::Timestamp(time),
+                StartOffset::Offset(offset) if self.follow => EndOffset::Offset(offset),
+                StartOffset::Offset(offset) => {
+                    // Only `--follow` waits for records that do not exist yet.
+                    EndOffset::Offset(offset.min(self.readable_end(admin, partition).await?))
                 }
-                let end = self.end(admin, partition).await?;
-                assignments.push(Assignment::new(&self.topic, partition, self.from).until(end));
-            }
-            Ok(assignments)
-        })
-    }
-
-    async fn end(&self, admin: &Admin, partition: u32) -> Result<EndOffset> {
-        Ok(match self.to {
-            None if self.follow => EndOffset::Never,
-            None | Some(StartOffset::Latest) => EndOffset::Latest,
-            Some(StartOffset::Timestamp(time)) => EndOffset::Timestamp(time),
-            Some(StartOffset::Offset(offset)) if self.follow => EndOffset::Offset(offset),
-            Some(StartOffset::Offset(offset)) => {
-                // Only `--follow` waits for records that do not exist yet.
-                EndOffset::Offset(offset.min(self.readable_end(admin, partition).await?))
-            }
-            Some(StartOffset::Earliest | StartOffset::FromEnd(_)) => bail!(INVALID_END),
-        })
-    }
-}
-
-/// Prints a warning if an open transaction holds back records in these partitions.
-pub fn warn_of_open_transactions<'a>(
-    admin: &'a Admin,
-    topic: &'a str,
-    partitions: &'a [u32],
-) -> BoxFuture<'a, ()> {
-    const MAX_CONCURRENT_LOOKUPS: usize = 32;
-    Box::pin(async move {
-        let (admin, mut held) = (&admin.allowing_stale_offsets(), Vec::new());
-        for some in partitions.chunks(MAX_CONCURRENT_LOOKUPS) {
-            let mut lookups = Vec::new();
-            for &partition in some {
-                lookups.push(held_back(admin, topic, partition));
-            }
-            held.extend(
-                futures::future::join_all(lookups)
-                    .await
-                    .into_iter()
-                    .flatten(),
-            );
+                _ => EndOffset::Latest,
+            };
+            assignments.push(Assignment::new(&self.topic, partition, self.from).until(end));
         }
-        if let Some((partition, offset, _)) = held.first() {
-            let offsets: u64 = held.iter().map(|it| it.2).sum();
-            eprintln!(
-                "warning: an open transaction holds back {offsets} offset(s) in {} partition(s) of topic {topic:?}, such as partition {partition} from offset {offset} on: see `quipu txn list`",
-                held.len()
-            );
-        }
-    })
-}
-
-/// Returns the partition, its last stable offset, and the number of offsets after it, unless that
-/// is 0. Other requests report a partition that does not answer.
-async fn held_back(admin: &Admin, topic: &str, partition: u32) -> Option<(u32, Offset, u64)> {
-    // In this order, a record that arrives in between does not count.
-    let end = admin
-        .list_offset(topic, partition, OffsetSpec::Latest)
-        .await
-        .ok()?;
-    let stable = admin
-        .list_offset(topic, partition, OffsetSpec::LastStable)
-        .await
-        .ok()?;
-    (stable.offset < end.offset)
-        .then(|| (partition, stable.offset, end.offset.since(stable.offset)))
+        Ok(assignments)
+    }
 }
 
 pub(crate) const INVALID_END: &str = "--to takes an offset, latest or @TIME";
