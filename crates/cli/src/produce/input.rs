@@ -2,13 +2,15 @@
 
 use std::{
     fs::File,
-    io::{self, IsTerminal, Read, stdin},
+    io::{self, IsTerminal, Read, Seek, stdin},
+    os::{fd::AsFd, unix::fs::FileExt},
     path::{Path, PathBuf},
 };
 
 use anyhow::{Context, Result, ensure};
 use clap::Args;
 use quipu_model::text::Normalizer;
+use quipu_options::files::Encoding;
 
 #[derive(Clone, Debug, Args)]
 pub(crate) struct InputArgs {
@@ -18,6 +20,9 @@ pub(crate) struct InputArgs {
     /// at the end of a line are removed, and UTF-16 is converted to UTF-8
     #[arg(long)]
     pub(super) raw: bool,
+    /// Convert the input from this encoding to UTF-8, such as windows-1252 or shift_jis
+    #[arg(long, value_name = "NAME", conflicts_with = "raw")]
+    pub(super) encoding: Option<Encoding>,
 }
 
 /// An open input.
@@ -25,6 +30,8 @@ pub(crate) struct Input {
     reader: Box<dyn Read + Send>,
     /// `None` if the input is raw.
     pub(super) normalizer: Option<Normalizer>,
+    /// Whether a check has read the same bytes, and has printed its guesses.
+    pub(super) is_checked: bool,
 }
 
 impl InputArgs {
@@ -36,30 +43,66 @@ impl InputArgs {
         self.file().is_none() && stdin().is_terminal()
     }
 
-    #[expect(clippy::disallowed_methods, reason = "the user's own file")]
     pub(crate) fn open(&self) -> Result<Input> {
+        Ok(self.input(Box::new(self.open_file()?)))
+    }
+
+    /// Opens the input. For a regular file, this also returns a second reader of the same bytes.
+    pub(super) fn open_twice(&self) -> Result<(Input, Option<Input>)> {
+        let mut file = self.open_file()?;
+        let mut again = None;
+        if file.metadata()?.is_file() {
+            let (position, file) = (file.stream_position()?, file.try_clone()?);
+            again = Some(self.input(Box::new(ReadAt { file, position })));
+        }
+        Ok((self.input(Box::new(file)), again))
+    }
+
+    fn input(&self, saved: Box<dyn Read + Send>) -> Input {
+        match self.encoding {
+            Some(encoding) => Input::new(encoding.decode(saved), self.raw),
+            None => Input::new(saved, self.raw),
+        }
+    }
+
+    #[expect(clippy::disallowed_methods, reason = "the user's own file")]
+    fn open_file(&self) -> Result<File> {
         let Some(path) = self.file() else {
-            return Ok(Input::new(stdin(), self.raw));
+            return Ok(stdin().as_fd().try_clone_to_owned()?.into());
         };
         ensure!(
             !path.is_dir(),
             "{} is a directory: name a file",
             path.display()
         );
-        let file = File::open(path).with_context(|| {
+        File::open(path).with_context(|| {
             format!(
                 "cannot read the file {} (to send a text, pipe it to the command)",
                 path.display()
             )
-        })?;
-        Ok(Input::new(file, self.raw))
+        })
+    }
+}
+
+/// Reads a file without moving the position that its descriptors share.
+struct ReadAt {
+    file: File,
+    position: u64,
+}
+
+impl Read for ReadAt {
+    fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
+        let count = self.file.read_at(buffer, self.position)?;
+        self.position += count as u64;
+        Ok(count)
     }
 }
 
 impl Input {
-    pub(super) fn new(reader: impl Read + Send + 'static, is_raw: bool) -> Self {
+    pub(super) fn new(reader: Box<dyn Read + Send>, is_raw: bool) -> Self {
         Self {
-            reader: Box::new(reader),
+            reader,
+            is_checked: false,
             normalizer: (!is_raw).then(Normalizer::default),
         }
     }
@@ -86,5 +129,8 @@ pub(super) fn trickle(bytes: &[u8], step: usize, is_raw: bool) -> Input {
             self.0.read(&mut buffer[..count])
         }
     }
-    Input::new(Trickle(io::Cursor::new(bytes.to_vec()), step), is_raw)
+    Input::new(
+        Box::new(Trickle(io::Cursor::new(bytes.to_vec()), step)),
+        is_raw,
+    )
 }

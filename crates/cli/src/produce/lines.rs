@@ -4,6 +4,7 @@ use std::borrow::Cow;
 
 use anyhow::{Context, Result, bail};
 use bytes::{Bytes, BytesMut};
+use memchr::memmem::Finder;
 use tokio::sync::mpsc;
 
 use super::input::{Input, InputArgs};
@@ -42,6 +43,17 @@ impl InputArgs {
                 line.strip_prefix("\u{feff}".as_bytes()).unwrap_or(line)
             }
         })
+    }
+}
+
+/// Returns the key and the value of a line. A line without the separator has no key.
+pub(super) fn split_key<'a>(
+    line: &'a [u8],
+    separator: Option<&Finder<'_>>,
+) -> (Option<&'a [u8]>, &'a [u8]) {
+    match separator.and_then(|it| Some((it.find(line)?, it.needle().len()))) {
+        Some((at, length)) => (Some(&line[..at]), &line[at + length..]),
+        None => (None, line),
     }
 }
 
@@ -133,7 +145,11 @@ mod tests {
     }
 
     fn split_with(raw: bool, input: &[u8], step: usize) -> Vec<Vec<u8>> {
-        let args = InputArgs { file: None, raw };
+        let args = InputArgs {
+            file: None,
+            raw,
+            encoding: None,
+        };
         let mut blocks = LineBlocks::new(trickle(input, step, raw), 1 << 20);
         let mut found = Vec::new();
         while let Some(block) = blocks.next_block().unwrap() {

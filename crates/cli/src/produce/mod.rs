@@ -1,6 +1,7 @@
 //! `quipu produce`.
 
 mod acknowledgements;
+mod check;
 mod csv;
 pub(crate) mod input;
 mod json;
@@ -25,9 +26,10 @@ use tokio::{
 
 use self::{
     acknowledgements::Acknowledgements,
+    check::Check,
     csv::CsvArgs,
     input::{Input, InputArgs},
-    lines::warn_of_empty_lines,
+    lines::{split_key, warn_of_empty_lines},
     parsing::Block,
 };
 use crate::{
@@ -50,6 +52,7 @@ const LOG_INTERVAL: Duration = Duration::from_secs(5);
 const EXAMPLES: &str = r#"Examples:
   quipu produce orders lines.txt
   quipu produce orders orders.csv --format csv --key-column customer
+  quipu produce orders orders.csv --format csv --encoding windows-1252 --dry-run
   echo 'ada:buys a loom' | quipu produce orders --key-separator :
   quipu produce orders --key-separator '\t' < keyed.tsv
   echo '{"key":"ada","value":null}' | quipu produce orders --format json
@@ -97,6 +100,9 @@ pub(crate) struct ProduceArgs {
     /// Send a batch once it has this size
     #[arg(long, value_name = "BYTES", default_value = "64KiB", value_parser = parse_bytes)]
     batch_bytes: usize,
+    /// Check the whole input and print its first records, but store nothing
+    #[arg(long)]
+    dry_run: bool,
     /// The client id, which determines the quota
     #[arg(long, value_name = "ID", default_value = "quipu-produce")]
     client_id: String,
@@ -106,6 +112,25 @@ pub(crate) struct ProduceArgs {
     connect: ConnectArgs,
     #[command(flatten)]
     csv: CsvArgs,
+}
+
+impl ProduceArgs {
+    /// Starts the thread that reads the input.
+    fn blocks(&self, input: Input) -> Blocks {
+        let csv = self.csv.clone();
+        match self.format {
+            InputFormat::Text => Blocks::Lines(input.read_blocks(MAX_RECORD_BYTES)),
+            InputFormat::Json => Blocks::Records(parsing::spawn(input, json::parse)),
+            InputFormat::Csv => Blocks::Records(parsing::spawn(input, |it| csv.parse(it))),
+        }
+    }
+
+    fn partition_of(&self, record: &ParsedRecord) -> Option<u32> {
+        match self.keep_partitions {
+            true => record.partition,
+            false => self.partition,
+        }
+    }
 }
 
 pub(crate) async fn run(args: ProduceArgs) -> Result<()> {
@@ -127,7 +152,7 @@ pub(crate) async fn run(args: ProduceArgs) -> Result<()> {
         is_json || !args.keep_partitions,
         "--keep-partitions works only with --format json"
     );
-    let input = args.input.open()?;
+    let (input, again) = args.input.open_twice()?;
     let extension = args.input.file().and_then(|path| path.extension());
     let advice = match extension
         .map(|it| it.to_string_lossy().to_lowercase())
@@ -141,10 +166,16 @@ pub(crate) async fn run(args: ProduceArgs) -> Result<()> {
     if let Some(advice) = advice.filter(|_| is_text && args.key_separator.is_none()) {
         eprintln!("warning: each line is stored as text: {advice}");
     }
-    signals::finish_on_signal(|stop| produce(args, input, stop)).await
+    signals::finish_on_signal(|stop| produce(args, input, again, stop)).await
 }
 
-async fn produce(mut args: ProduceArgs, input: Input, mut stop: Stop) -> Result<()> {
+/// `again` reads the same bytes as `input`, if that is a file.
+async fn produce(
+    mut args: ProduceArgs,
+    mut input: Input,
+    again: Option<Input>,
+    mut stop: Stop,
+) -> Result<()> {
     let client = args.connect.connect_as(&args.client_id).await?;
     args.topic = client.operations().resolve_topic(&args.topic).await?;
     // Fails before the input is read if the topic does not exist.
@@ -155,6 +186,16 @@ async fn produce(mut args: ProduceArgs, input: Input, mut stop: Stop) -> Result<
     if let Some(first) = leaderless.find(|partition| !partition.damage.is_empty()) {
         let (partition, reason) = (first.partition, &first.damage);
         eprintln!("warning: partition {partition} is not available: {reason}");
+    }
+    let check = Check::new(&args, &topic);
+    if args.dry_run {
+        let records = check.run(input, &mut stop).await?;
+        eprintln!("{records} records would be stored");
+        return Ok(());
+    }
+    if let Some(file) = again {
+        check.run(file, &mut stop).await?;
+        input.is_checked = true;
     }
     let defaults = ProducerConfig::default();
     let producer = client
@@ -222,12 +263,7 @@ struct Sender<'a> {
 impl Sender<'_> {
     /// Sends records until the input ends, a record fails or a signal stops the command.
     async fn send_all(&mut self, input: Input, stop: &mut Stop, show_progress: bool) -> Result<()> {
-        let csv = self.args.csv.clone();
-        let mut blocks = match self.args.format {
-            InputFormat::Text => Blocks::Lines(input.read_blocks(MAX_RECORD_BYTES)),
-            InputFormat::Json => Blocks::Records(parsing::spawn(input, json::parse)),
-            InputFormat::Csv => Blocks::Records(parsing::spawn(input, |it| csv.parse(it))),
-        };
+        let mut blocks = self.args.blocks(input);
         let is_logged = self.args.input.file().is_some() && !stderr().is_terminal();
         let interval = if is_logged {
             LOG_INTERVAL
@@ -285,17 +321,12 @@ impl Sender<'_> {
 
     async fn send_text(&mut self, line: &[u8]) -> Result<()> {
         self.empty_lines += u64::from(line.is_empty());
-        let separator = self.separator.as_ref();
-        let key = separator.and_then(|separator| Some((separator.find(line)?, separator.needle())));
-        let record = Record::new(&self.args.topic);
-        let record = match key {
-            Some((at, separator)) => {
-                self.has_key = true;
-                let value = &line[at + separator.len()..];
-                record.key(&line[..at]).value(value)
-            }
-            None => record.value(line),
-        };
+        let (key, value) = split_key(line, self.separator.as_ref());
+        let mut record = Record::new(&self.args.topic).value(value);
+        if let Some(key) = key {
+            self.has_key = true;
+            record = record.key(key);
+        }
         self.send(record, self.args.partition, &[]).await
     }
 
@@ -311,10 +342,7 @@ impl Sender<'_> {
             warn_if_implausible(timestamp);
             record = record.timestamp(timestamp);
         }
-        let partition = match self.args.keep_partitions {
-            true => parsed.partition,
-            false => self.args.partition,
-        };
+        let partition = self.args.partition_of(&parsed);
         self.send(record, partition, &parsed.headers).await
     }
 

@@ -1,6 +1,9 @@
 //! Runs a parser in a thread, and passes its records to the sender.
 
-use std::io::{self, BufRead, Read};
+use std::{
+    fmt::Display,
+    io::{self, BufRead, Read},
+};
 
 use anyhow::{Error, Result};
 use tokio::sync::mpsc;
@@ -64,6 +67,13 @@ pub(super) fn spawn(
 impl Parsing {
     pub(super) fn line(&self) -> u64 {
         self.line
+    }
+
+    /// Prints how the parser has understood the input, unless a check has done that.
+    pub(super) fn announce(&self, guess: impl Display) {
+        if !self.input.is_checked {
+            eprintln!("{guess}");
+        }
     }
 
     pub(super) fn push(&mut self, record: ParsedRecord) -> io::Result<()> {

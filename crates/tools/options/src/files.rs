@@ -1,6 +1,8 @@
 //! Reads and writes certificates, keys, passwords and schemas.
 #![allow(clippy::disallowed_methods, reason = "the user's own files")]
 
+mod encoding;
+
 use std::{
     fs::{self, File, Permissions},
     io::{self, Read, Write},
@@ -12,6 +14,8 @@ use anyhow::{Context, Result, ensure};
 use quipu_client::SecretString;
 use quipu_model::text;
 use tempfile::NamedTempFile;
+
+pub use self::encoding::Encoding;
 
 const MAX_FILE_BYTES: u64 = 16 << 20;
 const MAX_PASSWORD_BYTES: usize = 1024;

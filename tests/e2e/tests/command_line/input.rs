@@ -4,7 +4,7 @@ use std::{fs, process::Command};
 
 use anyhow::Result;
 use base64::{Engine, prelude::BASE64_STANDARD};
-use quipu_tests::{Launch, quipu, run, scratch};
+use quipu_tests::{Broker, Launch, quipu, run, scratch};
 
 #[test]
 fn file_from_windows_is_stored_like_a_clean_one() -> Result<()> {
@@ -76,24 +76,117 @@ fn endless_configuration_file_is_refused() -> Result<()> {
 }
 
 #[test]
-fn rows_of_a_file_become_keyed_records() -> Result<()> {
+fn rows_of_a_pipe_become_keyed_records() -> Result<()> {
     let dir = scratch()?;
     let broker = Launch::dev(&dir.path().join("data")).start()?;
     broker.client_ok(&["topic", "create", "t"], b"")?;
-    let file = dir.path().join("orders.csv");
-    fs::write(&file, "Orders\r\n\r\nname;sum\r\nada;1,5\r\nbob\r\n")?;
-    let file = file.to_str().unwrap();
-    let output = broker.client(
-        &["produce", "t", file, "--format=csv", "--key-column=name"],
-        b"",
-    )?;
-    let message = String::from_utf8(output.stderr)?;
+    let produce = ["produce", "t", "--format=csv", "--key-column=name"];
+    let saved = "Orders\r\n\r\nname;sum\r\nada;1,5\r\nbob\r\n";
+    let message = String::from_utf8(broker.client(&produce, saved.as_bytes())?.stderr)?;
     assert!(
         message.contains("the header and the rows from line 5 on"),
         "{message}"
     );
     let stored = broker.client_ok(&["consume", "t"], b"")?;
     assert_eq!(stored, "0\t0\tada\t{\"name\":\"ada\",\"sum\":\"1,5\"}\n");
+    Ok(())
+}
+
+/// Runs `quipu produce t` with a file as its standard input. Returns both outputs.
+fn produce_file(broker: &Broker, saved: &[u8], options: &str) -> Result<(String, String)> {
+    let dir = scratch()?;
+    let file = dir.path().join("input");
+    fs::write(&file, saved)?;
+    let output = Command::new(quipu())
+        .args(["produce", "t", "--broker", broker.grpc()])
+        .args(options.split_whitespace())
+        .stdin(fs::File::open(file)?)
+        .output()?;
+    let errors = String::from_utf8(output.stderr)?;
+    assert_eq!(
+        output.status.success(),
+        !errors.contains("error:"),
+        "{errors}"
+    );
+    Ok((String::from_utf8(output.stdout)?, errors))
+}
+
+#[test]
+fn file_with_a_fault_is_refused_before_any_record_is_stored() -> Result<()> {
+    let dir = scratch()?;
+    let broker = Launch::dev(&dir.path().join("data")).start()?;
+    let settings = [
+        "--config=cleanup.policy=compact",
+        "--config=max.message.bytes=100000",
+    ];
+    broker.client_ok(&[&["topic", "create", "t"], &settings[..]].concat(), b"")?;
+    let rows = |last: &[u8]| [b"k,v\n", "a,b\n".repeat(20_000).as_bytes(), last].concat();
+    let long = format!("a,{}", "x".repeat(100_000));
+    let csv = "--format csv --key-column k";
+    let json = br#"{"key":"a","value":1} {"key":"a","value":1,"partition":9}"#;
+    for (saved, options, cause) in [
+        (
+            rows(b"a,K\xf6ln"),
+            csv,
+            "line 20002: the row is not valid UTF-8: give its encoding",
+        ),
+        (rows(b"a"), csv, "line 20002: the row has 1 cell(s)"),
+        (rows(b",b"), csv, "line 20002: the record has no key"),
+        (
+            rows(long.as_bytes()),
+            "--key-separator ,",
+            "line 20002: the record needs at least",
+        ),
+        (
+            rows(b"a,\x82"),
+            "--key-separator , --encoding sjis",
+            "line 20002 is not valid Shift_JIS",
+        ),
+        (
+            json.into(),
+            "--format json --keep-partitions",
+            "has no partition 9",
+        ),
+    ] {
+        let (_, errors) = produce_file(&broker, &saved, options)?;
+        assert!(
+            errors.contains("no record was stored") && errors.contains(cause),
+            "{errors}"
+        );
+    }
+    assert_eq!(broker.client_ok(&["consume", "t"], b"")?, "");
+    Ok(())
+}
+
+#[test]
+fn dry_run_shows_the_guesses_and_the_records_of_the_real_run() -> Result<()> {
+    let dir = scratch()?;
+    let broker = Launch::dev(&dir.path().join("data")).start()?;
+    broker.client_ok(&["topic", "create", "t"], b"")?;
+    let saved = b"; City; sum\r\n0; K\xf6ln; 5 \x80\r\n;;\r\n; City; sum\r\n1; Rom;\"a\r\nb\"\r\n";
+    let options = "--format csv --key-column city --encoding windows-1252";
+    let guesses = r#"';' is taken for the delimiter.
+Line 1 is taken for the header: ["", "City", "sum"]
+The column "City" is taken for the key.
+The first column has no name, so its values are stored as "index".
+The header has spaces around its delimiters, so cells are trimmed.
+Skipped 1 line(s) without values, such as line 3.
+Skipped 1 repetition(s) of the header, such as line 4.
+"#;
+    let values = [
+        r#"{"index":"0","City":"Köln","sum":"5 €"}"#,
+        r#"{"index":"1","City":"Rom","sum":"a\r\nb"}"#,
+    ];
+    let (preview, errors) = produce_file(&broker, saved, &format!("{options} --dry-run"))?;
+    assert_eq!(
+        preview,
+        format!("Köln\t{}\nRom\t{}\n", values[0], values[1])
+    );
+    assert_eq!(errors, format!("{guesses}2 records would be stored\n"));
+    let (_, errors) = produce_file(&broker, saved, options)?;
+    assert_eq!(errors, format!("{guesses}2 records acknowledged\n"));
+    let stored = broker.client_ok(&["consume", "t", "--format", "raw"], b"")?;
+    assert!(stored.lines().eq(values), "{stored}");
     Ok(())
 }
 

@@ -7,6 +7,9 @@ use anyhow::{Context, Result, bail, ensure};
 use super::rows::{Row, is_blank};
 use crate::json::ParsedRecord;
 
+/// The name of a first column without one. Data frames write their index that way.
+const INDEX: &str = "index";
+
 #[derive(Debug)]
 pub(super) struct Header {
     line: u64,
@@ -59,6 +62,30 @@ impl Header {
         &self.names
     }
 
+    /// Describes the conclusions that this header leads to.
+    pub(super) fn guesses(&self, key_column: Option<&str>) -> Vec<String> {
+        let mut guesses = Vec::new();
+        if let Some(name) = self.key.map(|at| &self.names[at])
+            && Some(name.as_str()) != key_column
+        {
+            guesses.push(format!("The column {name:?} is taken for the key."));
+        }
+        if self.has_index() {
+            guesses.push(format!(
+                "The first column has no name, so its values are stored as {INDEX:?}."
+            ));
+        }
+        if self.is_padded {
+            guesses
+                .push("The header has spaces around its delimiters, so cells are trimmed.".into());
+        }
+        guesses
+    }
+
+    fn has_index(&self) -> bool {
+        self.names.first().is_some_and(String::is_empty) && !self.names.iter().any(|it| it == INDEX)
+    }
+
     /// Returns `None` for a repetition of the header, which files have if they were joined.
     pub(super) fn record(&self, row: &Row) -> Result<Option<ParsedRecord>> {
         let (columns, line) = (self.names.len(), self.line);
@@ -82,7 +109,7 @@ impl Header {
         for (column, (name, cell)) in self.names.iter().zip(&row.cells).enumerate() {
             let name = match name.as_str() {
                 "" if is_blank(cell) => continue,
-                "" if column == 0 && !self.names.iter().any(|it| it == "index") => "index",
+                "" if column == 0 && self.has_index() => INDEX,
                 "" => bail!(
                     "column {} has a value, but no name in line {line}: name it, or give the line of the header with --header-line",
                     column + 1
@@ -109,7 +136,7 @@ impl Header {
 
 fn text(cell: &[u8], is_padded: bool) -> Result<String> {
     let text = str::from_utf8(cell).ok();
-    let text = text.context("the row is not valid UTF-8: save the file as \"CSV UTF-8\"")?;
+    let text = text.context("the row is not valid UTF-8: give its encoding, such as --encoding windows-1252, or save the file as \"CSV UTF-8\"")?;
     if !is_padded {
         return Ok(text.to_owned());
     }

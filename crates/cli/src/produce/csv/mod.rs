@@ -46,17 +46,47 @@ fn parse_delimiter(text: &str) -> Result<u8, &'static str> {
     }
 }
 
+/// Lines between the rows that do not become records.
+#[derive(Default)]
+struct Skipped {
+    first_line: Option<u64>,
+    count: u64,
+}
+
+impl Skipped {
+    fn add(&mut self, line: u64, count: u64) {
+        self.first_line = self.first_line.or((count > 0).then_some(line));
+        self.count += count;
+    }
+
+    fn announce(&self, input: &Parsing, kind: &str) {
+        if let Some(line) = self.first_line {
+            input.announce(format_args!(
+                "Skipped {} {kind}, such as line {line}.",
+                self.count
+            ));
+        }
+    }
+}
+
 impl CsvArgs {
     pub(super) fn parse(self, input: &mut Parsing) -> Result<()> {
         let (mut rows, Some(header)) = self.read_header(input)? else {
             return Ok(());
         };
+        let (mut empty, mut headers) = (Skipped::default(), Skipped::default());
+        let mut expected_line = input.line();
         while let Some(row) = next_row(&mut rows, input)? {
             check_quotes(&row)?;
-            if let Some(record) = header.record(&row)? {
-                input.push(record)?;
+            empty.add(expected_line, input.place.line - expected_line);
+            match header.record(&row)? {
+                Some(record) => input.push(record)?,
+                None => headers.add(input.place.line, 1),
             }
+            expected_line = input.line();
         }
+        empty.announce(input, "line(s) without values");
+        headers.announce(input, "repetition(s) of the header");
         Ok(())
     }
 
@@ -83,6 +113,7 @@ impl CsvArgs {
             );
             input.consume(1);
         }
+        let is_guessed = delimiter.is_none();
         let sample = sample(input)?;
         let delimiter = delimiter.map_or_else(|| layout::delimiter(sample), Ok)?;
         let key_column = self.key_column.as_deref();
@@ -113,11 +144,24 @@ impl CsvArgs {
                 "the header has the number {number} as a name: add a line with the names of the columns, or confirm this one with --header-line {line}"
             );
         }
+        if is_guessed {
+            input.announce(match header.names().len() {
+                1 => "No delimiter was found, so the table has one column.".to_owned(),
+                _ => format!("{:?} is taken for the delimiter.", char::from(delimiter)),
+            });
+        }
         let names = header.names();
         if title_rows > 0 {
-            eprintln!("The header is in line {line}: {names:?}. The lines above it are skipped.");
-        } else if self.header_line.is_none() && key_column.is_none() {
-            eprintln!("Line {line} is taken for the header: {names:?}");
+            input.announce(format_args!(
+                "The header is in line {line}: {names:?}. The lines above it are skipped."
+            ));
+        } else if self.header_line.is_none() {
+            input.announce(format_args!(
+                "Line {line} is taken for the header: {names:?}"
+            ));
+        }
+        for guess in header.guesses(key_column) {
+            input.announce(guess);
         }
         Ok((rows, Some(header)))
     }
