@@ -31,6 +31,12 @@ pub(crate) struct Letters {
     pub(crate) has_more: bool,
 }
 
+/// Returns whether the queue exists and has no dead-letter topic.
+pub(crate) async fn are_dropped(visit: &Visit, QueueName { topic, group }: &QueueName) -> bool {
+    let queue = Queue::with_group(visit.client(), topic, group);
+    matches!(queue.dead_letter_topic().await, Ok(None))
+}
+
 /// Applies the fields `page` and `q`, a text in the cause or the key.
 pub(crate) async fn list(visit: &Visit, queue: &QueueName) -> Result<Letters> {
     let _turn = visit.reader().await?;

@@ -174,7 +174,10 @@ pub(super) async fn clients(visit: Visit) -> Page {
         h2 { "Quotas for each node" }
         @match quotas {
             Err(error) => p.muted { "The quotas are not available: " (error) },
-            Ok(quotas) if quotas.is_empty() => (layout::commands("quipu quota set billing --produce 10MiB")),
+            Ok(quotas) if quotas.is_empty() => {
+                p.muted { "No quota limits the bytes of a client. For example, this command would set one:" }
+                (layout::commands("quipu quota set billing --produce 10MiB"))
+            },
             Ok(quotas) => (quota_table(&visit, &quotas)),
         }
         @if usage != UsageQuotas::default() { (usage_quota_table(&visit, &usage)) }

@@ -45,10 +45,26 @@ pub(super) async fn page(
     TopicPath((topic, group)): TopicPath<(String, String)>,
 ) -> Page {
     let queue = QueueName { topic, group };
+    let owners = visit.owners().await?;
+    let exchange = html! {
+        @if owners.role(&queue.topic) == Some("amqp-queue") {
+            p { "An AMQP queue with a dead-letter exchange routes its dead letters to other queues. They are not counted or listed here. " a href="/amqp" { "Show the exchanges and their bindings" } }
+        }
+    };
+    if dead_letters::are_dropped(&visit, &queue).await {
+        let content = html! { p.empty { "This queue has no dead-letter topic, so it keeps no dead letters." } (exchange) };
+        return layout::page(
+            &visit,
+            "/dead-letters",
+            &format!("Dead letters of {}", queue.group),
+            content,
+        );
+    }
     let letters = dead_letters::list(&visit, &queue).await?;
     let filter = visit.params.get("q");
     let table = letter_table(&visit, &letters);
     let content = html! {
+        (exchange)
         form.controls role="search" {
             label { "Cause or key contains" input type="search" name="q" value=[filter]; }
             button { "Filter" }

@@ -8,6 +8,17 @@ use serde::de::IgnoredAny;
 
 /// Deeper levels of JSON are not indented further, so the text grows by a bounded factor.
 const MAX_INDENT: usize = 12;
+const HASH_DIGITS: usize = 32;
+
+/// Cuts off the hash in the name of an AMQP queue's topic, which would push columns out of view.
+pub(super) fn name(name: &str) -> Markup {
+    let is_hash =
+        |text: &str| text.len() == HASH_DIGITS && text.bytes().all(|it| it.is_ascii_hexdigit());
+    match name.rsplit_once("_._").filter(|(_, hash)| is_hash(hash)) {
+        Some((start, hash)) => html! { span title=(name) { (start) "_._" (&hash[..4]) "…" } },
+        None => html! { (name) },
+    }
+}
 
 pub(super) fn count(number: u64) -> String {
     let digits = number.to_string();

@@ -72,7 +72,7 @@ fn cells(row: &GroupRow) -> Markup {
                 a href=(links::group(&row.group)) { (row.group) }
             }
         }
-        td { @if !row.topic.is_empty() && !row.volatile { a href=(links::topic(&row.topic)) { (row.topic) } } }
+        td { @if !row.topic.is_empty() && !row.volatile { a href=(links::topic(&row.topic)) { (format::name(&row.topic)) } } }
         td.number { (format::seconds(row.lag_seconds)) }
         td.number { (format::count(row.lag)) }
         td.nowrap {
@@ -97,7 +97,7 @@ fn cells(row: &GroupRow) -> Markup {
 pub(super) fn queue_link(row: &GroupRow) -> Markup {
     html! {
         @if row.volatile { a href="/amqp" { (row.group) } }
-        @else { a href=(links::queue(&row.topic, &row.group)) { (row.group) } }
+        @else { a href=(links::queue(&row.topic, &row.group)) { (format::name(&row.group)) } }
     }
 }
 

@@ -38,7 +38,7 @@ pub(super) async fn list(visit: Visit) -> Page {
             td { (groups::queue_link(queue)) }
             td {
                 @if queue.volatile { span.muted { "volatile" } }
-                @else { a href=(links::topic(&queue.topic)) { (queue.topic) } }
+                @else { a href=(links::topic(&queue.topic)) { (format::name(&queue.topic)) } }
                 @if let Some(label) = owners.label(&queue.topic) { " " span.muted { (label) } }
             }
             td.number { (format::seconds(queue.lag_seconds)) }

@@ -4,7 +4,7 @@ use std::{collections::BTreeMap, slice};
 
 use maud::{Markup, html};
 use quipu_client::monitor::Series;
-use quipu_model::TopicConfig;
+use quipu_model::{TopicConfig, TopicName};
 use tokio::join;
 
 use super::{
@@ -45,7 +45,7 @@ pub(super) async fn list(visit: Visit) -> Page {
     let row = |topic: &TopicRow| {
         html! {
             td {
-                a href=(links::topic(&topic.name)) { (topic.name) }
+                a href=(links::topic(&topic.name)) { (format::name(&topic.name)) }
                 @if let Some(label) = owners.label(&topic.name) { " " span.muted { (label) } }
             }
             td.number { (topic.partitions) }
@@ -77,6 +77,11 @@ pub(super) fn with_tabs(visit: &Visit, topic: &str, tab: &str, content: Markup) 
         ("/schedules", "Schedules"),
         ("/settings", "Settings"),
     ];
+    // No client may read the records of such a topic.
+    let is_closed = topic.starts_with(TopicName::SCHEDULE_PREFIX);
+    let tabs = tabs
+        .into_iter()
+        .filter(|(end, _)| !(is_closed && *end == "/records"));
     let content = html! {
         nav.tabs aria-label="Topic" {
             @for (end, name) in tabs {
@@ -101,6 +106,8 @@ pub(super) async fn summary(visit: Visit, TopicPath(topic): TopicPath<String>) -
     let owners = visit.owners().await?;
     let row = views::topic_rows(slice::from_ref(&view.topic), &view.statistics).pop();
     let row = row.unwrap_or_default();
+    let tiering = view.topic.config.get("remote.storage.enable");
+    let is_tiered = tiering.is_some_and(|it| it.eq_ignore_ascii_case("true"));
     let mut readers = view.groups;
     readers.sort_by(|a, b| b.lag_seconds.total_cmp(&a.lag_seconds));
     readers.truncate(MAX_GROUPS);
@@ -109,11 +116,14 @@ pub(super) async fn summary(visit: Visit, TopicPath(topic): TopicPath<String>) -
         @if let Some(owner) = owners.get(&topic) { p { "Owner: " (owner.description) } }
         (layout::figures(&[
             ("Records", format::count(row.records)),
-            ("Size, one replica", format::size(row.size_bytes)),
+            ("On disk, one replica", format::size(row.size_bytes)),
             ("Records in", format::rate(row.records_per_second)),
             ("Partitions", row.partitions.to_string()),
             ("Replicas", row.replication_factor.to_string()),
         ]))
+        @if is_tiered {
+            p.muted { "The topic is tiered. The size omits records that are only in " a href={ "/bucket?q=" (topic) } { "the bucket" } "." }
+        }
         h2 { "Groups and queues" }
         @if readers.is_empty() {
             p.muted { "No group has committed an offset in this topic." }

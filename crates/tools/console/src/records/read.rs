@@ -46,7 +46,7 @@ pub(crate) async fn record_at(
     };
     records.into_iter().next().ok_or_else(|| {
         Error::not_found(format_args!(
-            "partition {partition} of topic {topic:?} has no committed record from offset {offset} on"
+            "partition {partition} of topic {topic:?} has no committed record from offset {offset} on: if it ends later, look for an open transaction with `quipu txn list`"
         ))
     })
 }
