@@ -88,7 +88,8 @@ fn fraction(text: &str) -> Option<(i64, &str)> {
     (!digits.is_empty()).then_some((millis, rest))
 }
 
-/// Returns the offset of a time zone from UTC, in seconds.
+/// Returns the offset of a time zone from UTC, in seconds. This also takes the forms of ISO 8601
+/// that `strftime` and PostgreSQL print: `+0100` and `+01`.
 fn zone_seconds(zone: &str) -> Option<i64> {
     if zone == "Z" || zone == "z" {
         return Some(0);
@@ -98,7 +99,10 @@ fn zone_seconds(zone: &str) -> Option<i64> {
         ("-", zone) => (-1, zone),
         _ => return None,
     };
-    let (hours, minutes) = zone.split_once(':')?;
+    let (hours, minutes) = match zone.split_at_checked(2)? {
+        (hours, "") => (hours, "00"),
+        (hours, rest) => (hours, rest.strip_prefix(':').unwrap_or(rest)),
+    };
     let (hours, minutes) = (number(hours, 2)?, number(minutes, 2)?);
     (hours < 24 && minutes < 60).then_some(sign * (hours * 3600 + minutes * 60))
 }
@@ -137,6 +141,9 @@ mod tests {
             ("2000-03-01T00:00:00Z", 951_868_800_000),
             ("2024-02-29 12:00:00.1239+05:30", 1_709_188_200_123),
             ("2026-11-24T10:00:00z", 1_795_514_400_000),
+            ("2026-11-24T10:00:00.000+0000", 1_795_514_400_000),
+            ("2026-11-24T06:30:00-0330", 1_795_514_400_000),
+            ("2026-11-24 11:00:00+01", 1_795_514_400_000),
         ] {
             assert_eq!(
                 TimestampMs::parse_rfc3339(text).map(TimestampMs::get),
@@ -158,6 +165,9 @@ mod tests {
             "2026-02-28T24:00:00Z",
             "2026-02-28T10:00:00.Z",
             "2026-02-28T10:00:00+1:00",
+            "2026-02-28T10:00:00+01:",
+            "2026-02-28T10:00:00+100",
+            "2026-02-28T10:00:00+0060",
             "2026-02-28T10:00:00Zulu",
             "2026-0é-28T10:00:00Z",
         ] {
