@@ -63,6 +63,17 @@ fn code_of_the_coordinator_records_is_current() {
     assert_current("crates/services/coordinator/src/generated", fresh.path());
 }
 
+/// protoc-gen-go stops at a file without this option.
+#[test]
+fn public_files_name_their_go_package() {
+    let files = FileDescriptorSet::decode(quipu_proto::FILE_DESCRIPTOR_SET).unwrap();
+    let public = files.file.iter().filter(|it| it.package() == "quipu.v1");
+    for file in public {
+        let package = file.options.as_ref().map(|it| it.go_package());
+        assert_eq!(package, Some("quipu/v1;quipuv1"), "{}", file.name());
+    }
+}
+
 fn repository() -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).join("../../..")
 }
