@@ -2,6 +2,9 @@
 //!
 //! The code is committed, so that a build needs neither `proto/` nor a Protobuf compiler.
 //! `tests/generated.rs` checks and rewrites it.
+//!
+//! The default feature `server` adds the traits and servers of the services, and the modules `peer`
+//! and `internal`. A client needs none of them.
 #![forbid(unsafe_code)]
 #![allow(
     missing_debug_implementations,
@@ -15,6 +18,7 @@ pub mod v1 {
 }
 
 /// The protocol between brokers.
+#[cfg(feature = "server")]
 pub mod peer {
     /// Version 1.
     pub mod v1 {
@@ -24,6 +28,7 @@ pub mod peer {
 }
 
 /// The records of the internal topic `__cluster_metadata`.
+#[cfg(feature = "server")]
 pub mod internal {
     /// Version 1. These messages are stored on disk.
     pub mod v1 {

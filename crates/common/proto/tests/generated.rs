@@ -88,6 +88,7 @@ fn generate(descriptors: FileDescriptorSet) -> TempDir {
         .out_dir(directory.path())
         .bytes(".")
         .type_attribute(".quipu.internal.v1.EntryId", "#[derive(PartialOrd, Ord)]")
+        .server_mod_attribute(".", r#"#[cfg(feature = "server")]"#)
         .compile_fds(descriptors)
         .unwrap();
     directory

@@ -589,6 +589,7 @@ pub mod peer_client {
     }
 }
 /// Generated server implementations.
+#[cfg(feature = "server")]
 pub mod peer_server {
     #![allow(
         unused_variables,
@@ -1530,6 +1531,7 @@ pub mod controller_client {
     }
 }
 /// Generated server implementations.
+#[cfg(feature = "server")]
 pub mod controller_server {
     #![allow(
         unused_variables,
@@ -2261,6 +2263,7 @@ pub mod exchanges_client {
     }
 }
 /// Generated server implementations.
+#[cfg(feature = "server")]
 pub mod exchanges_server {
     #![allow(
         unused_variables,
@@ -2918,6 +2921,7 @@ pub mod health_client {
     }
 }
 /// Generated server implementations.
+#[cfg(feature = "server")]
 pub mod health_server {
     #![allow(
         unused_variables,
@@ -3488,6 +3492,7 @@ pub mod lag_client {
     }
 }
 /// Generated server implementations.
+#[cfg(feature = "server")]
 pub mod lag_server {
     #![allow(
         unused_variables,
@@ -4044,6 +4049,7 @@ pub mod queues_client {
     }
 }
 /// Generated server implementations.
+#[cfg(feature = "server")]
 pub mod queues_server {
     #![allow(
         unused_variables,
@@ -4785,6 +4791,7 @@ pub mod streams_client {
     }
 }
 /// Generated server implementations.
+#[cfg(feature = "server")]
 pub mod streams_server {
     #![allow(
         unused_variables,
@@ -5149,6 +5156,7 @@ pub mod transactions_client {
     }
 }
 /// Generated server implementations.
+#[cfg(feature = "server")]
 pub mod transactions_server {
     #![allow(
         unused_variables,

@@ -1375,6 +1375,7 @@ pub mod log_client {
     }
 }
 /// Generated server implementations.
+#[cfg(feature = "server")]
 pub mod log_server {
     #![allow(
         unused_variables,
@@ -2391,6 +2392,7 @@ pub mod admin_client {
     }
 }
 /// Generated server implementations.
+#[cfg(feature = "server")]
 pub mod admin_server {
     #![allow(
         unused_variables,
@@ -3871,6 +3873,7 @@ pub mod access_client {
     }
 }
 /// Generated server implementations.
+#[cfg(feature = "server")]
 pub mod access_server {
     #![allow(
         unused_variables,
@@ -4700,6 +4703,7 @@ pub mod amqp_client {
     }
 }
 /// Generated server implementations.
+#[cfg(feature = "server")]
 pub mod amqp_server {
     #![allow(
         unused_variables,
@@ -5591,6 +5595,7 @@ pub mod groups_client {
     }
 }
 /// Generated server implementations.
+#[cfg(feature = "server")]
 pub mod groups_server {
     #![allow(
         unused_variables,
@@ -6699,6 +6704,7 @@ pub mod monitor_client {
     }
 }
 /// Generated server implementations.
+#[cfg(feature = "server")]
 pub mod monitor_server {
     #![allow(
         unused_variables,
@@ -7906,6 +7912,7 @@ pub mod operations_client {
     }
 }
 /// Generated server implementations.
+#[cfg(feature = "server")]
 pub mod operations_server {
     #![allow(
         unused_variables,
@@ -9707,6 +9714,7 @@ pub mod queue_client {
     }
 }
 /// Generated server implementations.
+#[cfg(feature = "server")]
 pub mod queue_server {
     #![allow(
         unused_variables,
@@ -11046,6 +11054,7 @@ pub mod transactions_client {
     }
 }
 /// Generated server implementations.
+#[cfg(feature = "server")]
 pub mod transactions_server {
     #![allow(
         unused_variables,
