@@ -33,6 +33,7 @@ fn code_of_the_api_is_current() {
         "quipu/v1/monitor.proto",
         "quipu/v1/operations.proto",
         "quipu/v1/queues.proto",
+        "quipu/v1/records.proto",
         "quipu/v1/transactions.proto",
         "quipu/internal/v1/amqp.proto",
         "quipu/internal/v1/metadata.proto",
@@ -43,6 +44,7 @@ fn code_of_the_api_is_current() {
         "quipu/peer/v1/lag.proto",
         "quipu/peer/v1/peer.proto",
         "quipu/peer/v1/queues.proto",
+        "quipu/peer/v1/records.proto",
         "quipu/peer/v1/streams.proto",
         "quipu/peer/v1/transactions.proto",
     ]);

@@ -1,18 +1,15 @@
 //! Decodes fetched batches into plain records.
 
+use std::ops::Range;
+
 use bytes::Bytes;
-use quipu_broker::{
-    BrokerError,
-    api::{Fetch, Fetched, encode_record},
-};
+use quipu_broker::{BrokerError, api::encode_record};
 use quipu_model::{
     Offset,
     batch::{Compression, Record, split_batches},
 };
-use quipu_proto::v1::{FetchRequest, FetchedRecord};
+use quipu_proto::v1::FetchedRecord;
 use tokio::sync::Semaphore;
-
-use crate::convert;
 
 /// Limits the number of batches that are decompressed at the same time. Each may use
 /// [`MAX_UNCOMPRESSED_BYTES`](quipu_model::batch::MAX_UNCOMPRESSED_BYTES) in addition to the memory
@@ -33,23 +30,23 @@ impl DecodedRecords {
     /// The size of a record without its key, value and headers, in bytes.
     const RECORD_OVERHEAD: usize = 32;
 
-    /// Decodes the records from the requested offset on, one batch at a time, until they have the
-    /// requested size.
+    /// Decodes the records at `offsets`, one batch at a time, until they reach one of the limits.
+    /// The first record may exceed `max_bytes`.
     ///
     /// # Errors
     /// Returns an error if a batch is corrupt.
     pub(crate) async fn new(
-        fetched: &Fetched,
-        request: &FetchRequest,
+        batches: Bytes,
+        offsets: Range<Offset>,
+        max_bytes: usize,
+        max_records: usize,
     ) -> Result<Self, BrokerError> {
-        let max_bytes = convert::max_bytes(request.max_bytes).min(Fetch::MAX_BYTES);
-        let from = Offset::new(request.offset);
         let mut decoded = Self {
             records: Vec::new(),
-            next: fetched.next_offset,
+            next: offsets.end,
             bytes: 0,
         };
-        for batch in split_batches(fetched.batches.clone()) {
+        for batch in split_batches(batches) {
             let batch = batch?;
             let _permit = match batch.header().compression() {
                 Compression::None => None,
@@ -58,11 +55,13 @@ impl DecodedRecords {
             };
             for record in batch.records()? {
                 let record = record?;
-                if record.offset < from {
+                if record.offset < offsets.start {
                     continue;
                 }
                 let size = Self::RECORD_OVERHEAD + size(&record);
-                if !decoded.records.is_empty() && decoded.bytes + size > max_bytes {
+                let is_full =
+                    decoded.bytes + size > max_bytes || decoded.records.len() >= max_records;
+                if is_full && !decoded.records.is_empty() {
                     decoded.next = record.offset;
                     return Ok(decoded);
                 }

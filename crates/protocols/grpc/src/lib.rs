@@ -24,10 +24,12 @@ mod produce_body;
 mod produce_stream;
 mod queue_service;
 mod receive_stream;
+mod records_service;
 mod server;
 mod session;
 mod settlements;
 mod throttle;
+mod tokens;
 mod transactions_service;
 
 pub use server::serve;

@@ -89,20 +89,28 @@ fn build_batch(records: &[v1::PlainRecord], now: TimestampMs) -> Result<RecordBa
             .iter()
             .map(|header| (header.key.as_str(), header.value.as_deref()))
             .collect();
-        let timestamp = record.timestamp_ms.map_or(now, TimestampMs::new);
-        if timestamp < TimestampMs::NONE {
-            return Err(invalid_request_error(format!(
-                "timestamp_ms {timestamp} is out of range: use milliseconds since the Unix epoch, or omit it"
-            )));
-        }
         builder.append(
-            timestamp,
+            timestamp(record, now)?,
             record.key.as_deref(),
             record.value.as_deref(),
             &headers,
         );
     }
     Ok(builder.build()?)
+}
+
+/// Returns the timestamp with which a plain record is stored.
+pub(crate) fn timestamp(
+    record: &v1::PlainRecord,
+    now: TimestampMs,
+) -> Result<TimestampMs, BrokerError> {
+    let timestamp = record.timestamp_ms.map_or(now, TimestampMs::new);
+    if timestamp < TimestampMs::NONE {
+        return Err(invalid_request_error(format!(
+            "timestamp_ms {timestamp} is out of range: use milliseconds since the Unix epoch, or omit it"
+        )));
+    }
+    Ok(timestamp)
 }
 
 #[cfg(test)]

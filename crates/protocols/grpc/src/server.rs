@@ -11,6 +11,7 @@ use quipu_proto::v1::{
     monitor_server::{self, MonitorServer},
     operations_server::{self, OperationsServer},
     queue_server::{self, QueueServer},
+    records_server::{self, RecordsServer},
     transactions_server::{self, TransactionsServer},
 };
 use quipu_transport::{GrpcServer, GrpcService, MAX_ADMIN_MESSAGE_BYTES, MAX_MESSAGE_BYTES};
@@ -20,8 +21,8 @@ use crate::{
     access_service::AccessService, admin_service::AdminService, amqp_service::AmqpService,
     cluster_id_check::ClusterIdCheck, groups_service::GroupsService, log_service::LogService,
     monitor_service::MonitorService, operations_service::OperationsService,
-    queue_service::QueueService, session::Authenticated, throttle::ThrottledService,
-    transactions_service::TransactionsService,
+    queue_service::QueueService, records_service::RecordsService, session::Authenticated,
+    throttle::ThrottledService, transactions_service::TransactionsService,
 };
 
 /// Health checks need no authentication. Their requests contain only the name of a service.
@@ -36,6 +37,11 @@ pub fn serve(api: BrokerApi, server: GrpcServer) -> BoxFuture<'static, ()> {
         let log = ThrottledService {
             api: api.clone(),
             service: log,
+        };
+        let records = ThrottledService {
+            api: api.clone(),
+            service: RecordsServer::new(RecordsService)
+                .max_decoding_message_size(MAX_MESSAGE_BYTES),
         };
         let admin =
             AdminServer::new(AdminService).max_decoding_message_size(MAX_ADMIN_MESSAGE_BYTES);
@@ -54,8 +60,10 @@ pub fn serve(api: BrokerApi, server: GrpcServer) -> BoxFuture<'static, ()> {
         // The definitions of a large installation have several megabytes.
         let amqp = AmqpServer::new(AmqpService).max_decoding_message_size(MAX_MESSAGE_BYTES);
         let (reporter, health) = tonic_health::server::health_reporter();
-        let server = server
+        let server = api
+            .serve_plain_calls_of_nodes(server)
             .add_client_service(checked(&api, log))
+            .add_client_service(checked(&api, records))
             .add_client_service(checked(&api, admin))
             .add_client_service(checked(&api, groups))
             .add_client_service(checked(&api, queue))
@@ -97,6 +105,7 @@ fn checked<S: GrpcService>(api: &BrokerApi, service: S) -> Authenticated<Cluster
 async fn report_health(reporter: &HealthReporter, status: ServingStatus) {
     for service in [
         log_server::SERVICE_NAME,
+        records_server::SERVICE_NAME,
         admin_server::SERVICE_NAME,
         groups_server::SERVICE_NAME,
         queue_server::SERVICE_NAME,

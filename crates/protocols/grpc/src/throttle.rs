@@ -1,6 +1,6 @@
-//! Quotas and memory accounting of the log service. If a client exceeds its quota, the broker
-//! delays reading the body of the client's next request. The memory of a response is released when
-//! the response was written to the socket.
+//! Quotas and memory accounting of the services for records. If a client exceeds its quota, the
+//! broker delays reading the body of the client's next request. The memory of a response is
+//! released when the response was written to the socket.
 
 use std::{
     pin::Pin,
@@ -25,6 +25,8 @@ fn traffic(path: &str) -> Option<Traffic> {
     match path {
         "/quipu.v1.Log/Produce" | "/quipu.v1.Log/ProduceStream" => Some(Traffic::Produce),
         "/quipu.v1.Log/Fetch" | "/quipu.v1.Log/FetchRecords" => Some(Traffic::Fetch),
+        "/quipu.v1.Records/Append" => Some(Traffic::Produce),
+        "/quipu.v1.Records/Read" | "/quipu.v1.Records/Poll" => Some(Traffic::Fetch),
         _ => None,
     }
 }
@@ -97,7 +99,7 @@ fn track_response_memory(mut response: Response<Body>) -> Response<Body> {
     }
 }
 
-/// Wraps the log service and enforces quotas and memory accounting.
+/// Wraps a service for records and enforces quotas and memory accounting.
 #[derive(Clone, Debug)]
 pub(crate) struct ThrottledService<S> {
     pub(crate) api: BrokerApi,

@@ -5,6 +5,7 @@ mod cleanup;
 mod exactly_once;
 mod groups;
 mod listener;
+mod plain;
 mod queues;
 mod quotas;
 mod security;

@@ -1117,7 +1117,8 @@ pub mod log_client {
     )]
     use tonic::codegen::*;
     use tonic::codegen::http::Uri;
-    /// Produces and fetches records.
+    /// Produces and fetches records, for client libraries. The service Records is easier to use
+    /// without one.
     ///
     /// Send requests to the leader of the partition. Other brokers reject them with NOT_LEADER and name
     /// the leader. If the leader cannot be reached, each replica still returns the records that it knows
@@ -1458,7 +1459,8 @@ pub mod log_server {
             tonic::Status,
         >;
     }
-    /// Produces and fetches records.
+    /// Produces and fetches records, for client libraries. The service Records is easier to use
+    /// without one.
     ///
     /// Send requests to the leader of the partition. Other brokers reject them with NOT_LEADER and name
     /// the leader. If the leader cannot be reached, each replica still returns the records that it knows
@@ -10617,6 +10619,891 @@ pub mod queue_server {
     /// Generated gRPC service name
     pub const SERVICE_NAME: &str = "quipu.v1.Queue";
     impl<T> tonic::server::NamedService for QueueServer<T> {
+        const NAME: &'static str = SERVICE_NAME;
+    }
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct OpenProducerRequest {
+    #[prost(string, tag = "1")]
+    pub topic: ::prost::alloc::string::String,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct OpenProducerResponse {
+    /// The token for the first Append.
+    #[prost(bytes = "bytes", tag = "1")]
+    pub producer: ::prost::bytes::Bytes,
+}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct AppendRequest {
+    /// The token from OpenProducer or from the previous Append. Required.
+    #[prost(bytes = "bytes", tag = "1")]
+    pub producer: ::prost::bytes::Bytes,
+    /// 1 to 10,000 records. The key selects the partition, with the function that ProduceRequest
+    /// describes. Without a key, the header "quipu-message-id" selects it. The other records of a call
+    /// share a partition, which changes with each call. The records for one partition keep their
+    /// order, and together must fit into the topic's max.message.bytes.
+    #[prost(message, repeated, tag = "2")]
+    pub records: ::prost::alloc::vec::Vec<PlainRecord>,
+}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct AppendResponse {
+    /// The token for the next Append.
+    #[prost(bytes = "bytes", tag = "1")]
+    pub producer: ::prost::bytes::Bytes,
+    /// The place of each record, in the order of the request.
+    #[prost(message, repeated, tag = "2")]
+    pub records: ::prost::alloc::vec::Vec<AppendedRecord>,
+    /// The time for which the node delays the client's next Append, in milliseconds.
+    #[prost(uint32, tag = "3")]
+    pub throttle_time_ms: u32,
+}
+/// The place of a record.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct AppendedRecord {
+    #[prost(uint32, tag = "1")]
+    pub partition: u32,
+    #[prost(uint64, tag = "2")]
+    pub offset: u64,
+    /// Whether an earlier attempt had stored the record.
+    #[prost(bool, tag = "3")]
+    pub duplicate: bool,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ReadRequest {
+    #[prost(string, tag = "1")]
+    pub topic: ::prost::alloc::string::String,
+    #[prost(uint32, tag = "2")]
+    pub partition: u32,
+    /// The topic_id of the response that the offset comes from. If it is set, the call fails with
+    /// UNKNOWN_TOPIC instead of reading a later topic with the same name.
+    #[prost(string, tag = "6")]
+    pub topic_id: ::prost::alloc::string::String,
+    /// The approximate size of the records, in bytes. At least one record is returned, whatever its
+    /// size. 0 means 1 MiB; the limit is 4 MiB.
+    #[prost(uint32, tag = "7")]
+    pub max_bytes: u32,
+    /// The maximum time to wait for a record, in milliseconds. The limit is 10 seconds.
+    #[prost(uint32, tag = "8")]
+    pub max_wait_ms: u32,
+    #[prost(enumeration = "Isolation", tag = "9")]
+    pub isolation: i32,
+    /// The first record to return. If it is unset, the read starts at the oldest record.
+    #[prost(oneof = "read_request::Start", tags = "3, 4, 5")]
+    pub start: ::core::option::Option<read_request::Start>,
+}
+/// Nested message and enum types in `ReadRequest`.
+pub mod read_request {
+    /// The first record to return. If it is unset, the read starts at the oldest record.
+    #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Oneof)]
+    pub enum Start {
+        /// Fails with OFFSET_OUT_OF_RANGE if the offset was deleted, or lies after the end.
+        #[prost(uint64, tag = "3")]
+        Offset(u64),
+        /// The first record with this timestamp or a later one, in milliseconds since the Unix epoch. If
+        /// there is none, the read starts at the end.
+        #[prost(int64, tag = "4")]
+        TimestampMs(i64),
+        /// The end of the partition.
+        #[prost(message, tag = "5")]
+        Latest(super::list_offsets_request::Latest),
+    }
+}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct ReadResponse {
+    /// The records in the order of their offsets.
+    #[prost(message, repeated, tag = "1")]
+    pub records: ::prost::alloc::vec::Vec<StoredRecord>,
+    /// The offset for the next read. It can advance although there are no records.
+    #[prost(uint64, tag = "2")]
+    pub next_offset: u64,
+    /// The offset at which a read with this isolation ends at present.
+    #[prost(uint64, tag = "3")]
+    pub end_offset: u64,
+    /// The id of the topic, a UUID in hyphenated form.
+    #[prost(string, tag = "4")]
+    pub topic_id: ::prost::alloc::string::String,
+    /// The number of partitions of the topic.
+    #[prost(uint32, tag = "5")]
+    pub partitions: u32,
+    /// The time for which the node delays the client's next read, in milliseconds.
+    #[prost(uint32, tag = "6")]
+    pub throttle_time_ms: u32,
+}
+/// A record and its place.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct StoredRecord {
+    #[prost(uint32, tag = "1")]
+    pub partition: u32,
+    #[prost(uint64, tag = "2")]
+    pub offset: u64,
+    #[prost(bytes = "bytes", optional, tag = "3")]
+    pub key: ::core::option::Option<::prost::bytes::Bytes>,
+    /// Unset for a tombstone.
+    #[prost(bytes = "bytes", optional, tag = "4")]
+    pub value: ::core::option::Option<::prost::bytes::Bytes>,
+    #[prost(message, repeated, tag = "5")]
+    pub headers: ::prost::alloc::vec::Vec<Header>,
+    /// Milliseconds since the Unix epoch.
+    #[prost(int64, optional, tag = "6")]
+    pub timestamp_ms: ::core::option::Option<i64>,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct OpenConsumerRequest {
+    /// The consumer group, 1 to 255 bytes. It starts at the oldest record of each partition in which
+    /// it has no committed offset.
+    #[prost(string, tag = "1")]
+    pub group: ::prost::alloc::string::String,
+    #[prost(string, tag = "2")]
+    pub topic: ::prost::alloc::string::String,
+    /// Whether to continue at the oldest record if records were deleted before the group read them.
+    /// Otherwise, Poll fails with OFFSET_OUT_OF_RANGE.
+    #[prost(bool, tag = "3")]
+    pub skip_deleted: bool,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct OpenConsumerResponse {
+    /// The token for the first Poll.
+    #[prost(bytes = "bytes", tag = "1")]
+    pub consumer: ::prost::bytes::Bytes,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct PollRequest {
+    /// The token from OpenConsumer or from the previous Poll. Required.
+    #[prost(bytes = "bytes", tag = "1")]
+    pub consumer: ::prost::bytes::Bytes,
+    /// The maximum number of records. 0 means 500; the limit is 10,000. A response also ends after
+    /// about 1 MiB.
+    #[prost(uint32, tag = "2")]
+    pub max_records: u32,
+}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct PollResponse {
+    /// The token for the next call. Use it only after the records are processed.
+    #[prost(bytes = "bytes", tag = "1")]
+    pub consumer: ::prost::bytes::Bytes,
+    /// The records of each partition are in the order of their offsets. An empty list does not mean
+    /// that the group has read everything.
+    #[prost(message, repeated, tag = "2")]
+    pub records: ::prost::alloc::vec::Vec<StoredRecord>,
+    /// The partitions that the consumer owns.
+    #[prost(uint32, repeated, tag = "3")]
+    pub partitions: ::prost::alloc::vec::Vec<u32>,
+    /// The time for which the node delays the client's next Poll, in milliseconds.
+    #[prost(uint32, tag = "4")]
+    pub throttle_time_ms: u32,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct CloseConsumerRequest {
+    /// The newest token whose records are processed. Required.
+    #[prost(bytes = "bytes", tag = "1")]
+    pub consumer: ::prost::bytes::Bytes,
+}
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct CloseConsumerResponse {}
+/// Generated client implementations.
+pub mod records_client {
+    #![allow(
+        unused_variables,
+        dead_code,
+        missing_docs,
+        clippy::wildcard_imports,
+        clippy::let_unit_value,
+    )]
+    use tonic::codegen::*;
+    use tonic::codegen::http::Uri;
+    /// Appends and reads plain records. Any node accepts each call, and takes it to the leader.
+    ///
+    /// Each call is safe to repeat. After UNAVAILABLE, DEADLINE_EXCEEDED or RESOURCE_EXHAUSTED, send the
+    /// same request again, to any node. A node waits up to 10 seconds for a missing leader.
+    ///
+    /// A producer and a consumer are tokens: opaque bytes that each response replaces. Pass the token of
+    /// one response to the next call, and make one call at a time with it. A token is no credential, and
+    /// no node keeps a connection for it.
+    ///
+    /// Quotas apply as in the service Log. All calls fail with UPGRADE_REQUIRED while a node runs a
+    /// version without this service.
+    #[derive(Debug, Clone)]
+    pub struct RecordsClient<T> {
+        inner: tonic::client::Grpc<T>,
+    }
+    impl RecordsClient<tonic::transport::Channel> {
+        /// Attempt to create a new client by connecting to a given endpoint.
+        pub async fn connect<D>(dst: D) -> Result<Self, tonic::transport::Error>
+        where
+            D: TryInto<tonic::transport::Endpoint>,
+            D::Error: Into<StdError>,
+        {
+            let conn = tonic::transport::Endpoint::new(dst)?.connect().await?;
+            Ok(Self::new(conn))
+        }
+    }
+    impl<T> RecordsClient<T>
+    where
+        T: tonic::client::GrpcService<tonic::body::Body>,
+        T::Error: Into<StdError>,
+        T::ResponseBody: Body<Data = Bytes> + std::marker::Send + 'static,
+        <T::ResponseBody as Body>::Error: Into<StdError> + std::marker::Send,
+    {
+        pub fn new(inner: T) -> Self {
+            let inner = tonic::client::Grpc::new(inner);
+            Self { inner }
+        }
+        pub fn with_origin(inner: T, origin: Uri) -> Self {
+            let inner = tonic::client::Grpc::with_origin(inner, origin);
+            Self { inner }
+        }
+        pub fn with_interceptor<F>(
+            inner: T,
+            interceptor: F,
+        ) -> RecordsClient<InterceptedService<T, F>>
+        where
+            F: tonic::service::Interceptor,
+            T::ResponseBody: Default,
+            T: tonic::codegen::Service<
+                http::Request<tonic::body::Body>,
+                Response = http::Response<
+                    <T as tonic::client::GrpcService<tonic::body::Body>>::ResponseBody,
+                >,
+            >,
+            <T as tonic::codegen::Service<
+                http::Request<tonic::body::Body>,
+            >>::Error: Into<StdError> + std::marker::Send + std::marker::Sync,
+        {
+            RecordsClient::new(InterceptedService::new(inner, interceptor))
+        }
+        /// Compress requests with the given encoding.
+        ///
+        /// This requires the server to support it otherwise it might respond with an
+        /// error.
+        #[must_use]
+        pub fn send_compressed(mut self, encoding: CompressionEncoding) -> Self {
+            self.inner = self.inner.send_compressed(encoding);
+            self
+        }
+        /// Enable decompressing responses.
+        #[must_use]
+        pub fn accept_compressed(mut self, encoding: CompressionEncoding) -> Self {
+            self.inner = self.inner.accept_compressed(encoding);
+            self
+        }
+        /// Limits the maximum size of a decoded message.
+        ///
+        /// Default: `4MB`
+        #[must_use]
+        pub fn max_decoding_message_size(mut self, limit: usize) -> Self {
+            self.inner = self.inner.max_decoding_message_size(limit);
+            self
+        }
+        /// Limits the maximum size of an encoded message.
+        ///
+        /// Default: `usize::MAX`
+        #[must_use]
+        pub fn max_encoding_message_size(mut self, limit: usize) -> Self {
+            self.inner = self.inner.max_encoding_message_size(limit);
+            self
+        }
+        /// Returns the first token of a producer for a topic. A producer needs no closing.
+        pub async fn open_producer(
+            &mut self,
+            request: impl tonic::IntoRequest<super::OpenProducerRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::OpenProducerResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/quipu.v1.Records/OpenProducer",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("quipu.v1.Records", "OpenProducer"));
+            self.inner.unary(req, path, codec).await
+        }
+        /// Appends records, and responds when all of them are synced to disk on a majority. However often
+        /// the request is repeated, each record is stored once.
+        ///
+        /// After an error with the outcome INDEFINITE, or without a response, some of the records may be
+        /// stored. A repetition stores the others. To send other records instead, open a new producer.
+        ///
+        /// Fails with PRODUCER_FENCED if the token was used for other records, or is older than six days.
+        /// Fails with UNKNOWN_TOPIC if the topic was deleted, even if another one has its name.
+        pub async fn append(
+            &mut self,
+            request: impl tonic::IntoRequest<super::AppendRequest>,
+        ) -> std::result::Result<tonic::Response<super::AppendResponse>, tonic::Status> {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static("/quipu.v1.Records/Append");
+            let mut req = request.into_request();
+            req.extensions_mut().insert(GrpcMethod::new("quipu.v1.Records", "Append"));
+            self.inner.unary(req, path, codec).await
+        }
+        /// Returns records of one partition.
+        pub async fn read(
+            &mut self,
+            request: impl tonic::IntoRequest<super::ReadRequest>,
+        ) -> std::result::Result<tonic::Response<super::ReadResponse>, tonic::Status> {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static("/quipu.v1.Records/Read");
+            let mut req = request.into_request();
+            req.extensions_mut().insert(GrpcMethod::new("quipu.v1.Records", "Read"));
+            self.inner.unary(req, path, codec).await
+        }
+        /// Returns the first token of a consumer. The first Poll adds it to its group.
+        pub async fn open_consumer(
+            &mut self,
+            request: impl tonic::IntoRequest<super::OpenConsumerRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::OpenConsumerResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/quipu.v1.Records/OpenConsumer",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("quipu.v1.Records", "OpenConsumer"));
+            self.inner.unary(req, path, codec).await
+        }
+        /// Commits the records that came with the token, and returns the next records from the consumer's
+        /// partitions. Waits up to a second for them. It omits the records of open and aborted
+        /// transactions.
+        ///
+        /// The group removes a consumer that has not polled for 45 seconds, and delivers its uncommitted
+        /// records again. Poll then fails with UNKNOWN_MEMBER. After that error, MEMBER_FENCED or
+        /// PARTITION_NOT_OWNED, open a new consumer.
+        pub async fn poll(
+            &mut self,
+            request: impl tonic::IntoRequest<super::PollRequest>,
+        ) -> std::result::Result<tonic::Response<super::PollResponse>, tonic::Status> {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static("/quipu.v1.Records/Poll");
+            let mut req = request.into_request();
+            req.extensions_mut().insert(GrpcMethod::new("quipu.v1.Records", "Poll"));
+            self.inner.unary(req, path, codec).await
+        }
+        /// Commits the records that came with the token, and leaves the group.
+        pub async fn close_consumer(
+            &mut self,
+            request: impl tonic::IntoRequest<super::CloseConsumerRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::CloseConsumerResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/quipu.v1.Records/CloseConsumer",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("quipu.v1.Records", "CloseConsumer"));
+            self.inner.unary(req, path, codec).await
+        }
+    }
+}
+/// Generated server implementations.
+#[cfg(feature = "server")]
+pub mod records_server {
+    #![allow(
+        unused_variables,
+        dead_code,
+        missing_docs,
+        clippy::wildcard_imports,
+        clippy::let_unit_value,
+    )]
+    use tonic::codegen::*;
+    /// Generated trait containing gRPC methods that should be implemented for use with RecordsServer.
+    #[async_trait]
+    pub trait Records: std::marker::Send + std::marker::Sync + 'static {
+        /// Returns the first token of a producer for a topic. A producer needs no closing.
+        async fn open_producer(
+            &self,
+            request: tonic::Request<super::OpenProducerRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::OpenProducerResponse>,
+            tonic::Status,
+        >;
+        /// Appends records, and responds when all of them are synced to disk on a majority. However often
+        /// the request is repeated, each record is stored once.
+        ///
+        /// After an error with the outcome INDEFINITE, or without a response, some of the records may be
+        /// stored. A repetition stores the others. To send other records instead, open a new producer.
+        ///
+        /// Fails with PRODUCER_FENCED if the token was used for other records, or is older than six days.
+        /// Fails with UNKNOWN_TOPIC if the topic was deleted, even if another one has its name.
+        async fn append(
+            &self,
+            request: tonic::Request<super::AppendRequest>,
+        ) -> std::result::Result<tonic::Response<super::AppendResponse>, tonic::Status>;
+        /// Returns records of one partition.
+        async fn read(
+            &self,
+            request: tonic::Request<super::ReadRequest>,
+        ) -> std::result::Result<tonic::Response<super::ReadResponse>, tonic::Status>;
+        /// Returns the first token of a consumer. The first Poll adds it to its group.
+        async fn open_consumer(
+            &self,
+            request: tonic::Request<super::OpenConsumerRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::OpenConsumerResponse>,
+            tonic::Status,
+        >;
+        /// Commits the records that came with the token, and returns the next records from the consumer's
+        /// partitions. Waits up to a second for them. It omits the records of open and aborted
+        /// transactions.
+        ///
+        /// The group removes a consumer that has not polled for 45 seconds, and delivers its uncommitted
+        /// records again. Poll then fails with UNKNOWN_MEMBER. After that error, MEMBER_FENCED or
+        /// PARTITION_NOT_OWNED, open a new consumer.
+        async fn poll(
+            &self,
+            request: tonic::Request<super::PollRequest>,
+        ) -> std::result::Result<tonic::Response<super::PollResponse>, tonic::Status>;
+        /// Commits the records that came with the token, and leaves the group.
+        async fn close_consumer(
+            &self,
+            request: tonic::Request<super::CloseConsumerRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::CloseConsumerResponse>,
+            tonic::Status,
+        >;
+    }
+    /// Appends and reads plain records. Any node accepts each call, and takes it to the leader.
+    ///
+    /// Each call is safe to repeat. After UNAVAILABLE, DEADLINE_EXCEEDED or RESOURCE_EXHAUSTED, send the
+    /// same request again, to any node. A node waits up to 10 seconds for a missing leader.
+    ///
+    /// A producer and a consumer are tokens: opaque bytes that each response replaces. Pass the token of
+    /// one response to the next call, and make one call at a time with it. A token is no credential, and
+    /// no node keeps a connection for it.
+    ///
+    /// Quotas apply as in the service Log. All calls fail with UPGRADE_REQUIRED while a node runs a
+    /// version without this service.
+    #[derive(Debug)]
+    pub struct RecordsServer<T> {
+        inner: Arc<T>,
+        accept_compression_encodings: EnabledCompressionEncodings,
+        send_compression_encodings: EnabledCompressionEncodings,
+        max_decoding_message_size: Option<usize>,
+        max_encoding_message_size: Option<usize>,
+    }
+    impl<T> RecordsServer<T> {
+        pub fn new(inner: T) -> Self {
+            Self::from_arc(Arc::new(inner))
+        }
+        pub fn from_arc(inner: Arc<T>) -> Self {
+            Self {
+                inner,
+                accept_compression_encodings: Default::default(),
+                send_compression_encodings: Default::default(),
+                max_decoding_message_size: None,
+                max_encoding_message_size: None,
+            }
+        }
+        pub fn with_interceptor<F>(
+            inner: T,
+            interceptor: F,
+        ) -> InterceptedService<Self, F>
+        where
+            F: tonic::service::Interceptor,
+        {
+            InterceptedService::new(Self::new(inner), interceptor)
+        }
+        /// Enable decompressing requests with the given encoding.
+        #[must_use]
+        pub fn accept_compressed(mut self, encoding: CompressionEncoding) -> Self {
+            self.accept_compression_encodings.enable(encoding);
+            self
+        }
+        /// Compress responses with the given encoding, if the client supports it.
+        #[must_use]
+        pub fn send_compressed(mut self, encoding: CompressionEncoding) -> Self {
+            self.send_compression_encodings.enable(encoding);
+            self
+        }
+        /// Limits the maximum size of a decoded message.
+        ///
+        /// Default: `4MB`
+        #[must_use]
+        pub fn max_decoding_message_size(mut self, limit: usize) -> Self {
+            self.max_decoding_message_size = Some(limit);
+            self
+        }
+        /// Limits the maximum size of an encoded message.
+        ///
+        /// Default: `usize::MAX`
+        #[must_use]
+        pub fn max_encoding_message_size(mut self, limit: usize) -> Self {
+            self.max_encoding_message_size = Some(limit);
+            self
+        }
+    }
+    impl<T, B> tonic::codegen::Service<http::Request<B>> for RecordsServer<T>
+    where
+        T: Records,
+        B: Body + std::marker::Send + 'static,
+        B::Error: Into<StdError> + std::marker::Send + 'static,
+    {
+        type Response = http::Response<tonic::body::Body>;
+        type Error = std::convert::Infallible;
+        type Future = BoxFuture<Self::Response, Self::Error>;
+        fn poll_ready(
+            &mut self,
+            _cx: &mut Context<'_>,
+        ) -> Poll<std::result::Result<(), Self::Error>> {
+            Poll::Ready(Ok(()))
+        }
+        fn call(&mut self, req: http::Request<B>) -> Self::Future {
+            match req.uri().path() {
+                "/quipu.v1.Records/OpenProducer" => {
+                    #[allow(non_camel_case_types)]
+                    struct OpenProducerSvc<T: Records>(pub Arc<T>);
+                    impl<
+                        T: Records,
+                    > tonic::server::UnaryService<super::OpenProducerRequest>
+                    for OpenProducerSvc<T> {
+                        type Response = super::OpenProducerResponse;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::OpenProducerRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as Records>::open_producer(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = OpenProducerSvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/quipu.v1.Records/Append" => {
+                    #[allow(non_camel_case_types)]
+                    struct AppendSvc<T: Records>(pub Arc<T>);
+                    impl<T: Records> tonic::server::UnaryService<super::AppendRequest>
+                    for AppendSvc<T> {
+                        type Response = super::AppendResponse;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::AppendRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as Records>::append(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = AppendSvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/quipu.v1.Records/Read" => {
+                    #[allow(non_camel_case_types)]
+                    struct ReadSvc<T: Records>(pub Arc<T>);
+                    impl<T: Records> tonic::server::UnaryService<super::ReadRequest>
+                    for ReadSvc<T> {
+                        type Response = super::ReadResponse;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::ReadRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as Records>::read(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = ReadSvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/quipu.v1.Records/OpenConsumer" => {
+                    #[allow(non_camel_case_types)]
+                    struct OpenConsumerSvc<T: Records>(pub Arc<T>);
+                    impl<
+                        T: Records,
+                    > tonic::server::UnaryService<super::OpenConsumerRequest>
+                    for OpenConsumerSvc<T> {
+                        type Response = super::OpenConsumerResponse;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::OpenConsumerRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as Records>::open_consumer(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = OpenConsumerSvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/quipu.v1.Records/Poll" => {
+                    #[allow(non_camel_case_types)]
+                    struct PollSvc<T: Records>(pub Arc<T>);
+                    impl<T: Records> tonic::server::UnaryService<super::PollRequest>
+                    for PollSvc<T> {
+                        type Response = super::PollResponse;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::PollRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as Records>::poll(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = PollSvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/quipu.v1.Records/CloseConsumer" => {
+                    #[allow(non_camel_case_types)]
+                    struct CloseConsumerSvc<T: Records>(pub Arc<T>);
+                    impl<
+                        T: Records,
+                    > tonic::server::UnaryService<super::CloseConsumerRequest>
+                    for CloseConsumerSvc<T> {
+                        type Response = super::CloseConsumerResponse;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::CloseConsumerRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as Records>::close_consumer(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = CloseConsumerSvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                _ => {
+                    Box::pin(async move {
+                        let mut response = http::Response::new(
+                            tonic::body::Body::default(),
+                        );
+                        let headers = response.headers_mut();
+                        headers
+                            .insert(
+                                tonic::Status::GRPC_STATUS,
+                                (tonic::Code::Unimplemented as i32).into(),
+                            );
+                        headers
+                            .insert(
+                                http::header::CONTENT_TYPE,
+                                tonic::metadata::GRPC_CONTENT_TYPE,
+                            );
+                        Ok(response)
+                    })
+                }
+            }
+        }
+    }
+    impl<T> Clone for RecordsServer<T> {
+        fn clone(&self) -> Self {
+            let inner = self.inner.clone();
+            Self {
+                inner,
+                accept_compression_encodings: self.accept_compression_encodings,
+                send_compression_encodings: self.send_compression_encodings,
+                max_decoding_message_size: self.max_decoding_message_size,
+                max_encoding_message_size: self.max_encoding_message_size,
+            }
+        }
+    }
+    /// Generated gRPC service name
+    pub const SERVICE_NAME: &str = "quipu.v1.Records";
+    impl<T> tonic::server::NamedService for RecordsServer<T> {
         const NAME: &'static str = SERVICE_NAME;
     }
 }

@@ -5,12 +5,18 @@
 use bytes::Bytes;
 use prost::Message;
 use quipu_model::acl::Operation::*;
-use quipu_proto::v1;
+use quipu_proto::{
+    peer::v1::{ConsumerToken, PollingMember, ProducerToken, token::Kind},
+    v1,
+};
 
 use super::fixture::{
     GROUP, Right, TOPIC, TRANSACTIONAL_ID, cluster, group, topic, transactional_id,
 };
-use crate::support::{batch, batch_request, fetch, records_request};
+use crate::{
+    plain::client::{read_request, seal},
+    support::{batch, batch_request, fetch, records_request},
+};
 
 pub(super) struct Method {
     pub(super) name: &'static str,
@@ -41,6 +47,7 @@ fn method(name: &'static str, needs: &[Right], request: impl Message) -> Method 
 pub(super) fn methods() -> Vec<Method> {
     [
         log_methods(),
+        records_methods(),
         admin_methods(),
         groups_methods(),
         queue_methods(),
@@ -87,6 +94,62 @@ fn log_methods() -> Vec<Method> {
             },
         ),
         method("Log/InitProducerId", &[topic(Write)], ()).or(cluster(IdempotentWrite)),
+    ]
+}
+
+/// A client can make up a token, so the tokens here come from no broker.
+fn records_methods() -> Vec<Method> {
+    let topic_id = Bytes::from_static(&[7; 16]);
+    let producer = seal(Kind::Producer(ProducerToken {
+        topic: TOPIC.into(),
+        topic_id: topic_id.clone(),
+        partitions: 1,
+        ..Default::default()
+    }));
+    let consumer = seal(Kind::Consumer(ConsumerToken {
+        member: Some(PollingMember {
+            group: GROUP.into(),
+            id: "member".into(),
+            topic: TOPIC.into(),
+            topic_id,
+            ..Default::default()
+        }),
+        ..Default::default()
+    }));
+    let member = [group(Read), topic(Read)];
+    vec![
+        method("Records/OpenProducer", &[topic(Write)], named(TOPIC)),
+        method(
+            "Records/Append",
+            &[topic(Write)],
+            v1::AppendRequest {
+                producer,
+                records: Vec::new(),
+            },
+        ),
+        method("Records/Read", &[topic(Read)], read_request(TOPIC, 0)),
+        method(
+            "Records/OpenConsumer",
+            &member,
+            v1::OpenConsumerRequest {
+                group: GROUP.into(),
+                topic: TOPIC.into(),
+                skip_deleted: false,
+            },
+        ),
+        method(
+            "Records/Poll",
+            &member,
+            v1::PollRequest {
+                consumer: consumer.clone(),
+                max_records: 0,
+            },
+        ),
+        method(
+            "Records/CloseConsumer",
+            &member,
+            v1::CloseConsumerRequest { consumer },
+        ),
     ]
 }
 

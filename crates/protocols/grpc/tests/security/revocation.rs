@@ -1,16 +1,19 @@
 //! Open streams fail when their client loses its rights or its credentials.
 
 use base64::{Engine, prelude::BASE64_STANDARD};
+use prost::Message;
 use quipu_client::{
     ErrorReason, GroupConfig, OffsetSpec, Outcome, ProducerConfig, ReceiverConfig, Record,
 };
 use quipu_model::acl::Operation::{Read, Write};
+use quipu_proto::v1;
 
 use super::{
     calls::{Caller, reason, requests},
     fixture::{GROUP, Right, SecureNode, TOPIC, acls, group, promptly, queue, topic},
     methods::methods,
 };
+use crate::plain::client::read_request;
 
 const RIGHTS: [Right; 3] = [topic(Read), topic(Write), group(Read)];
 
@@ -78,6 +81,30 @@ async fn next_response_of_an_open_stream_is_the_refusal() {
         assert_eq!(end.unwrap().offset.get(), 1);
         secure.stop().await;
     }
+}
+
+#[tokio::test]
+async fn a_waiting_read_returns_no_record_after_a_revocation() {
+    let secure = SecureNode::start().await;
+    secure.user("ada", &RIGHTS).await;
+    let mut caller = Caller::new(&secure, secure.certs.anonymous());
+    caller.header = Some(format!("Basic {}", BASE64_STANDARD.encode("ada:ada")));
+    let read = |max_wait_ms| {
+        let request = v1::ReadRequest {
+            max_wait_ms,
+            ..read_request(TOPIC, 0)
+        };
+        caller.call("/quipu.v1.Records/Read", request.encode_to_vec().into())
+    };
+    let revoking = async {
+        // This read gives the other one the time to begin its wait.
+        read(100).await.unwrap();
+        Revocation::AclsRemoved.apply(&secure).await;
+        secure.send("secret").await;
+    };
+    let (waiting, ()) = tokio::join!(read(10_000), revoking);
+    assert_eq!(reason(&waiting), Some(v1::ErrorReason::TopicForbidden));
+    secure.stop().await;
 }
 
 #[tokio::test]

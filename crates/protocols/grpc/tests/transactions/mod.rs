@@ -11,6 +11,7 @@ use quipu_proto::v1::{self, ErrorReason, TransactionState};
 
 use self::producer::{Producer, retried};
 use crate::{
+    plain,
     queues::client::eventually,
     support::{Node, batch, batch_request, error_of, fetch, records, records_request},
 };
@@ -66,6 +67,20 @@ async fn records_of_all_partitions_appear_only_with_a_commit() {
     }
     assert_eq!(committed(&node, "a").await, ["committed"]);
     assert_eq!(committed(&node, "b").await, ["committed"]);
+}
+
+#[tokio::test]
+async fn plain_reads_and_polls_omit_open_and_aborted_transactions() {
+    let (node, mut producer) = start().await;
+    let client = plain::client::Client::of(&node).await;
+    for (value, commit) in [("aborted", false), ("committed", true)] {
+        producer.send("a", &[value]).await.unwrap();
+        assert!(client.stored("a").await.is_empty());
+        producer.end(commit).await.unwrap();
+    }
+    let mut consumer = client.consumer("a", false).await;
+    let polled = client.records(&mut consumer, 0).await.unwrap();
+    assert_eq!(plain::client::values(&polled.records), ["committed"]);
 }
 
 #[tokio::test]

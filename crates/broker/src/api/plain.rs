@@ -1,0 +1,99 @@
+//! Requests with plain records, which any node accepts and takes to the leaders.
+//!
+//! No node keeps anything for a client between two requests. The client holds a token, so it can
+//! repeat a request on any node.
+
+mod append;
+mod consumer;
+mod member;
+mod peer;
+mod producer;
+mod read;
+mod service;
+
+use std::{sync::Arc, time::Duration};
+
+use quipu_metadata::{BrokerError, Reason, Topic};
+use quipu_model::{PartitionId, TopicId};
+use quipu_node::Node;
+
+pub(super) use self::service::node_service;
+pub use self::{
+    consumer::ConsumerToken,
+    member::PollingMember,
+    producer::{AppendedRecord, ProducerToken},
+    read::{PartitionRead, ReadBatches, ReadFrom},
+};
+use super::session::Session;
+
+/// How long a request waits for a missing leader.
+const LEADER_TIMEOUT: Duration = Duration::from_secs(10);
+/// The feature level from which a node has the service `quipu.peer.v1.Records`.
+const RECORDS_LEVEL: u32 = 10;
+
+/// The requests of a session with plain records.
+#[derive(Clone, Copy, Debug)]
+pub struct PlainCalls<'a> {
+    session: &'a Session,
+}
+
+impl Session {
+    /// Returns the requests with plain records.
+    pub fn plain(&self) -> PlainCalls<'_> {
+        PlainCalls { session: self }
+    }
+}
+
+/// Finds a topic that has this id and this partition, if they are given.
+async fn find_topic(
+    node: &Node,
+    name: &str,
+    id: Option<TopicId>,
+    partition: Option<PartitionId>,
+) -> Result<Arc<Topic>, BrokerError> {
+    node.check_ready()?;
+    if !node.metadata.image().supports(RECORDS_LEVEL) {
+        return Err(BrokerError::new(
+            Reason::UpgradeRequired,
+            "a node runs a version without the service Records: upgrade all nodes first",
+        ));
+    }
+    let find = || {
+        let topic = Arc::clone(&node.topic(name)?.topic);
+        if let Some(id) = id.filter(|id| *id != topic.id) {
+            let message = format!(
+                "topic {name} with the id {id} was deleted, and another topic has its name: start again with that one"
+            );
+            return Err(BrokerError::new(Reason::UnknownTopic, message));
+        }
+        let count = topic.assignments.len();
+        if let Some(partition) = partition.filter(|it| it.get() as usize >= count) {
+            let message =
+                format!("topic {name} has {count} partitions, numbered from 0, not {partition}");
+            return Err(BrokerError::new(Reason::UnknownPartition, message));
+        }
+        Ok(topic)
+    };
+    match find() {
+        // The previous request of the client may have gone to a node with newer metadata.
+        Err(error)
+            if matches!(
+                error.reason,
+                Reason::UnknownTopic | Reason::UnknownPartition
+            ) =>
+        {
+            node.controller()?.catch_up().await?;
+            find()
+        }
+        found => found,
+    }
+}
+
+/// Ends a wait when the node stops, because the node stops only after its last request.
+async fn until_stop<T>(
+    node: &Node,
+    wait: impl Future<Output = Result<T, BrokerError>>,
+) -> Result<T, BrokerError> {
+    let result = node.stop.run_until_cancelled(wait).await;
+    result.unwrap_or_else(|| Err(BrokerError::shutting_down()))
+}

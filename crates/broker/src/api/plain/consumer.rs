@@ -1,0 +1,243 @@
+//! A consumer in a group that only polls. Each poll commits the previous one, and reads from the
+//! committed offsets. So its repetition skips no record.
+
+use std::{collections::BTreeMap, time::Duration};
+
+use futures::{
+    StreamExt,
+    future::{BoxFuture, join_all},
+    stream::FuturesUnordered,
+};
+use quipu_coordinator::group::{GroupId, MemberId};
+use quipu_metadata::{BrokerError, Reason};
+use quipu_model::{Isolation, Offset, PartitionId, acl::Operation};
+use quipu_node::{Coordinated, is_transient};
+use tokio::time::{Instant, sleep};
+
+use super::{
+    LEADER_TIMEOUT, PlainCalls, find_topic,
+    member::{PollingMember, Step, SyncMember},
+    read::{PartitionRead, Read, ReadBatches, ReadFrom},
+    until_stop,
+};
+use crate::api::{Services, session::Resource};
+
+/// How long a poll waits for records. A rebalance advances only between two polls.
+const POLL_TIMEOUT: Duration = Duration::from_secs(1);
+/// The number of partitions that a poll reads at a time.
+const MAX_CONCURRENT_READS: usize = 8;
+
+/// All that a consumer knows between two polls. It comes from the client.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct ConsumerToken {
+    pub member: PollingMember,
+    /// The partition that the next poll reads first.
+    pub turn: PartitionId,
+    /// Whether to continue at the log start offset if unread records were deleted.
+    pub skips_deleted: bool,
+}
+
+type Reads = Vec<(PartitionId, ReadBatches)>;
+
+impl ConsumerToken {
+    /// Notes that the client receives the records of a partition before `next`.
+    pub fn advance(&mut self, partition: PartitionId, next: Offset) {
+        self.member.owned.insert(partition, Some(next));
+        self.turn = PartitionId::new(partition.get().saturating_add(1));
+    }
+
+    fn read<'a>(
+        &self,
+        services: &'a Services,
+        partition: PartitionId,
+        max_bytes: usize,
+        max_wait: Duration,
+    ) -> Read<'a> {
+        let from = match self.member.owned[&partition] {
+            Some(offset) if !self.skips_deleted => ReadFrom::Offset(offset),
+            offset => ReadFrom::NotBefore(offset.unwrap_or_default()),
+        };
+        let sharing = self.member.owned.len().min(MAX_CONCURRENT_READS);
+        let request = PartitionRead {
+            from,
+            isolation: Isolation::ReadCommitted,
+            max_bytes: max_bytes.div_ceil(sharing),
+            max_wait,
+        };
+        Read::new(services, request)
+    }
+
+    /// Reads the partitions in turn, up to `max_bytes`. It passes over those without a leader.
+    async fn sweep(&self, services: &Services, max_bytes: usize) -> Result<Reads, BrokerError> {
+        let owned = &self.member.owned;
+        let in_turn = owned.range(self.turn..).chain(owned.range(..self.turn));
+        let in_turn: Vec<_> = in_turn.map(|(partition, _)| *partition).collect();
+        let (mut reads, mut bytes) = (Vec::new(), 0);
+        for partitions in in_turn.chunks(MAX_CONCURRENT_READS) {
+            let mut attempts = Vec::new();
+            for partition in partitions {
+                let read = self.read(services, *partition, max_bytes, Duration::ZERO);
+                let key = self.member.key(*partition);
+                attempts.push(services.node.try_on_leader(key, read));
+            }
+            let results = join_all(attempts).await;
+            for (partition, result) in partitions.iter().zip(results) {
+                let read = match result {
+                    Err(error) if is_transient(&error) => continue,
+                    result => result?.map_err(|error| self.out_of_range_error(error))?,
+                };
+                bytes += read.batches.len();
+                reads.push((*partition, read));
+                if bytes >= max_bytes {
+                    return Ok(reads);
+                }
+            }
+        }
+        Ok(reads)
+    }
+
+    /// Returns the first partition that gets records. Fails if none does and one was not reached,
+    /// so that the client tries another node.
+    async fn wait(&self, services: &Services, max_bytes: usize) -> Result<Reads, BrokerError> {
+        if self.member.owned.is_empty() {
+            sleep(POLL_TIMEOUT).await;
+        }
+        // A longer wait for a missing leader would delay the records of the other partitions.
+        let deadline = Instant::now() + POLL_TIMEOUT;
+        let mut waits = FuturesUnordered::new();
+        for &partition in self.member.owned.keys() {
+            let read = self.read(services, partition, max_bytes, POLL_TIMEOUT);
+            let key = self.member.key(partition);
+            let reading = services.node.on_leader(key, read, deadline);
+            waits.push(async move { (partition, reading.await) });
+        }
+        let mut reads = Vec::new();
+        while let Some((partition, result)) = waits.next().await {
+            let read = result?.map_err(|error| self.out_of_range_error(error))?;
+            let has_advanced = !read.offsets.is_empty();
+            reads.push((partition, read));
+            if has_advanced {
+                break;
+            }
+        }
+        Ok(reads)
+    }
+
+    fn out_of_range_error(&self, error: BrokerError) -> BrokerError {
+        let message = format!(
+            "group {} cannot continue: {}; reset the group's offsets, or set skip_deleted to pass over deleted records",
+            self.member.group, error.message
+        );
+        BrokerError { message, ..error }
+    }
+}
+
+impl<'a> PlainCalls<'a> {
+    /// Returns the first token of a consumer. It does not join yet, so a lost response leaves no
+    /// member behind.
+    ///
+    /// # Errors
+    /// Returns an error if the topic does not exist.
+    pub fn open_consumer(
+        self,
+        group: GroupId,
+        topic: &'a str,
+        skips_deleted: bool,
+    ) -> BoxFuture<'a, Result<ConsumerToken, BrokerError>> {
+        Box::pin(async move {
+            let services = self.authorize_member(&group, topic)?;
+            let topic = find_topic(&services.node, topic, None, None).await?;
+            let member = PollingMember {
+                group,
+                id: MemberId::generate("poll"),
+                epoch: 0,
+                topic: topic.name.clone(),
+                topic_id: topic.id,
+                owned: BTreeMap::new(),
+            };
+            Ok(ConsumerToken {
+                member,
+                turn: PartitionId::new(0),
+                skips_deleted,
+            })
+        })
+    }
+
+    /// Commits the offsets in a token, keeps the member in its group, and reads about `max_bytes`.
+    /// The server calls [`ConsumerToken::advance`] for the records that it delivers, in the order
+    /// of the result, and charges them to the client's quota.
+    ///
+    /// # Errors
+    /// Returns an error if the consumer has lost its partitions, if the topic was deleted, or if an
+    /// offset is out of range.
+    pub fn poll(
+        self,
+        token: ConsumerToken,
+        max_bytes: usize,
+    ) -> BoxFuture<'a, Result<(ConsumerToken, Reads), BrokerError>> {
+        Box::pin(async move {
+            let before = &token.member;
+            let (group, topic) = (&before.group, before.topic.as_str());
+            let services = self.authorize_member(group, topic)?;
+            let (node, last) = (&services.node, before.owned.keys().next_back().copied());
+            find_topic(node, topic, Some(before.topic_id), last).await?;
+            let next = ConsumerToken {
+                member: self.sync(services, before.clone(), false).await?,
+                ..token
+            };
+            // Other members may wait for the next step of this one.
+            if next.member.epoch != before.epoch {
+                return Ok((next, Vec::new()));
+            }
+            let mut reads = until_stop(node, next.sweep(services, max_bytes)).await?;
+            if reads.iter().all(|(_, read)| read.offsets.is_empty()) {
+                reads.extend(until_stop(node, next.wait(services, max_bytes)).await?);
+            }
+            self.authorize_member(group, topic)?;
+            Ok((next, reads))
+        })
+    }
+
+    /// Commits the offsets in a token, and removes the member from its group.
+    ///
+    /// # Errors
+    /// Returns an error if the offsets were not committed.
+    pub fn close_consumer(self, token: ConsumerToken) -> BoxFuture<'a, Result<(), BrokerError>> {
+        Box::pin(async move {
+            let mut member = token.member;
+            let topic = member.topic.as_str();
+            let services = self.authorize_member(&member.group, topic)?;
+            let last = member.owned.keys().next_back().copied();
+            match find_topic(&services.node, topic, Some(member.topic_id), last).await {
+                Err(error) if error.reason == Reason::UnknownTopic => member.owned.clear(),
+                found => drop(found?),
+            }
+            self.sync(services, member, true).await.map(drop)
+        })
+    }
+
+    fn authorize_member(self, group: &GroupId, topic: &str) -> Result<&'a Services, BrokerError> {
+        let session = self.session;
+        session.check(Operation::Read, Resource::Group(group))?;
+        Ok(session.authorize(Operation::Read, Resource::Topic(topic))?)
+    }
+
+    async fn sync(
+        self,
+        services: &Services,
+        member: PollingMember,
+        leaves: bool,
+    ) -> Result<PollingMember, BrokerError> {
+        let (node, group) = (&services.node, Coordinated::Group(&member.group));
+        let key = node.coordinator_partition(group).await?;
+        let step = Step {
+            member,
+            leaves,
+            client_id: self.session.client_id().to_string(),
+            client_host: self.session.caller().address().to_string(),
+        };
+        let deadline = Instant::now() + LEADER_TIMEOUT;
+        node.on_leader(key, SyncMember(services, step), deadline)
+            .await
+    }
+}

@@ -1,0 +1,267 @@
+//! The step of a polling member on its coordinator: a commit, and a heartbeat or the leave.
+//!
+//! The member uses the protocol of `ConsumerGroupHeartbeat`, which needs no connection and
+//! tolerates lost responses. It releases a revoked partition one step after it has learned of the
+//! revocation. So a late copy of a step cannot release records that the client still processes.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use bytes::Bytes;
+use quipu_coordinator::{
+    Now,
+    group::{
+        Commit, CommittedOffset, CommittedPosition, Committer, ConsumerHeartbeat, Effects,
+        GroupCoordinator, GroupError, GroupId, MemberId, MemberSpec,
+    },
+};
+use quipu_metadata::{BrokerError, Reason};
+use quipu_model::{Offset, PartitionId, PartitionKey, TimestampMs, TopicId, TopicName};
+use quipu_node::{LeaderCall, PeerChannel, PeerReply};
+use quipu_proto::peer::v1::{self as wire, records_call::Operation};
+
+use super::peer;
+use crate::api::Services;
+
+/// A member of a consumer group, as its client knows it.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct PollingMember {
+    pub group: GroupId,
+    pub id: MemberId,
+    /// 0 before the member has joined.
+    pub epoch: u64,
+    pub topic: TopicName,
+    pub topic_id: TopicId,
+    /// The member's partitions, each with the next offset to read if the group has read it.
+    pub owned: BTreeMap<PartitionId, Option<Offset>>,
+}
+
+impl PollingMember {
+    pub(super) fn key(&self, partition: PartitionId) -> PartitionKey {
+        let topic = self.topic_id;
+        PartitionKey { topic, partition }
+    }
+
+    fn keys(&self) -> Vec<PartitionKey> {
+        self.owned.keys().map(|it| self.key(*it)).collect()
+    }
+}
+
+/// A step for the coordinator. The reply is the member with the committed offsets.
+pub(super) struct SyncMember<'a>(pub(super) &'a Services, pub(super) Step);
+
+#[derive(Clone, Debug)]
+pub(super) struct Step {
+    pub(super) member: PollingMember,
+    pub(super) leaves: bool,
+    pub(super) client_id: String,
+    pub(super) client_host: String,
+}
+
+impl<'a> SyncMember<'a> {
+    pub(super) fn decode(
+        services: &'a Services,
+        sync: wire::SyncMember,
+    ) -> Result<Self, BrokerError> {
+        let step = Step {
+            member: sync.member.unwrap_or_default().try_into()?,
+            leaves: sync.leaves,
+            client_id: sync.client_id,
+            client_host: sync.client_host,
+        };
+        Ok(Self(services, step))
+    }
+}
+
+impl LeaderCall for SyncMember<'_> {
+    type Reply = PollingMember;
+
+    async fn perform(&self, key: PartitionKey) -> Result<PollingMember, BrokerError> {
+        let Some(coordinator) = self.0.groups.coordinator(key.partition) else {
+            let message = "this node does not coordinate the group: retry shortly";
+            return Err(BrokerError::new(Reason::NotCoordinator, message));
+        };
+        // A deposed coordinator would refuse a member that its successor knows.
+        let step = self.1.clone();
+        let calling = coordinator
+            .call_confirmed(move |groups, now, effects| step.apply(groups, now, effects));
+        calling.await?
+    }
+
+    async fn send(&self, key: PartitionKey, channel: PeerChannel) -> PeerReply<PollingMember> {
+        let sync = wire::SyncMember {
+            member: Some((&self.1.member).into()),
+            leaves: self.1.leaves,
+            client_id: self.1.client_id.clone(),
+            client_host: self.1.client_host.clone(),
+        };
+        let reply = peer::send(key, Operation::Sync(sync), channel).await?;
+        Ok(reply.and_then(|it| it.member.unwrap_or_default().try_into()))
+    }
+}
+
+impl Step {
+    fn apply(
+        self,
+        groups: &mut GroupCoordinator,
+        now: Now,
+        effects: &mut Effects,
+    ) -> Result<PollingMember, BrokerError> {
+        let (group, refused) = (&self.member.group, |error| self.refusal(error));
+        self.commit(groups, now, effects).map_err(refused)?;
+        if self.leaves {
+            return match groups.consumer_leave(now, group, (&self.member.id, None), false, effects)
+            {
+                // An earlier attempt has removed the member, or it has never polled.
+                Ok(()) | Err(GroupError::UnknownMember(_) | GroupError::KindMismatch(_)) => {
+                    Ok(self.member)
+                }
+                Err(error) => Err(refused(error)),
+            };
+        }
+        let heartbeat = self.heartbeat(groups);
+        let response = groups.consumer_heartbeat(now, group, &heartbeat, effects);
+        let response = response.map_err(refused)?;
+        // A complete heartbeat always receives the assignment.
+        let mut keys = response.assignment.unwrap_or_default();
+        keys.retain(|key| key.topic == self.member.topic_id);
+        if !groups.unstable(group, Some(&keys)).is_empty() {
+            let message =
+                format!("a transaction has pending offsets of group {group}: retry shortly");
+            return Err(BrokerError::new(Reason::UnstableOffsets, message));
+        }
+        let committed = committed(groups, group, &keys);
+        let position = |key: &PartitionKey| (key.partition, committed.get(key).copied());
+        Ok(PollingMember {
+            epoch: response.epoch,
+            owned: keys.iter().map(position).collect(),
+            ..self.member
+        })
+    }
+
+    /// Commits only the offsets that advance, so a repetition or a late copy changes nothing.
+    fn commit(
+        &self,
+        groups: &mut GroupCoordinator,
+        now: Now,
+        effects: &mut Effects,
+    ) -> Result<(), GroupError> {
+        let member = &self.member;
+        let committed = committed(groups, &member.group, &member.keys());
+        let advanced = member.owned.iter().filter_map(|(partition, offset)| {
+            let (key, offset) = (member.key(*partition), (*offset)?);
+            let value = CommittedOffset {
+                position: CommittedPosition::At(offset),
+                leader_epoch: None,
+                metadata: "".into(),
+                // The coordinator sets the time when it stores the offset.
+                committed_at: TimestampMs::NONE,
+            };
+            (committed.get(&key) < Some(&offset)).then_some((key, value))
+        });
+        let offsets: Vec<_> = advanced.collect();
+        if offsets.is_empty() {
+            return Ok(());
+        }
+        let committer = Committer::Member {
+            id: member.id.clone(),
+            epoch: member.epoch,
+        };
+        let commit = Commit { committer, offsets };
+        let mut refused = groups.commit(now, &member.group, commit, effects)?;
+        refused.pop().map_or(Ok(()), |(_, error)| Err(error))
+    }
+
+    fn heartbeat(&self, groups: &GroupCoordinator) -> ConsumerHeartbeat {
+        let member = &self.member;
+        let (mut epoch, mut owned) = (member.epoch, member.keys());
+        // A second join would take the partitions from a client that has received the first reply.
+        if epoch == 0
+            && let Ok(group) = groups.describe(&member.group)
+            && let Some(joined) = group.members.into_iter().find(|it| it.id == member.id)
+        {
+            epoch = joined.assignment.epoch;
+            owned = Vec::from_iter(joined.assignment.owned);
+        }
+        ConsumerHeartbeat {
+            member: member.id.clone(),
+            epoch,
+            instance: None,
+            client: self.client_id.as_str().into(),
+            client_host: self.client_host.as_str().into(),
+            // Only a pattern needs the subscriber, and this heartbeat removes any pattern.
+            subscriber: None,
+            pattern: Some("".into()),
+            rack: None,
+            rebalance_timeout: Some(MemberSpec::DEFAULT_REBALANCE_TIMEOUT),
+            topics: Some(BTreeSet::from([member.topic.as_str().into()])),
+            assignor: None,
+            owned: Some(owned.into_iter().collect()),
+        }
+    }
+
+    /// Replaces the advice for members of other protocols.
+    fn refusal(&self, error: GroupError) -> BrokerError {
+        let (error, group) = (BrokerError::from(error), &self.member.group);
+        let message = match error.reason {
+            Reason::UnknownMember | Reason::UnknownGroup => {
+                let message = format!(
+                    "the consumer has left group {group}, or has not polled for 45 s, and the group delivers its uncommitted records again: open a new consumer"
+                );
+                return BrokerError::new(Reason::UnknownMember, message);
+            }
+            Reason::MemberFenced | Reason::PartitionNotOwned => format!(
+                "the consumer token is out of date in group {group}: open a new consumer, and pass the token of each response to the next call"
+            ),
+            _ => return error,
+        };
+        BrokerError { message, ..error }
+    }
+}
+
+fn committed(
+    groups: &GroupCoordinator,
+    group: &GroupId,
+    keys: &[PartitionKey],
+) -> BTreeMap<PartitionKey, Offset> {
+    let offsets = groups.fetch(group, Some(keys)).into_iter();
+    let offsets = offsets.filter_map(|(key, stored)| match stored.position {
+        CommittedPosition::At(offset) => Some((key, offset)),
+        CommittedPosition::ClientDefined(_) => None,
+    });
+    offsets.collect()
+}
+
+impl From<&PollingMember> for wire::PollingMember {
+    fn from(member: &PollingMember) -> Self {
+        let owned = member.owned.iter();
+        let owned = owned.map(|(partition, offset)| wire::OwnedPartition {
+            partition: partition.get(),
+            offset: offset.map(Offset::get),
+        });
+        Self {
+            group: member.group.to_string(),
+            id: member.id.to_string(),
+            epoch: member.epoch,
+            topic: member.topic.to_string(),
+            topic_id: Bytes::copy_from_slice(member.topic_id.as_bytes()),
+            owned: owned.collect(),
+        }
+    }
+}
+
+impl TryFrom<wire::PollingMember> for PollingMember {
+    type Error = BrokerError;
+
+    fn try_from(member: wire::PollingMember) -> Result<Self, BrokerError> {
+        let owned = member.owned.iter();
+        let owned = owned.map(|it| (PartitionId::new(it.partition), it.offset.map(Offset::new)));
+        Ok(Self {
+            group: GroupId::new(&member.group)?,
+            id: MemberId::new(&member.id)?,
+            epoch: member.epoch,
+            topic: TopicName::new(&member.topic)?,
+            topic_id: peer::topic_id(&member.topic_id)?,
+            owned: owned.collect(),
+        })
+    }
+}

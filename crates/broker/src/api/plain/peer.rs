@@ -1,0 +1,32 @@
+//! The client of the service `quipu.peer.v1.Records`.
+
+use bytes::Bytes;
+use quipu_metadata::{BrokerError, Reason};
+use quipu_model::{PartitionKey, TopicId};
+use quipu_node::{PeerChannel, PeerReply};
+use quipu_proto::peer::v1::{
+    RecordsCall, RecordsReply, records_call::Operation, records_client::RecordsClient,
+};
+
+pub(super) async fn send(
+    key: PartitionKey,
+    operation: Operation,
+    channel: PeerChannel,
+) -> PeerReply<RecordsReply> {
+    let call = RecordsCall {
+        topic_id: Bytes::copy_from_slice(key.topic.as_bytes()),
+        partition: key.partition.get(),
+        operation: Some(operation),
+    };
+    let mut client = RecordsClient::new(channel).max_decoding_message_size(usize::MAX);
+    let mut reply = client.call(call).await?.into_inner();
+    Ok(reply.error.take().map_or(Ok(reply), |it| Err(it.into())))
+}
+
+pub(super) fn topic_id(bytes: &[u8]) -> Result<TopicId, BrokerError> {
+    let bytes = bytes.try_into().map_err(|_| {
+        let message = format!("a topic id has {} bytes instead of 16", bytes.len());
+        BrokerError::new(Reason::InvalidRequest, message)
+    })?;
+    Ok(TopicId::from_bytes(bytes))
+}

@@ -1,0 +1,276 @@
+//! Spreads the records of a call over the partitions, in the same way at each attempt.
+//!
+//! Each call is one epoch of an idempotent producer, with at most one batch in each partition. So a
+//! token needs no sequence for each partition, and a call that failed leaves no gap.
+
+use std::{collections::BTreeMap, num::NonZeroU32, time::Duration};
+
+use futures::future::{BoxFuture, join_all};
+use quipu_metadata::{BrokerError, Outcome, Reason, Topic, internal_topic_error};
+use quipu_model::{
+    Offset, PartitionId, ProducerEpoch, ProducerId, ProducerIdentity, Sequence, TimestampMs,
+    TimestampType, TopicId, TopicName,
+    acl::Operation,
+    batch::{BatchBuilder, BatchHeader, Compression, Record},
+    headers::MESSAGE_ID,
+    partition_for_key,
+};
+use quipu_node::{MemoryBudget, MemoryPermit, Records, Sequenced};
+use tokio::time::Instant;
+
+use super::{
+    LEADER_TIMEOUT, PlainCalls,
+    append::{Append, Stored},
+    find_topic,
+};
+use crate::api::session::Resource;
+
+/// A partition remembers a producer for seven days. No attempt is older than its token, so a
+/// partition still knows the earlier attempts of a token of this age.
+const MAX_TOKEN_AGE: Duration = Duration::from_secs(6 * 24 * 60 * 60);
+/// The ids from here on are random, and the controller's ids never get here. The answer to a
+/// repetition shows whether it equals the stored batch. A client that could name the id of another
+/// producer could thus test a guess about records that it may not read.
+const MIN_PRODUCER_ID: i64 = 1 << 62;
+const MAX_EPOCH: i16 = i16::MAX - 1;
+
+/// All that decides where the records of one call go. It comes from the client.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct ProducerToken {
+    pub topic: TopicName,
+    pub topic_id: TopicId,
+    /// The number of partitions when the token was issued.
+    pub partitions: NonZeroU32,
+    pub identity: ProducerIdentity,
+    pub issued_at: TimestampMs,
+}
+
+/// The place of a record.
+#[derive(Clone, Copy, Debug)]
+pub struct AppendedRecord {
+    pub partition: PartitionId,
+    pub offset: Offset,
+    /// Whether an earlier attempt had stored it.
+    pub is_duplicate: bool,
+}
+
+impl ProducerToken {
+    /// Returns the token that follows `previous`, or the first one of a producer.
+    fn issue(topic: &Topic, previous: Option<ProducerIdentity>, now: TimestampMs) -> Self {
+        let identity = match previous.filter(|it| it.epoch.get() < MAX_EPOCH) {
+            Some(ProducerIdentity { id, epoch }) => ProducerIdentity {
+                id,
+                epoch: ProducerEpoch::new(epoch.get() + 1),
+            },
+            None => ProducerIdentity {
+                id: ProducerId::new(rand::random_range(MIN_PRODUCER_ID..i64::MAX)),
+                epoch: ProducerEpoch::new(0),
+            },
+        };
+        Self {
+            topic: topic.name.clone(),
+            topic_id: topic.id,
+            partitions: NonZeroU32::new(topic.assignments.len() as u32).unwrap_or(NonZeroU32::MIN),
+            identity,
+            issued_at: now,
+        }
+    }
+
+    fn check(&self, now: TimestampMs) -> Result<(), BrokerError> {
+        if self.identity.id.get() < MIN_PRODUCER_ID {
+            let message = "no broker has issued this producer token: open a new producer";
+            return Err(BrokerError::new(Reason::InvalidRequest, message));
+        }
+        if now.since(self.issued_at) > MAX_TOKEN_AGE {
+            let message = format!(
+                "the producer token is older than six days, so topic {} may have forgotten its records: open a new producer",
+                self.topic
+            );
+            return Err(BrokerError::new(Reason::ProducerFenced, message));
+        }
+        Ok(())
+    }
+
+    /// Returns the partition that the Rust client selects, if the record has a key or a message id.
+    fn partition_of(&self, record: &Record) -> PartitionId {
+        let message_id = || {
+            let mut headers = record.headers.iter();
+            headers.find(|it| it.key == MESSAGE_ID)?.value.as_deref()
+        };
+        let partitions = self.partitions.get();
+        PartitionId::new(match record.key.as_deref().or_else(message_id) {
+            Some(key) => partition_for_key(key, partitions),
+            None => {
+                let ProducerIdentity { id, epoch } = self.identity;
+                let turn = id.get().unsigned_abs() + u64::from(epoch.get().unsigned_abs());
+                (turn % u64::from(partitions)) as u32
+            }
+        })
+    }
+}
+
+impl<'a> PlainCalls<'a> {
+    /// Returns the first token of a producer.
+    ///
+    /// # Errors
+    /// Returns an error if the topic does not exist, or takes no records of clients.
+    pub fn open_producer(
+        self,
+        topic: &'a str,
+    ) -> BoxFuture<'a, Result<ProducerToken, BrokerError>> {
+        Box::pin(async move {
+            let services = self
+                .session
+                .authorize(Operation::Write, Resource::Topic(topic))?;
+            let topic = find_topic(&services.node, topic, None, None).await?;
+            if topic.name.is_internal() {
+                return Err(internal_topic_error(&topic.name));
+            }
+            Ok(ProducerToken::issue(&topic, None, services.node.now()))
+        })
+    }
+
+    /// Appends records, and charges them to the client's quota. Returns the token for the next
+    /// call, and the place of each record. A repetition stores only the missing records.
+    ///
+    /// # Errors
+    /// Returns an error unless all records are stored. Its outcome is indefinite if some may be.
+    pub fn append(
+        self,
+        token: &'a ProducerToken,
+        records: Vec<Record>,
+    ) -> BoxFuture<'a, Result<(ProducerToken, Vec<AppendedRecord>), BrokerError>> {
+        Box::pin(async move {
+            let name = token.topic.as_str();
+            let services = self
+                .session
+                .authorize(Operation::Write, Resource::Topic(name))?;
+            let (node, bytes) = (&services.node, records.size());
+            self.session.records().charge_produce(bytes);
+            let _memory = reserve(&services.appender.produce_memory, bytes)?;
+            let last = PartitionId::new(token.partitions.get() - 1);
+            let topic = find_topic(node, name, Some(token.topic_id), Some(last)).await?;
+            token.check(node.now())?;
+            check_records(&topic, &records, node.now())?;
+
+            let mut batches = BTreeMap::<PartitionId, Vec<Record>>::new();
+            let mut places = Vec::with_capacity(records.len());
+            for record in records {
+                let partition = token.partition_of(&record);
+                let batch = batches.entry(partition).or_default();
+                places.push((partition, batch.len() as u64));
+                batch.push(record);
+            }
+            for (partition, batch) in &batches {
+                check_size(&topic, *partition, batch)?;
+            }
+            let traffic = self.session.traffic();
+            traffic.produced(places.len() as u64, bytes as u64);
+
+            let producer = Sequenced {
+                id: token.identity.id,
+                epoch: token.identity.epoch,
+                next: Sequence::new(0),
+            };
+            let deadline = Instant::now() + LEADER_TIMEOUT;
+            let mut appends = Vec::new();
+            for (partition, batch) in &batches {
+                let (to, writer) = ((topic.key(*partition), producer), &services.queues.writer);
+                appends.push(writer.append(to, batch, |it| Append(services, it), deadline));
+            }
+            let stored = all_stored(join_all(appends).await)?;
+            let stored: BTreeMap<_, _> = batches.into_keys().zip(stored).collect();
+            let place = |(partition, index): (PartitionId, u64)| AppendedRecord {
+                partition,
+                offset: stored[&partition].base.plus(index),
+                is_duplicate: stored[&partition].is_duplicate,
+            };
+            let next = ProducerToken::issue(&topic, Some(token.identity), node.now());
+            Ok((next, places.into_iter().map(place).collect()))
+        })
+    }
+}
+
+/// Takes the memory of a call. Calls leave half of the budget to the batches from other nodes, or
+/// two nodes could fill their budgets with calls that wait for each other.
+fn reserve(budget: &MemoryBudget, bytes: usize) -> Result<MemoryPermit, BrokerError> {
+    let (used, total) = (budget.used(), budget.total());
+    if used > total / 2 {
+        let message = format!(
+            "requests in flight hold {used} of {total} bytes: retry shortly, or give the broker more --memory"
+        );
+        return Err(BrokerError::new(Reason::Overloaded, message));
+    }
+    budget.take(bytes)
+}
+
+/// Refuses a record that its leader would refuse, before other leaders store the rest of the call.
+fn check_records(topic: &Topic, records: &[Record], now: TimestampMs) -> Result<(), BrokerError> {
+    let (name, config) = (&topic.name, &topic.config);
+    let earliest = now
+        .get()
+        .saturating_sub_unsigned(config.timestamp_before_max_ms);
+    let latest = now
+        .get()
+        .saturating_add_unsigned(config.timestamp_after_max_ms);
+    for (index, record) in records.iter().enumerate() {
+        if config.cleanup.compact && record.key.is_none() {
+            let message =
+                format!("record {index} has no key, but topic {name} is compacted: give it a key");
+            return Err(BrokerError::new(Reason::InvalidBatch, message));
+        }
+        let timestamp = record.timestamp;
+        if config.timestamp_type == TimestampType::CreateTime
+            && timestamp != TimestampMs::NONE
+            && !(earliest..=latest).contains(&timestamp.get())
+        {
+            let message = format!(
+                "record {index} has timestamp {timestamp}, but topic {name} accepts {earliest} to {latest} now: correct it, or change the topic's message.timestamp.before.max.ms or message.timestamp.after.max.ms"
+            );
+            return Err(BrokerError::new(Reason::InvalidTimestamp, message));
+        }
+    }
+    Ok(())
+}
+
+/// Like [`check_records`], for the size of a batch.
+fn check_size(topic: &Topic, partition: PartitionId, batch: &[Record]) -> Result<(), BrokerError> {
+    let max_bytes = topic.config.max_message_bytes as usize;
+    // The estimate is an upper bound, so few batches are encoded twice.
+    if BatchHeader::LEN + batch.iter().map(Records::size).sum::<usize>() <= max_bytes {
+        return Ok(());
+    }
+    let mut builder = BatchBuilder::new(Compression::None);
+    for record in batch {
+        record.append_to(&mut builder, record.timestamp);
+    }
+    let (name, bytes) = (&topic.name, builder.len_bytes());
+    let message = match batch.len() {
+        _ if bytes <= max_bytes => return Ok(()),
+        1 => format!(
+            "a record needs {bytes} bytes, but topic {name} accepts at most {max_bytes}: raise its max.message.bytes"
+        ),
+        count => format!(
+            "the {count} records for partition {partition} need {bytes} bytes, but topic {name} accepts at most {max_bytes}: send fewer in one call, or raise max.message.bytes"
+        ),
+    };
+    Err(BrokerError::new(Reason::BatchTooLarge, message))
+}
+
+/// Combines the results of the partitions. An error that no repetition removes comes first.
+fn all_stored(results: Vec<Result<Stored, BrokerError>>) -> Result<Vec<Stored>, BrokerError> {
+    let errors = || results.iter().filter_map(|it| it.as_ref().err());
+    let Some(error) = errors().min_by_key(|it| it.reason.is_retryable()) else {
+        return results.into_iter().collect();
+    };
+    let refused = errors().filter(|it| it.outcome == Outcome::Definite);
+    if refused.count() == results.len() {
+        return Err(error.clone());
+    }
+    let advice = match error.reason.is_retryable() {
+        true => "repeat the same request to store the others",
+        false => "a new producer would store them again",
+    };
+    let message = format!("{}; some records may be stored: {advice}", error.message);
+    Err(BrokerError::indefinite(error.reason, message))
+}

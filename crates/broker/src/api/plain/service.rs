@@ -1,0 +1,75 @@
+//! The gRPC service `quipu.peer.v1.Records`.
+
+use std::sync::Arc;
+
+use quipu_metadata::{BrokerError, Reason};
+use quipu_model::{PartitionId, PartitionKey};
+use quipu_node::{LeaderCall, Payload};
+use quipu_proto::peer::v1::{
+    RecordsCall, RecordsReply,
+    records_call::Operation,
+    records_server::{Records, RecordsServer},
+};
+use quipu_transport::{GrpcService, MAX_MESSAGE_BYTES};
+use tonic::{Request, Response, Status};
+
+use super::{append::append_here, member::SyncMember, peer::topic_id, read::Read, until_stop};
+use crate::api::Services;
+
+pub(in crate::api) fn node_service(services: Arc<Services>) -> impl GrpcService {
+    RecordsServer::new(RecordsService(services)).max_decoding_message_size(MAX_MESSAGE_BYTES)
+}
+
+/// Performs the operations that other nodes send.
+struct RecordsService(Arc<Services>);
+
+impl RecordsService {
+    async fn perform(&self, call: RecordsCall) -> Result<RecordsReply, BrokerError> {
+        let services = &*self.0;
+        let key = PartitionKey {
+            topic: topic_id(&call.topic_id)?,
+            partition: PartitionId::new(call.partition),
+        };
+        let mut reply = RecordsReply::default();
+        match call.operation {
+            Some(Operation::Append(batch)) => {
+                let stored = append_here(services, key, batch, Payload::Encoded).await?;
+                (reply.offset, reply.duplicate) = (stored.base.get(), stored.is_duplicate);
+            }
+            Some(Operation::Read(read)) => {
+                let read = Read::decode(services, &read).ok_or_else(unknown_operation_error)?;
+                let read = until_stop(&services.node, read.perform(key)).await??;
+                reply.offset = read.offsets.start.get();
+                reply.next_offset = read.offsets.end.get();
+                reply.end_offset = read.end.get();
+                reply.batches = read.batches;
+            }
+            Some(Operation::Sync(sync)) => {
+                let member = SyncMember::decode(services, sync)?.perform(key).await?;
+                reply.member = Some((&member).into());
+            }
+            None => return Err(unknown_operation_error()),
+        }
+        Ok(reply)
+    }
+}
+
+fn unknown_operation_error() -> BrokerError {
+    BrokerError::new(
+        Reason::UpgradeRequired,
+        "the leader does not know the requested operation: upgrade all nodes first",
+    )
+}
+
+#[tonic::async_trait]
+impl Records for RecordsService {
+    async fn call(&self, request: Request<RecordsCall>) -> Result<Response<RecordsReply>, Status> {
+        let performed = self.perform(request.into_inner()).await;
+        Ok(Response::new(performed.unwrap_or_else(|error| {
+            RecordsReply {
+                error: Some(error.into()),
+                ..RecordsReply::default()
+            }
+        })))
+    }
+}

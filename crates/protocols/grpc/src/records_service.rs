@@ -1,0 +1,217 @@
+//! The service `quipu.v1.Records`.
+
+use std::time::Duration;
+
+use quipu_broker::{
+    BrokerError,
+    api::{Fetch, GroupId, PartitionRead, ReadBatches, ReadFrom, Resource, Traffic, decode_record},
+};
+use quipu_model::{Offset, PartitionId, TimestampMs, TopicId, acl::Operation, batch::Record};
+use quipu_proto::v1::{
+    AppendRequest, AppendResponse, AppendedRecord, CloseConsumerRequest, CloseConsumerResponse,
+    FetchedRecord, OpenConsumerRequest, OpenConsumerResponse, OpenProducerRequest,
+    OpenProducerResponse, PlainRecord, PollRequest, PollResponse, ReadRequest, ReadResponse,
+    StoredRecord, read_request::Start, records_server::Records,
+};
+use tonic::{Request, Response, Status};
+
+use crate::{
+    convert::{self, invalid_request_error},
+    decoded::DecodedRecords,
+    produce,
+    session::accept,
+    throttle::ResponseMemory,
+    tokens,
+};
+
+/// The maximum number of records that one call appends or polls.
+const MAX_RECORDS: usize = 10_000;
+const DEFAULT_POLL_RECORDS: usize = 500;
+const MAX_POLL_BYTES: usize = 1 << 20;
+/// A poll reads at most this much for each record that it may return, because it drops the rest.
+const MAX_READ_BYTES_PER_RECORD: usize = 2 << 10;
+
+/// Serves plain records.
+#[derive(Clone, Debug)]
+pub(crate) struct RecordsService;
+
+#[tonic::async_trait]
+impl Records for RecordsService {
+    async fn open_producer(
+        &self,
+        request: Request<OpenProducerRequest>,
+    ) -> Result<Response<OpenProducerResponse>, Status> {
+        let (session, request) = accept(request)?;
+        let token = session.plain().open_producer(&request.topic).await?;
+        let producer = tokens::encode_producer(&token);
+        Ok(Response::new(OpenProducerResponse { producer }))
+    }
+
+    async fn append(
+        &self,
+        request: Request<AppendRequest>,
+    ) -> Result<Response<AppendResponse>, Status> {
+        let (session, request) = accept(request)?;
+        let token = tokens::decode_producer(&request.producer)?;
+        session.check(Operation::Write, Resource::Topic(token.topic.as_str()))?;
+        let records = records_to_append(request.records, session.now())?;
+        let (next, places) = session.plain().append(&token, records).await?;
+        let places = places.into_iter().map(|it| AppendedRecord {
+            partition: it.partition.get(),
+            offset: it.offset.get(),
+            duplicate: it.is_duplicate,
+        });
+        let throttle = session.records().throttle_time(Traffic::Produce);
+        Ok(Response::new(AppendResponse {
+            producer: tokens::encode_producer(&next),
+            records: places.collect(),
+            throttle_time_ms: convert::throttle_ms(throttle),
+        }))
+    }
+
+    async fn read(&self, request: Request<ReadRequest>) -> Result<Response<ReadResponse>, Status> {
+        let (session, request) = accept(request)?;
+        session.check(Operation::Read, Resource::Topic(&request.topic))?;
+        let (records, partition) = (session.records(), PartitionId::new(request.partition));
+        let max_bytes = convert::max_bytes(request.max_bytes).min(Fetch::MAX_BYTES);
+        let read = PartitionRead {
+            from: read_from(request.start),
+            isolation: convert::isolation(request.isolation)?,
+            max_bytes: max_bytes.min(records.max_fetch_bytes()),
+            max_wait: Duration::from_millis(request.max_wait_ms.into()),
+        };
+        let topic = (request.topic.as_str(), topic_id(&request.topic_id)?);
+        let (topic, read) = session.plain().read(topic, partition, read).await?;
+        let _read = records.take_response_memory(read.batches.len())?;
+        let decoded =
+            DecodedRecords::new(read.batches, read.offsets, max_bytes, usize::MAX).await?;
+        let held = ResponseMemory::from(records.take_response_memory(decoded.bytes)?);
+        let mut response = Response::new(ReadResponse {
+            records: stored_records(partition, decoded.records).collect(),
+            next_offset: decoded.next.get(),
+            end_offset: read.end.get(),
+            topic_id: topic.id.to_string(),
+            partitions: topic.assignments.len() as u32,
+            throttle_time_ms: convert::throttle_ms(records.charge_fetch(decoded.bytes)),
+        });
+        response.extensions_mut().insert(held);
+        Ok(response)
+    }
+
+    async fn open_consumer(
+        &self,
+        request: Request<OpenConsumerRequest>,
+    ) -> Result<Response<OpenConsumerResponse>, Status> {
+        let (session, request) = accept(request)?;
+        let group = GroupId::new(&request.group).map_err(BrokerError::from)?;
+        let opening = session
+            .plain()
+            .open_consumer(group, &request.topic, request.skip_deleted);
+        let consumer = tokens::encode_consumer(&opening.await?);
+        Ok(Response::new(OpenConsumerResponse { consumer }))
+    }
+
+    async fn poll(&self, request: Request<PollRequest>) -> Result<Response<PollResponse>, Status> {
+        let (session, request) = accept(request)?;
+        let token = tokens::decode_consumer(&request.consumer)?;
+        let max_records = match request.max_records {
+            0 => DEFAULT_POLL_RECORDS,
+            records => MAX_RECORDS.min(records as usize),
+        };
+        let max_bytes = MAX_POLL_BYTES.min(session.records().max_fetch_bytes());
+        let read_bytes = max_bytes.min(max_records * MAX_READ_BYTES_PER_RECORD);
+        let (mut token, reads) = session.plain().poll(token, read_bytes).await?;
+        let read_bytes = reads.iter().map(|(_, read)| read.batches.len()).sum();
+        let _read = session.records().take_response_memory(read_bytes)?;
+        let (mut records, mut bytes) = (Vec::new(), 0);
+        for (
+            partition,
+            ReadBatches {
+                batches, offsets, ..
+            },
+        ) in reads
+        {
+            let (free_bytes, free_records) = (max_bytes - bytes, max_records - records.len());
+            let decoded = DecodedRecords::new(batches, offsets, free_bytes, free_records).await?;
+            token.advance(partition, decoded.next);
+            records.extend(stored_records(partition, decoded.records));
+            bytes += decoded.bytes;
+            if bytes >= max_bytes || records.len() >= max_records {
+                break;
+            }
+        }
+        let held = ResponseMemory::from(session.records().take_response_memory(bytes)?);
+        let mut response = Response::new(PollResponse {
+            consumer: tokens::encode_consumer(&token),
+            records,
+            partitions: token.member.owned.keys().map(|it| it.get()).collect(),
+            throttle_time_ms: convert::throttle_ms(session.records().charge_fetch(bytes)),
+        });
+        response.extensions_mut().insert(held);
+        Ok(response)
+    }
+
+    async fn close_consumer(
+        &self,
+        request: Request<CloseConsumerRequest>,
+    ) -> Result<Response<CloseConsumerResponse>, Status> {
+        let (session, request) = accept(request)?;
+        let token = tokens::decode_consumer(&request.consumer)?;
+        session.plain().close_consumer(token).await?;
+        Ok(Response::new(CloseConsumerResponse {}))
+    }
+}
+
+fn records_to_append(
+    records: Vec<PlainRecord>,
+    now: TimestampMs,
+) -> Result<Vec<Record>, BrokerError> {
+    let count = records.len();
+    if !(1..=MAX_RECORDS).contains(&count) {
+        return Err(invalid_request_error(format!(
+            "the request has {count} records: send 1 to {MAX_RECORDS} in one call"
+        )));
+    }
+    let convert = |record| {
+        Ok(Record {
+            timestamp: produce::timestamp(&record, now)?,
+            ..decode_record(record, Offset::ZERO)
+        })
+    };
+    records.into_iter().map(convert).collect()
+}
+
+fn read_from(start: Option<Start>) -> ReadFrom {
+    match start {
+        None => ReadFrom::NotBefore(Offset::ZERO),
+        Some(Start::Offset(offset)) => ReadFrom::Offset(Offset::new(offset)),
+        Some(Start::TimestampMs(time)) => ReadFrom::Time(TimestampMs::new(time)),
+        Some(Start::Latest(_)) => ReadFrom::Latest,
+    }
+}
+
+fn topic_id(text: &str) -> Result<Option<TopicId>, BrokerError> {
+    match TopicId::parse(text) {
+        None if !text.is_empty() => Err(invalid_request_error(
+            "topic_id is not a UUID: pass the one from an earlier response, or omit it",
+        )),
+        id => Ok(id),
+    }
+}
+
+fn stored_records(
+    partition: PartitionId,
+    records: Vec<FetchedRecord>,
+) -> impl Iterator<Item = StoredRecord> {
+    records.into_iter().map(move |fetched| {
+        let record = fetched.record.unwrap_or_default();
+        StoredRecord {
+            partition: partition.get(),
+            offset: fetched.offset,
+            key: record.key,
+            value: record.value,
+            headers: record.headers,
+            timestamp_ms: record.timestamp_ms,
+        }
+    })
+}

@@ -1,0 +1,79 @@
+//! Calls to nodes that do not lead the partition or the group. `tests/grpc/run` also kills nodes.
+
+use quipu_broker::Membership;
+use quipu_model::NodeId;
+use quipu_proto::v1::{self, ErrorReason, read_request::Start};
+
+use super::client::{Client, read_request, reason, values};
+use crate::{queues::client::eventually, support::Node};
+
+#[tokio::test]
+async fn any_node_continues_what_another_one_has_begun() {
+    let first = Node::start().await;
+    let second = Node::start_with(|config| {
+        config.node_id = NodeId::new(2);
+        config.membership = Membership::Join(vec![first.grpc_address().to_string()]);
+    })
+    .await;
+    eventually(async || first.cluster().await.nodes.len() == 2).await;
+    let topic = v1::CreateTopicRequest {
+        name: "orders".to_owned(),
+        partitions: 6,
+        replication_factor: 1,
+        ..Default::default()
+    };
+    first.admin().await.create_topic(topic).await.unwrap();
+    // Each call goes to both nodes, so one of them has no replica of its partition.
+    let clients = [Client::of(&first).await, Client::of(&second).await];
+
+    let (producer, texts) = (clients[1].producer("orders").await, ["ada:a", "bob:b"]);
+    clients[0].append(&producer, &texts).await.unwrap();
+    let at = |offset| v1::ReadRequest {
+        start: Some(Start::Offset(offset)),
+        max_wait_ms: 10_000,
+        ..read_request("orders", 5)
+    };
+    for client in &clients {
+        let again = client.append(&producer, &texts).await.unwrap();
+        assert!(
+            again
+                .records
+                .iter()
+                .all(|it| it.duplicate && it.offset == 0)
+        );
+        let other = client.append(&producer, &["ada:other"]).await;
+        assert_eq!(reason(other), ErrorReason::ProducerFenced);
+        assert_eq!(client.stored("orders").await, ["a", "b"]);
+        assert_eq!(
+            reason(client.read(at(9)).await),
+            ErrorReason::OffsetOutOfRange
+        );
+    }
+    let (here, there, ()) = tokio::join!(
+        clients[0].read(at(1)),
+        clients[1].read(at(1)),
+        clients[0].fill("orders", &["ada:c"]),
+    );
+    for read in [here, there] {
+        assert_eq!(values(&read.unwrap().records), ["c"]);
+    }
+
+    let (mut consumer, mut received) = (clients[0].consumer("orders", false).await, Vec::new());
+    for client in clients.iter().cycle().take(3) {
+        let polled = client.records(&mut consumer, 1).await.unwrap();
+        received.extend(values(&polled.records));
+        consumer = polled.consumer;
+    }
+    assert_eq!(received, ["b", "a", "c"]);
+    for client in &clients {
+        client.close(&consumer).await.unwrap();
+    }
+    for client in &clients {
+        assert_eq!(
+            reason(client.poll(&consumer, 1).await),
+            ErrorReason::UnknownMember
+        );
+    }
+    second.stop().await;
+    first.stop().await;
+}

@@ -1,0 +1,8 @@
+//! The service `Records`.
+#![allow(clippy::unwrap_used, reason = "test helpers may panic")]
+
+pub(crate) mod client;
+mod consumer;
+mod forwarding;
+mod producer;
+mod reading;
