@@ -13,7 +13,7 @@ mod groups;
 mod listener;
 mod monitor;
 mod operations;
-mod plain;
+pub(crate) mod plain;
 mod queue_rights;
 mod queues;
 mod records;
@@ -35,7 +35,7 @@ use std::{net::IpAddr, sync::Arc, time::Duration};
 use futures::future::BoxFuture;
 use quipu_metadata::BrokerError;
 use quipu_model::{NodeId, TimestampMs};
-use quipu_transport::{Acceptor, GrpcServer};
+use quipu_transport::Acceptor;
 use uuid::Uuid;
 
 use crate::config::ListenerConfig;
@@ -150,16 +150,6 @@ impl BrokerApi {
     /// Returns the acceptor, which applies TLS and the limits before authentication.
     pub fn acceptor(&self) -> Acceptor {
         self.acceptor.clone()
-    }
-
-    /// Adds the service through which other nodes reach this one for [`PlainCalls`]. A named
-    /// listener serves only clients, so its server stays as it is.
-    #[must_use]
-    pub fn serve_plain_calls_of_nodes(&self, server: GrpcServer) -> GrpcServer {
-        match self.listener.name() {
-            Some(_) => server,
-            None => server.add_node_service(plain::node_service(Arc::clone(&self.services))),
-        }
     }
 
     /// Applies the quota for the new connections of a client's address. It waits for at most a

@@ -19,7 +19,8 @@ use quipu_node::{
 use quipu_proto::peer::v1::{
     controller_server::ControllerServer, exchanges_server::ExchangesServer,
     health_server::HealthServer, lag_server::LagServer, queues_server::QueuesServer,
-    streams_server::StreamsServer, transactions_server::TransactionsServer,
+    records_server::RecordsServer, streams_server::StreamsServer,
+    transactions_server::TransactionsServer,
 };
 use quipu_queues::{Queues, QueuesService};
 use quipu_replication::Replicator;
@@ -35,7 +36,7 @@ use tonic::service::Routes;
 
 use crate::{
     access::Access,
-    api::{BrokerApi, Services, amqp::AmqpMetrics, redis::RedisMetrics},
+    api::{BrokerApi, Services, amqp::AmqpMetrics, plain::RecordsService, redis::RedisMetrics},
     cluster::{ControllerService, NodeHost, set_peers},
     config::BrokerConfig,
     failure::NodeFailure,
@@ -88,6 +89,7 @@ pub(crate) struct PeerServices {
     pub(crate) transactions: TransactionsServer<TransactionsService>,
     pub(crate) health: HealthServer<HealthService>,
     pub(crate) lag: LagServer<LagService>,
+    pub(crate) records: RecordsServer<RecordsService>,
 }
 
 impl Parts {
@@ -176,6 +178,8 @@ impl Parts {
             ..
         } = &*self.services;
         PeerServices {
+            records: RecordsServer::new(RecordsService(Arc::clone(&self.services)))
+                .max_decoding_message_size(MAX_MESSAGE_BYTES),
             controller: ControllerServer::new(ControllerService {
                 node: Arc::clone(node),
                 host: Arc::clone(&self.host),
@@ -217,6 +221,7 @@ impl Parts {
             .add_service(services.transactions)
             .add_service(services.health)
             .add_service(services.lag)
+            .add_service(services.records)
     }
 
     /// Resolves when the node has failed and cannot continue.

@@ -453,4 +453,5 @@ fn grpc_server(parts: &Parts, listener: TcpListener, config: &BrokerConfig) -> G
     .add_node_service(peers.transactions)
     .add_node_service(peers.health)
     .add_node_service(peers.lag)
+    .add_node_service(peers.records)
 }

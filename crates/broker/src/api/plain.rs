@@ -17,7 +17,7 @@ use quipu_metadata::{BrokerError, Reason, Topic};
 use quipu_model::{PartitionId, TopicId};
 use quipu_node::Node;
 
-pub(super) use self::service::node_service;
+pub(crate) use self::service::RecordsService;
 pub use self::{
     consumer::ConsumerToken,
     member::PollingMember,

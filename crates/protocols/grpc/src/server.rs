@@ -60,8 +60,7 @@ pub fn serve(api: BrokerApi, server: GrpcServer) -> BoxFuture<'static, ()> {
         // The definitions of a large installation have several megabytes.
         let amqp = AmqpServer::new(AmqpService).max_decoding_message_size(MAX_MESSAGE_BYTES);
         let (reporter, health) = tonic_health::server::health_reporter();
-        let server = api
-            .serve_plain_calls_of_nodes(server)
+        let server = server
             .add_client_service(checked(&api, log))
             .add_client_service(checked(&api, records))
             .add_client_service(checked(&api, admin))

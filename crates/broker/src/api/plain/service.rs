@@ -6,22 +6,15 @@ use quipu_metadata::{BrokerError, Reason};
 use quipu_model::{PartitionId, PartitionKey};
 use quipu_node::{LeaderCall, Payload};
 use quipu_proto::peer::v1::{
-    RecordsCall, RecordsReply,
-    records_call::Operation,
-    records_server::{Records, RecordsServer},
+    RecordsCall, RecordsReply, records_call::Operation, records_server::Records,
 };
-use quipu_transport::{GrpcService, MAX_MESSAGE_BYTES};
 use tonic::{Request, Response, Status};
 
 use super::{append::append_here, member::SyncMember, peer::topic_id, read::Read, until_stop};
 use crate::api::Services;
 
-pub(in crate::api) fn node_service(services: Arc<Services>) -> impl GrpcService {
-    RecordsServer::new(RecordsService(services)).max_decoding_message_size(MAX_MESSAGE_BYTES)
-}
-
 /// Performs the operations that other nodes send.
-struct RecordsService(Arc<Services>);
+pub(crate) struct RecordsService(pub(crate) Arc<Services>);
 
 impl RecordsService {
     async fn perform(&self, call: RecordsCall) -> Result<RecordsReply, BrokerError> {
