@@ -115,6 +115,9 @@ struct Options {
     /// Give the operator many idle topics and queues, and count their work.
     #[arg(long, requires = "operator", conflicts_with_all = ["mutant", "mutants"])]
     crowd: bool,
+    /// Use the calls of the gRPC service Records, while one machine after another fails.
+    #[arg(long, requires = "operator", conflicts_with_all = ["crowd", "mutant", "mutants"])]
+    plain: bool,
     /// Run every mutant until an invariant detects it, for at most `--seeds` seeds each.
     #[arg(long)]
     mutants: bool,
@@ -163,7 +166,11 @@ impl Options {
             groups: groups && !brokers,
             brokers,
             operator: self.operator || self.mutant.is_some_and(Mutant::needs_operator),
-            crowd: self.crowd,
+            scenario: match (self.crowd, self.plain) {
+                (true, _) => operator::Scenario::Crowd,
+                (_, true) => operator::Scenario::Plain,
+                _ => operator::Scenario::RandomSteps,
+            },
             bucket: self.bucket || self.mutant.is_some_and(Mutant::needs_bucket),
             front: self.front.or(self.mutant.and_then(Mutant::front)),
             queues,

@@ -75,8 +75,7 @@ pub(crate) struct Plan {
     pub(crate) brokers: bool,
     /// Whether the random operator runs instead of all other faults and clients.
     pub(crate) operator: bool,
-    /// Whether the operator has many idle topics instead of random steps.
-    pub(crate) crowd: bool,
+    pub(crate) scenario: operator::Scenario,
     /// Whether the brokers have a bucket.
     pub(crate) bucket: bool,
     /// The front whose clients run on the brokers instead of the others.
@@ -201,12 +200,9 @@ struct Simulation {
 impl Simulation {
     async fn run(&self) {
         let cluster = &self.cluster;
-        if self.plan.crowd {
-            let running = operator::crowd::run(cluster, self.plan.seed);
-            return cluster.invariants.note(running.await);
-        }
         if self.plan.operator {
-            let running = operator::run(cluster, self.plan.seed, self.plan.fault_duration);
+            let (plan, duration) = (&self.plan, self.plan.fault_duration);
+            let running = plan.scenario.run(cluster, plan.seed, duration);
             return cluster.invariants.note(running.await);
         }
         join_all(cluster.nodes.iter().map(|node| cluster.start(*node))).await;

@@ -14,11 +14,12 @@
 
 mod checks;
 mod commands;
-pub(crate) mod crowd;
+mod crowd;
 mod disks;
 mod fleet;
 mod links;
 mod machine;
+mod plain;
 mod records;
 mod recovery;
 mod remedies;
@@ -82,8 +83,27 @@ struct Operator {
     may_recover: bool,
 }
 
+/// What happens to the machines.
+#[derive(Clone, Copy, Debug)]
+pub(crate) enum Scenario {
+    RandomSteps,
+    Crowd,
+    Plain,
+}
+
+impl Scenario {
+    /// Only the random steps last for `duration`.
+    pub(crate) async fn run(self, cluster: &Cluster, seed: u64, duration: Duration) -> Check {
+        match self {
+            Self::RandomSteps => run(cluster, seed, duration).await,
+            Self::Crowd => crowd::run(cluster, seed).await,
+            Self::Plain => plain::run(cluster, seed).await,
+        }
+    }
+}
+
 /// Takes steps for about `duration`, and then checks the cluster without faults.
-pub(crate) async fn run(cluster: &Cluster, seed: u64, duration: Duration) -> Check {
+async fn run(cluster: &Cluster, seed: u64, duration: Duration) -> Check {
     let mut operator = Operator::new(cluster, seed);
     operator.install().await?;
     let end = Instant::now() + duration;
