@@ -229,8 +229,8 @@ def test_direct_reply_to_needs_one_consumer_with_auto_ack(client):
         client.publish(unique("requests"), "question", reply_to=REPLY_TO)
     with client.refused(406):
         client.consume(REPLY_TO)
+    client.consume(REPLY_TO, auto_ack=True)
     with client.refused(406):
-        client.consume(REPLY_TO, auto_ack=True)
         client.consume(REPLY_TO, auto_ack=True)
 
 

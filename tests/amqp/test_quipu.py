@@ -192,8 +192,10 @@ def test_if_empty_deletes_no_record_that_another_protocol_has_stored(client):
             time.sleep(number / 1000)
             try:
                 client.channel.queue_delete(queue, if_empty=True)
-            except pika.exceptions.ChannelClosedByBroker:
+            except pika.exceptions.ChannelClosedByBroker as refusal:
+                assert refusal.reply_code == 406, refusal
                 client.channel = client.connection.channel()
+                assert client.get(queue).body == b"kept", number
                 continue
             assert producing.result().returncode != 0, number
 
@@ -211,3 +213,4 @@ def test_if_empty_deletes_no_confirmed_mandatory_message(client, connect):
             except (pika.exceptions.UnroutableError, pika.exceptions.NackError):
                 continue
             assert deleting.exception(TIMEOUT).reply_code == 406, number
+            assert client.get(queue).body == b"kept", number
