@@ -26,13 +26,13 @@ jobs:
           - name: lints
             steps: lint clippy
           - name: tests
-            steps: build test
+            steps: build test readme
           - name: samples
             steps: downloads release sim-sample clients-sample chaos-sample
     steps:
       - uses: actions/checkout@v4
+      # The linters, grpcurl and Redis come from conda-forge.
       - uses: mamba-org/setup-micromamba@v2
-        if: matrix.name == 'lints'
       - uses: actions/cache@v4
         with:
           path: |
@@ -65,7 +65,7 @@ jobs:
       - run: cargo build --locked -p quipu -p quipu-export
       - run: QUIPU=$PWD/target/debug/quipu tests/macos/smoke
       # macOS starts a shell with a limit of 256 open files.
-      - run: ulimit -n 10240 && cargo test --locked -p quipu-model -p quipu-storage
+      - run: ulimit -n 10240 && cargo test --locked -p quipu-io -p quipu-model -p quipu-storage
 
   advisories:
     name: Security advisories of dependencies
@@ -81,10 +81,22 @@ jobs:
     name: Everything, nightly
     if: github.event_name == 'schedule'
     runs-on: ubuntu-latest
-    timeout-minutes: 150
+    timeout-minutes: 180
     steps:
+      # The test of the upgrade builds the previous release from the history.
       - uses: actions/checkout@v4
+        with:
+          fetch-depth: 0
       - uses: mamba-org/setup-micromamba@v2
       - run: |
           sudo --preserve-env env "PATH=$PATH" sh -c \
             'git config --global --add safe.directory "*" && .ci/run --all'
+
+  seeds:
+    name: Simulation with new seeds, nightly
+    if: github.event_name == 'schedule'
+    runs-on: ubuntu-latest
+    timeout-minutes: 90
+    steps:
+      - uses: actions/checkout@v4
+      - run: .ci/new-seeds
