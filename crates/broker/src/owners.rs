@@ -135,5 +135,7 @@ pub(crate) fn notes(image: &MetadataImage) -> Vec<String> {
         ))
     });
     let ambiguity = quipu_metadata::ambiguity_note(image);
-    deletions.take(MAX_LISTED).chain(ambiguity).collect()
+    let notes = deletions.take(MAX_LISTED).chain(ambiguity);
+    let notes = notes.chain(quipu_metadata::renaming_note(image));
+    notes.collect()
 }

@@ -35,6 +35,7 @@ use crate::{
     assignment::node_ids,
     cluster_config::{MAX_PARTITIONS, MAX_REPLICATION_FACTOR},
     error::{BrokerError, Reason},
+    image::check_name_is_free,
     placement::Placement,
     registration::{check_feature_level, register_node},
     settings::{StoredSettings, check_min_insync_replicas},
@@ -337,6 +338,7 @@ fn create_coordinator_topic(
     }
     check_formed(image, name, Reason::CoordinatorLoading)?;
     missed::check_recovered(image)?;
+    check_name_is_free(image, name)?;
     let mut placement = Placement::new(image, down);
     let factor = placement.node_count().clamp(1, DEFAULT_REPLICATION_FACTOR);
     let config = match id == MetadataImage::KEYS_TOPIC_ID {

@@ -6,6 +6,7 @@
 
 use quipu_model::TopicName;
 use quipu_proto::internal::v1::metadata_record::Record;
+use uuid::{Uuid, Version};
 
 use crate::{
     cluster_config::{AMQP_TOPIC, BucketConfig, ClusterConfig, KEYS_TOPIC, TRANSACTIONS_TOPIC},
@@ -29,6 +30,8 @@ pub const SIGNED_USERS_LEVEL: u32 = 10;
 pub const STREAM_EXPIRY_LEVEL: u32 = 10;
 /// The level from which durable auto-delete queues are replicated. An older node would keep them.
 pub const AUTO_DELETE_LEVEL: u32 = 10;
+/// The level from which users' topics with reserved names have other names.
+pub(crate) const RENAMED_LEVEL: u32 = 10;
 /// The level of cancelled drains, returning nodes, pinned placements and Kafka's stored settings.
 pub const LIFECYCLE_LEVEL: u32 = 9;
 /// The level of the state of Redis streams, and of the key store.
@@ -48,9 +51,16 @@ pub const TRANSACTIONS_LEVEL: u32 = 2;
 /// reveal their secrets, and let any client with rights on a group change them.
 const PUSH_LEVEL: u32 = 3;
 
+/// Returns whether a topic has a random id. The ids of internal topics are fixed or derived.
+pub(crate) fn is_client_topic(id: &[u8]) -> bool {
+    Uuid::from_slice(id).is_ok_and(|it| it.get_version() == Some(Version::Random))
+}
+
 /// Returns the lowest level that knows a record.
 pub fn level_of(record: &Record) -> u32 {
     match record {
+        // A user can have chosen the name before it was reserved.
+        Record::TopicCreated(topic) if is_client_topic(&topic.topic_id) => 0,
         Record::TopicCreated(topic) if topic.name == TRANSACTIONS_TOPIC => TRANSACTIONS_LEVEL,
         Record::GroupConfigChanged(it) if it.config.keys().any(|name| is_push_setting(name)) => {
             PUSH_LEVEL

@@ -2,6 +2,7 @@
 
 mod error;
 mod nodes;
+mod renamed;
 mod restore;
 mod roles;
 mod snapshot;
@@ -26,8 +27,8 @@ use uuid::Uuid;
 
 pub(crate) use self::roles::{enables_stream, resembles_amqp, role_record};
 use self::topics::Topics;
-pub(crate) use self::{error::ImageError, topics::Held};
-pub use self::{nodes::RegisteredNode, roles::redis_stream};
+pub(crate) use self::{error::ImageError, renamed::check_name_is_free, topics::Held};
+pub use self::{nodes::RegisteredNode, renamed::renaming_note, roles::redis_stream};
 use crate::{
     access,
     assignment::{self, Assignment},
@@ -424,8 +425,8 @@ impl MetadataImage {
     }
 
     fn create_topic(&mut self, created: TopicCreated) -> Result<(), ImageError> {
-        let name = TopicName::new(&created.name)?;
         let id = topic_id(&created.topic_id, "TopicCreated")?;
+        let name = renamed::name_in_image(self, &created.name, id)?;
         if self.topic(&name).is_some() || self.topic_by_id(id).is_some() {
             return Err(ImageError::DuplicateTopic { name });
         }

@@ -60,7 +60,7 @@ pub use group_configs::{
     is_push_setting, is_reserved_label, queue_setting, queue_topics,
 };
 pub use history::{HistoryEntry, HistoryPage};
-pub use image::{METADATA_KEY, MetadataImage, RegisteredNode, Topic, redis_stream};
+pub use image::{METADATA_KEY, MetadataImage, RegisteredNode, Topic, redis_stream, renaming_note};
 pub use migration::{ambiguity_note, lacks_role, plan_roles};
 pub use new_topic::NewTopic;
 pub use node_state::NodeState;
