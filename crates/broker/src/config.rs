@@ -4,7 +4,7 @@ use std::{net::SocketAddr, num::NonZeroU64, path::PathBuf, time::Duration};
 
 use quipu_auth::{SecretString, TokenRules};
 use quipu_bucket::SecretsKey;
-use quipu_metadata::NodeAddress;
+use quipu_metadata::{FEATURE_LEVEL, NodeAddress};
 use quipu_model::{NodeId, acl::Principal};
 use quipu_storage::StoreConfig;
 use quipu_transport::{ListenerProtocol, tls::TlsConfig};
@@ -64,6 +64,9 @@ pub struct BrokerConfig {
     pub further_grpc_listeners: Vec<ListenerConfig>,
     /// Whether a node with an empty data directory takes a new id if the cluster knows its own.
     pub rejoin: bool,
+    /// The feature level that the node registers. [`Broker::start`](crate::Broker::start) lowers it
+    /// to the value of `QUIPU_HOLD_FEATURE_LEVEL`.
+    pub feature_level: u32,
     /// The number of partitions of a new topic if neither the client nor the cluster sets it.
     pub default_partitions: u32,
     /// The maximum number of bytes that clients may use: one half for fetch responses, three
@@ -118,6 +121,7 @@ impl BrokerConfig {
             kafka_listeners: Vec::new(),
             further_grpc_listeners: Vec::new(),
             rejoin: false,
+            feature_level: FEATURE_LEVEL,
             default_partitions: 1,
             memory_bytes: 512 << 20,
             max_connections: 4096,

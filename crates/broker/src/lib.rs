@@ -13,6 +13,7 @@ mod directories;
 mod directory_notes;
 mod events;
 mod failure;
+mod feature_level;
 mod health;
 mod http;
 mod node;

@@ -25,6 +25,7 @@ use crate::{
     config::{BrokerConfig, Enforcement, Membership, reachable_address},
     directories::open_stores,
     failure::NodeFailure,
+    feature_level,
     health::not_ready_reason,
     http,
     rejoin::resolve_identity,
@@ -84,6 +85,8 @@ impl Broker {
         mut serve_grpc: Box<ServeGrpc<'a>>,
     ) -> BoxFuture<'a, Result<Self, StartError>> {
         Box::pin(async move {
+            let held = feature_level::of_process().map_err(StartError::Refused)?;
+            config.feature_level = config.feature_level.min(held);
             let (grpc_listener, grpc) = listen("gRPC", config.grpc_listen)?;
             let (http_listener, http) = listen("HTTP", config.http_listen)?;
             let addresses = Addresses { grpc, http };

@@ -137,5 +137,5 @@ pub(crate) fn notes(image: &MetadataImage) -> Vec<String> {
     let ambiguity = quipu_metadata::ambiguity_note(image);
     let notes = deletions.take(MAX_LISTED).chain(ambiguity);
     let notes = notes.chain(quipu_metadata::renaming_note(image));
-    notes.collect()
+    notes.chain(crate::feature_level::note(image)).collect()
 }

@@ -13,8 +13,8 @@ use futures::{FutureExt, future::BoxFuture};
 use prometheus_client::metrics::counter::Counter;
 use quipu_exchanges::Exchanges;
 use quipu_metadata::{
-    BrokerError, Controller, ControllerChannel, FEATURE_LEVEL, METADATA_KEY, MetadataImage,
-    NodeAddress, Reason, ReplayError, Replayer, derive_credentials,
+    BrokerError, Controller, ControllerChannel, METADATA_KEY, MetadataImage, NodeAddress, Reason,
+    ReplayError, Replayer, derive_credentials,
 };
 use quipu_model::{NodeId, TopicConfig, acl::Principal};
 use quipu_node::{Groups, Node, Reconciler, Transactions};
@@ -99,6 +99,7 @@ pub(crate) struct BootstrapConfig {
     /// Whether the metadata in the data directory has another voter than this node.
     has_grown: bool,
     rejoin: bool,
+    feature_level: u32,
 }
 
 impl BootstrapConfig {
@@ -146,6 +147,7 @@ impl BootstrapConfig {
             seeds,
             has_grown: false,
             rejoin: config.rejoin,
+            feature_level: config.feature_level,
         })
     }
 
@@ -529,7 +531,7 @@ impl Startup {
                 directory_id: self.stores.first().directory_id().to_vec().into(),
                 rack: self.bootstrap.rack.clone(),
                 kafka_address: self.bootstrap.advertised_kafka.clone(),
-                feature_level: FEATURE_LEVEL,
+                feature_level: self.bootstrap.feature_level,
                 first_user,
                 grpc_listeners: self.bootstrap.grpc_listeners.clone(),
                 kafka_listeners: self.bootstrap.kafka_listeners.clone(),

@@ -46,7 +46,8 @@ pub(crate) fn register_node(
         return Err(BrokerError::new(
             Reason::UpgradeRequired,
             format!(
-                "node {id} runs an older version that cannot read this cluster's metadata: upgrade it"
+                "node {id} registers feature level {}, but the cluster has used feature level {}: upgrade the node, and start it without QUIPU_HOLD_FEATURE_LEVEL",
+                node.feature_level, image.used_feature_level
             ),
         ));
     }
@@ -208,7 +209,7 @@ pub(crate) fn check_feature_level(
         Some(node) => Err(BrokerError::new(
             Reason::UpgradeRequired,
             format!(
-                "node {node} runs an older version that cannot apply this change: upgrade all nodes first"
+                "this change needs feature level {needed}, which node {node} lacks: upgrade all nodes first, and start them without QUIPU_HOLD_FEATURE_LEVEL"
             ),
         )),
         None => Ok(()),

@@ -10,6 +10,7 @@ mod recovery;
 mod replacement;
 mod snapshot;
 mod stale_answers;
+mod upgrade;
 
 use std::{
     process::Output,
