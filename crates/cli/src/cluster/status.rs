@@ -34,14 +34,23 @@ pub(super) async fn run(
     json: bool,
 ) -> Result<()> {
     let deadline = Instant::now() + wait.unwrap_or_default();
-    let (health, ignored) = loop {
+    let mut was_contradicted = false;
+    let (health, ignored, activity, resilience) = loop {
         let mut ignored = Vec::new();
         let health = check(connect, ignores_bucket.then_some(&mut ignored)).await;
         let is_healthy = health
             .as_ref()
             .is_ok_and(|health| count_faults(health) == 0);
-        if is_healthy || Instant::now() + CHECK_INTERVAL > deadline {
-            break (health?, ignored);
+        let is_last = Instant::now() + CHECK_INTERVAL > deadline;
+        if is_healthy || is_last {
+            let (mut health, (activity, resilience)) = (health?, details(connect).await);
+            let reasons = resilience.as_ref().map_or(&[][..], |it| &it.reasons);
+            let is_contradicted = is_healthy && add_lost_leaders(&mut health, reasons);
+            // Even without `wait`, a transfer of a leader gets the time of one more check.
+            if !is_contradicted || is_last && was_contradicted {
+                break (health, ignored, activity, resilience);
+            }
+            was_contradicted = true;
         }
         progress::show("the cluster is not healthy yet")?;
         tokio::time::sleep(CHECK_INTERVAL).await;
@@ -50,15 +59,6 @@ pub(super) async fn run(
     for problem in ignored.iter().take(MAX_PROBLEMS) {
         writeln!(stderr(), "warning: {}", line(problem))?;
     }
-    // The health is worth printing without this, and older brokers do not have it.
-    let (activity, resilience) = match connect.connect().await.map(|it| it.operations()) {
-        Ok(operations) => {
-            let (activity, resilience) =
-                tokio::join!(operations.activity(), operations.resilience());
-            (activity.unwrap_or_default(), resilience.ok())
-        }
-        Err(_) => Default::default(),
-    };
     let mut out = stdout().lock();
     if json {
         let mut object = to_json(&health);
@@ -80,6 +80,28 @@ pub(super) async fn run(
         "the cluster is not healthy: {problems} problem(s)"
     );
     Ok(())
+}
+
+/// The health is worth printing without these, and older brokers do not have them.
+async fn details(connect: &ConnectArgs) -> (Activity, Option<Resilience>) {
+    let Ok(operations) = connect.connect().await.map(|it| it.operations()) else {
+        return Default::default();
+    };
+    let (activity, resilience) = tokio::join!(operations.activity(), operations.resilience());
+    (activity.unwrap_or_default(), resilience.ok())
+}
+
+/// Adds the partitions that have lost their leaders between the check of the health and that of the
+/// resilience, which gave `reasons`. Returns whether there are any.
+fn add_lost_leaders(health: &mut ClusterHealth, reasons: &[String]) -> bool {
+    let known = health.problems.len();
+    let lost = reasons.iter().filter(|it| it.ends_with("has no leader"));
+    health.problems.extend(lost.map(|reason| HealthProblem {
+        kind: ProblemKind::NoLeader.into(),
+        message: format!("{reason}: an election may be in progress"),
+        ..HealthProblem::default()
+    }));
+    health.problems.len() > known
 }
 
 /// Counts the problems that make the cluster unhealthy. A warning about a certificate can last for
@@ -256,6 +278,7 @@ fn line(problem: &HealthProblem) -> String {
         return format!("{topic}/{}: {message}", ranges(&problem.partitions));
     }
     match format!("node {}", problem.node) {
+        _ if problem.node == 0 => message.clone(),
         // The message already starts with the node.
         node if message.starts_with(&node) => message.clone(),
         node => format!("{node}: {message}"),
@@ -368,6 +391,19 @@ mod tests {
         };
         assert_eq!(super::take_bucket_problems(&mut health), [problem(0)]);
         assert_eq!(health.problems, [full, 999].map(problem));
+    }
+
+    #[test]
+    fn a_leader_that_is_lost_after_the_check_makes_the_cluster_unhealthy() {
+        let mut health = ClusterHealth::default();
+        let reasons = ["t/0 has 1 replica(s)", "t/1 has no leader"].map(str::to_owned);
+        assert!(!super::add_lost_leaders(&mut health, &reasons[..1]));
+        assert!(super::add_lost_leaders(&mut health, &reasons));
+        let text = printed(health.problems);
+        assert!(
+            text.ends_with("\nt/1 has no leader: an election may be in progress\n"),
+            "{text}"
+        );
     }
 
     #[test]

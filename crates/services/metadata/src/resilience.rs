@@ -388,6 +388,7 @@ impl<'a> Group<'a> {
     fn weakness(&self) -> String {
         let fewest = self.sets.iter().map(Nodes::len).min().unwrap_or(0);
         match self.voters().find(|it| !self.sound.contains(it)) {
+            // `quipu cluster status` recognizes these words.
             _ if !self.known.is_led => "has no leader".to_owned(),
             Some(node) if fewest >= MIN_SPREAD => {
                 format!("cannot count on node {node}, which is down, behind or has a problem")
