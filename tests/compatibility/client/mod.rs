@@ -104,6 +104,15 @@ macro_rules! all_fields {
     };
 }
 
+/// A struct has exactly these fields, all of them public, so that a literal with them compiles.
+macro_rules! literal {
+    ($($path:ident)::+ { $($field:ident),* }) => {
+        const _: fn() = || {
+            let _ = $($path)::+ { $($field: any()),* };
+        };
+    };
+}
+
 /// An enum has these variants.
 macro_rules! variants {
     ($enum:ty {
@@ -126,4 +135,7 @@ mod release_40231c5;
 mod release_40231c5_reexports;
 mod release_bbb5521;
 mod release_bbb5521_reexports;
+mod release_f3b5dd26;
+mod release_f3b5dd26_literals;
+mod release_f3b5dd26_reexports;
 mod traits;
