@@ -5,9 +5,7 @@ use std::{
     path::{Path, PathBuf},
 };
 
-use quipu_tests::repository;
-
-use crate::source_rules::files_in;
+use crate::{files_in, repository};
 
 fn files() -> Vec<PathBuf> {
     let mut files = files_in(&[

@@ -46,7 +46,7 @@ type Modules = BTreeMap<ItemPath, Module>;
 #[test]
 fn modules_have_no_unexplained_cycles() {
     let mut found = Vec::new();
-    let mut manifests = crate::source_rules::files_in(&["crates"]);
+    let mut manifests = crate::files_in(&["crates"]);
     manifests.retain(|path| path.ends_with("Cargo.toml"));
     for manifest in manifests {
         let directory = manifest.parent().unwrap();

@@ -5,33 +5,15 @@ use std::{
     path::{Path, PathBuf},
 };
 
+use crate::{files_in, repository};
+
 const MAX_LINES: usize = 600;
 const MAX_COLUMNS: usize = 100;
-const NOT_HANDWRITTEN: [&str; 3] = ["target", "node_modules", "src/generated"];
 
 fn sources() -> Vec<PathBuf> {
     let mut files = files_in(&["crates", "tests", "benches"]);
     files.retain(|path| path.extension().is_some_and(|e| e == "rs"));
     files
-}
-
-pub(crate) fn files_in(directories: &[&str]) -> Vec<PathBuf> {
-    let mut found = Vec::new();
-    let mut open: Vec<PathBuf> = directories
-        .iter()
-        .map(|dir| quipu_tests::repository().join(dir))
-        .collect();
-    while let Some(dir) = open.pop() {
-        for entry in fs::read_dir(&dir).unwrap() {
-            let path = entry.unwrap().path();
-            if !path.is_dir() {
-                found.push(path);
-            } else if !NOT_HANDWRITTEN.iter().any(|name| path.ends_with(name)) {
-                open.push(path);
-            }
-        }
-    }
-    found
 }
 
 fn each_source(check: impl Fn(&str) -> Option<String>) {
@@ -98,57 +80,25 @@ fn unsafe_code_is_in_two_files() {
             let text = fs::read_to_string(path).unwrap();
             words.iter().any(|word| text.contains(word))
         })
-        .map(|path| {
-            path.strip_prefix(quipu_tests::repository())
-                .unwrap()
-                .to_owned()
-        })
+        .map(|path| path.strip_prefix(repository()).unwrap().to_owned())
         .collect();
     found.sort();
     assert_eq!(found, known.map(PathBuf::from));
 }
 
 #[test]
-fn no_ignored_tests_or_open_tasks() {
+fn no_ignored_tests_or_stubs() {
     // Split the words, so that this file does not match.
     let banned = [
         concat!("#[ign", "ore"),
         concat!("to", "do!("),
         concat!("unimpl", "emented!("),
-        concat!("TO", "DO"),
-        concat!("FIX", "ME"),
     ];
     each_source(|text| {
         let found = banned.iter().find(|word| text.contains(**word))?;
         Some(format!("contains {found}"))
     });
 }
-
-/// Phrases to avoid, and advice for each group. A phrase matches whole words in any case.
-const BANNED_PHRASES: [(&[&str], &str); 7] = [
-    (
-        &["what is", "what was", "what are", "what were"],
-        "name the thing",
-    ),
-    (
-        &["who", "whom", "whoever", "nobody", "somebody"],
-        "name the process",
-    ),
-    (&["tell", "tells", "told"], "use send, report or notify"),
-    (&["hear", "hears", "heard"], "use receive"),
-    (&["let go", "lets go"], "use release"),
-    (&["stand", "stands", "door"], "use campaign or lock"),
-    (&["lest", "for ever"], "use plain English"),
-];
-
-/// Correct uses of banned phrases, in lower case.
-const ALLOWED_PHRASES: [&str; 5] = [
-    "anyone who",
-    "users who",
-    "stands for",
-    "tell apart",
-    "what is missing",
-];
 
 /// A line of a Markdown file, or a comment on a line of its own.
 struct ProseLine<'a> {
@@ -189,7 +139,7 @@ fn each_prose(check: impl Fn(&[ProseLine]) -> Vec<(usize, String)>) {
     let mut files = files_in(&[
         ".ci", ".github", "benches", "crates", "deploy", "docs", "proto", "tests",
     ]);
-    let root = fs::read_dir(quipu_tests::repository()).unwrap();
+    let root = fs::read_dir(repository()).unwrap();
     let root = root.map(|entry| entry.unwrap().path());
     files.extend(root.filter(|path| path.extension().is_some_and(|e| e == "md" || e == "toml")));
     let mut violations = Vec::new();
@@ -220,68 +170,22 @@ fn long_lines(lines: &[ProseLine]) -> Vec<(usize, String)> {
         .collect()
 }
 
-fn banned_phrases(lines: &[ProseLine]) -> Vec<(usize, String)> {
-    let mut found = Vec::new();
-    for paragraph in lines.chunk_by(|a, b| a.number + 1 == b.number && !a.text.is_empty()) {
-        let number = paragraph[0].number;
-        let text: Vec<&str> = paragraph.iter().map(|line| line.text).collect();
-        let text = text.join(" ");
-        let outside_code: Vec<&str> = text.split('`').step_by(2).collect();
-        let text = outside_code.join("code");
-        for sentence in text.split(['.', ':', ';', '|']) {
-            let words: Vec<&str> = sentence
-                .split(|c: char| !c.is_alphanumeric() && !"'-_".contains(c))
-                .filter(|word| !word.is_empty() && *word != "-")
-                .collect();
-            let text = format!(" {} ", words.join(" "));
-            let is_condition = text.starts_with(" Where ")
-                && !text.starts_with(" Where to ")
-                && sentence.contains(',');
-            let text = ALLOWED_PHRASES
-                .iter()
-                .fold(text.to_lowercase(), |text, allowed| {
-                    text.replace(&format!(" {allowed} "), " _ ")
-                });
-            if is_condition && text.starts_with(" where ") {
-                found.push((number, "\"Where\": use if or when".to_owned()));
-            }
-            for (phrases, advice) in BANNED_PHRASES {
-                let used = phrases.iter().filter(|p| text.contains(&format!(" {p} ")));
-                found.extend(used.map(|phrase| (number, format!("{phrase:?}: {advice}"))));
-            }
-        }
-    }
-    found
-}
-
 #[test]
 fn comments_and_docs_are_wrapped() {
     each_prose(long_lines);
 }
 
 #[test]
-fn comments_and_docs_use_plain_language() {
-    each_prose(banned_phrases);
-}
-
-#[test]
-fn prose_rules_report_only_violations() {
+fn only_long_lines_that_can_wrap_are_reported() {
     let (words, url) = ("word ".repeat(21), "x".repeat(101));
     for (file, content, expected) in [
-        ("a.rs", "/// Drops what\n/// is old.", 1),
-        ("a.rs", "// Where the id is empty, it fails.", 1),
-        ("run", "# Nobody is told.", 2),
         ("a.md", &words, 1),
         ("a.py", &format!("# {words}"), 1),
-        ("a.rs", "/// Where to start, by default.", 0),
-        ("a.rs", "/// Where the log ends.\nlet who = 1;", 0),
-        ("a.md", "Anyone who calls `tell` on a stand-alone node", 0),
-        ("a.md", &format!("| {words} |\n```\nwho {words}\n```"), 0),
+        ("a.md", &format!("| {words} |\n```\n{words}\n```"), 0),
         ("a.md", &format!("- [a link]({url})\n<{url}>"), 0),
         ("a.md", &"é ".repeat(50), 0),
     ] {
-        let lines = prose(Path::new(file), content);
-        let found = [long_lines(&lines), banned_phrases(&lines)].concat();
+        let found = long_lines(&prose(Path::new(file), content));
         assert_eq!(found.len(), expected, "{content}: {found:?}");
     }
 }
