@@ -8,7 +8,7 @@ use toml::Value;
 
 use crate::manifests::{Member, members, read_toml};
 
-const ALLOWED_DEPENDENCIES: [(&str, &[&str]); 31] = [
+const ALLOWED_DEPENDENCIES: [(&str, &[&str]); 32] = [
     // Replaces a dependency of openraft.
     ("base2histogram", &[]),
     ("quipu-model", &[]),
@@ -61,6 +61,10 @@ const ALLOWED_DEPENDENCIES: [(&str, &[&str]); 31] = [
         ],
     ),
     ("quipu-architectures", &[]),
+    (
+        "quipu-testing",
+        &["quipu-broker", "quipu-grpc", "quipu-client", "quipu-model"],
+    ),
     (
         "quipu-metadata",
         &[
