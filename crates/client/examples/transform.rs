@@ -7,14 +7,14 @@
 
 use std::sync::Arc;
 
-use quipu_client::{Client, Failure, OutputRecord, Result, TransformConfig, Work, Worker};
+use quipu_client::{Client, Failure, OutputRecord, Result, TransformConfig, Work};
 
 #[tokio::main]
 async fn main() -> Result<()> {
     let client = Client::connect("localhost:9093").await?;
     // The group, the input topic, and the transactional id of this instance.
     let config = TransformConfig::new("billing", "orders", "billing-1");
-    let mut worker = Worker::transform(&client, config, bill).await?;
+    let mut worker = client.transform(config, bill).await?;
     tokio::select! {
         stopped = worker.wait() => stopped,
         _ = tokio::signal::ctrl_c() => worker.close().await,

@@ -7,14 +7,14 @@
 
 use std::sync::Arc;
 
-use quipu_client::{Client, Failure, Result, Work, Worker, WorkerConfig};
+use quipu_client::{Client, Failure, Result, Work, WorkerConfig};
 
 #[tokio::main]
 async fn main() -> Result<()> {
     let client = Client::connect("localhost:9093").await?;
     // Processes up to 64 records at the same time, but records with the same key one after another.
     let config = WorkerConfig::new("shipping", "orders");
-    let worker = Worker::start(&client, config, ship).await?;
+    let worker = client.worker(config, ship).await?;
     // If the signal handler cannot be installed, the worker stops immediately.
     let _ = tokio::signal::ctrl_c().await;
     // Finishes the records in progress and requeues the others.

@@ -137,6 +137,7 @@ pub mod dedup;
 mod deprecated;
 mod dial;
 mod duration;
+mod entry_points;
 pub mod envelope;
 mod error;
 pub mod groups;

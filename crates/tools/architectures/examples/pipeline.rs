@@ -19,7 +19,7 @@ use bytes::Bytes;
 use clap::Parser;
 use futures::future::try_join_all;
 use parquet::arrow::arrow_reader::ParquetRecordBatchReader;
-use quipu_client::{Assignment, ConsumerConfig, ProducerConfig, Record, Scheduler, StartOffset};
+use quipu_client::{Assignment, ConsumerConfig, ProducerConfig, Record, StartOffset};
 use quipu_options::ExportArgs;
 use serde::{Deserialize, Serialize};
 use tokio::time::interval;
@@ -170,7 +170,8 @@ async fn exporter(env: &Env) -> Result<()> {
 /// run.
 async fn reporter(env: &Env) -> Result<()> {
     let run = Record::new(REPORTS).value("null");
-    Scheduler::new(&env.client)
+    env.client
+        .scheduler()
         .send_periodically(run, "report", "* * * * * *")
         .await?;
     let dir = env.dir.clone();

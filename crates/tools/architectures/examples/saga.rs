@@ -13,7 +13,7 @@ use std::{
 };
 
 use anyhow::{Result, ensure};
-use quipu_client::{Producer, ProducerConfig, Record, Scheduler};
+use quipu_client::{Producer, ProducerConfig, Record};
 use serde::{Deserialize, Serialize};
 use tokio::time::sleep;
 
@@ -178,7 +178,7 @@ fn next_state(state: Option<State>, event: Event) -> Option<State> {
 /// Creates the schedule of each deadline. A transaction cannot contain a schedule, but it can
 /// contain the message that asks for one.
 async fn timer(env: &Env) -> Result<()> {
-    let scheduler = Scheduler::new(&env.client);
+    let scheduler = env.client.scheduler();
     work(&env.client, TIMERS, move |trip: u64, _attempt| {
         let scheduler = scheduler.clone();
         async move {

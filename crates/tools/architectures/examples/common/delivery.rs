@@ -13,8 +13,8 @@ use axum::{
     routing::post,
 };
 use quipu_client::{
-    Client, Failure, ProcessingOrder, QueueConfig, SubscriptionConfig, Subscriptions,
-    WebhookSecret, Work, Worker, WorkerConfig,
+    Client, Failure, ProcessingOrder, QueueConfig, SubscriptionConfig, WebhookSecret, Work,
+    WorkerConfig,
 };
 use serde::de::DeserializeOwned;
 use tokio::net::TcpListener;
@@ -45,7 +45,7 @@ where
         let handling = decode(&work.record).map(|value| handler(value, work.attempt));
         async move { Ok(handling.map_err(Failure::permanent)?.await?) }
     };
-    Ok(Worker::start(client, config, handle).await?.wait().await?)
+    Ok(client.worker(config, handle).await?.wait().await?)
 }
 
 /// Runs an HTTP endpoint, and subscribes it to a topic. The brokers then send the requests.
@@ -67,9 +67,7 @@ where
         .setting("share.record.lock.duration.ms", milliseconds(LOCK))
         .setting("quipu.share.backoff.ms", milliseconds(RETRY_BACKOFF))
         .setting("share.delivery.count.limit", "-1");
-    Subscriptions::new(client)
-        .create(topic, topic, config)
-        .await?;
+    client.subscriptions().create(topic, topic, config).await?;
 
     let receive = move |headers: HeaderMap, body: Bytes| async move {
         if secret.verify(&headers, &body).is_err() {

@@ -5,7 +5,7 @@ use std::{env, net::SocketAddr, path::PathBuf, time::Duration};
 use anyhow::{Context, Result, bail, ensure};
 use futures::future::try_join_all;
 use quipu_broker::{Broker, BrokerConfig};
-use quipu_client::{Client, ErrorReason, NewTopic, Queue};
+use quipu_client::{Client, ErrorReason, NewTopic};
 use quipu_model::NodeId;
 use tokio::{
     signal::{
@@ -124,7 +124,7 @@ impl Architecture {
         let deadline = Instant::now() + CHECK_TIMEOUT;
         let attempt = async || {
             for name in self.queues {
-                let queue = Queue::new(&env.client, name).describe().await?;
+                let queue = env.client.queue(name).describe().await?;
                 let length = queue.length.unwrap_or_default();
                 let unfinished = length.waiting + length.locked + length.delayed;
                 ensure!(unfinished == 0, "queue {name} has {unfinished} messages");

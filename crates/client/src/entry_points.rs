@@ -1,0 +1,79 @@
+//! The methods of [`Client`] that create the types which themselves use a client.
+
+use std::sync::Arc;
+
+use crate::{
+    Client, DeadLetterQueue, Failure, Handler, OutputRecord, Queue, Reply, Requester,
+    RequesterConfig, Responder, Result, Scheduler, Subscriptions, TransformConfig, Work, Worker,
+    WorkerConfig,
+};
+
+impl Client {
+    /// Refers to the [`Queue`] whose group has the name of the topic. This does not create the
+    /// queue.
+    pub fn queue(&self, topic: &str) -> Queue {
+        Queue::new(self, topic)
+    }
+
+    /// Refers to the [`Queue`] of a group. Each group receives all messages of the topic.
+    pub fn queue_with_group(&self, topic: &str, group: &str) -> Queue {
+        Queue::with_group(self, topic, group)
+    }
+
+    /// Starts a [`Worker`] that calls `handler` for each message of a queue. [`Worker::start`] has
+    /// the details.
+    ///
+    /// # Errors
+    /// Returns the errors of [`Worker::start`].
+    pub async fn worker(&self, config: WorkerConfig, handler: impl Handler) -> Result<Worker> {
+        Worker::start(self, config, handler).await
+    }
+
+    /// Starts a [`Worker`] that stores the output of `handler` exactly once for each input record.
+    /// [`Worker::transform`] has the details.
+    ///
+    /// # Errors
+    /// Returns the errors of [`Worker::transform`].
+    pub async fn transform<F, Fut>(&self, config: TransformConfig, handler: F) -> Result<Worker>
+    where
+        F: Fn(Arc<Work>) -> Fut + Send + Sync + 'static,
+        Fut: Future<Output = Result<Vec<OutputRecord>, Failure>> + Send + 'static,
+    {
+        Worker::transform(self, config, handler).await
+    }
+
+    /// Creates a [`Requester`], which sends requests and waits for their replies.
+    ///
+    /// # Errors
+    /// Returns the errors of [`Requester::start`].
+    pub async fn requester(&self, config: RequesterConfig) -> Result<Requester> {
+        Requester::start(self, config).await
+    }
+
+    /// Starts a [`Worker`] that replies to requests. [`Responder::start`] has the details.
+    ///
+    /// # Errors
+    /// Returns the errors of [`Worker::start`].
+    pub async fn responder<F, Fut>(&self, config: WorkerConfig, handler: F) -> Result<Worker>
+    where
+        F: Fn(Arc<Work>) -> Fut + Send + Sync + 'static,
+        Fut: Future<Output = Result<Reply, Failure>> + Send,
+    {
+        Responder::start(self, config, handler).await
+    }
+
+    /// Refers to the dead-letter topic with this name.
+    pub fn dead_letter_queue(&self, topic: impl Into<String>) -> DeadLetterQueue {
+        DeadLetterQueue::new(self, topic)
+    }
+
+    /// Returns a client that publishes records later or periodically.
+    pub fn scheduler(&self) -> Scheduler {
+        Scheduler::new(self)
+    }
+
+    /// Returns a client for the push subscriptions of all topics.
+    pub fn subscriptions(&self) -> Subscriptions {
+        Subscriptions::new(self)
+    }
+}
