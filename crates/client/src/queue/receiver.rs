@@ -1,8 +1,14 @@
 //! The consumer of a queue.
 
-use std::{sync::Arc, time::Duration};
+use std::{
+    future::poll_fn,
+    pin::Pin,
+    sync::Arc,
+    task::{Context, Poll, ready},
+    time::Duration,
+};
 
-use futures::{FutureExt, StreamExt, future::BoxFuture, stream::FuturesUnordered};
+use futures::{FutureExt, Stream, StreamExt, future::BoxFuture, stream::FuturesUnordered};
 use tokio::{
     sync::mpsc,
     task::JoinSet,
@@ -72,6 +78,8 @@ impl ReceiverConfig {
 
 /// Receives the messages of a [`Queue`](crate::Queue) from all partitions.
 ///
+/// [`Receiver::recv`] returns the next message. A receiver is also a [`Stream`] of messages.
+///
 /// If its broker fails or stops answering pings, the receiver continues on another one. Its
 /// messages stay locked, and the application can still settle them.
 ///
@@ -131,21 +139,25 @@ impl Receiver {
     /// # Cancel safety
     /// This method is cancel safe. If it is cancelled, no message is lost.
     pub async fn recv(&mut self) -> Result<Message> {
-        match self.messages.recv().await {
-            Some(message) => Ok(message),
-            None => Err(self.stream_end().await),
+        poll_fn(|cx| self.poll_message(cx)).await
+    }
+
+    fn poll_message(&mut self, cx: &mut Context<'_>) -> Poll<Result<Message>> {
+        match ready!(self.messages.poll_recv(cx)) {
+            Some(message) => Poll::Ready(Ok(message)),
+            None => self.poll_stream_end(cx).map(Err),
         }
     }
 
-    async fn stream_end(&mut self) -> Error {
+    fn poll_stream_end(&mut self, cx: &mut Context<'_>) -> Poll<Error> {
         if let Some(error) = &self.error {
-            return error.clone();
+            return Poll::Ready(error.clone());
         }
-        let error = match self.tasks.join_next().await {
+        let error = match ready!(self.tasks.poll_join_next(cx)) {
             Some(Ok(Err(error))) => error,
             _ => Error::unreachable("the receiver has stopped: create a new one"),
         };
-        self.error.insert(error).clone()
+        Poll::Ready(self.error.insert(error).clone())
     }
 
     /// Changes the maximum number of unsettled messages. 0 pauses the receiver and requeues the
@@ -171,7 +183,7 @@ impl Receiver {
             self.held.set_limit(0);
             self.messages.close();
             // The stream ends first, because it would receive the requeued messages again.
-            self.stream_end().await;
+            poll_fn(|cx| self.poll_stream_end(cx)).await;
             self.set_prefetch(0);
         };
         timeout(CLOSE_TIMEOUT, settler.flush_after(requeue)).await.unwrap_or_else(|_| {
@@ -183,6 +195,18 @@ impl Receiver {
                 Outcome::Indefinite,
             ))
         })
+    }
+}
+
+/// The stream ends after the error of [`Receiver::recv`].
+impl Stream for Receiver {
+    type Item = Result<Message>;
+
+    fn poll_next(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Option<Self::Item>> {
+        match self.error {
+            Some(_) => Poll::Ready(None),
+            None => self.poll_message(cx).map(Some),
+        }
     }
 }
 
