@@ -7,7 +7,7 @@
 
 use std::sync::Arc;
 
-use quipu_client::{Client, Failure, OutputRecord, Result, TransformConfig, Work};
+use quipu_client::{Client, Failure, OwnedRecord, Result, TransformConfig, Work};
 
 #[tokio::main]
 async fn main() -> Result<()> {
@@ -21,9 +21,9 @@ async fn main() -> Result<()> {
     }
 }
 
-async fn bill(work: Arc<Work>) -> Result<Vec<OutputRecord>, Failure> {
+async fn bill(work: Arc<Work>) -> Result<Vec<OwnedRecord>, Failure> {
     let order = str::from_utf8(work.record.value.as_deref().unwrap_or_default())
         .map_err(Failure::permanent)?;
-    let invoice = OutputRecord::new("invoices").value(format!("invoice for {order}"));
+    let invoice = OwnedRecord::new("invoices").value(format!("invoice for {order}"));
     Ok(vec![invoice])
 }

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use crate::{
-    Client, DeadLetterQueue, Failure, Handler, OutputRecord, Queue, Reply, Requester,
+    Client, DeadLetterQueue, Failure, Handler, OwnedRecord, Queue, Reply, Requester,
     RequesterConfig, Responder, Result, Scheduler, Subscriptions, TransformConfig, Work, Worker,
     WorkerConfig,
 };
@@ -37,7 +37,7 @@ impl Client {
     pub async fn transform<F, Fut>(&self, config: TransformConfig, handler: F) -> Result<Worker>
     where
         F: Fn(Arc<Work>) -> Fut + Send + Sync + 'static,
-        Fut: Future<Output = Result<Vec<OutputRecord>, Failure>> + Send + 'static,
+        Fut: Future<Output = Result<Vec<OwnedRecord>, Failure>> + Send + 'static,
     {
         Worker::transform(self, config, handler).await
     }

@@ -191,8 +191,8 @@ pub use groups::{
 pub use monitor::Monitor;
 pub use operations::{Operations, TopicOwner};
 pub use producer::{
-    Acks, DeliveryFuture, Payload, Producer, ProducerConfig, Record, RecordMetadata,
-    SequencedProducer, murmur2, partition_for_key,
+    Acks, DeliveryFuture, OwnedRecord, Payload, Producer, ProducerConfig, ProducerSink, Record,
+    RecordMetadata, SequencedProducer, murmur2, partition_for_key,
 };
 pub use push::{Subscription, SubscriptionConfig, Subscriptions, WebhookError, WebhookSecret};
 pub use queue::{

@@ -166,7 +166,7 @@ impl Requester {
             return Err(reply_reader_stopped());
         }
         let (id, partition) = (format!("{id:032x}"), self.partition.to_string());
-        let mut headers = record.headers.to_vec();
+        let mut headers = record.headers.pairs().into_owned();
         headers.extend([
             (CORRELATION_ID, Some(id.as_bytes())),
             (REPLY_TOPIC, Some(self.config.reply_topic.as_bytes())),

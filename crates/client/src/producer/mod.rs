@@ -12,10 +12,12 @@ mod current_transaction;
 mod delivery;
 mod event;
 pub(crate) mod identity;
+mod owned_record;
 mod pipeline;
 mod record;
 mod sender;
 mod sequenced;
+mod sink;
 
 use std::{pin::pin, sync::Arc, time::Duration};
 
@@ -33,8 +35,10 @@ pub use quipu_model::{murmur2, partition_for_key};
 pub use self::{
     config::{Acks, ProducerConfig},
     delivery::{DeliveryFuture, RecordMetadata},
+    owned_record::OwnedRecord,
     record::{Payload, Record},
     sequenced::SequencedProducer,
+    sink::ProducerSink,
 };
 use crate::{Result, cluster::Cluster, error::Error, retry::retry};
 
@@ -50,6 +54,7 @@ const MAX_LINGER_WITH_FULL_BUFFER: Duration = Duration::from_millis(10);
 ///   tasks.
 /// - [`Producer::enqueue`] does not wait for the acknowledgement, so one task can send many records
 ///   at a time.
+/// - [`Producer::sink`] returns a [`Sink`](futures::Sink), to which a stream can be forwarded.
 ///
 /// # Guarantees
 ///
@@ -194,6 +199,11 @@ impl Producer {
             appended.index,
             timestamp,
         ))
+    }
+
+    /// Returns a [`Sink`](futures::Sink) that sends its records through this producer.
+    pub fn sink(&self) -> ProducerSink {
+        ProducerSink::new(self.clone())
     }
 
     /// Sends all buffered records without waiting for full batches. Returns when each record that

@@ -3,9 +3,38 @@
 use std::{borrow::Cow, ops::Deref};
 
 use bytes::Bytes;
-use quipu_model::{TimestampMs, TraceContext, batch::BatchBuilder, headers};
+use quipu_model::{
+    TimestampMs, TraceContext,
+    batch::{BatchBuilder, RecordHeader},
+    headers,
+};
+
+use crate::borrow_headers;
 
 type Header<'a> = (&'a str, Option<&'a [u8]>);
+
+/// The headers of a record, in the form in which the application holds them.
+#[derive(Clone, Copy, Debug)]
+pub(crate) enum Headers<'a> {
+    Pairs(&'a [Header<'a>]),
+    Stored(&'a [RecordHeader]),
+}
+
+impl<'a> Headers<'a> {
+    pub(crate) fn pairs(self) -> Cow<'a, [Header<'a>]> {
+        match self {
+            Self::Pairs(pairs) => Cow::Borrowed(pairs),
+            Self::Stored(stored) => Cow::Owned(borrow_headers(stored)),
+        }
+    }
+
+    fn value(self, name: &str) -> Option<&'a [u8]> {
+        match self {
+            Self::Pairs(pairs) => pairs.iter().find(|it| it.0 == name)?.1,
+            Self::Stored(stored) => headers::value(stored, name),
+        }
+    }
+}
 
 /// The bytes of a key or a value, borrowed or owned.
 ///
@@ -61,6 +90,8 @@ impl<const N: usize> From<[u8; N]> for Payload<'_> {
 
 /// A record to send, with a topic and optionally a partition, key, value, headers and timestamp.
 ///
+/// It borrows its topic and headers. An [`OwnedRecord`](crate::OwnedRecord) borrows nothing.
+///
 /// ```
 /// use quipu_client::Record;
 ///
@@ -76,7 +107,7 @@ pub struct Record<'a> {
     pub(crate) partition: Option<u32>,
     pub(crate) key: Option<Payload<'a>>,
     pub(crate) value: Option<Payload<'a>>,
-    pub(crate) headers: &'a [Header<'a>],
+    pub(crate) headers: Headers<'a>,
     pub(crate) trace: Option<&'a TraceContext>,
     pub(crate) timestamp: Option<TimestampMs>,
 }
@@ -89,7 +120,7 @@ impl<'a> Record<'a> {
             partition: None,
             key: None,
             value: None,
-            headers: &[],
+            headers: Headers::Pairs(&[]),
             trace: None,
             timestamp: None,
         }
@@ -125,7 +156,7 @@ impl<'a> Record<'a> {
     /// Sets the headers. They keep their order, and several headers may have the same name.
     #[must_use]
     pub fn headers(mut self, headers: &'a [(&'a str, Option<&'a [u8]>)]) -> Self {
-        self.headers = headers;
+        self.headers = Headers::Pairs(headers);
         self
     }
 
@@ -145,21 +176,16 @@ impl<'a> Record<'a> {
 
     /// Returns the key, or else the message id: queues find duplicates only within a partition.
     pub(crate) fn partitioning_key(&self) -> Option<&[u8]> {
-        let id = || {
-            self.headers
-                .iter()
-                .find(|it| it.0 == headers::MESSAGE_ID)?
-                .1
-        };
+        let id = || self.headers.value(headers::MESSAGE_ID);
         self.key.as_deref().or_else(id)
     }
 
     /// Returns the headers, including those of the trace context.
     pub(crate) fn all_headers(&self) -> Cow<'a, [Header<'a>]> {
         let Some(trace) = self.trace else {
-            return Cow::Borrowed(self.headers);
+            return self.headers.pairs();
         };
-        let mut all = self.headers.to_vec();
+        let mut all = self.headers.pairs().into_owned();
         all.retain(|(name, _)| !headers::is_trace_context(name));
         for (name, value) in trace.headers() {
             all.push((name, Some(value.as_bytes())));

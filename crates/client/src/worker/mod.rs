@@ -21,11 +21,14 @@ use tokio::{sync::oneshot, task::JoinHandle};
 pub use self::{
     breaker::CircuitBreakerConfig,
     config::{ProcessingOrder, WorkerConfig, exponential_delays},
-    transform::{OutputRecord, TransformConfig},
+    transform::TransformConfig,
     work::{Failure, Handler, Work},
 };
 use self::{task::WorkerTask, transform::TransformTask};
-use crate::{Client, Result, error::Error};
+use crate::{Client, OwnedRecord, Result, error::Error};
+
+/// A record that the handler of [`Worker::transform`] returns.
+pub type OutputRecord = OwnedRecord;
 
 /// Processes the messages of a [`Queue`](crate::Queue) with a [`Handler`] of the application.
 ///
@@ -124,7 +127,7 @@ impl Worker {
     ) -> Result<Self>
     where
         F: Fn(Arc<Work>) -> Fut + Send + Sync + 'static,
-        Fut: Future<Output = Result<Vec<OutputRecord>, Failure>> + Send + 'static,
+        Fut: Future<Output = Result<Vec<OwnedRecord>, Failure>> + Send + 'static,
     {
         let (close, closed) = oneshot::channel();
         let task = TransformTask::start(client, config, handler, closed).await?;

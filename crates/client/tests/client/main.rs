@@ -14,4 +14,5 @@ mod producer;
 mod queue;
 mod request_reply;
 mod sequenced_producer;
+mod sink;
 mod worker;

@@ -2,10 +2,10 @@
 
 use quipu_model::{TopicConfig, headers};
 
-use super::{config::TransformConfig, output::OutputRecord};
+use super::config::TransformConfig;
 use crate::{
-    Admin, ConsumerRecord, ErrorReason, Failure, FailureMetadata, NewTopic, Result, Work,
-    producer::now,
+    Admin, ConsumerRecord, ErrorReason, Failure, FailureMetadata, NewTopic, OwnedRecord, Result,
+    Work, producer::now,
 };
 
 /// The maximum size of a dead letter. It leaves room for the framing of its batch.
@@ -24,7 +24,7 @@ pub(super) fn build(
     config: &TransformConfig,
     work: &Work,
     failure: &Failure,
-) -> OutputRecord {
+) -> OwnedRecord {
     let (record, failed_at) = (&work.record, now());
     let metadata = FailureMetadata {
         topic: record.topic.clone(),
@@ -37,7 +37,7 @@ pub(super) fn build(
         failed_at,
         cause: failure.cause().to_owned(),
     };
-    let mut reference = OutputRecord::new(topic);
+    let mut reference = OwnedRecord::new(topic);
     reference.headers = metadata.into_headers();
     let mut copy = reference.clone();
     (copy.key, copy.value) = (record.key.clone(), record.value.clone());

@@ -5,7 +5,6 @@
 
 mod config;
 mod dead_letter;
-mod output;
 
 use std::{collections::BTreeSet, panic::AssertUnwindSafe, pin::pin, sync::Arc};
 
@@ -16,13 +15,14 @@ use tokio::{
     time::{Instant, sleep},
 };
 
-pub use self::{config::TransformConfig, output::OutputRecord};
+pub use self::config::TransformConfig;
 use super::{
     attempt::{describe_panic, within},
     work::{Failure, Work},
 };
 use crate::{
-    Admin, Client, ConsumerRecord, GroupConsumer, Result, TransactionError, TransactionalProducer,
+    Admin, Client, ConsumerRecord, GroupConsumer, OwnedRecord, Result, TransactionError,
+    TransactionalProducer,
     backoff::backoff,
     dead_letter_topic,
     error::Error,
@@ -33,7 +33,7 @@ use crate::{
 /// The content of the next transaction.
 #[derive(Default)]
 struct Output {
-    records: Vec<OutputRecord>,
+    records: Vec<OwnedRecord>,
     bytes: usize,
     dead_letter_topics: BTreeSet<String>,
 }
@@ -61,7 +61,7 @@ pub(super) struct TransformTask<F> {
 impl<F, Fut> TransformTask<F>
 where
     F: Fn(Arc<Work>) -> Fut,
-    Fut: Future<Output = Result<Vec<OutputRecord>, Failure>>,
+    Fut: Future<Output = Result<Vec<OwnedRecord>, Failure>>,
 {
     pub(super) async fn start(
         client: &Client,
@@ -189,12 +189,12 @@ where
                 _ = &mut self.closed => return Ok(false),
             }
         };
-        self.output.bytes += records.iter().map(OutputRecord::size).sum::<usize>();
+        self.output.bytes += records.iter().map(OwnedRecord::size).sum::<usize>();
         self.output.records.extend(records);
         Ok(true)
     }
 
-    async fn attempt(&self, work: Arc<Work>) -> Result<Vec<OutputRecord>, Failure> {
+    async fn attempt(&self, work: Arc<Work>) -> Result<Vec<OwnedRecord>, Failure> {
         #[cfg(feature = "otel")]
         let span = super::attempt::process_span(&self.config.group.group, &work);
         let handling = async { within(self.config.attempt_timeout, (self.handler)(work)).await };
@@ -223,7 +223,8 @@ where
         }
         let transaction = self.producer.begin().await?;
         for record in output.records {
-            record.add_to(&transaction).await?;
+            // The commit checks all records.
+            drop(transaction.enqueue(record.as_record()).await?);
         }
         transaction.send_offsets(&self.consumer.positions()).await?;
         transaction.commit().await

@@ -1,26 +1,30 @@
-//! The records that a transforming worker produces.
+//! Records to send that own their data.
 
 use std::borrow::Cow;
 
 use bytes::Bytes;
 use quipu_model::{TimestampMs, TraceContext, batch::RecordHeader, headers};
 
-use crate::{Payload, Record, Transaction, TransactionError, borrow_headers};
+use super::record::{Headers, Payload, Record};
 
-/// A record that the handler of [`Worker::transform`](crate::Worker::transform) returns. Unlike a
-/// [`Record`], it owns all of its data.
+/// A record to send that owns all of its data, so it can move between tasks.
+///
+/// A [`ProducerSink`](crate::ProducerSink) takes these records, and the handler of
+/// [`Worker::transform`](crate::Worker::transform) returns them. For all other methods, call
+/// [`OwnedRecord::as_record`].
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[must_use]
-pub struct OutputRecord {
+#[non_exhaustive]
+pub struct OwnedRecord {
     topic: Cow<'static, str>,
     partition: Option<u32>,
     timestamp: Option<TimestampMs>,
-    pub(super) key: Option<Bytes>,
-    pub(super) value: Option<Bytes>,
-    pub(super) headers: Vec<RecordHeader>,
+    pub(crate) key: Option<Bytes>,
+    pub(crate) value: Option<Bytes>,
+    pub(crate) headers: Vec<RecordHeader>,
 }
 
-impl OutputRecord {
+impl OwnedRecord {
     /// Creates a record without key and value.
     pub fn new(topic: impl Into<Cow<'static, str>>) -> Self {
         Self {
@@ -71,35 +75,26 @@ impl OutputRecord {
 
     /// Sets the trace context, unless the record has one.
     #[cfg(feature = "otel")]
-    pub(super) fn inherit(&mut self, trace: &TraceContext) {
+    pub(crate) fn inherit(&mut self, trace: &TraceContext) {
         if TraceContext::from_headers(&self.headers).is_none() {
             trace.write_to(&mut self.headers);
         }
     }
 
-    /// Returns an upper bound for the size of the encoded record, in bytes.
-    pub(super) fn size(&self) -> usize {
-        self.without_headers()
-            .headers(&borrow_headers(&self.headers))
-            .size()
-    }
-
-    pub(super) async fn add_to(
-        &self,
-        transaction: &Transaction<'_>,
-    ) -> Result<(), TransactionError> {
-        let headers = borrow_headers(&self.headers);
-        let record = self.without_headers().headers(&headers);
-        transaction.enqueue(record).await.map(drop)
-    }
-
-    fn without_headers(&self) -> Record<'_> {
+    /// Borrows the record, for methods such as [`Producer::send`](crate::Producer::send).
+    pub fn as_record(&self) -> Record<'_> {
         Record {
             partition: self.partition,
             timestamp: self.timestamp,
             key: self.key.as_ref().map(Payload::from),
             value: self.value.as_ref().map(Payload::from),
+            headers: Headers::Stored(&self.headers),
             ..Record::new(&self.topic)
         }
+    }
+
+    /// Returns an upper bound for the size of the encoded record, in bytes.
+    pub(crate) fn size(&self) -> usize {
+        self.as_record().size()
     }
 }
