@@ -168,8 +168,8 @@ pub use admin::{
 pub use client::Client;
 pub use config::ClientConfig;
 pub use consumer::{
-    Assignment, Consumer, ConsumerBatch, ConsumerConfig, ConsumerRecord, EndOffset, OffsetReset,
-    StartOffset,
+    Assignment, Consumer, ConsumerBatch, ConsumerConfig, ConsumerRecord, ConsumerStatistics,
+    EndOffset, OffsetReset, PartitionProgress, StartOffset,
 };
 pub use credentials::Credentials;
 pub use dead_letters::{
@@ -191,8 +191,8 @@ pub use groups::{
 pub use monitor::Monitor;
 pub use operations::{Operations, TopicOwner};
 pub use producer::{
-    Acks, DeliveryFuture, OwnedRecord, Payload, Producer, ProducerConfig, ProducerSink, Record,
-    RecordMetadata, SequencedProducer, murmur2, partition_for_key,
+    Acks, DeliveryFuture, OwnedRecord, Payload, Producer, ProducerConfig, ProducerSink,
+    ProducerStatistics, Record, RecordMetadata, SequencedProducer, murmur2, partition_for_key,
 };
 pub use push::{Subscription, SubscriptionConfig, Subscriptions, WebhookError, WebhookSecret};
 pub use queue::{

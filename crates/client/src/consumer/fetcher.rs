@@ -4,14 +4,14 @@
 use std::{collections::HashMap, sync::Arc, time::Duration};
 
 use parking_lot::Mutex;
-use quipu_model::{Offset, RecordBatch, batch::split_batches};
+use quipu_model::{Isolation, Offset, RecordBatch, batch::split_batches};
 use quipu_proto::v1::{FetchResponse, FetchStreamRequest};
 use tokio::{
     sync::mpsc::{self, error::SendTimeoutError},
     time::{Instant, sleep},
 };
 
-use super::{ConsumerConfig, OffsetReset};
+use super::{ConsumerConfig, OffsetReset, statistics::FetchCounters};
 use crate::{
     OffsetSpec, Result,
     admin::{Freshness, isolation_to_proto, list_offset},
@@ -63,6 +63,8 @@ pub(super) struct Fetcher {
     /// Whether to wait for a topic or partition that a broker does not know, instead of reporting
     /// the error.
     pub(super) awaits_partition: bool,
+    pub(super) counters: Arc<FetchCounters>,
+    pub(super) readable_end: Arc<Mutex<Option<Offset>>>,
 }
 
 /// Why a stream ended without an error.
@@ -105,6 +107,7 @@ impl Fetcher {
                 }
                 Some(error) if error.is_retryable() || self.may_appear(&error) => {
                     tracing::debug!(topic = %self.topic, partition = self.partition, %error, "fetch failed: retrying");
+                    self.counters.count_retry();
                     if error.is(ErrorReason::StorageFailed)
                         && warned_at.replace(self.position) != Some(self.position)
                     {
@@ -241,6 +244,12 @@ impl Fetcher {
         if let Some(error) = message.error {
             return Err(Error::from_proto(error));
         }
+        self.counters.count_fetched(message.batches.len());
+        let end = match (self.config.isolation, message.last_stable_offset) {
+            (Isolation::ReadCommitted, Some(stable)) => stable,
+            _ => message.high_watermark,
+        };
+        *self.readable_end.lock() = Some(Offset::new(end));
         let mut fetched = Vec::new();
         for batch in split_batches(message.batches) {
             let batch = batch.map_err(|error| {

@@ -7,6 +7,8 @@
 mod config;
 mod fetcher;
 mod partition;
+mod record;
+mod statistics;
 
 use std::{
     collections::HashSet,
@@ -17,21 +19,22 @@ use std::{
     task::{Context, Poll},
 };
 
-use bytes::Bytes;
 use futures::{
     Stream,
     future::{BoxFuture, join_all},
 };
-use quipu_model::{
-    Isolation, Offset, TimestampMs, TraceContext,
-    batch::{Record as StoredRecord, RecordHeader},
-};
+use quipu_model::{Isolation, Offset, batch::Record as StoredRecord};
 use tokio::sync::mpsc;
 
-pub use self::config::{Assignment, ConsumerConfig, EndOffset, OffsetReset, StartOffset};
+pub use self::{
+    config::{Assignment, ConsumerConfig, EndOffset, OffsetReset, StartOffset},
+    record::{ConsumerBatch, ConsumerRecord},
+    statistics::{ConsumerStatistics, PartitionProgress},
+};
 use self::{
     fetcher::{ConnectionPool, Fetcher},
     partition::{AssignedPartition, FetchTask},
+    statistics::FetchCounters,
 };
 use crate::{
     Admin, OffsetSpec, Result,
@@ -42,47 +45,6 @@ use crate::{
 
 /// A lookup by time can wait for the bucket.
 const MAX_CONCURRENT_LOOKUPS: usize = 32;
-
-/// A record that was read from a partition.
-///
-/// The key, value and headers refer to the received message without a copy. As long as one of them
-/// exists, the whole message stays in memory. Copy them if you keep a few records for a long time.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct ConsumerRecord {
-    /// The topic.
-    pub topic: Arc<str>,
-    /// The partition.
-    pub partition: u32,
-    /// The position of the record in the partition.
-    pub offset: Offset,
-    /// The timestamp that the producer set, by default the time at which the record was sent. If
-    /// the topic uses `LogAppendTime`, this is the time at which the leader appended the batch.
-    pub timestamp: TimestampMs,
-    /// The key.
-    pub key: Option<Bytes>,
-    /// The value. In a compacted topic, a record without a value is a tombstone.
-    pub value: Option<Bytes>,
-    /// The headers, in their original order.
-    pub headers: Vec<RecordHeader>,
-}
-
-impl ConsumerRecord {
-    /// Returns the trace context of the sender, if the headers contain a valid one.
-    pub fn trace(&self) -> Option<TraceContext> {
-        TraceContext::from_headers(&self.headers)
-    }
-}
-
-/// The records of one batch, in order.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct ConsumerBatch {
-    /// The topic.
-    pub topic: Arc<str>,
-    /// The partition.
-    pub partition: u32,
-    /// The records. There is at least one.
-    pub records: Vec<StoredRecord>,
-}
 
 /// Reads partitions that the application assigns. To share partitions between several processes,
 /// use a [`GroupConsumer`](crate::GroupConsumer).
@@ -116,6 +78,8 @@ pub struct Consumer {
     last_read: usize,
     /// Whether a partition has skipped offsets. This avoids a search for each record.
     has_skipped: bool,
+    returned_records: u64,
+    counters: Arc<FetchCounters>,
 }
 
 #[derive(Debug)]
@@ -137,6 +101,8 @@ impl Consumer {
             current: None,
             last_read: 0,
             has_skipped: false,
+            returned_records: 0,
+            counters: Arc::default(),
         }
     }
 
@@ -246,6 +212,13 @@ impl Consumer {
         Some(self.partitions[at].position)
     }
 
+    /// Returns the consumer's counters, and its lag in each partition. This sends no request.
+    pub fn statistics(&self) -> ConsumerStatistics {
+        let partitions = self.partitions.iter().map(AssignedPartition::progress);
+        self.counters
+            .statistics(self.returned_records, partitions.collect())
+    }
+
     /// Returns the next record, or `None` when every partition has reached its end.
     ///
     /// # Cancel safety
@@ -278,6 +251,7 @@ impl Consumer {
         let assigned = &mut self.partitions[current.at];
         assigned.finish_batch();
         self.last_read = current.at;
+        self.returned_records += current.records.len() as u64;
         Poll::Ready(Some(Ok(ConsumerBatch {
             topic: Arc::clone(&assigned.topic),
             partition: assigned.partition,
@@ -403,6 +377,8 @@ impl Consumer {
             position: assigned.position,
             end: assigned.end,
             awaits_partition: self.awaits_partitions,
+            counters: Arc::clone(&self.counters),
+            readable_end: Arc::clone(&assigned.readable_end),
         };
         let (sender, messages) = mpsc::channel(self.config.prefetch);
         let task = tokio::spawn(fetcher.run(sender));
@@ -526,6 +502,7 @@ impl Stream for Consumer {
                 if let Some(record) = current.records.next() {
                     let is_last = current.records.len() == 0;
                     self.last_read = at;
+                    self.returned_records += 1;
                     let assigned = &mut self.partitions[at];
                     assigned.position = record.offset.plus(1);
                     if is_last {

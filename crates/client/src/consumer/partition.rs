@@ -7,10 +7,11 @@ use std::{
     task::{Context, Poll},
 };
 
+use parking_lot::Mutex;
 use quipu_model::{Offset, RecordBatch, batch::Record as StoredRecord};
 use tokio::{sync::mpsc, task::JoinHandle};
 
-use super::fetcher::FetchEvent;
+use super::{fetcher::FetchEvent, statistics::PartitionProgress};
 use crate::{Result, error::Error};
 
 /// The maximum number of records for which memory is allocated before they are decoded.
@@ -31,6 +32,8 @@ pub(super) struct AssignedPartition {
     fetched_to: Offset,
     /// The latest offsets that the position passed without a record.
     pub(super) skipped: Option<Range<Offset>>,
+    /// The end of the readable records, as the fetcher has last received it.
+    pub(super) readable_end: Arc<Mutex<Option<Offset>>>,
 }
 
 #[derive(Debug)]
@@ -62,11 +65,22 @@ impl AssignedPartition {
             batches: VecDeque::new(),
             fetched_to: position,
             skipped: None,
+            readable_end: Arc::default(),
         }
     }
 
     pub(super) fn name(&self) -> (Arc<str>, u32) {
         (Arc::clone(&self.topic), self.partition)
+    }
+
+    pub(super) fn progress(&self) -> PartitionProgress {
+        let end = *self.readable_end.lock();
+        PartitionProgress {
+            topic: Arc::clone(&self.topic),
+            partition: self.partition,
+            position: self.position,
+            lag: end.map(|end| end.get().saturating_sub(self.position.get())),
+        }
     }
 
     /// Stops the fetcher and discards what it has fetched.

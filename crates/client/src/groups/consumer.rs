@@ -18,7 +18,7 @@ use super::{
     progress::Progress,
 };
 use crate::{
-    Consumer, ConsumerBatch, ConsumerRecord, Result, StartOffset,
+    Consumer, ConsumerBatch, ConsumerRecord, ConsumerStatistics, Result, StartOffset,
     cluster::Cluster,
     error::{Error, ErrorReason},
 };
@@ -126,6 +126,12 @@ impl GroupConsumer {
     /// if the partition is not assigned.
     pub fn position(&self, topic: &str, partition: u32) -> Option<Offset> {
         self.consumer.position(topic, partition)
+    }
+
+    /// Returns the counters of this member, and its lag in each assigned partition. This sends no
+    /// request.
+    pub fn statistics(&self) -> ConsumerStatistics {
+        self.consumer.statistics()
     }
 
     /// Commits the offsets of all returned records, including the last one.

@@ -14,7 +14,7 @@ use parking_lot::{Mutex, RwLock};
 use quipu_model::{TimestampMs, batch::BatchBuilder};
 use tokio::{sync::Semaphore, time::Instant};
 
-use super::{CurrentTransaction, ProducerConfig, Record, delivery::BatchState};
+use super::{CurrentTransaction, ProducerConfig, ProducerStatistics, Record, delivery::BatchState};
 use crate::{Result, error::Error, partition_for_key};
 
 /// How often a producer that writes to a topic checks it for new partitions.
@@ -28,6 +28,8 @@ pub(crate) struct Accumulator {
     pub(crate) buffer_space: Semaphore,
     /// The transaction to which all buffered records belong, if the producer is transactional.
     pub(crate) transaction: Option<Arc<CurrentTransaction>>,
+    /// The background task changes them for each batch, before its callers learn the result.
+    pub(crate) counters: Mutex<ProducerStatistics>,
     topics: RwLock<Topics>,
     partitions: AtomicUsize,
     closed: AtomicBool,
@@ -104,9 +106,15 @@ struct Pending {
 pub(crate) struct PendingBatch {
     pub(crate) builder: BatchBuilder,
     pub(crate) state: Arc<BatchState>,
-    /// The buffer space that its records occupy, in bytes.
-    pub(crate) reserved: usize,
+    pub(crate) reserved: Reserved,
     pub(crate) opened_at: Instant,
+}
+
+/// The records of a batch, and the buffer space that they occupy.
+#[derive(Clone, Copy, Debug, Default)]
+pub(crate) struct Reserved {
+    pub(crate) records: u64,
+    pub(crate) bytes: usize,
 }
 
 /// The result of [`Partition::append`].
@@ -118,15 +126,27 @@ pub(crate) struct Appended {
     pub(crate) notify_sender: bool,
 }
 
+fn capacity(config: &ProducerConfig) -> usize {
+    config.buffer_bytes.min(Semaphore::MAX_PERMITS)
+}
+
 impl Accumulator {
     pub(crate) fn new(config: ProducerConfig) -> Self {
         Self {
-            buffer_space: Semaphore::new(config.buffer_bytes.min(Semaphore::MAX_PERMITS)),
+            buffer_space: Semaphore::new(capacity(&config)),
             config,
             transaction: None,
+            counters: Mutex::default(),
             topics: RwLock::default(),
             partitions: AtomicUsize::new(0),
             closed: AtomicBool::new(false),
+        }
+    }
+
+    pub(crate) fn statistics(&self) -> ProducerStatistics {
+        ProducerStatistics {
+            buffered_bytes: capacity(&self.config) - self.buffer_space.available_permits(),
+            ..*self.counters.lock()
         }
     }
 
@@ -283,11 +303,12 @@ impl Partition {
         let open = pending.open.get_or_insert_with(|| PendingBatch {
             builder: BatchBuilder::with_capacity(config.compression, capacity),
             state: Arc::default(),
-            reserved: 0,
+            reserved: Reserved::default(),
             opened_at: Instant::now(),
         });
         let index = record.append_to(&mut open.builder, timestamp);
-        open.reserved += bytes;
+        open.reserved.records += 1;
+        open.reserved.bytes += bytes;
         let batch = Arc::clone(&open.state);
         // Another record of this size would not fit. Waiting for a smaller one is not worth the
         // delay.

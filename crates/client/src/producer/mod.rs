@@ -18,6 +18,7 @@ mod record;
 mod sender;
 mod sequenced;
 mod sink;
+mod statistics;
 
 use std::{pin::pin, sync::Arc, time::Duration};
 
@@ -39,6 +40,7 @@ pub use self::{
     record::{Payload, Record},
     sequenced::SequencedProducer,
     sink::ProducerSink,
+    statistics::ProducerStatistics,
 };
 use crate::{Result, cluster::Cluster, error::Error, retry::retry};
 
@@ -236,6 +238,11 @@ impl Producer {
             let _ = closed.await;
         }
         flushed
+    }
+
+    /// Returns the counters of the producer and its clones. This sends no request.
+    pub fn statistics(&self) -> ProducerStatistics {
+        self.accumulator.statistics()
     }
 
     /// Sends all lingering batches, and does not wait for them.

@@ -17,7 +17,7 @@ use tokio::{task::JoinHandle, time::Instant};
 
 use super::{
     ProducerConfig,
-    accumulator::{Accumulator, Partition, PendingBatch},
+    accumulator::{Accumulator, Partition, PendingBatch, Reserved},
     delivery::{BatchResult, BatchState},
     identity::next_epoch,
 };
@@ -78,11 +78,12 @@ pub(super) struct PartitionPipeline {
 struct QueuedBatch {
     batch: RecordBatch,
     state: Arc<BatchState>,
-    reserved: usize,
+    reserved: Reserved,
     opened_at: Instant,
     request: Option<InFlightRequest>,
     /// The batch was sent, and no response proved that it was not stored.
     may_be_stored: bool,
+    was_sent: bool,
 }
 
 #[derive(Debug)]
@@ -112,11 +113,12 @@ impl Drop for LeaderSearch {
     }
 }
 
-fn settle(accumulator: &Accumulator, state: &BatchState, reserved: usize, result: BatchResult) {
+fn settle(accumulator: &Accumulator, state: &BatchState, reserved: Reserved, result: BatchResult) {
     if let Err(error) = &result {
+        accumulator.counters.lock().failed_records += reserved.records;
         accumulator.fail_transaction(error);
     }
-    accumulator.buffer_space.add_permits(reserved);
+    accumulator.buffer_space.add_permits(reserved.bytes);
     state.settle(result);
 }
 
@@ -201,6 +203,11 @@ impl PartitionPipeline {
             is_resend: entry.may_be_stored,
         });
         entry.may_be_stored = true;
+        let is_retry = std::mem::replace(&mut entry.was_sent, true);
+        accumulator
+            .counters
+            .lock()
+            .count_sent(entry.batch.bytes().len(), is_retry);
         self.silent_since.get_or_insert(now);
         Some(entry.batch.clone())
     }
@@ -259,6 +266,7 @@ impl PartitionPipeline {
                     opened_at,
                     request: None,
                     may_be_stored: false,
+                    was_sent: false,
                 });
             }
             Err(error) => {
@@ -295,6 +303,11 @@ impl PartitionPipeline {
             self.phase = Phase::Draining;
             return;
         }
+        let latency = now.saturating_duration_since(entry.opened_at);
+        accumulator
+            .counters
+            .lock()
+            .count_acknowledged(entry.reserved.records, latency);
         settle(
             accumulator,
             &entry.state,

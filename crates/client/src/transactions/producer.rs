@@ -9,7 +9,10 @@ use tokio::{
 };
 
 use super::{config::TransactionalProducerConfig, error::TransactionError, session::Session};
-use crate::{DeliveryFuture, GroupPositions, Record, RecordMetadata, Result, cluster::Cluster};
+use crate::{
+    DeliveryFuture, GroupPositions, Producer, ProducerStatistics, Record, RecordMetadata, Result,
+    cluster::Cluster,
+};
 
 /// Sends records in transactions, one transaction at a time.
 ///
@@ -30,6 +33,8 @@ use crate::{DeliveryFuture, GroupPositions, Record, RecordMetadata, Result, clus
 pub struct TransactionalProducer {
     /// The open transaction holds the lock, or else the task that ends a dropped one.
     session: Arc<Mutex<Session>>,
+    /// The producer of the session, whose statistics must not wait for that lock.
+    records: Producer,
 }
 
 impl TransactionalProducer {
@@ -38,8 +43,17 @@ impl TransactionalProducer {
         id: &str,
         config: TransactionalProducerConfig,
     ) -> Result<Self> {
-        let session = Arc::new(Mutex::new(Session::init(cluster, id, config).await?));
-        Ok(Self { session })
+        let session = Session::init(cluster, id, config).await?;
+        Ok(Self {
+            records: session.producer.clone(),
+            session: Arc::new(Mutex::new(session)),
+        })
+    }
+
+    /// Returns the counters of all transactions. An acknowledged record counts even if its
+    /// transaction is aborted.
+    pub fn statistics(&self) -> ProducerStatistics {
+        self.records.statistics()
     }
 
     /// Begins a transaction. Its timeout starts when a broker receives its first record or offset.

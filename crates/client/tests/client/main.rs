@@ -15,4 +15,5 @@ mod queue;
 mod request_reply;
 mod sequenced_producer;
 mod sink;
+mod statistics;
 mod worker;

@@ -6,4 +6,5 @@
 )]
 
 mod cluster;
+mod consumer_statistics;
 mod queue_stream;
