@@ -22,8 +22,7 @@ async fn main() -> Result<()> {
 }
 
 async fn bill(work: Arc<Work>) -> Result<Vec<OwnedRecord>, Failure> {
-    let order = str::from_utf8(work.record.value.as_deref().unwrap_or_default())
-        .map_err(Failure::permanent)?;
+    let order = work.record.text()?;
     let invoice = OwnedRecord::new("invoices").value(format!("invoice for {order}"));
     Ok(vec![invoice])
 }

@@ -21,11 +21,10 @@ async fn main() -> Result<()> {
     worker.close().await
 }
 
-/// The `?` operator converts any error to a transient failure, which is retried later. After a
-/// permanent failure, the record is moved to the dead-letter topic immediately.
+/// A transient failure is retried later. After a permanent failure, the record is moved to the
+/// dead-letter topic immediately. With `?`, only a record that cannot be decoded fails permanently.
 async fn ship(work: Arc<Work>) -> Result<(), Failure> {
-    let order = str::from_utf8(work.record.value.as_deref().unwrap_or_default())
-        .map_err(Failure::permanent)?;
+    let order = work.record.text()?;
     if order.ends_with("13") {
         return Err(Failure::permanent("there is no shipping on Fridays"));
     }

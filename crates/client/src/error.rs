@@ -7,6 +7,8 @@ use quipu_proto::v1::{self, Node};
 use tonic::Code;
 use tonic_types::StatusExt;
 
+use crate::decode_error::{DecodeError, Undecodable};
+
 /// The header of a response that refuses the credentials of a new call. Without it,
 /// `Unauthenticated` means that accepted credentials have ended, and a new call may succeed.
 pub(crate) const CHALLENGE_HEADER: &str = "www-authenticate";
@@ -32,7 +34,7 @@ pub enum ErrorKind {
     InvalidArgument,
     /// The client does not understand the broker's response, or the broker does not understand the
     /// request. Usually, the address does not belong to a Quipu broker, or the versions of the
-    /// client and the broker are incompatible.
+    /// client and the broker are incompatible. A converted [`DecodeError`] also has this kind.
     Malformed,
 }
 
@@ -61,6 +63,16 @@ pub struct Error {
     outcome: Outcome,
     message: Box<str>,
     leader: Option<Box<str>>,
+    source: Option<Undecodable>,
+}
+
+impl From<DecodeError> for Error {
+    fn from(error: DecodeError) -> Self {
+        Self {
+            source: Some(Undecodable),
+            ..Self::malformed(error)
+        }
+    }
 }
 
 impl Error {
@@ -244,6 +256,7 @@ impl Error {
             outcome: Outcome::Definite,
             message: message.to_string().into(),
             leader: None,
+            source: None,
         }
     }
 
@@ -261,6 +274,7 @@ impl Error {
             outcome,
             leader: error.leader.and_then(node_address),
             message: error.message.into(),
+            source: None,
         }
     }
 
@@ -290,6 +304,7 @@ impl Error {
             leader: field("leader_address")
                 .filter(|address| !address.is_empty())
                 .map(Into::into),
+            source: None,
         }
     }
 

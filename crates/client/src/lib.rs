@@ -133,6 +133,7 @@ mod config;
 pub mod consumer;
 mod credentials;
 pub mod dead_letters;
+mod decode_error;
 pub mod dedup;
 mod deprecated;
 mod dial;
@@ -156,6 +157,7 @@ pub mod schedule;
 mod tls;
 mod topics;
 pub mod transactions;
+mod typed;
 pub mod worker;
 mod wrong_port;
 
@@ -176,6 +178,7 @@ pub use dead_letters::{
     DeadLetter, DeadLetterFilter, DeadLetterQueue, FailureMetadata, RedriveSummary,
     dead_letter_topic,
 };
+pub use decode_error::DecodeError;
 pub use dedup::DedupHandler;
 #[allow(deprecated, reason = "programs for release 40231c5 use these names")]
 pub use deprecated::{

@@ -508,15 +508,8 @@ impl Stream for Consumer {
                     if is_last {
                         assigned.finish_batch();
                     }
-                    let record = ConsumerRecord {
-                        topic: Arc::clone(&assigned.topic),
-                        partition: assigned.partition,
-                        offset: record.offset,
-                        timestamp: record.timestamp,
-                        key: record.key,
-                        value: record.value,
-                        headers: record.headers,
-                    };
+                    let topic = Arc::clone(&assigned.topic);
+                    let record = ConsumerRecord::new(topic, assigned.partition, record);
                     return Poll::Ready(Some(Ok(record)));
                 }
                 self.current = None;

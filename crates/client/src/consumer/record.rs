@@ -12,6 +12,9 @@ use quipu_model::{
 ///
 /// The key, value and headers refer to the received message without a copy. As long as one of them
 /// exists, the whole message stays in memory. Copy them if you keep a few records for a long time.
+///
+/// [`text`](Self::text), [`key_text`](Self::key_text) and [`header`](Self::header) read the
+/// contents. The features `json` and `protobuf` add methods with these names.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ConsumerRecord {
     /// The topic.
@@ -32,6 +35,18 @@ pub struct ConsumerRecord {
 }
 
 impl ConsumerRecord {
+    pub(super) fn new(topic: Arc<str>, partition: u32, record: StoredRecord) -> Self {
+        Self {
+            topic,
+            partition,
+            offset: record.offset,
+            timestamp: record.timestamp,
+            key: record.key,
+            value: record.value,
+            headers: record.headers,
+        }
+    }
+
     /// Returns the trace context of the sender, if the headers contain a valid one.
     pub fn trace(&self) -> Option<TraceContext> {
         TraceContext::from_headers(&self.headers)
@@ -47,4 +62,14 @@ pub struct ConsumerBatch {
     pub partition: u32,
     /// The records. There is at least one.
     pub records: Vec<StoredRecord>,
+}
+
+impl ConsumerBatch {
+    /// Returns the records in the form of [`Consumer::recv`](crate::Consumer::recv), which has the
+    /// methods for text and typed values.
+    pub fn into_records(self) -> impl ExactSizeIterator<Item = ConsumerRecord> {
+        let (topic, partition) = (self.topic, self.partition);
+        let records = self.records.into_iter();
+        records.map(move |record| ConsumerRecord::new(Arc::clone(&topic), partition, record))
+    }
 }

@@ -4,7 +4,7 @@ use std::{error::Error, fmt::Display, sync::Arc};
 
 use quipu_model::TimestampMs;
 
-use crate::ConsumerRecord;
+use crate::{ConsumerRecord, decode_error::Undecodable};
 
 /// A record to process.
 #[derive(Clone, Debug)]
@@ -17,7 +17,10 @@ pub struct Work {
     pub first_failed_at: Option<TimestampMs>,
 }
 
-/// Why a record could not be processed. The `?` operator converts any error to a transient failure.
+/// Why a record could not be processed.
+///
+/// The `?` operator converts a [`DecodeError`](crate::DecodeError) to a permanent failure, and any
+/// other error to a transient one.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Failure {
     /// Another attempt may succeed. The record is retried after a delay.
@@ -54,6 +57,9 @@ impl<E: Into<Box<dyn Error + Send + Sync>>> From<E> for Failure {
         let mut cause = error.to_string();
         let mut source = error.source();
         while let Some(error) = source {
+            if error.is::<Undecodable>() {
+                return Self::Permanent(cause);
+            }
             cause.push_str(": ");
             cause.push_str(&error.to_string());
             source = error.source();

@@ -16,4 +16,6 @@ mod request_reply;
 mod sequenced_producer;
 mod sink;
 mod statistics;
+#[cfg(all(feature = "json", feature = "protobuf"))]
+mod typed;
 mod worker;

@@ -1,0 +1,5 @@
+//! The methods that write and read the contents of records as text, JSON or Protobuf.
+
+mod read;
+#[cfg(any(feature = "json", feature = "protobuf"))]
+mod write;
