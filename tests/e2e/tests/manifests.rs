@@ -1,4 +1,4 @@
-//! Reads the manifests of the workspace, and tests that they switch off no test.
+//! Reads the manifests of the workspace, and tests what they switch on and off.
 
 use std::{
     fs,
@@ -110,4 +110,20 @@ fn targets_with_tests_run_them() {
         }
     }
     assert!(ignored.is_empty(), "remove from Cargo.toml: {ignored:#?}");
+}
+
+/// In a build of the workspace, other crates switch these features on for the client too.
+#[test]
+fn client_selects_no_server_code() {
+    let client = read_toml(&repository().join("crates/client/Cargo.toml"));
+    let client = &client["dependencies"];
+    for name in ["quipu-proto", "tonic"] {
+        let defaults = client[name].get("default-features");
+        assert_eq!(defaults, Some(&Value::Boolean(false)), "{name}");
+    }
+    assert_eq!(client["quipu-proto"].get("features"), None);
+    assert_eq!(
+        client["tonic"]["features"],
+        Value::from(vec!["channel", "codegen"])
+    );
 }
