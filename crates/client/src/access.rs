@@ -34,6 +34,7 @@ pub struct UserChange {
 /// The result of [`Access::check`].
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct AccessDecision {
+    /// Whether the principal may perform the operation.
     pub allowed: bool,
     /// The deciding ACL. `None` for a super user, and if no ACL matches.
     pub acl: Option<Acl>,
@@ -44,6 +45,7 @@ pub struct AccessDecision {
 pub struct HistoryEntry {
     /// The position in the metadata log. Several entries can share it.
     pub offset: Offset,
+    /// The time of the change.
     pub timestamp: TimestampMs,
     /// The principal that requested the change. `None` if the cluster made it by itself.
     pub principal: Option<String>,
@@ -54,6 +56,7 @@ pub struct HistoryEntry {
 /// Consecutive changes, the oldest first.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct HistoryPage {
+    /// The changes.
     pub entries: Vec<HistoryEntry>,
     /// The offset of the next page. `None` after the newest change.
     pub next_offset: Option<Offset>,
@@ -63,6 +66,22 @@ pub struct HistoryPage {
 ///
 /// Changes need `Alter` on the cluster, and the other calls need `Describe`. All calls except
 /// [`Access::history`] fail on a broker without certificates.
+///
+/// # Example
+///
+/// ```
+/// use quipu_client::Offset;
+///
+/// # #[tokio::main]
+/// # async fn main() -> anyhow::Result<()> {
+/// # let cluster = quipu_testing::TestCluster::start(1).await?;
+/// # cluster.create_topic("orders", 1).await?;
+/// # let client = cluster.client();
+/// let page = client.access().history(Offset::new(0)).await?;
+/// assert!(page.entries.iter().any(|entry| entry.description.contains("orders")));
+/// # Ok(())
+/// # }
+/// ```
 #[derive(Clone, Debug)]
 pub struct Access {
     cluster: Arc<Cluster>,

@@ -106,6 +106,23 @@ pub struct ListedOffset {
 /// while no broker is reachable. A call that changes something is retried only after errors that
 /// prove that it had no effect. If it fails with an indefinite [outcome](Error::outcome), check the
 /// state of the cluster before you repeat it.
+///
+/// # Example
+///
+/// ```
+/// use quipu_client::NewTopic;
+///
+/// # #[tokio::main]
+/// # async fn main() -> anyhow::Result<()> {
+/// # let cluster = quipu_testing::TestCluster::start(1).await?;
+/// # let client = cluster.client();
+/// let admin = client.admin();
+/// let orders = NewTopic::new("orders").partitions(6).config("retention.ms", 86_400_000);
+/// admin.create_topic(orders).await?;
+/// assert_eq!(admin.describe_topic("orders").await?.partitions.len(), 6);
+/// # Ok(())
+/// # }
+/// ```
 #[derive(Clone, Debug)]
 pub struct Admin {
     cluster: Arc<Cluster>,

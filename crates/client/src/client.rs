@@ -25,6 +25,24 @@ const INITIAL_CONNECT_TIMEOUT: Duration = Duration::from_secs(3);
 ///
 /// A client is cheap to clone. Clones share their connections and cached metadata, so an
 /// application needs one client per cluster.
+///
+/// # Example
+///
+/// ```
+/// use quipu_client::{Client, ClientConfig};
+///
+/// # #[tokio::main]
+/// # async fn main() -> anyhow::Result<()> {
+/// # let cluster = quipu_testing::TestCluster::start(1).await?;
+/// # let brokers: &str = &cluster.brokers();
+/// // `brokers` is a list such as "host1:9093,host2:9093".
+/// let mut config = ClientConfig::new(brokers);
+/// config.client_id = "billing".to_owned();
+/// let client = Client::connect(config).await?;
+/// assert_eq!(client.admin().describe_cluster().await?.nodes.len(), 1);
+/// # Ok(())
+/// # }
+/// ```
 #[derive(Clone, Debug)]
 pub struct Client {
     cluster: Arc<Cluster>,

@@ -20,15 +20,21 @@
 //!
 //! The items of these modules are also exported from the crate root.
 //!
-//! The client runs on tokio. Call it from within a tokio runtime.
+//! The client runs on tokio. Call it from within a tokio runtime. The guide `docs/rust-client.md`
+//! leads from the first record to groups, transactions and replay.
 //!
 //! # Sending records
 //!
-//! ```no_run
+//! ```
 //! use quipu_client::{Client, ProducerConfig, Record};
 //!
-//! # async fn example() -> quipu_client::Result<()> {
-//! let client = Client::connect("localhost:9093").await?;
+//! # #[tokio::main]
+//! # async fn main() -> anyhow::Result<()> {
+//! # let cluster = quipu_testing::TestCluster::start(1).await?;
+//! # cluster.create_topic("orders", 1).await?;
+//! # let brokers: &str = &cluster.brokers();
+//! // `brokers` is an address such as "localhost:9093".
+//! let client = Client::connect(brokers).await?;
 //! let producer = client.producer(ProducerConfig::default()).await?;
 //!
 //! // Waits until the record is on disk on a majority of the partition's replicas.
@@ -40,24 +46,8 @@
 //! # }
 //! ```
 //!
-//! [`Producer::send`] waits for the acknowledgement of each record. For throughput, enqueue many
-//! records and await their acknowledgements later:
-//!
-//! ```no_run
-//! # use quipu_client::{Producer, Record};
-//! # async fn example(producer: Producer) -> quipu_client::Result<()> {
-//! let mut deliveries = Vec::new();
-//! for number in 0..1000 {
-//!     let record = Record::new("orders").value(format!("{number} apples"));
-//!     deliveries.push(producer.enqueue(record).await?);
-//! }
-//! // Each one says where its record was stored, or why it was not.
-//! for delivery in deliveries {
-//!     delivery.await?;
-//! }
-//! # Ok(())
-//! # }
-//! ```
+//! [`Producer::send`] waits for the acknowledgement of each record. For throughput, use
+//! [`Producer::enqueue`] or [`Producer::sink`].
 //!
 //! # Reading records
 //!
@@ -65,36 +55,45 @@
 //! [`StartOffset`] lists the other positions at which reading can start, such as an offset or a
 //! timestamp.
 //!
-//! ```no_run
-//! use quipu_client::{Assignment, Client, ConsumerConfig, EndOffset, StartOffset};
+//! ```
+//! use quipu_client::{Assignment, ConsumerConfig, EndOffset, StartOffset};
 //!
-//! # async fn example() -> quipu_client::Result<()> {
-//! let client = Client::connect("localhost:9093").await?;
+//! # #[tokio::main]
+//! # async fn main() -> anyhow::Result<()> {
+//! # let cluster = quipu_testing::TestCluster::start(1).await?;
+//! # cluster.create_topic("orders", 1).await?;
+//! # let client = cluster.client();
+//! # let producer = client.producer(Default::default()).await?;
+//! # producer.send(quipu_client::Record::new("orders").value("2 apples")).await?;
 //! let mut consumer = client.consumer(ConsumerConfig::default());
 //! consumer
 //!     .assign([Assignment::new("orders", 0, StartOffset::Earliest).until(EndOffset::Latest)])
 //!     .await?;
 //! while let Some(record) = consumer.recv().await {
 //!     let record = record?;
-//!     println!("{} {:?}", record.offset, record.value);
+//!     println!("{} {}", record.offset, record.text()?);
 //! }
+//! # assert_eq!(consumer.statistics().returned_records, 1);
 //! # Ok(())
 //! # }
 //! ```
 //!
 //! [`Consumer::next_batch`] returns whole batches. It is faster than reading single records.
 //!
-//! # Creating topics
+//! # Features
 //!
-//! ```no_run
-//! use quipu_client::{Client, NewTopic};
+//! None of them is on by default.
 //!
-//! # async fn example() -> quipu_client::Result<()> {
-//! let client = Client::connect("localhost:9093").await?;
-//! client.admin().create_topic(NewTopic::new("orders").partitions(6)).await?;
-//! # Ok(())
-//! # }
-//! ```
+//! | Feature | Adds |
+//! |---|---|
+//! | `json` | the methods `json` of records and messages, for types that implement serde's traits |
+//! | `protobuf` | the methods `protobuf`, for messages of prost 0.14 |
+//! | `otel` | OpenTelemetry spans |
+//!
+//! # Testing
+//!
+//! The crate `quipu-testing` runs real brokers inside a test. The examples on these pages run with
+//! it. In them, `client` is a connected [`Client`].
 //!
 //! # Security
 //!
@@ -121,6 +120,7 @@
 //!   records that were not committed or accepted are processed again.
 //! - [`Worker::transform`] stores the output of each record exactly once.
 #![forbid(unsafe_code)]
+#![deny(missing_docs)]
 
 pub mod access;
 pub mod admin;

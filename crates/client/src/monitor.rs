@@ -28,6 +28,25 @@ const NODE_TIMEOUT: Duration = Duration::from_secs(2);
 /// Reads the figures of a cluster. Get it from [`Client::monitor`](crate::Client::monitor).
 ///
 /// Each call waits at most two seconds for a node. It fails only if no node responds.
+///
+/// # Example
+///
+/// ```
+/// use quipu_client::monitor::StatisticsQuery;
+///
+/// # #[tokio::main]
+/// # async fn main() -> anyhow::Result<()> {
+/// # let cluster = quipu_testing::TestCluster::start(1).await?;
+/// # cluster.create_topic("orders", 1).await?;
+/// # let client = cluster.client();
+/// let statistics = client.monitor().statistics(&StatisticsQuery::default()).await?;
+/// assert!(statistics.missing_nodes.is_empty());
+/// for topic in statistics.topics {
+///     println!("{}: {} bytes", topic.topic, topic.size_bytes);
+/// }
+/// # Ok(())
+/// # }
+/// ```
 #[derive(Clone, Debug)]
 pub struct Monitor {
     cluster: Arc<Cluster>,

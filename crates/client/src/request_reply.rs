@@ -101,14 +101,24 @@ type Pending = Arc<Mutex<HashMap<u128, oneshot::Sender<Result<Reply, RequestErro
 /// replies to requests by a random correlation id, and discards all other replies, for example
 /// those that arrive after a timeout.
 ///
-/// ```no_run
-/// use quipu_client::{Client, Record, Requester, RequesterConfig};
+/// ```
+/// use std::sync::Arc;
+/// use quipu_client::{Record, Reply, RequesterConfig, Work, WorkerConfig};
 ///
-/// # async fn example() -> Result<(), quipu_client::RequestError> {
-/// let client = Client::connect("localhost:9093").await?;
-/// let requester = Requester::start(&client, RequesterConfig::new("price-replies")).await?;
-/// let reply = requester.request(Record::new("price-requests").value(b"apples")).await?;
-/// println!("{:?}", reply.value);
+/// # #[tokio::main]
+/// # async fn main() -> anyhow::Result<()> {
+/// # let cluster = quipu_testing::TestCluster::start(1).await?;
+/// # cluster.create_topic("price-replies", 1).await?;
+/// # let client = cluster.client();
+/// let quote = |work: Arc<Work>| async move {
+///     Ok(Reply::from(format!("{} cost 3 €", work.record.text()?)))
+/// };
+/// let responder = client.responder(WorkerConfig::new("prices", "price-requests"), quote).await?;
+///
+/// let requester = client.requester(RequesterConfig::new("price-replies")).await?;
+/// let reply = requester.request(Record::new("price-requests").value("apples")).await?;
+/// assert_eq!(reply.text()?, "apples cost 3 €");
+/// responder.close().await?;
 /// # Ok(())
 /// # }
 /// ```
@@ -246,7 +256,8 @@ fn deliver_reply(record: StoredRecord, pending: &Pending) {
     let _ = waiting.send(reply);
 }
 
-/// Responds to requests. It is a [`Worker`] whose handler returns the reply.
+/// Responds to requests. It is a [`Worker`] whose handler returns the reply. [`Requester`] has an
+/// example.
 #[derive(Clone, Copy, Debug)]
 pub struct Responder;
 

@@ -20,6 +20,27 @@ use crate::{
 /// No reader of the topic sees a record before it is due. The key selects the partition, and the
 /// timestamp is the time of publication. To delay a message only for queues, use
 /// [`NewMessage::delay`](crate::NewMessage::delay).
+///
+/// # Example
+///
+/// ```
+/// use std::time::Duration;
+/// use quipu_client::Record;
+///
+/// # #[tokio::main]
+/// # async fn main() -> anyhow::Result<()> {
+/// # let cluster = quipu_testing::TestCluster::start(1).await?;
+/// # cluster.create_topic("mails", 1).await?;
+/// # let client = cluster.client();
+/// let scheduler = client.scheduler();
+/// let reminder = Record::new("mails").value("your basket is waiting");
+/// scheduler.send_after(reminder, Duration::from_secs(3600)).await?;
+/// let report = Record::new("mails").value("daily report");
+/// scheduler.send_periodically(report, "report", "0 6 * * *").await?;
+/// assert_eq!(scheduler.list("mails").await?[0].name, "report");
+/// # Ok(())
+/// # }
+/// ```
 #[derive(Clone, Debug)]
 pub struct Scheduler {
     cluster: Arc<Cluster>,

@@ -62,6 +62,27 @@ const MAX_CONCURRENT_LOOKUPS: usize = 32;
 /// error. An error that it returns belongs to one partition. The consumer does not read that
 /// partition until the application calls [`Consumer::seek`], and continues with the others. A
 /// failed partition counts as one that has reached its end.
+///
+/// # Example
+///
+/// ```
+/// use quipu_client::{Assignment, ConsumerConfig, StartOffset};
+///
+/// # #[tokio::main]
+/// # async fn main() -> anyhow::Result<()> {
+/// # let cluster = quipu_testing::TestCluster::start(1).await?;
+/// # cluster.create_topic("orders", 1).await?;
+/// # let client = cluster.client();
+/// # let producer = client.producer(Default::default()).await?;
+/// # producer.send(quipu_client::Record::new("orders").value("1 loom")).await?;
+/// # producer.send(quipu_client::Record::new("orders").value("2 apples")).await?;
+/// let mut consumer = client.consumer(ConsumerConfig::default());
+/// consumer.assign([Assignment::new("orders", 0, StartOffset::FromEnd(1))]).await?;
+/// let last = consumer.recv().await.expect("the assignment has no end")?;
+/// assert_eq!(last.text()?, "2 apples");
+/// # Ok(())
+/// # }
+/// ```
 #[derive(Debug)]
 pub struct Consumer {
     cluster: Arc<Cluster>,

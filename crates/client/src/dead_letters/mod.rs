@@ -94,6 +94,30 @@ pub struct RedriveSummary {
 ///
 /// Neither redriving nor discarding deletes dead letters. The offsets of the handled ones are
 /// stored as the committed offsets of the group `<topic>.redrive`.
+///
+/// # Example
+///
+/// ```
+/// use quipu_client::{DeadLetterFilter, dead_letter_topic};
+///
+/// # #[tokio::main]
+/// # async fn main() -> anyhow::Result<()> {
+/// # let cluster = quipu_testing::TestCluster::start(1).await?;
+/// # let client = cluster.client();
+/// # let jobs = client.queue("jobs");
+/// # jobs.create(Default::default()).await?;
+/// # jobs.send(quipu_client::NewMessage::new("resize 1.png")).await?;
+/// # let mut receiver = jobs.receiver(Default::default()).await?;
+/// # receiver.recv().await?.reject("no such file").await?;
+/// # while cluster.records("jobs.jobs.dead").await.map_or(true, |it| it.is_empty()) {
+/// #     tokio::time::sleep(std::time::Duration::from_millis(20)).await;
+/// # }
+/// let letters = client.dead_letter_queue(dead_letter_topic("jobs", "jobs")?);
+/// let summary = letters.redrive(&DeadLetterFilter::default()).await?;
+/// assert_eq!(summary.sent, 1);
+/// # Ok(())
+/// # }
+/// ```
 #[derive(Clone, Debug)]
 pub struct DeadLetterQueue {
     client: Client,

@@ -51,16 +51,27 @@ use crate::{
 ///
 /// # Example
 ///
-/// ```no_run
-/// use quipu_client::{Client, GroupConfig};
+/// ```
+/// use quipu_client::GroupConfig;
 ///
-/// # async fn example() -> quipu_client::Result<()> {
-/// let client = Client::connect("localhost:9093").await?;
+/// # #[tokio::main]
+/// # async fn main() -> anyhow::Result<()> {
+/// # let cluster = quipu_testing::TestCluster::start(1).await?;
+/// # cluster.create_topic("orders", 1).await?;
+/// # let client = cluster.client();
+/// # let producer = client.producer(Default::default()).await?;
+/// # producer.send(quipu_client::Record::new("orders").value("2 apples")).await?;
+/// # producer.send(quipu_client::Record::new("orders").value("closing time")).await?;
 /// let mut orders = client.group_consumer(GroupConfig::new("billing", "orders"))?;
 /// while let Some(record) = orders.recv().await {
-///     let record = record?;
-///     println!("{}/{}: {:?}", record.partition, record.offset, record.value);
+///     match record?.text()? {
+///         "closing time" => break,
+///         order => println!("billed {order}"),
+///     }
 /// }
+/// // Commits the offsets, and leaves the partitions to the other members.
+/// orders.close().await?;
+/// # assert_eq!(client.admin().list_group_offsets("billing").await?[0].offset.get(), 2);
 /// # Ok(())
 /// # }
 /// ```

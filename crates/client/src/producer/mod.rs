@@ -77,6 +77,32 @@ const MAX_LINGER_WITH_FULL_BUFFER: Duration = Duration::from_millis(10);
 /// Call [`Producer::close`] before the application exits, unless it has awaited every record. After
 /// a producer is dropped, it still sends its buffered records, but only while the tokio runtime
 /// exists. It logs a warning with the number of unacknowledged records.
+///
+/// # Example
+///
+/// ```
+/// use quipu_client::{ProducerConfig, Record};
+///
+/// # #[tokio::main]
+/// # async fn main() -> anyhow::Result<()> {
+/// # let cluster = quipu_testing::TestCluster::start(1).await?;
+/// # cluster.create_topic("orders", 1).await?;
+/// # let client = cluster.client();
+/// let producer = client.producer(ProducerConfig::default()).await?;
+/// let mut deliveries = Vec::new();
+/// for number in 0..1000 {
+///     let record = Record::new("orders").value(format!("{number} apples"));
+///     deliveries.push(producer.enqueue(record).await?);
+/// }
+/// // Each one says where its record was stored, or why it was not.
+/// for delivery in deliveries {
+///     delivery.await?;
+/// }
+/// assert_eq!(producer.statistics().acknowledged_records, 1000);
+/// producer.close().await?;
+/// # Ok(())
+/// # }
+/// ```
 #[derive(Clone, Debug)]
 pub struct Producer {
     accumulator: Arc<Accumulator>,

@@ -12,6 +12,25 @@ use super::record::{Headers, Payload, Record};
 /// A [`ProducerSink`](crate::ProducerSink) takes these records, and the handler of
 /// [`Worker::transform`](crate::Worker::transform) returns them. For all other methods, call
 /// [`OwnedRecord::as_record`].
+///
+/// # Example
+///
+/// ```
+/// use quipu_client::{OwnedRecord, ProducerConfig};
+///
+/// # #[tokio::main]
+/// # async fn main() -> anyhow::Result<()> {
+/// # let cluster = quipu_testing::TestCluster::start(1).await?;
+/// # cluster.create_topic("orders", 1).await?;
+/// # let client = cluster.client();
+/// let record = OwnedRecord::new("orders").key("ada").value("2 apples").header("shop", "berlin");
+/// let producer = client.producer(ProducerConfig::default()).await?;
+/// let sending = tokio::spawn(async move { producer.send(record.as_record()).await });
+/// sending.await??;
+/// # assert_eq!(cluster.records("orders").await?[0].header_text("shop")?, Some("berlin"));
+/// # Ok(())
+/// # }
+/// ```
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[must_use]
 #[non_exhaustive]

@@ -36,6 +36,27 @@ const SEQUENCE_MODULUS: u64 = 1 << 31;
 /// Send one batch at a time, and the next one only after the previous one is stored. The partition
 /// remembers the producer for seven days after its last batch, whatever the topic's retention is.
 /// If the application pauses for longer, a batch may be stored twice.
+///
+/// # Example
+///
+/// ```
+/// use quipu_client::Record;
+///
+/// # #[tokio::main]
+/// # async fn main() -> anyhow::Result<()> {
+/// # let cluster = quipu_testing::TestCluster::start(1).await?;
+/// # cluster.create_topic("orders", 1).await?;
+/// # let client = cluster.client();
+/// let id = client.new_producer_id().await?;
+/// let batch = [Record::new("orders").value("2 apples")];
+/// let offset = client.sequenced_producer("orders", 0, id).send(0, &batch).await?;
+/// // After a crash, the next process sends the batch again. The partition keeps one copy.
+/// let again = client.sequenced_producer("orders", 0, id).send(0, &batch).await?;
+/// assert_eq!(again, offset);
+/// # assert_eq!(cluster.records("orders").await?.len(), 1);
+/// # Ok(())
+/// # }
+/// ```
 #[derive(Clone, Debug)]
 pub struct SequencedProducer {
     cluster: Arc<Cluster>,

@@ -27,6 +27,27 @@ const MAX_UNCHECKED_RECORDS: usize = 100_000;
 /// Each failed record causes one error, in a later call to the sink. Records behind it may be
 /// stored nevertheless, and the sink stays usable. To learn the result of a particular record, use
 /// [`Producer::enqueue`].
+///
+/// # Example
+///
+/// ```
+/// use futures::{StreamExt, stream};
+/// use quipu_client::{OwnedRecord, ProducerConfig};
+///
+/// # #[tokio::main]
+/// # async fn main() -> anyhow::Result<()> {
+/// # let cluster = quipu_testing::TestCluster::start(1).await?;
+/// # cluster.create_topic("orders", 1).await?;
+/// # let client = cluster.client();
+/// let producer = client.producer(ProducerConfig::default()).await?;
+/// let orders = stream::iter(1..=100).map(|number| format!("{number} apples"));
+/// let records = orders.map(|order| Ok(OwnedRecord::new("orders").value(order)));
+/// // Completes when all records are stored.
+/// records.forward(producer.sink()).await?;
+/// # assert_eq!(cluster.records("orders").await?.len(), 100);
+/// # Ok(())
+/// # }
+/// ```
 #[must_use = "close the sink, or its last record may not be sent"]
 #[non_exhaustive]
 pub struct ProducerSink {

@@ -37,14 +37,21 @@ impl SubscriptionConfig {
 /// Manages the push subscriptions of a cluster. A subscription is a [`Queue`], so a topic and a
 /// group identify it. An empty group has the name of the topic.
 ///
-/// ```no_run
-/// use quipu_client::{Client, SubscriptionConfig, Subscriptions, WebhookSecret};
+/// ```
+/// use quipu_client::{SubscriptionConfig, WebhookSecret};
 ///
-/// # async fn example(client: Client) -> quipu_client::Result<()> {
-/// // The endpoint needs the same secret. The cluster never returns it.
+/// # #[tokio::main]
+/// # async fn main() -> anyhow::Result<()> {
+/// # let cluster = quipu_testing::TestCluster::start(1).await?;
+/// # let client = cluster.client();
+/// # let endpoint = std::net::TcpListener::bind("127.0.0.1:0")?;
+/// # let url = format!("http://{}/orders", endpoint.local_addr()?);
+/// // The endpoint at `url` needs the same secret. The cluster never returns it.
 /// let secret = WebhookSecret::generate();
-/// let config = SubscriptionConfig::new("https://billing.example.com/orders", secret);
-/// Subscriptions::new(&client).create("orders", "billing", config).await
+/// let subscriptions = client.subscriptions();
+/// subscriptions.create("orders", "billing", SubscriptionConfig::new(url, secret)).await?;
+/// assert_eq!(subscriptions.list().await?.len(), 1);
+/// # Ok(())
 /// # }
 /// ```
 #[derive(Clone, Debug)]

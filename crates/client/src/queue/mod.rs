@@ -70,20 +70,23 @@ impl QueueConfig {
 ///
 /// A queue is cheap to clone, and all clones share one producer.
 ///
-/// ```no_run
-/// use quipu_client::{Client, NewMessage, Queue, QueueConfig, ReceiverConfig};
+/// ```
+/// use quipu_client::{NewMessage, QueueConfig, ReceiverConfig};
 ///
-/// # async fn example() -> quipu_client::Result<()> {
-/// let client = Client::connect("localhost:9093").await?;
-/// let jobs = Queue::new(&client, "jobs");
+/// # #[tokio::main]
+/// # async fn main() -> anyhow::Result<()> {
+/// # let cluster = quipu_testing::TestCluster::start(1).await?;
+/// # let client = cluster.client();
+/// let jobs = client.queue("jobs");
 /// jobs.create(QueueConfig::default()).await?;
 /// jobs.send(NewMessage::new("resize 1.png")).await?;
 ///
 /// let mut receiver = jobs.receiver(ReceiverConfig::default()).await?;
 /// let message = receiver.recv().await?;
-/// println!("{:?}", message.record.value);
+/// assert_eq!(message.record.text()?, "resize 1.png");
 /// message.accept().await?;
-/// receiver.close().await
+/// receiver.close().await?;
+/// # Ok(())
 /// # }
 /// ```
 #[derive(Clone, Debug)]

@@ -85,6 +85,27 @@ impl ReceiverConfig {
 ///
 /// Call [`Receiver::close`] to return prefetched messages. If a receiver is dropped, their locks
 /// expire, which counts as a failure.
+///
+/// # Example
+///
+/// ```
+/// use futures::{StreamExt, TryStreamExt};
+/// use quipu_client::ReceiverConfig;
+///
+/// # #[tokio::main]
+/// # async fn main() -> anyhow::Result<()> {
+/// # let cluster = quipu_testing::TestCluster::start(1).await?;
+/// # let client = cluster.client();
+/// let jobs = client.queue("jobs");
+/// # jobs.create(Default::default()).await?;
+/// # for _ in 0..3 { jobs.send(quipu_client::NewMessage::new("resize")).await?; }
+/// let mut receiver = jobs.receiver(ReceiverConfig::default()).await?;
+/// let three = receiver.by_ref().take(3);
+/// three.try_for_each_concurrent(8, |message| message.accept()).await?;
+/// receiver.close().await?;
+/// # Ok(())
+/// # }
+/// ```
 #[derive(Debug)]
 pub struct Receiver {
     settler: Arc<Settler>,

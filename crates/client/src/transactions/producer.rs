@@ -16,10 +16,15 @@ use crate::{
 
 /// Sends records in transactions, one transaction at a time.
 ///
-/// ```no_run
-/// use quipu_client::{Client, Record, TransactionalProducerConfig};
+/// ```
+/// use quipu_client::{Record, TransactionalProducerConfig};
 ///
-/// # async fn example(client: Client) -> quipu_client::Result<()> {
+/// # #[tokio::main]
+/// # async fn main() -> anyhow::Result<()> {
+/// # let cluster = quipu_testing::TestCluster::start(1).await?;
+/// # cluster.create_topic("debits", 1).await?;
+/// # cluster.create_topic("credits", 1).await?;
+/// # let client = cluster.client();
 /// let config = TransactionalProducerConfig::default();
 /// let mut producer = client.transactional_producer("transfers-1", config).await?;
 /// let transaction = producer.begin().await?;

@@ -7,6 +7,29 @@ impl Record<'_> {
     ///
     /// # Errors
     /// Returns an error if JSON cannot represent the value, such as a map whose keys are structs.
+    ///
+    /// # Example
+    ///
+    /// ```
+    /// use quipu_client::Record;
+    ///
+    /// #[derive(serde::Serialize, serde::Deserialize)]
+    /// struct Order {
+    ///     apples: u32,
+    /// }
+    ///
+    /// # #[tokio::main]
+    /// # async fn main() -> anyhow::Result<()> {
+    /// # let cluster = quipu_testing::TestCluster::start(1).await?;
+    /// # cluster.create_topic("orders", 1).await?;
+    /// # let producer = cluster.client().producer(Default::default()).await?;
+    /// producer.send(Record::new("orders").json(&Order { apples: 2 })?).await?;
+    /// # let record = cluster.records("orders").await?.remove(0);
+    /// // A consumer returns `record`.
+    /// assert_eq!(record.json::<Order>()?.apples, 2);
+    /// # Ok(())
+    /// # }
+    /// ```
     #[cfg(feature = "json")]
     pub fn json(self, value: &(impl serde::Serialize + ?Sized)) -> crate::Result<Self> {
         to_json(value).map(|json| self.value(json))

@@ -1,10 +1,10 @@
 //! Workers, which process the messages of a queue in parallel.
 //!
-//! [`Worker::start`] calls a [`Handler`] for each record. By default, records with the same key are
-//! processed in order. The queue retries transient [`Failure`]s, and moves records that keep
+//! [`Client::worker`] calls a [`Handler`] for each record. By default, records with the same key
+//! are processed in order. The queue retries transient [`Failure`]s, and moves records that keep
 //! failing to a dead-letter topic (see [`dead_letters`](crate::dead_letters)).
 //!
-//! [`Worker::transform`] turns records into other records, exactly once.
+//! [`Client::transform`] turns records into other records, exactly once.
 
 mod attempt;
 mod breaker;
@@ -55,22 +55,29 @@ pub type OutputRecord = OwnedRecord;
 ///
 /// # Example
 ///
-/// ```no_run
+/// ```
 /// use std::sync::Arc;
-/// use quipu_client::{Client, Failure, Work, Worker, WorkerConfig};
+/// use quipu_client::{Work, WorkerConfig};
 ///
-/// # async fn example() -> quipu_client::Result<()> {
-/// let client = Client::connect("localhost:9093").await?;
-/// let config = WorkerConfig::new("billing", "orders");
-/// let worker = Worker::start(&client, config, |work: Arc<Work>| async move {
-///     let order = str::from_utf8(work.record.value.as_deref().unwrap_or_default())
-///         .map_err(Failure::permanent)?;
-///     println!("attempt {} at {order}", work.attempt);
-///     Ok(())
-/// })
-/// .await?;
-/// tokio::time::sleep(std::time::Duration::from_secs(60)).await;
-/// worker.close().await
+/// # #[tokio::main]
+/// # async fn main() -> anyhow::Result<()> {
+/// # let cluster = quipu_testing::TestCluster::start(1).await?;
+/// # let client = cluster.client();
+/// let (billed, mut bills) = tokio::sync::mpsc::unbounded_channel();
+/// let bill = move |work: Arc<Work>| {
+///     let billed = billed.clone();
+///     async move {
+///         // If the value is not text, the record becomes a dead letter without a retry.
+///         billed.send(format!("bill for {}", work.record.text()?))?;
+///         Ok(())
+///     }
+/// };
+/// let worker = client.worker(WorkerConfig::new("billing", "orders"), bill).await?;
+/// # let producer = client.producer(Default::default()).await?;
+/// # producer.send(quipu_client::Record::new("orders").value("2 apples")).await?;
+/// assert_eq!(bills.recv().await.as_deref(), Some("bill for 2 apples"));
+/// worker.close().await?;
+/// # Ok(())
 /// # }
 /// ```
 ///
