@@ -3,12 +3,12 @@
 use std::{future::Future, net::SocketAddr, time::Duration};
 
 use bytes::Bytes;
-use quipu_broker::{Broker, BrokerConfig};
+use quipu_broker::BrokerConfig;
 use quipu_model::{
-    NodeId, TimestampMs,
+    TimestampMs,
     batch::{BatchBuilder, Compression},
 };
-use tempfile::TempDir;
+use quipu_testing::TestNode;
 use tokio::{
     io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt},
     net::TcpStream,
@@ -65,30 +65,22 @@ const COMMIT_VERSION: i16 = 7;
 const OFFSET_FETCH_VERSION: i16 = 5;
 
 struct Node {
-    broker: Broker,
+    broker: TestNode,
     address: SocketAddr,
-    _data: TempDir,
 }
 
 impl Node {
     async fn start(change: impl FnOnce(&mut BrokerConfig), config: KafkaConfig) -> Self {
-        let data = tempfile::tempdir().unwrap();
         let anywhere: SocketAddr = "127.0.0.1:0".parse().unwrap();
         let listener = KafkaListener::bind(anywhere, config).await.unwrap();
         let address = listener.address();
-        let mut config =
-            BrokerConfig::new(NodeId::new(1), data.path().to_owned(), anywhere, anywhere);
-        config.advertised_kafka = Some(listener.address().to_string());
-        change(&mut config);
-        let mut broker = Broker::start(config, |_, server| server.serve())
-            .await
-            .unwrap();
+        let starting = TestNode::start(|config| {
+            config.advertised_kafka = Some(address.to_string());
+            change(config);
+        });
+        let mut broker = starting.await.unwrap();
         broker.attach(|api| listener.serve(api));
-        Self {
-            broker,
-            address,
-            _data: data,
-        }
+        Self { broker, address }
     }
 }
 

@@ -5,9 +5,8 @@ mod access;
 
 use std::{net::SocketAddr, time::Duration};
 
-use quipu_broker::{Broker, BrokerConfig};
-use quipu_model::NodeId;
 use quipu_sqs::{SqsConfig, SqsListener};
+use quipu_testing::TestNode;
 use serde_json::{Value, json};
 use tokio::{
     io::{AsyncReadExt, AsyncWriteExt},
@@ -20,14 +19,10 @@ const TIMEOUT: Duration = Duration::from_secs(50);
 struct Endpoint(SocketAddr);
 
 async fn with_node(config: SqsConfig, test: impl AsyncFnOnce(Endpoint)) {
-    let data = tempfile::tempdir().unwrap();
     let anywhere = "127.0.0.1:0".parse().unwrap();
     let listener = SqsListener::bind(anywhere, config).await.unwrap();
     let endpoint = Endpoint(listener.address());
-    let config = BrokerConfig::new(NodeId::new(1), data.path().to_owned(), anywhere, anywhere);
-    let mut broker = Broker::start(config, |_, server| server.serve())
-        .await
-        .unwrap();
+    let mut broker = TestNode::start(|_| {}).await.unwrap();
     broker.attach(|api| listener.serve(api));
     test(endpoint).await;
     broker.shutdown().await.unwrap();

@@ -421,7 +421,7 @@ fn share_group_is_listed_described_and_deleted() {
 async fn start_cluster() -> Vec<Node> {
     let addresses = [(); 3].map(|()| quipu_tests::free_address().unwrap());
     let voters = (1..).zip(addresses).map(|(id, address)| NodeAddress {
-        id: NodeId::new(id),
+        id: quipu_model::NodeId::new(id),
         address: address.to_string(),
     });
     let voters: Vec<_> = voters.collect();

@@ -14,14 +14,15 @@ use std::{
 use hmac::{Hmac, KeyInit, Mac};
 use quipu_auth::{CertifiedClient, ExposeSecret, Origin, authority::CertificateAuthority};
 use quipu_broker::{
-    Broker, BrokerConfig, Enforcement, SecurityConfig, TlsConfig, TlsMode,
+    Enforcement, SecurityConfig, TlsConfig, TlsMode,
     api::{Session, UserChange},
 };
 use quipu_model::{
-    NodeId, TimestampMs,
+    TimestampMs,
     acl::{Acl, Operation, PatternType, Permission, Principal, ResourceType},
 };
 use quipu_sqs::{SqsConfig, SqsListener};
+use quipu_testing::TestNode;
 use serde_json::{Value, json};
 use sha2::{Digest, Sha256};
 
@@ -61,15 +62,12 @@ pub(super) async fn with_node(enforcement: Enforcement, test: impl AsyncFnOnce(N
         .await
         .unwrap();
     let endpoint = Endpoint(listener.address());
-    let mut config =
-        BrokerConfig::new(NodeId::new(1), root.path().join("data"), anywhere, anywhere);
-    config.security = Some(SecurityConfig {
+    let security = SecurityConfig {
         enforcement,
         ..SecurityConfig::new(certificates(root.path()))
-    });
-    let mut broker = Broker::start(config, |_, server| server.serve())
-        .await
-        .unwrap();
+    };
+    let starting = TestNode::start(|config| config.security = Some(security));
+    let mut broker = starting.await.unwrap();
     let mut admin = None;
     broker.attach(|api| {
         let certificate = Some(CertifiedClient {

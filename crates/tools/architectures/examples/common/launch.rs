@@ -1,12 +1,11 @@
 //! Runs one role of an architecture, or all of them on a temporary node.
 
-use std::{env, net::SocketAddr, path::PathBuf, time::Duration};
+use std::{env, path::PathBuf, time::Duration};
 
 use anyhow::{Context, Result, bail, ensure};
 use futures::future::try_join_all;
-use quipu_broker::{Broker, BrokerConfig};
 use quipu_client::{Client, ErrorReason, NewTopic};
-use quipu_model::NodeId;
+use quipu_testing::TestCluster;
 use tokio::{
     signal::{
         ctrl_c,
@@ -83,11 +82,8 @@ impl Architecture {
 
     async fn run_all(&self, run: impl AsyncFn(&str, &Env) -> Result<()>) -> Result<()> {
         let dir = tempfile::tempdir()?;
-        let any = SocketAddr::from(([127, 0, 0, 1], 0));
-        let mut config = BrokerConfig::new(NodeId::new(1), dir.path().join("node"), any, any);
-        config.shutdown_grace = Duration::from_millis(100);
-        let node = Broker::start(config, quipu_grpc::serve).await?;
-        let broker = node.addresses().grpc.to_string();
+        let cluster = TestCluster::start(1).await?;
+        let broker = cluster.brokers();
         let env = self.prepare(broker, dir.path().into(), self.inputs).await?;
 
         let services = self.services.iter().map(|role| run(role, &env));
@@ -96,11 +92,10 @@ impl Architecture {
             self.check(&env, &run).await
         };
         tokio::select! {
-            checked = scenario => checked?,
-            Err(error) = try_join_all(services) => return Err(error),
+            checked = scenario => checked,
+            Err(error) = try_join_all(services) => Err(error),
             _ = ctrl_c() => bail!("the run was interrupted"),
         }
-        Ok(node.shutdown().await?)
     }
 
     async fn prepare(&self, broker: String, dir: PathBuf, inputs: u64) -> Result<Env> {
