@@ -1,5 +1,6 @@
 //! `quipu dev` and `quipu server`: run a node.
 
+mod ephemeral;
 mod optional_fronts;
 mod secure_dev;
 
@@ -13,14 +14,14 @@ use std::{
 use anyhow::{Context, Result, anyhow, ensure};
 use clap::Args;
 
-use quipu_broker::{Broker, BrokerConfig, Enforcement, ListenerConfig, TlsMode};
+use quipu_broker::{Addresses, Broker, BrokerConfig, Enforcement, ListenerConfig, TlsMode};
 use quipu_kafka::KafkaListener;
 use quipu_model::NodeId;
 
 use rustix::{fs::Mode, process::umask};
 use tokio::signal::unix::{SignalKind, signal};
 
-use self::{optional_fronts::OptionalFronts, secure_dev::SecureDev};
+use self::{ephemeral::Ephemeral, optional_fronts::OptionalFronts, secure_dev::SecureDev};
 use crate::{
     open_files::limit_connections,
     remote::{bucket_url, read_key},
@@ -37,6 +38,7 @@ const HTTP_PORT: u16 = 9094;
 Examples:
   quipu dev
   quipu dev --secure
+  quipu dev --ephemeral
   quipu dev --bucket ./quipu-bucket
   quipu dev --data-dir /tmp/scratch --kafka-listen 127.0.0.1:19092")]
 pub(crate) struct DevArgs {
@@ -44,6 +46,10 @@ pub(crate) struct DevArgs {
     /// are created in DATA_DIR/certs
     #[arg(long)]
     secure: bool,
+    /// Run for a test: listen on free ports, print them as one line of JSON, and keep the data in a
+    /// temporary directory that is removed at the end. With --data-dir, it is created in there
+    #[arg(long)]
+    ephemeral: bool,
     #[command(flatten)]
     settings: NodeSettings,
 }
@@ -75,7 +81,7 @@ pub(crate) struct ServerArgs {
 }
 
 /// Runs a development node until it is stopped by a signal or a failure.
-pub(crate) async fn dev(args: DevArgs) -> Result<()> {
+pub(crate) async fn dev(mut args: DevArgs) -> Result<()> {
     let defaults = NodeSettings {
         data_dir: Some(vec!["./quipu-data".into()]),
         kafka_listen: Some(SocketAddr::from(([127, 0, 0, 1], KAFKA_PORT)).into()),
@@ -87,6 +93,10 @@ pub(crate) async fn dev(args: DevArgs) -> Result<()> {
     };
 
     let scheme = if args.is_secure() { "https" } else { "http" };
+    let ephemeral = args
+        .ephemeral
+        .then(|| Ephemeral::prepare(&mut args.settings))
+        .transpose()?;
     let mut settings = args.settings.or(defaults);
     let defaulted = OptionalFronts::add_defaults(&mut settings);
     let secure = args
@@ -98,6 +108,9 @@ pub(crate) async fn dev(args: DevArgs) -> Result<()> {
     }
     let listeners = settings.client_listeners()?;
     let mut config = broker_config(NodeId::new(1), &settings, &listeners)?;
+    if ephemeral.is_some() {
+        Ephemeral::shrink(&mut config);
+    }
     let data_dirs = [&config.data_dir]
         .into_iter()
         .chain(&config.further_data_dirs);
@@ -106,23 +119,26 @@ pub(crate) async fn dev(args: DevArgs) -> Result<()> {
     let optional = OptionalFronts::bind(&settings, &config, defaulted).await?;
     let (kafka_address, optional_lines) =
         (kafka[0].address(), optional.describe(scheme == "https"));
-    serve(
-        config,
-        (kafka, optional),
-        &settings.console,
-        async |broker| {
-            let grpc = broker.addresses().grpc;
+    let mut fields = optional.fields();
+    let announce = async |broker: &Broker| {
+        let Addresses { grpc, http } = broker.addresses();
+        let text = if let Some(ephemeral) = &ephemeral {
+            let addresses = [("grpc", grpc), ("http", http), ("kafka", kafka_address)];
+            fields.extend(addresses.map(|(name, it)| (name.to_owned(), it.to_string())));
+            fields.extend(secure.iter().flat_map(|it| it.fields(&settings)));
+            ephemeral.describe(fields)
+        } else {
             let mut text =
                 describe_node(broker, kafka_address, &optional_lines, scheme, &data_dirs);
             if let Some(secure) = &secure {
                 text += &format!("\n{}", secure.kafka_settings(grpc).await);
             }
-            text += &first_commands(grpc, secure.as_ref());
-            // The node continues to run if standard output is closed.
-            let _ = stdout().write_all(text.as_bytes());
-        },
-    )
-    .await
+            text + &first_commands(grpc, secure.as_ref())
+        };
+        // The node continues to run if standard output is closed.
+        let _ = stdout().write_all(text.as_bytes());
+    };
+    serve(config, (kafka, optional), &settings.console, announce).await
 }
 
 /// Runs a node of a cluster until it is stopped by a signal or a failure.

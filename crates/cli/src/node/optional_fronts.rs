@@ -101,13 +101,25 @@ impl OptionalFronts {
         })
     }
 
-    /// Returns one line for each protocol of a development node.
-    pub(super) fn describe(&self, has_tls: bool) -> String {
-        let addresses = [
+    fn addresses(&self) -> [Option<SocketAddr>; 3] {
+        [
             self.sqs.as_ref().map(SqsListener::address),
             self.amqp.as_ref().map(AmqpListener::address),
             self.redis.as_ref().map(RedisListener::address),
-        ];
+        ]
+    }
+
+    /// Returns the name of each served protocol in lower case, and its address.
+    pub(super) fn fields(&self) -> Vec<(String, String)> {
+        let served = PROTOCOLS.iter().zip(self.addresses());
+        served
+            .filter_map(|(it, address)| Some((it.name.to_lowercase(), address?.to_string())))
+            .collect()
+    }
+
+    /// Returns one line for each protocol of a development node.
+    pub(super) fn describe(&self, has_tls: bool) -> String {
+        let addresses = self.addresses();
         let describe = |(it, address): (&Protocol, _)| {
             let text = match address {
                 Some(address) => format!(

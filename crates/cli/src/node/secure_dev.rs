@@ -83,6 +83,19 @@ impl SecureDev {
         )
     }
 
+    /// Returns the names and the paths of the files with the administrator's credentials.
+    pub(super) fn fields(&self, settings: &NodeSettings) -> Vec<(String, String)> {
+        let password = settings.security.admin_password_file.as_ref();
+        let paths = [
+            ("certs_dir", Some(&self.admin_dir)),
+            ("admin_password_file", password),
+        ];
+        paths
+            .into_iter()
+            .filter_map(|(name, path)| Some((name.to_owned(), path?.display().to_string())))
+            .collect()
+    }
+
     /// Returns the settings for Kafka clients. They contain the password only if it still works.
     pub(super) async fn kafka_settings(&self, grpc: SocketAddr) -> String {
         let password = match &self.password {

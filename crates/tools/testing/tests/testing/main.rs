@@ -7,4 +7,5 @@
 
 mod cluster;
 mod consumer_statistics;
+mod ephemeral;
 mod queue_stream;
