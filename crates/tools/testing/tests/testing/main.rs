@@ -8,4 +8,5 @@
 mod cluster;
 mod consumer_statistics;
 mod ephemeral;
+mod guide;
 mod queue_stream;
