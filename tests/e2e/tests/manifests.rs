@@ -127,3 +127,25 @@ fn client_selects_no_server_code() {
         Value::from(vec!["channel", "codegen"])
     );
 }
+
+/// Cargo combines a pre-release with any later release of its parts, unless a manifest pins them.
+#[test]
+fn pre_releases_are_pinned_for_users_of_the_test_cluster() {
+    let lock = read_toml(&repository().join("Cargo.lock"));
+    let root = read_toml(&repository().join("Cargo.toml"));
+    let members = members();
+    let pinning = ["quipu-testing", "quipu-replication"];
+    let pinning = members.iter().filter(|it| pinning.contains(&it.name()));
+    let declared: Vec<_> = pinning
+        .flat_map(|it| it.dependencies("dependencies"))
+        .collect();
+    for package in lock["package"].as_array().unwrap() {
+        let [name, version] = ["name", "version"].map(|key| package[key].as_str().unwrap());
+        if version.split('+').next().unwrap().contains('-') {
+            assert!(declared.contains(&name), "pin {name} in quipu-testing");
+            let entry = &root["workspace"]["dependencies"][name];
+            let required = entry.get("version").unwrap_or(entry).as_str();
+            assert_eq!(required, Some(&*format!("={version}")), "{name}");
+        }
+    }
+}
