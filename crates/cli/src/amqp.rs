@@ -10,7 +10,7 @@ use clap::{Args, Subcommand};
 use quipu_client::operations::{AmqpImport, AmqpTopology};
 use serde_json::{Value, json};
 
-use crate::{connect::ConnectArgs, files, progress, table};
+use crate::{connect::ConnectArgs, existing::IfNotExists, files, progress, table};
 
 #[derive(Debug, Args)]
 pub(crate) struct AmqpArgs {
@@ -39,6 +39,9 @@ Examples:
     AddVhost {
         /// The name, as in the URLs of clients
         name: String,
+        // An existing vhost never changes and is no error, so the option needs no code.
+        #[command(flatten)]
+        _existing: IfNotExists,
         #[command(flatten)]
         connect: ConnectArgs,
     },
@@ -81,7 +84,7 @@ pub(crate) async fn run(args: AmqpArgs) -> Result<()> {
             vhost,
             connect,
         } => import(&file, &vhost, &connect).await,
-        AmqpCommand::AddVhost { name, connect } => add_vhost(&name, &connect).await,
+        AmqpCommand::AddVhost { name, connect, .. } => add_vhost(&name, &connect).await,
         AmqpCommand::Vhosts(args) => args.print(
             ["name"],
             args.read().await?.vhosts.iter().map(|it| [json!(it)]),

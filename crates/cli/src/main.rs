@@ -12,6 +12,7 @@ mod confirm;
 mod consume;
 mod demo;
 mod dlq;
+mod existing;
 mod exporter;
 mod format;
 mod group;

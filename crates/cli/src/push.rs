@@ -11,7 +11,13 @@ use quipu_client::{ExposeSecret, Subscription, SubscriptionConfig, Subscriptions
 use serde_json::{Value, json};
 
 use crate::{
-    confirm::ConfirmArgs, connect::ConnectArgs, dlq::printable, files, queue::QueueOptions, table,
+    confirm::ConfirmArgs,
+    connect::ConnectArgs,
+    dlq::printable,
+    existing::{self, IfNotExists},
+    files,
+    queue::QueueOptions,
+    table,
 };
 
 #[derive(Debug, Args)]
@@ -84,6 +90,8 @@ struct CreateArgs {
     secret_file: Option<PathBuf>,
     #[command(flatten)]
     queue: QueueOptions,
+    #[command(flatten)]
+    existing: IfNotExists,
     /// Print JSON
     #[arg(long)]
     json: bool,
@@ -112,13 +120,16 @@ pub(crate) async fn run(args: PushArgs) -> Result<()> {
 async fn create(args: CreateArgs) -> Result<()> {
     let given = args.secret_file.as_deref().map(read_secret).transpose()?;
     let (subscriptions, topic, group) = args.target.open().await?;
-    let mut known = subscriptions
-        .list()
-        .await?
-        .into_iter()
-        .filter_map(|it| it.queue);
-    let exists = known.any(|queue| queue.topic == topic && queue.group == group);
-    let generated = (given.is_none() && !exists).then(WebhookSecret::generate);
+    let known = subscriptions.list().await?.into_iter().find(|it| {
+        let queue = it.queue.as_ref();
+        queue.is_some_and(|queue| queue.topic == topic && queue.group == group)
+    });
+    if let Some(known) = known.as_ref().filter(|_| args.existing.keeps) {
+        let object = json!({"topic": topic, "group": group, "url": known.url, "secret": null});
+        let subject = format_args!("subscription {topic} of group {group}");
+        return existing::report_as(&subject, args.json.then_some(object));
+    }
+    let generated = (given.is_none() && known.is_none()).then(WebhookSecret::generate);
     let config = SubscriptionConfig {
         url: args.url.clone(),
         secret: given.or_else(|| generated.clone()),

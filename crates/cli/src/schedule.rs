@@ -5,13 +5,14 @@ use std::{
     time::Duration,
 };
 
-use anyhow::{Result, ensure};
+use anyhow::{Context, Result, ensure};
 use clap::{ArgGroup, Args, Subcommand};
 use quipu_client::{Cron, Record, Scheduler, TimestampMs};
 use serde_json::{Value, json};
 
 use crate::{
     connect::ConnectArgs,
+    existing::{self, IfNotExists},
     table,
     units::parse_duration,
     values::{parse_pair, parse_timestamp},
@@ -80,6 +81,8 @@ struct CreateArgs {
     #[arg(long, conflicts_with_all = ["delay", "at"])]
     name: Option<String>,
     #[command(flatten)]
+    existing: IfNotExists,
+    #[command(flatten)]
     connect: ConnectArgs,
 }
 
@@ -114,6 +117,20 @@ pub(crate) async fn run(args: ScheduleArgs) -> Result<()> {
 async fn create(args: CreateArgs) -> Result<()> {
     let (client, topic) = args.connect.connect_to(&args.topic).await?;
     let scheduler = Scheduler::new(&client);
+    if args.existing.keeps {
+        // Without a name, a second run would publish the record twice.
+        let name = args.name.as_ref().context(
+            "--if-not-exists needs --cron and --name, because only a periodic schedule has a name",
+        )?;
+        if scheduler
+            .list(&topic)
+            .await?
+            .iter()
+            .any(|it| it.name == *name)
+        {
+            return existing::report(&format_args!("schedule {name}"));
+        }
+    }
     let headers: Vec<_> = args
         .header
         .iter()

@@ -7,7 +7,7 @@ use std::{
 
 use anyhow::{Context, Result};
 use clap::{Args, Subcommand};
-use quipu_client::{NewTopic, PartitionDescription, Topic, TopicDescription};
+use quipu_client::{ErrorReason, NewTopic, PartitionDescription, Topic, TopicDescription};
 use quipu_console::Owners;
 use quipu_model::{IgnoredSetting, Offset};
 use serde_json::{Value, json};
@@ -15,6 +15,7 @@ use serde_json::{Value, json};
 use crate::{
     confirm::ConfirmArgs,
     connect::ConnectArgs,
+    existing::{self, IfNotExists},
     owner_column::OwnerColumn,
     table,
     values::{parse_setting, to_map},
@@ -31,7 +32,7 @@ enum TopicCommand {
     /// Create a topic
     #[command(after_help = "\
 Examples:
-  quipu topic create orders --partitions 6
+  quipu topic create orders --partitions 6 --if-not-exists
   quipu topic create orders --config retention.ms=7d --config retention.bytes=10GiB
   quipu topic create prices --config cleanup.policy=compact")]
     Create {
@@ -47,6 +48,8 @@ Examples:
         /// A setting of the topic. Durations and sizes can have a unit. Can be repeated
         #[arg(long, value_name = "NAME=VALUE", value_parser = parse_setting)]
         config: Vec<(String, String)>,
+        #[command(flatten)]
+        existing: IfNotExists,
         #[command(flatten)]
         shared: Shared,
     },
@@ -181,6 +184,7 @@ pub(crate) async fn run(args: TopicArgs) -> Result<()> {
             partitions,
             replication_factor,
             config,
+            existing,
             shared,
         } => {
             let topic = NewTopic {
@@ -189,9 +193,7 @@ pub(crate) async fn run(args: TopicArgs) -> Result<()> {
                 replication_factor,
                 config: to_map(config),
             };
-            let client = shared.connect.connect().await?;
-            let topic = client.admin().create_topic(topic).await?;
-            shared.print(&topic, &Owners::default(), "created")
+            create(topic, existing, &shared).await
         }
         TopicCommand::List { internal, shared } => {
             let client = shared.connect.connect().await?;
@@ -276,6 +278,27 @@ pub(crate) async fn run(args: TopicArgs) -> Result<()> {
             writeln!(stdout(), "deleted topic {name}")?;
             Ok(())
         }
+    }
+}
+
+async fn create(new: NewTopic, existing: IfNotExists, shared: &Shared) -> Result<()> {
+    let client = shared.connect.connect().await?;
+    match client.admin().create_topic(new.clone()).await {
+        Err(error) if existing.keeps && error.is(ErrorReason::TopicAlreadyExists) => {}
+        created => return shared.print(&created?, &Owners::default(), "created"),
+    }
+    let topic = match client.admin().describe_topic(&new.name).await {
+        // The right to create a topic does not include the right to describe it.
+        Err(error) if error.is_forbidden() && !shared.json => Topic::default(),
+        described => described?.topic.unwrap_or_default(),
+    };
+    if topic.partitions > 0 && new.partitions.is_some_and(|it| it != topic.partitions) {
+        let (name, partitions) = (&new.name, topic.partitions);
+        eprintln!("warning: topic {name} has {partitions} partition(s), unlike --partitions");
+    }
+    match shared.json {
+        true => shared.print(&topic, &Owners::read(&client).await?, "found"),
+        false => existing::report(&format_args!("topic {}", new.name)),
     }
 }
 

@@ -8,11 +8,16 @@ use std::{
 use anyhow::{Result, ensure};
 use clap::{ArgGroup, Args, Subcommand};
 use quipu_auth::ExposeSecret;
-use quipu_client::{UserChange, UserDescription};
+use quipu_client::{ErrorReason, UserChange, UserDescription};
 use quipu_model::shell_word;
 use serde_json::{Value, json};
 
-use crate::{confirm::ConfirmArgs, connect::ConnectArgs, files, password, table};
+use crate::{
+    confirm::ConfirmArgs,
+    connect::ConnectArgs,
+    existing::{self, IfNotExists},
+    files, password, table,
+};
 
 #[derive(Debug, Args)]
 pub(crate) struct UserArgs {
@@ -33,6 +38,8 @@ Examples:
         roles: Vec<String>,
         #[command(flatten)]
         new: NewPassword,
+        #[command(flatten)]
+        existing: IfNotExists,
     },
     /// Replace the password of a user. Sessions with the old password end
     #[command(after_help = "\
@@ -46,11 +53,13 @@ Examples:
   quipu user access-key billing --remove")]
     AccessKey {
         /// Remove the key instead
-        #[arg(long)]
+        #[arg(long, conflicts_with = "if_not_exists")]
         remove: bool,
         /// Print JSON
         #[arg(long)]
         json: bool,
+        #[command(flatten)]
+        existing: IfNotExists,
         #[command(flatten)]
         target: Target,
     },
@@ -137,20 +146,32 @@ fn role_names(roles: &[String]) -> Vec<String> {
 
 pub(crate) async fn run(args: UserArgs) -> Result<()> {
     match args.command {
-        UserCommand::Create { roles, new } => {
+        UserCommand::Create {
+            roles,
+            new,
+            existing,
+        } => {
             let change = UserChange {
                 create: true,
                 add_roles: role_names(&roles),
                 ..UserChange::default()
             };
-            set_password(&new, change).await
+            match set_password(&new, change).await {
+                Err(error) if existing.keeps && is_existing_user(&error) => {
+                    let name = &new.target.name;
+                    let object = json!({ "user": name, "password": null });
+                    existing::report_as(&format_args!("user {name}"), new.json.then_some(object))
+                }
+                created => created,
+            }
         }
         UserCommand::Password(new) => set_password(&new, UserChange::default()).await,
         UserCommand::AccessKey {
             remove,
             json,
+            existing,
             target,
-        } => set_access_key(&target, remove, json).await,
+        } => set_access_key(&target, remove, existing, json).await,
         UserCommand::Roles {
             add,
             remove,
@@ -173,11 +194,17 @@ pub(crate) async fn run(args: UserArgs) -> Result<()> {
         }
         UserCommand::Delete { confirm, target } => {
             let Target { name, connect } = target;
+            let access = connect.connect().await?.access();
             confirm.ask(&format!("Delete user {name} and its rights?"))?;
-            connect.connect().await?.access().delete_user(&name).await?;
+            access.delete_user(&name).await?;
             Ok(writeln!(stdout(), "deleted user {name}")?)
         }
     }
+}
+
+fn is_existing_user(error: &anyhow::Error) -> bool {
+    let cause = error.downcast_ref::<quipu_client::Error>();
+    cause.is_some_and(|it| it.is(ErrorReason::UserAlreadyExists))
 }
 
 async fn set_password(new: &NewPassword, mut change: UserChange) -> Result<()> {
@@ -245,14 +272,33 @@ fn client_settings(Target { name, connect }: &Target, password: &str) -> Result<
     ))
 }
 
-async fn set_access_key(target: &Target, remove: bool, json: bool) -> Result<()> {
+async fn set_access_key(
+    target: &Target,
+    remove: bool,
+    existing: IfNotExists,
+    json: bool,
+) -> Result<()> {
+    let name = &target.name;
+    if existing.keeps {
+        let users = target
+            .connect
+            .connect()
+            .await?
+            .access()
+            .list_users()
+            .await?;
+        if users.iter().any(|it| it.name == *name && it.has_access_key) {
+            let object = json!({ "access_key_id": name, "secret_access_key": null });
+            let subject = format_args!("the access key of user {name}");
+            return existing::report_as(&subject, json.then_some(object));
+        }
+    }
     let key = (!remove).then(password::generate);
     let change = UserChange {
         access_key: Some(key.clone().unwrap_or_default()),
         ..UserChange::default()
     };
     target.alter(change).await?;
-    let name = &target.name;
     let text = match key.as_ref().map(ExposeSecret::expose_secret) {
         key if json => json!({ "access_key_id": name, "secret_access_key": key }).to_string(),
         None => format!("removed the access key of user {name}"),

@@ -12,7 +12,10 @@ use quipu_model::acl::{
 use serde_json::{Value, json};
 
 use self::selection::Selection;
-use crate::{connect::ConnectArgs, table, values::parse_principal};
+use crate::{
+    connect::ConnectArgs, existing::IfNotExists, table,
+    values::parse_principal,
+};
 
 #[derive(Debug, Args)]
 pub(crate) struct AclArgs {
@@ -29,12 +32,12 @@ Examples:
   quipu acl allow billing --read --group billing
   quipu acl allow billing --write --transactional-id 'billing-*'
   quipu acl allow Role:monitoring --describe --cluster")]
-    Allow(Request),
+    Allow(NewAcls),
     /// Deny operations, even if other ACLs allow them
     #[command(after_help = "\
 Examples:
   quipu acl deny billing --all --topic orders.internal")]
-    Deny(Request),
+    Deny(NewAcls),
     /// Remove the ACLs that `allow` created with the same arguments
     #[command(after_help = "\
 Examples:
@@ -78,10 +81,19 @@ struct Request {
     connect: ConnectArgs,
 }
 
+#[derive(Debug, Args)]
+struct NewAcls {
+    #[command(flatten)]
+    request: Request,
+    // An existing ACL never changes and is no error, so the option needs no code.
+    #[command(flatten)]
+    _existing: IfNotExists,
+}
+
 pub(crate) async fn run(args: AclArgs) -> Result<()> {
     match args.command {
-        AclCommand::Allow(request) => create(&request, Permission::Allow).await,
-        AclCommand::Deny(request) => create(&request, Permission::Deny).await,
+        AclCommand::Allow(new) => create(&new.request, Permission::Allow).await,
+        AclCommand::Deny(new) => create(&new.request, Permission::Deny).await,
         AclCommand::Remove { deny, request } => match deny {
             true => remove(&request, Permission::Deny).await,
             false => remove(&request, Permission::Allow).await,

@@ -98,6 +98,16 @@ impl CaDirectory {
         Ok(dir)
     }
 
+    /// Returns the certificate of the node with this first host, if there is one.
+    pub(super) fn find_node(&self, host: &str) -> Option<PathBuf> {
+        Some(self.path.join("nodes").join(host).join("node.crt")).filter(|it| it.exists())
+    }
+
+    /// Returns the certificate of a user, if there is one.
+    pub(super) fn find_user(&self, name: &str) -> Option<PathBuf> {
+        Some(self.path.join("users").join(name).join("client.crt")).filter(|it| it.exists())
+    }
+
     /// Revokes a certificate, and returns the path of the revocation list.
     pub(super) fn revoke(&self, certificate: &Path) -> Result<PathBuf> {
         let lists = self

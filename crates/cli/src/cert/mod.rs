@@ -16,7 +16,7 @@ use quipu_auth::authority::{CertificateAuthority, parse_certificates};
 use quipu_model::acl::Principal;
 
 pub(crate) use self::directory::{CA_CERTIFICATE, CaDirectory};
-use crate::{files, table, units::parse_duration, values::now};
+use crate::{existing::IfNotExists, files, table, units::parse_duration, values::now};
 
 #[derive(Debug, Args)]
 pub(crate) struct CertArgs {
@@ -36,7 +36,7 @@ Examples:
         #[arg(long = "node", value_name = "HOST,…")]
         nodes: Vec<String>,
         /// Succeed without changes if the directory already has a CA
-        #[arg(long)]
+        #[arg(long, visible_alias = "if-not-exists")]
         if_missing: bool,
         #[command(flatten)]
         issue: Issue,
@@ -51,6 +51,8 @@ Examples:
         /// All DNS names and IP addresses of the node. The loopback addresses are added
         #[arg(value_name = "HOST,…")]
         hosts: String,
+        #[command(flatten)]
+        existing: IfNotExists,
     },
     /// Create or renew the certificate of a user, in DIR/users/NAME
     #[command(after_help = "\
@@ -61,6 +63,8 @@ Examples:
         issue: Issue,
         /// The name of the user
         name: String,
+        #[command(flatten)]
+        existing: IfNotExists,
     },
     /// Add a certificate to the revocation list crl.pem
     #[command(after_help = "\
@@ -103,11 +107,27 @@ pub(crate) fn run(args: CertArgs) -> Result<()> {
             true => show(&issue.dir),
             false => init(&issue, &nodes),
         },
-        CertCommand::Node { issue, hosts } => {
-            show(&CaDirectory::open(&issue.dir)?.issue_node(&split(&hosts), issue.valid_for)?)
+        CertCommand::Node {
+            issue,
+            hosts,
+            existing,
+        } => {
+            let (directory, hosts) = (CaDirectory::open(&issue.dir)?, split(&hosts));
+            match directory.find_node(&hosts[0]).filter(|_| existing.keeps) {
+                Some(certificate) => show(&certificate),
+                None => show(&directory.issue_node(&hosts, issue.valid_for)?),
+            }
         }
-        CertCommand::User { issue, name } => {
-            show(&CaDirectory::open(&issue.dir)?.issue_user(&name, issue.valid_for)?)
+        CertCommand::User {
+            issue,
+            name,
+            existing,
+        } => {
+            let directory = CaDirectory::open(&issue.dir)?;
+            match directory.find_user(&name).filter(|_| existing.keeps) {
+                Some(certificate) => show(&certificate),
+                None => show(&directory.issue_user(&name, issue.valid_for)?),
+            }
         }
         CertCommand::Revoke { dir, certificate } => revoke(&dir, &certificate),
         CertCommand::Show { path } => show(&path),

@@ -11,6 +11,7 @@ use quipu_client::QueueConfig;
 
 use super::Target;
 use crate::{
+    existing::{self, IfNotExists},
     units::parse_duration,
     values::{parse_setting, to_map},
 };
@@ -26,6 +27,8 @@ pub(super) struct CreateArgs {
     target: Target,
     #[command(flatten)]
     options: QueueOptions,
+    #[command(flatten)]
+    existing: IfNotExists,
 }
 
 #[derive(Debug, Args)]
@@ -92,6 +95,14 @@ impl QueueOptions {
 
 pub(super) async fn run(args: CreateArgs) -> Result<()> {
     let config = args.options.into_config()?;
-    args.target.open().await?.create(config).await?;
+    let queue = args.target.open().await?;
+    if args.existing.keeps {
+        match queue.describe().await {
+            Ok(_) => return existing::report(&args.target),
+            Err(error) if error.is_unknown_resource() => {}
+            Err(error) => return Err(error.into()),
+        }
+    }
+    queue.create(config).await?;
     Ok(writeln!(stdout(), "{} is ready", args.target)?)
 }

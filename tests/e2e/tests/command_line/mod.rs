@@ -1,8 +1,10 @@
 //! Tests interrupted commands, and the backup and restoration of a topic with the command line.
 
+mod existing;
 mod input;
 mod names;
 mod redrive;
+mod shell;
 mod transactions;
 
 use std::{
