@@ -5,6 +5,16 @@ use std::io::{IsTerminal, stdin};
 use anyhow::{Result, ensure};
 use clap::Args;
 
+use crate::connect::ConnectArgs;
+
+/// Names the cluster before a command deletes something, if a profile has selected it. Neither the
+/// command line nor the variables need to show that.
+pub(crate) fn name_cluster() {
+    if let Some(connect) = ConnectArgs::connected().filter(|it| it.profile.is_some()) {
+        eprintln!("cluster: {}", connect.cluster_name());
+    }
+}
+
 #[derive(Debug, Args)]
 pub(crate) struct ConfirmArgs {
     /// Do not ask for confirmation. Without a terminal, the command never asks
@@ -13,13 +23,18 @@ pub(crate) struct ConfirmArgs {
 }
 
 impl ConfirmArgs {
-    /// Asks for confirmation if standard input is a terminal.
+    /// Asks for confirmation if standard input is a terminal. Connect first, so that the question
+    /// names the cluster.
     ///
     /// # Errors
     /// Returns an error if the answer is not yes.
     pub(crate) fn ask(&self, question: &str) -> Result<()> {
         if self.yes || !stdin().is_terminal() {
+            name_cluster();
             return Ok(());
+        }
+        if let Some(connect) = ConnectArgs::connected() {
+            eprintln!("cluster: {}", connect.cluster_name());
         }
         eprint!("{question} [y/N] ");
         let mut answer = String::new();

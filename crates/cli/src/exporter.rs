@@ -4,6 +4,9 @@
 use std::{env, io::ErrorKind, os::unix::process::CommandExt, process::Command};
 
 use anyhow::{Error, anyhow};
+use quipu_options::AnyOrder;
+
+use crate::Cli;
 
 const PROGRAM: &str = "quipu-export";
 
@@ -13,7 +16,7 @@ pub(crate) fn execute() -> Error {
     let beside = env::current_exe().map(|path| path.with_file_name(PROGRAM));
     let program = beside.ok().filter(|path| path.exists());
     let error = Command::new(program.unwrap_or_else(|| PROGRAM.into()))
-        .args(env::args_os().skip(1))
+        .args(AnyOrder::<Cli>::arguments().iter().skip(1))
         .exec();
     match error.kind() {
         ErrorKind::NotFound => anyhow!(

@@ -25,6 +25,7 @@ mod output;
 mod owner_column;
 mod password;
 mod produce;
+mod profile;
 mod progress;
 mod push;
 mod queue;
@@ -47,7 +48,7 @@ use anyhow::Result;
 use clap::{Parser, Subcommand};
 use quipu_console::record_json as json;
 use quipu_model::units;
-use quipu_options::{ExportArgs, LogArgs, connect, exit, files};
+use quipu_options::{AnyOrder, ExportArgs, LogArgs, connect, exit, files};
 
 /// Reuses the memory of large buffers. The system's allocator returns freed buffers to the kernel,
 /// which must then zero new pages for every received message. Zeroing takes a fifth of a broker's
@@ -120,6 +121,8 @@ enum Command {
     Export(ExportArgs),
     /// Measure throughput and latency
     Bench(bench::BenchArgs),
+    /// Store the addresses and credentials of clusters, and switch between them
+    Profile(profile::ProfileArgs),
     /// Inspect the data files of a stopped broker
     Log(log::LogCommands),
     /// Print a completion script for a shell
@@ -175,6 +178,7 @@ impl Command {
             Self::Consume(args) => consume::run(args).await,
             Self::Export(_) => Err(exporter::execute()),
             Self::Bench(args) => bench::run(args).await,
+            Self::Profile(args) => profile::run(args),
             Self::Log(args) => log::run(args),
             Self::Completions(args) => shell::completions(&args),
             Self::Man(args) => shell::man(&args),
@@ -184,7 +188,7 @@ impl Command {
 
 fn main() -> ExitCode {
     disable_huge_pages();
-    exit::run(start)
+    exit::run(|AnyOrder(cli)| start(cli))
 }
 
 /// With huge pages, the mostly unused ring buffers of a Raft group would take 2 MiB of memory each.

@@ -13,7 +13,7 @@ use quipu_client::{
 };
 use serde_json::{Value, json};
 
-use crate::{connect::ConnectArgs, table, units::parse_bytes};
+use crate::{confirm::name_cluster, connect::ConnectArgs, table, units::parse_bytes};
 
 /// The microseconds per second in one percent of a core.
 const MICROS_PER_PERCENT: f64 = 10_000.0;
@@ -264,6 +264,7 @@ async fn list(shared: Shared) -> Result<()> {
 }
 
 async fn remove(entity: QuotaEntity, client: &Client) -> Result<()> {
+    name_cluster();
     let before = usage_quotas(client).await?;
     if let Some(quota) = entity.connection_quota(Rate(0)) {
         client.operations().alter_connection_quota(&quota).await?;

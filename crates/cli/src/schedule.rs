@@ -11,6 +11,7 @@ use quipu_client::{Cron, Record, Scheduler, TimestampMs};
 use serde_json::{Value, json};
 
 use crate::{
+    confirm::name_cluster,
     connect::ConnectArgs,
     existing::{self, IfNotExists},
     table,
@@ -105,6 +106,7 @@ pub(crate) async fn run(args: ScheduleArgs) -> Result<()> {
         } => {
             let (client, topic) = connect.connect_to(&topic).await?;
             let scheduler = Scheduler::new(&client);
+            name_cluster();
             ensure!(
                 scheduler.delete(&topic, &name).await?,
                 "topic {topic} has no schedule {name:?}: quipu schedule list shows its schedules"

@@ -13,7 +13,7 @@ use quipu_model::{IgnoredSetting, Offset};
 use serde_json::{Value, json};
 
 use crate::{
-    confirm::ConfirmArgs,
+    confirm::{ConfirmArgs, name_cluster},
     connect::ConnectArgs,
     existing::{self, IfNotExists},
     owner_column::OwnerColumn,
@@ -215,6 +215,7 @@ pub(crate) async fn run(args: TopicArgs) -> Result<()> {
             let settings = !config.is_empty() || !reset.is_empty();
             let (client, name) = shared.connect.connect_to(&name).await?;
             let (admin, owners) = (client.admin(), Owners::read(&client).await?);
+            name_cluster();
             let mut altered = None;
             if settings {
                 let altering = admin.alter_topic_config(&name, to_map(config), reset);

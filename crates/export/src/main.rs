@@ -38,7 +38,7 @@ enum Command {
 }
 
 fn main() -> ExitCode {
-    exit::run(start)
+    exit::run(|quipu_options::AnyOrder(cli)| start(cli))
 }
 
 fn start(cli: Cli) -> Result<()> {

@@ -13,7 +13,7 @@ use serde_json::{Value, json};
 
 use self::selection::Selection;
 use crate::{
-    connect::ConnectArgs, existing::IfNotExists, table,
+    confirm::name_cluster, connect::ConnectArgs, existing::IfNotExists, table,
     values::parse_principal,
 };
 
@@ -124,6 +124,7 @@ async fn create(request: &Request, permission: Permission) -> Result<()> {
 async fn remove(request: &Request, permission: Permission) -> Result<()> {
     let acls = request.selection.acls(permission)?;
     let access = request.connect.connect().await?.access();
+    name_cluster();
     let removed = access.delete_acls(&acls).await?;
     for acl in &removed {
         writeln!(stdout(), "removed: {acl}")?;

@@ -34,6 +34,7 @@ pub(super) struct DecommissionArgs {
 
 pub(super) async fn run(args: DecommissionArgs) -> Result<()> {
     let (client, node) = (args.connect.connect().await?, args.node);
+    crate::confirm::name_cluster();
     let members = client.admin().describe_cluster().await?.states;
     let rejoined = members
         .iter()

@@ -122,13 +122,15 @@ pub(crate) async fn run(args: QueueArgs) -> Result<()> {
         QueueCommand::Pending(args) => inspect::pending(args).await,
         QueueCommand::Claim(args) => receive::claim(args).await,
         QueueCommand::Purge { target, confirm } => {
+            let queue = target.open().await?;
             confirm.ask(&format!("Discard all messages of {target}?"))?;
-            target.open().await?.purge().await?;
+            queue.purge().await?;
             Ok(writeln!(stdout(), "purged {target}")?)
         }
         QueueCommand::Delete { target, confirm } => {
+            let queue = target.open().await?;
             confirm.ask(&format!("Delete {target}?"))?;
-            target.open().await?.delete().await?;
+            queue.delete().await?;
             Ok(writeln!(stdout(), "deleted {target}")?)
         }
     }

@@ -11,9 +11,13 @@ mod export;
 pub mod files;
 mod log;
 mod login;
+mod option_order;
+pub mod profile;
 mod read;
 
 pub use decode::{Decode, DecodeArgs};
 pub use export::ExportArgs;
 pub use log::LogArgs;
+pub use login::LoginArgs;
+pub use option_order::AnyOrder;
 pub use read::{ReadArgs, select_partitions, warn_of_open_transactions};

@@ -13,6 +13,7 @@ fn a_repeated_creation_succeeds_and_changes_nothing() -> Result<()> {
     shell.export("QUIPU_BROKER", broker.grpc());
     shell.export("QUIPU_CERTS_DIR", "secure/certs/users/admin");
     let push = format!("push create t --group hook --url http://{}/", broker.http());
+    let profile = format!("profile create p --broker {} --user ", broker.grpc());
     // Each command has a place for a number, which differs in the second run.
     let commands = [
         "topic create t --partitions #",
@@ -27,13 +28,19 @@ fn a_repeated_creation_succeeds_and_changes_nothing() -> Result<()> {
         "cert init ca",
         "cert node ca host --valid-for #d",
         "cert user ca ada --valid-for #d",
+        &format!("{profile}u#"),
     ];
     let mut states = Vec::new();
     for number in ["1", "2"] {
         for command in commands {
             shell.ok(&format!("{} --if-not-exists", command.replace('#', number)))?;
         }
-        let views = ["cluster history", "schedule list t", "cert show ca"];
+        let views = [
+            "cluster history",
+            "schedule list t",
+            "cert show ca",
+            "profile list",
+        ];
         let views: Result<Vec<_>> = views.into_iter().map(|it| shell.ok(it)).collect();
         states.push((views?, fs::read(shell.path("ca/ca.crt"))?));
     }

@@ -3,6 +3,7 @@
 mod existing;
 mod input;
 mod names;
+mod profiles;
 mod redrive;
 mod shell;
 mod transactions;

@@ -10,6 +10,9 @@ use anyhow::{Result, ensure};
 use quipu_tests::{Broker, Launch, quipu, run, scratch};
 use tempfile::TempDir;
 
+/// The options for the administrator of [`Shell::start_secure`].
+pub(super) const ADMIN: &str = "--certs-dir secure/certs/users/admin";
+
 pub(super) struct Shell {
     directory: TempDir,
     /// Variables for all commands, as `NAME=VALUE`.
