@@ -1,19 +1,19 @@
 //! `quipu group reset-offsets`.
 
+mod file;
+
 use std::{
-    collections::{BTreeMap, BTreeSet},
+    collections::BTreeSet,
     io::{Write, stdout},
     path::{Path, PathBuf},
 };
 
-use anyhow::{Context, Result, bail, ensure};
+use anyhow::{Result, bail, ensure};
 use clap::{ArgGroup, Args};
 use futures::future::join_all;
-use quipu_client::{Admin, GroupOffset, Offset, StartOffset};
-use quipu_options::files;
-use serde_json::{Value, json};
+use quipu_client::{Admin, Client, GroupOffset, Offset, StartOffset};
 
-use crate::{connect::ConnectArgs, dlq, table};
+use crate::{confirm::name_cluster, connect::ConnectArgs, dlq, table};
 
 /// A lookup by time can wait for the bucket.
 const MAX_CONCURRENT_LOOKUPS: usize = 32;
@@ -57,6 +57,9 @@ pub(super) struct ResetArgs {
     /// Save the current offsets to a file and change nothing
     #[arg(long, value_name = "FILE", group = "position")]
     to_file: Option<PathBuf>,
+    /// Apply --from-file even if a topic has other records at the saved offsets
+    #[arg(long, conflicts_with_all = ["to", "shift_by", "to_file"])]
+    force: bool,
     /// Show the new offsets and change nothing
     #[arg(long)]
     dry_run: bool,
@@ -71,7 +74,7 @@ pub(super) async fn run(mut args: ResetArgs) -> Result<()> {
     }
     let admin = client.admin();
     if let Some(path) = &args.to_file {
-        return save(&admin, &args, path).await;
+        return save(&client, &args, path).await;
     }
     let stored = admin.list_group_offsets(&args.name).await?;
     for topic in args.topic.iter().filter(|_| stored.is_empty()) {
@@ -88,7 +91,7 @@ pub(super) async fn run(mut args: ResetArgs) -> Result<()> {
         );
     }
     let requested = match &args.from_file {
-        Some(path) => read(&admin, path).await?,
+        Some(path) => file::read(&client, path, args.force).await?,
         None => new_offsets(&admin, &args, &stored).await?,
     };
     ensure!(
@@ -119,6 +122,7 @@ pub(super) async fn run(mut args: ResetArgs) -> Result<()> {
         );
     }
     if !args.dry_run {
+        name_cluster();
         admin.alter_group_offsets(&args.name, &offsets).await?;
     }
     let row = |offset: &GroupOffset| {
@@ -223,24 +227,12 @@ async fn new_offset(
     Ok(Some(GroupOffset::new(topic, partition, offset)))
 }
 
-async fn save(admin: &Admin, args: &ResetArgs, path: &PathBuf) -> Result<()> {
-    let mut offsets = admin.list_group_offsets(&args.name).await?;
+async fn save(client: &Client, args: &ResetArgs, path: &Path) -> Result<()> {
+    let mut offsets = client.admin().list_group_offsets(&args.name).await?;
     if !args.topic.is_empty() {
         offsets.retain(|offset| args.topic.contains(&offset.topic));
     }
-    let ids = topic_ids(admin).await?;
-    let offset = |offset: &GroupOffset| {
-        json!({
-            "topic": offset.topic,
-            "topic_id": ids.get(&offset.topic),
-            "partition": offset.partition,
-            "offset": offset.offset.get(),
-            "metadata": offset.metadata,
-        })
-    };
-    let lines: String = offsets.iter().map(|o| format!("{}\n", offset(o))).collect();
-    #[allow(clippy::disallowed_methods, reason = "the user's own file")]
-    std::fs::write(path, lines).with_context(|| format!("cannot write {}", path.display()))?;
+    file::write(client, &offsets, path).await?;
     writeln!(
         stdout(),
         "wrote {} offsets to {}",
@@ -248,65 +240,4 @@ async fn save(admin: &Admin, args: &ResetArgs, path: &PathBuf) -> Result<()> {
         path.display()
     )?;
     Ok(())
-}
-
-async fn topic_ids(admin: &Admin) -> Result<BTreeMap<String, String>> {
-    let topics = admin.list_topics(false).await?.into_iter();
-    Ok(topics.map(|it| (it.name, it.id)).collect())
-}
-
-async fn read(admin: &Admin, path: &Path) -> Result<Vec<GroupOffset>> {
-    let (text, mut ids) = (files::read(path)?, topic_ids(admin).await?);
-    let mut offsets = Vec::new();
-    for (line, text) in (1..).zip(text.lines()) {
-        if text.trim().is_empty() {
-            continue;
-        }
-        let offset = read_line(text)
-            .with_context(|| format!("line {line} of {} is not an offset", path.display()))?;
-        let saved: Value = serde_json::from_str(text)?;
-        let pair = saved["topic_id"].as_str().zip(ids.get(&offset.topic));
-        if pair.is_some_and(|(saved, current)| saved != current) {
-            ids.remove(&offset.topic);
-            eprintln!(
-                "warning: the offsets in {} belong to another topic with the name {:?}: they fit a restore, but in a copy the group can skip records",
-                path.display(),
-                offset.topic
-            );
-        }
-        offsets.push(offset);
-    }
-    Ok(offsets)
-}
-
-fn read_line(text: &str) -> Result<GroupOffset> {
-    let line: Value = serde_json::from_str(text)?;
-    let topic = line["topic"]
-        .as_str()
-        .context("the field topic is missing")?;
-    let partition = line["partition"]
-        .as_u64()
-        .context("the field partition is missing")?;
-    let offset = line["offset"]
-        .as_u64()
-        .context("the field offset is missing")?;
-    Ok(GroupOffset {
-        metadata: line["metadata"].as_str().unwrap_or_default().to_owned(),
-        ..GroupOffset::new(topic, u32::try_from(partition)?, Offset::new(offset))
-    })
-}
-
-#[cfg(test)]
-mod tests {
-    use super::read_line;
-
-    #[test]
-    fn saved_offsets_are_read_and_other_lines_are_refused() {
-        let line = r#"{"topic":"t","partition":3,"offset":7,"metadata":"m"}"#;
-        let offset = read_line(line).unwrap();
-        assert_eq!((offset.partition, offset.offset.get()), (3, 7));
-        for bad in ["", "{}", r#"{"topic":"t","partition":-1,"offset":7}"#] {
-            assert!(read_line(bad).is_err(), "{bad}");
-        }
-    }
 }

@@ -3,6 +3,7 @@
 mod existing;
 mod input;
 mod names;
+mod offsets;
 mod profiles;
 mod redrive;
 mod shell;

@@ -1,0 +1,45 @@
+//! Tests files of offsets.
+
+use anyhow::Result;
+
+use super::shell::Shell;
+
+#[test]
+fn offsets_fit_another_topic_only_if_it_has_the_same_records() -> Result<()> {
+    let mut shell = Shell::new()?;
+    let broker = shell.start("data")?;
+    shell.export("QUIPU_BROKER", broker.grpc());
+    let replace_topic = |first: u64| {
+        let line =
+            |it| format!("{{\"value\":\"{it}\",\"timestamp\":\"2026-01-01T00:00:{it:02}Z\"}}\n");
+        shell.ok("topic delete t")?;
+        shell.ok("topic create t --config retention.ms=-1")?;
+        let records: String = (first..first + 10).map(line).collect();
+        shell.pipe(&records, "produce t --format json")
+    };
+    shell.ok("topic create t")?;
+    replace_topic(0)?;
+    for (file, count) in [("middle", 4), ("end", 6)] {
+        shell.ok(&format!("consume t --group g --count {count}"))?;
+        shell.ok(&format!("group reset-offsets g --to-file {file}"))?;
+    }
+    let restore = "group reset-offsets g --from-file middle";
+    assert!(!shell.ok(restore)?.contains("warning"));
+    let next = || shell.ok("consume t --group g --count 1 --format raw");
+
+    // A restore has a new id and the same offsets.
+    replace_topic(0)?;
+    shell.prints(restore, "another topic")?;
+    assert!(next()?.starts_with('4'));
+
+    // A copy of a trimmed topic starts at offset 0.
+    replace_topic(3)?;
+    shell.refuses("group reset-offsets g --from-file end", "at offset 9")?;
+    let advice = "--topic t --partition 0 --to @2026-01-01T00:00:04.000Z";
+    shell.refuses(restore, advice)?;
+    shell.ok(&format!("group reset-offsets g {advice}"))?;
+    assert!(next()?.starts_with('4'));
+    shell.prints(&format!("{restore} --force"), "another topic")?;
+    assert!(next()?.starts_with('7'));
+    Ok(())
+}
