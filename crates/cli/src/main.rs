@@ -10,6 +10,7 @@ mod cluster;
 mod compatibility;
 mod confirm;
 mod consume;
+mod debug;
 mod demo;
 mod dlq;
 mod existing;
@@ -123,6 +124,8 @@ enum Command {
     Bench(bench::BenchArgs),
     /// Store the addresses and credentials of clusters, and switch between them
     Profile(profile::ProfileArgs),
+    /// Collect diagnostics
+    Debug(debug::DebugArgs),
     /// Inspect the data files of a stopped broker
     Log(log::LogCommands),
     /// Print a completion script for a shell
@@ -179,6 +182,7 @@ impl Command {
             Self::Export(_) => Err(exporter::execute()),
             Self::Bench(args) => bench::run(args).await,
             Self::Profile(args) => profile::run(args),
+            Self::Debug(args) => debug::run(args).await,
             Self::Log(args) => log::run(args),
             Self::Completions(args) => shell::completions(&args),
             Self::Man(args) => shell::man(&args),
