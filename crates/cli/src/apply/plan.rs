@@ -1,0 +1,179 @@
+//! The changes that make a cluster match a file.
+
+use std::{collections::HashMap, fmt};
+
+use anyhow::{Context, Result};
+use quipu_client::{
+    Client, NewTopic, Queue, QueueConfig, QuotaChange,
+    acl::Acl,
+    operations::{ConnectionQuota, RequestQuota},
+};
+
+use crate::table::escape;
+
+/// So many ACLs fit into one request.
+const MAX_BATCH_ACLS: usize = 1000;
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Effect {
+    Create,
+    Change,
+    Delete,
+}
+
+#[derive(Debug, PartialEq)]
+pub(super) enum Action {
+    CreateAcl(Acl),
+    CreateTopic(NewTopic),
+    AlterTopic(String, HashMap<String, String>),
+    AddPartitions(String, u32),
+    /// With the topic and the group.
+    SetQueue(String, String, QueueConfig),
+    SetByteQuota(QuotaChange),
+    SetRequestQuota(RequestQuota),
+    SetConnectionQuota(ConnectionQuota),
+    DeleteQueue(String, String),
+    DeleteTopic(String),
+    DeleteAcl(Acl),
+}
+
+#[derive(Debug, PartialEq)]
+pub(super) struct Step {
+    effect: Effect,
+    text: String,
+    /// How the step loses records or messages, other than by deleting its subject.
+    pub(super) losses: Vec<&'static str>,
+    action: Action,
+}
+
+#[derive(Debug, Default, PartialEq)]
+pub(super) struct Plan {
+    steps: Vec<Step>,
+    /// Why `--prune` keeps something that the file lacks.
+    kept: Vec<String>,
+}
+
+impl Plan {
+    pub(super) fn add(&mut self, effect: Effect, text: String, action: Action) -> &mut Step {
+        let index = self.steps.len();
+        self.steps.push(Step {
+            effect,
+            text,
+            losses: Vec::new(),
+            action,
+        });
+        &mut self.steps[index]
+    }
+
+    pub(super) fn keep(&mut self, reason: String) {
+        self.kept.push(reason);
+    }
+
+    pub(super) fn is_empty(&self) -> bool {
+        self.steps.is_empty()
+    }
+
+    pub(super) fn is_destructive(&self) -> bool {
+        let destroys = |step: &Step| step.effect == Effect::Delete || !step.losses.is_empty();
+        self.steps.iter().any(destroys)
+    }
+
+    /// Takes the steps in their order, and stops at the first failure.
+    pub(super) async fn execute(&self, client: &Client) -> Result<()> {
+        let is_same_request = |a: &Step, b: &Step| {
+            matches!(
+                (&a.action, &b.action),
+                (Action::CreateAcl(_), Action::CreateAcl(_))
+                    | (Action::DeleteAcl(_), Action::DeleteAcl(_))
+            )
+        };
+        let runs = self.steps.chunk_by(is_same_request);
+        let (mut done, all) = (0, self.steps.len());
+        for batch in runs.flat_map(|run| run.chunks(MAX_BATCH_ACLS)) {
+            send(client, batch).await.with_context(|| {
+                let step = &batch[0].text;
+                format!("{done} of {all} changes are made, and a second run continues at `{step}`")
+            })?;
+            done += batch.len();
+        }
+        Ok(())
+    }
+}
+
+/// Takes one step, or several that create or delete ACLs.
+async fn send(client: &Client, batch: &[Step]) -> quipu_client::Result<()> {
+    let acls = batch.iter().filter_map(|step| match &step.action {
+        Action::CreateAcl(acl) | Action::DeleteAcl(acl) => Some(acl.clone()),
+        _ => None,
+    });
+    let acls: Vec<_> = acls.collect();
+    let (admin, operations) = (client.admin(), client.operations());
+    match &batch[0].action {
+        Action::CreateAcl(_) => client.access().create_acls(&acls).await,
+        Action::CreateTopic(topic) => admin.create_topic(topic.clone()).await.map(drop),
+        Action::AlterTopic(topic, set) => {
+            let altering = admin.alter_topic_config(topic, set.clone(), Vec::new());
+            altering.await.map(drop)
+        }
+        Action::AddPartitions(topic, count) => admin.add_partitions(topic, *count).await.map(drop),
+        Action::SetQueue(topic, group, config) => {
+            let queue = Queue::with_group(client, topic, group);
+            queue.create(config.clone()).await
+        }
+        Action::SetByteQuota(change) => admin.alter_quota(change.clone()).await.map(drop),
+        Action::SetRequestQuota(quota) => operations.alter_request_quota(quota).await,
+        Action::SetConnectionQuota(quota) => operations.alter_connection_quota(quota).await,
+        Action::DeleteQueue(topic, group) => Queue::with_group(client, topic, group).delete().await,
+        Action::DeleteTopic(topic) => admin.delete_topic(topic).await,
+        Action::DeleteAcl(_) => client.access().delete_acls(&acls).await.map(drop),
+    }
+}
+
+impl fmt::Display for Plan {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        for step in &self.steps {
+            let verb = match step.effect {
+                Effect::Create => "create",
+                Effect::Change => "change",
+                Effect::Delete => "delete",
+            };
+            writeln!(f, "{verb} {}", escape(&step.text))?;
+            for loss in &step.losses {
+                writeln!(f, "  warning: {loss}")?;
+            }
+        }
+        for reason in &self.kept {
+            writeln!(f, "keep {}", escape(reason))?;
+        }
+        if self.is_empty() {
+            return write!(f, "nothing to change");
+        }
+        let [create, change, delete] = [Effect::Create, Effect::Change, Effect::Delete]
+            .map(|effect| self.steps.iter().filter(|it| it.effect == effect).count());
+        write!(
+            f,
+            "plan: {create} to create, {change} to change, {delete} to delete"
+        )
+    }
+}
+
+/// Describes the settings that get a value, with their earlier values if there are any.
+pub(super) fn describe_settings(
+    before: &HashMap<String, String>,
+    set: &HashMap<String, String>,
+) -> Vec<String> {
+    let described = set.iter().map(|(name, value)| match before.get(name) {
+        Some(old) => format!("{name} from {old:?} to {value:?}"),
+        None => format!("{name}={value}"),
+    });
+    let mut described: Vec<_> = described.collect();
+    described.sort();
+    described
+}
+
+pub(super) fn with_details(subject: String, details: &[String]) -> String {
+    match details {
+        [] => subject,
+        _ => format!("{subject}: {}", details.join(", ")),
+    }
+}
