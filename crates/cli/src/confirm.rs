@@ -58,6 +58,11 @@ pub(crate) struct ApproveArgs {
 }
 
 impl ApproveArgs {
+    /// Returns whether the command line has the confirmation.
+    pub(crate) fn is_given(&self) -> bool {
+        self.yes
+    }
+
     pub(crate) fn ask(&self, question: &str) -> Result<()> {
         ensure!(
             self.yes || stdin().is_terminal(),

@@ -3,6 +3,7 @@
 
 mod acl;
 mod amqp;
+mod apply;
 mod bench;
 mod cert;
 mod cluster;
@@ -92,6 +93,8 @@ enum Command {
     Txn(txn::TxnArgs),
     /// Manage work queues, and send and receive their messages
     Queue(queue::QueueArgs),
+    /// Make topics, queues, ACLs and quotas match a file
+    Apply(apply::ApplyArgs),
     /// Import the definitions of RabbitMQ, and list exchanges, bindings and consumers
     Amqp(amqp::AmqpArgs),
     /// Publish records later or periodically
@@ -166,6 +169,7 @@ impl Command {
             Self::Group(args) => group::run(args).await,
             Self::Txn(args) => txn::run(args).await,
             Self::Queue(args) => queue::run(args).await,
+            Self::Apply(args) => apply::run(args).await,
             Self::Amqp(args) => amqp::run(args).await,
             Self::Schedule(args) => schedule::run(args).await,
             Self::Push(args) => push::run(args).await,

@@ -137,9 +137,9 @@ struct Rates {
 
 /// An amount per second. 0 is no limit.
 #[derive(Clone, Copy, Debug)]
-struct Rate(u64);
+pub(crate) struct Rate(pub(crate) u64);
 
-fn parse_rate(text: &str) -> Result<Rate, String> {
+pub(crate) fn parse_rate(text: &str) -> Result<Rate, String> {
     match text {
         "none" => Ok(Rate(0)),
         _ => match parse_bytes(text)? as u64 {
@@ -149,7 +149,7 @@ fn parse_rate(text: &str) -> Result<Rate, String> {
     }
 }
 
-fn parse_percent(text: &str) -> Result<Rate> {
+pub(crate) fn parse_percent(text: &str) -> Result<Rate> {
     let percent = text
         .strip_suffix('%')
         .unwrap_or_default()
@@ -162,7 +162,7 @@ fn parse_percent(text: &str) -> Result<Rate> {
     }
 }
 
-fn parse_count(text: &str) -> Result<Rate> {
+pub(crate) fn parse_count(text: &str) -> Result<Rate> {
     match text.parse() {
         _ if text == "none" => Ok(Rate(0)),
         Ok(count @ 1..) => Ok(Rate(count)),
@@ -322,7 +322,7 @@ fn is_for(requests: &RequestQuota, quota: &Quota) -> bool {
     requests.user == quota.user && requests.client_id == quota.client_id
 }
 
-fn percent(micros: u64) -> f64 {
+pub(crate) fn percent(micros: u64) -> f64 {
     micros as f64 / MICROS_PER_PERCENT
 }
 
@@ -378,7 +378,7 @@ fn connection_json(quota: &ConnectionQuota) -> Value {
     json!({"address": quota.address, "connections_per_second": quota.connections_per_second})
 }
 
-fn entity_name(quota: &Quota) -> String {
+pub(crate) fn entity_name(quota: &Quota) -> String {
     let name = |name: &Option<String>| match name {
         Some(name) => name.escape_debug().to_string(),
         None => "(default)".to_owned(),

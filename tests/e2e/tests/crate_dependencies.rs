@@ -179,6 +179,7 @@ const ALLOWED_DEPENDENCIES: [(&str, &[&str]); 32] = [
             "quipu-decode",
             "quipu-registry",
             "quipu-options",
+            "quipu-metadata",
             "quipu-storage",
             "quipu-model",
         ],

@@ -12,6 +12,7 @@ use quipu_model::acl::{
 use serde_json::{Value, json};
 
 use self::selection::Selection;
+pub(crate) use self::selection::parse_pattern;
 use crate::{
     confirm::name_cluster, connect::ConnectArgs, existing::IfNotExists, table,
     values::parse_principal,

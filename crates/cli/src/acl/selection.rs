@@ -107,28 +107,32 @@ impl Resources {
     }
 }
 
+/// Reads a name, `PREFIX*` or `*`.
+pub(crate) fn parse_pattern(kind: ResourceType, pattern: &str) -> Result<(PatternType, String)> {
+    let (pattern_type, name) = match pattern.strip_suffix('*') {
+        None | Some("") => (PatternType::Literal, pattern),
+        Some(prefix) => (PatternType::Prefixed, prefix),
+    };
+    // Such an ACL would match no topic, so it would silently deny nothing.
+    ensure!(
+        kind != ResourceType::Topic || pattern == "*" || !name.contains(['*', ',']),
+        "no topic can match {pattern:?}: use * only at the end, and name each topic separately"
+    );
+    Ok((pattern_type, name.to_owned()))
+}
+
 impl Selection {
     /// Returns one ACL for each pair of a resource and an operation.
     pub(super) fn acls(&self, permission: Permission) -> Result<Vec<Acl>> {
         let mut acls = Vec::new();
         for (resource_type, pattern) in self.resources.selected() {
-            let (pattern_type, name) = match pattern.strip_suffix('*') {
-                None | Some("") => (PatternType::Literal, pattern),
-                Some(prefix) => (PatternType::Prefixed, prefix),
-            };
-            // Such an ACL would match no topic, so it would silently deny nothing.
-            ensure!(
-                resource_type != ResourceType::Topic
-                    || pattern == "*"
-                    || !name.contains(['*', ',']),
-                "no topic can match {pattern:?}: use * only at the end, and repeat --topic for several topics"
-            );
+            let (pattern_type, name) = parse_pattern(resource_type, pattern)?;
             acls.extend(self.operations.selected().map(|operation| Acl {
                 principal: self.principal.clone(),
                 host: self.host.map(|host| host.to_canonical()),
                 resource_type,
                 pattern_type,
-                name: name.to_owned(),
+                name: name.clone(),
                 operation,
                 permission,
             }));

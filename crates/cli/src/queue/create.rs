@@ -16,6 +16,17 @@ use crate::{
     values::{parse_setting, to_map},
 };
 
+/// The options of [`QueueOptions`] that are short for a setting, in the order of its fields.
+pub(crate) const OPTION_SETTINGS: [(&str, &str); 7] = [
+    ("from", "share.auto.offset.reset"),
+    ("order", "quipu.share.order"),
+    ("lock", "share.record.lock.duration.ms"),
+    ("max-attempts", "share.delivery.count.limit"),
+    ("backoff", "quipu.share.backoff.ms"),
+    ("dead-letter-topic", "errors.deadletterqueue.topic.name"),
+    ("dedup-window", "quipu.share.dedup.window.ms"),
+];
+
 #[derive(Debug, Args)]
 #[command(after_help = "\
 Examples:
@@ -67,18 +78,16 @@ impl QueueOptions {
         let millis = |duration: Duration| duration.as_millis().to_string();
         let list = |delays: Vec<_>| delays.into_iter().map(millis).collect::<Vec<_>>().join(",");
         let mut settings = to_map(self.config);
-        for (name, value) in [
-            ("share.auto.offset.reset", self.from),
-            ("quipu.share.order", self.order),
-            ("share.record.lock.duration.ms", self.lock.map(millis)),
-            (
-                "share.delivery.count.limit",
-                self.max_attempts.map(|limit| limit.to_string()),
-            ),
-            ("quipu.share.backoff.ms", self.backoff.map(list)),
-            ("errors.deadletterqueue.topic.name", self.dead_letter_topic),
-            ("quipu.share.dedup.window.ms", self.dedup_window.map(millis)),
-        ] {
+        let values: [_; OPTION_SETTINGS.len()] = [
+            self.from,
+            self.order,
+            self.lock.map(millis),
+            self.max_attempts.map(|limit| limit.to_string()),
+            self.backoff.map(list),
+            self.dead_letter_topic,
+            self.dedup_window.map(millis),
+        ];
+        for ((_, name), value) in OPTION_SETTINGS.into_iter().zip(values) {
             let replaced = value.and_then(|value| settings.insert(name.to_owned(), value));
             ensure!(
                 replaced.is_none(),

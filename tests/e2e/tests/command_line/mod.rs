@@ -1,5 +1,6 @@
 //! Tests interrupted commands, and the backup and restoration of a topic with the command line.
 
+mod apply;
 mod bundle;
 mod existing;
 mod input;

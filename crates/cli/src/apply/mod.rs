@@ -1,0 +1,105 @@
+//! `quipu apply`.
+
+mod acls;
+mod catalog;
+mod entry;
+mod file;
+mod lockout;
+mod plan;
+mod queues;
+mod quotas;
+mod scope;
+mod topics;
+
+use std::{
+    collections::BTreeSet,
+    io::{Write, stdout},
+    path::PathBuf,
+};
+
+use anyhow::{Context, Result, anyhow, ensure};
+use clap::Args;
+use quipu_client::Client;
+
+use self::{catalog::Catalog, file::Wanted, plan::Plan, queues::Queues};
+use crate::{confirm::ApproveArgs, connect::ConnectArgs, files};
+
+#[derive(Debug, Args)]
+#[command(after_help = "\
+Examples:
+  quipu apply cluster.toml --dry-run
+  quipu apply cluster.toml
+  quipu apply cluster.toml --prune --yes")]
+pub(crate) struct ApplyArgs {
+    /// A TOML file with the tables topic, queue, acl and quota: see docs/apply.md
+    file: PathBuf,
+    /// Delete all that the file lacks, within the limits of its last table, prune
+    #[arg(long)]
+    prune: bool,
+    #[command(flatten)]
+    approve: ApproveArgs,
+    #[command(flatten)]
+    connect: ConnectArgs,
+}
+
+pub(crate) async fn run(args: ApplyArgs) -> Result<()> {
+    let path = || args.file.display().to_string();
+    let wanted = Wanted::parse(&files::read(&args.file)?, args.prune).with_context(path)?;
+    let client = args.connect.connect().await?;
+    let planning = || make_plan(&client, &args.connect, &wanted);
+    let plan = planning().await.with_context(path)?;
+    // A closed pipe ends other commands with success. Here it would hide that nothing happened.
+    writeln!(stdout(), "cluster: {}\n{plan}", args.connect.cluster_name())
+        .map_err(|error| anyhow!("cannot print the plan, so nothing was changed: {error}"))?;
+    if plan.is_empty() {
+        return Ok(());
+    }
+    if args.approve.dry_run {
+        eprintln!("nothing was changed");
+        return Ok(());
+    }
+    if plan.is_destructive() {
+        args.approve.ask("This plan deletes data. Apply it?")?;
+        // An answer can take minutes, in which a topic can be replaced or get a queue.
+        ensure!(
+            args.approve.is_given() || planning().await.with_context(path)? == plan,
+            "the cluster has changed since the plan was made, so nothing was changed: run the command again"
+        );
+    }
+    plan.execute(&client).await?;
+    Ok(writeln!(stdout(), "applied")?)
+}
+
+/// New ACLs come first and old ones go last, because the other steps can need either.
+async fn make_plan(client: &Client, connect: &ConnectArgs, wanted: &Wanted) -> Result<Plan> {
+    let (mut plan, scope) = (Plan::default(), &wanted.scope);
+    let mut acls_before = BTreeSet::new();
+    if !wanted.acls.is_empty() {
+        let listed = client.access().list_acls().await;
+        acls_before.extend(listed.context("cannot read the ACLs")?);
+    }
+    let mut acls_after = wanted.acls.clone();
+    if !scope.acls {
+        acls_after.extend(acls_before.iter().cloned());
+    }
+    lockout::check(client, connect, &acls_before, &acls_after).await?;
+    acls::plan_creations(&acls_before, &acls_after, &mut plan);
+
+    let catalog = Catalog::read(client).await?;
+    for topic in &wanted.topics {
+        topic.plan(&catalog, &mut plan)?;
+    }
+    let mut queues = Queues::read(client, &wanted.queues, scope).await?;
+    queues.plan(&wanted.queues, &catalog, &mut plan)?;
+    queues.prune(&wanted.queues, scope, &catalog, &mut plan);
+    if !scope.topics.is_empty() {
+        let of_queues = wanted.queues.iter().map(|it| it.topic.as_str());
+        let declared = wanted.topics.iter().map(|it| it.name.as_str());
+        let declared = declared.chain(of_queues).collect();
+        let in_use = queues.topics_in_use()?;
+        topics::prune(&declared, &in_use, &scope.topics, &catalog, &mut plan);
+    }
+    quotas::plan(client, &wanted.quotas, scope.quotas, &mut plan).await?;
+    acls::plan_deletions(&acls_before, &acls_after, &mut plan);
+    Ok(plan)
+}

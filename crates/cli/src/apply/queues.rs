@@ -1,0 +1,386 @@
+//! The tables `[[queue]]`.
+
+use std::collections::{BTreeMap, BTreeSet, HashMap};
+
+use anyhow::{Context, Result, anyhow, ensure};
+use futures::{StreamExt, TryStreamExt, stream};
+use quipu_broker::api::{GroupConfig, GroupId, Role};
+use quipu_client::{Client, Queue, QueueConfig, QueueLength, Subscriptions};
+use quipu_metadata::GroupConfigs;
+use quipu_model::{TopicName, escape_group, units::parse_duration};
+
+use super::{
+    catalog::Catalog,
+    entry::{Entry, Field, Setting, Settings, add_setting, changes},
+    plan::{Action, Effect, Plan, describe_settings, with_details},
+    scope::Scope,
+    topics::{MAX_PARTITIONS, check_owner, parse_name, plan_partitions},
+};
+use crate::queue::OPTION_SETTINGS;
+
+const MAX_CONCURRENT_DESCRIPTIONS: usize = 16;
+const DEAD_LETTER_TOPIC: &str = "errors.deadletterqueue.topic.name";
+
+type Values = HashMap<String, String>;
+/// The topic and the group.
+type Name = (String, String);
+
+#[derive(Debug)]
+pub(super) struct WantedQueue {
+    pub(super) line: usize,
+    pub(super) topic: TopicName,
+    pub(super) group: GroupId,
+    pub(super) partitions: Option<u32>,
+    pub(super) settings: Settings,
+}
+
+fn subject(topic: &str, group: &str) -> String {
+    match topic == group {
+        true => format!("queue {topic}"),
+        false => format!("queue {topic} of group {group}"),
+    }
+}
+
+/// Converts durations with units, separated by commas.
+fn milliseconds(text: &str) -> Result<String, String> {
+    let parts = text.split_terminator(',');
+    let parts = parts.map(|it| parse_duration(it.trim()).map(|it| it.as_millis().to_string()));
+    Ok(parts.collect::<Result<Vec<_>, _>>()?.join(","))
+}
+
+impl WantedQueue {
+    pub(super) fn read(table: &Field) -> Result<Self> {
+        let mut keys = vec!["topic", "group", "partitions", "config"];
+        keys.extend(OPTION_SETTINGS.map(|it| it.0));
+        let entry = Entry::new(table, &keys)?;
+        let mut settings = entry.settings()?;
+        for (name, setting) in &settings {
+            let names = GroupConfig::DEFAULTS.map(|it| it.0);
+            ensure!(
+                names.contains(&name.as_str()),
+                "line {}: the setting {name:?} is unknown: the settings of a queue are {}",
+                setting.line,
+                names.join(", ")
+            );
+        }
+        for (key, name) in OPTION_SETTINGS {
+            let Some(field) = entry.field(key) else {
+                continue;
+            };
+            let (mut value, line) = (field.joined()?, field.line);
+            if name.ends_with(".ms") {
+                value = milliseconds(&value).map_err(|it| anyhow!("{}: {it}", field.place()))?;
+            }
+            add_setting(&mut settings, name, Setting { value, line })?;
+        }
+        let topic = entry.require("topic", parse_name)?;
+        let group = |text: &str| GroupId::new(text).map_err(|cause| anyhow!("{cause}"));
+        let queue = Self {
+            line: entry.line,
+            group: entry
+                .get("group", group)?
+                .map_or_else(|| group(topic.as_str()), Ok)?,
+            topic,
+            partitions: entry.count("partitions", MAX_PARTITIONS)?,
+            settings,
+        };
+        queue.check(changes(&queue.settings, &Values::new()))?;
+        Ok(queue)
+    }
+
+    pub(super) fn name(&self) -> Name {
+        (self.topic.to_string(), self.group.as_str().to_owned())
+    }
+
+    /// Checks settings with the code of the brokers.
+    fn check(&self, values: Values) -> Result<()> {
+        let name = (&self.topic, &self.group);
+        let checked = GroupConfigs::default().change_for_queue(name, values, |_| true);
+        checked.map(drop).map_err(|error| {
+            let cause = error.to_string();
+            let named = self.settings.iter().find(|it| cause.starts_with(it.0));
+            anyhow!("line {}: {cause}", named.map_or(self.line, |it| it.1.line))
+        })
+    }
+}
+
+/// The queues of a cluster. Planning updates them to their state after the plan.
+#[derive(Debug, Default)]
+pub(super) struct Queues {
+    lengths: BTreeMap<Name, QueueLength>,
+    /// By group, because its settings apply to all its topics. Empty if they are hidden.
+    settings: HashMap<String, Values>,
+    subscriptions: BTreeSet<Name>,
+}
+
+impl Queues {
+    pub(super) async fn read(
+        client: &Client,
+        wanted: &[WantedQueue],
+        scope: &Scope,
+    ) -> Result<Self> {
+        let mut queues = Self::default();
+        let prunes = !scope.topics.is_empty() || !scope.queues.is_empty();
+        if wanted.is_empty() && !prunes {
+            return Ok(queues);
+        }
+        let groups: BTreeSet<_> = wanted.iter().map(|it| it.group.as_str()).collect();
+        let mut described = BTreeMap::new();
+        for listed in Queue::list(client).await? {
+            let name = listed.queue.unwrap_or_default();
+            if prunes || groups.contains(name.group.as_str()) {
+                let queue = Queue::with_group(client, &name.topic, &name.group);
+                described.insert(name.group.clone(), queue);
+            }
+            let length = listed.length.unwrap_or_default();
+            queues.lengths.insert((name.topic, name.group), length);
+        }
+        let describing = stream::iter(described).map(|(group, queue)| async move {
+            queue.describe().await.map(|it| (group, it.settings))
+        });
+        queues.settings = describing
+            .buffer_unordered(MAX_CONCURRENT_DESCRIPTIONS)
+            .try_collect()
+            .await?;
+        if !scope.queues.is_empty() {
+            let all = Subscriptions::new(client).list().await?.into_iter();
+            let names = all.filter_map(|it| it.queue);
+            queues.subscriptions = names.map(|it| (it.topic, it.group)).collect();
+        }
+        Ok(queues)
+    }
+
+    pub(super) fn plan(
+        &mut self,
+        wanted: &[WantedQueue],
+        catalog: &Catalog,
+        plan: &mut Plan,
+    ) -> Result<()> {
+        // The first queue of a missing topic creates it, and owns it if it has its name.
+        let mut wanted: Vec<_> = wanted.iter().collect();
+        wanted.sort_by_key(|it| it.topic.as_str() != it.group.as_str());
+        let partitions = wanted.iter();
+        let partitions = partitions.filter_map(|it| Some((it.topic.as_str(), it.partitions?)));
+        let partitions: HashMap<_, _> = partitions.collect();
+        for queue in &wanted {
+            let (topic, group) = queue.name();
+            let place = || format!("line {}: {}", queue.line, subject(&topic, &group));
+            // The settings of a group also apply to the topic with its name.
+            check_owner(&group, catalog).with_context(place)?;
+            if let Some(found) = catalog
+                .topics
+                .get(&topic)
+                .filter(|_| queue.partitions.is_some())
+            {
+                check_owner(&topic, catalog).with_context(place)?;
+                plan_partitions(found, queue.partitions, plan).with_context(place)?;
+            }
+            ensure!(
+                queue.settings.is_empty()
+                    || !self.settings.get(&group).is_some_and(Values::is_empty),
+                "{}: its settings are hidden: an administrator can allow DescribeConfigs on its group",
+                place()
+            );
+            let is_new_topic = !catalog.topics.contains_key(&topic);
+            let partitions = partitions.get(topic.as_str()).filter(|_| is_new_topic);
+            self.plan_settings(queue, partitions.copied(), plan)?;
+        }
+        Ok(())
+    }
+
+    fn plan_settings(
+        &mut self,
+        queue: &WantedQueue,
+        partitions: Option<u32>,
+        plan: &mut Plan,
+    ) -> Result<()> {
+        let (topic, group) = queue.name();
+        let before = self.settings.get(&group).cloned().unwrap_or_default();
+        let mut after = match self.settings.contains_key(&group) {
+            true => before.clone(),
+            false => defaults(),
+        };
+        let mut set = changes(&queue.settings, &before);
+        after.extend(set.clone());
+        queue.check(after.clone())?;
+        let mut details = Vec::from_iter(partitions.map(|it| format!("partitions {it}")));
+        details.extend(describe_settings(&before, &set));
+        let effect = match self.lengths.contains_key(&queue.name()) {
+            true if set.is_empty() => return Ok(()),
+            true => Effect::Change,
+            false => {
+                // A new queue gets its own defaults for the settings that its group only inherits.
+                set = changes(&queue.settings, &Values::new());
+                self.lengths.insert(queue.name(), QueueLength::default());
+                Effect::Create
+            }
+        };
+        let config = QueueConfig {
+            partitions,
+            settings: set,
+            ..QueueConfig::default()
+        };
+        let text = with_details(subject(&topic, &group), &details);
+        let step = plan.add(effect, text, Action::SetQueue(topic, group.clone(), config));
+        if !before.is_empty() {
+            step.losses = losses(&before, &after);
+        }
+        self.settings.insert(group, after);
+        Ok(())
+    }
+
+    /// Deletes the queues that the file lacks, unless another protocol may own them.
+    pub(super) fn prune(
+        &mut self,
+        wanted: &[WantedQueue],
+        scope: &Scope,
+        catalog: &Catalog,
+        plan: &mut Plan,
+    ) {
+        let wanted: BTreeSet<_> = wanted.iter().map(WantedQueue::name).collect();
+        self.lengths.retain(|name, length| {
+            let (topic, group) = name;
+            let is_foreign = catalog.foreign_owner(topic).is_some();
+            if !scope.queues.matches(topic) || wanted.contains(name) || is_foreign {
+                return true;
+            }
+            let subject = subject(topic, group);
+            let doubt = if self.subscriptions.contains(name) {
+                "it is a push subscription"
+            } else if self.settings.get(group).is_none_or(Values::is_empty) {
+                "its settings are hidden"
+            } else if topic == group && !catalog.has_role(topic, Role::Queue) {
+                "it does not own its topic, so it can be a queue of SQS or AMQP"
+            } else {
+                let unfinished = length.waiting + length.locked + length.delayed;
+                let text = match unfinished {
+                    0 => subject,
+                    _ => format!("{subject} with its unfinished messages"),
+                };
+                let action = Action::DeleteQueue(topic.clone(), group.clone());
+                plan.add(Effect::Delete, text, action);
+                return false;
+            };
+            plan.keep(format!("{subject}: {doubt}"));
+            true
+        });
+    }
+
+    /// Returns the topics that the queues read or send dead letters to, each with one such queue.
+    pub(super) fn topics_in_use(&self) -> Result<HashMap<String, String>> {
+        let mut in_use = HashMap::new();
+        for (topic, group) in self.lengths.keys() {
+            let queue = subject(topic, group);
+            let settings = self.settings.get(group);
+            let template = settings.and_then(|it| it.get(DEAD_LETTER_TOPIC));
+            let template = template.with_context(|| {
+                format!(
+                    "no topic can be pruned while the dead-letter topic of {queue} is hidden: an administrator can allow DescribeConfigs on its group"
+                )
+            })?;
+            let target = template.replace("{topic}", topic);
+            let target = target.replace("{group}", &escape_group(group));
+            in_use.insert(target, format!("{queue} sends its dead letters there"));
+            in_use.insert(topic.clone(), format!("{queue} reads it"));
+        }
+        Ok(in_use)
+    }
+}
+
+fn defaults() -> Values {
+    let all = GroupConfig::DEFAULTS.into_iter();
+    let all = all.chain(GroupConfig::QUEUE_DEFAULTS);
+    all.map(|(name, value)| (name.to_owned(), value.to_owned()))
+        .collect()
+}
+
+/// Returns the ways in which new settings discard messages that the old ones keep.
+fn losses(before: &Values, after: &Values) -> Vec<&'static str> {
+    let text = |of: &Values, name: &str| of.get(name).map(|it| it.trim().to_lowercase());
+    let is = |of: &Values, name, value: &str| text(of, name).as_deref() == Some(value);
+    let becomes = |name, value| !is(before, name, value) && is(after, name, value);
+    // The text -1 means no limit.
+    let limit = |of: &Values, name| {
+        let number = text(of, name).and_then(|it| it.parse().ok());
+        number.unwrap_or(u64::MAX)
+    };
+    let length = |of: &Values| match is(of, "quipu.share.overflow", "drop-oldest") {
+        true => limit(of, "quipu.share.max.length"),
+        false => u64::MAX,
+    };
+    let attempts = |of: &Values| {
+        let is_kept = is(of, "errors.deadletterqueue.copy.record.enable", "true");
+        match is_kept && !is(of, DEAD_LETTER_TOPIC, "") {
+            true => u64::MAX,
+            false => limit(of, "share.delivery.count.limit"),
+        }
+    };
+    let filters = ["quipu.share.filter.key", "quipu.share.filter.header"];
+    let has_new_filter = |name| before.get(name) != after.get(name) && !is(after, name, "");
+    let window = "quipu.share.dedup.window.ms";
+    let causes = [
+        (
+            length(after) < length(before),
+            "the queue drops its oldest messages at a lower length",
+        ),
+        (
+            attempts(after) < attempts(before) || becomes(DEAD_LETTER_TOPIC, ""),
+            "the queue discards messages that fail",
+        ),
+        (
+            becomes("quipu.share.retain.unfinished", "false"),
+            "the retention of the topic deletes unfinished messages",
+        ),
+        (
+            filters.into_iter().any(has_new_filter),
+            "the queue skips the messages that its filter does not match",
+        ),
+        (
+            limit(after, window) > limit(before, window),
+            "the queue skips more messages with a repeated id",
+        ),
+    ];
+    causes
+        .into_iter()
+        .filter(|it| it.0)
+        .map(|it| it.1)
+        .collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::{defaults, losses};
+
+    #[test]
+    fn each_setting_that_discards_more_messages_is_a_loss() {
+        let with = |text: &str| {
+            let mut values = defaults();
+            for (name, value) in text.split(' ').filter_map(|it| it.split_once('=')) {
+                let known = values.insert(name.to_owned(), value.to_owned());
+                assert!(known.is_some(), "{name}");
+            }
+            values
+        };
+        let dropping = "errors.deadletterqueue.topic.name=";
+        let fewer = format!("{dropping} share.delivery.count.limit=2");
+        let length = "quipu.share.max.length=9";
+        let oldest = format!("{length} quipu.share.overflow=drop-oldest");
+        for (before, after, expected) in [
+            ("", dropping, 1),
+            (dropping, fewer.as_str(), 1),
+            ("", "errors.deadletterqueue.copy.record.enable=false", 1),
+            ("", "quipu.share.retain.unfinished=FALSE", 1),
+            ("quipu.share.filter.key=a", "quipu.share.filter.key=A", 1),
+            ("", "quipu.share.filter.header=a=b", 1),
+            ("", "quipu.share.dedup.window.ms=1", 1),
+            (length, oldest.as_str(), 1),
+            ("", length, 0),
+            ("", "share.delivery.count.limit=1", 0),
+            ("quipu.share.filter.key=a", "", 0),
+            (fewer.as_str(), dropping, 0),
+        ] {
+            let found = losses(&with(before), &with(after));
+            assert_eq!(found.len(), expected, "from {before} to {after}: {found:?}");
+        }
+    }
+}

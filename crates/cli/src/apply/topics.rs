@@ -1,0 +1,264 @@
+//! The tables `[[topic]]`.
+
+use std::collections::{BTreeSet, HashMap};
+
+use anyhow::{Context, Result, bail, ensure};
+use quipu_broker::api::{MIN_INSYNC_REPLICAS, Role, majority};
+use quipu_client::{NewTopic, Topic};
+use quipu_model::{IgnoredSetting, REDIS_STREAM, RemoteConfig, TopicConfig, TopicName};
+
+use super::{
+    catalog::Catalog,
+    entry::{Entry, Field, Settings, changes},
+    plan::{Action, Effect, Plan, describe_settings, with_details},
+    scope::Patterns,
+};
+
+/// The limits that `CreateTopicRequest` documents.
+pub(super) const MAX_PARTITIONS: u32 = 10_000;
+const MAX_REPLICATION_FACTOR: u32 = 9;
+
+#[derive(Debug)]
+pub(super) struct WantedTopic {
+    pub(super) line: usize,
+    pub(super) name: String,
+    pub(super) partitions: Option<u32>,
+    replication_factor: Option<u32>,
+    /// The values in the form in which a broker reports them.
+    settings: Settings,
+}
+
+pub(super) fn parse_name(text: &str) -> Result<TopicName> {
+    let name = TopicName::new(text)?;
+    ensure!(
+        !name.is_internal() && !name.is_schedule_topic(),
+        "topic {name} belongs to the cluster: use another name"
+    );
+    Ok(name)
+}
+
+/// Checks a setting, and returns its value as a broker would report it.
+fn normalize(name: &str, value: &str) -> Result<String> {
+    ensure!(
+        name != REDIS_STREAM,
+        "{name} changes the owner of a topic: set it with `quipu topic alter`"
+    );
+    match IgnoredSetting::find(name) {
+        Some(setting) => setting.check(value)?,
+        None if name == MIN_INSYNC_REPLICAS => ensure!(
+            value.parse().is_ok_and(|it: u8| it > 0),
+            "{name} is invalid: use 1 to the majority of the replicas"
+        ),
+        None => {
+            let config = TopicConfig::from_settings([(name, value)])?;
+            return Ok(config.settings()[name].clone());
+        }
+    }
+    Ok(value.to_owned())
+}
+
+impl WantedTopic {
+    pub(super) fn read(table: &Field) -> Result<Self> {
+        let keys = ["name", "partitions", "replication-factor", "config"];
+        let entry = Entry::new(table, &keys)?;
+        let mut settings = entry.settings()?;
+        for (name, setting) in &mut settings {
+            let value = normalize(name, &setting.value);
+            setting.value = value.with_context(|| format!("line {}", setting.line))?;
+        }
+        Ok(Self {
+            line: entry.line,
+            name: entry.require("name", parse_name)?.to_string(),
+            partitions: entry.count("partitions", MAX_PARTITIONS)?,
+            replication_factor: entry.count("replication-factor", MAX_REPLICATION_FACTOR)?,
+            settings,
+        })
+    }
+
+    pub(super) fn plan(&self, catalog: &Catalog, plan: &mut Plan) -> Result<()> {
+        let planned = match catalog.topics.get(&self.name) {
+            Some(topic) => self.plan_changes(topic, catalog, plan),
+            None => self.plan_creation(catalog.nodes, plan),
+        };
+        planned.with_context(|| format!("line {}: topic {}", self.line, self.name))
+    }
+
+    fn plan_creation(&self, nodes: u32, plan: &mut Plan) -> Result<()> {
+        let usual = if nodes < 3 { 1 } else { 3 };
+        let replicas = self.replication_factor.unwrap_or(usual);
+        ensure!(
+            replicas <= nodes,
+            "it needs {replicas} nodes, but the cluster has {nodes}: lower replication-factor"
+        );
+        let none = HashMap::new();
+        let config = changes(&self.settings, &none);
+        check_together(&config, replicas)?;
+        let mut details = Vec::from_iter(self.partitions.map(|it| format!("partitions {it}")));
+        details.extend(self.replication_factor.map(|it| format!("replicas {it}")));
+        details.extend(describe_settings(&none, &config));
+        let text = with_details(format!("topic {}", self.name), &details);
+        let topic = NewTopic {
+            name: self.name.clone(),
+            partitions: self.partitions,
+            replication_factor: self.replication_factor,
+            config,
+        };
+        plan.add(Effect::Create, text, Action::CreateTopic(topic));
+        Ok(())
+    }
+
+    fn plan_changes(&self, topic: &Topic, catalog: &Catalog, plan: &mut Plan) -> Result<()> {
+        check_owner(&self.name, catalog)?;
+        let replicas = topic.replication_factor;
+        ensure!(
+            self.replication_factor.is_none_or(|it| it == replicas),
+            "it has {replicas} replica(s): correct the file, or use `quipu cluster reassign`"
+        );
+        let set = changes(&self.settings, &topic.config);
+        if !set.is_empty() {
+            ensure!(
+                !topic.config.is_empty(),
+                "its settings are hidden: an administrator can allow DescribeConfigs on it"
+            );
+            let mut after = topic.config.clone();
+            after.extend(set.clone());
+            check_together(&after, replicas)?;
+            let details = describe_settings(&topic.config, &set);
+            let text = with_details(format!("topic {}", self.name), &details);
+            let action = Action::AlterTopic(self.name.clone(), set);
+            plan.add(Effect::Change, text, action).losses =
+                losses(&effective(&topic.config)?, &effective(&after)?);
+        }
+        plan_partitions(topic, self.partitions, plan)
+    }
+}
+
+pub(super) fn check_owner(topic: &str, catalog: &Catalog) -> Result<()> {
+    match catalog.foreign_owner(topic) {
+        Some(owner) => bail!("{topic} has another owner ({owner}): remove it from the file"),
+        None => Ok(()),
+    }
+}
+
+pub(super) fn plan_partitions(topic: &Topic, wanted: Option<u32>, plan: &mut Plan) -> Result<()> {
+    let (name, present) = (&topic.name, topic.partitions);
+    let wanted = wanted.unwrap_or(present);
+    ensure!(
+        wanted >= present,
+        "it has {present} partitions, and their number can only grow: correct the file"
+    );
+    if wanted > present {
+        let text = format!(
+            "topic {name}: partitions from {present} to {wanted}, which moves keys to other partitions"
+        );
+        let action = Action::AddPartitions(name.clone(), wanted);
+        plan.add(Effect::Change, text, action);
+    }
+    Ok(())
+}
+
+fn effective(settings: &HashMap<String, String>) -> Result<TopicConfig> {
+    let known = TopicConfig::NAMES.into_iter();
+    let known = known.filter_map(|name| Some((name, settings.get(name)?.as_str())));
+    Ok(TopicConfig::from_settings(known)?)
+}
+
+/// Checks the settings that depend on others.
+fn check_together(settings: &HashMap<String, String>, replicas: u32) -> Result<()> {
+    let max = majority(replicas as usize);
+    let in_sync = settings.get(MIN_INSYNC_REPLICAS);
+    ensure!(
+        in_sync.and_then(|it| it.trim().parse::<usize>().ok()) <= Some(max),
+        "{MIN_INSYNC_REPLICAS} exceeds the majority of {replicas} replica(s): use 1 to {max}"
+    );
+    ensure!(
+        !RemoteConfig::is_enabled(settings) || !effective(settings)?.cleanup.compact,
+        "it cannot be both compacted and tiered: set {} to false",
+        RemoteConfig::ENABLE
+    );
+    Ok(())
+}
+
+/// Returns the ways in which new settings delete records that the old ones keep.
+fn losses(before: &TopicConfig, after: &TopicConfig) -> Vec<&'static str> {
+    let retention = |it: &TopicConfig| {
+        [it.retention_ms, it.retention_bytes, it.retention_records]
+            .map(|limit| limit.filter(|_| it.cleanup.delete).unwrap_or(u64::MAX))
+    };
+    // The last element differs if compaction is switched on.
+    let delays = |it: &TopicConfig| {
+        [it.min_compaction_lag_ms, it.delete_retention_ms, 0]
+            .map(|delay| if it.cleanup.compact { delay } else { u64::MAX })
+    };
+    let shrinks = |of: &dyn Fn(&TopicConfig) -> [u64; 3]| {
+        of(after).into_iter().zip(of(before)).any(|(a, b)| a < b)
+    };
+    let mut losses = Vec::new();
+    if shrinks(&retention) {
+        losses.push("the shorter retention deletes older records");
+    }
+    if shrinks(&delays) {
+        losses.push(match before.cleanup.compact {
+            true => "compaction deletes replaced records or tombstones earlier",
+            false => "compaction deletes all but the newest record of each key",
+        });
+    }
+    losses
+}
+
+/// Deletes the logs and the topics of deleted queues that the file lacks. `in_use` has the reason
+/// to keep each topic that a queue needs.
+pub(super) fn prune(
+    declared: &BTreeSet<&str>,
+    in_use: &HashMap<String, String>,
+    scope: &Patterns,
+    catalog: &Catalog,
+    plan: &mut Plan,
+) {
+    for (name, topic) in &catalog.topics {
+        let roles = [Role::Log, Role::Unclaimed, Role::Queue];
+        let is_own = roles.into_iter().any(|role| catalog.has_role(name, role));
+        if !is_own || topic.internal || !scope.matches(name) || declared.contains(name.as_str()) {
+            continue;
+        }
+        match in_use.get(name) {
+            Some(reason) => plan.keep(format!("topic {name}: {reason}")),
+            None => {
+                let text = format!("topic {name} ({}) with all its records", topic.id);
+                plan.add(Effect::Delete, text, Action::DeleteTopic(name.clone()));
+            }
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use quipu_model::TopicConfig;
+
+    use super::losses;
+
+    #[test]
+    fn each_setting_that_deletes_more_records_is_a_loss() {
+        let config = |text: &str| {
+            TopicConfig::from_settings(text.split(' ').filter_map(|it| it.split_once('='))).unwrap()
+        };
+        let compacted = "cleanup.policy=compact min.compaction.lag.ms=9";
+        for (before, after, expected) in [
+            ("", "retention.ms=1", 1),
+            ("retention.ms=-1", "", 1),
+            ("", "retention.bytes=9999999999", 1),
+            ("retention.records=9", "retention.records=8", 1),
+            ("", "cleanup.policy=compact", 1),
+            ("cleanup.policy=", "cleanup.policy=compact,delete", 2),
+            (compacted, "cleanup.policy=delete", 1),
+            (compacted, "cleanup.policy=compact", 1),
+            (compacted, &format!("{compacted} delete.retention.ms=1"), 1),
+            (compacted, &format!("{compacted} retention.ms=1"), 0),
+            ("", "retention.ms=-1 delete.retention.ms=1", 0),
+            ("", "cleanup.policy= retention.ms=1", 0),
+        ] {
+            let found = losses(&config(before), &config(after));
+            assert_eq!(found.len(), expected, "from {before} to {after}: {found:?}");
+        }
+    }
+}
