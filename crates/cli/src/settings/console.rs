@@ -2,11 +2,13 @@
 
 use std::{convert::Infallible, fmt, path::PathBuf, str::FromStr, sync::Arc};
 
-use anyhow::Result;
+use anyhow::{Context, Result, bail};
 use clap::{Args, ValueEnum};
 use quipu_client::{ClientConfig, TlsConfig};
 use quipu_console::{ConsoleConfig, Mode};
-use quipu_registry::Registry;
+use quipu_decode::ProtobufMessage;
+use quipu_options::files;
+use quipu_registry::{Registry, Schemas};
 use serde::Deserialize;
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Args, Deserialize)]
@@ -22,8 +24,8 @@ pub(crate) struct ConsoleSettings {
     /// The link from a record to its trace, such as http://jaeger:16686/trace/{id}
     #[arg(long, env = "QUIPU_TRACE_URL", value_name = "URL")]
     trace_url: Option<String>,
-    /// The schema registry with which the console decodes Avro. The URL can contain a user and a
-    /// password
+    /// The schema registry with which the console decodes Avro and Protobuf. The URL can contain a
+    /// user and a password
     #[arg(
         long,
         env = "QUIPU_REGISTRY",
@@ -31,6 +33,12 @@ pub(crate) struct ConsoleSettings {
         hide_env_values = true
     )]
     registry: Option<SecretUrl>,
+    /// A Protobuf descriptor set with which the console decodes the values of --protobuf-topics
+    #[arg(long, env = "QUIPU_PROTOBUF_SCHEMA", value_name = "FILE")]
+    protobuf_schema: Option<PathBuf>,
+    /// The message of each topic in --protobuf-schema, such as orders=shop.Order
+    #[arg(long, env = "QUIPU_PROTOBUF_TOPICS", value_name = "TOPIC=MESSAGE,…")]
+    protobuf_topics: Option<String>,
 }
 
 #[derive(Clone, PartialEq, Eq, Deserialize)]
@@ -78,13 +86,32 @@ impl ConsoleSettings {
             console_host: self.console_host.or(other.console_host),
             trace_url: self.trace_url.or(other.trace_url),
             registry: self.registry.or(other.registry),
+            protobuf_schema: self.protobuf_schema.or(other.protobuf_schema),
+            protobuf_topics: self.protobuf_topics.or(other.protobuf_topics),
         }
     }
 
-    pub(crate) fn registry(&self) -> Result<Option<Arc<Registry>>> {
-        let url = self.registry.as_ref();
-        url.map(|url| Registry::new(&url.0).map(Arc::new))
-            .transpose()
+    /// Returns `None` if the console decodes nothing.
+    pub(crate) fn registry(&self) -> Result<Option<Arc<Schemas>>> {
+        let mut schemas = Schemas::default();
+        if let Some(url) = &self.registry {
+            schemas.registry = Some(Arc::new(Registry::new(&url.0)?));
+        }
+        let (path, topics) = match (&self.protobuf_schema, &self.protobuf_topics) {
+            (Some(path), Some(topics)) => (path, topics),
+            (None, None) => return Ok(self.registry.is_some().then(|| Arc::new(schemas))),
+            _ => bail!("--protobuf-schema and --protobuf-topics need each other: set both"),
+        };
+        let descriptor_set = files::read_bytes(path)?;
+        for pair in topics.split(',') {
+            let Some((topic, name)) = pair.split_once('=') else {
+                bail!("--protobuf-topics has {pair:?}: write TOPIC=MESSAGE");
+            };
+            let message = ProtobufMessage::find(&descriptor_set, Some(name.trim()))
+                .with_context(|| format!("cannot use {}", path.display()))?;
+            schemas.messages.insert(topic.trim().to_owned(), message);
+        }
+        Ok(Some(Arc::new(schemas)))
     }
 
     /// Returns `None` if the console is off. `ca` verifies the nodes of a secure cluster.
@@ -92,7 +119,7 @@ impl ConsoleSettings {
         &self,
         grpc: &str,
         ca: Option<PathBuf>,
-        registry: Option<Arc<Registry>>,
+        registry: Option<Arc<Schemas>>,
     ) -> Option<ConsoleConfig> {
         let mode = match self.console.unwrap_or(ConsoleMode::Status) {
             ConsoleMode::Off => return None,

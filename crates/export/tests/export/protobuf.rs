@@ -9,6 +9,7 @@ use axum::{
 use base64::{Engine, prelude::BASE64_STANDARD};
 use prost::Message;
 use protox::{file::File, prost_reflect::prost_types::FileDescriptorSet};
+use quipu_tests::{Launch, scratch};
 use serde_json::json;
 
 use crate::fixture::{Fixture, serve, stderr};
@@ -58,16 +59,37 @@ fn a_registry_supplies_a_schema_and_its_imports() {
     assert!(stderr(&export).contains("only as source: use --protobuf-schema"));
 }
 
-#[test]
-fn a_descriptor_file_decodes_values_with_and_without_a_header() {
-    let fixture = Fixture::new(1);
+fn descriptor_set() -> Vec<u8> {
     let files = [("unit.proto", UNIT), ("count.proto", COUNT)];
     let file = files.map(|(name, source)| {
         let file = File::from_source(name, source).unwrap();
         file.file_descriptor_proto().clone()
     });
-    let set = FileDescriptorSet { file: file.into() };
-    fs::write(fixture.dir.path().join("set"), set.encode_to_vec()).unwrap();
+    FileDescriptorSet { file: file.into() }.encode_to_vec()
+}
+
+#[test]
+fn the_console_uses_a_descriptor_file_for_its_topics_and_the_registry_for_others() {
+    let dir = scratch().unwrap();
+    let set = dir.path().join("set");
+    fs::write(&set, descriptor_set()).unwrap();
+    let launch = Launch::dev(&dir.path().join("data"))
+        .argument(&format!("--registry={}", registry()))
+        .argument(&format!("--protobuf-schema={}", set.display()))
+        .argument("--protobuf-topics=plain=Count");
+    let broker = launch.start().unwrap();
+    for (topic, value) in [("plain", &b"\x08\x07"[..]), ("framed", FRAMED)] {
+        broker.client_ok(&["topic", "create", topic], b"").unwrap();
+        broker.client_ok(&["produce", topic], value).unwrap();
+        let found = broker.get(&format!("/api/v1/topics/{topic}/search?field=n=7"), None);
+        assert!(found.unwrap().contains("PIECE"), "{topic}");
+    }
+}
+
+#[test]
+fn a_descriptor_file_decodes_values_with_and_without_a_header() {
+    let fixture = Fixture::new(1);
+    fs::write(fixture.dir.path().join("set"), descriptor_set()).unwrap();
     fixture.produce_lines(0, &[FRAMED, b"\x08\x07"].concat());
     let options = "--protobuf-schema set --protobuf-message Count";
     let printed = fixture.ok(&format!("consume t --format raw {options}"));

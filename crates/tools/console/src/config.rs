@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use http::StatusCode;
 use quipu_client::ClientConfig;
-use quipu_registry::Registry;
+use quipu_registry::Schemas;
 
 use crate::error::{Error, Result};
 
@@ -19,8 +19,8 @@ pub struct ConsoleConfig {
     pub hosts: Vec<String>,
     /// The link from a record to its trace. The trace id replaces `{id}`.
     pub trace_url: Option<String>,
-    /// The source of the schemas with which pages and searches decode records.
-    pub registry: Option<Arc<Registry>>,
+    /// The sources of the schemas with which pages and searches decode records.
+    pub registry: Option<Arc<Schemas>>,
 }
 
 /// The features of a console. Each mode includes the previous ones.

@@ -67,7 +67,7 @@ pub(crate) async fn list(visit: &Visit, queue: &QueueName) -> Result<Letters> {
         Err(error) if error.is(ErrorReason::UnknownTopic) => {}
         read => read?,
     }
-    let mut decoding = Decoding::new(visit);
+    let mut decoding = Decoding::new(visit, &queue.topic);
     for letter in &mut letters.items {
         if decoding.apply(&mut letter.preview.record).await.is_none() {
             letter.preview.record = Preview::of(&letter.preview.record).record;

@@ -3,7 +3,9 @@
 #![warn(missing_docs)]
 
 mod api;
+mod schemas;
 mod values;
 
 pub use api::{Registry, Unavailable};
+pub use schemas::Schemas;
 pub use values::ValueDecoder;

@@ -23,7 +23,9 @@ pub(super) async fn page(
 ) -> Page {
     let mut record = records::record_at(&visit, &topic, partition, requested).await?;
     let stored = record.value.clone();
-    let undecoded = records::Decoding::new(&visit).apply(&mut record).await;
+    let undecoded = records::Decoding::new(&visit, &topic)
+        .apply(&mut record)
+        .await;
     let previous = records::search_before(&visit, &topic, partition, record.offset).await?;
     let admin = visit.admin().allowing_stale_offsets();
     let end = admin

@@ -1,4 +1,4 @@
-//! Decodes the records that name a schema of the registry.
+//! Decodes the records whose schema is known.
 
 use quipu_client::StoredRecord;
 use quipu_registry::ValueDecoder;
@@ -14,9 +14,10 @@ pub(crate) struct Decoding {
 }
 
 impl Decoding {
-    pub(crate) fn new(visit: &Visit) -> Self {
+    pub(crate) fn new(visit: &Visit, topic: &str) -> Self {
+        let schemas = visit.console.config.registry.as_ref();
         Self {
-            decoder: visit.console.config.registry.clone().map(Into::into),
+            decoder: schemas.and_then(|it| it.decoder(topic)),
             failure: None,
         }
     }

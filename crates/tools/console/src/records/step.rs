@@ -58,7 +58,7 @@ impl Matcher {
             }),
             topic: topic.to_owned(),
             filter,
-            decoding: Decoding::new(visit),
+            decoding: Decoding::new(visit, topic),
         }
     }
 
