@@ -3,101 +3,23 @@
 
 use std::{
     collections::{BTreeMap, BTreeSet},
-    path::Path,
     sync::{Arc, Mutex},
     time::Duration,
 };
 
 use futures::{StreamExt, future::BoxFuture};
-use quipu_broker::{Broker, BrokerConfig, Membership, NodeAddress};
 use quipu_client::{
     Client, GroupConfig, NewTopic, Producer, ProducerConfig, RebalanceListener, Record,
     TopicPartition,
 };
-use quipu_model::NodeId;
-use quipu_tests::free_address;
+use quipu_testing::TestCluster;
 use tokio::{
-    runtime::Runtime,
     task::JoinHandle,
-    time::{Instant, sleep, timeout},
+    time::{Instant, sleep},
 };
 
 /// The maximum waiting time. It allows for a busy machine.
 const WAIT_TIMEOUT: Duration = Duration::from_secs(60);
-
-/// A node with its own runtime, so that it can be killed like a process.
-struct Node {
-    id: u64,
-    runtime: Option<Runtime>,
-    broker: Option<Broker>,
-}
-
-impl Node {
-    async fn start(config: BrokerConfig) -> Self {
-        let id = config.node_id.get();
-        let runtime = tokio::runtime::Builder::new_multi_thread()
-            .worker_threads(2)
-            .enable_all()
-            .build()
-            .unwrap();
-        let broker = runtime
-            .spawn(Broker::start(config, quipu_grpc::serve))
-            .await
-            .unwrap()
-            .unwrap();
-        Self {
-            id,
-            runtime: Some(runtime),
-            broker: Some(broker),
-        }
-    }
-}
-
-/// Kills the node. It neither notifies other nodes nor completes requests.
-impl Drop for Node {
-    fn drop(&mut self) {
-        if let Some(runtime) = self.runtime.take() {
-            runtime.shutdown_background();
-        }
-        drop(self.broker.take());
-    }
-}
-
-async fn cluster(directory: &Path, nodes: u64) -> (Vec<Node>, Client) {
-    let addresses: Vec<_> = (1..=nodes)
-        .map(|id| (id, free_address().unwrap()))
-        .collect();
-    let voters = addresses.iter().map(|(id, address)| NodeAddress {
-        id: NodeId::new(*id),
-        address: address.to_string(),
-    });
-    let voters: Vec<_> = voters.collect();
-    let mut started = Vec::new();
-    for (id, address) in &addresses {
-        let data = directory.join(id.to_string());
-        let any = "127.0.0.1:0".parse().unwrap();
-        let mut config = BrokerConfig::new(NodeId::new(*id), data, *address, any);
-        config.store.wal_file_bytes = 4 << 20;
-        if nodes > 1 {
-            config.membership = Membership::Voters(voters.clone());
-        }
-        started.push(Node::start(config).await);
-    }
-    let brokers: Vec<_> = voters.iter().map(|voter| voter.address.clone()).collect();
-    let brokers = brokers.join(",");
-    let client = timeout(WAIT_TIMEOUT, async {
-        loop {
-            if let Ok(client) = crate::patient::connect(&brokers).await {
-                let known = client.admin().describe_cluster().await;
-                if known.is_ok_and(|known| known.nodes.len() as u64 == nodes) {
-                    return client;
-                }
-            }
-            sleep(Duration::from_millis(50)).await;
-        }
-    });
-    (started, client.await.unwrap())
-}
 
 /// The numbers of the processed records of a partition, and the time of the last one.
 type Processed = (Vec<u64>, Option<Instant>);
@@ -209,8 +131,8 @@ async fn produce(producer: &Producer, partitions: u32, numbers: std::ops::Range<
 
 #[tokio::test(flavor = "multi_thread")]
 async fn killed_coordinator_keeps_committed_offsets() {
-    let directory = tempfile::tempdir().unwrap();
-    let (mut nodes, client) = cluster(directory.path(), 3).await;
+    let mut cluster = TestCluster::start(3).await.unwrap();
+    let client = cluster.client();
     let admin = client.admin();
     admin
         .create_topic(NewTopic::new("orders").partitions(6))
@@ -230,7 +152,7 @@ async fn killed_coordinator_keeps_committed_offsets() {
     let coordinator = described.coordinator.unwrap().id;
     let mut before = stored(&client).await;
     let killed_at = Instant::now();
-    nodes.retain(|node| node.id != coordinator);
+    cluster.kill(coordinator).await.unwrap();
 
     // Wait until the group has committed a higher offset for every partition.
     let began = before.clone();
@@ -281,8 +203,8 @@ async fn stored(client: &Client) -> BTreeMap<u32, u64> {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn join_and_leave_disturb_few_members() {
-    let directory = tempfile::tempdir().unwrap();
-    let (_nodes, client) = cluster(directory.path(), 1).await;
+    let cluster = TestCluster::start(1).await.unwrap();
+    let client = cluster.client();
     let admin = client.admin();
     admin
         .create_topic(NewTopic::new("orders").partitions(300))

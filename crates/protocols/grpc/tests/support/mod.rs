@@ -1,18 +1,17 @@
 //! Starts a node in a temporary directory, and creates clients and requests for it.
 #![allow(clippy::unwrap_used, reason = "test helpers may panic")]
 
-use std::{net::SocketAddr, time::Duration};
+use std::net::SocketAddr;
 
 use bytes::Bytes;
 use prost::Message;
-use quipu_broker::{Broker, BrokerConfig};
+use quipu_broker::BrokerConfig;
 use quipu_model::{
-    NodeId, ProducerEpoch, ProducerId, Sequence, TimestampMs,
+    ProducerEpoch, ProducerId, Sequence, TimestampMs,
     batch::{BatchBuilder, Compression, split_batches},
 };
 use quipu_proto::v1::{self, admin_client::AdminClient, log_client::LogClient};
-use quipu_storage::StoreConfig;
-use tempfile::TempDir;
+use quipu_testing::TestNode;
 use tokio::{
     io::{AsyncReadExt, AsyncWriteExt},
     net::TcpStream,
@@ -20,11 +19,7 @@ use tokio::{
 use tonic::{Status, transport::Channel};
 
 /// A running node.
-pub(crate) struct Node {
-    broker: Broker,
-    config: BrokerConfig,
-    directory: TempDir,
-}
+pub(crate) struct Node(TestNode);
 
 impl Node {
     pub(crate) async fn start() -> Self {
@@ -33,39 +28,30 @@ impl Node {
 
     /// Starts a node with a changed configuration.
     pub(crate) async fn start_with(change: impl FnOnce(&mut BrokerConfig)) -> Self {
-        let directory = tempfile::tempdir().unwrap();
-        let mut config = config(&directory);
-        change(&mut config);
-        Self::start_in(directory, config).await
+        Self(TestNode::start(change).await.unwrap())
     }
 
-    async fn start_in(directory: TempDir, config: BrokerConfig) -> Self {
-        let broker = Broker::start(config.clone(), quipu_grpc::serve)
-            .await
-            .unwrap();
-        Self {
-            broker,
-            config,
-            directory,
+    /// Returns the configuration of the node, with other ports.
+    pub(crate) fn config(&self) -> BrokerConfig {
+        let any = "127.0.0.1:0".parse().unwrap();
+        BrokerConfig {
+            grpc_listen: any,
+            http_listen: any,
+            ..self.0.config().clone()
         }
     }
 
-    /// Returns the configuration of the node.
-    pub(crate) fn config(&self) -> BrokerConfig {
-        self.config.clone()
-    }
-
     pub(crate) async fn stop(self) {
-        self.broker.shutdown().await.unwrap();
+        self.0.shutdown().await.unwrap();
     }
 
-    pub(crate) async fn restart(self) -> Self {
-        self.broker.shutdown().await.unwrap();
-        Self::start_in(self.directory, self.config).await
+    pub(crate) async fn restart(mut self) -> Self {
+        self.0.restart().await.unwrap();
+        self
     }
 
     pub(crate) fn grpc_address(&self) -> SocketAddr {
-        self.broker.addresses().grpc
+        self.0.addresses().grpc
     }
 
     pub(crate) async fn channel(&self) -> Channel {
@@ -109,28 +95,13 @@ impl Node {
 
     /// Sends a GET request. Returns the status and the body.
     pub(crate) async fn http(&self, path: &str) -> (u16, String) {
-        let mut stream = TcpStream::connect(self.broker.addresses().http)
-            .await
-            .unwrap();
+        let mut stream = TcpStream::connect(self.0.addresses().http).await.unwrap();
         let request = format!("GET {path} HTTP/1.1\r\nHost: test\r\nConnection: close\r\n\r\n");
         stream.write_all(request.as_bytes()).await.unwrap();
         let mut answer = String::new();
         stream.read_to_string(&mut answer).await.unwrap();
         let status = answer[9..12].parse().unwrap();
         (status, answer)
-    }
-}
-
-fn config(directory: &TempDir) -> BrokerConfig {
-    let any = "127.0.0.1:0".parse().unwrap();
-    BrokerConfig {
-        shutdown_grace: Duration::from_secs(5),
-        // Small files keep the tests fast, because the broker fills them with zeros first.
-        store: StoreConfig {
-            wal_file_bytes: 4 << 20,
-            ..StoreConfig::default()
-        },
-        ..BrokerConfig::new(NodeId::new(1), directory.path().join("data"), any, any)
     }
 }
 
