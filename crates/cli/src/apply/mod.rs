@@ -51,11 +51,10 @@ pub(crate) async fn run(args: ApplyArgs) -> Result<()> {
     // A closed pipe ends other commands with success. Here it would hide that nothing happened.
     writeln!(stdout(), "cluster: {}\n{plan}", args.connect.cluster_name())
         .map_err(|error| anyhow!("cannot print the plan, so nothing was changed: {error}"))?;
-    if plan.is_empty() {
-        return Ok(());
-    }
     if args.approve.dry_run {
-        eprintln!("nothing was changed");
+        if !plan.is_empty() {
+            eprintln!("nothing was changed");
+        }
         return Ok(());
     }
     if plan.is_destructive() {
@@ -67,7 +66,10 @@ pub(crate) async fn run(args: ApplyArgs) -> Result<()> {
         );
     }
     plan.execute(&client).await?;
-    Ok(writeln!(stdout(), "applied")?)
+    if !plan.is_empty() {
+        writeln!(stdout(), "applied")?;
+    }
+    Ok(())
 }
 
 /// New ACLs come first and old ones go last, because the other steps can need either.

@@ -19,6 +19,9 @@ pub(super) enum Effect {
     Create,
     Change,
     Delete,
+    /// Sets values that are in effect. A client cannot see whether a topic only inherits them, and
+    /// a broker ignores those that are its own. The plan does not show such a step.
+    Pin,
 }
 
 #[derive(Debug, PartialEq)]
@@ -69,8 +72,9 @@ impl Plan {
         self.kept.push(reason);
     }
 
+    /// Returns whether the plan shows no step.
     pub(super) fn is_empty(&self) -> bool {
-        self.steps.is_empty()
+        count_shown(&self.steps) == 0
     }
 
     pub(super) fn is_destructive(&self) -> bool {
@@ -88,16 +92,20 @@ impl Plan {
             )
         };
         let runs = self.steps.chunk_by(is_same_request);
-        let (mut done, all) = (0, self.steps.len());
+        let (mut done, all) = (0, count_shown(&self.steps));
         for batch in runs.flat_map(|run| run.chunks(MAX_BATCH_ACLS)) {
             send(client, batch).await.with_context(|| {
                 let step = &batch[0].text;
                 format!("{done} of {all} changes are made, and a second run continues at `{step}`")
             })?;
-            done += batch.len();
+            done += count_shown(batch);
         }
         Ok(())
     }
+}
+
+fn count_shown(steps: &[Step]) -> usize {
+    steps.iter().filter(|it| it.effect != Effect::Pin).count()
 }
 
 /// Takes one step, or several that create or delete ACLs.
@@ -136,6 +144,7 @@ impl fmt::Display for Plan {
                 Effect::Create => "create",
                 Effect::Change => "change",
                 Effect::Delete => "delete",
+                Effect::Pin => continue,
             };
             writeln!(f, "{verb} {}", escape(&step.text))?;
             for loss in &step.losses {

@@ -200,7 +200,7 @@ impl Queues {
             true => before.clone(),
             false => defaults(),
         };
-        let mut set = changes(&queue.settings, &before);
+        let set = changes(&queue.settings, &before);
         after.extend(set.clone());
         queue.check(after.clone())?;
         let mut details = Vec::from_iter(partitions.map(|it| format!("partitions {it}")));
@@ -209,15 +209,14 @@ impl Queues {
             true if set.is_empty() => return Ok(()),
             true => Effect::Change,
             false => {
-                // A new queue gets its own defaults for the settings that its group only inherits.
-                set = changes(&queue.settings, &Values::new());
                 self.lengths.insert(queue.name(), QueueLength::default());
                 Effect::Create
             }
         };
         let config = QueueConfig {
             partitions,
-            settings: set,
+            // The call gives a queue's defaults to the settings that its group only inherits.
+            settings: changes(&queue.settings, &Values::new()),
             ..QueueConfig::default()
         };
         let text = with_details(subject(&topic, &group), &details);

@@ -115,6 +115,8 @@ impl WantedTopic {
             "it has {replicas} replica(s): correct the file, or use `quipu cluster reassign`"
         );
         let set = changes(&self.settings, &topic.config);
+        let all = changes(&self.settings, &HashMap::new());
+        let action = Action::AlterTopic(self.name.clone(), all);
         if !set.is_empty() {
             ensure!(
                 !topic.config.is_empty(),
@@ -125,9 +127,10 @@ impl WantedTopic {
             check_together(&after, replicas)?;
             let details = describe_settings(&topic.config, &set);
             let text = with_details(format!("topic {}", self.name), &details);
-            let action = Action::AlterTopic(self.name.clone(), set);
             plan.add(Effect::Change, text, action).losses =
                 losses(&effective(&topic.config)?, &effective(&after)?);
+        } else if !self.settings.is_empty() {
+            plan.add(Effect::Pin, format!("topic {}", self.name), action);
         }
         plan_partitions(topic, self.partitions, plan)
     }

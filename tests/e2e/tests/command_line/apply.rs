@@ -253,3 +253,19 @@ fn acls_never_lock_out_the_user_that_applies_them() -> Result<()> {
     shell.write("f", without_ada)?;
     shell.prints(&format!("apply f --prune --yes {ADMIN}"), "applied")
 }
+
+#[test]
+fn an_inherited_value_becomes_the_topics_own() -> Result<()> {
+    let (shell, _broker) = start()?;
+    shell.ok("cluster config --set log.retention.ms=-1")?;
+    shell.ok("topic create a")?;
+    shell.ok("topic create b")?;
+    let table = |name: &str| format!("[[topic]]\nname='{name}'\nconfig.retention.ms=-1\n");
+    shell.write("f", table("a"))?;
+    shell.prints("apply f", "nothing to change")?;
+    shell.write("f", table("b") + "config.segment.ms='1h'")?;
+    shell.prints("apply f", "applied")?;
+    shell.ok("cluster config --set log.retention.ms=2s --yes")?;
+    shell.prints("topic describe a", " retention.ms=-1")?;
+    shell.prints("topic describe b", " retention.ms=-1")
+}
