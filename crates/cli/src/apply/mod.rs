@@ -21,7 +21,7 @@ use anyhow::{Context, Result, anyhow, ensure};
 use clap::Args;
 use quipu_client::Client;
 
-use self::{catalog::Catalog, file::Wanted, plan::Plan, queues::Queues};
+use self::{catalog::Catalog, file::Wanted, plan::Plan, queues::Queues, topics::WantedTopic};
 use crate::{confirm::ApproveArgs, connect::ConnectArgs, files};
 
 #[derive(Debug, Args)]
@@ -88,11 +88,21 @@ async fn make_plan(client: &Client, connect: &ConnectArgs, wanted: &Wanted) -> R
     acls::plan_creations(&acls_before, &acls_after, &mut plan);
 
     let catalog = Catalog::read(client).await?;
-    for topic in &wanted.topics {
+    // A queue owns the topic with its name only if it creates it, so it goes first.
+    let owning = wanted.queues.iter();
+    let owning = owning.filter(|it| it.topic.as_str() == it.group.as_str());
+    let owned: BTreeSet<&str> = owning.map(|it| it.topic.as_str()).collect();
+    let tables = wanted.topics.iter();
+    let (after_queues, logs): (Vec<&WantedTopic>, Vec<&WantedTopic>) =
+        tables.partition(|it| owned.contains(it.name.as_str()));
+    for topic in logs {
         topic.plan(&catalog, &mut plan)?;
     }
     let mut queues = Queues::read(client, &wanted.queues, scope).await?;
-    queues.plan(&wanted.queues, &catalog, &mut plan)?;
+    queues.plan(&wanted.queues, &after_queues, &catalog, &mut plan)?;
+    for topic in after_queues {
+        topic.plan_after_queue(&catalog, &mut plan)?;
+    }
     queues.prune(&wanted.queues, scope, &catalog, &mut plan);
     if !scope.topics.is_empty() {
         let of_queues = wanted.queues.iter().map(|it| it.topic.as_str());

@@ -14,7 +14,7 @@ use super::{
     entry::{Entry, Field, Setting, Settings, add_setting, changes},
     plan::{Action, Effect, Plan, describe_settings, with_details},
     scope::Scope,
-    topics::{MAX_PARTITIONS, check_owner, parse_name, plan_partitions},
+    topics::{MAX_PARTITIONS, WantedTopic, check_owner, parse_name, plan_partitions},
 };
 use crate::queue::OPTION_SETTINGS;
 
@@ -150,9 +150,11 @@ impl Queues {
         Ok(queues)
     }
 
+    /// `tables` describe topics that the queues create if they are missing.
     pub(super) fn plan(
         &mut self,
         wanted: &[WantedQueue],
+        tables: &[&WantedTopic],
         catalog: &Catalog,
         plan: &mut Plan,
     ) -> Result<()> {
@@ -161,7 +163,9 @@ impl Queues {
         wanted.sort_by_key(|it| it.topic.as_str() != it.group.as_str());
         let partitions = wanted.iter();
         let partitions = partitions.filter_map(|it| Some((it.topic.as_str(), it.partitions?)));
-        let partitions: HashMap<_, _> = partitions.collect();
+        let of_tables = tables.iter();
+        let of_tables = of_tables.filter_map(|it| Some((it.name.as_str(), it.partitions?)));
+        let partitions: HashMap<_, _> = partitions.chain(of_tables).collect();
         for queue in &wanted {
             let (topic, group) = queue.name();
             let place = || format!("line {}: {}", queue.line, subject(&topic, &group));

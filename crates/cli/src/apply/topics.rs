@@ -83,9 +83,31 @@ impl WantedTopic {
         planned.with_context(|| format!("line {}: topic {}", self.line, self.name))
     }
 
+    /// Plans a topic that its queue creates if it is missing.
+    pub(super) fn plan_after_queue(&self, catalog: &Catalog, plan: &mut Plan) -> Result<()> {
+        if catalog.topics.contains_key(&self.name) {
+            return self.plan(catalog, plan);
+        }
+        let place = || format!("line {}: topic {}", self.line, self.name);
+        ensure!(
+            self.replication_factor.is_none(),
+            "{}: its queue creates it with the cluster's default.replication.factor: remove replication-factor",
+            place()
+        );
+        let none = HashMap::new();
+        let set = changes(&self.settings, &none);
+        check_together(&set, usual_replicas(catalog.nodes)).with_context(place)?;
+        if !set.is_empty() {
+            let details = describe_settings(&none, &set);
+            let text = with_details(format!("topic {}", self.name), &details);
+            let action = Action::AlterTopic(self.name.clone(), set);
+            plan.add(Effect::Change, text, action);
+        }
+        Ok(())
+    }
+
     fn plan_creation(&self, nodes: u32, plan: &mut Plan) -> Result<()> {
-        let usual = if nodes < 3 { 1 } else { 3 };
-        let replicas = self.replication_factor.unwrap_or(usual);
+        let replicas = self.replication_factor.unwrap_or(usual_replicas(nodes));
         ensure!(
             replicas <= nodes,
             "it needs {replicas} nodes, but the cluster has {nodes}: lower replication-factor"
@@ -134,6 +156,10 @@ impl WantedTopic {
         }
         plan_partitions(topic, self.partitions, plan)
     }
+}
+
+fn usual_replicas(nodes: u32) -> u32 {
+    if nodes < 3 { 1 } else { 3 }
 }
 
 pub(super) fn check_owner(topic: &str, catalog: &Catalog) -> Result<()> {

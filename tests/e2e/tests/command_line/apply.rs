@@ -269,3 +269,23 @@ fn an_inherited_value_becomes_the_topics_own() -> Result<()> {
     shell.prints("topic describe a", " retention.ms=-1")?;
     shell.prints("topic describe b", " retention.ms=-1")
 }
+
+#[test]
+fn a_queue_owns_a_new_topic_that_has_a_table() -> Result<()> {
+    let (shell, _broker) = start()?;
+    shell.ok("cluster config --set log.retention.records=2")?;
+    let file = "[[queue]]\ntopic='q'\n[[topic]]\nname='q'\npartitions=2\nconfig.segment.ms='1h'\n";
+    shell.write("f", format!("{file}replication-factor=1"))?;
+    shell.refuses("apply f", "remove replication-factor")?;
+    shell.write("f", file)?;
+    shell.prints("apply f", "applied")?;
+    for expected in [
+        "owner: queue",
+        "partitions 2",
+        "records=-1",
+        "segment.ms=3600000",
+    ] {
+        shell.prints("topic describe q", expected)?;
+    }
+    shell.prints("apply f", "nothing to change")
+}
