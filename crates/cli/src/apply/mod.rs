@@ -99,6 +99,8 @@ async fn make_plan(client: &Client, connect: &ConnectArgs, wanted: &Wanted) -> R
         topic.plan(&catalog, &mut plan)?;
     }
     let mut queues = Queues::read(client, &wanted.queues, scope).await?;
+    // Only pruning reads the settings of all queues, and only it needs this result.
+    let earlier_dead_letters = queues.dead_letter_topics();
     queues.plan(&wanted.queues, &after_queues, &catalog, &mut plan)?;
     for topic in after_queues {
         topic.plan_after_queue(&catalog, &mut plan)?;
@@ -108,8 +110,11 @@ async fn make_plan(client: &Client, connect: &ConnectArgs, wanted: &Wanted) -> R
         let of_queues = wanted.queues.iter().map(|it| it.topic.as_str());
         let declared = wanted.topics.iter().map(|it| it.name.as_str());
         let declared = declared.chain(of_queues).collect();
-        let in_use = queues.topics_in_use()?;
+        let in_use = queues.topics_in_use(earlier_dead_letters?)?;
         topics::prune(&declared, &in_use, &scope.topics, &catalog, &mut plan);
+    }
+    if plan.deletes_topics() {
+        topics::check_deletion_is_enabled(client).await?;
     }
     quotas::plan(client, &wanted.quotas, scope.quotas, &mut plan).await?;
     acls::plan_deletions(&acls_before, &acls_after, &mut plan);

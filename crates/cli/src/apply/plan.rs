@@ -77,6 +77,11 @@ impl Plan {
         count_shown(&self.steps) == 0
     }
 
+    pub(super) fn deletes_topics(&self) -> bool {
+        let deletes = |step: &Step| matches!(step.action, Action::DeleteTopic(_));
+        self.steps.iter().any(deletes)
+    }
+
     pub(super) fn is_destructive(&self) -> bool {
         let destroys = |step: &Step| step.effect == Effect::Delete || !step.losses.is_empty();
         self.steps.iter().any(destroys)

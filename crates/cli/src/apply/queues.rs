@@ -270,8 +270,27 @@ impl Queues {
     }
 
     /// Returns the topics that the queues read or send dead letters to, each with one such queue.
-    pub(super) fn topics_in_use(&self) -> Result<HashMap<String, String>> {
+    /// `earlier` has the dead-letter topics from before the plan.
+    pub(super) fn topics_in_use(&self, earlier: Values) -> Result<Values> {
         let mut in_use = HashMap::new();
+        for (target, queue) in earlier {
+            let reason = format!(
+                "it can have dead letters of {queue}. Add it to the file, or the next --prune deletes it"
+            );
+            in_use.insert(target, reason);
+        }
+        for (target, queue) in self.dead_letter_topics()? {
+            in_use.insert(target, format!("{queue} sends its dead letters there"));
+        }
+        for (topic, group) in self.lengths.keys() {
+            in_use.insert(topic.clone(), format!("{} reads it", subject(topic, group)));
+        }
+        Ok(in_use)
+    }
+
+    /// Returns the topics that the queues send dead letters to, each with one such queue.
+    pub(super) fn dead_letter_topics(&self) -> Result<Values> {
+        let mut targets = HashMap::new();
         for (topic, group) in self.lengths.keys() {
             let queue = subject(topic, group);
             let settings = self.settings.get(group);
@@ -283,10 +302,9 @@ impl Queues {
             })?;
             let target = template.replace("{topic}", topic);
             let target = target.replace("{group}", &escape_group(group));
-            in_use.insert(target, format!("{queue} sends its dead letters there"));
-            in_use.insert(topic.clone(), format!("{queue} reads it"));
+            targets.insert(target, queue);
         }
-        Ok(in_use)
+        Ok(targets)
     }
 }
 

@@ -4,7 +4,7 @@ use std::collections::{BTreeSet, HashMap};
 
 use anyhow::{Context, Result, bail, ensure};
 use quipu_broker::api::{MIN_INSYNC_REPLICAS, Role, majority};
-use quipu_client::{NewTopic, Topic};
+use quipu_client::{Client, NewTopic, Topic};
 use quipu_model::{IgnoredSetting, REDIS_STREAM, RemoteConfig, TopicConfig, TopicName};
 
 use super::{
@@ -250,14 +250,32 @@ pub(super) fn prune(
         if !is_own || topic.internal || !scope.matches(name) || declared.contains(name.as_str()) {
             continue;
         }
+        let schedules = format!("{}{}", TopicName::SCHEDULE_PREFIX, topic.id);
         match in_use.get(name) {
             Some(reason) => plan.keep(format!("topic {name}: {reason}")),
+            None if catalog.topics.contains_key(&schedules) => {
+                plan.keep(format!("topic {name}: it has or had schedules"));
+            }
             None => {
-                let text = format!("topic {name} ({}) with all its records", topic.id);
+                let text = format!(
+                    "topic {name} ({}) with all its records and the positions of its groups",
+                    topic.id
+                );
                 plan.add(Effect::Delete, text, Action::DeleteTopic(name.clone()));
             }
         }
     }
+}
+
+/// If the user may not read the settings of the cluster, the broker refuses the deletion later.
+pub(super) async fn check_deletion_is_enabled(client: &Client) -> Result<()> {
+    let settings = client.operations().config().await.unwrap_or_default();
+    let switch = settings.iter().find(|it| it.name == "delete.topic.enable");
+    ensure!(
+        !switch.is_some_and(|it| it.value.trim().eq_ignore_ascii_case("false")),
+        "the cluster forbids deleting topics, so nothing was changed: remove topics from [prune], or run `quipu cluster config --reset delete.topic.enable`"
+    );
+    Ok(())
 }
 
 #[cfg(test)]

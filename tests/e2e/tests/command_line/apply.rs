@@ -289,3 +289,24 @@ fn a_queue_owns_a_new_topic_that_has_a_table() -> Result<()> {
     }
     shell.prints("apply f", "nothing to change")
 }
+
+#[test]
+fn pruning_keeps_schedules_and_the_dead_letters_that_it_replaces() -> Result<()> {
+    let (shell, _broker) = start()?;
+    for topic in ["failures", "timed", "old"] {
+        shell.ok(&format!("topic create {topic}"))?;
+    }
+    shell.ok("queue create q --dead-letter-topic failures")?;
+    shell.ok("schedule create timed later --delay 30d")?;
+    shell.write(
+        "f",
+        "[[queue]]\ntopic='q'\ndead-letter-topic='new'\n[prune]\ntopics='*'",
+    )?;
+    shell.ok("cluster config --set delete.topic.enable=false")?;
+    shell.refuses("apply f --prune --yes", "so nothing was changed")?;
+    shell.ok("cluster config --reset delete.topic.enable")?;
+    let plan = shell.ok("apply f --prune --yes")?;
+    assert_eq!(steps(&plan, "delete"), ["topic old"], "{plan}");
+    assert_eq!(steps(&plan, "keep"), ["topic failures", "topic timed"]);
+    Ok(())
+}
