@@ -112,8 +112,17 @@ pub(super) async fn run(mut args: ResetArgs) -> Result<()> {
             offset.partition,
             offset.topic
         );
+        if args.from_file.is_some() && offset.offset < inside_log {
+            eprintln!(
+                "warning: the saved offset {} of partition {} of topic {:?} is deleted: the group continues at {inside_log}",
+                offset.offset, offset.partition, offset.topic
+            );
+        }
         offset.offset = inside_log;
         offsets.push(offset);
+    }
+    if args.from_file.is_some() {
+        warn_of_unsaved(&stored, &offsets);
     }
     if stored.is_empty() {
         eprintln!(
@@ -141,6 +150,17 @@ pub(super) async fn run(mut args: ResetArgs) -> Result<()> {
         &rows,
     )?;
     Ok(())
+}
+
+fn warn_of_unsaved(stored: &[GroupOffset], saved: &[GroupOffset]) {
+    for kept in stored {
+        if find(saved, &kept.topic, kept.partition).is_none() {
+            eprintln!(
+                "warning: the file has no offset for partition {} of topic {:?}: the group stays at {}, and does not read the earlier records again",
+                kept.partition, kept.topic, kept.offset
+            );
+        }
+    }
 }
 
 fn find<'a>(offsets: &'a [GroupOffset], topic: &str, partition: u32) -> Option<&'a GroupOffset> {
@@ -232,10 +252,26 @@ async fn save(client: &Client, args: &ResetArgs, path: &Path) -> Result<()> {
     if !args.topic.is_empty() {
         offsets.retain(|offset| args.topic.contains(&offset.topic));
     }
-    file::write(client, &offsets, path).await?;
+    if offsets.is_empty() {
+        let cause = format!(
+            "group {:?} has no offsets to save: check its name and --topic",
+            args.name
+        );
+        let has_contents = path.metadata().is_ok_and(|it| it.is_file() && it.len() > 0);
+        ensure!(
+            !has_contents,
+            "{cause}. {} was not replaced",
+            path.display()
+        );
+        eprintln!("warning: {cause}");
+    }
+    if !args.dry_run {
+        file::write(client, &offsets, path).await?;
+    }
+    let verb = if args.dry_run { "would write" } else { "wrote" };
     writeln!(
         stdout(),
-        "wrote {} offsets to {}",
+        "{verb} {} offsets to {}",
         offsets.len(),
         path.display()
     )?;

@@ -43,3 +43,33 @@ fn offsets_fit_another_topic_only_if_it_has_the_same_records() -> Result<()> {
     assert!(next()?.starts_with('7'));
     Ok(())
 }
+
+#[test]
+fn a_file_is_not_emptied_and_a_partial_restore_warns() -> Result<()> {
+    let mut shell = Shell::new()?;
+    let broker = shell.start("data")?;
+    shell.export("QUIPU_BROKER", broker.grpc());
+    for topic in ["t", "u"] {
+        shell.ok(&format!("topic create {topic}"))?;
+        shell.pipe("a\nb\n", &format!("produce {topic}"))?;
+    }
+    shell.ok("group reset-offsets g --topic t --to earliest")?;
+    shell.prints(
+        "group reset-offsets g --to-file f --dry-run",
+        "would write 1",
+    )?;
+    assert!(!shell.path("f").exists());
+    shell.ok("group reset-offsets g --to-file f")?;
+    shell.refuses("group reset-offsets typo --to-file f", "f was not replaced")?;
+    shell.prints("group reset-offsets typo --to-file empty", "warning")?;
+    shell.refuses(
+        "group reset-offsets g --from-file empty",
+        "empty has no offsets",
+    )?;
+
+    shell.ok("group reset-offsets g --topic u --to latest")?;
+    shell.ok("topic delete-records t --partition 0 --before 1 --yes")?;
+    let restore = "group reset-offsets g --from-file f";
+    shell.prints(restore, "is deleted: the group continues at 1")?;
+    shell.prints(restore, r#"no offset for partition 0 of topic "u""#)
+}

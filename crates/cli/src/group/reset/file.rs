@@ -9,7 +9,7 @@ use std::{
     time::Duration,
 };
 
-use anyhow::{Context, Result, bail};
+use anyhow::{Context, Result, bail, ensure};
 use futures::{StreamExt, stream};
 use quipu_client::{
     Assignment, Client, ConsumerConfig, ConsumerRecord, EndOffset, GroupOffset, Offset,
@@ -122,6 +122,10 @@ pub(super) async fn read(
             lines.push((number, line));
         }
     }
+    ensure!(
+        !lines.is_empty(),
+        "{path} has no offsets: give a file that --to-file has written for a group with offsets"
+    );
     let of_others = lines.iter().filter(|(_, line)| {
         let pair = line.topic_id.as_ref().zip(ids.get(&line.offset.topic));
         pair.is_some_and(|(saved, current)| saved != current)
