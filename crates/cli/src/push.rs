@@ -5,9 +5,11 @@ use std::{
     path::{Path, PathBuf},
 };
 
-use anyhow::{Context, Result};
+use anyhow::{Context, Result, bail};
 use clap::{Args, Subcommand};
-use quipu_client::{ExposeSecret, Subscription, SubscriptionConfig, Subscriptions, WebhookSecret};
+use quipu_client::{
+    Client, ExposeSecret, Queue, Subscription, SubscriptionConfig, Subscriptions, WebhookSecret,
+};
 use serde_json::{Value, json};
 
 use crate::{
@@ -64,11 +66,11 @@ struct Target {
 
 impl Target {
     /// Connects, and returns the topic and the group too.
-    async fn open(&self) -> Result<(Subscriptions, String, String)> {
+    async fn open(&self) -> Result<(Client, String, String)> {
         let (client, topic) = self.connect.connect_to(&self.topic).await?;
         let group = self.group.clone().filter(|group| !group.is_empty());
         let group = group.unwrap_or_else(|| topic.clone());
-        Ok((Subscriptions::new(&client), topic, group))
+        Ok((client, topic, group))
     }
 }
 
@@ -106,9 +108,9 @@ pub(crate) async fn run(args: PushArgs) -> Result<()> {
             print(subscriptions.list().await?, &disabled, json)
         }
         PushCommand::Delete { target, confirm } => {
-            let (subscriptions, topic, group) = target.open().await?;
+            let (client, topic, group) = target.open().await?;
             confirm.ask(&format!("Delete subscription {topic} of group {group}?"))?;
-            subscriptions.delete(&topic, &group).await?;
+            Subscriptions::new(&client).delete(&topic, &group).await?;
             Ok(writeln!(
                 stdout(),
                 "deleted subscription {topic} of group {group}"
@@ -119,7 +121,8 @@ pub(crate) async fn run(args: PushArgs) -> Result<()> {
 
 async fn create(args: CreateArgs) -> Result<()> {
     let given = args.secret_file.as_deref().map(read_secret).transpose()?;
-    let (subscriptions, topic, group) = args.target.open().await?;
+    let (client, topic, group) = args.target.open().await?;
+    let subscriptions = Subscriptions::new(&client);
     let known = subscriptions.list().await?.into_iter().find(|it| {
         let queue = it.queue.as_ref();
         queue.is_some_and(|queue| queue.topic == topic && queue.group == group)
@@ -128,6 +131,16 @@ async fn create(args: CreateArgs) -> Result<()> {
         let object = json!({"topic": topic, "group": group, "url": known.url, "secret": null});
         let subject = format_args!("subscription {topic} of group {group}");
         return existing::report_as(&subject, args.json.then_some(object));
+    }
+    if args.existing.keeps {
+        let queue = Queue::with_group(&client, &topic, &group);
+        match queue.describe().await {
+            Ok(_) => bail!(
+                "queue {topic} of group {group:?} exists and is not a subscription, so nothing was changed: give another --group"
+            ),
+            Err(error) if error.is_unknown_resource() => {}
+            Err(error) => return Err(error.into()),
+        }
     }
     let generated = (given.is_none() && known.is_none()).then(WebhookSecret::generate);
     let config = SubscriptionConfig {

@@ -48,6 +48,13 @@ fn a_repeated_creation_succeeds_and_changes_nothing() -> Result<()> {
     assert_eq!(states[0].1, states[1].1);
     shell.prints("queue describe q --json", r#"count.limit":"1""#)?;
 
+    let on_queue = format!(
+        "push create q --url http://{}/ --if-not-exists",
+        broker.http()
+    );
+    shell.refuses(&on_queue, "is not a subscription")?;
+    assert!(!shell.ok("push list --json")?.contains(r#""topic":"q""#));
+
     shell.refuses("topic create t", "already exists")?;
     shell.refuses("user create ada", "already")?;
     shell.prints(
