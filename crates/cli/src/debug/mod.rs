@@ -69,6 +69,11 @@ pub(crate) async fn run(args: DebugArgs) -> Result<()> {
         data_dir,
         mut connect,
     }) = args.command;
+    // The address appears in the bundle, and in the errors that it quotes.
+    ensure!(
+        !connect.broker.contains('@'),
+        "the address of a broker has a user or a password, which the bundle would show: give only HOST:PORT, and log in with --user and --password-file"
+    );
     let started = now();
     let path = out.unwrap_or_else(|| {
         let time = started.to_rfc3339().unwrap_or_default();

@@ -72,6 +72,12 @@ fn a_bundle_has_no_secrets_and_no_records() -> Result<()> {
         assert!(!text.contains(secret), "{secret}: {text}");
     }
     assert_eq!(shell.path("b.json").metadata()?.mode() & 0o777, 0o600);
+    let with_password = format!(
+        "debug bundle --out c.json --broker u:PLANTED@{}",
+        broker.grpc()
+    );
+    shell.refuses(&with_password, "give only HOST:PORT")?;
+    assert!(!shell.path("c.json").exists());
     shell.refuses("debug bundle --out b.json", "already exists")
 }
 
