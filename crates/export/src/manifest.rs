@@ -36,6 +36,10 @@ pub(crate) struct Manifest {
     times: Option<Times>,
     /// The encoding of the record values. It has no effect while `schema` is `None`.
     encoding: Encoding,
+    /// The full name of the message of `--protobuf-schema`. Another message can decode the same
+    /// bytes without an error, and would fill the columns with other fields.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    protobuf_message: Option<String>,
     /// The schema of the record values. It is unknown until the topic has a record with a value.
     pub(crate) schema: Option<Schema>,
     /// Whether `schema` was inferred with `--infer-types`.
@@ -80,6 +84,7 @@ impl Manifest {
             times,
             starts: BTreeMap::new(),
             encoding: Encoding::Raw,
+            protobuf_message: None,
             schema: None,
             reads_text: false,
         }
@@ -136,6 +141,7 @@ impl Manifest {
     pub(crate) fn set_schema(&mut self, schema: Option<Schema>, values: &Values) {
         self.schema = schema;
         self.encoding = values.encoding();
+        self.protobuf_message = values.protobuf_message().map(str::to_owned);
         self.reads_text = values.reads_text;
     }
 
@@ -149,6 +155,15 @@ impl Manifest {
             (stored, given) => bail!(
                 "the export in {store} uses {stored}, not {given}: use the same option, or another --out"
             ),
+        }
+        if let Some(given) = values.protobuf_message() {
+            let stored = self
+                .protobuf_message
+                .get_or_insert_with(|| given.to_owned());
+            ensure!(
+                stored.as_str() == given,
+                "the export in {store} uses the message {stored}, not {given}: use --protobuf-message {stored}, or another --out"
+            );
         }
         ensure!(
             self.reads_text || !values.reads_text,

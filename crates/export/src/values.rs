@@ -94,6 +94,14 @@ impl Values {
         }
     }
 
+    /// Returns the full name of the message, if the values are decoded with `--protobuf-schema`.
+    pub(crate) fn protobuf_message(&self) -> Option<&str> {
+        match self.decoder.decoder() {
+            Decoder::Protobuf(message) => Some(message.descriptor().full_name()),
+            _ => None,
+        }
+    }
+
     pub(crate) fn stop_decoding(&mut self) {
         self.decoder = Decoder::Raw.into();
     }

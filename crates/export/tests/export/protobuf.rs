@@ -103,4 +103,11 @@ fn a_descriptor_file_decodes_values_with_and_without_a_header() {
     fixture.ok(&format!("export t --out out {options}"));
     assert_eq!(fixture.numbers(0), [7, 7]);
     fixture.fails("export t --out out", "uses --protobuf-schema");
+    fixture.produce_lines(0, b"\x08\x09");
+    fixture.fails(
+        "export t --out out --protobuf-schema set --protobuf-message Other",
+        "uses the message Count, not Other",
+    );
+    fixture.ok(&format!("export t --out out {options}"));
+    assert_eq!(fixture.numbers(0), [7, 7, 9]);
 }
