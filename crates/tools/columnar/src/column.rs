@@ -163,7 +163,7 @@ impl Column {
             }
             Values::Boolean(values) => values.push(scalar::boolean(text)?),
             Values::Integer(values) => values.push(scalar::integer(scalar::number_in(text)?)?),
-            Values::Float(values) => values.push(scalar::float(scalar::number_in(text)?)?),
+            Values::Float(values) => values.push(scalar::float_in(text)?),
             Values::Timestamp(values) => {
                 let (micros, is_exact) = scalar::timestamp(text)?;
                 tally.has_skipped |= !is_exact;

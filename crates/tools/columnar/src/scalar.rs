@@ -7,6 +7,8 @@ use crate::schema::Scalar;
 
 /// A float holds every integer that has at most this many digits.
 const EXACT_FLOAT_DIGITS: usize = 15;
+/// The most digits that are compared with those of a float. A longer text does not fit.
+const MAX_COMPARED_DIGITS: usize = 100;
 
 pub(crate) fn integer(number: &[u8]) -> Option<i64> {
     str::from_utf8(number).ok()?.parse().ok()
@@ -21,6 +23,28 @@ pub(crate) fn float(number: &[u8]) -> Option<f64> {
         && !text.contains(['.', 'e', 'E'])
         && format!("{value:.0}") != text;
     (!overflows && !is_rounded).then_some(value)
+}
+
+/// Converts a text, unless the float would lose one of its digits. Writers put amounts and
+/// identifiers in text to prevent that.
+pub(crate) fn float_in(text: &str) -> Option<f64> {
+    let value = float(number_in(text)?)?;
+    if text.len() <= EXACT_FLOAT_DIGITS && value.is_normal() {
+        return Some(value);
+    }
+    let digits = significant_digits(text);
+    // Programs print a float with the fewest digits that identify it, or with a fixed number.
+    let precision = digits.len().clamp(1, MAX_COMPARED_DIGITS) - 1;
+    let is_held = digits == significant_digits(&format!("{value:e}"))
+        || digits == significant_digits(&format!("{value:.precision$e}"));
+    is_held.then_some(value)
+}
+
+/// Returns the digits before the exponent, without the zeros at both ends.
+fn significant_digits(number: &str) -> String {
+    let mantissa = number.chars().take_while(|it| !matches!(it, 'e' | 'E'));
+    let digits: String = mantissa.filter(char::is_ascii_digit).collect();
+    digits.trim_matches('0').to_owned()
 }
 
 /// Returns the number in units of 10 to the power of `-scale`. Never rounds.
@@ -61,14 +85,14 @@ pub(crate) fn boolean(text: &str) -> Option<bool> {
 pub(crate) fn type_of(text: &str) -> Option<Scalar> {
     let number = number_in(text);
     // A text such as 12E3 is more often a code than a number, but 1e-05 is how programs print one.
-    let is_float = |number| {
+    let is_float = || {
         (text.contains('.') || text.contains("e-") || text.contains("e+"))
-            && float(number).is_some()
+            && float_in(text).is_some()
     };
     Some(match number {
         _ if text.is_empty() => return None,
         Some(number) if integer(number).is_some() => Scalar::Integer,
-        Some(number) if is_float(number) => Scalar::Float,
+        Some(_) if is_float() => Scalar::Float,
         _ if boolean(text).is_some() => Scalar::Boolean,
         _ if text.len() == "YYYY-MM-DD".len() && date(text).is_some() => Scalar::Date,
         _ if text.contains(':') && timestamp(text).is_some() => Scalar::Timestamp,

@@ -40,6 +40,16 @@ fn floats_with_an_exponent_are_no_codes() {
 }
 
 #[test]
+fn text_with_more_digits_than_a_float_holds_stays_a_string() {
+    let mut inference = quipu_columnar::Inference::new(true);
+    let value = br#"{"a":"12345678901234567.89","b":"1.10","c":"0.30000000000000004",
+        "d":"0.10000000000000001","e":"-0.00"}"#;
+    inference.observe(&Decoder::Json, value).unwrap();
+    let expected = schema(r#"{"a":"string","b":"float","c":"float","d":"float","e":"float"}"#);
+    assert_eq!(inference.finish(), expected);
+}
+
+#[test]
 fn seconds_of_the_last_century_do_not_land_in_1970() {
     let schema = schema(r#"{"t":"timestamp"}"#);
     let rows = |value| convert(&Decoder::Json, &schema, &[value]);
@@ -129,6 +139,8 @@ fn a_field_that_does_not_fit_is_kept_and_never_rounded() {
         (r#""timestamp""#, r#""2026-01-01 10:00:00""#),
         (r#""float""#, "9007199254740993"),
         (r#""float""#, "1e999"),
+        (r#""float""#, r#""12345678901234567.89""#),
+        (r#""float""#, r#""1e-999""#),
         (r#""string""#, "1"),
         (r#""date""#, r#""2026-02-30""#),
         (r#""timestamp""#, "9223372036854775807"),
