@@ -28,7 +28,8 @@ const MAX_CELLS: usize = 4 << 20;
 pub(crate) struct Tally {
     /// The number of values that arrays have added.
     pub(crate) cells: usize,
-    /// Whether a part of a value was skipped: nanoseconds, or a nested field without a column.
+    /// Whether a part of a value was skipped: nanoseconds, a nested field without a column, or the
+    /// date that the digits of a time may mean.
     pub(crate) has_skipped: bool,
 }
 
@@ -116,7 +117,11 @@ impl Column {
             Values::Boolean(values) => values.push(json.known_bool(peek).ok()?),
             Values::Integer(values) => values.push(scalar::integer(number(json, peek)?)?),
             Values::Float(values) => values.push(scalar::float(number(json, peek)?)?),
-            Values::Timestamp(values) => values.push(scalar::epoch_time(number(json, peek)?)?),
+            Values::Timestamp(values) => {
+                let (micros, is_certain) = scalar::time_of_number(number(json, peek)?)?;
+                tally.has_skipped |= !is_certain;
+                values.push(micros);
+            }
             Values::Date(_) => return None,
             Values::Decimal {
                 units,

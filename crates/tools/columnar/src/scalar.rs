@@ -100,9 +100,25 @@ pub(crate) fn type_of(text: &str) -> Option<Scalar> {
     })
 }
 
+/// Converts a number to microseconds since 1970. Also returns whether that is certain, which it is
+/// not for the digits of a date.
+pub(crate) fn time_of_number(number: &[u8]) -> Option<(i64, bool)> {
+    Some((epoch_time(number)?, !is_compact_date(integer(number)?)))
+}
+
+/// Returns whether a number can be `YYYYMMDD` or `YYYYMMDDhhmmss`, from 1900 to 2099. As
+/// milliseconds, these are in 1970 or after 2500.
+fn is_compact_date(number: i64) -> bool {
+    [number, number / 1_000_000].into_iter().any(|date| {
+        (1900..2100).contains(&(date / 10_000))
+            && (1..=12).contains(&(date / 100 % 100))
+            && (1..=31).contains(&(date % 100))
+    })
+}
+
 /// Converts a number to microseconds since 1970. It is in seconds if that gives a date from 1971 to
 /// 2099, and otherwise in milliseconds. A date after the year 9999 points to a smaller unit.
-pub(crate) fn epoch_time(number: &[u8]) -> Option<i64> {
+fn epoch_time(number: &[u8]) -> Option<i64> {
     match integer(number)? {
         seconds @ 31_536_000..4_102_444_800 => Some(seconds * 1_000_000),
         milliseconds @ ..253_402_300_800_000 => milliseconds.checked_mul(1000),
@@ -111,7 +127,7 @@ pub(crate) fn epoch_time(number: &[u8]) -> Option<i64> {
 }
 
 /// Converts a time with a zone, or a number, to microseconds since 1970. Also returns whether that
-/// is exact.
+/// is exact and certain.
 pub(crate) fn timestamp(text: &str) -> Option<(i64, bool)> {
     let with_short_zone = || {
         let formats = ["%Y-%m-%dT%H:%M:%S%.f%#z", "%Y-%m-%d %H:%M:%S%.f%#z"];
@@ -123,7 +139,7 @@ pub(crate) fn timestamp(text: &str) -> Option<(i64, bool)> {
         .ok()
         .or_else(with_short_zone)
     else {
-        return Some((epoch_time(number_in(text)?)?, true));
+        return time_of_number(number_in(text)?);
     };
     let is_exact = time.timestamp_subsec_nanos().is_multiple_of(1000);
     Some((time.timestamp_micros(), is_exact))

@@ -181,6 +181,25 @@ fn nanoseconds_are_kept_in_the_rest() {
 }
 
 #[test]
+fn a_number_with_the_digits_of_a_date_is_kept_in_the_rest() {
+    let schema = schema(r#"{"t": "timestamp"}"#);
+    for (number, is_kept) in [
+        (20_260_101_i64, true),
+        (20_260_101_120_000, true),
+        (0, false),
+        (-86_400_000, false),
+        (253_402_300_799_000, false),
+    ] {
+        for value in [json!({"t": number}), json!({"t": number.to_string()})] {
+            let value = value.to_string();
+            let rows = convert(&Decoder::Json, &schema, &[&value]);
+            assert_eq!(rows[0]["t"], number * 1000);
+            assert_eq!(rows[0]["_rest"].as_str(), is_kept.then_some(value.as_str()));
+        }
+    }
+}
+
+#[test]
 fn an_undecodable_value_keeps_its_bytes_and_affects_no_other_row() {
     let schema = schema(r#"{"l": ["string"], "n": "integer"}"#);
     let deep = format!(r#"{{"x":{}"#, "[".repeat(100_000));
