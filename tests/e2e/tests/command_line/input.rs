@@ -87,6 +87,8 @@ fn rows_of_a_pipe_become_keyed_records() -> Result<()> {
         message.contains("the header and the rows from line 5 on"),
         "{message}"
     );
+    let skipped = "Skipped 2 line(s) above the header, from line 1 on: \"Orders\"";
+    assert!(message.contains(skipped), "{message}");
     let stored = broker.client_ok(&["consume", "t"], b"")?;
     assert_eq!(stored, "0\t0\tada\t{\"name\":\"ada\",\"sum\":\"1,5\"}\n");
     Ok(())

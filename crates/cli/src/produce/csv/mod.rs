@@ -24,6 +24,8 @@ use crate::values::unescape;
 /// The layout is found in this many lines, or in fewer if they are long.
 const SAMPLE_LINES: usize = 50;
 const SAMPLE_BYTES: usize = 1 << 20;
+/// The most characters of a skipped line that are printed.
+const SHOWN_CHARACTERS: usize = 80;
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Args)]
 #[command(next_help_heading = "CSV options")]
@@ -103,6 +105,8 @@ impl CsvArgs {
             delimiter.get_or_insert(*declared);
             input.consume(5);
         }
+        skip_line_ends(input)?;
+        let (first_line, first_text) = (input.line(), start_of_line(sample(input)?));
         while self
             .header_line
             .is_some_and(|line| input.line() < line.get())
@@ -130,15 +134,23 @@ impl CsvArgs {
             }
         };
         let mut rows = Rows::new(delimiter);
+        let mut titles = Vec::new();
         for _ in 0..title_rows {
-            next_row(&mut rows, input)?;
+            titles.extend(next_row(&mut rows, input)?);
         }
+        let line_after_titles = input.line();
         let Some(row) = next_row(&mut rows, input)? else {
             return Ok((rows, None));
         };
         check_quotes(&row)?;
         let line = input.place.line;
         let header = Header::new(&row, line, key_column)?;
+        // The name of the key confirms a header, and so does an empty row below the title.
+        ensure!(
+            key_column.is_some() || line > line_after_titles || !header.may_be_data_of(&titles),
+            "the header can be line {first_line} ({first_text:?}) or line {line} ({:?}): give its line with --header-line",
+            header.names()
+        );
         if let (None, None, Some(number)) = (self.header_line, key_column, header.number()) {
             bail!(
                 "the header has the number {number} as a name: add a line with the names of the columns, or confirm this one with --header-line {line}"
@@ -151,13 +163,15 @@ impl CsvArgs {
             });
         }
         let names = header.names();
-        if title_rows > 0 {
-            input.announce(format_args!(
-                "The header is in line {line}: {names:?}. The lines above it are skipped."
-            ));
-        } else if self.header_line.is_none() {
+        if self.header_line.is_none() {
             input.announce(format_args!(
                 "Line {line} is taken for the header: {names:?}"
+            ));
+        }
+        if line > first_line {
+            input.announce(format_args!(
+                "Skipped {} line(s) above the header, from line {first_line} on: {first_text:?}",
+                line - first_line
             ));
         }
         for guess in header.guesses(key_column) {
@@ -178,6 +192,13 @@ fn sample(input: &mut Parsing) -> Result<&[u8]> {
         length += 1;
     }
     Ok(&input.peek(length)?[..length])
+}
+
+/// Returns the start of the first line, for a message.
+fn start_of_line(text: &[u8]) -> String {
+    let text = String::from_utf8_lossy(text);
+    let line = text.chars().take_while(|it| !matches!(it, '\r' | '\n'));
+    line.take(SHOWN_CHARACTERS).collect()
 }
 
 /// Returns the next row that is not blank.

@@ -116,8 +116,38 @@ fn row_of_data_does_not_become_the_header() {
             "header in line 1",
         ),
         ("name\nada\nbob\nSmith, John\nDoe, Jane\n", "--header-line"),
+        ("id,name,,\nu1,ada,x,y\nu2,bob,z,w\n", "can be line 1"),
+        (
+            "name\nAda\nBob\nDoe, Jane\nRoe, Rick\nPoe, Ed\nLee, Al\n",
+            "can be line 1",
+        ),
+        (
+            "name\nAda\nBob\nDoe,Jane\nRoe,Rick\nPoe,Ed\nLee,Al\n",
+            "can be line 1",
+        ),
+        ("name\nDoe, Jane\nRoe, Rick\n", "can be line 1"),
     ] {
         let found = parse(saved, &CsvArgs::default());
         assert!(found.len() == 1 && found[0].contains(cause), "{found:?}");
+    }
+}
+
+#[test]
+fn title_above_two_columns_is_skipped() {
+    for title in [
+        "Sales\n",
+        "Sales,\n,\n",
+        "Sales\nby name\n\n",
+        "# Exported: today\n# Source: shop\n",
+    ] {
+        let found = parse(
+            format!("{title}name,sum\nada,1\nbob,2\n"),
+            &CsvArgs::default(),
+        );
+        assert_eq!(found.len(), 2, "{found:?}");
+        assert!(
+            found[0].ends_with(r#"{"name":"ada","sum":"1"}"#),
+            "{found:?}"
+        );
     }
 }
