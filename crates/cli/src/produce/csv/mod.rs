@@ -219,7 +219,7 @@ fn next_row(rows: &mut Rows, input: &mut Parsing) -> Result<Option<Row>> {
 fn check_quotes(row: &Row) -> Result<()> {
     ensure!(
         !row.has_stray_quote,
-        "a quote in the row is not closed, or is inside of a quoted cell: write a quote in a cell as \"\""
+        "a quote in the row is not closed, or text follows a closing quote: put quotes around the whole cell, and write a quote inside of it as \"\""
     );
     Ok(())
 }

@@ -35,22 +35,31 @@ pub(super) fn is_blank(cell: &[u8]) -> bool {
     matches!(cell.trim_ascii(), b"" | b"\x1a")
 }
 
-pub(super) struct Rows(Reader);
+pub(super) struct Rows {
+    reader: Reader,
+    delimiter: u8,
+}
 
 impl Rows {
     pub(super) fn new(delimiter: u8) -> Self {
-        Self(ReaderBuilder::new().delimiter(delimiter).build())
+        let reader = ReaderBuilder::new().delimiter(delimiter).build();
+        Self { reader, delimiter }
     }
 
     /// Reads the next row. Call [`skip_line_ends`] first.
     pub(super) fn next(&mut self, input: &mut impl BufRead) -> Result<Option<Row>> {
         let (mut row, mut cell) = (Row::default(), Vec::new());
         let (mut bytes, mut quotes) = (0, 0);
+        let mut ends_with_quote = false;
         let mut output = [0; 1024];
         loop {
             let text = input.fill_buf()?;
-            let (result, read, written) = self.0.read_field(text, &mut output);
+            let (result, read, written) = self.reader.read_field(text, &mut output);
             quotes += count_quotes(&text[..read]);
+            let is_text = |byte: &&u8| **byte != self.delimiter && !is_blank(&[**byte]);
+            if let Some(last) = text[..read].iter().rfind(is_text) {
+                ends_with_quote = *last == b'"';
+            }
             input.consume(read);
             cell.extend_from_slice(&output[..written]);
             bytes += read;
@@ -64,7 +73,8 @@ impl Rows {
                 ReadFieldResult::Field { record_end } => {
                     // The library accepts any quotes, and would join the rows after a stray one.
                     let kept = count_quotes(&cell);
-                    row.has_stray_quote |= quotes != kept && quotes != 2 * kept + 2;
+                    let is_enclosed = quotes == 2 * kept + 2 && ends_with_quote;
+                    row.has_stray_quote |= quotes != kept && !is_enclosed;
                     row.cells.push(std::mem::take(&mut cell));
                     quotes = 0;
                     if record_end {

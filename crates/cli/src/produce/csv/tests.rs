@@ -74,6 +74,8 @@ fn a_table_that_is_ambiguous_or_broken_is_refused_with_its_line() {
             b"a,b\nx,\"y\nx,\"z\"\n",
             "2 a quote in the row is not closed",
         ),
+        (b"a,b\n\"Big\" Joe,1\n", "2 a quote in the row"),
+        (b"a,b\n1,\"Big\"Joe", "2 a quote in the row"),
         (b"a,b\nx,K\xf6ln\n", "2 the row is not valid UTF-8"),
         (b"a,a\nx,y\n", "1 the header has the column \"a\" twice"),
         (b"a,,c\nx,y,z\n", "2 column 2 has a value, but no name"),
@@ -150,4 +152,10 @@ fn title_above_two_columns_is_skipped() {
             "{found:?}"
         );
     }
+}
+
+#[test]
+fn spaces_can_follow_a_closing_quote() {
+    let found = parse("a,b\n\"x,\" ,\"y\" \r\n", &CsvArgs::default());
+    assert_eq!(found, [r#"2 - {"a":"x, ","b":"y "}"#]);
 }
