@@ -17,6 +17,7 @@ const PREVIEW_RECORDS: u64 = 5;
 /// The header of a batch, and the shortest framing of one record.
 const MIN_BATCH_OVERHEAD: usize = 61 + 7;
 
+#[derive(Clone)]
 pub(super) struct Check<'a> {
     args: &'a ProduceArgs,
     /// `None` with compression, because the limit applies to the compressed batch.
@@ -108,6 +109,16 @@ impl<'a> Check<'a> {
         Ok(true)
     }
 
+    /// The sender checks this too, because a broker refuses the whole batch for one such record.
+    pub(super) fn key(&self, key: Option<&[u8]>) -> Result<()> {
+        ensure!(
+            key.is_some() || !self.needs_key,
+            "the record has no key, but topic {:?} is compacted: give each record a key",
+            self.args.topic
+        );
+        Ok(())
+    }
+
     fn record(
         &mut self,
         key: Option<&[u8]>,
@@ -126,10 +137,7 @@ impl<'a> Check<'a> {
                 "the record needs at least {bytes} bytes, but topic {topic:?} accepts at most {limit}: raise max.message.bytes, or try --compression zstd"
             );
         }
-        ensure!(
-            key.is_some() || !self.needs_key,
-            "the record has no key, but topic {topic:?} is compacted: give each record a key"
-        );
+        self.key(key)?;
         if let Some(partition) = partition {
             ensure!(
                 (partition as usize) < self.partitions,

@@ -194,7 +194,7 @@ async fn produce(
         return Ok(());
     }
     if let Some(file) = again {
-        check.run(file, &mut stop).await?;
+        check.clone().run(file, &mut stop).await?;
         input.is_checked = true;
     }
     let defaults = ProducerConfig::default();
@@ -214,6 +214,7 @@ async fn produce(
     let mut sender = Sender {
         args: &args,
         producer: &producer,
+        check,
         separator: args.key_separator.as_deref().map(Finder::new),
         has_key: false,
         empty_lines: 0,
@@ -253,6 +254,7 @@ enum Blocks {
 struct Sender<'a> {
     args: &'a ProduceArgs,
     producer: &'a Producer,
+    check: Check<'a>,
     separator: Option<Finder<'a>>,
     /// Whether any line contained the key separator.
     has_key: bool,
@@ -322,6 +324,7 @@ impl Sender<'_> {
     async fn send_text(&mut self, line: &[u8]) -> Result<()> {
         self.empty_lines += u64::from(line.is_empty());
         let (key, value) = split_key(line, self.separator.as_ref());
+        self.check.key(key)?;
         let mut record = Record::new(&self.args.topic).value(value);
         if let Some(key) = key {
             self.has_key = true;
@@ -331,6 +334,7 @@ impl Sender<'_> {
     }
 
     async fn send_parsed(&mut self, parsed: ParsedRecord) -> Result<()> {
+        self.check.key(parsed.key.as_deref())?;
         let mut record = Record::new(&self.args.topic);
         if let Some(key) = &parsed.key {
             record = record.key(key);

@@ -94,6 +94,32 @@ fn rows_of_a_pipe_become_keyed_records() -> Result<()> {
     Ok(())
 }
 
+#[test]
+fn pipe_is_stored_up_to_the_record_that_lacks_a_key() -> Result<()> {
+    let dir = scratch()?;
+    let broker = Launch::dev(&dir.path().join("data")).start()?;
+    broker.client_ok(
+        &["topic", "create", "t", "--config=cleanup.policy=compact"],
+        b"",
+    )?;
+    for (options, saved) in [
+        (
+            ["--format=text", "--key-separator=,"],
+            "a,1\nb,2\nnone\nc,3\n",
+        ),
+        (["--format=csv", "--key-column=k"], "k,v\nd,4\n,5\ne,6\n"),
+    ] {
+        let produce = ["produce", "t", options[0], options[1]];
+        let message = String::from_utf8(broker.client(&produce, saved.as_bytes())?.stderr)?;
+        assert!(
+            message.contains("line 3: the record has no key"),
+            "{message}"
+        );
+    }
+    assert_eq!(broker.client_ok(&["consume", "t"], b"")?.lines().count(), 3);
+    Ok(())
+}
+
 /// Runs `quipu produce t` with a file as its standard input. Returns both outputs.
 fn produce_file(broker: &Broker, saved: &[u8], options: &str) -> Result<(String, String)> {
     let dir = scratch()?;
