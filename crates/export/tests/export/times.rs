@@ -90,6 +90,10 @@ fn a_range_is_exact_on_request_and_otherwise_says_that_it_is_not() {
         [2, 4, 3]
     );
     fixture.fails("consume t --exact-times", "needs a time");
+    for command in ["consume t", "export t --out reversed"] {
+        let reversed = format!("{command} {} --exact-times", range(5, 2));
+        fixture.fails(&reversed, "--from is later than --to");
+    }
 
     let warnings = |options: String| stderr(&fixture.ok(&format!("export t {options}")));
     assert!(warnings(format!("--out a {middle}")).contains("lacks records"));

@@ -39,11 +39,15 @@ impl TimeRange {
         }
     }
 
-    /// Fails if `--exact-times` would have no effect.
+    /// Fails if `--exact-times` would have no effect, or if its range ends before it begins.
     pub fn check(self) -> Result<()> {
         ensure!(
             !self.is_exact || self.from.or(self.to).is_some(),
             "--exact-times needs a time: use --from @TIME or --to @TIME"
+        );
+        ensure!(
+            !self.is_exact || self.to.is_none_or(|to| self.from <= Some(to)),
+            "--from is later than --to, so no record can be in the range: swap the times"
         );
         Ok(())
     }
