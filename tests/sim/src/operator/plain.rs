@@ -4,6 +4,7 @@
 //! | Invariant | Promise |
 //! |---|---|
 //! | `served` | A repeated call succeeds in time |
+//! | `complete` | A read on any machine does not end before an acknowledged record |
 //! | `once` | The consumer receives exactly the acknowledged records, in their places and in order |
 
 use std::{cell::Cell, collections::BTreeMap, time::Duration};
@@ -12,10 +13,10 @@ use bytes::Bytes;
 use futures::future::try_join_all;
 use quipu_broker::{
     BrokerError,
-    api::{GroupId, NewTopic, Session},
+    api::{GroupId, NewTopic, PartitionRead, ReadFrom, Session},
 };
 use quipu_model::{
-    Offset, PartitionId,
+    Isolation, Offset, PartitionId,
     batch::{Record, split_batches},
 };
 use quipu_storage::io::Clock;
@@ -116,6 +117,7 @@ async fn produce(site: &Site, goes_on: &Cell<bool>) -> Result<Contents, Violatio
         let append = async |it: Session| it.plain().append(&token, records.clone()).await;
         let (next, places) = repeat(site, append).await?;
         site.invariants.count_acknowledged(records.len() as _);
+        check_end(site, places[0].partition, places[0].offset).await?;
         let places = places.iter().map(|it| (it.partition, it.offset));
         sent.extend(places.zip(records.into_iter().map(|it| it.value)));
         token = next;
@@ -124,6 +126,21 @@ async fn produce(site: &Site, goes_on: &Cell<bool>) -> Result<Contents, Violatio
         sleep(Duration::from_millis(site.random() % longest)).await;
     }
     Ok(sent)
+}
+
+async fn check_end(site: &Site, partition: PartitionId, acknowledged: Offset) -> Check {
+    let request = PartitionRead {
+        from: ReadFrom::Offset(Offset::new(acknowledged.get().saturating_sub(20))),
+        isolation: Isolation::ReadCommitted,
+        max_bytes: 1 << 20,
+        max_wait: Duration::ZERO,
+    };
+    let read = async |it: Session| it.plain().read((TOPIC, None), partition, request).await;
+    let (_, read) = repeat(site, read).await?;
+    match read.offsets.end < read.end || read.end > acknowledged {
+        true => Ok(()),
+        false => violated("complete", format!("{partition} ends at {}", read.end)),
+    }
 }
 
 async fn consume(site: &Site, has_producers: &Cell<bool>) -> Result<Contents, Violation> {

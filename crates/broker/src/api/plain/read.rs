@@ -197,10 +197,22 @@ impl<'a> PlainCalls<'a> {
                 .authorize(Operation::Read, Resource::Topic(name))?;
             let node = &services.node;
             let topic = find_topic(node, name, id, Some(partition)).await?;
-            let read = Read::new(services, request);
-            let deadline = read.until + LEADER_TIMEOUT;
-            let reading = node.on_leader(topic.key(partition), read, deadline);
-            let read = until_stop(node, reading).await??;
+            let on_leader = |request| {
+                let read = Read::new(services, request);
+                let deadline = read.until + LEADER_TIMEOUT;
+                until_stop(node, node.on_leader(topic.key(partition), read, deadline))
+            };
+            let mut read = on_leader(request).await??;
+            // A deposed leader lacks the newest records. A quorum confirms the latest offset.
+            if read.offsets.end >= read.end {
+                let latest = PartitionRead {
+                    from: ReadFrom::Latest,
+                    max_bytes: 1,
+                    max_wait: Duration::ZERO,
+                    ..request
+                };
+                read.end = read.end.max(on_leader(latest).await??.offsets.start);
+            }
             self.session.check(Operation::Read, Resource::Topic(name))?;
             Ok((topic, read))
         })
