@@ -55,7 +55,7 @@ async fn find_topic(
     if !node.metadata.image().supports(RECORDS_LEVEL) {
         return Err(BrokerError::new(
             Reason::UpgradeRequired,
-            "a node runs a version without the service Records: upgrade all nodes first",
+            "a node runs a version without the service Records: upgrade all nodes first, and start them without QUIPU_HOLD_FEATURE_LEVEL",
         ));
     }
     let find = || {
