@@ -111,6 +111,8 @@ pub(super) struct Queues {
     /// By group, because its settings apply to all its topics. Empty if they are hidden.
     settings: HashMap<String, Values>,
     subscriptions: BTreeSet<Name>,
+    /// The topics that AMQP queues read. Such a queue need not own its topic.
+    amqp_topics: BTreeSet<String>,
 }
 
 impl Queues {
@@ -146,6 +148,8 @@ impl Queues {
             let all = Subscriptions::new(client).list().await?.into_iter();
             let names = all.filter_map(|it| it.queue);
             queues.subscriptions = names.map(|it| (it.topic, it.group)).collect();
+            let amqp = client.operations().amqp_topology("", "").await?;
+            queues.amqp_topics = amqp.queues.into_iter().map(|it| it.topic).collect();
         }
         Ok(queues)
     }
@@ -250,6 +254,8 @@ impl Queues {
             let subject = subject(topic, group);
             let doubt = if self.subscriptions.contains(name) {
                 "it is a push subscription"
+            } else if self.amqp_topics.contains(topic) {
+                "it can be the AMQP queue that reads this topic"
             } else if self.settings.get(group).is_none_or(Values::is_empty) {
                 "its settings are hidden"
             } else if topic == group && !catalog.has_role(topic, Role::Queue) {

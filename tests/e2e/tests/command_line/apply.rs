@@ -310,3 +310,17 @@ fn pruning_keeps_schedules_and_the_dead_letters_that_it_replaces() -> Result<()>
     assert_eq!(steps(&plan, "keep"), ["topic failures", "topic timed"]);
     Ok(())
 }
+
+#[test]
+fn pruning_keeps_an_amqp_queue_that_reads_a_log() -> Result<()> {
+    let (shell, _broker) = start()?;
+    shell.ok("topic create log")?;
+    let queue = r#"{"name":"audit","durable":true,"arguments":{"x-quipu-topic":"log"}}"#;
+    shell.write("d", format!(r#"{{"queues":[{queue}]}}"#).as_str())?;
+    shell.ok("amqp import d")?;
+    shell.write("f", "[[queue]]\ntopic='q'\n[prune]\ntopics='*'\nqueues='*'")?;
+    let plan = shell.ok("apply f --prune --yes")?;
+    assert!(steps(&plan, "delete").is_empty(), "{plan}");
+    assert_eq!(steps(&plan, "keep").len(), 2, "{plan}");
+    Ok(())
+}
