@@ -117,6 +117,7 @@ fn arguments(options: &Options, seed: u64, mutant: Option<Mutant>) -> Vec<String
     arguments.extend(options.bucket.then(|| "--bucket".to_owned()));
     arguments.extend(options.operator.then(|| "--operator".to_owned()));
     arguments.extend(options.crowd.then(|| "--crowd".to_owned()));
+    arguments.extend(options.plain.then(|| "--plain".to_owned()));
     let front = options.front.and_then(|front| front.to_possible_value());
     arguments.extend(front.map(|name| format!("--front={}", name.get_name())));
     let name = mutant.and_then(|mutant| mutant.to_possible_value());
