@@ -149,7 +149,10 @@ impl Queues {
             let names = all.filter_map(|it| it.queue);
             queues.subscriptions = names.map(|it| (it.topic, it.group)).collect();
             let amqp = client.operations().amqp_topology("", "").await?;
-            queues.amqp_topics = amqp.queues.into_iter().map(|it| it.topic).collect();
+            // The list has every queue, because AMQP clients can use each.
+            let all = amqp.queues.into_iter();
+            let readers = all.filter(|it| it.arguments.contains("\"x-quipu-topic\""));
+            queues.amqp_topics = readers.map(|it| it.topic).collect();
         }
         Ok(queues)
     }
