@@ -138,6 +138,14 @@ async fn a_follower_that_missed_the_uploads_gets_the_list_with_its_snapshot() {
     for node in [leader, other] {
         evict(cluster.partition(node), 300).await;
     }
+    // A retry can hold entries from before the eviction. Raft purges them when it has failed.
+    let log = partition.log();
+    let purging = async {
+        while log.purge_point().map(|it| it.0) > log.state().last_purged {
+            tokio::time::sleep(Duration::from_millis(10)).await;
+        }
+    };
+    tokio::time::timeout(TEST_TIMEOUT, purging).await.unwrap();
     cluster.heal();
     cluster.assert_replicas_equal(&[1, 2, 3], 0, 400).await;
     assert!(cluster.partition(behind).tiers().local_start.get() > 300);
