@@ -7,7 +7,7 @@
 use std::{
     collections::BTreeSet,
     sync::{
-        OnceLock,
+        Arc, OnceLock,
         atomic::{AtomicBool, Ordering::Relaxed},
     },
     time::Duration,
@@ -19,12 +19,13 @@ use tokio::time::Instant;
 
 use crate::{
     messages::{VoteRequest, VoteResponse},
+    node_status::NodeStatus,
     transport::TransportError,
 };
 
 /// The questions are part of a pre-vote, which openraft abandons after 450 ms.
 pub(crate) const ANSWER_TIMEOUT: Duration = Duration::from_millis(150);
-/// The time after its start in which a replica takes a missing answer for a missing link.
+/// The time after its start in which a replica waits even for a node that it could not reach.
 const LINK_TIMEOUT: Duration = Duration::from_secs(1);
 /// The voter with the longest log can be unable to win, for example on a link that works one way.
 const YIELD_TIMEOUT: Duration = Duration::from_secs(10);
@@ -36,14 +37,16 @@ pub(crate) struct FirstElection {
     restarted_at: Option<Instant>,
     first_asked_at: OnceLock<Instant>,
     is_over: AtomicBool,
+    node_status: Arc<NodeStatus>,
 }
 
 impl FirstElection {
-    pub(crate) fn new(has_entries: bool) -> Self {
+    pub(crate) fn new(has_entries: bool, node_status: Arc<NodeStatus>) -> Self {
         Self {
             restarted_at: has_entries.then(Instant::now),
             first_asked_at: OnceLock::new(),
             is_over: AtomicBool::new(false),
+            node_status,
         }
     }
 
@@ -83,7 +86,52 @@ impl FirstElection {
         let answers = join_all(remaining.into_iter().map(|voter| ask(voter, question))).await;
         answers.into_iter().all(|answer| match answer {
             Ok(answer) => answer.last <= request.last,
-            Err(_) => restarted_at.elapsed() > LINK_TIMEOUT,
+            // A node that is slow, still starts, or was not dialed yet can have the longest log.
+            Err(error) => {
+                restarted_at.elapsed() > LINK_TIMEOUT && self.node_status.is_lost(error.node)
+            }
         })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::future::ready;
+
+    use tokio::time::advance;
+
+    use super::*;
+
+    async fn upholds_without_answer(election: &FirstElection, silent: NodeId) -> bool {
+        let candidate = Vote {
+            term: Term::new(2),
+            node: NodeId::new(1),
+            committed: false,
+        };
+        let request = VoteRequest {
+            candidate,
+            last: None,
+            transfer: false,
+        };
+        let ask = |node, _| {
+            let reason = "there is no link to it yet".to_owned();
+            ready(Err(TransportError { node, reason }))
+        };
+        election.upholds(request, [silent].into(), ask).await
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_silent_voter_is_awaited_until_its_node_is_lost() {
+        let (status, [lost, slow]) = (Arc::new(NodeStatus::default()), [2, 3].map(NodeId::new));
+        let election = FirstElection::new(true, Arc::clone(&status));
+        status.record_lost_node(lost);
+        assert!(!upholds_without_answer(&election, lost).await);
+
+        advance(2 * LINK_TIMEOUT).await;
+        assert!(upholds_without_answer(&election, lost).await);
+        assert!(!upholds_without_answer(&election, slow).await);
+
+        advance(YIELD_TIMEOUT).await;
+        assert!(upholds_without_answer(&election, slow).await);
     }
 }

@@ -295,11 +295,13 @@ impl Replicator {
         let preferred = initial_voters.iter().take_while(|v| **v != self.node);
         let preferred: Vec<_> = preferred.copied().collect();
         let rank = u32::try_from(preferred.len()).unwrap_or_default();
+        let node_status = Arc::clone(self.node_replicas.status());
+        let first_election = FirstElection::new(log.state().last.is_some(), node_status);
         let factory = ReplicaFactory {
             network: Network {
                 transferred_term: watch::Sender::default(),
                 quiesced: watch::Sender::new(false),
-                first_election: Arc::new(FirstElection::new(log.state().last.is_some())),
+                first_election: Arc::new(first_election),
                 announces_commits: Arc::new(self.announces_commits.into()),
                 log: Arc::clone(&log),
                 transport: Arc::clone(&self.transport),
