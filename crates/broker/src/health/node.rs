@@ -13,6 +13,8 @@ use super::{HealthChecker, problems::Problems, report::ProblemKind};
 /// A slower replica is reported as behind.
 const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(2);
 const CATCH_UP_POLL: Duration = Duration::from_millis(20);
+/// The further pause for each replica that is behind. A returning node can have thousands.
+const POLL_PER_REPLICA: Duration = Duration::from_micros(50);
 
 /// The health report of a node.
 #[derive(Debug, Default)]
@@ -332,6 +334,7 @@ async fn wait_for_followers(
         if (followers.is_empty() && unverified.is_empty()) || Instant::now() >= deadline {
             return followers;
         }
-        tokio::time::sleep(CATCH_UP_POLL).await;
+        let pause = POLL_PER_REPLICA.mul_f64((followers.len() + unverified.len()) as f64);
+        tokio::time::sleep_until(deadline.min(Instant::now() + CATCH_UP_POLL + pause)).await;
     }
 }

@@ -18,6 +18,8 @@ use crate::voter_sets;
 
 const MIN_CHECK_BACKOFF: Duration = Duration::from_millis(100);
 const MAX_CHECK_BACKOFF: Duration = Duration::from_secs(1);
+/// The further pause for each replica on this node, because a check visits them all.
+const BACKOFF_PER_REPLICA: Duration = Duration::from_micros(100);
 /// A partition that cannot elect a leader or grow must not take all of its nodes out of service.
 const AWAIT_TIMEOUT: Duration = Duration::from_secs(60);
 
@@ -70,6 +72,9 @@ pub(crate) async fn wait_until_caught_up(checker: &HealthChecker) {
             let awaited = own.awaits.filter(|_| Instant::now() < deadline);
             checker.lacks.send_replace(own.lacks.or(awaited));
             backoff = MAX_CHECK_BACKOFF.min(backoff + MIN_CHECK_BACKOFF);
+            let topics = node.table.snapshot();
+            let replicas = topics.values().flat_map(|it| it.running()).count();
+            backoff += BACKOFF_PER_REPLICA.mul_f64(replicas as f64);
         }
         sleep(backoff).await;
     }

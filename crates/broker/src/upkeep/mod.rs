@@ -18,6 +18,8 @@ use crate::{
 const TICK: Duration = Duration::from_secs(1);
 /// The controller plans for at most a fifth of the time.
 const PAUSE_PER_ROUND: u32 = 4;
+/// The further pause for each reported replica, which its node has visited for the round.
+const PAUSE_PER_REPLICA: Duration = Duration::from_micros(50);
 
 /// Applies the settings of the cluster to this node, and makes the plans while it is the
 /// controller.
@@ -97,8 +99,10 @@ impl Upkeep {
         // Producers change the metadata all the time, so the plan needs the newest image.
         let (started, image) = (Instant::now(), node.metadata.image());
         let is_complete = seen.reports.len() == image.nodes.len();
+        let replicas: usize = seen.reports.values().map(|it| it.replicas.len()).sum();
+        let pause = PAUSE_PER_REPLICA.mul_f64(replicas as f64);
         let mut plan = self.observer.plan(Arc::clone(&image), seen).await;
-        rounds.not_before = Some(Instant::now() + started.elapsed() * PAUSE_PER_ROUND);
+        rounds.not_before = Some(Instant::now() + started.elapsed() * PAUSE_PER_ROUND + pause);
         let is_idle = is_complete && plan.records.is_empty() && plan.notes.is_empty();
         rounds.idle_at = is_idle.then_some(applied);
         let backup = rounds.backup.take();
