@@ -32,7 +32,6 @@ use crate::{
 /// The time that a group has to elect a leader before the next one gets its turn.
 const ELECTION_TIMEOUT: Duration = Duration::from_secs(2);
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
-const PERMIT_POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 #[derive(Debug)]
 struct Candidate {
@@ -127,12 +126,11 @@ impl Elections {
     }
 
     async fn next_turn(&self) -> Option<(Turn, Candidate)> {
-        let since = Instant::now();
+        let permits = &self.node_replicas.permits;
         loop {
-            let may_begin = |need| self.node_replicas.may_wake(need, since);
-            match self.queue.next(may_begin) {
+            match self.queue.next(|need| permits.has_free(need)) {
                 Next::Turn(turn, candidate) => return Some((turn, candidate)),
-                Next::Later => sleep(PERMIT_POLL_INTERVAL).await,
+                Next::Later => permits.wait().await,
                 Next::End => return None,
             }
         }
@@ -144,13 +142,15 @@ impl Elections {
             return false;
         };
         let lost_leader = candidate.lost_leader;
-        // A node that has returned may have restarted, and then leads nothing.
-        let is_orphaned = lost_leader.is_some_and(|it| replica.is_quiesced_under(it))
-            || replica.is_quiesced() && replica.is_leader_lost();
+        let is_orphaned = match lost_leader.filter(|it| replica.is_quiesced_under(*it)) {
+            // A node that has returned may have restarted, and then leads nothing.
+            Some(leader) => replica.is_leader_lost() || !replica.is_readmitted_by(leader).await,
+            None => replica.is_quiesced() && replica.is_leader_lost(),
+        };
         if !is_orphaned && (!replica.is_dormant() || replica.rejoin_asleep().await) {
             return false;
         }
-        self.node_replicas.permits.wake(&replica);
+        self.node_replicas.permits.wake(&replica, turn.need);
         // The other followers wait for their election timeout, so that no vote is split.
         if let Some(leader) = lost_leader.filter(|_| turn.rank == 0)
             && !self.node_replicas.status().is_draining()

@@ -11,8 +11,9 @@
 
 use std::{hash::BuildHasher, sync::Arc, time::Duration};
 
+use futures::future::BoxFuture;
 use quipu_model::NodeId;
-use tokio::time::sleep;
+use tokio::time::{Instant, sleep};
 
 use crate::{
     election_queue::Need, elections::Elections, node_replicas::NodeReplicas, partition::Partition,
@@ -104,17 +105,22 @@ impl Failover {
     async fn wake_quiesced(&self) {
         let (mut led, random) = (self.quiesced_groups(), std::hash::RandomState::new());
         led.sort_by_cached_key(|replica| random.hash_one(replica.key()));
-        let (asleep, led): (Vec<_>, Vec<_>) =
+        let (mut queued, led): (Vec<_>, Vec<_>) =
             led.into_iter().partition(|it| it.lifecycle().is_asleep());
         let count = u32::try_from(led.len()).unwrap_or(u32::MAX).max(1);
         let spread = MIN_WAKE_SPREAD.max(Duration::from_secs(1) * count / MAX_WAKES_PER_SECOND);
         // Nodes that wake the same group should do so at different times.
         sleep(spread.mul_f64(random.hash_one(self.node) as f64 / u64::MAX as f64) / count).await;
         for replica in led {
-            replica.wake();
-            sleep(spread / count).await;
+            if self.node_replicas.status().is_lost(self.node) {
+                replica.wake();
+                sleep(spread / count).await;
+            } else {
+                // Only a link may have broken, which its turn finds out without a wake.
+                queued.push(replica);
+            }
         }
-        for replica in &asleep {
+        for replica in &queued {
             self.elections
                 .replace_leader(replica, self.node, Need::Background);
         }
@@ -133,6 +139,20 @@ impl Partition {
     /// Lets this replica replace a lost leader before the groups that no client has asked for.
     pub fn expect_use(&self) {
         self.replace_lost_leader(Need::Expected);
+    }
+
+    /// Wakes a quiesced group for work that no client waits for. Returns `false` if the node has no
+    /// time for that until `deadline`.
+    pub fn wake_with_permit(&self, deadline: Instant) -> BoxFuture<'_, bool> {
+        Box::pin(async move {
+            let permits = &self.inner().node_replicas.permits;
+            let waiting = tokio::time::timeout_at(deadline, permits.wait_for_free());
+            let may_wake = Instant::now() < deadline && waiting.await.is_ok();
+            if may_wake {
+                permits.wake(&self.inner().quiescence, Need::Background);
+            }
+            may_wake
+        })
     }
 
     fn replace_lost_leader(&self, need: Need) {

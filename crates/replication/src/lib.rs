@@ -66,6 +66,7 @@ mod transport;
 mod trims;
 mod type_config;
 mod usage;
+mod wake_pace;
 mod wake_permits;
 
 #[cfg(test)]

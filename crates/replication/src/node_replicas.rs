@@ -30,15 +30,11 @@ const MANY_AWAKE: usize = 200;
 const MANY_INSTANCES: usize = 64;
 /// Over this time, the heartbeats of a group cost more than it does to quiesce and wake it.
 const SPARSE_INTERVAL: Duration = Duration::from_secs(2);
-/// While more replicas than this are awake, elections wait. Awake groups send heartbeats, and a
+/// While more replicas than this are awake, new groups wait. Awake groups send heartbeats, and a
 /// group quiesces soon after its election.
 const MAX_AWAKE: usize = 400;
-/// The maximum time for which awake replicas delay an election. They may never become idle.
+/// The maximum time for which awake replicas delay a new group. They may never become idle.
 const MAX_AWAKE_DELAY: Duration = Duration::from_secs(1);
-/// The groups of a returning node wake in turns of this size, also if a turn has waited in vain.
-const WAKES_PER_TURN: usize = 64;
-/// A sleeping replica counts as awake only when its instance has started.
-const TURN_INTERVAL: Duration = Duration::from_millis(50);
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
 /// The replicas on this node, each represented by its [`Quiescence`].
@@ -112,18 +108,9 @@ impl NodeReplicas {
 
     pub(crate) async fn wait_until_few_awake(&self) {
         let since = Instant::now();
-        while self.is_busy(since) {
+        while self.status.awake() > MAX_AWAKE && since.elapsed() < MAX_AWAKE_DELAY {
             tokio::time::sleep(POLL_INTERVAL).await;
         }
-    }
-
-    fn is_busy(&self, waiting_since: Instant) -> bool {
-        self.status.awake() > MAX_AWAKE && waiting_since.elapsed() < MAX_AWAKE_DELAY
-    }
-
-    /// Returns whether a group may wake now.
-    pub(crate) fn may_wake(&self, need: Need, waiting_since: Instant) -> bool {
-        self.permits.has_free(need) && (need < Need::Background || !self.is_busy(waiting_since))
     }
 
     /// Records that a lost node is connected again. Wakes the quiesced groups that this node leads
@@ -138,15 +125,13 @@ impl NodeReplicas {
     async fn wake_groups_followed_by(self: Arc<Self>, node: NodeId) {
         let mut lagging = self.replicas();
         lagging.retain(|replica| replica.is_quiesced_without(node));
-        for replicas in lagging.chunks(WAKES_PER_TURN) {
-            let since = Instant::now();
-            while !self.may_wake(Need::Background, since) {
-                tokio::time::sleep(TURN_INTERVAL).await;
+        // The next connection begins again.
+        let is_connected = || !self.status.is_lost(node);
+        for replica in lagging.iter().take_while(|_| is_connected()) {
+            self.permits.wait_for_free().await;
+            if replica.is_quiesced_without(node) {
+                self.permits.wake(replica, Need::Background);
             }
-            for replica in replicas.iter().filter(|it| it.is_quiesced_without(node)) {
-                self.permits.wake(replica);
-            }
-            tokio::time::sleep(TURN_INTERVAL).await;
         }
     }
 }

@@ -23,7 +23,6 @@ use tokio::{
 
 use crate::{
     blocking::blocking,
-    election_queue::Need,
     elections::Elections,
     error::AppendError,
     in_sync::SyncSamples,
@@ -475,17 +474,6 @@ impl Partition {
     /// Returns whether the group is quiesced, as far as this replica knows.
     pub fn is_quiesced(&self) -> bool {
         self.inner.quiescence.is_quiesced()
-    }
-
-    /// Wakes a quiesced group for work that no client waits for. Returns `false` if too many such
-    /// groups are awake.
-    pub fn wake_with_permit(&self) -> bool {
-        let node_replicas = &self.inner.node_replicas;
-        let may_wake = node_replicas.permits.has_free(Need::Background);
-        if may_wake {
-            node_replicas.permits.wake(&self.inner.quiescence);
-        }
-        may_wake
     }
 
     /// Returns whether the replica has been idle for so long that it holds no instance of Raft.

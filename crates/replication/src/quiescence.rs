@@ -34,7 +34,7 @@ use std::{
     collections::BTreeSet,
     sync::{
         Arc,
-        atomic::{AtomicBool, Ordering},
+        atomic::{AtomicBool, AtomicU32, Ordering},
     },
     time::Duration,
 };
@@ -79,6 +79,8 @@ pub(crate) struct Quiescence {
     wake_scheduled: AtomicBool,
     /// Whether a leader has sent a message since the replica was started.
     heard_from_leader: AtomicBool,
+    /// The number of requests to quiesce to which this replica has agreed.
+    agreements: AtomicU32,
 }
 
 impl Quiescence {
@@ -96,6 +98,7 @@ impl Quiescence {
             used_at: RwLock::default(),
             wake_scheduled: AtomicBool::new(false),
             heard_from_leader: AtomicBool::new(false),
+            agreements: AtomicU32::new(0),
         }
     }
 
@@ -265,10 +268,15 @@ impl Quiescence {
                 && !self.node_status.is_lost(request.leader.node)
         });
         if agreed {
+            self.agreements.fetch_add(1, Ordering::Relaxed);
             QuiesceResponse::Agreed
         } else {
             QuiesceResponse::Refused
         }
+    }
+
+    pub(crate) fn agreements(&self) -> u32 {
+        self.agreements.load(Ordering::Relaxed)
     }
 
     /// Records that a leader sent a message, and wakes the replica.

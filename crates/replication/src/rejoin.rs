@@ -5,8 +5,10 @@
 //! If the group has quiesced at that entry, the leader repeats its request to quiesce. The follower
 //! agrees only if it has this leader's vote, and has applied that entry. A heartbeat would prove no
 //! more. In every other case, the pre-vote wakes the leader.
+//!
+//! A follower asks in the same way after a break of the link to its leader.
 
-use quipu_model::{Term, Vote};
+use quipu_model::{NodeId, Term, Vote};
 
 use crate::{
     messages::{QuiesceRequest, QuiesceResponse, Request, VoteRequest, VoteResponse},
@@ -25,18 +27,24 @@ impl Quiescence {
         let Some(leader) = leader.filter(|_| is_applied && self.lifecycle().is_asleep()) else {
             return false;
         };
+        self.is_readmitted_by(leader.node).await && !self.is_dormant()
+    }
+
+    /// Returns whether `leader` has repeated its request to quiesce, and this replica has agreed.
+    pub(crate) async fn is_readmitted_by(&self, leader: NodeId) -> bool {
+        let (replica, agreed_before) = (self.lifecycle().replica(), self.agreements());
         let question = Request::PreVote(VoteRequest {
             candidate: Vote {
                 term: Term::default(),
                 node: replica.node,
                 committed: false,
             },
-            last,
+            last: replica.log.state().last,
             transfer: false,
         });
         let network = self.network();
-        let asking = network.call::<VoteResponse>(leader.node, question, RESPONSE_TIMEOUT * 2);
-        asking.await.is_ok() && self.is_quiesced() && !self.is_dormant()
+        let asking = network.call::<VoteResponse>(leader, question, RESPONSE_TIMEOUT * 2);
+        asking.await.is_ok() && self.is_quiesced() && self.agreements() != agreed_before
     }
 
     /// Runs on the receiver of a pre-vote. Returns whether it leads a quiesced group, with which

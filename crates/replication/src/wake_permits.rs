@@ -12,7 +12,7 @@ use parking_lot::Mutex;
 use quipu_model::Offset;
 use tokio::time::Instant;
 
-use crate::{election_queue::Need, quiescence::Quiescence};
+use crate::{election_queue::Need, quiescence::Quiescence, wake_pace::WakePace};
 
 /// With this many awake, groups quiesce within a second. See `node_replicas`.
 const PERMITS: usize = 256;
@@ -42,7 +42,10 @@ fn end_of(replica: &Quiescence) -> Offset {
 }
 
 #[derive(Debug, Default)]
-pub(crate) struct WakePermits(Mutex<Held>);
+pub(crate) struct WakePermits {
+    held: Mutex<Held>,
+    pace: WakePace,
+}
 
 #[derive(Debug, Default)]
 struct Held {
@@ -52,13 +55,14 @@ struct Held {
 }
 
 impl WakePermits {
+    /// Returns whether a group may wake now.
     pub(crate) fn has_free(&self, need: Need) -> bool {
         let limit = match need {
             Need::Requested => usize::MAX,
             Need::Expected => PERMITS + RESERVED_PERMITS,
             Need::Background => PERMITS,
         };
-        let mut held = self.0.lock();
+        let mut held = self.held.lock();
         let is_due = held
             .checked_at
             .is_none_or(|it| it.elapsed() >= CHECK_INTERVAL);
@@ -66,17 +70,30 @@ impl WakePermits {
             held.permits.retain(Permit::is_held);
             held.checked_at = Some(Instant::now());
         }
-        held.permits.len() < limit
+        held.permits.len() < limit && self.pace.is_due(need)
+    }
+
+    /// Waits until it is worth calling [`Self::has_free`] again.
+    pub(crate) async fn wait(&self) {
+        self.pace.wait().await;
+    }
+
+    /// Waits until a group may wake for work that no client waits for.
+    pub(crate) async fn wait_for_free(&self) {
+        while !self.has_free(Need::Background) {
+            self.wait().await;
+        }
     }
 
     /// Wakes a replica, which then holds a permit.
-    pub(crate) fn wake(&self, replica: &Arc<Quiescence>) {
+    pub(crate) fn wake(&self, replica: &Arc<Quiescence>, need: Need) {
+        self.pace.count_wake(need);
         replica.wake();
         let permit = Permit {
             replica: Arc::downgrade(replica),
             end_offset: end_of(replica),
             since: Instant::now(),
         };
-        self.0.lock().permits.push(permit);
+        self.held.lock().permits.push(permit);
     }
 }

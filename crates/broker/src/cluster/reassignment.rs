@@ -352,7 +352,8 @@ impl ReassignmentController {
 
     /// Transfers partitions to their preferred leaders.
     async fn elect_preferred_leaders(&self, agenda: &Agenda) {
-        let (due, began) = (agenda.next_round(self.node.now()), Instant::now());
+        let due = agenda.next_round(self.node.now());
+        let deadline = Instant::now() + Self::IDLE_TRANSFER_TIME;
         for (entry, partition) in self.node.table.snapshot().replicas(due) {
             let (topic, key) = (&entry.topic, partition.key());
             let Some(assignment) = topic.assignments.get(key.partition.get() as usize) else {
@@ -374,8 +375,7 @@ impl ReassignmentController {
                 && !disk_full
                 && !self.is_in_maintenance(preferred)
                 && self.may_vote(assignment, partition, preferred)
-                && (!partition.is_quiesced()
-                    || began.elapsed() < Self::IDLE_TRANSFER_TIME && partition.wake_with_permit())
+                && (!partition.is_quiesced() || partition.wake_with_permit(deadline).await)
             {
                 self.queues.drain(key).await;
                 let result = partition.transfer_leader(preferred, Self::TIMEOUT).await;

@@ -157,6 +157,28 @@ async fn a_leader_that_was_replaced_in_its_sleep_confirms_nothing() {
 }
 
 #[tokio::test]
+async fn a_short_break_of_a_link_wakes_no_replica() {
+    let cluster = Cluster::drowsy(&[1, 2, 3]).await;
+    let (leader, _, _) = cluster.asleep().await;
+    let sleeps = || {
+        Vec::from_iter(
+            cluster
+                .members
+                .values()
+                .map(|it| it.partition.sleep_number()),
+        )
+    };
+    let (before, [follower, _]) = (sleeps(), cluster.followers().await);
+    let (follower, replica) = (&cluster.members[&follower], cluster.partition(follower));
+    let agreements = replica.inner().quiescence.agreements();
+    follower.replicator.node_lost(leader);
+    follower.replicator.node_found(leader);
+    until(|| replica.inner().quiescence.agreements() > agreements || !replica.is_asleep()).await;
+    assert_eq!(sleeps(), before);
+    cluster.stop().await;
+}
+
+#[tokio::test]
 async fn a_leader_that_crashes_in_its_sleep_needs_an_election() {
     let mut cluster = Cluster::drowsy(&[1, 2, 3]).await;
     let (old, _, before) = cluster.asleep().await;
