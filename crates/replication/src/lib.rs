@@ -89,5 +89,6 @@ pub use partition::Partition;
 pub use remote::{Eviction, OnDamage, RemoteError, RestoreMethod, SweepPlan, Verified};
 pub use remote_store::RemoteStore;
 pub use replicator::{Replicator, StartMode};
+pub use runtime::watch::{Closed, Receiver as Watched};
 pub use tasks::{TaskFailure, TaskOwner};
 pub use transport::{AppendResponseStream, NoPeers, Transport, TransportError, TransportFuture};

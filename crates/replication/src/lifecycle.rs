@@ -8,7 +8,7 @@ use std::sync::{
 use futures::FutureExt;
 use parking_lot::{RwLock, RwLockReadGuard};
 use quipu_model::NodeId;
-use tokio::sync::{Mutex, Notify, watch};
+use tokio::sync::{Mutex, Notify};
 
 use crate::{
     members::{Leadership, Members},
@@ -17,6 +17,7 @@ use crate::{
     raft_handle::RaftHandle,
     raft_view::RaftView,
     replica::Replica,
+    runtime::watch,
 };
 
 #[derive(Debug)]
@@ -112,7 +113,7 @@ impl Lifecycle {
     }
 
     /// Returns the last known members, even if the replica is not running.
-    pub(crate) fn members(&self) -> watch::Ref<'_, Members> {
+    pub(crate) fn members(&self) -> RwLockReadGuard<'_, Members> {
         self.members.borrow()
     }
 

@@ -13,7 +13,7 @@ use openraft::{
     metrics::RaftServerMetrics,
 };
 use quipu_model::{NodeId, RaftIndex, Vote};
-use tokio::{sync::watch, time::Instant};
+use tokio::time::Instant;
 
 use crate::{
     error::AppendError,
@@ -21,6 +21,7 @@ use crate::{
     partition::Partition,
     pending_append::ProposalFailure,
     raft_handle::RaftHandle,
+    runtime::watch,
     type_config::{Membership, TypeConfig},
 };
 

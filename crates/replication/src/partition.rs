@@ -17,7 +17,7 @@ use quipu_storage::{
     Store, TermEnd, TimestampedOffset,
 };
 use tokio::{
-    sync::{Mutex, Notify, watch},
+    sync::{Mutex, Notify},
     time::Instant,
 };
 
@@ -38,6 +38,7 @@ use crate::{
     remote_store::{RemoteStore, Uploads},
     repair::Repairer,
     replica::{Replica, offset_after},
+    runtime::watch,
     tasks::TaskOwner,
     type_config::from_raft_id,
 };

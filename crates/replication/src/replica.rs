@@ -80,7 +80,7 @@ pub(crate) struct Replica {
     pub(crate) refill_end: AtomicU64,
     /// The offset at which a recovered partition's records of a term end, if this log has more.
     pub(crate) term_ends: Mutex<Box<[(Term, Offset)]>>,
-    high_watermark: sync::watch::Sender<Offset>,
+    high_watermark: watch::Sender<Offset>,
 }
 
 /// The reason why a replica could not be loaded from its log.
@@ -166,7 +166,7 @@ impl Replica {
             awaits_restore: AtomicBool::new(false),
             refill_end: AtomicU64::new(0),
             term_ends: Mutex::default(),
-            high_watermark: sync::watch::Sender::new(high_watermark),
+            high_watermark: watch::Sender::new(high_watermark),
         }
     }
 
@@ -322,7 +322,7 @@ impl Replica {
                 .is_some_and(|purged| id <= purged)
     }
 
-    pub(crate) fn watch_high_watermark(&self) -> sync::watch::Receiver<Offset> {
+    pub(crate) fn watch_high_watermark(&self) -> watch::Receiver<Offset> {
         self.high_watermark.subscribe()
     }
 

@@ -11,6 +11,7 @@ use std::{
     task::{Poll, Waker, ready},
 };
 
+use futures::TryFutureExt;
 use openraft::async_runtime::{
     Watch, WatchReceiver, WatchSender,
     watch::{RecvError, SendError},
@@ -31,19 +32,25 @@ struct Shared<T> {
 
 #[derive(Default)]
 struct Waiting {
-    /// At most one waker for each receiver, with the id of the receiver.
+    /// At most one waker for each receiver, ordered by the ids of the receivers.
     wakers: Vec<(u64, Waker)>,
     last_id: u64,
 }
 
 pub(crate) struct Sender<T>(Arc<Shared<T>>);
 
-pub(crate) struct Receiver<T> {
+/// Reads a value of a replica, and waits for its changes.
+pub struct Receiver<T> {
     shared: Arc<Shared<T>>,
     seen: u64,
     /// Assigned when the receiver first waits. Most receivers only read.
     id: Option<u64>,
 }
+
+/// The value has no sender, and will not change again.
+#[derive(Debug, thiserror::Error)]
+#[error("the replica has ended")]
+pub struct Closed;
 
 impl Watch for Channel {
     type Sender<T: Send + Sync> = Sender<T>;
@@ -172,12 +179,61 @@ impl<T> Receiver<T> {
         }
     }
 
+    /// Locks the value. A change waits until the result is dropped.
+    pub fn borrow(&self) -> RwLockReadGuard<'_, T> {
+        self.shared.value.read()
+    }
+
+    /// Locks the value, and marks it as seen.
+    pub fn borrow_and_update(&mut self) -> RwLockReadGuard<'_, T> {
+        let value = self.shared.value.read();
+        self.seen = self.shared.version();
+        value
+    }
+
+    /// Waits for a value that this receiver has not seen, and marks it as seen.
+    ///
+    /// # Errors
+    /// Returns an error if no such value can come.
+    pub fn changed(&mut self) -> impl Future<Output = Result<(), Closed>> {
+        poll_fn(|cx| {
+            let budget = ready!(poll_proceed(cx));
+            let changed = ready!(self.poll_changed(cx.waker()));
+            budget.made_progress();
+            Poll::Ready(changed)
+        })
+    }
+
+    /// Waits until the value meets a condition, and returns a copy of it.
+    ///
+    /// # Errors
+    /// Returns an error if no such value can come.
+    pub async fn wait_for(&mut self, mut holds: impl FnMut(&T) -> bool) -> Result<T, Closed>
+    where
+        T: Clone,
+    {
+        loop {
+            let met = Some(self.borrow_and_update())
+                .filter(|it| holds(it))
+                .map(|it| it.clone());
+            match met {
+                Some(value) => return Ok(value),
+                None => self.changed().await?,
+            }
+        }
+    }
+
+    /// Marks the present value as seen.
+    pub fn mark_unchanged(&mut self) {
+        self.seen = self.shared.version();
+    }
+
     /// Makes the next wait for a change return at once.
     pub(crate) fn mark_changed(&mut self) {
         self.seen = self.seen.wrapping_sub(1);
     }
 
-    fn poll_changed(&mut self, waker: &Waker) -> Poll<Result<(), RecvError>> {
+    fn poll_changed(&mut self, waker: &Waker) -> Poll<Result<(), Closed>> {
         // A sender takes this lock after its change, so it finds the waker or the check finds the
         // change.
         let mut waiting = self.shared.waiting.lock();
@@ -188,7 +244,7 @@ impl<T> Receiver<T> {
             return Poll::Ready(Ok(()));
         }
         if is_closed {
-            return Poll::Ready(Err(RecvError(())));
+            return Poll::Ready(Err(Closed));
         }
         let id = *self.id.get_or_insert_with(|| {
             waiting.last_id += 1;
@@ -198,39 +254,32 @@ impl<T> Receiver<T> {
         if waiting.wakers.is_empty() {
             waiting.wakers.reserve_exact(1);
         }
-        match waiting.wakers.iter_mut().find(|(owner, _)| *owner == id) {
-            Some((_, known)) => known.clone_from(waker),
-            None => waiting.wakers.push((id, waker.clone())),
+        // Thousands of consumers can wait for one partition.
+        match waiting.wakers.binary_search_by_key(&id, |it| it.0) {
+            Ok(at) => waiting.wakers[at].1.clone_from(waker),
+            Err(at) => waiting.wakers.insert(at, (id, waker.clone())),
         }
         Poll::Pending
     }
 }
 
-impl<T: Send + Sync> Receiver<T> {
-    /// Waits until the value meets a condition, or has no sender.
-    pub(crate) async fn wait_for(&mut self, holds: impl Fn(&T) -> bool) {
-        while !holds(&self.borrow_and_update()) && self.changed().await.is_ok() {}
-    }
-}
-
 impl<T: Send + Sync> WatchReceiver<Channel, T> for Receiver<T> {
     fn changed(&mut self) -> impl Future<Output = Result<(), RecvError>> + Send {
-        poll_fn(|cx| {
-            let budget = ready!(poll_proceed(cx));
-            let changed = ready!(self.poll_changed(cx.waker()));
-            budget.made_progress();
-            Poll::Ready(changed)
-        })
+        Self::changed(self).map_err(|Closed| RecvError(()))
     }
 
     fn borrow_watched(&self) -> RwLockReadGuard<'_, T> {
-        self.shared.value.read()
+        self.borrow()
     }
 
     fn borrow_and_update(&mut self) -> RwLockReadGuard<'_, T> {
-        let value = self.shared.value.read();
-        self.seen = self.shared.version();
-        value
+        Self::borrow_and_update(self)
+    }
+}
+
+impl<T> fmt::Debug for Receiver<T> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("Receiver")
     }
 }
 
@@ -245,8 +294,12 @@ impl<T> Drop for Receiver<T> {
         self.shared.receivers.fetch_sub(1, Ordering::Release);
         if let Some(id) = self.id {
             let mut waiting = self.shared.waiting.lock();
-            waiting.wakers.retain(|(owner, _)| *owner != id);
-            waiting.wakers.shrink_to_fit();
+            if let Ok(at) = waiting.wakers.binary_search_by_key(&id, |it| it.0) {
+                drop(waiting.wakers.remove(at));
+            }
+            if waiting.wakers.len() <= 1 {
+                waiting.wakers.shrink_to_fit();
+            }
         }
     }
 }

@@ -19,7 +19,7 @@ use quipu_proto::{
         DeleteTopic, ReserveProducerIds, change_request::Change,
     },
 };
-use quipu_replication::{Leadership, Partition};
+use quipu_replication::{Leadership, Partition, Watched};
 use quipu_storage::io::Clock;
 use tokio::{
     sync::{Mutex, watch},
@@ -382,17 +382,14 @@ impl Controller {
     /// Waits for a leader and returns it.
     async fn leader(
         &self,
-        leadership: &mut watch::Receiver<Leadership>,
+        leadership: &mut Watched<Leadership>,
         deadline: Instant,
     ) -> Result<Leader, BrokerError> {
         let known = leadership.wait_for(|leadership| match leadership.leader {
             Some(node) if node == self.node => leadership.ready,
             leader => leader.is_some(),
         });
-        let Ok(Ok(known)) = timeout_at(deadline, known)
-            .await
-            .map(|known| known.map(|k| *k))
-        else {
+        let Ok(Ok(known)) = timeout_at(deadline, known).await else {
             return Err(no_leader_error());
         };
         let Some(node) = known.leader else {

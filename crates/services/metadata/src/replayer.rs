@@ -10,7 +10,7 @@ use quipu_auth::Policy;
 use quipu_coordinator::group::GroupId;
 use quipu_model::{NodeId, Offset, TopicId, batch::split_batches};
 use quipu_proto::internal::v1::{MetadataRecord, metadata_record::Record};
-use quipu_replication::{Partition, blocking};
+use quipu_replication::{Partition, Watched, blocking};
 use quipu_storage::{PartitionLog, ReadBatches, ReadError, Stores};
 use tokio::sync::watch;
 
@@ -176,7 +176,7 @@ pub struct Replayer {
     metadata: Arc<Metadata>,
     image: MetadataImage,
     next: Offset,
-    high_watermark: watch::Receiver<Offset>,
+    high_watermark: Watched<Offset>,
     deleted: HashSet<TopicId>,
     stores: Stores,
     /// The offset of the newest snapshot.

@@ -4,8 +4,7 @@ use std::{sync::Arc, time::Duration};
 
 use quipu_model::{NodeId, PartitionKey};
 
-use quipu_replication::{Leadership, Partition};
-use tokio::sync::watch;
+use quipu_replication::{Leadership, Partition, Watched};
 
 use crate::node::Node;
 
@@ -68,7 +67,7 @@ impl LeadershipFollower {
 /// Resolves when the leadership of a partition changes. Also resolves after some time if there is
 /// no replica, or if the replica knows no leader. A corrupt replica needs this polling, because it
 /// does not notice the next leader.
-async fn changed(leadership: Option<watch::Receiver<Leadership>>) {
+async fn changed(leadership: Option<Watched<Leadership>>) {
     let polling = tokio::time::sleep(LeadershipFollower::POLL_INTERVAL);
     let Some(mut leadership) = leadership else {
         return polling.await;

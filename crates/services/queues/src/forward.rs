@@ -14,6 +14,7 @@ use quipu_coordinator::{
 use quipu_metadata::{BrokerError, GroupConfigs, Reason};
 use quipu_model::{Offset, PartitionKey, ProducerEpoch, Sequence, TimestampMs};
 use quipu_node::Sequenced;
+use quipu_replication::Watched;
 use tokio::{
     sync::watch,
     time::{Instant, sleep},
@@ -93,7 +94,7 @@ const PAUSE_POLL_INTERVAL: Duration = Duration::from_secs(1);
 
 /// What can give an idle partition records to forward.
 struct Idle {
-    appended: Option<watch::Receiver<Offset>>,
+    appended: Option<Watched<Offset>>,
     available: Option<watch::Receiver<u64>>,
     due: Option<TimestampMs>,
     configs: Arc<GroupConfigs>,

@@ -377,7 +377,7 @@ async fn wait_for_leadership(
 ) -> Leadership {
     let mut leadership = partition.leadership();
     let led = tokio::time::timeout(TEST_TIMEOUT, leadership.wait_for(like)).await;
-    *led.unwrap().unwrap()
+    led.unwrap().unwrap()
 }
 
 async fn bytes_from(partition: &Partition, from: u64) -> Vec<u8> {

@@ -20,6 +20,7 @@ impl Cluster {
             let is_quiesced = quiesced.wait_for(|quiesced| *quiesced);
             tokio::time::timeout(TEST_TIMEOUT, is_quiesced)
                 .await
+                .unwrap()
                 .unwrap();
         }
     }
@@ -132,7 +133,7 @@ async fn group_quiesces_without_lost_member_until_its_return() {
         let mut quiesced = cluster.partition(id).inner().quiescence.watch();
         let is_quiesced = quiesced.wait_for(|quiesced| *quiesced);
         let waited = tokio::time::timeout(TEST_TIMEOUT, is_quiesced).await;
-        waited.unwrap();
+        waited.unwrap().unwrap();
     }
     let awake = |id: NodeId| cluster.partition(id).inner().node_replicas.status().awake();
     assert_eq!([leading, other, lost].map(awake), [0, 0, 1]);
@@ -177,7 +178,10 @@ async fn leader_survives_false_node_loss_report() {
     cluster.members[&mistaken].replicator.node_lost(leading);
     let mut quiesced = cluster.partition(leading).inner().quiescence.watch();
     let woken = quiesced.wait_for(|quiesced| !*quiesced);
-    tokio::time::timeout(TEST_TIMEOUT, woken).await.unwrap();
+    tokio::time::timeout(TEST_TIMEOUT, woken)
+        .await
+        .unwrap()
+        .unwrap();
     cluster.fill(10, 20).await;
     cluster.assert_replicas_equal(&[1, 2, 3], 0, 20).await;
     assert_eq!(ready_leader(&cluster).await, (leading, before));

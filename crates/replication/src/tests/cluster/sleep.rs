@@ -6,6 +6,7 @@ use std::{
     time::Duration,
 };
 
+use futures::FutureExt;
 use quipu_model::{NodeId, Offset};
 use tokio::time::{Instant, sleep, timeout};
 
@@ -63,7 +64,7 @@ async fn a_leader_continues_its_epoch_and_its_producers_after_a_sleep() {
         assert_eq!(append(10).await.unwrap().base_offset, at(10));
         assert!(append(8).await.unwrap().duplicate);
         cluster.assert_replicas_equal(voters, 0, 12).await;
-        assert!(!leadership.has_changed().unwrap());
+        assert!(leadership.changed().now_or_never().is_none());
         cluster.stop().await;
     }
 }

@@ -4,9 +4,9 @@ use std::{sync::Arc, time::Duration};
 
 use quipu_metadata::{BrokerError, Traffic};
 use quipu_model::{Isolation, LeaderEpoch, Offset};
-use quipu_replication::{Leadership, Partition};
+use quipu_replication::{Leadership, Partition, Watched};
 use quipu_storage::ReadBatches;
-use tokio::{sync::watch, time::Instant};
+use tokio::time::Instant;
 use tokio_util::task::AbortOnDropHandle;
 
 use super::{
@@ -68,8 +68,8 @@ pub struct FetchStream {
     /// The client whose quota is charged.
     client: QuotaClient,
     found: RequestPartition,
-    high_watermark: watch::Receiver<Offset>,
-    leadership: watch::Receiver<Leadership>,
+    high_watermark: Watched<Offset>,
+    leadership: Watched<Leadership>,
     role: ReadRole,
     /// The leader epoch at the start of the stream.
     epoch: LeaderEpoch,
