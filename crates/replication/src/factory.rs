@@ -41,11 +41,11 @@ pub(crate) struct StartedRaft {
 /// Starts the Raft instance of a replica, initially and after a failure.
 #[derive(Debug)]
 pub(crate) struct ReplicaFactory {
-    pub(crate) network: Network,
+    pub(crate) network: Arc<Network>,
     /// The initial voters with which to form the group. Empty if this replica does not form it.
-    pub(crate) initial_voters: BTreeMap<u64, EmptyNode>,
+    pub(crate) initial_voters: Box<[NodeId]>,
     /// The initial voters that should form the group rather than this one.
-    pub(crate) preferred: Vec<NodeId>,
+    pub(crate) preferred: Box<[NodeId]>,
     pub(crate) node_status: Arc<NodeStatus>,
 }
 
@@ -92,7 +92,7 @@ impl ReplicaFactory {
             let voters: Vec<u64> = if is_bootstrapped {
                 membership.voter_ids().collect()
             } else {
-                self.initial_voters.keys().copied().collect()
+                self.initial_voters.iter().map(|it| it.get()).collect()
             };
             let alone = voters == [own];
             let may_vote = replica.log.may_vote();
@@ -107,7 +107,7 @@ impl ReplicaFactory {
                 electing.map_err(|e| e.to_string())?;
             }
             if must_bootstrap && self.preferred.is_empty() {
-                bootstrap(&raft, self.initial_voters.clone()).await?;
+                bootstrap(&raft, &self.initial_voters).await?;
             } else if must_bootstrap {
                 let (raft, initial_voters) = (raft.clone(), self.initial_voters.clone());
                 let (preferred, status) = (self.preferred.clone(), Arc::clone(&self.node_status));
@@ -124,7 +124,7 @@ impl ReplicaFactory {
                     sleep(BOOTSTRAP_INTERVAL * preferred.len() as u32).await;
                     // If the replica was shut down in the meantime, it does not form the group. If
                     // it failed, the supervisor restarts it.
-                    drop(bootstrap(&raft, initial_voters).await);
+                    drop(bootstrap(&raft, &initial_voters).await);
                 });
             }
             Ok(StartedRaft {
@@ -136,8 +136,9 @@ impl ReplicaFactory {
 }
 
 /// Forms the group with its initial voters and campaigns.
-async fn bootstrap(raft: &Raft, initial_voters: BTreeMap<u64, EmptyNode>) -> Result<(), String> {
-    match raft.initialize(initial_voters).await {
+async fn bootstrap(raft: &Raft, initial_voters: &[NodeId]) -> Result<(), String> {
+    let nodes = initial_voters.iter().map(|it| (it.get(), EmptyNode {}));
+    match raft.initialize(BTreeMap::from_iter(nodes)).await {
         // Another replica may have formed the group in the meantime.
         Ok(()) | Err(RaftError::APIError(InitializeError::NotAllowed(_))) => Ok(()),
         Err(error) => Err(error.to_string()),

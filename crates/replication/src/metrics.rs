@@ -1,6 +1,6 @@
 //! The metrics of the replicas on a node.
 
-use std::{sync::Arc, time::Duration};
+use std::time::Duration;
 
 use parking_lot::Mutex;
 use prometheus_client::{metrics::counter::Counter, registry::Registry};
@@ -11,12 +11,12 @@ use tokio::time::Instant;
 const DISK_FULL_REPORT_PERIOD: Duration = Duration::from_secs(60);
 
 /// The metrics of all replicas on a node.
-#[derive(Clone, Debug, Default)]
+#[derive(Debug, Default)]
 pub(crate) struct Metrics {
     pub(crate) restarts: Counter,
     pub(crate) duplicates: Counter,
     pub(crate) append_backpressure: Counter,
-    disk_full_error: Arc<Mutex<Option<(Instant, String)>>>,
+    disk_full_error: Mutex<Option<(Instant, String)>>,
     pub(crate) catch_up_sent_bytes: Counter,
     pub(crate) catch_up_received_bytes: Counter,
     pub(crate) repairs: Counter,

@@ -53,15 +53,15 @@ type AppendResults<'a> =
     openraft::base::BoxStream<'a, Result<raft::StreamAppendResult<TypeConfig>, RaftError>>;
 
 /// Sends requests to the other replicas of a group, and creates openraft's clients for them.
-#[derive(Clone, Debug)]
+#[derive(Debug)]
 pub(crate) struct Network {
     pub(crate) log: Arc<PartitionLog>,
     pub(crate) transport: Arc<dyn Transport>,
     /// The last term in which this replica has asked another one to take over its leadership.
     pub(crate) transferred_term: watch::Sender<Term>,
     /// See [`crate::Replicator::announce_commits`].
-    pub(crate) announces_commits: Arc<AtomicBool>,
-    pub(crate) first_election: Arc<FirstElection>,
+    pub(crate) announces_commits: AtomicBool,
+    pub(crate) first_election: FirstElection,
     /// Only `Quiescence` changes it.
     pub(crate) quiesced: watch::Sender<bool>,
 }
@@ -123,7 +123,7 @@ impl Network {
     }
 }
 
-impl RaftNetworkFactory<TypeConfig> for Network {
+impl RaftNetworkFactory<TypeConfig> for Arc<Network> {
     type Network = Peer;
 
     async fn new_client(&mut self, target: u64, _: &EmptyNode) -> Peer {
@@ -149,7 +149,7 @@ impl RaftNetworkFactory<TypeConfig> for Network {
 #[derive(Debug)]
 pub(crate) struct Peer {
     target: NodeId,
-    network: Network,
+    network: Arc<Network>,
     /// Whether this client sends only heartbeats, which need no entries.
     heartbeats: bool,
     conflicts: Arc<Mutex<ConflictTracker>>,
@@ -241,7 +241,7 @@ impl RaftNetworkV2<TypeConfig> for Peer {
         let (network, transport) = (&self.network, &self.network.transport);
         let (target, key) = (self.target, self.network.log.key());
         let timeout = option.hard_ttl().max(APPEND_TIMEOUT);
-        let announces_commits = Arc::clone(&self.network.announces_commits);
+        let shared = Arc::clone(network);
         let peer = &*self;
         Box::pin(async move {
             let Some(first) = input.next().await else {
@@ -277,7 +277,9 @@ impl RaftNetworkV2<TypeConfig> for Peer {
                 let Some(last) = request.entries.last() else {
                     // The next append or heartbeat carries the commit index. A message of its own
                     // would double the messages of a batch.
-                    return ready(announces_commits.load(Ordering::Relaxed) || !follows_batch);
+                    return ready(
+                        shared.announces_commits.load(Ordering::Relaxed) || !follows_batch,
+                    );
                 };
                 follows_batch = !matches!(last.payload, Payload::Control(_));
                 ready(true)

@@ -3,7 +3,7 @@
 use std::{
     io,
     sync::{
-        Arc,
+        Arc, OnceLock,
         atomic::{AtomicI64, AtomicU64, Ordering},
     },
     time::Duration,
@@ -61,8 +61,8 @@ pub struct Partition {
 #[derive(Debug)]
 pub(crate) struct Inner {
     pub(crate) replica: Arc<Replica>,
-    pub(crate) network: Network,
-    pub(crate) metrics: Metrics,
+    pub(crate) network: Arc<Network>,
+    pub(crate) metrics: Arc<Metrics>,
     /// Held from the check of a batch's sequence until the batch is proposed. Tasks receive the
     /// lock in the order in which they requested it, which determines the order of the batches.
     pub(crate) append_lock: Mutex<()>,
@@ -78,12 +78,19 @@ pub(crate) struct Inner {
     pub(crate) sync_samples: SyncSamples,
     pub(crate) producer_locks: ProducerLocks,
     pub(crate) remote: Arc<RemoteStore>,
-    pub(crate) uploads: Uploads,
+    /// Most partitions never use the bucket.
+    pub(crate) uploads: OnceLock<Box<Uploads>>,
     pub(crate) lifecycle: Arc<Lifecycle>,
     pub(crate) quiescence: Arc<Quiescence>,
     pub(crate) repairer: Repairer,
     pub(crate) node_replicas: Arc<NodeReplicas>,
     pub(crate) elections: Arc<Elections>,
+}
+
+impl Inner {
+    pub(crate) fn uploads(&self) -> &Uploads {
+        self.uploads.get_or_init(Box::default)
+    }
 }
 
 impl Partition {

@@ -68,7 +68,7 @@ pub(crate) struct Quiescence {
     lifecycle: Arc<Lifecycle>,
     node_status: Arc<NodeStatus>,
     /// Its `quiesced` says whether the group is quiesced, as far as this replica knows.
-    network: Network,
+    network: Arc<Network>,
     /// Whether the node counts the replica as awake.
     is_counted: Mutex<bool>,
     /// The time of the last wake-up.
@@ -87,7 +87,7 @@ impl Quiescence {
     pub(crate) fn new(
         lifecycle: Arc<Lifecycle>,
         node_status: Arc<NodeStatus>,
-        network: Network,
+        network: Arc<Network>,
     ) -> Self {
         Self {
             lifecycle,
@@ -392,7 +392,7 @@ impl Quiescence {
 
 /// Wakes the group by sending pre-vote requests whose responses are ignored. Runs on a replica
 /// that needs a new leader or a message from it, but does not campaign.
-pub(crate) async fn wake_group(own: NodeId, voters: BTreeSet<NodeId>, network: Network) {
+pub(crate) async fn wake_group(own: NodeId, voters: BTreeSet<NodeId>, network: Arc<Network>) {
     let request = VoteRequest {
         candidate: Vote {
             term: Term::default(),

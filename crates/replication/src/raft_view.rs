@@ -101,7 +101,7 @@ impl RaftView {
         last_log: Option<RaftLogId>,
         applied: &AppliedState,
     ) -> Self {
-        let members = Arc::new(applied.membership.clone());
+        let members = Arc::clone(&applied.membership);
         let server = RaftServerMetrics {
             id,
             vote: to_raft_vote(vote),
@@ -126,10 +126,15 @@ impl RaftView {
 
     /// Returns a copy of the view of an instance that has ended, without the maps that only a
     /// running one needs.
-    pub(crate) fn compact(&self) -> Self {
+    pub(crate) fn compact(&self, replica: &Replica) -> Self {
         let mut server = self.server.borrow_watched().clone();
-        if server.membership_config == server.committed_membership_config {
-            server.committed_membership_config = Arc::clone(&server.membership_config);
+        let applied = Arc::clone(&replica.applied.lock().membership);
+        let copies = [
+            &mut server.membership_config,
+            &mut server.committed_membership_config,
+        ];
+        for copy in copies.into_iter().filter(|it| **it == applied) {
+            *copy = Arc::clone(&applied);
         }
         let mut data = self.data.borrow_watched().clone();
         data.heartbeat = None;

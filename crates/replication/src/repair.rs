@@ -82,8 +82,8 @@ struct OfferedLog {
 #[derive(Debug)]
 pub(crate) struct Repairer {
     lifecycle: Arc<Lifecycle>,
-    network: Network,
-    metrics: Metrics,
+    network: Arc<Network>,
+    metrics: Arc<Metrics>,
     initial_voters: Vec<NodeId>,
     /// Notified when the log is found to be damaged. Also wakes a waiting repair when the replica
     /// hints change or the replica is shut down.
@@ -97,8 +97,8 @@ pub(crate) struct Repairer {
 impl Repairer {
     pub(crate) fn new(
         lifecycle: Arc<Lifecycle>,
-        network: Network,
-        metrics: Metrics,
+        network: Arc<Network>,
+        metrics: Arc<Metrics>,
         initial_voters: &[NodeId],
     ) -> Self {
         let damage_notify = Arc::new(Notify::new());

@@ -28,7 +28,8 @@ use crate::{
 #[derive(Clone, Debug, Default)]
 pub(crate) struct AppliedState {
     pub(crate) last: Option<RaftLogId>,
-    pub(crate) membership: StoredMembership,
+    /// The view of a sleeping replica shares it.
+    pub(crate) membership: Arc<StoredMembership>,
 }
 
 /// A point in the log that represents all entries before it. A follower that is behind the start of
@@ -44,8 +45,8 @@ pub(crate) struct SnapshotPoint {
 #[derive(Debug, Default)]
 pub(crate) struct Snapshots {
     /// The point at which the next snapshot ends: the last entry to be purged.
-    pub(crate) mark: Option<SnapshotPoint>,
-    pub(crate) current: Option<SnapshotPoint>,
+    pub(crate) mark: Option<Box<SnapshotPoint>>,
+    pub(crate) current: Option<Box<SnapshotPoint>>,
 }
 
 /// The replica of one partition, as used by its log store, its state machine and the append path.
@@ -207,11 +208,11 @@ impl Replica {
             return Ok(());
         };
         let next_offset = offset_after(&self.log, Some(purged))?;
-        self.snapshots.lock().current = Some(SnapshotPoint {
+        self.snapshots.lock().current = Some(Box::new(SnapshotPoint {
             last,
             membership,
             next_offset,
-        });
+        }));
         Ok(())
     }
 
@@ -295,7 +296,7 @@ impl Replica {
     ) -> Result<Option<StoredMembership>, UnsupportedFormat> {
         let applied = self.applied.lock().membership.clone();
         if *applied.log_id() <= Some(last) {
-            return Ok(Some(applied));
+            return Ok(Some(Arc::unwrap_or_clone(applied)));
         }
         if let Some((id, bytes)) = self
             .log
@@ -384,11 +385,11 @@ impl Replica {
         let Ok(Some(membership)) = self.membership_as_of(last) else {
             return false;
         };
-        self.snapshots.lock().mark = Some(SnapshotPoint {
+        self.snapshots.lock().mark = Some(Box::new(SnapshotPoint {
             last,
             membership,
             next_offset,
-        });
+        }));
         true
     }
 
@@ -401,7 +402,7 @@ impl Replica {
         let next_offset = offset_after(&self.log, Some(from_raft_id(&last)))?;
         Ok(Some(SnapshotPoint {
             last,
-            membership: applied.membership,
+            membership: Arc::unwrap_or_clone(applied.membership),
             next_offset,
         }))
     }
@@ -418,7 +419,7 @@ fn recovered_state(log: &PartitionLog) -> Result<AppliedState, UnsupportedFormat
     };
     Ok(AppliedState {
         last: last.map(to_raft_id),
-        membership,
+        membership: Arc::new(membership),
     })
 }
 

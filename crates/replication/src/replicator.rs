@@ -2,14 +2,13 @@
 
 use std::{
     sync::{
-        Arc,
+        Arc, OnceLock,
         atomic::{AtomicU64, Ordering},
     },
     time::Duration,
 };
 
 use futures::future::BoxFuture;
-use openraft::EmptyNode;
 use prometheus_client::registry::Registry;
 use quipu_model::{NodeId, PartitionKey, TopicConfig};
 use quipu_storage::{OpenError, PartitionLog, Store, Stores};
@@ -34,7 +33,7 @@ use crate::{
     producer_locks::ProducerLocks,
     quiescence::Quiescence,
     raft_view::RaftView,
-    remote_store::{RemoteStore, Uploads},
+    remote_store::RemoteStore,
     repair::Repairer,
     replica::Replica,
     runtime::watch,
@@ -68,7 +67,7 @@ pub struct Replicator {
     node: NodeId,
     stores: Stores,
     transport: Arc<dyn Transport>,
-    metrics: Metrics,
+    metrics: Arc<Metrics>,
     node_replicas: Arc<NodeReplicas>,
     elections: Arc<Elections>,
     options: ReplicaOptions,
@@ -88,7 +87,7 @@ impl Replicator {
             node,
             stores: stores.into(),
             transport,
-            metrics: Metrics::default(),
+            metrics: Arc::default(),
             node_replicas,
             elections: Arc::new(elections),
             options: ReplicaOptions {
@@ -293,23 +292,20 @@ impl Replicator {
             self.node_replicas.wait_until_few_awake().await;
         }
         let preferred = initial_voters.iter().take_while(|v| **v != self.node);
-        let preferred: Vec<_> = preferred.copied().collect();
+        let preferred: Box<[_]> = preferred.copied().collect();
         let rank = u32::try_from(preferred.len()).unwrap_or_default();
         let node_status = Arc::clone(self.node_replicas.status());
         let first_election = FirstElection::new(log.state().last.is_some(), node_status);
         let factory = ReplicaFactory {
-            network: Network {
+            network: Arc::new(Network {
                 transferred_term: watch::Sender::default(),
                 quiesced: watch::Sender::new(false),
-                first_election: Arc::new(first_election),
-                announces_commits: Arc::new(self.announces_commits.into()),
+                first_election,
+                announces_commits: self.announces_commits.into(),
                 log: Arc::clone(&log),
                 transport: Arc::clone(&self.transport),
-            },
-            initial_voters: initial_voters
-                .iter()
-                .map(|v| (v.get(), EmptyNode {}))
-                .collect(),
+            }),
+            initial_voters: initial_voters.into(),
             preferred,
             node_status: Arc::clone(self.node_replicas.status()),
         };
@@ -348,7 +344,7 @@ impl Replicator {
     fn assemble(
         &self,
         lifecycle: Arc<Lifecycle>,
-        network: Network,
+        network: Arc<Network>,
         initial_voters: &[NodeId],
     ) -> Arc<Inner> {
         let node_status = Arc::clone(self.node_replicas.status());
@@ -376,7 +372,7 @@ impl Replicator {
             sync_samples: SyncSamples::default(),
             producer_locks: ProducerLocks::default(),
             remote: Arc::clone(&self.remote),
-            uploads: Uploads::default(),
+            uploads: OnceLock::new(),
             lifecycle,
             quiescence,
             repairer,

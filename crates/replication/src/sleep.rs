@@ -169,7 +169,7 @@ impl Drowsiness {
             return Attempt::Ended(None);
         }
         let replica = &inner.replica;
-        let view = raft_handle.compact();
+        let view = raft_handle.compact(replica);
         lifecycle.keep_view(&view);
         let sleeper = Sleeper::flush(view, replica).await;
         replica.sequencer.lock().shrink();

@@ -107,14 +107,14 @@ impl StateMachine {
         let later = applied.filter(|point| point.last > than.last);
         let found = later.is_some();
         if found {
-            self.replica.snapshots.lock().current = later;
+            self.replica.snapshots.lock().current = later.map(Box::new);
         }
         Ok(found)
     }
 
     fn set_membership(&mut self, membership: StoredMembership) {
         self.members = encode_stored_membership(&membership);
-        self.replica.applied.lock().membership = membership;
+        self.replica.applied.lock().membership = Arc::new(membership);
     }
 
     fn apply_entry(&mut self, entry: RaftEntry) -> io::Result<()> {
@@ -154,7 +154,8 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
 
     async fn applied_state(&mut self) -> Result<(Option<RaftLogId>, StoredMembership), io::Error> {
         let applied = self.replica.applied.lock().clone();
-        Ok((applied.last, self.replica.force_stored(applied.membership)))
+        let membership = Arc::unwrap_or_clone(applied.membership);
+        Ok((applied.last, self.replica.force_stored(membership)))
     }
 
     async fn apply<S>(&mut self, mut entries: S) -> Result<(), io::Error>
@@ -195,11 +196,11 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
             self.install_copied_log(from_raft_id(&last), membership)
                 .await?;
         }
-        self.replica.snapshots.lock().current = Some(SnapshotPoint {
+        self.replica.snapshots.lock().current = Some(Box::new(SnapshotPoint {
             last,
             membership: meta.last_membership.clone(),
             next_offset: snapshot.next_offset,
-        });
+        }));
         self.set_membership(meta.last_membership.clone());
         self.record_applied(last);
         self.replica.advance_high_watermark(snapshot.next_offset);
@@ -221,13 +222,13 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
             let (last, end) = (from_raft_id(&point.last), point.next_offset);
             let reading = blocking(&self.replica.store, move || replica.log.manifest(last, end));
             match reading.await.map_err(io::Error::other)? {
-                Ok(log) => return Ok(Some(to_raft_snapshot(point, Some(log)))),
+                Ok(log) => return Ok(Some(to_raft_snapshot(*point, Some(log)))),
                 // The log was trimmed beyond the snapshot. A snapshot without a manifest would lose
                 // the state of the producers, so use a newer one.
                 Err(ReadError::OutOfRange { .. }) => {
                     if !self.advance_snapshot(&point)? {
                         let log = self.replica.log.manifest_of_objects(last, end);
-                        return Ok(Some(to_raft_snapshot(point, log)));
+                        return Ok(Some(to_raft_snapshot(*point, log)));
                     }
                 }
                 Err(error) => return Err(io::Error::other(error)),
@@ -267,7 +268,11 @@ impl RaftSnapshotBuilder<TypeConfig> for SnapshotBuilder {
         let marked = self.replica.snapshots.lock().mark.take();
         let point = match marked {
             Some(point) => Some(point),
-            None => self.replica.applied_point().map_err(io::Error::other)?,
+            None => self
+                .replica
+                .applied_point()
+                .map_err(io::Error::other)?
+                .map(Box::new),
         };
         let mut snapshots = self.replica.snapshots.lock();
         if snapshots.current.as_ref().map(|c| c.last) < point.as_ref().map(|p| p.last) {
@@ -283,6 +288,6 @@ impl RaftSnapshotBuilder<TypeConfig> for SnapshotBuilder {
         // The manifest is not needed here: openraft calls `get_current_snapshot` before it sends a
         // snapshot.
         let current = snapshots.current.clone();
-        Ok(current.map_or(nothing, |point| to_raft_snapshot(point, None)))
+        Ok(current.map_or(nothing, |point| to_raft_snapshot(*point, None)))
     }
 }

@@ -33,7 +33,7 @@ impl Partition {
         may_write: bool,
     ) -> BoxFuture<'a, Result<(), RemoteError>> {
         Box::pin(async move {
-            let uploads = &self.inner().uploads;
+            let uploads = self.inner().uploads();
             let _turn = uploads.turn.lock().await;
             let (leading, place) = (self.leading_with_list()?, self.place()?);
             let (list, Some(lost)) = (self.log().remote(), self.first_lost_offset()) else {

@@ -42,7 +42,7 @@ impl Partition {
     /// Returns the log start offset. Waits until `deadline` for a deletion that is in progress.
     pub fn settled_start(&self, deadline: Instant) -> BoxFuture<'_, Offset> {
         Box::pin(async move {
-            let _in_order = timeout_at(deadline, self.inner().uploads.start_lock.lock()).await;
+            let _in_order = timeout_at(deadline, self.inner().uploads().start_lock.lock()).await;
             self.applied_start()
         })
     }
@@ -51,7 +51,7 @@ impl Partition {
     pub(crate) async fn turn_to_delete(&self) -> MutexGuard<'_, ()> {
         let deadline = Instant::now() + MAX_WAIT;
         loop {
-            let in_order = self.inner().uploads.start_lock.lock().await;
+            let in_order = self.inner().uploads().start_lock.lock().await;
             if !self.is_deletion_held() || Instant::now() >= deadline {
                 return in_order;
             }

@@ -13,12 +13,12 @@ const POLL_INTERVAL: Duration = Duration::from_millis(5);
 impl Partition {
     /// Decides whether appends wait until the closed segments have left the disk.
     pub fn set_paced(&self, is_paced: bool) {
-        self.inner().uploads.is_paced.store(is_paced, Relaxed);
+        self.inner().uploads().is_paced.store(is_paced, Relaxed);
     }
 
     pub(crate) fn awaits_eviction(&self) -> bool {
         // An open transaction holds the upload back, and its producer must be able to end it.
-        self.inner().uploads.is_paced.load(Relaxed)
+        self.inner().uploads().is_paced.load(Relaxed)
             && self.log().has_evictable_segment(self.last_stable_offset())
     }
 

@@ -43,7 +43,7 @@ impl Partition {
     /// Announces a reader that returns to records in no order. The node then also keeps this
     /// replica's downloads on its disk, because they would displace each other from the memory.
     pub fn expect_scattered_reads(&self) {
-        let flag = &self.inner().uploads.has_scattered_reads;
+        let flag = &self.inner().uploads().has_scattered_reads;
         flag.store(true, Relaxed);
     }
 
@@ -290,7 +290,7 @@ impl<'a> ObjectReader<'a> {
     /// Lets a download also write its block to the disk, if the reads are scattered.
     fn spill(&self, key: Key, download: BlockDownload) -> BlockDownload {
         let inner = self.partition.inner();
-        if !inner.uploads.has_scattered_reads.load(Relaxed) {
+        if !inner.uploads().has_scattered_reads.load(Relaxed) {
             return download;
         }
         let spill = Arc::clone(&inner.remote.spill);

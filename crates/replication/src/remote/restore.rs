@@ -96,7 +96,7 @@ impl Partition {
         method: RestoreMethod<'a>,
     ) -> BoxFuture<'a, Result<(), RemoteError>> {
         Box::pin(async move {
-            let _turn = self.inner().uploads.turn.lock().await;
+            let _turn = self.inner().uploads().turn.lock().await;
             let (leading, place) = (self.leading_with_list()?, self.place()?);
             self.change_list(leading, &Change::BARRIER).await?;
             if !self.is_restoring() {
@@ -111,7 +111,7 @@ impl Partition {
             let list = match method {
                 RestoreMethod::Adopt => source.clone(),
                 RestoreMethod::Copy => {
-                    self.inner().uploads.has_garbage.store(true, Relaxed);
+                    self.inner().uploads().has_garbage.store(true, Relaxed);
                     copy_objects(&place, source, leading.leader_epoch()).await?
                 }
                 RestoreMethod::Download(rewrite, on_damage) => {

@@ -28,7 +28,7 @@ impl Partition {
     /// Returns an error if this replica does not lead, or if the bucket fails.
     pub fn sweep(&self, plan: SweepPlan) -> BoxFuture<'_, Result<(), RemoteError>> {
         Box::pin(async move {
-            let uploads = &self.inner().uploads;
+            let uploads = self.inner().uploads();
             let mut draft = uploads.turn.lock().await;
             self.leading()?;
             let (leading, place) = (self.leading_with_list()?, self.place()?);

@@ -20,7 +20,7 @@ impl Partition {
         &self,
     ) -> BoxFuture<'_, Result<(Arc<RemoteLog>, RemoteLog), RemoteError>> {
         Box::pin(async move {
-            let uploads = &self.inner().uploads;
+            let uploads = self.inner().uploads();
             let _turn = uploads.turn.lock().await;
             self.leading()?;
             let (leading, place) = (self.leading_with_list()?, self.place()?);

@@ -49,7 +49,7 @@ impl Partition {
     /// Returns an error if this replica does not lead, or if the log or the bucket fails.
     pub fn upload(&self) -> BoxFuture<'_, Result<Arc<RemoteLog>, RemoteError>> {
         Box::pin(async move {
-            let mut draft = self.inner().uploads.turn.lock().await;
+            let mut draft = self.inner().uploads().turn.lock().await;
             self.leading()?;
             let (mut leading, place) = (self.leading_with_list()?, self.place()?);
             let mut goal = (self.start_offset(), self.last_stable_offset());
@@ -89,7 +89,7 @@ impl Partition {
         place: &Place,
         stable: Offset,
     ) -> Result<(), RemoteError> {
-        let (log, uploads) = (self.log(), &self.inner().uploads);
+        let (log, uploads) = (self.log(), self.inner().uploads());
         let mark = log.compaction_mark();
         let sent = draft.resume(leading, mark).await;
         let (uploaded, damaged) = (log.remote().end(), self.replaceable_damage());

@@ -68,7 +68,7 @@ impl Partition {
         interval: Duration,
     ) -> BoxFuture<'_, Result<(), BucketError>> {
         Box::pin(async move {
-            let (list, checked_at) = (self.log().remote(), &self.inner().uploads.checked_at);
+            let (list, checked_at) = (self.log().remote(), &self.inner().uploads().checked_at);
             if list.objects().is_empty() {
                 return Ok(());
             }
@@ -137,7 +137,7 @@ impl Partition {
     }
 
     pub(super) fn is_corrupt(&self, object: &Object) -> bool {
-        let damaged = self.inner().uploads.damaged.lock();
+        let damaged = self.inner().uploads().damaged.lock();
         let mut own = damaged.iter().filter(|it| it.0 == *object);
         own.any(|it| it.1.kind == BucketErrorKind::Corrupt)
     }
@@ -167,7 +167,7 @@ impl Partition {
 
     pub(super) fn note_damage(&self, object: &Object, error: &BucketError) {
         if error.is_damage() && self.can_remember(object) {
-            let mut damaged = self.inner().uploads.damaged.lock();
+            let mut damaged = self.inner().uploads().damaged.lock();
             if damaged.iter().all(|it| it.0 != *object) {
                 damaged.push((*object, error.clone()));
                 self.stir();
@@ -201,12 +201,12 @@ impl Partition {
 
     fn damaged_objects(&self) -> Vec<(Object, BucketError)> {
         self.forget_damage(|it| self.log().remote().objects_from(it.0.base).first() != Some(&it.0));
-        self.inner().uploads.damaged.lock().clone()
+        self.inner().uploads().damaged.lock().clone()
     }
 
     fn forget_damage(&self, is_over: impl Fn(&(Object, BucketError)) -> bool) {
         self.inner()
-            .uploads
+            .uploads()
             .damaged
             .lock()
             .retain(|it| !is_over(it));
