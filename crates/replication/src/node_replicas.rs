@@ -35,6 +35,8 @@ const SPARSE_INTERVAL: Duration = Duration::from_secs(2);
 const MAX_AWAKE: usize = 400;
 /// The maximum time for which awake replicas delay a new group. They may never become idle.
 const MAX_AWAKE_DELAY: Duration = Duration::from_secs(1);
+/// The pause between two searches for the groups that have quiesced without a returning node.
+const RETURN_INTERVAL: Duration = Duration::from_secs(5);
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
 /// The replicas on this node, each represented by its [`Quiescence`].
@@ -100,10 +102,15 @@ impl NodeReplicas {
     /// few replicas are awake, and `pause` is the time between the last two entries of the group.
     pub(crate) fn idle_timeout(&self, idle_timeout: Duration, pause: Duration) -> Duration {
         let is_sparse = pause >= SPARSE_INTERVAL && self.status.instances() > MANY_INSTANCES;
-        match is_sparse || self.status.awake() > MANY_AWAKE {
+        match is_sparse || self.are_many_awake() {
             true => idle_timeout.min(IDLE_CHECK_INTERVAL),
             false => idle_timeout,
         }
+    }
+
+    /// Returns whether heartbeats alone can make the answers of other nodes late.
+    pub(crate) fn are_many_awake(&self) -> bool {
+        self.status.awake() > MANY_AWAKE
     }
 
     pub(crate) async fn wait_until_few_awake(&self) {
@@ -116,23 +123,43 @@ impl NodeReplicas {
     /// Records that a lost node is connected again. Wakes the quiesced groups that this node leads
     /// and in which `node` lacks entries.
     pub(crate) fn record_found_node(self: &Arc<Self>, node: NodeId) {
-        if self.status.record_found_node(node) {
-            let waking = Arc::clone(self).wake_groups_followed_by(node);
+        if let Some(at) = self.status.record_found_node(node) {
+            let waking = Arc::clone(self).follow_return(node, at);
             self.tasks.spawn("waking of groups", Box::pin(waking));
         }
     }
 
-    async fn wake_groups_followed_by(self: Arc<Self>, node: NodeId) {
-        let mut lagging = self.replicas();
-        lagging.retain(|replica| replica.is_quiesced_without(node));
-        // The next connection begins again.
-        let is_connected = || !self.status.is_lost(node);
-        for replica in lagging.iter().take_while(|_| is_connected()) {
-            self.permits.wait_for_free().await;
-            if replica.is_quiesced_without(node) {
-                self.permits.wake(replica, Need::Background);
+    /// Until the return is over, groups quiesce again if the node has not started their replica.
+    async fn follow_return(self: Arc<Self>, node: NodeId, at: Instant) {
+        let is_returning = || self.status.returned_at(node) == Some(at);
+        self.wake_groups_without(node, is_returning).await;
+        loop {
+            tokio::time::sleep(RETURN_INTERVAL).await;
+            if !self.wake_groups_without(node, is_returning).await {
+                break;
             }
         }
+        self.status.end_return(node, at);
+        // A group can have quiesced during the last search. A further return has its own task.
+        let is_back = || !self.status.is_lost(node) && self.status.returned_at(node).is_none();
+        self.wake_groups_without(node, is_back).await;
+    }
+
+    /// Wakes the groups in which `node` lacks entries, while `goes_on`. Returns whether any woke.
+    async fn wake_groups_without(&self, node: NodeId, goes_on: impl Fn() -> bool) -> bool {
+        let (mut lagging, mut has_woken) = (self.replicas(), false);
+        lagging.retain(|replica| replica.is_quiesced_without(node));
+        for replica in &lagging {
+            self.permits.wait_for_free().await;
+            if !goes_on() {
+                return false;
+            }
+            if replica.is_quiesced_without(node) {
+                self.permits.wake(replica, Need::Background);
+                has_woken = true;
+            }
+        }
+        has_woken
     }
 }
 

@@ -1,7 +1,7 @@
 //! The facts about nodes that the broker reports, and that all replicas on this node share.
 
 use std::{
-    collections::HashSet,
+    collections::{HashMap, HashSet},
     sync::{
         Arc,
         atomic::{AtomicBool, AtomicUsize, Ordering},
@@ -10,6 +10,7 @@ use std::{
 
 use parking_lot::Mutex;
 use quipu_model::NodeId;
+use tokio::time::Instant;
 
 use crate::{agenda::Agendas, leadership_changes::LeadershipChanges};
 
@@ -17,6 +18,8 @@ use crate::{agenda::Agendas, leadership_changes::LeadershipChanges};
 #[derive(Debug, Default)]
 pub(crate) struct NodeStatus {
     lost: Mutex<HashSet<NodeId>>,
+    /// The nodes that were lost and may still start their replicas, with the time of their return.
+    returning: Mutex<HashMap<NodeId, Instant>>,
     draining: AtomicBool,
     /// The number of replicas whose timer runs.
     awake: AtomicUsize,
@@ -65,10 +68,26 @@ impl NodeStatus {
     /// on that node.
     pub(crate) fn record_lost_node(&self, node: NodeId) {
         self.lost.lock().insert(node);
+        self.returning.lock().remove(&node);
     }
 
-    /// Records that a node is connected. Returns whether it was lost.
-    pub(crate) fn record_found_node(&self, node: NodeId) -> bool {
-        self.lost.lock().remove(&node)
+    /// Records that a node is connected. Returns the time of its return if it was lost.
+    pub(crate) fn record_found_node(&self, node: NodeId) -> Option<Instant> {
+        let (mut lost, now) = (self.lost.lock(), Instant::now());
+        lost.remove(&node).then(|| {
+            self.returning.lock().insert(node, now);
+            now
+        })
+    }
+
+    pub(crate) fn returned_at(&self, node: NodeId) -> Option<Instant> {
+        self.returning.lock().get(&node).copied()
+    }
+
+    /// Records that the return at the time `at` is over. A later one continues.
+    pub(crate) fn end_return(&self, node: NodeId, at: Instant) {
+        self.returning
+            .lock()
+            .retain(|it, since| (*it, *since) != (node, at));
     }
 }

@@ -22,7 +22,9 @@
 //!
 //! **A lost node does not keep groups awake.** The groups that it does not lead quiesce without it.
 //! When it is reachable again, the leaders of these groups wake, a limited number at a time, and
-//! send it the entries that it lacks. Until then, they send it nothing.
+//! send it the entries that it lacks. Until then, they send it nothing. A node with many replicas
+//! needs seconds to start them, so a group also quiesces without a member that has not answered
+//! since its return, and wakes again later.
 //!
 //! **A quiesced group never changes its leader without a wake-up.** After a long time without
 //! heartbeats, the followers would vote for any candidate or campaign themselves. So a quiesced
@@ -39,7 +41,7 @@ use std::{
     time::Duration,
 };
 
-use futures::future::join_all;
+use futures::future::{join_all, try_join_all};
 use parking_lot::{Mutex, RwLock};
 use quipu_model::{NodeId, PartitionKey, Term, Vote};
 use tokio::time::Instant;
@@ -56,7 +58,10 @@ use crate::{
 
 /// The time to wait for the last heartbeats to arrive. It is longer than the timeout of a
 /// heartbeat.
-const HEARTBEAT_DRAIN_DELAY: Duration = Duration::from_millis(600);
+const HEARTBEAT_DRAIN_DELAY: Duration = Duration::from_millis(300);
+/// The timeout for the request to quiesce. An overloaded node answers late, and only its answers
+/// can end the overload. The link to a silent node breaks sooner.
+const AGREEMENT_TIMEOUT: Duration = Duration::from_secs(3);
 /// The timeout for responses of other members.
 pub(crate) const RESPONSE_TIMEOUT: Duration = Duration::from_millis(500);
 /// How long a quiesced follower waits for a heartbeat after it has rejected a pre-vote request.
@@ -225,7 +230,15 @@ impl Quiescence {
 
     /// Returns the state in which the group can quiesce, or `None` if it cannot.
     pub(crate) fn quiesce_point(&self, view: &RaftView) -> Option<QuiescePoint> {
-        view.quiesce_point(|node| self.node_status.is_lost(node))
+        view.quiesce_point(|other| {
+            let is_starting =
+                |since| other.matched != other.last && !view.has_answered(other.node, since);
+            self.node_status.is_lost(other.node)
+                || self
+                    .node_status
+                    .returned_at(other.node)
+                    .is_some_and(is_starting)
+        })
     }
 
     /// Returns the last known leader if it is on a lost node.
@@ -373,12 +386,12 @@ impl Quiescence {
         };
         let asking = point.others.iter().map(|other| async {
             let request = Request::Quiesce(request);
-            self.network.call(*other, request, RESPONSE_TIMEOUT).await
+            match self.network.call(*other, request, AGREEMENT_TIMEOUT).await {
+                Ok(QuiesceResponse::Agreed) => Ok(()),
+                _ => Err(()),
+            }
         });
-        let answers = join_all(asking).await;
-        let all_agreed = answers
-            .iter()
-            .all(|answer| matches!(answer, Ok(QuiesceResponse::Agreed)));
+        let all_agreed = try_join_all(asking).await.is_ok();
         // If another task holds the append lock, that task is about to append.
         let append_lock = append_lock.try_lock();
         let now_quiesced = all_agreed

@@ -33,7 +33,7 @@ pub(crate) const QUORUM_LOSS_TIMEOUT: Duration =
     Duration::from_millis(LEASE.as_millis() as u64 * 2);
 
 /// The state in which a leader can quiesce its group: its vote, its last entry, and the other
-/// members that are not lost.
+/// members that are not away.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct QuiescePoint {
     pub(crate) leader: Vote,
@@ -269,9 +269,12 @@ impl RaftView {
     /// Returns the state in which the group can quiesce, or `None` if it cannot. This replica must
     /// be a leader with followers. Its last entry must be committed, applied, and replicated to
     /// every reachable follower.
-    pub(crate) fn quiesce_point(&self, is_lost: impl Fn(NodeId) -> bool) -> Option<QuiescePoint> {
+    pub(crate) fn quiesce_point(
+        &self,
+        is_away: impl Fn(&FollowerProgress) -> bool,
+    ) -> Option<QuiescePoint> {
         let mut progress = self.progress();
-        progress.retain(|other| !is_lost(other.node));
+        progress.retain(|other| !is_away(other));
         let server = self.server.borrow_watched();
         let data = self.data.borrow_watched();
         let last = data.last_log?;
@@ -288,6 +291,26 @@ impl RaftView {
             last: from_raft_id(&last),
             others: progress.iter().map(|other| other.node).collect(),
         })
+    }
+
+    /// Returns whether a member has answered a request that this instance has sent since `since`.
+    pub(crate) fn has_answered(&self, member: NodeId, since: tokio::time::Instant) -> bool {
+        let data = self.data.borrow_watched();
+        let sent = data
+            .heartbeat
+            .as_ref()
+            .and_then(|it| *it.get(&member.get())?);
+        sent.is_some_and(|at| at.elapsed() <= since.elapsed())
+    }
+
+    /// Returns whether this replica and `others` are a majority of unchanging voters.
+    pub(crate) fn is_quorum_with(&self, others: &[NodeId]) -> bool {
+        let (members, own) = (self.members(), self.node());
+        let present = members
+            .voters
+            .iter()
+            .filter(|it| **it == own || others.contains(it));
+        !members.changing && present.count() > members.voters.len() / 2
     }
 
     /// Returns whether all of these members have responded to this leader recently.

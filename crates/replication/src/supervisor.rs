@@ -340,9 +340,7 @@ async fn event_loop(
                 {
                     if point.leader.term <= *transferred_term.borrow_watched() {
                         wake_voters(inner, &raft_handle);
-                    } else if raft_handle.are_responsive(&point.others)
-                        && !raft_handle.is_lease_expired()
-                    {
+                    } else if may_agree(inner, &raft_handle, point) {
                         quiescing = quiesce_group(Arc::clone(inner), point.clone()).boxed().fuse();
                     }
                 }
@@ -377,6 +375,13 @@ async fn event_loop(
             () = &mut freeing, if !freeing.is_terminated() => {}
         }
     }
+}
+
+/// Returns whether it is worth asking the members to quiesce. On a node with many awake groups,
+/// late heartbeats are no reason to go on with them.
+fn may_agree(inner: &Inner, view: &RaftView, point: &QuiescePoint) -> bool {
+    view.are_responsive(&point.others) && !view.is_lease_expired()
+        || inner.node_replicas.are_many_awake() && view.is_quorum_with(&point.others)
 }
 
 fn wake_voters(inner: &Inner, raft_handle: &RaftHandle) {

@@ -148,6 +148,28 @@ async fn group_quiesces_without_lost_member_until_its_return() {
 }
 
 #[tokio::test]
+async fn group_quiesces_until_a_returned_node_has_started_its_replica() {
+    let mut cluster = Cluster::start_with_idle_timeout(IDLE_TIMEOUT).await;
+    cluster.fill(0, 2).await;
+    let [late, _] = cluster.followers().await;
+    cluster.cut_off(late);
+    let cut_off = cluster.members.remove(&late).unwrap();
+    for member in cluster.members.values() {
+        member.replicator.node_lost(late);
+        member.replicator.node_found(late);
+    }
+    cluster.fill(2, 4).await;
+    cluster.wait_until_quiesced().await;
+
+    // Only the leader can find out that this replica is behind.
+    cut_off.replicator.drain();
+    cluster.members.insert(late, cut_off);
+    cluster.heal();
+    cluster.assert_replicas_equal(&[1, 2, 3], 0, 4).await;
+    cluster.stop().await;
+}
+
+#[tokio::test]
 async fn quiesced_leader_sends_a_lost_member_nothing() {
     let mut cluster = Cluster::start_with_idle_timeout(IDLE_TIMEOUT).await;
     cluster.fill(0, 2).await;
