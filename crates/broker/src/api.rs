@@ -23,6 +23,7 @@ mod request_meter;
 mod services;
 mod session;
 mod share_groups;
+mod shared_settings;
 mod streams;
 mod subscriptions;
 mod topics;

@@ -18,7 +18,7 @@ use crate::{
     dlq::printable,
     existing::{self, IfNotExists},
     files,
-    queue::QueueOptions,
+    queue::{OtherQueues, QueueOptions},
     table,
 };
 
@@ -132,8 +132,8 @@ async fn create(args: CreateArgs) -> Result<()> {
         let subject = format_args!("subscription {topic} of group {group}");
         return existing::report_as(&subject, args.json.then_some(object));
     }
+    let queue = Queue::with_group(&client, &topic, &group);
     if args.existing.keeps {
-        let queue = Queue::with_group(&client, &topic, &group);
         match queue.describe().await {
             Ok(_) => bail!(
                 "queue {topic} of group {group:?} exists and is not a subscription, so nothing was changed: give another --group"
@@ -148,7 +148,9 @@ async fn create(args: CreateArgs) -> Result<()> {
         secret: given.or_else(|| generated.clone()),
         queue: args.queue.into_config()?,
     };
+    let others = OtherQueues::changed_by(&client, (&topic, &group), &config.queue).await;
     subscriptions.create(&topic, &group, config).await?;
+    others.warn();
 
     let (url, secret) = (
         args.url,

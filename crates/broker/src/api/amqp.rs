@@ -151,7 +151,14 @@ impl<'a> AmqpCalls<'a> {
             if !declaration.name.is_empty() {
                 self.check_queue(Operation::Describe, &declaration.name)?;
             }
-            let authorize = |new: &Queue| self.check_new_queue(new);
+            let authorize = |new: &Queue| {
+                let may_claim = self.check_new_queue(new)?;
+                // Volatile queues and streams have no group.
+                if new.volatile_on().is_none() && new.check_readable().is_ok() {
+                    self.session.check_unshared_group(&new.resource)?;
+                }
+                Ok(may_claim)
+            };
             self.exchanges()
                 .declare_queue(self.vhost, declaration, &authorize, self.session.author())
                 .await

@@ -56,13 +56,18 @@ impl Session {
         }
     }
 
+    pub(super) fn is_queue(&self, queue: &QueueName) -> bool {
+        let image = self.unrestricted().node.metadata.image();
+        image
+            .topic(&queue.topic)
+            .is_some_and(|topic| image.group_configs.is_queue(topic.id, &queue.group))
+    }
+
     /// Returns whether a queue exists and `new` would not change it.
     pub(super) fn is_declared(&self, queue: &QueueName, new: &NewQueue) -> bool {
         let image = self.unrestricted().node.metadata.image();
         let given = image.group_configs.given(&queue.group);
-        image
-            .topic(&queue.topic)
-            .is_some_and(|topic| image.group_configs.is_queue(topic.id, &queue.group))
+        self.is_queue(queue)
             && new.settings.iter().all(|(name, value)| {
                 given
                     .get(name)

@@ -65,7 +65,8 @@ impl<'a> QueueCalls<'a> {
     /// Creates a queue, and its topic if necessary. If the queue exists, only changes its settings.
     ///
     /// # Errors
-    /// Returns an error if a setting is invalid, or if the cluster cannot store the queue now.
+    /// Returns an error if a setting is invalid, if a new queue could make another one
+    /// lose messages, or if the cluster cannot store the queue now.
     pub fn create_queue(
         self,
         queue: &'a QueueName,
@@ -83,6 +84,13 @@ impl<'a> QueueCalls<'a> {
                 return Ok(());
             }
             let services = self.session.authorize_new_queue(queue, &new)?;
+            if !self.session.is_queue(queue) {
+                // Another node can have created this queue, or another one of its group.
+                self.catch_up().await?;
+                if !self.session.is_queue(queue) {
+                    self.session.check_shared_settings(queue, &new)?;
+                }
+            }
             let topic = queue.topic.as_str();
             new.owner = new
                 .owner

@@ -26,7 +26,8 @@ impl<'a> SubscriptionCalls<'a> {
     /// Creates or changes a push subscription, and its queue and topic if necessary.
     ///
     /// # Errors
-    /// Returns an error if a parameter is invalid, or if the cluster cannot store it now.
+    /// Returns an error if a parameter is invalid, if a new subscription could make another
+    /// queue lose messages, or if the cluster cannot store it now.
     pub fn create_subscription(
         self,
         queue: &'a QueueName,
@@ -39,12 +40,22 @@ impl<'a> SubscriptionCalls<'a> {
                 .authorize(Operation::Alter, Resource::Cluster)?;
             self.session
                 .authorize(Operation::Read, Resource::Topic(queue.topic.as_str()))?;
-            self.session
-                .authorize_new_queue(queue, &new.queue)?
+            let services = self.session.authorize_new_queue(queue, &new.queue)?;
+            self.session.queues().catch_up().await?;
+            if !self.exists(queue) {
+                self.session.check_shared_settings(queue, &new.queue)?;
+            }
+            services
                 .queues
                 .create_subscription(queue, new, self.session.author())
                 .await
         })
+    }
+
+    fn exists(self, queue: &QueueName) -> bool {
+        let image = self.session.unrestricted().node.metadata.image();
+        let mut all = image.subscriptions();
+        all.any(|it| it.0.name == queue.topic && *it.1 == queue.group)
     }
 
     /// Returns the URL of each subscription, and whether it is disabled. The client needs
@@ -85,11 +96,7 @@ impl<'a> SubscriptionCalls<'a> {
         Box::pin(async move {
             let services = self.session.authorize_queue(Operation::Delete, queue)?;
             let QueueName { topic, group } = queue;
-            let image = services.node.metadata.image();
-            if !image
-                .subscriptions()
-                .any(|it| it.0.name == *topic && it.1 == group)
-            {
+            if !self.exists(queue) {
                 return Err(BrokerError::new(
                     Reason::UnknownGroup,
                     format!(

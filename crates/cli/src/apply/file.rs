@@ -6,7 +6,8 @@ use anyhow::{Context, Result, bail, ensure};
 use quipu_model::acl::Acl;
 
 use super::{
-    acls, entry,
+    acls,
+    entry::{self, Settings},
     queues::WantedQueue,
     quotas::{self, Rates},
     scope::Scope,
@@ -51,6 +52,7 @@ impl Wanted {
             "the file declares nothing: add a table such as [[topic]]"
         );
         wanted.check_repetitions()?;
+        wanted.share_settings();
         if let Some(scope) = &scope {
             wanted.check_scope(scope, last_line)?;
         }
@@ -92,6 +94,19 @@ impl Wanted {
             }
         }
         Ok(())
+    }
+
+    /// Gives each queue all settings of its group. The first step then sets them, and no later
+    /// queue changes an earlier one.
+    fn share_settings(&mut self) {
+        let mut of_groups = HashMap::<String, Settings>::new();
+        for queue in &self.queues {
+            let all = of_groups.entry(queue.name().1).or_default();
+            all.extend(queue.settings.clone());
+        }
+        for queue in &mut self.queues {
+            queue.settings = of_groups[queue.group.as_str()].clone();
+        }
     }
 
     /// A file that is cut off loses `[prune]` before any entry, and then deletes nothing.

@@ -165,9 +165,13 @@ impl Queues {
         catalog: &Catalog,
         plan: &mut Plan,
     ) -> Result<()> {
-        // The first queue of a missing topic creates it, and owns it if it has its name.
+        // Only an existing queue may change the settings that its group shares. The first queue of
+        // a missing topic creates it, and owns it if it has its name.
         let mut wanted: Vec<_> = wanted.iter().collect();
-        wanted.sort_by_key(|it| it.topic.as_str() != it.group.as_str());
+        wanted.sort_by_key(|it| {
+            let is_new = !self.lengths.contains_key(&it.name());
+            (is_new, it.topic.as_str() != it.group.as_str())
+        });
         let partitions = wanted.iter();
         let partitions = partitions.filter_map(|it| Some((it.topic.as_str(), it.partitions?)));
         let of_tables = tables.iter();
@@ -216,10 +220,23 @@ impl Queues {
         queue.check(after.clone())?;
         let mut details = Vec::from_iter(partitions.map(|it| format!("partitions {it}")));
         details.extend(describe_settings(&before, &set));
+        let names = self.lengths.keys().filter(|_| !set.is_empty());
+        let others = names.filter(|it| it.1 == group && it.0 != topic);
+        let others: Vec<_> = others.map(|it| subject(&it.0, &it.1)).collect();
         let effect = match self.lengths.contains_key(&queue.name()) {
             true if set.is_empty() => return Ok(()),
-            true => Effect::Change,
+            true => {
+                details.extend(others.iter().map(|it| format!("also for {it}")));
+                Effect::Change
+            }
             false => {
+                ensure!(
+                    others.is_empty(),
+                    "line {}: the new {} would change the settings of {}: use another group or the same settings, or add that queue to the file",
+                    queue.line,
+                    subject(&topic, &group),
+                    others.join(" and ")
+                );
                 self.lengths.insert(queue.name(), QueueLength::default());
                 Effect::Create
             }

@@ -7,7 +7,7 @@ use std::{
 
 use anyhow::{Result, ensure};
 use clap::Args;
-use quipu_client::QueueConfig;
+use quipu_client::{Client, Queue, QueueConfig};
 
 use super::Target;
 use crate::{
@@ -104,7 +104,8 @@ impl QueueOptions {
 
 pub(super) async fn run(args: CreateArgs) -> Result<()> {
     let config = args.options.into_config()?;
-    let queue = args.target.open().await?;
+    let (client, topic) = args.target.connect.connect_to(&args.target.topic).await?;
+    let queue = args.target.queue(&client, &topic);
     if args.existing.keeps {
         match queue.describe().await {
             Ok(_) => return existing::report(&args.target),
@@ -112,6 +113,48 @@ pub(super) async fn run(args: CreateArgs) -> Result<()> {
             Err(error) => return Err(error.into()),
         }
     }
+    let group = args.target.group.as_deref().unwrap_or(&topic);
+    let others = OtherQueues::changed_by(&client, (&topic, group), &config).await;
     queue.create(config).await?;
+    others.warn();
     Ok(writeln!(stdout(), "{} is ready", args.target)?)
+}
+
+/// The topics of the queues that share the new settings of a queue.
+#[derive(Debug, Default)]
+pub(crate) struct OtherQueues(Vec<String>);
+
+impl OtherQueues {
+    /// A failure does not prevent the change, which may be the remedy for it.
+    pub(crate) async fn changed_by(
+        client: &Client,
+        (topic, group): (&str, &str),
+        config: &QueueConfig,
+    ) -> Self {
+        if config.settings.is_empty() {
+            return Self::default();
+        }
+        let all = Queue::list(client).await.unwrap_or_default();
+        let all = all.into_iter().filter_map(|it| it.queue);
+        let others = all.filter(|it| it.group == group && it.topic != topic);
+        let others: Vec<_> = others.map(|it| it.topic).collect();
+        let Some(first) = others.first() else {
+            return Self::default();
+        };
+        let known = Queue::with_group(client, first, group).describe().await;
+        let known = known.map(|it| it.settings).unwrap_or_default();
+        let mut wanted = config.settings.iter();
+        match wanted.all(|(name, value)| known.get(name) == Some(value)) {
+            true => Self::default(),
+            false => Self(others),
+        }
+    }
+
+    pub(crate) fn warn(&self) {
+        for topic in &self.0 {
+            eprintln!(
+                "warning: the queue of topic {topic} has the same group, so its settings have changed too"
+            );
+        }
+    }
 }

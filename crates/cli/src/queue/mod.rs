@@ -14,7 +14,7 @@ use anyhow::Result;
 use clap::{Args, Subcommand};
 use quipu_client::{Client, Queue};
 
-pub(crate) use self::create::{OPTION_SETTINGS, QueueOptions};
+pub(crate) use self::create::{OPTION_SETTINGS, OtherQueues, QueueOptions};
 use crate::{confirm::ConfirmArgs, connect::ConnectArgs, table};
 
 #[derive(Debug, Args)]

@@ -11,7 +11,7 @@ use quipu_tests::{Broker, Launch, free_address, repository};
 
 use super::shell::{ADMIN, Shell};
 
-fn start() -> Result<(Shell, Broker)> {
+pub(super) fn start() -> Result<(Shell, Broker)> {
     let mut shell = Shell::new()?;
     let broker = shell.start("data")?;
     shell.export("QUIPU_BROKER", broker.grpc());
@@ -147,7 +147,7 @@ fn settings_that_lose_records_need_a_confirmation() -> Result<()> {
     shell.prints("topic describe t", "segment.ms=3600000")
 }
 
-fn create_sqs_queue(address: &str, name: &str) -> Result<()> {
+pub(super) fn create_sqs_queue(address: &str, name: &str) -> Result<()> {
     let body = format!(r#"{{"QueueName":"{name}"}}"#);
     let (mut stream, mut response) = (TcpStream::connect(address)?, String::new());
     write!(

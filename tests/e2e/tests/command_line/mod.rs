@@ -8,6 +8,7 @@ mod names;
 mod offsets;
 mod profiles;
 mod redrive;
+mod shared_groups;
 mod shell;
 mod transactions;
 

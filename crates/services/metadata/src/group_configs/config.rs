@@ -248,6 +248,32 @@ impl GroupConfig {
         (MAX_LOCKS, "120000"),
     ];
 
+    /// Returns whether the change of a setting from `before` to its value in `after` can make a
+    /// queue drop or skip messages. `after` has all given settings of the group.
+    pub fn can_lose_messages(name: &str, before: &str, after: &HashMap<String, String>) -> bool {
+        let of = |name: &str| after.get(name).map_or("", |it| it.trim());
+        let is = |name: &str, value: &str| of(name).eq_ignore_ascii_case(value);
+        // A negative limit is no limit.
+        let number = |text: &str| text.trim().parse().unwrap_or(u64::MAX);
+        let is_lower = number(of(name)) < number(before);
+        let has_own_rules = [SQS_QUEUE_LABEL, AMQP_QUEUE_LABEL]
+            .iter()
+            .any(|it| after.contains_key(*it));
+        let keeps_dead_letters =
+            !is(DEAD_LETTER_TOPIC, "") && is(COPY_RECORD, "true") && !has_own_rules;
+        match name {
+            MAX_FAILURES => is_lower && !keeps_dead_letters,
+            DEAD_LETTER_TOPIC | COPY_RECORD => !keeps_dead_letters,
+            MAX_LENGTH => is_lower && is(OVERFLOW, "drop-oldest"),
+            OVERFLOW => is(name, "drop-oldest"),
+            DEDUP_WINDOW => !is_lower,
+            HEADER_FILTER | KEY_FILTER => !is(name, ""),
+            RETAIN => is(name, "false"),
+            OFFSET_RESET => !is(name, "earliest"),
+            _ => false,
+        }
+    }
+
     /// Parses the settings that a client has given.
     pub(super) fn checked(given: &HashMap<String, String>) -> Result<Self, BrokerError> {
         if given
