@@ -4,6 +4,7 @@ use std::io::{IsTerminal, stdin};
 
 use anyhow::{Result, ensure};
 use clap::Args;
+use quipu_client::Client;
 
 use crate::connect::ConnectArgs;
 
@@ -15,6 +16,33 @@ pub(crate) fn name_cluster() {
     }
 }
 
+/// A topic as the user has seen it. Requests name a topic, and would reach its successor too.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) struct SeenTopic {
+    pub(crate) name: String,
+    pub(crate) id: String,
+}
+
+impl SeenTopic {
+    async fn read(client: &Client, name: &str) -> Result<Self> {
+        let topic = client.admin().describe_topic(name).await?.topic;
+        Ok(Self {
+            name: name.to_owned(),
+            id: topic.unwrap_or_default().id,
+        })
+    }
+
+    /// Fails if the topic was deleted, even if another one has its name.
+    pub(crate) async fn check(&self, client: &Client) -> Result<()> {
+        ensure!(
+            Self::read(client, &self.name).await? == *self,
+            "topic {} was deleted and created again in the meantime, and is left as it is: run the command again",
+            self.name
+        );
+        Ok(())
+    }
+}
+
 #[derive(Debug, Args)]
 pub(crate) struct ConfirmArgs {
     /// Do not ask for confirmation. Without a terminal, the command never asks
@@ -23,13 +51,32 @@ pub(crate) struct ConfirmArgs {
 }
 
 impl ConfirmArgs {
+    fn asks(&self) -> bool {
+        !self.yes && stdin().is_terminal()
+    }
+
+    /// Like [`Self::ask`], for data of a topic. The answer does not apply to its successor.
+    pub(crate) async fn ask_about(
+        &self,
+        client: &Client,
+        topic: &str,
+        question: &str,
+    ) -> Result<()> {
+        if !self.asks() {
+            return self.ask(question);
+        }
+        let seen = SeenTopic::read(client, topic).await?;
+        self.ask(question)?;
+        seen.check(client).await
+    }
+
     /// Asks for confirmation if standard input is a terminal. Connect first, so that the question
     /// names the cluster.
     ///
     /// # Errors
     /// Returns an error if the answer is not yes.
     pub(crate) fn ask(&self, question: &str) -> Result<()> {
-        if self.yes || !stdin().is_terminal() {
+        if !self.asks() {
             name_cluster();
             return Ok(());
         }

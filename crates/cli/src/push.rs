@@ -109,7 +109,8 @@ pub(crate) async fn run(args: PushArgs) -> Result<()> {
         }
         PushCommand::Delete { target, confirm } => {
             let (client, topic, group) = target.open().await?;
-            confirm.ask(&format!("Delete subscription {topic} of group {group}?"))?;
+            let question = format!("Delete subscription {topic} of group {group}?");
+            confirm.ask_about(&client, &topic, &question).await?;
             Subscriptions::new(&client).delete(&topic, &group).await?;
             Ok(writeln!(
                 stdout(),

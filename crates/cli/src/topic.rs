@@ -238,9 +238,8 @@ pub(crate) async fn run(args: TopicArgs) -> Result<()> {
         } => {
             let (client, name) = connect.connect_to(&name).await?;
             let admin = client.admin();
-            confirm.ask(&format!(
-                "Delete records of partition {partition} of topic {name}?"
-            ))?;
+            let question = format!("Delete records of partition {partition} of topic {name}?");
+            confirm.ask_about(&client, &name, &question).await?;
             let before = match before {
                 Before::Offset(offset) => Some(offset),
                 Before::Latest => None,
@@ -272,9 +271,11 @@ pub(crate) async fn run(args: TopicArgs) -> Result<()> {
                 Some(it) => format!(" Its owner: {}.", it.description),
                 None => String::new(),
             };
-            confirm.ask(&format!(
-                "Delete topic {name} with {partitions} partition(s) and {bytes} bytes of records?{}", table::escape(&owner)
-            ))?;
+            let question = format!(
+                "Delete topic {name} with {partitions} partition(s) and {bytes} bytes of records?{}",
+                table::escape(&owner)
+            );
+            confirm.ask_about(&client, &name, &question).await?;
             admin.delete_topic(&name).await?;
             writeln!(stdout(), "deleted topic {name}")?;
             Ok(())

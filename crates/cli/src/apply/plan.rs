@@ -9,7 +9,7 @@ use quipu_client::{
     operations::{ConnectionQuota, RequestQuota},
 };
 
-use crate::table::escape;
+use crate::{confirm::SeenTopic, table::escape};
 
 /// So many ACLs fit into one request.
 const MAX_BATCH_ACLS: usize = 1000;
@@ -46,6 +46,8 @@ pub(super) struct Step {
     text: String,
     /// How the step loses records or messages, other than by deleting its subject.
     pub(super) losses: Vec<&'static str>,
+    /// The topic whose data the step can lose. Its successor must not get the step.
+    pub(super) topic: Option<SeenTopic>,
     action: Action,
 }
 
@@ -63,6 +65,7 @@ impl Plan {
             effect,
             text,
             losses: Vec::new(),
+            topic: None,
             action,
         });
         &mut self.steps[index]
@@ -114,14 +117,17 @@ fn count_shown(steps: &[Step]) -> usize {
 }
 
 /// Takes one step, or several that create or delete ACLs.
-async fn send(client: &Client, batch: &[Step]) -> quipu_client::Result<()> {
+async fn send(client: &Client, batch: &[Step]) -> Result<()> {
+    if let Some(topic) = &batch[0].topic {
+        topic.check(client).await?;
+    }
     let acls = batch.iter().filter_map(|step| match &step.action {
         Action::CreateAcl(acl) | Action::DeleteAcl(acl) => Some(acl.clone()),
         _ => None,
     });
     let acls: Vec<_> = acls.collect();
     let (admin, operations) = (client.admin(), client.operations());
-    match &batch[0].action {
+    let sent = match &batch[0].action {
         Action::CreateAcl(_) => client.access().create_acls(&acls).await,
         Action::CreateTopic(topic) => admin.create_topic(topic.clone()).await.map(drop),
         Action::AlterTopic(topic, set) => {
@@ -139,7 +145,8 @@ async fn send(client: &Client, batch: &[Step]) -> quipu_client::Result<()> {
         Action::DeleteQueue(topic, group) => Queue::with_group(client, topic, group).delete().await,
         Action::DeleteTopic(topic) => admin.delete_topic(topic).await,
         Action::DeleteAcl(_) => client.access().delete_acls(&acls).await.map(drop),
-    }
+    };
+    Ok(sent?)
 }
 
 impl fmt::Display for Plan {

@@ -287,7 +287,7 @@ impl Queues {
                     _ => format!("{subject} with its unfinished messages"),
                 };
                 let action = Action::DeleteQueue(topic.clone(), group.clone());
-                plan.add(Effect::Delete, text, action);
+                plan.add(Effect::Delete, text, action).topic = catalog.seen(topic);
                 return false;
             };
             plan.keep(format!("{subject}: {doubt}"));

@@ -149,8 +149,9 @@ impl WantedTopic {
             check_together(&after, replicas)?;
             let details = describe_settings(&topic.config, &set);
             let text = with_details(format!("topic {}", self.name), &details);
-            plan.add(Effect::Change, text, action).losses =
-                losses(&effective(&topic.config)?, &effective(&after)?);
+            let step = plan.add(Effect::Change, text, action);
+            step.losses = losses(&effective(&topic.config)?, &effective(&after)?);
+            step.topic = catalog.seen(&self.name);
         } else if !self.settings.is_empty() {
             plan.add(Effect::Pin, format!("topic {}", self.name), action);
         }
@@ -261,7 +262,8 @@ pub(super) fn prune(
                     "topic {name} ({}) with all its records and the positions of its groups",
                     topic.id
                 );
-                plan.add(Effect::Delete, text, Action::DeleteTopic(name.clone()));
+                let action = Action::DeleteTopic(name.clone());
+                plan.add(Effect::Delete, text, action).topic = catalog.seen(name);
             }
         }
     }
@@ -280,9 +282,53 @@ pub(super) async fn check_deletion_is_enabled(client: &Client) -> Result<()> {
 
 #[cfg(test)]
 mod tests {
+    use quipu_client::NewTopic;
     use quipu_model::TopicConfig;
+    use quipu_testing::TestCluster;
 
-    use super::losses;
+    use super::{Catalog, Plan, losses, prune};
+    use crate::apply::file::Wanted;
+
+    #[tokio::test]
+    async fn a_plan_leaves_the_successor_of_its_topic_as_it_is() {
+        let cluster = TestCluster::start(1).await.unwrap();
+        let client = cluster.client();
+        let admin = client.admin();
+        let create = async || {
+            let topic = NewTopic {
+                name: "old".to_owned(),
+                partitions: None,
+                replication_factor: None,
+                config: Default::default(),
+            };
+            admin.create_topic(topic).await.unwrap()
+        };
+        let file = "[[topic]]\nname='old'\nconfig.retention.ms=1\n[prune]\ntopics='*'";
+        let wanted = Wanted::parse(file, true).unwrap();
+        create().await;
+        let catalog = Catalog::read(&client).await.unwrap();
+        let (mut deletion, mut change) = (Plan::default(), Plan::default());
+        let (declared, in_use) = (Default::default(), Default::default());
+        prune(
+            &declared,
+            &in_use,
+            &wanted.scope.topics,
+            &catalog,
+            &mut deletion,
+        );
+        wanted.topics[0].plan(&catalog, &mut change).unwrap();
+
+        admin.delete_topic("old").await.unwrap();
+        let successor = create().await;
+        for plan in [deletion, change] {
+            let error = format!("{:#}", plan.execute(&client).await.unwrap_err());
+            assert!(
+                error.contains("old was deleted and created again"),
+                "{error}"
+            );
+        }
+        assert_eq!(admin.list_topics(false).await.unwrap(), [successor]);
+    }
 
     #[test]
     fn each_setting_that_deletes_more_records_is_a_loss() {

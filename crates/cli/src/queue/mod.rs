@@ -88,8 +88,19 @@ struct Target {
 impl Target {
     async fn connect(&self) -> Result<(Client, Queue)> {
         let (client, topic) = self.connect.connect_to(&self.topic).await?;
-        let queue = Queue::with_group(&client, &topic, self.group.as_ref().unwrap_or(&topic));
+        let queue = self.queue(&client, &topic);
         Ok((client, queue))
+    }
+
+    fn queue(&self, client: &Client, topic: &str) -> Queue {
+        Queue::with_group(client, topic, self.group.as_deref().unwrap_or(topic))
+    }
+
+    /// Opens the queue, and asks before its messages are discarded.
+    async fn confirm(&self, confirm: &ConfirmArgs, question: &str) -> Result<Queue> {
+        let (client, topic) = self.connect.connect_to(&self.topic).await?;
+        confirm.ask_about(&client, &topic, question).await?;
+        Ok(self.queue(&client, &topic))
     }
 
     async fn open(&self) -> Result<Queue> {
@@ -122,15 +133,13 @@ pub(crate) async fn run(args: QueueArgs) -> Result<()> {
         QueueCommand::Pending(args) => inspect::pending(args).await,
         QueueCommand::Claim(args) => receive::claim(args).await,
         QueueCommand::Purge { target, confirm } => {
-            let queue = target.open().await?;
-            confirm.ask(&format!("Discard all messages of {target}?"))?;
-            queue.purge().await?;
+            let question = format!("Discard all messages of {target}?");
+            target.confirm(&confirm, &question).await?.purge().await?;
             Ok(writeln!(stdout(), "purged {target}")?)
         }
         QueueCommand::Delete { target, confirm } => {
-            let queue = target.open().await?;
-            confirm.ask(&format!("Delete {target}?"))?;
-            queue.delete().await?;
+            let question = format!("Delete {target}?");
+            target.confirm(&confirm, &question).await?.delete().await?;
             Ok(writeln!(stdout(), "deleted {target}")?)
         }
     }
