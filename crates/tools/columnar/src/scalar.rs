@@ -7,6 +7,10 @@ use crate::schema::Scalar;
 
 /// A float holds every integer that has at most this many digits.
 const EXACT_FLOAT_DIGITS: usize = 15;
+/// This many digits identify a float.
+const PRINTED_FLOAT_DIGITS: usize = 17;
+/// Below this amount, a float tells all cents apart.
+const MAX_EXACT_AMOUNT: f64 = 1e13;
 /// The most digits that are compared with those of a float. A longer text does not fit.
 const MAX_COMPARED_DIGITS: usize = 100;
 
@@ -14,37 +18,74 @@ pub(crate) fn integer(number: &[u8]) -> Option<i64> {
     str::from_utf8(number).ok()?.parse().ok()
 }
 
-/// Refuses integers that a float would round, because they are usually identifiers.
+/// Converts a JSON number, unless the float would lose one of its digits.
 pub(crate) fn float(number: &[u8]) -> Option<f64> {
     let text = str::from_utf8(number).ok()?;
     let value: f64 = text.parse().ok()?;
-    let overflows = value.is_infinite() && !text.ends_with("Infinity");
-    let is_rounded = text.len() > EXACT_FLOAT_DIGITS
-        && !text.contains(['.', 'e', 'E'])
-        && format!("{value:.0}") != text;
-    (!overflows && !is_rounded).then_some(value)
+    // Some JSON libraries print a float with a last digit that is not the nearest one.
+    let is_printed = value.is_normal()
+        && value.abs() < MAX_EXACT_AMOUNT
+        && (text.len() <= PRINTED_FLOAT_DIGITS || digits(text).len() <= PRINTED_FLOAT_DIGITS);
+    (is_printed || holds(value, text)).then_some(value)
 }
 
 /// Converts a text, unless the float would lose one of its digits. Writers put amounts and
-/// identifiers in text to prevent that.
+/// identifiers in text to prevent that, so the last digit counts too.
 pub(crate) fn float_in(text: &str) -> Option<f64> {
-    let value = float(number_in(text)?)?;
-    if text.len() <= EXACT_FLOAT_DIGITS && value.is_normal() {
-        return Some(value);
-    }
-    let digits = significant_digits(text);
-    // Programs print a float with the fewest digits that identify it, or with a fixed number.
-    let precision = digits.len().clamp(1, MAX_COMPARED_DIGITS) - 1;
-    let is_held = digits == significant_digits(&format!("{value:e}"))
-        || digits == significant_digits(&format!("{value:.precision$e}"));
-    is_held.then_some(value)
+    number_in(text)?;
+    text.parse().ok().filter(|value| holds(*value, text))
 }
 
-/// Returns the digits before the exponent, without the zeros at both ends.
-fn significant_digits(number: &str) -> String {
-    let mantissa = number.chars().take_while(|it| !matches!(it, 'e' | 'E'));
-    let digits: String = mantissa.filter(char::is_ascii_digit).collect();
-    digits.trim_matches('0').to_owned()
+/// Returns whether a float has all digits of the text from which it was parsed.
+fn holds(value: f64, text: &str) -> bool {
+    let given = digits(text);
+    // Zero, NaN and Infinity have no digits.
+    if given.len() == 0 {
+        return true;
+    }
+    // An integer is usually an identifier, so its zeros count too.
+    if text.len() > EXACT_FLOAT_DIGITS && !text.contains(['.', 'e', 'E']) {
+        return format!("{value:.0}") == text;
+    }
+    // Programs print a float with the fewest digits that identify it, or with a fixed number.
+    let precision = given.len().min(MAX_COMPARED_DIGITS) - 1;
+    (given.len() <= EXACT_FLOAT_DIGITS && value.is_normal())
+        || given == digits(&format!("{value:e}"))
+        || given == digits(&format!("{value:.precision$e}"))
+}
+
+/// The digits of a number before its exponent, without the zeros at both ends. They can contain the
+/// decimal point.
+#[derive(Clone, Copy)]
+struct Digits<'a>(&'a [u8]);
+
+fn digits(number: &str) -> Digits<'_> {
+    let bytes = number.as_bytes();
+    let exponent = bytes.iter().position(|it| matches!(it, b'e' | b'E'));
+    let mantissa = &bytes[..exponent.unwrap_or(bytes.len())];
+    let counts = |it: &u8| matches!(it, b'1'..=b'9');
+    let ends = (
+        mantissa.iter().position(counts),
+        mantissa.iter().rposition(counts),
+    );
+    match ends {
+        (Some(first), Some(last)) => Digits(&mantissa[first..=last]),
+        _ => Digits(&[]),
+    }
+}
+
+impl Digits<'_> {
+    fn len(self) -> usize {
+        self.0.len() - usize::from(self.0.contains(&b'.'))
+    }
+}
+
+impl PartialEq for Digits<'_> {
+    fn eq(&self, other: &Self) -> bool {
+        let is_digit = |it: &&u8| it.is_ascii_digit();
+        let own = self.0.iter().filter(is_digit);
+        own.eq(other.0.iter().filter(is_digit))
+    }
 }
 
 /// Returns the number in units of 10 to the power of `-scale`. Never rounds.

@@ -50,6 +50,17 @@ fn text_with_more_digits_than_a_float_holds_stays_a_string() {
 }
 
 #[test]
+fn a_number_with_more_digits_than_a_float_holds_stays_json() {
+    let value = r#"{"a":12345678901234567.89,"b":1e-400,"c":0.1,"d":-0.0,"e":-Infinity,
+        "f":0.12345678901234567,"g":1.500000000000000000000,"h":1e23,"i":5e-324}"#;
+    let expected = concat!(
+        r#"{"a":"json","b":"json","c":"float","d":"float","e":"float","#,
+        r#""f":"float","g":"float","h":"float","i":"float"}"#
+    );
+    assert_eq!(inferred(&[value]), expected);
+}
+
+#[test]
 fn seconds_of_the_last_century_do_not_land_in_1970() {
     let schema = schema(r#"{"t":"timestamp"}"#);
     let rows = |value| convert(&Decoder::Json, &schema, &[value]);
@@ -138,7 +149,15 @@ fn a_field_that_does_not_fit_is_kept_and_never_rounded() {
         (r#""boolean""#, r#""maybe""#),
         (r#""timestamp""#, r#""2026-01-01 10:00:00""#),
         (r#""float""#, "9007199254740993"),
+        (r#""float""#, "9007199254740993.0"),
+        (r#""float""#, "9.007199254740993e15"),
+        (r#""float""#, "99999999999999.99"),
+        (r#""float""#, "0.12345678901234567891"),
         (r#""float""#, "1e999"),
+        (r#""float""#, "-1e-999"),
+        (r#""float""#, "1.2345e-322"),
+        (r#"["float"]"#, "[1.5,12345678901234567.89]"),
+        (r#""float""#, r#""0.12345678901234567""#),
         (r#""float""#, r#""12345678901234567.89""#),
         (r#""float""#, r#""1e-999""#),
         (r#""string""#, "1"),
@@ -294,6 +313,14 @@ fn parse_json_columns(value: Value, column: &Value) -> Value {
 }
 
 proptest! {
+    #[test]
+    fn a_printed_float_fits(number in any::<f64>()) {
+        let texts = [json!(number).to_string(), format!("{number:.16e}"), format!("{number:.20e}")];
+        let value = format!(r#"{{"x":[{}]}}"#, texts.join(","));
+        let rows = convert(&Decoder::Json, &schema(r#"{"x":["float"]}"#), &[value]);
+        prop_assert_eq!(&rows[0]["_error"], &Value::Null);
+    }
+
     #[test]
     fn the_columns_and_the_rest_restore_each_object(objects in objects(), sampled in 0..8_usize) {
         let values: Vec<_> = objects.iter().map(Value::to_string).collect();
