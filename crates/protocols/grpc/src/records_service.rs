@@ -53,7 +53,9 @@ impl Records for RecordsService {
     ) -> Result<Response<AppendResponse>, Status> {
         let (session, request) = accept(request)?;
         let token = tokens::decode_producer(&request.producer)?;
-        session.check(Operation::Write, Resource::Topic(token.topic.as_str()))?;
+        // An earlier attempt can have had the right.
+        let checked = session.check(Operation::Write, Resource::Topic(token.topic.as_str()));
+        checked.map_err(|it| BrokerError::indefinite(it.reason, it.message))?;
         let records = records_to_append(request.records, session.now())?;
         let (next, places) = session.plain().append(&token, records).await?;
         let places = places.into_iter().map(|it| AppendedRecord {

@@ -1,10 +1,12 @@
 //! Appends the batch of one call to one partition, on its leader.
 
+use std::cmp::Ordering;
+
 use bytes::Bytes;
 use quipu_metadata::{BrokerError, Outcome, Reason};
 use quipu_model::{
-    Offset, PartitionKey, RecordBatch,
-    batch::{Record, split_batches},
+    Offset, PartitionKey, RecordBatch, Sequence,
+    batch::{BatchHeader, Record, split_batches},
 };
 use quipu_node::{LeaderCall, Payload, PeerChannel, PeerReply};
 use quipu_proto::peer::v1::records_call::Operation;
@@ -13,8 +15,13 @@ use quipu_storage::ReadError;
 use super::peer;
 use crate::api::Services;
 
-/// Appends a batch that has its own producer epoch, and starts at sequence 0. This node has
-/// reserved memory for it.
+/// The first sequence of a batch that the leader stores, unless it has it.
+pub(super) const STORE: Sequence = Sequence::new(0);
+/// The first sequence of a batch that the leader only looks up. No stored batch starts there.
+pub(super) const LOOK_UP: Sequence = Sequence::new(1);
+
+/// Appends a batch that has its own producer epoch, and starts at [`STORE`] or [`LOOK_UP`]. This
+/// node has reserved memory for it.
 pub(super) struct Append<'a>(pub(super) &'a Services, pub(super) RecordBatch);
 
 /// The place of a batch.
@@ -40,6 +47,21 @@ impl LeaderCall for Append<'_> {
     }
 }
 
+/// Returns whether a leader has refused a batch, and has checked that it lacks it. Any other error
+/// says nothing about an earlier attempt.
+pub(super) fn is_refusal(error: &BrokerError) -> bool {
+    error.outcome == Outcome::Definite
+        && matches!(
+            error.reason,
+            Reason::InvalidBatch
+                | Reason::InvalidTimestamp
+                | Reason::BatchTooLarge
+                | Reason::QueueFull
+                | Reason::DiskFull
+                | Reason::ProducerFenced
+        )
+}
+
 /// Appends a batch to a partition that this node leads. The partition recognizes a repetition only
 /// by its numbers, so this function compares the records.
 pub(super) async fn append_here(
@@ -49,30 +71,91 @@ pub(super) async fn append_here(
     payload: fn(Bytes) -> Payload,
 ) -> Result<Stored, BrokerError> {
     let (appender, queues) = (&services.appender, &*services.queues);
-    let appending = appender.append_to(key, payload(batch.clone()), queues);
-    let appended = appending.await.map_err(|error| match error.reason {
-        // The epoch has a shorter or a longer batch, or a later epoch has begun.
-        Reason::EarlierBatchMissing
-        | Reason::OutOfOrderSequence
-        | Reason::DuplicateSequence
-        | Reason::ProducerFenced => used_token_error(key),
-        _ => error,
-    })?;
-    let base = appended.base_offset.unwrap_or_default();
-    if appended.duplicate {
-        let is_same = is_stored_at(services, key, base, batch).await;
-        let is_same = is_same.map_err(|error| BrokerError {
-            outcome: Outcome::Indefinite,
-            ..error
-        })?;
-        if !is_same {
-            return Err(used_token_error(key));
+    let header = BatchHeader::parse(&batch)?;
+    let appended = match header.base_sequence == LOOK_UP {
+        true => {
+            let message = format!("partition {key} does not have the batch");
+            Err(BrokerError::new(Reason::InvalidBatch, message))
         }
+        false => {
+            appender
+                .append_to(key, payload(batch.clone()), queues)
+                .await
+        }
+    };
+    let base = match appended {
+        Ok(appended) if !appended.duplicate => {
+            return Ok(Stored {
+                base: appended.base_offset.unwrap_or_default(),
+                is_duplicate: false,
+            });
+        }
+        Ok(appended) => appended.base_offset.unwrap_or_default(),
+        // A leader checks its limits before it looks for an earlier attempt.
+        Err(error) if is_refusal(&error) => look_up(services, key, &header).await?.ok_or(error)?,
+        Err(error) => {
+            return Err(match error.reason {
+                // The epoch has a shorter or a longer batch.
+                Reason::EarlierBatchMissing
+                | Reason::OutOfOrderSequence
+                | Reason::DuplicateSequence => used_token_error(key),
+                _ => error,
+            });
+        }
+    };
+    let is_same = is_stored_at(services, key, base, batch).await;
+    match is_same.map_err(indefinite)? {
+        true => Ok(Stored {
+            base,
+            is_duplicate: true,
+        }),
+        false => Err(used_token_error(key)),
     }
-    Ok(Stored {
-        base,
-        is_duplicate: appended.duplicate,
-    })
+}
+
+pub(super) fn indefinite(error: BrokerError) -> BrokerError {
+    BrokerError {
+        outcome: Outcome::Indefinite,
+        ..error
+    }
+}
+
+/// Returns the offset of the committed batch that has the epoch and the length of this one.
+async fn look_up(
+    services: &Services,
+    key: PartitionKey,
+    header: &BatchHeader,
+) -> Result<Option<Offset>, BrokerError> {
+    let found = services.node.find_by_id(key)?;
+    let partition = &found.running.partition;
+    // A deposed leader can lack the batch.
+    let end = services.node.confirmed_end(partition).await?;
+    let mut producers = partition.producers().into_iter();
+    let Some((_, known)) = producers.find(|it| it.0 == header.producer_id) else {
+        return Ok(None);
+    };
+    let stored = match (
+        known.epoch.cmp(&header.producer_epoch),
+        known.batches.first(),
+    ) {
+        (Ordering::Less, _) | (_, None) => return Ok(None),
+        // The partition remembers only the newest epoch.
+        (Ordering::Greater, _) => return Err(indefinite(used_token_error(key))),
+        (Ordering::Equal, Some(stored)) => stored,
+    };
+    // The records of a closed topic can be deleted with it.
+    if stored.base_offset >= end || found.topic.topic.closed_by().is_some() {
+        return Err(indefinite(not_yet_error(key)));
+    }
+    match stored.last.plus(1) == STORE.plus(header.record_count) {
+        true => Ok(Some(stored.base_offset)),
+        false => Err(used_token_error(key)),
+    }
+}
+
+fn not_yet_error(key: PartitionKey) -> BrokerError {
+    let message = format!("partition {key} cannot return the batch yet: retry shortly");
+    BrokerError::new(Reason::NotLeader, message)
 }
 
 fn used_token_error(key: PartitionKey) -> BrokerError {
@@ -92,8 +175,7 @@ async fn is_stored_at(
 ) -> Result<bool, BrokerError> {
     let partition = services.node.find_by_id(key)?.running.partition;
     if *partition.high_watermark().borrow() <= base {
-        let message = format!("partition {key} cannot return the batch yet: retry shortly");
-        return Err(BrokerError::new(Reason::NotLeader, message));
+        return Err(not_yet_error(key));
     }
     let read = match partition.read(base, 1).await {
         Err(ReadError::OutOfRange { .. }) => return Ok(true),

@@ -6,10 +6,10 @@
 use std::{collections::BTreeMap, num::NonZeroU32, time::Duration};
 
 use futures::future::{BoxFuture, join_all};
-use quipu_metadata::{BrokerError, Outcome, Reason, Topic, internal_topic_error};
+use quipu_metadata::{BrokerError, Reason, Topic, internal_topic_error};
 use quipu_model::{
-    Offset, PartitionId, ProducerEpoch, ProducerId, ProducerIdentity, Sequence, TimestampMs,
-    TimestampType, TopicId, TopicName,
+    Offset, PartitionId, ProducerEpoch, ProducerId, ProducerIdentity, TimestampMs, TimestampType,
+    TopicId, TopicName,
     acl::Operation,
     batch::{BatchBuilder, BatchHeader, Compression, Record},
     headers::MESSAGE_ID,
@@ -20,7 +20,7 @@ use tokio::time::Instant;
 
 use super::{
     LEADER_TIMEOUT, PlainCalls,
-    append::{Append, Stored},
+    append::{Append, LOOK_UP, STORE, Stored, indefinite, is_refusal},
     find_topic,
 };
 use crate::api::session::Resource;
@@ -86,7 +86,7 @@ impl ProducerToken {
                 "the producer token is older than six days, so topic {} may have forgotten its records: open a new producer",
                 self.topic
             );
-            return Err(BrokerError::new(Reason::ProducerFenced, message));
+            return Err(BrokerError::indefinite(Reason::ProducerFenced, message));
         }
         Ok(())
     }
@@ -134,7 +134,8 @@ impl<'a> PlainCalls<'a> {
     /// call, and the place of each record. A repetition stores only the missing records.
     ///
     /// # Errors
-    /// Returns an error unless all records are stored. Its outcome is indefinite if some may be.
+    /// Returns an error unless all records are stored. Its outcome is indefinite if some may be,
+    /// also from an earlier attempt.
     pub fn append(
         self,
         token: &'a ProducerToken,
@@ -144,14 +145,16 @@ impl<'a> PlainCalls<'a> {
             let name = token.topic.as_str();
             let services = self
                 .session
-                .authorize(Operation::Write, Resource::Topic(name))?;
+                .authorize(Operation::Write, Resource::Topic(name))
+                .map_err(indefinite)?;
             let (node, bytes) = (&services.node, records.size());
             self.session.records().charge_produce(bytes);
-            let _memory = reserve(&services.appender.produce_memory, bytes)?;
+            let _memory = reserve(&services.appender.produce_memory, bytes).map_err(indefinite)?;
             let last = PartitionId::new(token.partitions.get() - 1);
-            let topic = find_topic(node, name, Some(token.topic_id), Some(last)).await?;
+            let topic = find_topic(node, name, Some(token.topic_id), Some(last)).await;
+            let topic = topic.map_err(indefinite)?;
             token.check(node.now())?;
-            check_records(&topic, &records, node.now())?;
+            let checked = check_records(&topic, &records, node.now());
 
             let mut batches = BTreeMap::<PartitionId, Vec<Record>>::new();
             let mut places = Vec::with_capacity(records.len());
@@ -161,16 +164,22 @@ impl<'a> PlainCalls<'a> {
                 places.push((partition, batch.len() as u64));
                 batch.push(record);
             }
-            for (partition, batch) in &batches {
-                check_size(&topic, *partition, batch)?;
+            let check_sizes = |()| {
+                batches
+                    .iter()
+                    .try_for_each(|it| check_size(&topic, *it.0, it.1))
+            };
+            // An earlier attempt can have passed the checks, so the leaders still get the batches.
+            let refusal = checked.and_then(check_sizes).err();
+            if refusal.is_none() {
+                let traffic = self.session.traffic();
+                traffic.produced(places.len() as u64, bytes as u64);
             }
-            let traffic = self.session.traffic();
-            traffic.produced(places.len() as u64, bytes as u64);
 
             let producer = Sequenced {
                 id: token.identity.id,
                 epoch: token.identity.epoch,
-                next: Sequence::new(0),
+                next: if refusal.is_some() { LOOK_UP } else { STORE },
             };
             let deadline = Instant::now() + LEADER_TIMEOUT;
             let mut appends = Vec::new();
@@ -178,7 +187,7 @@ impl<'a> PlainCalls<'a> {
                 let (to, writer) = ((topic.key(*partition), producer), &services.queues.writer);
                 appends.push(writer.append(to, batch, |it| Append(services, it), deadline));
             }
-            let stored = all_stored(join_all(appends).await)?;
+            let stored = all_stored(join_all(appends).await, refusal)?;
             let stored: BTreeMap<_, _> = batches.into_keys().zip(stored).collect();
             let place = |(partition, index): (PartitionId, u64)| AppendedRecord {
                 partition,
@@ -258,13 +267,18 @@ fn check_size(topic: &Topic, partition: PartitionId, batch: &[Record]) -> Result
 }
 
 /// Combines the results of the partitions. An error that no repetition removes comes first.
-fn all_stored(results: Vec<Result<Stored, BrokerError>>) -> Result<Vec<Stored>, BrokerError> {
+/// `refusal` is the reason for which the leaders have only looked their batches up.
+fn all_stored(
+    results: Vec<Result<Stored, BrokerError>>,
+    refusal: Option<BrokerError>,
+) -> Result<Vec<Stored>, BrokerError> {
     let errors = || results.iter().filter_map(|it| it.as_ref().err());
     let Some(error) = errors().min_by_key(|it| it.reason.is_retryable()) else {
         return results.into_iter().collect();
     };
-    let refused = errors().filter(|it| it.outcome == Outcome::Definite);
-    if refused.count() == results.len() {
+    let refusal = refusal.filter(|_| error.reason == Reason::InvalidBatch);
+    let error = refusal.as_ref().unwrap_or(error);
+    if errors().filter(|it| is_refusal(it)).count() == results.len() {
         return Err(error.clone());
     }
     let advice = match error.reason.is_retryable() {

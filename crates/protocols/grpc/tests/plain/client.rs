@@ -68,6 +68,19 @@ pub(crate) async fn create(node: &Node, name: &str, partitions: u32, config: &[(
     node.admin().await.create_topic(request).await.unwrap();
 }
 
+pub(crate) async fn alter(node: &Node, name: &str, setting: (&str, &str)) {
+    let request = v1::AlterTopicConfigRequest {
+        name: name.to_owned(),
+        set: [(setting.0.to_owned(), setting.1.to_owned())].into(),
+        reset: Vec::new(),
+    };
+    node.admin()
+        .await
+        .alter_topic_config(request)
+        .await
+        .unwrap();
+}
+
 pub(crate) async fn add_partitions(node: &Node, name: &str, partitions: u32) {
     let name = name.to_owned();
     let request = v1::AddPartitionsRequest { name, partitions };

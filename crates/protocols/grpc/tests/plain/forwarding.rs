@@ -4,7 +4,7 @@ use quipu_broker::Membership;
 use quipu_model::NodeId;
 use quipu_proto::v1::{self, ErrorReason, read_request::Start};
 
-use super::client::{Client, read_request, reason, values};
+use super::client::{Client, alter, read_request, reason, values};
 use crate::{queues::client::eventually, support::Node};
 
 #[tokio::test]
@@ -73,6 +73,19 @@ async fn any_node_continues_what_another_one_has_begun() {
             reason(client.poll(&consumer, 1).await),
             ErrorReason::UnknownMember
         );
+    }
+
+    let (producer, text) = (clients[0].producer("orders").await, "x".repeat(3000));
+    let large = [text.as_str()];
+    clients[0].append(&producer, &large).await.unwrap();
+    for node in [&first, &second] {
+        alter(node, "orders", ("max.message.bytes", "2000")).await;
+    }
+    for client in &clients {
+        let again = client.append(&producer, &large).await.unwrap();
+        assert!(again.records[0].duplicate);
+        let next = client.append(&again.producer, &large).await;
+        assert_eq!(reason(next), ErrorReason::BatchTooLarge);
     }
     second.stop().await;
     first.stop().await;

@@ -9,7 +9,9 @@ use quipu_proto::{
     v1::{self, ErrorReason, Outcome},
 };
 
-use super::client::{Client, add_partitions, create, delete_before, plain, reason, seal, unseal};
+use super::client::{
+    Client, add_partitions, alter, create, delete_before, plain, reason, seal, unseal,
+};
 use crate::{queues::client::Queue, support::Node};
 
 const DAY_MS: i64 = 24 * 60 * 60 * 1000;
@@ -126,8 +128,9 @@ async fn a_used_token_refuses_other_records() {
     let partly = client.append(&producer, &["ada:x", "bob:3"]).await;
     assert_eq!(partly.unwrap_err().outcome(), Outcome::Indefinite);
     client.append(&first.producer, &["ada:4"]).await.unwrap();
-    let late = client.append(&producer, &texts).await;
-    assert_eq!(reason(late), ErrorReason::ProducerFenced);
+    let late = client.append(&producer, &texts).await.unwrap_err();
+    let expected = (ErrorReason::ProducerFenced, Outcome::Indefinite);
+    assert_eq!((late.reason(), late.outcome()), expected);
     assert_eq!(client.stored("orders").await, ["1", "2", "3", "4"]);
     node.stop().await;
 }
@@ -149,8 +152,9 @@ async fn a_token_never_reaches_a_later_topic_with_the_same_name() {
 async fn a_token_expires_before_the_partitions_forget_its_producer() {
     let (node, client, producer) = start(&[]).await;
     let aged = |days: i64| changed(&producer, |it| it.issued_at_ms -= days * DAY_MS + 1000);
-    let expired = client.append(&aged(6), &["ada:1"]).await;
-    assert_eq!(reason(expired), ErrorReason::ProducerFenced);
+    let expired = client.append(&aged(6), &["ada:1"]).await.unwrap_err();
+    let expected = (ErrorReason::ProducerFenced, Outcome::Indefinite);
+    assert_eq!((expired.reason(), expired.outcome()), expected);
     client.append(&aged(5), &["ada:2"]).await.unwrap();
     assert_eq!(client.stored("orders").await, ["2"]);
     node.stop().await;
@@ -260,5 +264,69 @@ async fn a_full_queue_refuses_its_part_and_a_repetition_completes_the_call() {
         .unwrap();
     let appended = client.append(&producer, &texts).await.unwrap();
     assert_eq!(places(&appended), [(5, 1, false), (0, 0, true)]);
+    node.stop().await;
+}
+
+#[tokio::test]
+async fn a_repetition_finds_its_records_in_the_queue_that_they_have_filled() {
+    let (node, client, producer) = start(&[]).await;
+    Queue::create(&node, "orders", &[("quipu.share.max.length", "1")]).await;
+    let first = client.append(&producer, &["ada:1"]).await.unwrap();
+    let error = client
+        .append(&first.producer, &["ada:2"])
+        .await
+        .unwrap_err();
+    let expected = (ErrorReason::QueueFull, Outcome::Definite);
+    assert_eq!((error.reason(), error.outcome()), expected);
+    let again = client.append(&producer, &["ada:1"]).await.unwrap();
+    assert_eq!(places(&again), [(5, 0, true)]);
+    for texts in [&["ada:other"][..], &["ada:1", "ada:2"]] {
+        let other = client.append(&producer, texts).await;
+        assert_eq!(reason(other), ErrorReason::ProducerFenced);
+    }
+    assert_eq!(client.stored("orders").await, ["1"]);
+    node.stop().await;
+}
+
+#[tokio::test]
+async fn a_repetition_finds_its_records_under_a_setting_that_refuses_them() {
+    let node = Node::start().await;
+    let client = Client::of(&node).await;
+    let mut records = plain(&[&"x".repeat(3000), "ada:1", "bob:2"]);
+    records[0].timestamp_ms = Some(5);
+    // The first record shares partition 5 with the second.
+    records[0].headers.push(v1::Header {
+        key: MESSAGE_ID.to_owned(),
+        value: Some("ada".into()),
+    });
+    for (setting, expected) in [
+        (("max.message.bytes", "2000"), ErrorReason::BatchTooLarge),
+        (("cleanup.policy", "compact"), ErrorReason::InvalidBatch),
+        (
+            ("message.timestamp.before.max.ms", "3600000"),
+            ErrorReason::InvalidTimestamp,
+        ),
+    ] {
+        let topic = setting.0;
+        create(&node, topic, 6, &[("retention.ms", "-1")]).await;
+        let (whole, partial) = (client.producer(topic).await, client.producer(topic).await);
+        let append = async |token: &Bytes, records: &[v1::PlainRecord]| {
+            client.append_records(token, records.to_vec()).await
+        };
+        append(&whole, &records).await.unwrap();
+        append(&partial, &records[2..]).await.unwrap();
+        alter(&node, topic, setting).await;
+
+        let again = append(&whole, &records).await.unwrap();
+        assert_eq!(places(&again), [(5, 0, true), (5, 1, true), (0, 0, true)]);
+        for (token, outcome) in [
+            (&partial, Outcome::Indefinite),
+            (&again.producer, Outcome::Definite),
+        ] {
+            let error = append(token, &records).await.unwrap_err();
+            assert_eq!((error.reason(), error.outcome()), (expected, outcome));
+        }
+        assert_eq!(client.stored(topic).await.len(), 4);
+    }
     node.stop().await;
 }
