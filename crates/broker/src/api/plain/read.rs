@@ -204,7 +204,9 @@ impl<'a> PlainCalls<'a> {
             };
             let mut read = on_leader(request).await??;
             // A deposed leader lacks the newest records. A quorum confirms the latest offset.
-            if read.offsets.end >= read.end {
+            let is_confirmed =
+                matches!(request.from, ReadFrom::Latest) && request.max_wait.is_zero();
+            if read.offsets.end >= read.end && !is_confirmed {
                 let latest = PartitionRead {
                     from: ReadFrom::Latest,
                     max_bytes: 1,
