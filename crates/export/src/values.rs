@@ -1,11 +1,11 @@
 //! Chooses and prepares the decoder for the values of a topic.
 
-use std::{fmt, path::Path, sync::Arc};
+use std::fmt;
 
 use anyhow::{Context, Result, ensure};
-use quipu_columnar::{AvroSchema, Decoder, ProtobufMessage, Schema};
+use quipu_columnar::{Decoder, Schema};
 use quipu_options::{Decode, DecodeArgs, files};
-use quipu_registry::{Registry, ValueDecoder};
+use quipu_registry::ValueDecoder;
 use serde::{Deserialize, Serialize};
 
 /// The kind of a [`Decoder`].
@@ -55,27 +55,11 @@ impl Values {
             args.decode != Decode::Raw || schema.is_none(),
             "--decode raw has no columns for fields: remove --schema"
         );
-        args.check()?;
-        let cannot_use = |path: &Path| format!("cannot use {}", path.display());
-        let decoder = match (
-            args.decode,
-            &args.avro_schema,
-            &args.protobuf_schema,
-            &args.registry,
-        ) {
-            (_, Some(path), ..) => {
-                let schema = AvroSchema::parse(&files::read(path)?, &[]);
-                Decoder::Avro(Arc::new(schema.with_context(|| cannot_use(path))?)).into()
-            }
-            (_, _, Some(path), _) => {
-                let name = args.protobuf_message.as_deref();
-                let message = ProtobufMessage::find(&files::read_bytes(path)?, name);
-                Decoder::Protobuf(message.with_context(|| cannot_use(path))?).into()
-            }
-            (Decode::Raw, ..) => Decoder::Raw.into(),
-            (Decode::Json, ..) | (.., None) => Decoder::Json.into(),
-            (.., Some(url)) => Arc::new(Registry::new(url)?).into(),
+        let without_schema = match args.decode {
+            Decode::Raw => Decoder::Raw,
+            _ => Decoder::Json,
         };
+        let decoder = args.schema_decoder(true)?.unwrap_or(without_schema.into());
         Ok(Self {
             decoder,
             schema,

@@ -46,7 +46,15 @@ const ALLOWED_DEPENDENCIES: [(&str, &[&str]); 32] = [
         "quipu-console",
         &["quipu-client", "quipu-registry", "quipu-model"],
     ),
-    ("quipu-options", &["quipu-client", "quipu-model"]),
+    (
+        "quipu-options",
+        &[
+            "quipu-client",
+            "quipu-decode",
+            "quipu-registry",
+            "quipu-model",
+        ],
+    ),
     ("quipu-columnar", &["quipu-decode", "quipu-model"]),
     (
         "quipu-export",

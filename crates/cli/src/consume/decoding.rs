@@ -1,12 +1,11 @@
 //! Decodes Avro and Protobuf before `quipu consume` prints them.
 
-use std::{env, path::Path, sync::Arc};
+use std::env;
 
-use anyhow::{Context, Result, bail, ensure};
+use anyhow::{Result, ensure};
 use quipu_client::ConsumerBatch;
-use quipu_decode::{AvroSchema, Decoder, ProtobufMessage};
-use quipu_options::{Decode, DecodeArgs, files};
-use quipu_registry::{Registry, ValueDecoder};
+use quipu_options::{Decode, DecodeArgs};
+use quipu_registry::ValueDecoder;
 
 use crate::{format::Format, table::escape};
 
@@ -24,34 +23,15 @@ impl Decoding {
         // A variable must not change the bytes that scripts copy with the other formats.
         let is_named = matches!(args.decode, Decode::Avro | Decode::Protobuf);
         let is_wanted = has_flag || is_named || format == Format::Text;
-        let registry = args.registry.as_ref().filter(|_| is_wanted);
         ensure!(
             args.schema.is_none() && !args.infer_types && args.decode != Decode::Json,
             "--schema, --infer-types and --decode json work only with --format arrow"
         );
-        args.check()?;
-        let cannot_use = |path: &Path| format!("cannot use {}", path.display());
-        let decoder = match (
-            args.decode,
-            &args.avro_schema,
-            &args.protobuf_schema,
-            registry,
-        ) {
-            (_, Some(path), ..) => {
-                let schema = AvroSchema::parse(&files::read(path)?, &[]);
-                Some(Decoder::Avro(Arc::new(schema.with_context(|| cannot_use(path))?)).into())
-            }
-            (_, _, Some(path), _) => {
-                let name = args.protobuf_message.as_deref();
-                let message = ProtobufMessage::find(&files::read_bytes(path)?, name);
-                Some(Decoder::Protobuf(message.with_context(|| cannot_use(path))?).into())
-            }
-            (Decode::Raw, ..) if has_flag => {
-                bail!("--decode raw uses no schema: remove one of the options")
-            }
-            (Decode::Raw, ..) | (.., None) => None,
-            (.., Some(url)) => Some(Arc::new(Registry::new(url)?).into()),
-        };
+        let decoder = args.schema_decoder(is_wanted)?;
+        ensure!(
+            args.decode != Decode::Raw || !has_flag,
+            "--decode raw uses no schema: remove one of the options"
+        );
         Ok(Self {
             decoder,
             has_warned: false,

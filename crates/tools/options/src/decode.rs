@@ -1,9 +1,16 @@
 //! The options that decode the values of records.
 
-use std::path::PathBuf;
+use std::{
+    path::{Path, PathBuf},
+    sync::Arc,
+};
 
-use anyhow::{Result, ensure};
+use anyhow::{Context, Result, ensure};
 use clap::{Args, ValueEnum};
+use quipu_decode::{AvroSchema, Decoder, ProtobufMessage};
+use quipu_registry::{Registry, ValueDecoder};
+
+use crate::files;
 
 const HEADING: &str = "Decoding options";
 
@@ -49,8 +56,33 @@ pub enum Decode {
 }
 
 impl DecodeArgs {
+    /// Returns the decoder for a schema file, or else for the registry if `uses_registry` is set.
+    /// Returns `None` if the values are JSON or raw.
+    pub fn schema_decoder(&self, uses_registry: bool) -> Result<Option<ValueDecoder>> {
+        self.check()?;
+        let cannot_use = |path: &Path| format!("cannot use {}", path.display());
+        if let Some(path) = &self.avro_schema {
+            let schema = AvroSchema::parse(&files::read(path)?, &[]);
+            let schema = schema.with_context(|| cannot_use(path))?;
+            return Ok(Some(Decoder::Avro(Arc::new(schema)).into()));
+        }
+        if let Some(path) = &self.protobuf_schema {
+            let name = self.protobuf_message.as_deref();
+            let message = ProtobufMessage::find(&files::read_bytes(path)?, name);
+            let message = message.with_context(|| cannot_use(path))?;
+            return Ok(Some(Decoder::Protobuf(message).into()));
+        }
+        let has_no_schema = matches!(self.decode, Decode::Raw | Decode::Json);
+        match &self.registry {
+            Some(url) if uses_registry && !has_no_schema => {
+                Ok(Some(Arc::new(Registry::new(url)?).into()))
+            }
+            _ => Ok(None),
+        }
+    }
+
     /// Fails if `--decode` contradicts a schema file, or lacks its schema.
-    pub fn check(&self) -> Result<()> {
+    fn check(&self) -> Result<()> {
         for (encoding, name, file) in [
             (Decode::Avro, "avro", &self.avro_schema),
             (Decode::Protobuf, "protobuf", &self.protobuf_schema),
