@@ -159,3 +159,9 @@ fn spaces_can_follow_a_closing_quote() {
     let found = parse("a,b\n\"x,\" ,\"y\" \r\n", &CsvArgs::default());
     assert_eq!(found, [r#"2 - {"a":"x, ","b":"y "}"#]);
 }
+
+#[test]
+fn a_padded_table_is_trimmed_inside_quotes_unless_a_space_precedes_them() {
+    let found = parse("a, b, c\n\" x \",\" y \", \" z \"\n", &CsvArgs::default());
+    assert_eq!(found, [r#"2 - {"a":"x","b":"y","c":" z "}"#]);
+}
