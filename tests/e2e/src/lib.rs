@@ -22,10 +22,15 @@ use std::{
     io::Write,
     path::{Path, PathBuf},
     process::{Command, Output, Stdio},
-    sync::OnceLock,
+    sync::{OnceLock, mpsc},
+    thread,
+    time::Duration,
 };
 
-use anyhow::{Context, Result, ensure};
+use anyhow::{Context, Result, bail, ensure};
+
+/// The maximum time of a command. It is far more than needed, even on a busy machine.
+const COMMAND_TIMEOUT: Duration = Duration::from_mins(5);
 
 /// Returns the root directory of the repository.
 pub fn repository() -> PathBuf {
@@ -70,8 +75,17 @@ pub fn built(program: &str) -> Result<PathBuf> {
 /// Runs a command with `input` as its standard input and waits until it exits.
 ///
 /// # Errors
-/// Returns an error if the command can't be started. The exit status is part of the output.
+/// Returns an error if the command can't be started, or if it hangs. The exit status is part of the
+/// output.
 pub fn run(command: &mut Command, input: &[u8]) -> Result<Output> {
+    run_within(command, input, COMMAND_TIMEOUT)
+}
+
+/// Like [`run`], but kills the command after `limit`.
+///
+/// # Errors
+/// Returns an error if the command can't be started, or if it was killed.
+pub fn run_within(command: &mut Command, input: &[u8], limit: Duration) -> Result<Output> {
     let mut child = command
         .stdin(Stdio::piped())
         .stdout(Stdio::piped())
@@ -81,10 +95,20 @@ pub fn run(command: &mut Command, input: &[u8]) -> Result<Output> {
     let input = input.to_vec();
     // A write error means that the process has exited without reading all of its input. The test
     // decides whether this is correct.
-    let writer = std::thread::spawn(move || drop(stdin.write_all(&input)));
-    let output = child.wait_with_output()?;
-    writer.join().expect("the writer does not panic");
-    Ok(output)
+    thread::spawn(move || drop(stdin.write_all(&input)));
+    let (id, (sender, ended)) = (child.id().to_string(), mpsc::channel());
+    thread::spawn(move || drop(sender.send(child.wait_with_output())));
+    if let Ok(output) = ended.recv_timeout(limit) {
+        return Ok(output?);
+    }
+    Command::new("kill").args(["-s", "KILL", &id]).status()?;
+    // Children of the command can keep its output open.
+    let killed = ended.recv_timeout(Duration::from_secs(10)).ok();
+    let errors = killed.and_then(Result::ok).map(|it| it.stderr);
+    bail!(
+        "{command:?} did not end within {limit:?}: {}",
+        String::from_utf8_lossy(&errors.unwrap_or_default())
+    )
 }
 
 /// Creates a temporary directory on the disk of the build, because `/tmp` may be in memory.

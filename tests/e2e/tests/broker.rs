@@ -334,3 +334,11 @@ fn node_spreads_partitions_over_its_directories_and_needs_all_of_them() -> Resul
         .iter()
         .try_for_each(|topic| check_records(&broker, topic, 0..200))
 }
+
+#[test]
+fn a_command_that_hangs_fails_its_test() {
+    let mut command = Command::new("sleep");
+    let limit = std::time::Duration::from_millis(50);
+    let error = quipu_tests::run_within(command.arg("1000"), b"", limit).unwrap_err();
+    assert!(error.to_string().contains("did not end within"), "{error}");
+}
