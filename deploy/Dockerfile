@@ -2,6 +2,8 @@
 #
 # Build the image:
 #   deploy/build-static && docker build -t quipu -f deploy/Dockerfile target/image
+# With `--build-arg QUIPU_BUILD_COMMIT=HASH`, a label names the commit. The program finds its commit
+# with git, or in a variable of that name.
 # Create the certificates and run a single node, which does not get the volume with the CA's key:
 #   docker run --rm -v quipu-ca:/certs -v quipu-node:/certs/nodes/localhost \
 #     quipu cert init /certs --node localhost
@@ -13,6 +15,10 @@
 # There is no HEALTHCHECK, because the right check depends on the environment. See
 # deploy/compose.yaml and deploy/helm/quipu.
 FROM scratch
+ARG QUIPU_BUILD_COMMIT=""
+LABEL org.opencontainers.image.title="Quipu" \
+      org.opencontainers.image.version="0.1.0" \
+      org.opencontainers.image.revision="$QUIPU_BUILD_COMMIT"
 COPY quipu quipu-export /
 COPY licenses /usr/share/doc/quipu
 # The roots verify the servers of webhooks, token issuers and object stores.

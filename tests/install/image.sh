@@ -5,6 +5,7 @@
 try_image() {
   local root entry_point user environment
   require "the image is built" build_image || return 0
+  check "its labels name the version and the commit" has_release_labels
   check "it has Mozilla's CA roots" has_public_root
   # An engine provides /etc/hosts. The programs must not depend on the modules in nsswitch.conf.
   echo "127.0.0.1 localhost" >"$root/etc/hosts"
@@ -24,7 +25,7 @@ image_setting() { private_buildah inspect --type image quipu | jq --raw-output "
 
 build_image() {
   debian_program buildah &&
-    quietly private_buildah build --isolation chroot --tag quipu \
+    quietly private_buildah build --isolation chroot --tag quipu --build-arg QUIPU_BUILD_COMMIT=0123abcd \
       --file "$repository/deploy/Dockerfile" "$repository/target/image" &&
     root=$(private_buildah mount "$(private_buildah from --pull-never quipu)") || return 1
   entry_point=$(image_setting 'Entrypoint[0]')
@@ -33,6 +34,12 @@ build_image() {
   mkdir -p "$root/proc" "$root/dev"
   # Every engine provides these devices. The static programs read their random numbers from them.
   mknod -m 666 "$root/dev/random" c 1 8 && mknod -m 666 "$root/dev/urandom" c 1 9
+}
+
+has_release_labels() {
+  local label='Labels["org.opencontainers.image.'
+  [ "quipu $(image_setting "${label}version\"]")" = "$("$root/quipu" -V)" ] &&
+    [ "$(image_setting "${label}revision\"]")" = 0123abcd ]
 }
 
 has_public_root() {

@@ -397,6 +397,7 @@ fn services(
             statistics: Statistics::new(
                 config.directories().cloned().collect(),
                 config.events.clone(),
+                config.commit,
                 node().now(),
             ),
         }),

@@ -95,6 +95,9 @@ pub struct BrokerConfig {
     /// The recent warnings and errors that clients can request. The node only reads this log. The
     /// program that starts the node must fill it.
     pub events: EventLog,
+    /// The commit of the program that starts the node, for the log and the metrics. A constant in
+    /// this crate would rebuild it for each commit.
+    pub commit: Option<&'static str>,
     /// `None` makes the node insecure: it uses plaintext and allows every client everything.
     pub security: Option<SecurityConfig>,
 }
@@ -133,6 +136,7 @@ impl BrokerConfig {
             first_bucket: None,
             bucket_key: None,
             events: EventLog::default(),
+            commit: None,
             security: None,
         }
     }

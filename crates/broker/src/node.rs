@@ -31,6 +31,7 @@ use crate::{
     rejoin::resolve_identity,
     sampler,
     startup::{BootstrapConfig, StartError, Startup},
+    statistics::VERSION,
 };
 
 /// The addresses on which a node listens.
@@ -204,6 +205,8 @@ impl Broker {
             http = %self.addresses.http,
             partitions = self.recovery.partitions,
             recovery_ms = self.recovery.took_ms,
+            version = VERSION,
+            commit = services.sampler.statistics.commit,
             "the broker is up"
         );
         Ok(self)

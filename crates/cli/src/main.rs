@@ -58,6 +58,11 @@ use quipu_options::{AnyOrder, ExportArgs, LogArgs, connect, exit, files};
 #[global_allocator]
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
+/// Empty if the build does not know its commit.
+const COMMIT: &str = env!("BUILT_COMMIT");
+/// The version, and the commit in parentheses if it is known.
+const RELEASE: &str = env!("BUILT_RELEASE");
+
 const EXAMPLES: &str = "\
 Examples:
   quipu dev
@@ -69,7 +74,8 @@ Each command has its own examples: quipu COMMAND --help";
 
 /// A distributed, partitioned, append-only log
 #[derive(Debug, Parser)]
-#[command(name = "quipu", version, max_term_width = 110, after_help = EXAMPLES)]
+#[command(name = "quipu", version, long_version = RELEASE)]
+#[command(max_term_width = 110, after_help = EXAMPLES)]
 struct Cli {
     #[command(flatten)]
     log: LogArgs,

@@ -210,6 +210,7 @@ fn broker_config(
     warn_if_open(&config, settings);
     config.membership = membership;
     config.events = crate::logging::EVENTS.clone();
+    config.commit = Some(crate::COMMIT).filter(|it| !it.is_empty());
     config.rack = settings.rack.clone().unwrap_or_default();
     config
         .advertised_grpc
@@ -295,7 +296,7 @@ async fn serve(
         _ = signals.next() => return Ok(()),
     };
     if let Some(console) = console.config(broker.advertised_grpc(), ca, registry) {
-        broker.attach_console(quipu_console::router(console));
+        broker.attach_console(quipu_console::router(console, crate::RELEASE));
     }
     for (index, listener) in kafka.into_iter().enumerate() {
         broker.attach(|api| match named.get(index) {

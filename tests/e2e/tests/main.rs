@@ -35,4 +35,5 @@ mod readme;
 mod rebalance;
 mod roles;
 mod security;
+mod version;
 mod worker;

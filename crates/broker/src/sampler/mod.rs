@@ -149,6 +149,7 @@ fn take_sample(sampler: &Sampler) -> Sample {
         at: Instant::now(),
         now: sampler.node.now(),
         started_at: statistics.started_at,
+        commit: statistics.commit,
         machine: MachineUsage::read(&statistics.directories),
         transferred: sampler.metrics.transferred(),
         produce_latencies: sampler.metrics.produce_latencies(),

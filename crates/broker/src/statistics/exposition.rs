@@ -199,9 +199,9 @@ impl Collector for Sample {
                 value(self),
             )?;
         }
-        let version = [([("version", VERSION)], 1.0)];
-        let help = "Always 1. The label contains the version of the broker";
-        encode_family(&mut encoder, "quipu_build_info", help, version)?;
+        let build = [("version", VERSION), ("commit", self.commit.unwrap_or(""))];
+        let help = "Always 1. The labels contain the version of the broker, and its commit if that is known";
+        encode_family(&mut encoder, "quipu_build_info", help, [(build, 1.0)])?;
         self.encode_topics(&mut encoder)?;
         self.encode_groups(&mut encoder)?;
         self.encode_end_to_end(&mut encoder)
@@ -340,6 +340,7 @@ mod tests {
             at: Instant::now(),
             now: TimestampMs::new(1),
             started_at: TimestampMs::new(1),
+            commit: None,
             machine: MachineUsage::read(&[".".into()]),
             transferred: Transferred::default(),
             produce_latencies: latencies.counts(),

@@ -26,6 +26,7 @@ pub(crate) use self::{
     history::{History, SAMPLE_INTERVAL_MS},
     lags::{GroupLag, Lags, PartitionProgress},
     machine::MachineUsage,
+    report::VERSION,
     sample::{PartitionSample, Sample, TopicSample},
 };
 pub use self::{
@@ -43,6 +44,7 @@ const MIN_RATE_WINDOW: Duration = Duration::from_secs(5);
 #[derive(Debug)]
 pub(crate) struct Statistics {
     pub(crate) started_at: TimestampMs,
+    pub(crate) commit: Option<&'static str>,
     pub(crate) directories: Vec<PathBuf>,
     pub(crate) events: EventLog,
     pub(crate) clients: ClientTraffic,
@@ -56,9 +58,15 @@ pub(crate) struct Statistics {
 }
 
 impl Statistics {
-    pub(crate) fn new(directories: Vec<PathBuf>, events: EventLog, now: TimestampMs) -> Self {
+    pub(crate) fn new(
+        directories: Vec<PathBuf>,
+        events: EventLog,
+        commit: Option<&'static str>,
+        now: TimestampMs,
+    ) -> Self {
         Self {
             started_at: now,
+            commit,
             directories,
             events,
             clients: ClientTraffic::default(),

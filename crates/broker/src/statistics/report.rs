@@ -13,7 +13,7 @@ use super::{
 };
 
 /// The version of the broker.
-pub(super) const VERSION: &str = env!("CARGO_PKG_VERSION");
+pub(crate) const VERSION: &str = env!("CARGO_PKG_VERSION");
 
 /// Selects statistics. The default selects everything except the figures of single partitions.
 #[derive(Clone, Copy, Debug, Default)]

@@ -17,6 +17,7 @@ pub(crate) struct Sample {
     pub(crate) at: Instant,
     pub(crate) now: TimestampMs,
     pub(crate) started_at: TimestampMs,
+    pub(crate) commit: Option<&'static str>,
     pub(crate) machine: MachineUsage,
     pub(crate) transferred: Transferred,
     pub(crate) produce_latencies: LatencyCounts,

@@ -38,8 +38,9 @@ use self::visit::Console;
 ///
 /// The console connects to the cluster at its first request. If a request has a
 /// [`Principal`](quipu_model::acl::Principal) as an extension, the pages show it as the user.
-pub fn router(config: ConsoleConfig) -> Router {
-    let console = Arc::new(Console::new(config));
+/// Each page shows `release`, the version and the commit of the program that serves it.
+pub fn router(config: ConsoleConfig, release: &'static str) -> Router {
+    let console = Arc::new(Console::new(config, release));
     pages::routes()
         .nest("/api/v1", api::routes())
         .merge(api::management_routes())

@@ -25,6 +25,7 @@ const MAX_READERS: usize = 4;
 #[derive(Debug)]
 pub(crate) struct Console {
     pub(crate) config: ConsoleConfig,
+    pub(crate) release: &'static str,
     connections: Connections,
     readers: Semaphore,
     /// Two redrives at the same time would both send the same dead letters.
@@ -32,9 +33,10 @@ pub(crate) struct Console {
 }
 
 impl Console {
-    pub(crate) fn new(config: ConsoleConfig) -> Self {
+    pub(crate) fn new(config: ConsoleConfig, release: &'static str) -> Self {
         Self {
             config,
+            release,
             connections: Connections::default(),
             readers: Semaphore::new(MAX_READERS),
             redriving: Mutex::default(),

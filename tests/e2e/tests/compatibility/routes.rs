@@ -16,13 +16,14 @@ use quipu_tests::{Broker, Launch, compatibility::Snapshot, repository, scratch};
 /// Returns all strings that may be paths. A router lists its paths only in its debug output, and
 /// the router of the broker is private.
 fn candidates(broker: &Broker) -> Result<BTreeSet<String>> {
-    let console = quipu_console::router(ConsoleConfig {
+    let config = ConsoleConfig {
         mode: Mode::Full,
         cluster: broker.grpc().into(),
         hosts: Vec::new(),
         trace_url: None,
         registry: None,
-    });
+    };
+    let console = quipu_console::router(config, "");
     let source = fs::read_to_string(repository().join("crates/broker/src/http.rs"))?;
     let text = format!("{console:?}{source}");
     let strings = text.split('"');

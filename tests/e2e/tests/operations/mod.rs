@@ -68,7 +68,7 @@ fn until(cluster: &Cluster, command: &str, holds: impl Fn(&Value) -> bool) {
 }
 
 #[track_caller]
-fn eventually(expected: &str, holds: impl Fn() -> bool) {
+pub(crate) fn eventually(expected: &str, holds: impl Fn() -> bool) {
     let deadline = Instant::now() + Duration::from_secs(120);
     while !holds() {
         assert!(

@@ -34,6 +34,7 @@ pub(super) fn page(visit: &Visit, section: &str, title: &str, content: Markup) -
         @if !visit.allows(Mode::Full) {
             span title="Start the node with --console full to make changes" { "Read-only" }
         }
+        span #release title="The release of the node that serves this page" { "Quipu " (visit.console.release) }
     };
     Ok(Html(frame(section, title, note, content).into_string()))
 }
