@@ -212,7 +212,7 @@ pub(crate) fn is_of_stream(error: &quipu_client::Error, group: &GroupStatistics)
     error.is(ErrorReason::UnknownGroup) && !group.queue && group.partitions.is_empty()
 }
 
-pub(crate) async fn groups(visit: &Visit) -> Result<Listing<GroupRow>> {
+pub(crate) async fn groups(visit: &Visit, owners: &Owners) -> Result<Listing<GroupRow>> {
     let listed = async { Ok(visit.admin().list_groups().await?) };
     let (mut listed, report) = try_join!(listed, visit.report("", ""))?;
     let (mut rows, statistics) = (group_rows(&report), report.statistics);
@@ -229,7 +229,8 @@ pub(crate) async fn groups(visit: &Visit) -> Result<Listing<GroupRow>> {
         members: Some(group.members),
         ..GroupRow::default()
     }));
-    Listing::new(rows, &statistics.missing_nodes, &visit.params)
+    let owner = |row: &GroupRow| owners.name(&row.topic);
+    Listing::with_aliases(rows, &statistics.missing_nodes, &visit.params, owner)
 }
 
 pub(crate) async fn queues(visit: &Visit, owners: &Owners) -> Result<Listing<GroupRow>> {

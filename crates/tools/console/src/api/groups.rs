@@ -26,7 +26,7 @@ struct SetOffsets {
 }
 
 pub(super) async fn list(visit: Visit) -> Result<Response> {
-    reply(views::groups(&visit).await?)
+    reply(views::groups(&visit, &visit.owners().await?).await?)
 }
 
 pub(super) async fn queues(visit: Visit) -> Result<Response> {

@@ -30,8 +30,8 @@ pub(super) async fn list(visit: Visit) -> Page {
     ];
     let row = |row: &GroupRow| {
         html! {
-            td { a href=(links::dead_letters(&row.topic, &row.group)) { (row.group) } }
-            td { (row.topic) }
+            td { a href=(links::dead_letters(&row.topic, &row.group)) { (format::name(&row.group)) } }
+            td { (format::name(&row.topic)) }
             td.number { (format::count(row.dead_letters)) }
         }
     };

@@ -146,7 +146,7 @@ fn binding(it: &AmqpBinding) -> Markup {
 fn queue(it: &AmqpQueue) -> Markup {
     html! {
         (cells(&[&it.vhost, &it.name]))
-        td.key { @if it.topic.is_empty() { "memory of node " (it.node) } @else { a href=(links::topic(&it.topic)) { (it.topic) } } }
+        td.key { @if it.topic.is_empty() { "memory of node " (it.node) } @else { a href=(links::topic(&it.topic)) { (format::name(&it.topic)) } } }
         (count(it.waiting))
         (count(it.locked))
         (count(it.consumers.map(u64::from)))

@@ -26,7 +26,8 @@ pub(super) const SERIES: [Series; 2] = [Series::LagSeconds, Series::Lag];
 const RETENTION_WARNING: f64 = 0.8;
 
 pub(super) async fn list(visit: Visit) -> Page {
-    let listing = views::groups(&visit).await?;
+    let owners = visit.owners().await?;
+    let listing = views::groups(&visit, &owners).await?;
     let columns = [
         text("Group").by("name"),
         text("Topic"),
@@ -38,8 +39,7 @@ pub(super) async fn list(visit: Visit) -> Page {
         number("Lost").by("lost"),
         number("Members").by("members"),
     ];
-    let row =
-        |group: &GroupRow| html! { (cells(group)) td.number { (group.members.unwrap_or(0)) } };
+    let row = |group: &GroupRow| html! { (cells(group, owners.label(&group.topic))) td.number { (group.members.unwrap_or(0)) } };
     let empty = html! { p { "There are no consumer groups yet." } (layout::commands("quipu consume orders --group billing")) };
     let content = table::list(&visit.params, &listing, &columns, row, empty);
     layout::page(&visit, "/groups", "Consumer groups", content)
@@ -59,11 +59,11 @@ pub(super) fn short_table(label: &str, groups: &[GroupRow]) -> Markup {
     table::table(
         label,
         &columns,
-        html! { @for group in groups { tr { (cells(group)) } } },
+        html! { @for group in groups { tr { (cells(group, None)) } } },
     )
 }
 
-fn cells(row: &GroupRow) -> Markup {
+fn cells(row: &GroupRow, owner: Option<&str>) -> Markup {
     html! {
         td {
             @if row.is_queue {
@@ -72,7 +72,10 @@ fn cells(row: &GroupRow) -> Markup {
                 a href=(links::group(&row.group)) { (row.group) }
             }
         }
-        td { @if !row.topic.is_empty() && !row.volatile { a href=(links::topic(&row.topic)) { (format::name(&row.topic)) } } }
+        td {
+            @if !row.topic.is_empty() && !row.volatile { a href=(links::topic(&row.topic)) { (format::name(&row.topic)) } }
+            @if let Some(owner) = owner { " " span.muted { (owner) } }
+        }
         td.number { (format::seconds(row.lag_seconds)) }
         td.number { (format::count(row.lag)) }
         td.nowrap {
@@ -128,7 +131,7 @@ pub(super) async fn page(visit: Visit, Path(group): Path<String>) -> Page {
         .sum();
     let described = match (described, &statistics.groups[..]) {
         (Err(error), [stream]) if views::is_of_stream(&error, stream) => {
-            return stream_page(&visit, stream, lost, charts);
+            return stream_page(&visit, stream, lost, charts).await;
         }
         (described, _) => described?,
     };
@@ -168,9 +171,11 @@ pub(super) async fn page(visit: Visit, Path(group): Path<String>) -> Page {
     layout::page(&visit, "/groups", &format!("Group {group}"), content)
 }
 
-fn stream_page(visit: &Visit, group: &GroupStatistics, lost: u64, charts: Markup) -> Page {
+async fn stream_page(visit: &Visit, group: &GroupStatistics, lost: u64, charts: Markup) -> Page {
+    let owners = visit.owners().await?;
+    let key = owners.name(&group.topic).unwrap_or(&group.topic);
     let content = html! {
-        p.controls { a.button href=(links::topic(&group.topic)) { "Redis stream " (group.topic) } }
+        p.controls { a.button href=(links::topic(&group.topic)) { "Redis stream " (key) } }
         (layout::live("progress", html! {
             (layout::figures(&[
                 ("Lag in time", format::seconds(group.lag_seconds)),

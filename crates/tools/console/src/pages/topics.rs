@@ -36,7 +36,7 @@ pub(super) async fn list(visit: Visit) -> Page {
         text("Topic").by("name"),
         number("Partitions").by("partitions"),
         number("Records").by("records"),
-        number("Size").by("size_bytes"),
+        number("On disk").by("size_bytes"),
         number("Records in").by("records_per_second"),
         number("Groups").by("groups"),
         number("Lag").by("lag"),
@@ -68,6 +68,11 @@ pub(super) async fn list(visit: Visit) -> Page {
     layout::page(&visit, "/topics", "Topics", content)
 }
 
+/// No client may read the topic in which another topic keeps its scheduled records.
+fn is_readable(topic: &str) -> bool {
+    !topic.starts_with(TopicName::SCHEDULE_PREFIX)
+}
+
 /// Frames one page of a topic. `tab` is the end of its address.
 pub(super) fn with_tabs(visit: &Visit, topic: &str, tab: &str, content: Markup) -> Page {
     let tabs = [
@@ -77,11 +82,9 @@ pub(super) fn with_tabs(visit: &Visit, topic: &str, tab: &str, content: Markup) 
         ("/schedules", "Schedules"),
         ("/settings", "Settings"),
     ];
-    // No client may read the records of such a topic.
-    let is_closed = topic.starts_with(TopicName::SCHEDULE_PREFIX);
     let tabs = tabs
         .into_iter()
-        .filter(|(end, _)| !(is_closed && *end == "/records"));
+        .filter(|(end, _)| *end != "/records" || is_readable(topic));
     let content = html! {
         nav.tabs aria-label="Topic" {
             @for (end, name) in tabs {
@@ -155,7 +158,7 @@ pub(super) async fn partitions(visit: Visit, TopicPath(topic): TopicPath<String>
     let row = |it: &PartitionRow| {
         html! {
             td.number {
-                @if visit.allows(Mode::Read) {
+                @if visit.allows(Mode::Read) && is_readable(&topic) {
                     a href={ (links::records(&topic)) "?partition=" (it.partition) } { (it.partition) }
                 } @else { (it.partition) }
             }
