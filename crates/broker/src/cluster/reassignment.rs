@@ -189,10 +189,7 @@ impl ReassignmentController {
             for node in missing {
                 // With older metadata, the node may run a replica from before an earlier move. It
                 // would acknowledge entries, and delete them when it learns of that move.
-                if !reconciled.contains_key(node) {
-                    reconciled.insert(*node, self.node.has_reconciled(*node).await);
-                }
-                if reconciled[node] && partition.leader().1 == epoch {
+                if self.has_reconciled(*node, reconciled).await && partition.leader().1 == epoch {
                     partition.add_learner(*node, Self::TIMEOUT).await?;
                 }
             }
@@ -251,6 +248,16 @@ impl ReassignmentController {
             .change(Change::FinishReassignment(finish))
             .await?;
         Ok(true)
+    }
+
+    /// Asks a node once in each pass, whose answers are in `known`.
+    async fn has_reconciled(&self, node: NodeId, known: &mut HashMap<NodeId, bool>) -> bool {
+        if let Some(answer) = known.get(&node) {
+            return *answer;
+        }
+        let answer = self.node.has_reconciled(node).await;
+        known.insert(node, answer);
+        answer
     }
 
     /// Transfers leadership to a replica that stays, which then removes this one. If a leader
@@ -354,6 +361,7 @@ impl ReassignmentController {
     async fn elect_preferred_leaders(&self, agenda: &Agenda) {
         let due = agenda.next_round(self.node.now());
         let deadline = Instant::now() + Self::IDLE_TRANSFER_TIME;
+        let mut reconciled = HashMap::new();
         for (entry, partition) in self.node.table.snapshot().replicas(due) {
             let (topic, key) = (&entry.topic, partition.key());
             let Some(assignment) = topic.assignments.get(key.partition.get() as usize) else {
@@ -375,6 +383,8 @@ impl ReassignmentController {
                 && !disk_full
                 && !self.is_in_maintenance(preferred)
                 && self.may_vote(assignment, partition, preferred)
+                // A node that still starts replicas has no coordinators, and accepts no login.
+                && self.has_reconciled(preferred, &mut reconciled).await
                 && (!partition.is_quiesced() || partition.wake_with_permit(deadline).await)
             {
                 self.queues.drain(key).await;
