@@ -33,6 +33,9 @@ pub(crate) use self::{
 /// The sync of a segment writes whole blocks and metadata, so a smaller append saves nothing.
 const MIN_SAVED_BYTES: u64 = 8 << 10;
 
+/// The unit in which written data is released from the page cache.
+const CACHED_RANGE_BYTES: u64 = 8 << 20;
+
 #[derive(Debug)]
 pub(crate) struct Context {
     /// The partitions of compacted topics. The compactor visits no others.
@@ -102,8 +105,16 @@ impl Context {
         }
     }
 
-    pub(crate) fn start_writeback(&self, file: Arc<dyn DiskFile>, position: Position, len: u64) {
-        self.enqueue(Task::Writeback(file, position, len));
+    /// Queues a written range for writeback, and later for its release from the page cache.
+    pub(crate) fn queue_writeback(&self, file: &Arc<dyn DiskFile>, position: Position, len: u64) {
+        self.wal
+            .queue_writeback((Arc::downgrade(file), position, len));
+        let [from, to] =
+            [position.get(), position.get() + len].map(|at| at - at % CACHED_RANGE_BYTES);
+        if from < to {
+            let range = (Arc::downgrade(file), Position::new(from), to - from);
+            self.enqueue(Task::Cached(range));
+        }
     }
 
     /// Records the damage of a partition in a file, so that it is known after a restart.

@@ -5,18 +5,15 @@ use std::sync::{
     atomic::{AtomicBool, Ordering},
 };
 
-use quipu_model::{PartitionKey, Position};
+use quipu_model::PartitionKey;
 
-use crate::{
-    context::RemovedDir,
-    io::{DiskFile, WorkerHandle},
-};
+use crate::{context::RemovedDir, io::WorkerHandle, wal::WrittenRange};
 
 /// A background task.
 #[derive(Debug)]
 pub(crate) enum Task {
     Checkpoint,
-    Writeback(Arc<dyn DiskFile>, Position, u64),
+    Cached(WrittenRange),
     EmptyDir(RemovedDir),
     MarkDamaged(PartitionKey),
     Stop,

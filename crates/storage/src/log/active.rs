@@ -28,8 +28,8 @@ const MAX_ALLOCATION_BYTES: u64 = 32 << 20;
 pub(super) const FS_BLOCK_BYTES: u64 = 4096;
 
 /// Writeback starts early for each full range of this size, so that the sync of a checkpoint has
-/// little left to do.
-const WRITEBACK_BYTES: u64 = 8 << 20;
+/// little left to do. A flush can wait for one range, and smaller ones need more disk operations.
+const WRITEBACK_BYTES: u64 = 256 << 10;
 
 /// A batch that is ready to be written: its first bytes with the base offset and leader epoch, and
 /// the unchanged rest. The replay of a reference knows only the header.
@@ -85,7 +85,7 @@ impl ActiveSegment {
             allocated,
             max_bytes,
             next_index_at: len,
-            written_back: len,
+            written_back: len - len % WRITEBACK_BYTES,
             pending: Vec::new(),
             len,
             max_timestamp,

@@ -140,7 +140,7 @@ impl PartitionLog {
             self.submit(&mut inner, records, done)?;
             write(&mut inner)?;
         }
-        self.start_writeback(&mut inner);
+        self.queue_writeback(&mut inner);
         Ok(())
     }
 
@@ -361,12 +361,12 @@ impl PartitionLog {
         record
     }
 
-    fn start_writeback(&self, inner: &mut Inner) {
+    fn queue_writeback(&self, inner: &mut Inner) {
         if let Some(active) = &mut inner.core.active
             && let Some((position, len)) = active.take_writeback()
         {
             self.context
-                .start_writeback(Arc::clone(&active.segment.file), position, len);
+                .queue_writeback(&active.segment.file, position, len);
         }
     }
 }

@@ -4,19 +4,18 @@ use std::{
     collections::VecDeque,
     io,
     sync::{
-        Arc, Weak,
+        Arc,
         atomic::Ordering,
         mpsc::{self, TryRecvError},
     },
     time::Duration,
 };
 
-use quipu_model::Position;
-
 use super::{Partitions, checkpoint, scrub::Scrubber};
 use crate::{
     context::{Context, Task},
-    io::{DiskFile, Schedule, Worker},
+    io::{Schedule, Worker},
+    wal::WrittenRange,
 };
 
 /// The worker that runs checkpoints and other background tasks.
@@ -35,11 +34,7 @@ impl Worker for Housekeeper {
         let context = &self.context;
         match self.tasks.try_recv() {
             Ok(Task::Stop) | Err(TryRecvError::Disconnected) => return Schedule::Never,
-            Ok(Task::Writeback(file, position, len)) => {
-                file.start_writeback(position, len);
-                let range = (Arc::downgrade(&file), position, len);
-                self.cached.add(range, context.config.cached_bytes);
-            }
+            Ok(Task::Cached(range)) => self.cached.add(range, context.config.cached_bytes),
             Ok(task) => run_task(task, context, &self.partitions),
             Err(TryRecvError::Empty) => {
                 let now = context.clock.monotonic();
@@ -82,18 +77,14 @@ pub(super) fn start(context: &Arc<Context>, partitions: &Partitions) -> io::Resu
 /// the log.
 #[derive(Default)]
 struct CachedRanges {
-    ranges: VecDeque<CachedRange>,
+    ranges: VecDeque<WrittenRange>,
     bytes: u64,
 }
-
-/// The reference to the file is weak, so that a deleted segment is closed and its disk space is
-/// released.
-type CachedRange = (Weak<dyn DiskFile>, Position, u64);
 
 impl CachedRanges {
     /// Adds a range. If the total exceeds the limit, evicts the oldest ranges. New data then reuses
     /// their memory, which is much cheaper than memory that was never used.
-    fn add(&mut self, range: CachedRange, max_bytes: u64) {
+    fn add(&mut self, range: WrittenRange, max_bytes: u64) {
         self.bytes += range.2;
         self.ranges.push_back(range);
         while self.bytes > max_bytes
@@ -122,6 +113,6 @@ fn run_task(task: Task, context: &Arc<Context>, partitions: &Partitions) {
                 log.write_damage_marker();
             }
         }
-        Task::Writeback(..) | Task::Stop => {}
+        Task::Cached(_) | Task::Stop => {}
     }
 }

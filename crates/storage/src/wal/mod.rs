@@ -13,12 +13,14 @@ mod reader;
 mod referenced;
 mod scan;
 mod shared;
+mod writeback;
 mod writer;
 
 pub(crate) use dump::{FileItem, dump_file};
 pub(crate) use metrics::WalMetrics;
 pub(crate) use reader::{ReplayedRecord, UnrecoveredWal};
 pub(crate) use shared::stopped_failure;
+pub(crate) use writeback::WrittenRange;
 
 use std::{
     fmt,
@@ -174,6 +176,11 @@ impl Wal {
         done: Completion,
     ) -> Result<Lsn, StorageFailure> {
         self.shared.submit(records, done)
+    }
+
+    /// Queues a range of a segment for writeback, which the following flushes start.
+    pub(crate) fn queue_writeback(&self, range: WrittenRange) {
+        self.shared.state.lock().writeback.add(range);
     }
 
     /// Returns the LSN of the last submitted record.

@@ -13,6 +13,7 @@ use super::{
     Completion, DIRECTORY, Lsn, ReferencedRange, WalConfig, WalFile, WalRecord,
     format::{FILE_HEADER_LEN, FRAME_HEADER_LEN, frame_len, payload_len},
     metrics::WalMetrics,
+    writeback::Writeback,
 };
 use crate::{
     ReserveError,
@@ -106,6 +107,7 @@ pub(super) struct State {
     /// The files with records, oldest first. The last one is the active file.
     pub(super) live: VecDeque<LiveFile>,
     pub(super) backlog: Backlog,
+    pub(super) writeback: Writeback,
     /// The number of bytes that still fit into the active file.
     pub(super) active_room: u64,
     /// Preallocated files, ordered by their sequence numbers.

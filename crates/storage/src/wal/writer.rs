@@ -183,6 +183,7 @@ impl Writer {
             self.sync_time = took.min(self.sync_time + took / 64);
             Ok(bytes)
         });
+        let referenced_bytes: u64 = ranges().map(|range| range.bytes).sum();
         if let Ok(bytes) = written {
             let metrics = &self.shared.metrics;
             let took = self.shared.clock.monotonic().saturating_sub(started);
@@ -190,7 +191,6 @@ impl Writer {
             metrics.group_bytes.observe(bytes as f64);
             metrics.flush_seconds.observe(took);
             metrics.bytes.inc_by(bytes);
-            let referenced_bytes = ranges().map(|range| range.bytes).sum();
             metrics.referenced_bytes.inc_by(referenced_bytes);
             self.bandwidth
                 .record(started, took, bytes + referenced_bytes);
@@ -204,7 +204,20 @@ impl Writer {
                 .inc_by(i64::from(is_scarce) - i64::from(was_scarce));
             self.marked = false;
         }
-        complete(items, &written.map(|_| ()));
+        complete(items, &written.clone().map(drop));
+        if let Ok(bytes) = written {
+            self.start_writeback(bytes + referenced_bytes);
+        }
+    }
+
+    /// Runs after the completions, so that the disk works while producers send their next batches.
+    fn start_writeback(&self, flushed_bytes: u64) {
+        let due = self.shared.state.lock().writeback.take(flushed_bytes);
+        for (file, position, len) in due {
+            if let Some(file) = file.upgrade() {
+                file.start_writeback(position, len);
+            }
+        }
     }
 
     fn mark(&mut self, lsn: Lsn) {
