@@ -14,8 +14,9 @@ pub struct StoreConfig {
     pub min_split_state_bytes: usize,
     /// Appends are delayed when this many bytes wait for a checkpoint.
     pub wal_max_bytes: u64,
-    /// An append of at least this many bytes is written only to its segment. This saves a write and
-    /// costs a sync. The write-ahead log refers to the batches, and counts them as its own bytes.
+    /// A flush syncs batches in their segments, instead of writing them to the write-ahead log, if
+    /// that saves this many bytes in total and a quarter of them for each segment. The write-ahead
+    /// log refers to the batches, and counts them as its own bytes.
     pub min_referenced_bytes: u64,
     /// The number of recently written bytes that stay in the page cache for readers that follow the
     /// end of the log. Older data is read from the disk. The limit makes writes cheaper, because

@@ -30,9 +30,6 @@ pub(crate) use self::{
     workers::{CompactorHandle, Task},
 };
 
-/// The sync of a segment writes whole blocks and metadata, so a smaller append saves nothing.
-const MIN_SAVED_BYTES: u64 = 8 << 10;
-
 /// The unit in which written data is released from the page cache.
 const CACHED_RANGE_BYTES: u64 = 8 << 20;
 
@@ -89,14 +86,6 @@ impl Context {
     /// Returns whether a checkpoint that frees `bytes` bytes is worth its cost.
     pub(crate) fn reaches_checkpoint_threshold(&self, bytes: u64) -> bool {
         bytes >= self.config.checkpoint_bytes
-    }
-
-    /// See [`StoreConfig::min_referenced_bytes`].
-    pub(crate) fn min_referenced_bytes(&self) -> u64 {
-        match self.wal.is_bandwidth_scarce() {
-            true => self.config.min_referenced_bytes.min(MIN_SAVED_BYTES),
-            false => self.config.min_referenced_bytes,
-        }
     }
 
     pub(crate) fn request_checkpoint(&self) {

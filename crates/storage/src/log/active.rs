@@ -16,7 +16,7 @@ use super::{
 };
 use crate::{
     io::{DiskFile, is_disk_full},
-    wal::ReferencedRange,
+    wal::{Reference, ReferencedFile},
 };
 
 /// The minimum and maximum number of bytes by which a segment file grows at a time. Partitions with
@@ -71,8 +71,8 @@ pub(super) struct ActiveSegment {
     /// The checksums of the segment's blocks. `None` if the segment already contained data when it
     /// was opened, or if a replay has adopted a batch.
     block_crcs: Option<BlockCrcs>,
-    /// Whether a reference to the segment was submitted. The first one requests a directory sync.
-    is_referenced: bool,
+    /// Created for the first reference to the segment.
+    referenced: Option<Arc<ReferencedFile>>,
 }
 
 impl ActiveSegment {
@@ -90,7 +90,7 @@ impl ActiveSegment {
             len,
             max_timestamp,
             block_crcs: (len == 0).then(BlockCrcs::default),
-            is_referenced: false,
+            referenced: None,
         }
     }
 
@@ -174,6 +174,9 @@ impl ActiveSegment {
         self.segment
             .file
             .write_at(Position::new(self.segment.len()), &slices)?;
+        if let Some(referenced) = &self.referenced {
+            referenced.set_written(self.len);
+        }
         self.segment
             .publish(self.len, next_offset, self.max_timestamp);
         self.pending.clear();
@@ -184,23 +187,21 @@ impl ActiveSegment {
         self.pending.shrink_to_fit();
     }
 
-    /// Returns the reference to `batch`, which was pushed last, and the range that it occupies.
-    pub(super) fn refer_to(&mut self, batch: &StampedBatch) -> (Bytes, ReferencedRange) {
+    /// Returns the reference to `batch`, which was pushed last.
+    pub(super) fn refer_to(&mut self, batch: &StampedBatch) -> Reference {
         let segment = &self.segment;
         let position = Position::new(self.len - batch.len());
-        let range = ReferencedRange {
-            file: Arc::clone(&segment.file),
-            path: segment.path.clone(),
-            bytes: batch.len(),
-            needs_dir_sync: !std::mem::replace(&mut self.is_referenced, true),
-        };
+        let file = self.referenced.get_or_insert_with(|| {
+            let file = ReferencedFile::new(Arc::clone(&segment.file), segment.path.clone());
+            Arc::new(file)
+        });
         let (base, term) = (segment.base, segment.term);
-        let reference = BatchReference::encode(
+        let payload = BatchReference::encode(
             SegmentName { base, term },
             position,
             [&batch.prefix, &batch.body],
         );
-        (reference, range)
+        Reference::new(payload, Arc::clone(file), position, batch.len())
     }
 
     /// Adds a batch that the file already contains. No batch may be pending.

@@ -118,12 +118,12 @@ impl PartitionLog {
             return Err(failure.into());
         }
         self.check_contiguous(&inner, &entries)?;
-        let by_reference = inner.removed_entries == RemovedEntries::Checkpointed
-            && batch_bytes(&entries) >= self.context.min_referenced_bytes();
+        let with_references = inner.removed_entries == RemovedEntries::Checkpointed
+            && self.context.wal.may_refer_to(batch_bytes(&entries));
         let mut records = Vec::with_capacity(entries.len());
         for entry in entries {
             records.push(
-                self.push(&mut inner, entry, by_reference, now)
+                self.push(&mut inner, entry, with_references, now)
                     .map_err(|error| self.append_error(error))?,
             );
         }
@@ -131,7 +131,7 @@ impl PartitionLog {
             let written = inner.core.write_pending();
             written.map_err(|error| self.append_error(error))
         };
-        if by_reference {
+        if with_references {
             write(&mut inner)?;
             self.submit(&mut inner, records, done)?;
         } else {
@@ -243,7 +243,7 @@ impl PartitionLog {
             log_id,
             base_offset,
             payload,
-            referenced: None,
+            reference: None,
         }
     }
 
@@ -302,12 +302,12 @@ impl PartitionLog {
         &self,
         inner: &mut Inner,
         entry: LogEntry,
-        by_reference: bool,
+        with_references: bool,
         now: TimestampMs,
     ) -> Result<WalRecord, CoreError> {
         match entry.payload {
             Payload::Batch(batch) | Payload::Stamped(batch) => {
-                self.push_batch(inner, entry.id, &batch, by_reference, now)
+                self.push_batch(inner, entry.id, &batch, with_references, now)
             }
             Payload::Control(control) => Ok(self.push_control(inner, entry.id, control)),
         }
@@ -318,7 +318,7 @@ impl PartitionLog {
         inner: &mut Inner,
         id: LogId,
         batch: &RecordBatch,
-        by_reference: bool,
+        with_references: bool,
         now: TimestampMs,
     ) -> Result<WalRecord, CoreError> {
         let stamped = inner.core.push_batch(id, batch, now)?;
@@ -327,18 +327,17 @@ impl PartitionLog {
             next: stamped.next_offset(),
         };
         push_recent_entry(&mut inner.recent_entries, EntryInfo { id, kind });
-        let base = stamped.base_offset;
-        let record = |payload| self.record(RecordKind::Batch, id, base, payload);
-        Ok(match &mut inner.core.active {
+        let reference = match &mut inner.core.active {
             // A replay needs the content of a marker.
-            Some(active) if by_reference && stamped.marker.is_none() => {
-                let (reference, range) = active.refer_to(&stamped);
-                WalRecord {
-                    referenced: Some(range),
-                    ..record([reference, Bytes::new()])
-                }
+            Some(active) if with_references && stamped.marker.is_none() => {
+                Some(active.refer_to(&stamped))
             }
-            _ => record([stamped.prefix, stamped.body]),
+            _ => None,
+        };
+        let payload = [stamped.prefix, stamped.body];
+        Ok(WalRecord {
+            reference,
+            ..self.record(RecordKind::Batch, id, stamped.base_offset, payload)
         })
     }
 

@@ -1,8 +1,8 @@
 //! References: records of the write-ahead log that point to a batch instead of containing it.
 //!
-//! A large append is written only to its segment. The write-ahead log syncs the segment first and
-//! writes the references afterwards. A reference therefore proves that its batch is durable, as a
-//! checkpoint does. After a restart, the check of the unsealed segments verifies the batch.
+//! A referenced batch is written only to its segment. The write-ahead log syncs the segment first
+//! and writes the references afterwards. A reference therefore proves that its batch is durable, as
+//! a checkpoint does. After a restart, the check of the unsealed segments verifies the batch.
 //!
 //! ```text
 //! 0xFF | base offset of the segment u64 | term of the segment u64 | position u64 | batch header

@@ -130,6 +130,7 @@ impl UnrecoveredStore {
         let wal_config = WalConfig {
             file_bytes: self.config.wal_file_bytes,
             max_bytes: self.config.wal_max_bytes,
+            min_referenced_bytes: self.config.min_referenced_bytes,
         };
         let mut wal = UnrecoveredWal::open(
             Arc::clone(&self.disk),

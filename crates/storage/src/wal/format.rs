@@ -141,7 +141,8 @@ pub(super) fn frame_len(payload: u64) -> u64 {
 
 /// Returns the size of a record's payload.
 pub(super) fn payload_len(record: &WalRecord) -> u64 {
-    record.payload.iter().map(|piece| piece.len() as u64).sum()
+    let parts = record.stored_payload().iter();
+    parts.map(|part| part.len() as u64).sum()
 }
 
 /// Encodes the header of a frame. The payload has at most `u32::MAX` bytes.
@@ -162,7 +163,9 @@ pub(super) fn encode_frame_header(
     bytes[48..56].copy_from_slice(&record.log_id.term.get().to_le_bytes());
     bytes[56..64].copy_from_slice(&record.log_id.index.get().to_le_bytes());
     bytes[64..72].copy_from_slice(&record.base_offset.get().to_le_bytes());
-    let crc = frame_crc(sequence, &bytes, &[&record.payload[0], &record.payload[1]]);
+    let parts = record.stored_payload();
+    let parts = [0, 1].map(|at: usize| parts.get(at).map_or(&[][..], |part| &part[..]));
+    let crc = frame_crc(sequence, &bytes, &parts);
     bytes[CRC_AT..CRC_AT + 4].copy_from_slice(&crc.to_le_bytes());
     bytes
 }
@@ -207,7 +210,7 @@ mod tests {
             log_id: LogId::new(3, 4),
             base_offset: Offset::new(5),
             payload: [Bytes::from_static(b"ab"), Bytes::from_static(b"c")],
-            referenced: None,
+            reference: None,
         }
     }
 
@@ -292,7 +295,7 @@ mod tests {
                 log_id: LogId::new(term, index),
                 base_offset: Offset::new(offset),
                 payload: [first.clone().into(), second.clone().into()],
-                referenced: None,
+                reference: None,
             };
             let bytes = encode_frame_header(sequence, Lsn(lsn), Lsn(lsn - 1), &record);
             let header = FrameHeader::decode(&bytes).unwrap();

@@ -51,7 +51,7 @@ impl WalMetrics {
         );
         registry.register_with_unit(
             "flush",
-            "Seconds to flush the write-ahead log, including the segments of large appends. High values mean a slow disk, which delays all partitions of the node",
+            "Seconds to flush the write-ahead log, including the segments of referenced batches. High values mean a slow disk, which delays all partitions of the node",
             Unit::Seconds,
             self.flush_seconds.clone(),
         );
@@ -68,7 +68,7 @@ impl WalMetrics {
         );
         registry.register_with_unit(
             "referenced",
-            "Bytes of large appends that were synced in their segments instead of the write-ahead log",
+            "Bytes of batches that were synced in their segments instead of the write-ahead log",
             Unit::Bytes,
             self.referenced_bytes.clone(),
         );

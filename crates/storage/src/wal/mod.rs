@@ -19,13 +19,14 @@ mod writer;
 pub(crate) use dump::{FileItem, dump_file};
 pub(crate) use metrics::WalMetrics;
 pub(crate) use reader::{ReplayedRecord, UnrecoveredWal};
+pub(crate) use referenced::{Reference, ReferencedFile};
 pub(crate) use shared::stopped_failure;
 pub(crate) use writeback::WrittenRange;
 
 use std::{
     fmt,
     path::{Path, PathBuf},
-    sync::{Arc, atomic::Ordering},
+    sync::Arc,
 };
 
 use bytes::Bytes;
@@ -128,18 +129,22 @@ pub(crate) struct WalRecord {
     /// The two parts of the payload. The first part of a batch contains the assigned offset and
     /// epoch, so the rest need not be copied.
     pub(crate) payload: [Bytes; 2],
-    /// The data that the payload refers to, if it is a reference.
-    pub(crate) referenced: Option<ReferencedRange>,
+    /// What the writer may store instead of the payload, if that is a batch.
+    pub(crate) reference: Option<Reference>,
 }
 
-/// A range of a segment that is written already. It must be durable before its record is written.
-#[derive(Clone, Debug)]
-pub(crate) struct ReferencedRange {
-    pub(crate) file: Arc<dyn DiskFile>,
-    pub(crate) path: PathBuf,
-    pub(crate) bytes: u64,
-    /// Whether the name of the file has to be made durable, too.
-    pub(crate) needs_dir_sync: bool,
+impl WalRecord {
+    fn chosen_reference(&self) -> Option<&Reference> {
+        self.reference.as_ref().filter(|it| it.is_chosen)
+    }
+
+    /// Returns the parts of the payload that the log stores.
+    fn stored_payload(&self) -> &[Bytes] {
+        match self.chosen_reference() {
+            Some(reference) => std::slice::from_ref(&reference.payload),
+            None => &self.payload,
+        }
+    }
 }
 
 /// A callback for submitted records. It is called once they are durable, or with an error if the
@@ -154,6 +159,8 @@ pub(crate) struct WalConfig {
     pub(crate) file_bytes: u64,
     /// [`Wal::reserve`] returns an error if more bytes than this wait for a checkpoint.
     pub(crate) max_bytes: u64,
+    /// See [`StoreConfig::min_referenced_bytes`](crate::StoreConfig::min_referenced_bytes).
+    pub(crate) min_referenced_bytes: u64,
 }
 
 /// An open write-ahead log. Dropping it without [`Wal::close`] has the same effect as a crash:
@@ -229,9 +236,9 @@ impl Wal {
         state.live_bytes() >= bytes || state.is_running_out(self.shared.config.file_bytes)
     }
 
-    /// Returns whether the disk's bandwidth limits the log, so that batches should be written once.
-    pub(crate) fn is_bandwidth_scarce(&self) -> bool {
-        self.shared.is_bandwidth_scarce.load(Ordering::Relaxed)
+    /// Returns whether an append is large enough that the writer may choose references for it.
+    pub(crate) fn may_refer_to(&self, bytes: u64) -> bool {
+        bytes >= referenced::Thresholds::lowest(&self.shared.config).file_bytes
     }
 
     /// Returns the failure that stopped the log, if there was one.

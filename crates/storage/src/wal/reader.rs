@@ -338,7 +338,6 @@ impl UnrecoveredWal {
             clock: self.clock,
             config: self.config,
             metrics: self.metrics,
-            is_bandwidth_scarce: false.into(),
             state: Mutex::new(state),
             writer: OnceLock::new(),
             preallocator: OnceLock::new(),

@@ -1,29 +1,168 @@
-//! Syncs the batches that the log refers to instead of containing them.
+//! Chooses the batches that a flush syncs in their segments instead of writing them again.
+//!
+//! References save a write of their bytes. They cost a sync of each segment, and the flush waits
+//! for these syncs before its own. A backlog raises the bytes for each sync, so a disk that falls
+//! behind writes less.
 
-use std::{collections::BTreeSet, sync::Arc};
+use std::{
+    collections::{BTreeMap, BTreeSet, VecDeque},
+    path::PathBuf,
+    sync::{
+        Arc,
+        atomic::{AtomicBool, AtomicU64, Ordering},
+    },
+};
 
-use super::{ReferencedRange, shared::Shared};
-use crate::error::StorageFailure;
+use bytes::Bytes;
+use quipu_model::Position;
 
-/// Makes the ranges of a group commit durable, with one sync for each file.
+use super::{
+    WalConfig,
+    shared::{QueuedRecord, Shared},
+};
+use crate::{error::StorageFailure, io::DiskFile};
+
+/// A segment that references can name.
+#[derive(Debug)]
+pub(crate) struct ReferencedFile {
+    file: Arc<dyn DiskFile>,
+    path: PathBuf,
+    written_bytes: AtomicU64,
+    /// Only the writer sets it, because an append does not know whether its reference is chosen.
+    has_durable_name: AtomicBool,
+}
+
+impl ReferencedFile {
+    pub(crate) fn new(file: Arc<dyn DiskFile>, path: PathBuf) -> Self {
+        Self {
+            file,
+            path,
+            written_bytes: AtomicU64::new(0),
+            has_durable_name: AtomicBool::new(false),
+        }
+    }
+
+    /// Notes that a sync from now on covers the first `bytes` bytes.
+    pub(crate) fn set_written(&self, bytes: u64) {
+        self.written_bytes.store(bytes, Ordering::Release);
+    }
+}
+
+/// The reference to a batch. The batch must be written to its segment before it is submitted.
+#[derive(Clone, Debug)]
+pub(crate) struct Reference {
+    pub(super) payload: Bytes,
+    file: Arc<ReferencedFile>,
+    position: Position,
+    /// The size of the batch.
+    pub(super) bytes: u64,
+    pub(super) is_chosen: bool,
+}
+
+impl Reference {
+    pub(crate) fn new(
+        payload: Bytes,
+        file: Arc<ReferencedFile>,
+        position: Position,
+        bytes: u64,
+    ) -> Self {
+        Self {
+            payload,
+            file,
+            position,
+            bytes,
+            is_chosen: false,
+        }
+    }
+}
+
+/// The bytes that references must save to pay for their syncs.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Thresholds {
+    /// For the sync of one segment.
+    pub(super) file_bytes: u64,
+    /// For the wait of the whole flush.
+    flush_bytes: u64,
+}
+
+impl Thresholds {
+    pub(super) fn normal(config: &WalConfig) -> Self {
+        Self {
+            file_bytes: config.min_referenced_bytes / 4,
+            flush_bytes: config.min_referenced_bytes,
+        }
+    }
+
+    /// The thresholds while bandwidth is scarce. The sync of a segment writes whole blocks and
+    /// metadata, so fewer bytes save nothing.
+    pub(super) fn lowest(config: &WalConfig) -> Self {
+        let bytes = config.min_referenced_bytes / 64;
+        Self {
+            file_bytes: bytes,
+            flush_bytes: bytes,
+        }
+    }
+}
+
+/// Chooses references among the first `count` records. Returns by how much their frames shrink.
+pub(super) fn choose(
+    queue: &mut VecDeque<QueuedRecord>,
+    count: usize,
+    thresholds: Thresholds,
+) -> u64 {
+    let mut waiting: BTreeMap<*const ReferencedFile, u64> = BTreeMap::new();
+    let records = queue.range(..count).filter_map(|it| it.record.as_ref());
+    for reference in records.filter_map(|record| record.reference.as_ref()) {
+        *waiting.entry(Arc::as_ptr(&reference.file)).or_default() += reference.bytes;
+    }
+    waiting.retain(|_, bytes| *bytes >= thresholds.file_bytes);
+    if waiting.values().sum::<u64>() < thresholds.flush_bytes {
+        return 0;
+    }
+    let mut saved = 0;
+    for item in queue.range_mut(..count) {
+        let before = item.frame_len();
+        if let Some(reference) = item.record.as_mut().and_then(|it| it.reference.as_mut()) {
+            // A frame must not outgrow the space that was reserved for the batch.
+            reference.is_chosen |= waiting.contains_key(&Arc::as_ptr(&reference.file))
+                && reference.bytes >= reference.payload.len() as u64;
+        }
+        saved += before - item.frame_len();
+    }
+    saved
+}
+
+/// Makes the batches of the chosen references durable, with one sync for each file.
 pub(super) fn sync<'a>(
     shared: &Shared,
-    ranges: impl Iterator<Item = &'a ReferencedRange>,
+    references: impl Iterator<Item = &'a Reference>,
 ) -> Result<(), StorageFailure> {
-    let mut ranges: Vec<_> = ranges.collect();
-    let new_files = ranges.iter().filter(|range| range.needs_dir_sync);
-    let dirs: BTreeSet<_> = new_files.filter_map(|range| range.path.parent()).collect();
-    ranges.sort_by_key(|range| &range.path);
-    // A path can have two files if a repair has replaced the segment.
-    ranges.dedup_by(|range, before| Arc::ptr_eq(&range.file, &before.file));
-    let files: Vec<_> = ranges.iter().map(|range| &*range.file).collect();
-    if !files.is_empty() {
-        let synced = shared.disk.sync_files(&files);
-        synced.map_err(|(index, error)| shared.fail("sync", &ranges[index].path, error))?;
+    let mut segments: Vec<&Arc<ReferencedFile>> = Vec::new();
+    for reference in references {
+        let written = reference.file.written_bytes.load(Ordering::Acquire);
+        assert!(
+            reference.position.get() + reference.bytes <= written,
+            "{reference:?} is flushed before its batch is written"
+        );
+        segments.push(&reference.file);
     }
+    if segments.is_empty() {
+        return Ok(());
+    }
+    segments.sort_by(|a, b| a.path.as_os_str().cmp(b.path.as_os_str()));
+    // A path can have two files if a repair has replaced the segment.
+    segments.dedup_by(|segment, before| Arc::ptr_eq(segment, before));
+    let files: Vec<_> = segments.iter().map(|segment| &*segment.file).collect();
+    let synced = shared.disk.sync_files(&files);
+    synced.map_err(|(index, error)| shared.fail("sync", &segments[index].path, error))?;
+    segments.retain(|segment| !segment.has_durable_name.load(Ordering::Relaxed));
+    let dirs: BTreeSet<_> = segments.iter().filter_map(|it| it.path.parent()).collect();
     for dir in dirs {
         let synced = shared.disk.sync_dir(dir);
         synced.map_err(|error| shared.fail("sync", dir, error))?;
+    }
+    for segment in segments {
+        segment.has_durable_name.store(true, Ordering::Relaxed);
     }
     Ok(())
 }

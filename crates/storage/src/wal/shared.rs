@@ -4,13 +4,13 @@ use std::{
     collections::VecDeque,
     io,
     path::{Path, PathBuf},
-    sync::{Arc, OnceLock, atomic::AtomicBool},
+    sync::{Arc, OnceLock},
 };
 
 use parking_lot::Mutex;
 
 use super::{
-    Completion, DIRECTORY, Lsn, ReferencedRange, WalConfig, WalFile, WalRecord,
+    Completion, DIRECTORY, Lsn, Reference, WalConfig, WalFile, WalRecord,
     format::{FILE_HEADER_LEN, FRAME_HEADER_LEN, frame_len, payload_len},
     metrics::WalMetrics,
     writeback::Writeback,
@@ -44,8 +44,13 @@ impl QueuedRecord {
             .map_or(0, |record| frame_len(payload_len(record)))
     }
 
-    pub(super) fn referenced(&self) -> Option<&ReferencedRange> {
-        self.record.as_ref()?.referenced.as_ref()
+    pub(super) fn chosen_reference(&self) -> Option<&Reference> {
+        self.record.as_ref()?.chosen_reference()
+    }
+
+    /// Returns the bytes that the record makes durable, in the log and in its segment.
+    pub(super) fn flushed_bytes(&self) -> u64 {
+        self.frame_len() + self.chosen_reference().map_or(0, |it| it.bytes)
     }
 }
 
@@ -201,7 +206,6 @@ pub(super) struct Shared {
     pub(super) clock: Arc<dyn Clock>,
     pub(super) config: WalConfig,
     pub(super) metrics: WalMetrics,
-    pub(super) is_bandwidth_scarce: AtomicBool,
     pub(super) state: Mutex<State>,
     pub(super) writer: OnceLock<Arc<dyn WorkerHandle>>,
     /// The worker that keeps a file ready.

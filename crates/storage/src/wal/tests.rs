@@ -12,6 +12,7 @@ use crate::{
 const SMALL: WalConfig = WalConfig {
     file_bytes: 2048,
     max_bytes: 1 << 20,
+    min_referenced_bytes: 1024,
 };
 
 fn record(index: u64, payload: Vec<u8>) -> WalRecord {
@@ -26,7 +27,7 @@ fn record(index: u64, payload: Vec<u8>) -> WalRecord {
         log_id: LogId::new(1, index),
         base_offset: Offset::new(index * 10),
         payload: [payload.slice(..at), payload.slice(at..)],
-        referenced: None,
+        reference: None,
     }
 }
 
@@ -462,6 +463,7 @@ fn reserve_is_busy_until_a_checkpoint() {
     let config = WalConfig {
         file_bytes: 1 << 20,
         max_bytes: 10_000,
+        ..SMALL
     };
     let (wal, _, _) = open(&disk, config, Lsn::default()).unwrap();
     drop(wal.reserve(5000).unwrap());
@@ -504,6 +506,7 @@ fn write_and_replay(disk: &Arc<RealDisk>) {
     let config = WalConfig {
         file_bytes: 1 << 20,
         max_bytes: 8 << 20,
+        ..SMALL
     };
     let open = |records: &mut Vec<u64>| {
         let clock = Arc::new(SystemClock::default());

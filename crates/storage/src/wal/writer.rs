@@ -1,12 +1,6 @@
 //! The worker that writes the log. It writes all waiting records with one call and one sync.
 
-use std::{
-    io,
-    ops::Range,
-    path::Path,
-    sync::{Arc, atomic::Ordering},
-    time::Duration,
-};
+use std::{collections::VecDeque, io, ops::Range, path::Path, sync::Arc, time::Duration};
 
 use bytes::Bytes;
 use quipu_model::{LogId, Offset, PartitionKey, Position};
@@ -15,7 +9,7 @@ use super::{
     DIRECTORY, Lsn, RecordKind, WalFile, WalRecord,
     bandwidth::Bandwidth,
     format::{ALIGNMENT, FRAME_HEADER_LEN, encode_file_header, encode_frame_header, payload_len},
-    referenced,
+    referenced::{self, Thresholds},
     shared::{LiveFile, QueuedRecord, Shared, State, room, stopped_failure},
 };
 use crate::{
@@ -132,6 +126,12 @@ impl Writer {
 
     /// Takes records from the front of the queue, as many as fit into the group and the file.
     fn take_group(&self, state: &mut State) -> Step {
+        let thresholds = match self.bandwidth.is_scarce() {
+            true => Thresholds::lowest(&self.shared.config),
+            false => Thresholds::normal(&self.shared.config),
+        };
+        let most = group_len(&state.queue);
+        state.queued_bytes -= referenced::choose(&mut state.queue, most, thresholds);
         let (mut bytes, mut with_referenced, mut count) = (0, 0, 0);
         // A record that is larger than a file gets its own file, which grows.
         let room = self.active.as_ref().map_or(0, ActiveFile::room);
@@ -139,15 +139,14 @@ impl Writer {
             .active
             .as_ref()
             .is_some_and(|active| active.position == 0);
-        for item in &state.queue {
+        for item in state.queue.range(..most) {
             let more = item.frame_len();
             let fits = bytes + more <= room || (fresh && bytes == 0);
-            let total = with_referenced + more + item.referenced().map_or(0, |range| range.bytes);
-            if !fits || (bytes > 0 && total > MAX_GROUP_BYTES) {
+            if !fits {
                 break;
             }
             bytes += more;
-            with_referenced = total;
+            with_referenced += item.flushed_bytes();
             count += 1;
         }
         if count == 0 {
@@ -173,8 +172,8 @@ impl Writer {
         let Some(&(last, _)) = records.last() else {
             return complete(items, &Ok(()));
         };
-        let ranges = || items.iter().filter_map(QueuedRecord::referenced);
-        let written = referenced::sync(&self.shared, ranges()).and_then(|()| {
+        let references = || items.iter().filter_map(QueuedRecord::chosen_reference);
+        let written = referenced::sync(&self.shared, references()).and_then(|()| {
             let bytes = self.write(&records)?;
             let began = self.shared.clock.monotonic();
             self.sync(last)?;
@@ -183,7 +182,7 @@ impl Writer {
             self.sync_time = took.min(self.sync_time + took / 64);
             Ok(bytes)
         });
-        let referenced_bytes: u64 = ranges().map(|range| range.bytes).sum();
+        let referenced_bytes: u64 = references().map(|it| it.bytes).sum();
         if let Ok(bytes) = written {
             let metrics = &self.shared.metrics;
             let took = self.shared.clock.monotonic().saturating_sub(started);
@@ -192,13 +191,10 @@ impl Writer {
             metrics.flush_seconds.observe(took);
             metrics.bytes.inc_by(bytes);
             metrics.referenced_bytes.inc_by(referenced_bytes);
+            let was_scarce = self.bandwidth.is_scarce();
             self.bandwidth
                 .record(started, took, bytes + referenced_bytes);
             let is_scarce = self.bandwidth.is_scarce();
-            let was_scarce = self
-                .shared
-                .is_bandwidth_scarce
-                .swap(is_scarce, Ordering::Relaxed);
             metrics
                 .bandwidth_limited
                 .inc_by(i64::from(is_scarce) - i64::from(was_scarce));
@@ -227,7 +223,7 @@ impl Writer {
             log_id: LogId::default(),
             base_offset: Offset::ZERO,
             payload: [Bytes::new(), Bytes::new()],
-            referenced: None,
+            reference: None,
         };
         // A failure stops the log, and no caller waits for a mark.
         if self.write(&[(lsn, &mark)]).is_ok() {
@@ -350,6 +346,17 @@ impl Worker for Writer {
     }
 }
 
+/// Returns the number of queued records that one flush may take.
+fn group_len(queue: &VecDeque<QueuedRecord>) -> usize {
+    let mut bytes = 0;
+    let fits = |item: &&QueuedRecord| {
+        let is_first = bytes == 0;
+        bytes += item.flushed_bytes();
+        is_first || bytes <= MAX_GROUP_BYTES
+    };
+    queue.iter().take_while(fits).count()
+}
+
 /// Writes headers, padding and small payloads to the scratch buffer. Returns the slices of the
 /// buffer and the large payloads in the order in which they are written.
 fn encode<'a>(
@@ -367,7 +374,7 @@ fn encode<'a>(
     for (lsn, record) in records {
         scratch.extend_from_slice(&encode_frame_header(sequence, *lsn, durable_to, record));
         let payload_len = payload_len(record);
-        for payload in &record.payload {
+        for payload in record.stored_payload() {
             if payload_len < MIN_UNCOPIED_PAYLOAD_BYTES {
                 scratch.extend_from_slice(payload);
             } else {

@@ -14,6 +14,7 @@ mod log_model;
 mod log_transfer;
 mod open;
 mod partitions;
+mod reference_choice;
 mod references;
 mod repair;
 mod replace;

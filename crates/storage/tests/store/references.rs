@@ -24,7 +24,7 @@ fn start(disk: &FaultyDisk, config: TopicConfig) -> (Store, Arc<PartitionLog>) {
     (store, log)
 }
 
-fn is_in_wal(disk: &FaultyDisk, value: &[u8]) -> bool {
+pub(crate) fn is_in_wal(disk: &FaultyDisk, value: &[u8]) -> bool {
     let names = disk.list("wal".as_ref()).unwrap();
     let mut files = names
         .iter()
@@ -32,7 +32,7 @@ fn is_in_wal(disk: &FaultyDisk, value: &[u8]) -> bool {
     files.any(|bytes| bytes.windows(value.len()).any(|found| found == value))
 }
 
-fn assert_survive_power_loss(disk: &FaultyDisk, expected: &[Vec<u8>]) {
+pub(crate) fn assert_survive_power_loss(disk: &FaultyDisk, expected: &[Vec<u8>]) {
     for seed in 0..20 {
         let crashed = disk.fork(seed);
         crashed.crash();
