@@ -5,7 +5,7 @@ mod removed;
 mod workers;
 
 use std::{
-    collections::BTreeSet,
+    collections::{BTreeMap, BTreeSet},
     path::{Path, PathBuf},
     sync::{
         Arc, OnceLock,
@@ -21,7 +21,7 @@ use crate::{
     config::StoreConfig,
     error::StorageFailure,
     io::{Clock, Disk, DiskFile, WorkerHandle, Workers},
-    wal::{Wal, stopped_failure},
+    wal::{Lsn, Wal, stopped_failure},
 };
 
 pub(crate) use self::{
@@ -53,6 +53,8 @@ pub(crate) struct Context {
     /// The directories of removed partitions. Each one stays until a checkpoint includes the
     /// removal.
     pub(crate) removed: Mutex<Vec<RemovedDir>>,
+    /// The removals that no checkpoint includes, also those of partitions without a directory.
+    pub(crate) recent_removals: Mutex<BTreeMap<PartitionKey, Lsn>>,
     /// Topic directories that may be empty because a partition directory was deleted from them.
     pub(crate) left_topics: Mutex<BTreeSet<PathBuf>>,
     /// Held during a checkpoint. Two concurrent checkpoints could write their states in the wrong
@@ -70,7 +72,7 @@ pub(crate) struct Base {
 /// Identifies the content of `raft-state`.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct BaseId {
-    pub(crate) lsn: crate::wal::Lsn,
+    pub(crate) lsn: Lsn,
     pub(crate) crc: u32,
 }
 

@@ -73,6 +73,7 @@ impl Context {
         key: PartitionKey,
         lsn: Lsn,
     ) -> io::Result<Option<RemovedDir>> {
+        self.recent_removals.lock().insert(key, lsn);
         let dir = partition_dir(key);
         let path = dir.with_added_extension(format!("{lsn}{REMOVED_SUFFIX}"));
         let removed = match self.disk.rename(&dir, &path) {
@@ -98,6 +99,9 @@ impl Context {
     /// Deletes the directories of removed partitions if a checkpoint up to `reflected` includes the
     /// removal.
     pub(crate) fn forget_removed(&self, reflected: Lsn) {
+        self.recent_removals
+            .lock()
+            .retain(|_, lsn| *lsn > reflected);
         let covered: Vec<_> = self
             .removed
             .lock()

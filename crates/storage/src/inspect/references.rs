@@ -1,6 +1,6 @@
 //! Verification of the batches that the write-ahead log refers to.
 
-use std::collections::HashMap;
+use std::collections::BTreeMap;
 
 use quipu_model::{PartitionKey, RecordBatch};
 
@@ -15,7 +15,7 @@ use crate::{
 
 /// The references whose batches are still part of a log.
 #[derive(Default)]
-pub(super) struct References(HashMap<PartitionKey, Vec<(Lsn, BatchReference)>>);
+pub(super) struct References(BTreeMap<PartitionKey, Vec<(Lsn, BatchReference)>>);
 
 impl References {
     pub(super) fn record(&mut self, record: &ReplayedRecord) {
@@ -31,6 +31,10 @@ impl References {
             RecordKind::Removed | RecordKind::Install => references.clear(),
             _ => {}
         }
+    }
+
+    pub(super) fn keys(&self) -> impl Iterator<Item = PartitionKey> {
+        self.0.keys().copied()
     }
 
     /// Checks the batches of a partition that its checkpoint, which ends at `after`, does not

@@ -84,7 +84,12 @@ pub fn verify(disk: &Arc<dyn Disk>) -> Result<VerifyReport, OpenError> {
     report.partitions = states.len();
     for state in &states {
         report.check_partition(&**disk, state, &removed_ranges);
-        report.record(references.check(&**disk, state.key, state.lsn));
+    }
+    // A new partition can have references before it has a state.
+    let checkpointed: HashMap<_, _> = states.iter().map(|it| (it.key, it.lsn)).collect();
+    for key in references.keys() {
+        let after = checkpointed.get(&key).copied().unwrap_or(after);
+        report.record(references.check(&**disk, key, after));
     }
     Ok(report)
 }

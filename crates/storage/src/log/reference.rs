@@ -16,7 +16,7 @@ use std::path::{Path, PathBuf};
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 use quipu_model::{Offset, Position, Term, batch::BatchHeader};
 
-use super::segment::segment_path;
+use super::{PartitionLog, segment::segment_path};
 
 const TAG: u8 = 0xFF;
 const LEN: usize = 1 + 3 * 8 + BatchHeader::LEN;
@@ -85,13 +85,22 @@ impl BatchReference {
 /// After a truncation, an old and a new batch can have the same position in a file with the same
 /// name. A replay writes the old one there, which destroys the new one unless the write-ahead log
 /// contains it, too. A log therefore uses references only if a checkpoint covers all removed
-/// entries. A log that was just opened waits for a checkpoint, too.
+/// entries. A log that was recovered, or whose predecessor was just removed, waits for one too.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum RemovedEntries {
     MayBeReplayed,
     /// A checkpoint that covers them has started.
     Captured,
     Checkpointed,
+}
+
+impl PartitionLog {
+    /// Allows references in a new log, because no replay finds earlier records with its key.
+    pub(crate) fn mark_without_history(&self) {
+        let mut inner = self.inner.lock();
+        assert_eq!(inner.core.last, None, "partition {} is not new", self.key);
+        inner.removed_entries = RemovedEntries::Checkpointed;
+    }
 }
 
 impl RemovedEntries {

@@ -97,6 +97,9 @@ impl Store {
         let log = recovering.finish(Arc::clone(&self.context));
         let log = log.map_err(|error| io_error("creating", &dir, error))?;
         log.set_config(config);
+        if !self.context.recent_removals.lock().contains_key(&key) {
+            log.mark_without_history();
+        }
         self.partitions.write().insert(key, Arc::clone(&log));
         Ok(log)
     }

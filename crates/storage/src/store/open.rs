@@ -171,6 +171,7 @@ impl UnrecoveredStore {
             compacted: Mutex::default(),
             checkpoint_requested: AtomicBool::new(false),
             removed: Mutex::new(found.removed),
+            recent_removals: Mutex::default(),
             left_topics: Mutex::default(),
             checkpointing: Mutex::new(None),
         });

@@ -60,7 +60,6 @@ impl Fixture {
             let log = store.create_partition(key(partition), TopicConfig::default());
             flush(&log.unwrap());
         }
-        store.checkpoint().unwrap();
         Self { disk, gate, store }
     }
 

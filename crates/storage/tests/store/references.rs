@@ -16,11 +16,10 @@ use super::{
 
 const LARGE: usize = MIN_REFERENCED_BYTES;
 
-/// Returns a log that uses references, which begins with its first checkpoint.
+/// Returns a log that no checkpoint knows.
 fn start(disk: &FaultyDisk, config: TopicConfig) -> (Store, Arc<PartitionLog>) {
     let store = open(disk);
     let log = store.create_partition(key(0), config).unwrap();
-    store.checkpoint().unwrap();
     (store, log)
 }
 
@@ -92,6 +91,32 @@ fn truncated_batches_do_not_overwrite_their_successors() {
     append(&log, 2, &written[3]);
     assert!(!is_in_wal(&disk, &written[3]));
     assert_survive_power_loss(&disk, &written);
+}
+
+#[test]
+fn batches_of_a_removed_partition_do_not_overwrite_those_of_its_successor() {
+    for (has_directory, restarts) in [(true, false), (false, false), (false, true)] {
+        let disk = FaultyDisk::new(1);
+        let (mut store, log) = start(&disk, TopicConfig::default());
+        append(&log, 1, &value(99, 100));
+        if !has_directory {
+            disk.remove_dir_all(dir(0).as_ref()).unwrap();
+        }
+        store.remove_partition(key(0)).unwrap();
+        if restarts {
+            drop((store, log));
+            store = open(&disk);
+        }
+        let log = store.create_partition(key(0), TopicConfig::default());
+        let (log, written) = (log.unwrap(), [value(0, LARGE), value(1, LARGE)]);
+        append(&log, 1, &written[0]);
+        assert_survive_power_loss(&disk, &written[..1]);
+
+        store.checkpoint().unwrap();
+        append(&log, 1, &written[1]);
+        assert!(!is_in_wal(&disk, &written[1]));
+        assert_survive_power_loss(&disk, &written);
+    }
 }
 
 #[test]
