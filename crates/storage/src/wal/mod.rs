@@ -10,6 +10,7 @@ mod format;
 mod metrics;
 mod preallocated;
 mod reader;
+mod reference;
 mod referenced;
 mod scan;
 mod shared;
@@ -19,7 +20,7 @@ mod writer;
 pub(crate) use dump::{FileItem, dump_file};
 pub(crate) use metrics::WalMetrics;
 pub(crate) use reader::{ReplayedRecord, UnrecoveredWal};
-pub(crate) use referenced::{Reference, ReferencedFile};
+pub(crate) use reference::{Reference, ReferencedFile};
 pub(crate) use shared::stopped_failure;
 pub(crate) use writeback::WrittenRange;
 
