@@ -239,6 +239,12 @@ impl GroupConfigs {
             .unwrap_or_default()
     }
 
+    /// Returns whether a group had queues, and all of them have gone with their topics. `exists`
+    /// says whether there is a topic with an id.
+    pub fn is_abandoned(&self, group: &GroupId, exists: impl Fn(TopicId) -> bool) -> bool {
+        self.topics_of(group).next().is_some() && !self.topics_of(group).any(exists)
+    }
+
     /// Returns the change that gives a group the requested settings, and the defaults of a queue
     /// unless it has its own values. `exists` says whether there is a topic with an id.
     ///
@@ -255,9 +261,11 @@ impl GroupConfigs {
         let mut reset: Vec<_> = gone
             .flat_map(|it| [queue_setting(it), Deletion::label(it)])
             .collect();
-        // The queues of deleted topics leave no labels to their successor.
-        if !reset.is_empty() && !self.topics_of(group).any(exists) {
-            reset.extend(all.keys().filter(|it| is_owner_label(it)).cloned());
+        // A filter or a limit of a deleted queue would make its successor lose messages.
+        if self.is_abandoned(group, &exists) {
+            let is_setting = |name: &str| GroupConfig::DEFAULTS.iter().any(|it| it.0 == name);
+            let stale = all.extract_if(|name, _| is_setting(name) || is_owner_label(name));
+            reset.extend(stale.map(|it| it.0));
         }
         for (name, value) in GroupConfig::QUEUE_DEFAULTS {
             if !all.contains_key(name) {

@@ -94,7 +94,9 @@ impl Queues {
     ) -> Result<Arc<Topic>, BrokerError> {
         self.node.check_ready()?;
         let (image, group) = (self.node.metadata.image(), &name.group);
-        let given = |setting: &str| image.group_configs.setting(group, setting);
+        let configs = &image.group_configs;
+        let is_abandoned = configs.is_abandoned(group, |id| image.topic_by_id(id).is_some());
+        let given = |setting: &str| configs.setting(group, setting).filter(|_| !is_abandoned);
         new.settings
             .retain(|setting, _| !new.keep_existing_settings || given(setting).is_none());
         let alter = |image: &MetadataImage, topic, is_queue: bool| {

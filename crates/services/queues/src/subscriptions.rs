@@ -46,7 +46,10 @@ impl Queues {
             Ok((set, PushTarget::disabling_setting(topic)))
         };
         let image = self.node.metadata.image();
-        if !image.group_configs.given(&name.group).contains_key(BACKOFF) {
+        let (configs, exists) = (&image.group_configs, |id| image.topic_by_id(id).is_some());
+        if configs.setting(&name.group, BACKOFF).is_none()
+            || configs.is_abandoned(&name.group, exists)
+        {
             let backoff = new.queue.settings.entry(BACKOFF.to_owned());
             backoff.or_insert_with(|| DEFAULT_BACKOFF_MS.to_owned());
         }

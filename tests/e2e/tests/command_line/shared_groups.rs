@@ -86,3 +86,15 @@ fn a_file_changes_the_queues_of_a_group_only_in_its_plan() -> Result<()> {
     shell.prints("queue describe c -g g --json", r#"count.limit":"2""#)?;
     shell.prints("apply f", "nothing to change")
 }
+
+#[test]
+fn a_queue_that_has_gone_with_its_topic_leaves_no_settings() -> Result<()> {
+    let (shell, _broker) = start()?;
+    shell.ok("topic create t")?;
+    shell.ok("queue create t --group g --from latest --config quipu.share.filter.key=eu")?;
+    shell.ok("topic delete t --yes")?;
+    shell.ok("topic create t")?;
+    shell.pipe("kept\n", "produce t")?;
+    shell.ok("queue create t --group g")?;
+    shell.prints("queue receive t --group g", "kept")
+}
