@@ -18,7 +18,7 @@ use crate::{
     dlq::printable,
     existing::{self, IfNotExists},
     files,
-    queue::{OtherQueues, QueueOptions},
+    queue::{QueueOptions, shared},
     table,
 };
 
@@ -149,9 +149,11 @@ async fn create(args: CreateArgs) -> Result<()> {
         secret: given.or_else(|| generated.clone()),
         queue: args.queue.into_config()?,
     };
-    let others = OtherQueues::changed_by(&client, (&topic, &group), &config.queue).await;
+    let others = shared::OtherQueues::changed_by(&client, (&topic, &group), &config.queue).await;
+    let given = config.queue.settings.clone();
     subscriptions.create(&topic, &group, config).await?;
     others.warn();
+    shared::warn_of_inherited(&queue, &given).await;
 
     let (url, secret) = (
         args.url,

@@ -16,7 +16,10 @@ use super::{
     scope::Scope,
     topics::{MAX_PARTITIONS, WantedTopic, check_owner, parse_name, plan_partitions},
 };
-use crate::queue::OPTION_SETTINGS;
+use crate::queue::{
+    OPTION_SETTINGS,
+    shared::{default_settings, inherited},
+};
 
 const MAX_CONCURRENT_DESCRIPTIONS: usize = 16;
 const DEAD_LETTER_TOPIC: &str = "errors.deadletterqueue.topic.name";
@@ -213,7 +216,7 @@ impl Queues {
         let before = self.settings.get(&group).cloned().unwrap_or_default();
         let mut after = match self.settings.contains_key(&group) {
             true => before.clone(),
-            false => defaults(),
+            false => default_settings(),
         };
         let set = changes(&queue.settings, &before);
         after.extend(set.clone());
@@ -237,6 +240,7 @@ impl Queues {
                     subject(&topic, &group),
                     others.join(" and ")
                 );
+                details.extend(inherited(&after, &changes(&queue.settings, &Values::new())));
                 self.lengths.insert(queue.name(), QueueLength::default());
                 Effect::Create
             }
@@ -334,13 +338,6 @@ impl Queues {
     }
 }
 
-fn defaults() -> Values {
-    let all = GroupConfig::DEFAULTS.into_iter();
-    let all = all.chain(GroupConfig::QUEUE_DEFAULTS);
-    all.map(|(name, value)| (name.to_owned(), value.to_owned()))
-        .collect()
-}
-
 /// Returns the ways in which new settings discard messages that the old ones keep.
 fn losses(before: &Values, after: &Values) -> Vec<&'static str> {
     let text = |of: &Values, name: &str| of.get(name).map(|it| it.trim().to_lowercase());
@@ -396,12 +393,12 @@ fn losses(before: &Values, after: &Values) -> Vec<&'static str> {
 
 #[cfg(test)]
 mod tests {
-    use super::{defaults, losses};
+    use super::{default_settings, losses};
 
     #[test]
     fn each_setting_that_discards_more_messages_is_a_loss() {
         let with = |text: &str| {
-            let mut values = defaults();
+            let mut values = default_settings();
             for (name, value) in text.split(' ').filter_map(|it| it.split_once('=')) {
                 let known = values.insert(name.to_owned(), value.to_owned());
                 assert!(known.is_some(), "{name}");

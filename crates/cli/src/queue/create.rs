@@ -7,9 +7,9 @@ use std::{
 
 use anyhow::{Result, ensure};
 use clap::Args;
-use quipu_client::{Client, Queue, QueueConfig};
+use quipu_client::QueueConfig;
 
-use super::Target;
+use super::{Target, shared};
 use crate::{
     existing::{self, IfNotExists},
     units::parse_duration,
@@ -114,47 +114,9 @@ pub(super) async fn run(args: CreateArgs) -> Result<()> {
         }
     }
     let group = args.target.group.as_deref().unwrap_or(&topic);
-    let others = OtherQueues::changed_by(&client, (&topic, group), &config).await;
-    queue.create(config).await?;
+    let others = shared::OtherQueues::changed_by(&client, (&topic, group), &config).await;
+    queue.create(config.clone()).await?;
     others.warn();
+    shared::warn_of_inherited(&queue, &config.settings).await;
     Ok(writeln!(stdout(), "{} is ready", args.target)?)
-}
-
-/// The topics of the queues that share the new settings of a queue.
-#[derive(Debug, Default)]
-pub(crate) struct OtherQueues(Vec<String>);
-
-impl OtherQueues {
-    /// A failure does not prevent the change, which may be the remedy for it.
-    pub(crate) async fn changed_by(
-        client: &Client,
-        (topic, group): (&str, &str),
-        config: &QueueConfig,
-    ) -> Self {
-        if config.settings.is_empty() {
-            return Self::default();
-        }
-        let all = Queue::list(client).await.unwrap_or_default();
-        let all = all.into_iter().filter_map(|it| it.queue);
-        let others = all.filter(|it| it.group == group && it.topic != topic);
-        let others: Vec<_> = others.map(|it| it.topic).collect();
-        let Some(first) = others.first() else {
-            return Self::default();
-        };
-        let known = Queue::with_group(client, first, group).describe().await;
-        let known = known.map(|it| it.settings).unwrap_or_default();
-        let mut wanted = config.settings.iter();
-        match wanted.all(|(name, value)| known.get(name) == Some(value)) {
-            true => Self::default(),
-            false => Self(others),
-        }
-    }
-
-    pub(crate) fn warn(&self) {
-        for topic in &self.0 {
-            eprintln!(
-                "warning: the queue of topic {topic} has the same group, so its settings have changed too"
-            );
-        }
-    }
 }

@@ -4,6 +4,7 @@ mod create;
 mod inspect;
 mod receive;
 mod send;
+pub(crate) mod shared;
 
 use std::{
     fmt,
@@ -14,7 +15,7 @@ use anyhow::Result;
 use clap::{Args, Subcommand};
 use quipu_client::{Client, Queue};
 
-pub(crate) use self::create::{OPTION_SETTINGS, OtherQueues, QueueOptions};
+pub(crate) use self::create::{OPTION_SETTINGS, QueueOptions};
 use crate::{confirm::ConfirmArgs, connect::ConnectArgs, table};
 
 #[derive(Debug, Args)]

@@ -98,3 +98,13 @@ fn a_queue_that_has_gone_with_its_topic_leaves_no_settings() -> Result<()> {
     shell.ok("queue create t --group g")?;
     shell.prints("queue receive t --group g", "kept")
 }
+
+#[test]
+fn a_new_queue_names_the_start_that_it_takes_from_its_group() -> Result<()> {
+    let (shell, _broker) = start()?;
+    shell.ok("queue create first --group g --from latest")?;
+    let inherited = r#"share.auto.offset.reset="latest" from its group"#;
+    shell.prints("queue create second --group g", inherited)?;
+    shell.write("f", "[[queue]]\ntopic='third'\ngroup='g'\n")?;
+    shell.prints("apply f", inherited)
+}
