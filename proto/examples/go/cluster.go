@@ -22,7 +22,7 @@ const (
 	maxResponseBytes = 64 << 20
 )
 
-var retryable = []codes.Code{codes.Unavailable, codes.DeadlineExceeded, codes.ResourceExhausted}
+var retryable = []codes.Code{codes.Unavailable, codes.DeadlineExceeded, codes.Canceled, codes.ResourceExhausted}
 
 // Cluster is a connection for a generated client. One goroutine may use it at a time.
 type Cluster struct {

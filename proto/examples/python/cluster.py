@@ -7,7 +7,12 @@ from typing import Any
 import grpc
 from quipu.v1 import records_pb2_grpc
 
-RETRYABLE = {grpc.StatusCode.UNAVAILABLE, grpc.StatusCode.DEADLINE_EXCEEDED, grpc.StatusCode.RESOURCE_EXHAUSTED}
+RETRYABLE = {
+    grpc.StatusCode.UNAVAILABLE,
+    grpc.StatusCode.DEADLINE_EXCEEDED,
+    grpc.StatusCode.CANCELLED,  # The node has noticed the deadline before the client.
+    grpc.StatusCode.RESOURCE_EXHAUSTED,
+}
 # A response has at least one record, and a topic can allow 32 MiB for it.
 OPTIONS = [("grpc.max_receive_message_length", 64 << 20)]
 ATTEMPT_SECONDS = 15
