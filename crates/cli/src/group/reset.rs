@@ -107,10 +107,14 @@ pub(super) async fn run(mut args: ResetArgs) -> Result<()> {
         // A shift stops at the end. Any other offset beyond it would skip all unread records.
         ensure!(
             args.shift_by.is_some() || offset.offset <= inside_log,
-            "offset {} is beyond the end of partition {} of topic {:?}, which is {inside_log}: write a time as @TIME, and the end as latest. No offset was changed",
+            "offset {} is beyond the end of partition {} of topic {:?}, which is {inside_log}: {}. No offset was changed",
             offset.offset,
             offset.partition,
-            offset.topic
+            offset.topic,
+            match args.from_file {
+                Some(_) => "check that the file belongs to this topic",
+                None => "write a time as @TIME, and the end as latest",
+            }
         );
         if args.from_file.is_some() && offset.offset < inside_log {
             eprintln!(

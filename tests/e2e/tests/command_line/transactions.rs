@@ -202,3 +202,25 @@ async fn a_read_and_a_group_name_the_transaction_that_holds_them_back() -> Resul
     assert!(!warns(&["consume", "t"])?);
     Ok(())
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_file_of_offsets_identifies_a_record_before_the_markers_at_the_end() -> Result<()> {
+    let (node, dir) = (Node::start().await?, scratch()?);
+    let mut producer = node.producer("p").await?;
+    write(&mut producer, "ab").await?.commit().await?;
+    let deadline = Instant::now() + Duration::from_secs(60);
+    while node.consume("")? != "ab" {
+        ensure!(Instant::now() < deadline, "the marker is missing");
+        sleep(Duration::from_millis(20)).await;
+    }
+    let file = dir.path().join("offsets");
+    node.run("group reset-offsets g --topic t --to latest")?;
+    node.run(&format!(
+        "group reset-offsets g --to-file {}",
+        file.display()
+    ))?;
+    let line: Value = serde_json::from_slice(&std::fs::read(file)?)?;
+    assert_eq!(line["offset"], 3);
+    assert_eq!(line["record"]["offset"], 0);
+    Ok(())
+}

@@ -25,7 +25,7 @@ use super::MAX_CONCURRENT_LOOKUPS;
 /// A read can wait for the bucket. The offsets are worth saving without its record.
 const READ_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// The first unread record of a partition, or else the last one that was read.
+/// The first unread record of a partition, or else one of the last that were read.
 #[derive(Debug, Deserialize, Serialize)]
 struct Landmark {
     offset: u64,
@@ -65,11 +65,19 @@ async fn first_record(client: &Client, of: &GroupOffset, from: u64) -> Option<Co
 
 async fn landmark(client: &Client, of: &GroupOffset) -> Option<Landmark> {
     // The offset 0 skips nothing in any topic.
-    let last_read = of.offset.get().checked_sub(1)?;
-    let record = match first_record(client, of, of.offset.get()).await {
-        Some(record) => record,
-        None => first_record(client, of, last_read).await?,
+    let offset = Some(of.offset.get()).filter(|it| *it > 0)?;
+    let searching = async {
+        // The offsets before the end can be those of markers and of aborted records.
+        let (mut from, mut step) = (offset, 1_u64);
+        loop {
+            let record = first_record(client, of, from).await;
+            if record.is_some() || from == 0 {
+                return record;
+            }
+            (from, step) = (offset.saturating_sub(step), step.saturating_mul(4));
+        }
     };
+    let record = timeout(2 * READ_TIMEOUT, searching).await.ok()??;
     Some(Landmark {
         offset: record.offset.get(),
         time: record.timestamp.to_rfc3339(),
