@@ -298,6 +298,9 @@ impl Export {
                 "the export in {store} starts at offset {start} of partition {partition} and cannot be extended back to offset {}: remove --from, or use another --out",
                 wanted.offset
             ),
+            (Some(start), Some(wanted)) if wanted.offset < start => eprintln!(
+                "note: the export in {store} starts at offset {start} of partition {partition}, and lacks the records before it"
+            ),
             (Some(_), _) => {}
             (None, Some(wanted)) if !manifest.is_added(partition) => {
                 let nearest = wanted.offset;
