@@ -94,8 +94,9 @@ async fn interrupted_copy_resumes_after_crash() {
     *cluster.network.copies_left.lock() = Some(whole / 2 / 2000);
     cluster.heal();
     wait_until(|| *cluster.network.copies_left.lock() == Some(0)).await;
+    // A request is counted when it begins, and its bytes when it ends.
+    wait_until(|| cluster.copied() > whole / 3).await;
     let half = cluster.copied();
-    assert!(half > whole / 3, "{half} of {whole}");
     assert_eq!(
         cluster.state(behind).end_offset.get(),
         2,
