@@ -67,6 +67,20 @@ pub(super) struct ResetArgs {
     connect: ConnectArgs,
 }
 
+/// A consumer group can have the name of a queue's group. Its offsets do not move the queue.
+async fn check_queue(client: &Client, topic: &str, group: &str, has_offsets: bool) -> Result<()> {
+    if dlq::is_queue(client, topic, group).await {
+        ensure!(
+            has_offsets,
+            "group {group:?} is a queue, which has no offsets: create another queue on the topic to read it again"
+        );
+        eprintln!(
+            "warning: group {group:?} is also a queue of topic {topic:?}, which these offsets do not move"
+        );
+    }
+    Ok(())
+}
+
 pub(super) async fn run(mut args: ResetArgs) -> Result<()> {
     let client = args.connect.connect().await?;
     for topic in &mut args.topic {
@@ -77,13 +91,6 @@ pub(super) async fn run(mut args: ResetArgs) -> Result<()> {
         return save(&client, &args, path).await;
     }
     let stored = admin.list_group_offsets(&args.name).await?;
-    for topic in args.topic.iter().filter(|_| stored.is_empty()) {
-        ensure!(
-            !dlq::is_queue(&client, topic, &args.name).await,
-            "group {:?} is a queue, which has no offsets: create another queue on the topic to read it again",
-            args.name
-        );
-    }
     if let Some(StartOffset::Timestamp(time)) = args.to {
         eprintln!(
             "The time is {}.",
@@ -94,6 +101,13 @@ pub(super) async fn run(mut args: ResetArgs) -> Result<()> {
         Some(path) => file::read(&client, path, args.force).await?,
         None => new_offsets(&admin, &args, &stored).await?,
     };
+    let topics = args
+        .topic
+        .iter()
+        .chain(requested.iter().map(|it| &it.topic));
+    for topic in BTreeSet::from_iter(topics) {
+        check_queue(&client, topic, &args.name, !stored.is_empty()).await?;
+    }
     ensure!(
         !requested.is_empty(),
         "group {:?} has no offsets to change: check its name, or give --topic and --to",

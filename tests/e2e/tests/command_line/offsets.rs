@@ -73,3 +73,14 @@ fn a_file_is_not_emptied_and_a_partial_restore_warns() -> Result<()> {
     shell.prints(restore, "is deleted: the group continues at 1")?;
     shell.prints(restore, r#"no offset for partition 0 of topic "u""#)
 }
+
+#[test]
+fn a_file_of_offsets_does_not_pretend_to_move_a_queue() -> Result<()> {
+    let mut shell = Shell::new()?;
+    let broker = shell.start("data")?;
+    shell.export("QUIPU_BROKER", broker.grpc());
+    shell.ok("queue create q")?;
+    shell.ok("group reset-offsets old --topic q --to latest")?;
+    shell.ok("group reset-offsets old --to-file f")?;
+    shell.refuses("group reset-offsets q --from-file f", "is a queue")
+}
