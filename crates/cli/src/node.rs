@@ -3,6 +3,7 @@
 mod ephemeral;
 mod optional_fronts;
 mod secure_dev;
+mod unused_memory;
 
 use std::{
     future::pending,
@@ -316,6 +317,7 @@ async fn serve(
     };
     tokio::select! {
         () = running => {}
+        never = unused_memory::release_periodically() => match never {},
         _ = signals.next() => {}
         failure = broker.failed() => return Err(anyhow!("{failure}")),
     }
