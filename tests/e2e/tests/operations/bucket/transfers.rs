@@ -13,7 +13,7 @@ fn a_move_keeps_the_old_replica_until_it_has_replaced_a_missing_object() {
     ok(&cluster, &url);
     ok(
         &cluster,
-        "topic create orders --replication-factor 1 --config remote.storage.enable=true --config segment.bytes=8192",
+        "topic create orders --replication-factor 1 --config segment.bytes=8192",
     );
     ok(
         &cluster,
@@ -33,6 +33,11 @@ fn a_move_keeps_the_old_replica_until_it_has_replaced_a_missing_object() {
     for object in objects(&bucket).into_iter().filter(has_first) {
         fs::remove_file(object).unwrap();
     }
+    // On a disk that is three quarters full, a tiered topic would have evicted those records.
+    ok(
+        &cluster,
+        "topic alter orders --config remote.storage.enable=true",
+    );
 
     ok(
         &cluster,
