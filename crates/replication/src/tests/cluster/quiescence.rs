@@ -293,6 +293,8 @@ async fn end_of_a_quiesced_group_needs_a_quorum_but_no_wake_up() {
     let cluster = Cluster::start_with_idle_timeout(IDLE_TIMEOUT).await;
     cluster.fill(0, 2).await;
     cluster.wait_until_quiesced().await;
+    // Until the lease has ended, the last heartbeat is a proof too.
+    advance_time(crate::config::LEASE).await;
     let (leader, [first, second]) = (cluster.leader().await.1, cluster.followers().await);
     assert!(
         cluster
