@@ -17,8 +17,9 @@ impl Partition {
     }
 
     pub(crate) fn awaits_eviction(&self) -> bool {
+        let uploads = self.inner().uploads.get();
         // An open transaction holds the upload back, and its producer must be able to end it.
-        self.inner().uploads().is_paced.load(Relaxed)
+        uploads.is_some_and(|it| it.is_paced.load(Relaxed))
             && self.log().has_evictable_segment(self.last_stable_offset())
     }
 
