@@ -37,6 +37,7 @@ const MAX_AWAKE: usize = 400;
 const MAX_AWAKE_DELAY: Duration = Duration::from_secs(1);
 /// The pause between two searches for the groups that have quiesced without a returning node.
 const RETURN_INTERVAL: Duration = Duration::from_secs(5);
+const MAX_RETURN_INTERVAL: Duration = Duration::from_mins(5);
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
 /// The replicas on this node, each represented by its [`Quiescence`].
@@ -132,12 +133,16 @@ impl NodeReplicas {
     /// Until the return is over, groups quiesce again if the node has not started their replica.
     async fn follow_return(self: Arc<Self>, node: NodeId, at: Instant) {
         let is_returning = || self.status.returned_at(node) == Some(at);
-        self.wake_groups_without(node, is_returning).await;
+        let mut woken = self.wake_groups_without(node, is_returning).await;
+        let mut interval = RETURN_INTERVAL;
         loop {
-            tokio::time::sleep(RETURN_INTERVAL).await;
-            if !self.wake_groups_without(node, is_returning).await {
+            tokio::time::sleep(interval).await;
+            let before = woken;
+            woken = self.wake_groups_without(node, is_returning).await;
+            if woken == 0 {
                 break;
             }
+            interval = next_return_interval(interval, woken < before);
         }
         self.status.end_return(node, at);
         // A group can have quiesced during the last search. A further return has its own task.
@@ -145,21 +150,29 @@ impl NodeReplicas {
         self.wake_groups_without(node, is_back).await;
     }
 
-    /// Wakes the groups in which `node` lacks entries, while `goes_on`. Returns whether any woke.
-    async fn wake_groups_without(&self, node: NodeId, goes_on: impl Fn() -> bool) -> bool {
-        let (mut lagging, mut has_woken) = (self.replicas(), false);
+    /// Wakes the groups in which `node` lacks entries, while `goes_on`. Returns their number.
+    async fn wake_groups_without(&self, node: NodeId, goes_on: impl Fn() -> bool) -> usize {
+        let (mut lagging, mut woken) = (self.replicas(), 0);
         lagging.retain(|replica| replica.is_quiesced_without(node));
         for replica in &lagging {
             self.permits.wait_for_free().await;
             if !goes_on() {
-                return false;
+                return 0;
             }
             if replica.is_quiesced_without(node) {
                 self.permits.wake(replica, Need::Background);
-                has_woken = true;
+                woken += 1;
             }
         }
-        has_woken
+        woken
+    }
+}
+
+/// A replica that fails on a connected node must not keep its group awake.
+fn next_return_interval(interval: Duration, has_advanced: bool) -> Duration {
+    match has_advanced {
+        true => RETURN_INTERVAL,
+        false => MAX_RETURN_INTERVAL.min(interval * 2),
     }
 }
 
