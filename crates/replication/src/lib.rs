@@ -26,6 +26,7 @@ mod first_election;
 mod forced_voters;
 mod gaps;
 mod in_sync;
+mod jobs;
 mod leadership_changes;
 mod lifecycle;
 mod log_store;
@@ -75,6 +76,7 @@ mod tests;
 pub use agenda::Agenda;
 pub use blocking::blocking;
 pub use error::{Acks, AppendError, Appended};
+pub use jobs::Job;
 pub use leadership_changes::LeadershipChanges;
 pub use members::{
     FollowerProgress, ForcedVoters, Leadership, Members, StableMembership, stored_voter_sets,
@@ -89,6 +91,6 @@ pub use partition::Partition;
 pub use remote::{Eviction, OnDamage, RemoteError, RestoreMethod, SweepPlan, Verified};
 pub use remote_store::RemoteStore;
 pub use replicator::{Replicator, StartMode};
-pub use runtime::watch::{Closed, Receiver as Watched};
+pub use runtime::watch::{Closed, Receiver as Watched, Sender as Watchable};
 pub use tasks::{TaskFailure, TaskOwner};
 pub use transport::{AppendResponseStream, NoPeers, Transport, TransportError, TransportFuture};

@@ -1,11 +1,13 @@
 //! Whether a replica runs, and the leadership and members that it reports.
 
-use std::sync::{
-    Arc,
-    atomic::{AtomicBool, AtomicU64, Ordering},
+use std::{
+    sync::{
+        Arc,
+        atomic::{AtomicBool, AtomicU64, Ordering},
+    },
+    task::Waker,
 };
 
-use futures::FutureExt;
 use parking_lot::{RwLock, RwLockReadGuard};
 use quipu_model::NodeId;
 use tokio::sync::{Mutex, Notify};
@@ -60,7 +62,9 @@ pub(crate) struct Lifecycle {
     /// Whether the replica was dormant and has had no leader since. See `elections`.
     awaits_leader: AtomicBool,
     /// Asks the supervisor of a sleeping replica for an instance.
-    pub(crate) wanted: Notify,
+    pub(crate) wanted: watch::Sender<bool>,
+    /// The alarms of the jobs that end with this replica.
+    alarms: parking_lot::Mutex<Vec<Waker>>,
     /// Notifies the requests that wait for an instance.
     changed: Notify,
     /// Held while the instance of a sleeping replica ends or starts.
@@ -82,7 +86,8 @@ impl Lifecycle {
             leadership: watch::Sender::default(),
             members: watch::Sender::new(members),
             awaits_leader: AtomicBool::new(false),
-            wanted: Notify::new(),
+            wanted: watch::Sender::new(false),
+            alarms: parking_lot::Mutex::default(),
             changed: Notify::new(),
             transition: Mutex::new(()),
         };
@@ -196,7 +201,7 @@ impl Lifecycle {
         match &*run_state {
             RunState::Running(raft_handle) if Arc::strong_count(&raft_handle.raft) == 2 => {
                 // A request for the previous sleep can have come late.
-                self.wanted.notified().now_or_never();
+                self.wanted.send_if_modified(std::mem::take);
                 *run_state = RunState::Asleep(raft_handle.view.clone());
                 true
             }
@@ -227,7 +232,7 @@ impl Lifecycle {
     pub(crate) fn request_instance(&self) -> bool {
         let is_asleep = self.is_asleep();
         if is_asleep {
-            self.wanted.notify_one();
+            self.wanted.set(true);
         }
         is_asleep
     }
@@ -274,9 +279,19 @@ impl Lifecycle {
     /// Enters the final state. Returns the previous one, whose Raft instance the caller must stop.
     pub(crate) fn shut_down(&self) -> RunState {
         let previous = std::mem::replace(&mut *self.run_state.write(), RunState::ShutDown);
-        self.wanted.notify_one();
+        self.wanted.set(true);
         self.changed.notify_waiters();
+        self.alarms.lock().iter().for_each(Waker::wake_by_ref);
         previous
+    }
+
+    /// Rings an alarm each time the replica is shut down.
+    pub(crate) fn ring_at_shutdown(&self, alarm: Waker) {
+        let mut alarms = self.alarms.lock();
+        if self.is_shut_down() {
+            alarm.wake_by_ref();
+        }
+        alarms.push(alarm);
     }
 
     /// Changes the state. Returns `false` if the replica was shut down.

@@ -15,6 +15,7 @@ use crate::{
     agenda::{Agenda, Sleepers},
     checkpoints::Checkpoints,
     election_queue::Need,
+    jobs::Jobs,
     node_status::NodeStatus,
     quiescence::Quiescence,
     tasks::TaskOwner,
@@ -46,6 +47,7 @@ pub(crate) struct NodeReplicas {
     all: Mutex<HashMap<PartitionKey, Weak<Quiescence>>>,
     status: Arc<NodeStatus>,
     pub(crate) tasks: TaskOwner,
+    pub(crate) jobs: Jobs,
     pub(crate) checkpoints: Checkpoints,
     pub(crate) permits: WakePermits,
 }

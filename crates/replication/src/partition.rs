@@ -26,6 +26,7 @@ use crate::{
     elections::Elections,
     error::AppendError,
     in_sync::SyncSamples,
+    jobs::Job,
     lifecycle::{Lifecycle, RunState},
     metrics::Metrics,
     network::Network,
@@ -106,6 +107,12 @@ impl Partition {
     /// Returns the owner of this node's background tasks.
     pub fn tasks(&self) -> &TaskOwner {
         &self.inner.node_replicas.tasks
+    }
+
+    /// Starts a job whose alarm also rings when this replica is shut down.
+    pub fn start_job(&self, name: &'static str, job: Box<dyn Job>) {
+        let alarm = self.inner.node_replicas.jobs.start(self.tasks(), name, job);
+        self.inner.lifecycle.ring_at_shutdown(alarm);
     }
 
     pub(crate) fn inner(&self) -> &Arc<Inner> {

@@ -18,7 +18,7 @@ use bytes::Bytes;
 use parking_lot::RwLock;
 use quipu_model::{NodeId, Offset, Vote};
 use quipu_storage::{DamagedLog, Manifest, RepairError, SegmentRepair};
-use tokio::sync::{Mutex, Notify};
+use tokio::sync::Mutex;
 
 use crate::{
     blocking::blocking,
@@ -26,6 +26,7 @@ use crate::{
     messages::{CopyRequest, CopyResponse, Request, SnapshotRequest},
     metrics::Metrics,
     network::Network,
+    runtime::watch,
     state_machine::encode_stored_membership,
     type_config::{StoredMembership, from_raft_vote},
 };
@@ -87,7 +88,7 @@ pub(crate) struct Repairer {
     initial_voters: Vec<NodeId>,
     /// Notified when the log is found to be damaged. Also wakes a waiting repair when the replica
     /// hints change or the replica is shut down.
-    damage_notify: Arc<Notify>,
+    damage_notify: watch::Sender<()>,
     /// Held while a repair changes files.
     repair_lock: Mutex<()>,
     /// The nodes that are expected to have a replica. See [`crate::Partition::set_replica_hints`].
@@ -101,10 +102,10 @@ impl Repairer {
         metrics: Arc<Metrics>,
         initial_voters: &[NodeId],
     ) -> Self {
-        let damage_notify = Arc::new(Notify::new());
-        let notify = Arc::clone(&damage_notify);
+        let damage_notify = watch::Sender::default();
+        let notify = damage_notify.clone();
         let log = &lifecycle.replica().log;
-        log.on_damage(Box::new(move || notify.notify_one()));
+        log.on_damage(Box::new(move || notify.notify()));
         Self {
             lifecycle,
             network,
@@ -116,22 +117,22 @@ impl Repairer {
         }
     }
 
-    /// Waits until the log may be damaged. The caller must check whether it is.
-    pub(crate) async fn notified(&self) {
-        self.damage_notify.notified().await;
+    /// Returns a receiver that changes when the log may be damaged. The caller must check that.
+    pub(crate) fn watch_damage(&self) -> watch::Receiver<()> {
+        self.damage_notify.subscribe()
     }
 
     pub(crate) fn set_replica_hints(&self, nodes: &[NodeId]) {
         let mut replica_hints = self.replica_hints.write();
         if *replica_hints != nodes {
             nodes.clone_into(&mut replica_hints);
-            self.damage_notify.notify_one();
+            self.damage_notify.notify();
         }
     }
 
     /// Ends the repair of a replica that was shut down. Waits for its current step on files.
     pub(crate) async fn stop(&self) {
-        self.damage_notify.notify_one();
+        self.damage_notify.notify();
         drop(self.repair_lock.lock().await);
     }
 
@@ -139,7 +140,7 @@ impl Repairer {
     pub(crate) async fn repair(&self) -> bool {
         let log = &self.lifecycle.replica().log;
         let key = log.key();
-        let mut backoff = MIN_BACKOFF;
+        let (mut backoff, mut notified) = (MIN_BACKOFF, self.watch_damage());
         while let Some(damaged) = log.damaged() {
             let (path, position) = (damaged.damage().path.clone(), damaged.damage().position);
             let path = path.display();
@@ -163,7 +164,7 @@ impl Repairer {
             }
             tokio::select! {
                 () = tokio::time::sleep(backoff) => {}
-                () = self.damage_notify.notified() => {}
+                _ = notified.changed() => {}
             }
             backoff = MAX_BACKOFF.min(backoff * 2);
         }

@@ -38,7 +38,7 @@ use crate::{
     replica::Replica,
     runtime::watch,
     sleep::SleepOptions,
-    supervisor::{ReplicaOptions, supervise},
+    supervisor::{ReplicaOptions, Supervisor},
     tasks::TaskOwner,
     transport::Transport,
 };
@@ -105,6 +105,11 @@ impl Replicator {
     /// Returns the owner of this node's background tasks.
     pub fn tasks(&self) -> &TaskOwner {
         &self.node_replicas.tasks
+    }
+
+    /// Runs each job of this node once more, so that it notices that the node stops.
+    pub fn ring_all_jobs(&self) {
+        self.node_replicas.jobs.ring_all();
     }
 
     /// Returns the agenda for a new periodic job.
@@ -335,8 +340,9 @@ impl Replicator {
         if must_campaign {
             self.elections.schedule(&inner.quiescence, rank);
         }
-        let supervising = supervise(Arc::clone(&inner), factory, raft_handle, self.options);
-        self.tasks().spawn("replica", supervising);
+        let supervisor = Supervisor::new(Arc::clone(&inner), factory, raft_handle, self.options);
+        let jobs = &self.node_replicas.jobs;
+        jobs.start(self.tasks(), "replica", Box::new(supervisor));
         Ok(Partition::new(inner))
     }
 

@@ -1,26 +1,27 @@
-//! The background task of each replica. See `supervise`.
+//! The background job of each replica. See `Supervisor`.
 
-use std::{sync::Arc, time::Duration};
+mod requests;
+
+use std::{ops::ControlFlow, sync::Arc, task::Waker, time::Duration};
 
 use futures::{
     FutureExt,
     future::{BoxFuture, Fuse, FusedFuture},
 };
 use openraft::async_runtime::watch::WatchReceiver as _;
-use quipu_model::{LogId, Offset};
 use tokio::time::{Instant, MissedTickBehavior};
 
+use self::requests::Requests;
 use crate::{
     factory::{ReplicaFactory, StartedRaft},
+    jobs::Job,
     lifecycle::{Lifecycle, RunState},
-    members::ForcedVoters,
     node_replicas::IDLE_CHECK_INTERVAL,
     partition::Inner,
     quiescence::wake_group,
     raft_handle::RaftHandle,
     raft_view::{QuiescePoint, RaftView},
     replica::Replica,
-    runtime::watch,
     sleep::{self, Attempt, Drowsiness, SleepOptions},
     sleeper::Sleeper,
     trims::{free_files, purge_or_warn, trim_or_warn},
@@ -51,107 +52,82 @@ pub(crate) struct ReplicaOptions {
 
 type BackgroundTask = Fuse<BoxFuture<'static, ()>>;
 
-/// The requests for a supervisor. They also end a sleep.
-struct Requests {
-    trim: watch::Receiver<Offset>,
-    sealed: watch::Receiver<()>,
-    purge: watch::Receiver<Option<(LogId, Offset)>>,
-    forced_voters: watch::Receiver<Option<Arc<ForcedVoters>>>,
-}
-
-impl Requests {
-    fn of(replica: &Replica) -> Self {
-        let (mut trim, mut sealed) = (
-            replica.requested_trim.subscribe(),
-            replica.sealed.subscribe(),
-        );
-        // Trims that were applied before this task started must be executed too.
-        trim.mark_changed();
-        sealed.mark_changed();
-        let mut forced_voters = replica.forced_voters.subscribe();
-        if forced_voters.borrow_watched().is_some() {
-            forced_voters.mark_changed();
-        }
-        Self {
-            trim,
-            sealed,
-            purge: replica.requested_purge.subscribe(),
-            forced_voters,
-        }
-    }
-
-    /// Waits until a sleeping replica needs an instance. The request stays unhandled.
-    async fn arrive(&mut self, inner: &Inner, options: &ReplicaOptions) {
-        let replica = &inner.replica;
-        loop {
-            // The replica has the senders, so the results are never errors.
-            tokio::select! {
-                () = inner.lifecycle.wanted.notified() => {}
-                _ = self.trim.changed() => {
-                    let before = *self.trim.borrow_watched();
-                    if before <= replica.log.state().start_offset {
-                        replica.trimmed.set(before);
-                        continue;
-                    }
-                    self.trim.mark_changed();
-                }
-                _ = self.sealed.changed() => {
-                    let threshold = options.catch_up_threshold_bytes;
-                    if replica.log.transfer_purge_point(threshold).is_none() {
-                        continue;
-                    }
-                    self.sealed.mark_changed();
-                }
-                _ = self.purge.changed() => self.purge.mark_changed(),
-                _ = self.forced_voters.changed() => {}
-                () = inner.repairer.notified() => if replica.log.damage().is_none() {
-                    continue;
-                },
-            }
-            return;
-        }
-    }
-}
-
 /// Supervises a replica until it is shut down. Restarts it after a failure, enables and disables
 /// its timer, notifies the watchers of the leadership and the members, quiesces the group after
 /// `idle_timeout` without traffic, and executes the trims and purges that are requested.
 ///
-/// The work of an awake replica has its own box, so that the task of a sleeping one is small.
-pub(crate) fn supervise(
+/// A run lasts until the replica falls asleep.
+pub(crate) struct Supervisor {
     inner: Arc<Inner>,
     factory: ReplicaFactory,
-    raft_handle: Option<RaftHandle>,
     options: ReplicaOptions,
-) -> BoxFuture<'static, ()> {
-    let mut next = Box::new(match raft_handle {
-        Some(raft_handle) => Next::Run(raft_handle),
-        None if inner.lifecycle.is_asleep() => Next::Wake(None),
-        None => Next::Restart,
-    });
-    let (mut requests, mut drowsiness) =
-        (Requests::of(&inner.replica), Drowsiness::new(options.sleep));
-    Box::pin(async move {
-        if inner.lifecycle.is_asleep() {
-            requests.arrive(&inner, &options).await;
+    requests: Requests,
+    drowsiness: Drowsiness,
+    /// `None` while an instance runs, and after the last one.
+    next: Option<Box<Next>>,
+    /// Set if the next instance waits for a request. A replica that starts asleep has no time.
+    asleep_since: Option<Option<Instant>>,
+}
+
+impl Supervisor {
+    pub(crate) fn new(
+        inner: Arc<Inner>,
+        factory: ReplicaFactory,
+        raft_handle: Option<RaftHandle>,
+        options: ReplicaOptions,
+    ) -> Self {
+        let is_asleep = inner.lifecycle.is_asleep();
+        let next = match raft_handle {
+            Some(raft_handle) => Next::Run(raft_handle),
+            None if is_asleep => Next::Wake(None),
+            None => Next::Restart,
+        };
+        Self {
+            requests: Requests::of(&inner),
+            drowsiness: Drowsiness::new(options.sleep),
+            next: Some(Box::new(next)),
+            asleep_since: is_asleep.then_some(None),
+            inner,
+            factory,
+            options,
         }
-        loop {
-            let state = (&mut requests, &mut drowsiness);
-            let running = Box::pin(run_instance(&inner, &factory, next, state, options));
-            let Some(following) = running.await else {
-                break;
-            };
-            next = following;
-            if matches!(*next, Next::Wake(Some(_))) && !inner.lifecycle.is_shut_down() {
-                let since = Instant::now();
-                requests.arrive(&inner, &options).await;
-                drowsiness.note_sleep(since.elapsed());
+    }
+
+    /// Returns whether the replica sleeps on until `alarm` rings.
+    fn sleeps_on(&mut self, alarm: &Waker) -> bool {
+        let (Some(since), replica) = (self.asleep_since, &self.inner.replica) else {
+            return false;
+        };
+        if !self.requests.have_arrived(replica, &self.options, alarm) {
+            return true;
+        }
+        if let Some(since) = since {
+            self.drowsiness.note_sleep(since.elapsed());
+        }
+        false
+    }
+}
+
+impl Job for Supervisor {
+    fn run<'a>(&'a mut self, alarm: &'a Waker) -> BoxFuture<'a, ControlFlow<()>> {
+        Box::pin(async move {
+            while !self.sleeps_on(alarm) {
+                let inner = &self.inner;
+                let Some(next) = self.next.take() else {
+                    inner.lifecycle.notify_watchers();
+                    inner.quiescence.update_ticks();
+                    inner.node_replicas.remove(&inner.quiescence);
+                    return ControlFlow::Break(());
+                };
+                let state = (&mut self.requests, &mut self.drowsiness);
+                let running = run_instance(inner, &self.factory, next, state, self.options);
+                self.next = Box::pin(running).await;
+                let sleeps = matches!(self.next.as_deref(), Some(Next::Wake(Some(_))));
+                self.asleep_since = sleeps.then(|| Some(Instant::now()));
             }
-        }
-        inner.lifecycle.notify_watchers();
-        inner.quiescence.update_ticks();
-        inner.node_replicas.remove(&inner.quiescence);
-    })
+            ControlFlow::Continue(())
+        })
+    }
 }
 
 /// How a replica gets its next instance.
@@ -262,6 +238,8 @@ async fn event_loop(
         sealed,
         purge: requested_purge,
         forced_voters,
+        damage,
+        ..
     } = requests;
     let mut applied_term = inner.replica.applied_term.subscribe();
     let mut quiesced = inner.quiescence.watch();
@@ -307,11 +285,11 @@ async fn event_loop(
                 quiescing = Fuse::terminated();
                 raft_handle = Box::pin(restart(inner, factory, Some(&raft_handle))).await?;
             },
-            () = inner.repairer.notified() => if inner.replica.log.damage().is_some() {
+            _ = damage.changed() => if inner.replica.log.damage().is_some() {
                 (quiescing, trimming) = (Fuse::terminated(), Fuse::terminated());
                 raft_handle = Box::pin(restart(inner, factory, Some(&raft_handle))).await?;
             },
-            // This task keeps the senders alive, so the result is never an error.
+            // This job keeps the senders alive, so the result is never an error.
             _ = applied_term.changed() => {}
             _ = forced_voters.changed() => {}
             _ = transferred_term.changed() => {

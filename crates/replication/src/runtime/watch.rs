@@ -37,7 +37,8 @@ struct Waiting {
     last_id: u64,
 }
 
-pub(crate) struct Sender<T>(Arc<Shared<T>>);
+/// A value whose changes others can wait for. Clones share it.
+pub struct Sender<T>(Arc<Shared<T>>);
 
 /// Reads a value of a replica, and waits for its changes.
 pub struct Receiver<T> {
@@ -76,7 +77,7 @@ impl<T> Shared<T> {
 }
 
 impl<T> Sender<T> {
-    pub(crate) fn new(value: T) -> Self {
+    pub fn new(value: T) -> Self {
         Self(Arc::new(Shared {
             value: RwLock::new(value),
             version: AtomicU64::new(0),
@@ -90,12 +91,13 @@ impl<T> Sender<T> {
         self.0.value.read()
     }
 
-    pub(crate) fn subscribe(&self) -> Receiver<T> {
+    /// Returns a receiver that has seen the present value.
+    pub fn subscribe(&self) -> Receiver<T> {
         Receiver::new(&self.0, self.0.version())
     }
 
     /// Notifies the receivers if `modify` returns `true`.
-    pub(crate) fn send_if_modified(&self, modify: impl FnOnce(&mut T) -> bool) -> bool {
+    pub fn send_if_modified(&self, modify: impl FnOnce(&mut T) -> bool) -> bool {
         let mut value = self.0.value.write();
         if !modify(&mut value) {
             return false;
@@ -107,7 +109,7 @@ impl<T> Sender<T> {
     }
 
     /// Replaces the value, also if there is no receiver.
-    pub(crate) fn set(&self, mut value: T) {
+    pub fn set(&self, mut value: T) {
         self.send_if_modified(|current| {
             std::mem::swap(current, &mut value);
             true
@@ -115,7 +117,7 @@ impl<T> Sender<T> {
     }
 
     /// Notifies the receivers without a change.
-    pub(crate) fn notify(&self) {
+    pub fn notify(&self) {
         self.send_if_modified(|_| true);
     }
 }
@@ -226,6 +228,17 @@ impl<T> Receiver<T> {
     /// Marks the present value as seen.
     pub fn mark_unchanged(&mut self) {
         self.seen = self.shared.version();
+    }
+
+    /// Marks the present value as seen, and lets its next change wake `waker`.
+    pub fn mark_unchanged_for(&mut self, waker: &Waker) {
+        while self.has_changed(waker) {}
+    }
+
+    /// Returns whether there is a value that this receiver has not seen, and marks it as seen.
+    /// Otherwise, the next change wakes `waker`.
+    pub fn has_changed(&mut self, waker: &Waker) -> bool {
+        matches!(self.poll_changed(waker), Poll::Ready(Ok(())))
     }
 
     /// Makes the next wait for a change return at once.
