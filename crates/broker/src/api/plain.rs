@@ -13,7 +13,7 @@ mod service;
 
 use std::{sync::Arc, time::Duration};
 
-use quipu_metadata::{BrokerError, Reason, Topic};
+use quipu_metadata::{BrokerError, RECORDS_LEVEL, Reason, Topic};
 use quipu_model::{PartitionId, TopicId};
 use quipu_node::Node;
 
@@ -28,8 +28,6 @@ use super::session::Session;
 
 /// How long a request waits for a missing leader.
 const LEADER_TIMEOUT: Duration = Duration::from_secs(10);
-/// The feature level from which a node has the service `quipu.peer.v1.Records`.
-const RECORDS_LEVEL: u32 = 10;
 
 /// The requests of a session with plain records.
 #[derive(Clone, Copy, Debug)]

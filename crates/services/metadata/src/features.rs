@@ -19,6 +19,8 @@ pub const FEATURE_LEVEL: u32 = 10;
 /// The level of batches of dead letters with different targets. An older node would repeat such a
 /// batch to the targets of its first letter.
 pub const MIXED_LETTERS_LEVEL: u32 = 10;
+/// The level from which a node has the service `quipu.peer.v1.Records`.
+pub const RECORDS_LEVEL: u32 = 10;
 /// The level of the roles of topics, and of the changes that create and delete queues.
 pub const ROLES_LEVEL: u32 = 10;
 /// The level of claims on the bucket, of unstable objects, of recoveries from the bucket, and of
