@@ -14,6 +14,9 @@ use super::Topic;
 /// The list of changes starts again when it is this much longer than that of the topics. A reader
 /// then compares all topics, at a constant cost for each change.
 const SPARE_CHANGES: usize = 1024;
+/// A topic shares equal settings with those of so many changes before it. Programs create many
+/// queues or streams alike, and their settings take a kilobyte.
+const RECENT_CHANGES: usize = 8;
 
 /// The replicas of a node in the topics that clients see.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -73,7 +76,12 @@ impl Topics {
     }
 
     /// Adds a topic, or replaces its earlier version.
-    pub(crate) fn put(&mut self, topic: Topic) {
+    pub(crate) fn put(&mut self, mut topic: Topic) {
+        let recent = self.changed.iter().take(RECENT_CHANGES);
+        let mut recent = recent.filter_map(|id| self.get(id));
+        if let Some(similar) = recent.find(|it| it.settings == topic.settings) {
+            topic.settings = Arc::clone(&similar.settings);
+        }
         let topic = Arc::new(topic);
         match self.get(&topic.id).cloned() {
             Some(old) => self.count(&old, usize::strict_sub),
