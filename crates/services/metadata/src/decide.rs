@@ -139,6 +139,9 @@ fn decide_change(image: &MetadataImage, change: Change, down: &[NodeId]) -> Deci
         Change::ClaimBucket(claim) => Ok(restore::claim_bucket(image, claim)),
         Change::AlterGroup(alter) => {
             guards::check_group(image, &alter)?;
+            let alter = image
+                .group_configs
+                .without_leftovers(alter, |id| image.topic_by_id(id).is_some());
             Ok(image.group_configs.decide(alter)?.into_iter().collect())
         }
     }

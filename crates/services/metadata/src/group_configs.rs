@@ -245,6 +245,36 @@ impl GroupConfigs {
         self.topics_of(group).next().is_some() && !self.topics_of(group).any(exists)
     }
 
+    /// Makes the first change of an abandoned group reset its old settings. Otherwise, the next
+    /// queue would take the new settings for old ones too.
+    pub(crate) fn without_leftovers(
+        &self,
+        mut alter: AlterGroup,
+        exists: impl Fn(TopicId) -> bool,
+    ) -> AlterGroup {
+        if let Ok(group) = GroupId::new(&alter.group)
+            && self.is_abandoned(&group, &exists)
+        {
+            alter.reset.extend(self.leftovers(&group, exists));
+        }
+        alter
+    }
+
+    /// Returns the settings that are left of a group's queues on deleted topics.
+    fn leftovers(&self, group: &GroupId, exists: impl Fn(TopicId) -> bool) -> Vec<String> {
+        let gone = self.topics_of(group).filter(|it| !exists(*it));
+        let mut names: Vec<_> = gone
+            .flat_map(|it| [queue_setting(it), Deletion::label(it)])
+            .collect();
+        // A filter or a limit of a deleted queue would make its successor lose messages.
+        if self.is_abandoned(group, &exists) {
+            let is_stale =
+                |it: &String| GroupConfig::default_of(it).is_some() || is_owner_label(it);
+            names.extend(self.given(group).into_keys().filter(is_stale));
+        }
+        names
+    }
+
     /// Returns the change that gives a group the requested settings, and the defaults of a queue
     /// unless it has its own values. `exists` says whether there is a topic with an id.
     ///
@@ -256,17 +286,8 @@ impl GroupConfigs {
         mut set: HashMap<String, String>,
         exists: impl Fn(TopicId) -> bool,
     ) -> Result<AlterGroup, BrokerError> {
-        let mut all = self.given(group);
-        let gone = self.topics_of(group).filter(|it| !exists(*it));
-        let mut reset: Vec<_> = gone
-            .flat_map(|it| [queue_setting(it), Deletion::label(it)])
-            .collect();
-        // A filter or a limit of a deleted queue would make its successor lose messages.
-        if self.is_abandoned(group, &exists) {
-            let is_setting = |name: &str| GroupConfig::DEFAULTS.iter().any(|it| it.0 == name);
-            let stale = all.extract_if(|name, _| is_setting(name) || is_owner_label(name));
-            reset.extend(stale.map(|it| it.0));
-        }
+        let (mut all, reset) = (self.given(group), self.leftovers(group, exists));
+        all.retain(|name, _| !reset.contains(name));
         for (name, value) in GroupConfig::QUEUE_DEFAULTS {
             if !all.contains_key(name) {
                 set.entry(name.to_owned())

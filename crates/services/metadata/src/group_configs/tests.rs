@@ -182,6 +182,36 @@ fn invalid_settings_are_rejected() {
 }
 
 #[test]
+fn first_change_after_the_last_topic_keeps_only_its_own_settings() {
+    let (filter, limit) = ("quipu.share.filter.key", "share.delivery.count.limit");
+    let (gone, mut configs) = (TopicId::from_bytes([1; 16]), GroupConfigs::default());
+    alter(
+        &mut configs,
+        &[(&queue_setting(gone), "t"), (filter, "eu")],
+        &[],
+    )
+    .unwrap();
+    let change = AlterGroup {
+        group: "g".to_owned(),
+        set: [(limit.to_owned(), "9".to_owned())].into(),
+        reset: Vec::new(),
+    };
+    assert_eq!(configs.without_leftovers(change.clone(), |_| true), change);
+    let reset = configs.without_leftovers(change, |_| false).reset;
+    let reset: Vec<_> = reset.iter().map(String::as_str).collect();
+    alter(&mut configs, &[(limit, "9")], &reset).unwrap();
+    assert_eq!(configs.setting(&group(), filter), None);
+
+    let topic = quipu_model::TopicName::new("t").unwrap();
+    let next = configs.change_for_queue((&topic, &group()), [].into(), |_| false);
+    let next = next.unwrap();
+    assert!(
+        next.reset.is_empty() && !next.set.contains_key(limit),
+        "{next:?}"
+    );
+}
+
+#[test]
 fn change_concerns_only_its_group_and_its_topics() {
     let [jobs, mails] = [1, 2].map(|byte| TopicId::from_bytes([byte; 16]));
     let before = GroupConfigs::default();
