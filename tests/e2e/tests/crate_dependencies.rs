@@ -116,6 +116,7 @@ const ALLOWED_DEPENDENCIES: [(&str, &[&str]); 32] = [
         "quipu-exchanges",
         &[
             "quipu-queues",
+            "quipu-replication",
             "quipu-node",
             "quipu-metadata",
             "quipu-coordinator",

@@ -11,10 +11,8 @@ use quipu_node::{
 use quipu_proto::peer::v1::{
     TopologyRequest, TopologyResponse, TopologyVersion, exchanges_client::ExchangesClient,
 };
-use tokio::{
-    sync::watch,
-    time::{Instant, timeout},
-};
+use quipu_replication::Watchable;
+use tokio::time::{Instant, timeout};
 
 use crate::{catalog::Catalog, entries::new_id};
 
@@ -40,7 +38,7 @@ pub(crate) struct Coordinator {
     node: Arc<Node>,
     /// The catalog of this node's replica, if it has had one.
     catalog: RwLock<Option<Arc<CoordinatorHandle<Catalog>>>>,
-    changes: watch::Sender<()>,
+    changes: Watchable<()>,
     leases: Mutex<Leases>,
 }
 
@@ -49,7 +47,7 @@ impl Coordinator {
         Self {
             node: Arc::clone(node),
             catalog: RwLock::default(),
-            changes: watch::Sender::default(),
+            changes: Watchable::default(),
             leases: Mutex::default(),
         }
     }

@@ -4,6 +4,7 @@ mod config;
 mod deletion;
 mod filter;
 mod push;
+mod version;
 
 use std::{
     collections::{BTreeMap, BTreeSet, HashMap},
@@ -31,6 +32,7 @@ use self::config::{TOPIC_PREFIX, invalid};
 pub use self::deletion::{Deletion, DeletionScope};
 pub(crate) use self::push::is_secret_setting;
 pub use self::push::{PushTarget, is_push_setting};
+pub use self::version::SettingsVersion;
 use crate::error::{BrokerError, Reason};
 
 /// The maximum number of groups with their own settings.
@@ -207,18 +209,6 @@ impl GroupConfigs {
     pub fn config(&self, group: &GroupId) -> Arc<GroupConfig> {
         let own = self.by_group.get(group);
         own.map_or_else(Arc::default, |own| Arc::clone(&own.config))
-    }
-
-    /// Returns whether another version has the same queues of a topic, and the same settings of
-    /// some groups.
-    pub fn is_same_for(&self, other: &Self, topic: TopicId, groups: &[GroupId]) -> bool {
-        let version =
-            |all: &Self, group| all.by_group.get(group).map(|own| Arc::as_ptr(&own.config));
-        std::ptr::eq(self, other)
-            || self.by_topic.get(&topic) == other.by_topic.get(&topic)
-                && groups
-                    .iter()
-                    .all(|it| version(self, it) == version(other, it))
     }
 
     /// Returns whether a group has settings of its own.

@@ -56,8 +56,8 @@ pub use group_configs::{
     AMQP_EARLIER_TTL_LABEL, AMQP_EXCHANGE_LABEL, AMQP_LENGTH_LABEL, AMQP_QUEUE_LABEL,
     AMQP_QUORUM_LABEL, AMQP_SINGLE_LABEL, AMQP_TTL_LABEL, BACKOFF, DeadLetterTarget, Deletion,
     DeletionScope, DeliveryOrder, GroupConfig, GroupConfigs, GroupSetting, LABEL_PREFIX,
-    OffsetReset, PushTarget, SCHEDULER_GROUP, SQS_TOPIC_LABEL, default_dead_letter_topic,
-    is_push_setting, is_reserved_label, queue_setting, queue_topics,
+    OffsetReset, PushTarget, SCHEDULER_GROUP, SQS_TOPIC_LABEL, SettingsVersion,
+    default_dead_letter_topic, is_push_setting, is_reserved_label, queue_setting, queue_topics,
 };
 pub use history::{HistoryEntry, HistoryPage};
 pub use image::{METADATA_KEY, MetadataImage, RegisteredNode, Topic, redis_stream, renaming_note};

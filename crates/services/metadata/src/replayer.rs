@@ -3,6 +3,7 @@
 use std::{
     collections::{HashMap, HashSet},
     sync::{Arc, Weak},
+    task::Waker,
 };
 
 use arc_swap::ArcSwap;
@@ -80,14 +81,15 @@ impl Metadata {
         self.applied.subscribe()
     }
 
-    /// Resolves after the next deletion of a topic, creation of a queue on it, or change of the
-    /// settings of some groups. It can also resolve after other changes.
-    pub fn next_change(
+    /// Rings the alarm of a job after the next deletion of a topic, creation of a queue on it, or
+    /// change of the settings of some groups. It can also ring after other changes.
+    pub fn ring_at_change<'a>(
         &self,
         topic: TopicId,
-        groups: &[GroupId],
-    ) -> impl Future<Output = ()> + use<'_> {
-        self.signals.next(topic, groups)
+        groups: impl IntoIterator<Item = &'a GroupId>,
+        alarm: &Waker,
+    ) {
+        self.signals.add_waker(topic, groups.into_iter(), alarm);
     }
 }
 

@@ -1,16 +1,16 @@
-//! Wakes the tasks that wait for one topic or group. With one signal for all changes, each change
-//! would wake a task of every queue.
+//! Wakes the jobs that wait for one topic or group. With one signal for all changes, each change
+//! would wake a job of every queue.
 
 use std::{
     collections::BTreeSet,
     hash::{BuildHasher, BuildHasherDefault, DefaultHasher, Hash},
+    task::Waker,
 };
 
-use futures::future::select_all;
+use parking_lot::Mutex;
 use quipu_coordinator::group::GroupId;
 use quipu_model::TopicId;
 use quipu_proto::internal::v1::metadata_record::Record;
-use tokio::sync::Notify;
 
 use crate::group_configs::queue_topics;
 
@@ -18,11 +18,11 @@ use crate::group_configs::queue_topics;
 const SIGNALS: usize = 4096;
 
 #[derive(Debug)]
-pub(crate) struct Signals(Box<[Notify]>);
+pub(crate) struct Signals(Box<[Mutex<Vec<Waker>>]>);
 
 impl Default for Signals {
     fn default() -> Self {
-        Self((0..SIGNALS).map(|_| Notify::new()).collect())
+        Self((0..SIGNALS).map(|_| Mutex::default()).collect())
     }
 }
 
@@ -52,20 +52,23 @@ impl Due {
 
 impl Signals {
     pub(crate) fn send(&self, due: Due) {
-        due.0.into_iter().for_each(|it| self.0[it].notify_waiters());
+        for index in due.0 {
+            let wakers = std::mem::take(&mut *self.0[index].lock());
+            wakers.into_iter().for_each(Waker::wake);
+        }
     }
 
-    /// The future notices the signals from this call on, also before it is polled.
-    pub(crate) fn next(
+    pub(crate) fn add_waker<'a>(
         &self,
         topic: TopicId,
-        groups: &[GroupId],
-    ) -> impl Future<Output = ()> + use<'_> {
-        let indexes = groups
-            .iter()
-            .map(|it| index(it.as_str()))
-            .chain([index(topic)]);
-        let signals = select_all(indexes.map(|it| Box::pin(self.0[it].notified())));
-        async { drop(signals.await) }
+        groups: impl Iterator<Item = &'a GroupId>,
+        waker: &Waker,
+    ) {
+        for index in groups.map(|it| index(it.as_str())).chain([index(topic)]) {
+            let mut wakers = self.0[index].lock();
+            if !wakers.iter().any(|it| it.will_wake(waker)) {
+                wakers.push(waker.clone());
+            }
+        }
     }
 }

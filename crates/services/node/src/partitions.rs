@@ -4,16 +4,19 @@ mod reconcile;
 
 use std::{
     collections::{BTreeSet, HashMap},
+    ops::ControlFlow,
     sync::{Arc, OnceLock},
+    task::Waker,
 };
 
 use arc_swap::ArcSwap;
+use futures::future::BoxFuture;
 use parking_lot::Mutex;
 use quipu_metadata::{
     Assignment, BrokerError, METADATA_KEY, Metadata, MetadataImage, Reason, Topic,
 };
 use quipu_model::{NodeId, PartitionId, PartitionKey, TopicId};
-use quipu_replication::Partition;
+use quipu_replication::{Job, Partition};
 use rpds::{HashTrieMapSync, HashTrieSetSync};
 use tokio_util::sync::CancellationToken;
 
@@ -38,6 +41,21 @@ impl RunningReplica {
     /// Returns whether the replica leads and knows all committed records.
     pub fn is_serving_leader(&self) -> bool {
         self.partition.leadership().borrow().ready
+    }
+
+    /// Starts a job that ends when the replica stops.
+    pub fn start_job(&self, name: &'static str, job: impl Job) {
+        let job = UntilStopped(job, self.stopped.clone());
+        self.partition.start_job(name, Box::new(job));
+    }
+}
+
+struct UntilStopped<J>(J, CancellationToken);
+
+impl<J: Job> Job for UntilStopped<J> {
+    fn run<'a>(&'a mut self, alarm: &'a Waker) -> BoxFuture<'a, ControlFlow<()>> {
+        let running = self.1.run_until_cancelled(self.0.run(alarm));
+        Box::pin(async { running.await.unwrap_or(ControlFlow::Break(())) })
     }
 }
 

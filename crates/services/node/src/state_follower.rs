@@ -1,19 +1,25 @@
 //! Keeps the leader of a state partition on the node that leads its data partition.
 
-use std::{sync::Arc, time::Duration};
+use std::{ops::ControlFlow, sync::Arc, task::Waker, time::Duration};
 
+use futures::{
+    FutureExt,
+    future::{BoxFuture, OptionFuture},
+};
 use quipu_model::{NodeId, PartitionKey};
+use quipu_replication::{Job, Leadership, Members, Partition, Watched};
 
-use quipu_replication::{Leadership, Partition, Watched};
-
-use crate::node::Node;
+use crate::{node::Node, partitions::RunningReplica};
 
 /// Transfers the leadership of a state partition to the leader of its data partition.
 #[derive(Debug)]
 pub struct LeadershipFollower {
-    pub node: Arc<Node>,
-    pub state: Partition,
-    pub data: PartitionKey,
+    node: Arc<Node>,
+    state: Partition,
+    data: PartitionKey,
+    leadership: Watched<Leadership>,
+    members: Watched<Members>,
+    data_leadership: Option<Watched<Leadership>>,
 }
 
 impl LeadershipFollower {
@@ -24,34 +30,59 @@ impl LeadershipFollower {
     /// leader.
     const POLL_INTERVAL: Duration = Duration::from_secs(1);
 
-    /// Runs until the replica stops.
-    pub async fn run(self) {
-        let node = self.node.id;
-        let mut leadership = self.state.leadership();
-        let mut members = self.state.members();
+    /// Follows the leader of `data` until the replica of the state partition stops.
+    pub fn start(node: &Arc<Node>, state: &RunningReplica, data: PartitionKey) {
+        let follower = Self {
+            node: Arc::clone(node),
+            state: state.partition.clone(),
+            data,
+            leadership: state.partition.leadership(),
+            members: state.partition.members(),
+            data_leadership: None,
+        };
+        state.start_job("leadership of a state partition", follower);
+    }
+
+    /// Returns when both partitions have the same leader, or this node does not lead the state.
+    async fn follow(&mut self, alarm: &Waker) {
         loop {
-            let led = leadership.wait_for(|now| now.leader == Some(node) && now.ready);
-            if led.await.is_err() {
-                // The replica is being removed.
-                std::future::pending::<()>().await;
+            self.leadership.mark_unchanged_for(alarm);
+            let now = *self.leadership.borrow();
+            if now.leader != Some(self.node.id) || !now.ready {
+                self.data_leadership = None;
+                return;
             }
+            // The data partition's leader may become a voter of the state partition.
+            self.members.mark_unchanged_for(alarm);
             let replica = self.node.table.replica(self.data);
-            // Subscribe before the leader is read, so that no change is missed.
-            let data_leadership = replica.as_ref().map(Partition::leadership);
-            let Some(leader) = self.leader_elsewhere(replica.as_ref()) else {
-                tokio::select! {
-                    () = changed(data_leadership) => {}
-                    _ = leadership.changed() => {}
-                    // The data partition's leader may have become a voter of the state partition.
-                    _ = members.changed() => {}
+            self.data_leadership = replica.as_ref().map(Partition::leadership);
+            // This precedes the lookup of the leader, so that no change is missed.
+            let is_known = self.data_leadership.as_mut().is_some_and(|it| {
+                it.mark_unchanged_for(alarm);
+                it.borrow().leader.is_some()
+            });
+            match self.leader_elsewhere(replica.as_ref()) {
+                Some(leader) => Box::pin(self.transfer_to(leader)).await,
+                None if is_known => return,
+                // A corrupt replica does not notice the next leader.
+                None => {
+                    let data = self.data_leadership.as_mut().map(Watched::changed);
+                    tokio::select! {
+                        () = tokio::time::sleep(Self::POLL_INTERVAL) => {}
+                        Some(_) = OptionFuture::from(data) => {}
+                        _ = self.leadership.changed() => {}
+                        _ = self.members.changed() => {}
+                    }
                 }
-                continue;
-            };
-            let transfer = self.state.transfer_leader(leader, Self::TRANSFER_TIMEOUT);
-            if let Err(error) = transfer.await {
-                tracing::debug!(topic_id = %self.data.topic, partition = %self.data.partition, %leader, %error, "a state partition has another leader than its data partition");
-                tokio::time::sleep(Self::RETRY_BACKOFF).await;
             }
+        }
+    }
+
+    async fn transfer_to(&self, leader: NodeId) {
+        let transfer = self.state.transfer_leader(leader, Self::TRANSFER_TIMEOUT);
+        if let Err(error) = transfer.await {
+            tracing::debug!(topic_id = %self.data.topic, partition = %self.data.partition, %leader, %error, "a state partition has another leader than its data partition");
+            tokio::time::sleep(Self::RETRY_BACKOFF).await;
         }
     }
 
@@ -64,17 +95,8 @@ impl LeadershipFollower {
     }
 }
 
-/// Resolves when the leadership of a partition changes. Also resolves after some time if there is
-/// no replica, or if the replica knows no leader. A corrupt replica needs this polling, because it
-/// does not notice the next leader.
-async fn changed(leadership: Option<Watched<Leadership>>) {
-    let polling = tokio::time::sleep(LeadershipFollower::POLL_INTERVAL);
-    let Some(mut leadership) = leadership else {
-        return polling.await;
-    };
-    let is_known = leadership.borrow().leader.is_some();
-    tokio::select! {
-        _ = leadership.changed() => {}
-        () = polling, if !is_known => {}
+impl Job for LeadershipFollower {
+    fn run<'a>(&'a mut self, alarm: &'a Waker) -> BoxFuture<'a, ControlFlow<()>> {
+        Box::pin(self.follow(alarm).map(ControlFlow::Continue))
     }
 }

@@ -3,108 +3,34 @@
 
 use std::{collections::HashMap, sync::Arc, time::Duration};
 
-use futures::{
-    FutureExt,
-    future::{OptionFuture, join_all},
-};
+use futures::future::join_all;
 use quipu_coordinator::{
     group::GroupId,
     queue::{Forwarding, Outbox, push_range},
 };
-use quipu_metadata::{BrokerError, GroupConfigs, Reason};
-use quipu_model::{Offset, PartitionKey, ProducerEpoch, Sequence, TimestampMs};
+use quipu_metadata::{BrokerError, Reason};
+use quipu_model::{Offset, ProducerEpoch, Sequence, TimestampMs};
 use quipu_node::Sequenced;
-use quipu_replication::Watched;
-use tokio::{
-    sync::watch,
-    time::{Instant, sleep},
-};
+use tokio::time::{Instant, sleep};
 
 use crate::{
+    idle::{GRACE, Idle},
     led::LedQueue,
-    partition::QueuePartition,
     peer::Append,
-    queues::Queues,
     route::TIMEOUT,
     scheduled,
     shipment::{Shipment, is_mixed},
 };
 
 /// The mixed batches that are not stored yet. Each keeps its routes while this node leads.
-type Unsent = HashMap<GroupId, (Forwarding, Shipment)>;
+pub(crate) type Unsent = HashMap<GroupId, (Forwarding, Shipment)>;
 
-const MIN_RETRY_BACKOFF: Duration = Duration::from_millis(20);
-const MAX_RETRY_BACKOFF: Duration = Duration::from_secs(5);
-
-impl Queues {
-    /// Runs a task that forwards records for each state partition that starts on this node.
-    pub async fn forward_queues(self: Arc<Self>) {
-        loop {
-            for (key, queue, stopped) in self.started_partitions().await {
-                let queues = Arc::clone(&self);
-                let forwarding = async move {
-                    tokio::select! {
-                        () = stopped.cancelled() => {}
-                        () = queues.forward_partition(key, &queue) => {}
-                    }
-                };
-                self.node
-                    .tasks
-                    .spawn("forwarding of a queue", forwarding.boxed());
-            }
-        }
-    }
-
-    async fn forward_partition(self: &Arc<Self>, key: PartitionKey, queue: &QueuePartition) {
-        let (mut backoff, mut settled) = (MIN_RETRY_BACKOFF, Offset::ZERO);
-        let mut unsent = Unsent::new();
-        while let Some(topic) = self.node.topic_name(key.topic) {
-            if !queue.is_active() {
-                unsent.clear();
-                // The coordinator sends this notification when it has loaded its state.
-                queue.forwarding_due().await;
-                continue;
-            }
-            let forwarding = async {
-                let led = Box::pin(self.led_queue(key)).await?;
-                // The work has its own box, so that the task of an idle queue is small.
-                if let Some(idle) = Box::pin(led.forward(&mut settled, &mut unsent)).await? {
-                    led.wait(idle).await;
-                }
-                Ok::<_, BrokerError>(())
-            };
-            let Err(error) = Box::pin(forwarding).await else {
-                backoff = MIN_RETRY_BACKOFF;
-                continue;
-            };
-            if backoff == MAX_RETRY_BACKOFF
-                && !matches!(error.reason, Reason::NotLeader | Reason::NotCoordinator)
-            {
-                tracing::warn!(%topic, partition = %key.partition, %error, "dead letters or scheduled records are not stored yet; the broker keeps them and retries");
-            }
-            sleep(backoff).await;
-            backoff = (2 * backoff).min(MAX_RETRY_BACKOFF);
-        }
-    }
-}
-
-/// The time in which consumers can take new messages before they count for the maximum length.
-const GRACE: Duration = Duration::from_millis(25);
 const PAUSE_POLL_INTERVAL: Duration = Duration::from_secs(1);
-
-/// What can give an idle partition records to forward.
-struct Idle {
-    appended: Option<Watched<Offset>>,
-    available: Option<watch::Receiver<u64>>,
-    due: Option<TimestampMs>,
-    configs: Arc<GroupConfigs>,
-    groups: Vec<GroupId>,
-}
 
 impl LedQueue<'_> {
     /// Forwards one batch of each group. If no group has one, returns what to wait for.
     /// New records count for the limits of AMQP queues once they are below `settled`.
-    async fn forward(
+    pub(crate) async fn forward(
         &self,
         settled: &mut Offset,
         unsent: &mut Unsent,
@@ -142,7 +68,7 @@ impl LedQueue<'_> {
         unsent.retain(|group, _| groups.contains(group));
         let available = self.queue.available();
         let is_amqp = |it: &&GroupId| configs.config(it).queue.follows_amqp;
-        let (mut has_limits, mut due) = (false, None);
+        let (mut has_limits, mut due) = (false, None::<TimestampMs>);
         for group in groups.iter().filter(is_amqp) {
             has_limits = true;
             let next = self
@@ -168,24 +94,11 @@ impl LedQueue<'_> {
         Ok(Some(Idle {
             appended: (target.is_some() || has_limits).then_some(appended),
             available: has_limits.then_some(available),
-            due,
-            configs,
-            groups,
+            due: due.map(|due| Box::pin(sleep(due.since(self.queues.node.now())))),
+            topic: self.topic.id,
+            target,
+            settings: configs.version(self.topic.id, groups.into_iter()),
         }))
-    }
-
-    async fn wait(&self, mut idle: Idle) {
-        let delay = idle.due.map(|due| due.since(self.queues.node.now()));
-        tokio::select! {
-            Some(()) = OptionFuture::from(delay.map(sleep)) => {}
-            Some(Ok(())) = OptionFuture::from(idle.available.as_mut().map(|it| it.changed())) => {
-                sleep(GRACE).await;
-            }
-            () = self.queue.forwarding_due() => {}
-            Some(Ok(())) = OptionFuture::from(idle.appended.as_mut().map(|it| it.changed())) => {}
-            // The next event also passes changed settings to the coordinator.
-            () = self.settings_changed(idle.configs, &idle.groups) => {}
-        }
     }
 
     /// Applies expiry, and the maximum length up to `end`. Returns the time of the next call.
@@ -205,28 +118,6 @@ impl LedQueue<'_> {
         } else {
             Some(self.queues.node.now())
         })
-    }
-
-    /// Resolves at a change of the metadata that concerns this partition. Otherwise, each change
-    /// would cost several events in the coordinator of every queue.
-    async fn settings_changed(&self, mut before: Arc<GroupConfigs>, groups: &[GroupId]) {
-        let (node, topic) = (&self.queues.node, self.topic.id);
-        let target = scheduled::target_of(&self.topic.name);
-        loop {
-            let own = node.metadata.next_change(topic, groups);
-            let of_target = node.metadata.next_change(target.unwrap_or(topic), &[]);
-            let now = Arc::clone(&node.metadata.image().group_configs);
-            if !now.is_same_for(&before, topic, groups)
-                || target.is_some_and(|target| node.topic_name(target).is_none())
-            {
-                return;
-            }
-            before = now;
-            tokio::select! {
-                () = own => {}
-                () = of_target => {}
-            }
-        }
     }
 
     /// Scans the records of a schedule topic. Returns whether none remain.

@@ -17,7 +17,9 @@ mod dead_letter;
 mod deletion;
 mod demand;
 mod forward;
+mod forwarder;
 mod gaps;
+mod idle;
 mod inspect;
 
 mod led;

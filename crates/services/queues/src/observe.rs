@@ -127,14 +127,10 @@ impl Queues {
 impl LedQueue<'_> {
     /// Returns the figures of a resting queue without an event in its coordinator.
     fn recall(&self, rest: Option<Rest>) -> Option<Vec<(QueueName, QueueFigures)>> {
-        let configs = Arc::clone(&self.queues.node.metadata.image().group_configs);
+        let image = self.queues.node.metadata.image();
         let recalled = self.queue.measured.read(rest, |it| {
-            let is_same = configs.is_same_for(&it.configs, self.topic.id, &it.groups);
-            // An old version of the settings would keep its memory.
-            is_same.then(|| {
-                it.configs = configs;
-                self.figures(it, BTreeMap::new())
-            })
+            let is_same = image.group_configs.has_version(&it.settings);
+            is_same.then(|| self.figures(it, BTreeMap::new()))
         });
         recalled.flatten()
     }
@@ -172,8 +168,7 @@ impl LedQueue<'_> {
         let rest = rest.filter(|_| is_exact && lengths.values().all(lasts));
         let oldest = |group| views.get(group).map_or(Offset::ZERO, |view| view.oldest);
         let measured = Measured {
-            configs,
-            groups: lengths.keys().cloned().collect(),
+            settings: configs.version(self.topic.id, lengths.keys().cloned()),
             lengths: lengths.iter().map(|(id, it)| (*it, oldest(id))).collect(),
         };
         let figures = self.figures(&measured, outcomes.into_iter().collect());
@@ -186,7 +181,7 @@ impl LedQueue<'_> {
         measured: &Measured,
         mut outcomes: BTreeMap<GroupId, Outcomes>,
     ) -> Vec<(QueueName, QueueFigures)> {
-        let all = measured.groups.iter().zip(&measured.lengths);
+        let all = measured.settings.groups().zip(&measured.lengths);
         let figures = all.map(|(group, &(length, oldest))| {
             let figures = QueueFigures {
                 length,

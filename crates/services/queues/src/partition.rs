@@ -9,13 +9,11 @@ use quipu_coordinator::{
     group::GroupId,
     queue::{Effects, QueueCoordinator, QueueNotification},
 };
-use quipu_metadata::{BrokerError, GroupConfigs, Metadata};
+use quipu_metadata::{BrokerError, Metadata, SettingsVersion};
 use quipu_model::{Offset, PartitionKey};
 use quipu_node::{CoordinatorHandle, NotificationHandler, Resting};
-use tokio::{
-    sync::{Notify, watch},
-    time::Instant,
-};
+use quipu_replication::{Watchable, Watched};
+use tokio::time::Instant;
 
 use crate::{
     demand::Demand,
@@ -41,9 +39,8 @@ enum KafkaDeliveries {
 /// A measurement of the groups of a partition.
 #[derive(Debug)]
 pub(crate) struct Measured {
-    pub(crate) configs: Arc<GroupConfigs>,
-    pub(crate) groups: Box<[GroupId]>,
-    /// The length and the oldest unfinished offset of each group.
+    pub(crate) settings: SettingsVersion,
+    /// The length and the oldest unfinished offset of each group of `settings`.
     pub(crate) lengths: Box<[(QueueLength, Offset)]>,
 }
 
@@ -70,8 +67,8 @@ impl QueuePartition {
             data,
             metadata,
             // A random start keeps the counts of different nodes apart.
-            available: watch::Sender::new(rand::random::<u64>() >> 1),
-            forwarding_due: Notify::new(),
+            available: Watchable::new(rand::random::<u64>() >> 1),
+            forwarding_due: Watchable::default(),
             full_at: Mutex::default(),
             upkeep,
         });
@@ -125,13 +122,13 @@ impl QueuePartition {
     }
 
     /// Returns a receiver that changes whenever more records of a group can be delivered.
-    pub fn available(&self) -> watch::Receiver<u64> {
+    pub fn available(&self) -> Watched<u64> {
         self.events.available.subscribe()
     }
 
-    /// Resolves when a group may have records to forward.
-    pub(crate) async fn forwarding_due(&self) {
-        self.events.forwarding_due.notified().await;
+    /// Returns a receiver that changes when a group may have records to forward.
+    pub(crate) fn forwarding_due(&self) -> Watched<()> {
+        self.events.forwarding_due.subscribe()
     }
 
     /// Returns a group that has reached its maximum length and rejects new records.
@@ -190,13 +187,20 @@ struct QueueEvents {
     data: PartitionKey,
     metadata: Arc<Metadata>,
     /// Increases whenever records become available.
-    available: watch::Sender<u64>,
-    forwarding_due: Notify,
+    available: Watchable<u64>,
+    forwarding_due: Watchable<()>,
     full_at: Mutex<Option<(Offset, GroupId)>>,
     upkeep: mpsc::UnboundedSender<QueueNotification>,
 }
 
 impl QueueEvents {
+    fn count_available(&self) {
+        self.available.send_if_modified(|count| {
+            *count += 1;
+            true
+        });
+    }
+
     fn follow_metadata(&self, queues: &mut QueueCoordinator, now: Now, effects: &mut Effects) {
         let image = self.metadata.image();
         queues.settings_changed(image.group_configs.queues(), effects);
@@ -209,8 +213,8 @@ impl QueueEvents {
 impl NotificationHandler<QueueNotification> for QueueEvents {
     fn notify(&self, notification: QueueNotification) {
         match notification {
-            QueueNotification::Available(_) => self.available.send_modify(|count| *count += 1),
-            QueueNotification::ForwardingDue => self.forwarding_due.notify_one(),
+            QueueNotification::Available(_) => self.count_available(),
+            QueueNotification::ForwardingDue => self.forwarding_due.notify(),
             QueueNotification::FullAt(limit) => *self.full_at.lock() = limit,
             QueueNotification::Skipped {
                 group,
@@ -222,7 +226,7 @@ impl NotificationHandler<QueueNotification> for QueueEvents {
                 let topic = topic.map_or("", |topic| topic.name.as_str());
                 tracing::warn!(%topic, partition = %self.data.partition, offset = %range.first, records = range.len(), group = group.as_str(), error = &*cause, "a group skipped records that reached its delivery limit: give it a dead-letter topic to keep such records");
             }
-            // Ignore send errors: the upkeep task ends only when the replica stops.
+            // Ignore send errors: the upkeep ends only when the replica stops.
             notification => drop(self.upkeep.unbounded_send(notification)),
         }
     }
@@ -230,6 +234,6 @@ impl NotificationHandler<QueueNotification> for QueueEvents {
     fn coordinator_stopped(&self) {
         *self.full_at.lock() = None;
         // Waiting requests must find out where the coordinator is now.
-        self.available.send_modify(|count| *count += 1);
+        self.count_available();
     }
 }

@@ -26,8 +26,8 @@ use crate::{
     partition::QueuePartition, router::LetterRouter, upkeep::Upkeep,
 };
 
-/// A data partition, its queue groups, and the token that is cancelled when their replica stops.
-type StartedPartition = (PartitionKey, Arc<QueuePartition>, CancellationToken);
+/// A data partition, its queue groups, and the replica of their state.
+type StartedPartition = (PartitionKey, Arc<QueuePartition>, RunningReplica);
 /// A request that waits until the progress of a partition differs from this one.
 type SharedWait = (QueueProgress, WeakShared<BoxFuture<'static, ()>>);
 
@@ -116,7 +116,7 @@ impl Queues {
         drop(partitions);
         self.newly_started
             .lock()
-            .push((data, Arc::clone(&partition), running.stopped.clone()));
+            .push((data, Arc::clone(&partition), running.clone()));
         self.has_started.notify_one();
         let (metadata, limits) = (Arc::clone(&self.node.metadata), self.limits.clone());
         let create = move || {
@@ -130,22 +130,8 @@ impl Queues {
             state: state.clone(),
             requests,
         };
-        let follower = LeadershipFollower {
-            node: Arc::clone(&self.node),
-            state: state.clone(),
-            data,
-        };
-        let stopped = running.stopped.clone();
-        let maintaining = async move {
-            tokio::select! {
-                () = stopped.cancelled() => {}
-                () = upkeep.run() => {}
-                () = follower.run() => {}
-            }
-        };
-        state
-            .tasks()
-            .spawn("upkeep of queues", Box::pin(maintaining));
+        running.start_job("upkeep of queues", upkeep);
+        LeadershipFollower::start(&self.node, running, data);
     }
 
     /// Returns the queue groups of a partition, if this node has a replica of its state.

@@ -41,11 +41,10 @@ impl StandaloneQueues {
             state,
             requests,
         };
-        let stopped = replica.stopped;
-        tokio::spawn(stopped.clone().run_until_cancelled_owned(upkeep.run()));
+        replica.start_job("upkeep of queues", upkeep);
         Self {
             coordinator,
-            _stop_guard: stopped.drop_guard(),
+            _stop_guard: replica.stopped.drop_guard(),
         }
     }
 
@@ -81,7 +80,7 @@ struct UpkeepSender(mpsc::UnboundedSender<QueueNotification>);
 
 impl NotificationHandler<QueueNotification> for UpkeepSender {
     fn notify(&self, notification: QueueNotification) {
-        // The upkeep task ends only when the coordinator stops.
+        // The upkeep ends only when the coordinator stops.
         drop(self.0.unbounded_send(notification));
     }
 

@@ -1,11 +1,15 @@
 //! Starts snapshots of the state of queue groups, and deletes records that are no longer needed.
 
-use std::sync::Arc;
+use std::{
+    ops::ControlFlow,
+    sync::Arc,
+    task::{Context, Poll, Waker},
+};
 
-use futures::{StreamExt, channel::mpsc};
+use futures::{FutureExt, StreamExt, channel::mpsc, future::BoxFuture};
 use quipu_coordinator::queue::{QueueCoordinator, QueueNotification};
 use quipu_node::CoordinatorHandle;
-use quipu_replication::Partition;
+use quipu_replication::{Job, Partition};
 
 /// Keeps a state partition small.
 pub(crate) struct Upkeep {
@@ -14,17 +18,27 @@ pub(crate) struct Upkeep {
     pub requests: mpsc::UnboundedReceiver<QueueNotification>,
 }
 
+impl Job for Upkeep {
+    fn run<'a>(&'a mut self, alarm: &'a Waker) -> BoxFuture<'a, ControlFlow<()>> {
+        Box::pin(self.handle_requests(alarm).map(ControlFlow::Continue))
+    }
+}
+
 impl Upkeep {
-    /// Runs until the replica stops.
-    pub(crate) async fn run(mut self) {
-        while let Some(request) = self.requests.next().await {
+    fn next_request(&mut self, alarm: &Waker) -> Poll<Option<QueueNotification>> {
+        self.requests
+            .poll_next_unpin(&mut Context::from_waker(alarm))
+    }
+
+    async fn handle_requests(&mut self, alarm: &Waker) {
+        while let Poll::Ready(Some(request)) = self.next_request(alarm) {
             let done = match request {
                 QueueNotification::SnapshotDue => {
                     let end = *self.state.high_watermark().borrow();
                     let beginning = self
                         .coordinator
                         .call(move |queues, _, _| queues.begin_snapshot(end));
-                    Box::pin(beginning).await.map_err(|error| error.to_string())
+                    beginning.await.map_err(|error| error.to_string())
                 }
                 QueueNotification::Superseded(offset) => {
                     let deleted = self.state.delete_before(offset).await;

@@ -15,7 +15,7 @@ use quipu_model::{
 use quipu_node::{
     Admission, Appender, CoordinatorHandle, Lanes, Node, Resting, RunningReplica, Runtime, Writer,
 };
-use tokio::sync::watch;
+use quipu_replication::Watchable;
 
 use crate::{
     cursor::Cursor,
@@ -58,7 +58,7 @@ impl std::fmt::Debug for Streams {
 pub(crate) struct Machine<S: StateMachine> {
     pub(crate) handle: Arc<CoordinatorHandle<S>>,
     /// Changes with each notification, and when the machine stops.
-    pub(crate) changes: watch::Sender<()>,
+    pub(crate) changes: Watchable<()>,
     pub(crate) running: RunningReplica,
 }
 
@@ -144,7 +144,7 @@ impl Streams {
         running: &RunningReplica,
         create: impl Fn() -> S + Send + Sync + 'static,
     ) -> Machine<S> {
-        let changes = watch::Sender::default();
+        let changes = Watchable::default();
         let handle =
             Arc::new(CoordinatorHandle::new(Arc::new(changes.clone())).reading_with_full_disk());
         Runtime::new(self.node.id_and_clock(), topic, running, &handle, create).spawn();
@@ -177,6 +177,8 @@ impl Streams {
     }
 
     pub fn key_figures(&self) -> KeyFigures {
-        *self.key_figures.lock()
+        let is_running = self.keys.read().strong_count() > 0;
+        let figures = is_running.then(|| *self.key_figures.lock());
+        figures.unwrap_or_default()
     }
 }

@@ -1,14 +1,16 @@
 //! Starts the state machines of replicas, and frees the disk space that their changes leave.
 
-use std::{sync::Arc, time::Duration};
+use std::{ops::ControlFlow, sync::Arc, task::Waker, time::Duration};
 
+use futures::future::BoxFuture;
 use parking_lot::Mutex;
 use quipu_coordinator::StateMachine;
 use quipu_metadata::{
     BrokerError, MetadataImage, stream_data_key, stream_names::escape, stream_state_key,
 };
 use quipu_model::{Offset, PartitionKey, TopicId};
-use quipu_node::{LeadershipFollower, RunningReplica};
+use quipu_node::{CoordinatorHandle, LeadershipFollower, RunningReplica};
+use quipu_replication::{Job, Watched};
 
 use crate::{
     id::IdExt,
@@ -20,30 +22,49 @@ use crate::{
 
 const INTERVAL: Duration = Duration::from_secs(1);
 
-impl<S: StateMachine> Machine<S> {
-    /// Runs `work` after changes, at most once a second, until the replica stops.
-    async fn tend<F: Future<Output = Result<(), BrokerError>>>(&self, work: impl Fn() -> F) {
-        let mut changes = self.changes.subscribe();
-        let mut written = self.running.partition.high_watermark();
-        let working = async {
-            loop {
-                changes.mark_unchanged();
-                written.mark_unchanged();
-                let failure = Box::pin(work()).await.err();
+type Work = BoxFuture<'static, Result<(), BrokerError>>;
+
+/// Does some work after the changes of a state machine, at most once a second.
+struct Tending<S: StateMachine> {
+    handle: Arc<CoordinatorHandle<S>>,
+    work: Box<dyn Fn() -> Work + Send>,
+    changes: Watched<()>,
+    written: Watched<Offset>,
+    /// Whether the machine was active after the last work. `None` if that must be repeated.
+    was_active: Option<bool>,
+}
+
+impl<S: StateMachine> Tending<S> {
+    fn of(machine: &Machine<S>, work: Box<dyn Fn() -> Work + Send>) -> Self {
+        Self {
+            handle: Arc::clone(&machine.handle),
+            work,
+            changes: machine.changes.subscribe(),
+            written: machine.running.partition.high_watermark(),
+            was_active: None,
+        }
+    }
+}
+
+impl<S: StateMachine> Job for Tending<S> {
+    fn run<'a>(&'a mut self, alarm: &'a Waker) -> BoxFuture<'a, ControlFlow<()>> {
+        Box::pin(async move {
+            while self.was_active.is_none_or(|was_active| {
+                self.changes.has_changed(alarm) || was_active && self.written.has_changed(alarm)
+            }) {
+                self.changes.mark_unchanged();
+                self.written.mark_unchanged();
+                let failure = (self.work)().await.err();
                 let is_active = self.handle.while_active(|| ()).is_ok();
-                tokio::time::sleep(INTERVAL).await;
-                match failure {
-                    Some(error) if is_active => {
-                        tracing::debug!(%error, "the upkeep of a stream or of the keys is repeated")
-                    }
-                    _ => tokio::select! {
-                        _ = changes.changed() => {}
-                        Ok(()) = written.changed(), if is_active => {}
-                    },
+                self.was_active = Some(is_active);
+                if let Some(error) = failure.filter(|_| is_active) {
+                    tracing::debug!(%error, "the upkeep of a stream or of the keys is repeated");
+                    self.was_active = None;
                 }
+                tokio::time::sleep(INTERVAL).await;
             }
-        };
-        self.running.stopped.run_until_cancelled(working).await;
+            ControlFlow::Continue(())
+        })
     }
 }
 
@@ -64,14 +85,12 @@ impl Streams {
         let create = move || KeyStore::new(max_bytes);
         let keys = Arc::new(self.start_machine(MetadataImage::KEYS_TOPIC, running, create));
         *self.keys.write() = Arc::downgrade(&keys);
-        let tending = async move {
-            keys.tend(|| this.tend_keys(&keys)).await;
-            *this.key_figures.lock() = KeyFigures::default();
+        let own = Arc::clone(&keys);
+        let work = move || -> Work {
+            let (this, keys) = (Arc::clone(&this), Arc::clone(&own));
+            Box::pin(async move { this.tend_keys(&keys).await })
         };
-        running
-            .partition
-            .tasks()
-            .spawn("upkeep of keys", Box::pin(tending));
+        running.start_job("upkeep of keys", Tending::of(&keys, Box::new(work)));
     }
 
     async fn tend_keys(&self, keys: &Machine<KeyStore>) -> Result<(), BrokerError> {
@@ -105,21 +124,14 @@ impl Streams {
             states.retain(|_, it| it.strong_count() > 0);
         }
         states.insert(data.topic, Arc::downgrade(&state));
-        let follower = LeadershipFollower {
-            node: Arc::clone(&self.node),
-            state: running.partition.clone(),
-            data,
+        let own = Arc::clone(&state);
+        let work = move || -> Work {
+            let (this, state) = (Arc::clone(&this), Arc::clone(&own));
+            Box::pin(async move { this.tend_stream(data.topic, &state).await })
         };
-        let tending = async move {
-            tokio::select! {
-                () = state.ledger.tend(|| this.tend_stream(data.topic, &state)) => {}
-                () = follower.run() => {}
-            }
-        };
-        running
-            .partition
-            .tasks()
-            .spawn("upkeep of a stream", Box::pin(tending));
+        let tending = Tending::of(&state.ledger, Box::new(work));
+        running.start_job("upkeep of a stream", tending);
+        LeadershipFollower::start(&self.node, running, data);
     }
 
     async fn tend_stream(&self, topic: TopicId, state: &StreamState) -> Result<(), BrokerError> {

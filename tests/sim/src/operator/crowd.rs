@@ -3,7 +3,7 @@
 //! | Invariant | Promise |
 //! |---|---|
 //! | `asleep` | All idle replicas fall asleep, also after a failover and a restart |
-//! | `cheap` | An idle minute and a new topic take the same work beside ten times the topics |
+//! | `cheap` | An idle minute and a new topic take the same work and tasks beside ten times the topics |
 //! | `deadline` | Retention reaches a sleeping partition on time, also after a failover without clients |
 //! | `rejoin` | A restart of one machine wakes hardly any group that another one leads |
 //! | `kept` | A returning machine gets all records, and a power cut loses none |
@@ -14,6 +14,7 @@ use quipu_broker::api::{NewQueue, NewTopic, QueueName, Session};
 use quipu_metadata::queue_state_key;
 use quipu_model::{Offset, PartitionId, PartitionKey};
 use quipu_replication::Partition;
+use tokio::runtime::Handle;
 use tokio::time::sleep;
 
 use super::{Operator, fleet::Outage, records::Log, until};
@@ -28,9 +29,14 @@ const FEW: usize = 5;
 const MINUTE: Duration = Duration::from_secs(60);
 /// Longer than the rounds of all jobs.
 const LAST_VISITS: Duration = Duration::from_secs(40);
-const KINDS_OF_WORK: [&str; 3] = ["visits of replicas", "operations of disks", "messages"];
+const KINDS_OF_WORK: [&str; 4] = [
+    "visits of replicas",
+    "operations of disks",
+    "messages",
+    "tasks",
+];
 
-type Work = [u64; 3];
+type Work = [u64; 4];
 
 struct Crowd {
     operator: Operator,
@@ -84,12 +90,14 @@ impl Crowd {
         let middle = self.work()?;
         self.add_topic(None).await?;
         sleep(MINUTE).await;
-        let since = |from: Work, to: Work| std::array::from_fn(|it| to[it] - from[it]);
+        let since =
+            |from: Work, to: Work| [to[0] - from[0], to[1] - from[1], to[2] - from[2], to[3]];
         Ok([since(start, middle), since(middle, self.work()?)])
     }
 
     fn work(&self) -> Result<Work, Violation> {
-        let mut sum = [0, 0, self.operator.site.network.messages()];
+        let tasks = Handle::current().metrics().num_alive_tasks() as u64;
+        let mut sum = [0, 0, self.operator.site.network.messages(), tasks];
         for machine in self.operator.fleet.machines.values() {
             let Some([visits, operations]) = machine.work() else {
                 return violated("cheap", "a machine counts no visits".to_owned());

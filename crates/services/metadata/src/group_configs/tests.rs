@@ -221,7 +221,10 @@ fn change_concerns_only_its_group_and_its_topics() {
         config: [(queue_setting(jobs), "true".to_owned())].into(),
     });
     let group = |name| [GroupId::new(name).unwrap()];
-    assert!(after.is_same_for(&before, mails, &group(SCHEDULER_GROUP)));
-    assert!(!after.is_same_for(&before, mails, &group("workers")));
-    assert!(!after.is_same_for(&before, jobs, &[]));
+    let is_same = |topic, groups: &[GroupId]| {
+        after.has_version(&before.version(topic, groups.iter().cloned()))
+    };
+    assert!(is_same(mails, &group(SCHEDULER_GROUP)));
+    assert!(!is_same(mails, &group("workers")));
+    assert!(!is_same(jobs, &[]));
 }

@@ -15,11 +15,8 @@ use parking_lot::{Mutex, RwLock};
 use quipu_coordinator::{EffectsOf, Now, RequestId, StateMachine};
 use quipu_metadata::{BrokerError, Outcome, Reason};
 use quipu_model::LeaderEpoch;
-use quipu_replication::Partition;
-use tokio::{
-    sync::{oneshot, watch},
-    time::Instant,
-};
+use quipu_replication::{Partition, Watchable};
+use tokio::{sync::oneshot, time::Instant};
 
 use super::writer::Completion;
 
@@ -65,13 +62,13 @@ pub trait NotificationHandler<N>: Send + Sync {
 }
 
 /// Changes with each notification of a state machine, and when it stops.
-impl NotificationHandler<()> for watch::Sender<()> {
+impl NotificationHandler<()> for Watchable<()> {
     fn notify(&self, (): ()) {
-        self.send_replace(());
+        self.set(());
     }
 
     fn coordinator_stopped(&self) {
-        self.send_replace(());
+        self.set(());
     }
 }
 

@@ -1,9 +1,18 @@
 //! Runs the coordinator of a partition. While the local replica leads, the runtime loads the state
 //! of the partition and serves it.
 
-use std::{sync::Arc, time::Duration};
+use std::{
+    ops::ControlFlow,
+    sync::Arc,
+    task::{Context, Poll, Waker},
+    time::Duration,
+};
 
-use futures::{StreamExt, channel::mpsc, future::OptionFuture};
+use futures::{
+    StreamExt,
+    channel::mpsc,
+    future::{BoxFuture, OptionFuture},
+};
 use quipu_coordinator::{
     DecodeError, Effects, EffectsOf, Now, StateMachine, StoredRecord, TopicsView,
 };
@@ -12,10 +21,9 @@ use quipu_model::{
     LeaderEpoch, NodeId,
     batch::{BatchBuilder, Compression, split_batches},
 };
-use quipu_replication::{AppendError, Partition};
+use quipu_replication::{AppendError, Job, Leadership, Watched};
 use quipu_storage::{ReadError, ReserveError, io::Clock};
-use tokio::{sync::watch, task::coop, time::Instant};
-use tokio_util::sync::CancellationToken;
+use tokio::{task::coop, time::Instant};
 
 use super::{
     handle::{Active, CoordinatorHandle, Operation, State, not_coordinator_error},
@@ -49,13 +57,11 @@ pub struct Runtime<S: StateMachine> {
     node: NodeId,
     /// The name of the internal topic, for log messages.
     topic: &'static str,
-    partition: Partition,
-    /// Cancelled when the replica stops.
-    stopped: CancellationToken,
+    replica: RunningReplica,
     clock: Arc<dyn Clock>,
     create: Box<dyn Fn() -> S + Send + Sync>,
     handle: Arc<CoordinatorHandle<S>>,
-    topics: Option<watch::Receiver<Arc<TopicsView>>>,
+    topics: Option<Watched<Arc<TopicsView>>>,
     /// The moment from which [`Now::elapsed`] counts.
     started: Instant,
 }
@@ -86,8 +92,7 @@ impl<S: StateMachine> Runtime<S> {
         Self {
             node,
             topic,
-            partition: replica.partition.clone(),
-            stopped: replica.stopped.clone(),
+            replica: replica.clone(),
             clock,
             create: Box::new(create),
             handle: Arc::clone(handle),
@@ -98,88 +103,84 @@ impl<S: StateMachine> Runtime<S> {
 
     /// Sets the topics that the state machine sees. By default, it sees none.
     #[must_use]
-    pub fn with_topics(self, topics: watch::Receiver<Arc<TopicsView>>) -> Self {
+    pub fn with_topics(self, topics: Watched<Arc<TopicsView>>) -> Self {
         let topics = Some(topics);
         Self { topics, ..self }
     }
 
-    /// Starts a task that runs until the replica stops.
+    /// Serves the partition whenever its replica leads, until the replica stops.
     pub fn spawn(self) {
-        let owner = self.partition.tasks().clone();
-        owner.spawn(self.topic, Box::pin(self.run()));
-    }
-
-    async fn run(self) {
-        tokio::select! {
-            () = self.stopped.cancelled() => {}
-            () = self.follow_leadership() => {}
-        }
-        self.handle.set(State::Inactive);
-    }
-
-    async fn follow_leadership(&self) {
-        let mut leadership = self.partition.leadership();
-        let mut needs_barrier = false;
-        loop {
-            let leads = leadership
-                .wait_for(|now| now.leader == Some(self.node) && now.ready)
-                .await;
-            let Ok(epoch) = leads.map(|now| now.epoch) else {
-                return;
-            };
-            self.handle.set(State::Loading);
-            let stopped = tokio::select! {
-                // The box keeps the task of a follower small.
-                stopped = Box::pin(self.serve_epoch(epoch, needs_barrier)) => stopped,
-                _ = leadership.wait_for(|now| now.epoch != epoch || !now.ready) => StopReason::Deposed,
-            };
-            self.handle.set(State::Inactive);
-            let failed = !matches!(stopped, StopReason::Deposed);
-            needs_barrier = failed
-                && !(self.handle.reads_with_full_disk
-                    && matches!(stopped, StopReason::DiskFull(_)));
-            if failed {
-                tracing::warn!(topic = self.topic, partition = %self.partition.key().partition, error = %stopped, "the coordinator stopped and loads its state again");
-                self.handle.set(State::Loading);
-                tokio::time::sleep(Self::RELOAD_BACKOFF).await;
-                // The write may have failed because another replica has taken over. The state must
-                // therefore not stay `Loading`. In that state, clients retry on this node and do
-                // not look for the new coordinator.
-                self.handle.set(State::Inactive);
-            }
-        }
-    }
-
-    /// Loads the state and serves it during one epoch.
-    async fn serve_epoch(&self, epoch: LeaderEpoch, needs_barrier: bool) -> StopReason {
-        if needs_barrier && let Err(stopped) = Box::pin(self.append_barrier(epoch)).await {
-            return stopped;
-        }
-        let state_machine = match Box::pin(self.load()).await {
-            Ok(state_machine) => state_machine,
-            Err(stopped) => return stopped,
+        let replica = self.replica.clone();
+        let topic = self.topic;
+        let coordination = Coordination {
+            leadership: replica.partition.leadership(),
+            runtime: self,
+            needs_barrier: false,
+            serving: None,
         };
-        let mut writer = Writer::new(self.partition.clone(), epoch);
-        let stopped = self.serve(state_machine, epoch, &mut writer).await;
-        let error = match stopped {
-            Ok(never) => match never {},
-            Err(StopReason::Write(error)) => {
-                let reason = write_error(&error);
-                let stopped = match error {
-                    AppendError::Reserve(full @ ReserveError::DiskFull { .. }) => {
-                        let error = BrokerError::from(full);
-                        *self.handle.refusal.lock() = Some((Instant::now(), error.clone()));
-                        StopReason::DiskFull(error)
-                    }
-                    error => StopReason::Write(error),
-                };
-                writer.fail(&reason);
-                return stopped;
-            }
-            Err(stopped) => stopped,
+        replica.start_job(topic, coordination);
+    }
+
+    /// Loads the state unless `serving` has it, and serves it until nothing is left to do.
+    async fn serve_epoch(
+        &self,
+        (epoch, needs_barrier): (LeaderEpoch, bool),
+        serving: &mut Option<Box<Serving<S>>>,
+        alarm: &Waker,
+    ) -> Result<(), StopReason> {
+        let serving = match serving {
+            Some(serving) => serving,
+            None => serving.insert(Box::pin(self.begin(epoch, needs_barrier)).await?),
         };
-        writer.fail(&not_coordinator_error());
-        error
+        let Err(stopped) = self.serve(serving, alarm).await else {
+            return Ok(());
+        };
+        let StopReason::Write(error) = stopped else {
+            serving.writer.fail(&not_coordinator_error());
+            return Err(stopped);
+        };
+        let reason = write_error(&error);
+        let stopped = match error {
+            AppendError::Reserve(full @ ReserveError::DiskFull { .. }) => {
+                let error = BrokerError::from(full);
+                *self.handle.refusal.lock() = Some((Instant::now(), error.clone()));
+                StopReason::DiskFull(error)
+            }
+            error => StopReason::Write(error),
+        };
+        serving.writer.fail(&reason);
+        Err(stopped)
+    }
+
+    /// Loads the state, and accepts events from then on.
+    async fn begin(
+        &self,
+        epoch: LeaderEpoch,
+        needs_barrier: bool,
+    ) -> Result<Box<Serving<S>>, StopReason> {
+        self.handle.set(State::Loading);
+        if needs_barrier {
+            self.append_barrier(epoch).await?;
+        }
+        let mut state_machine = self.load().await?;
+        let (partition, (sender, events)) = (&self.replica.partition, mpsc::unbounded());
+        self.handle.set(State::Active(Active {
+            events: sender,
+            partition: partition.clone(),
+            epoch,
+        }));
+        let (mut writer, mut topics) = (Writer::new(partition.clone(), epoch), self.topics.clone());
+        let first = newest_view(&mut topics);
+        self.apply(&mut writer, |now, effects| {
+            state_machine.on_loaded(now, first, effects);
+        });
+        Ok(Box::new(Serving {
+            epoch,
+            state_machine,
+            writer,
+            events,
+            topics,
+        }))
     }
 
     /// Appends an empty record and waits until it is committed. Earlier writes with an unknown
@@ -189,6 +190,7 @@ impl<S: StateMachine> Runtime<S> {
         nothing.append(self.clock.now(), Some(b""), None, &[]);
         let batch = nothing.build().map_err(BrokerError::from)?;
         let appending = self
+            .replica
             .partition
             .append_in_epoch(epoch, batch, Self::BARRIER_TIMEOUT);
         appending.await?;
@@ -197,12 +199,16 @@ impl<S: StateMachine> Runtime<S> {
 
     /// Loads the state by replaying the committed records.
     async fn load(&self) -> Result<S, StopReason> {
-        let key = || self.partition.key().to_string();
+        let key = || self.replica.partition.key().to_string();
         let mut state_machine = (self.create)();
-        let end = *self.partition.high_watermark().borrow();
-        let mut next = self.partition.start_offset();
+        let end = *self.replica.partition.high_watermark().borrow();
+        let mut next = self.replica.partition.start_offset();
         while next < end {
-            let read = self.partition.read(next, Self::MAX_READ_BYTES).await?;
+            let read = self
+                .replica
+                .partition
+                .read(next, Self::MAX_READ_BYTES)
+                .await?;
             for batch in split_batches(read.bytes) {
                 let batch = batch.map_err(|error| StopReason::Batch(key(), error))?;
                 let records = batch
@@ -224,47 +230,53 @@ impl<S: StateMachine> Runtime<S> {
         Ok(state_machine)
     }
 
-    async fn serve(
-        &self,
-        mut state_machine: S,
-        epoch: LeaderEpoch,
-        writer: &mut Writer,
-    ) -> Result<std::convert::Infallible, StopReason> {
-        let (sender, mut events) = mpsc::unbounded();
-        self.handle.set(State::Active(Active {
-            events: sender,
-            partition: self.partition.clone(),
-            epoch,
-        }));
-        let mut topics = self.topics.clone();
-        let view = |topics: &mut Option<watch::Receiver<Arc<TopicsView>>>| {
-            let topics = topics.as_mut();
-            topics.map_or_else(Arc::default, |it| Arc::clone(&it.borrow_and_update()))
-        };
-        let first = view(&mut topics);
-        self.apply(writer, |now, effects| {
-            state_machine.on_loaded(now, first, effects);
-        });
+    /// Returns when there is no event, write or deadline. The next event rings `alarm`.
+    async fn serve(&self, serving: &mut Serving<S>, alarm: &Waker) -> Result<(), StopReason> {
+        let Serving {
+            state_machine,
+            writer,
+            events,
+            topics,
+            ..
+        } = serving;
         loop {
             writer.flush()?;
             let due = state_machine.next_deadline().map(|due| self.started + due);
             let held_until = writer.held_until();
-            tokio::select! {
-                done = writer.complete_next() => done?,
-                () = reach(held_until) => writer.release(),
-                () = reach(due), if writer.has_capacity() => {
+            let event = match due.is_none() && writer.is_idle() {
+                true => match next_event(events, topics, alarm) {
+                    Some(event) => coop::cooperative(std::future::ready(event)).await,
+                    None => return Ok(()),
+                },
+                false => tokio::select! {
+                    done = writer.complete_next() => {
+                        done?;
+                        continue;
+                    }
+                    () = reach(held_until) => {
+                        writer.release();
+                        continue;
+                    }
+                    () = reach(due), if writer.has_capacity() => Event::Deadline,
+                    Some(Ok(())) = OptionFuture::from(topics.as_mut().map(|it| it.changed())) => {
+                        Event::Topics
+                    }
+                    Some(first) = coop::cooperative(events.next()), if writer.has_capacity() => {
+                        Event::Operation(first)
+                    }
+                },
+            };
+            match event {
+                Event::Deadline => {
                     self.apply(writer, |now, effects| state_machine.tick(now, effects));
                 }
-                Some(Ok(())) = OptionFuture::from(topics.as_mut().map(|it| it.changed())) => {
-                    let view = view(&mut topics);
-                    self.apply(writer, |now, effects| {
-                        state_machine.topics_changed(now, view, effects);
-                    });
-                }
-                Some(first) = coop::cooperative(events.next()), if writer.has_capacity() => {
+                Event::Topics => self.apply(writer, |now, effects| {
+                    state_machine.topics_changed(now, newest_view(topics), effects);
+                }),
+                Event::Operation(first) => {
                     let queued = std::iter::from_fn(|| events.try_recv().ok());
                     let operations = std::iter::once(first).chain(queued);
-                    self.run_operations(&mut state_machine, operations, writer);
+                    self.run_operations(state_machine, operations, writer);
                 }
             }
         }
@@ -288,7 +300,7 @@ impl<S: StateMachine> Runtime<S> {
         let now = self.now();
         // A leader without a quorum may have been deposed without knowing it, so its state may be
         // outdated.
-        let has_quorum = self.partition.has_quorum();
+        let has_quorum = self.replica.partition.has_quorum();
         for operation in operations.take(Self::MAX_EVENTS_PER_BATCH) {
             if !has_quorum {
                 // The caller of a dropped operation receives the error that this node is not the
@@ -345,6 +357,111 @@ impl<S: StateMachine> Runtime<S> {
             wall: confirmed.unwrap_or_else(|| self.clock.now()),
             confirmed: confirmed.is_some(),
         }
+    }
+}
+
+/// The state of a coordinator in one epoch of its leader.
+struct Serving<S: StateMachine> {
+    epoch: LeaderEpoch,
+    state_machine: S,
+    writer: Writer,
+    events: mpsc::UnboundedReceiver<Operation<S>>,
+    topics: Option<Watched<Arc<TopicsView>>>,
+}
+
+enum Event<S: StateMachine> {
+    Deadline,
+    Topics,
+    Operation(Operation<S>),
+}
+
+/// Returns an event that has arrived. Otherwise, the next one rings `alarm`.
+fn next_event<S: StateMachine>(
+    events: &mut mpsc::UnboundedReceiver<Operation<S>>,
+    topics: &mut Option<Watched<Arc<TopicsView>>>,
+    alarm: &Waker,
+) -> Option<Event<S>> {
+    if topics.as_mut().is_some_and(|it| it.has_changed(alarm)) {
+        return Some(Event::Topics);
+    }
+    match events.poll_next_unpin(&mut Context::from_waker(alarm)) {
+        Poll::Ready(operation) => operation.map(Event::Operation),
+        Poll::Pending => None,
+    }
+}
+
+fn newest_view(topics: &mut Option<Watched<Arc<TopicsView>>>) -> Arc<TopicsView> {
+    let topics = topics.as_mut();
+    topics.map_or_else(Arc::default, |it| Arc::clone(&it.borrow_and_update()))
+}
+
+/// Follows the leadership of a replica. An idle coordinator keeps its state, but no task.
+struct Coordination<S: StateMachine> {
+    runtime: Runtime<S>,
+    leadership: Watched<Leadership>,
+    needs_barrier: bool,
+    serving: Option<Box<Serving<S>>>,
+}
+
+impl<S: StateMachine> Coordination<S> {
+    /// Returns when the replica does not lead, or has nothing to do.
+    async fn serve_while_leading(&mut self, alarm: &Waker) {
+        let runtime = &self.runtime;
+        loop {
+            let now = *self.leadership.borrow_and_update();
+            let epoch = match &self.serving {
+                Some(serving) => serving.epoch,
+                None if now.leader == Some(runtime.node) && now.ready => now.epoch,
+                None => return,
+            };
+            let serving =
+                runtime.serve_epoch((epoch, self.needs_barrier), &mut self.serving, alarm);
+            let stopped = tokio::select! {
+                // A deposed coordinator must not rest.
+                biased;
+                _ = self.leadership.wait_for(|now| now.epoch != epoch || !now.ready) => StopReason::Deposed,
+                served = serving => match served {
+                    Ok(()) => return,
+                    Err(stopped) => stopped,
+                },
+            };
+            self.serving = None;
+            runtime.handle.set(State::Inactive);
+            let failed = !matches!(stopped, StopReason::Deposed);
+            self.needs_barrier = failed
+                && !(runtime.handle.reads_with_full_disk
+                    && matches!(stopped, StopReason::DiskFull(_)));
+            if failed {
+                let partition = runtime.replica.partition.key().partition;
+                tracing::warn!(topic = runtime.topic, %partition, error = %stopped, "the coordinator stopped and loads its state again");
+                runtime.handle.set(State::Loading);
+                tokio::time::sleep(Runtime::<S>::RELOAD_BACKOFF).await;
+                // The write may have failed because another replica has taken over. The state must
+                // therefore not stay `Loading`. In that state, clients retry on this node and do
+                // not look for the new coordinator.
+                runtime.handle.set(State::Inactive);
+            }
+        }
+    }
+}
+
+impl<S: StateMachine> Job for Coordination<S> {
+    fn run<'a>(&'a mut self, alarm: &'a Waker) -> BoxFuture<'a, ControlFlow<()>> {
+        Box::pin(async move {
+            loop {
+                self.serve_while_leading(alarm).await;
+                if !self.leadership.has_changed(alarm) {
+                    return ControlFlow::Continue(());
+                }
+            }
+        })
+    }
+}
+
+impl<S: StateMachine> Drop for Coordination<S> {
+    fn drop(&mut self) {
+        self.serving = None;
+        self.runtime.handle.set(State::Inactive);
     }
 }
 

@@ -7,9 +7,8 @@ use parking_lot::Mutex;
 use quipu_coordinator::{EffectsOf, Now, RequestId, StateMachine, TopicsView};
 use quipu_metadata::BrokerError;
 use quipu_model::NodeId;
-use quipu_replication::Partition;
+use quipu_replication::{Partition, Watchable};
 use quipu_storage::io::Clock;
-use tokio::sync::watch;
 use tokio_util::sync::{CancellationToken, DropGuard};
 
 use super::{
@@ -43,7 +42,7 @@ impl<S: StateMachine> StandaloneRuntime<S> {
         })));
         let replica = RunningReplica::new(partition);
         Runtime::new((node, clock), "standalone", &replica, &handle, create)
-            .with_topics(watch::Sender::new(Arc::new(topics)).subscribe())
+            .with_topics(Watchable::new(Arc::new(topics)).subscribe())
             .spawn();
 
         Self {

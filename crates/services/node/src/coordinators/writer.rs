@@ -62,6 +62,11 @@ impl Writer {
         self.batch_builder.len_bytes() < Self::TARGET_BATCH_BYTES
     }
 
+    /// Returns whether all records are stored.
+    pub(super) fn is_idle(&self) -> bool {
+        self.batch_builder.is_empty() && self.in_flight.is_none()
+    }
+
     /// Adds the records of an event.
     pub(super) fn append(&mut self, records: &[impl StoredRecord], now: TimestampMs) {
         for record in records {
@@ -143,12 +148,13 @@ impl Writer {
     }
 
     /// Fails all completions whose records are not stored yet.
-    pub(super) fn fail(self, error: &BrokerError) {
+    pub(super) fn fail(&mut self, error: &BrokerError) {
         for completion in self
             .in_flight
+            .take()
             .into_iter()
             .flat_map(|(_, completions)| completions)
-            .chain(self.batch_completions)
+            .chain(self.batch_completions.drain(..))
         {
             completion(Err(error.clone()));
         }

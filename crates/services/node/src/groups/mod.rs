@@ -22,10 +22,8 @@ use quipu_model::{
     NodeId, Offset, PartitionId, PartitionKey, TimestampMs,
     acl::{Operation, ResourceType},
 };
-use tokio::{
-    sync::watch,
-    time::{Instant, timeout},
-};
+use quipu_replication::Watchable;
+use tokio::time::{Instant, timeout};
 
 use self::session::Sessions;
 use crate::{
@@ -61,7 +59,7 @@ pub struct Groups {
     node: Arc<Node>,
     limits: Limits,
     partitions: RwLock<HashMap<PartitionId, GroupPartition>>,
-    topics: watch::Sender<Arc<TopicsView>>,
+    topics: Watchable<Arc<TopicsView>>,
     pub started: Instant,
 }
 
@@ -94,7 +92,7 @@ impl Groups {
             node,
             limits,
             partitions: RwLock::default(),
-            topics: watch::Sender::default(),
+            topics: Watchable::default(),
             started: Instant::now(),
         }
     }
@@ -137,7 +135,7 @@ impl Groups {
                 (view, is_changed) = (view.with_acls(Arc::new(acls)), true);
             }
             if is_changed {
-                self.topics.send_replace(Arc::new(view.clone()));
+                self.topics.set(Arc::new(view.clone()));
             }
             before = Some(image);
             if applied.changed().await.is_err() {

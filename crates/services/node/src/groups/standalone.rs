@@ -11,9 +11,8 @@ use quipu_coordinator::{
 };
 use quipu_metadata::{GroupRequestError, MetadataImage};
 use quipu_model::{NodeId, PartitionKey, TopicId};
-use quipu_replication::Partition;
+use quipu_replication::{Partition, Watchable};
 use quipu_storage::io::Clock;
-use tokio::sync::watch;
 use tokio_util::sync::DropGuard;
 
 use super::GroupPartition;
@@ -55,7 +54,7 @@ impl StandaloneCoordinator {
             GroupCoordinator::new(Limits::default())
         });
         Runtime::new((node, clock), topic, &replica, &coordinator, create)
-            .with_topics(watch::Sender::new(topics).subscribe())
+            .with_topics(Watchable::new(topics).subscribe())
             .spawn();
 
         Self {

@@ -92,7 +92,7 @@ impl Reconciler {
                 backoff = Self::MIN_START_BACKOFF;
             }
             tokio::select! {
-                () = self.stop.cancelled() => return,
+                () = self.stop.cancelled() => return self.replicator.ring_all_jobs(),
                 changed = applied.changed() => if changed.is_err() { return },
                 // `self` owns the sender, so this cannot fail.
                 _ = caught_up.changed() => {}

@@ -1,0 +1,61 @@
+//! The wait of a partition that has nothing to forward.
+
+use std::{
+    pin::Pin,
+    task::{Context, Waker},
+    time::Duration,
+};
+
+use quipu_metadata::SettingsVersion;
+use quipu_model::{Offset, TopicId};
+use quipu_node::Node;
+use quipu_replication::Watched;
+use tokio::time::{Sleep, sleep};
+
+/// The time in which consumers can take new messages before they count for the maximum length.
+pub(crate) const GRACE: Duration = Duration::from_millis(25);
+
+/// What can give an idle partition records to forward.
+pub(crate) struct Idle {
+    pub(crate) appended: Option<Watched<Offset>>,
+    pub(crate) available: Option<Watched<u64>>,
+    pub(crate) due: Option<Pin<Box<Sleep>>>,
+    pub(crate) topic: TopicId,
+    /// The topic to which a schedule topic publishes.
+    pub(crate) target: Option<TopicId>,
+    pub(crate) settings: SettingsVersion,
+}
+
+impl Idle {
+    /// Returns whether there can be records to forward. Otherwise, the next ones ring `alarm`.
+    pub(crate) async fn has_ended(&mut self, node: &Node, alarm: &Waker) -> bool {
+        let is_due = |it: Pin<&mut Sleep>| it.poll(&mut Context::from_waker(alarm)).is_ready();
+        if self.appended.as_mut().is_some_and(|it| it.has_changed(alarm))
+            || self.due.as_mut().map(Pin::as_mut).is_some_and(is_due)
+            // The next event also passes changed settings to the coordinator.
+            || self.have_settings_changed(node, alarm)
+        {
+            return true;
+        }
+        let is_available = self
+            .available
+            .as_mut()
+            .is_some_and(|it| it.has_changed(alarm));
+        if is_available {
+            sleep(GRACE).await;
+        }
+        is_available
+    }
+
+    /// Ignores the changes of the metadata that do not concern this partition. Otherwise, each
+    /// would cost several events in the coordinator of every queue.
+    fn have_settings_changed(&self, node: &Node, alarm: &Waker) -> bool {
+        let metadata = &node.metadata;
+        metadata.ring_at_change(self.topic, self.settings.groups(), alarm);
+        let is_target_gone = self.target.is_some_and(|target| {
+            metadata.ring_at_change(target, [], alarm);
+            node.topic_name(target).is_none()
+        });
+        is_target_gone || !metadata.image().group_configs.has_version(&self.settings)
+    }
+}
