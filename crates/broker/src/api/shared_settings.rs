@@ -77,13 +77,8 @@ fn describe_loss(
     if name.starts_with(SQS_LABEL_PREFIX) {
         return (given.get(name) != Some(value)).then(|| format!("the label {name:?}"));
     }
-    let (_, default) = GroupConfig::DEFAULTS.into_iter().find(|it| it.0 == name)?;
+    let default = GroupConfig::default_of(name)?;
     let before = given.get(name).map_or(default, String::as_str);
-    // The settings without a default are patterns and names, in which the case matters.
-    let is_same = match default {
-        "" => before == value,
-        _ => before.trim().eq_ignore_ascii_case(value.trim()),
-    };
-    let is_harmful = !is_same && GroupConfig::can_lose_messages(name, before, after);
-    is_harmful.then(|| format!("{name} from {before:?} to {value:?}"))
+    GroupConfig::loss(name, before, after)?;
+    Some(format!("{name} from {before:?} to {value:?}"))
 }

@@ -340,55 +340,9 @@ impl Queues {
 
 /// Returns the ways in which new settings discard messages that the old ones keep.
 fn losses(before: &Values, after: &Values) -> Vec<&'static str> {
-    let text = |of: &Values, name: &str| of.get(name).map(|it| it.trim().to_lowercase());
-    let is = |of: &Values, name, value: &str| text(of, name).as_deref() == Some(value);
-    let becomes = |name, value| !is(before, name, value) && is(after, name, value);
-    // The text -1 means no limit.
-    let limit = |of: &Values, name| {
-        let number = text(of, name).and_then(|it| it.parse().ok());
-        number.unwrap_or(u64::MAX)
-    };
-    let length = |of: &Values| match is(of, "quipu.share.overflow", "drop-oldest") {
-        true => limit(of, "quipu.share.max.length"),
-        false => u64::MAX,
-    };
-    let attempts = |of: &Values| {
-        let is_kept = is(of, "errors.deadletterqueue.copy.record.enable", "true");
-        match is_kept && !is(of, DEAD_LETTER_TOPIC, "") {
-            true => u64::MAX,
-            false => limit(of, "share.delivery.count.limit"),
-        }
-    };
-    let filters = ["quipu.share.filter.key", "quipu.share.filter.header"];
-    let has_new_filter = |name| before.get(name) != after.get(name) && !is(after, name, "");
-    let window = "quipu.share.dedup.window.ms";
-    let causes = [
-        (
-            length(after) < length(before),
-            "the queue drops its oldest messages at a lower length",
-        ),
-        (
-            attempts(after) < attempts(before) || becomes(DEAD_LETTER_TOPIC, ""),
-            "the queue discards messages that fail",
-        ),
-        (
-            becomes("quipu.share.retain.unfinished", "false"),
-            "the retention of the topic deletes unfinished messages",
-        ),
-        (
-            filters.into_iter().any(has_new_filter),
-            "the queue skips the messages that its filter does not match",
-        ),
-        (
-            limit(after, window) > limit(before, window),
-            "the queue skips more messages with a repeated id",
-        ),
-    ];
-    causes
-        .into_iter()
-        .filter(|it| it.0)
-        .map(|it| it.1)
-        .collect()
+    let losses = before.iter();
+    let losses = losses.filter_map(|(name, value)| GroupConfig::loss(name, value, after));
+    BTreeSet::from_iter(losses).into_iter().collect()
 }
 
 #[cfg(test)]

@@ -19,9 +19,9 @@ pub(crate) fn default_settings() -> Values {
 pub(crate) fn inherited(effective: &Values, given: &Values) -> Vec<String> {
     let mut found = Vec::new();
     for (name, default) in default_settings() {
-        if let Some(value) = effective.get(&name).filter(|it| **it != default)
+        if let Some(value) = effective.get(&name)
             && !given.contains_key(&name)
-            && GroupConfig::can_lose_messages(&name, &default, effective)
+            && GroupConfig::loss(&name, &default, effective).is_some()
         {
             found.push(format!("{name}={value:?} from its group"));
         }

@@ -3,6 +3,7 @@
 mod config;
 mod deletion;
 mod filter;
+mod losses;
 mod push;
 mod version;
 

@@ -17,7 +17,7 @@ pub const SCHEDULER_GROUP: &str = "__scheduler";
 pub const LABEL_PREFIX: &str = "quipu.label.";
 /// The label that the SQS endpoint gives to each queue that it creates. Unlike other labels, it
 /// has an effect: nodes of older releases would refuse a setting for this purpose.
-const SQS_QUEUE_LABEL: &str = "quipu.label.sqs.CreatedTimestamp";
+pub(super) const SQS_QUEUE_LABEL: &str = "quipu.label.sqs.CreatedTimestamp";
 /// The label of a group that follows the rules of AMQP. Its value identifies the declaration.
 pub const AMQP_QUEUE_LABEL: &str = "quipu.label.amqp.queue";
 /// The label with the id of an SQS queue's own topic. Only releases without roles need it.
@@ -47,26 +47,26 @@ const MAX_SETTINGS_BYTES: usize = 64 << 10;
 
 /// `errors.deadletterqueue.copy.record.enable`: whether a dead letter contains the record, or only
 /// headers that identify it.
-const COPY_RECORD: &str = "errors.deadletterqueue.copy.record.enable";
+pub(super) const COPY_RECORD: &str = "errors.deadletterqueue.copy.record.enable";
 /// `errors.deadletterqueue.topic.name`: the topic for dead letters. The name can contain `{topic}`
 /// and `{group}`. If it is empty, the group drops dead letters, unless AMQP has given it an
 /// exchange for them.
-const DEAD_LETTER_TOPIC: &str = "errors.deadletterqueue.topic.name";
+pub(super) const DEAD_LETTER_TOPIC: &str = "errors.deadletterqueue.topic.name";
 /// `quipu.share.backoff.ms`: the delays after failures, such as `1000,5000,60000`, each up to 366
 /// days. The last one repeats. Each gets up to 20 % of jitter.
 pub const BACKOFF: &str = "quipu.share.backoff.ms";
 /// `quipu.share.dedup.window.ms`: the time within which the group skips a repeated message id, up
 /// to 7 days.
-const DEDUP_WINDOW: &str = "quipu.share.dedup.window.ms";
+pub(super) const DEDUP_WINDOW: &str = "quipu.share.dedup.window.ms";
 /// `quipu.share.filter.header`: `NAME=PATTERN`: a regular expression that the whole value of this
 /// header must match.
-const HEADER_FILTER: &str = "quipu.share.filter.header";
+pub(super) const HEADER_FILTER: &str = "quipu.share.filter.header";
 /// `quipu.share.filter.key`: a regular expression that the whole key must match.
-const KEY_FILTER: &str = "quipu.share.filter.key";
+pub(super) const KEY_FILTER: &str = "quipu.share.filter.key";
 /// `quipu.share.headers`: whether headers control delivery times, expiry and priorities.
 const HEADERS: &str = "quipu.share.headers";
 /// `quipu.share.max.length`: the maximum number of messages in each partition, or -1 for no limit.
-const MAX_LENGTH: &str = "quipu.share.max.length";
+pub(super) const MAX_LENGTH: &str = "quipu.share.max.length";
 /// `quipu.share.member.max.locks`: the maximum number of messages that one consumer locks in a
 /// partition, 1 to 1,000,000.
 const MAX_MEMBER_LOCKS: &str = "quipu.share.member.max.locks";
@@ -76,15 +76,15 @@ const ORDER: &str = "quipu.share.order";
 /// `quipu.share.overflow`: the effect of the maximum length. With `reject`, producers get a
 /// retryable error while that many messages are unfinished; batches in flight can exceed the limit.
 /// With `drop-oldest`, the queue keeps only that many waiting messages.
-const OVERFLOW: &str = "quipu.share.overflow";
+pub(super) const OVERFLOW: &str = "quipu.share.overflow";
 /// `quipu.share.retain.unfinished`: whether `retention.ms` spares unfinished messages.
-const RETAIN: &str = "quipu.share.retain.unfinished";
+pub(super) const RETAIN: &str = "quipu.share.retain.unfinished";
 /// `share.auto.offset.reset`: the first record of a new group: `earliest`, `latest`, or
 /// `by_duration:` and a duration such as `P1DT12H`.
-const OFFSET_RESET: &str = "share.auto.offset.reset";
+pub(super) const OFFSET_RESET: &str = "share.auto.offset.reset";
 /// `share.delivery.count.limit`: the number of failures that makes a dead letter: 1 to 10,000, or
 /// -1 for no limit.
-const MAX_FAILURES: &str = "share.delivery.count.limit";
+pub(super) const MAX_FAILURES: &str = "share.delivery.count.limit";
 /// `share.heartbeat.interval.ms`: the time between the heartbeats of a Kafka client: 0.1 s to 10
 /// min, and less than the session timeout.
 const HEARTBEAT_INTERVAL: &str = "share.heartbeat.interval.ms";
@@ -247,32 +247,6 @@ impl GroupConfig {
         (OFFSET_RESET, "earliest"),
         (MAX_LOCKS, "120000"),
     ];
-
-    /// Returns whether the change of a setting from `before` to its value in `after` can make a
-    /// queue drop or skip messages. `after` has all given settings of the group.
-    pub fn can_lose_messages(name: &str, before: &str, after: &HashMap<String, String>) -> bool {
-        let of = |name: &str| after.get(name).map_or("", |it| it.trim());
-        let is = |name: &str, value: &str| of(name).eq_ignore_ascii_case(value);
-        // A negative limit is no limit.
-        let number = |text: &str| text.trim().parse().unwrap_or(u64::MAX);
-        let is_lower = number(of(name)) < number(before);
-        let has_own_rules = [SQS_QUEUE_LABEL, AMQP_QUEUE_LABEL]
-            .iter()
-            .any(|it| after.contains_key(*it));
-        let keeps_dead_letters =
-            !is(DEAD_LETTER_TOPIC, "") && is(COPY_RECORD, "true") && !has_own_rules;
-        match name {
-            MAX_FAILURES => is_lower && !keeps_dead_letters,
-            DEAD_LETTER_TOPIC | COPY_RECORD => !keeps_dead_letters,
-            MAX_LENGTH => is_lower && is(OVERFLOW, "drop-oldest"),
-            OVERFLOW => is(name, "drop-oldest"),
-            DEDUP_WINDOW => !is_lower,
-            HEADER_FILTER | KEY_FILTER => !is(name, ""),
-            RETAIN => is(name, "false"),
-            OFFSET_RESET => !is(name, "earliest"),
-            _ => false,
-        }
-    }
 
     /// Parses the settings that a client has given.
     pub(super) fn checked(given: &HashMap<String, String>) -> Result<Self, BrokerError> {
