@@ -9,6 +9,7 @@ use std::{
 };
 
 use futures::future::{BoxFuture, join_all};
+use quipu_coordinator::group::GroupId;
 use quipu_coordinator::{
     group::MemberId,
     queue::{PendingRecords, Settlement},
@@ -103,12 +104,14 @@ impl<'a> QueueCalls<'a> {
         })
     }
 
-    /// Returns all queues with their lengths, including Kafka's share groups.
+    /// Returns all queues with their lengths, including Kafka's share groups, or only the queues
+    /// that were created with one group.
     ///
     /// # Errors
     /// Returns an error if a partition is unavailable.
     pub fn list_queues(
         self,
+        group: Option<GroupId>,
     ) -> BoxFuture<'a, Result<BTreeMap<QueueName, QueueLength>, BrokerError>> {
         Box::pin(async move {
             // Hidden topics are not queried, because an error would name them.
@@ -117,7 +120,7 @@ impl<'a> QueueCalls<'a> {
                 .session
                 .unrestricted()
                 .queues
-                .list_queues(is_visible)
+                .list_queues(group.as_ref(), is_visible)
                 .await?;
             queues.retain(|queue, _| self.session.may_describe(Resource::Group(&queue.group)));
             Ok(queues)

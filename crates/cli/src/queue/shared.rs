@@ -52,9 +52,11 @@ impl OtherQueues {
         if config.settings.is_empty() {
             return Self::default();
         }
-        let all = Queue::list(client).await.unwrap_or_default();
+        let all = Queue::list_of_group(client, group)
+            .await
+            .unwrap_or_default();
         let all = all.into_iter().filter_map(|it| it.queue);
-        let others = all.filter(|it| it.group == group && it.topic != topic);
+        let others = all.filter(|it| it.topic != topic);
         let others: Vec<_> = others.map(|it| it.topic).collect();
         let Some(first) = others.first() else {
             return Self::default();

@@ -126,8 +126,30 @@ impl Queue {
     /// # Errors
     /// Returns an error if a partition of any queue is unavailable.
     pub async fn list(client: &Client) -> Result<Vec<QueueDescription>> {
-        let (cluster, request) = (client.cluster(), v1::ListQueuesRequest {});
-        Ok(cluster
+        Self::list_matching(client, v1::ListQueuesRequest::default()).await
+    }
+
+    /// Like [`Queue::list`], for the queues that were created with one group. Other queues add
+    /// nothing to its cost.
+    ///
+    /// # Errors
+    /// Returns an error if a partition of one of these queues is unavailable.
+    pub async fn list_of_group(client: &Client, group: &str) -> Result<Vec<QueueDescription>> {
+        let request = v1::ListQueuesRequest {
+            group: group.to_owned(),
+        };
+        let mut queues = Self::list_matching(client, request).await?;
+        // An older broker lists all.
+        queues.retain(|it| it.queue.as_ref().is_some_and(|it| it.group == group));
+        Ok(queues)
+    }
+
+    async fn list_matching(
+        client: &Client,
+        request: v1::ListQueuesRequest,
+    ) -> Result<Vec<QueueDescription>> {
+        Ok(client
+            .cluster()
             .call_idempotent(&rpc::queue::LIST_QUEUES.with(&request))
             .await?
             .queues)

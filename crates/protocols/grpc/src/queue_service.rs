@@ -4,8 +4,8 @@ use futures::{StreamExt, stream::BoxStream};
 use quipu_broker::{
     BrokerError,
     api::{
-        Cron, MemberId, NewQueue, NewSubscription, PublishTime, QueueName, Resource, decode_record,
-        encode_pending,
+        Cron, GroupId, MemberId, NewQueue, NewSubscription, PublishTime, QueueName, Resource,
+        decode_record, encode_pending,
     },
 };
 use quipu_model::{Offset, PartitionId, TimestampMs, acl::Operation};
@@ -41,10 +41,12 @@ impl Queue for QueueService {
         &self,
         request: Request<v1::ListQueuesRequest>,
     ) -> Reply<v1::ListQueuesResponse> {
-        let (session, _) = accept(request)?;
+        let (session, request) = accept(request)?;
+        let group = Some(&request.group).filter(|it| !it.is_empty());
+        let group = group.map(|it| GroupId::new(it)).transpose();
         let queues = session
             .queues()
-            .list_queues()
+            .list_queues(group.map_err(BrokerError::from)?)
             .await?
             .into_iter()
             .map(|(name, length)| v1::QueueDescription {

@@ -136,7 +136,7 @@ impl GroupConfigs {
     }
 
     /// Returns the topics of a group's queues, including those that are being deleted.
-    pub(crate) fn topics_of(&self, group: &GroupId) -> impl Iterator<Item = TopicId> {
+    pub fn topics_of(&self, group: &GroupId) -> impl Iterator<Item = TopicId> {
         let own = self.by_group.get(group).into_iter();
         let deleted = self.deletions().filter(move |it| it.1 == group);
         own.flat_map(|own| queue_topics(&own.given))

@@ -6,6 +6,7 @@ use std::{
 };
 
 use futures::{StreamExt, TryStreamExt, future::BoxFuture, stream};
+use quipu_coordinator::group::GroupId;
 use quipu_metadata::{
     Author, BrokerError, MetadataImage, Ownership, Provision, Reason, Topic, queue_setting,
     queue_state_key,
@@ -204,11 +205,21 @@ impl Queues {
 
     pub async fn list_queues(
         self: &Arc<Self>,
+        group: Option<&GroupId>,
         is_visible: impl Fn(&str) -> bool,
     ) -> Result<BTreeMap<QueueName, QueueLength>, BrokerError> {
         self.node.check_ready()?;
         let mut queues = BTreeMap::new();
-        for topic in self.queue_topics() {
+        let image = self.node.metadata.image();
+        let topics = match group {
+            Some(group) => {
+                let ids = image.group_configs.topics_of(group);
+                ids.filter_map(|id| image.topic_by_id(id).cloned())
+                    .collect()
+            }
+            None => self.queue_topics(),
+        };
+        for topic in topics {
             if scheduled::target_of(&topic.name).is_some() || !is_visible(topic.name.as_str()) {
                 continue;
             }
@@ -222,6 +233,7 @@ impl Queues {
                 lengths => queues.extend(lengths?),
             }
         }
+        queues.retain(|name, _| group.is_none_or(|it| *it == name.group));
         Ok(queues)
     }
 

@@ -8925,8 +8925,12 @@ pub struct CreateQueueRequest {
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct CreateQueueResponse {}
-#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
-pub struct ListQueuesRequest {}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ListQueuesRequest {
+    /// If set, only the queues that were created with this group. A broker before 0.4.0 ignores it.
+    #[prost(string, tag = "1")]
+    pub group: ::prost::alloc::string::String,
+}
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct ListQueuesResponse {
     /// Sorted by topic and group, without settings.
@@ -10813,8 +10817,9 @@ pub mod records_client {
     use tonic::codegen::http::Uri;
     /// Appends and reads plain records. Any node accepts each call, and takes it to the leader.
     ///
-    /// Each call is safe to repeat. After UNAVAILABLE, DEADLINE_EXCEEDED or RESOURCE_EXHAUSTED, send the
-    /// same request again, to any node. A node waits up to 10 seconds for a missing leader.
+    /// Each call is safe to repeat. After UNAVAILABLE, DEADLINE_EXCEEDED, CANCELLED or
+    /// RESOURCE_EXHAUSTED, send the same request again, to any node. A node waits up to 10 seconds for a
+    /// missing leader.
     ///
     /// A producer and a consumer are tokens: opaque bytes that each response replaces. Pass the token of
     /// one response to the next call, and make one call at a time with it. A token is no credential, and
@@ -11118,8 +11123,9 @@ pub mod records_server {
     }
     /// Appends and reads plain records. Any node accepts each call, and takes it to the leader.
     ///
-    /// Each call is safe to repeat. After UNAVAILABLE, DEADLINE_EXCEEDED or RESOURCE_EXHAUSTED, send the
-    /// same request again, to any node. A node waits up to 10 seconds for a missing leader.
+    /// Each call is safe to repeat. After UNAVAILABLE, DEADLINE_EXCEEDED, CANCELLED or
+    /// RESOURCE_EXHAUSTED, send the same request again, to any node. A node waits up to 10 seconds for a
+    /// missing leader.
     ///
     /// A producer and a consumer are tokens: opaque bytes that each response replaces. Pass the token of
     /// one response to the next call, and make one call at a time with it. A token is no credential, and
