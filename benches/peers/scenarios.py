@@ -151,6 +151,18 @@ def librdkafka(turn: Turn) -> Figures:
     return turn.read(written, lambda: run("messages", "-G", f"{turn.topic}-readers", *(f"-X{it}" for it in settings)))
 
 
+def rust_client(turn: Turn) -> Figures:
+    def bench(*flags: str) -> Figures:
+        found = last_json(turn.quipu_bench(*flags, f"--topic={turn.topic}"))
+        latencies = {f"{it} ms": found[it] for it in ("p50", "p99") if it in found}
+        return {"records": found["records"], "records/s": found["records_per_second"]} | latencies
+
+    # At full speed, the nominal amount would take a fraction of the turn.
+    load = [f"--rate={turn.scenario.rate}", f"--records={turn.amount()}"] if turn.scenario.rate else [f"--records={3 * turn.amount()}"]
+    written = turn.write(lambda: bench("produce", "--read-along", f"--record-size={turn.scenario.size}", *load))
+    return turn.read(written, lambda: bench("consume"))
+
+
 def beside_readers(turn: Turn) -> Figures:
     def cold_replay() -> None:
         for segment in turn.cluster.folder.glob("*/topics/*/*/*.log"):
@@ -204,6 +216,8 @@ SCENARIOS = {
     "single-records": Scenario("One record in each request", light, ("records/s",), size=100, producers=32, batch=1, request=1),
     "java": Scenario("Java's default producer", java_producer, ("MB/s",)),
     "java-steady": Scenario("Java at 3,000 records/s", java_producer, ("p50 ms", "p99 ms"), rate=3000),
+    "grpc": Scenario("The Rust client, with a group reading along", rust_client, ("MB/s", "replay MB/s"), ("quipu",)),
+    "grpc-steady": Scenario("The same at 3,000 records/s", rust_client, ("p50 ms", "p99 ms"), ("quipu",), rate=3000),
     "cloud": Scenario("Syncs and round trips of 2 ms", light, sync_ms=2.0, rtt_ms=2.0),
     "one-broker": Scenario("One broker", light, nodes=1, partitions=16),
 }

@@ -1,5 +1,6 @@
 //! `quipu bench`: load tests.
 
+mod along;
 mod consume;
 mod produce;
 mod report;

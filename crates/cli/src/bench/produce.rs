@@ -10,7 +10,10 @@ use quipu_client::{DeliveryFuture, ErrorReason, NewTopic, Producer, ProducerConf
 use rand::{Rng, SeedableRng, rngs::SmallRng};
 use tokio::time::{Instant, sleep_until};
 
-use super::report::{self, Latencies, Throughput};
+use super::{
+    along::{DUE_HEADER, Reader, encode_due},
+    report::{self, Latencies, Throughput},
+};
 use crate::{
     connect::ConnectArgs,
     units::parse_bytes,
@@ -29,7 +32,8 @@ Examples:
   quipu bench produce --records 1000000 --record-size 100
   quipu bench produce --partitions 16 --producers 4
   quipu bench produce --outstanding 1 --linger-ms 0 --records 10000
-  quipu bench produce --rate 50000")]
+  quipu bench produce --rate 50000
+  quipu bench produce --rate 50000 --read-along")]
 pub(crate) struct BenchProduceArgs {
     /// The topic to write to. It is created if it does not exist
     #[arg(long, default_value = "bench")]
@@ -69,6 +73,10 @@ pub(crate) struct BenchProduceArgs {
     /// waits because the broker is slow
     #[arg(long, value_name = "N")]
     rate: Option<u64>,
+    /// Read the records in a new consumer group, which is deleted afterwards. The time and the
+    /// latency then end with the delivery. No other producer may write to the topic meanwhile
+    #[arg(long)]
+    read_along: bool,
     /// Print JSON
     #[arg(long)]
     json: bool,
@@ -102,6 +110,10 @@ pub(crate) async fn run(args: BenchProduceArgs) -> Result<()> {
         let producer = producer(&args).await?;
         producers.push((number, producer));
     }
+    let mut reader = match args.read_along {
+        true => Some(Reader::join(args.connect.connect().await?, &args.topic).await?),
+        false => None,
+    };
     let started = Instant::now();
     let tasks: Vec<_> = producers
         .into_iter()
@@ -116,15 +128,28 @@ pub(crate) async fn run(args: BenchProduceArgs) -> Result<()> {
             tokio::spawn(load.run())
         })
         .collect();
-    for task in tasks {
-        task.await.context("a producer failed")??;
-    }
+    let producing = async {
+        for task in tasks {
+            task.await.context("a producer failed")??;
+        }
+        anyhow::Ok(())
+    };
+    let reading = async {
+        match &mut reader {
+            Some(reader) => reader.read(args.records, started).await.map(Some),
+            None => Ok(None),
+        }
+    };
+    let ((), deliveries) = tokio::try_join!(producing, reading)?;
     let throughput = Throughput {
         records: args.records,
         bytes: args.records * args.record_size as u64,
         elapsed: started.elapsed(),
     };
-    let latencies = shared.latencies.lock().clone();
+    if let Some(reader) = reader {
+        reader.close().await?;
+    }
+    let latencies = deliveries.unwrap_or_else(|| shared.latencies.lock().clone());
     report::print(args.json, &throughput, Some(&latencies))
 }
 
@@ -177,9 +202,13 @@ impl Load {
         let mut index = self.number;
         while index < self.args.records {
             let due = self.due(index).await;
+            let is_sample = (index / self.args.producers).is_multiple_of(sample_every);
+            let due_header = encode_due(due - self.started);
+            let headers = [(DUE_HEADER, Some(&due_header[..]))];
+            let headers = &headers[..usize::from(is_sample && self.args.read_along)];
             let record = Record::new(&self.args.topic).value(self.value(index));
-            let delivery = self.producer.enqueue(record).await?;
-            if (index / self.args.producers).is_multiple_of(sample_every) {
+            let delivery = self.producer.enqueue(record.headers(headers)).await?;
+            if is_sample && !self.args.read_along {
                 samples.push(self.sample(due, delivery, &mut pending).await?);
             } else {
                 pending.push_back(delivery);

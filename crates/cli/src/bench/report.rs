@@ -53,7 +53,7 @@ impl Throughput {
 }
 
 /// Prints the results. Latency is measured from the time at which a record was due until its
-/// acknowledgement.
+/// acknowledgement or its delivery.
 pub(super) fn print(
     json: bool,
     throughput: &Throughput,

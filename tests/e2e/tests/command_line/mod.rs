@@ -1,6 +1,7 @@
 //! Tests interrupted commands, and the backup and restoration of a topic with the command line.
 
 mod apply;
+mod bench;
 mod bundle;
 mod existing;
 mod input;
