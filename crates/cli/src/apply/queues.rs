@@ -18,7 +18,7 @@ use super::{
 };
 use crate::queue::{
     OPTION_SETTINGS,
-    shared::{default_settings, inherited},
+    shared::{default_settings, inherited, losses},
 };
 
 const MAX_CONCURRENT_DESCRIPTIONS: usize = 16;
@@ -335,50 +335,5 @@ impl Queues {
             targets.insert(target, queue);
         }
         Ok(targets)
-    }
-}
-
-/// Returns the ways in which new settings discard messages that the old ones keep.
-fn losses(before: &Values, after: &Values) -> Vec<&'static str> {
-    let losses = before.iter();
-    let losses = losses.filter_map(|(name, value)| GroupConfig::loss(name, value, after));
-    BTreeSet::from_iter(losses).into_iter().collect()
-}
-
-#[cfg(test)]
-mod tests {
-    use super::{default_settings, losses};
-
-    #[test]
-    fn each_setting_that_discards_more_messages_is_a_loss() {
-        let with = |text: &str| {
-            let mut values = default_settings();
-            for (name, value) in text.split(' ').filter_map(|it| it.split_once('=')) {
-                let known = values.insert(name.to_owned(), value.to_owned());
-                assert!(known.is_some(), "{name}");
-            }
-            values
-        };
-        let dropping = "errors.deadletterqueue.topic.name=";
-        let fewer = format!("{dropping} share.delivery.count.limit=2");
-        let length = "quipu.share.max.length=9";
-        let oldest = format!("{length} quipu.share.overflow=drop-oldest");
-        for (before, after, expected) in [
-            ("", dropping, 1),
-            (dropping, fewer.as_str(), 1),
-            ("", "errors.deadletterqueue.copy.record.enable=false", 1),
-            ("", "quipu.share.retain.unfinished=FALSE", 1),
-            ("quipu.share.filter.key=a", "quipu.share.filter.key=A", 1),
-            ("", "quipu.share.filter.header=a=b", 1),
-            ("", "quipu.share.dedup.window.ms=1", 1),
-            (length, oldest.as_str(), 1),
-            ("", length, 0),
-            ("", "share.delivery.count.limit=1", 0),
-            ("quipu.share.filter.key=a", "", 0),
-            (fewer.as_str(), dropping, 0),
-        ] {
-            let found = losses(&with(before), &with(after));
-            assert_eq!(found.len(), expected, "from {before} to {after}: {found:?}");
-        }
     }
 }

@@ -1,6 +1,6 @@
 //! The queues of a group share their settings. This module finds what a command must say about it.
 
-use std::collections::HashMap;
+use std::collections::{BTreeSet, HashMap};
 
 use quipu_broker::api::GroupConfig;
 use quipu_client::{Client, Queue, QueueConfig};
@@ -40,7 +40,10 @@ pub(crate) async fn warn_of_inherited(queue: &Queue, given: &Values) {
 
 /// The topics of the queues that share the new settings of a queue.
 #[derive(Debug, Default)]
-pub(crate) struct OtherQueues(Vec<String>);
+pub(crate) struct OtherQueues {
+    topics: Vec<String>,
+    losses: Vec<&'static str>,
+}
 
 impl OtherQueues {
     /// A failure does not prevent the change, which may be the remedy for it.
@@ -63,18 +66,68 @@ impl OtherQueues {
         };
         let known = Queue::with_group(client, first, group).describe().await;
         let known = known.map(|it| it.settings).unwrap_or_default();
-        let mut wanted = config.settings.iter();
-        match wanted.all(|(name, value)| known.get(name) == Some(value)) {
+        let mut after = known.clone();
+        after.extend(config.settings.clone());
+        match after == known {
             true => Self::default(),
-            false => Self(others),
+            false => Self {
+                topics: others,
+                losses: losses(&known, &after),
+            },
         }
     }
 
     pub(crate) fn warn(&self) {
-        for topic in &self.0 {
+        let losses: String = self.losses.iter().flat_map(|it| ["; ", it]).collect();
+        for topic in &self.topics {
             eprintln!(
-                "warning: the queue of topic {topic} has the same group, so its settings have changed too"
+                "warning: the queue of topic {topic} has the same group, so its settings have changed too{losses}"
             );
+        }
+    }
+}
+
+/// Returns the ways in which new settings discard messages that the old ones keep.
+pub(crate) fn losses(before: &Values, after: &Values) -> Vec<&'static str> {
+    let losses = before.iter();
+    let losses = losses.filter_map(|(name, value)| GroupConfig::loss(name, value, after));
+    BTreeSet::from_iter(losses).into_iter().collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::{default_settings, losses};
+
+    #[test]
+    fn each_setting_that_discards_more_messages_is_a_loss() {
+        let with = |text: &str| {
+            let mut values = default_settings();
+            for (name, value) in text.split(' ').filter_map(|it| it.split_once('=')) {
+                let known = values.insert(name.to_owned(), value.to_owned());
+                assert!(known.is_some(), "{name}");
+            }
+            values
+        };
+        let dropping = "errors.deadletterqueue.topic.name=";
+        let fewer = format!("{dropping} share.delivery.count.limit=2");
+        let length = "quipu.share.max.length=9";
+        let oldest = format!("{length} quipu.share.overflow=drop-oldest");
+        for (before, after, expected) in [
+            ("", dropping, 1),
+            (dropping, fewer.as_str(), 1),
+            ("", "errors.deadletterqueue.copy.record.enable=false", 1),
+            ("", "quipu.share.retain.unfinished=FALSE", 1),
+            ("quipu.share.filter.key=a", "quipu.share.filter.key=A", 1),
+            ("", "quipu.share.filter.header=a=b", 1),
+            ("", "quipu.share.dedup.window.ms=1", 1),
+            (length, oldest.as_str(), 1),
+            ("", length, 0),
+            ("", "share.delivery.count.limit=1", 0),
+            ("quipu.share.filter.key=a", "", 0),
+            (fewer.as_str(), dropping, 0),
+        ] {
+            let found = losses(&with(before), &with(after));
+            assert_eq!(found.len(), expected, "from {before} to {after}: {found:?}");
         }
     }
 }

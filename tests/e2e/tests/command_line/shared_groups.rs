@@ -55,6 +55,9 @@ fn a_new_queue_never_endangers_another_queue_of_its_group() -> Result<()> {
     let warning = "topic first has the same group";
     shell.prints("queue create second --group g --max-attempts 8", warning)?;
     shell.prints(&format!("{push} --group g --max-attempts 7"), warning)?;
+    let loss = "changed too; the queue discards messages that fail";
+    shell.prints("queue create second --group g --max-attempts 6", loss)?;
+    shell.ok("queue create second --group g --max-attempts 7")?;
     shell.prints("queue describe first -g g --json", r#"count.limit":"7""#)?;
 
     // The dead letters keep what the queue gives up.
