@@ -100,6 +100,33 @@ fn no_ignored_tests_or_stubs() {
     });
 }
 
+/// A crate without unit tests saves the build of their binary. Its first one would never run.
+#[test]
+fn no_crate_turns_its_unit_tests_off() {
+    let mut manifests = files_in(&["crates", "tests", "benches"]);
+    manifests.retain(|path| path.ends_with("Cargo.toml"));
+    assert!(manifests.len() > 20, "the search found the crates");
+    for manifest in manifests {
+        let text = fs::read_to_string(&manifest).unwrap();
+        let mut tables = text.split("\n[");
+        let is_target = |table: &str| table.starts_with("lib]") || table.starts_with("[bin]]");
+        if !tables.any(|it| is_target(it) && it.contains("\ntest = false")) {
+            continue;
+        }
+        let directory = manifest.with_file_name("src");
+        for path in sources().iter().filter(|it| it.starts_with(&directory)) {
+            let text = fs::read_to_string(path).unwrap();
+            let has_tests = ["#[test]", "#[tokio::test"]
+                .iter()
+                .any(|it| text.contains(it));
+            assert!(
+                !has_tests,
+                "{path:?} has tests, which {manifest:?} turns off"
+            );
+        }
+    }
+}
+
 /// A line of a Markdown file, or a comment on a line of its own.
 struct ProseLine<'a> {
     number: usize,
