@@ -94,8 +94,12 @@ impl Session {
     }
 }
 
-fn is_deleted(error: &BrokerError) -> bool {
-    error.reason == Reason::UnknownTopic && error.outcome == Outcome::Definite
+/// An operation that may have taken effect on a deleted stream must not also cut its successor.
+fn replaced_error(topic: &TopicName) -> StreamError {
+    let message = format!(
+        "stream {topic} was deleted and created again during the command: check it before you repeat the command"
+    );
+    StreamError::Failed(BrokerError::indefinite(Reason::TimedOut, message))
 }
 
 fn invalid(message: String) -> StreamError {
@@ -281,8 +285,11 @@ impl<'a> RedisCalls<'a> {
             let streams = &self.services().streams;
             let calling = streams.call(topic.id, subject.clone(), operation.clone());
             let mut reply = match calling.await {
-                Err(error) if !O::WAITS && is_deleted(&error) => {
+                Err(error) if !O::WAITS && error.reason == Reason::UnknownTopic => {
                     let successor = Box::pin(self.successor(key, &topic, right, creates)).await?;
+                    if right == Right::Delete && error.outcome == Outcome::Indefinite {
+                        return Err(replaced_error(&name));
+                    }
                     Box::pin(streams.call(successor, subject, operation)).await?
                 }
                 reply => reply?,
