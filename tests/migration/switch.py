@@ -77,7 +77,8 @@ def mirror(terminal, cluster, kafka):
     terminal.run(terminal.block("cluster config"))
     (terminal.folder / "mm2.properties").write_text(terminal.block("clusters = "))
     with terminal.running(terminal.block("connect-mirror-maker.sh"), "mirror-maker"):
-        eventually(lambda: len(lags(cluster, "audit")) == PARTITIONS, "MirrorMaker copied no group", TIMEOUT, 1)
+        # A group with a lag can lack its offset in some partitions, as the page says.
+        eventually(lambda: lags(cluster, "audit"), "MirrorMaker copied no group", TIMEOUT, 1)
         produce(kafka, DURING, ABORTED)
         expect("a group reads all records in Kafka", consume_until(kafka, "billing", DURING) == COPIED)
 
