@@ -324,19 +324,23 @@ impl History {
         }
     }
 
-    /// Checks what a reader of the whole compacted topic has received.
-    pub(super) fn check_table(&self, table: &Table, end: Offset) -> Check {
+    /// Checks what a reader of the whole compacted topic has received. A copy can have the
+    /// `unstable` records, which it may show as aborted.
+    pub(super) fn check_table(&self, table: &Table, unstable: Range<Offset>) -> Check {
         let is_visible = |it: &Sent| {
             it.transaction
                 .is_none_or(|it| self.transactions[it] == Transaction::Committed)
         };
-        let mut seen = BTreeSet::new();
-        for (offset, sent) in self.within(Log::TABLE, Offset::ZERO..end).rev() {
+        // The compaction of the copy removes such a tombstone with all records of its key.
+        let (stable, later) = (unstable.start, self.within(Log::TABLE, unstable));
+        let deletes = later.filter(|it| it.1.value.is_none() && !table.contains_key(&it.1.key));
+        let mut seen: BTreeSet<_> = deletes.map(|it| &it.1.key).collect();
+        for (offset, sent) in self.within(Log::TABLE, Offset::ZERO..stable).rev() {
             if is_visible(sent) && seen.insert(&sent.key) {
                 let read = table.get(&sent.key);
                 if read.map_or(sent.value.is_some(), |it| *it < offset) {
                     let key = &sent.key;
-                    let detail = format!("up to {end}, {key:?} is at {offset}, not at {read:?}");
+                    let detail = format!("up to {stable}, {key:?} is at {offset}, not at {read:?}");
                     return violated("compacted", detail);
                 }
             }

@@ -276,7 +276,7 @@ impl Workload {
             _ => {}
         }
         match log {
-            Log::TABLE => history.check_table(&table, end.min(scan.stable_end)),
+            Log::TABLE => history.check_table(&table, end.min(scan.stable_end)..end),
             _ => Ok(()),
         }
     }
