@@ -1,4 +1,4 @@
-//! gRPC message framing without tonic's codec. Record batches go from memory to the socket, and
+//! gRPC message framing without tonic's codec. Large batches go from memory to the socket, and
 //! from the socket to the log, without being copied.
 
 use std::collections::VecDeque;
@@ -33,6 +33,8 @@ pub(super) const MAX_LIST_ELEMENTS: usize = 1 << 16;
 const PREFIX_BYTES: usize = 5;
 /// Smaller pieces are copied, which is cheaper than passing them on as separate buffers.
 const MIN_SHARED_BYTES: usize = 4096;
+/// The same for sent batches. HTTP/2 gives each piece its own frame and its own system call.
+const MIN_SENT_SHARED_BYTES: usize = 64 << 10;
 /// Larger batches are sent in slices, so that the sender can observe the progress of the socket.
 const MAX_SLICE_BYTES: usize = 256 << 10;
 
@@ -278,7 +280,8 @@ impl Messages {
             return Err(malformed("the stream ended within a message"));
         }
         let message = self.received.split_to(len);
-        for path in M::LIST_PATHS {
+        // An element takes at least two bytes.
+        for path in M::LIST_PATHS.iter().filter(|_| len > 2 * MAX_LIST_ELEMENTS) {
             let elements = count(message.clone(), path)?;
             if elements > MAX_LIST_ELEMENTS {
                 return Err(malformed(format_args!("a list of {elements} elements")));
@@ -328,7 +331,7 @@ struct MessageEncoder {
     buffer: BytesMut,
 }
 
-/// Encodes requests with their frame. Batches are shared, not copied.
+/// Encodes requests with their frame. Large batches are shared, not copied.
 pub(super) fn encode_requests(message: &Requests) -> VecDeque<Bytes> {
     let mut encoder = MessageEncoder::default();
     encoder.prefix(message.encoded_len());
@@ -348,7 +351,7 @@ pub(super) fn encode_requests(message: &Requests) -> VecDeque<Bytes> {
     encoder.finish()
 }
 
-/// Encodes answers with their frame. Batches are shared, not copied.
+/// Encodes answers with their frame. Large batches are shared, not copied.
 pub(super) fn encode_answers(message: &Answers) -> VecDeque<Bytes> {
     let mut encoder = MessageEncoder::default();
     encoder.prefix(message.encoded_len());
@@ -452,7 +455,10 @@ impl MessageEncoder {
     }
 
     fn put_bytes(&mut self, mut bytes: Bytes) {
-        if bytes.len() < MIN_SHARED_BYTES {
+        if bytes.len() < MIN_SENT_SHARED_BYTES {
+            if self.buffer.len() + bytes.len() > MAX_SLICE_BYTES {
+                self.pieces.push_back(self.buffer.split().freeze());
+            }
             self.buffer.extend_from_slice(&bytes);
             return;
         }

@@ -51,7 +51,7 @@ fn requests() -> Requests {
             ..Hello::default()
         }),
         requests: vec![
-            request(1, append(vec![entry(0), entry(10), entry(5000)])),
+            request(1, append(vec![entry(0), entry(10), entry(70_000)])),
             request(2, append(Vec::new())),
             request(
                 3,
@@ -99,10 +99,24 @@ async fn encoding_matches_prost_without_copying_batches() {
 }
 
 #[tokio::test]
+async fn small_batches_share_their_writes_to_the_socket() {
+    let mut message = requests();
+    message.requests.truncate(1);
+    let Some(Kind::Append(append)) = &mut message.requests[0].kind else {
+        panic!("not an append");
+    };
+    append.entries = vec![entry(16_000); 40];
+    let pieces = encode_requests(&message);
+    assert_eq!(pieces.len(), 3);
+    let whole: BytesMut = pieces.into_iter().flatten().collect();
+    assert_eq!(decode(whole).await, Ok(Some(message)));
+}
+
+#[tokio::test]
 async fn messages_decode_from_frames_of_any_size() {
     let message = requests();
     let whole = encode_requests(&message);
-    let batch = whole.iter().find(|piece| piece.len() == 5000).unwrap();
+    let batch = whole.iter().find(|piece| piece.len() == 70_000).unwrap();
     let batch = batch.as_ptr();
     let frames = whole
         .iter()
