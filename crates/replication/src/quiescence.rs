@@ -66,6 +66,9 @@ const AGREEMENT_TIMEOUT: Duration = Duration::from_secs(3);
 pub(crate) const RESPONSE_TIMEOUT: Duration = Duration::from_millis(500);
 /// How long a quiesced follower waits for a heartbeat after it has rejected a pre-vote request.
 const LEADER_WAKE_TIMEOUT: Duration = Duration::from_secs(1);
+/// A follower that has accepted a message of its leader within this time needs no timer. It checks
+/// again after the same time, which is still before its election timeout.
+pub(crate) const LEADER_CHECK_INTERVAL: Duration = Duration::from_millis(500);
 
 /// Whether a replica is awake, quiesced or dormant. Controls the timer of its Raft instance.
 #[derive(Debug)]
@@ -80,6 +83,8 @@ pub(crate) struct Quiescence {
     woken_at: RwLock<Option<Instant>>,
     /// The end of the last instance that has received records.
     used_at: RwLock<Option<Instant>>,
+    /// The time at which the replica last accepted a message of its leader.
+    followed_at: Mutex<Option<Instant>>,
     /// Whether a wake-up is scheduled.
     wake_scheduled: AtomicBool,
     /// Whether a leader has sent a message since the replica was started.
@@ -101,6 +106,7 @@ impl Quiescence {
             is_counted: Mutex::new(false),
             woken_at: RwLock::default(),
             used_at: RwLock::default(),
+            followed_at: Mutex::default(),
             wake_scheduled: AtomicBool::new(false),
             heard_from_leader: AtomicBool::new(false),
             agreements: AtomicU32::new(0),
@@ -147,7 +153,10 @@ impl Quiescence {
             RunState::Running(raft_handle) => {
                 let may_campaign = !self.node_status.is_draining() || raft_handle.leading().is_ok();
                 let may_vote = self.lifecycle.replica().log.may_vote();
-                raft_handle.update_ticks(!quiesced && may_campaign && may_vote)
+                let followed_at = *self.followed_at.lock();
+                let hears_leader =
+                    followed_at.is_some_and(|at| at.elapsed() < LEADER_CHECK_INTERVAL);
+                raft_handle.update_ticks(!quiesced && may_campaign && may_vote, hears_leader)
             }
             _ => false,
         };
@@ -297,6 +306,11 @@ impl Quiescence {
         self.heard_from_leader.store(true, Ordering::Relaxed);
         self.wake();
         self.on_leader_found();
+    }
+
+    /// Records that Raft has accepted a message, so its sender is the current leader.
+    pub(crate) fn on_leader_followed(&self) {
+        *self.followed_at.lock() = Some(Instant::now());
     }
 
     pub(crate) fn has_heard_from_leader(&self) -> bool {

@@ -100,8 +100,11 @@ impl RaftHandle {
 
     /// Enables openraft's timer if it is `wanted` and the replica needs it: a leader with other
     /// members needs it for heartbeats, and a voter that is not the leader needs it for elections.
-    /// Returns whether it runs.
-    pub(crate) fn update_ticks(&self, wanted: bool) -> bool {
+    /// Returns whether it is needed.
+    ///
+    /// The timer of a follower rests while it `hears_leader`. On a node with many groups, these
+    /// ticks would cost as much as the heartbeats.
+    pub(crate) fn update_ticks(&self, wanted: bool, hears_leader: bool) -> bool {
         let needed = wanted && {
             let server = self.server.borrow_watched();
             let members = server.membership_config.membership();
@@ -113,7 +116,14 @@ impl RaftHandle {
                 votes(members) || votes(committed)
             }
         };
-        self.raft.runtime_config().tick(needed);
+        let rests = hears_leader && self.follows();
+        self.raft.runtime_config().tick(needed && !rests);
         needed
+    }
+
+    /// Returns whether this replica is a voter that knows another one as its leader.
+    pub(crate) fn follows(&self) -> bool {
+        let server = self.server.borrow_watched();
+        server.state == ServerState::Follower && server.current_leader.is_some()
     }
 }

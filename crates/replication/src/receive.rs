@@ -95,6 +95,7 @@ impl Partition {
         let answers = raft.stream_append(requests).map(move |answer| {
             if matches!(answer, Ok(Ok(_))) {
                 partition.inner().network.first_election.end();
+                partition.inner().quiescence.on_leader_followed();
             }
             answer.map(AppendResponse::from_raft).map_err(failed)
         });

@@ -18,10 +18,11 @@ use crate::{
     lifecycle::{Lifecycle, RunState},
     node_replicas::IDLE_CHECK_INTERVAL,
     partition::Inner,
-    quiescence::wake_group,
+    quiescence::{LEADER_CHECK_INTERVAL, wake_group},
     raft_handle::RaftHandle,
     raft_view::{QuiescePoint, RaftView},
     replica::Replica,
+    runtime::sleep_until_tick,
     sleep::{self, Attempt, Drowsiness, SleepOptions},
     sleeper::Sleeper,
     trims::{free_files, purge_or_warn, trim_or_warn},
@@ -257,7 +258,8 @@ async fn event_loop(
     let idle_check_interval = idle_timeout.min(IDLE_CHECK_INTERVAL);
     let idle_timer = tokio::time::sleep(idle_check_interval);
     let sleep_timer = tokio::time::sleep_until(drowsiness.next_check());
-    tokio::pin!(idle_timer, sleep_timer);
+    let leader_timer = sleep_until_tick(LEADER_CHECK_INTERVAL);
+    tokio::pin!(idle_timer, sleep_timer, leader_timer);
     loop {
         let forced = forced_voters.borrow_and_update().clone();
         if forced.is_some_and(|forced| forced.replaces(&raft_handle.members().voters)) {
@@ -279,6 +281,7 @@ async fn event_loop(
         let is_busy = must_free
             || !(trimming.is_terminated() && freeing.is_terminated() && quiescing.is_terminated());
         let may_sleep = !is_busy && sleep::is_quiet(inner, &raft_handle);
+        let follows = raft_handle.follows() && !*quiesced.borrow_watched();
         let is_learner = !inner.quiescence.has_heard_from_leader() && raft_handle.is_learner();
         tokio::select! {
             changed = raft_handle.server.changed() => if changed.is_err() {
@@ -324,6 +327,8 @@ async fn event_loop(
                 }
                 idle_timer.as_mut().reset(now + idle_check_interval);
             }
+            // The next turn starts the timer of Raft if the leader has become silent.
+            () = &mut leader_timer, if follows => leader_timer.set(sleep_until_tick(LEADER_CHECK_INTERVAL)),
             () = &mut quiescing, if !quiescing.is_terminated() => {}
             () = &mut sleep_timer, if may_sleep => {
                 if drowsiness.is_due(inner, &raft_handle)

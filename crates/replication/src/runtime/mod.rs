@@ -40,6 +40,11 @@ fn next_tick(wanted: Duration, phase: u32) -> Duration {
     Duration::from_nanos_u128(ticks * TICK.as_nanos()) - shift
 }
 
+/// Sleeps for `time`, and then until the timers of other replicas fire.
+pub(crate) fn sleep_until_tick(time: Duration) -> tokio::time::Sleep {
+    Runtime::sleep_until(<Runtime as AsyncRuntime>::Instant::now() + time)
+}
+
 impl AsyncRuntime for Runtime {
     type JoinError = <TokioRuntime as AsyncRuntime>::JoinError;
     type JoinHandle<T: OptionalSend + 'static> = task::JoinHandle<T>;
