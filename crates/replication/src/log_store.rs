@@ -24,6 +24,7 @@ use quipu_storage::{ControlKind, LogEntry, Payload, Reservation};
 use tokio::sync::oneshot;
 
 use crate::{
+    blocking::blocking,
     pending_append::PendingAppend,
     replica::Replica,
     type_config::{
@@ -35,6 +36,9 @@ use crate::{
 
 /// The approximate number of bytes of entries to read at once for a follower.
 const MAX_READ_BYTES: usize = 1 << 20;
+/// The same for a follower that is far behind. New records wait behind them, on the link and in the
+/// follower's flush.
+const MAX_OLD_READ_BYTES: usize = 256 << 10;
 /// The number of entries to look up at once when entries are applied.
 const APPLY_CHUNK_ENTRIES: u64 = 256;
 
@@ -233,6 +237,20 @@ impl LogReader {
         (first.max(first_kept), end.min(end_kept))
     }
 
+    /// Reads entries with their batches. A page fault must not stall the other tasks of a thread.
+    async fn read(&self, first: RaftIndex, end: RaftIndex) -> io::Result<Vec<LogEntry>> {
+        let log = &self.replica.log;
+        if !log.is_old_entry(first) {
+            return log
+                .entries(first, end, MAX_READ_BYTES)
+                .map_err(io::Error::other);
+        }
+        let log = Arc::clone(log);
+        let read = move || log.old_entries(first, end, MAX_OLD_READ_BYTES);
+        let entries = blocking(&self.replica.store, read).await;
+        entries.map_err(io::Error::other)?.map_err(io::Error::other)
+    }
+
     fn infos(&self, first: u64, end: u64) -> io::Result<Vec<RaftEntry>> {
         if first >= end {
             return Ok(Vec::new());
@@ -273,10 +291,8 @@ impl RaftLogReader<TypeConfig> for LogReader {
             return Ok(Vec::new());
         }
         let entries = self
-            .replica
-            .log
-            .entries(RaftIndex::new(first), RaftIndex::new(end), MAX_READ_BYTES)
-            .map_err(io::Error::other)?;
+            .read(RaftIndex::new(first), RaftIndex::new(end))
+            .await?;
         // An outdated replication stream may request entries that were purged in the meantime. The
         // stream must not receive later entries instead. The network turns the empty result into an
         // error (`network::Peer::needs_purged_entries`).

@@ -19,6 +19,7 @@ mod index;
 mod install;
 mod manifest;
 mod marker_index;
+mod old_entries;
 mod positions;
 mod producer_snapshots;
 mod producers;

@@ -17,9 +17,9 @@ use super::{
 
 /// The number of bytes that are read beyond the requested ones. The scan from an index entry to the
 /// first batch then needs no second read.
-const READ_AHEAD_BYTES: usize = 64 << 10;
+pub(super) const READ_AHEAD_BYTES: usize = 64 << 10;
 /// The part at the end of an unsealed segment that is assumed to be in the page cache.
-const CACHED_TAIL_BYTES: u64 = 4 << 20;
+pub(super) const CACHED_TAIL_BYTES: u64 = 4 << 20;
 
 impl PartitionLog {
     /// Returns complete batches, starting with the one that contains `from`. All of them are below

@@ -394,7 +394,10 @@ impl Harness {
 
     fn check_entries(&self, first: u64) {
         let (from, end) = (RaftIndex::new(first), self.next_id().index);
-        let entries = self.log.entries(from, end, usize::MAX).unwrap();
+        let entries = match self.log.is_old_entry(from) {
+            true => self.log.old_entries(from, end, usize::MAX).unwrap(),
+            false => self.log.entries(from, end, usize::MAX).unwrap(),
+        };
         let expected = &self.model[first as usize..];
         assert_eq!(entries.len(), expected.len());
         for (entry, expected) in entries.into_iter().zip(expected) {

@@ -12,6 +12,7 @@ mod golden;
 mod inspect;
 mod log_model;
 mod log_transfer;
+mod old_entries;
 mod open;
 mod partitions;
 mod reference_choice;

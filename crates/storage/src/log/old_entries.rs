@@ -1,0 +1,51 @@
+//! Entries for a replica that is far behind. The page cache may not have them.
+
+use quipu_model::RaftIndex;
+
+use super::{
+    PartitionLog, ReadError,
+    read::{CACHED_TAIL_BYTES, LogView, READ_AHEAD_BYTES},
+    types::LogEntry,
+};
+
+impl PartitionLog {
+    /// Returns whether an entry is too far from the end of the log to expect it in the page cache.
+    pub fn is_old_entry(&self, index: RaftIndex) -> bool {
+        let inner = self.inner.lock();
+        let core = &inner.core;
+        let Some(active) = core
+            .active
+            .as_ref()
+            .filter(|it| it.segment.first_index <= index)
+        else {
+            return !core.closed.is_empty();
+        };
+        let (first, end) = (active.segment.first_index.get(), core.next_index().get());
+        // An estimate, because a search could have to read the index from the disk.
+        let later_share =
+            end.saturating_sub(index.get()) as f64 / end.saturating_sub(first).max(1) as f64;
+        active.len() as f64 * later_share > CACHED_TAIL_BYTES as f64
+    }
+
+    /// Like [`Self::entries`], but first loads the batches as [`Self::populate`] does. Blocks.
+    ///
+    /// # Errors
+    /// Returns the same errors as [`Self::entries`].
+    pub fn old_entries(
+        &self,
+        first: RaftIndex,
+        end: RaftIndex,
+        max_bytes: usize,
+    ) -> Result<Vec<LogEntry>, ReadError> {
+        self.check_undamaged()?;
+        let view = LogView::new(&self.inner.lock(), first..end);
+        if let Some(segment) = view.segment_of(first) {
+            self.prepare_index(segment);
+            let failed = |error| self.read_error(segment, error);
+            let position = segment.search_from_raft(first).map_err(failed)?.position;
+            let populated = segment.populate(position, max_bytes.saturating_add(READ_AHEAD_BYTES));
+            populated.map_err(|error| failed(error.into()))?;
+        }
+        self.entries(first, end, max_bytes)
+    }
+}
