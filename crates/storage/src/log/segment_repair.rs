@@ -352,6 +352,7 @@ fn copy(from: &dyn DiskFile, to: &dyn DiskFile, start: u64, end: u64) -> io::Res
         let len = COPY_CHUNK_BYTES.min((end - at) as usize);
         from.read_into(Position::new(at), &mut buffer[..len])?;
         to.write_at(Position::new(at), &[&buffer[..len]])?;
+        to.start_writeback(Position::new(at), len as u64);
         at += len as u64;
     }
     Ok(())

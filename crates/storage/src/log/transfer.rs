@@ -174,6 +174,9 @@ impl LogTransfer {
             }
             let written = partial.segment.file.write_at(Position::new(here), &[bytes]);
             written.map_err(|error| failed(&self.log, "write", &partial.segment.path, error))?;
+            // Otherwise, the seal would write the whole segment at once.
+            let file = &partial.segment.file;
+            file.start_writeback(Position::new(here), bytes.len() as u64);
             partial.record_batches(bytes, &headers);
         }
         self.advance()
