@@ -17,6 +17,7 @@ use std::{
 
 use quipu_model::NodeId;
 use quipu_storage::{LogTransfer, LogTransferError, Manifest, ReserveError};
+use tokio::time::Instant;
 
 use crate::{
     blocking::blocking,
@@ -28,6 +29,8 @@ use crate::{
 
 /// The maximum number of bytes per request.
 const CHUNK_BYTES: u32 = 1 << 20;
+/// A chunk that took longer has waited for the source, so this disk needs no more rest for it.
+const MAX_CHUNK_TIME: Duration = Duration::from_millis(20);
 /// The timeout of a request. The source may serve other replicas first.
 const COPY_TIMEOUT: Duration = Duration::from_secs(30);
 
@@ -61,7 +64,7 @@ impl Partition {
                 max_bytes: CHUNK_BYTES,
                 uncommitted: false,
             };
-            let network = &self.inner().network;
+            let (network, began) = (&self.inner().network, Instant::now());
             let copied = network
                 .call(from, Request::Copy(request), COPY_TIMEOUT)
                 .await;
@@ -82,6 +85,11 @@ impl Partition {
                 .await?;
             self.inner().metrics.catch_up_received_bytes.inc_by(len);
             self.inner().copied_bytes.fetch_add(len, Relaxed);
+            let took = began.elapsed().min(MAX_CHUNK_TIME);
+            let rest = took.mul_f64(self.log().slowdown() - 1.0);
+            if !rest.is_zero() {
+                tokio::time::sleep(rest).await;
+            }
         }
         self.inner().copied_bytes.store(0, Relaxed);
         if !copying.as_deref().is_some_and(LogTransfer::is_valid) {

@@ -18,6 +18,12 @@ use crate::{
 const MAX_COPY_BYTES: usize = 1 << 20;
 
 impl Partition {
+    /// Counts a copy from this replica's disk, and returns the factor by which it must stretch its
+    /// time.
+    pub fn slowdown(&self) -> f64 {
+        self.log().slowdown()
+    }
+
     /// Returns batches for another replica: committed batches for a catch-up, or all valid batches
     /// for a repair. The range of a repair may extend beyond the end of the log. This replica does
     /// not have to lead or even run.

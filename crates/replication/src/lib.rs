@@ -93,4 +93,6 @@ pub use remote_store::RemoteStore;
 pub use replicator::{Replicator, StartMode};
 pub use runtime::watch::{Closed, Receiver as Watched, Sender as Watchable};
 pub use tasks::{TaskFailure, TaskOwner};
-pub use transport::{AppendResponseStream, NoPeers, Transport, TransportError, TransportFuture};
+pub use transport::{
+    AppendResponseStream, MIN_PACED_BYTES, NoPeers, Transport, TransportError, TransportFuture,
+};

@@ -37,12 +37,10 @@ use crate::{
     },
     runtime::watch,
     state_machine::SnapshotContents,
-    transport::{Transport, TransportError},
+    transport::{MIN_PACED_BYTES, Transport, TransportError},
     type_config::TypeConfig,
 };
 
-/// Smaller requests do not wait for the rate limit, so that they do not queue behind copies.
-const MIN_PACED_BYTES: usize = 32 << 10;
 const MIN_NEW_VOTER_PAUSE: Duration = Duration::from_millis(5);
 /// A quiesced leader returns to openraft this often, which cannot end a stream that waits.
 const QUIESCED_RETRY_INTERVAL: Duration = Duration::from_secs(10);
@@ -78,10 +76,8 @@ impl Network {
         if !has_entries || stored_voters(&self.log).contains(&target) {
             return requests;
         }
-        let (transport, end) = (
-            Arc::clone(&self.transport),
-            self.log.state().last.map(|it| it.index),
-        );
+        let (transport, log) = (Arc::clone(&self.transport), Arc::clone(&self.log));
+        let end = log.state().last.map(|it| it.index);
         let paced = requests.then(move |request| {
             let old = request
                 .entries
@@ -92,7 +88,8 @@ impl Network {
                 Payload::Control(_) => 0,
             });
             let bytes = sizes.sum();
-            let turn = (bytes >= MIN_PACED_BYTES).then(|| transport.pace_catch_up(bytes));
+            let turn = (bytes >= MIN_PACED_BYTES)
+                .then(|| transport.pace_catch_up(target, bytes, log.slowdown()));
             OptionFuture::from(turn).map(|_| request)
         });
         paced.boxed()

@@ -7,6 +7,9 @@ use quipu_model::{NodeId, PartitionKey};
 
 use crate::messages::{AppendRequest, AppendResponse, Request, Response};
 
+/// Smaller requests do not wait for the rate limit, so that they do not queue behind copies.
+pub const MIN_PACED_BYTES: usize = 32 << 10;
+
 /// A message that received no response.
 #[derive(Clone, Debug, thiserror::Error)]
 #[error("the request to node {node} failed: {reason}")]
@@ -39,8 +42,14 @@ pub trait Transport: fmt::Debug + Send + Sync + 'static {
         timeout: Duration,
     ) -> TransportFuture<'_, AppendResponseStream>;
 
-    /// Waits until the rate limit for catch-up allows this node to send `bytes`.
-    fn pace_catch_up(&self, _bytes: usize) -> BoxFuture<'static, ()> {
+    /// Waits until the rate limit for catch-up allows this node to send `bytes`. The disk that has
+    /// them divides the limit by `slowdown`.
+    fn pace_catch_up(
+        &self,
+        _target: NodeId,
+        _bytes: usize,
+        _slowdown: f64,
+    ) -> BoxFuture<'static, ()> {
         Box::pin(async {})
     }
 

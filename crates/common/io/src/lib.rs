@@ -10,17 +10,19 @@ mod kernel;
 #[cfg(target_os = "linux")]
 mod linux;
 mod mmap;
-mod read_turns;
+mod pace;
 mod real;
 mod reserved_fds;
 mod small_files;
 mod supervised;
 mod threads;
+mod turns;
 mod wal_link;
 mod workers;
 
 pub use clock::ManualClock;
 pub use faulty::FaultyDisk;
+pub use pace::Pace;
 pub use real::{RealDisk, SystemClock};
 pub use small_files::{read_file, replace_file, write_file};
 pub use supervised::Supervised;
@@ -29,7 +31,7 @@ pub use threads::Threads;
 pub use wal_link::{check_wal_link, place_wal};
 pub use workers::{Schedule, Worker, WorkerHandle, Workers};
 
-use std::{fmt, io, path::Path, sync::Arc};
+use std::{fmt, io, path::Path, sync::Arc, time::Duration};
 
 use bytes::Bytes;
 use quipu_model::{Position, TimestampMs};
@@ -96,6 +98,24 @@ pub trait Disk: fmt::Debug + Send + Sync {
     fn overlap(&self, _threads: usize, work: &(dyn Fn() + Sync)) {
         work();
     }
+    /// Counts a flush that producers have waited for. See [`Pace`].
+    fn record_flush(&self, _latency: Duration) {}
+    /// Counts a piece of background work, and returns the factor by which it must stretch its time.
+    fn slowdown(&self) -> f64 {
+        1.0
+    }
+    /// Writes files back between the flushes, while `has_time` allows it. This makes nothing
+    /// durable, but leaves a later sync little to write at once. Blocks.
+    ///
+    /// # Errors
+    /// Returns the same errors as [`Disk::sync_files`].
+    fn write_back(
+        &self,
+        _files: &[&dyn DiskFile],
+        _has_time: &dyn Fn() -> bool,
+    ) -> Result<(), (usize, io::Error)> {
+        Ok(())
+    }
     /// Makes everything written so far durable: the contents and names of all files. This is
     /// cheaper than syncing many files one by one.
     ///
@@ -153,7 +173,7 @@ pub trait DiskFile: fmt::Debug + Send + Sync {
     /// length of the file is then unchanged.
     fn allocate(&self, len: u64) -> io::Result<()>;
     /// Starts writing a range back to the disk without waiting for it. This hint shortens a later
-    /// sync.
+    /// sync. A length of 0 reaches to the end of the file.
     fn start_writeback(&self, position: Position, len: u64);
     /// Allows the system to drop a range that has been written back from the page cache. This is a
     /// hint.
@@ -188,5 +208,5 @@ pub trait Clock: fmt::Debug + Send + Sync {
     }
     /// Returns the time since an arbitrary start. It never goes back, so it is suitable for
     /// measuring durations.
-    fn monotonic(&self) -> std::time::Duration;
+    fn monotonic(&self) -> Duration;
 }

@@ -32,8 +32,8 @@ use super::{
     is_unsupported,
     kernel::{Kernel, Portable},
     mmap::Map,
-    read_turns::ReadTurns,
     reserved_fds::Refill,
+    turns::Turns,
 };
 
 /// The maximum number of slices in one `pwritev` call on Linux and macOS.
@@ -50,8 +50,7 @@ pub struct RealDisk {
     root: PathBuf,
     file_system: Arc<FileSystem>,
     descriptors: Arc<Descriptors>,
-    turns: Arc<ReadTurns>,
-    clock: SystemClock,
+    turns: Arc<Turns>,
 }
 
 impl RealDisk {
@@ -73,8 +72,7 @@ impl RealDisk {
             root: root.to_path_buf(),
             file_system: Arc::new(FileSystem::new(File::open(root)?, kernel)?),
             descriptors: Descriptors::of_process(),
-            turns: Arc::default(),
-            clock: SystemClock::default(),
+            turns: Arc::new(Turns::new(SystemClock::default())),
         })
     }
 
@@ -191,6 +189,22 @@ impl Disk for RealDisk {
         super::concurrent::overlap(threads, work);
     }
 
+    fn record_flush(&self, latency: Duration) {
+        self.turns.record_flush(latency);
+    }
+
+    fn slowdown(&self) -> f64 {
+        self.turns.slowdown()
+    }
+
+    fn write_back(
+        &self,
+        files: &[&dyn DiskFile],
+        has_time: &dyn Fn() -> bool,
+    ) -> Result<(), (usize, io::Error)> {
+        self.turns.write_back(files, has_time)
+    }
+
     fn sync_all(&self) -> io::Result<()> {
         self.file_system.sync()
     }
@@ -225,8 +239,7 @@ impl Disk for RealDisk {
 struct RealFile {
     descriptor: Arc<Descriptor>,
     kernel: &'static dyn Kernel,
-    turns: Arc<ReadTurns>,
-    clock: SystemClock,
+    turns: Arc<Turns>,
     /// A length that the file has certainly reached. It never decreases.
     len: AtomicU64,
     /// Set if the file is open briefly. It follows `descriptor`, so that the file is closed first.
@@ -250,7 +263,6 @@ impl RealFile {
             descriptor,
             kernel: disk.file_system.kernel,
             turns: Arc::clone(&disk.turns),
-            clock: disk.clock,
             len,
             _refill: refill,
         }))
@@ -377,7 +389,7 @@ impl DiskFile for RealFile {
             return Ok(());
         }
         let (map, range) = (self.map_to(end)?, start..start + len);
-        if self.turns.are_needed(self.clock.monotonic()) {
+        if self.turns.are_needed() {
             let is_cached = |piece| self.kernel.is_cached(&map, piece);
             self.turns.read(range.clone(), is_cached, |piece| {
                 // A page fault would read far ahead.
@@ -394,7 +406,6 @@ impl DiskFile for RealFile {
     }
 
     fn sync(&self) -> io::Result<()> {
-        self.turns.note_sync(self.clock.monotonic());
         self.descriptor.sync()
     }
 

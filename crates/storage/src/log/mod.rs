@@ -154,6 +154,12 @@ struct Inner {
 }
 
 impl PartitionLog {
+    /// Counts a piece of background work on the log's disk, and returns the factor by which it must
+    /// stretch its time.
+    pub fn slowdown(&self) -> f64 {
+        self.context.disk.slowdown()
+    }
+
     /// Returns the key of the partition.
     pub fn key(&self) -> PartitionKey {
         self.key

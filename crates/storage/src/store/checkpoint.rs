@@ -6,6 +6,7 @@ use std::{
     io,
     path::{Path, PathBuf},
     sync::Arc,
+    time::Duration,
 };
 
 use bytes::Bytes;
@@ -15,10 +16,13 @@ use crate::{
     PartitionLog,
     context::{Base, Context},
     error::StorageFailure,
-    io::{MAX_FILE_SYNCS, is_disk_full, is_unsupported},
+    io::{DiskFile, MAX_FILE_SYNCS, is_disk_full, is_unsupported},
     log::{CapturedPartition, InBase},
     wal::Lsn,
 };
+
+/// Deletions, and other checkpoints, wait for a running one.
+const MAX_WRITE_BACK: Duration = Duration::from_secs(10);
 
 /// What a checkpoint may leave on the disk.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -159,6 +163,18 @@ fn store(
     Ok(())
 }
 
+/// Spreads the writes of a checkpoint that only the amount of data has caused. The rest is written
+/// at once when the write-ahead log has used half of its room.
+fn write_back(context: &Context, files: &[&dyn DiskFile]) -> Result<(), (usize, io::Error)> {
+    let (config, end) = (&context.config, context.clock.monotonic() + MAX_WRITE_BACK);
+    let has_time = || {
+        context.wal.needs_checkpoint(config.checkpoint_bytes)
+            && !context.wal.needs_checkpoint(config.wal_max_bytes / 2)
+            && context.clock.monotonic() < end
+    };
+    context.disk.write_back(files, &has_time)
+}
+
 /// Makes the content and the names of unsealed segments durable.
 fn sync_segments<'a>(
     context: &Context,
@@ -167,20 +183,21 @@ fn sync_segments<'a>(
     let files: HashMap<_, _> = captured
         .flat_map(|captured| captured.unsynced.iter().cloned())
         .collect();
+    let (paths, files): (Vec<_>, Vec<_>) = files.iter().map(|(path, file)| (path, &**file)).unzip();
+    let failed = |(index, error): (usize, _)| ("sync", paths[index].clone(), error);
     if files.len() > MAX_FILE_SYNCS {
+        write_back(context, &files).map_err(failed)?;
         let root = |error| ("sync", PathBuf::from("the file system"), error);
         match context.disk.sync_all() {
             Err(error) if is_unsupported(&error) => {}
             synced => return synced.map_err(root),
         }
     }
-    let dirs: HashSet<_> = files
-        .keys()
+    context.disk.sync_files(&files).map_err(failed)?;
+    let dirs: HashSet<_> = paths
+        .iter()
         .filter_map(|path| path.parent().map(Path::to_owned))
         .collect();
-    let (paths, files): (Vec<_>, Vec<_>) = files.iter().map(|(path, file)| (path, &**file)).unzip();
-    let synced = context.disk.sync_files(&files);
-    synced.map_err(|(index, error)| ("sync", paths[index].clone(), error))?;
     for dir in dirs {
         context
             .disk

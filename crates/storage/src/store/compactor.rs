@@ -80,7 +80,8 @@ impl Worker for Compactor {
                     self.pass = None;
                 }
                 let bytes = progress.read_bytes + progress.written_bytes;
-                let delay = Duration::from_secs_f64(bytes as f64 / max_bytes_per_second as f64);
+                let seconds = bytes as f64 / max_bytes_per_second as f64;
+                let delay = Duration::from_secs_f64(seconds * self.context.disk.slowdown());
                 // At an unlimited rate, continue immediately instead of starting a timer.
                 if delay < Duration::from_micros(1) {
                     return Schedule::Now;

@@ -189,6 +189,7 @@ impl Writer {
             metrics.group_records.observe(records.len() as f64);
             metrics.group_bytes.observe(bytes as f64);
             metrics.flush_seconds.observe(took);
+            self.shared.disk.record_flush(took);
             metrics.bytes.inc_by(bytes);
             metrics.referenced_bytes.inc_by(referenced_bytes);
             let was_scarce = self.bandwidth.is_scarce();

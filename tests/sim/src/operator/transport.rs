@@ -136,7 +136,7 @@ impl Transport for LinkTransport {
         })
     }
 
-    fn pace_catch_up(&self, bytes: usize) -> BoxFuture<'static, ()> {
+    fn pace_catch_up(&self, _: NodeId, bytes: usize, _: f64) -> BoxFuture<'static, ()> {
         let mut until = self.paced_until.lock();
         let turn = Instant::now().max(*until);
         *until = turn + Duration::from_secs_f64(bytes as f64 / self.site.catch_up_rate as f64);
@@ -160,7 +160,7 @@ impl Transport for LinkTransport {
             }
             let response = route.replica()?.receive(request).await;
             if let Ok(Response::Copy(CopyResponse::Batches { bytes, .. })) = &response {
-                self.pace_catch_up(bytes.len()).await;
+                self.pace_catch_up(target, bytes.len(), 1.0).await;
             }
             route.answer(response).await
         };

@@ -9,7 +9,9 @@ use futures::{
 };
 use quipu_model::{NodeId, PartitionKey};
 use quipu_proto::peer::v1::{End, Request, answer, request::Kind};
-use quipu_replication::{AppendRequest, AppendResponse, AppendResponseStream, TransportError};
+use quipu_replication::{
+    AppendRequest, AppendResponse, AppendResponseStream, MIN_PACED_BYTES, TransportError,
+};
 use tokio::time::{Instant, Sleep, sleep_until};
 
 use super::{
@@ -98,8 +100,8 @@ struct AppendCall {
     /// Declared before `permits`, so that it is dropped first. The cancellation of the call is then
     /// queued before any request that uses the released capacity.
     call: Call,
-    /// The permits of the unanswered requests, each with its cost.
-    permits: VecDeque<(usize, QueuePermit)>,
+    /// The permits of the unanswered requests, each with its cost and its time.
+    permits: VecDeque<(usize, Instant, QueuePermit)>,
     open_bytes: usize,
     link: Arc<Link>,
     node: NodeId,
@@ -179,7 +181,8 @@ impl AppendCall {
         };
         let cost = cost(&request);
         if matches!(request.kind, Some(Kind::Append(_))) {
-            self.permits.push_back((cost, Arc::clone(&permit)));
+            self.permits
+                .push_back((cost, Instant::now(), Arc::clone(&permit)));
             self.open_bytes += cost;
         }
         self.call.send(request, cost, permit, self.flush_policy);
@@ -188,8 +191,12 @@ impl AppendCall {
     fn answer(&mut self, answer: answer::Kind) -> Option<Result<AppendResponse, String>> {
         match answer {
             answer::Kind::Append(answer) => {
-                if let Some((cost, _)) = self.permits.pop_front() {
+                if let Some((cost, sent_at, _)) = self.permits.pop_front() {
                     self.open_bytes -= cost;
+                    // A larger request may be part of a catch-up.
+                    if cost < MIN_PACED_BYTES {
+                        self.link.record_append(sent_at);
+                    }
                 }
                 return Some(from_append_answer(answer));
             }

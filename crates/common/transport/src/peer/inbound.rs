@@ -271,7 +271,7 @@ impl InboundLink {
         if let Some(permit) = permit
             && let Response::Copy(CopyResponse::Batches { bytes, .. }) = &response
         {
-            permit.consume(bytes.len());
+            permit.consume(bytes.len(), partition.slowdown());
         }
         Ok(convert::to_answer(response))
     }

@@ -13,6 +13,7 @@ use quipu_model::{LeaderEpoch, PartitionKey};
 use quipu_proto::peer::v1::{
     Answer, Answers, Cancel, Led, Request, Requests, answer, request::Kind,
 };
+use quipu_storage::io::Pace;
 use tokio::{
     sync::{Notify, OwnedSemaphorePermit, Semaphore, mpsc},
     time::Instant,
@@ -79,6 +80,9 @@ pub(super) struct Link {
     /// The maximum size of queued and unanswered requests, in bytes.
     max_link_bytes: usize,
     capacity: Arc<Semaphore>,
+    /// An answer to an append waits for a flush of the other node, and for the queue of the link.
+    pace: Pace,
+    opened_at: Instant,
 }
 
 /// Whether a request may wait for others to share a message with them.
@@ -117,7 +121,20 @@ impl Link {
             wake: Notify::new(),
             max_link_bytes,
             capacity: Arc::new(Semaphore::new(max_link_bytes)),
+            pace: Pace::default(),
+            opened_at: Instant::now(),
         })
+    }
+
+    /// Counts the answer to an append that a producer waits for.
+    pub(super) fn record_append(&self, sent_at: Instant) {
+        let now = Instant::now();
+        self.pace.record(now - self.opened_at, now - sent_at);
+    }
+
+    /// See [`Pace::slowdown`].
+    pub(super) fn slowdown(&self) -> Option<f64> {
+        self.pace.slowdown(self.opened_at.elapsed())
     }
 
     /// Closes the link. Every open call fails with `reason`.

@@ -22,7 +22,7 @@ use super::{
     convert::{from_answer, to_group, to_request},
     cost,
     dial::{LinkClass, Peer},
-    link::FlushPolicy,
+    link::{FlushPolicy, Link},
 };
 use crate::connector::Connector;
 
@@ -154,6 +154,10 @@ impl PeerLinks {
         *self.state.lock() = State::default();
     }
 
+    fn link_to(&self, node: NodeId, class: LinkClass) -> Option<Arc<Link>> {
+        self.peer(node).ok()?.link(class).ok()
+    }
+
     fn peer(&self, node: NodeId) -> Result<Arc<Peer>, TransportError> {
         let peer = self.state.lock().linked.get(&node).cloned();
         peer.ok_or_else(|| {
@@ -211,11 +215,14 @@ impl Transport for PeerLinks {
         ready(begun).boxed()
     }
 
-    fn pace_catch_up(&self, bytes: usize) -> BoxFuture<'static, ()> {
+    fn pace_catch_up(&self, target: NodeId, bytes: usize, slowdown: f64) -> BoxFuture<'static, ()> {
         let host = self.state.lock().host.clone();
+        let link = self.link_to(target, LinkClass::Data);
         Box::pin(async move {
             if let Some(host) = host {
-                host.catch_up_throttle().acquire().await.consume(bytes);
+                let permit = host.catch_up_throttle().acquire().await;
+                let of_target = link.and_then(|it| it.slowdown()).unwrap_or(1.0);
+                permit.consume(bytes, slowdown.max(of_target));
             }
         })
     }

@@ -12,6 +12,10 @@ use tokio::{
     time::{Instant, sleep_until},
 };
 
+/// A turn that starts this late is not charged for it. Otherwise, the resolution of the timer would
+/// limit the rate.
+const TIMER_LATENESS: Duration = Duration::from_millis(2);
+
 /// A rate limit. Callers take turns in the order of their requests.
 #[derive(Debug)]
 pub struct Throttle {
@@ -48,7 +52,9 @@ impl Throttle {
     /// request does not wait longer than a small one.
     pub(super) async fn acquire(&self) -> ThrottlePermit<'_> {
         let ready_at = self.ready_at.lock().await;
-        sleep_until(*ready_at).await;
+        if *ready_at > Instant::now() {
+            sleep_until(*ready_at).await;
+        }
         ThrottlePermit {
             bytes_per_second: NonZeroU64::new(self.replacement.load(Relaxed))
                 .unwrap_or(self.bytes_per_second),
@@ -58,10 +64,11 @@ impl Throttle {
 }
 
 impl ThrottlePermit<'_> {
-    /// Ends the turn and charges the bytes that were sent.
-    pub(super) fn consume(mut self, bytes: usize) {
-        let seconds = bytes as f64 / self.bytes_per_second.get() as f64;
-        *self.ready_at = Instant::now() + Duration::from_secs_f64(seconds);
+    /// Ends the turn and charges the bytes that were sent, at the rate divided by `slowdown`.
+    pub(super) fn consume(mut self, bytes: usize, slowdown: f64) {
+        let seconds = slowdown * bytes as f64 / self.bytes_per_second.get() as f64;
+        let began = (*self.ready_at + TIMER_LATENESS).max(Instant::now()) - TIMER_LATENESS;
+        *self.ready_at = began + Duration::from_secs_f64(seconds);
     }
 }
 
@@ -77,7 +84,7 @@ mod tests {
     async fn concurrent_copies_share_the_rate_limit() {
         let throttle = Throttle::new(NonZeroU64::new(1000).unwrap());
         let began = Instant::now();
-        let give = async || throttle.acquire().await.consume(500);
+        let give = async || throttle.acquire().await.consume(250, 2.0);
         tokio::join!(give(), give(), give(), give());
         assert_eq!(began.elapsed(), Duration::from_millis(1500));
         // A caller that stops waiting does not delay the others.
@@ -85,5 +92,15 @@ mod tests {
         assert!(hasty.is_err());
         drop(throttle.acquire().await);
         assert_eq!(began.elapsed(), Duration::from_secs(2));
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn turns_that_are_shorter_than_a_tick_reach_the_rate() {
+        let throttle = Throttle::new(NonZeroU64::new(10_000).unwrap());
+        let began = Instant::now();
+        for _ in 0..10_000 {
+            throttle.acquire().await.consume(1, 1.0);
+        }
+        assert!((999..=1001).contains(&began.elapsed().as_millis()));
     }
 }
