@@ -33,6 +33,8 @@ use crate::{
 const RESERVE_RETRY_INTERVAL: Duration = Duration::from_millis(5);
 /// The maximum time for which a proposal waits until a quorum confirms the leadership.
 const CONFIRMATION_TIMEOUT: Duration = Duration::from_millis(LEASE.as_millis() as u64 / 2);
+/// The maximum number of such waits while the nodes of a quorum are only slow.
+const MAX_CONFIRMATION_ATTEMPTS: u32 = 24;
 
 /// The result of proposing a batch.
 pub(crate) enum ProposeOutcome {
@@ -292,13 +294,30 @@ impl Partition {
             self.inner().quiescence.wake();
             let left = deadline.saturating_duration_since(Instant::now());
             let timeout = (left / 2).min(CONFIRMATION_TIMEOUT);
-            let confirmed = raft_handle.confirm_leadership(timeout).await;
+            let attempts = (left / 2).div_duration_f64(CONFIRMATION_TIMEOUT) as u32;
+            let mut confirmed = raft_handle.confirm_leadership(timeout).await;
+            // A client that is sent away would find no other leader, and add to the load.
+            for _ in 1..attempts.min(MAX_CONFIRMATION_ATTEMPTS) {
+                let is_stopping = self.inner().lifecycle.is_stopping();
+                if confirmed.is_ok() || is_stopping || !self.is_quorum_slow(raft_handle) {
+                    break;
+                }
+                confirmed = raft_handle.confirm_leadership(timeout).await;
+            }
             if confirmed.is_err() && timeout == CONFIRMATION_TIMEOUT {
                 let failures = &self.inner().failed_confirmations;
                 failures.fetch_add(1, Ordering::Relaxed);
             }
             confirmed.map_err(|leader| self.not_leader(leader))
         })
+    }
+
+    /// Returns whether this replica leads, and the nodes of a quorum have just answered any group.
+    fn is_quorum_slow(&self, raft_handle: &RaftHandle) -> bool {
+        let (voters, own) = (raft_handle.members().voters, raft_handle.node());
+        let transport = &self.inner().network.transport;
+        let answers = |it: &&NodeId| **it == own || transport.has_answered(**it, LEASE);
+        raft_handle.leading().is_ok() && 2 * voters.iter().filter(answers).count() > voters.len()
     }
 
     /// Records that a batch was rejected, so that the producer's later batches are rejected too.

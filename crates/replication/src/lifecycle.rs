@@ -61,6 +61,8 @@ pub(crate) struct Lifecycle {
     members: watch::Sender<Members>,
     /// Whether the replica was dormant and has had no leader since. See `elections`.
     awaits_leader: AtomicBool,
+    /// Whether a shutdown has begun. It waits for the appends, so they must not wait for long.
+    is_stopping: AtomicBool,
     /// Asks the supervisor of a sleeping replica for an instance.
     pub(crate) wanted: watch::Sender<bool>,
     /// The alarms of the jobs that end with this replica.
@@ -86,6 +88,7 @@ impl Lifecycle {
             leadership: watch::Sender::default(),
             members: watch::Sender::new(members),
             awaits_leader: AtomicBool::new(false),
+            is_stopping: AtomicBool::new(false),
             wanted: watch::Sender::new(false),
             alarms: parking_lot::Mutex::default(),
             changed: Notify::new(),
@@ -107,6 +110,15 @@ impl Lifecycle {
 
     pub(crate) fn is_shut_down(&self) -> bool {
         matches!(*self.run_state(), RunState::ShutDown)
+    }
+
+    pub(crate) fn announce_shutdown(&self) {
+        self.is_stopping.store(true, Ordering::Relaxed);
+    }
+
+    /// Returns whether this replica or its node is about to stop.
+    pub(crate) fn is_stopping(&self) -> bool {
+        self.is_stopping.load(Ordering::Relaxed) || self.node_status.is_draining()
     }
 
     pub(crate) fn watch_leadership(&self) -> watch::Receiver<Leadership> {

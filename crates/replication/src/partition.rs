@@ -571,6 +571,7 @@ impl Partition {
     /// rejected.
     pub fn shutdown(&self) -> BoxFuture<'_, ()> {
         Box::pin(async move {
+            self.inner.lifecycle.announce_shutdown();
             // The followers of a sleeping leader learn from the links that its node has stopped.
             let may_sleep_on = self.is_asleep() && self.inner.node_replicas.status().is_draining();
             if !may_sleep_on

@@ -53,6 +53,11 @@ pub trait Transport: fmt::Debug + Send + Sync + 'static {
         Box::pin(async {})
     }
 
+    /// Returns whether a node has answered a request of any group within some time.
+    fn has_answered(&self, _node: NodeId, _within: Duration) -> bool {
+        false
+    }
+
     /// Sends a request to [`crate::Partition::receive`] of the target, and returns its response.
     fn call(
         &self,

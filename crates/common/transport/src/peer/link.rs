@@ -70,6 +70,7 @@ struct State {
     last_wire_id: u64,
     /// The time at which the socket last accepted data.
     last_write_at: Instant,
+    last_answer_at: Option<Instant>,
     broken: Option<Arc<str>>,
 }
 
@@ -116,6 +117,7 @@ impl Link {
                 calls_by_wire_id: HashMap::new(),
                 last_wire_id: 0,
                 last_write_at: Instant::now(),
+                last_answer_at: None,
                 broken: None,
             }),
             wake: Notify::new(),
@@ -135,6 +137,11 @@ impl Link {
     /// See [`Pace::slowdown`].
     pub(super) fn slowdown(&self) -> Option<f64> {
         self.pace.slowdown(self.opened_at.elapsed())
+    }
+
+    pub(super) fn has_answered(&self, within: Duration) -> bool {
+        let last = self.state.lock().last_answer_at;
+        last.is_some_and(|at| at.elapsed() < within)
     }
 
     /// Closes the link. Every open call fails with `reason`.
@@ -324,6 +331,7 @@ impl Link {
         let now = Instant::now();
         let mut state = self.state.lock();
         let state = &mut *state;
+        state.last_answer_at = Some(now);
         for Answer { call, kind } in message.answers {
             if call > state.last_wire_id {
                 return Err(format!(

@@ -227,6 +227,13 @@ impl Transport for PeerLinks {
         })
     }
 
+    fn has_answered(&self, node: NodeId, within: Duration) -> bool {
+        let links = LinkClass::ALL.into_iter();
+        links
+            .filter_map(|class| self.link_to(node, class))
+            .any(|it| it.has_answered(within))
+    }
+
     fn call(
         &self,
         target: NodeId,

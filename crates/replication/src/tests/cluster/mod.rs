@@ -52,6 +52,8 @@ struct TestNetwork {
     copied: AtomicU64,
     /// The number of copy responses that may still arrive, if it is limited.
     copies_left: Mutex<Option<u64>>,
+    /// Whether nodes that are cut off seem to answer other groups. They are then reachable again.
+    is_only_slow: std::sync::atomic::AtomicBool,
 }
 
 #[derive(Debug)]
@@ -128,6 +130,14 @@ impl Transport for TestTransport {
             Ok(answers.boxed())
         }
         .boxed()
+    }
+
+    fn has_answered(&self, _: NodeId, _: Duration) -> bool {
+        let is_only_slow = self.network.is_only_slow.load(Ordering::Relaxed);
+        if is_only_slow {
+            self.network.cut.lock().clear();
+        }
+        is_only_slow
     }
 
     fn call(

@@ -8,7 +8,7 @@ use super::{
     super::{TEST_TIMEOUT, key, plain_batch},
     Cluster, node, wait_for_leadership,
 };
-use crate::{Acks, Leadership, Partition, QuiesceRequest, QuiesceResponse, StartMode};
+use crate::{Acks, AppendError, Leadership, Partition, QuiesceRequest, QuiesceResponse, StartMode};
 
 const IDLE_TIMEOUT: Duration = Duration::from_millis(200);
 const HOUR: Duration = Duration::from_secs(3600);
@@ -66,6 +66,42 @@ async fn quiesced_group_sends_nothing_until_append() {
         cluster.assert_replicas_equal(&[1, 2, 3, 4], 0, end).await;
         assert_eq!(ready_leader(&cluster).await, (leading, before));
     }
+    cluster.stop().await;
+}
+
+#[tokio::test]
+async fn woken_leader_waits_for_a_slow_quorum_but_not_for_a_silent_one() {
+    for is_only_slow in [true, false] {
+        let cluster = Cluster::start_with_idle_timeout(IDLE_TIMEOUT).await;
+        cluster.fill(0, 10).await;
+        let (leading, leader) = cluster.leader().await;
+        cluster.wait_until_quiesced().await;
+        advance_time(HOUR).await;
+        let network = &cluster.network;
+        network.is_only_slow.store(is_only_slow, Ordering::Relaxed);
+        cluster.cut_off(leading);
+        let appended = leader.append(plain_batch(2), Acks::All, TEST_TIMEOUT).await;
+        match is_only_slow {
+            true => assert!(appended.is_ok(), "{appended:?}"),
+            false => assert!(matches!(appended, Err(AppendError::NotLeader { .. }))),
+        }
+        cluster.heal();
+        cluster.stop().await;
+    }
+}
+
+#[tokio::test]
+async fn leader_that_shuts_down_does_not_wait_for_a_slow_quorum() {
+    let cluster = Cluster::start_with_idle_timeout(IDLE_TIMEOUT).await;
+    cluster.fill(0, 10).await;
+    let (leading, leader) = cluster.leader().await;
+    cluster.wait_until_quiesced().await;
+    advance_time(HOUR).await;
+    cluster.network.is_only_slow.store(true, Ordering::Relaxed);
+    cluster.cut_off(leading);
+    let appending = leader.append(plain_batch(2), Acks::All, TEST_TIMEOUT);
+    let (appended, ()) = futures::join!(appending, leader.shutdown());
+    assert!(matches!(appended, Err(AppendError::NotLeader { .. })));
     cluster.stop().await;
 }
 
