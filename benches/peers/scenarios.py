@@ -177,7 +177,8 @@ def beside_readers(turn: Turn) -> Figures:
 
     def p99(reader: Callable[[], None]) -> float:
         with concurrent.futures.ThreadPoolExecutor() as pool:
-            single = ["--topic=live", f"--records={round(250 * turn.seconds) + 1}", "--rate=1000", "--linger-ms=0"]
+            rate = turn.scenario.rate or 1000
+            single = ["--topic=live", f"--records={round(rate * turn.seconds / 4) + 1}", f"--rate={rate}", "--linger-ms=0"]
             producing = pool.submit(turn.quipu_bench, "produce", *single)
             while not producing.done():
                 reader()
@@ -187,6 +188,8 @@ def beside_readers(turn: Turn) -> Figures:
     written = last_json(turn.quipu_bench("produce", *history))
     turn.expect(written["records"], last_json(turn.light("count"))["records"], "the log")
     os.sync()
+    # The first records also create the topic.
+    p99(lambda: time.sleep(0.1))
     readers: dict[str, Callable[[], None]] = {"alone": lambda: time.sleep(0.1), "beside a cold replay": cold_replay, "beside a search": search}
     return {"MB/s": written["megabytes_per_second"]} | {f"p99 ms {name}": p99(reader) for name, reader in readers.items()}
 
