@@ -305,3 +305,26 @@ fn replicas_compacted_at_different_times_converge() {
     let read = |harness: &Harness| harness.read(Offset::ZERO, 1 << 20);
     assert_eq!(read(&early), read(&late));
 }
+
+#[test]
+fn removal_of_the_partition_at_any_step_ends_the_pass_and_not_the_store() {
+    for steps in 0.. {
+        let mut harness = Harness::new(1, 1 << 20);
+        for number in 0..24 {
+            let record = key_value(number % 8, &[number; 500]);
+            harness.append(&[record], Compression::None, -1);
+        }
+        roll(&harness);
+        harness.purge();
+        let store = harness.store.as_ref().unwrap();
+        store.checkpoint().unwrap();
+        if !(0..steps).all(|_| harness.manual_compactor.step()) {
+            assert!(keys(&harness).len() < 24, "the pass should remove records");
+            break;
+        }
+        store.remove_partition(KEY).unwrap();
+        harness.manual_compactor.finish();
+        let failure = store.failure();
+        assert!(failure.is_none(), "after {steps} steps: {failure:?}");
+    }
+}
