@@ -119,7 +119,8 @@ impl Broker {
                     Arc::clone(&links) as _,
                 )
                 // An instance grows to about a mebibyte.
-                .max_instances((config.memory_bytes >> 20).max(128)),
+                .max_instances((config.memory_bytes >> 20).max(128))
+                .max_busy_groups(32 * tokio::runtime::Handle::current().metrics().num_workers()),
                 stores,
                 notes,
                 clock,

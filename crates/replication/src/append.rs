@@ -11,7 +11,6 @@ use futures::{
     future::{BoxFuture, pending},
     poll,
 };
-use openraft::errors::ClientWriteError;
 use quipu_model::{LeaderEpoch, NodeId, Offset, RecordBatch, Term, TimestampMs, TransactionNumber};
 use quipu_storage::{Reservation, ReserveError};
 use tokio::{sync::oneshot, task::unconstrained, time::Instant};
@@ -25,8 +24,8 @@ use crate::{
     pending_append::{PendingAppend, ProposalFailure, ProposalResult},
     raft_handle::RaftHandle,
     raft_view::QUORUM_LOSS_TIMEOUT,
+    rounds::CheckedBatch,
     sequencer::{SequenceCheck, SequenceError, Sequencer},
-    type_config::{CallbackResponder, Proposal, WriteResult},
 };
 
 /// The interval at which a reservation is retried while a checkpoint frees space.
@@ -183,7 +182,7 @@ impl Partition {
         let batch_sequence = BatchSequence::of(&batch, registered)?;
         let failures = &self.inner().failed_confirmations;
         let failures_before = failures.load(Ordering::Relaxed);
-        let _append_guard = self.inner().append_lock.lock().await;
+        let mut appends = self.inner().append_lock.lock().await;
         // A failed confirmation counts for all appends that waited behind it. Otherwise, they would
         // wait for a quorum one after another.
         let confirm_by = match failures.load(Ordering::Relaxed) == failures_before {
@@ -212,12 +211,18 @@ impl Partition {
             }
         }
         if self.awaits_eviction() {
+            self.inner().rounds.send_held(&mut appends).await;
             Box::pin(self.wait_for_eviction(deadline)).await;
         }
-        let reservation = self
-            .reserve(batch.bytes().len() as u64, deadline)
-            .await
-            .map_err(|error| self.refuse(batch_sequence, error))?;
+        let bytes = batch.bytes().len() as u64;
+        let reservation = match self.log().reserve(bytes) {
+            Ok(reservation) => reservation,
+            Err(_) => {
+                self.inner().rounds.send_held(&mut appends).await;
+                let reserved = Box::pin(self.reserve(bytes, deadline)).await;
+                reserved.map_err(|error| self.refuse(batch_sequence, error))?
+            }
+        };
         let (batch, append_time) = self.with_ordered_time(batch);
         let pending_append = PendingAppend::new();
         if let Some(batch_sequence) = batch_sequence {
@@ -231,16 +236,15 @@ impl Partition {
                 append_time,
             },
         };
-        let responder = self.responder(Arc::clone(&pending_append));
-        let proposal = Proposal::Batch {
+        let checked = CheckedBatch {
+            raft_handle,
+            term,
             batch,
-            pending_append: Some(pending_append),
-            reservation: Some(reservation),
+            pending_append,
+            reservation,
         };
-        let proposing = raft_handle.raft.write(proposal).responder(responder);
-        // The proposal is bound to the term in which its sequence was checked. The responder
-        // reports a failure.
-        drop(proposing.with_leader(term.get()).await);
+        // Coordinators and the controller combine their own changes, and have short timeouts.
+        self.submit(&mut appends, checked, epoch.is_none()).await;
         Ok(proposed)
     }
 
@@ -431,24 +435,6 @@ impl Partition {
                 }
             }
         }
-    }
-
-    /// Returns the responder through which openraft reports the result of a proposal.
-    fn responder(&self, pending_append: Arc<PendingAppend>) -> CallbackResponder<WriteResult> {
-        let replica = Arc::clone(&self.inner().replica);
-        CallbackResponder::new(move |result| {
-            let failure = match result {
-                Some(Ok(_)) => None,
-                Some(Err(ClientWriteError::ForwardToLeader(to))) => {
-                    Some(ProposalFailure::Refused {
-                        leader: to.leader_id.map(NodeId::new),
-                    })
-                }
-                Some(Err(_)) => Some(ProposalFailure::Superseded),
-                None => Some(ProposalFailure::Stopped),
-            };
-            replica.settle(&pending_append, failure);
-        })
     }
 
     /// Waits until this replica can no longer expect to learn the result of an append. This is the

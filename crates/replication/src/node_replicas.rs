@@ -24,9 +24,6 @@ use crate::{
 
 /// The interval at which a leader checks whether its group can quiesce.
 pub(crate) const IDLE_CHECK_INTERVAL: Duration = Duration::from_millis(250);
-/// If more replicas than this are awake on a node, groups quiesce after [`IDLE_CHECK_INTERVAL`].
-/// The heartbeats of thousands of awake groups need more than one processor.
-const MANY_AWAKE: usize = 200;
 /// With more instances than this, a group with sparse traffic quiesces after each record.
 const MANY_INSTANCES: usize = 64;
 /// Over this time, the heartbeats of a group cost more than it does to quiesce and wake it.
@@ -105,15 +102,10 @@ impl NodeReplicas {
     /// few replicas are awake, and `pause` is the time between the last two entries of the group.
     pub(crate) fn idle_timeout(&self, idle_timeout: Duration, pause: Duration) -> Duration {
         let is_sparse = pause >= SPARSE_INTERVAL && self.status.instances() > MANY_INSTANCES;
-        match is_sparse || self.are_many_awake() {
+        match is_sparse || self.status.are_many_awake() {
             true => idle_timeout.min(IDLE_CHECK_INTERVAL),
             false => idle_timeout,
         }
-    }
-
-    /// Returns whether heartbeats alone can make the answers of other nodes late.
-    pub(crate) fn are_many_awake(&self) -> bool {
-        self.status.awake() > MANY_AWAKE
     }
 
     pub(crate) async fn wait_until_few_awake(&self) {

@@ -3,7 +3,7 @@
 use std::{
     collections::{HashMap, HashSet},
     sync::{
-        Arc,
+        Arc, OnceLock,
         atomic::{AtomicBool, AtomicUsize, Ordering},
     },
 };
@@ -14,6 +14,10 @@ use tokio::time::Instant;
 
 use crate::{agenda::Agendas, leadership_changes::LeadershipChanges};
 
+/// If more replicas than this are awake on a node, its groups quiesce sooner and send fewer
+/// heartbeats. The heartbeats of thousands of awake groups need more than one processor.
+const MANY_AWAKE: usize = 200;
+
 /// The nodes that are lost, whether this node is about to stop, and how busy its replicas are.
 #[derive(Debug, Default)]
 pub(crate) struct NodeStatus {
@@ -21,8 +25,10 @@ pub(crate) struct NodeStatus {
     /// The nodes that were lost and may still start their replicas, with the time of their return.
     returning: Mutex<HashMap<NodeId, Instant>>,
     draining: AtomicBool,
-    /// The number of replicas whose timer runs.
+    /// The number of replicas that send or expect heartbeats.
     awake: AtomicUsize,
+    /// Replaces [`MANY_AWAKE`].
+    many_awake: OnceLock<usize>,
     /// Has one reference for each replica that is not asleep.
     instances: Arc<()>,
     pub(crate) agendas: Agendas,
@@ -41,6 +47,15 @@ impl NodeStatus {
 
     pub(crate) fn awake(&self) -> usize {
         self.awake.load(Ordering::Relaxed)
+    }
+
+    /// Returns whether heartbeats alone can make the answers of other nodes late.
+    pub(crate) fn are_many_awake(&self) -> bool {
+        self.awake() > *self.many_awake.get().unwrap_or(&MANY_AWAKE)
+    }
+
+    pub(crate) fn set_many_awake(&self, replicas: usize) {
+        self.many_awake.get_or_init(|| replicas);
     }
 
     /// Counts an instance of Raft until the result is dropped.

@@ -16,10 +16,7 @@ use quipu_storage::{
     AppendError as LogError, PartitionDamage, PartitionLog, ReadBatches, ReadError, ReserveError,
     Store, TermEnd, TimestampedOffset,
 };
-use tokio::{
-    sync::{Mutex, Notify},
-    time::Instant,
-};
+use tokio::{sync::Notify, time::Instant};
 
 use crate::{
     blocking::blocking,
@@ -39,6 +36,7 @@ use crate::{
     remote_store::{RemoteStore, Uploads},
     repair::Repairer,
     replica::{Replica, offset_after},
+    rounds::{AppendLock, Rounds},
     runtime::watch,
     tasks::TaskOwner,
     type_config::from_raft_id,
@@ -66,7 +64,7 @@ pub(crate) struct Inner {
     pub(crate) metrics: Arc<Metrics>,
     /// Held from the check of a batch's sequence until the batch is proposed. Tasks receive the
     /// lock in the order in which they requested it, which determines the order of the batches.
-    pub(crate) append_lock: Mutex<()>,
+    pub(crate) append_lock: AppendLock,
     /// The number of failed confirmations of the leadership. Shortened ones do not count.
     pub(crate) failed_confirmations: AtomicU64,
     /// See [`Partition::count_served`].
@@ -86,6 +84,7 @@ pub(crate) struct Inner {
     pub(crate) repairer: Repairer,
     pub(crate) node_replicas: Arc<NodeReplicas>,
     pub(crate) elections: Arc<Elections>,
+    pub(crate) rounds: Arc<Rounds>,
 }
 
 impl Inner {
@@ -583,7 +582,7 @@ impl Partition {
                 raft_handle.heartbeat_quorum(SHUTDOWN_WAKE_TIMEOUT).await;
             }
             // Wait for the appends that already hold or wait for the lock.
-            let _append_guard = self.inner.append_lock.lock().await;
+            let _append_guard = self.block_appends().await;
             let run_state = self.inner.lifecycle.shut_down();
             self.inner.lifecycle.notify_watchers();
             self.inner.repairer.stop().await;

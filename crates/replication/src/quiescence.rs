@@ -53,6 +53,7 @@ use crate::{
     network::Network,
     node_status::NodeStatus,
     raft_view::{QuiescePoint, RaftView},
+    rounds::{AppendLock, is_appending},
     runtime::watch,
 };
 
@@ -156,7 +157,8 @@ impl Quiescence {
                 let followed_at = *self.followed_at.lock();
                 let hears_leader =
                     followed_at.is_some_and(|at| at.elapsed() < LEADER_CHECK_INTERVAL);
-                raft_handle.update_ticks(!quiesced && may_campaign && may_vote, hears_leader)
+                let wanted = !quiesced && may_campaign && may_vote;
+                raft_handle.update_ticks(wanted, hears_leader, self.node_status.are_many_awake())
             }
             _ => false,
         };
@@ -387,13 +389,13 @@ impl Quiescence {
 
     /// Quiesces the group, unless something happens after `point` or a member refuses. Runs on
     /// the leader.
-    pub(crate) async fn quiesce_group(
-        &self,
-        append_lock: &tokio::sync::Mutex<()>,
-        point: QuiescePoint,
-    ) {
+    pub(crate) async fn quiesce_group(&self, append_lock: &AppendLock, point: QuiescePoint) {
         self.update_ticks_for(true);
         tokio::time::sleep(HEARTBEAT_DRAIN_DELAY).await;
+        let last = self.lifecycle.replica().log.state().last;
+        if last != Some(point.last) || is_appending(append_lock) {
+            return self.update_ticks();
+        }
         let request = QuiesceRequest {
             leader: point.leader,
             last: point.last,
@@ -409,7 +411,7 @@ impl Quiescence {
         // If another task holds the append lock, that task is about to append.
         let append_lock = append_lock.try_lock();
         let now_quiesced = all_agreed
-            && append_lock.is_ok()
+            && append_lock.as_ref().is_ok_and(|it| !it.holds_batches())
             && self.try_quiesce(|view| self.quiesce_point(view).as_ref() == Some(&point));
         if !now_quiesced {
             self.update_ticks();

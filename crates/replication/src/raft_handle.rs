@@ -98,13 +98,25 @@ impl RaftHandle {
         self.raft.get_read_linearizer(option).boxed().await.is_ok()
     }
 
+    /// Sends a heartbeat to the members that have not just answered.
+    pub(crate) async fn heartbeat(&self) {
+        // The supervisor learns of the end of an instance from its metrics.
+        drop(self.raft.trigger().heartbeat().boxed().await);
+    }
+
     /// Enables openraft's timer if it is `wanted` and the replica needs it: a leader with other
     /// members needs it for heartbeats, and a voter that is not the leader needs it for elections.
     /// Returns whether it is needed.
     ///
-    /// The timer of a follower rests while it `hears_leader`. On a node with many groups, these
-    /// ticks would cost as much as the heartbeats.
-    pub(crate) fn update_ticks(&self, wanted: bool, hears_leader: bool) -> bool {
+    /// The timer of a follower rests while it `hears_leader`, and that of a leader while its
+    /// supervisor `sends_heartbeats`. On a node with many groups, these ticks would cost as much as
+    /// the heartbeats.
+    pub(crate) fn update_ticks(
+        &self,
+        wanted: bool,
+        hears_leader: bool,
+        sends_heartbeats: bool,
+    ) -> bool {
         let needed = wanted && {
             let server = self.server.borrow_watched();
             let members = server.membership_config.membership();
@@ -116,7 +128,7 @@ impl RaftHandle {
                 votes(members) || votes(committed)
             }
         };
-        let rests = hears_leader && self.follows();
+        let rests = hears_leader && self.follows() || sends_heartbeats && self.leading().is_ok();
         self.raft.runtime_config().tick(needed && !rests);
         needed
     }

@@ -24,7 +24,7 @@ use crate::{
 };
 
 /// If the last acknowledgement from a quorum is older than this, the leadership is confirmed before
-/// a proposal. While the leader sends heartbeats and reaches a quorum, acknowledgements never
+/// a proposal. While the timer of Raft sends heartbeats that reach a quorum, acknowledgements never
 /// become this old.
 const MAX_ACK_AGE: Duration = Duration::from_millis(LEASE.as_millis() as u64 / 2);
 
@@ -319,6 +319,13 @@ impl RaftView {
         let answered = data.heartbeat.iter().flatten();
         let mut answered = answered.filter(|(node, _)| members.contains(&NodeId::new(**node)));
         answered.all(|(_, at)| at.as_ref().is_some_and(|at| is_recent(**at)))
+    }
+
+    /// Returns whether each other member has answered a request that is younger than `age`.
+    pub(crate) fn have_all_answered(&self, age: Duration) -> bool {
+        let (own, data) = (self.node().get(), self.data.borrow_watched());
+        let mut answered = data.heartbeat.iter().flatten();
+        answered.all(|(node, at)| *node == own || at.as_ref().is_some_and(|at| at.elapsed() < age))
     }
 
     /// Returns whether this replica follows the leader and has committed and applied the leader's

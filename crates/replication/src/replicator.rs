@@ -36,6 +36,7 @@ use crate::{
     remote_store::RemoteStore,
     repair::Repairer,
     replica::Replica,
+    rounds::Rounds,
     runtime::watch,
     sleep::SleepOptions,
     supervisor::{ReplicaOptions, Supervisor},
@@ -61,6 +62,9 @@ const DEFAULT_CATCH_UP_THRESHOLD_BYTES: u64 = 64 << 20;
 /// any election.
 const DEFAULT_MAX_CONCURRENT_ELECTIONS: usize = 64;
 
+/// The default of [`Replicator::max_busy_groups`].
+const DEFAULT_MAX_BUSY_GROUPS: usize = 64;
+
 /// Starts the replicas of partitions on this node.
 #[derive(Clone, Debug)]
 pub struct Replicator {
@@ -70,6 +74,7 @@ pub struct Replicator {
     metrics: Arc<Metrics>,
     node_replicas: Arc<NodeReplicas>,
     elections: Arc<Elections>,
+    rounds: Arc<Rounds>,
     options: ReplicaOptions,
     announces_commits: bool,
     awaits_restore: bool,
@@ -90,6 +95,7 @@ impl Replicator {
             metrics: Arc::default(),
             node_replicas,
             elections: Arc::new(elections),
+            rounds: Arc::new(Rounds::new(DEFAULT_MAX_BUSY_GROUPS)),
             options: ReplicaOptions {
                 idle_timeout: DEFAULT_IDLE_TIMEOUT,
                 catch_up_threshold_bytes: DEFAULT_CATCH_UP_THRESHOLD_BYTES,
@@ -143,6 +149,20 @@ impl Replicator {
     /// default is 512.
     pub fn max_instances(mut self, instances: usize) -> Self {
         self.options.sleep.max_instances = instances;
+        self
+    }
+
+    /// Sets the number of groups with batches in flight above which leaders hold their batches and
+    /// take turns. The default is 64.
+    pub fn max_busy_groups(mut self, groups: usize) -> Self {
+        self.rounds = Arc::new(Rounds::new(groups));
+        self
+    }
+
+    /// Sets the number of awake replicas above which groups quiesce sooner and send fewer
+    /// heartbeats. The default is 200.
+    pub fn many_awake_above(self, replicas: usize) -> Self {
+        self.node_replicas.status().set_many_awake(replicas);
         self
     }
 
@@ -369,7 +389,7 @@ impl Replicator {
             replica: Arc::clone(lifecycle.replica()),
             network,
             metrics: self.metrics.clone(),
-            append_lock: Mutex::new(()),
+            append_lock: Mutex::default(),
             failed_confirmations: AtomicU64::new(0),
             served_bytes: AtomicU64::new(0),
             append_time: 0.into(),
@@ -384,6 +404,7 @@ impl Replicator {
             repairer,
             node_replicas: Arc::clone(&self.node_replicas),
             elections: Arc::clone(&self.elections),
+            rounds: Arc::clone(&self.rounds),
         })
     }
 

@@ -22,6 +22,7 @@ use crate::{
     raft_handle::RaftHandle,
     raft_view::{QuiescePoint, RaftView},
     replica::Replica,
+    rounds::is_appending,
     runtime::sleep_until_tick,
     sleep::{self, Attempt, Drowsiness, SleepOptions},
     sleeper::Sleeper,
@@ -34,6 +35,9 @@ const MAX_BACKOFF: Duration = Duration::from_secs(30);
 /// The interval at which a restarted learner wakes its group until it receives a message from the
 /// leader.
 const LEARNER_WAKE_INTERVAL: Duration = Duration::from_secs(1);
+/// On a node with many awake groups, a follower gets a heartbeat if it has answered nothing for
+/// this time. The next check can add [`IDLE_CHECK_INTERVAL`], which is still well within the lease.
+const MAX_SILENCE: Duration = Duration::from_millis(300);
 /// The interval at which a replica that may not vote checks whether its timer can start.
 const ABSTENTION_CHECK_INTERVAL: Duration = Duration::from_millis(500);
 /// How long a leader with a damaged log waits for another replica to take over.
@@ -312,7 +316,9 @@ async fn event_loop(
                     pause = now - std::mem::replace(&mut written_at, now);
                 }
                 let previous = idle.take();
-                idle = inner.quiescence.quiesce_point(&raft_handle).map(|point| match previous {
+                let point = inner.quiescence.quiesce_point(&raft_handle);
+                let point = point.filter(|_| !is_appending(&inner.append_lock));
+                idle = point.map(|point| match previous {
                     Some((seen, since)) if seen == point => (point, since),
                     _ => (point, now),
                 });
@@ -324,6 +330,12 @@ async fn event_loop(
                     } else if may_agree(inner, &raft_handle, point) {
                         quiescing = quiesce_group(Arc::clone(inner), point.clone()).boxed().fuse();
                     }
+                }
+                // The followers of a group that quiesces must learn of the last commit.
+                let is_due =
+                    !quiescing.is_terminated() || !raft_handle.have_all_answered(MAX_SILENCE);
+                if is_due && inner.node_replicas.status().are_many_awake() {
+                    raft_handle.heartbeat().await;
                 }
                 idle_timer.as_mut().reset(now + idle_check_interval);
             }
@@ -364,7 +376,7 @@ async fn event_loop(
 /// late heartbeats are no reason to go on with them.
 fn may_agree(inner: &Inner, view: &RaftView, point: &QuiescePoint) -> bool {
     view.are_responsive(&point.others) && !view.is_lease_expired()
-        || inner.node_replicas.are_many_awake() && view.is_quorum_with(&point.others)
+        || inner.node_replicas.status().are_many_awake() && view.is_quorum_with(&point.others)
 }
 
 fn wake_voters(inner: &Inner, raft_handle: &RaftHandle) {

@@ -145,7 +145,7 @@ impl Partition {
             // waits until it has committed and applied its own log. Otherwise, appends in flight
             // would be acknowledged only after a message from the next leader, which may not reach
             // a node that is shutting down.
-            let _append_guard = self.inner().append_lock.lock().await;
+            let _append_guard = self.block_appends().await;
             let caught_up = async {
                 // The metrics may not show the latest proposals yet. This request queues behind
                 // them.

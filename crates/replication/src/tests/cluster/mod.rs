@@ -12,6 +12,7 @@ mod quiescence;
 mod rejoin;
 mod repair;
 mod replication;
+mod rounds;
 mod shutdown;
 mod sleep;
 mod transactions;
@@ -48,6 +49,10 @@ struct TestNetwork {
     sent: AtomicU64,
     /// The number of requests in append streams that only report a commit.
     commit_notices: AtomicU64,
+    /// The number of append streams to each node. Each heartbeat is one.
+    streams: Mutex<HashMap<NodeId, u64>>,
+    /// The number of requests in append streams that carry entries.
+    with_entries: AtomicU64,
     /// The number of bytes that were copied.
     copied: AtomicU64,
     /// The number of copy responses that may still arrive, if it is limited.
@@ -88,6 +93,7 @@ impl Transport for TestTransport {
         _: Duration,
     ) -> TransportFuture<'_, AppendResponseStream> {
         let reached = self.reach(target, key);
+        *self.network.streams.lock().entry(target).or_default() += 1;
         let whole = |network: &Arc<TestNetwork>, from| {
             let network = Arc::clone(network);
             move || {
@@ -106,6 +112,10 @@ impl Transport for TestTransport {
             network
                 .commit_notices
                 .fetch_add(is_notice.into(), Ordering::Relaxed);
+            let has_entries = u64::from(!request.entries.is_empty());
+            network
+                .with_entries
+                .fetch_add(has_entries, Ordering::Relaxed);
             request
         });
         async move {

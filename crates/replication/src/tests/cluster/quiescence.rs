@@ -69,6 +69,47 @@ async fn quiesced_group_sends_nothing_until_append() {
     cluster.stop().await;
 }
 
+/// Starts a group on nodes that count as having many awake replicas.
+async fn start_among_many() -> Cluster {
+    let cluster = Cluster::start().await;
+    for member in cluster.members.values() {
+        member.replicator.clone().many_awake_above(0);
+    }
+    cluster.fill(0, 10).await;
+    cluster
+}
+
+#[tokio::test]
+async fn followers_among_many_learn_of_the_last_commit_and_quiesce() {
+    let cluster = start_among_many().await;
+    cluster.wait_until_quiesced().await;
+    cluster.assert_replicas_equal(&[1, 2, 3], 0, 10).await;
+    cluster.stop().await;
+}
+
+#[tokio::test]
+async fn awake_leader_among_many_keeps_its_leadership_with_fewer_heartbeats() {
+    let mut messages = Vec::new();
+    for cluster in [Cluster::start().await, start_among_many().await] {
+        // A follower that lacks an entry keeps the group awake.
+        let [behind, follower] = cluster.followers().await;
+        cluster.cut_off(behind);
+        let (_, leader) = cluster.leader().await;
+        let appending = leader.append(plain_batch(2), Acks::All, TEST_TIMEOUT);
+        appending.await.unwrap();
+        let before = leader.leader();
+        let count = || cluster.network.streams.lock()[&follower];
+        let earlier = count();
+        advance_time(HOUR / 60).await;
+        messages.push(count() - earlier);
+        assert!(leader.has_quorum() && !leader.is_quiesced());
+        assert_eq!(cluster.partition(follower).leader(), before);
+        cluster.heal();
+        cluster.stop().await;
+    }
+    assert!(messages[1] < messages[0], "{messages:?}");
+}
+
 #[tokio::test]
 async fn woken_leader_waits_for_a_slow_quorum_but_not_for_a_silent_one() {
     for is_only_slow in [true, false] {
