@@ -50,10 +50,15 @@ pub(crate) fn sleep_after(random: u64) -> Duration {
     Duration::from_millis(random % 4000)
 }
 
-/// Some nodes behave as if they had thousands of replicas.
-pub(crate) fn max_instances(random: u64) -> usize {
-    [0, usize::MAX / 2][(random % 2) as usize]
+/// Some nodes behave as if they had thousands of replicas, which are idle, busy or both.
+pub(crate) fn maybe_crowded(replicator: Replicator, random: u64) -> Replicator {
+    let pick = |bits: u32, limits: [usize; 4]| limits[(random >> bits) as usize % 4];
+    replicator
+        .max_instances(pick(0, [0, usize::MAX / 2, 0, usize::MAX / 2]))
+        .max_busy_groups(pick(2, [0, 1, 64, 64]))
+        .many_awake_above(pick(4, [0, 200, 200, 200]))
 }
+
 /// Smaller than the number of partitions, so that some replicas wait for their turn after a
 /// restart.
 const MAX_CONCURRENT_ELECTIONS: usize = 2;
@@ -395,16 +400,15 @@ impl Cluster {
             boot,
             cluster: self.clone(),
         };
-        let replicator = Replicator::new(node, Arc::clone(&store), Arc::new(transport));
+        let replicator = Replicator::new(node, Arc::clone(&store), Arc::new(transport))
+            .quiesce_after(self.quiesce_after())
+            .sleep_after(sleep_after(self.random_u64()));
         let mut up = RunningNode {
             broker: None,
             disk,
             store,
             disk_latency,
-            replicator: replicator
-                .quiesce_after(self.quiesce_after())
-                .sleep_after(sleep_after(self.random_u64()))
-                .max_instances(max_instances(self.random_u64()))
+            replicator: maybe_crowded(replicator, self.random_u64())
                 .max_concurrent_elections(MAX_CONCURRENT_ELECTIONS)
                 .catch_up_threshold_bytes(self.sizes.catch_up_threshold_bytes()),
             replicas: Replicas::default(),

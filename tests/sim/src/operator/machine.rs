@@ -33,7 +33,7 @@ use crate::{
         calls::SimDialer,
         node::{Broker, address_of},
     },
-    cluster::{CrashKind, QUIESCE_AFTER, max_instances, sleep_after},
+    cluster::{CrashKind, QUIESCE_AFTER, maybe_crowded, sleep_after},
     disk::NodeDisk,
     invariants::violated,
     mutants::Mutant,
@@ -299,7 +299,7 @@ impl Machine {
             .catch_up_threshold_bytes(Sizes::TINY.catch_up_threshold_bytes());
         let replicator = match *site.is_crowded.lock() {
             true => replicator.max_instances(0).max_concurrent_elections(2),
-            false => replicator.max_instances(max_instances(varied >> 8)),
+            false => maybe_crowded(replicator, varied >> 8),
         };
         let environment = Environment {
             advertised: address_of(place),
