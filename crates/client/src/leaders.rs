@@ -19,6 +19,8 @@ const HEDGING_DELAY: Duration = Duration::from_millis(25);
 const GRACE_PERIOD: Duration = Duration::from_millis(250);
 /// The minimum age of cached metadata at which a task that waits for a new leader refreshes it.
 const MIN_REFRESH_INTERVAL: Duration = Duration::from_millis(50);
+/// The part of the interval between two searches for a newer leader that each partition adds.
+const SEARCH_INTERVAL_PER_PARTITION: Duration = Duration::from_micros(500);
 /// How long a leader may be silent before the client queries other brokers for a new leader. A
 /// healthy leader responds much faster.
 pub(crate) const LEADER_SILENCE_TIMEOUT: Duration = Duration::from_millis(500);
@@ -64,6 +66,13 @@ fn unknown_partition(topic: &str, partition: u32, partitions: usize) -> Error {
 fn poll_backoff(since: Instant) -> Duration {
     let full = (since.elapsed() / 8).clamp(MIN_BACKOFF, MAX_BACKOFF);
     full.mul_f64(rand::random_range(0.5..=1.0))
+}
+
+/// Returns the minimum time between two queries about the silent leaders of a topic. Each response
+/// describes all partitions, and a leader that is only overloaded is silent for all of its own.
+fn search_interval(partitions: usize) -> Duration {
+    let partitions = u32::try_from(partitions).unwrap_or(u32::MAX);
+    (SEARCH_INTERVAL_PER_PARTITION * partitions).clamp(MIN_REFRESH_INTERVAL, MAX_BACKOFF)
 }
 
 impl Cluster {
@@ -155,10 +164,12 @@ impl Cluster {
             };
             let began = Instant::now();
             loop {
-                let not_before = Instant::now().checked_sub(MIN_REFRESH_INTERVAL);
+                let asked_at = Instant::now();
                 let found = {
                     let cached = self.cached_topic(topic);
                     let mut cached = cached.lock().await;
+                    let partitions = cached.as_ref().map_or(0, TopicMetadata::partitions);
+                    let not_before = asked_at.checked_sub(search_interval(partitions));
                     let metadata = self.topic_metadata(
                         &mut cached,
                         topic,
@@ -337,5 +348,16 @@ impl Cluster {
             }
         }
         best.ok_or_else(|| unknown_topic.unwrap_or(last_error))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::search_interval;
+
+    #[test]
+    fn only_a_large_topic_is_searched_less_often() {
+        let millis = [0, 100, 1000, usize::MAX].map(|it| search_interval(it).as_millis());
+        assert_eq!(millis, [50, 50, 500, 1000]);
     }
 }
