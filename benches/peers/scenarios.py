@@ -89,11 +89,11 @@ class Turn:
             "others %": max(0, busy - brokers - client) * percent,
         }
 
-    def write(self, work: Callable[[], Figures]) -> Figures:
+    def write(self, work: Callable[[], Figures], earlier_records: float = 0) -> Figures:
         """Meters a producer, and checks that the log has exactly the acknowledged records."""
         before, figures = machine.written_bytes(self.cluster.folder), self.metered(work)
         written = machine.written_bytes(self.cluster.folder) - before
-        self.expect(figures["records"], last_json(self.light("count"))["records"], "the log")
+        self.expect(earlier_records + figures["records"], last_json(self.light("count"))["records"], "the log")
         return figures | {"disk bytes per byte": written / figures["records"] / self.scenario.size / self.scenario.nodes}
 
     def read(self, written: Figures, work: Callable[[], Figures]) -> Figures:
@@ -118,7 +118,9 @@ def parse(output: str, pattern: str, *names: str) -> Figures:
 
 def light(turn: Turn) -> Figures:
     flags = [f"-{name}={getattr(turn.scenario, name)}" for name in ("producers", "size", "batch", "request")]
-    return turn.write(lambda: last_json(turn.light("produce", f"-duration={turn.seconds}s", *flags)))
+    # Kafka creates the files of a partition with the topic, and Quipu with the first batch.
+    first = last_json(turn.light("produce", "-duration=0s"))["records"]
+    return turn.write(lambda: last_json(turn.light("produce", f"-duration={turn.seconds}s", *flags)), first)
 
 
 def java_producer(turn: Turn) -> Figures:

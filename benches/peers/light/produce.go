@@ -34,7 +34,7 @@ var (
 	size         = flag.Int("size", 1024, "the bytes of a value")
 	batchRecords = flag.Int("batch", 1, "the records of a batch")
 	maxBatches   = flag.Int("request", 1, "the batches of a request, each for another partition")
-	duration     = flag.Duration("duration", time.Second, "the time in which requests are sent")
+	duration     = flag.Duration("duration", time.Second, "the time in which requests are sent. Each partition gets a batch in any case")
 )
 
 // stream is the connection of one producer to one leader.
@@ -114,12 +114,13 @@ func (s *stream) awaitResponse(input *bufio.Reader) {
 func (s *stream) run(end time.Time) {
 	check(s.socket.SetDeadline(end.Add(timeout)))
 	input, formatter := bufio.NewReader(s.socket), kmsg.NewRequestFormatter(kmsg.FormatterClientID("light"))
+	perRequest := len(s.request.Topics[0].Partitions)
 	var frame []byte
 	var sentAt [maxInFlight]time.Time
 	for sent := 0; ; {
 		now, answered := time.Now(), len(s.milliseconds)
 		switch {
-		case sent-answered < maxInFlight && (sent == 0 || now.Before(end)):
+		case sent-answered < maxInFlight && (sent*perRequest < len(s.partitions) || now.Before(end)):
 			s.advance(sent)
 			frame = formatter.AppendRequest(frame[:0], &s.request, int32(sent))
 			must(s.socket.Write(frame))
