@@ -30,7 +30,7 @@ use crate::{
     type_config::{CallbackResponder, Proposal, WriteResult},
 };
 
-/// Few groups take their turn together, so that their state stays in the processor's cache.
+/// An overloaded node has fewer turns than places, so that little work queues before heartbeats.
 const PLACES_PER_TURN: usize = 4;
 /// So many bytes are worth a round of their own.
 pub(crate) const MAX_HELD_BYTES: usize = 256 << 10;
