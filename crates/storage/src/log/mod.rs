@@ -117,6 +117,8 @@ pub struct PartitionLog {
     /// must then stay in the write-ahead log.
     has_unreplayed_records: bool,
     on_sealed: OnceLock<SealedHook>,
+    /// Held by each step of a compaction, which uses the directory without the lock `inner`.
+    compacting: Mutex<()>,
 }
 
 /// The last entry that Raft has applied, and the current membership with the entry that set it.

@@ -484,9 +484,8 @@ impl RecoveringLog {
     /// Marks the segments that were truncated since the last checkpoint.
     pub(super) fn mark_newly_truncated(&self, truncated: &[PathBuf]) {
         let segments = self.core.segments();
-        segments
-            .filter(|segment| truncated.contains(&segment.path))
-            .for_each(|segment| segment.mark_newly_truncated());
+        let found = segments.filter(|segment| truncated.contains(&segment.path));
+        found.for_each(|segment| segment.mark_newly_truncated());
     }
 
     /// Checks the log and returns it, damaged or not.
@@ -510,6 +509,7 @@ impl RecoveringLog {
             damage: DamageLatch::new(damage),
             has_unreplayed_records,
             on_sealed: OnceLock::new(),
+            compacting: Mutex::default(),
             first_unstable: inner.first_unstable().into(),
             inner: Mutex::new(inner),
         }))

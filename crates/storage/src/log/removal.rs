@@ -12,8 +12,10 @@ use crate::{
 
 impl PartitionLog {
     /// Removes the partition from this node. Later writes fail, and no checkpoint includes it.
-    /// `done` is called once the removal is durable.
+    /// `done` is called once the removal is durable. Waits for a running step of a compaction, so
+    /// that none writes to the directory of a later replica.
     pub(crate) fn remove(&self, done: Completion) -> Result<(), StorageFailure> {
+        let _between_steps = self.compacting.lock();
         let mut inner = self.inner.lock();
         let record = self.record(
             RecordKind::Removed,

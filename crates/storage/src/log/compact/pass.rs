@@ -136,8 +136,10 @@ impl CompactionPass {
     /// # Errors
     /// Returns an error if the pass has ended early. Its unfinished files are removed.
     pub(crate) fn step(&mut self) -> Result<Progress, CompactionError> {
+        let log = Arc::clone(&self.log);
+        let _no_removal = log.compacting.lock();
         // The directory is gone, or belongs to a later replica of the partition.
-        if self.log.inner.lock().removed {
+        if log.inner.lock().removed {
             return Err(CompactionError::Changed);
         }
         self.log.check_undamaged()?;
@@ -513,12 +515,6 @@ fn write_failed(log: &PartitionLog, error: io::Error) -> CompactionError {
     if is_disk_full(&error) {
         return CompactionError::DiskFull(error);
     }
-    let inner = log.inner.lock();
-    // A removal during this step has taken the directory away. That is not a failure of the store.
-    if inner.removed {
-        return CompactionError::Changed;
-    }
-    let dir = inner.core.dir.clone();
-    drop(inner);
+    let dir = log.inner.lock().core.dir.clone();
     log.fail("compact", dir, error).into()
 }
