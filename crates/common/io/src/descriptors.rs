@@ -106,7 +106,7 @@ impl Descriptors {
     }
 
     /// Client connections can take half of the limit, and the rest of the node needs some too.
-    fn capacity(&self) -> usize {
+    pub(super) fn capacity(&self) -> usize {
         let limit = || getrlimit(Resource::Nofile).current.unwrap_or(u64::MAX);
         self.capacity
             .unwrap_or_else(|| MAX_OPEN_FILES.min(limit() / 8 * 3) as usize)

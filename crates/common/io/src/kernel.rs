@@ -25,6 +25,10 @@ pub(super) trait Kernel: fmt::Debug + Send + Sync {
     fn evict_from_cache(&self, file: &File, position: u64, len: u64);
     /// A hint to free the blocks of a range. The length of the file stays the same.
     fn deallocate(&self, file: &File, range: Range<u64>);
+    /// Succeeds only if no other descriptor or map of any process refers to the file, and returns
+    /// `WouldBlock` if one does. Until the file is closed, an attempt to open it waits, and makes
+    /// the next call return `Interrupted`.
+    fn claim(&self, file: &File) -> io::Result<()>;
     /// A hint to run the calling thread, and no other, with a low priority.
     fn lower_thread_priority(&self);
 }
@@ -61,6 +65,10 @@ impl Kernel for Portable {
     fn evict_from_cache(&self, _file: &File, _position: u64, _len: u64) {}
 
     fn deallocate(&self, _file: &File, _range: Range<u64>) {}
+
+    fn claim(&self, _file: &File) -> io::Result<()> {
+        Err(io::ErrorKind::Unsupported.into())
+    }
 
     fn lower_thread_priority(&self) {}
 }

@@ -12,6 +12,7 @@ mod linux;
 mod mmap;
 mod pace;
 mod real;
+mod reclaim;
 mod reserved_fds;
 mod small_files;
 mod supervised;
@@ -80,6 +81,11 @@ pub trait Disk: fmt::Debug + Send + Sync {
     fn create_dir_all(&self, dir: &Path) -> io::Result<()>;
     /// Removes a file.
     fn remove_file(&self, path: &Path) -> io::Result<()>;
+    /// Removes a file whose space the caller does not need at once. The disk may free it later,
+    /// between its flushes.
+    fn discard_file(&self, path: &Path) -> io::Result<()> {
+        self.remove_file(path)
+    }
     /// Removes a directory and its contents. Does nothing if it does not exist.
     fn remove_dir_all(&self, dir: &Path) -> io::Result<()>;
     /// Renames a file or directory. An existing file with the new name is replaced.

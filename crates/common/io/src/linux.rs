@@ -3,14 +3,14 @@
 use std::{fs::File, io, num::NonZeroU64, ops::Range, sync::OnceLock};
 
 use rustix::{
-    fs::{Advice, FallocateFlags, fadvise, fallocate, syncfs},
+    fs::{Advice, FallocateFlags, fadvise, fallocate, fstatfs, syncfs},
     io::{Errno, retry_on_intr},
     system::uname,
 };
 
 use super::{
     kernel::Kernel,
-    mmap::{Map, start_writeback},
+    mmap::{Map, start_writeback, take_lease},
 };
 
 /// The first version in which `syncfs` reports that data could not be written.
@@ -18,6 +18,9 @@ const SYNCFS_REPORTS_ERRORS_SINCE: [u32; 2] = [5, 8];
 /// The increment of the nice value of low-priority threads. Next to threads that are always busy,
 /// such a thread still gets about a tenth of a core.
 const NICE_INCREMENT: i32 = 10;
+/// The types of ext4, XFS, Btrfs and tmpfs. On an overlay, a map refers to the file of a lower
+/// layer, so a lease would not notice it.
+const LEASES_NOTICE_MAPS: [u32; 4] = [0xEF53, 0x5846_5342, 0x9123_683E, 0x0102_1994];
 
 #[derive(Debug)]
 pub(super) struct Linux;
@@ -73,6 +76,13 @@ impl Kernel for Linux {
         let flags = FallocateFlags::PUNCH_HOLE | FallocateFlags::KEEP_SIZE;
         if let Err(error) = fallocate(file, flags, range.start, range.end - range.start) {
             tracing::debug!(%error, "could not release the unused space at the end of a file");
+        }
+    }
+
+    fn claim(&self, file: &File) -> io::Result<()> {
+        match LEASES_NOTICE_MAPS.contains(&(fstatfs(file)?.f_type as u32)) {
+            true => take_lease(file),
+            false => Err(io::ErrorKind::Unsupported.into()),
         }
     }
 

@@ -1,7 +1,7 @@
-//! Kernel functions without a safe wrapper: read-only memory maps, and the start of a writeback.
+//! Kernel functions without a safe wrapper: read-only maps, the start of a writeback, and leases.
 #![allow(
     unsafe_code,
-    reason = "mapping a file, mincore and sync_file_range have no safe interface; nothing else in the workspace is unsafe"
+    reason = "maps, mincore, sync_file_range and leases have no safe interface; nothing else in the workspace is unsafe"
 )]
 
 use std::{
@@ -36,9 +36,9 @@ impl Map {
     /// Maps the first `len` bytes of a file. The file must be at least that long.
     pub(super) fn new(file: &File, len: usize) -> io::Result<Self> {
         // SAFETY: a map is unsound if its file shrinks (an access past the end raises a signal), or
-        // if bytes behind a live reference change. The caller has checked the length, and no file
-        // behind `Disk` is ever shortened. `DiskFile::read` is called only for bytes that never
-        // change again, and `Map` provides no other access.
+        // if bytes behind a live reference change. The caller has checked the length, and a file
+        // behind `Disk` is shortened only under a lease, which excludes maps. `DiskFile::read` is
+        // called only for bytes that never change again, and `Map` provides no other access.
         let map = Arc::new(unsafe { MmapOptions::new().len(len).map(file)? });
         let bytes = Bytes::from_owner(Owner(Arc::clone(&map)));
         Ok(Self { map, bytes })
@@ -113,4 +113,34 @@ pub(super) fn start_writeback(file: &File, position: u64, len: u64) {
     let _hint = unsafe {
         libc::sync_file_range(file.as_raw_fd(), position, len, libc::SYNC_FILE_RANGE_WRITE)
     };
+}
+
+/// Takes or confirms a write lease. See [`super::kernel::Kernel::claim`].
+#[cfg(target_os = "linux")]
+pub(super) fn take_lease(file: &File) -> io::Result<()> {
+    use std::os::fd::AsRawFd;
+
+    // The crate libc lacks these commands.
+    const F_SETSIG: i32 = 10;
+    const F_GETSIG: i32 = 11;
+    // SAFETY: these commands take only numbers and access no memory of this process. The
+    // descriptor stays open as long as `file` exists.
+    let fcntl = |command, value: i32| match unsafe { libc::fcntl(file.as_raw_fd(), command, value) }
+    {
+        -1 => Err(io::Error::last_os_error()),
+        result => Ok(result),
+    };
+    // The signal is set only together with a lease.
+    if fcntl(F_GETSIG, 0)? != 0 {
+        return match fcntl(libc::F_GETLEASE, 0)? {
+            libc::F_WRLCK => Ok(()),
+            _ => Err(io::ErrorKind::Interrupted.into()),
+        };
+    }
+    // An open sends a signal to the holder. The default one ends the process; this one is ignored.
+    fcntl(F_SETSIG, libc::SIGURG)?;
+    let leased = fcntl(libc::F_SETLEASE, libc::F_WRLCK);
+    leased
+        .map(drop)
+        .or_else(|error| fcntl(F_SETSIG, 0).and(Err(error)))
 }

@@ -32,6 +32,7 @@ use super::{
     is_unsupported,
     kernel::{Kernel, Portable},
     mmap::Map,
+    reclaim::{MIN_FILE_BYTES, Reclaimer},
     reserved_fds::Refill,
     turns::Turns,
 };
@@ -51,6 +52,7 @@ pub struct RealDisk {
     file_system: Arc<FileSystem>,
     descriptors: Arc<Descriptors>,
     turns: Arc<Turns>,
+    reclaimer: Reclaimer,
 }
 
 impl RealDisk {
@@ -68,11 +70,13 @@ impl RealDisk {
     fn with_kernel(root: &Path, kernel: &'static dyn Kernel) -> io::Result<Self> {
         ignore_file_size_signal()?;
         create_dirs_durably(root)?;
+        let turns = Arc::new(Turns::new(SystemClock::default()));
         Ok(Self {
             root: root.to_path_buf(),
             file_system: Arc::new(FileSystem::new(File::open(root)?, kernel)?),
             descriptors: Descriptors::of_process(),
-            turns: Arc::new(Turns::new(SystemClock::default())),
+            reclaimer: Reclaimer::new(kernel, Arc::clone(&turns)),
+            turns,
         })
     }
 
@@ -152,6 +156,18 @@ impl Disk for RealDisk {
         let path = self.root.join(path);
         self.descriptors.detach(&path);
         fs::remove_file(path)
+    }
+
+    fn discard_file(&self, path: &Path) -> io::Result<()> {
+        let whole = self.root.join(path);
+        let has_room = self.reclaimer.waiting_files() < self.descriptors.capacity() / 8;
+        let is_large = fs::metadata(&whole).is_ok_and(|it| it.len() >= MIN_FILE_BYTES);
+        let file = (has_room && is_large).then(|| open_file(&whole, OpenMode::Write));
+        self.remove_file(path)?;
+        if let Some(Ok(file)) = file {
+            self.reclaimer.add(file);
+        }
+        Ok(())
     }
 
     fn remove_dir_all(&self, dir: &Path) -> io::Result<()> {

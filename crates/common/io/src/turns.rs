@@ -81,9 +81,14 @@ impl Turns {
         Ok(())
     }
 
-    #[expect(clippy::disallowed_methods, reason = "only a real disk rests")]
     fn take<T>(&self, piece: impl FnOnce() -> T) -> T {
         let _turn = self.turn.lock();
+        self.stretch(piece)
+    }
+
+    /// Does a piece of work, and rests after it.
+    #[expect(clippy::disallowed_methods, reason = "only a real disk rests")]
+    pub(super) fn stretch<T>(&self, piece: impl FnOnce() -> T) -> T {
         let began = self.clock.monotonic();
         let result = piece();
         let took = self.clock.monotonic().saturating_sub(began);

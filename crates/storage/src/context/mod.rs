@@ -121,7 +121,7 @@ impl Context {
     /// Removes files, if they exist. If this fails, the next start removes them.
     pub(crate) fn remove_files_now(&self, paths: &[PathBuf]) {
         for path in paths.iter().filter(|path| self.disk.exists(path)) {
-            if let Err(error) = self.disk.remove_file(path) {
+            if let Err(error) = self.disk.discard_file(path) {
                 tracing::warn!(path = %path.display(), %error, "could not remove a file that is no longer needed");
             }
         }

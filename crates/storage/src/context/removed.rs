@@ -52,7 +52,7 @@ impl RemovedDir {
         let emptied = names.and_then(|names| {
             let mut paths = names.iter().map(|name| self.path.join(name));
             paths.try_for_each(|path| {
-                disk.remove_file(&path)
+                disk.discard_file(&path)
                     .or_else(|_| disk.remove_dir_all(&path))
             })
         });
