@@ -56,6 +56,10 @@ impl Reclaimer {
     /// Takes a file that was just removed. It must be open for writing, and never have been mapped
     /// through this descriptor, because the kernel would not count such a map as another user.
     pub(super) fn add(&self, file: File) {
+        // The caller's next write can need the space, as in a start on a full disk.
+        if is_nearly_full(&file) {
+            return;
+        }
         let worker = self.worker.get_or_init(|| {
             let freeing = Freeing {
                 queue: Arc::downgrade(&self.queue),
@@ -114,6 +118,10 @@ impl Worker for Freeing {
     }
 }
 
+fn is_nearly_full(file: &File) -> bool {
+    fstatvfs(file).is_ok_and(|it| it.f_bavail < it.f_blocks / 100 * MIN_FREE_PERCENT)
+}
+
 /// Shortens a file while the disk has flushes to protect.
 ///
 /// # Errors
@@ -124,8 +132,7 @@ fn free(file: &File, kernel: &dyn Kernel, turns: &Turns) -> io::Result<()> {
         return Ok(());
     }
     kernel.claim(file)?;
-    let space = fstatvfs(file)?;
-    if space.f_bavail < space.f_blocks / 100 * MIN_FREE_PERCENT {
+    if is_nearly_full(file) {
         return Ok(());
     }
     let mut len = file.metadata()?.len();
