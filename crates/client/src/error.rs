@@ -198,6 +198,13 @@ impl Error {
         Self::definite(ErrorKind::Malformed, false, message)
     }
 
+    pub(crate) fn topic_replaced(topic: &str) -> Self {
+        let message = format_args!(
+            "topic {topic} was deleted and created again, so the position in it is void: start to read it again"
+        );
+        Self::definite(ErrorKind::Broker(ErrorReason::UnknownTopic), false, message)
+    }
+
     pub(crate) fn closed() -> Self {
         Self::definite(
             ErrorKind::Closed,

@@ -33,6 +33,7 @@ mod quorum_loss;
 mod quotas;
 mod readme;
 mod rebalance;
+mod recreated_topic;
 mod roles;
 mod security;
 mod version;

@@ -5,7 +5,7 @@ use std::{sync::Arc, time::Duration};
 use futures::future::BoxFuture;
 use quipu_coordinator::group::{Join, MemberNotification};
 use quipu_metadata::BrokerError;
-use quipu_model::PartitionKey;
+use quipu_model::{PartitionKey, TopicId};
 use quipu_node::{Fetched, TrafficCounters};
 use quipu_queues::{Taken, record_bytes};
 
@@ -21,6 +21,11 @@ pub struct FetchStream {
 }
 
 impl FetchStream {
+    /// Returns the id of the topic. The stream never continues in a later topic with its name.
+    pub fn topic_id(&self) -> TopicId {
+        self.stream.topic_id()
+    }
+
     /// Returns the next batches as soon as there are some, with the client's throttle time. Returns
     /// `None` after the last requested offset.
     ///

@@ -1,15 +1,20 @@
 //! The task that reads one partition. It opens one fetch stream after another, each at the current
 //! position.
 
-use std::{collections::HashMap, sync::Arc, time::Duration};
+use std::{
+    collections::HashMap,
+    sync::{Arc, OnceLock},
+    time::Duration,
+};
 
 use parking_lot::Mutex;
-use quipu_model::{Isolation, Offset, RecordBatch, batch::split_batches};
+use quipu_model::{Isolation, Offset, RecordBatch, TopicId, batch::split_batches};
 use quipu_proto::v1::{FetchResponse, FetchStreamRequest};
 use tokio::{
     sync::mpsc::{self, error::SendTimeoutError},
     time::{Instant, sleep},
 };
+use tonic::metadata::MetadataMap;
 
 use super::{ConsumerConfig, OffsetReset, statistics::FetchCounters};
 use crate::{
@@ -36,6 +41,8 @@ const MAX_STALL: Duration = Duration::from_secs(1);
 /// unable to reach the replica in its rack.
 const MAX_ATTEMPTS_IN_RACK: u32 = 5;
 
+const TOPIC_ID: &str = "quipu-topic-id";
+
 /// The connections of one consumer. They are not shared with other users of the client, because
 /// unread data fills their flow-control windows. Each stream holds a reference to its connection,
 /// so the reference count shows the number of streams.
@@ -55,6 +62,7 @@ pub(super) struct Fetcher {
     pub(super) connections: Arc<ConnectionPool>,
     pub(super) config: ConsumerConfig,
     pub(super) topic: Arc<str>,
+    pub(super) topic_id: Arc<OnceLock<TopicId>>,
     pub(super) partition: u32,
     /// The next offset to read.
     pub(super) position: Offset,
@@ -181,11 +189,13 @@ impl Fetcher {
         };
         let channel = self.channel(&address)?;
         let mut client = log_client(BrokerChannel::clone(&channel));
-        let mut stream = tokio::select! {
-            stream = client.fetch_stream(self.cluster.with_client_id(request)) => stream.map_err(failed)?.into_inner(),
+        let response = tokio::select! {
+            stream = client.fetch_stream(self.cluster.with_client_id(request)) => stream.map_err(failed)?,
             new_leader = self.newer_leader(&address) => return Err(Error::leader_replaced(&address, new_leader.address)),
             () = batches.closed() => return Ok(StreamEnd::Finished),
         };
+        self.check_topic_id(response.metadata())?;
+        let mut stream = response.into_inner();
         loop {
             let message = tokio::select! {
                 message = stream.message() => message.map_err(failed)?,
@@ -221,6 +231,24 @@ impl Fetcher {
                 () = batches.closed(), if !throttle.is_zero() => return Ok(StreamEnd::Finished),
                 else => {}
             }
+        }
+    }
+
+    /// Fails if a stream reads another topic than the one to which the position belongs. Brokers
+    /// before 0.4.0 send no id.
+    fn check_topic_id(&self, headers: &MetadataMap) -> Result<()> {
+        let header = headers.get(TOPIC_ID).and_then(|it| it.to_str().ok());
+        let Some(id) = header.and_then(TopicId::parse) else {
+            return Ok(());
+        };
+        // A member waits for its next assignment after this error, so only that may set the id.
+        let known = match self.awaits_partition {
+            true => self.topic_id.get(),
+            false => Some(self.topic_id.get_or_init(|| id)),
+        };
+        match known.is_none_or(|known| *known == id) {
+            true => Ok(()),
+            false => Err(Error::topic_replaced(&self.topic)),
         }
     }
 

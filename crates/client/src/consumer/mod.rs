@@ -15,7 +15,7 @@ use std::{
     future::poll_fn,
     ops::Range,
     pin::Pin,
-    sync::Arc,
+    sync::{Arc, OnceLock},
     task::{Context, Poll},
 };
 
@@ -23,7 +23,7 @@ use futures::{
     Stream,
     future::{BoxFuture, join_all},
 };
-use quipu_model::{Isolation, Offset, batch::Record as StoredRecord};
+use quipu_model::{Isolation, Offset, TopicId, batch::Record as StoredRecord};
 use tokio::sync::mpsc;
 
 pub use self::{
@@ -62,6 +62,10 @@ const MAX_CONCURRENT_LOOKUPS: usize = 32;
 /// error. An error that it returns belongs to one partition. The consumer does not read that
 /// partition until the application calls [`Consumer::seek`], and continues with the others. A
 /// failed partition counts as one that has reached its end.
+///
+/// If a topic is deleted, its partitions fail with
+/// [`UnknownTopic`](crate::ErrorReason::UnknownTopic), even if it is created again. After
+/// [`Consumer::seek`], the consumer reads the new topic.
 ///
 /// # Example
 ///
@@ -218,6 +222,7 @@ impl Consumer {
         self.drop_current(topic, partition);
         let assigned = self.assigned(topic, partition)?;
         assigned.position = position;
+        assigned.topic_id = Arc::default();
         assigned.stop_fetching();
         if assigned.paused {
             return Ok(());
@@ -304,9 +309,15 @@ impl Consumer {
     }
 
     /// Adds a partition, starting at `position`.
-    pub(crate) fn add(&mut self, topic: Arc<str>, partition: u32, position: Offset) {
+    pub(crate) fn add(
+        &mut self,
+        (topic, partition): (Arc<str>, u32),
+        topic_id: Option<TopicId>,
+        position: Offset,
+    ) {
         self.remove(&topic, partition);
         let mut assigned = AssignedPartition::new(topic, partition, position, None);
+        assigned.topic_id = Arc::new(topic_id.map_or_else(OnceLock::new, OnceLock::from));
         assigned.fetch_task = self.spawn_fetch_task(&assigned);
         self.partitions.push(assigned);
     }
@@ -394,6 +405,7 @@ impl Consumer {
             connections: Arc::clone(&self.connections),
             config: self.config.clone(),
             topic: Arc::clone(&assigned.topic),
+            topic_id: Arc::clone(&assigned.topic_id),
             partition: assigned.partition,
             position: assigned.position,
             end: assigned.end,

@@ -3,12 +3,12 @@
 use std::{
     collections::VecDeque,
     ops::Range,
-    sync::Arc,
+    sync::{Arc, OnceLock},
     task::{Context, Poll},
 };
 
 use parking_lot::Mutex;
-use quipu_model::{Offset, RecordBatch, batch::Record as StoredRecord};
+use quipu_model::{Offset, RecordBatch, TopicId, batch::Record as StoredRecord};
 use tokio::{sync::mpsc, task::JoinHandle};
 
 use super::{fetcher::FetchEvent, statistics::PartitionProgress};
@@ -20,6 +20,9 @@ const MAX_PREALLOCATED_RECORDS: usize = 4096;
 #[derive(Debug)]
 pub(super) struct AssignedPartition {
     pub(super) topic: Arc<str>,
+    /// The topic to which the position belongs. The assignment of a group names it, or else the
+    /// first fetch stream.
+    pub(super) topic_id: Arc<OnceLock<TopicId>>,
     pub(super) partition: u32,
     /// The offset of the next record to return.
     pub(super) position: Offset,
@@ -57,6 +60,7 @@ impl AssignedPartition {
     ) -> Self {
         Self {
             topic,
+            topic_id: Arc::default(),
             partition,
             position,
             end,

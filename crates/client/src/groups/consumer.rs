@@ -316,7 +316,8 @@ impl GroupConsumer {
                 for ((topic, partition), ownership) in assigned {
                     self.positions
                         .add((Arc::clone(&topic), partition), ownership);
-                    self.consumer.add(topic, partition, ownership.start);
+                    self.consumer
+                        .add((topic, partition), ownership.topic_id, ownership.start);
                 }
             }
             Some(Event::Revoked(partitions)) => {

@@ -9,7 +9,7 @@ use std::{
     time::Duration,
 };
 
-use quipu_model::Offset;
+use quipu_model::{Offset, TopicId};
 use quipu_proto::v1::{
     GroupMember, JoinGroup, LeaveGroup, ReleasePartitions, SessionHeartbeat, SessionRequest,
     TopicPartitions, session_request::Request, session_response::Response,
@@ -76,6 +76,7 @@ struct CurrentAssignment {
     epoch: u64,
     owned: BTreeSet<TopicPartition>,
     revoking: BTreeSet<TopicPartition>,
+    topic_ids: HashMap<String, TopicId>,
 }
 
 /// The result of a spawned task.
@@ -421,16 +422,7 @@ impl MembershipManager {
                 Ok(())
             }
             Some(Response::Assignment(assignment)) => {
-                self.assignment = CurrentAssignment {
-                    epoch: assignment.epoch,
-                    owned: topic_partitions(assignment.owned),
-                    revoking: topic_partitions(assignment.revoking),
-                };
-                let member = self.progress.member();
-                self.progress.set_member(GroupMember {
-                    epoch: assignment.epoch,
-                    ..member
-                });
+                self.replace_assignment(assignment);
                 let free = self.reconcile();
                 self.release(session, &free).await
             }

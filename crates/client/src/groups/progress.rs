@@ -4,7 +4,7 @@ use std::{collections::HashMap, ops::Range, sync::Arc, time::Duration};
 
 use futures::future::BoxFuture;
 use parking_lot::Mutex;
-use quipu_model::Offset;
+use quipu_model::{Offset, TopicId};
 use quipu_proto::v1::GroupMember;
 use tokio::{
     sync::{Mutex as AsyncMutex, Notify},
@@ -28,6 +28,8 @@ pub(super) struct Ownership {
     pub(super) number: u64,
     /// The offset at which the member started to read.
     pub(super) start: Offset,
+    /// Coordinators before 0.4.0 name no id.
+    pub(super) topic_id: Option<TopicId>,
 }
 
 #[derive(Debug)]

@@ -59,6 +59,27 @@ async fn value(consumer: &mut GroupConsumer) -> String {
 }
 
 #[tokio::test(start_paused = true)]
+async fn member_starts_again_in_a_topic_that_was_created_again() {
+    let broker = Broker::start(1, |_| ProduceBehavior::Normal);
+    let (mut consumer, mut events) = member(&broker).await;
+    expect_event(&mut events, "assigned").await;
+    assert_eq!(value(&mut consumer).await, "a");
+    assert_eq!(value(&mut consumer).await, "b");
+    broker.recreate_topic();
+    let lost = timeout(Duration::from_secs(1), events.recv()).await;
+    assert_eq!(lost, Ok(Some("lost")));
+    let producer = broker.client().producer(ProducerConfig::default()).await;
+    let producer = producer.unwrap();
+    for value in ["x", "y", "z"] {
+        producer
+            .send(Record::new(TOPIC).value(value))
+            .await
+            .unwrap();
+    }
+    assert_eq!(value(&mut consumer).await, "x");
+}
+
+#[tokio::test(start_paused = true)]
 async fn member_that_never_polls_loses_partitions_until_it_polls() {
     let broker = Broker::start(1, |_| ProduceBehavior::Normal);
     let (mut consumer, mut events) = member(&broker).await;

@@ -25,6 +25,8 @@ use crate::{
     throttle::ResponseMemory,
 };
 
+const TOPIC_ID_HEADER: &str = "quipu-topic-id";
+
 /// Serves the log API.
 #[derive(Clone, Debug)]
 pub(crate) struct LogService;
@@ -76,9 +78,13 @@ impl Log for LogService {
         let stream = session
             .records()
             .fetch_stream(&fetch, request.end_offset.map(Offset::new))?;
-        Ok(fetch_body::respond(
-            messages(stream, session.listener().clone()).boxed(),
-        ))
+        // A header arrives even if the stream never has a message.
+        let topic_id = stream.topic_id().to_string().try_into();
+        let topic_id = topic_id.map_err(|_| Status::internal("the topic id is no valid header"))?;
+        let mut response =
+            fetch_body::respond(messages(stream, session.listener().clone()).boxed());
+        response.metadata_mut().insert(TOPIC_ID_HEADER, topic_id);
+        Ok(response)
     }
 
     async fn fetch(

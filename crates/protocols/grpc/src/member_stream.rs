@@ -1,6 +1,9 @@
 //! Sessions of group members: a stream of requests and a stream of notifications.
 
-use std::{collections::BTreeMap, time::Duration};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    time::Duration,
+};
 
 use futures::{Stream, stream};
 use quipu_broker::{
@@ -179,7 +182,12 @@ impl SessionHandler {
     }
 
     fn assignment(&self, assignment: GroupAssignment) -> v1::Assignment {
+        let ids: BTreeSet<_> = assignment.owned.iter().map(|key| key.topic).collect();
+        let topic_ids = ids
+            .into_iter()
+            .filter_map(|id| Some((self.session.topic_name(id)?.to_string(), id.to_string())));
         v1::Assignment {
+            topic_ids: topic_ids.collect(),
             epoch: assignment.epoch,
             owned: by_topic(&self.session, &assignment.owned),
             revoking: by_topic(&self.session, &assignment.revoking),

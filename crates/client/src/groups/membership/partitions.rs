@@ -3,6 +3,31 @@
 use super::*;
 
 impl MembershipManager {
+    /// Adopts an assignment, and drops the partitions of topics that were created again. They go
+    /// before the epoch advances, because the coordinator refuses their commits only until then.
+    pub(super) fn replace_assignment(&mut self, assignment: quipu_proto::v1::Assignment) {
+        let topic_ids: HashMap<_, _> = (assignment.topic_ids.into_iter())
+            .filter_map(|(name, id)| Some((name, TopicId::parse(&id)?)))
+            .collect();
+        let known = &self.assignment.topic_ids;
+        let replaced = self.partitions.extract_if(|(topic, _), _| {
+            let ids = known.get(&**topic).zip(topic_ids.get(&**topic));
+            ids.is_some_and(|(before, after)| before != after)
+        });
+        let replaced: Vec<_> = replaced.collect();
+        self.lose_partitions(replaced);
+        self.assignment = CurrentAssignment {
+            epoch: assignment.epoch,
+            owned: topic_partitions(assignment.owned),
+            revoking: topic_partitions(assignment.revoking),
+            topic_ids,
+        };
+        self.progress.set_member(GroupMember {
+            epoch: assignment.epoch,
+            ..self.progress.member()
+        });
+    }
+
     /// Starts and revokes partitions to match the assignment. Returns revoked partitions that are
     /// not in use and can be released immediately.
     pub(super) fn reconcile(&mut self) -> Vec<TopicPartition> {
@@ -122,7 +147,11 @@ impl MembershipManager {
                 }
                 match found {
                     Ok(start) => {
-                        let ownership = Ownership { number, start };
+                        let ownership = Ownership {
+                            number,
+                            start,
+                            topic_id: self.assignment.topic_ids.get(&*partition.0).copied(),
+                        };
                         self.partitions
                             .insert(partition.clone(), PartitionState::Running);
                         self.progress.add_partition(partition.clone(), ownership);

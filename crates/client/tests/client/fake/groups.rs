@@ -73,6 +73,7 @@ impl Groups for Services {
             };
             say(SessionReply::Joined(joined)).await;
             let (mut epoch, mut owned) = (0, Vec::new());
+            let mut topic_id = TopicId::default();
             let mut looks = interval(Duration::from_millis(100));
             loop {
                 let is_open = tokio::select! {
@@ -84,13 +85,15 @@ impl Groups for Services {
                     },
                     _ = looks.tick() => {
                         let now = service.owned(&join.topics);
-                        if now == owned {
+                        let id = service.0.state.lock().topic_id;
+                        if now == owned && id == topic_id {
                             continue;
                         }
-                        (epoch, owned) = (epoch + 1, now);
+                        (epoch, owned, topic_id) = (epoch + 1, now, id);
                         let assignment = Assignment {
                             epoch,
                             owned: owned.clone(),
+                            topic_ids: owned.iter().map(|it| (it.topic.clone(), id.to_string())).collect(),
                             ..Assignment::default()
                         };
                         say(SessionReply::Assignment(assignment)).await

@@ -30,7 +30,7 @@ use futures::Stream;
 use hyper_util::rt::TokioIo;
 use parking_lot::Mutex;
 use quipu_client::{Client, ClientConfig, ErrorReason};
-use quipu_model::{LeaderEpoch, Offset, ProducerId, RecordBatch, batch::Record};
+use quipu_model::{LeaderEpoch, Offset, ProducerId, RecordBatch, TopicId, batch::Record};
 use quipu_proto::v1::{
     self, admin_server::AdminServer, groups_server::GroupsServer, log_server::LogServer,
     produce_request::Payload, transactions_server::TransactionsServer, *,
@@ -102,6 +102,8 @@ struct State {
     queue: queue::FakeQueue,
     next_producer: i64,
     fetches: u64,
+    /// Every topic has this id.
+    topic_id: TopicId,
     open_transactions: VecDeque<Vec<OpenTransaction>>,
     /// The committed offsets by group, topic and partition.
     offsets: BTreeMap<(String, String, u32), u64>,
@@ -140,6 +142,14 @@ impl Broker {
             .insert(TOPIC.to_owned(), empty_partitions(partitions));
         let (state, end) = (Arc::new(Mutex::new(state)), Arc::default());
         Self::serve("fake:9093", state, end, Box::new(script))
+    }
+
+    /// Deletes the topic and creates it again, so quickly that no member sees it missing.
+    pub fn recreate_topic(&self) {
+        let mut state = self.state.lock();
+        state.topics.insert(TOPIC.to_owned(), empty_partitions(1));
+        state.offsets.clear();
+        state.topic_id = TopicId::from_bytes([1; 16]);
     }
 
     /// Starts another broker with the same log.

@@ -1258,7 +1258,8 @@ pub mod log_client {
         }
         /// Streams the record batches of a partition from an offset on. At the end of the partition, the
         /// stream waits for new records, unless the request has an end_offset. HTTP/2 flow control limits
-        /// the stream to the speed of its client.
+        /// the stream to the speed of its client. The response's header quipu-topic-id has the id of the
+        /// topic. If it differs from that of an earlier stream, the topic was deleted and created again.
         pub async fn fetch_stream(
             &mut self,
             request: impl tonic::IntoRequest<super::FetchStreamRequest>,
@@ -1418,7 +1419,8 @@ pub mod log_server {
             + 'static;
         /// Streams the record batches of a partition from an offset on. At the end of the partition, the
         /// stream waits for new records, unless the request has an end_offset. HTTP/2 flow control limits
-        /// the stream to the speed of its client.
+        /// the stream to the speed of its client. The response's header quipu-topic-id has the id of the
+        /// topic. If it differs from that of an earlier stream, the topic was deleted and created again.
         async fn fetch_stream(
             &self,
             request: tonic::Request<super::FetchStreamRequest>,
@@ -5258,6 +5260,13 @@ pub struct Assignment {
     /// The partitions that the member must release with ReleasePartitions.
     #[prost(message, repeated, tag = "3")]
     pub revoking: ::prost::alloc::vec::Vec<TopicPartitions>,
+    /// The ids of the topics in `owned`, by name. If an id changes, the topic was deleted and created
+    /// again, and the member's positions in it are void.
+    #[prost(map = "string, string", tag = "4")]
+    pub topic_ids: ::std::collections::HashMap<
+        ::prost::alloc::string::String,
+        ::prost::alloc::string::String,
+    >,
 }
 /// The protocol that the members of a group use.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]

@@ -235,6 +235,9 @@ impl Member {
                     let partitions = |topics: Vec<v1::TopicPartitions>| {
                         topics.into_iter().flat_map(|t| t.partitions).collect()
                     };
+                    let has_id =
+                        |it: &v1::TopicPartitions| assignment.topic_ids.contains_key(&it.topic);
+                    assert!(assignment.owned.iter().all(has_id));
                     let owned = partitions(assignment.owned);
                     return (assignment.epoch, owned, partitions(assignment.revoking));
                 }

@@ -3,7 +3,7 @@
 use std::{sync::Arc, time::Duration};
 
 use quipu_metadata::{BrokerError, Traffic};
-use quipu_model::{Isolation, LeaderEpoch, Offset};
+use quipu_model::{Isolation, LeaderEpoch, Offset, TopicId};
 use quipu_replication::{Leadership, Partition, Watched};
 use quipu_storage::ReadBatches;
 use tokio::time::Instant;
@@ -96,6 +96,10 @@ struct ReadAhead {
 }
 
 impl FetchStream {
+    pub fn topic_id(&self) -> TopicId {
+        self.found.topic.topic.id
+    }
+
     /// Returns the next batches as soon as there are some, with the client's throttle time. Returns
     /// `None` after the last requested offset.
     ///
