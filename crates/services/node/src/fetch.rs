@@ -308,7 +308,7 @@ async fn read_below(
     if is_past_end(partition, from, ends.high_watermark) {
         return Err(unreadable_offset_error(partition, from).await);
     }
-    match read_stored(partition, from, max_bytes, isolation, ends).await {
+    match read_with_records(partition, from, max_bytes, isolation, ends).await {
         Err(ReadError::Damaged(damage)) if !partition.is_sole_voter() => {
             // The damage was just discovered. Another replica takes over the leadership soon.
             Err(BrokerError::new(Reason::NotLeader, damage.to_string()))
@@ -321,6 +321,27 @@ async fn read_below(
             })
         }
         read => Ok(read?),
+    }
+}
+
+/// Passes over segments of which compaction has left only empty batches. librdkafka takes a
+/// response without records for a record that is too large.
+async fn read_with_records(
+    partition: &Partition,
+    mut from: Offset,
+    max_bytes: usize,
+    isolation: Isolation,
+    ends: LogEnds,
+) -> Result<(ReadBatches, Vec<AbortedTransaction>), ReadError> {
+    loop {
+        let (read, aborted) = read_stored(partition, from, max_bytes, isolation, ends).await?;
+        if read.bytes.is_empty()
+            || read.next_offset >= ends.readable(isolation)
+            || batch_places(&read.bytes).any(|(header, _)| header.record_count > 0)
+        {
+            return Ok((read, aborted));
+        }
+        from = read.next_offset;
     }
 }
 

@@ -182,6 +182,9 @@ async fn consumers_read_across_compaction_gaps() {
             .unwrap();
         let expected = read.iter().find(|record| record.offset.get() >= from);
         assert_eq!(Some(first), expected);
+        // librdkafka reports an error after some responses that have only empty batches.
+        let fetched = node.log().await.fetch(fetch("t", 0, from)).await.unwrap();
+        assert!(!records(fetched.into_inner().batches).is_empty(), "{from}");
     }
     node.stop().await;
 }
