@@ -75,9 +75,12 @@ async fn enforce(readers: &Readers, topic: &Topic, partition: &Partition) {
     if partition.damage().is_some() || partition.is_restoring() {
         return;
     }
+    // A replica that was deleted or moved meanwhile fails like one with a broken disk.
+    let is_here = || node.table.snapshot().replicas([key]).next().is_some();
     if config.cleanup.compact
         && let Some(now) = node.clock.confirmed()
         && let Err(error) = partition.prepare_compaction(now).await
+        && is_here()
     {
         tracing::warn!(topic = %topic.name, partition = %key.partition, %error, "could not start compaction");
     }
@@ -95,10 +98,10 @@ async fn enforce(readers: &Readers, topic: &Topic, partition: &Partition) {
         Ok(start) if start > before => {
             tracing::info!(topic = %topic.name, partition = %key.partition, log_start_offset = %start, previous_log_start_offset = %before, "old records were deleted");
         }
-        Ok(_) => {}
-        Err(error) => {
+        Err(error) if is_here() => {
             tracing::warn!(topic = %topic.name, partition = %key.partition, %error, "could not enforce retention");
         }
+        Ok(_) | Err(_) => {}
     }
 }
 
