@@ -7,9 +7,9 @@ use std::{
 
 use anyhow::{Context, Result};
 use clap::{Args, Subcommand};
-use quipu_client::{ErrorReason, NewTopic, PartitionDescription, Topic, TopicDescription};
+use quipu_client::{Client, ErrorReason, NewTopic, PartitionDescription, Topic, TopicDescription};
 use quipu_console::Owners;
-use quipu_model::{IgnoredSetting, Offset};
+use quipu_model::{IgnoredSetting, Offset, RemoteConfig};
 use serde_json::{Value, json};
 
 use crate::{
@@ -227,6 +227,7 @@ pub(crate) async fn run(args: TopicArgs) -> Result<()> {
             let altered = altered.context(
                 "nothing to change: use --config NAME=VALUE, --reset NAME or --partitions N",
             )?;
+            warn_without_bucket(&client, &altered).await;
             shared.print(&altered, &owners, "altered")
         }
         TopicCommand::DeleteRecords {
@@ -287,7 +288,11 @@ async fn create(new: NewTopic, existing: IfNotExists, shared: &Shared) -> Result
     let client = shared.connect.connect().await?;
     match client.admin().create_topic(new.clone()).await {
         Err(error) if existing.keeps && error.is(ErrorReason::TopicAlreadyExists) => {}
-        created => return shared.print(&created?, &Owners::default(), "created"),
+        created => {
+            let created = created?;
+            warn_without_bucket(&client, &created).await;
+            return shared.print(&created, &Owners::default(), "created");
+        }
     }
     let topic = match client.admin().describe_topic(&new.name).await {
         // The right to create a topic does not include the right to describe it.
@@ -301,6 +306,19 @@ async fn create(new: NewTopic, existing: IfNotExists, shared: &Shared) -> Result
     match shared.json {
         true => shared.print(&topic, &Owners::read(&client).await?, "found"),
         false => existing::report(&format_args!("topic {}", new.name)),
+    }
+}
+
+/// The setting is no error, because it takes effect once the cluster has a bucket.
+async fn warn_without_bucket(client: &Client, topic: &Topic) {
+    // A user who may not describe the cluster gets no warning.
+    if RemoteConfig::is_enabled(&topic.config)
+        && (client.operations().bucket().await).is_ok_and(|it| it.url.is_empty())
+    {
+        eprintln!(
+            "warning: the cluster has no bucket, so topic {} keeps all records on the disks: run `quipu cluster config --set quipu.bucket.url=URL`",
+            topic.name
+        );
     }
 }
 

@@ -237,6 +237,23 @@ fn setting_without_an_effect_says_so() -> Result<()> {
 }
 
 #[test]
+fn tiering_without_a_bucket_says_so() -> Result<()> {
+    let dir = scratch()?;
+    let broker = Launch::dev(&dir.path().join("data")).start()?;
+    for (command, setting, warns) in [
+        ("create", "--config=remote.storage.enable=true", true),
+        ("alter", "--config=local.retention.ms=1h", true),
+        ("alter", "--config=remote.storage.enable=false", false),
+    ] {
+        let output = broker.client(&["topic", command, "t", setting], b"")?;
+        let printed = String::from_utf8(output.stderr)?;
+        assert!(output.status.success(), "{printed}");
+        assert_eq!(printed.contains("has no bucket"), warns, "{printed}");
+    }
+    Ok(())
+}
+
+#[test]
 fn unusable_certificate_is_refused_with_its_cause() -> Result<()> {
     let dir = scratch()?;
     let command = |arguments: &str| {
