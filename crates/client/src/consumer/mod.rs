@@ -107,6 +107,9 @@ pub struct Consumer {
     counters: Arc<FetchCounters>,
 }
 
+/// A partition, the id of its topic if that is known, and the offset of the next record.
+pub(crate) type ReadPosition = ((Arc<str>, u32), Option<TopicId>, Offset);
+
 #[derive(Debug)]
 struct CurrentBatch {
     /// The index in the assigned partitions.
@@ -220,9 +223,12 @@ impl Consumer {
         self.assigned(topic, partition)?;
         let position = self.resolve_start(topic, partition, start).await?;
         self.drop_current(topic, partition);
+        let is_member = self.awaits_partitions;
         let assigned = self.assigned(topic, partition)?;
         assigned.position = position;
-        assigned.topic_id = Arc::default();
+        if !is_member {
+            assigned.topic_id = Arc::default();
+        }
         assigned.stop_fetching();
         if assigned.paused {
             return Ok(());
@@ -286,9 +292,18 @@ impl Consumer {
     }
 
     /// Returns the partition of the records that the consumer has just returned, and its position.
-    pub(crate) fn last_read(&self) -> Option<((Arc<str>, u32), Offset)> {
+    pub(crate) fn last_read(&self) -> Option<ReadPosition> {
         let assigned = self.partitions.get(self.last_read)?;
-        Some((assigned.name(), assigned.position))
+        Some((
+            assigned.name(),
+            assigned.topic_id.get().copied(),
+            assigned.position,
+        ))
+    }
+
+    pub(crate) fn topic_id(&self, topic: &str, partition: u32) -> Option<TopicId> {
+        let at = self.partition_index(topic, partition)?;
+        self.partitions[at].topic_id.get().copied()
     }
 
     /// Reports the offsets that positions have passed without a record since the last call.

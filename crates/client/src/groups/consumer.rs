@@ -20,6 +20,7 @@ use super::{
 use crate::{
     Consumer, ConsumerBatch, ConsumerRecord, ConsumerStatistics, Result, StartOffset,
     cluster::Cluster,
+    consumer::ReadPosition,
     error::{Error, ErrorReason},
 };
 
@@ -86,7 +87,7 @@ pub struct GroupConsumer {
     membership: Option<JoinHandle<()>>,
     /// The partition of the last returned record, and the offset after it. It counts as processed
     /// when the application asks for more.
-    last_returned: Option<(TopicPartition, Offset)>,
+    last_returned: Option<ReadPosition>,
     is_finished: bool,
 }
 
@@ -161,13 +162,23 @@ impl GroupConsumer {
     /// Returns the errors of [`GroupConsumer::commit`].
     pub async fn commit_offset(&self, topic: &str, partition: u32, next: Offset) -> Result<()> {
         let offset = ((topic.into(), partition), next);
+        if self
+            .progress
+            .is_replaced(topic, self.consumer.topic_id(topic, partition))
+        {
+            let message = format_args!(
+                "topic {topic} was deleted and created again, so its offset was not committed"
+            );
+            return Err(Error::refused(ErrorReason::PartitionNotOwned, message));
+        }
         self.progress.commit_offsets(&[offset]).await
     }
 
     /// Marks only the records before `next` as processed, instead of the whole batch that was
     /// returned last. The next commit includes them.
     pub fn mark_processed(&mut self, topic: &str, partition: u32, next: Offset) {
-        self.last_returned = Some(((topic.into(), partition), next));
+        let topic_id = self.consumer.topic_id(topic, partition);
+        self.last_returned = Some(((topic.into(), partition), topic_id, next));
     }
 
     /// Stops returning records of a partition until [`GroupConsumer::resume`], or until the
@@ -271,8 +282,8 @@ impl GroupConsumer {
     }
 
     fn mark_last_processed(&mut self) {
-        if let Some((partition, next)) = self.last_returned.take() {
-            self.progress.mark_processed(&partition, next);
+        if let Some((partition, topic_id, next)) = self.last_returned.take() {
+            self.progress.mark_processed(&partition, topic_id, next);
         }
     }
 

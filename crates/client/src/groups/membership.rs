@@ -76,7 +76,6 @@ struct CurrentAssignment {
     epoch: u64,
     owned: BTreeSet<TopicPartition>,
     revoking: BTreeSet<TopicPartition>,
-    topic_ids: HashMap<String, TopicId>,
 }
 
 /// The result of a spawned task.

@@ -153,7 +153,8 @@ impl PositionTracker {
                 consumer
                     .seek(&partition.0, partition.1, StartOffset::Offset(offset))
                     .await?;
-                self.progress.mark_processed(partition, offset);
+                self.progress
+                    .mark_processed(partition, tracked.ownership.topic_id, offset);
                 tracked.captured = offset;
                 *tracked.sent.lock() = offset;
             }

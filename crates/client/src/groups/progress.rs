@@ -49,6 +49,8 @@ pub(super) struct Progress {
     /// The address of the group's coordinator while a session is open.
     coordinator: Mutex<Option<Box<str>>>,
     partitions: Mutex<HashMap<TopicPartition, PartitionProgress>>,
+    /// The ids of the topics in the newest assignment.
+    topic_ids: Mutex<HashMap<String, TopicId>>,
     /// Serializes commits, so that an older offset never overwrites a newer one.
     commit_lock: AsyncMutex<()>,
     /// The start of the current poll interval, or `None` while the application waits for a record.
@@ -65,6 +67,7 @@ impl Progress {
             member: Mutex::default(),
             coordinator: Mutex::default(),
             partitions: Mutex::default(),
+            topic_ids: Mutex::default(),
             commit_lock: AsyncMutex::default(),
             not_polled_since: Mutex::default(),
             polled: Notify::new(),
@@ -95,6 +98,23 @@ impl Progress {
         *self.coordinator.lock() = address;
     }
 
+    pub(super) fn replace_topic_ids(
+        &self,
+        ids: HashMap<String, TopicId>,
+    ) -> HashMap<String, TopicId> {
+        std::mem::replace(&mut self.topic_ids.lock(), ids)
+    }
+
+    pub(super) fn topic_id(&self, topic: &str) -> Option<TopicId> {
+        self.topic_ids.lock().get(topic).copied()
+    }
+
+    /// Returns whether the topic with this id was deleted, and another one has its name.
+    pub(super) fn is_replaced(&self, topic: &str, id: Option<TopicId>) -> bool {
+        id.zip(self.topic_id(topic))
+            .is_some_and(|(id, newest)| id != newest)
+    }
+
     /// Starts to track a partition.
     pub(super) fn add_partition(&self, partition: TopicPartition, ownership: Ownership) {
         let state = PartitionProgress {
@@ -110,9 +130,19 @@ impl Progress {
         self.partitions.lock().remove(partition);
     }
 
-    /// Marks all records before `next` as processed.
-    pub(super) fn mark_processed(&self, partition: &TopicPartition, next: Offset) {
-        if let Some(state) = self.partitions.lock().get_mut(partition) {
+    /// Marks all records before `next` as processed, unless their topic was replaced while the
+    /// application processed them.
+    pub(super) fn mark_processed(
+        &self,
+        partition: &TopicPartition,
+        topic_id: Option<TopicId>,
+        next: Offset,
+    ) {
+        if let Some(state) = self.partitions.lock().get_mut(partition)
+            && topic_id
+                .zip(state.ownership.topic_id)
+                .is_none_or(|(read, owned)| read == owned)
+        {
             state.processed = Some(next);
         }
     }

@@ -4,8 +4,8 @@ use std::{sync::Arc, time::Duration};
 
 use futures::{FutureExt, StreamExt};
 use quipu_client::{
-    GroupConfig, GroupConsumer, GroupOffset, ProducerConfig, RebalanceListener, Record,
-    TopicPartition,
+    ErrorReason, GroupConfig, GroupConsumer, GroupOffset, ProducerConfig, RebalanceListener,
+    Record, TopicPartition,
 };
 use quipu_model::Offset;
 use tokio::{sync::mpsc, time::timeout};
@@ -68,6 +68,13 @@ async fn member_starts_again_in_a_topic_that_was_created_again() {
     broker.recreate_topic();
     let lost = timeout(Duration::from_secs(1), events.recv()).await;
     assert_eq!(lost, Ok(Some("lost")));
+    expect_event(&mut events, "assigned").await;
+    // The application has not polled since "b", so it still knows only the old topic.
+    consumer.commit().await.unwrap();
+    let refused = consumer.commit_offset(TOPIC, 0, Offset::new(2)).await;
+    assert!(refused.unwrap_err().is(ErrorReason::PartitionNotOwned));
+    let stored = broker.client().admin().list_group_offsets("g").await;
+    assert_eq!(stored.unwrap(), []);
     let producer = broker.client().producer(ProducerConfig::default()).await;
     let producer = producer.unwrap();
     for value in ["x", "y", "z"] {

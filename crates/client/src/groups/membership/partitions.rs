@@ -6,13 +6,12 @@ impl MembershipManager {
     /// Adopts an assignment, and drops the partitions of topics that were created again. They go
     /// before the epoch advances, because the coordinator refuses their commits only until then.
     pub(super) fn replace_assignment(&mut self, assignment: quipu_proto::v1::Assignment) {
-        let topic_ids: HashMap<_, _> = (assignment.topic_ids.into_iter())
-            .filter_map(|(name, id)| Some((name, TopicId::parse(&id)?)))
-            .collect();
-        let known = &self.assignment.topic_ids;
+        let topic_ids = (assignment.topic_ids.into_iter())
+            .filter_map(|(name, id)| Some((name, TopicId::parse(&id)?)));
+        let before = self.progress.replace_topic_ids(topic_ids.collect());
         let replaced = self.partitions.extract_if(|(topic, _), _| {
-            let ids = known.get(&**topic).zip(topic_ids.get(&**topic));
-            ids.is_some_and(|(before, after)| before != after)
+            self.progress
+                .is_replaced(topic, before.get(&**topic).copied())
         });
         let replaced: Vec<_> = replaced.collect();
         self.lose_partitions(replaced);
@@ -20,7 +19,6 @@ impl MembershipManager {
             epoch: assignment.epoch,
             owned: topic_partitions(assignment.owned),
             revoking: topic_partitions(assignment.revoking),
-            topic_ids,
         };
         self.progress.set_member(GroupMember {
             epoch: assignment.epoch,
@@ -150,7 +148,7 @@ impl MembershipManager {
                         let ownership = Ownership {
                             number,
                             start,
-                            topic_id: self.assignment.topic_ids.get(&*partition.0).copied(),
+                            topic_id: self.progress.topic_id(&partition.0),
                         };
                         self.partitions
                             .insert(partition.clone(), PartitionState::Running);
